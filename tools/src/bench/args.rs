@@ -8,7 +8,7 @@ use clap::{Args, Command, FromArgMatches, Subcommand, ValueEnum, value_parser};
 
 use super::checks::ChecksArgs;
 use super::suite::SuiteArgs;
-use super::target::CONSUL;
+use super::target::{CONSUL, RANGED};
 use super::waiters::WaitersArgs;
 use crate::failure::Failure;
 use crate::tls::TlsArgs;
@@ -96,7 +96,7 @@ pub(super) struct LoadArgs {
     #[arg(skip = Kind::Put)]
     pub(super) kind: Kind,
     /// Where the server listens; of several, separated by commas, each gets its share of the connections. One that begins with
-    /// consul+ is loaded by Consul's API: put, get, mixed and watch
+    /// consul+ is loaded by Consul's API: put, get, mixed and watch. ranged+URL/NAME is a ranged keyspace: put, get, mixed, range and txn
     #[arg(
         long,
         visible_alias = "endpoints",
@@ -168,6 +168,9 @@ pub(super) struct LoadArgs {
     /// How uneven `--distribution zipf` is
     #[arg(long, default_value_t = 0.99)]
     pub(super) zipf_exponent: f64,
+    /// Send each write of `put` and `mixed` as a transaction of so many puts, at even distances over the key space
+    #[arg(long, value_name = "KEYS", value_parser = value_parser!(u64).range(1..=10_000))]
+    pub(super) puts: Option<u64>,
     /// Reads may be stale
     #[arg(long)]
     pub(super) serializable: bool,
@@ -283,11 +286,20 @@ impl LoadArgs {
         if !(self.zipf_exponent.is_finite() && self.zipf_exponent >= 0.0) {
             return Err(Failure::Usage("--zipf-exponent starts at 0".into()));
         }
-        let endpoints = self.compare.iter().chain([&self.endpoint]);
-        if endpoints
-            .into_iter()
-            .any(|endpoint| endpoint.contains(CONSUL))
+        let is_put = matches!(self.kind, Kind::Put | Kind::Mixed);
+        if self
+            .puts
+            .is_some_and(|puts| !is_put || puts > self.key_space)
         {
+            return Err(Failure::Usage(
+                "--puts is for put and mixed, and at most --key-space".into(),
+            ));
+        }
+        let endpoints = || self.compare.iter().chain([&self.endpoint]);
+        if endpoints().any(|endpoint| endpoint.contains(RANGED)) {
+            self.check_for_ranged().map_err(Failure::Usage)?;
+        }
+        if endpoints().any(|endpoint| endpoint.contains(CONSUL)) {
             return self.check_for_consul().map_err(Failure::Usage);
         }
         match self.parked {
@@ -296,6 +308,20 @@ impl LoadArgs {
                 "--parked needs an --endpoint that begins with {CONSUL}"
             ))),
         }
+    }
+
+    /// Refuses workloads and flags that a ranged keyspace does not have.
+    fn check_for_ranged(&self) -> Result<(), String> {
+        let missing = match self.kind {
+            Kind::Watch | Kind::Lease => self.kind.name(),
+            _ if self.serializable => "--serializable",
+            _ if self.stream => "--stream",
+            _ if self.compact_every.is_some() => "--compact-every",
+            _ => return Ok(()),
+        };
+        Err(format!(
+            "{missing} is for etcd's API; a ranged keyspace has no such thing"
+        ))
     }
 
     /// What Consul's API does not have.
@@ -322,6 +348,9 @@ impl LoadArgs {
         }
         if self.compact_every.is_some() {
             return Err("--compact-every is for etcd's API: Consul's keeps no history".to_owned());
+        }
+        if self.puts.is_some() {
+            return Err("--puts is for etcd's API and ranged keyspaces".to_owned());
         }
         if !self.prefix.chars().all(is_plain) {
             return Err(

@@ -38,6 +38,7 @@ pub(super) enum Method {
     KeepAlive,
     Revoke,
     Watch,
+    Execute,
 }
 
 impl Method {
@@ -52,6 +53,7 @@ impl Method {
             Self::KeepAlive => "keepalive",
             Self::Revoke => "revoke",
             Self::Watch => "event",
+            Self::Execute => "execute",
         }
     }
 
@@ -65,6 +67,7 @@ impl Method {
             Self::KeepAlive => "/etcdserverpb.Lease/LeaseKeepAlive",
             Self::Revoke => "/etcdserverpb.Lease/LeaseRevoke",
             Self::Watch => "/etcdserverpb.Watch/Watch",
+            Self::Execute => "/flotilla.v1.Ranged/Execute",
         }
     }
 }

@@ -8,8 +8,7 @@ use tokio::task::JoinSet;
 use tonic::Status;
 
 use super::args::LoadArgs;
-use super::client::Method;
-use super::ledger::{Ledger, revision};
+use super::ledger::Ledger;
 use super::load::runtime;
 use super::target::{Api, Connection, Target};
 use super::workload::{Shared, Source};
@@ -28,14 +27,14 @@ pub(super) fn fill(args: &LoadArgs, target: &Target, ledger: &Arc<Ledger>) -> Re
     let next = Arc::new(AtomicU64::new(0));
     let batch = (BYTES / (args.val_size + args.key_size).max(1) as u64).clamp(1, KEYS);
     let conns = match target.api {
-        Api::Etcd => CONNS_ETCD,
+        Api::Etcd | Api::Ranged(_) => CONNS_ETCD,
         Api::Consul => CONNS_CONSUL,
     };
     runtime()?.block_on(async {
         let mut tasks = JoinSet::new();
         for (number, connection) in target.connect(conns).await?.into_iter().enumerate() {
             let seed = args.seed + number as u64;
-            let mut source = Source::new(args, target.api, shared.clone(), seed);
+            let mut source = Source::new(args, target.api.clone(), shared.clone(), seed);
             let (next, keys, ledger) = (next.clone(), args.key_space, ledger.clone());
             tasks.spawn(async move {
                 loop {
@@ -65,20 +64,15 @@ async fn write(
     ledger: &Ledger,
     keys: Range<u64>,
 ) -> Result<(), Status> {
-    let Connection::Etcd(connection) = connection else {
+    if let Connection::Consul(_) = connection {
         for key in keys {
             let put = source.put(key, None);
             ledger.send(connection, put).await?;
         }
         return Ok(());
-    };
-    let (message, writes) = source.fill(keys.start, keys.end);
-    let answer = connection.call(Method::Txn, message, true).await?;
-    let revision = revision(Method::Txn, answer.message)?;
-    let revision =
-        revision.ok_or_else(|| Status::internal("a transaction without a condition failed"))?;
-    for write in writes {
-        ledger.note(write, revision);
     }
-    Ok(())
+    ledger
+        .send(connection, source.put_all(keys))
+        .await
+        .map(drop)
 }

@@ -127,7 +127,7 @@ impl Follower {
             let mut source = source.unwrap_or_else(PoisonError::into_inner);
             source.put(self.key, None)
         };
-        let crc = op.write.expect("a put writes").crc;
+        let crc = op.writes[0].crc;
         let query = format!("?raw&index={index}");
         let waiting = async {
             let page = self.ask(&query).await?;

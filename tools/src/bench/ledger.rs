@@ -5,6 +5,7 @@
 //! failed for us or by another client; it may not be older, another value, or nothing.
 //!
 //! Consul's API acknowledges a write without its index. There a key is known while no two writes of it were under way at once.
+//! In a ranged keyspace the timestamp of a write stands for its revision.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -23,16 +24,16 @@ use tonic::{Code, Status};
 
 use super::args::LoadArgs;
 use super::client::{self, Method, framed};
-use super::http1;
 use super::keys::KeyText;
 use super::target::{Connection, Target};
 use super::workload::{Op, Write};
+use super::{http1, ranged};
 use crate::failure::Failure;
 
 const SHARDS: usize = 64;
-/// Keys that one request reads back: below etcd's default limit of 128 operations, and of few MiB.
+/// Keys that one request reads back: below etcd's default limit of 128 operations, and the 1 MiB that a range answers.
 const KEYS_PER_REQUEST: usize = 100;
-const BYTES_PER_REQUEST: usize = 4 << 20;
+const BYTES_PER_REQUEST: usize = 1 << 20;
 const READERS: usize = 8;
 /// How long reading back waits for a new leader.
 const ELECTION_PATIENCE: Duration = Duration::from_secs(20);
@@ -129,8 +130,8 @@ impl Ledger {
 
     /// Sends an operation, and remembers what it wrote. Returns the bytes of the answer.
     pub(super) async fn send(&self, connection: &Connection, op: Op) -> Result<usize, Status> {
-        let keeps = op.write.is_some();
-        if let (Some(write), Connection::Consul(_)) = (op.write, connection) {
+        let keeps = !op.writes.is_empty();
+        if let (&[write], Connection::Consul(_)) = (&op.writes[..], connection) {
             self.begin(write);
             let answer = connection.call(op.method, op.message, keeps).await?;
             if answer.message != "true" {
@@ -140,10 +141,15 @@ impl Ledger {
             return Ok(answer.bytes);
         }
         let answer = connection.call(op.method, op.message, keeps).await?;
-        if let Some(write) = op.write
-            && let Some(revision) = revision(op.method, answer.message)?
-        {
-            self.note(write, revision);
+        let revision = match connection {
+            _ if !keeps => None,
+            Connection::Ranged(_) => ranged::revision(answer.message)?,
+            _ => revision(op.method, answer.message)?,
+        };
+        if let Some(revision) = revision {
+            for write in op.writes {
+                self.note(write, revision);
+            }
         }
         Ok(answer.bytes)
     }
@@ -190,7 +196,9 @@ impl Ledger {
         if written.is_empty() {
             return Ok(checked);
         }
-        let batch = (BYTES_PER_REQUEST / args.val_size.max(1)).clamp(1, KEYS_PER_REQUEST);
+        // A hashed keyspace counts two more bytes for each key.
+        let batch =
+            (BYTES_PER_REQUEST / (args.key_size + args.val_size + 2)).clamp(1, KEYS_PER_REQUEST);
         let text = KeyText::new(args);
         let left = Arc::new(Mutex::new(written));
         let found = Arc::new(Mutex::new(checked));
@@ -247,7 +255,7 @@ fn is_passing(status: &Status) -> bool {
 }
 
 /// The revision at which a write was done, from its answer; none if the transaction did not write.
-pub(super) fn revision(method: Method, message: Bytes) -> Result<Option<i64>, Status> {
+fn revision(method: Method, message: Bytes) -> Result<Option<i64>, Status> {
     let wrong = |error| Status::internal(format!("an answer that is none: {error}"));
     let (header, wrote) = if method == Method::Txn {
         let answer = TxnResponse::decode(message).map_err(wrong)?;
@@ -267,6 +275,7 @@ async fn read(
 ) -> Result<Vec<Option<KeyValue>>, Status> {
     match connection {
         Connection::Etcd(connection) => read_together(connection, text, keys).await,
+        Connection::Ranged(connection) => read_ranged(connection, text, keys).await,
         Connection::Consul(connection) => {
             let mut found = Vec::with_capacity(keys.len());
             for (number, _) in keys {
@@ -281,6 +290,33 @@ async fn read(
             Ok(found)
         }
     }
+}
+
+/// Reads keys of a ranged keyspace, whose answers do not say when a value was written. Another value counts as newer if the
+/// acknowledged one was there just after its timestamp.
+async fn read_ranged(
+    connection: &ranged::Connection,
+    text: &KeyText,
+    keys: &[(u64, Entry)],
+) -> Result<Vec<Option<KeyValue>>, Status> {
+    let names = keys.iter().map(|(number, _)| text.key(*number)).collect();
+    let mut found = Vec::with_capacity(keys.len());
+    for ((number, entry), value) in keys.iter().zip(connection.values(names, 0).await?) {
+        let is_own =
+            |value: &Option<Bytes>| value.as_deref().map(crc32fast::hash) == Some(entry.crc);
+        let mut mod_revision = entry.revision;
+        if !is_own(&value) {
+            let after = entry.revision.cast_unsigned() + 1;
+            let then = connection.values(vec![text.key(*number)], after).await?;
+            mod_revision += i64::from(is_own(&then[0]));
+        }
+        found.push(value.map(|value| KeyValue {
+            value,
+            mod_revision,
+            ..KeyValue::default()
+        }));
+    }
+    Ok(found)
 }
 
 /// Reads keys in one transaction.

@@ -114,7 +114,7 @@ pub(super) fn run_round(
         for (number, due) in receivers.into_iter().enumerate() {
             let source = Source::new(
                 args,
-                target.api,
+                target.api.clone(),
                 shared.clone(),
                 seed ^ ((number as u64 + 1) << 32),
             );
@@ -228,14 +228,14 @@ impl Worker {
         let runtime = runtime()?;
         let part = |total| share(total, threads, number);
         let conns = match target.api {
-            Api::Etcd => args.conns,
+            Api::Etcd | Api::Ranged(_) => args.conns,
             // Each has one request at a time.
             Api::Consul => args.conns.max(args.clients),
         };
         let (connections, watchers, followers, compacts) = runtime.block_on(async {
             let connections = target.connect(part(conns)).await?;
             let (mut watchers, mut followers) = (Watchers::default(), Followers::default());
-            match (args.kind, target.api) {
+            match (args.kind, &target.api) {
                 (Kind::Watch, Api::Etcd) => {
                     let conns = part(args.watch_conns);
                     watchers = Watchers::open(args, target, part(args.watchers), conns).await?;

@@ -3,7 +3,7 @@
 //!
 //! `workload` makes requests, `load` sends them to a `target` by `client` or `http1` and takes the time, `collect` gathers what was
 //! `recorded`, `report`, `compare`, `hdr` and `html` turn it into figures. `ledger` knows what was acknowledged, and reads it back.
-//! `waiters` and `checks` measure what only Consul's API has.
+//! `waiters` and `checks` measure what only Consul's API has; `ranged` has the requests to a ranged keyspace.
 //! It deliberately does not start or stop servers: whoever measures decides how those run.
 
 mod args;
@@ -24,6 +24,7 @@ mod load;
 mod machine;
 mod parked;
 mod procs;
+mod ranged;
 mod recorded;
 mod report;
 mod run;

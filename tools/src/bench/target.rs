@@ -1,5 +1,6 @@
-//! The servers of a run, and the two protocols that they are loaded by: etcd's, or Consul's where an endpoint says so.
+//! The servers of a run, and the protocols that they are loaded by: etcd's, or Consul's or that of ranged keyspaces where an endpoint says so.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,18 +10,46 @@ use tonic::transport::{Channel, Endpoint};
 
 use super::args::LoadArgs;
 use super::client::{self, Answer, CONNECT_TIMEOUT, Method, unreachable};
-use super::http1;
+use super::{http1, ranged};
 use crate::failure::{Failure, chain};
 use crate::user::{Token, User, log_in};
 
 /// An endpoint that begins so is asked by Consul's API.
 pub(super) const CONSUL: &str = "consul+";
+/// An endpoint that begins so ends in the name of a ranged keyspace.
+pub(super) const RANGED: &str = "ranged+";
 
 /// What a server is asked by.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Api {
     Etcd,
     Consul,
+    /// With the name of the keyspace.
+    Ranged(Arc<str>),
+}
+
+/// The protocol and the URL of an endpoint.
+fn parse(endpoint: &str) -> Result<(Api, String), Failure> {
+    let (api, address) = if let Some(address) = endpoint.strip_prefix(CONSUL) {
+        (Api::Consul, address)
+    } else if let Some(rest) = endpoint.strip_prefix(RANGED) {
+        let parts = rest.rsplit_once('/');
+        let parts = parts.filter(|(address, name)| !address.ends_with('/') && !name.is_empty());
+        let (address, name) = parts.ok_or_else(|| {
+            Failure::Usage(format!(
+                "{endpoint}: name the keyspace, as in {RANGED}http://127.0.0.1:2379/bank"
+            ))
+        })?;
+        (Api::Ranged(name.into()), address)
+    } else {
+        (Api::Etcd, endpoint)
+    };
+    let scheme = if address.contains("://") {
+        ""
+    } else {
+        "http://"
+    };
+    Ok((api, format!("{scheme}{address}")))
 }
 
 /// A server: one endpoint, or several members of a cluster.
@@ -56,25 +85,18 @@ impl Target {
         args: &LoadArgs,
         user: Option<&User>,
     ) -> Result<Self, Failure> {
-        let all = || endpoints.split(',');
-        let api = match all().filter(|one| one.starts_with(CONSUL)).count() {
-            0 => Api::Etcd,
-            some if some == all().count() => Api::Consul,
-            _ => {
-                return Err(Failure::Usage(format!(
-                    "{endpoints}: either all endpoints of a server begin with {CONSUL}, or none"
-                )));
-            }
-        };
-        let url = |endpoint: &str| {
-            let endpoint = endpoint.strip_prefix(CONSUL).unwrap_or(endpoint);
-            if endpoint.contains("://") {
-                endpoint.to_owned()
-            } else {
-                format!("http://{endpoint}")
-            }
-        };
-        let urls: Vec<String> = all().map(url).collect();
+        let all = endpoints.split(',').map(parse);
+        let (apis, urls): (Vec<_>, Vec<_>) = all.collect::<Result<_, _>>()?;
+        let api = apis[0].clone();
+        if apis.iter().any(|other| *other != api) {
+            let alike = match apis.contains(&Api::Consul) {
+                true => format!("begin with {CONSUL}"),
+                false => "name the same ranged keyspace".to_owned(),
+            };
+            return Err(Failure::Usage(format!(
+                "{endpoints}: either all endpoints of a server {alike}, or none"
+            )));
+        }
         if api == Api::Consul {
             for url in &urls {
                 http1::address(url)?;
@@ -154,28 +176,33 @@ impl Target {
     }
 
     async fn token(&self) -> Result<Token, Failure> {
-        Ok(match (self.api, &self.user) {
-            (Api::Etcd, Some(_)) => self.channel().await?.1,
+        Ok(match (&self.api, &self.user) {
+            (Api::Etcd | Api::Ranged(_), Some(_)) => self.channel().await?.1,
             _ => Token::default(),
         })
     }
 
     async fn connect_to(&self, url: &str, token: &Token) -> Result<Connection, Failure> {
-        Ok(match self.api {
+        Ok(match &self.api {
             Api::Etcd => {
                 let connection = client::Connection::open(url, token, self.tls.as_ref()).await?;
                 Connection::Etcd(connection)
             }
+            Api::Ranged(keyspace) => Connection::Ranged(ranged::Connection {
+                grpc: client::Connection::open(url, token, self.tls.as_ref()).await?,
+                keyspace: Arc::clone(keyspace),
+            }),
             Api::Consul => Connection::Consul(http1::Connection::open(url).await?),
         })
     }
 }
 
-/// A connection of either protocol; clones share it.
+/// A connection of any protocol; clones share it.
 #[derive(Clone)]
 pub(super) enum Connection {
     Etcd(client::Connection),
     Consul(http1::Connection),
+    Ranged(ranged::Connection),
 }
 
 impl Connection {
@@ -188,6 +215,7 @@ impl Connection {
     ) -> Result<Answer, Status> {
         match self {
             Self::Etcd(connection) => connection.call(method, message, keeps).await,
+            Self::Ranged(connection) => connection.call(method, message, keeps).await,
             Self::Consul(connection) => {
                 let page = connection.ask(&message, keeps).await?;
                 Ok(Answer {

@@ -14,9 +14,9 @@ use rand::{Rng, RngExt, SeedableRng};
 
 use super::args::{Kind, LoadArgs, STAMP_BYTES};
 use super::client::{Method, framed};
-use super::http1;
 use super::keys::{Chooser, KeyText};
 use super::target::Api;
+use super::{http1, ranged};
 
 /// Values are slices of one random pool, so that making one costs little and none resembles another.
 const POOL_BYTES: usize = 4 << 20;
@@ -30,9 +30,20 @@ pub(super) struct Op {
     pub(super) method: Method,
     pub(super) message: Bytes,
     /// What it writes, if it is acknowledged.
-    pub(super) write: Option<Write>,
+    pub(super) writes: Vec<Write>,
     /// The lease that it grants.
     pub(super) grants: Option<i64>,
+}
+
+impl Op {
+    fn new(method: Method, message: Bytes, writes: Vec<Write>) -> Self {
+        Self {
+            method,
+            message,
+            writes,
+            grants: None,
+        }
+    }
 }
 
 /// A write, as it can be found again.
@@ -94,6 +105,8 @@ pub(super) struct Source {
     limit: i64,
     is_stream: bool,
     read_percent: u8,
+    puts: Option<u64>,
+    key_space: u64,
 }
 
 impl Source {
@@ -110,6 +123,8 @@ impl Source {
             limit: args.limit,
             is_stream: args.stream,
             read_percent: args.read_percent,
+            puts: args.puts,
+            key_space: args.key_space,
         }
     }
 
@@ -121,34 +136,39 @@ impl Source {
             Kind::Range => self.range(number),
             Kind::Txn => self.txn(number),
             Kind::Mixed if self.rng.random_range(0..100) < self.read_percent => self.get(number),
-            Kind::Put | Kind::Mixed => self.put(number, None),
+            Kind::Put | Kind::Mixed => match self.puts {
+                Some(puts) => {
+                    let apart = self.key_space / puts;
+                    self.put_all((0..puts).map(|nth| number % apart + nth * apart))
+                }
+                None => self.put(number, None),
+            },
             Kind::Lease => self.lease(),
             Kind::Watch => self.put(number, Some(stamp)),
         }
     }
 
-    /// A transaction that writes the keys numbered `from..to`, to fill a key space quickly.
-    pub(super) fn fill(&mut self, from: u64, to: u64) -> (Bytes, Vec<Write>) {
-        let mut writes = Vec::new();
-        let success = (from..to)
-            .map(|number| {
-                let (key, value, write) = self.pair(number, None);
-                writes.push(write);
-                let put = PutRequest {
-                    key,
-                    value,
-                    ..PutRequest::default()
-                };
-                RequestOp {
-                    request: Some(request_op::Request::RequestPut(put)),
-                }
-            })
-            .collect();
-        let txn = TxnRequest {
-            success,
-            ..TxnRequest::default()
+    /// A transaction that writes the keys of these numbers.
+    pub(super) fn put_all(&mut self, numbers: impl Iterator<Item = u64>) -> Op {
+        let pairs = numbers.map(|number| self.pair(number, None));
+        let (pairs, writes): (Vec<_>, _) = pairs
+            .map(|(key, value, write)| ((key, value), write))
+            .unzip();
+        let put = |(key, value)| RequestOp {
+            request: Some(request_op::Request::RequestPut(PutRequest {
+                key,
+                value,
+                ..PutRequest::default()
+            })),
         };
-        (framed(&txn), writes)
+        let message = match &self.api {
+            Api::Ranged(keyspace) => ranged::request(keyspace, pairs.into_iter().map(ranged::put)),
+            _ => framed(&TxnRequest {
+                success: pairs.into_iter().map(put).collect(),
+                ..TxnRequest::default()
+            }),
+        };
+        Op::new(Method::Txn, message, writes)
     }
 
     /// A key, and a new value for it.
@@ -170,20 +190,16 @@ impl Source {
     /// Writes one key.
     pub(super) fn put(&mut self, number: u64, stamp: Option<u64>) -> Op {
         let (key, value, write) = self.pair(number, stamp);
-        let message = match self.api {
+        let message = match &self.api {
             Api::Etcd => framed(&PutRequest {
                 key,
                 value,
                 ..PutRequest::default()
             }),
+            Api::Ranged(keyspace) => ranged::request(keyspace, [ranged::put((key, value))]),
             Api::Consul => http1::request("PUT", self.text.path(number, ""), &value),
         };
-        Op {
-            method: Method::Put,
-            message,
-            write: Some(write),
-            grants: None,
-        }
+        Op::new(Method::Put, message, vec![write])
     }
 
     fn range_request(&self, key: Bytes) -> RangeRequest {
@@ -195,19 +211,17 @@ impl Source {
     }
 
     fn get(&self, number: u64) -> Op {
-        let message = match self.api {
+        let message = match &self.api {
             Api::Etcd => framed(&self.range_request(self.text.key(number))),
+            Api::Ranged(keyspace) => {
+                ranged::request(keyspace, [ranged::get(self.text.key(number))])
+            }
             Api::Consul => {
                 let query = if self.serializable { "?stale" } else { "" };
                 http1::get(self.text.path(number, query))
             }
         };
-        Op {
-            method: Method::Get,
-            message,
-            write: None,
-            grants: None,
-        }
+        Op::new(Method::Get, message, Vec::new())
     }
 
     fn range(&self, number: u64) -> Op {
@@ -216,6 +230,10 @@ impl Source {
         } else {
             self.text.key(number)
         };
+        if let Api::Ranged(keyspace) = &self.api {
+            let scan = ranged::scan(from, self.text.end(), self.limit);
+            return Op::new(Method::Range, ranged::request(keyspace, [scan]), Vec::new());
+        }
         let range = RangeRequest {
             range_end: self.text.end(),
             limit: self.limit,
@@ -231,6 +249,10 @@ impl Source {
 
     fn txn(&mut self, number: u64) -> Op {
         let (key, value, write) = self.pair(number, None);
+        if let Api::Ranged(keyspace) = &self.api {
+            let both = [ranged::exists(key.clone()), ranged::put((key, value))];
+            return Op::new(Method::Txn, ranged::request(keyspace, both), vec![write]);
+        }
         let put = PutRequest {
             key,
             value,
@@ -253,10 +275,7 @@ impl Source {
                 request: Some(request_op::Request::RequestRange(get)),
             }],
         };
-        Op {
-            write: Some(write),
-            ..read(Method::Txn, &txn)
-        }
+        Op::new(Method::Txn, framed(&txn), vec![write])
     }
 
     fn lease(&mut self) -> Op {
@@ -282,12 +301,7 @@ impl Source {
 
 /// A request that writes no key.
 fn read(method: Method, message: &impl prost::Message) -> Op {
-    Op {
-        method,
-        message: framed(message),
-        write: None,
-        grants: None,
-    }
+    Op::new(method, framed(message), Vec::new())
 }
 
 fn revoke(id: i64) -> Op {
@@ -312,7 +326,7 @@ mod tests {
         let (mut source, _) = source(Kind::Watch);
         let op = source.next(77);
         let put = PutRequest::decode(op.message.slice(HEAD_BYTES..)).unwrap();
-        let write = op.write.unwrap();
+        let write = op.writes[0];
         assert_eq!(put.key, source.text.key(write.key));
         assert_eq!(crc32fast::hash(&put.value), write.crc);
         assert_eq!(put.value.len(), 256);

@@ -1,0 +1,137 @@
+//! Requests to a ranged keyspace. All are calls of `Execute`, without a request id, as etcd's have none.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kv_server::codec::HEAD_BYTES;
+use kv_server::pb_ranged::{self as pb, operation::Op};
+use prost::Message;
+use tonic::Status;
+
+use super::client::{self, Answer, Method, framed};
+use super::wire::{Field, bytes_of, fields};
+
+/// Numbers of fields in `ranged.proto`: two of `ExecuteResponse`, one of `Result`, two of `Found`.
+const TIMESTAMP: u64 = 2;
+const RESULTS: u64 = 4;
+const FOUND: u64 = 1;
+const PAIRS: u64 = 1;
+const NEXT: u64 = 3;
+
+/// A transaction, ready to send.
+pub(super) fn request(keyspace: &str, operations: impl IntoIterator<Item = Op>) -> Bytes {
+    request_at(keyspace, 0, operations)
+}
+
+fn request_at(keyspace: &str, at: u64, operations: impl IntoIterator<Item = Op>) -> Bytes {
+    let operation = |op| pb::Operation { op: Some(op) };
+    framed(&pb::ExecuteRequest {
+        keyspace: keyspace.to_owned(),
+        at,
+        operations: operations.into_iter().map(operation).collect(),
+        ..pb::ExecuteRequest::default()
+    })
+}
+
+pub(super) fn put((key, value): (Bytes, Bytes)) -> Op {
+    Op::Put(pb::Put { key, value })
+}
+
+pub(super) fn get(key: Bytes) -> Op {
+    Op::Get(pb::Get { key })
+}
+
+pub(super) fn scan(start: Bytes, end: Bytes, limit: i64) -> Op {
+    let limit = u32::try_from(limit).unwrap_or(u32::MAX);
+    Op::Scan(pb::Scan { start, end, limit })
+}
+
+pub(super) fn exists(key: Bytes) -> Op {
+    let (end, is) = (Bytes::new(), Some(pb::check::Is::Present(true)));
+    Op::Check(pb::Check { key, end, is })
+}
+
+fn decode(message: Bytes) -> Result<pb::ExecuteResponse, Status> {
+    let wrong = |error| Status::internal(format!("an answer that is none: {error}"));
+    pb::ExecuteResponse::decode(message).map_err(wrong)
+}
+
+/// The timestamp of a write, which orders it as a revision does; none if a check failed.
+pub(super) fn revision(message: Bytes) -> Result<Option<i64>, Status> {
+    let answer = decode(message)?;
+    let wrote = answer.status() == pb::execute_response::Status::Committed;
+    Ok(wrote.then_some(answer.timestamp.cast_signed()))
+}
+
+/// A connection to one keyspace; clones share it.
+#[derive(Clone)]
+pub(super) struct Connection {
+    pub(super) grpc: client::Connection,
+    pub(super) keyspace: Arc<str>,
+}
+
+impl Connection {
+    pub(super) async fn call(
+        &self,
+        method: Method,
+        message: Bytes,
+        keeps: bool,
+    ) -> Result<Answer, Status> {
+        match method {
+            Method::Range => self.scan(message).await,
+            _ => self.grpc.call(Method::Execute, message, keeps).await,
+        }
+    }
+
+    /// Reads all pages of a scan as of one moment, so that it counts as much as a Range of etcd. Keys are counted, not decoded.
+    async fn scan(&self, mut message: Bytes) -> Result<Answer, Status> {
+        let asked = pb::ExecuteRequest::decode(message.slice(HEAD_BYTES..));
+        let Some(Op::Scan(mut scan)) = asked.ok().and_then(|mut asked| asked.operations.pop()?.op)
+        else {
+            unreachable!("the workload sends a scan as a range");
+        };
+        let mut whole = Answer::default();
+        loop {
+            let page = self.grpc.call(Method::Execute, message, true).await?;
+            whole.bytes += page.bytes;
+            let found = bytes_of(&page.message, RESULTS).and_then(|result| bytes_of(result, FOUND));
+            let at = fields(&page.message).find(|(number, _)| *number == TIMESTAMP);
+            let (Some(found), Some((_, Field::Number(at)))) = (found, at) else {
+                return Err(Status::internal("a scan was answered without a page"));
+            };
+            let Some(next) = bytes_of(found, NEXT) else {
+                return Ok(whole);
+            };
+            if scan.limit > 0 {
+                let pairs = fields(found).filter(|(number, _)| *number == PAIRS).count();
+                if pairs >= scan.limit as usize {
+                    return Ok(whole);
+                }
+                scan.limit -= pairs as u32;
+            }
+            scan.start = Bytes::copy_from_slice(next);
+            message = request_at(&self.keyspace, at, [Op::Scan(scan.clone())]);
+        }
+    }
+
+    /// The values of keys just before a timestamp; 0 is now.
+    pub(super) async fn values(
+        &self,
+        keys: Vec<Bytes>,
+        at: u64,
+    ) -> Result<Vec<Option<Bytes>>, Status> {
+        let count = keys.len();
+        let request = request_at(&self.keyspace, at, keys.into_iter().map(get));
+        let answer = decode(self.call(Method::Get, request, true).await?.message)?;
+        if answer.results.len() != count {
+            return Err(Status::internal(
+                "an answer with fewer keys than were asked for",
+            ));
+        }
+        let value = |result: pb::Result| match result.is? {
+            pb::result::Is::Found(mut found) => Some(found.pairs.pop()?.value),
+            _ => None,
+        };
+        Ok(answer.results.into_iter().map(value).collect())
+    }
+}

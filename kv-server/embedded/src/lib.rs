@@ -24,7 +24,7 @@
 //!
 //! [`Db`] has all calls. Each write is on disk when it returns, and threads that write at the same time share the wait for it;
 //! [`Db::submit`] does not wait. Reads see all writes that returned. [`Db::watch`] tells of changes, [`Db::at`] reads the past, and
-//! [`Db::lease`] lets keys end by themselves.
+//! [`Db::lease`] lets keys end by themselves. [`Db::ranged`] opens a keyspace whose keys are spread over several Raft groups.
 //!
 //! The directory is that of a Flotilla server: `flotilla server --data-dir app.data` serves the same keys to clients of etcd, when
 //! this program does not have it open.
@@ -46,6 +46,7 @@ mod keyspaces;
 mod lease;
 mod options;
 mod pending;
+mod ranged;
 #[cfg(feature = "serve")]
 mod serve;
 mod shared;
@@ -68,6 +69,7 @@ pub use keys::{KeyRange, Keys, prefix};
 pub use lease::Lease;
 pub use options::{Keep, Options};
 pub use pending::Pending;
+pub use ranged::{Page, Ranged, RangedTxn, Savepoint, Spread};
 #[cfg(feature = "serve")]
 pub use serve::Server;
 pub use snapshot::{Entries, Snapshot};

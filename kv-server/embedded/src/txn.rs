@@ -17,6 +17,7 @@ use crate::batch::{Batch, operations};
 use crate::entry::Entry;
 use crate::keys::{KeyRange, Keys};
 use crate::lease::Lease;
+use crate::shared::Turns;
 use crate::snapshot::{Entries, Snapshot};
 use crate::{Db, Error, ErrorKind, Result};
 
@@ -45,19 +46,11 @@ impl Db {
     /// # Errors
     /// Those of `run`, and as for [`Txn::commit`]; [`ErrorKind::Conflict`] after 16 tries.
     pub fn transact<T>(&self, mut run: impl FnMut(&mut Txn) -> Result<T>) -> Result<T> {
-        let mut turn = None;
-        for _ in 0..TRIES {
+        until_committed(&self.shared().turns, || {
             let mut txn = self.begin()?;
             let value = run(&mut txn)?;
-            match txn.commit() {
-                Ok(_) => return Ok(value),
-                Err(error) if error.kind() == ErrorKind::Conflict => {}
-                Err(error) => return Err(error),
-            }
-            // Those that met a conflict take turns, so that they do not meet each other again.
-            turn = turn.or_else(|| self.shared().turns.take());
-        }
-        Err(conflict())
+            Ok(txn.commit().map(|_| value))
+        })
     }
 
     /// Begins a transaction that the caller commits. [`Db::transact`] tries again by itself.
@@ -74,7 +67,24 @@ impl Db {
     }
 }
 
-fn conflict() -> Error {
+/// Tries a transaction until its commit, the inner result of `attempt`, meets no conflict.
+pub(crate) fn until_committed<T>(
+    turns: &Turns,
+    mut attempt: impl FnMut() -> Result<Result<T>>,
+) -> Result<T> {
+    let mut turn = None;
+    for _ in 0..TRIES {
+        match attempt()? {
+            Err(error) if error.kind() == ErrorKind::Conflict => {}
+            ended => return ended,
+        }
+        // Transactions that met a conflict take turns, so that they do not meet each other again.
+        turn = turn.or_else(|| turns.take());
+    }
+    Err(conflict())
+}
+
+pub(crate) fn conflict() -> Error {
     let text = "something that the transaction read was changed meanwhile; run it again";
     Error::new(ErrorKind::Conflict, text)
 }

@@ -5,13 +5,18 @@
 )]
 
 mod alone;
+mod bench;
+mod client;
+mod history;
 mod levels;
+mod library;
 mod manual;
+mod relay;
+mod teller;
 mod transfers;
 
 use flotilla_tests::cluster::Client;
 use kv_server::pb_ranged as pb;
-use pb::check::Is;
 use pb::operation::Op;
 use pb::ranged_client::RangedClient;
 use pb::result::Is as Told;
@@ -65,15 +70,6 @@ fn put(key: &str, value: impl ToString) -> Op {
     Op::Put(pb::Put { key, value })
 }
 
-/// Holds as long as a key is as it was found.
-fn unchanged(key: &str, found: &pb::Found) -> Op {
-    Op::Check(pb::Check {
-        key: key.to_owned().into(),
-        is: Some(Is::Digest(found.digest.clone())),
-        ..pb::Check::default()
-    })
-}
-
 /// What the reads of a request found.
 fn found(answer: &pb::ExecuteResponse) -> Vec<pb::Found> {
     let results = answer.results.iter();
@@ -84,12 +80,9 @@ fn found(answer: &pb::ExecuteResponse) -> Vec<pb::Found> {
     found.collect()
 }
 
-/// The number that a key has; 0 if it is absent.
-fn number(found: &pb::Found) -> u64 {
-    let value = found.pairs.first().map(|pair| pair.value.to_vec());
-    value.map_or(0, |value| {
-        String::from_utf8(value).unwrap().parse().unwrap()
-    })
+/// The number in a value; 0 for an absent key.
+fn number(value: Option<&[u8]>) -> u64 {
+    value.map_or(0, |value| str::from_utf8(value).unwrap().parse().unwrap())
 }
 
 fn reason(status: &Status) -> &str {

@@ -1,110 +1,258 @@
-//! Transfers between accounts in several ranges while members are killed: the sum never changes, and each request takes effect once.
+//! A bank over 16 ranges while members are killed, paused and cut off, ranges split, and leaders change. The sum never changes, each request
+//! takes effect once, and the history is strictly serializable.
+//!
+//! Variables: `FLOTILLA_BANK_SECONDS` (60), `FLOTILLA_BANK_MEMBERS` (3), `FLOTILLA_BANK_CLIENTS` (6), and `FLOTILLA_BANK_SEED`, which
+//! repeats the choices of a run but not its timing.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-use flotilla_tests::cluster::{Client, Cluster};
-use flotilla_tests::process::PATIENCE;
-use kv_server::pb_ranged as pb;
-use pb::operation::Op;
-use pb::ranged_client::RangedClient;
+use flotilla_client::{Client, ErrorKind, pb};
+use flotilla_tests::cluster::{Cluster, Fault};
+use pb::change_request::Change;
 use rand::rngs::StdRng;
+use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
+use tokio::time::sleep;
 
-use super::{
-    FLOTILLA, KEYSPACE, asked, create_bank, execute, found, get, number, put, reason, unchanged,
-};
+use super::history::{Record, check_by_adya, check_by_timestamps};
+use super::teller::{Counts, OPTIONS, SLOTS, Teller, Work};
+use super::{FLOTILLA, KEYSPACE};
 
-const ACCOUNTS: u64 = 8;
-const BALANCE: u64 = 100;
-const CLIENTS: u64 = 4;
-const KILLS: u64 = 2;
-const RANGES: u32 = 8;
-/// Transfers before the first kill, and between two.
-const TRANSFERS: u64 = 40;
+const RANGES: u64 = 16;
+/// Splits are spread over a run, whatever its length.
+const SPLITS: u32 = 40;
+/// Commits during each fault, and between two.
+const COMMITS: u64 = 30;
+/// A client's rest between transactions, which leaves the processors to other tests.
+const REST: Duration = Duration::from_millis(40);
+const CHANGE_EVERY: Duration = Duration::from_millis(400);
 
-/// Ends the clients, also when a test fails.
-struct Over<'a>(&'a AtomicBool);
+/// Each but the last hits as many members as may be missing.
+#[derive(Clone, Copy, Debug)]
+enum Trouble {
+    Kill,
+    Pause,
+    Partition(Fault),
+    KillAll,
+}
+
+/// The state that all threads of a run share.
+struct Run {
+    seed: u64,
+    length: Duration,
+    urls: Vec<String>,
+    counts: Counts,
+    is_over: AtomicBool,
+}
+
+/// Ends all threads with the first, also when that one fails.
+struct Over<'a>(&'a Run);
 
 impl Drop for Over<'_> {
     fn drop(&mut self) {
-        self.0.store(true, Ordering::SeqCst);
+        self.0.is_over.store(true, Ordering::SeqCst);
     }
 }
 
-/// The member that leads the first range.
-fn leader(cluster: &Cluster) -> usize {
-    let clients: Vec<_> = (0..3).map(|member| cluster.client(member)).collect();
-    let ids = clients.iter().map(|client| {
-        let header = client.status().unwrap().header;
-        header.unwrap().member_id
-    });
-    let ids: Vec<_> = ids.collect();
-    let mut leads = None;
-    cluster.wait("leader of the range", || {
-        let listed = clients[0].run(async |channel| {
-            let keyspace = KEYSPACE.to_owned();
-            let mut client = RangedClient::new(channel);
-            let listed = client.list(pb::ListRequest { keyspace }).await;
-            listed.map(tonic::Response::into_inner)
-        });
-        let leader = listed.map_or(0, |listed| listed.keyspaces[0].ranges[0].leader);
-        leads = ids.iter().position(|id| *id == leader);
-        leads.is_some()
-    });
-    leads.unwrap()
+fn variable(name: &str, default: u64) -> u64 {
+    std::env::var(format!("FLOTILLA_BANK_{name}")).map_or(default, |text| text.parse().unwrap())
 }
 
-/// Moves money, and counts that in a key of its own.
-fn transfer(urls: &[String], name: u64, is_over: &AtomicBool, done: &AtomicU64) {
-    let patience = Duration::from_secs(5);
-    let clients: Vec<_> = urls.iter().map(|url| Client::new(url, patience)).collect();
-    let mut random = StdRng::seed_from_u64(name);
-    let own = format!("count-{name}");
-    let (mut count, mut asks) = (0, 0);
-    while !is_over.load(Ordering::SeqCst) {
-        let from = random.random_range(0..ACCOUNTS);
-        let to = (from + random.random_range(1..ACCOUNTS)) % ACCOUNTS;
-        let keys = [
-            format!("account-{from}"),
-            format!("account-{to}"),
-            own.clone(),
+fn block_on<T>(future: impl Future<Output = T>) -> T {
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    runtime.enable_all().build().unwrap().block_on(future)
+}
+
+async fn ranges(client: &Client) -> Vec<pb::Range> {
+    let listed = client.list(pb::ListRequest::default()).await;
+    let keyspace = listed.unwrap().keyspaces.pop();
+    keyspace.map_or_else(Vec::new, |keyspace| keyspace.ranges)
+}
+
+impl Run {
+    fn is_over(&self) -> bool {
+        self.is_over.load(Ordering::SeqCst)
+    }
+
+    async fn create(&self) {
+        let start = |range| format!("{:02}", range * SLOTS / RANGES).into();
+        let request = pb::CreateRequest {
+            name: KEYSPACE.to_owned(),
+            split_keys: (1..RANGES).map(start).collect(),
+            ..pb::CreateRequest::default()
+        };
+        // At each member, so that all have begun its ranges.
+        for url in &self.urls {
+            Client::new([url], OPTIONS)
+                .unwrap()
+                .create(request.clone())
+                .await
+                .unwrap();
+        }
+    }
+
+    /// One transaction at one member.
+    async fn once(&self, member: usize, work: Work) -> Vec<Record> {
+        let mut teller = Teller::new(0, self.seed, &self.counts);
+        teller.connect(&self.urls[member..=member]);
+        teller.transact(work).await;
+        teller.records
+    }
+
+    async fn serve(&self, name: usize) -> Vec<Record> {
+        let _over = Over(self);
+        let mut teller = Teller::new(name, self.seed, &self.counts);
+        for turn in (0..).take_while(|_| !self.is_over()) {
+            if turn % 20 == 0 {
+                teller.connect(&self.urls);
+            }
+            teller.do_any().await;
+            sleep(REST).await;
+        }
+        teller.records
+    }
+
+    /// Splits ranges and hands their lead on, also during faults. Returns how many of each were confirmed.
+    async fn change_ranges(&self) -> (u32, u32) {
+        let _over = Over(self);
+        let mut random = StdRng::seed_from_u64(!self.seed);
+        let once = flotilla_client::Options {
+            patience: Duration::ZERO,
+            ..OPTIONS
+        };
+        let [client, hasty] =
+            [OPTIONS, once].map(|options| Client::new(&self.urls, options).unwrap());
+        // Between the keys of a slot, and at them.
+        let places = (0..SLOTS)
+            .flat_map(|slot| ["account", "list", "note"].map(|name| format!("{slot:02}/{name}")));
+        let mut places: Vec<_> = places.collect();
+        places.shuffle(&mut random);
+        let (begun, mut confirmed, mut split) = (Instant::now(), Vec::new(), 0);
+        let mut leads = 0;
+        for turn in (0..).take_while(|_| !self.is_over()) {
+            sleep(CHANGE_EVERY).await;
+            let change = if turn % 2 == 0
+                && split < SPLITS
+                && begun.elapsed() > self.length * split / SPLITS
+            {
+                split += 1;
+                Change::Split(places.pop().unwrap().into())
+            } else {
+                let mut ranges = ranges(&client).await;
+                let mut range = ranges.remove(random.random_range(0..ranges.len()));
+                range.replicas.retain(|id| *id != range.leader);
+                let Some(&to) = range.replicas.choose(&mut random) else {
+                    continue;
+                };
+                Change::Lead(pb::Lead {
+                    range: range.number,
+                    to,
+                })
+            };
+            let request = pb::ChangeRequest {
+                keyspace: KEYSPACE.to_owned(),
+                change: Some(change.clone()),
+            };
+            match (hasty.change(request).await, change) {
+                (Ok(_), Change::Split(key)) => confirmed.push(key),
+                (Ok(_), _) => leads += 1,
+                (Err(error), change) => assert!(
+                    matches!(
+                        error.kind(),
+                        ErrorKind::Unavailable
+                            | ErrorKind::OutcomeUnknown
+                            | ErrorKind::NotReady
+                            | ErrorKind::Unsupported
+                    ),
+                    "{change:?}: {error:?}"
+                ),
+            }
+        }
+        let ranges = ranges(&client).await;
+        assert!(
+            ranges.windows(2).all(|pair| pair[0].end == pair[1].start),
+            "{ranges:?}"
+        );
+        for key in &confirmed {
+            assert!(
+                ranges.iter().any(|range| range.start == key),
+                "the split at {key:?} is lost"
+            );
+        }
+        (confirmed.len().try_into().unwrap(), leads)
+    }
+
+    /// Waits for further commits. The deadline is for each of them, so that a slow machine is no failure.
+    fn progress(&self, cluster: &Cluster, when: &str) {
+        let commits = || self.counts.commits.load(Ordering::SeqCst);
+        let before = commits();
+        for more in 1..=COMMITS {
+            cluster.wait(&format!("commit {when}"), || {
+                commits() >= before + more || self.is_over()
+            });
+        }
+    }
+
+    /// Makes each kind of trouble at least once. Returns how many there were.
+    fn make_trouble(&self, cluster: &mut Cluster) -> usize {
+        let _over = Over(self);
+        let mut random = StdRng::seed_from_u64(self.seed);
+        let mut troubles = [
+            Trouble::Kill,
+            Trouble::Kill,
+            Trouble::Pause,
+            Trouble::Partition(Fault::Cut),
+            Trouble::Partition(Fault::Hold),
+            Trouble::KillAll,
         ];
-        let reads = asked([get(&keys[0]), get(&keys[1]), get(&keys[2])]);
-        let Ok(read) = execute(&clients[asks % 3], reads) else {
-            asks += 1;
-            continue;
-        };
-        let seen = found(&read);
-        let now: Vec<_> = seen.iter().map(number).collect();
-        assert_eq!(now[2], count, "what was acknowledged took effect once");
-        let money = random.random_range(0..=now[0]);
-        let request = pb::ExecuteRequest {
-            request_id: random.random::<[u8; 16]>().to_vec().into(),
-            since: read.timestamp,
-            ..asked([
-                unchanged(&keys[0], &seen[0]),
-                unchanged(&keys[1], &seen[1]),
-                put(&keys[0], now[0] - money),
-                put(&keys[1], now[1] + money),
-                put(&keys[2], now[2] + 1),
-            ])
-        };
-        let begun = Instant::now();
-        loop {
-            match execute(&clients[asks % 3], request.clone()) {
-                Ok(_) => {
-                    count += 1;
-                    done.fetch_add(1, Ordering::SeqCst);
-                    break;
-                }
-                Err(refused) if reason(&refused) == "CONFLICT" => break,
-                // It may have taken effect: the same again, at another member.
-                Err(error) => {
-                    asks += 1;
-                    assert!(begun.elapsed() < 2 * PATIENCE, "{error}");
+        let mut members: Vec<_> = (0..self.urls.len()).collect();
+        let ids: Vec<_> = members.iter().map(|member| cluster.id(*member)).collect();
+        let (begun, mut made) = (Instant::now(), 0);
+        while !self.is_over() && (made < troubles.len() || begun.elapsed() < self.length) {
+            if made % troubles.len() == 0 {
+                troubles.shuffle(&mut random);
+            }
+            // The leader of some range is among the victims.
+            let ranges =
+                block_on(async { ranges(&Client::new(&self.urls, OPTIONS).unwrap()).await });
+            let leader = ranges.choose(&mut random).unwrap().leader;
+            members.shuffle(&mut random);
+            members.sort_by_key(|member| ids[*member] != leader);
+            let trouble = troubles[made % troubles.len()];
+            let (few, most) = members.split_at((members.len() - 1) / 2);
+            eprintln!("{:.1?}: {trouble:?} of {few:?}", begun.elapsed());
+            set(cluster, trouble, few, most, true);
+            self.progress(cluster, &format!("during {trouble:?}"));
+            set(cluster, trouble, few, most, false);
+            self.progress(cluster, &format!("after {trouble:?}"));
+            made += 1;
+        }
+        made
+    }
+}
+
+/// Begins or ends a trouble.
+fn set(cluster: &mut Cluster, trouble: Trouble, few: &[usize], most: &[usize], is_on: bool) {
+    match trouble {
+        Trouble::Kill | Trouble::KillAll if !is_on => cluster.start_all(),
+        Trouble::Kill => few.iter().for_each(|member| cluster.kill(*member)),
+        Trouble::KillAll => {
+            few.iter()
+                .chain(most)
+                .for_each(|member| cluster.kill(*member));
+            // A bare majority has to know all that was acknowledged.
+            most.iter().for_each(|member| cluster.spawn(*member));
+        }
+        Trouble::Pause => few
+            .iter()
+            .for_each(|member| cluster.server(*member).pause(is_on)),
+        Trouble::Partition(fault) => {
+            for &one in few {
+                for &other in most {
+                    cluster.net.set(one, other, is_on.then_some(fault));
+                    cluster.net.set(other, one, is_on.then_some(fault));
                 }
             }
         }
@@ -112,50 +260,46 @@ fn transfer(urls: &[String], name: u64, is_over: &AtomicBool, done: &AtomicU64) 
 }
 
 #[test]
-fn transfers_take_effect_once_while_leaders_are_killed() {
+fn bank_under_faults_is_strictly_serializable() {
+    let [members, clients] = [variable("MEMBERS", 3), variable("CLIENTS", 6)]
+        .map(|count| usize::try_from(count).unwrap());
     let flags = ["--heartbeat-interval", "50", "--election-timeout", "400"];
-    let mut cluster = Cluster::start(FLOTILLA, 3, &flags);
-    let client = cluster.client(0);
-    create_bank(&client, RANGES);
-    let opened: Vec<Op> = (0..ACCOUNTS)
-        .map(|account| put(&format!("account-{account}"), BALANCE))
-        .collect();
-    let opened: [Op; ACCOUNTS as usize] = opened.try_into().unwrap();
-    execute(&client, asked(opened)).unwrap();
-    let (is_over, done, urls) = (AtomicBool::new(false), AtomicU64::new(0), cluster.urls());
+    let mut cluster = Cluster::start(FLOTILLA, members, &flags);
+    let run = &Run {
+        seed: variable("SEED", rand::random()),
+        length: Duration::from_secs(variable("SECONDS", 60)),
+        urls: cluster.urls(),
+        counts: Counts::default(),
+        is_over: AtomicBool::new(false),
+    };
+    println!(
+        "FLOTILLA_BANK_SEED={} FLOTILLA_BANK_MEMBERS={members} cargo test -p flotilla --test suite bank_under_faults",
+        run.seed
+    );
+    block_on(run.create());
+    let mut records = block_on(run.once(0, Work::Open));
     thread::scope(|scope| {
-        let _over = Over(&is_over);
-        for name in 0..CLIENTS {
-            let (urls, is_over, done) = (&urls, &is_over, &done);
-            scope.spawn(move || transfer(urls, name, is_over, done));
+        let teller = |name| scope.spawn(move || block_on(run.serve(name)));
+        let tellers: Vec<_> = (1..=clients).map(teller).collect();
+        let changes = scope.spawn(|| block_on(run.change_ranges()));
+        let faults = run.make_trouble(&mut cluster);
+        let logs = || cluster.logs().join("\n---\n");
+        for teller in tellers {
+            records.extend(teller.join().unwrap_or_else(|_| panic!("{}", logs())));
         }
-        for _ in 0..KILLS {
-            let wanted = done.load(Ordering::SeqCst) + TRANSFERS;
-            cluster.wait("transfers", || done.load(Ordering::SeqCst) >= wanted);
-            let killed = leader(&cluster);
-            cluster.kill(killed);
-            let wanted = done.load(Ordering::SeqCst) + TRANSFERS;
-            cluster.wait("transfers without it", || {
-                done.load(Ordering::SeqCst) >= wanted
-            });
-            cluster.start_all();
-        }
+        let (splits, leads) = changes.join().unwrap_or_else(|_| panic!("{}", logs()));
+        println!("{splits} splits, {leads} leaders chosen");
+        println!(
+            "{faults} faults, {} transactions, {:?}",
+            records.len(),
+            run.counts
+        );
     });
-    for member in 0..3 {
-        let all = Op::Scan(pb::Scan {
-            start: Bytes::new(),
-            end: Bytes::new(),
-            limit: 0,
-        });
-        let read = execute(&cluster.client(member), asked([all])).unwrap();
-        let pairs = &found(&read)[0].pairs;
-        let accounts = pairs
-            .iter()
-            .filter(|pair| pair.key.starts_with(b"account-"));
-        let balances = accounts.map(|pair| {
-            let text = String::from_utf8(pair.value.to_vec()).unwrap();
-            text.parse::<u64>().unwrap()
-        });
-        assert_eq!(balances.sum::<u64>(), ACCOUNTS * BALANCE);
+    for member in 0..members {
+        records.extend(block_on(run.once(member, Work::Audit)));
     }
+    assert_eq!(
+        [check_by_timestamps(&records), check_by_adya(&records)],
+        [Ok(()), Ok(())]
+    );
 }

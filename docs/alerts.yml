@@ -30,7 +30,7 @@ groups:
           severity: critical
         annotations:
           summary: A keyspace has no leader
-          description: "a keyspace has no leader. `flotilla status` says more, and what to do."
+          description: "a keyspace or a range has no leader. `flotilla status` says more, and what to do."
       - alert: FlotillaLeaderChanges
         expr: max without (instance) (flotilla_alert_active{alert="leader-changes", level="warning"}) > 0
         labels:

@@ -19,9 +19,12 @@ use crate::roster::Roster;
 use flotilla_keyspace::Cluster as _;
 use flotilla_keyspace::durations::Durations;
 use flotilla_keyspace::mvcc::KvStateMachine;
+use flotilla_keyspace::mvcc::range::{FIRST_RANGE, MAP_GROUP};
 
 /// What a leader says of others counts for so long.
 const TOLD_FOR: Duration = Duration::from_secs(5);
+/// Ranges without a leader that get an alert each: thousands can lose theirs together.
+const LEADERLESS_MAX: usize = 4;
 
 /// How long things take, as those that do them tell.
 #[derive(Default)]
@@ -159,10 +162,13 @@ impl Known {
                 snapshots_failed: other.snapshots_failed,
             }
         });
+        let members: Vec<_> = members.collect();
+        drop(heard);
         Sample {
             me: context.member,
             election: Duration::from_millis(context.config.election_ms),
-            members: members.collect(),
+            leaderless_ranges: self.leaderless_ranges(&members),
+            members,
             keyspaces,
             syncs: self.counters.syncs.read(),
             flushes: self.counters.flushes.read(),
@@ -175,6 +181,19 @@ impl Known {
                 .map(|figures| figures())
                 .unwrap_or_default(),
         }
+    }
+
+    /// The map counts as range 0. A member that is not a voter of a range yet may not have heard of its leader.
+    fn leaderless_ranges(&self, members: &[MemberSample]) -> Vec<GroupId> {
+        let (handle, me) = (&self.sources.handle, self.sources.context.member);
+        let answers = |id| members.iter().any(|one| one.id == id && !one.is_silent(me));
+        let groups = handle.groups().into_iter();
+        let ranges = groups.filter(|group| *group == MAP_GROUP || *group >= FIRST_RANGE);
+        let leaderless = ranges.filter(|range| {
+            let status = handle.status(*range).unwrap_or_default();
+            status.voters.contains(&me) && !status.leader.is_some_and(answers)
+        });
+        leaderless.take(LEADERLESS_MAX).collect()
     }
 
     fn keyspace(&self, name: &str, parts: &Parts) -> KeyspaceSample {

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use flotilla_keyspace::mvcc::range::MAP_GROUP;
+
 use super::judge::Memory;
 use super::sample::{CallFigures, Moment, Sample};
 use super::sentences::{bytes, count, listed, spell};
@@ -112,10 +114,18 @@ pub(super) fn leaderless(look: &Look<'_>) -> Vec<Measured> {
             .member(id)
             .is_some_and(|one| !one.is_silent(sample.me))
     };
-    let keyspaces = sample.keyspaces.iter();
-    keyspaces
-        .map(|keyspace| Measured::is(&keyspace.name, !keyspace.leader.is_some_and(leads), ""))
-        .collect()
+    let keyspaces = sample.keyspaces.iter().map(|one| {
+        let is_so = !one.leader.is_some_and(leads);
+        Measured::is(&one.name, is_so, format!("the keyspace {}", one.name))
+    });
+    let ranges = sample.leaderless_ranges.iter().map(|range| {
+        let name = match *range == MAP_GROUP {
+            true => "the map of ranges".to_owned(),
+            false => format!("range {}", range.0),
+        };
+        Measured::is(&name, true, &name)
+    });
+    keyspaces.chain(ranges).collect()
 }
 
 pub(super) fn leader_changes(look: &Look<'_>) -> Vec<Measured> {

@@ -168,8 +168,12 @@ pub const RULES: &[Rule] = &[
     Rule {
         name: "no-leader",
         title: "A keyspace has no leader",
-        grades: &[critical("a keyspace has no leader", SO, Hold::Elections(3))],
-        what: "the keyspace {subject} has had no leader for {for}",
+        grades: &[critical(
+            "a keyspace or a range has no leader",
+            SO,
+            Hold::Elections(3),
+        )],
+        what: "{detail} has had no leader for {for}",
         effect: "nothing can be written to it, and reads that must be fresh fail",
         advice: "see whether a majority of the members answers, and whether they reach each other",
         command: "flotilla status",

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use flotilla_keyspace::durations::Spread;
-use raft_log::NodeId;
+use raft_log::{GroupId, NodeId};
 
 use super::report::Report;
 
@@ -40,6 +40,8 @@ pub struct Sample {
     pub members: Vec<MemberSample>,
     /// The default keyspace first.
     pub keyspaces: Vec<KeyspaceSample>,
+    /// The first few ranges without a leader that answers, of those in which this member votes.
+    pub leaderless_ranges: Vec<GroupId>,
     /// How long syncs of the log took.
     pub syncs: Spread,
     /// How long flushes of the engine took.

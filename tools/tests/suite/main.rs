@@ -19,6 +19,7 @@ mod keyspaces;
 mod kill_9;
 mod lists;
 mod maintenance;
+mod memory;
 mod ranged;
 mod recipes;
 mod releases;

@@ -17,6 +17,7 @@ use pb::watch_client::WatchClient;
 use pb::{CompactionRequest, DeleteRangeRequest};
 
 use super::{FLOTILLA, Watched, client, put_many, start};
+use crate::memory;
 
 const SECOND: Duration = Duration::from_secs(1);
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -24,7 +25,7 @@ const DAY: Duration = Duration::from_secs(86_400);
 
 #[test]
 fn backup_and_certificate_are_told_of_by_the_clock_of_the_test() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = memory::tempdir().unwrap();
     let authority = Authority::new(dir.path(), "authority");
     let issue = |year| authority.issue_until("server", 1, &["127.0.0.1"], (year, 1, 1));
     let identity = issue(2090);
@@ -102,7 +103,7 @@ fn backup_and_certificate_are_told_of_by_the_clock_of_the_test() {
 #[test]
 fn quota_and_disk_that_fill_are_told_of_until_there_is_room() {
     const QUOTA: u64 = 4 << 20;
-    let dir = tempfile::tempdir().unwrap();
+    let dir = memory::tempdir().unwrap();
     let disk = SmallDisk::mount(200);
     let data = disk
         .as_ref()
@@ -191,7 +192,7 @@ fn give_back(client: &Client) {
 #[test]
 fn space_of_removed_keys_is_told_of_until_it_is_given_back() {
     const BYTES: usize = 1_100_000;
-    let dir = tempfile::tempdir().unwrap();
+    let dir = memory::tempdir().unwrap();
     let setup = Setup::new(FLOTILLA, &dir.path().join("data"));
     let mut watched = Watched::new(start(&setup, 0, |_| Ok(())));
     let mut client = client(&setup);
@@ -212,13 +213,18 @@ fn space_of_removed_keys_is_told_of_until_it_is_given_back() {
     });
     watched.begins("space-unused", |_| sample.clone());
     give_back(&client);
-    watched.ends("space-unused", Watched::sample);
+    watched.ends("space-unused", |watched| {
+        watched.when("space that is given back", |sample| {
+            let keyspace = &sample.keyspaces[0];
+            keyspace.bytes_in_use > keyspace.bytes / 2
+        })
+    });
     watched.server.stop().unwrap();
 }
 
 #[test]
 fn watcher_that_does_not_read_is_told_of_until_it_does() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = memory::tempdir().unwrap();
     let setup = Setup::new(FLOTILLA, &dir.path().join("data"));
     let mut watched = Watched::new(start(&setup, 0, |_| Ok(())));
     let mut client = client(&setup);
@@ -253,7 +259,11 @@ fn watcher_that_does_not_read_is_told_of_until_it_does() {
                 let answer = answers.message().await?;
                 seen += answer.map_or(0, |answer| answer.events.len());
             }
-            watched.ends("watcher-behind", Watched::sample);
+            watched.ends("watcher-behind", |watched| {
+                watched.when("watcher that caught up", |sample| {
+                    sample.figures.watcher_behind < 10_000
+                })
+            });
             Ok(())
         })
         .unwrap();

@@ -7,6 +7,8 @@ use std::time::{Duration, SystemTime};
 use flotilla_tests::cluster::{Cluster, Fault};
 use flotilla_tests::process::SmallDisk;
 use kv_server::node::health::{Judge, Overall, Sample};
+use kv_server::pb_ranged::CreateRequest;
+use kv_server::pb_ranged::ranged_client::RangedClient;
 
 use super::live::member_is_told_of_everywhere;
 use super::{Watched, client, cluster, has_leader, is_well, put_many};
@@ -14,7 +16,7 @@ use super::{Watched, client, cluster, has_leader, is_well, put_many};
 /// One cluster for many rules, because one of its members has to be dead for half a minute by the clock on the wall.
 #[test]
 fn members_that_die_and_come_back_are_told_of_until_all_is_well() {
-    let (mut cluster, mut watched) = cluster(|_| ());
+    let (_dir, mut cluster, mut watched) = cluster(|_| ());
     let killed_at = SystemTime::now();
     cluster.kill(2);
     let told = watched.begins("member-silent", with_two);
@@ -23,8 +25,8 @@ fn members_that_die_and_come_back_are_told_of_until_all_is_well() {
     majority_is_lost(&mut cluster, &mut watched);
     leader_changes(&cluster, &mut watched);
     members_are_far(&cluster, &mut watched);
-    versions_differ(&mut watched);
     member_is_told_of_everywhere(&cluster, 2, killed_at);
+    versions_differ(&mut cluster, &mut watched);
     log_is_repaired(&mut cluster, &mut watched);
     watched.server.stop().unwrap();
 }
@@ -51,10 +53,11 @@ fn majority_is_lost(cluster: &mut Cluster, watched: &mut Watched) {
     let client = client(&cluster.setups[0]);
     // More than one each second between two looks.
     let get_many = || (0..320).filter(|_| client.get_with_leader("key").is_ok());
-    watched.begins("calls-failed", |watched| {
+    let failing = |watched: &Watched| {
         assert_eq!(get_many().count(), 0);
         watched.sample()
-    });
+    };
+    watched.begins("calls-failed", failing);
     // Of five a second in a quarter of an hour, some before the first look. Each waits for seconds.
     let mut counts = [1_600, 4_600].into_iter();
     watched.forget();
@@ -65,25 +68,31 @@ fn majority_is_lost(cluster: &mut Cluster, watched: &mut Watched) {
         }
         watched.sample()
     });
+    // This judge is a new one.
+    watched.begins("calls-failed", failing);
 
     cluster.spawn(1);
-    watched.ends("majority-lost", with_two);
-    watched.ends("no-leader", with_two);
-    watched.ends("proposals-failed", with_two);
     watched.ends("calls-failed", |watched| {
+        with_two(watched);
         get_many().count();
         with_two(watched)
     });
+    watched.ends("majority-lost", with_two);
+    watched.ends("no-leader", with_two);
+    watched.ends("proposals-failed", with_two);
 }
 
 fn leader_changes(cluster: &Cluster, watched: &mut Watched) {
     watched.forget();
     let changes = |sample: &Sample| sample.keyspaces[0].leader_changes;
     let before = changes(&watched.sample());
-    while changes(&watched.sample()) < before + 4 {
-        let leader = cluster.leader_among(&[0, 1]);
-        // Refused while the other one is not ready for it.
-        let _ = cluster.client(leader).move_leader(cluster.id(1 - leader));
+    for count in 1..=4 {
+        cluster.wait("other leader", || {
+            let leader = cluster.leader_among(&[0, 1]);
+            // Refused while the other one is not ready for it.
+            let _ = cluster.client(leader).move_leader(cluster.id(1 - leader));
+            changes(&watched.sample()) >= before + count
+        });
     }
     watched.begins("leader-changes", with_two);
     watched.ends("leader-changes", with_two);
@@ -112,22 +121,30 @@ fn members_are_far(cluster: &Cluster, watched: &mut Watched) {
         known(watched, |all, slow| slow > all / 50)
     });
     cluster.net.set(0, 1, None);
-    watched.ends("members-far", |watched| known(watched, |all, _| all >= 10));
+    // There is one trip a second.
+    watched.ends("members-far", |watched| known(watched, |all, _| all >= 2));
 }
 
-/// An upgrade of this member begins it, and that of the others ends it.
-fn versions_differ(watched: &mut Watched) {
+/// An upgrade of this member begins it, and it ends when the last member of the old version stops.
+fn versions_differ(cluster: &mut Cluster, watched: &mut Watched) {
     watched.forget();
     watched.judge = Judge::new("99.0.0");
     watched.begins("versions-differ", with_two);
-    watched.judge = Judge::new(super::VERSION);
-    watched.ends("versions-differ", with_two);
+    cluster.kill(1);
+    watched.ends("versions-differ", |watched| {
+        watched.when("lost link", |sample| {
+            sample
+                .members
+                .iter()
+                .all(|one| one.id == sample.me || !one.linked)
+        })
+    });
 }
 
 /// Without a majority nobody can give back what a member has lost.
 fn log_is_repaired(cluster: &mut Cluster, watched: &mut Watched) {
     watched.forget();
-    cluster.kill(1);
+    watched.begins("member-silent", Watched::sample);
     watched.when("lost leader", |sample| sample.keyspaces[0].leader.is_none());
     for file in fs::read_dir(cluster.data_dir(2).join("log")).unwrap() {
         let path = file.unwrap().path();
@@ -160,6 +177,41 @@ fn is_reported(sample: &Sample, rule: &str) -> bool {
     alerts.any(|alert| alert.rule == rule)
 }
 
+#[test]
+fn range_without_a_leader_is_told_of_until_it_has_one() {
+    let (_dir, mut cluster, mut watched) = cluster(|_| ());
+    let client = client(&cluster.setups[0]);
+    cluster.wait("ranged keyspace", || {
+        let request = CreateRequest {
+            name: "bank".to_owned(),
+            ..CreateRequest::default()
+        };
+        client
+            .run(async |channel| RangedClient::new(channel).create(request).await)
+            .is_ok()
+    });
+    cluster.kill(1);
+    cluster.kill(2);
+    let told = watched.begins("no-leader", |watched| {
+        watched.when("lost leaders", |sample| sample.leaderless_ranges.len() == 2)
+    });
+    for name in ["the map of ranges", "range 4294967296"] {
+        let text = format!("{name} has had no leader for ");
+        let is_told = told
+            .alerts
+            .iter()
+            .any(|alert| alert.what.starts_with(&text));
+        assert!(is_told, "{:#?}", told.alerts);
+    }
+    cluster.spawn(1);
+    watched.ends("no-leader", |watched| {
+        watched.when("leaders", |sample| {
+            has_leader(sample) && sample.leaderless_ranges.is_empty()
+        })
+    });
+    watched.server.stop().unwrap();
+}
+
 /// A member whose disk is full takes neither entries nor snapshots, and goes on answering.
 #[test]
 fn member_that_cannot_catch_up_is_told_of_until_it_does() {
@@ -167,7 +219,7 @@ fn member_that_cannot_catch_up_is_told_of_until_it_does() {
         println!("skipped: this process may not mount a file system");
         return;
     };
-    let (cluster, mut watched) = cluster(|cluster| {
+    let (_dir, cluster, mut watched) = cluster(|cluster| {
         cluster.setups[2].data_dir = disk.path().join("data");
     });
     let behind = cluster.id(2);

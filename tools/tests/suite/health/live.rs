@@ -64,18 +64,20 @@ pub(super) fn member_is_told_of_everywhere(cluster: &Cluster, gone: usize, kille
     let active = r#"flotilla_alert_active{alert="member-silent",level="warning"} 1"#;
     assert!(metrics.contains(active), "{metrics}");
     let url = cluster.setups[0].url();
-    let text = status(&url, &[]);
-    assert!(
-        text.contains(&format!("{name} has not answered for ")),
-        "{text}"
-    );
-    assert!(text.contains("systemctl status flotilla\n"), "{text}");
+    // On a busy machine an election may come between, which is told of first.
+    cluster.wait("status that names the member, with advice", || {
+        let text = status(&url, &[]);
+        text.contains(&format!("{name} has not answered for "))
+            && text.contains("systemctl status flotilla\n")
+    });
     let events = status(&url, &["--events"]);
     assert!(
         events.contains(" leads in term ") && events.contains(&format!("lost {name}")),
         "{events}"
     );
-    assert_eq!(page(port, "/health"), r#"{"health":"true","reason":""}"#);
+    cluster.wait("answer as etcd's", || {
+        page(port, "/health") == r#"{"health":"true","reason":""}"#
+    });
 }
 
 #[test]

@@ -13,6 +13,7 @@ mod clusters;
 mod live;
 mod slow_disk;
 
+use std::collections::BTreeSet;
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
@@ -25,6 +26,7 @@ use kv_server::node::{ChangeRules, InitialCluster, InitialState, NodeConfig, Upk
 use kv_server::pb::etcdserverpb::PutRequest;
 use kv_server::pb::etcdserverpb::kv_client::KvClient;
 use kv_server::server::Metrics;
+use tempfile::TempDir;
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
@@ -97,6 +99,8 @@ struct Watched {
     now: Moment,
     /// When this judge began.
     begun: Moment,
+    /// The rules that this judge has told of.
+    raised: BTreeSet<&'static str>,
 }
 
 /// What is told of a sample.
@@ -123,6 +127,7 @@ impl Watched {
             judge: Judge::new(VERSION),
             now,
             begun: now,
+            raised: BTreeSet::new(),
         };
         watched.forget();
         watched
@@ -132,6 +137,7 @@ impl Watched {
     fn forget(&mut self) {
         self.judge = Judge::new(VERSION);
         self.begun = self.now;
+        self.raised.clear();
         self.judge.look(self.now, self.sample());
     }
 
@@ -157,6 +163,7 @@ impl Watched {
     fn told(&mut self, after: Duration, sample: Sample) -> Told {
         self.now = self.now.after(after);
         let (overall, alerts) = self.judge.look(self.now, sample);
+        self.raised.extend(alerts.iter().map(|alert| alert.name));
         Told { overall, alerts }
     }
 
@@ -184,6 +191,10 @@ impl Watched {
     /// Lets time pass until a rule is silent again.
     #[track_caller]
     fn ends(&mut self, name: &str, mut known: impl FnMut(&Self) -> Sample) -> Told {
+        assert!(
+            self.raised.contains(name),
+            "{name} cannot end: it never began"
+        );
         self.until(name, false, STEP, &mut known)
     }
 
@@ -210,16 +221,20 @@ impl Watched {
     }
 }
 
-/// A cluster whose first member runs in this process.
-fn cluster(prepare: impl FnOnce(&mut Cluster)) -> (Cluster, Watched) {
+/// A cluster whose first member runs in this process, and the directory of its data.
+fn cluster(prepare: impl FnOnce(&mut Cluster)) -> (TempDir, Cluster, Watched) {
     let mut cluster = Cluster::new(FLOTILLA, 3, &QUICK);
+    let dir = crate::memory::tempdir().unwrap();
+    for setup in &mut cluster.setups {
+        setup.data_dir = dir.path().join(&setup.name);
+    }
     prepare(&mut cluster);
     cluster.net.is_process(0, Some(std::process::id()));
     cluster.spawn(1);
     cluster.spawn(2);
     let watched = Watched::new(start(&cluster.setups[0], 0, |_| Ok(())));
     watched.when("cluster that is well", is_well);
-    (cluster, watched)
+    (dir, cluster, watched)
 }
 
 /// All members answer, tell of themselves, and have a leader.

@@ -11,6 +11,7 @@ use kv_server::pb::etcdserverpb::DefragmentRequest;
 use kv_server::pb::etcdserverpb::maintenance_client::MaintenanceClient;
 
 use super::{FLOTILLA, Watched, client, put_many, start};
+use crate::memory;
 
 /// More than one each second between two looks.
 const CALLS: usize = 320;
@@ -26,11 +27,13 @@ fn slow_disk_is_told_of_until_it_is_quick() {
         Ok(library) => library,
         Err(why) => return println!("skipped: {why}"),
     };
+    // The library stays on the disk: programs may not be allowed to run from memory.
+    let home = memory::tempdir().unwrap();
     let name = "health::slow_disk::slow_disk_is_told_of_until_it_is_quick";
     let again = Command::new(env::current_exe().unwrap())
         .args(["--exact", name, "--nocapture"])
-        .envs(library.env(&dir.path().join("data")))
-        .env(SLOW_SYNCS, dir.path().join("pause"))
+        .envs(library.env(&home.path().join("data")))
+        .env(SLOW_SYNCS, home.path().join("pause"))
         .output()
         .unwrap();
     let told = String::from_utf8_lossy(&again.stdout);
@@ -63,19 +66,22 @@ fn is_told_of(pause: &Path) {
         watched.sample()
     });
     watched.begins("flush-slow", Watched::sample);
-    syncs_take("1100");
-    watched.begins("sync-slow", |watched| {
-        put(1);
-        watched.sample()
-    });
     syncs_take("0");
     let quick = |watched: &Watched| {
         put_one_by_one();
         flush();
         watched.sample()
     };
-    watched.ends("sync-slow", quick);
     watched.ends("calls-slow", quick);
     watched.ends("flush-slow", quick);
+
+    let one_sync = |watched: &Watched| {
+        put(1);
+        watched.sample()
+    };
+    syncs_take("1100");
+    watched.begins("sync-slow", one_sync);
+    syncs_take("0");
+    watched.ends("sync-slow", one_sync);
     watched.server.stop().unwrap();
 }

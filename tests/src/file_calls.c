@@ -203,6 +203,15 @@ static void slow_down(void) {
     usleep(1000 * atoi(ms));
 }
 
+/* How much a short read or write takes. File systems write page by page, so that a short write ends with a page. */
+static long half_of(const struct watched *call, const long *args) {
+    long half = (args[2] + 1) / 2;
+    if (call->kind != WRITE) return half;
+    long at = call->nr == SYS_pwrite64 ? args[3] : PASS(SYS_lseek, args[0], 0, SEEK_CUR);
+    long taken = at < 0 ? half : ((at + half + 4095) & ~4095L) - at;
+    return taken < args[2] ? taken : args[2];
+}
+
 /* Makes a call, or not: what the kernel would return. */
 static long answer(const struct watched *call, long *args) {
     char full[PATH_MAX * 2], thread[17] = "";
@@ -231,7 +240,7 @@ static long answer(const struct watched *call, long *args) {
             return -error;
         }
         int is_plain = call->nr == SYS_write || call->nr == SYS_pwrite64 || call->nr == SYS_read || call->nr == SYS_pread64;
-        if (error == 0 && is_plain) args[2] = (args[2] + 1) / 2;
+        if (error == 0 && is_plain) args[2] = half_of(call, args);
         if (kind == SYNC) {
             if (*slow_syncs) slow_down();
             if (*synced) keep(args[0]);

@@ -238,21 +238,17 @@ impl<S: Surroundings> Copy<'_, S> {
             anchor: anchor.clone(),
             at,
         };
-        let end = |wish| {
-            let attempt = attempt.clone();
-            self.around.tell(Question::Outcome { attempt, wish });
-        };
         let (mut are_known, mut is_silent, mut refused) = (true, false, None);
         for (planned, taken) in plan.parts.iter().zip(taken) {
             match taken {
                 Some(Taken::Yes(Some(outcomes))) => found.add(&planned.places, outcomes),
                 Some(Taken::Yes(None)) => are_known = false,
                 Some(Taken::Already(first)) => {
-                    end(Wish::Abort);
+                    self.abandon(attempt, plan);
                     return self.replay(first, true).await.map(Some);
                 }
                 Some(Taken::Failed(first)) => {
-                    end(Wish::Abort);
+                    self.abandon(attempt, plan);
                     return self.fail_again(first).await.map(Some);
                 }
                 Some(Taken::No(no)) => refused = Some(no),
@@ -261,14 +257,15 @@ impl<S: Surroundings> Copy<'_, S> {
         }
         if let Some(no) = refused {
             // That part will never be there, so nobody can complete the attempt.
-            end(Wish::Abort);
+            self.abandon(attempt, plan);
             return self.after(anchor, at, no).await;
         }
         if is_silent {
-            return self.give_up(attempt).await;
+            return self.give_up(attempt, plan).await;
         }
         // It has taken effect. The record need not say so before the client hears it.
-        end(Wish::Commit);
+        let wish = Wish::Commit;
+        self.around.tell(Question::Outcome { attempt, wish });
         match are_known {
             true => self.finish(at, found.whole(), true, false).map(Some),
             false => self.replay(at, false).await.map(Some),
@@ -318,6 +315,20 @@ impl<S: Surroundings> Copy<'_, S> {
         None
     }
 
+    /// Nobody can complete an attempt any more: its values are removed before they stand in the way of readers.
+    fn abandon(&self, attempt: Attempt, plan: &Plan) {
+        let at = attempt.at;
+        let wish = Wish::Abort;
+        self.around.tell(Question::Outcome { attempt, wish });
+        for part in plan.parts.iter().skip(1) {
+            self.around.tell(Question::Settle {
+                at,
+                span: part.span.clone(),
+                is_committed: false,
+            });
+        }
+    }
+
     /// A part will never be there.
     async fn after(&self, anchor: &Bytes, at: Timestamp, no: No) -> Result<Option<Done>, Refusal> {
         match no {
@@ -335,17 +346,23 @@ impl<S: Surroundings> Copy<'_, S> {
     }
 
     /// Some part may be there or not: the record decides, and is asked for an end. From then on only its answer counts.
-    async fn give_up(&self, attempt: Attempt) -> Result<Option<Done>, Refusal> {
+    async fn give_up(&self, attempt: Attempt, plan: &Plan) -> Result<Option<Done>, Refusal> {
         let at = attempt.at;
         let wish = Wish::Abort;
         loop {
-            let attempt = attempt.clone();
-            match self.around.ask(Question::Outcome { attempt, wish }).await {
+            let question = Question::Outcome {
+                attempt: attempt.clone(),
+                wish,
+            };
+            match self.around.ask(question).await {
                 Some(Answer::Yes) => return self.replay(at, false).await.map(Some),
                 Some(Answer::No) if bug(Bug::CommitAfterAbort) => {
                     return self.replay(at, false).await.map(Some);
                 }
-                Some(Answer::No) => return Ok(None),
+                Some(Answer::No) => {
+                    self.abandon(attempt, plan);
+                    return Ok(None);
+                }
                 Some(Answer::BelowFloor) => return Err(Refusal::Unknown),
                 _ if self.around.pause().await => {}
                 _ => return Err(Refusal::Unknown),

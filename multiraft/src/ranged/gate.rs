@@ -59,6 +59,8 @@ impl State {
 pub(super) enum Claimed {
     Attempt(Timestamp),
     Request(RequestName),
+    /// What an attempt wrote, and nobody has settled.
+    Values(Timestamp),
 }
 
 /// Ends when it is dropped.

@@ -79,8 +79,8 @@ pub trait Ground: Send + Sync + 'static {
     /// The same where nobody waits for the answer.
     fn tell(&self, question: Question);
 
-    /// Waits a little. False when there is no time for that.
-    fn pause(&self) -> impl Future<Output = bool> + Send;
+    /// Waits a little: longer after each look at the same thing. False when there is no time for that.
+    fn pause(&self, looks: u32) -> impl Future<Output = bool> + Send;
 
     /// Queues an entry for the log. It does nothing in another term than `term`. `settled` may be called at once.
     fn propose(&self, term: Term, command: Command, settled: Settled);
@@ -268,7 +268,7 @@ impl<G: Ground> Leader<G> {
     /// What operations find just before a timestamp, for ever.
     async fn look(
         &self,
-        gate: &Gate,
+        gate: &Arc<Gate>,
         at: Timestamp,
         operations: &Arc<[Operation]>,
     ) -> Result<Evaluated, Halt> {
@@ -383,7 +383,7 @@ impl<G: Ground> Leader<G> {
             };
             match self.outcome(gate, &attempt, wish_after(looks)).await {
                 Some(Answer::Yes) => return Ok(row),
-                Some(Answer::Open) if self.ground.pause().await => looks += 1,
+                Some(Answer::Open) if self.ground.pause(looks).await => looks += 1,
                 Some(Answer::No) => {}
                 _ => return Err(Halt::Nothing),
             }

@@ -3,10 +3,11 @@
 //! The record of an attempt decides, in the log of the range that holds its anchor. Then all its values are settled, and the record goes last.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::gate::Gate;
+use super::gate::{Claimed, Gate};
 use super::leader::Halt;
 use super::{
     Answer, Attempt, Command, Ground, Keys, Leader, Operation, Question, Record, Span, Timestamp,
@@ -25,7 +26,7 @@ impl<G: Ground> Leader<G> {
     /// A view in which all is decided that operations read.
     pub(super) async fn decided(
         &self,
-        gate: &Gate,
+        gate: &Arc<Gate>,
         at: Timestamp,
         operations: &[Operation],
     ) -> Result<G::View, Halt> {
@@ -40,22 +41,39 @@ impl<G: Ground> Leader<G> {
                 return Ok(view);
             }
             drop(view);
-            looks += 1;
+            let mut is_settled = true;
+            for values in undecided {
+                let settled = self.settle_if_decided(gate, values, wish_after(looks));
+                is_settled &= settled.await.is_some();
+            }
+            if is_settled {
+                continue;
+            }
             let may_wait = looks < LOOKS_MAX && self.ground.term() == gate.term;
-            if !may_wait || !self.ground.pause().await {
+            if !may_wait || !self.ground.pause(looks).await {
                 return Err(Halt::Nothing);
             }
-            for values in undecided {
-                self.settle_if_decided(gate, values, wish_after(looks))
-                    .await;
-            }
+            looks += 1;
         }
     }
 
     /// Asks what became of an attempt, and settles its values here by that.
-    async fn settle_if_decided(&self, gate: &Gate, values: Undecided, wish: Wish) -> Option<()> {
+    async fn settle_if_decided(
+        &self,
+        gate: &Arc<Gate>,
+        values: Undecided,
+        wish: Wish,
+    ) -> Option<()> {
         let Undecided { attempt, first } = values;
         let at = attempt.at;
+        // One reader does it for all.
+        let _claim = gate.claim(Claimed::Values(at)).await;
+        let keys = Keys::One(first.clone());
+        let view = self.ground.view().ok()?;
+        if view.undecided(&keys, at.plus(1)).ok()?.is_empty() {
+            return Some(());
+        }
+        drop(view);
         let is_committed = match self.ground.ask(Question::Outcome { attempt, wish }).await? {
             Answer::Yes => true,
             Answer::No => false,
@@ -228,7 +246,7 @@ impl<G: Ground> Leader<G> {
                 Some(Answer::Settled(end)) => span.start = end,
                 _ => {
                     asked += 1;
-                    if asked > SETTLED_AGAIN_MAX || !self.ground.pause().await {
+                    if asked > SETTLED_AGAIN_MAX || !self.ground.pause(asked).await {
                         return None;
                     }
                 }

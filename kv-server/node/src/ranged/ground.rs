@@ -19,8 +19,9 @@ use flotilla_keyspace::mvcc::range::{
 use flotilla_keyspace::mvcc::{CommandOutput, CommandResult, KvStateMachine};
 use flotilla_keyspace::{Error, ScanPool};
 
-/// Between two looks at values that have no decision yet.
-const PAUSE: Duration = Duration::from_millis(20);
+/// Between two looks at values that have no decision yet: the first pause, which doubles, and the longest.
+const PAUSE: Duration = Duration::from_millis(1);
+const PAUSE_MAX: Duration = Duration::from_millis(20);
 
 /// The group of a range, or of the map.
 #[derive(Clone)]
@@ -145,9 +146,10 @@ impl Ground for RangePlace {
         }
     }
 
-    async fn pause(&self) -> bool {
+    async fn pause(&self, looks: u32) -> bool {
+        let pause = PAUSE.saturating_mul(1 << looks.min(5)).min(PAUSE_MAX);
         match self.ranges.upgrade() {
-            Some(ranges) => ranges.executor.sleep(PAUSE).await,
+            Some(ranges) => ranges.executor.sleep(pause).await,
             None => false,
         }
     }

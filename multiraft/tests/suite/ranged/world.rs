@@ -144,7 +144,7 @@ impl Ground for Range {
         }
     }
 
-    async fn pause(&self) -> bool {
+    async fn pause(&self, _: u32) -> bool {
         self.store.schedule.others(20).await;
         true
     }

@@ -321,6 +321,17 @@ impl<S: StateMachine> HostHandle<S> {
         self.tell(group, Request::HandOver { group, to });
     }
 
+    /// Asks this member to stand for the lead of a group now, if it knows no leader: for a new group that clients wait for.
+    pub fn hasten_election(&self, group: GroupId) {
+        self.tell(group, Request::Hasten { group });
+    }
+
+    /// The group's leader as last published, and whether that is this member; cheaper than the whole status.
+    #[must_use]
+    pub fn leader(&self, group: GroupId) -> Option<(NodeId, bool)> {
+        self.groups.get(&group)?.leader()
+    }
+
     /// How long ago the store of another member was heard last; one that was never heard counts from when it was first watched. None for
     /// one that shares no group with this member, and where stores are not watched.
     #[must_use]

@@ -420,6 +420,7 @@ impl<S: StateMachine> HostCore<S> {
                     answer,
                 } => self.take_called(now, group, from, (boot, id), answer),
                 Request::HandOver { group, to } => self.slot(group).group.transfer(to),
+                Request::Hasten { group } => self.slot(group).group.hasten_election(),
                 Request::Matched { group, reply } => {
                     // Nobody wakes for it: what is known does not change meanwhile.
                     let matched = self.slots.get(group).map(|slot| slot.group.matched());

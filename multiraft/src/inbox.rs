@@ -133,6 +133,10 @@ pub(crate) enum Request<O> {
         group: GroupId,
         to: NodeId,
     },
+    /// The wait for a leader is to end.
+    Hasten {
+        group: GroupId,
+    },
     /// Groups wait to join.
     Join,
     /// A call is done. Who makes calls bounds their number.
@@ -249,6 +253,7 @@ impl<O> Inbox<O> {
             | Request::Replace { group, .. }
             | Request::Keep { group }
             | Request::Send { group, .. }
+            | Request::Hasten { group }
             | Request::HandOver { group, .. } => {
                 let load = queue.loads.entry(*group).or_default();
                 if load.entries >= limits.entries_max {

@@ -111,6 +111,11 @@ impl Published {
         self.learns.load(Ordering::Relaxed)
     }
 
+    pub(crate) fn leader(&self) -> Option<(NodeId, bool)> {
+        let status = lock(&self.status);
+        status.leader.map(|leader| (leader, leader == status.node))
+    }
+
     pub(crate) fn status(&self) -> GroupStatus {
         lock(&self.status).clone()
     }

@@ -21,6 +21,16 @@ impl Core {
         self.ticks_since_contact = 0;
     }
 
+    /// Ends the wait for a leader now, if none is known and no campaign is under way. It asks first, so it disturbs no leader, and may be
+    /// repeated until the other members are there.
+    pub fn hasten_election(&mut self, out: &mut Effects) {
+        let waits = matches!(self.role, RoleState::Follower | RoleState::PreCandidate(_));
+        let is_free = self.may_campaign() && !self.is_restoring() && !self.is_promised();
+        if waits && is_free && self.leader.is_none() {
+            self.ask_first(out);
+        }
+    }
+
     /// The wait for a leader is over: asks whether a campaign could win. A sole voter need not ask.
     pub(super) fn ask_first(&mut self, out: &mut Effects) {
         let me = self.config.id;

@@ -38,7 +38,7 @@ use crate::{ApplyError, EntryKind, GroupId, Index, NodeId, StateMachine, Term, T
 
 use restore::Restore;
 
-pub use open::{GroupConfig, OpenError, bootstrap, newest_membership};
+pub use open::{GroupConfig, OpenError, bootstrap, bootstrap_after, newest_membership};
 
 /// Entries of one apply slice at most, so that ticks and other groups get their turn.
 const APPLY_ENTRIES_MAX: u64 = 512;
@@ -233,6 +233,12 @@ impl<S: StateMachine> Group<S> {
     /// Hands leadership over to another voter; [`Status::transferring`] tells whether that is under way.
     pub fn transfer(&mut self, to: NodeId) {
         self.step(Input::Transfer { to });
+    }
+
+    /// As [`Core::hasten_election`].
+    pub fn hasten_election(&mut self) {
+        self.core.hasten_election(&mut self.effects);
+        self.absorb();
     }
 
     /// Says whether the group may sleep: while the stores of all other members are alive. Returns true when that woke it.

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::error::Error;
 use std::fmt;
 
-use raft_log::{Base, GroupInfo, Incarnation, Log, LogError, Record, WriteBatch};
+use raft_log::{Base, GroupInfo, HardState, Incarnation, Log, LogError, Record, WriteBatch};
 
 use super::Group;
 use crate::core::{Core, Effects, Initial, Membership, ValidConfig};
@@ -132,18 +132,34 @@ pub fn bootstrap(
     creation: u64,
     membership: &Membership,
 ) -> Result<(), LogError> {
+    bootstrap_after(log, group, creation, membership, (Index::ZERO, Term::ZERO))
+}
+
+/// As [`bootstrap`], for a group that begins with a state: its log begins after an entry that no member has. The state machine must stand at
+/// that entry, durably. A member without the state begins by [`bootstrap`], and gets a snapshot.
+pub fn bootstrap_after(
+    log: &Log,
+    group: GroupId,
+    creation: u64,
+    membership: &Membership,
+    (index, term): (Index, Term),
+) -> Result<(), LogError> {
     if log.group(group).is_some() {
         return Ok(());
     }
     let mut batch = WriteBatch::new();
     let membership = membership.encode();
     let base = Base {
-        index: Index::ZERO,
-        term: Term::ZERO,
+        index,
+        term,
         creation,
         membership,
     };
     batch.push(group, Record::Compact(base));
+    if index > Index::ZERO {
+        let (vote, commit) = (None, index);
+        batch.push(group, Record::HardState(HardState { term, vote, commit }));
+    }
     let ticket = log.submit(batch)?;
     log.wait(ticket)
 }

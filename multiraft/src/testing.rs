@@ -46,6 +46,16 @@ pub enum Bug {
     RecordGoneFirst,
     /// What is read where nothing is written is read after the writes are sent.
     ReadRangeLate,
+    /// A range serves the keys that a split on its way takes from it.
+    ServedWhileSplit,
+    /// It answers about keys that a split has taken.
+    AnsweredOutsideBounds,
+    /// It refuses a part for its bounds, although it took the part before a split.
+    BoundsBeforeFirstKey,
+    /// A part is settled in the range of its first key alone.
+    CleanedByFirstKey,
+    /// A writer that readers refuse again and again holds nothing.
+    NoHolds,
 }
 
 raft_log::bug_switch!(Bug);

@@ -4,9 +4,10 @@ use std::fmt;
 use std::future::Future;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use flotilla_proto::v1::{AffectedRange, CreateRequest, RangedKeyspace};
 use multiraft::ranged::{Done, Operation, Refusal, RequestId, Timestamp};
-use raft_log::GroupId;
+use raft_log::{GroupId, NodeId};
 
 /// One transaction.
 #[derive(Clone, Debug)]
@@ -21,6 +22,23 @@ pub struct Transaction {
     pub at: Timestamp,
     /// The caller has a permission for all keys of the keyspace.
     pub may_use_all: bool,
+}
+
+/// Figures of the ranged keyspaces on one member.
+#[derive(Clone, Debug, Default)]
+pub struct RangedCounts {
+    /// Transactions that it has coordinated, by outcome.
+    pub transactions: Vec<(&'static str, u64)>,
+    /// Parts that it has sent to ranges, by answer.
+    pub parts: Vec<(&'static str, u64)>,
+    /// Ranges that it holds.
+    pub ranges: u32,
+    /// Ranges that it leads.
+    pub led: u32,
+    /// Parts in its ranges that have no decision.
+    pub undecided: u32,
+    /// Splits that it has applied and that have not ended.
+    pub open_splits: u32,
 }
 
 /// Why there is no answer.
@@ -76,6 +94,18 @@ pub trait RangedKeyspaces: Clone + Send + Sync + 'static {
         &self,
         request: CreateRequest,
     ) -> impl Future<Output = Result<RangedKeyspace, RangedError>> + Send;
+
+    /// Lets a range begin at a key, unless one does.
+    fn split(&self, name: &str, key: Bytes)
+    -> impl Future<Output = Result<(), RangedError>> + Send;
+
+    /// Lets a member lead a range.
+    fn lead(
+        &self,
+        name: &str,
+        range: GroupId,
+        to: NodeId,
+    ) -> impl Future<Output = Result<(), RangedError>> + Send;
 
     /// All of them, or the one of a name.
     fn list(

@@ -29,7 +29,7 @@ struct PeerCall {
     change: Option<member_call::Op>,
     #[prost(uint32, tag = "20")]
     settle: u32,
-    #[prost(oneof = "range_call::Op", tags = "21, 22, 23, 24, 25")]
+    #[prost(oneof = "range_call::Op", tags = "21, 22, 23, 24, 25, 26, 27")]
     range: Option<range_call::Op>,
 }
 
@@ -176,6 +176,8 @@ mod tests {
             RangeOp::Take(part()),
             RangeOp::Close(part()),
             RangeOp::Ask(RangeQuestion::default()),
+            RangeOp::Split("k".into()),
+            RangeOp::Lead(1),
         ];
         for (at, op) in range_calls.into_iter().enumerate() {
             let expected = match op {
@@ -184,6 +186,8 @@ mod tests {
                 RangeOp::Take(_) => 2,
                 RangeOp::Close(_) => 3,
                 RangeOp::Ask(_) => 4,
+                RangeOp::Split(_) => 5,
+                RangeOp::Lead(_) => 6,
             };
             assert_eq!(at, expected);
             let range = Some(op);

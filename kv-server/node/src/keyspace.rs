@@ -7,8 +7,9 @@ use multiraft::forward::Outcomes;
 use multiraft::{HostHandle, Tasks, restore};
 use raft_log::snapshot::SnapshotStore;
 use raft_log::{GroupId, Log, NodeId};
+use raft_node::StateMachine as _;
 use raft_node::core::Membership;
-use raft_node::driver::{Group, GroupConfig, bootstrap};
+use raft_node::driver::{Group, GroupConfig, bootstrap, bootstrap_after};
 use tracing::info;
 
 use super::checks::{self, Cuts, Hasher, Reporter, Reports};
@@ -24,7 +25,7 @@ use flotilla_keyspace::LocalState;
 use flotilla_keyspace::auth::TokenTable;
 use flotilla_keyspace::key_readers::KeyReaders;
 use flotilla_keyspace::lease::{LeaseCalls, Lessor, StateReports};
-use flotilla_keyspace::mvcc::range::{RangeMachine, RangeStore};
+use flotilla_keyspace::mvcc::range::{AFTER_SPLIT, RangeMachine, RangeStore};
 use flotilla_keyspace::mvcc::{
     CommandOutput, KvOptions, KvStateMachine, RangeCache, Sinks, Store, first_members,
 };
@@ -195,9 +196,17 @@ impl NodeContext {
         let mut machine = KvStateMachine::Range(Box::new(machine));
         if let Some(beginning) = beginning {
             peers.begin_group(group, &beginning)?;
-            bootstrap(&self.log, group, beginning.creation, &beginning.first)?;
+            // Only the right half of a split has a state before it has a log.
+            let applied = machine.applied();
+            let base = Some((applied.index, applied.term)).filter(|at| *at == AFTER_SPLIT);
+            bootstrap_after(
+                &self.log,
+                group,
+                beginning.creation,
+                &beginning.first,
+                base.unwrap_or_default(),
+            )?;
         }
-        machine.run_tasks_on(Arc::clone(&self.tasks));
         if let Some(snapshot) = restore(&mut machine, &self.log, &self.snapshots, group)? {
             info!(%group, index = %snapshot.index, "the state was taken from a snapshot");
         }

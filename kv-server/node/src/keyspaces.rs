@@ -412,10 +412,23 @@ impl Work {
             self.parts.context.look_after(&keyspace, &cuts, handle);
             self.parts.hosted.insert(keyspace);
         }
-        for (group, beginning) in self.parts.ranges.groups() {
-            if !self.parts.handle.has(group) {
-                self.begin_range(group, beginning)?;
+        self.begin_ranges()
+    }
+
+    fn begin_ranges(&mut self) -> Result<(), String> {
+        let mut has_begun = false;
+        for range in self.parts.ranges.missing() {
+            if !self.parts.ranges.persist_parent(&range) {
+                // It is tried again after a pause.
+                self.failed.insert(Task::Begin(range.group));
+                continue;
             }
+            self.begin_range(range.group, range.beginning)?;
+            has_begun |= self.parts.handle.has(range.group);
+        }
+        if has_begun {
+            // Others may have waited for these. This thread has the receiver.
+            let _ = self.events.send(Event::Changed);
         }
         Ok(())
     }

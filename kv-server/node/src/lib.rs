@@ -357,7 +357,7 @@ impl Node {
         let (to_map, to_others) = (for_others.clone(), for_others.clone());
         let ranges = Ranges::start(
             &handle,
-            config.election_ms,
+            &context,
             // A node that stops begins nothing more.
             Box::new(move || drop(to_map.send(keyspaces::Event::wanted_map()))),
             Box::new(move || drop(to_others.send(keyspaces::Event::Changed))),

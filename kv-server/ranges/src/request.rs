@@ -65,7 +65,8 @@ pub(crate) fn transaction(request: ExecuteRequest) -> Result<Transaction, Status
 fn longest_key(operation: &Operation) -> usize {
     let read = match operation.reads() {
         Some(Keys::One(key)) => key.len(),
-        Some(Keys::Span(Span { start, end })) => start.len().max(end.len()),
+        // The `next` of a hashed keyspace has two bytes before the key.
+        Some(Keys::Span(Span { start, end })) => start.len().max(end.len()).saturating_sub(2),
         None => 0,
     };
     operation.writes_from().map_or(0, Bytes::len).max(read)

@@ -8,10 +8,11 @@ use flotilla_keyspace::Error;
 use flotilla_keyspace::auth::Access;
 use flotilla_keyspace::mvcc::range::wire;
 use flotilla_keyspace::ranged::RangedKeyspaces;
+use raft_log::{GroupId, NodeId};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::{Code, Request, Response, Status};
 
-use crate::error::{busy, not_yet, of_error, status};
+use crate::error::{busy, invalid, not_yet, of_error, status};
 use crate::pb::change_request::Change;
 use crate::pb::execute_response::Status as Outcome;
 use crate::pb::ranged_server::Ranged;
@@ -125,18 +126,26 @@ impl<R: RangedKeyspaces> Ranged for RangedService<R> {
     ) -> Result<Response<RangesResponse>, Status> {
         let (_place, access, request) = self.admit(request).await?;
         access.root().map_err(denied)?;
-        let what = match request.change {
-            Some(Change::Split(_)) => "splitting a range",
-            Some(Change::Move(_)) => "moving a range to another member",
-            Some(Change::Lead(_)) => "choosing the leader of a range",
-            Some(Change::Drain(_)) => "draining a member",
-            Some(Change::Drop(_)) => "removing a ranged keyspace",
-            None => {
-                return Err(crate::error::invalid(
-                    "the request does not say what to change",
+        let (keyspaces, name) = (&self.keyspaces, &request.keyspace);
+        let changed = match request.change {
+            Some(Change::Split(key)) => keyspaces.split(name, key).await,
+            Some(Change::Lead(lead)) => {
+                keyspaces
+                    .lead(name, GroupId(lead.range), NodeId(lead.to))
+                    .await
+            }
+            Some(Change::Move(_) | Change::Drain(_)) => {
+                return Err(not_yet("this version keeps each range on all members"));
+            }
+            Some(Change::Drop(_)) => {
+                return Err(not_yet(
+                    "this version cannot remove a ranged keyspace; delete its keys",
                 ));
             }
+            None => return Err(invalid("the request does not say what to change")),
         };
-        Err(not_yet(format!("{what} is not there in this version")))
+        changed.map_err(of_error)?;
+        let keyspaces = keyspaces.list(name).await.map_err(of_error)?;
+        Ok(Response::new(RangesResponse { keyspaces }))
     }
 }

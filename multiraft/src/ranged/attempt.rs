@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Operation, RequestId, RequestName, Span, Timestamp};
+use super::{Hold, Operation, RequestId, RequestName, Span, Timestamp};
 
 /// One attempt of a transaction that writes in several ranges.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -108,6 +108,8 @@ pub enum Question {
     },
     /// To settle the values everywhere, and to forget the record: asked where that is.
     Clean(Attempt),
+    /// To keep readers away from the keys of an attempt that is to come, also of one in a single range.
+    Hold(Hold),
 }
 
 impl Question {
@@ -117,7 +119,7 @@ impl Question {
         match self {
             Self::Part { first, .. } => first,
             Self::Outcome { attempt, .. } | Self::Clean(attempt) => &attempt.anchor,
-            Self::Settle { span, .. } => &span.start,
+            Self::Settle { span, .. } | Self::Hold(Hold { span, .. }) => &span.start,
         }
     }
 }

@@ -15,7 +15,7 @@ use super::leader::{Closed, Full, No, Taken, Told};
 use super::outcomes::Outcomes;
 use super::together::together;
 use super::{
-    Answer, Attempt, Expected, Keys, Layout, Operation, Outcome, Part, Question, RequestId,
+    Answer, Attempt, Expected, Hold, Keys, Layout, Operation, Outcome, Part, Question, RequestId,
     RequestName, Share, Span, Timestamp, Wish,
 };
 use crate::testing::{Bug, bug};
@@ -110,6 +110,8 @@ pub trait Surroundings: Sync {
 
 /// Attempts that follow each other without a pause.
 const AT_ONCE: usize = 3;
+/// Attempts that are made without holds.
+const UNHELD: usize = 2;
 /// How often one of several parts is sent to a range that does not answer, before the attempt is given up.
 const SENT_MAX: usize = 3;
 
@@ -124,6 +126,19 @@ pub async fn execute<S: Surroundings>(around: &S, request: &Request) -> Result<D
         Some(anchor) => copy.write(anchor).await,
         None => copy.read().await,
     }
+}
+
+/// The holds on all that a plan writes, after an attempt that was refused; none without such an attempt.
+fn holds(plan: &Plan, after: Option<Timestamp>, passes: Timestamp) -> Vec<Question> {
+    let hold = |part: &Planned| {
+        let (after, span) = (after?, part.span.clone());
+        Some(Question::Hold(Hold {
+            after,
+            span,
+            passes,
+        }))
+    };
+    plan.parts.iter().filter_map(hold).collect()
 }
 
 /// A copy of a request under way.
@@ -159,7 +174,7 @@ impl<S: Surroundings> Copy<'_, S> {
     }
 
     async fn write(&self, anchor: &Bytes) -> Result<Done, Refusal> {
-        let mut attempts = 0;
+        let (mut attempts, mut refused) = (0, None);
         loop {
             let plan = Plan::new(&self.around.layout(), &self.request.operations);
             if let Some(plan) = plan {
@@ -168,10 +183,25 @@ impl<S: Surroundings> Copy<'_, S> {
                         return Err(Refusal::NoLeader);
                     }
                 }
+                let held = refused.filter(|_| attempts >= UNHELD && !bug(Bug::NoHolds));
+                let hold = |passes| {
+                    together(
+                        holds(&plan, held, passes)
+                            .into_iter()
+                            .map(|one| self.around.ask(one)),
+                    )
+                };
+                hold(Timestamp::ZERO).await;
                 let at = self.draw().await?;
-                if let Some(done) = self.attempt(anchor, at, &plan).await? {
+                hold(at).await;
+                let done = self.attempt(anchor, at, &plan).await;
+                for end in holds(&plan, held, Timestamp::MAX) {
+                    self.around.tell(end);
+                }
+                if let Some(done) = done? {
                     return Ok(done);
                 }
+                refused = Some(at);
             }
             // Nothing can complete the former attempt any more.
             attempts += 1;
@@ -213,8 +243,7 @@ impl<S: Surroundings> Copy<'_, S> {
         let shares = std::iter::once(Share::Anchor(spans));
         let shares = shares.chain(std::iter::repeat(Share::Further));
         let parts = plan.parts.iter().zip(shares);
-        let taken =
-            parts.map(|(planned, share)| self.take_one(planned.range, part(planned, share)));
+        let taken = parts.map(|(planned, share)| self.take_one(part(planned, share)));
         let taken = together(taken).await;
         if bug(Bug::ReadRangeLate) {
             found = look_early().await?;
@@ -281,7 +310,7 @@ impl<S: Surroundings> Copy<'_, S> {
     ) -> Result<Option<Done>, Refusal> {
         let (at, anchor) = (part.at, part.anchor.clone());
         loop {
-            return match self.around.take(planned.range, part.clone()).await {
+            return match self.send(&part).await {
                 Some(Taken::Yes(Some(outcomes))) => {
                     found.add(&planned.places, outcomes);
                     self.finish(at, found.whole(), true, false).map(Some)
@@ -301,10 +330,16 @@ impl<S: Surroundings> Copy<'_, S> {
         }
     }
 
+    /// Sends a part to the range that holds its first key now: after a split only that one knows whether the part is there.
+    async fn send(&self, part: &Part) -> Option<Taken> {
+        let range = self.around.layout().holder(part.first())?;
+        self.around.take(range, part.clone()).await
+    }
+
     /// One of several parts; none after silence.
-    async fn take_one(&self, range: GroupId, part: Part) -> Option<Taken> {
+    async fn take_one(&self, part: Part) -> Option<Taken> {
         for _ in 0..SENT_MAX {
-            match self.around.take(range, part.clone()).await {
+            match self.send(&part).await {
                 Some(Taken::Nothing) | None => {}
                 answer => return answer,
             }

@@ -10,10 +10,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use raft_log::Term;
 
+use super::holds::Holds;
 use super::latch::Latch;
 pub use super::marks::MarkBudget;
 use super::marks::Marks;
-use super::{Change, Keys, Operation, RequestName, Standing, Timestamp};
+use super::{Change, Keys, Operation, RequestName, Sample, Span, Standing, Timestamp};
 use crate::testing::{Bug, bug};
 
 pub(super) struct Gate {
@@ -21,10 +22,13 @@ pub(super) struct Gate {
     /// Held from the decision until the entry is queued.
     order: Mutex<()>,
     state: Mutex<State>,
+    holds: Mutex<Holds>,
 }
 
 struct State {
     standing: Standing,
+    /// The left half of a split whose entry is queued.
+    kept: Option<Span>,
     marks: Marks,
     /// Attempts whose entry is queued and not applied.
     pending: BTreeMap<Timestamp, Pending>,
@@ -33,6 +37,8 @@ struct State {
     claims: BTreeMap<Claimed, Latch>,
     /// Something was asked since the last look.
     is_used: bool,
+    /// The requests since the last look at the load, by their first keys.
+    load: Sample,
 }
 
 struct Pending {
@@ -42,6 +48,17 @@ struct Pending {
 }
 
 impl State {
+    /// Refuses keys that the range does not hold, or is handing over.
+    fn check_bounds(&self, are_within: impl Fn(&Span) -> bool) -> Result<(), Barred> {
+        match &self.kept {
+            _ if !are_within(&self.standing.bounds) => Err(Barred::Moved),
+            Some(kept) if !are_within(kept) && !bug(Bug::ServedWhileSplit) => {
+                Err(Barred::Splitting)
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Attempts below a timestamp that are on their way to some keys.
     fn on_their_way(&self, keys: &Keys, below: Timestamp) -> impl Iterator<Item = Timestamp> {
         let first = match keys {
@@ -59,7 +76,7 @@ impl State {
 pub(super) enum Claimed {
     Attempt(Timestamp),
     Request(RequestName),
-    /// What an attempt wrote, and nobody has settled.
+    /// The values of an attempt that nobody has settled.
     Values(Timestamp),
 }
 
@@ -83,6 +100,8 @@ pub(super) enum Barred {
     BelowFloor,
     /// The range does not hold all of the keys.
     Moved,
+    /// A split that is on its way takes some of them, unless it comes to nothing.
+    Splitting,
     /// Somebody has read as of later.
     Late,
     /// The request may have been forgotten.
@@ -99,13 +118,16 @@ impl Gate {
         Self {
             term,
             order: Mutex::default(),
+            holds: Mutex::default(),
             state: Mutex::new(State {
                 standing,
+                kept: None,
                 marks: Marks::new(low, budget),
                 pending: BTreeMap::new(),
                 written: BTreeSet::new(),
                 claims: BTreeMap::new(),
                 is_used: true,
+                load: Sample::default(),
             }),
         }
     }
@@ -138,9 +160,9 @@ impl Gate {
     ) -> Result<Vec<Latch>, Barred> {
         let mut state = self.state();
         state.is_used = true;
-        let bounds = &state.standing.bounds;
-        if !(operations.iter()).all(|operation| operation.is_within(bounds)) {
-            return Err(Barred::Moved);
+        state.check_bounds(|bounds| operations.iter().all(|one| one.is_within(bounds)))?;
+        if let Some(first) = operations.first() {
+            state.load.add(first.key(), 1);
         }
         let mut before = BTreeSet::new();
         for keys in operations.iter().filter_map(Operation::reads) {
@@ -171,10 +193,7 @@ impl Gate {
         if is_past && !bug(Bug::FloorAfterNo) {
             return Err(Barred::BelowFloor);
         }
-        let bounds = &state.standing.bounds;
-        if !changes.iter().all(|change| bounds.contains(&change.key)) {
-            return Err(Barred::Moved);
-        }
+        state.check_bounds(|bounds| changes.iter().all(|one| bounds.contains(&one.key)))?;
         let is_allowed = (changes.iter()).all(|change| state.marks.allow(&change.key, at));
         if !is_allowed || !state.marks.may_come(first, at) {
             return Err(Barred::Late);
@@ -211,12 +230,11 @@ impl Gate {
     /// Never takes a part of an attempt any more that begins with a key. Gives the one that is on its way: it is to be waited for.
     pub(super) fn bar(&self, first: &Bytes, at: Timestamp) -> Result<Option<Latch>, Barred> {
         let mut state = self.state();
-        if !state.standing.bounds.contains(first) {
-            return Err(Barred::Moved);
-        }
+        // Also while a split is on its way, which may come to nothing.
         if !bug(Bug::AbsentLeavesNoMark) {
             state.marks.bar(first, at);
         }
+        state.check_bounds(|bounds| bounds.contains(first))?;
         let pending = state.pending.get(&at);
         Ok(pending.map(|pending| pending.done.clone()))
     }
@@ -230,15 +248,41 @@ impl Gate {
     ) -> Result<(), Barred> {
         let _order = self.order();
         let state = self.state();
-        if !state.standing.bounds.contains(anchor) {
-            return Err(Barred::Moved);
-        }
+        state.check_bounds(|bounds| bounds.contains(anchor))?;
         if since <= state.standing.forgotten {
             return Err(Barred::Expired);
         }
         drop(state);
         queue();
         Ok(())
+    }
+
+    /// Whether the range holds a key, and is not handing it over.
+    pub(super) fn keeps(&self, key: &[u8]) -> bool {
+        let checked = self.state().check_bounds(|bounds| bounds.contains(key));
+        checked.is_ok()
+    }
+
+    /// Closes the keys from one on, and lets `queue` put their split into the log. False while another split is on its way.
+    pub(super) fn begin_split(&self, key: Bytes, queue: impl FnOnce()) -> bool {
+        let _order = self.order();
+        let mut state = self.state();
+        if state.kept.is_some() || !state.standing.bounds.contains(&key) {
+            return false;
+        }
+        let start = state.standing.bounds.start.clone();
+        state.kept = Some(Span { start, end: key });
+        drop(state);
+        queue();
+        true
+    }
+
+    /// The entry of the split is applied, or will never be.
+    pub(super) fn end_split(&self, is_applied: bool) {
+        let mut state = self.state();
+        if let Some(kept) = state.kept.take().filter(|_| is_applied) {
+            state.standing.bounds = kept;
+        }
     }
 
     /// Takes nothing any more in a part of the past. Gives the oldest attempt that is on its way.
@@ -256,7 +300,16 @@ impl Gate {
         let mut state = self.state();
         if !std::mem::take(&mut state.is_used) {
             state.marks.rest();
+            *self.holds() = Holds::default();
         }
+    }
+
+    pub(super) fn take_load(&self) -> Sample {
+        std::mem::take(&mut self.state().load)
+    }
+
+    pub(super) fn holds(&self) -> MutexGuard<'_, Holds> {
+        self.holds.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn order(&self) -> MutexGuard<'_, ()> {

@@ -184,6 +184,7 @@ impl From<Barred> for Halt {
     fn from(barred: Barred) -> Self {
         Self::Final(match barred {
             Barred::BelowFloor => return Self::Told(Taken::BelowFloor),
+            Barred::Splitting => return Self::Nothing,
             Barred::Moved => No::Moved,
             Barred::Late => No::Late,
             Barred::Expired => No::Expired,
@@ -230,9 +231,16 @@ impl<G: Ground> Leader<G> {
         current.clone().filter(|gate| gate.term == term)
     }
 
-    fn opened(&self, term: Term) -> Option<Arc<Gate>> {
+    pub(super) fn opened(&self, term: Term) -> Option<Arc<Gate>> {
         let gate = self.gate.lock().unwrap_or_else(PoisonError::into_inner);
         gate.clone().filter(|gate| gate.term == term)
+    }
+
+    /// The applied state, if the range holds a key. It says nothing true about a key that a split has taken away.
+    pub(super) fn view_of(&self, key: &[u8]) -> Option<G::View> {
+        let view = self.ground.view().ok()?;
+        let holds = view.standing().bounds.contains(key);
+        (holds || bug(Bug::AnsweredOutsideBounds)).then_some(view)
     }
 
     /// Queues an entry that changes nothing which the gate has to know. None unless it did what it says.
@@ -272,10 +280,15 @@ impl<G: Ground> Leader<G> {
         at: Timestamp,
         operations: &Arc<[Operation]>,
     ) -> Result<Evaluated, Halt> {
+        self.pass_holds(gate, at, operations).await;
         for taken_before in gate.read(operations, at)? {
             taken_before.await;
         }
         let view = self.decided(gate, at, operations).await?;
+        let bounds = &view.standing().bounds;
+        if !operations.iter().all(|one| one.is_within(bounds)) && !bug(Bug::AnsweredOutsideBounds) {
+            return Err(Halt::Nothing);
+        }
         let reads = operations.iter().filter(|one| one.reads().is_some());
         let reads = reads.count();
         if at <= view.standing().floor && reads > 0 {
@@ -299,12 +312,16 @@ impl<G: Ground> Leader<G> {
         let Some(gate) = self.gate().await else {
             return Taken::Nothing;
         };
-        let no = match self.judge(&gate, part).await {
+        let no = match self.judge(&gate, &part).await {
             Ok(outcomes) => return Taken::Yes(Some(outcomes)),
             Err(Halt::Told(taken)) => return taken,
             Err(Halt::Nothing) => return Taken::Nothing,
             Err(Halt::Final(no)) => no,
         };
+        // The range that has the first key by now may take a second copy.
+        if !gate.keeps(part.first()) && !bug(Bug::AnsweredOutsideBounds) {
+            return Taken::Nothing;
+        }
         // Without the round it may come from a leader that is none any more, while the next one takes a second copy.
         if bug(Bug::NoWithoutRound) || self.ground.confirm(gate.term).await {
             Taken::No(no)
@@ -313,10 +330,14 @@ impl<G: Ground> Leader<G> {
         }
     }
 
-    async fn judge(&self, gate: &Arc<Gate>, part: Part) -> Result<Vec<Outcome>, Halt> {
+    async fn judge(&self, gate: &Arc<Gate>, part: &Part) -> Result<Vec<Outcome>, Halt> {
         let at = part.at;
         let attempt = gate.claim(Claimed::Attempt(at)).await;
-        let view = self.ground.view()?;
+        let view = self.view_of(part.first()).ok_or(Halt::Nothing)?;
+        let is_within = |one: &Operation| one.is_within(&view.standing().bounds);
+        if bug(Bug::BoundsBeforeFirstKey) && !part.operations.iter().all(is_within) {
+            return Err(Halt::Final(No::Moved));
+        }
         // One entry brings all of it, so its first key tells. That comes before everything else: what is there is there.
         if view.has(part.first(), at)? {
             return Err(Halt::Told(Taken::Yes(None)));
@@ -344,7 +365,7 @@ impl<G: Ground> Leader<G> {
         if evaluated.is_unfit {
             return Err(Halt::Final(No::Unfit(evaluated.outcomes)));
         }
-        self.write(gate, &part, evaluated, claims).await
+        self.write(gate, part, evaluated, claims).await
     }
 
     /// Waits until no other copy of a request is looked at, and looks what became of it: an attempt without a decision gets one.
@@ -373,7 +394,7 @@ impl<G: Ground> Leader<G> {
     async fn known(&self, gate: &Gate, name: &RequestName) -> Result<Option<RequestRow>, Halt> {
         let mut looks = 0;
         loop {
-            let row = self.ground.view()?.request(name)?;
+            let row = (self.view_of(&name.anchor).ok_or(Halt::Nothing)?).request(name)?;
             let Some(open) = row.filter(|row| row.state == RequestState::Open) else {
                 return Ok(row);
             };
@@ -410,7 +431,7 @@ impl<G: Ground> Leader<G> {
         let first = part.first().clone();
         let settled = Box::new(move |fate| {
             if let Fate::Full(_) = fate {
-                // A late copy must not be taken after the client was told that there is no room. It is within the bounds, or was not admitted.
+                // A late copy must not be taken after the client was told that there is no room.
                 let _ = for_entry.bar(&first, at);
             }
             for_entry.end(at);

@@ -10,7 +10,7 @@
 //!
 //! A request that writes in several ranges sends each a [`Part`], and the range of its smallest key keeps a [`Record`] of them. It takes effect
 //! if all parts are there, which is so before its client hears it, or if the record says so. A part that somebody asked for in vain can never
-//! come: so whoever meets values without a decision can have one, and the coordinator may be gone.
+//! come: so a reader that meets values without a decision can have one, and the coordinator may be gone.
 //!
 //! The leader judges and the log entry only states: whatever the state machine is told to write was found possible before, and an entry
 //! does nothing in another term than the one that it names. Reads and checks need no entry.
@@ -33,12 +33,13 @@
 //! *No deadlock.* Reads wait for smaller timestamps only, and writes wait for none.
 //!
 //! *Once.* A new attempt begins only after an answer that is final: nothing can complete the former one any more. After silence the same attempt
-//! is sent again, and its first key tells whether it is there.
+//! is sent again, to the range that holds its first key by then: that key tells whether it is there.
 
 mod attempt;
 mod coordinator;
 mod evaluate;
 mod gate;
+mod holds;
 mod keys;
 mod latch;
 mod layout;
@@ -49,6 +50,8 @@ mod oracle;
 mod outcomes;
 mod recovery;
 mod request;
+mod sample;
+mod split;
 mod state;
 mod timestamp;
 mod together;
@@ -57,6 +60,7 @@ pub use attempt::{Answer, Attempt, Part, Question, Record, Share, Undecided, Wis
 pub use coordinator::{Done, Refusal, Request, Surroundings, execute};
 pub use evaluate::Limit;
 pub use gate::MarkBudget;
+pub use holds::Hold;
 pub use keys::{Keys, Span};
 pub use layout::{Layout, Piece};
 pub use leader::{Closed, Fate, Full, Ground, Leader, No, Settled, Taken, Told};
@@ -65,5 +69,7 @@ pub use oracle::{Oracle, Source};
 pub use request::{
     Expected, Found, Operation, Outcome, RequestId, RequestName, RequestRow, RequestState,
 };
+pub use sample::Sample;
+pub use split::Split;
 pub use state::{Change, Command, Standing, StateError, Version, View};
 pub use timestamp::Timestamp;

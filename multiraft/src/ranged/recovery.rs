@@ -69,7 +69,7 @@ impl<G: Ground> Leader<G> {
         // One reader does it for all.
         let _claim = gate.claim(Claimed::Values(at)).await;
         let keys = Keys::One(first.clone());
-        let view = self.ground.view().ok()?;
+        let view = self.view_of(&first)?;
         if view.undecided(&keys, at.plus(1)).ok()?.is_empty() {
             return Some(());
         }
@@ -94,9 +94,14 @@ impl<G: Ground> Leader<G> {
                 span,
                 is_committed,
             } => {
-                let end = self.bounds_around(&span.start)?.end;
                 self.settle(&gate, &span.start, at, is_committed).await?;
+                // Looked at afterwards, since a split may have come first.
+                let end = self.view_of(&span.start)?.standing().bounds.end.clone();
                 Some(Answer::Settled(end))
+            }
+            Question::Hold(hold) => {
+                gate.holds().note(hold);
+                Some(Answer::Yes)
             }
             Question::Clean(attempt) => {
                 self.clean(&gate, &attempt).await?;
@@ -105,23 +110,14 @@ impl<G: Ground> Leader<G> {
         }
     }
 
-    /// The bounds of the range, if they have a key.
-    fn bounds_around(&self, key: &[u8]) -> Option<Span> {
-        let bounds = self.ground.view().ok()?.standing().bounds.clone();
-        bounds.contains(key).then_some(bounds)
-    }
-
     async fn has_part(&self, gate: &Gate, first: &Bytes, at: Timestamp) -> Option<Answer> {
         if let Some(taken_before) = gate.bar(first, at).ok()? {
             taken_before.await;
         }
-        let view = self.ground.view().ok()?;
-        let is_there = view.has(first, at).ok()?;
-        let is_here = view.standing().bounds.contains(first);
-        drop(view);
+        let is_there = self.view_of(first)?.has(first, at).ok()?;
         // Without the round the next leader may have taken it.
         let leads = bug(Bug::AbsentWithoutRound) || self.ground.confirm(gate.term).await;
-        (leads && is_here).then_some(match is_there {
+        leads.then_some(match is_there {
             true => Answer::Yes,
             false => Answer::No,
         })
@@ -140,13 +136,13 @@ impl<G: Ground> Leader<G> {
         {
             taken_before.await;
         }
-        let view = self.ground.view().ok()?;
+        let view = self.view_of(anchor)?;
         let record = view.record(attempt).ok()?;
         let is_there = view.has(anchor, *at).ok()?;
         let standing = view.standing().clone();
         drop(view);
         let leads = bug(Bug::AbsentWithoutRound) || self.ground.confirm(gate.term).await;
-        if !leads || !standing.bounds.contains(anchor) {
+        if !leads {
             return None;
         }
         let Some(record) = record else {
@@ -172,7 +168,7 @@ impl<G: Ground> Leader<G> {
         };
         self.propose(gate.term, decide).await?;
         // The first decision counts, which may have been another one. A record that is gone says so as well.
-        let view = self.ground.view().ok()?;
+        let view = self.view_of(anchor)?;
         let decided = match view.record(attempt).ok()? {
             Some(record) => record.is_committed?,
             None => view.has(anchor, *at).ok()?,
@@ -212,7 +208,7 @@ impl<G: Ground> Leader<G> {
 
     /// Settles all values of an attempt that is decided, and forgets its record.
     async fn clean(&self, gate: &Gate, attempt: &Attempt) -> Option<()> {
-        let view = self.ground.view().ok()?;
+        let view = self.view_of(&attempt.anchor)?;
         let Some(record) = view.record(attempt).ok()? else {
             return Some(());
         };
@@ -242,6 +238,7 @@ impl<G: Ground> Leader<G> {
                 is_committed,
             };
             match self.ground.ask(question).await {
+                Some(Answer::Settled(_)) if bug(Bug::CleanedByFirstKey) => return Some(()),
                 Some(Answer::Settled(end)) if end.is_empty() => return Some(()),
                 Some(Answer::Settled(end)) => span.start = end,
                 _ => {

@@ -53,6 +53,21 @@ impl Operation {
         }
     }
 
+    /// Its key, or the start of its interval.
+    #[must_use]
+    pub fn key(&self) -> &Bytes {
+        match self {
+            Self::Get(key)
+            | Self::Put(key, _)
+            | Self::Delete(key)
+            | Self::Check(Keys::One(key), _) => key,
+            Self::Scan { span, .. }
+            | Self::Digest(span)
+            | Self::DeleteSpan(span)
+            | Self::Check(Keys::Span(span), _) => &span.start,
+        }
+    }
+
     /// Whether it is about an interval, which may have many keys.
     #[must_use]
     pub fn is_about_many(&self) -> bool {

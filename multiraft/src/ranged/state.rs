@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use bytes::Bytes;
+use raft_log::GroupId;
 
-use super::{Attempt, Keys, Record, RequestName, RequestRow, Span, Timestamp, Undecided};
+use super::{Attempt, Keys, Record, RequestName, RequestRow, Span, Split, Timestamp, Undecided};
 
 /// What an attempt does to a key; without a value it deletes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,6 +72,10 @@ pub enum Command {
         /// Requests up to it are not known any more.
         forgotten: Timestamp,
     },
+    /// The keys from some place on go to a new range, if [`Standing::may_split`] allows it.
+    Split(Split),
+    /// The split that made this range has ended.
+    EndSplit(GroupId),
 }
 
 /// Where a range stands.
@@ -86,6 +91,8 @@ pub struct Standing {
     pub forgotten: Timestamp,
     /// Parts of attempts that have no decision.
     pub undecided: u32,
+    /// A split that is applied and has not ended.
+    pub split: Option<Split>,
 }
 
 /// A value of a key.

@@ -21,7 +21,7 @@
 //! | 16 versions of a range | escaped user key, inverted timestamp BE | a value, or a tombstone |
 //! | 17 requests | escaped anchor, id | timestamp, hash, and whether it failed |
 //! | 18 written | escaped user key, timestamp BE | empty |
-//! | 19 undecided | timestamp BE | what an attempt wrote here, as an encoded `flotilla.range.Undecided` |
+//! | 19 undecided | escaped first key, timestamp BE | what an attempt wrote here, as an encoded `flotilla.range.Undecided` |
 //! | 20 attempts | escaped anchor, timestamp BE | what becomes of an attempt, as an encoded `flotilla.range.Record` |
 //! | 24 keys | epoch u32 BE, key | a key of Consul's kind, as an encoded `flotilla.consul.Entry` |
 //! | 25 held keys | epoch u32 BE, session, key | empty |

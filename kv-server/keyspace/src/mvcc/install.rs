@@ -13,7 +13,7 @@ use bytes::Bytes;
 use multiraft::Tasks;
 use raft_log::SnapshotRef;
 
-use super::codec::{CATALOG, Keys, Meta, TableKind, damaged};
+use super::codec::{CATALOG, Keys, Meta, TABLES, damaged};
 use super::consul::add_row;
 use super::read::Read;
 use super::size;
@@ -124,26 +124,20 @@ enum Stage {
 /// Removes the generations that are not the state.
 pub(super) struct Sweep {
     stage: Stage,
-    tables: Tables,
 }
 
-/// Those of the state machine.
-type Tables = &'static [(u8, TableKind)];
-
 impl Sweep {
-    pub(super) fn new(tables: Tables) -> Self {
-        let stage = Stage::Read;
-        Self { stage, tables }
+    pub(super) fn new() -> Self {
+        Self { stage: Stage::Read }
     }
 
     /// For an open: none when there is nothing to remove.
     pub(super) fn if_needed(
         engine: &Arc<dyn Engine>,
         keys: Keys,
-        tables: Tables,
     ) -> Result<Option<Self>, EngineError> {
-        let found = leftovers(engine, keys, tables, 1)?;
-        Ok((!found.is_empty()).then(|| Self::new(tables)))
+        let found = leftovers(engine, keys, 1)?;
+        Ok((!found.is_empty()).then(Self::new))
     }
 
     /// True while the engine drops tables, and nothing new may be written where it does.
@@ -164,12 +158,12 @@ impl Sweep {
         match &self.stage {
             Stage::Read if !replaced.is_empty() => Ok(Some(Vec::new())),
             Stage::Read => {
-                if leftovers(engine, keys, self.tables, 1)?.is_empty() {
+                if leftovers(engine, keys, 1)?.is_empty() {
                     return Ok(None);
                 }
                 let done = Arc::new(AtomicBool::new(false));
                 self.stage = Stage::Dropping(Arc::clone(&done));
-                let task = drop_tables(Arc::clone(engine), keys, self.tables, done);
+                let task = drop_tables(Arc::clone(engine), keys, done);
                 if tasks.run(task).is_err() {
                     // Keys one by one are as good, only slower.
                     self.stage = Stage::Deleting;
@@ -183,7 +177,7 @@ impl Sweep {
                 Ok(Some(Vec::new()))
             }
             Stage::Deleting => {
-                let deletes = leftovers(engine, keys, self.tables, budget)?;
+                let deletes = leftovers(engine, keys, budget)?;
                 Ok(Some(deletes).filter(|deletes| !deletes.is_empty()))
             }
         }
@@ -201,15 +195,10 @@ impl Drop for Flag {
 
 /// The engine persists before it drops, so the batch that replaced the state is durable by then: no crash goes back to
 /// a state whose tables are gone.
-fn drop_tables(
-    engine: Arc<dyn Engine>,
-    keys: Keys,
-    tables: Tables,
-    done: Arc<AtomicBool>,
-) -> multiraft::Task {
+fn drop_tables(engine: Arc<dyn Engine>, keys: Keys, done: Arc<AtomicBool>) -> multiraft::Task {
     let done = Flag(done);
     Box::new(move || {
-        for (from, to) in other_generations(keys, tables) {
+        for (from, to) in other_generations(keys) {
             if let Err(error) = engine.drop_range(&from, &to) {
                 // The next write meets the same error and stops the member.
                 tracing::error!(%error, "tables of a replaced state were not dropped");
@@ -221,25 +210,21 @@ fn drop_tables(
 }
 
 /// The ranges of all generations but the one that is the state.
-fn other_generations(keys: Keys, tables: Tables) -> impl Iterator<Item = (Bytes, Bytes)> {
-    tables.iter().flat_map(move |(table, _)| {
-        let at = |generation| Keys { generation, ..keys }.first(*table);
-        [
-            (at(0), keys.first(*table)),
-            (keys.end(*table), at(u32::MAX)),
-        ]
+fn other_generations(keys: Keys) -> impl Iterator<Item = (Bytes, Bytes)> {
+    TABLES.into_iter().flat_map(move |(table, _)| {
+        let at = |generation| Keys { generation, ..keys }.first(table);
+        [(at(0), keys.first(table)), (keys.end(table), at(u32::MAX))]
     })
 }
 
 fn leftovers(
     engine: &Arc<dyn Engine>,
     keys: Keys,
-    tables: Tables,
     keys_max: usize,
 ) -> Result<Vec<Bytes>, EngineError> {
     let snapshot = engine.snapshot();
     let mut found = Vec::new();
-    for (from, to) in other_generations(keys, tables) {
+    for (from, to) in other_generations(keys) {
         for pair in snapshot.scan(&from, &to) {
             if found.len() >= keys_max {
                 return Ok(found);

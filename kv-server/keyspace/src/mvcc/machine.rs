@@ -117,7 +117,9 @@ impl KvStateMachine {
     /// Names who gives space back after a snapshot was installed, inline if nobody is named; and who makes counts of keys, of
     /// which there are none if nobody is.
     pub fn run_tasks_on(&mut self, tasks: Arc<dyn Tasks>) {
-        each!(self, machine => machine.run_tasks_on(tasks));
+        if let Some(machine) = self.linear() {
+            machine.run_tasks_on(tasks);
+        }
     }
 }
 

@@ -36,7 +36,8 @@ pub(super) struct KvCut {
 impl Cut for KvCut {
     fn write(&self, out: &mut dyn io::Write) -> io::Result<()> {
         let pairs = Pairs::begin(&self.meta, out)?;
-        pairs.add_all(&self.snapshot, self.keys, &TABLES)
+        let tables = TABLES.map(|(table, _)| (self.keys.first(table), self.keys.end(table)));
+        pairs.add_all(&self.snapshot, &tables)
     }
 }
 
@@ -65,17 +66,16 @@ impl<'a> Pairs<'a> {
         Ok(Self { out, pairs: 0 })
     }
 
-    /// Writes all pairs of some tables, and the end.
+    /// Writes all pairs of some intervals of the engine, and the end.
     pub(super) fn add_all(
         mut self,
         snapshot: &Arc<dyn Snapshot>,
-        keys: Keys,
-        tables: &[(u8, TableKind)],
+        intervals: &[(Bytes, Bytes)],
     ) -> io::Result<()> {
-        for (table, _) in tables {
-            for pair in snapshot.scan(&keys.first(*table), &keys.end(*table)) {
+        for (from, to) in intervals {
+            for pair in snapshot.scan(from, to) {
                 let (key, record) = pair.map_err(io::Error::other)?;
-                self.add(*table, &key[PREFIX..], &record)?;
+                self.add(key[0], &key[PREFIX..], &record)?;
             }
         }
         self.end()

@@ -14,7 +14,7 @@ use raft_node::{Applied, ApplyError, Entry, Index, StateMachine, TickContext};
 use super::ahead::read_ahead;
 use super::batch::Batch;
 use super::cache::Cache;
-use super::codec::{Keys, Meta, TABLES, damaged};
+use super::codec::{Keys, Meta, damaged};
 use super::compact::{self, Compactor};
 use super::install::{Install, Sweep};
 use super::log_entry::{Content, Decoded, Proposed};
@@ -121,7 +121,7 @@ impl LinearMachine {
         }
         let mut tables = Tables::default();
         tables.load(&snapshot, keys, &meta)?;
-        let sweep = Sweep::if_needed(&engine, keys, &TABLES)?;
+        let sweep = Sweep::if_needed(&engine, keys)?;
         let store = Arc::new(Store::new(Arc::clone(&engine), &options, keys, &meta));
         let audience = Audience {
             store: Arc::clone(&store),
@@ -307,7 +307,7 @@ impl LinearMachine {
         self.meta = meta;
         self.compactor = None;
         self.schedule();
-        self.sweep = Some(Sweep::new(&TABLES));
+        self.sweep = Some(Sweep::new());
         if let Some(outcomes) = &self.outcomes {
             outcomes.jumped(self.options.group);
         }

@@ -1,7 +1,6 @@
 //! What a request of this store's clients needs: the ranges of its keyspace, the way to their leaders, and time.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use multiraft::ranged::{
@@ -14,17 +13,21 @@ use super::{Inner, wire};
 use crate::clock::now;
 use flotilla_proto::peer::range_call::Op;
 
-/// The first pause, which doubles up to the last.
-const PAUSE: Duration = Duration::from_millis(5);
-const DOUBLED_MAX: u32 = 5;
+/// The first pause. Each further one is longer by a quarter of the time waited, up to the last: the end of a split or of an election is
+/// noticed soon.
+const PAUSE: Duration = Duration::from_millis(2);
+const PAUSE_MAX: Duration = Duration::from_millis(160);
+
+pub(super) fn pause_after(waited: Duration) -> Duration {
+    (PAUSE + waited / 4).min(PAUSE_MAX)
+}
 
 /// A request, and the time that it has.
 pub(super) struct Client {
     pub(super) ranges: Arc<Inner>,
     /// Its keyspace; none for the map.
     pub(super) keyspace: Option<String>,
-    pub(super) until: Instant,
-    pub(super) pauses: AtomicU32,
+    pub(super) began: Instant,
 }
 
 impl Surroundings for Client {
@@ -55,11 +58,12 @@ impl Surroundings for Client {
     }
 
     async fn take(&self, range: GroupId, part: Part) -> Option<Taken> {
-        if let Some(leader) = self.ranges.led(range) {
-            return Some(leader.take(part).await);
-        }
-        let heard = self.ranges.call(range, Op::Take(wire::part(&part))).await?;
-        Some(wire::to_taken(heard))
+        let taken = match self.ranges.led(range) {
+            Some(leader) => leader.take(part).await,
+            None => wire::to_taken(self.ranges.call(range, Op::Take(wire::part(&part))).await?),
+        };
+        self.ranges.counts.sent(&taken);
+        Some(taken)
     }
 
     async fn close(
@@ -96,8 +100,7 @@ impl Surroundings for Client {
 
     async fn reach(&self, range: GroupId) -> bool {
         loop {
-            let status = self.ranges.handle.status(range);
-            if status.is_some_and(|status| status.leader.is_some()) {
+            if self.ranges.handle.leader(range).is_some() {
                 return true;
             }
             if !self.pause().await {
@@ -107,9 +110,9 @@ impl Surroundings for Client {
     }
 
     async fn pause(&self) -> bool {
-        let doubled = self.pauses.fetch_add(1, Ordering::Relaxed).min(DOUBLED_MAX);
-        let left = self.until.saturating_duration_since(now());
-        let pause = left.min(PAUSE * 2_u32.pow(doubled));
+        let waited = now().saturating_duration_since(self.began);
+        let left = self.ranges.patience.saturating_sub(waited);
+        let pause = left.min(pause_after(waited));
         !left.is_zero() && self.ranges.executor.sleep(pause).await
     }
 }

@@ -37,8 +37,9 @@ impl Place {
     }
 
     pub(super) fn leads(&self) -> bool {
-        let status = self.handle.status(self.group).unwrap_or_default();
-        status.leader == Some(status.node)
+        self.handle
+            .leader(self.group)
+            .is_some_and(|(_, is_here)| is_here)
     }
 
     async fn confirm(&self, term: Term) -> bool {
@@ -126,10 +127,10 @@ impl Ground for RangePlace {
             return Some(Span::default());
         }
         let map = self.ranges.upgrade()?.map();
-        let mut ranges = map.of(self.place.group)?.ranges.iter();
-        let (start, range) = ranges.find(|(_, range)| range.number == self.place.group.0)?;
+        let (start, range) = map.of(self.place.group)?.range(self.place.group)?;
         let (start, end) = (start.clone(), range.end.clone());
-        Some(Span { start, end })
+        // The right half of a split has keys from the start: without them it must not pass for an empty range.
+        (range.parent == 0).then_some(Span { start, end })
     }
 
     async fn ask(&self, question: Question) -> Option<Answer> {
@@ -211,7 +212,11 @@ impl Source for MapPlace {
             }
         }
         self.has_caught_up.store(true, Ordering::Release);
-        Some(edge.max((self.newest)().plus(1)))
+        match (self.newest)() {
+            // An edge of zero lets the oracle begin at its clock.
+            Timestamp::ZERO => Some(edge),
+            newest => Some(edge.max(newest.plus(1))),
+        }
     }
 
     fn reserve(&self, edge: Timestamp, settled: Settled) {

@@ -21,7 +21,7 @@ fn bucket(key: &[u8]) -> [u8; BUCKET_BYTES] {
     [first, second]
 }
 
-fn place(key: &Bytes) -> Bytes {
+pub(super) fn place(key: &Bytes) -> Bytes {
     [&bucket(key)[..], key].concat().into()
 }
 

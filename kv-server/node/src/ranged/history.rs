@@ -1,7 +1,7 @@
 //! How long the past of ranges is kept, and what coordinators left there. All ages go by notes: every ten seconds this store draws a timestamp and notes when it came. So a wrong
 //! clock removes nothing early, and a store that begins to lead keeps things longer.
 //!
-//! It does so while a range that it leads has a past to give up, and rests otherwise.
+//! It does so while ranges are in use or one that it leads has a past to give up, and rests otherwise. Each round also looks at their growth.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 
 use multiraft::ranged::{Timestamp, View as _};
 
-use super::{Inner, Member};
+use super::growth::Growth;
+use super::{Inner, Member, Ranges};
 use crate::clock::now;
 
 const NOTE_EVERY: Duration = Duration::from_secs(10);
@@ -23,6 +24,7 @@ pub(super) const HISTORY_SECONDS_MIN: u32 = 180;
 
 /// A range that is led here is in use.
 pub(super) fn begin(ranges: &Arc<Inner>) {
+    ranges.is_used.store(true, Ordering::Relaxed);
     if !ranges.is_trimming.load(Ordering::Relaxed)
         && !ranges.is_trimming.swap(true, Ordering::AcqRel)
     {
@@ -34,13 +36,15 @@ pub(super) fn begin(ranges: &Arc<Inner>) {
 async fn run(ranges: &Arc<Inner>) {
     let mut notes = VecDeque::new();
     let mut round = 0;
+    let mut growth = Growth::default();
     while ranges.executor.sleep(NOTE_EVERY).await {
         round += 1;
         if let Some(drawn) = ranges.draws.draw().await {
             notes.push_back((now(), drawn));
         }
         let left_since = notes.iter().rev().nth(1).map(|(_, drawn)| *drawn);
-        let mut is_over = true;
+        growth.look(&Ranges(Arc::clone(ranges))).await;
+        let mut is_over = !ranges.is_used.swap(false, Ordering::Relaxed);
         let mut longest = Duration::ZERO;
         for member in ranges.members() {
             let Some((history, newest, floor)) = past_of(ranges, &member) else {

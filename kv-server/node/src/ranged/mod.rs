@@ -3,18 +3,23 @@
 //! The protocol is [`multiraft::ranged`]; this gives it real groups, members and time. Any member takes any request, and asks the leaders
 //! of the ranges. There is nothing of it, and no thread, before the first ranged keyspace.
 
+mod begin;
 mod client;
+mod counts;
+mod create;
 mod executor;
 mod ground;
+mod growth;
 mod hashed;
 mod history;
 mod map;
+mod split;
 mod way;
 mod wire;
 
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -25,20 +30,20 @@ use multiraft::ranged::{
     RequestName, Surroundings as _, Timestamp, execute,
 };
 use prost::Message;
-use raft_log::{GroupId, NodeId};
-use raft_node::core::Membership;
+use raft_log::{GroupId, Log, NodeId};
 
 use super::clock::{now, today};
-use super::keyspace::GroupBootstrap;
+use super::keyspace::NodeContext;
 use client::Client;
 use executor::Executor;
+use flotilla_engine::Engine;
 use flotilla_keyspace::ScanPool;
-use flotilla_keyspace::mvcc::range::{MAP_GROUP, RangeStore};
-use flotilla_keyspace::mvcc::{KvStateMachine, check_keyspace_name};
+use flotilla_keyspace::mvcc::KvStateMachine;
+use flotilla_keyspace::mvcc::range::{MAP_GROUP, RangeStore, RangeView};
 use flotilla_keyspace::ranged::{RangedError, RangedKeyspaces, Transaction};
-use flotilla_proto::command::KeyspaceKind;
+use flotilla_proto::peer::range_answer::Kind;
 use flotilla_proto::peer::range_call::Op;
-use flotilla_proto::range::{Keyspace, Range};
+use flotilla_proto::range::Range;
 use flotilla_proto::v1::{self as pb, CreateRequest, RangedKeyspace};
 use ground::{Draws, MapPlace, Place, RangePlace};
 use map::Map;
@@ -49,10 +54,8 @@ const SCAN_THREADS: usize = 2;
 const SCANS_QUEUED_MAX: usize = 1_024;
 /// What a request takes beside two elections.
 const PATIENCE: Duration = Duration::from_secs(5);
-const HISTORY_SECONDS_MAX: u32 = 30 * 24 * 3_600;
-/// Ranges that a keyspace begins with.
-const NEW_RANGES_MAX: usize = 1_024;
-const SPLIT_KEY_BYTES_MAX: usize = 1_024;
+/// A member that was not heard for longer gets no lead.
+const SILENCE_MAX: Duration = Duration::from_secs(3);
 
 /// A range on this store.
 #[derive(Clone)]
@@ -65,18 +68,25 @@ pub(super) struct Member {
 pub struct Ranges(Arc<Inner>);
 
 pub(super) struct Inner {
+    log: Log,
+    counts: counts::Counts,
+    engine: Arc<dyn Engine>,
     handle: HostHandle<KvStateMachine>,
     executor: Executor,
     draws: Draws,
     scans: Arc<ScanPool>,
     budget: MarkBudget,
     members: RwLock<BTreeMap<GroupId, Member>>,
+    /// Ranges that may have an open split, for each of which a task runs.
+    splitting: Mutex<BTreeSet<GroupId>>,
     map: RwLock<Option<Arc<Map>>>,
     /// The one range of the map.
     of_map: Arc<Layout>,
-    /// What the map is known to be is old.
+    /// The map was written after it was read.
     is_map_old: AtomicBool,
     is_trimming: AtomicBool,
+    /// A client has asked something since the last round of `history`.
+    is_used: AtomicBool,
     patience: Duration,
     /// Asks for the map, which begins with the first keyspace.
     want_map: Box<dyn Fn() + Send + Sync>,
@@ -88,6 +98,11 @@ impl Inner {
     fn member(&self, range: GroupId) -> Option<Member> {
         let members = self.members.read().unwrap_or_else(PoisonError::into_inner);
         members.get(&range).cloned()
+    }
+
+    /// The applied state of a range that this store holds.
+    fn view(&self, range: GroupId) -> Option<RangeView> {
+        self.member(range)?.leader.ground().place.store.view().ok()
     }
 
     fn members(&self) -> Vec<Member> {
@@ -129,6 +144,11 @@ impl Inner {
         }
     }
 
+    /// Whether the store of a member has given a sign of life lately.
+    fn is_heard(&self, member: NodeId) -> bool {
+        (self.handle.silent_for(member)).is_none_or(|silent| silent < SILENCE_MAX)
+    }
+
     fn history_of(&self, range: GroupId) -> u32 {
         let map = self.map();
         let row = map.of(range);
@@ -151,7 +171,10 @@ impl Inner {
         op: Op,
     ) -> Option<flotilla_proto::peer::RangeAnswer> {
         let leader = self.led(group)?;
-        history::begin(self);
+        // Each round of it draws a timestamp, which must not keep it going.
+        if !matches!(op, Op::Draw(_)) {
+            history::begin(self);
+        }
         Some(match op {
             Op::Draw(count) => {
                 let oracle = self.draws.oracle.get().filter(|_| group == MAP_GROUP)?;
@@ -174,6 +197,11 @@ impl Inner {
                 let name = RequestName { anchor, id };
                 wire::closed(leader.close(name, at, request).await)
             }
+            Op::Split(key) => wire::plain(Ranges(Arc::clone(self)).divide(&leader, key).await),
+            Op::Lead(to) => {
+                self.handle.transfer(group, NodeId(to));
+                wire::plain(Kind::Yes)
+            }
             Op::Ask(question) => wire::answered(leader.answer(wire::to_question(question)?).await),
         })
     }
@@ -183,7 +211,7 @@ impl Ranges {
     /// For a host that runs. `want_map` asks for the group of the map, and `map_changed` is called when there are other ranges.
     pub(super) fn start(
         handle: &HostHandle<KvStateMachine>,
-        election_ms: u64,
+        context: &NodeContext,
         want_map: Box<dyn Fn() + Send + Sync>,
         map_changed: Box<dyn Fn() + Send + Sync>,
     ) -> std::io::Result<Self> {
@@ -198,6 +226,10 @@ impl Ranges {
         };
         let scans = ScanPool::start_named("flotilla-range", SCAN_THREADS, SCANS_QUEUED_MAX)?;
         Ok(Self(Arc::new(Inner {
+            log: context.log.clone(),
+            counts: counts::Counts::default(),
+            engine: Arc::clone(&context.engine),
+            splitting: Mutex::default(),
             handle: handle.clone(),
             executor: Executor::default(),
             draws: Draws {
@@ -211,7 +243,8 @@ impl Ranges {
             of_map: Arc::new([(Bytes::new(), MAP_GROUP)].into_iter().collect()),
             is_map_old: AtomicBool::new(true),
             is_trimming: AtomicBool::new(false),
-            patience: PATIENCE + 2 * Duration::from_millis(election_ms),
+            is_used: AtomicBool::new(false),
+            patience: PATIENCE + 2 * Duration::from_millis(context.config.election_ms),
             want_map,
             map_changed,
         })))
@@ -242,7 +275,7 @@ impl Ranges {
         members.insert(group, Member { leader });
         drop(members);
         if group != MAP_GROUP {
-            return;
+            return self.follow_splits(group, &place.store);
         }
         let of_store = Arc::downgrade(ranges);
         let newest = move || {
@@ -273,26 +306,6 @@ impl Ranges {
         (ranges.map_changed)();
     }
 
-    /// The groups of all ranges, and with what each begins.
-    pub(super) fn groups(&self) -> Vec<(GroupId, GroupBootstrap)> {
-        let ids = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
-        let map = self.0.map();
-        let groups = map.ranges().map(|(group, creation, range)| {
-            let first = Membership {
-                learners: ids(&range.learners),
-                ..Membership::of_voters(ids(&range.voters))
-            };
-            let kind = KeyspaceKind::Map;
-            let beginning = GroupBootstrap {
-                creation,
-                first,
-                kind,
-            };
-            (group, beginning)
-        });
-        groups.collect()
-    }
-
     /// Answers what a member asks of a leader.
     pub(super) fn answer(&self, group: GroupId, op: Op, reply: CallReply) {
         self.0.answer(group, op, reply);
@@ -309,8 +322,7 @@ impl Ranges {
         Client {
             ranges: Arc::clone(&self.0),
             keyspace,
-            until: now() + self.0.patience,
-            pauses: AtomicU32::new(0),
+            began: now(),
         }
     }
 
@@ -342,13 +354,6 @@ impl Ranges {
         Ok(self.0.map())
     }
 
-    /// The members of the map's group, which hold all ranges.
-    fn replicas(&self) -> (Vec<u64>, Vec<u64>) {
-        let status = self.0.handle.status(MAP_GROUP).unwrap_or_default();
-        let ids = |ids: Vec<NodeId>| ids.into_iter().map(|id| id.0).collect();
-        (ids(status.voters), ids(status.learners))
-    }
-
     fn describe(&self, name: &str, row: &map::Row) -> RangedKeyspace {
         let range = |(start, range): (&Bytes, &Range)| {
             let status = self
@@ -370,6 +375,8 @@ impl Ranges {
             name: name.to_owned(),
             hashed: row.keyspace.hashed,
             history_seconds: row.keyspace.history_seconds,
+            split_bytes: row.keyspace.split_bytes,
+            split_requests: row.keyspace.split_requests,
             ranges: row.ranges.iter().map(range).collect(),
         }
     }
@@ -385,79 +392,35 @@ impl Ranges {
             *reads += u32::from(piece.operation.reads().is_some());
             *writes += u32::from(piece.operation.writes_from().is_some());
         }
-        let affected = row.ranges.iter().filter_map(|(start, range)| {
-            let group = GroupId(range.number);
-            let (reads, writes) = *counts.get(&group)?;
-            let status = self.0.handle.status(group).unwrap_or_default();
+        let affected = counts.into_iter().filter_map(|(group, (reads, writes))| {
+            let (start, range) = row.range(group)?;
+            let leader = self.0.handle.leader(group);
             Some(pb::AffectedRange {
                 range: range.number,
                 start: start.clone(),
                 end: range.end.clone(),
                 epoch: range.epoch,
-                leader: status.leader.map_or(0, |leader| leader.0),
+                leader: leader.map_or(0, |(leader, _)| leader.0),
                 reads,
                 writes,
             })
         });
-        affected.collect()
+        let mut affected: Vec<_> = affected.collect();
+        affected.sort_by(|one, other| one.start.cmp(&other.start));
+        affected
     }
 
-    /// Waits until the map is there, and then until a keyspace is, with a leader.
-    async fn begin_map(&self, client: &Client) -> Result<(), RangedError> {
-        if !self.0.handle.has(MAP_GROUP) {
-            (self.0.want_map)();
+    /// A map that has a keyspace.
+    async fn map_with(&self, name: &str) -> Result<Arc<Map>, RangedError> {
+        let mut map = self.0.map();
+        if !map.keyspaces.contains_key(name) {
+            // It may be new.
+            map = self.fresh().await?;
         }
-        while !self.0.handle.has(MAP_GROUP) {
-            if !client.pause().await {
-                let text = "all members have to know ranged keyspaces before the first one is created; the log of the member that \
-                            was asked says which are missing";
-                return Err(RangedError::NotReady(text.to_owned()));
-            }
+        match map.keyspaces.contains_key(name) {
+            true => Ok(map),
+            false => Err(RangedError::NoKeyspace(name.to_owned())),
         }
-        Ok(())
-    }
-}
-
-/// Where the ranges of a new keyspace begin, and how long it keeps its past.
-fn check_new(request: &CreateRequest) -> Result<(Vec<Bytes>, u32), RangedError> {
-    check_keyspace_name(&request.name).map_err(RangedError::Invalid)?;
-    let invalid = |text: String| Err(RangedError::Invalid(text));
-    if request.replicas != 0 {
-        let text = "this version keeps each range on all members: leave out replicas";
-        return Err(RangedError::NotYet(text.to_owned()));
-    }
-    let splits = &request.split_keys;
-    let starts = if request.hashed {
-        if !splits.is_empty() {
-            return invalid("split_keys are for keyspaces that are not hashed".to_owned());
-        }
-        hashed::starts(request.ranges.clamp(1, hashed::BUCKETS))
-    } else {
-        let is_ascending = splits.is_sorted_by(|one, next| one < next);
-        if !is_ascending || splits.first().is_some_and(Bytes::is_empty) {
-            return invalid("split_keys ascend, and none is empty".to_owned());
-        }
-        if request.ranges > 1 && request.ranges as usize != splits.len() + 1 {
-            return invalid(
-                "the ranges of an ordered keyspace begin at its split_keys; ranges is for hashed ones".to_owned(),
-            );
-        }
-        let first = std::iter::once(Bytes::new());
-        first.chain(splits.iter().cloned()).collect()
-    };
-    let too_long = starts.iter().any(|start| start.len() > SPLIT_KEY_BYTES_MAX);
-    if too_long || starts.len() > NEW_RANGES_MAX {
-        return invalid(format!(
-            "a keyspace begins with at most {NEW_RANGES_MAX} ranges, at keys of at most {SPLIT_KEY_BYTES_MAX} bytes"
-        ));
-    }
-    match request.history_seconds {
-        0 => Ok((starts, history::HISTORY_SECONDS)),
-        seconds @ history::HISTORY_SECONDS_MIN..=HISTORY_SECONDS_MAX => Ok((starts, seconds)),
-        _ => invalid(format!(
-            "history_seconds is from {} to {HISTORY_SECONDS_MAX}",
-            history::HISTORY_SECONDS_MIN
-        )),
     }
 }
 
@@ -473,15 +436,7 @@ impl RangedKeyspaces for Ranges {
             at,
             may_use_all,
         } = transaction;
-        let find = |map: Arc<Map>| map.keyspaces.get(&name).cloned();
-        let row = match find(self.0.map()) {
-            Some(found) => found,
-            // It may be new.
-            None => {
-                find(self.fresh().await?).ok_or_else(|| RangedError::NoKeyspace(name.clone()))?
-            }
-        };
-        let is_hashed = row.keyspace.hashed;
+        let is_hashed = self.map_with(&name).await?.keyspaces[&name].keyspace.hashed;
         let operations = match is_hashed {
             true => {
                 if !may_use_all && operations.iter().any(Operation::is_about_many) {
@@ -496,13 +451,17 @@ impl RangedKeyspaces for Ranges {
         };
         let request = Request { operations, id, at };
         history::begin(&self.0);
-        let done = execute(&self.client(Some(name)), &request).await;
+        let done = execute(&self.client(Some(name.clone())), &request).await;
+        self.0.counts.ended(&done);
         let done = if is_hashed {
             hashed::to_keys(done)
         } else {
             done
         };
-        let affected = self.affected(&row, &request.operations);
+        // A split may have come meanwhile.
+        let map = self.0.map();
+        let row = map.keyspaces.get(&name);
+        let affected = row.map_or_else(Vec::new, |row| self.affected(row, &request.operations));
         let done = done.map_err(|refusal| {
             let leaderless = affected.iter().find(|range| range.leader == 0);
             let range = leaderless
@@ -514,55 +473,52 @@ impl RangedKeyspaces for Ranges {
     }
 
     async fn create(&self, request: CreateRequest) -> Result<RangedKeyspace, RangedError> {
-        let (starts, history_seconds) = check_new(&request)?;
-        let (name, hashed) = (&request.name, request.hashed);
+        self.add_keyspace(request).await
+    }
+
+    async fn split(&self, name: &str, key: Bytes) -> Result<(), RangedError> {
+        if key.is_empty() || key.len() > split::KEY_BYTES_MAX {
+            let text = format!(
+                "a range begins at a key of 1 to {} bytes",
+                split::KEY_BYTES_MAX
+            );
+            return Err(RangedError::Invalid(text));
+        }
+        let is_hashed = self.map_with(name).await?.keyspaces[name].keyspace.hashed;
+        let key = if is_hashed { hashed::place(&key) } else { key };
+        self.split_at(name, key).await.map(drop)
+    }
+
+    async fn lead(&self, name: &str, range: GroupId, to: NodeId) -> Result<(), RangedError> {
+        let map = self.fresh().await?;
+        let row = map.keyspaces.get(name);
+        let row = row.ok_or_else(|| RangedError::NoKeyspace(name.to_owned()))?;
+        let list = format!("\"flotilla ranges list {name} --json\" names them");
+        if row.range(range).is_none() {
+            let text = format!("{} is none of the ranges of {name:?}; {list}", range.0);
+            return Err(RangedError::Invalid(text));
+        }
         let client = self.client(None);
-        self.begin_map(&client).await?;
-        let refused = |refusal| RangedError::Refused(MAP_GROUP, refusal);
-        loop {
-            let looked = self
-                .change_map(&client, map::look_at_next())
-                .await
-                .map_err(refused)?;
-            if let Some(row) = self.fresh().await?.keyspaces.get(name) {
-                let settings = (row.keyspace.history_seconds, row.keyspace.hashed);
-                if settings != (history_seconds, hashed) || !row.ranges.keys().eq(&starts) {
-                    return Err(RangedError::Exists(name.clone()));
-                }
-                // Their groups begin as soon as this store has the row.
-                for range in row.ranges.values().map(|range| GroupId(range.number)) {
-                    while !self.0.handle.has(range) || !client.reach(range).await {
-                        if !client.pause().await {
-                            return Err(RangedError::Refused(range, Refusal::NoLeader));
-                        }
-                    }
-                }
-                return Ok(self.describe(name, row));
-            }
-            if self.0.map().ranges().count() + starts.len() > map::RANGES_MAX {
-                let text = format!("there may be {} ranges, and no more", map::RANGES_MAX);
+        while client.reach(range).await {
+            let status = self.0.handle.status(range).unwrap_or_default();
+            if !status.voters.contains(&to) {
+                let text = format!("{:x} is none of the voters of the range; {list}", to.0);
                 return Err(RangedError::Invalid(text));
             }
-            let (voters, learners) = self.replicas();
-            let like = Range {
-                epoch: 1,
-                voters,
-                learners,
-                ..Range::default()
-            };
-            let keyspace = Keyspace {
-                // Drawn once, so no other group has it.
-                creation: looked.at.0,
-                history_seconds,
-                hashed,
-            };
-            let added = map::add(name, &keyspace, &starts, &like, &looked);
-            match self.change_map(&client, added).await {
-                // Another one was added meanwhile, perhaps this one.
-                Ok(_) | Err(Refusal::Conflict(_)) => {}
-                Err(refusal) => return Err(refused(refusal)),
+            if status.leader == Some(to) {
+                return Ok(());
+            }
+            // The range takes no writes while it waits for the member, so one that is silent is not tried.
+            if !self.0.is_heard(to) {
+                let text = format!("member {:x} does not answer; start it first", to.0);
+                return Err(RangedError::NotReady(text));
+            }
+            self.0.call(range, Op::Lead(to.0)).await;
+            if !client.pause().await {
+                break;
             }
         }
+        Err(RangedError::Refused(range, Refusal::NoLeader))
     }
 
     async fn list(&self, name: &str) -> Result<Vec<RangedKeyspace>, RangedError> {

@@ -15,7 +15,7 @@ use flotilla_proto::peer::range_call::Op;
 type Answered = Pin<Box<dyn Future<Output = Option<Answer>> + Send>>;
 
 impl Inner {
-    /// Asks the leader elsewhere. None when nobody answers, or this store leads by now.
+    /// Asks the leader by way of the host. None when nobody answers.
     pub(super) async fn call(&self, range: GroupId, op: Op) -> Option<Heard> {
         let (sender, receiver) = reply::channel();
         let answer = Box::new(move |answer| sender.send(answer));

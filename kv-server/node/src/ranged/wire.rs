@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use multiraft::ranged::{
-    Answer, Attempt, Closed, Full, Limit, No, Operation, Outcome, Part, Question, RequestId, Share,
-    Span, Taken, Timestamp, Told, Wish,
+    Answer, Attempt, Closed, Full, Hold, Limit, No, Operation, Outcome, Part, Question, RequestId,
+    Share, Span, Taken, Timestamp, Told, Wish,
 };
 use prost::Message;
 
@@ -100,6 +100,11 @@ pub(super) fn question(question: Question) -> RangeQuestion {
                 ..asked(Asked::Outcome, attempt.at, attempt.anchor)
             }
         }
+        Question::Hold(hold) => RangeQuestion {
+            end: hold.span.end,
+            passes: hold.passes.0,
+            ..asked(Asked::Hold, hold.after, hold.span.start)
+        },
         Question::Settle {
             at,
             span: Span { start, end },
@@ -135,6 +140,14 @@ pub(super) fn to_question(sent: RangeQuestion) -> Option<Question> {
             },
             is_committed: sent.committed,
         },
+        Asked::Hold => Question::Hold(Hold {
+            after: at,
+            span: Span {
+                start: sent.key,
+                end: sent.end,
+            },
+            passes: Timestamp(sent.passes),
+        }),
         Asked::Clean => Question::Clean(attempt(sent.key)),
     })
 }
@@ -148,7 +161,7 @@ fn answer(kind: Kind, at: Timestamp, outcomes: Vec<Outcome>) -> RangeAnswer {
     }
 }
 
-fn plain(kind: Kind) -> RangeAnswer {
+pub(super) fn plain(kind: Kind) -> RangeAnswer {
     answer(kind, Timestamp::ZERO, Vec::new())
 }
 
@@ -225,7 +238,7 @@ pub(super) fn answered(answer: Option<Answer>) -> RangeAnswer {
 
 /// An answer as it is read.
 pub(super) struct Heard {
-    kind: Kind,
+    pub(super) kind: Kind,
     pub(super) at: Timestamp,
     outcomes: Vec<Outcome>,
     end: Bytes,
@@ -274,7 +287,9 @@ pub(super) fn to_taken(heard: Heard) -> Taken {
         Kind::Already => return Taken::Already(at),
         Kind::Failed => return Taken::Failed(at),
         Kind::BelowFloor => return Taken::BelowFloor,
-        Kind::Nothing | Kind::No | Kind::Open | Kind::Settled => return Taken::Nothing,
+        Kind::Nothing | Kind::No | Kind::Open | Kind::Settled | Kind::Lags => {
+            return Taken::Nothing;
+        }
         Kind::Unfit => No::Unfit(outcomes),
         Kind::Late => No::Late,
         Kind::Moved => No::Moved,

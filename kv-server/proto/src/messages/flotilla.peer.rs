@@ -116,7 +116,7 @@ pub struct LevelAnswer {
 /// Asked of the leader of a range. May be done twice. No field has the number of one of the other calls.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RangeCall {
-    #[prost(oneof = "range_call::Op", tags = "21, 22, 23, 24, 25")]
+    #[prost(oneof = "range_call::Op", tags = "21, 22, 23, 24, 25, 26, 27")]
     pub op: ::core::option::Option<range_call::Op>,
 }
 /// Nested message and enum types in `RangeCall`.
@@ -134,6 +134,12 @@ pub mod range_call {
         Close(super::RangePart),
         #[prost(message, tag = "25")]
         Ask(super::RangeQuestion),
+        /// Divide the range before this key.
+        #[prost(bytes, tag = "26")]
+        Split(::prost::bytes::Bytes),
+        /// Hand its lead over to this member.
+        #[prost(uint64, tag = "27")]
+        Lead(u64),
     }
 }
 /// Reads and checks as of just before a timestamp.
@@ -225,6 +231,8 @@ pub struct RangeQuestion {
     pub wish: i32,
     #[prost(bool, tag = "6")]
     pub committed: bool,
+    #[prost(uint64, tag = "7")]
+    pub passes: u64,
 }
 /// Nested message and enum types in `RangeQuestion`.
 pub mod range_question {
@@ -249,6 +257,8 @@ pub mod range_question {
         Settle = 2,
         /// Settles all of them, and forgets the record.
         Clean = 3,
+        /// Keeps readers above `passes` away from the key up to the end, for the attempt that follows this one.
+        Hold = 4,
     }
     impl Kind {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -261,6 +271,7 @@ pub mod range_question {
                 Self::Outcome => "OUTCOME",
                 Self::Settle => "SETTLE",
                 Self::Clean => "CLEAN",
+                Self::Hold => "HOLD",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -270,6 +281,7 @@ pub mod range_question {
                 "OUTCOME" => Some(Self::Outcome),
                 "SETTLE" => Some(Self::Settle),
                 "CLEAN" => Some(Self::Clean),
+                "HOLD" => Some(Self::Hold),
                 _ => None,
             }
         }
@@ -370,6 +382,8 @@ pub mod range_answer {
         Open = 15,
         /// Done, up to the end.
         Settled = 16,
+        /// A voter lacks too much of the log.
+        Lags = 17,
     }
     impl Kind {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -395,6 +409,7 @@ pub mod range_answer {
                 Self::No => "NO",
                 Self::Open => "OPEN",
                 Self::Settled => "SETTLED",
+                Self::Lags => "LAGS",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -417,6 +432,7 @@ pub mod range_answer {
                 "NO" => Some(Self::No),
                 "OPEN" => Some(Self::Open),
                 "SETTLED" => Some(Self::Settled),
+                "LAGS" => Some(Self::Lags),
                 _ => None,
             }
         }

@@ -4,7 +4,7 @@ pub struct Command {
     /// The term in which it was proposed. In another one it does nothing: its leader judged by what it knew then.
     #[prost(uint64, tag = "1")]
     pub term: u64,
-    #[prost(oneof = "command::Op", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    #[prost(oneof = "command::Op", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
     pub op: ::core::option::Option<command::Op>,
 }
 /// Nested message and enum types in `Command`.
@@ -32,6 +32,11 @@ pub mod command {
         /// All versions of the attempt are settled: its record goes.
         #[prost(message, tag = "10")]
         Forget(super::Attempt),
+        #[prost(message, tag = "11")]
+        Split(super::Split),
+        /// The split that made this range has ended.
+        #[prost(uint64, tag = "12")]
+        EndSplit(u64),
     }
 }
 /// The keys from `start` on, up to `end`, which is not one of them. An empty end is none.
@@ -147,6 +152,19 @@ pub struct Trim {
     #[prost(uint64, tag = "2")]
     pub forgotten: u64,
 }
+/// The keys from one on go to a new range. It does nothing while another split is open, or if it would leave a half without keys.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Split {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    /// The group of the new range, and its first members.
+    #[prost(uint64, tag = "2")]
+    pub range: u64,
+    #[prost(uint64, repeated, tag = "3")]
+    pub voters: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, repeated, tag = "4")]
+    pub learners: ::prost::alloc::vec::Vec<u64>,
+}
 /// A ranged keyspace, as the map has it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Keyspace {
@@ -158,6 +176,11 @@ pub struct Keyspace {
     /// Before each key lie two bytes of its hash.
     #[prost(bool, tag = "3")]
     pub hashed: bool,
+    /// A range is split above so many bytes of keys and values, and above so many requests a second.
+    #[prost(uint64, tag = "4")]
+    pub split_bytes: u64,
+    #[prost(uint32, tag = "5")]
+    pub split_requests: u32,
 }
 /// A range, as the map has it below its keyspace and first key.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -176,4 +199,7 @@ pub struct Range {
     pub voters: ::prost::alloc::vec::Vec<u64>,
     #[prost(uint64, repeated, tag = "5")]
     pub learners: ::prost::alloc::vec::Vec<u64>,
+    /// The range from which it was split; 0 for one with which the keyspace began.
+    #[prost(uint64, tag = "6")]
+    pub parent: u64,
 }

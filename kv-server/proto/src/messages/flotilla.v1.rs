@@ -240,6 +240,12 @@ pub struct CreateRequest {
     /// How long the past can be read; 0 is ten minutes.
     #[prost(uint32, tag = "6")]
     pub history_seconds: u32,
+    /// A range with more bytes of keys and values is split; 0 is 256 MiB.
+    #[prost(uint64, tag = "7")]
+    pub split_bytes: u64,
+    /// So is one that gets more requests a second, if another member can lead a half; 0 is 10,000.
+    #[prost(uint32, tag = "8")]
+    pub split_requests: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListRequest {
@@ -262,6 +268,10 @@ pub struct RangedKeyspace {
     pub history_seconds: u32,
     #[prost(message, repeated, tag = "4")]
     pub ranges: ::prost::alloc::vec::Vec<Range>,
+    #[prost(uint64, tag = "5")]
+    pub split_bytes: u64,
+    #[prost(uint32, tag = "6")]
+    pub split_requests: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Range {

@@ -59,9 +59,9 @@ impl<M: Machine> Clone for Group<M> {
 }
 
 impl<M: Machine> Group<M> {
-    pub(super) fn new(schedule: &Schedule, stores: usize) -> Self {
+    pub(super) fn new(schedule: &Schedule, stores: usize, first: &Arc<M>) -> Self {
         let replica = |_| Replica {
-            state: Arc::default(),
+            state: Arc::clone(first),
             applied: 0,
             term: Term(0),
             leads: false,
@@ -221,6 +221,13 @@ impl<M: Machine> Group<M> {
 
     pub(super) fn state(&self, store: usize) -> Arc<M> {
         Arc::clone(&self.lock().stores[store].state)
+    }
+
+    /// The state of the store that has come furthest.
+    pub(super) fn newest(&self) -> Arc<M> {
+        let state = self.lock();
+        let furthest = state.stores.iter().max_by_key(|replica| replica.applied);
+        Arc::clone(&furthest.unwrap().state)
     }
 
     pub(super) fn term(&self, store: usize) -> Term {

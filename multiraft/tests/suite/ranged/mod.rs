@@ -1,5 +1,5 @@
 //! Ranged keyspaces under random schedules: elections, leaders that do not know that they are deposed, requests that come twice, answers that
-//! are lost, coordinators that end half way, and a past that is given up.
+//! are lost, coordinators that end half way, splits, and a past that is given up.
 #![expect(
     clippy::unwrap_used,
     reason = "a failed expectation of a test harness is a failed test"
@@ -7,12 +7,21 @@
 
 mod check;
 mod group;
+mod progress;
+mod ranges;
 mod schedule;
 mod state;
+mod store;
+mod workload;
 mod world;
 
 /// Runs that a build without optimisation does in some seconds.
 const SEEDS: u64 = 400;
+
+fn run(seed: u64) {
+    world::run(seed);
+    progress::run(seed);
+}
 
 #[test]
 fn requests_take_effect_once_and_in_one_order_under_any_schedule() {
@@ -25,39 +34,45 @@ fn requests_take_effect_once_and_in_one_order_under_any_schedule() {
     };
     for seed in seeds {
         println!("RANGED_SEEDS={seed}..{}", seed + 1);
-        world::run(seed);
+        run(seed);
     }
 }
 
-/// Each of these is found from its seed on, or the checks are worth nothing. Too rare in this world, and left out, are `NoWithoutRound`,
-/// `FloorAfterNo`, `AbsentWithoutRound` and `RecordGoneFirst`.
+/// Each of these is found within the first seeds, of which the known one is tried first, or the checks are worth nothing.
 #[cfg(feature = "seeded-bugs")]
 #[test]
 fn seeded_bugs_are_found() {
     use multiraft::testing::{Bug, with_bug};
-    std::panic::set_hook(Box::new(|_| {}));
     let mut missed = Vec::new();
     for (bug, known) in [
-        (Bug::LowNotRaised, 17),
-        (Bug::ReadSkipsPending, 30),
+        (Bug::LowNotRaised, 50),
+        (Bug::ReadSkipsPending, 2),
         (Bug::ReadWithoutRound, 73),
-        (Bug::OracleWithoutRound, 46),
-        (Bug::RequestNotKept, 0),
-        (Bug::RequestLookedUpEarly, 3),
-        (Bug::UndecidedIsRead, 1),
-        (Bug::AbsentLeavesNoMark, 0),
+        (Bug::NoWithoutRound, 7),
+        (Bug::OracleWithoutRound, 16),
+        (Bug::RequestNotKept, 1),
+        (Bug::RequestLookedUpEarly, 2),
+        (Bug::FloorAfterNo, 12),
+        (Bug::UndecidedIsRead, 2),
+        (Bug::AbsentLeavesNoMark, 4),
+        (Bug::AbsentWithoutRound, 50),
         (Bug::CommitAfterAbort, 1),
+        (Bug::RecordGoneFirst, 0),
         (Bug::ReadRangeLate, 0),
+        (Bug::ServedWhileSplit, 287),
+        (Bug::AnsweredOutsideBounds, 72),
+        (Bug::BoundsBeforeFirstKey, 131),
+        (Bug::CleanedByFirstKey, 85),
+        (Bug::NoHolds, 0),
     ] {
         let is_found = |seed: &u64| {
-            let run = std::panic::AssertUnwindSafe(|| with_bug(bug, || world::run(*seed)));
+            let run = std::panic::AssertUnwindSafe(|| with_bug(bug, || run(*seed)));
             std::panic::catch_unwind(run).is_err()
         };
-        match (known..known + SEEDS).find(is_found) {
+        match std::iter::once(known).chain(0..SEEDS).find(is_found) {
             Some(seed) => println!("{bug:?}: seed {seed}"),
             None => missed.push(bug),
         }
     }
-    drop(std::panic::take_hook());
     assert!(missed.is_empty(), "not found: {missed:?}");
 }

@@ -75,10 +75,11 @@ impl Schedule {
     {
         let (sender, receiver) = reply::channel();
         let (work, schedule) = (Arc::new(work), self.clone());
-        if self.fault(10) {
+        if self.fault(20) {
             let (again, schedule) = (Arc::clone(&work), self.clone());
             self.spawn(async move {
-                schedule.others(2_000).await;
+                let delay = [20, 200, 2_000][schedule.below(3) as usize];
+                schedule.others(delay).await;
                 again().await;
             });
         }
@@ -107,7 +108,7 @@ impl Schedule {
             let steps = state.steps;
             drop(state);
             assert!(steps < steps_max, "{} tasks do not end", tasks.len());
-            if between() && tasks.is_empty() {
+            if between() && tasks.is_empty() && self.0.lock().unwrap().begun.is_empty() {
                 return;
             }
             if tasks.is_empty() {

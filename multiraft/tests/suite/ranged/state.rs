@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use multiraft::ranged::{
-    Attempt, Change, Command, Keys, Record, RequestName, RequestRow, RequestState, Span, Standing,
-    StateError, Timestamp, Undecided, Version, View,
+    Attempt, Change, Command, Keys, Record, RequestName, RequestRow, RequestState, Span, Split,
+    Standing, StateError, Timestamp, Undecided, Version, View,
 };
 
 use super::group::Machine;
@@ -20,6 +20,8 @@ pub(super) struct RangeState {
     pub(super) standing: Standing,
     /// All that ever took effect.
     pub(super) history: BTreeMap<Timestamp, Vec<Change>>,
+    /// The right half of the newest split, as it was made.
+    pub(super) right: Option<Arc<RangeState>>,
 }
 
 impl Machine for RangeState {
@@ -76,6 +78,11 @@ impl Machine for RangeState {
                 let row = RequestRow { at, hash, state };
                 self.requests.entry(name.clone()).or_insert(row);
             }
+            Command::Split(split) if !self.standing.may_split(&split.key) => return false,
+            Command::Split(split) => self.right = Some(Arc::new(self.split(split))),
+            Command::EndSplit(right) => {
+                drop(self.standing.split.take_if(|open| open.range == *right))
+            }
             Command::Trim { floor, forgotten } => {
                 let standing = &mut self.standing;
                 standing.floor = standing.floor.max(*floor);
@@ -102,8 +109,38 @@ fn name(attempt: &Attempt, id: [u8; 16]) -> RequestName {
 }
 
 impl RangeState {
+    fn split(&mut self, split: &Split) -> Self {
+        let anchor = || split.key.clone();
+        let mut right = Self {
+            standing: self.standing.divide(split),
+            versions: self.versions.split_off(&split.key),
+            requests: self.requests.split_off(&RequestName {
+                anchor: anchor(),
+                id: [0; 16],
+            }),
+            records: self.records.split_off(&Attempt {
+                anchor: anchor(),
+                at: Timestamp::ZERO,
+            }),
+            ..Self::default()
+        };
+        self.undecided.retain(|at, (attempt, changes)| {
+            let moved = changes.split_off(changes.partition_point(|one| one.key < split.key));
+            if !moved.is_empty() {
+                right.undecided.insert(*at, (attempt.clone(), moved));
+            }
+            !changes.is_empty()
+        });
+        right.standing.undecided = u32::try_from(right.undecided.len()).unwrap();
+        right
+    }
+
     fn add_versions(&mut self, at: Timestamp, changes: &[Change]) {
         for Change { key, value } in changes {
+            assert!(
+                self.standing.bounds.contains(key),
+                "{key:?} is written to a range without it"
+            );
             let versions = self.versions.entry(key.clone()).or_default();
             versions.insert(at, value.clone());
         }

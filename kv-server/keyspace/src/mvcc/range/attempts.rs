@@ -1,35 +1,41 @@
-//! What a range knows of attempts that write in several: which of its values have no decision yet, and what becomes of the attempts that have
-//! their anchor here.
+//! Attempts that write in several ranges, as one range knows them: its values that have no decision yet, and the records of the attempts that
+//! have their anchor here.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use multiraft::ranged::{Attempt, RequestName, RequestRow, RequestState, Timestamp};
+use rpds::RedBlackTreeMapSync;
 
 use super::super::codec::Keys;
 use super::codec;
+use super::home::Rows;
 use super::machine::Changes;
 use flotilla_engine::{Change, EngineError, Snapshot};
 use flotilla_proto::range::{Decide, Record, Stage, Undecided};
 
+/// Values without a decision, by their attempt and their first key. Each view has a copy, which costs a reference count: in the engine a
+/// reader would have to pass the tombstones of all that were settled.
+pub(super) type Parts = RedBlackTreeMapSync<(Timestamp, Bytes), Undecided>;
+
 /// All of them, for the thread that applies entries: the log says what is to be done, and nothing is read for it. Leaders bound how many there are.
 #[derive(Default)]
 pub(super) struct Attempts {
-    undecided: BTreeMap<Timestamp, Undecided>,
+    pub(super) parts: Parts,
     records: BTreeMap<Attempt, Record>,
 }
 
 impl Attempts {
-    pub(super) fn read(snapshot: &Arc<dyn Snapshot>, keys: Keys) -> Result<Self, EngineError> {
-        let undecided = codec::all_undecided(snapshot, keys).collect::<Result<_, _>>()?;
-        let records = codec::all_records(snapshot, keys).collect::<Result<_, _>>()?;
-        Ok(Self { undecided, records })
+    pub(super) fn read(snapshot: &Arc<dyn Snapshot>, rows: Rows<'_>) -> Result<Self, EngineError> {
+        let parts = codec::all_undecided(snapshot, rows).collect::<Result<_, _>>()?;
+        let records = codec::all_records(snapshot, rows).collect::<Result<_, _>>()?;
+        Ok(Self { parts, records })
     }
 
     /// How many parts have no decision.
     pub(super) fn undecided(&self) -> u32 {
-        u32::try_from(self.undecided.len()).unwrap_or(u32::MAX)
+        u32::try_from(self.parts.size()).unwrap_or(u32::MAX)
     }
 
     /// Notes a part whose versions are written.
@@ -49,9 +55,41 @@ impl Attempts {
             anchor,
             keys: written,
         };
-        let row = codec::undecided(keys, at);
+        self.put_part(keys, at, part, changes);
+    }
+
+    fn put_part(&mut self, keys: Keys, at: Timestamp, part: Undecided, changes: &mut Changes) {
+        let Some(first) = part.keys.first().cloned() else {
+            return;
+        };
+        let row = codec::undecided(keys, &first, at);
         changes.insert(row, Change::Put(codec::encode_message(&part)));
-        self.undecided.insert(at, part);
+        self.parts.insert_mut((at, first), part);
+    }
+
+    /// Makes two rows of each part that has values on both sides of a key. They say the same as the one.
+    pub(super) fn cut_at(&mut self, keys: Keys, key: &Bytes, changes: &mut Changes) {
+        for ((at, first), part) in &self.parts.clone() {
+            let (left, right) = (part.keys).split_at(part.keys.partition_point(|one| one < key));
+            if first >= key || right.is_empty() {
+                continue;
+            }
+            for half in [left, right] {
+                let half = Undecided {
+                    anchor: part.anchor.clone(),
+                    keys: half.to_vec(),
+                };
+                self.put_part(keys, *at, half, changes);
+            }
+        }
+    }
+
+    /// Forgets the attempts from a key on; their rows stay, for the range that has those keys.
+    pub(super) fn keep_below(&mut self, key: &Bytes) {
+        self.records.retain(|attempt, _| attempt.anchor < *key);
+        for gone in self.parts.clone().keys().filter(|(_, first)| first >= key) {
+            self.parts.remove_mut(gone);
+        }
     }
 
     /// The first decision counts.
@@ -80,14 +118,13 @@ impl Attempts {
         is_committed: bool,
         changes: &mut Changes,
     ) {
-        let Some(part) = self.undecided.remove(&at) else {
-            return;
-        };
-        changes.insert(codec::undecided(keys, at), Change::Delete);
-        if !is_committed {
-            for key in part.keys {
-                changes.insert(codec::version(keys, &key, at), Change::Delete);
-                changes.insert(codec::written(keys, &key, at), Change::Delete);
+        let parts = self.parts.clone();
+        for (name, part) in parts.range((at, Bytes::new())..(at.plus(1), Bytes::new())) {
+            self.parts.remove_mut(name);
+            changes.insert(codec::undecided(keys, &name.1, at), Change::Delete);
+            for key in part.keys.iter().filter(|_| !is_committed) {
+                changes.insert(codec::version(keys, key, at), Change::Delete);
+                changes.insert(codec::written(keys, key, at), Change::Delete);
             }
         }
     }
@@ -128,28 +165,20 @@ fn put_request(
     changes.insert(codec::request(keys, &RequestName { anchor, id }), row);
 }
 
-/// The parts without a decision that wrote some of the keys.
+/// The parts below a timestamp that wrote some of the keys.
 pub(super) fn met(
-    parts: impl Iterator<Item = Result<(Timestamp, Undecided), EngineError>>,
+    parts: &Parts,
     keys: &multiraft::ranged::Keys,
-) -> Result<BTreeSet<multiraft::ranged::Undecided>, EngineError> {
-    let mut met = BTreeSet::new();
-    for part in parts {
-        let (
-            at,
-            Undecided {
-                anchor,
-                keys: written,
-            },
-        ) = part?;
-        if let Some(first) = written
-            .first()
-            .filter(|_| written.iter().any(|key| keys.contain(key)))
-        {
-            let attempt = Attempt { anchor, at };
-            let first: Bytes = first.clone();
-            met.insert(multiraft::ranged::Undecided { attempt, first });
-        }
-    }
-    Ok(met)
+    below: Timestamp,
+) -> BTreeSet<multiraft::ranged::Undecided> {
+    let below = parts.iter().take_while(|((at, _), _)| *at < below);
+    let met = below.filter(|(_, part)| part.keys.iter().any(|key| keys.contain(key)));
+    let met = met.map(|((at, first), part)| multiraft::ranged::Undecided {
+        attempt: Attempt {
+            anchor: part.anchor.clone(),
+            at: *at,
+        },
+        first: first.clone(),
+    });
+    met.collect()
 }

@@ -16,8 +16,10 @@ use super::super::codec::{
     RANGE_WRITTEN, damaged, escape, put_membership, record, split_numbered,
 };
 use super::super::read::Read as _;
+use super::entry::{split, to_split};
+use super::home::Rows;
 use flotilla_engine::{EngineError, Mark, Snapshot};
-use flotilla_proto::range::{Record, Undecided};
+use flotilla_proto::range::{Record, Split, Undecided};
 
 /// Bytes of an escaped key and a number beside the key itself. Zeros in the key take more.
 const NUMBERED_BYTES: usize = PREFIX + 10;
@@ -31,16 +33,41 @@ const REQUEST_STATES: [RequestState; 3] =
 pub(in crate::mvcc) struct RangeMeta {
     pub(super) index: Index,
     pub(super) term: Term,
-    pub(super) generation: u32,
+    /// Group number and generation of its rows.
+    pub(super) home: (GroupId, u32),
     pub(super) standing: Standing,
     /// The newest timestamp of a version.
     pub(super) newest: Timestamp,
     /// Of the map alone: timestamps below it may have been given out.
     pub(super) edge: Timestamp,
+    /// Bytes of keys and values that were ever written, those before a split included: the range has no more than that.
+    pub(super) written: u64,
+    /// The entry of the newest split.
+    pub(super) split_at: Index,
     pub(super) membership: Option<(Index, Membership)>,
 }
 
 impl RangeMeta {
+    /// Of a range that has applied nothing.
+    pub(super) fn new(group: GroupId) -> Self {
+        Self {
+            home: (group, 0),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn keys(&self) -> Keys {
+        let (group, generation) = self.home;
+        Keys { group, generation }
+    }
+
+    pub(super) fn rows(&self) -> Rows<'_> {
+        Rows {
+            home: self.keys(),
+            bounds: &self.standing.bounds,
+        }
+    }
+
     pub(in crate::mvcc) fn applied(self) -> Applied {
         Applied {
             index: self.index,
@@ -64,17 +91,22 @@ impl RangeMeta {
             floor,
             forgotten,
             undecided,
+            split: open,
         } = &self.standing;
+        let open = open.clone().map(|open| split(open).encode_to_vec().into());
         let mut out = record(128 + bounds.start.len() + bounds.end.len());
         out.put_u64_le(self.index.0);
         out.put_u64_le(self.term.0);
-        out.put_u32_le(self.generation);
+        out.put_u64_le(self.home.0.0);
+        out.put_u32_le(self.home.1);
+        out.put_u64_le(self.written);
+        out.put_u64_le(self.split_at.0);
         for timestamp in [*floor, *forgotten, self.newest, self.edge] {
             out.put_u64_le(timestamp.0);
         }
-        for bound in [&bounds.start, &bounds.end] {
-            out.put_u32_le(u32::try_from(bound.len()).expect("keys are short"));
-            out.put_slice(bound);
+        for field in [&bounds.start, &bounds.end, &open.unwrap_or_default()] {
+            out.put_u32_le(u32::try_from(field.len()).expect("keys are short"));
+            out.put_slice(field);
         }
         out.put_u8(u8::from(*has_begun));
         out.put_u32_le(*undecided);
@@ -92,22 +124,29 @@ impl RangeMeta {
     /// The same without the members, which reads do not need.
     pub(super) fn decode_standing(fields: &mut Fields) -> Result<Self, EngineError> {
         let (index, term) = (Index(fields.u64()?), Term(fields.u64()?));
-        let generation = fields.u32()?;
+        let home = (GroupId(fields.u64()?), fields.u32()?);
+        let (written, split_at) = (fields.u64()?, Index(fields.u64()?));
         let mut timestamp = || fields.u64().map(Timestamp);
         let (floor, forgotten) = (timestamp()?, timestamp()?);
         let (newest, edge) = (timestamp()?, timestamp()?);
         let (start, end) = (fields.bytes()?, fields.bytes()?);
+        let open = Some(fields.bytes()?).filter(|open| !open.is_empty());
+        let open = open.map(Split::decode).transpose();
+        let open = open.map_err(|_| damaged("a split cannot be decoded"))?;
         let (has_begun, undecided) = (fields.u8()? != 0, fields.u32()?);
         Ok(Self {
             index,
             term,
-            generation,
+            home,
+            written,
+            split_at,
             standing: Standing {
                 bounds: Span { start, end },
                 has_begun,
                 floor,
                 forgotten,
                 undecided,
+                split: open.map(to_split),
             },
             newest,
             edge,
@@ -196,9 +235,9 @@ pub(super) fn decode_request(record: Bytes) -> Result<RequestRow, EngineError> {
     Ok(RequestRow { at, hash, state })
 }
 
-/// What an attempt wrote and nobody has decided.
-pub(super) fn undecided(keys: Keys, at: Timestamp) -> Bytes {
-    keys.with_rest(RANGE_UNDECIDED, &at.0.to_be_bytes())
+/// The values of an attempt that have no decision, by the first of their keys.
+pub(super) fn undecided(keys: Keys, first: &[u8], at: Timestamp) -> Bytes {
+    numbered(keys, RANGE_UNDECIDED, first, at.0)
 }
 
 /// An attempt that has its anchor here.
@@ -219,25 +258,24 @@ pub(super) fn decode_message<T: Message + Default>(record: Bytes) -> Result<T, E
     decoded.map_err(|_| damaged("an attempt cannot be decoded"))
 }
 
-/// By their timestamps.
 pub(super) fn all_undecided(
     snapshot: &Arc<dyn Snapshot>,
-    keys: Keys,
-) -> impl Iterator<Item = Result<(Timestamp, Undecided), EngineError>> {
-    let rows = snapshot.scan(&keys.first(RANGE_UNDECIDED), &keys.end(RANGE_UNDECIDED));
-    rows.map(|row| {
+    rows: Rows<'_>,
+) -> impl Iterator<Item = Result<((Timestamp, Bytes), Undecided), EngineError>> {
+    let (from, to) = rows.of(RANGE_UNDECIDED);
+    snapshot.scan(&from, &to).map(|row| {
         let (key, record) = row?;
-        let at = key.last_chunk().copied().map(u64::from_be_bytes);
-        let at = at.ok_or_else(|| damaged("an attempt has no timestamp"))?;
-        Ok((Timestamp(at), decode_message(record)?))
+        let (first, at) = split_numbered(&key)?;
+        Ok(((Timestamp(at), first), decode_message(record)?))
     })
 }
 
 pub(super) fn all_records(
     snapshot: &Arc<dyn Snapshot>,
-    keys: Keys,
+    rows: Rows<'_>,
 ) -> impl Iterator<Item = Result<(Attempt, Record), EngineError>> {
-    let rows = snapshot.scan(&keys.first(RANGE_ATTEMPT), &keys.end(RANGE_ATTEMPT));
+    let (from, to) = rows.of(RANGE_ATTEMPT);
+    let rows = snapshot.scan(&from, &to);
     rows.map(|row| {
         let (key, record) = row?;
         let (anchor, at) = split_numbered(&key)?;

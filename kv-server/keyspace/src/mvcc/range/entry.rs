@@ -1,9 +1,9 @@
 //! Log entries of a range: `range.proto`.
 
 use bytes::Bytes;
-use multiraft::ranged::{Attempt, Change, Command, Record, Span, Timestamp};
+use multiraft::ranged::{Attempt, Change, Command, Record, Span, Split, Timestamp};
 use prost::Message;
-use raft_log::Term;
+use raft_log::{GroupId, NodeId, Term};
 
 use flotilla_proto::range::{self as pb, command::Op};
 
@@ -31,6 +31,26 @@ fn record(record: Record) -> pb::Record {
         parts: record.parts.iter().cloned().map(span).collect(),
         request: record.request.map(request),
         committed: record.is_committed,
+    }
+}
+
+pub(super) fn split(split: Split) -> pb::Split {
+    let ids = |ids: Vec<NodeId>| ids.into_iter().map(|id| id.0).collect();
+    pb::Split {
+        key: split.key,
+        range: split.range.0,
+        voters: ids(split.voters),
+        learners: ids(split.learners),
+    }
+}
+
+pub(super) fn to_split(split: pb::Split) -> Split {
+    let ids = |ids: Vec<u64>| ids.into_iter().map(NodeId).collect();
+    Split {
+        key: split.key,
+        range: GroupId(split.range),
+        voters: ids(split.voters),
+        learners: ids(split.learners),
     }
 }
 
@@ -78,6 +98,8 @@ pub fn encode(term: Term, command: Command) -> Bytes {
             floor: floor.0,
             forgotten: forgotten.0,
         }),
+        Command::Split(made) => Op::Split(split(made)),
+        Command::EndSplit(right) => Op::EndSplit(right.0),
     };
     whole(term, op)
 }

@@ -6,22 +6,25 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use multiraft::ranged::{RequestName, RequestRow, RequestState, Span, Timestamp};
-use multiraft::{Cut, InlineTasks, SnapshotState, Tasks};
+use multiraft::ranged::{RequestName, RequestRow, RequestState, Span, Split, Timestamp};
+use multiraft::{Cut, SnapshotState};
 use prost::Message;
 use raft_log::{GroupId, SnapshotRef};
 use raft_node::core::Membership;
 use raft_node::{Applied, ApplyError, Entry, EntryKind, Index, StateMachine, TickContext};
 
-use super::super::codec::{Keys, RANGE_TABLES, damaged, record};
-use super::super::install::{PAIR_OVERHEAD_BYTES, Sweep};
-use super::super::snapshot::{Content, Generation, Pairs};
+use super::super::codec::{damaged, record};
+use super::super::install::PAIR_OVERHEAD_BYTES;
+use super::super::snapshot::{Content, Pairs};
 use super::super::state::{INSTALL_STEP_BYTES, UPKEEP_PAUSE};
 use super::super::types::{CommandOutput, CommandResult};
 use super::attempts::{Attempts, to_attempt};
 use super::codec::{self, RangeMeta};
+use super::entry::to_split;
 use super::store::RangeStore;
+use super::sweep::Sweep;
 use super::trim::Trimming;
+use super::{AFTER_SPLIT, MAP_GROUP};
 use crate::testing::{Bug, bug};
 use flotilla_engine::{Change, Engine, EngineBatch, EngineError, Snapshot, Trouble};
 use flotilla_proto::range::{self as pb, Command, Request, command::Op};
@@ -35,17 +38,13 @@ pub(super) type Changes = BTreeMap<Bytes, Change>;
 pub struct RangeMachine {
     engine: Arc<dyn Engine>,
     group: GroupId,
-    keys: Keys,
     meta: RangeMeta,
     attempts: Attempts,
     store: Arc<RangeStore>,
     trimming: Option<Trimming>,
     install: Option<Install>,
     install_step_bytes: usize,
-    sweep: Option<Sweep>,
-    /// Generations that were replaced and that somebody may still read.
-    replaced: Vec<Generation>,
-    tasks: Arc<dyn Tasks>,
+    sweep: Sweep,
     last_tick: u64,
     upkeep_from: u64,
     failure: Option<EngineError>,
@@ -63,26 +62,27 @@ impl fmt::Debug for RangeMachine {
 /// A snapshot that is being written beside the state.
 struct Install {
     content: Content<Box<dyn io::Read + Send>>,
-    /// Under the new generation.
-    keys: Keys,
+    /// With the new home.
     meta: RangeMeta,
 }
 
 struct RangeCut {
     snapshot: Arc<dyn Snapshot>,
-    keys: Keys,
     meta: RangeMeta,
-    _generation: Generation,
 }
 
 impl Cut for RangeCut {
     fn write(&self, out: &mut dyn io::Write) -> io::Result<()> {
+        if self.meta.standing.split.is_some() {
+            // A member would get the left half without the right one, which may not be on a majority's disks yet.
+            return Err(io::Error::other("the range is being split"));
+        }
         let meta = RangeMeta {
-            generation: 0,
+            home: (GroupId(0), 0),
             ..self.meta.clone()
         };
         let pairs = Pairs::begin_with(&meta.encode(), out)?;
-        pairs.add_all(&self.snapshot, self.keys, &RANGE_TABLES)
+        pairs.add_all(&self.snapshot, &self.meta.rows().of_all_tables())
     }
 }
 
@@ -108,24 +108,24 @@ impl RangeMachine {
         let meta = found
             .map(RangeMeta::decode)
             .transpose()?
-            .unwrap_or_default();
-        let generation = meta.generation;
-        let keys = Keys { group, generation };
-        let store = Arc::new(RangeStore::new(Arc::clone(&engine), keys));
+            .unwrap_or_else(|| RangeMeta::new(group));
+        let attempts = Attempts::read(&snapshot, meta.rows())?;
+        let store = Arc::new(RangeStore::new(
+            Arc::clone(&engine),
+            group,
+            attempts.parts.clone(),
+        ));
         let machine = Self {
-            sweep: Sweep::if_needed(&engine, keys, &RANGE_TABLES)?,
-            attempts: Attempts::read(&snapshot, keys)?,
+            sweep: Sweep::at_open(engine.as_ref(), group, meta.rows())?,
+            attempts,
             engine,
             group,
-            keys,
-            // What a crash left is removed.
+            // A crash may have cut a walk short.
             trimming: (meta.standing.floor > Timestamp::ZERO).then(Trimming::default),
             meta,
             store: Arc::clone(&store),
             install: None,
             install_step_bytes: INSTALL_STEP_BYTES,
-            replaced: Vec::new(),
-            tasks: Arc::new(InlineTasks),
             last_tick: 0,
             upkeep_from: 0,
             failure: None,
@@ -138,18 +138,45 @@ impl RangeMachine {
         self.install_step_bytes = bytes;
     }
 
-    /// As of a linear keyspace.
-    pub fn run_tasks_on(&mut self, tasks: Arc<dyn Tasks>) {
-        self.tasks = tasks;
+    fn write(&mut self, changes: Changes) -> Result<(), EngineError> {
+        self.meta.standing.undecided = self.attempts.undecided();
+        let mark = Some(self.meta.mark(self.group));
+        let write = || self.engine.write(EngineBatch { changes, mark });
+        self.store.publish(&self.attempts.parts, write)
     }
 
-    fn write(&self, changes: Changes) -> Result<(), EngineError> {
-        let mark = Some(self.meta.mark(self.group));
+    /// Gives the right half a mark of its own. A batch has one mark, so it takes three, and a crash may come after each:
+    ///
+    /// 1. all entries before the split, and rows of parts that fit both halves;
+    /// 2. the mark of the right half, which a replay finds and leaves alone;
+    /// 3. the mark of the left half, with the caller's batch. The right half begins only once that is durable.
+    fn split(&mut self, split: &Split, changes: &mut Changes) -> Result<(), EngineError> {
+        self.attempts.cut_at(self.meta.keys(), &split.key, changes);
+        self.write(std::mem::take(changes))?;
+        self.attempts.keep_below(&split.key);
+        let mut standing = self.meta.standing.divide(split);
+        standing.undecided -= self.attempts.undecided();
+        self.meta.split_at = self.meta.index.next();
+        let (index, term) = AFTER_SPLIT;
+        let right = RangeMeta {
+            index,
+            term,
+            standing,
+            split_at: Index::ZERO,
+            membership: None,
+            ..self.meta
+        };
+        if self.engine.snapshot_of(split.range).1.is_some() {
+            // In an engine that is being rebuilt it has a newer state, from a snapshot of its own.
+            self.sweep.add(right.rows());
+            return Ok(());
+        }
+        let (changes, mark) = (Changes::new(), Some(right.mark(split.range)));
         self.engine.write(EngineBatch { changes, mark })
     }
 
-    /// Does what an entry says.
-    fn carry_out(&mut self, op: Op, changes: &mut Changes) -> Result<(), ApplyError> {
+    /// Carries out the entry behind the applied ones. False when it does nothing.
+    fn carry_out(&mut self, op: Op, changes: &mut Changes) -> Result<bool, ApplyError> {
         match op {
             Op::Begin(bounds) if !self.meta.standing.has_begun => {
                 let pb::Span { start, end } = bounds;
@@ -176,17 +203,17 @@ impl RangeMachine {
                     .as_ref()
                     .map_or(0, |attempt| attempt.timestamp);
                 self.add_versions(Timestamp(at), &stage.changes, changes);
-                self.attempts.stage(self.keys, stage, changes);
+                self.attempts.stage(self.meta.keys(), stage, changes);
             }
-            Op::Decide(decide) => self.attempts.decide(self.keys, decide, changes),
+            Op::Decide(decide) => self.attempts.decide(self.meta.keys(), decide, changes),
             Op::Settle(settle) => {
                 let at = Timestamp(settle.timestamp);
                 self.attempts
-                    .settle(self.keys, at, settle.committed, changes);
+                    .settle(self.meta.keys(), at, settle.committed, changes);
             }
             Op::Forget(attempt) => {
                 self.attempts
-                    .forget(self.keys, &to_attempt(attempt), changes);
+                    .forget(self.meta.keys(), &to_attempt(attempt), changes);
             }
             Op::Fail(fail) => {
                 let request = fail.request.unwrap_or_default();
@@ -201,17 +228,22 @@ impl RangeMachine {
                 self.trimming = Some(Trimming::default());
             }
             Op::Reserve(edge) => self.meta.edge = self.meta.edge.max(Timestamp(edge)),
+            Op::Split(split) if !self.meta.standing.may_split(&split.key) => return Ok(false),
+            Op::Split(split) => self.split(&to_split(split), changes).map_err(failed)?,
+            Op::EndSplit(right) => {
+                (self.meta.standing.split).take_if(|open| open.range.0 == right);
+            }
         }
-        self.meta.standing.undecided = self.attempts.undecided();
-        Ok(())
+        Ok(true)
     }
 
     fn add_versions(&mut self, at: Timestamp, written: &[pb::Change], changes: &mut Changes) {
         for change in written {
             let value = codec::encode_value(change.value.as_ref());
-            let version = codec::version(self.keys, &change.key, at);
+            self.meta.written += (change.key.len() + value.len()) as u64;
+            let version = codec::version(self.meta.keys(), &change.key, at);
             changes.insert(version, Change::Put(value));
-            let written = codec::written(self.keys, &change.key, at);
+            let written = codec::written(self.meta.keys(), &change.key, at);
             changes.insert(written, Change::Put(record(0).freeze()));
         }
         self.meta.newest = self.meta.newest.max(at);
@@ -227,7 +259,7 @@ impl RangeMachine {
     ) -> Result<(), ApplyError> {
         let (id, hash) = (id_of(request)?, request.hash);
         let row = codec::encode_request(RequestRow { at, hash, state });
-        let key = codec::request(self.keys, &RequestName { anchor, id });
+        let key = codec::request(self.meta.keys(), &RequestName { anchor, id });
         changes.insert(key, Change::Put(row));
         Ok(())
     }
@@ -238,37 +270,30 @@ impl RangeMachine {
             return Ok(());
         };
         let snapshot = self.engine.snapshot();
-        let step = trimming.step(&snapshot, self.keys, &self.meta.standing, STEP_KEYS)?;
-        let deletes = step.deletes.into_iter().map(|key| (key, Change::Delete));
-        let deletes: Changes = deletes.collect();
-        if !deletes.is_empty() {
-            self.write(deletes)?;
-        }
-        match step.next {
-            Some(next) => self.trimming = Some(next),
-            None => self.trimming = None,
-        }
+        let step = trimming.step(&snapshot, self.meta.keys(), &self.meta.standing, STEP_KEYS)?;
+        self.delete(step.deletes)?;
+        self.trimming = step.next;
         Ok(())
     }
 
     /// One bounded step of removing what a snapshot replaced, or what an install left that was cut short.
     fn sweep_step(&mut self) -> Result<(), EngineError> {
-        let Some(sweep) = self.sweep.as_mut().filter(|_| self.install.is_none()) else {
+        if self.sweep.is_over() || self.install.is_some() {
             return Ok(());
-        };
-        let replaced = &mut self.replaced;
-        let deletes = sweep.step(&self.engine, &self.tasks, self.keys, replaced, STEP_KEYS)?;
-        match deletes {
-            Some(deletes) if deletes.is_empty() => Ok(()),
-            Some(deletes) => {
-                let deletes = deletes.into_iter().map(|key| (key, Change::Delete));
-                self.write(deletes.collect())
-            }
-            None => {
-                self.sweep = None;
-                Ok(())
-            }
         }
+        let deletes = self.sweep.step(self.engine.as_ref(), STEP_KEYS)?;
+        self.delete(deletes)
+    }
+
+    fn delete(&self, keys: impl IntoIterator<Item = Bytes>) -> Result<(), EngineError> {
+        let changes: Changes = keys.into_iter().map(|key| (key, Change::Delete)).collect();
+        if changes.is_empty() {
+            return Ok(());
+        }
+        self.engine.write(EngineBatch {
+            changes,
+            mark: None,
+        })
     }
 
     /// Writes a part of a snapshot. True once it is the state.
@@ -276,23 +301,15 @@ impl RangeMachine {
         let Some(mut install) = self.install.take() else {
             return Ok(true);
         };
-        // Where tables are being dropped nothing new may be written.
-        let is_dropping = self.sweep.as_ref().is_some_and(Sweep::is_dropping);
-        if is_dropping || !install.step(self.engine.as_ref(), self.install_step_bytes)? {
+        if !install.step(self.engine.as_ref(), self.install_step_bytes)? {
             self.install = Some(install);
             return Ok(false);
         }
-        let mark = Some(install.meta.mark(self.group));
-        let (store, engine) = (&self.store, &self.engine);
-        let changes = Changes::new();
-        let former = store.replace(install.meta.generation, || {
-            engine.write(EngineBatch { changes, mark })
-        })?;
-        self.replaced.push(former);
-        (self.keys, self.meta) = (install.keys, install.meta);
-        self.attempts = Attempts::read(&self.engine.snapshot(), self.keys)?;
+        self.attempts = Attempts::read(&self.engine.snapshot(), install.meta.rows())?;
+        let former = std::mem::replace(&mut self.meta, install.meta);
+        self.write(Changes::new())?;
         self.trimming = Some(Trimming::default());
-        self.sweep = Some(Sweep::new(&RANGE_TABLES));
+        self.sweep.add(former.rows());
         self.store.tell();
         Ok(true)
     }
@@ -310,7 +327,7 @@ impl Install {
                 break true;
             };
             bytes += rest.len() + record.len() + PAIR_OVERHEAD_BYTES;
-            let key = self.keys.with_rest(table, &rest);
+            let key = self.meta.keys().with_rest(table, &rest);
             if changes.insert(key, Change::Put(record)).is_some() {
                 return Err(damaged("a snapshot has a key twice"));
             }
@@ -331,7 +348,12 @@ impl StateMachine for RangeMachine {
     }
 
     fn durable_index(&self) -> Index {
-        self.engine.durable_index(self.group)
+        let durable = self.engine.durable_index(self.group);
+        match self.meta.standing.split {
+            // The log keeps an open split, so that members get both halves from it.
+            Some(_) => durable.min(Index(self.meta.split_at.0 - 1)),
+            None => durable,
+        }
     }
 
     fn request_persist(&mut self) {
@@ -352,13 +374,13 @@ impl StateMachine for RangeMachine {
             "nothing is applied while a snapshot is installed"
         );
         let mut changes = Changes::new();
+        let split_at = self.meta.split_at;
         for entry in entries {
             assert_eq!(
                 entry.index,
                 self.meta.index.next(),
                 "entries are applied in order"
             );
-            (self.meta.index, self.meta.term) = (entry.index, entry.term);
             let mut did = false;
             if entry.kind == EntryKind::Config {
                 let membership = membership.expect("a membership comes with each change of it");
@@ -373,14 +395,14 @@ impl StateMachine for RangeMachine {
                 let command = command.map_err(|error| unknown(error.to_string()))?;
                 let op = (command.op).ok_or_else(|| unknown("it has no operation".to_owned()))?;
                 // Its leader judged by what it knew in that term.
-                did = command.term == entry.term.0 || bug(Bug::OtherTermApplies);
-                if did {
-                    self.carry_out(op, &mut changes)?;
-                }
+                let is_in_time = command.term == entry.term.0 || bug(Bug::OtherTermApplies);
+                did = is_in_time && self.carry_out(op, &mut changes)?;
             }
+            (self.meta.index, self.meta.term) = (entry.index, entry.term);
             outputs.push(Ok(CommandResult::Range(did)));
         }
-        let is_told = !changes.is_empty();
+        let is_told =
+            split_at != self.meta.split_at || (self.group == MAP_GROUP && !changes.is_empty());
         self.write(changes).map_err(failed)?;
         if is_told {
             self.store.tell();
@@ -412,7 +434,7 @@ impl StateMachine for RangeMachine {
     }
 
     fn next_deadline(&self) -> Option<u64> {
-        let works = self.trimming.is_some() || self.sweep.is_some();
+        let works = self.trimming.is_some() || !self.sweep.is_over();
         works.then_some(self.upkeep_from.max(self.last_tick + 1))
     }
 }
@@ -421,9 +443,7 @@ impl SnapshotState for RangeMachine {
     fn cut(&self) -> Box<dyn Cut> {
         Box::new(RangeCut {
             snapshot: self.engine.snapshot(),
-            keys: self.keys,
             meta: self.meta.clone(),
-            _generation: self.store.generation(),
         })
     }
 
@@ -435,7 +455,7 @@ impl SnapshotState for RangeMachine {
         let begin = || {
             let generation = u32::try_from(snapshot.number).ok();
             let generation = generation.filter(|number| {
-                *number != 0 && *number < u32::MAX && *number != self.keys.generation
+                *number != 0 && *number < u32::MAX && (self.group, *number) != self.meta.home
             });
             let generation =
                 generation.ok_or_else(|| damaged("the number of a snapshot cannot be used"))?;
@@ -445,16 +465,8 @@ impl SnapshotState for RangeMachine {
             if !is_named || meta.index <= self.meta.index {
                 return Err(damaged("a snapshot is not of the index that is needed"));
             }
-            meta.generation = generation;
-            let keys = Keys {
-                generation,
-                ..self.keys
-            };
-            Ok(Install {
-                content,
-                keys,
-                meta,
-            })
+            meta.home = (self.group, generation);
+            Ok(Install { content, meta })
         };
         self.install = Some(begin().map_err(failed)?);
         Ok(())
@@ -462,9 +474,5 @@ impl SnapshotState for RangeMachine {
 
     fn install_step(&mut self) -> Result<bool, ApplyError> {
         self.go_on_installing().map_err(failed)
-    }
-
-    fn install_waits(&self) -> bool {
-        self.install.is_some() && self.sweep.as_ref().is_some_and(Sweep::is_dropping)
     }
 }

@@ -8,14 +8,16 @@
 mod attempts;
 mod codec;
 mod entry;
+mod home;
 mod machine;
 mod store;
+mod sweep;
 #[cfg(test)]
 mod tests;
 mod trim;
 pub mod wire;
 
-use raft_log::GroupId;
+use raft_log::{GroupId, Index, Term};
 
 pub(super) use codec::RangeMeta;
 pub use entry::{encode, encode_reservation};
@@ -26,6 +28,9 @@ pub use store::{RangeStore, RangeView};
 pub const MAP_GROUP: GroupId = GroupId(0);
 /// That of the first range; linear keyspaces have those below.
 pub const FIRST_RANGE: GroupId = GroupId(1 << 32);
+
+/// The entry at which the state of the right half of a split stands when it is made. No log has that entry.
+pub const AFTER_SPLIT: (Index, Term) = (Index(1), Term(1));
 
 /// Whether a group is a range, or the map of them.
 #[must_use]

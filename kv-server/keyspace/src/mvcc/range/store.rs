@@ -9,11 +9,12 @@ use multiraft::ranged::{
     Attempt, Record, RequestName, RequestRow, Span, Standing, StateError, Timestamp, Undecided,
     Version, View,
 };
+use raft_log::{GroupId, Index};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use super::super::codec::{Fields, Keys, RANGE_VERSION};
 use super::super::read::Read as _;
-use super::super::snapshot::Generation;
+use super::attempts::Parts;
 use super::codec::RangeMeta;
 use super::{attempts, codec};
 use flotilla_engine::{Engine, EngineError, Snapshot};
@@ -24,15 +25,16 @@ const PASSED_MAX: usize = 8;
 /// The read side of a range.
 pub struct RangeStore {
     engine: Arc<dyn Engine>,
-    keys: Keys,
-    generation: RwLock<Generation>,
+    group: GroupId,
+    /// Those of the newest batch of the engine.
+    parts: RwLock<Parts>,
     changed: OnceLock<Box<dyn Fn() + Send + Sync>>,
 }
 
 impl fmt::Debug for RangeStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("RangeStore")
-            .field("group", &self.keys.group)
+            .field("group", &self.group)
             .finish_non_exhaustive()
     }
 }
@@ -42,17 +44,17 @@ fn unreadable(error: EngineError) -> StateError {
 }
 
 impl RangeStore {
-    pub(super) fn new(engine: Arc<dyn Engine>, keys: Keys) -> Self {
+    pub(super) fn new(engine: Arc<dyn Engine>, group: GroupId, parts: Parts) -> Self {
         Self {
             engine,
-            keys,
-            generation: RwLock::new(Arc::new(keys.generation)),
+            group,
+            parts: RwLock::new(parts),
             changed: OnceLock::new(),
         }
     }
 
-    /// Lets `changed` be called after each batch that writes keys, by the applying thread: it must not block. One at most is called, the
-    /// first.
+    /// Lets `changed` be called when there may be other ranges: the map was written, or the bounds of this range have changed. The applying
+    /// thread calls it, so it must not block. Only the first one counts.
     pub fn on_change(&self, changed: Box<dyn Fn() + Send + Sync>) {
         // A second one would have nobody to tell that it is not called.
         drop(self.changed.set(changed));
@@ -64,21 +66,20 @@ impl RangeStore {
         }
     }
 
-    pub(super) fn generation(&self) -> Generation {
-        let generation = self.generation.read();
-        Arc::clone(&generation.unwrap_or_else(PoisonError::into_inner))
-    }
-
-    /// Makes another generation the state, by `write`, and gives the former one back.
-    pub(super) fn replace(
+    /// Lets `write` make a batch visible, together with the parts that have no decision after it.
+    pub(super) fn publish(
         &self,
-        next: u32,
+        parts: &Parts,
         write: impl FnOnce() -> Result<(), EngineError>,
-    ) -> Result<Generation, EngineError> {
-        let generation = self.generation.write();
-        let mut generation = generation.unwrap_or_else(PoisonError::into_inner);
+    ) -> Result<(), EngineError> {
+        let is_same = |known: &Parts| known.ptr_eq(parts);
+        if is_same(&self.parts.read().unwrap_or_else(PoisonError::into_inner)) {
+            return write();
+        }
+        let mut known = self.parts.write().unwrap_or_else(PoisonError::into_inner);
         write()?;
-        Ok(std::mem::replace(&mut *generation, Arc::new(next)))
+        *known = parts.clone();
+        Ok(())
     }
 
     /// All that is applied now.
@@ -86,26 +87,19 @@ impl RangeStore {
     /// # Errors
     /// The engine's.
     pub fn view(&self) -> Result<RangeView, StateError> {
-        let current = self.generation.read();
+        let current = self.parts.read();
         let current = current.unwrap_or_else(PoisonError::into_inner);
-        let (snapshot, record) = self.engine.snapshot_of(self.keys.group);
-        let generation = Arc::clone(&current);
+        let (snapshot, record) = self.engine.snapshot_of(self.group);
+        let parts = current.clone();
         drop(current);
         let decode = |record| RangeMeta::decode_standing(&mut Fields::of(record)?);
         let meta = record.map(decode).transpose().map_err(unreadable)?;
-        let meta = meta.unwrap_or_default();
-        assert_eq!(
-            meta.generation, *generation,
-            "a snapshot is of the generation that is current when it is taken"
-        );
+        let meta = meta.unwrap_or_else(|| RangeMeta::new(self.group));
         Ok(RangeView {
             snapshot,
-            keys: Keys {
-                generation: meta.generation,
-                ..self.keys
-            },
+            keys: meta.keys(),
             meta,
-            _generation: generation,
+            parts,
         })
     }
 }
@@ -115,7 +109,7 @@ pub struct RangeView {
     snapshot: Arc<dyn Snapshot>,
     keys: Keys,
     meta: RangeMeta,
-    _generation: Generation,
+    parts: Parts,
 }
 
 impl fmt::Debug for RangeView {
@@ -125,6 +119,18 @@ impl fmt::Debug for RangeView {
 }
 
 impl RangeView {
+    /// The last entry that is applied.
+    #[must_use]
+    pub fn index(&self) -> Index {
+        self.meta.index
+    }
+
+    /// Bytes of keys and values that were ever written. It only grows, and at least as fast as the range.
+    #[must_use]
+    pub fn written(&self) -> u64 {
+        self.meta.written
+    }
+
     /// The newest timestamp at which something is written.
     #[must_use]
     pub fn newest(&self) -> Timestamp {
@@ -231,12 +237,7 @@ impl View for RangeView {
         keys: &multiraft::ranged::Keys,
         below: Timestamp,
     ) -> Result<BTreeSet<Undecided>, StateError> {
-        if self.meta.standing.undecided == 0 {
-            return Ok(BTreeSet::new());
-        }
-        let all = codec::all_undecided(&self.snapshot, self.keys);
-        let below = all.take_while(|part| part.as_ref().map_or(true, |(at, _)| *at < below));
-        attempts::met(below, keys).map_err(unreadable)
+        Ok(attempts::met(&self.parts, keys, below))
     }
 
     fn record(&self, attempt: &Attempt) -> Result<Option<Record>, StateError> {
@@ -246,7 +247,7 @@ impl View for RangeView {
     }
 
     fn attempts(&self) -> Result<Vec<(Attempt, Record)>, StateError> {
-        let all = codec::all_records(&self.snapshot, self.keys);
+        let all = codec::all_records(&self.snapshot, self.meta.rows());
         let all = all.map(|found| found.map(|(attempt, record)| (attempt, to_record(record))));
         all.collect::<Result<_, _>>().map_err(unreadable)
     }

@@ -1,5 +1,7 @@
 //! The machine and its store against maps that keep everything.
 
+mod split;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -31,7 +33,11 @@ struct Range {
 
 impl Range {
     fn open(engine: Arc<dyn Engine>) -> Self {
-        let (machine, store) = RangeMachine::open(Arc::clone(&engine), FIRST_RANGE).unwrap();
+        Self::open_as(engine, FIRST_RANGE)
+    }
+
+    fn open_as(engine: Arc<dyn Engine>, group: GroupId) -> Self {
+        let (machine, store) = RangeMachine::open(Arc::clone(&engine), group).unwrap();
         Self {
             engine,
             machine,
@@ -190,28 +196,31 @@ fn state_is_that_of_maps_that_keep_everything() {
 
 /// The same state on another member.
 fn copied(range: &Range) -> Range {
+    let mut other = Range::open(Arc::new(MemoryEngine::new()));
+    if range.machine.applied().index > Index::ZERO {
+        install(range, &mut other, 7);
+    }
+    other
+}
+
+fn install(range: &Range, other: &mut Range, number: u64) {
     let applied = range.machine.applied();
     let mut content = Vec::new();
     range.machine.cut().write(&mut content).unwrap();
-    let mut other = Range::open(Arc::new(MemoryEngine::new()));
     let snapshot = SnapshotRef {
         index: applied.index,
         term: applied.term,
-        number: 7,
+        number,
         content_len: content.len() as u64,
         content_crc: 0,
         membership: Bytes::new(),
     };
-    if applied.index == Index::ZERO {
-        return other;
-    }
     other.machine.install_in_steps_of(100);
     let content = Box::new(std::io::Cursor::new(content));
     other.machine.begin_install(&snapshot, content).unwrap();
     while !other.machine.install_step().unwrap() {}
     assert_eq!(other.machine.applied(), applied);
     other.term = range.term;
-    other
 }
 
 #[test]

@@ -11,6 +11,7 @@ use multiraft::ranged::{Standing, Timestamp};
 use super::super::codec::{Keys, RANGE_REQUEST, RANGE_WRITTEN};
 use super::super::read::Read as _;
 use super::codec;
+use super::home::Rows;
 use flotilla_engine::{EngineError, Snapshot};
 
 /// A walk, and where it is.
@@ -42,9 +43,11 @@ impl Trimming {
             true => RANGE_REQUEST,
             false => RANGE_WRITTEN,
         };
-        let from = self.next.clone().unwrap_or_else(|| keys.first(table));
+        let (home, bounds) = (keys, &standing.bounds);
+        let (first, end) = Rows { home, bounds }.of(table);
+        let from = self.next.clone().unwrap_or(first);
         let mut deletes = BTreeSet::new();
-        for (count, pair) in snapshot.scan(&from, &keys.end(table)).enumerate() {
+        for (count, pair) in snapshot.scan(&from, &end).enumerate() {
             let (key, record) = pair?;
             if count == rows_max {
                 let next = Some(Self {

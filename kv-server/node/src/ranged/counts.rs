@@ -1,0 +1,75 @@
+//! Counts the requests that this member coordinates, and the ranges that it holds, for metrics.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use multiraft::ranged::{Done, No, Refusal, Taken, View as _};
+
+use super::Ranges;
+use flotilla_keyspace::mvcc::range::MAP_GROUP;
+use flotilla_keyspace::ranged::RangedCounts;
+
+const OUTCOMES: [&str; 5] = [
+    "committed",
+    "check_failed",
+    "conflict",
+    "unknown",
+    "refused",
+];
+const ANSWERS: [&str; 3] = ["taken", "overtaken", "other"];
+
+#[derive(Default)]
+pub(super) struct Counts {
+    transactions: [AtomicU64; OUTCOMES.len()],
+    parts: [AtomicU64; ANSWERS.len()],
+}
+
+impl Counts {
+    pub(super) fn ended(&self, done: &Result<Done, Refusal>) {
+        let [committed, check_failed, conflict, unknown, refused] = &self.transactions;
+        let count = match done {
+            Ok(done) if done.is_committed => committed,
+            Ok(_) => check_failed,
+            Err(Refusal::Conflict(_)) => conflict,
+            Err(Refusal::Unknown) => unknown,
+            Err(_) => refused,
+        };
+        count.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn sent(&self, answer: &Taken) {
+        let [taken, overtaken, other] = &self.parts;
+        let count = match answer {
+            Taken::Yes(_) => taken,
+            Taken::No(No::Late) => overtaken,
+            _ => other,
+        };
+        count.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+impl Ranges {
+    /// The figures for metrics. It reads nothing from the disk.
+    #[must_use]
+    pub fn counts(&self) -> RangedCounts {
+        let named = |names: &[&'static str], counts: &[AtomicU64]| {
+            let counts = counts.iter().map(|count| count.load(Ordering::Relaxed));
+            names.iter().copied().zip(counts).collect()
+        };
+        let mut counts = RangedCounts {
+            transactions: named(&OUTCOMES, &self.0.counts.transactions),
+            parts: named(&ANSWERS, &self.0.counts.parts),
+            ..RangedCounts::default()
+        };
+        let members = self.0.members();
+        let places = members.iter().map(|member| &member.leader.ground().place);
+        for place in places.filter(|place| place.group != MAP_GROUP) {
+            counts.ranges += 1;
+            counts.led += u32::from(place.leads());
+            if let Ok(view) = place.store.view() {
+                counts.undecided += view.standing().undecided;
+                counts.open_splits += u32::from(view.standing().split.is_some());
+            }
+        }
+        counts
+    }
+}

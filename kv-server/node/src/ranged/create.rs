@@ -1,0 +1,168 @@
+//! Makes a ranged keyspace: one transaction on the map, by which all members begin its ranges.
+
+use bytes::Bytes;
+use multiraft::ranged::{Refusal, Surroundings as _};
+use raft_log::{GroupId, NodeId};
+
+use super::client::Client;
+use super::split::KEY_BYTES_MAX;
+use super::{Ranges, hashed, history, map};
+use flotilla_keyspace::mvcc::check_keyspace_name;
+use flotilla_keyspace::mvcc::range::MAP_GROUP;
+use flotilla_keyspace::ranged::RangedError;
+use flotilla_proto::range::{Keyspace, Range};
+use flotilla_proto::v1::{CreateRequest, RangedKeyspace};
+
+const HISTORY_SECONDS_MAX: u32 = 30 * 24 * 3_600;
+/// Ranges that a keyspace begins with.
+const NEW_RANGES_MAX: usize = 1_024;
+/// Bytes above which a range is split unless its keyspace says otherwise, and at least.
+const SPLIT_BYTES: u64 = 256 << 20;
+const SPLIT_BYTES_MIN: u64 = 1 << 20;
+/// Requests a second above which it is.
+const SPLIT_REQUESTS: u32 = 10_000;
+
+impl Ranges {
+    pub(super) async fn add_keyspace(
+        &self,
+        request: CreateRequest,
+    ) -> Result<RangedKeyspace, RangedError> {
+        let (starts, settings) = (starts(&request)?, settings(&request)?);
+        let name = &request.name;
+        let client = self.client(None);
+        self.begin_map(&client).await?;
+        let refused = |refusal| RangedError::Refused(MAP_GROUP, refusal);
+        loop {
+            let looked = self
+                .change_map(&client, map::look_at_next())
+                .await
+                .map_err(refused)?;
+            if let Some(row) = self.fresh().await?.keyspaces.get(name) {
+                let known = Keyspace {
+                    creation: 0,
+                    ..row.keyspace
+                };
+                let first = row.ranges.iter().filter(|(_, range)| range.parent == 0);
+                if known != settings || !first.map(|(start, _)| start).eq(&starts) {
+                    return Err(RangedError::Exists(name.clone()));
+                }
+                // Their groups begin as soon as this store has the row.
+                for range in row.ranges.values().map(|range| GroupId(range.number)) {
+                    while !self.0.handle.has(range) || !client.reach(range).await {
+                        if !client.pause().await {
+                            return Err(RangedError::Refused(range, Refusal::NoLeader));
+                        }
+                    }
+                }
+                return Ok(self.describe(name, row));
+            }
+            self.0.map().check_room(starts.len())?;
+            let (voters, learners) = self.replicas();
+            let like = Range {
+                epoch: 1,
+                voters,
+                learners,
+                ..Range::default()
+            };
+            let keyspace = Keyspace {
+                // Drawn once, so no other group has it.
+                creation: looked.at.0,
+                ..settings
+            };
+            let added = map::add(name, &keyspace, &starts, &like, &looked);
+            match self.change_map(&client, added).await {
+                // Another one was added meanwhile, perhaps this one.
+                Ok(_) | Err(Refusal::Conflict(_)) => {}
+                Err(refusal) => return Err(refused(refusal)),
+            }
+        }
+    }
+
+    /// The members of the map's group, which hold all ranges.
+    fn replicas(&self) -> (Vec<u64>, Vec<u64>) {
+        let status = self.0.handle.status(MAP_GROUP).unwrap_or_default();
+        let ids = |ids: Vec<NodeId>| ids.into_iter().map(|id| id.0).collect();
+        (ids(status.voters), ids(status.learners))
+    }
+
+    /// Waits until the map is there.
+    async fn begin_map(&self, client: &Client) -> Result<(), RangedError> {
+        if !self.0.handle.has(MAP_GROUP) {
+            (self.0.want_map)();
+        }
+        while !self.0.handle.has(MAP_GROUP) {
+            if !client.pause().await {
+                let text = "all members have to know ranged keyspaces before the first one is created; the log of the member that \
+                            was asked says which are missing";
+                return Err(RangedError::NotReady(text.to_owned()));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Where the ranges of a new keyspace begin.
+fn starts(request: &CreateRequest) -> Result<Vec<Bytes>, RangedError> {
+    check_keyspace_name(&request.name).map_err(RangedError::Invalid)?;
+    let invalid = |text: String| Err(RangedError::Invalid(text));
+    if request.replicas != 0 {
+        let text = "this version keeps each range on all members: leave out replicas";
+        return Err(RangedError::NotYet(text.to_owned()));
+    }
+    let splits = &request.split_keys;
+    let starts = if request.hashed {
+        if !splits.is_empty() {
+            return invalid("split_keys are for keyspaces that are not hashed".to_owned());
+        }
+        hashed::starts(request.ranges.clamp(1, hashed::BUCKETS))
+    } else {
+        let is_ascending = splits.is_sorted_by(|one, next| one < next);
+        if !is_ascending || splits.first().is_some_and(Bytes::is_empty) {
+            return invalid("split_keys ascend, and none is empty".to_owned());
+        }
+        if request.ranges > 1 && request.ranges as usize != splits.len() + 1 {
+            return invalid(
+                "the ranges of an ordered keyspace begin at its split_keys; ranges is for hashed ones".to_owned(),
+            );
+        }
+        let first = std::iter::once(Bytes::new());
+        first.chain(splits.iter().cloned()).collect()
+    };
+    let too_long = starts.iter().any(|start| start.len() > KEY_BYTES_MAX);
+    if too_long || starts.len() > NEW_RANGES_MAX {
+        return invalid(format!(
+            "a keyspace begins with at most {NEW_RANGES_MAX} ranges, at keys of at most {KEY_BYTES_MAX} bytes"
+        ));
+    }
+    Ok(starts)
+}
+
+/// Those of a new keyspace, with the defaults filled in.
+fn settings(request: &CreateRequest) -> Result<Keyspace, RangedError> {
+    let invalid = |text: String| Err(RangedError::Invalid(text));
+    let history_seconds = match request.history_seconds {
+        0 => history::HISTORY_SECONDS,
+        seconds @ history::HISTORY_SECONDS_MIN..=HISTORY_SECONDS_MAX => seconds,
+        _ => {
+            return invalid(format!(
+                "history_seconds is from {} to {HISTORY_SECONDS_MAX}",
+                history::HISTORY_SECONDS_MIN
+            ));
+        }
+    };
+    let split_bytes = match request.split_bytes {
+        0 => SPLIT_BYTES,
+        bytes @ SPLIT_BYTES_MIN.. => bytes,
+        _ => return invalid(format!("split_bytes is at least {SPLIT_BYTES_MIN}")),
+    };
+    Ok(Keyspace {
+        creation: 0,
+        history_seconds,
+        hashed: request.hashed,
+        split_bytes,
+        split_requests: match request.split_requests {
+            0 => SPLIT_REQUESTS,
+            requests => requests,
+        },
+    })
+}

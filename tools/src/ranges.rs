@@ -5,6 +5,7 @@ mod line;
 
 use clap::{Args, Subcommand};
 use kv_server::pb_ranged as pb;
+use pb::change_request::Change;
 
 use crate::failure::{Failure, print};
 use ask::ServerArgs;
@@ -34,6 +35,34 @@ enum RangesCommand {
         /// Begin a further range at this key; may be given several times, in order
         #[arg(long, value_name = "KEY", conflicts_with = "hashed")]
         split: Vec<String>,
+        /// Split a range that has more keys and values than this [default: 256]
+        #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u32).range(1..))]
+        split_mib: Option<u32>,
+        /// Split a range that gets more requests a second, if another member can lead a half [default: 10000]
+        #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
+        split_requests: Option<u32>,
+        #[command(flatten)]
+        server: ServerArgs,
+    },
+    /// Let a new range begin at a key; no data is copied
+    Split {
+        /// The keyspace
+        name: String,
+        /// The first key of the new range
+        #[arg(value_name = "KEY")]
+        first: String,
+        #[command(flatten)]
+        server: ServerArgs,
+    },
+    /// Let another member lead a range
+    Lead {
+        /// The keyspace
+        name: String,
+        /// The number of the range, as `list` prints it
+        range: u64,
+        /// The id of the member, in hexadecimal
+        #[arg(value_parser = |id: &str| u64::from_str_radix(id, 16))]
+        member: u64,
         #[command(flatten)]
         server: ServerArgs,
     },
@@ -72,6 +101,8 @@ pub(crate) fn run(args: &RangesArgs) -> Result<(), Failure> {
             hashed,
             ranges,
             split,
+            split_mib,
+            split_requests,
             server,
         } => {
             let request = pb::CreateRequest {
@@ -80,9 +111,31 @@ pub(crate) fn run(args: &RangesArgs) -> Result<(), Failure> {
                 hashed: *hashed,
                 ranges: *ranges,
                 split_keys: split.iter().map(|key| key.clone().into()).collect(),
+                split_bytes: u64::from(split_mib.unwrap_or(0)) << 20,
+                split_requests: split_requests.unwrap_or(0),
                 ..pb::CreateRequest::default()
             };
             (server.create(request)?, server.json)
+        }
+        RangesCommand::Split {
+            name,
+            first,
+            server,
+        } => (
+            server.change(name, Change::Split(first.clone().into()))?,
+            server.json,
+        ),
+        RangesCommand::Lead {
+            name,
+            range,
+            member,
+            server,
+        } => {
+            let (range, to) = (*range, *member);
+            (
+                server.change(name, Change::Lead(pb::Lead { range, to }))?,
+                server.json,
+            )
         }
         RangesCommand::List { name, server } => {
             let keyspace = name.clone().unwrap_or_default();

@@ -77,6 +77,15 @@ impl ServerArgs {
         self.ask(async |client: Client| client.create(request).await)
     }
 
+    pub(super) fn change(
+        &self,
+        keyspace: &str,
+        change: pb::change_request::Change,
+    ) -> Result<pb::RangesResponse, Failure> {
+        let (keyspace, change) = (keyspace.to_owned(), Some(change));
+        self.ask(async |client: Client| client.change(pb::ChangeRequest { keyspace, change }).await)
+    }
+
     pub(super) fn list(&self, request: pb::ListRequest) -> Result<pb::RangesResponse, Failure> {
         self.ask(async |client: Client| client.list(request).await)
     }

@@ -12,6 +12,7 @@ mod levels;
 mod library;
 mod manual;
 mod relay;
+mod splits;
 mod teller;
 mod transfers;
 

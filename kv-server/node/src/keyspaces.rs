@@ -640,7 +640,9 @@ impl Work {
         if is_behind || !roster.leaving.is_empty() {
             return Vec::new();
         }
-        let led = self.led();
+        let led = self
+            .led()
+            .filter(|(group, _)| !self.parts.ranges.is_splitting(*group));
         let free = led.filter(|(group, _)| !self.under_way.contains(&Task::Follow(*group)));
         let next = free.filter_map(|(group, status)| Some((group, next_step(&roster, &status)?)));
         next.collect()

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use super::gate::Gate;
 use super::{Ground, Keys, Leader, Operation, Span, Timestamp};
 
-/// Holds of one range; further writers go without.
+/// Holds of one range; past that the oldest goes, whose end may have been lost.
 const HOLDS_MAX: usize = 256;
 /// Pauses after which a reader ends a hold, whose coordinator may be gone: about 200 ms.
 const LOOKS_MAX: u32 = 13;
@@ -36,7 +36,10 @@ impl Holds {
             self.0.remove(&hold.after);
         } else if let Some(known) = self.0.get_mut(&hold.after) {
             known.passes = known.passes.max(hold.passes);
-        } else if hold.passes == Timestamp::ZERO && self.0.len() < HOLDS_MAX {
+        } else if hold.passes == Timestamp::ZERO {
+            if self.0.len() == HOLDS_MAX {
+                self.0.pop_first();
+            }
             self.0.insert(hold.after, hold);
         }
     }

@@ -22,7 +22,7 @@ const FLUSH_POLL: Duration = Duration::from_micros(500);
 pub(crate) struct Missing {
     pub(crate) group: GroupId,
     pub(crate) beginning: GroupBootstrap,
-    /// Its parent, and an index of that which lies beyond the split.
+    /// Its parent, and the entry of the newest split there.
     after: Option<(GroupId, Index)>,
 }
 
@@ -62,7 +62,7 @@ impl Ranges {
             let split = view.standing().split.clone()?;
             let creation = map.of(left)?.creation(split.range);
             let is_new = !ranges.handle.has(split.range) && map.of(split.range).is_none();
-            let (first, after) = ((split.voters, split.learners), (left, view.index()));
+            let (first, after) = ((split.voters, split.learners), (left, view.split_at()));
             is_new.then(|| Missing::new(split.range, creation, first, Some(after)))
         });
         let rows = map.keyspaces.values().flat_map(|row| &row.ranges);
@@ -74,7 +74,7 @@ impl Ranges {
                 _ => {
                     let view = ranges.view(parent);
                     let past = view.filter(|view| !view.standing().bounds.contains(start))?;
-                    Some((parent, past.index()))
+                    Some((parent, past.split_at()))
                 }
             };
             let first = (ids(&range.voters), ids(&range.learners));

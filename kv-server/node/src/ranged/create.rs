@@ -59,6 +59,7 @@ impl Ranges {
             self.0.map().check_room(starts.len())?;
             let (voters, learners) = self.replicas();
             let like = Range {
+                number: self.0.unused_number().0,
                 epoch: 1,
                 voters,
                 learners,

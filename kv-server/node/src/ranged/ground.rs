@@ -204,6 +204,10 @@ impl Source for MapPlace {
         }
         // After a lost majority the map may be older than the ranges: what is in them counts, applied or not.
         for group in self.place.handle.groups() {
+            // One that has begun since, under the lost voters, must not hold up the others.
+            if self.place.handle.status(group)?.voters != status.voters {
+                continue;
+            }
             let (sender, receiver) = reply::channel();
             let done = Box::new(move |done| sender.send(done));
             self.place.handle.read_barrier(group, done);

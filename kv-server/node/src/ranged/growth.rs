@@ -15,6 +15,9 @@ use crate::clock::now;
 use flotilla_keyspace::ranged::{RangedError, RangedKeyspaces as _};
 use flotilla_proto::range::Keyspace;
 
+/// Looks that leave a range out after its split has failed, so that the others get their turn.
+const RESTS: u32 = 2;
+
 /// The earlier looks at all ranges.
 #[derive(Default)]
 pub(super) struct Growth(BTreeMap<GroupId, Seen>);
@@ -28,6 +31,9 @@ struct Seen {
     large_around: Option<Bytes>,
     /// The middle of its requests.
     asked_around: Option<Bytes>,
+    /// The place of a split by load, until another member leads the right half.
+    spread_at: Option<Bytes>,
+    rests: u32,
 }
 
 impl Growth {
@@ -40,7 +46,12 @@ impl Growth {
                     continue;
                 };
                 let seen = self.0.entry(group).or_default();
+                if seen.rests > 0 {
+                    seen.rests -= 1;
+                    continue;
+                }
                 if let Err(error) = seen.look(ranges, (name, &row.keyspace), &leader).await {
+                    seen.rests = RESTS;
                     return warn!(%group, %error, "a range is to be split; it is tried again");
                 }
             }
@@ -65,11 +76,13 @@ impl Seen {
             if right != leader.ground().place.group {
                 self.small_until = 0;
             }
-        } else if let Some(key) = busy_around
+        } else if let Some(key) = self.spread_at.clone().or(busy_around)
             && let Some(other) = least_busy(ranges, leader.ground().place.group)
         {
+            self.spread_at = Some(key.clone());
             let right = ranges.split_at(name, short(key)).await?;
             ranges.lead(name, right, other).await?;
+            self.spread_at = None;
         }
         Ok(())
     }

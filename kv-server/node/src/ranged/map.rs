@@ -164,8 +164,8 @@ pub(super) fn look_at_next() -> Vec<Operation> {
     vec![Operation::Get(NEXT)]
 }
 
-/// Takes so many numbers of ranges, unless some were taken since `looked`. Returns the first as well.
-pub(super) fn take_numbers(count: usize, looked: &Done) -> (u64, Vec<Operation>) {
+/// Takes so many numbers of ranges, from `least` on, unless some were taken since `looked`. Returns the first as well.
+pub(super) fn take_numbers(count: usize, least: GroupId, looked: &Done) -> (u64, Vec<Operation>) {
     let none = Found::default();
     let next = match looked.outcomes.first() {
         Some(Outcome::Found(found)) => found,
@@ -175,13 +175,16 @@ pub(super) fn take_numbers(count: usize, looked: &Done) -> (u64, Vec<Operation>)
         .pairs
         .first()
         .and_then(|(_, value)| value[..].try_into().ok());
-    let number = number.map_or(FIRST_RANGE.0, u64::from_be_bytes);
+    let number = number
+        .map_or(FIRST_RANGE.0, u64::from_be_bytes)
+        .max(least.0);
     let after = Bytes::copy_from_slice(&(number + count as u64).to_be_bytes());
     let unchanged = Operation::Check(Keys::One(NEXT), Expected::Digest(next.digest));
     (number, vec![unchanged, Operation::Put(NEXT, after)])
 }
 
-/// Adds a keyspace whose ranges begin at some keys, unless another one was added since `looked`. All ranges begin on the replicas of `like`.
+/// Adds a keyspace whose ranges begin at some keys, unless another one was added since `looked`. All ranges begin on the replicas of `like`,
+/// and none has a lower number.
 pub(super) fn add(
     name: &str,
     keyspace: &Keyspace,
@@ -189,7 +192,7 @@ pub(super) fn add(
     like: &Range,
     looked: &Done,
 ) -> Vec<Operation> {
-    let (number, mut operations) = take_numbers(starts.len(), looked);
+    let (number, mut operations) = take_numbers(starts.len(), GroupId(like.number), looked);
     let row = keyspace_key(name);
     operations.extend([
         Operation::Check(Keys::One(row.clone()), Expected::Present(false)),

@@ -149,6 +149,17 @@ impl Inner {
         (self.handle.silent_for(member)).is_none_or(|silent| silent < SILENCE_MAX)
     }
 
+    /// A number above those of all groups here. After a lost majority the map may not know that some are taken.
+    fn unused_number(&self) -> GroupId {
+        let marked = self.engine.marks().into_iter().map(|mark| mark.group);
+        GroupId(
+            marked
+                .chain(self.log.groups())
+                .max()
+                .map_or(0, |last| last.0 + 1),
+        )
+    }
+
     fn history_of(&self, range: GroupId) -> u32 {
         let map = self.map();
         let row = map.of(range);

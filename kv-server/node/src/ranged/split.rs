@@ -21,6 +21,7 @@ use super::client::pause_after;
 use super::ground::RangePlace;
 use super::{Inner, Ranges, map};
 use crate::clock::now;
+use crate::config::DATA_GROUP;
 use flotilla_keyspace::mvcc::range::{AFTER_SPLIT, MAP_GROUP, RangeStore};
 use flotilla_keyspace::ranged::RangedError;
 use flotilla_proto::peer::range_answer::Kind;
@@ -42,6 +43,11 @@ impl Inner {
 }
 
 impl Ranges {
+    /// Whether a group has an open split. Its members stay meanwhile, since the right half needs their votes.
+    pub(crate) fn is_splitting(&self, group: GroupId) -> bool {
+        self.0.splitting().contains(&group)
+    }
+
     /// Returns the range that begins at a key, once the map has one.
     pub(super) async fn split_at(&self, name: &str, key: Bytes) -> Result<GroupId, RangedError> {
         let client = self.client(None);
@@ -77,13 +83,10 @@ impl Ranges {
     /// Step 1, at the leader.
     pub(super) async fn divide(&self, leader: &Leader<RangePlace>, key: Bytes) -> Kind {
         let group = leader.ground().place.group;
-        let view = self
-            .0
-            .view(group)
-            .filter(|view| view.standing().may_split(&key));
-        let Some(applied) = view.map(|view| view.index()).filter(|_| group != MAP_GROUP) else {
+        let may_split = (self.0.view(group)).is_some_and(|view| view.standing().may_split(&key));
+        if !may_split || group == MAP_GROUP {
             return Kind::Nothing;
-        };
+        }
         if self.are_voters_near(group).await != Some(true) {
             return Kind::Lags;
         }
@@ -94,11 +97,23 @@ impl Ranges {
         };
         // Clients of the right half will wait for a flush: this one leaves little to it. An error stops the member at its next write.
         let engine = &self.0.engine;
+        let applied = self.0.handle.status(group).unwrap_or_default().applied;
         let _ = engine.request_persist();
         for _ in (0..FLUSH_LOOKS_MAX).take_while(|_| engine.durable_index(group) < applied) {
             self.0.executor.sleep(Duration::from_millis(1)).await;
         }
+        if engine.out_of_space() {
+            return Kind::FullDisk;
+        }
+        if self.are_voters_near(group).await != Some(true) {
+            return Kind::Lags;
+        }
         let status = self.0.handle.status(group).unwrap_or_default();
+        // The right half would wait for the vote of a member that is leaving.
+        let of_cluster = self.0.handle.status(DATA_GROUP).unwrap_or_default().voters;
+        if !status.voters.iter().all(|voter| of_cluster.contains(voter)) {
+            return Kind::Nothing;
+        }
         let (voters, learners) = (status.voters, status.learners);
         match leader
             .split(Split {
@@ -134,7 +149,7 @@ impl Ranges {
     async fn take_number(&self) -> Result<GroupId, Refusal> {
         let client = self.client(None);
         let looked = self.change_map(&client, map::look_at_next()).await?;
-        let (number, operations) = map::take_numbers(1, &looked);
+        let (number, operations) = map::take_numbers(1, self.0.unused_number(), &looked);
         match self.change_map(&client, operations).await?.is_committed {
             true => Ok(GroupId(number)),
             false => Err(Refusal::NoLeader),

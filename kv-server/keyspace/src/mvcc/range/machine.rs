@@ -166,7 +166,12 @@ impl RangeMachine {
             membership: None,
             ..self.meta
         };
-        if self.engine.snapshot_of(split.range).1.is_some() {
+        if let (_, Some(known)) = self.engine.snapshot_of(split.range) {
+            if RangeMeta::decode(known)?.standing.bounds.start != split.key {
+                return Err(damaged(
+                    "the right half of a split has the number of another range",
+                ));
+            }
             // In an engine that is being rebuilt it has a newer state, from a snapshot of its own.
             self.sweep.add(right.rows());
             return Ok(());

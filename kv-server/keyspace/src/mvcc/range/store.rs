@@ -119,10 +119,10 @@ impl fmt::Debug for RangeView {
 }
 
 impl RangeView {
-    /// The last entry that is applied.
+    /// The entry of the newest split.
     #[must_use]
-    pub fn index(&self) -> Index {
-        self.meta.index
+    pub fn split_at(&self) -> Index {
+        self.meta.split_at
     }
 
     /// Bytes of keys and values that were ever written. It only grows, and at least as fast as the range.

@@ -47,7 +47,8 @@ impl Layout {
         let first = first.map_or(&span.start, |(start, _)| start).clone();
         let mut pieces: Vec<(GroupId, Span)> = Vec::new();
         for (start, range) in self.0.range(first..) {
-            if !span.end.is_empty() && *start >= span.end {
+            // An interval without keys has one piece too.
+            if !pieces.is_empty() && !span.end.is_empty() && *start >= span.end {
                 break;
             }
             if let Some((_, before)) = pieces.last_mut() {
@@ -227,6 +228,8 @@ mod tests {
         assert_eq!(cut("b", ""), three);
         assert_eq!(cut("d", "g"), [(2, span("d", "f")), (3, span("f", "g"))]);
         assert_eq!(cut("x", "y"), [(3, span("x", "y"))]);
+        assert_eq!(cut("c", "c"), [(2, span("c", "c"))]);
+        assert_eq!(cut("x", "a"), [(3, span("x", "a"))]);
         assert_eq!(Layout::default().cut(&span("a", "b")), []);
     }
 

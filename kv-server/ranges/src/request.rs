@@ -99,7 +99,7 @@ fn check_writes(operations: &[Operation]) -> Result<(), Status> {
 }
 
 /// Refuses a caller who may not do all of it: the keys of a ranged keyspace are those of `@NAME/` in the roles of the default one. Notes
-/// whether the caller may do everything there.
+/// whether the caller may do to all keys what it asks for intervals.
 pub(crate) fn check_access(access: &Access, transaction: &mut Transaction) -> Result<(), Error> {
     access.known()?;
     let prefix = format!("@{}/", transaction.keyspace);
@@ -109,7 +109,11 @@ pub(crate) fn check_access(access: &Access, transaction: &mut Transaction) -> Re
     if transaction.operations.iter().any(Operation::is_about_many) {
         let all = access.check(|users, who| {
             users.check_read(who, prefix.as_bytes(), &behind)?;
-            users.check_write(who, prefix.as_bytes(), &behind)
+            let deletes = |one: &Operation| matches!(one, Operation::DeleteSpan(_));
+            match transaction.operations.iter().any(deletes) {
+                true => users.check_write(who, prefix.as_bytes(), &behind),
+                false => Ok(()),
+            }
         });
         transaction.may_use_all = all.is_ok();
     }

@@ -358,6 +358,7 @@ impl Node {
         let ranges = Ranges::start(
             &handle,
             &context,
+            Arc::clone(&keyspace.store),
             // A node that stops begins nothing more.
             Box::new(move || drop(to_map.send(keyspaces::Event::wanted_map()))),
             Box::new(move || drop(to_others.send(keyspaces::Event::Changed))),

@@ -33,13 +33,14 @@ use prost::Message;
 use raft_log::{GroupId, Log, NodeId};
 
 use super::clock::{now, today};
+use super::config::DATA_GROUP;
 use super::keyspace::NodeContext;
 use client::Client;
 use executor::Executor;
 use flotilla_engine::Engine;
 use flotilla_keyspace::ScanPool;
-use flotilla_keyspace::mvcc::KvStateMachine;
 use flotilla_keyspace::mvcc::range::{MAP_GROUP, RangeStore, RangeView};
+use flotilla_keyspace::mvcc::{KvStateMachine, MAP_NAME, Store};
 use flotilla_keyspace::ranged::{RangedError, RangedKeyspaces, Transaction};
 use flotilla_proto::peer::range_answer::Kind;
 use flotilla_proto::peer::range_call::Op;
@@ -69,6 +70,8 @@ pub struct Ranges(Arc<Inner>);
 
 pub(super) struct Inner {
     log: Log,
+    /// The default keyspace, in which the map is registered.
+    registry: Arc<Store>,
     counts: counts::Counts,
     engine: Arc<dyn Engine>,
     handle: HostHandle<KvStateMachine>,
@@ -223,6 +226,7 @@ impl Ranges {
     pub(super) fn start(
         handle: &HostHandle<KvStateMachine>,
         context: &NodeContext,
+        registry: Arc<Store>,
         want_map: Box<dyn Fn() + Send + Sync>,
         map_changed: Box<dyn Fn() + Send + Sync>,
     ) -> std::io::Result<Self> {
@@ -238,6 +242,7 @@ impl Ranges {
         let scans = ScanPool::start_named("flotilla-range", SCAN_THREADS, SCANS_QUEUED_MAX)?;
         Ok(Self(Arc::new(Inner {
             log: context.log.clone(),
+            registry,
             counts: counts::Counts::default(),
             engine: Arc::clone(&context.engine),
             splitting: Mutex::default(),
@@ -351,17 +356,32 @@ impl Ranges {
         execute(client, &request).await
     }
 
+    /// Waits until this store has applied all that a group has acknowledged.
+    async fn catch_up(&self, group: GroupId) -> Option<()> {
+        let (sender, receiver) = multiraft::reply::channel();
+        self.0
+            .handle
+            .read_barrier(group, Box::new(move |done| sender.send(done)));
+        receiver.await.ok()?.ok()
+    }
+
     /// Waits until this store has the map as it is now; there is none before the first keyspace.
     async fn fresh(&self) -> Result<Arc<Map>, RangedError> {
-        if self.0.handle.has(MAP_GROUP) && !self.0.handle.read_now(MAP_GROUP) {
-            let (sender, receiver) = multiraft::reply::channel();
-            let done = Box::new(move |done| sender.send(done));
-            self.0.handle.read_barrier(MAP_GROUP, done);
-            if !matches!(receiver.await, Ok(Ok(()))) {
-                let refusal = Refusal::NoLeader;
-                return Err(RangedError::Refused(MAP_GROUP, refusal));
+        let no_leader = || RangedError::Refused(MAP_GROUP, Refusal::NoLeader);
+        if self.0.member(MAP_GROUP).is_none() {
+            // Another member may just have made the first keyspace.
+            self.catch_up(DATA_GROUP).await.ok_or_else(no_leader)?;
+            if !self.0.registry.keyspaces().contains_key(MAP_NAME) {
+                return Ok(Arc::default());
+            }
+            let client = self.client(None);
+            while self.0.member(MAP_GROUP).is_none() {
+                if !client.pause().await {
+                    return Err(no_leader());
+                }
             }
         }
+        self.catch_up(MAP_GROUP).await.ok_or_else(no_leader)?;
         Ok(self.0.map())
     }
 

@@ -123,7 +123,12 @@ fn status(state: &str) -> Result<Option<Status>, Failure> {
 async fn state<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     let wanted = status(call.name_or("Missing check state")?)?;
     let selection = Selection::of(&call, &filter::CHECK)?;
-    call.ask(Subject::Checks, move |view| {
+    // A node may come to match without a change of its checks.
+    let subject = match call.parameters.has("node-meta") {
+        true => Subject::EveryNode,
+        false => Subject::Checks,
+    };
+    call.ask(subject, move |view| {
         let checks = view.catalog.checks();
         let checks =
             checks.filter(|check| wanted.is_none_or(|wanted| check.status == wanted.name()));

@@ -110,10 +110,19 @@ impl Catalog {
             Some(index) => *index,
             None => family(&of).gone,
         };
+        // The newest row of a kind, or the last removal of one.
+        let every = |of: Subject| {
+            let prefix = subject.topic();
+            let rows = self.own.range(prefix.clone()..);
+            let rows = rows.take_while(|(topic, _)| topic.starts_with(&prefix));
+            rows.fold(family(&of).gone, |newest, (_, index)| newest.max(*index))
+        };
         let index = match subject {
             Subject::Key(_) | Subject::Tree(_) => self.index,
             Subject::Node(_) => own(Subject::Nodes),
             Subject::Service(_) => own(Subject::ServiceNames),
+            Subject::EveryNode => every(Subject::Nodes),
+            Subject::EveryService => every(Subject::ServiceNames),
             list => family(list).changed,
         };
         index.max(self.floor).max(1)

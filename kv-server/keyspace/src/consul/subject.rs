@@ -16,10 +16,14 @@ pub enum Subject {
     Nodes,
     /// A node with its services, checks and sessions.
     Node(String),
+    /// All nodes, each as [`Self::Node`].
+    EveryNode,
     /// The names of all services with the set of their tags.
     ServiceNames,
     /// The instances of a service with their health, and that of their nodes.
     Service(String),
+    /// All services, each as [`Self::Service`].
+    EveryService,
     /// All checks.
     Checks,
     /// All sessions.
@@ -46,13 +50,15 @@ fn topic(list: u8, name: &[u8]) -> Bytes {
 }
 
 impl Subject {
-    /// The name under which a change of it is told. That of a tree is the one of the key that is its prefix.
+    /// The name under which a change of it is told. For a subject of many topics, such as a tree, their common prefix.
     #[must_use]
     pub fn topic(&self) -> Bytes {
         match self {
             Self::Key(key) | Self::Tree(key) => topic(KEY, key),
             Self::Nodes => topic(NODES, b""),
             Self::Node(name) => topic(NODE, name.as_bytes()),
+            Self::EveryNode => topic(NODE, b""),
+            Self::EveryService => topic(SERVICE, b""),
             Self::ServiceNames => topic(SERVICE_NAMES, b""),
             Self::Service(name) => topic(SERVICE, name.as_bytes()),
             Self::Checks => topic(CHECKS, b""),
@@ -66,7 +72,7 @@ impl Subject {
     pub fn topics(&self) -> KeyRange {
         let first = self.topic();
         match self {
-            Self::Tree(_) => {
+            Self::Tree(_) | Self::EveryNode | Self::EveryService => {
                 let end = end_of_prefix(&first).map_or(End::Open, End::Before);
                 KeyRange::Range(first, end)
             }

@@ -191,7 +191,9 @@ fn look(store: &Store, subject: &Subject) -> (u64, String) {
                 write!(body, "{session:?}").expect("a string takes all");
             }
         }
-        Subject::Checks | Subject::Documents(_) => panic!("nobody waits for {subject:?}"),
+        Subject::EveryNode | Subject::EveryService | Subject::Checks | Subject::Documents(_) => {
+            panic!("nobody waits for {subject:?}")
+        }
     }
     (catalog.index_of(subject), body)
 }

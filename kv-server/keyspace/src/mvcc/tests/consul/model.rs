@@ -301,6 +301,16 @@ fn body(store: &Store, subject: &Subject) -> (u64, String) {
                 write!(text, "{node:?} {service:?} {checks:?}").unwrap();
             }
         }
+        Subject::EveryNode => {
+            for node in catalog.nodes() {
+                text += &body(store, &Subject::Node(node.name.clone())).1;
+            }
+        }
+        Subject::EveryService => {
+            for (name, _) in catalog.service_names() {
+                text += &body(store, &Subject::Service(name.to_owned())).1;
+            }
+        }
         Subject::Checks => catalog
             .checks()
             .for_each(|check| write!(text, "{check:?}").unwrap()),
@@ -322,6 +332,8 @@ impl Client {
         let lists = [
             Subject::Nodes,
             Subject::ServiceNames,
+            Subject::EveryNode,
+            Subject::EveryService,
             Subject::Checks,
             Subject::Sessions,
         ];

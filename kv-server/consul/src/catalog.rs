@@ -12,12 +12,12 @@ use serde_json::Value;
 
 use crate::answer::{Answer, Failure, Outcome};
 use crate::filter;
+use crate::owners::Owners;
 use crate::permission::{Access, Resource};
 use crate::refusal;
 use crate::request::Call;
 use crate::route::{Route, get, put};
 use crate::selection::{Instance, Selection};
-use crate::server::Datacenter;
 use crate::shape::{
     AddressShape, CheckBody, Mesh, NodeBody, NodeShape, ServiceBody, ServiceShape, Weights,
     tagged_addresses,
@@ -66,7 +66,11 @@ async fn services<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     // The names alone change less often than what else may be asked about.
     let asks_more = ["filter", "node-meta"];
     let asks_more = asks_more.iter().any(|name| call.parameters.has(name));
-    call.ask(Subject::ServiceNames, move |view| {
+    let subject = match asks_more {
+        true => Subject::EveryService,
+        false => Subject::ServiceNames,
+    };
+    call.ask(subject, move |view| {
         let mut names = view.catalog.service_names();
         names.retain(|(name, _)| view.shows(Resource::Service, name));
         if !asks_more {
@@ -238,22 +242,21 @@ struct Registration {
     skip_node_update: bool,
 }
 
-/// The datacenter that a body names, or else that of the request.
-fn datacenter<K: ConsulKeyspace>(
-    call: &Call<K>,
-    name: &str,
-) -> Result<Arc<Datacenter<K>>, Failure> {
-    let named = match name {
-        "" => Some(&call.datacenter),
-        name => call.server.datacenter(name),
-    };
-    let named = named.ok_or(Failure::internal("No path to datacenter"))?;
-    Ok(Arc::clone(named))
+/// Turns a call to the datacenter that its body names, if any, with the token's rules there. Then waits until this member has all rows: a
+/// change and its permission depend on them.
+async fn enter<K: ConsulKeyspace>(call: &mut Call<K>, name: &str) -> Result<(), Failure> {
+    if !name.is_empty() {
+        let named = call.server.datacenter(name);
+        call.datacenter = Arc::clone(named.ok_or(Failure::internal("No path to datacenter"))?);
+        let secret = Arc::clone(&call.caller.secret);
+        call.caller = call.server.caller(secret, name).await?;
+    }
+    call.datacenter.fresh().await
 }
 
 async fn register<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
     let body: Registration = call.json().await?;
-    let datacenter = datacenter(&call, &body.datacenter)?;
+    enter(&mut call, &body.datacenter).await?;
     if body.node.is_empty() || body.address.is_empty() && !body.skip_node_update {
         return Err(Failure::bad("Must provide node and address"));
     }
@@ -265,9 +268,9 @@ async fn register<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
     }
     let name = body.node;
     let mut operations = Vec::new();
-    let known = datacenter.keyspace.catalog().node(&name).cloned();
+    let catalog = call.datacenter.keyspace.catalog();
+    let known = catalog.node(&name).cloned();
     if !body.skip_node_update || known.is_none() {
-        call.caller.check(Resource::Node, &name, Access::Write)?;
         let node = NodeBody {
             // A client that does not know the id leaves it as it is.
             id: match known {
@@ -282,20 +285,13 @@ async fn register<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
         };
         operations.push(set_node(node.into()));
     }
-    if let Some(service) = body.service {
-        let service = service.on(&name);
-        let access = Access::Write;
-        call.caller
-            .check(Resource::Service, &service.name, access)?;
-        operations.push(set_service(service));
-    }
+    operations.extend(body.service.map(|service| set_service(service.on(&name))));
     for check in body.check.into_iter().chain(body.checks) {
-        let check = check.on(&name)?;
-        call.caller
-            .check(Resource::Node, &check.node, Access::Write)?;
-        operations.push(set_check(check));
+        operations.push(set_check(check.on(&name)?));
     }
-    match datacenter.commit(operations).await? {
+    let mut owners = Owners::new(&call.caller, &catalog);
+    operations.iter().try_for_each(|op| owners.permit(op))?;
+    match call.datacenter.commit(operations).await? {
         Ok(_) => Ok(Answer::yes(true)),
         Err(refusals) => Err(refusal::failure(&refusals)),
     }
@@ -355,7 +351,8 @@ struct Removal {
 
 async fn deregister<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
     let body: Removal = call.json().await?;
-    let datacenter = datacenter(&call, &body.datacenter)?;
+    enter(&mut call, &body.datacenter).await?;
+    let datacenter = &call.datacenter;
     if body.node.is_empty() {
         return Err(Failure::bad("Must provide node"));
     }

@@ -24,6 +24,7 @@ mod kv;
 mod metrics;
 mod network;
 mod operator;
+mod owners;
 mod permission;
 mod probe;
 mod query;

@@ -1,4 +1,4 @@
-//! Networks whose clients may change what the agent has registered, where `http_config.allow_write_http_from` names some.
+//! Networks whose clients may write, where `http_config.allow_write_http_from` names some.
 
 use std::net::IpAddr;
 use std::str::FromStr;
@@ -51,18 +51,17 @@ pub(crate) fn read(names: &[String]) -> Result<Vec<Network>, String> {
     names.iter().map(|name| name.parse()).collect()
 }
 
-/// Refuses a request that changes something of the agent and comes from elsewhere. Without networks all may.
+/// Refuses a request that may write and comes from elsewhere, on any path, as Consul does. Without networks all may.
 ///
 /// # Errors
 /// 403.
 pub(crate) fn check(
     networks: &Result<Vec<Network>, String>,
     method: &Method,
-    path: &str,
     from: Option<IpAddr>,
 ) -> Result<(), Failure> {
     let reads = [Method::GET, Method::HEAD, Method::OPTIONS];
-    if reads.contains(method) || !path.starts_with("/v1/agent/") {
+    if reads.contains(method) {
         return Ok(());
     }
     let is_allowed = match networks {
@@ -114,36 +113,18 @@ mod tests {
         }
     }
 
-    fn may(
-        networks: &Result<Vec<Network>, String>,
-        method: Method,
-        path: &str,
-        from: &str,
-    ) -> bool {
-        check(networks, &method, path, from.parse().ok()).is_ok()
+    fn may(networks: &Result<Vec<Network>, String>, method: Method, from: &str) -> bool {
+        check(networks, &method, from.parse().ok()).is_ok()
     }
 
     #[test]
-    fn only_writes_to_the_agent_are_refused_from_elsewhere() {
+    fn only_writes_are_refused_from_elsewhere() {
         let networks = read(&["10.0.0.0/8".to_owned()]);
-        let path = "/v1/agent/service/register";
-        assert!(may(&networks, Method::PUT, path, "10.0.0.1"));
-        assert!(!may(&networks, Method::PUT, path, "127.0.0.1"));
-        assert!(!may(&networks, Method::PUT, path, "nowhere"));
-        assert!(may(
-            &networks,
-            Method::GET,
-            "/v1/agent/services",
-            "127.0.0.1"
-        ));
-        assert!(may(&networks, Method::PUT, "/v1/kv/a", "127.0.0.1"));
-        let all = Ok(Vec::new());
-        assert!(may(&all, Method::PUT, path, "nowhere"));
-        assert!(!may(
-            &read(&["x".to_owned()]),
-            Method::PUT,
-            path,
-            "10.0.0.1"
-        ));
+        assert!(may(&networks, Method::PUT, "10.0.0.1"));
+        assert!(!may(&networks, Method::PUT, "127.0.0.1"));
+        assert!(!may(&networks, Method::DELETE, "nowhere"));
+        assert!(may(&networks, Method::GET, "127.0.0.1"));
+        assert!(may(&Ok(Vec::new()), Method::PUT, "nowhere"));
+        assert!(!may(&read(&["x".to_owned()]), Method::PUT, "10.0.0.1"));
     }
 }

@@ -104,7 +104,7 @@ impl<K: ConsulKeyspace> Front<K> {
         let (parts, body) = request.into_parts();
         let from = parts.extensions.get::<ClientAddress>();
         let from = from.map(|ClientAddress(from)| *from);
-        network::check(&self.server.networks, &parts.method, parts.uri.path(), from)?;
+        network::check(&self.server.networks, &parts.method, from)?;
         let Some((path, name)) = self.server.table.find(parts.uri.path()) else {
             return Err(Failure::missing("flotilla: Consul's API has no such path"));
         };
@@ -116,7 +116,12 @@ impl<K: ConsulKeyspace> Front<K> {
             return Ok(other_method(&method, &path.allow()));
         };
         let name = decode(name).ok_or(Failure::bad("the path has an invalid escape"))?;
-        let datacenter = Arc::clone(self.datacenter(&parameters)?);
+        let named = self.datacenter(&parameters)?;
+        // Tokens hold in all datacenters, so the rules of their home decide about them.
+        let datacenter = Arc::clone(match route.pattern.starts_with("/v1/acl/") {
+            true => self.server.home(),
+            false => named,
+        });
         let secret = match secret(&parts.headers, &parameters) {
             Some(secret) => secret.into(),
             None => self.server.default_token(),

@@ -161,7 +161,10 @@ async fn destroy<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     if call.caller.rules.is_some() {
         call.datacenter.fresh().await?;
         let catalog = call.datacenter.keyspace.catalog();
-        let node = catalog.session(&id).map_or("", |session| &session.node);
+        let Some(session) = catalog.session(&id) else {
+            return Ok(Answer::yes(true));
+        };
+        let node = &session.node;
         call.caller.check(Resource::Session, node, Access::Write)?;
     }
     match call.datacenter.commit([Op::DestroySession(id)]).await? {

@@ -16,6 +16,7 @@ use serde::{Deserialize as Derive, Serialize};
 use crate::answer::{Answer, Failure, Outcome};
 use crate::json;
 use crate::kv::write_entry;
+use crate::owners::{Owners, access, permit_check};
 use crate::permission::{Access, Caller, Resource};
 use crate::refusal;
 use crate::request::{Call, Consistency};
@@ -215,42 +216,6 @@ fn row_verb(kind: &str, verb: &str) -> Result<i32, String> {
     Ok(verb.into())
 }
 
-/// What the caller needs for an operation.
-fn permission(op: &Op) -> (Resource, String, Access) {
-    let access = |verb: i32| match Verb::try_from(verb) {
-        Ok(Verb::Get) => Access::Read,
-        _ => Access::Write,
-    };
-    match op {
-        Op::Key(operation) => {
-            let key = String::from_utf8_lossy(&operation.key).into_owned();
-            match operation.verb() {
-                KeyVerb::GetTree => (Resource::KeyPrefix, key, Access::List),
-                KeyVerb::DeleteTree => (Resource::KeyPrefix, key, Access::Write),
-                KeyVerb::Get
-                | KeyVerb::GetOrEmpty
-                | KeyVerb::CheckIndex
-                | KeyVerb::CheckSession
-                | KeyVerb::CheckNotExists => (Resource::Key, key, Access::Read),
-                _ => (Resource::Key, key, Access::Write),
-            }
-        }
-        Op::Node(NodeOperation { verb, node }) => {
-            let name = node.as_ref().map(|node| node.name.clone());
-            (Resource::Node, name.unwrap_or_default(), access(*verb))
-        }
-        Op::Service(ServiceOperation { verb, service }) => {
-            let name = service.as_ref().map(|service| service.name.clone());
-            (Resource::Service, name.unwrap_or_default(), access(*verb))
-        }
-        Op::Check(CheckOperation { verb, check }) => {
-            let node = check.as_ref().map(|check| check.node.clone());
-            (Resource::Node, node.unwrap_or_default(), access(*verb))
-        }
-        _ => (Resource::Operator, String::new(), Access::Write),
-    }
-}
-
 async fn txn<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
     let limits = call.server.agent.limits;
     let body = call
@@ -263,12 +228,24 @@ async fn txn<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
             "Transaction contains too many operations ({many} > {OPERATIONS_MAX})"
         )));
     }
+    let parts = parts
+        .into_iter()
+        .map(|part| part.operation(limits.kv_max_value_size));
+    let parts: Vec<_> = parts.collect::<Result<_, _>>()?;
+    let datacenter = &call.datacenter;
+    let is_read = parts.iter().flatten().all(only_reads);
+    let has_rows = parts.iter().flatten().any(|op| !matches!(op, Op::Key(_)));
+    if call.caller.rules.is_some() && has_rows && !is_read {
+        // Stored rows decide about permissions. Rows that are only read are judged again in the answer.
+        datacenter.fresh().await?;
+    }
+    let catalog = datacenter.keyspace.catalog();
+    let mut owners = Owners::new(&call.caller, &catalog);
     let (mut operations, mut errors) = (Vec::with_capacity(many), Vec::new());
     for (op_index, part) in parts.into_iter().enumerate() {
-        let refused = match part.operation(limits.kv_max_value_size)? {
+        let refused = match part {
             Ok(operation) => {
-                let (resource, name, access) = permission(&operation);
-                let refused = call.caller.check(resource, &name, access).err();
+                let refused = owners.permit(&operation).err();
                 operations.push(operation);
                 refused.map(|failure| failure.text.into_owned())
             }
@@ -279,8 +256,7 @@ async fn txn<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
     if !errors.is_empty() {
         return Ok(rolled_back(&errors));
     }
-    let datacenter = &call.datacenter;
-    let (done, consistency) = if operations.iter().all(only_reads) {
+    let (done, consistency) = if is_read {
         let consistency = call.consistency()?;
         datacenter.settle(consistency).await?;
         let look = datacenter.keyspace.look(list(operations.iter().cloned()));
@@ -307,15 +283,17 @@ async fn txn<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
 
 /// Whether an operation needs no log entry.
 fn only_reads(op: &Op) -> bool {
-    permission(op).2 != Access::Write
+    access(op) != Access::Write
 }
 
-/// A tree may have keys that the caller may not see.
+/// A tree may have keys that the caller may not see, and a row may be newer than the catalog that its operation was judged by.
 fn may_read(caller: &Caller, row: &Row) -> bool {
     match row {
         Row::Key(key, _) if caller.rules.is_some() => {
             caller.may(Resource::Key, &String::from_utf8_lossy(key), Access::Read)
         }
+        Row::Service(service) => caller.may(Resource::Service, &service.name, Access::Read),
+        Row::Check(check) => permit_check(caller, check, Access::Read).is_ok(),
         _ => true,
     }
 }

@@ -94,7 +94,7 @@ pub struct Configuration {
     pub enable_script_checks: Option<bool>,
     /// `enable_local_script_checks`.
     pub enable_local_script_checks: Option<bool>,
-    /// `http_config.allow_write_http_from`: networks that may change what the agent has. Empty for all.
+    /// `http_config.allow_write_http_from`: networks whose clients may write. Empty for all.
     pub allow_write_http_from: Vec<String>,
     /// `telemetry.disable_hostname`: whether the names of gauges are without that of the machine.
     pub disable_hostname: Option<bool>,

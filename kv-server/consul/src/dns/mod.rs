@@ -43,8 +43,8 @@ pub(crate) trait Catalogs: Send + Sync + 'static {
     /// The names of all datacenters, in order.
     fn datacenters(&self) -> Vec<String>;
 
-    /// What a token may read, as far as this member knows; an empty one is that of requests without any. None for an unknown one.
-    fn caller(&self, secret: &str) -> Option<Caller>;
+    /// The rules of a token in a datacenter, as far as this member knows; an empty one is the default token. None for an unknown one.
+    fn caller(&self, secret: &str, datacenter: &str) -> Option<Caller>;
 }
 
 impl<K: ConsulKeyspace> Catalogs for Arc<Consul<K>> {
@@ -58,13 +58,12 @@ impl<K: ConsulKeyspace> Catalogs for Arc<Consul<K>> {
         names.collect()
     }
 
-    fn caller(&self, secret: &str) -> Option<Caller> {
+    fn caller(&self, secret: &str, datacenter: &str) -> Option<Caller> {
         let secret = match secret {
             "" => self.default_token(),
             secret => secret.into(),
         };
         // Only for a token that is not known here somebody else is asked. The DNS does not wait for that.
-        let datacenter = &self.home().name;
         let looked_up = pin!(Consul::caller(self, secret, datacenter));
         match looked_up.poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(caller) => caller.ok(),
@@ -83,7 +82,7 @@ impl Catalogs for BTreeMap<String, Arc<Catalog>> {
         self.keys().cloned().collect()
     }
 
-    fn caller(&self, _: &str) -> Option<Caller> {
+    fn caller(&self, _: &str, _: &str) -> Option<Caller> {
         Some(Caller::default())
     }
 }

@@ -80,7 +80,9 @@ impl Resolver {
     ) -> Result<Records<'a>, Unknown> {
         let mut records = Records::new(&self.options, question, answers_max);
         // One that nobody knows may read nothing.
-        records.caller = self.catalogs.caller("").ok_or(Unknown::Foreign)?;
+        let caller =
+            |datacenter: &str| self.catalogs.caller("", datacenter).ok_or(Unknown::Foreign);
+        records.caller = caller(&records.datacenter)?;
         let is_found = match Asked::by(question.name(), &self.options.domain) {
             Asked::Foreign => return Err(Unknown::Foreign),
             Asked::Nothing => false,
@@ -97,6 +99,8 @@ impl Resolver {
             Asked::Reverse(ip) => self.reverse(&mut records, ip),
             Asked::Of(thing, datacenter) => {
                 if let Some(datacenter) = datacenter {
+                    self.catalogs.catalog(&datacenter).ok_or(Unknown::Nothing)?;
+                    records.caller = caller(&datacenter)?;
                     records.datacenter = datacenter;
                 }
                 let catalog = self.catalogs.catalog(&records.datacenter);
@@ -198,10 +202,7 @@ impl Resolver {
             near: "",
         };
         let mut executed = run.execute(&query, random);
-        let caller = match query.token.as_str() {
-            "" => Some(records.caller.clone()),
-            token => self.catalogs.caller(token),
-        };
+        let caller = self.catalogs.caller(&query.token, &executed.datacenter);
         let is_shown = |instance: &Instance| {
             let caller = caller.as_ref();
             caller.is_some_and(|caller| instance.is_shown_to(caller))

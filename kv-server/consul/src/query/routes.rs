@@ -288,14 +288,12 @@ impl<K: ConsulKeyspace> Read<K> for Execution {
         let random = StdRng::try_from_rng(&mut SysRng);
         let mut random = random.map_err(|error| Failure::internal(error.to_string()))?;
         let mut executed = run.execute(&query, &mut random);
-        let own = match query.token.as_str() {
-            "" => None,
-            token => {
-                let datacenter = &asked.datacenter.name;
-                Some(asked.server.caller(token.into(), datacenter).await?)
-            }
+        let secret = match query.token.as_str() {
+            "" => asked.caller.secret.clone(),
+            token => token.into(),
         };
-        let caller = own.as_ref().unwrap_or(asked.caller);
+        // After a failover the rules of the other datacenter decide.
+        let caller = &asked.server.caller(secret, &executed.datacenter).await?;
         executed
             .instances
             .retain(|instance| instance.is_shown_to(caller));

@@ -142,11 +142,9 @@ impl Datacenters {
                 *known = port;
             }
         }
-        // Without tokens everybody who reaches the API could run programs here.
-        let exposure = agent
-            .scripts
-            .check_exposure(agent.acl.is_some(), &addresses);
-        exposure.map_err(io::Error::other)?;
+        if let Some(warning) = exposure(&agent, &addresses).map_err(io::Error::other)? {
+            warn!("{warning}");
+        }
         let names = datacenters.iter().map(|one| one.name.clone());
         let named = configuration.datacenter.as_ref();
         let own = names.clone().find(|name| Some(name) == named);
@@ -157,6 +155,7 @@ impl Datacenters {
             listeners: names.zip(listeners).collect(),
             member: identity.member,
             members: node.view(),
+            default: node.front(),
             agent,
             dns,
             own,
@@ -231,6 +230,8 @@ struct Work {
     listeners: BTreeMap<String, Vec<Listener>>,
     member: NodeId,
     members: NodeView,
+    /// The default keyspace, which has the members.
+    default: Front,
     agent: Agent,
     dns: Vec<SocketAddr>,
     /// The datacenter of what the files define, and of names without one.
@@ -354,7 +355,12 @@ impl Work {
         let datacenters = fronts.into_iter();
         let datacenters = datacenters.map(|(name, (_, keyspace))| (name.clone(), keyspace.clone()));
         let members = Arc::new(self.members.clone());
-        let consul = Consul::new(self.agent.clone(), datacenters, members);
+        let consul = Consul::new(
+            self.agent.clone(),
+            datacenters,
+            members,
+            self.local(&self.default),
+        );
         let started = consul.start();
         started.map_err(|error| format!("starting the thread of Consul's agent: {error}"))?;
         for (name, listeners) in std::mem::take(&mut self.listeners) {
@@ -389,7 +395,7 @@ impl Work {
         Ok(Some(server))
     }
 
-    /// A datacenter for the front end.
+    /// A keyspace for the front end.
     fn local(&self, front: &Front) -> Local {
         let state: &LocalState = front.view.as_ref();
         let scans = Arc::clone(&self.beside.scans);
@@ -406,6 +412,22 @@ enum Unclaimed {
     Taken(String),
     /// It can be tried again.
     Failed(String),
+}
+
+/// Judges the addresses of the API at a start. Gives a warning if other hosts can use it without a token.
+///
+/// # Errors
+/// They could run programs here.
+fn exposure(agent: &Agent, addresses: &[SocketAddr]) -> Result<Option<String>, String> {
+    let is_protected = agent.acl.as_ref().is_some_and(|acl| !acl.allows_by_default);
+    agent.scripts.check_exposure(is_protected, addresses)?;
+    let open = addresses.iter().find(|address| !address.ip().is_loopback());
+    Ok(open.filter(|_| !is_protected).map(|address| {
+        format!(
+            "Consul's API at {address} needs no token, so its clients can read all keys and register checks that call other hosts: \
+             set acl.enabled and acl.default_policy = \"deny\", or listen on loopback only"
+        )
+    }))
 }
 
 /// The tags under which clients look for an address, which all stand for the same one here.
@@ -453,6 +475,25 @@ mod tests {
         assert_eq!(tags("10.0.0.1"), ["lan", "lan_ipv4", "wan", "wan_ipv4"]);
         assert_eq!(tags("::1"), ["lan", "lan_ipv6", "wan", "wan_ipv6"]);
         assert_eq!(tags("a.example"), ["lan", "wan"]);
+    }
+
+    #[test]
+    fn open_listener_without_need_of_a_token_is_warned_of_and_refused_with_scripts() {
+        let addresses = ["127.0.0.1:1", "0.0.0.0:2"].map(|text| text.parse().unwrap());
+        for (allows, is_open) in [(None, true), (Some(true), true), (Some(false), false)] {
+            let acl = allows.map(|allows_by_default| flotilla_consul::acl::Options {
+                allows_by_default,
+                ..Default::default()
+            });
+            let mut agent = Agent {
+                acl,
+                ..Agent::default()
+            };
+            assert_eq!(exposure(&agent, &addresses).unwrap().is_some(), is_open);
+            agent.scripts = Scripts::Always;
+            assert_eq!(exposure(&agent, &addresses).is_err(), is_open);
+            assert_eq!(exposure(&agent, &addresses[..1]), Ok(None));
+        }
     }
 
     #[test]

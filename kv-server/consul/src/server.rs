@@ -5,7 +5,7 @@ use std::fmt;
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use flotilla_keyspace::consul::{Answer as Done, ConsulKeyspace, Op, Operation, Operations};
@@ -62,7 +62,7 @@ pub struct Agent {
     pub acl: Option<acl::Options>,
     /// Whether the names of gauges have that of the machine in them, as Consul's have by default; default no.
     pub names_host_in_gauges: bool,
-    /// The networks whose clients may change what the agent has registered, such as `10.0.0.0/8`; empty for all.
+    /// The networks whose clients may write, such as `10.0.0.0/8`; empty for all.
     pub allow_write_http_from: Vec<String>,
     /// The files and directories that the configuration is read from, for clients that ask to read it again.
     pub files: Vec<PathBuf>,
@@ -248,7 +248,11 @@ pub(crate) fn list(operations: impl IntoIterator<Item = Op>) -> Operations {
 pub struct Consul<K: ConsulKeyspace> {
     pub(crate) agent: Agent,
     pub(crate) datacenters: Vec<Arc<Datacenter<K>>>,
+    /// The datacenter that has the services and checks of files, once they were loaded.
+    pub(crate) of_files: OnceLock<Arc<Datacenter<K>>>,
     pub(crate) cluster: Arc<dyn Cluster>,
+    /// The keyspace whose leader changes the members; that of a datacenter may be another member.
+    pub(crate) membership: K,
     /// Runs the health checks of this member.
     pub(crate) runner: Runner,
     /// An error for names of networks that are none: a server does not start with it.
@@ -272,12 +276,13 @@ impl<K: ConsulKeyspace> fmt::Debug for Consul<K> {
 
 impl<K: ConsulKeyspace> Consul<K> {
     /// Serves keyspaces as datacenters of these names. The first one has the tokens of all: it has to be the same on all members, and for
-    /// good.
+    /// good. `membership` is the default keyspace, of which only the leader is asked: to remove members.
     #[must_use]
     pub fn new(
         agent: Agent,
         datacenters: impl IntoIterator<Item = (String, K)>,
         cluster: Arc<dyn Cluster>,
+        membership: K,
     ) -> Arc<Self> {
         let runner = Runner::new(agent.scripts);
         let datacenters = datacenters.into_iter().map(|(name, keyspace)| {
@@ -299,7 +304,9 @@ impl<K: ConsulKeyspace> Consul<K> {
             networks: network::read(&agent.allow_write_http_from),
             datacenters,
             agent,
+            of_files: OnceLock::new(),
             cluster,
+            membership,
             runner,
             table: crate::service::table(),
             authority,
@@ -328,6 +335,7 @@ impl<K: ConsulKeyspace> Consul<K> {
     pub async fn load(&self, datacenter: &str, files: &Configuration) -> Result<(), String> {
         let named = self.datacenter(datacenter);
         let datacenter = named.ok_or_else(|| format!("there is no datacenter {datacenter}"))?;
+        self.of_files.get_or_init(|| Arc::clone(datacenter));
         crate::agent::load(&self.agent, datacenter, files).await
     }
 

@@ -81,7 +81,12 @@ impl Client {
     pub(crate) async fn of(agent: Agent) -> Self {
         let (keyspace, member) = testing::consul();
         let name = agent.node.clone();
-        let server = Consul::new(agent, [("dc1".to_owned(), keyspace)], Arc::new(NoCluster));
+        let server = Consul::new(
+            agent,
+            [("dc1".to_owned(), keyspace.clone())],
+            Arc::new(NoCluster),
+            keyspace,
+        );
         let front = server.front("dc1").unwrap();
         let node = Node {
             name: name.clone(),

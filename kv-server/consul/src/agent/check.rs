@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use flotilla_keyspace::consul::{Check, ConsulKeyspace};
+use flotilla_keyspace::consul::ConsulKeyspace;
 use serde::Deserialize;
 use tokio::time::timeout;
 
@@ -12,7 +12,8 @@ use super::register::{self, Origin};
 use crate::answer::{Answer, Failure, Outcome};
 use crate::catalog::remove_check;
 use crate::filter;
-use crate::permission::{Access, Caller, Resource};
+use crate::owners::permit_check;
+use crate::permission::{Access, Resource};
 use crate::probe::{self, OUTPUT_MAX, Status};
 use crate::request::Call;
 use crate::route::{Route, get, put};
@@ -40,19 +41,11 @@ fn unknown(id: &str) -> Failure {
     ))
 }
 
-/// Checks belong to their service, or else to the node.
-fn may(caller: &Caller, check: &Check, access: Access) -> Result<(), Failure> {
-    match check.service_id.is_empty() {
-        true => caller.check(Resource::Node, &check.node, access),
-        false => caller.check(Resource::Service, &check.service_name, access),
-    }
-}
-
 async fn list<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     let selection = Selection::of(&call, &filter::AGENT_CHECK)?;
     let catalog = call.datacenter.keyspace.catalog();
     let mut checks = call.datacenter.local.checks(&catalog);
-    checks.retain(|check| may(&call.caller, check, Access::Read).is_ok());
+    checks.retain(|check| permit_check(&call.caller, check, Access::Read).is_ok());
     let shapes = checks
         .iter()
         .map(|check| (&check.id, CheckShape::of(check)));
@@ -74,7 +67,14 @@ async fn register<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
             .check(Resource::Service, &service.name, access)?,
         None => call.caller.check(Resource::Node, &agent.node, access)?,
     }
-    register::check(agent, datacenter, definition, Origin::default()).await?;
+    register::check(
+        agent,
+        datacenter,
+        definition,
+        Origin::default(),
+        &call.caller,
+    )
+    .await?;
     Ok(Answer::nothing())
 }
 
@@ -83,7 +83,7 @@ async fn deregister<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     let catalog = call.datacenter.keyspace.catalog();
     let check = call.datacenter.local.check(&catalog, id);
     let check = check.ok_or_else(|| unknown(id))?;
-    may(&call.caller, &check, Access::Write)?;
+    permit_check(&call.caller, &check, Access::Write)?;
     let operations = vec![remove_check(&check.node, id)];
     register::apply(&call.datacenter, operations).await?;
     Ok(Answer::nothing())
@@ -126,7 +126,7 @@ async fn hear<K: ConsulKeyspace>(call: &Call<K>, status: Status, output: &str) -
     let local = &call.datacenter.local;
     let catalog = call.datacenter.keyspace.catalog();
     let check = local.check(&catalog, id).ok_or_else(|| unknown(id))?;
-    may(&call.caller, &check, Access::Write)?;
+    permit_check(&call.caller, &check, Access::Write)?;
     let output = probe::text(output.as_bytes(), OUTPUT_MAX);
     let before = local.told.count();
     if check.r#type != "ttl" || !local.checks.hear(id, probe::Outcome::new(status, output)) {

@@ -19,6 +19,8 @@ const INTERVAL_MIN: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// A service whose check is critical stays at least for so long.
 const DEREGISTER_AFTER_MIN: Duration = Duration::from_secs(60);
+/// Headers of an HTTP check at most.
+const HEADERS_MAX: usize = 256;
 
 /// A check in a request or in a file.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -74,7 +76,7 @@ pub(crate) struct CheckDefinition {
         alias = "ScriptArgs",
         skip_serializing_if = "Vec::is_empty"
     )]
-    args: Vec<String>,
+    pub(super) args: Vec<String>,
     #[serde(skip_serializing_if = "String::is_empty")]
     alias_node: String,
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -275,6 +277,9 @@ impl CheckDefinition {
             "" => Method::GET,
             method => Method::from_bytes(method.as_bytes()).map_err(|error| wrong(&error))?,
         };
+        if self.header.values().flatten().count() > HEADERS_MAX {
+            return Err(wrong(&format!("it has more than {HEADERS_MAX} headers")));
+        }
         let mut headers = HeaderMap::new();
         for (name, values) in &self.header {
             let name = HeaderName::from_bytes(name.as_bytes()).map_err(|error| wrong(&error))?;

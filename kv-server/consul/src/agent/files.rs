@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use flotilla_keyspace::consul::{ConsulKeyspace, Service};
+use flotilla_keyspace::consul::ConsulKeyspace;
 use rustix::process::{Signal, getpid, kill_process};
 use serde::de::DeserializeOwned;
 
@@ -12,13 +12,14 @@ use crate::answer::{Answer, Failure, Outcome};
 use crate::catalog::{remove_check, remove_service};
 use crate::configuration::{self, Configuration, Definition};
 use crate::json;
-use crate::permission::{Access, Resource};
+use crate::permission::{Access, Caller, Resource};
 use crate::request::Call;
 use crate::server::{Agent, Datacenter};
 
+/// Checks go only after all files are through: a check of a service may be defined apart from it.
 const ORIGIN: Origin = Origin {
     is_of_file: true,
-    replaces_checks: true,
+    replaces_checks: false,
 };
 
 /// `PUT /v1/agent/reload`: reads the files again, as a hangup signal does.
@@ -28,7 +29,8 @@ pub(super) async fn reload<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
         .check(Resource::Agent, &agent.node, Access::Write)?;
     let files = configuration::read(&agent.files);
     let files = files.map_err(|error| Failure::internal(error.to_string()))?;
-    let loaded = load(agent, &call.datacenter, &files).await;
+    let datacenter = call.server.of_files.get().unwrap_or(&call.datacenter);
+    let loaded = load(agent, datacenter, &files).await;
     loaded.map_err(Failure::internal)?;
     Ok(Answer::nothing())
 }
@@ -52,22 +54,25 @@ pub(crate) async fn load<K: ConsulKeyspace>(
     files: &Configuration,
 ) -> Result<(), String> {
     let local = &datacenter.local;
+    local.checks.allow_scripts(scripts(files));
     // Definitions of an earlier start may not have come here yet.
     let fresh = datacenter.fresh().await;
     fresh.map_err(|failure| failure.to_string())?;
     let catalog = datacenter.keyspace.catalog();
     let (mut services, mut checks) = local.of_files(&catalog);
+    let everybody = &Caller::default();
     for definition in &files.services {
         let body: ServiceDefinition = read(definition)?;
         services.remove(body.id());
-        let everybody = |_: &Service| Ok(());
         let done = register::service(agent, datacenter, body, ORIGIN, everybody).await;
-        done.map_err(|failure| of_file(definition, &failure))?;
+        for id in done.map_err(|failure| of_file(definition, &failure))? {
+            checks.remove(&id);
+        }
     }
     for definition in &files.checks {
         let body: CheckDefinition = read(definition)?;
         checks.remove(body.own_id());
-        let done = register::check(agent, datacenter, body, ORIGIN).await;
+        let done = register::check(agent, datacenter, body, ORIGIN, everybody).await;
         done.map_err(|failure| of_file(definition, &failure))?;
     }
     let node = &agent.node;
@@ -80,6 +85,16 @@ pub(crate) async fn load<K: ConsulKeyspace>(
     }
     let done = register::apply(datacenter, gone).await;
     done.map_err(|failure| failure.to_string())
+}
+
+/// The commands of all scripts that files define. Wrong definitions are reported when they are registered.
+fn scripts(files: &Configuration) -> impl Iterator<Item = Vec<String>> {
+    let services = files.services.iter().flat_map(read::<ServiceDefinition>);
+    let checks = services.flat_map(|service| service.check.into_iter().chain(service.checks));
+    let checks = checks.chain(files.checks.iter().flat_map(read::<CheckDefinition>));
+    checks
+        .map(|check| check.args)
+        .filter(|command| !command.is_empty())
 }
 
 fn read<T: DeserializeOwned>(definition: &Definition) -> Result<T, String> {

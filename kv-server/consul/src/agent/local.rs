@@ -132,27 +132,17 @@ impl Local {
         check
     }
 
-    /// The services and the checks of no service that files have defined.
+    /// The services and the checks that files have defined.
     pub(super) fn of_files(&self, catalog: &Catalog) -> (Ids, Ids) {
         let of = |kind: u8| {
             let ids = self.ids(catalog, kind);
             let ids = ids.filter(|(_, document)| {
                 let kept: Result<Kept, _> = serde_json::from_slice(&document.body);
-                kept.is_ok_and(|kept| {
-                    let service = kept.check.map(|check| check.service_id);
-                    kept.is_of_file && service.is_none_or(|service| service.is_empty())
-                })
+                kept.is_ok_and(|kept| kept.is_of_file)
             });
             ids.map(|(id, _)| id.to_owned()).collect()
         };
         (of(SERVICE), of(CHECK))
-    }
-
-    /// Whether a file has defined a check.
-    pub(super) fn is_of_file(&self, catalog: &Catalog, check: &str) -> bool {
-        let document = catalog.document(Kind::Definition, &self.name(CHECK, check));
-        let kept = document.map(|document| serde_json::from_slice::<Kept>(&document.body));
-        kept.is_some_and(|kept| kept.is_ok_and(|kept| kept.is_of_file))
     }
 
     /// Notes that a service is this agent's.

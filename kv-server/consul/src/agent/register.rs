@@ -1,17 +1,20 @@
 //! Registers services and checks of this member: each in one log entry, with all that belongs to it. Requests and the files of the
 //! configuration come this way.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use flotilla_keyspace::consul::{CRITICAL, Check, ConsulKeyspace, Op, Row, Service};
+use flotilla_keyspace::consul::{CRITICAL, Check, ConsulKeyspace, Op, Row, SERF_HEALTH, Service};
 use serde::Deserialize;
 use serde_json::Value;
 
 use super::definition::CheckDefinition;
+use super::files::Ids;
 use super::keeper::missing;
 use super::local::Kept;
 use crate::answer::Failure;
 use crate::catalog::{remove_check, set_check, set_service};
+use crate::owners::permit_check;
+use crate::permission::{Access, Caller, Resource};
 use crate::probe::Status;
 use crate::refusal;
 use crate::server::{Agent, Datacenter};
@@ -40,8 +43,8 @@ pub(crate) struct ServiceDefinition {
     proxy: Value,
     connect: Value,
     locality: Value,
-    check: Option<CheckDefinition>,
-    checks: Vec<CheckDefinition>,
+    pub(super) check: Option<CheckDefinition>,
+    pub(super) checks: Vec<CheckDefinition>,
 }
 
 /// Where a definition comes from, and what it does to others.
@@ -152,18 +155,20 @@ fn check_meta(meta: &BTreeMap<String, String>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Registers a service with its checks. `may` says whether the caller may do so.
+/// Registers a service with its checks. Gives the ids of these.
 ///
 /// # Errors
-/// 400: the definition is wrong. 500: nobody leads.
+/// 400: the definition is wrong. 403: the caller may not write the service, or a row that it replaces. 500: nobody leads.
 pub(crate) async fn service<K: ConsulKeyspace>(
     agent: &Agent,
     datacenter: &Datacenter<K>,
     definition: ServiceDefinition,
     origin: Origin,
-    may: impl Fn(&Service) -> Result<(), Failure>,
-) -> Result<(), Failure> {
+    caller: &Caller,
+) -> Result<Ids, Failure> {
     let (service, checks) = definition.parts(&agent.node)?;
+    let ids: Ids = checks.iter().map(|check| check.check_id.clone()).collect();
+    let may = |service: &Service| caller.check(Resource::Service, &service.name, Access::Write);
     may(&service)?;
     let local = &datacenter.local;
     let catalog = datacenter.keyspace.catalog();
@@ -174,22 +179,20 @@ pub(crate) async fn service<K: ConsulKeyspace>(
     let mut operations = missing(agent, &catalog);
     let own = local.own_service(&service.id, origin.is_of_file);
     if origin.replaces_checks {
-        let kept: BTreeSet<_> = checks.iter().map(|check| check.check_id.as_str()).collect();
         let rows = catalog.checks_of(&agent.node);
         let gone = rows.filter(|row| {
             row.service_id == service.id
                 && !row.id.starts_with(SERVICE_MAINTENANCE)
-                && !kept.contains(row.id.as_str())
-                // Files do not take away what requests have added.
-                && (!origin.is_of_file || local.is_of_file(&catalog, &row.id))
+                && !ids.contains(&row.id)
         });
         operations.extend(gone.map(|row| remove_check(&agent.node, &row.id)));
     }
     operations.extend([set_service(service), own]);
     for check in checks {
-        operations.extend(check_operations(agent, datacenter, check, origin)?);
+        operations.extend(check_operations(agent, datacenter, check, origin, caller)?);
     }
-    apply(datacenter, operations).await
+    apply(datacenter, operations).await?;
+    Ok(ids)
 }
 
 /// Registers a check of the node, or of a service that there is.
@@ -201,6 +204,7 @@ pub(crate) async fn check<K: ConsulKeyspace>(
     datacenter: &Datacenter<K>,
     mut definition: CheckDefinition,
     origin: Origin,
+    caller: &Caller,
 ) -> Result<(), Failure> {
     if definition.name.is_empty() {
         return Err(Failure::bad("Missing check name"));
@@ -215,17 +219,26 @@ pub(crate) async fn check<K: ConsulKeyspace>(
         )));
     }
     let mut operations = missing(agent, &catalog);
-    operations.extend(check_operations(agent, datacenter, definition, origin)?);
+    operations.extend(check_operations(
+        agent, datacenter, definition, origin, caller,
+    )?);
     apply(datacenter, operations).await
 }
 
-/// Writes a check, and how it is done. One that is there already keeps its status: nobody flaps who registers again.
+/// Writes a check, and how it is done. One that is there already keeps its status: it does not flap when it is registered again.
 fn check_operations<K: ConsulKeyspace>(
     agent: &Agent,
     datacenter: &Datacenter<K>,
     definition: CheckDefinition,
     origin: Origin,
+    caller: &Caller,
 ) -> Result<[Op; 2], Failure> {
+    // The runner and the leader would undo each other's status for ever.
+    if definition.check_id == SERF_HEALTH {
+        return Err(Failure::bad(
+            "flotilla: the check serfHealth is the cluster's own: choose another id",
+        ));
+    }
     let kind = definition.kind().map_err(Failure::bad)?;
     let is_of_file = origin.is_of_file;
     if kind == "script" && !agent.scripts.allow(is_of_file) {
@@ -242,6 +255,9 @@ fn check_operations<K: ConsulKeyspace>(
         },
     };
     let catalog = datacenter.keyspace.catalog();
+    if let Some(replaced) = catalog.check(&agent.node, &definition.check_id) {
+        permit_check(caller, replaced, Access::Write)?;
+    }
     let former = datacenter.local.check(&catalog, &definition.check_id);
     let former =
         former.filter(|former| former.service_id == definition.service_id && former.r#type == kind);

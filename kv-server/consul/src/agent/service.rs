@@ -46,12 +46,8 @@ async fn register<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
         is_of_file: false,
         replaces_checks: replaces.is_some_and(|value| !matches!(&*value, "false" | "0")),
     };
-    let may = |service: &Service| {
-        let access = Access::Write;
-        call.caller.check(Resource::Service, &service.name, access)
-    };
     let (agent, datacenter) = (&call.server.agent, &call.datacenter);
-    register::service(agent, datacenter, definition, origin, may).await?;
+    register::service(agent, datacenter, definition, origin, &call.caller).await?;
     Ok(Answer::nothing())
 }
 

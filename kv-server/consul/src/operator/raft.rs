@@ -163,8 +163,8 @@ async fn remove<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
         op: Some(member_call::Op::Remove(meant.member.0)),
     };
     let asked = call
-        .datacenter
-        .keyspace
+        .server
+        .membership
         .ask_leader(removal.encode_to_vec().into());
     let answer: Bytes = timeout(LEADER_WAIT, asked).await.map_err(|_| {
         Failure::internal(

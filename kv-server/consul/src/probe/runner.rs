@@ -1,6 +1,6 @@
 //! The thread that runs checks.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tokio::runtime::Builder;
 use tokio::select;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::{Id, JoinError, JoinSet};
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -55,6 +55,8 @@ struct Shared {
     changed: Notify,
     connector: Connector,
     scripts: Scripts,
+    /// The commands that this process has read in its files; none until it has read them.
+    of_files: watch::Sender<Option<BTreeSet<Vec<String>>>>,
     begun: Instant,
 }
 
@@ -72,6 +74,7 @@ impl Runner {
             changed: Notify::new(),
             connector: Connector::default(),
             scripts,
+            of_files: watch::Sender::default(),
             begun: Instant::now(),
         };
         Self {
@@ -156,6 +159,12 @@ impl Checks {
         self.shared.changed.notify_one();
     }
 
+    /// Notes commands that this member's files have. Under [`Scripts::OfFiles`] no others run.
+    pub(crate) fn allow_scripts(&self, commands: impl Iterator<Item = Vec<String>>) {
+        let of_files = &self.shared.of_files;
+        of_files.send_modify(|known| known.get_or_insert_default().extend(commands));
+    }
+
     /// Forgets a check.
     pub(crate) fn remove(&self, check: &str) {
         let key = self.key(check);
@@ -193,6 +202,20 @@ impl Shared {
 
     fn now(&self) -> Duration {
         self.begun.elapsed()
+    }
+
+    /// Refuses a command that has to be in this member's files and is not. The mark in a stored definition proves nothing: a restored
+    /// archive brings definitions from elsewhere.
+    async fn check_origin(&self, command: &[String]) -> Result<(), String> {
+        if self.scripts != Scripts::OfFiles {
+            return Ok(());
+        }
+        let mut of_files = self.of_files.subscribe();
+        let known = of_files.wait_for(Option::is_some).await;
+        let is_own = known.is_ok_and(|known| known.iter().any(|all| all.contains(command)));
+        let text =
+            "the script is in no file of this server: define the check there, or deregister it";
+        is_own.then_some(()).ok_or_else(|| text.to_owned())
     }
 
     /// Changes the book, and tells the agents what that came to.
@@ -245,8 +268,8 @@ async fn run(shared: Arc<Shared>, mut stopped: oneshot::Receiver<()>) {
 
 /// The end of the step that a time is in.
 fn step(at: Duration) -> Duration {
-    let steps = at.as_nanos().div_ceil(STEP.as_nanos());
-    STEP.saturating_mul(u32::try_from(steps).unwrap_or(u32::MAX))
+    let nanos = at.as_nanos().next_multiple_of(STEP.as_nanos());
+    Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
 }
 
 fn finish(shared: &Shared, jobs: &mut HashMap<Id, Job>, done: Result<(Id, Outcome), JoinError>) {
@@ -265,7 +288,10 @@ async fn probe(shared: Arc<Shared>, job: Job) -> Outcome {
             Probe::Http(of) => http::probe(of, job.output_max, connector).await,
             Probe::Tcp(of) => tcp::probe(of, connector).await,
             Probe::Grpc(of) => grpc::probe(of, connector).await,
-            Probe::Script(of) => script::probe(of, job.output_max, shared.scripts).await,
+            Probe::Script(of) => {
+                shared.check_origin(&of.command).await?;
+                script::probe(of, job.output_max, shared.scripts).await
+            }
         }
     };
     let outcome = timeout(job.timeout, probe).await;
@@ -340,6 +366,14 @@ mod tests {
         assert!(one.current("a").is_none());
         drop(runner);
         assert!(nothing.try_recv().is_err());
+    }
+
+    #[test]
+    fn step_ends_behind_its_time_also_after_years() {
+        for begin in [Duration::ZERO, Duration::from_secs(10 * 365 * 86_400)] {
+            assert_eq!(step(begin), begin);
+            assert_eq!(step(begin + Duration::from_nanos(1)), begin + STEP);
+        }
     }
 
     #[test]

@@ -37,12 +37,12 @@ impl Scripts {
     ///
     /// # Errors
     /// The reason why the server may not start, and the remedy.
-    pub fn check_exposure(self, has_acl: bool, listeners: &[SocketAddr]) -> Result<(), String> {
+    pub fn check_exposure(self, needs_token: bool, listeners: &[SocketAddr]) -> Result<(), String> {
         let open = listeners.iter().find(|address| !address.ip().is_loopback());
         match open {
-            Some(address) if self == Self::Always && !has_acl => Err(format!(
-                "enable_script_checks lets everybody who reaches {address} run programs here: enable ACLs, listen on loopback only, or \
-                 set enable_local_script_checks instead"
+            Some(address) if self == Self::Always && !needs_token => Err(format!(
+                "enable_script_checks lets everybody who reaches {address} run programs here: enable ACLs with default_policy = \"deny\", \
+                 listen on loopback only, or set enable_local_script_checks instead"
             )),
             _ => Ok(()),
         }

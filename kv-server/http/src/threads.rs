@@ -346,27 +346,31 @@ async fn connection<S: Service>(
         let client = client(ConnectionInfo::default(), at);
         return serve(socket, client, shared.options, stopped).await;
     };
-    let shaken = tokio::select! {
-        shaken = tls.accept(socket, from) => shaken,
-        _ = stopped.changed() => return,
-    };
-    match shaken {
-        Ok((stream, shown)) => {
-            let info = ConnectionInfo {
-                common_name: shown.and_then(|shown| user_of(shown, shared.client_cert_auth)),
-            };
-            serve(stream, client(info, None), shared.options, stopped).await;
-        }
-        Err(reason) => {
-            // The port is another one each time.
-            let reason = format!("{}: {reason}", from.ip());
-            if shared.refusals.is_news(&reason, Instant::now()) {
-                tracing::warn!(reason, "refused a connection");
-            } else {
-                tracing::debug!(reason, "refused a connection");
+    // In a box: the state of TLS takes kilobytes, and else each connection in plain text would have room for it.
+    Box::pin(async {
+        let shaken = tokio::select! {
+            shaken = tls.accept(socket, from) => shaken,
+            _ = stopped.changed() => return,
+        };
+        match shaken {
+            Ok((stream, shown)) => {
+                let info = ConnectionInfo {
+                    common_name: shown.and_then(|shown| user_of(shown, shared.client_cert_auth)),
+                };
+                serve(stream, client(info, None), shared.options, stopped).await;
+            }
+            Err(reason) => {
+                // The port is another one each time.
+                let reason = format!("{}: {reason}", from.ip());
+                if shared.refusals.is_news(&reason, Instant::now()) {
+                    tracing::warn!(reason, "refused a connection");
+                } else {
+                    tracing::debug!(reason, "refused a connection");
+                }
             }
         }
-    }
+    })
+    .await;
 }
 
 /// Whom a certificate names: as in etcd, where certificates were asked for by that flag, not by an authority alone.

@@ -1,138 +1,125 @@
-//! Two accounts, between which transactions move an amount: what both have together never changes.
+//! The accounts of the demo's bank and the ranges that hold them, as one read found them. `bank` makes the calls.
 
-use std::cell::Cell;
-use std::rc::Rc;
-use std::time::Duration;
+use kv_server::pb_ranged as pb;
 
-use kv_server::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use kv_server::pb::etcdserverpb::{
-    Compare, PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse, request_op, response_op,
-};
+/// In the order of keys.
+pub(super) const NAMES: [&str; 8] = ["anna", "ben", "cleo", "dan", "eva", "finn", "gus", "hana"];
+/// The first amount of each account.
+pub(super) const EACH: i64 = 125;
+/// The sum of all accounts, at any moment.
+pub(super) const TOTAL: i64 = EACH * NAMES.len() as i64;
 
-use tokio::time::sleep;
+/// A name and its amount.
+pub(super) type Account = (&'static str, i64);
 
-use super::load::Load;
+/// A range with its accounts.
+#[derive(Clone, Debug)]
+pub(super) struct Range {
+    pub(super) number: u64,
+    /// The id of a member, or 0.
+    pub(super) leader: u64,
+    /// Invariant: not empty.
+    pub(super) accounts: Vec<Account>,
+}
 
-const NAMES: [&str; 2] = ["account/anna", "account/ben"];
-const EACH: i64 = 500;
-const AMOUNT: i64 = 20;
-/// Attempts, if somebody else changes an account meanwhile or a member does not answer.
-const ATTEMPTS: usize = 50;
-const AGAIN_AFTER: Duration = Duration::from_millis(100);
+impl Range {
+    /// Its first and last account, which are easier to read than its number.
+    pub(super) fn title(&self) -> String {
+        match self.accounts[..] {
+            [(first, _), .., (last, _)] => format!("{first}–{last}"),
+            _ => self.accounts[0].0.to_owned(),
+        }
+    }
+}
 
 /// See the module.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug)]
 pub(super) struct Accounts {
-    /// Who pays next.
-    turn: Cell<bool>,
+    /// The timestamp of the read.
+    pub(super) at: u64,
+    /// In the order of keys; those without an account are left out.
+    pub(super) ranges: Vec<Range>,
 }
 
-fn get(name: &str) -> RequestOp {
-    let range = RangeRequest {
-        key: name.as_bytes().to_vec().into(),
-        ..RangeRequest::default()
-    };
-    RequestOp {
-        request: Some(request_op::Request::RequestRange(range)),
-    }
-}
-
-fn put(name: &str, amount: i64) -> RequestOp {
-    let put = PutRequest {
-        key: name.as_bytes().to_vec().into(),
-        value: amount.to_string().into(),
-        ..PutRequest::default()
-    };
-    RequestOp {
-        request: Some(request_op::Request::RequestPut(put)),
-    }
-}
-
-/// Nobody has written it since.
-fn unchanged(name: &str, revision: i64) -> Compare {
-    Compare {
-        key: name.as_bytes().to_vec().into(),
-        result: CompareResult::Equal.into(),
-        target: CompareTarget::Mod.into(),
-        target_union: Some(TargetUnion::ModRevision(revision)),
-        ..Compare::default()
-    }
-}
-
-/// Amount and revision of each account; accounts that are not there have their first amount.
-fn read(answer: TxnResponse) -> Option<[(i64, i64); 2]> {
-    let one = |response: response_op::Response| match response {
-        response_op::Response::ResponseRange(range) => match range.kvs.first() {
-            None => Some((EACH, 0)),
-            Some(kv) => {
-                let amount = std::str::from_utf8(&kv.value).ok()?.parse().ok()?;
-                Some((amount, kv.mod_revision))
-            }
-        },
-        _ => None,
-    };
-    let found = answer
-        .responses
-        .into_iter()
-        .map(|found| one(found.response?));
-    found.collect::<Option<Vec<_>>>()?.try_into().ok()
-}
-
-impl Load {
-    async fn accounts(&self) -> Option<[(i64, i64); 2]> {
-        let both = TxnRequest {
-            success: NAMES.map(get).into(),
-            ..TxnRequest::default()
+impl Accounts {
+    /// Sorts accounts into ranges. Keys of other clients, and values that are no amounts, are left out.
+    pub(super) fn new(at: u64, pairs: &[pb::KeyValue], ranges: &[pb::Range]) -> Self {
+        let account = |pair: &pb::KeyValue| {
+            let name = NAMES.into_iter().find(|name| pair.key == *name)?;
+            let amount: i32 = std::str::from_utf8(&pair.value).ok()?.parse().ok()?;
+            Some((name, amount.into()))
         };
-        let answer = self.ask(async |mut client| client.txn(both).await).await?;
-        read(answer.into_inner())
+        let ranges = ranges.iter().map(|range| {
+            let is_inside = |pair: &&pb::KeyValue| {
+                range.start <= pair.key && (range.end.is_empty() || pair.key < range.end)
+            };
+            Range {
+                number: range.number,
+                leader: range.leader,
+                accounts: pairs.iter().filter(is_inside).filter_map(account).collect(),
+            }
+        });
+        let ranges = ranges.filter(|range| !range.accounts.is_empty()).collect();
+        Self { at, ranges }
     }
 
-    /// Shows what the accounts have now.
-    pub(super) async fn look_at_accounts(self: Rc<Self>) {
-        if let Some([(anna, _), (ben, _)]) = self.accounts().await {
-            self.picture().seen.accounts = Some((anna, ben));
-        }
+    pub(super) fn sum(&self) -> i64 {
+        let accounts = self.ranges.iter().flat_map(|range| &range.accounts);
+        accounts.map(|(_, amount)| amount).sum()
     }
 
-    /// Moves an amount from one account to the other, in one transaction.
-    pub(super) async fn transfer(self: &Rc<Self>) -> Result<(), String> {
-        for attempt in 0..ATTEMPTS {
-            if attempt > 0 {
-                sleep(AGAIN_AFTER).await;
-            }
-            let Some([(anna, anna_at), (ben, ben_at)]) = self.accounts().await else {
-                continue;
-            };
-            let turn = self.accounts.turn.get();
-            let amount = if turn { -AMOUNT } else { AMOUNT };
-            let txn = TxnRequest {
-                compare: vec![unchanged(NAMES[0], anna_at), unchanged(NAMES[1], ben_at)],
-                success: vec![put(NAMES[0], anna - amount), put(NAMES[1], ben + amount)],
-                failure: Vec::new(),
-            };
-            let answer = self.ask(async |mut client| client.txn(txn).await).await;
-            if !answer.is_some_and(|answer| answer.into_inner().succeeded) {
-                continue;
-            }
-            self.accounts.turn.set(!turn);
-            let Some([(anna, _), (ben, _)]) = self.accounts().await else {
-                continue;
-            };
-            let (from, to) = if turn {
-                ("ben", "anna")
-            } else {
-                ("anna", "ben")
-            };
-            let mut picture = self.picture();
-            picture.seen.accounts = Some((anna, ben));
-            let text = format!(
-                "you moved {AMOUNT} from {from} to {to}; together they have {}",
-                anna + ben
-            );
-            picture.say_with(text, "etcdctl txn --interactive");
-            return Ok(());
-        }
-        Err("the amount was not moved: nobody answers in time".to_owned())
+    /// The range that holds an account, and the account.
+    pub(super) fn find(&self, name: &str) -> Result<(&Range, Account), String> {
+        let found = self.ranges.iter().find_map(|range| {
+            let account = range.accounts.iter().find(|account| account.0 == name)?;
+            Some((range, *account))
+        });
+        found.ok_or_else(|| format!("the account of {name} is gone: start the demo again"))
+    }
+
+    /// The first of the ranges with the most accounts, unless each has only one.
+    pub(super) fn largest(&self) -> Option<&Range> {
+        let several = self.ranges.iter().filter(|range| range.accounts.len() > 1);
+        several.rev().max_by_key(|range| range.accounts.len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn accounts(pairs: &[(&'static str, &'static str)], bounds: &[&'static str]) -> Accounts {
+        let pairs = pairs.iter().map(|(key, value)| pb::KeyValue {
+            key: (*key).into(),
+            value: (*value).into(),
+        });
+        let ranges = bounds.windows(2).map(|bounds| pb::Range {
+            start: bounds[0].into(),
+            end: bounds[1].into(),
+            ..pb::Range::default()
+        });
+        Accounts::new(1, &Vec::from_iter(pairs), &Vec::from_iter(ranges))
+    }
+
+    #[test]
+    fn accounts_are_sorted_into_ranges_without_the_keys_of_others() {
+        let pairs = [
+            ("anna", "1"),
+            ("ben", "much"),
+            ("eva", "2"),
+            ("gus", "4"),
+            ("zoe", "8"),
+        ];
+        let found = accounts(&pairs, &["", "b", "eva", ""]);
+        let titles: Vec<_> = found.ranges.iter().map(Range::title).collect();
+        assert_eq!(titles, ["anna", "eva–gus"]);
+        assert_eq!(found.sum(), 7);
+        assert!(found.find("ben").is_err());
+        assert_eq!(found.largest().unwrap().title(), "eva–gus");
+        assert!(
+            accounts(&pairs, &["", "eva", "gus", ""])
+                .largest()
+                .is_none()
+        );
     }
 }

@@ -31,6 +31,7 @@ pub(super) enum Act {
     Add,
     Load,
     Transfer,
+    Split,
 }
 
 impl Demo {
@@ -57,7 +58,8 @@ impl Demo {
                 self.load.next_rate();
                 Ok(())
             }
-            Act::Transfer => self.load.transfer().await,
+            Act::Transfer => self.transfer().await,
+            Act::Split => self.split().await,
             _ => {
                 let chosen = self.picture().chosen().map(|member| member.name.clone());
                 match chosen {

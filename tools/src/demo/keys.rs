@@ -70,6 +70,7 @@ fn command_of(byte: u8) -> Option<Command> {
         b'a' | b'A' => Act::Add,
         b'w' | b'W' => Act::Load,
         b't' | b'T' => Act::Transfer,
+        b'r' | b'R' => Act::Split,
         b'1'..=b'9' => return Some(Command::Lesson(usize::from(byte - b'1'))),
         b'0' => return Some(Command::Lesson(9)),
         // Ctrl-C, Ctrl-D and Ctrl-Z are bytes on a screen.

@@ -25,8 +25,6 @@ use super::seen::STOPPED;
 /// Writes in a second, from one press of a key to the next.
 const RATES: [u32; 4] = [2, 200, 2_000, 0];
 const READS_EVERY: Duration = Duration::from_millis(50);
-/// Reads between two looks at the accounts.
-const ACCOUNTS_EVERY: u64 = 20;
 /// Keys of one read: the newest that was saved, and the next of all others.
 const KEYS_PER_READ: usize = 20;
 /// Operations of one transaction, at most.
@@ -38,20 +36,19 @@ const LEAVE_ALONE: Duration = Duration::from_secs(1);
 const PATIENCE: Duration = Duration::from_secs(10);
 /// Writes under way; those due beyond it are not sent.
 const UNDER_WAY_MAX: usize = 10_000;
-/// Reads that look for a write before it counts as lost.
-const SEARCHES: usize = 20;
+/// Reads that look for a write before it counts as lost. All of them fit into the last check of a demo.
+const SEARCHES: usize = 10;
 const SEARCH_EVERY: Duration = Duration::from_millis(200);
 
 /// See the module.
 pub(super) struct Load {
     picture: Arc<Mutex<Picture>>,
-    clients: RefCell<BTreeMap<u16, KvClient<Channel>>>,
+    channels: RefCell<BTreeMap<u16, Channel>>,
     /// Members that did not answer, and until when they are left alone.
     doubts: RefCell<BTreeMap<String, Instant>>,
     turn: Cell<usize>,
     under_way: Cell<usize>,
     ledger: RefCell<Ledger>,
-    pub(super) accounts: super::accounts::Accounts,
 }
 
 /// A member as a client has it.
@@ -64,12 +61,11 @@ impl Load {
     pub(super) fn new(picture: &Arc<Mutex<Picture>>) -> Rc<Self> {
         let load = Rc::new(Self {
             picture: Arc::clone(picture),
-            clients: RefCell::default(),
+            channels: RefCell::default(),
             doubts: RefCell::default(),
             turn: Cell::new(0),
             under_way: Cell::new(0),
             ledger: RefCell::default(),
-            accounts: super::accounts::Accounts::default(),
         });
         load.calm();
         load
@@ -90,6 +86,18 @@ impl Load {
         self.picture().seen.rate = RATES[0];
     }
 
+    /// Lets clients write nothing, so that the logs stand still.
+    pub(super) fn pause(&self) {
+        let seen = &mut self.picture().seen;
+        seen.rate = 0;
+        seen.pause();
+    }
+
+    /// No write waits for its answer.
+    pub(super) fn is_idle(&self) -> bool {
+        self.under_way.get() == 0
+    }
+
     pub(super) fn next_rate(&self) {
         let mut picture = self.picture();
         let at = RATES.iter().position(|rate| *rate == picture.seen.rate);
@@ -107,12 +115,16 @@ impl Load {
 
     /// A client of one member.
     pub(super) fn client_of(&self, port: u16) -> KvClient<Channel> {
-        let mut clients = self.clients.borrow_mut();
-        let client = clients.entry(port).or_insert_with(|| {
+        KvClient::new(self.channel_to(port))
+    }
+
+    pub(super) fn channel_to(&self, port: u16) -> Channel {
+        let mut channels = self.channels.borrow_mut();
+        let channel = channels.entry(port).or_insert_with(|| {
             let endpoint = Endpoint::from_shared(format!("http://127.0.0.1:{port}"));
-            KvClient::new(endpoint.expect("it is a URL").connect_lazy())
+            endpoint.expect("it is a URL").connect_lazy()
         });
-        client.clone()
+        channel.clone()
     }
 
     /// The next member that serves, in turn; one that did not answer lately only if there is no other. None while none runs: its port may
@@ -224,10 +236,7 @@ impl Load {
     }
 
     async fn read_all(self: Rc<Self>) {
-        for round in 0_u64.. {
-            if round.is_multiple_of(ACCOUNTS_EVERY) && self.picture().seen.accounts.is_some() {
-                spawn_local(Rc::clone(&self).look_at_accounts());
-            }
+        loop {
             let keys = self.ledger.borrow_mut().next(KEYS_PER_READ);
             if !keys.is_empty() && self.under_way.get() < UNDER_WAY_MAX {
                 spawn_local(Rc::clone(&self).check(keys));

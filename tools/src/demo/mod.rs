@@ -10,6 +10,7 @@
 
 mod accounts;
 mod acts;
+mod bank;
 mod bytes;
 mod home;
 mod keys;
@@ -243,18 +244,19 @@ async fn play(args: &DemoArgs) -> Result<(), Failure> {
     }
     let is_plain = args.plain || args.check || !has_screen();
     let (commands, received) = mpsc::channel(COMMANDS_MAX);
-    // First of all, within a tenth of a second.
+    let shown = page::Page::start(page, &key, commands.clone());
+    let shown = shown.map_err(|error| Failure::failed("serving the page", error))?;
+    // Before the members start, within a tenth of a second. The address that it names is served by now.
     if is_plain {
         print(&plain::greeting(&demo))?;
     }
-    let shown = page::Page::start(page, &key, commands.clone());
-    let shown = shown.map_err(|error| Failure::failed("serving the page", error))?;
     for number in 0..nodes {
         demo.members
             .start(&name_of(number))
             .map_err(Failure::Failed)?;
     }
     spawn_local(shown.draw(Rc::clone(&demo)));
+    spawn_local(bank::watch(Rc::clone(&demo)));
     let played = {
         let ended = signals.iter_mut().map(|signal| Box::pin(signal.recv()));
         tokio::select! {
@@ -276,7 +278,7 @@ async fn play(args: &DemoArgs) -> Result<(), Failure> {
     print(&last)?;
     let wrong = {
         let picture = demo.picture();
-        picture.seen.lost + picture.seen.stale
+        picture.seen.lost + picture.seen.stale + u64::from(picture.seen.wrong_sum.is_some())
     };
     match (played, wrong) {
         (Ok(()), 0) => Ok(()),

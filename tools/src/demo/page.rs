@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
+use super::accounts::TOTAL;
 use super::lessons::LESSONS;
 use super::picture::{Member, Picture};
 use super::{Command, Demo};
@@ -130,12 +131,21 @@ fn frame(picture: &mut Picture) -> Value {
             "stale": seen.stale,
             "unanswered": seen.unanswered,
             "longest": seen.longest.as_secs_f64(),
-            "accounts": seen.accounts,
             "bars": bars,
         },
+        "bank": bank(picture),
         "lesson": picture.lesson,
         "lessons": LESSONS.iter().map(|lesson| lesson.title).collect::<Vec<_>>(),
     })
+}
+
+fn bank(picture: &Picture) -> Option<Value> {
+    let accounts = picture.seen.accounts.as_ref()?;
+    let ranges = accounts.ranges.iter().map(|range| {
+        let leader = picture.name_of(range.leader);
+        json!({ "number": range.number, "leader": leader, "accounts": range.accounts })
+    });
+    Some(json!({ "sum": accounts.sum(), "total": TOTAL, "ranges": Vec::from_iter(ranges) }))
 }
 
 fn member(member: &Member) -> Value {

@@ -174,6 +174,25 @@ impl Picture {
         self.members.iter_mut().find(|member| member.name == name)
     }
 
+    /// The name of the member with this id, while it runs.
+    pub(super) fn name_of(&self, id: u64) -> Option<&str> {
+        let mut running = self.members.iter().filter(|member| member.runs());
+        let member = running.find(|member| id != 0 && member.status.id == id)?;
+        Some(&member.name)
+    }
+
+    /// The members that serve clients and can talk to the others.
+    pub(super) fn serving(&self) -> impl Iterator<Item = &Member> {
+        let reached = self.members.iter().filter(|member| member.is_reached());
+        reached.filter(|member| member.phase == Phase::Serves)
+    }
+
+    /// More than half of the members run and can talk to each other.
+    pub(super) fn has_majority(&self) -> bool {
+        let reached = self.members.iter().filter(|member| member.is_reached());
+        2 * reached.count() > self.members.len()
+    }
+
     /// The member that leads; of several that believe so, the one in the latest term.
     pub(super) fn leader(&self) -> Option<&Member> {
         let leaders = self.members.iter().filter(|member| member.leads());
@@ -292,7 +311,7 @@ impl Picture {
                         self.say(text);
                     }
                 }
-                !matches!(message.says, Says::Lacks { .. })
+                !matches!(message.says, Says::Lacks { .. } | Says::AsksForVote { .. })
             }
             _ => {
                 self.say(event.to_string());

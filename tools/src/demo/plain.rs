@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::Demo;
+use super::accounts::TOTAL;
 use super::home::Home;
 use super::picture::{Member, Picture};
 use crate::failure::print;
@@ -15,7 +16,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// When the keys are named.
 const KEYS_AFTER: Duration = Duration::from_secs(5);
 const KEYS: &str = "keys, each with Enter: K kill the leader, C cut it off, S slow its disk, L lose its disk, H heal, A add a member, \
-                    W load, T transaction, Q quit";
+                    W load, T transfer, R split a range, Q quit";
 
 /// Numbers up to seven as words.
 pub(super) fn word(number: usize) -> String {
@@ -98,6 +99,9 @@ pub(super) fn farewell(demo: &Demo, checked: Option<(usize, usize)>, home: &Home
         seen.stale,
         seen.longest.as_secs_f64()
     );
+    if let Some(sum) = seen.wrong_sum {
+        text += &format!("a read of the accounts found a sum of {sum}, not {TOTAL}\n");
+    }
     match checked {
         Some((read, all)) if read == all => {}
         _ => {

@@ -47,9 +47,12 @@ pub(super) enum Told {
 /// How a member is. Members have names here.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Status {
+    pub(super) id: u64,
     pub(super) term: u64,
     /// As far as it knows.
     pub(super) leader: Option<String>,
+    /// Its log begins after this entry.
+    pub(super) base: u64,
     /// The last entry of its log, and the last that it knows to be committed.
     pub(super) last: u64,
     pub(super) commit: u64,

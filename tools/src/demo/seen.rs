@@ -3,6 +3,8 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+use super::accounts::Accounts;
+
 /// One bar of the strip.
 pub(super) const BAR: Duration = Duration::from_millis(250);
 /// Bars that are kept: a minute.
@@ -37,8 +39,12 @@ pub(super) struct Seen {
     pub(super) longest: Duration,
     /// The last such time that was a gap, and when it ended.
     pub(super) gap: Option<(Duration, Instant)>,
-    /// What both accounts have, once there was a transaction.
-    pub(super) accounts: Option<(i64, i64)>,
+    /// The newest read of the accounts, once there is a bank.
+    pub(super) accounts: Option<Accounts>,
+    /// Transfers that the user asked for.
+    pub(super) transfers: usize,
+    /// The last sum of the accounts that differed from the first.
+    pub(super) wrong_sum: Option<i64>,
     pub(super) bars: VecDeque<Bar>,
     /// When the newest bar began.
     bar_from: Instant,
@@ -59,6 +65,8 @@ impl Seen {
             longest: Duration::ZERO,
             gap: None,
             accounts: None,
+            transfers: 0,
+            wrong_sum: None,
             bars: VecDeque::from([Bar::default()]),
             bar_from: Instant::now(),
             waits_since: None,

@@ -3,6 +3,7 @@
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use super::accounts::TOTAL;
 use super::lessons::{LESSONS, Question, Shown};
 use super::picture::{Cut, HINT_AFTER, Member, Phase, Picture};
 use super::plain;
@@ -18,6 +19,8 @@ const MARKED: &str = "7";
 /// Cells of the bar that shows how long a log is, and at most of the strip of saved writes.
 const LOG_CELLS: u64 = 16;
 const STRIP_CELLS: usize = 40;
+/// Cells of one account.
+const ACCOUNT_CELLS: usize = 6;
 /// Lines of what happened.
 const NEWS: usize = 10;
 /// Letters in a line of a lesson.
@@ -99,7 +102,8 @@ pub(super) fn lines(picture: &mut Picture, page: &str, width: usize, height: usi
         of_member(line(), member, longest, is_chosen)
     }));
     lines.push(line());
-    lines.extend(of_clients(width, picture));
+    lines.push(of_clients(width, picture));
+    lines.extend(of_bank(width, picture));
     lines.push(line());
     match &picture.lesson {
         Some(lesson) => of_lesson(lesson, width, &mut lines),
@@ -148,8 +152,8 @@ fn of_member(line: Line, member: &Member, longest: u64, is_chosen: bool) -> Line
         .add(sync_style, &sync)
 }
 
-/// What clients see; below it their accounts, once there was a transaction.
-fn of_clients(width: usize, picture: &mut Picture) -> Vec<Line> {
+/// What clients see.
+fn of_clients(width: usize, picture: &mut Picture) -> Line {
     let seen = &mut picture.seen;
     seen.bar(std::time::Instant::now());
     let lost = format!("  {} lost", seen.lost);
@@ -164,18 +168,44 @@ fn of_clients(width: usize, picture: &mut Picture) -> Vec<Line> {
     let strip = strip(seen, cells);
     let wrong = seen.lost + seen.stale;
     let style = if wrong == 0 { GREEN } else { RED };
-    let line = Line::new(width)
+    Line::new(width)
         .add(DIM, "  saved  ")
         .add(BLUE, &format!("{strip:>cells$}"))
         .add(style, &lost)
         .add("", &saved)
         .add(style, &stale)
-        .add(DIM, &longest);
-    let accounts = seen.accounts.map(|(anna, ben)| {
-        let text = format!("anna {anna} + ben {ben} = {}", anna + ben);
-        Line::new(width).add(DIM, "  accounts  ").add("", &text)
-    });
-    std::iter::once(line).chain(accounts).collect()
+        .add(DIM, &longest)
+}
+
+/// The ranges side by side, each with its leader, and the amounts below the names of their accounts.
+fn of_bank(width: usize, picture: &Picture) -> Vec<Line> {
+    let Some(accounts) = &picture.seen.accounts else {
+        return Vec::new();
+    };
+    let [mut leaders, mut names, mut amounts] =
+        ["  ranges ", "", ""].map(|title| Line::new(width).add(DIM, &format!("{title:9}")));
+    for range in &accounts.ranges {
+        let (style, leader) = match picture.name_of(range.leader) {
+            Some(name) => (BLUE, format!(" ★ {name}")),
+            None => (RED, " none".to_owned()),
+        };
+        let cells = ACCOUNT_CELLS * range.accounts.len();
+        leaders = leaders
+            .add(DIM, "│")
+            .add(style, &format!("{leader:cells$}"));
+        (names, amounts) = (names.add(DIM, "│"), amounts.add(DIM, "│"));
+        for (name, amount) in &range.accounts {
+            names = names.add(DIM, &format!("{name:^ACCOUNT_CELLS$}"));
+            amounts = amounts.add("", &format!("{amount:^ACCOUNT_CELLS$}"));
+        }
+    }
+    let sum = accounts.sum();
+    let style = if sum == TOTAL { GREEN } else { RED };
+    vec![
+        leaders.add(DIM, "│"),
+        names.add(DIM, "│ sum"),
+        amounts.add(DIM, "│").add(style, &format!(" {sum}")),
+    ]
 }
 
 /// Saved writes of the last half minute, two bars to a cell.
@@ -244,7 +274,8 @@ fn of_keys(picture: &Picture, width: usize) -> Vec<Line> {
         ("H", "heal"),
         ("A", "add"),
         ("W", "load"),
-        ("T", "transaction"),
+        ("T", "transfer"),
+        ("R", "split a range"),
         ("↑ ↓", "choose"),
         ("1–0", "lessons"),
         ("O", "page"),

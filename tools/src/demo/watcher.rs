@@ -134,8 +134,10 @@ impl Watcher {
             .collect();
         let entries = groups.iter().map(|(_, group)| group.last_index.0);
         Status {
+            id: group.node.0,
             term: group.term.0,
             leader: group.leader.map(|id| self.name(id)),
+            base: self.base(),
             last: group.last_index.0,
             commit: group.commit.0,
             voters: group.voters.iter().map(|id| self.name(*id)).collect(),
@@ -154,13 +156,14 @@ impl Watcher {
         }
     }
 
+    fn base(&self) -> u64 {
+        let info = self.log.group(DATA_GROUP);
+        info.map_or(0, |info| info.base.index.0)
+    }
+
     fn tail(&self, group: &GroupStatus) -> Vec<Cell> {
         let last = group.last_index.0;
-        let base = self
-            .log
-            .group(DATA_GROUP)
-            .map_or(0, |info| info.base.index.0);
-        let first = last.saturating_sub(TAIL - 1).max(base + 1);
+        let first = last.saturating_sub(TAIL - 1).max(self.base() + 1);
         let range = Index(first)..Index(last + 1);
         // The log may have changed since the status was published.
         let entries = self.log.entries(DATA_GROUP, range, TAIL_BYTES);

@@ -12,10 +12,33 @@ use crate::demo::protocol::Order;
 /// The keyspaces of the last lesson, which the second and the third member lead.
 const KEYSPACES: [(&str, Who); 2] = [("orders", Who::Second), ("stock", Who::Third)];
 const ASK_EVERY: Duration = Duration::from_millis(500);
+/// Keys of each further round of [`Run::outrun`].
+const MORE_KEYS: u64 = 250;
 
 impl Run<'_> {
+    /// Writes keys until no running member has the first of them in its log. Returns how many it took: a member drops entries only from
+    /// time to time, and only after its engine has flushed them.
+    pub(super) async fn outrun(&self, name: &str, keys: u64, bytes: usize) -> Result<u64, String> {
+        let mut saved = self.fill_keyspace(name, "", keys, bytes).await?;
+        let is_cut = |picture: &Picture| {
+            let stopped = picture.members.iter().filter(|member| !member.runs());
+            // A member may have got a few entries after its last report.
+            let had = stopped.map(|member| member.status.last).max().unwrap_or(0) + MORE_KEYS;
+            picture.serving().all(|member| member.status.base > had)
+        };
+        let begun = Instant::now();
+        while !is_cut(&self.demo.picture()) {
+            if begun.elapsed() > PATIENCE {
+                return Err(format!("the logs are still whole after {saved} writes"));
+            }
+            saved += self.fill_keyspace(name, "", MORE_KEYS, bytes).await?;
+            sleep(ASK_EVERY).await;
+        }
+        Ok(saved)
+    }
+
     /// Lets a member write into a keyspace. Returns how many keys were saved: all of them.
-    pub(super) async fn fill_keyspace(
+    async fn fill_keyspace(
         &self,
         name: &str,
         keyspace: &str,

@@ -6,6 +6,7 @@
 mod groups;
 mod run;
 mod texts;
+mod votes;
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -130,6 +131,7 @@ impl Steering {
             if !playing.is_left.get() {
                 demo.picture().lesson = None;
             }
+            demo.load.calm();
             if let Err(reason) = played.and(demo.heal().await) {
                 demo.picture().say(reason);
             }

@@ -44,15 +44,17 @@ pub(super) enum Do {
     /// Write a key at a member, and wait for the answer.
     Put(Who, &'static str),
     PutValue(Who, &'static str, &'static str),
-    /// Send writes to a member, one after the other, without waiting for answers.
+    /// Send writes to a member without waiting for answers. Other clients pause then, so that these entries stay in sight.
     Send(Who, &'static [&'static str]),
     /// Let the members that can talk to each other change their leader.
     ChangeLeader,
+    /// Cut the leader off, on a network so slow that all others vote for themselves.
+    SplitVote,
     ReadStale(Who, &'static str),
     ReadFresh(Who, &'static str),
-    /// Write so many keys of so many bytes.
+    /// Write so many keys of so many bytes, or more, until the logs have dropped all that was before.
     Fill(Who, u64, usize),
-    /// The same in all keyspaces at once, each by its leader.
+    /// Write so many keys in all keyspaces at once, each by its leader.
     FillAll(u64),
     Keyspaces,
     /// Show the bytes of the newest write of a key.
@@ -205,7 +207,11 @@ impl<'a> Run<'a> {
                 self.obeyed().await?;
             }
             Do::LoseDisk(who) => demo.lose_disk(&self.name(who)?).await?,
-            Do::Heal => demo.heal().await?,
+            Do::Heal => {
+                demo.load.calm();
+                demo.heal().await?;
+            }
+            Do::SplitVote => self.split_vote().await?,
             Do::Add => {
                 let fourth = demo.add().await?;
                 self.note("fourth", fourth);
@@ -219,10 +225,14 @@ impl<'a> Run<'a> {
             Do::PutValue(who, key, value) => self.put(who, key, value).await?,
             Do::Send(who, keys) => {
                 let client = demo.load.client_of(self.port(who)?);
+                // All at once: a leader that is cut off steps down within a second.
                 for key in keys {
                     let mut client = client.clone();
                     // Nobody waits for an answer that cannot come.
                     spawn_local(async move { drop(client.put(put(key, key)).await) });
+                }
+                demo.load.pause();
+                for key in keys {
                     let name = self.name(who)?;
                     let what = format!("{name} has {key} in its log");
                     demo.until(&what, |picture| cell(picture, &name, key).is_some())
@@ -246,7 +256,7 @@ impl<'a> Run<'a> {
             }
             Do::Fill(who, keys, bytes) => {
                 let name = self.name(who)?;
-                let saved = self.fill_keyspace(&name, "", keys, bytes).await?;
+                let saved = self.outrun(&name, keys, bytes).await?;
                 self.note("filled", grouped(saved));
             }
             Do::FillAll(keys) => self.fill_all(keys).await?,
@@ -313,14 +323,13 @@ impl<'a> Run<'a> {
                 let old = self.names[0].clone();
                 let other = demo.until_some("the new leader goes on", |picture| {
                     let own = cell(picture, &old, key)?;
-                    let new = picture
-                        .leader()?
-                        .tail
-                        .iter()
-                        .find(|cell| cell.index == own.index)?;
+                    let leader = picture.leader()?;
+                    // The leader's entry may have left the end of its log. An entry of this term there would still be wrong.
+                    let new = leader.tail.iter().find(|cell| cell.index >= own.index)?;
                     (new.term != own.term).then_some(own.index)
                 });
                 let index = other.await?;
+                demo.load.pause();
                 self.note("entry", grouped(index));
                 Ok(())
             }
@@ -410,6 +419,7 @@ impl<'a> Run<'a> {
                 Some((leader.name.clone(), leader.status.term, votes?))
             });
         let (new, term, votes) = elected.await?;
+        self.demo.load.calm();
         let saved = self.demo.picture().seen.saved;
         let again = self.demo.until("writes are saved again", |picture| {
             picture.seen.saved > saved
@@ -438,7 +448,12 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    async fn read(&self, who: Who, key: &str, serializable: bool) -> Result<String, String> {
+    pub(super) async fn read(
+        &self,
+        who: Who,
+        key: &str,
+        serializable: bool,
+    ) -> Result<String, String> {
         let mut client = self.demo.load.client_of(self.port(who)?);
         let range = RangeRequest {
             key: key.as_bytes().to_vec().into(),

@@ -162,7 +162,7 @@ pub(in crate::demo) const LESSONS: [Lesson; 10] = [
                 ],
                 until: Until::Has(Who::Leader, "x3"),
                 text: "{leader} led, and we cut it off. We sent it three more writes, x1 to x3. They are on its disk, and on no other. So nobody was \
-                       told “saved”.",
+                       told “saved”. Other clients pause, so that you can read the logs.",
                 ask: Some(Ask {
                     question: "{second} and {third} hear no leader. What do they do?",
                     choices: [
@@ -195,6 +195,31 @@ pub(in crate::demo) const LESSONS: [Lesson; 10] = [
                 orders: &[Do::Heal],
                 until: Until::Absent("x1"),
                 text: "{leader} dropped its three writes, and has the entries of {new} now. No client finds x1.",
+                ask: Some(Ask {
+                    question: "We cut the leader off again, and the others ask for votes at the same moment. Who wins?",
+                    choices: [
+                        "The one with the lower id.",
+                        "Each of them, until they hear of each other.",
+                        "Nobody: each has voted for itself.",
+                    ],
+                    right: 2,
+                    why: "A member has one vote in each term.",
+                }),
+                next: "Split the vote",
+            },
+            Step {
+                orders: &[Do::SplitVote],
+                until: Until::Now,
+                text: "A split vote is rare, so we helped: {leader} is cut off, and messages take 1.5 s. {second} and {third} both asked for \
+                       votes in term {split} before they heard of each other. Each voted for itself, and nobody has a majority.",
+                ask: None,
+                next: "At full speed",
+            },
+            Step {
+                orders: &[Do::SlowNetwork(0)],
+                until: Until::NewLeader,
+                text: "Each waited anew, for a time of its own, and one was first: {new} leads in term {term}, with the votes of {votes}. Term \
+                       {split} never had a leader.",
                 ask: None,
                 next: END,
             },

@@ -13,9 +13,11 @@ use std::sync::mpsc::channel;
 use std::time::{Duration, Instant};
 
 use flotilla_tests::process::{PATIENCE, free_port};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use crate::gateway::http::ask_at;
+use crate::memory;
 
 const FLOTILLA: &str = env!("CARGO_BIN_EXE_flotilla");
 /// The page's, and two for each of four members.
@@ -53,7 +55,7 @@ fn is_empty(dir: &Path) -> bool {
 
 #[test]
 fn all_lessons_go_as_their_texts_say() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = memory::tempdir().unwrap();
     let played = demo(dir.path(), &["--lesson", "all", "--check"]).output();
     let played = played.unwrap();
     let text = String::from_utf8(played.stdout).unwrap();
@@ -63,16 +65,18 @@ fn all_lessons_go_as_their_texts_say() {
         text.contains("10. How can one disk serve many rafts?"),
         "{text}"
     );
+    assert!(text.contains("never had a leader"), "{text}");
     assert!(text.contains(": 0 lost, 0 stale reads;"), "{text}");
     assert!(is_empty(dir.path()), "the directory went with the demo");
 }
 
 #[test]
 fn each_key_does_what_it_says_and_quitting_leaves_nothing() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = memory::tempdir().unwrap();
     let mut demo = demo(dir.path(), &["--plain"]);
     let demo = demo.stdin(Stdio::piped()).stdout(Stdio::piped());
-    let mut demo = demo.spawn().unwrap();
+    let mut running = Running(demo.spawn().unwrap());
+    let demo = &mut running.0;
     let (told, lines) = channel();
     let out = BufReader::new(demo.stdout.take().unwrap()).lines();
     std::thread::spawn(move || {
@@ -94,14 +98,13 @@ fn each_key_does_what_it_says_and_quitting_leaves_nothing() {
     // Each begins when the one before is done.
     for (key, words) in [
         ("w", "200 writes a second from now on"),
-        (
-            "t",
-            "you moved 20 from anna to ben; together they have 1000",
-        ),
+        ("t", "you moved 20 from anna to eva"),
+        ("h", "all members follow"),
         ("s", "each sync takes 500 ms longer"),
         ("s", "is as quick as before"),
         ("C", "it hears the others, and they do not hear it"),
         ("C", "again"),
+        ("h", "all members follow"),
         ("c", "you cut"),
         ("h", "all members follow"),
         ("k", "you killed"),
@@ -110,6 +113,7 @@ fn each_key_does_what_it_says_and_quitting_leaves_nothing() {
         ("l", "you took the disk"),
         ("", "has the log, and votes"),
         ("a", "d has the log, and votes"),
+        ("t", "the sum is 1000"),
     ] {
         writeln!(keys, "{key}").unwrap();
         read_to(words);
@@ -123,7 +127,7 @@ fn each_key_does_what_it_says_and_quitting_leaves_nothing() {
 
 #[test]
 fn port_that_is_taken_and_directory_in_use_are_refused_before_anything_starts() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = memory::tempdir().unwrap();
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port().to_string();
     fs::write(dir.path().join("file"), "mine").unwrap();
@@ -143,7 +147,7 @@ fn port_that_is_taken_and_directory_in_use_are_refused_before_anything_starts() 
 
 /// The page of a demo that runs, with the key to its buttons.
 struct Page {
-    demo: Child,
+    demo: Running,
     url: String,
     key: String,
 }
@@ -163,7 +167,7 @@ impl Page {
         let address = address.unwrap();
         let (url, key) = address.split_once("/#key=").unwrap();
         Self {
-            demo,
+            demo: Running(demo),
             url: url.to_owned(),
             key: key.to_owned(),
         }
@@ -179,27 +183,49 @@ impl Page {
     }
 
     fn act(&self, act: &str) {
+        self.send(&format!(r#"{{"do": "{act}"}}"#));
+    }
+
+    /// Waits for a line of news, and returns it.
+    fn news(&self, words: &str) -> Value {
+        let begun = Instant::now();
+        loop {
+            let news = self.picture()["news"].take();
+            let mut lines = news.as_array().into_iter().flatten();
+            if let Some(line) = lines.find(|line| line["text"].as_str().unwrap().contains(words)) {
+                return line.clone();
+            }
+            assert!(
+                begun.elapsed() < PATIENCE,
+                "nothing says {words:?}: {news:#}"
+            );
+        }
+    }
+
+    fn send(&self, order: &str) {
         let key = format!("flotilla-page-key: {}", self.key);
-        let (status, text) = self.order(&[&key], &format!(r#"{{"do": "{act}"}}"#));
+        let (status, text) = self.order(&[&key], order);
         assert_eq!(status, 200, "{text}");
     }
 }
 
-impl Drop for Page {
+/// A demo that ends with its test, also with one that fails.
+struct Running(Child);
+
+impl Drop for Running {
     fn drop(&mut self) {
         // Its members end with it.
-        let _ = self.demo.kill();
-        let _ = self.demo.wait();
+        let _ = self.0.kill();
+        let _ = self.0.wait();
     }
 }
 
 #[test]
 fn killed_leader_is_replaced_nothing_is_lost_and_nothing_is_left_of_a_killed_demo() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = memory::tempdir().unwrap();
     let mut page = Page::open(demo(dir.path(), &[]));
     let saved = |picture: &Value| picture["clients"]["saved"].as_u64().unwrap_or(0);
     until("writes are saved", || saved(&page.picture()) > 0);
-    let old = page.picture()["leader"].clone();
 
     // Neither other users of this computer nor other sites have buttons.
     let kill = r#"{"do": "kill"}"#;
@@ -213,8 +239,15 @@ fn killed_leader_is_replaced_nothing_is_lost_and_nothing_is_left_of_a_killed_dem
         let (status, text) = page.order(headers, kill);
         assert_eq!(status, 403, "{headers:?}: {text}");
     }
-    assert_eq!(page.picture()["leader"], old);
+    assert_eq!(processes_of(dir.path()), 3);
 
+    let mut old = Value::Null;
+    until("a member leads", || {
+        old = page.picture()["leader"].take();
+        !old.is_null()
+    });
+    // By its name, as a busy machine may see an election at any time.
+    page.send(&format!(r#"{{"select": {old}}}"#));
     page.act("kill");
     until("another member leads, and writes go on", || {
         let picture = page.picture();
@@ -237,10 +270,53 @@ fn killed_leader_is_replaced_nothing_is_lost_and_nothing_is_left_of_a_killed_dem
     );
 
     assert_eq!(processes_of(dir.path()), 3);
-    page.demo.kill().unwrap();
-    page.demo.wait().unwrap();
+    page.demo.0.kill().unwrap();
+    page.demo.0.wait().unwrap();
     until(
         "the members end, and the last one removes the directory",
         || processes_of(dir.path()) == 0 && is_empty(dir.path()),
     );
+}
+
+#[test]
+fn transfer_spans_two_leaders_split_keeps_the_sum_and_wrong_sum_fails_the_demo() {
+    let dir = memory::tempdir().unwrap();
+    let mut page = Page::open(demo(dir.path(), &[]));
+    page.news("leads in term");
+    page.act("transfer");
+    let moved = page.news("you moved 20 from anna to eva");
+    let (_, leaders) = moved["text"]
+        .as_str()
+        .unwrap()
+        .split_once("led by ")
+        .unwrap();
+    let leaders = leaders.strip_suffix("; the sum is 1000").unwrap();
+    let (one, other) = leaders.split_once(" and ").unwrap();
+    assert_ne!(one, other);
+
+    page.act("split");
+    page.news("anna–ben and cleo–dan are two ranges now");
+    let picture = page.picture();
+    let bank = &picture["bank"];
+    assert_eq!(bank["sum"], 1_000, "{bank}");
+    let ranges = bank["ranges"].as_array().unwrap().iter();
+    let firsts: Value = ranges.map(|range| range["accounts"][0].clone()).collect();
+    assert_eq!(
+        firsts.to_string(),
+        r#"[["anna",105],["cleo",125],["eva",145]]"#
+    );
+
+    let url = picture["members"][0]["url"].as_str().unwrap();
+    until("another client empties an account", || {
+        let flags = ["txn", "--endpoint", url, "-k", "bank", "put hana 0"];
+        Command::new(FLOTILLA)
+            .args(flags)
+            .output()
+            .unwrap()
+            .status
+            .success()
+    });
+    page.news("the sum of the accounts is 875, and should be 1000");
+    kill_process(Pid::from_child(&page.demo.0), Signal::TERM).unwrap();
+    assert_eq!(page.demo.0.wait().unwrap().code(), Some(1));
 }

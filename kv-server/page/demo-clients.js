@@ -30,7 +30,6 @@ export function Clients({ of }) {
     <div><h2>What clients see</h2><span class="key"><i class="saved"></i>saved</span><span class="key"><i class="read"></i>read</span></div>
     <div class="strip">${gaps}<svg viewBox=${`0 0 ${BARS * WIDTH} ${HEIGHT}`} preserveAspectRatio="none" role="img" aria-label=${`The longest wait was ${of.longest.toFixed(1)} seconds`}>${bars}</svg></div>
     <div class="dim"><span><b class=${wrong ? "bad" : "ok"}>${count(of.lost)} lost</b> of ${count(of.saved)} saved writes</span>
-      <span>${count(of.stale)} stale reads</span>
-      ${of.accounts ? html`<span>anna ${of.accounts[0]} + ben ${of.accounts[1]} = ${of.accounts[0] + of.accounts[1]}</span>` : null}</div>
+      <span>${count(of.stale)} stale reads</span></div>
   </section>`;
 }

@@ -18,9 +18,15 @@ export interface Clients {
   stale: number;
   unanswered: number;
   longest: number;
-  accounts: Maybe<[number, number]>;
   /** Saved writes, reads, whether writes wait, and the milliseconds of a gap that ended; four bars are a second. */
   bars: [number, number, 0 | 1, number][];
+}
+
+export interface Bank {
+  /** Of all accounts: as it was read, and as it has to be. */
+  sum: number;
+  total: number;
+  ranges: { number: number; leader: Maybe<string>; accounts: [string, number][] }[];
 }
 
 export interface Question {
@@ -51,6 +57,7 @@ export interface Picture extends Scene {
   late_ms: number;
   news: { ago: number; text: string; by_hand: string }[];
   clients: Clients;
+  bank: Maybe<Bank>;
   lesson: Maybe<Lesson>;
   lessons: string[];
 }

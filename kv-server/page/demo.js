@@ -1,6 +1,7 @@
 /** The page of `flotilla demo`: its cluster ten times a second, and buttons that do what they say. */
 
 import { html, render, useEffect, useState } from "./others/preact.js";
+import { Bank } from "./demo-bank.js";
 import { Clients } from "./demo-clients.js";
 import { Lesson } from "./demo-lesson.js";
 import { count, millis, span } from "./format.js";
@@ -37,7 +38,7 @@ const act = (act) => send({ do: act });
 /** What keys do, as in the terminal. @param {KeyboardEvent} event */
 function press(event) {
   if (event.ctrlKey || event.metaKey || event.altKey || !key) return;
-  const acts = { k: "kill", c: "cut", C: "cut-out", s: "slow-disk", l: "lose-disk", h: "heal", a: "add", w: "load", t: "transfer" };
+  const acts = { k: "kill", c: "cut", C: "cut-out", s: "slow-disk", l: "lose-disk", h: "heal", a: "add", w: "load", t: "transfer", r: "split" };
   const order = acts[/** @type {keyof typeof acts} */ (event.key === "C" ? "C" : event.key.toLowerCase())];
   if (order) act(order);
   else if (/^\d$/.test(event.key)) send({ lesson: (Number(event.key) + 9) % 10 });
@@ -63,7 +64,7 @@ function Buttons({ of }) {
       <${Button} name="H" order="heal" say="Heal all" /><${Button} name="A" order="add" say="Add a member" /></div>
     <div role="group" aria-label="Use"><span>Use</span>
       <${Button} name="W" order="load" kind=${of.clients.rate ? "on" : ""} say=${of.clients.rate ? `${count(of.clients.rate)} writes /s` : "No writes"} />
-      <${Button} name="T" order="transfer" say="Transaction" /></div>
+      <${Button} name="T" order="transfer" say="Transfer" /><${Button} name="R" order="split" say="Split a range" /></div>
     ${key ? null : html`<span class="push dim">To press buttons, open the address that the demo printed, with all that is behind #.</span>`}
   </footer>`;
 }
@@ -108,7 +109,8 @@ function Demo() {
     ${isAway ? html`<p class="away" role="alert">The demo does not answer: it has ended, or is about to.</p>` : null}
     ${picture
       ? html`<main>
-          <div class="left"><${Stage} of=${picture} choose=${(/** @type {string} */ name) => key && send({ select: name })} /><${Clients} of=${picture.clients} /><${Logs} of=${picture} /></div>
+          <div class="left"><${Stage} of=${picture} choose=${(/** @type {string} */ name) => key && send({ select: name })} /><${Clients} of=${picture.clients} />
+            ${picture.bank ? html`<${Bank} of=${picture.bank} />` : null}<${Logs} of=${picture} /></div>
           <aside><${Lesson} of=${picture} send=${send} mayAct=${key !== ""} /><${News} of=${picture} /></aside>
         </main><${Buttons} of=${picture} />`
       : null}`;

@@ -11,6 +11,7 @@ const READS = /** @type {const} */ ({
   leases: "/v3/lease/leases",
   lease: "/v3/lease/timetolive",
   login: "/v3/auth/authenticate",
+  ranges: "/v1/ranged/list",
   requests: "/ui/requests",
   services: "/ui/services",
   settings: "/ui/settings",
@@ -61,10 +62,10 @@ export async function login(name, password) {
   know(name, answer.token);
 }
 
-/** Whether keys can be asked for at this address, and whether without a login; and whether there are services. */
+/** Whether keys can be asked for at this address, and whether without a login; and whether there are services and ranges. */
 export const about = ask("about").then(
-  (/** @type {{ calls: boolean, open: boolean, services?: boolean }} */ found) => found,
-  () => ({ calls: true, open: true, services: false }),
+  (/** @type {{ calls: boolean, open: boolean, services?: boolean, ranges?: boolean }} */ found) => found,
+  () => ({ calls: true, open: true, services: false, ranges: false }),
 );
 
 /** A password may only go where nobody can read it on the way: by https, or within this machine. */

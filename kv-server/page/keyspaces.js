@@ -1,8 +1,9 @@
-/** The keyspaces of the cluster, each replicated by a group of its own. */
+/** The keyspaces of the cluster, each replicated by a group of its own, and below them the ranged ones. */
 
 import { html } from "./others/preact.js";
 import { NONE, bytes, rate } from "./format.js";
 import { Panel, Title, Wide, useCluster } from "./parts.js";
+import { Ranges } from "./ranges.js";
 
 /** Above this part of its quota a keyspace asks for attention. */
 const HOT = 0.8;
@@ -20,7 +21,7 @@ export function Keyspaces() {
   const all = cluster?.keyspaces ?? [];
   const hasRates = all.some((one) => typeof one.requests_per_second === "number");
   return html`<${Title} title="Keyspaces" note="Each has keys, users and revisions of its own, and a leader of its own." />
-    <${Panel} title="All" note=${`${all.length}`}>
+    <${Panel} title="In one group each" note=${`${all.length}`}>
       <${Wide} label="Keyspaces"><table><thead><tr><th>Name</th><th>Leader</th>${hasRates ? html`<th class="num">Requests</th>` : null}
         <th class="num">Size</th><th class="num">Quota</th><th class="num">In use</th></tr></thead><tbody>
         ${all.map((one) => html`<tr key=${one.name}><td><b>${one.name}</b></td>
@@ -29,5 +30,6 @@ export function Keyspaces() {
           <td class="num q"><${Quota} of=${one} /></td></tr>`)}
       </tbody></table><//>
     <//>
-    <p class="dim foot">Another keyspace is served by its own address: <code>flotilla server --keyspace NAME=URL</code></p>`;
+    <p class="dim foot">Another keyspace is served by its own address: <code>flotilla server --keyspace NAME=URL</code></p>
+    <${Ranges} members=${cluster?.members ?? []} />`;
 }

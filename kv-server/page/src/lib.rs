@@ -58,6 +58,7 @@ pub const FILES: &[File] = files! {
     "overview.js" SCRIPT,
     "parts.js" SCRIPT,
     "plot.js" SCRIPT,
+    "ranges.js" SCRIPT,
     "requests.js" SCRIPT,
     "services.js" SCRIPT,
     "settings.js" SCRIPT,
@@ -81,6 +82,7 @@ pub const DEMO: &[File] = files! {
     "demo.html" "text/html; charset=utf-8",
     "demo.css" STYLE,
     "demo.js" SCRIPT,
+    "demo-bank.js" SCRIPT,
     "demo-clients.js" SCRIPT,
     "demo-lesson.js" SCRIPT,
 };

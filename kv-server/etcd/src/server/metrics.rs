@@ -78,6 +78,7 @@ pub struct Metrics {
     certificate_ends: IntGaugeVec,
     health: OnceLock<Arc<dyn HealthSource>>,
     services: OnceLock<ServicesSource>,
+    ranges: OnceLock<()>,
     active_alerts: IntGaugeVec,
     pub(super) tallies: Arc<Tallies>,
     page: OnceLock<PageOptions>,
@@ -311,6 +312,7 @@ impl Metrics {
             },
             health: OnceLock::new(),
             services: OnceLock::new(),
+            ranges: OnceLock::new(),
             active_alerts,
             tallies,
             certificates: Mutex::default(),
@@ -400,6 +402,15 @@ impl Metrics {
 
     pub(super) fn services(&self) -> Option<ServicesSource> {
         self.services.get().cloned()
+    }
+
+    /// Tells the page that ranged keyspaces are served beside this keyspace.
+    pub fn show_ranges(&self) {
+        self.ranges.get_or_init(|| ());
+    }
+
+    pub(super) fn has_ranges(&self) -> bool {
+        self.ranges.get().is_some()
     }
 
     pub(super) fn health(&self) -> Option<&dyn HealthSource> {

@@ -112,13 +112,14 @@ impl<A: Api> KeyspacePage<A> {
         self.api.called_by(caller_of(&asked)).check_root().await
     }
 
-    /// Whether keys can be asked for here, and whether by everybody; and whether there are services.
+    /// Whether keys can be asked for here, and whether by everybody; and whether there are services and ranges.
     async fn about(&self, has_calls: bool) -> Value {
         let (open, services) = (
             self.api.check_root().await.is_ok(),
             self.metrics.services().is_some(),
         );
-        json!({ "calls": has_calls, "open": open, "services": has_calls && services })
+        let ranges = has_calls && self.metrics.has_ranges();
+        json!({ "calls": has_calls, "open": open, "services": has_calls && services, "ranges": ranges })
     }
 
     async fn services(&self) -> Result<Value, ApiError> {

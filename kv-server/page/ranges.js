@@ -1,0 +1,56 @@
+/** Ranged keyspaces: the ranges of each in the order of their keys, as a map by leader and as a table. */
+
+import { html, useState } from "./others/preact.js";
+import { fromBase64 } from "./bytes.js";
+import { count } from "./format.js";
+import { about, ask } from "./gateway.js";
+import { Bytes, Failure, Panel, Wide, useAnswer, useEvery } from "./parts.js";
+
+/** @typedef {import("./cluster.js").Member} Member */
+/** @typedef {{ number: string, start?: string, end?: string, leader?: string, replicas?: string[] }} Range */
+/** @typedef {{ name: string, hashed?: boolean, ranges?: Range[] }} Ranged */
+
+/** Ranges that are shown at a time. */
+const ROWS = 32;
+
+/** A boundary: a key, or in a hashed keyspace two bytes of a hash before it. @param {{ of?: string, hashed?: boolean, none: string }} props */
+function Bound({ of, hashed, none }) {
+  if (!of) return html`<span class="dim">${none}</span>`;
+  const bytes = fromBase64(of);
+  if (!hashed) return html`<${Bytes} of=${bytes} most=${128} />`;
+  const hash = [...bytes.subarray(0, 2)].map((byte) => byte.toString(16).padStart(2, "0")).join("");
+  return html`${hash} ${bytes.length > 2 ? html`<${Bytes} of=${bytes.subarray(2)} most=${128} />` : null}`;
+}
+
+/** @param {{ of: Ranged, members: Member[] }} props */
+function Keyspace({ of, members }) {
+  const [from, turn] = useState(0);
+  const all = of.ranges ?? [];
+  const shown = all.slice(from, from + ROWS);
+  // The gateway writes ids as decimal numbers, and health as hexadecimal ones.
+  const place = (id = "0") => members.findIndex((member) => member.id === BigInt(id).toString(16));
+  const name = (/** @type {string} */ id) => members[place(id)]?.name ?? BigInt(id).toString(16);
+  const note = `${count(all.length)} ${all.length === 1 ? "range" : "ranges"}, ${of.hashed ? "by the hashes of keys" : "in the order of keys"}`;
+  const isLast = from + ROWS >= all.length;
+  const more = all.length > ROWS ? html`<button onClick=${() => turn(isLast ? 0 : from + ROWS)}>${isLast ? "First" : "Next"} ${ROWS}</button>` : null;
+  return html`<${Panel} title=${of.name} note=${note} more=${more} class="ranges">
+    <div class="map" aria-hidden="true">${shown.map(({ number, leader }) =>
+      html`<span key=${number} class=${leader ? `by${place(leader) % 4}` : "none"}>${leader ? name(leader) : "▲"}</span>`)}</div>
+    <${Wide} label=${`Ranges of ${of.name}`}><table><thead><tr><th>Range</th><th>From</th><th>Up to</th><th>Leader</th><th>Held by</th></tr></thead>
+      <tbody>${shown.map((range) => html`<tr key=${range.number}><td class="mono">${range.number}</td>
+        <td class="mono"><${Bound} of=${range.start} hashed=${of.hashed} none="the start" /></td>
+        <td class="mono"><${Bound} of=${range.end} hashed=${of.hashed} none="the end" /></td>
+        <td>${range.leader ? name(range.leader) : html`<span class="tag bad">▲ none</span>`}</td>
+        <td class="dim">${(range.replicas ?? []).map(name).sort().join(", ")}</td></tr>`)}</tbody></table><//><//>`;
+}
+
+/** @param {{ members: Member[] }} props */
+export function Ranges({ members }) {
+  const { answer, error, isAsking, again } = useAnswer(async (signal) => ((await about).ranges ? ask("ranges", {}, signal) : null), []);
+  useEvery(() => error || isAsking || again(), 2_000);
+  if (error) return html`<h2 class="foot">Ranged keyspaces</h2><${Failure} error=${error} again=${again} />`;
+  if (!answer) return null;
+  const all = /** @type {Ranged[]} */ (answer.keyspaces ?? []);
+  return html`${all.map((one) => html`<${Keyspace} key=${one.name} of=${one} members=${members} />`)}
+    <p class="dim foot">A ranged keyspace spreads its keys over many groups: <code>flotilla ranges create NAME</code></p>`;
+}

@@ -82,6 +82,8 @@ export async function isForAll(page, where) {
 export async function photograph(page, name, fullPage = false) {
   if (!PICTURES) return;
   mkdirSync(PICTURES, { recursive: true });
+  // Members glide to their places.
+  if (await page.locator(".stage").count()) await page.waitForTimeout(800);
   await page.screenshot({ path: join(PICTURES, `${name}.png`), fullPage });
 }
 

@@ -76,6 +76,12 @@ export async function hostile_keys_are_text_in_every_view(browser) {
   await services.last().click();
   await page.getByRole("region", { name: "Instances" }).waitFor();
   await isText(page, "services");
+
+  await server.ask("/v1/ranged/create", { name: "docs", split_keys: [...HOSTILE].sort(Buffer.compare).map((key) => key.toString("base64")) });
+  await open(page, server.url, "keyspaces");
+  await until(async () => (await page.locator(".ranges tbody tr").count()) === HOSTILE.length + 1, "a range begins at each key");
+  await page.locator(".map").getByText("<b>db\\u202e</b>").first().waitFor();
+  await isText(page, "ranges");
   // The server itself has such a name.
   for (const part of ["overview", "settings"]) {
     await open(page, server.url, part);
@@ -84,7 +90,7 @@ export async function hostile_keys_are_text_in_every_view(browser) {
   }
 
   const paths = new Set(asked.filter((url) => !url.startsWith("blob:")).map((url) => url.slice(server.url.length)));
-  for (const path of paths) assert.match(path, /^\/(ui\/[a-z./-]*(#\/[a-z]+)?|v3\/[a-z/]+|health\?follow)$/i, "keys travel in bodies");
+  for (const path of paths) assert.match(path, /^\/(ui\/[a-z./-]*(#\/[a-z]+)?|v3\/[a-z/]+|v1\/ranged\/list|health\?follow)$/i, "keys travel in bodies");
   assert.deepEqual(await context.cookies(), []);
   await close();
   await server.stop();

@@ -8,7 +8,13 @@ import { until, withConsul } from "./servers.js";
 /** @type {Record<string, (page: Page) => Promise<void>>} */
 export const PARTS = {
   overview: async (page) => page.getByText("What happened").waitFor(),
-  keyspaces: async (page) => page.getByRole("cell", { name: "default" }).waitFor(),
+  keyspaces: async (page) => {
+    await page.getByRole("cell", { name: "default" }).waitFor();
+    await page.getByRole("region", { name: "Ranges of docs" }).getByRole("row", { name: /^\d+ h q db-1 db-1$/ }).waitFor();
+    await tabTo(page, "Next 32");
+    await page.keyboard.press("Enter");
+    await page.getByRole("region", { name: "Ranges of users" }).getByRole("row", { name: /^\d+ f8e3 the end db-1/ }).waitFor();
+  },
   keys: async (page) => {
     await tabTo(page, "Prefix");
     await page.keyboard.type("config/");
@@ -48,10 +54,13 @@ export const PARTS = {
 
 /** Presses Tab until what has the focus is called so. It must be seen to have it. @param {Page} page @param {string | RegExp} name */
 export async function tabTo(page, name) {
-  for (let times = 0; times < 60; times++) {
+  // It may not be on the page yet.
+  for (const end = Date.now() + 30_000; Date.now() < end; ) {
     await page.keyboard.press("Tab");
     const focus = await page.evaluate(() => {
       const element = /** @type {HTMLInputElement} */ (document.activeElement);
+      // After the last element the body has the focus, whose text is the whole page.
+      if (element === document.body) return { label: "", outline: "" };
       const label = element.labels?.[0]?.textContent ?? element.getAttribute("aria-label") ?? element.textContent ?? "";
       return { label: label.trim(), outline: getComputedStyle(element).outlineStyle };
     });
@@ -75,5 +84,7 @@ export async function filled() {
   const { ID } = await server.ask("/v3/lease/grant", { TTL: 600 });
   await server.put("workers/a", "alive", { lease: ID });
   await server.put("config/app.json", '{"name":"orders","replicas":3,"memory":"8Gi"}');
+  await server.ask("/v1/ranged/create", { name: "docs", split_keys: ["h", "q"].map((key) => btoa(key)) });
+  await server.ask("/v1/ranged/create", { name: "users", hashed: true, ranges: 36 });
   return server;
 }

@@ -45,8 +45,15 @@ export async function a_run_is_played_and_changed_by_keyboard_and_fits_all_scree
     await page.keyboard.press("Enter");
     const before = page.url();
     await tabTo(page, "Play");
+    // The film may reach its stop between two looks of this script, so the page itself watches the button.
+    const button = await page.locator(":focus").evaluateHandle((element) => {
+      const seen = { pause: false };
+      const look = () => (seen.pause ||= element.outerHTML.includes("Pause"));
+      new MutationObserver(look).observe(element, { attributes: true, characterData: true, childList: true, subtree: true });
+      return seen;
+    });
     await page.keyboard.press("Enter");
-    await page.getByRole("button", { name: "Pause" }).waitFor();
+    await until(() => button.evaluate((seen) => seen.pause), "the button offers a pause");
     await page.getByRole("button", { name: "Play" }).waitFor();
     await until(() => page.url() !== before, "the film has moved on");
     await page.keyboard.press("k");

@@ -1,7 +1,7 @@
 /** Real servers on this machine, each with a data directory of its own, and calls to them. */
 
 import { spawn } from "node:child_process";
-import { mkdtempSync, openSync, readFileSync, rmSync } from "node:fs";
+import { existsSync, mkdtempSync, openSync, readFileSync, rmSync, statfsSync } from "node:fs";
 import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -10,7 +10,11 @@ const BINARY = process.env.FLOTILLA ?? "flotilla";
 /** Above it the system gives ports to outgoing connections, and could give one of ours. */
 const PORTS = { from: 20_000, to: 32_000 };
 
-const work = mkdtempSync(join(tmpdir(), "flotilla-browser-"));
+/** Data lies in memory where there is room: a disk that other tests keep busy would cause elections and alerts of its own. */
+const MEMORY = "/dev/shm";
+// README's picture shows the syncs of a real disk.
+const room = !process.env.PICTURE && existsSync(MEMORY) ? statfsSync(MEMORY) : null;
+const work = mkdtempSync(join(room && room.bavail * room.bsize >= 4 * 2 ** 30 ? MEMORY : tmpdir(), "flotilla-browser-"));
 /** @type {Set<Process>} */
 const running = new Set();
 
@@ -29,7 +33,7 @@ export async function freePort() {
 }
 
 /** @param {() => Promise<boolean> | boolean} isTrue @param {string} what @param {number} [ms] */
-export async function until(isTrue, what, ms = 20_000) {
+export async function until(isTrue, what, ms = 30_000) {
   const end = Date.now() + ms;
   while (!(await isTrue())) {
     if (Date.now() > end) throw new Error(`this took more than ${ms} ms: ${what}`);
@@ -181,7 +185,9 @@ export async function withConsul(name) {
 /** The last lines of all logs. */
 export const logs = () => [...running].map((server) => `--- ${server.name}\n${readFileSync(server.log, "utf8").split("\n").slice(-12).join("\n")}`).join("\n");
 
+export const stopAll = () => Promise.all([...running].map((server) => server.stop()));
+
 export async function end() {
-  await Promise.all([...running].map((server) => server.stop()));
+  await stopAll();
   rmSync(work, { recursive: true, force: true });
 }

@@ -29,6 +29,8 @@ export async function users_log_in_and_read_what_their_roles_allow(browser) {
   await page.getByText("free on the disk").waitFor();
   // Refusals are lines of the console.
   expectSilence(true);
+  await open(page, server.url, "keyspaces");
+  await page.getByText("Log in to read this").waitFor();
   await open(page, server.url, "keys");
   const login = async (/** @type {string} */ name, /** @type {string} */ password) => {
     await page.getByLabel("User").fill(name);

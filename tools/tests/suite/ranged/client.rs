@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::relay::Relay;
-use super::{FLOTILLA, KEYSPACE, asked, number, put};
+use super::{FLOTILLA, KEYSPACE, asked, decimal, put};
 
 const HASHED: &str = "hashed";
 const OPTIONS: Options = Options {
@@ -46,14 +46,14 @@ async fn start() -> (TempDir, Server, Client) {
 async fn increment(txn: Txn) -> Result<()> {
     let (first, last) = tokio::try_join!(txn.get("a"), txn.get("z"))?;
     assert_eq!(first, last, "reads at the same time see one moment");
-    let next = (number(first.as_deref()) + 1).to_string();
+    let next = (decimal(first.as_deref()) + 1).to_string();
     txn.put("a", &next);
     txn.put("z", &next);
     Ok(())
 }
 
 async fn count(client: &Client) -> u64 {
-    number(client.begin(KEYSPACE).get("a").await.unwrap().as_deref())
+    decimal(client.begin(KEYSPACE).get("a").await.unwrap().as_deref())
 }
 
 async fn pages(txn: &Txn, start: Bytes, end: &[u8], limit: u32) -> Vec<(Bytes, Bytes)> {

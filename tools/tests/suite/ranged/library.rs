@@ -6,12 +6,12 @@ use flotilla::{Db, ErrorKind, Ranged, Spread, prefix};
 use flotilla_tests::cluster::Client;
 use flotilla_tests::process::{PATIENCE, Setup};
 
-use super::{FLOTILLA, KEYSPACE, asked, execute, found, get, number, put};
+use super::{FLOTILLA, KEYSPACE, asked, decimal, execute, found, get, put};
 
 fn increment(bank: &Ranged) {
     let done = bank.transact(|txn| {
         for key in ["a", "z"] {
-            let next = number(txn.get(key)?.as_deref()) + 1;
+            let next = decimal(txn.get(key)?.as_deref()) + 1;
             txn.put(key, next.to_string());
         }
         Ok(())

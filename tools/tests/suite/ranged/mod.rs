@@ -82,11 +82,16 @@ fn found(answer: &pb::ExecuteResponse) -> Vec<pb::Found> {
 }
 
 /// The number in a value; 0 for an absent key.
-fn number(value: Option<&[u8]>) -> u64 {
+fn decimal(value: Option<&[u8]>) -> u64 {
     value.map_or(0, |value| str::from_utf8(value).unwrap().parse().unwrap())
 }
 
 fn reason(status: &Status) -> &str {
     let reason = status.metadata().get("flotilla-reason");
     reason.map_or("", |reason| reason.to_str().unwrap())
+}
+
+/// The number that a get found; 0 for an absent key.
+fn number(found: &pb::Found) -> u64 {
+    decimal(found.pairs.first().map(|pair| &pair.value[..]))
 }

@@ -11,7 +11,7 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
 use super::history::{Record, Step, appended, checksum, list};
-use super::{KEYSPACE, number};
+use super::{KEYSPACE, decimal};
 
 /// Keys begin with the number of a slot. Each slot has one account, one note, and lists.
 pub(super) const SLOTS: u64 = 32;
@@ -192,7 +192,7 @@ impl<'a> Teller<'a> {
         let to = (from + self.random.random_range(1..SLOTS)) % SLOTS;
         let keys = [from, to].map(|slot| format!("{slot:02}/account"));
         let values = txn.get_many(&keys).await.unwrap();
-        let [from, to] = [0, 1].map(|at| number(values[at].as_deref()));
+        let [from, to] = [0, 1].map(|at| decimal(values[at].as_deref()));
         let money = self.random.random_range(0..=from);
         for ((key, seen), balance) in keys.into_iter().zip(values).zip([from - money, to + money]) {
             self.steps.push(Step::Get(key.clone(), seen));
@@ -227,7 +227,7 @@ impl<'a> Teller<'a> {
     async fn audit(&mut self, txn: &Txn) {
         let all = txn.range("", "").await.unwrap();
         let accounts = all.iter().filter(|(key, _)| key.ends_with(b"/account"));
-        let sum: u64 = accounts.map(|(_, value)| number(Some(value))).sum();
+        let sum: u64 = accounts.map(|(_, value)| decimal(Some(value))).sum();
         assert_eq!(sum, SLOTS * BALANCE, "{txn:?}: {all:?}");
         self.steps.push(Step::Scan(checksum(all)));
         count(&self.counts.audits);

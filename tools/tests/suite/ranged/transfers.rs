@@ -28,6 +28,8 @@ const COMMITS: u64 = 30;
 /// A client's rest between transactions, which leaves the processors to other tests.
 const REST: Duration = Duration::from_millis(40);
 const CHANGE_EVERY: Duration = Duration::from_millis(400);
+/// Further tries after a run in which no split, or no choice of a leader, was confirmed.
+const LATE_CHANGES_MAX: u32 = 10;
 
 /// Each but the last hits as many members as may be missing.
 #[derive(Clone, Copy, Debug)]
@@ -130,8 +132,18 @@ impl Run {
         let mut places: Vec<_> = places.collect();
         places.shuffle(&mut random);
         let (begun, mut confirmed, mut split) = (Instant::now(), Vec::new(), 0);
-        let mut leads = 0;
-        for turn in (0..).take_while(|_| !self.is_over()) {
+        let (mut leads, mut late) = (0, 0);
+        for turn in 0.. {
+            if self.is_over() {
+                if leads > 0 && !confirmed.is_empty() {
+                    break;
+                }
+                late += 1;
+                assert!(
+                    late <= LATE_CHANGES_MAX,
+                    "{leads} leaders chosen, splits at {confirmed:?}"
+                );
+            }
             sleep(CHANGE_EVERY).await;
             let change = if turn % 2 == 0
                 && split < SPLITS
@@ -161,10 +173,7 @@ impl Run {
                 (Err(error), change) => assert!(
                     matches!(
                         error.kind(),
-                        ErrorKind::Unavailable
-                            | ErrorKind::OutcomeUnknown
-                            | ErrorKind::NotReady
-                            | ErrorKind::Unsupported
+                        ErrorKind::Unavailable | ErrorKind::OutcomeUnknown | ErrorKind::NotReady
                     ),
                     "{change:?}: {error:?}"
                 ),

@@ -5,8 +5,12 @@
 )]
 
 mod agent;
+mod faults;
+mod guards;
 pub(crate) mod levels;
 mod members;
+mod registry;
+mod tokens;
 
 use std::fs;
 use std::io::{Read, Write};
@@ -15,34 +19,142 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use flotilla_tests::process::{PATIENCE, free_port};
+use flotilla_tests::process::{PATIENCE, Server, Setup, free_port};
+use serde_json::Value;
+use tempfile::TempDir;
 
 const FLOTILLA: &str = env!("CARGO_BIN_EXE_flotilla");
 /// Part of the line that is logged once Consul's clients are served.
 const SERVED: &str = "ready to serve Consul's clients";
+const HOST: &str = "Host: localhost";
 
 /// An answer: the status, and the body.
 type Answer = (u16, String);
 
-/// Asks for something at a port, on a connection of its own; none if nobody listens there.
-fn try_ask(port: u16, method: &str, path: &str, body: &str) -> Option<Answer> {
+/// An answer with its index, which is 0 if it has none.
+struct Reply {
+    status: u16,
+    index: u64,
+    body: Vec<u8>,
+}
+
+impl Reply {
+    fn text(&self) -> String {
+        String::from_utf8_lossy(&self.body).into_owned()
+    }
+
+    fn json(&self) -> Value {
+        assert_eq!(self.status, 200, "{}", self.text());
+        serde_json::from_slice(&self.body).unwrap()
+    }
+}
+
+/// Sends a request on a connection of its own. By HTTP/1.0, whose answers have no chunks.
+fn send(port: u16, request: &str, headers: &str, body: &[u8]) -> Option<TcpStream> {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
-    let request = format!(
-        "{method} {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}",
-        body.len()
-    );
-    stream.write_all(request.as_bytes()).ok()?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).ok()?;
-    let (head, body) = answer.split_once("\r\n\r\n")?;
-    let status = head.split(' ').nth(1)?.parse().ok()?;
-    Some((status, body.to_owned()))
+    let length = body.len();
+    let head = format!("{request} HTTP/1.0\r\n{headers}\r\nContent-Length: {length}\r\n\r\n");
+    stream.write_all(&[head.as_bytes(), body].concat()).ok()?;
+    Some(stream)
+}
+
+fn receive(mut stream: TcpStream) -> Option<Reply> {
+    let mut answer = Vec::new();
+    stream.read_to_end(&mut answer).ok()?;
+    let end = answer.windows(4).position(|four| four == b"\r\n\r\n")?;
+    let body = answer.split_off(end + 4);
+    let head = String::from_utf8(answer).ok()?.to_lowercase();
+    let index = head
+        .lines()
+        .find_map(|line| line.strip_prefix("x-consul-index: "));
+    Some(Reply {
+        status: head.split(' ').nth(1)?.parse().ok()?,
+        index: index.map_or(0, |index| index.parse().unwrap()),
+        body,
+    })
+}
+
+/// Asks for something at a port; none if no answer comes.
+fn try_ask(port: u16, method: &str, path: &str, body: impl AsRef<[u8]>) -> Option<Reply> {
+    receive(send(
+        port,
+        &format!("{method} {path}"),
+        HOST,
+        body.as_ref(),
+    )?)
+}
+
+/// Reads a path, again while there is no leader.
+fn read(port: u16, path: &str) -> Reply {
+    let mut reply = None;
+    until(&format!("answer to {path}"), || {
+        reply = try_ask(port, "GET", path, "").filter(|reply| reply.status != 500);
+        reply.is_some()
+    });
+    reply.unwrap()
+}
+
+/// Puts JSON, and gives the status.
+fn write(port: u16, path: &str, body: &Value) -> u16 {
+    ask(port, "PUT", path, &body.to_string()).0
+}
+
+/// Sends a query that waits for a change of a path, which has a parameter already.
+fn park(port: u16, path: &str) -> TcpStream {
+    let index = read(port, path).index;
+    send(port, &format!("GET {path}&index={index}"), HOST, b"").unwrap()
+}
+
+/// A server with the node `node` in `dc1` and `dc2`, and a file of Consul's settings.
+struct Alone {
+    _server: Server,
+    /// Of `dc1`.
+    port: u16,
+    dns: u16,
+    dir: TempDir,
+}
+
+impl Alone {
+    fn start(mut settings: Value) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("consul.json");
+        settings["node_name"] = "node".into();
+        fs::write(&file, settings.to_string()).unwrap();
+        let mut setup = Setup::new(FLOTILLA, &dir.path().join("data"));
+        let ((port, flags), dns) = (served(), free_port());
+        setup.flags = flags.to_vec();
+        setup.flags.extend([
+            format!("--consul=dc2=http://127.0.0.1:{}", free_port()),
+            format!("--consul-dns=127.0.0.1:{dns}"),
+            format!("--consul-config={}", file.display()),
+        ]);
+        let server = setup.start();
+        server.wait_for_line("serving Consul's DNS");
+        wait_for_node(port);
+        Self {
+            _server: server,
+            port,
+            dns,
+            dir,
+        }
+    }
+}
+
+/// Waits until a member has registered itself. Without access control the token is ignored.
+fn wait_for_node(port: u16) {
+    let own = read(port, "/v1/agent/self?token=root").json();
+    let node = own["Config"]["NodeName"].as_str().unwrap();
+    let path = format!("/v1/health/node/{node}?token=root");
+    until("healthy node", || {
+        read(port, &path).text().contains("Agent alive")
+    });
 }
 
 fn ask(port: u16, method: &str, path: &str, body: &str) -> Answer {
     let answer = try_ask(port, method, path, body);
-    answer.unwrap_or_else(|| panic!("no answer to {method} {path}"))
+    let answer = answer.unwrap_or_else(|| panic!("no answer to {method} {path}"));
+    (answer.status, answer.text())
 }
 
 fn put(port: u16, key: &str, value: &str) {

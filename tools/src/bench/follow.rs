@@ -130,7 +130,12 @@ impl Follower {
         let crc = op.writes[0].crc;
         let query = format!("?raw&index={index}");
         let waiting = async {
-            let page = self.ask(&query).await?;
+            let (mut page, mut seen) = (self.ask(&query).await?, index);
+            // Consul ends a query for an absent key whenever another key is written.
+            while page.is_missing && page.index > seen {
+                seen = page.index;
+                page = self.ask(&format!("?raw&index={seen}")).await?;
+            }
             Ok::<_, Status>((page, Instant::now()))
         };
         let putting = async {

@@ -110,6 +110,19 @@ fn span(time: Duration) -> String {
 impl<'a> Run<'a> {
     /// Heals the cluster, and gives members their parts.
     pub(super) async fn begin(demo: &'a Demo) -> Result<Self, String> {
+        let mut run = Self::cast(demo).await?;
+        // A new member votes while the old list of members still counts, and that list may have no majority without the leader. The
+        // entry that ends the change comes before the second of these writes, and a member that answers a fresh read has it.
+        for _ in 0..2 {
+            run.put(Who::Leader, "lesson", "1").await?;
+        }
+        for who in [Who::Second, Who::Third] {
+            run.read(who, "lesson", false).await?;
+        }
+        Ok(run)
+    }
+
+    async fn cast(demo: &'a Demo) -> Result<Self, String> {
         demo.heal().await?;
         demo.shrink().await?;
         demo.until("all members follow one leader", Picture::is_whole)

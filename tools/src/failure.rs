@@ -5,6 +5,7 @@
 use std::error::Error;
 use std::fmt::Display;
 use std::io::{ErrorKind, Write};
+use std::path::Path;
 use std::process::ExitCode;
 
 use kv_server::words::plain;
@@ -26,6 +27,15 @@ impl Failure {
     /// Wraps any error as [`Failure::Failed`], saying what was being done.
     pub(crate) fn failed(doing: impl Display, error: impl Display) -> Self {
         Self::Failed(format!("{doing}: {error}"))
+    }
+
+    /// For a file that cannot be read: invalid data is damage.
+    pub(crate) fn of_file(file: &Path, error: &std::io::Error) -> Self {
+        let text = format!("{}: {error}", file.display());
+        match error.kind() {
+            ErrorKind::InvalidData => Self::Damaged(text),
+            _ => Self::Failed(text),
+        }
     }
 
     /// Adds what went wrong after this; how the process ends stays as it is.

@@ -1,7 +1,10 @@
 //! `flotilla ranges` and `flotilla txn`: ranged keyspaces from a shell.
 
 mod ask;
+mod backup;
 mod line;
+
+use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use kv_server::pb_ranged as pb;
@@ -63,6 +66,24 @@ enum RangesCommand {
         /// The id of the member, in hexadecimal
         #[arg(value_parser = |id: &str| u64::from_str_radix(id, 16))]
         member: u64,
+        #[command(flatten)]
+        server: ServerArgs,
+    },
+    /// Save the settings and keys of a keyspace as of one moment
+    Backup {
+        /// The keyspace
+        name: String,
+        /// The file to write, for its owner alone; one that is there is replaced once the new one is complete
+        file: PathBuf,
+        #[command(flatten)]
+        server: ServerArgs,
+    },
+    /// Create a keyspace from a backup; use it once this has ended
+    Restore {
+        /// The new keyspace
+        name: String,
+        /// The backup: a file, since it is read twice
+        file: PathBuf,
         #[command(flatten)]
         server: ServerArgs,
     },
@@ -136,6 +157,10 @@ pub(crate) fn run(args: &RangesArgs) -> Result<(), Failure> {
                 server.change(name, Change::Lead(pb::Lead { range, to }))?,
                 server.json,
             )
+        }
+        RangesCommand::Backup { name, file, server } => return backup::save(server, name, file),
+        RangesCommand::Restore { name, file, server } => {
+            return backup::restore(server, name, file);
         }
         RangesCommand::List { name, server } => {
             let keyspace = name.clone().unwrap_or_default();

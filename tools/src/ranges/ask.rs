@@ -33,13 +33,21 @@ pub(super) struct ServerArgs {
     user: UserArgs,
 }
 
-fn refused(error: Error) -> Failure {
+pub(super) fn refused(error: Error) -> Failure {
     Failure::Failed(error.to_string())
 }
 
 impl ServerArgs {
     /// Connects, and lets `ask` have an answer.
     fn ask<T>(&self, ask: impl AsyncFnOnce(Client) -> Result<T, Error>) -> Result<T, Failure> {
+        self.connected(async |client: Client| ask(client).await.map_err(refused))
+    }
+
+    /// The same for work that may fail in other ways too.
+    pub(super) fn connected<T>(
+        &self,
+        work: impl AsyncFnOnce(Client) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
@@ -69,7 +77,7 @@ impl ServerArgs {
             if let Some(token) = token.text() {
                 client.set_token(token).map_err(refused)?;
             }
-            ask(client).await.map_err(refused)
+            work(client).await
         })
     }
 

@@ -117,7 +117,7 @@ pub(super) fn save(args: &SaveArgs) -> Result<(), Failure> {
                 error,
             )),
             Some(Broken::Output(error)) => Err(written(error)),
-            None => read.map_err(|error| judged(&args.file, &error)),
+            None => read.map_err(|error| Failure::of_file(&args.file, &error)),
         }
     });
     let info = match saved {
@@ -243,15 +243,7 @@ fn read(file: &Path) -> Result<BackupInfo, Failure> {
     let info = open(file)
         .and_then(BackupReader::open)
         .and_then(|reader| reader.inspect(true));
-    info.map_err(|error| judged(file, &error))
-}
-
-fn judged(file: &Path, error: &io::Error) -> Failure {
-    let text = format!("{}: {error}", file.display());
-    match error.kind() {
-        io::ErrorKind::InvalidData => Failure::Damaged(text),
-        _ => Failure::Failed(text),
-    }
+    info.map_err(|error| Failure::of_file(file, &error))
 }
 
 /// Says what a backup is, after reading all of it.

@@ -34,6 +34,7 @@ fn commands_of_the_manual_print_what_it_says() {
     );
     let output = Command::new("bash")
         .args(["-c", &script])
+        .current_dir(dir.path())
         .env("FLOTILLA", FLOTILLA)
         .output()
         .unwrap();

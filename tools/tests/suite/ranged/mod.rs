@@ -5,6 +5,7 @@
 )]
 
 mod alone;
+mod backup;
 mod bench;
 mod client;
 mod history;

@@ -1,0 +1,322 @@
+//! `flotilla ranges backup` and `restore`: the settings and keys of a ranged keyspace as of one moment, in a file.
+//!
+//! Both are ordinary clients. A backup reads page after page at one timestamp, so it has to end within the keyspace's history.
+//! `docs/FORMAT.md` has the file.
+
+use std::fs::File;
+use std::io::{self, BufReader, Read, Seek, Write};
+use std::path::Path;
+
+use bytes::Bytes;
+use flotilla_client::Client;
+use kv_server::pb_ranged as pb;
+use pb::operation::Op;
+use prost::Message;
+
+use super::ask::{ServerArgs, refused};
+use crate::failure::{Failure, print};
+use crate::output::Output;
+
+const HEADER: &[u8; 8] = b"FLOTRNG\x01";
+/// Keys of a page, and of a transaction that restores them.
+const PAGE_KEYS: u32 = 5_000;
+/// Bytes of such a transaction, unless one pair has more.
+const RESTORED_BYTES: usize = 1 << 20;
+const FRAME_BYTES_MAX: u32 = 8 << 20;
+/// Ranges with which a keyspace can be created.
+const NEW_RANGES_MAX: usize = 1_024;
+
+/// Frames of a file. The checksum of each covers all before it too, so none can be missing or out of place.
+struct Frames<F> {
+    file: F,
+    sum: crc32fast::Hasher,
+    offset: usize,
+}
+
+impl<F> Frames<F> {
+    fn new(file: F) -> Self {
+        Self {
+            file,
+            sum: crc32fast::Hasher::new(),
+            offset: HEADER.len(),
+        }
+    }
+
+    fn checksum(&mut self, length: [u8; 4], content: &[u8]) -> [u8; 4] {
+        self.sum.update(&length);
+        self.sum.update(content);
+        self.sum.clone().finalize().to_le_bytes()
+    }
+}
+
+impl<F: Write> Frames<F> {
+    fn write(&mut self, message: &impl Message) -> io::Result<()> {
+        let content = message.encode_to_vec();
+        let length = u32::try_from(content.len())
+            .expect("an answer is short")
+            .to_le_bytes();
+        let checksum = self.checksum(length, &content);
+        self.file
+            .write_all(&[&length[..], &content, &checksum].concat())
+    }
+}
+
+impl<F: Read> Frames<F> {
+    fn open(file: F) -> io::Result<(Self, pb::CreateRequest)> {
+        let mut frames = Self::new(file);
+        if frames.bytes(HEADER.len())? != HEADER[..] {
+            return Err(
+                frames.damaged("it is no backup of a ranged keyspace, or one of a later version")
+            );
+        }
+        let settings = frames.read()?;
+        Ok((frames, settings))
+    }
+
+    fn damaged(&self, how: &str) -> io::Error {
+        io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!("{how}, at offset {}", self.offset),
+        )
+    }
+
+    fn bytes(&mut self, count: usize) -> io::Result<Bytes> {
+        let mut bytes = vec![0; count];
+        match self.file.read_exact(&mut bytes) {
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                Err(self.damaged("the backup is cut short"))
+            }
+            read => read.map(|()| bytes.into()),
+        }
+    }
+
+    fn read<M: Message + Default>(&mut self) -> io::Result<M> {
+        let length = bytes::Buf::get_u32_le(&mut self.bytes(4)?);
+        if length > FRAME_BYTES_MAX {
+            return Err(self.damaged("a length is wrong"));
+        }
+        let content = self.bytes(length as usize)?;
+        if self.bytes(4)? != self.checksum(length.to_le_bytes(), &content)[..] {
+            return Err(self.damaged("a checksum is wrong"));
+        }
+        let message = M::decode(content).map_err(|_| self.damaged("a frame cannot be decoded"))?;
+        self.offset += 8 + length as usize;
+        Ok(message)
+    }
+
+    /// None at the end, which is a page without keys.
+    fn page(&mut self) -> io::Result<Option<Vec<pb::KeyValue>>> {
+        Ok(Some(self.read::<pb::Found>()?.pairs).filter(|pairs| !pairs.is_empty()))
+    }
+}
+
+/// Reads a whole backup.
+fn verify(file: impl Read) -> io::Result<()> {
+    let (mut frames, _) = Frames::open(file)?;
+    while frames.page()?.is_some() {}
+    Ok(())
+}
+
+async fn execute(
+    client: &Client,
+    name: &str,
+    at: u64,
+    all: Vec<Op>,
+) -> Result<pb::ExecuteResponse, Failure> {
+    let request = pb::ExecuteRequest {
+        keyspace: name.to_owned(),
+        at,
+        operations: all
+            .into_iter()
+            .map(|op| pb::Operation { op: Some(op) })
+            .collect(),
+        ..pb::ExecuteRequest::default()
+    };
+    client.execute(request).await.map_err(refused)
+}
+
+/// A page, and the timestamp as of which it was read.
+async fn scan(
+    client: &Client,
+    name: &str,
+    at: u64,
+    start: Bytes,
+) -> Result<(pb::Found, u64), Failure> {
+    let (end, limit) = (Bytes::new(), PAGE_KEYS);
+    let mut answer = execute(
+        client,
+        name,
+        at,
+        vec![Op::Scan(pb::Scan { start, end, limit })],
+    )
+    .await?;
+    match answer.results.pop().and_then(|result| result.is) {
+        Some(pb::result::Is::Found(found)) => Ok((found, answer.timestamp)),
+        _ => Err(Failure::Failed(
+            "the answer to a scan has no keys".to_owned(),
+        )),
+    }
+}
+
+/// The request that makes a keyspace like this one.
+fn settings(keyspace: pb::RangedKeyspace) -> pb::CreateRequest {
+    let step = keyspace.ranges.len().div_ceil(NEW_RANGES_MAX).max(1);
+    let starts = keyspace
+        .ranges
+        .into_iter()
+        .step_by(step)
+        .map(|range| range.start);
+    pb::CreateRequest {
+        name: keyspace.name,
+        hashed: keyspace.hashed,
+        ranges: u32::try_from(starts.len()).expect("they are few"),
+        split_keys: starts.skip(1).filter(|_| !keyspace.hashed).collect(),
+        replicas: 0,
+        history_seconds: keyspace.history_seconds,
+        split_bytes: keyspace.split_bytes,
+        split_requests: keyspace.split_requests,
+    }
+}
+
+pub(super) fn save(server: &ServerArgs, name: &str, path: &Path) -> Result<(), Failure> {
+    let written = |error| Failure::failed(format!("writing {}", path.display()), error);
+    let output = Output::open(path).map_err(written)?;
+    let saved = server.connected(async |client: Client| {
+        let (mut page, at) = scan(&client, name, 0, Bytes::new()).await?;
+        let keyspace = name.to_owned();
+        let mut listed = client
+            .list(pb::ListRequest { keyspace })
+            .await
+            .map_err(refused)?;
+        let (mut frames, mut keys) = (Frames::new(&output.file), 0);
+        frames.file.write_all(HEADER).map_err(written)?;
+        frames
+            .write(&settings(listed.keyspaces.pop().unwrap_or_default()))
+            .map_err(written)?;
+        loop {
+            keys += page.pairs.len();
+            if !page.pairs.is_empty() {
+                frames.write(&page).map_err(written)?;
+            }
+            if page.next.is_empty() {
+                frames.write(&pb::Found::default()).map_err(written)?;
+                return Ok((keys, at));
+            }
+            (page, _) = scan(&client, name, at, page.next).await?;
+        }
+    });
+    let is_stream = output.is_stream();
+    match &saved {
+        Ok(_) => output.finish().map_err(written)?,
+        Err(_) => output.discard(),
+    }
+    let (keys, at) = saved?;
+    match server.json {
+        // The backup may have gone to standard output.
+        _ if is_stream => Ok(()),
+        true => print(&format!(
+            "{}\n",
+            serde_json::json!({"keys": keys, "timestamp": at.to_string()})
+        )),
+        false => print(&format!(
+            "saved {keys} keys as of {at} to {}\n",
+            path.display()
+        )),
+    }
+}
+
+pub(super) fn restore(server: &ServerArgs, name: &str, path: &Path) -> Result<(), Failure> {
+    let unread = |error| Failure::of_file(path, &error);
+    let mut file = BufReader::new(File::open(path).map_err(unread)?);
+    // Nothing of a damaged backup is restored.
+    verify(&mut file)
+        .and_then(|()| file.rewind())
+        .map_err(unread)?;
+    let (mut frames, settings) = Frames::open(file).map_err(unread)?;
+    let keys = server.connected(async |client: Client| {
+        let request = pb::CreateRequest {
+            name: name.to_owned(),
+            ..settings
+        };
+        client.create(request).await.map_err(refused)?;
+        if !scan(&client, name, 0, Bytes::new())
+            .await?
+            .0
+            .pairs
+            .is_empty()
+        {
+            return Err(Failure::Failed(format!(
+                "{name:?} has keys; restore under another name"
+            )));
+        }
+        let in_part = |failure: Failure| {
+            failure.map(|text| {
+                format!("{text}; {name:?} has a part of the backup: restore under another name")
+            })
+        };
+        let mut keys = 0;
+        while let Some(pairs) = frames.page().map_err(unread).map_err(in_part)? {
+            keys += pairs.len();
+            for puts in transactions(pairs) {
+                execute(&client, name, 0, puts).await.map_err(in_part)?;
+            }
+        }
+        Ok(keys)
+    })?;
+    print(&match server.json {
+        true => format!("{}\n", serde_json::json!({"keys": keys})),
+        false => format!("restored {keys} keys to {name}\n"),
+    })
+}
+
+/// The puts of a page, which may be longer than a request.
+fn transactions(pairs: Vec<pb::KeyValue>) -> Vec<Vec<Op>> {
+    let (mut all, mut bytes) = (Vec::<Vec<Op>>::new(), 0);
+    for pb::KeyValue { key, value } in pairs {
+        let length = key.len() + value.len();
+        let put = Op::Put(pb::Put { key, value });
+        bytes += length;
+        match all.last_mut() {
+            Some(puts) if bytes <= RESTORED_BYTES => puts.push(put),
+            _ => {
+                all.push(vec![put]);
+                bytes = length;
+            }
+        }
+    }
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backup_that_is_cut_or_has_any_bit_flipped_is_damaged() {
+        let mut frames = Frames::new(HEADER.to_vec());
+        let pairs = vec![pb::KeyValue {
+            key: "k".into(),
+            value: "v".into(),
+        }];
+        frames.write(&pb::CreateRequest::default()).unwrap();
+        frames
+            .write(&pb::Found {
+                pairs,
+                ..pb::Found::default()
+            })
+            .unwrap();
+        frames.write(&pb::Found::default()).unwrap();
+        let whole = frames.file;
+        verify(&whole[..]).unwrap();
+        for bit in 0..8 * whole.len() {
+            let mut flipped = whole.clone();
+            flipped[bit / 8] ^= 1 << (bit % 8);
+            for wrong in [&flipped[..], &whole[..bit / 8]] {
+                assert_eq!(
+                    verify(wrong).unwrap_err().kind(),
+                    io::ErrorKind::InvalidData
+                );
+            }
+        }
+    }
+}

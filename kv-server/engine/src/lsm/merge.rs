@@ -1,6 +1,7 @@
 //! Several ordered sources of versions as one ordered walk over the newest version of each key.
 //!
-//! There are few sources, one for each memtable and each run of tables, so the least head is looked for among all of them.
+//! There are few sources, one for each memtable and each run of tables, and most keys come from the largest. So they stand in a list by
+//! their next keys, where the first one mostly stays the first: a key costs two or three comparisons.
 
 use bytes::Bytes;
 
@@ -17,7 +18,7 @@ pub(super) struct Version {
 pub(super) type Source = Box<dyn DoubleEndedIterator<Item = Result<Version, EngineError>> + Send>;
 
 /// An end of a walk.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum End {
     Front,
     Back,
@@ -74,6 +75,10 @@ impl Head {
 /// The newest pairs of all sources, in key order. Opening a source may read the disk, so it is left to the first step.
 pub(super) struct Merge {
     heads: Vec<Head>,
+    /// The heads that may have versions left, by their next key at `end`.
+    order: Vec<usize>,
+    /// The end of the last step.
+    end: Option<End>,
 }
 
 impl Merge {
@@ -84,41 +89,60 @@ impl Merge {
             rest,
         };
         Self {
+            order: (0..sources.len()).collect(),
+            end: None,
             heads: sources.into_iter().map(head).collect(),
         }
     }
 
+    /// Puts the heads in order for an end.
+    fn turn_to(&mut self, end: End) -> Result<(), EngineError> {
+        for place in (0..self.order.len()).rev() {
+            self.settle(place, end)?;
+        }
+        self.end = Some(end);
+        Ok(())
+    }
+
+    /// Moves a head to its place among those behind it, which are in order, or takes it out if it has nothing left.
+    fn settle(&mut self, mut place: usize, end: End) -> Result<(), EngineError> {
+        let head = self.order[place];
+        if self.heads[head].peek(end)?.is_none() {
+            self.order.remove(place);
+            return Ok(());
+        }
+        let user = self.heads[head].user(end);
+        let is_before = |other: &usize| match end {
+            End::Front => self.heads[*other].user(end) < user,
+            End::Back => self.heads[*other].user(end) > user,
+        };
+        while self.order.get(place + 1).is_some_and(is_before) {
+            self.order.swap(place, place + 1);
+            place += 1;
+        }
+        Ok(())
+    }
+
     /// The newest version of the next key at an end.
     fn take(&mut self, end: End) -> Result<Option<Version>, EngineError> {
-        let mut at = 0;
-        while let Some(head) = self.heads.get_mut(at) {
-            match head.peek(end)? {
-                Some(_) => at += 1,
-                None => drop(self.heads.swap_remove(at)),
-            }
+        if self.end != Some(end) {
+            self.turn_to(end)?;
         }
-        let users = self.heads.iter().map(|head| head.user(end)).enumerate();
-        let next = match end {
-            End::Front => users.min_by_key(|(_, user)| *user),
-            End::Back => users.max_by_key(|(_, user)| *user),
-        };
-        let Some(next) = next.map(|(at, _)| at) else {
+        let first = self.order.first();
+        let Some(mut newest) = first.and_then(|first| self.heads[*first].take(end)) else {
             return Ok(None);
         };
-        let mut newest = self.heads[next].take(end);
-        for head in &mut self.heads {
-            while let Some(version) = head.peek(end)?
-                && let Some(found) = &newest
-                && version.user == found.user
-            {
-                let is_newer = version.sequence > found.sequence;
-                let version = head.take(end);
-                if is_newer {
-                    newest = version;
-                }
+        self.settle(0, end)?;
+        while let Some(&first) = self.order.first()
+            && self.heads[first].user(end) == Some(&newest.user)
+            && let Some(version) = self.heads[first].take(end)
+        {
+            if version.sequence > newest.sequence {
+                newest = version;
             }
+            self.settle(0, end)?;
         }
-        Ok(newest)
+        Ok(Some(newest))
     }
 
     fn step(&mut self, end: End) -> Option<Result<Pair, EngineError>> {
@@ -132,7 +156,7 @@ impl Merge {
                 Ok(Some(_)) => {}
                 Ok(None) => return None,
                 Err(error) => {
-                    self.heads.clear();
+                    self.order.clear();
                     return Some(Err(error));
                 }
             }
@@ -191,6 +215,26 @@ mod tests {
             pairs.extend(merge.rev());
             pairs[behind..].reverse();
             assert_eq!(pairs, wanted, "{front} from the front");
+        }
+    }
+
+    #[test]
+    fn steps_at_both_ends_in_any_order_give_each_key_once() {
+        let (old, new) = (Some("old"), Some("new"));
+        for ends in 0..32 {
+            let mut merge = Merge::new(vec![
+                source(&[("c", 7, new)]),
+                source(&[("a", 1, old), ("c", 1, old), ("d", 1, new), ("f", 1, old)]),
+                source(&[("b", 5, new), ("b", 4, old), ("e", 5, new), ("f", 5, None)]),
+                source(&[("a", 3, new), ("c", 3, old), ("e", 3, None)]),
+            ]);
+            let mut keys = ["a", "b", "c", "d", "e"].into_iter();
+            for step in 0..6 {
+                let end = [End::Front, End::Back][(ends >> step) & 1];
+                let wanted: Option<Pair> =
+                    end.next(&mut keys).map(|key| (key.into(), "new".into()));
+                assert_eq!(merge.step(end).transpose().unwrap(), wanted, "{ends:b}");
+            }
         }
     }
 

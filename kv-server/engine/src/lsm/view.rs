@@ -143,6 +143,7 @@ where
         }
     }
 
+    #[inline(always)]
     fn step(&mut self, end: End) -> Option<Result<InternalValue, EngineError>> {
         let [near, far] = match end {
             End::Front => [0, 1],
@@ -264,7 +265,19 @@ fn walk(
     if first >= end {
         return None;
     }
-    let open = move |table: &Table| table.range((from.clone(), to.clone()));
+    // The tree searches every block for each bound that it is given, also for one that lies outside the table.
+    let open = move |table: &Table| {
+        let keys = &table.metadata.key_range;
+        let from = match &from {
+            Bound::Included(key) | Bound::Excluded(key) if key < keys.min() => Bound::Unbounded,
+            from => from.clone(),
+        };
+        let to = match &to {
+            Bound::Included(key) | Bound::Excluded(key) if key > keys.max() => Bound::Unbounded,
+            to => to.clone(),
+        };
+        table.range((from, to))
+    };
     let items = Walk::new(Arc::clone(tables), run_index, first..end, open);
     let visible = items.filter_map(move |item| match item {
         Ok(item) if item.key.seqno >= at => None,

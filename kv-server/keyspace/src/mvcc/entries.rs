@@ -266,17 +266,19 @@ impl Entries {
         Ok(last.and_then(|(_, found)| found))
     }
 
+    #[inline(always)]
     fn given(
         &mut self,
         step: Result<Option<KeyValue>, EngineError>,
     ) -> Option<Result<KeyValue, Error>> {
-        step.transpose().map(|found| {
-            found.map_err(|error| {
+        match step {
+            Ok(found) => found.map(Ok),
+            Err(error) => {
                 self.pairs = Box::new(std::iter::empty());
                 self.kept = None;
-                Fail::Engine(error).into()
-            })
-        })
+                Some(Err(Fail::Engine(error).into()))
+            }
+        }
     }
 }
 

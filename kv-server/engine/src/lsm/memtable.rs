@@ -301,7 +301,12 @@ impl Memtable {
         let key = (places.spaces.digest(user), user);
         // What is in a run came after all that is in the ones before.
         places.runs.iter().rev().find_map(|run| {
-            let entry = self.entry(*run.get(self.place(run, key, at))?);
+            let slot = *run.get(self.place(run, key, at))?;
+            // The entry of another key is seldom in the processor's cache.
+            if slot.digest.order(key.0) == Some(Ordering::Greater) {
+                return None;
+            }
+            let entry = self.entry(slot);
             (entry.user() == user).then(|| entry.value())
         })
     }

@@ -126,13 +126,30 @@ struct Shard {
     young: HashMap<Pair, Numbers>,
     old: HashMap<Pair, Numbers>,
     young_bytes: usize,
+    /// Entries have been pushed out.
+    is_full: bool,
+    /// Parts of the hashes of keys that were missed lately, each in the place that another part gives.
+    missed: Vec<u16>,
 }
 
 impl Shard {
+    /// Whether a key that was missed is to be held. Once new keys push others out, it has to be missed twice within a short while:
+    /// keys that are read once would cost a copy each, and take the place of those that are read often.
+    fn admits(&mut self, hash: u64, bytes_max: usize) -> bool {
+        if !self.is_full {
+            return true;
+        }
+        let places = (bytes_max / ENTRY_BYTES).max(1);
+        self.missed.resize(places, 0);
+        let (place, part) = ((hash >> 32) as usize % places, (hash >> 16) as u16);
+        std::mem::replace(&mut self.missed[place], part) == part
+    }
+
     fn insert(&mut self, pair: Pair, numbers: Numbers, bytes_max: usize) {
         let bytes = pair.held_bytes();
         self.remove(pair.borrow());
         if self.young_bytes + bytes > bytes_max / 2 {
+            self.is_full |= !self.old.is_empty();
             self.old = std::mem::take(&mut self.young);
             self.young_bytes = 0;
         }
@@ -165,7 +182,10 @@ impl KeyCache {
     }
 
     fn shard(&self, key: &[u8]) -> MutexGuard<'_, Shard> {
-        let hash = self.hasher.hash_one(key);
+        self.shard_of(self.hasher.hash_one(key))
+    }
+
+    fn shard_of(&self, hash: u64) -> MutexGuard<'_, Shard> {
         let shard = &self.shards[hash as usize % SHARDS];
         shard.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -186,6 +206,10 @@ impl KeyCache {
         if noted % 2 == 1 || found.value.len() > VALUE_BYTES_MAX {
             return;
         }
+        let hash = self.hasher.hash_one(key);
+        if !self.shard_of(hash).admits(hash, self.shard_bytes_max) {
+            return;
+        }
         let pair = Pair::of(key, &found.value);
         let numbers = Numbers {
             created: found.create_revision,
@@ -193,7 +217,7 @@ impl KeyCache {
             version: found.version,
             lease: found.lease,
         };
-        let mut shard = self.shard(key);
+        let mut shard = self.shard_of(hash);
         if writes.count.load(Ordering::SeqCst) == noted {
             shard.insert(pair, numbers, self.shard_bytes_max);
         }
@@ -233,7 +257,10 @@ mod tests {
             assert_eq!(cache.get(key(number).as_bytes()), Some(found(number)));
         }
         for number in 5_000..50_000 {
-            cache.insert(key(number).as_bytes(), &found(number), &writes, noted);
+            for _ in 0..2 {
+                cache.insert(key(number).as_bytes(), &found(number), &writes, noted);
+            }
+            assert_eq!(cache.get(key(number).as_bytes()), Some(found(number)));
         }
         let most = (4 << 20) / (PREFIX + 8 + 100 + ENTRY_BYTES);
         assert!(
@@ -242,8 +269,16 @@ mod tests {
             held(&cache)
         );
 
+        // Keys that are read once push none out.
+        for number in 50_000..100_000 {
+            cache.insert(key(number).as_bytes(), &found(number), &writes, noted);
+        }
+        for number in 49_000..50_000 {
+            assert_eq!(cache.get(key(number).as_bytes()), Some(found(number)));
+        }
+
         // Nothing is held that was read before a write.
-        cache.remove(key(7).as_bytes());
+        let cache = KeyCache::new(4 << 20);
         writes.begin();
         cache.insert(key(7).as_bytes(), &found(7), &writes, noted);
         writes.end();

@@ -223,13 +223,21 @@ impl Disk {
     /// # Errors
     /// Of the file.
     pub fn write(&self) -> Result<(), Failure> {
-        let len = self.bytes.len() as u64;
+        self.write_first(self.bytes.len())
+    }
+
+    /// The same with only so many of the bytes.
+    ///
+    /// # Errors
+    /// Of the file.
+    pub fn write_first(&self, bytes: usize) -> Result<(), Failure> {
+        let len = bytes as u64;
         let mut at = self.at.fetch_add(len, Ordering::Relaxed);
         if at + len > Self::FILE_BYTES {
             at = Self::BEGIN;
             self.at.store(at + len, Ordering::Relaxed);
         }
-        self.file.write_all_at(&self.bytes, at)?;
+        self.file.write_all_at(&self.bytes[..bytes], at)?;
         Ok(self.file.sync_data()?)
     }
 }

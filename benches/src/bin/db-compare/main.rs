@@ -2,13 +2,15 @@
 //!
 //! Each database in turn works for a short slice; the rounds repeat, and a figure is the median over the rounds. All have their own
 //! defaults, and every put is synced before the next; SQLite is in WAL mode with `synchronous=FULL`. `write and sync` is no database: one
-//! write of as many bytes as ours writes for a put, and one fdatasync.
+//! write of as many bytes as ours writes for a put, and one fdatasync. Nor is `shared sync`: threads that have their keys and values
+//! written together. The files of all databases are read once before each kind of read, so that all find them in the page cache.
 #![expect(
     clippy::print_stdout,
     clippy::print_stderr,
     reason = "a benchmark prints what it measures"
 )]
 
+mod bare;
 mod puts;
 mod reads;
 mod report;

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use benches::compare::{Disk, Failure, Series, Values, Work, take_turns};
 
+use crate::bare::SharedSync;
 use crate::key;
 use crate::stores::{self, NAMES, Store};
 
@@ -49,6 +50,9 @@ pub(crate) fn run(
         .map(open)
         .collect::<Result<Vec<_>, Failure>>()?;
     let disk = Disk::open(&dir.join("disk"), bytes_of_put(&*all[0].1, bytes)?)?;
+    let each = key(0).len() + bytes;
+    let shared = Disk::open(&dir.join("shared"), threads * each as u64)?;
+    let shared = &SharedSync::new(shared, each);
     let mut engines: Vec<(&'static str, Vec<Work<'_>>)> = Vec::new();
     for (name, store) in &all {
         let works = (0..threads).map(|thread| puts(&**store, thread, bytes));
@@ -61,6 +65,14 @@ pub(crate) fn run(
             Ok(start.elapsed())
         };
         engines.push(("write and sync", vec![Box::new(write)]));
+    } else {
+        let write = move || -> Result<Duration, Failure> {
+            let start = Instant::now();
+            shared.write()?;
+            Ok(start.elapsed())
+        };
+        let works = (0..threads).map(|_| Box::new(write) as Work<'_>);
+        engines.push(("shared sync", works.collect()));
     }
     take_turns(engines, rounds, length)
 }

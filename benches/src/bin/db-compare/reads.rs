@@ -36,6 +36,11 @@ pub(crate) struct Found {
     pub(crate) hot: Vec<Series>,
     pub(crate) any: Vec<Series>,
     pub(crate) range: Vec<Series>,
+    /// Bytes of all keys and values.
+    pub(crate) written: u64,
+    /// Of our bytes on disk, those of the log and those of the engine's tables.
+    pub(crate) log: u64,
+    pub(crate) tables: u64,
 }
 
 /// The part of a process that is killed: opens a database, says how long that took, writes keys, and waits for its end.
@@ -86,6 +91,22 @@ fn bytes_in(dir: &Path) -> Result<u64, Failure> {
         };
     }
     Ok(sum)
+}
+
+/// Reads all files. A kernel that drops idle pages would leave the database that was filled first to read from the disk.
+fn warm(dir: &Path) -> Result<(), Failure> {
+    for entry in std::fs::read_dir(dir)? {
+        let path = entry?.path();
+        if path.is_dir() {
+            warm(&path)?;
+            continue;
+        }
+        // A compaction may have removed it meanwhile.
+        if let Ok(mut file) = std::fs::File::open(path) {
+            std::io::copy(&mut file, &mut std::io::sink())?;
+        }
+    }
+    Ok(())
 }
 
 /// Keys without a pattern, out of the first `of`.
@@ -146,6 +167,7 @@ pub(crate) fn run(
         .map(open)
         .collect::<Result<Vec<_>, Failure>>()?;
     let in_turn = |of, look| {
+        warm(dir)?;
         let engines = all.iter();
         let engines = engines.map(|(name, store)| (*name, vec![read(&**store, of, look)]));
         take_turns(engines.collect(), rounds, length)
@@ -162,5 +184,8 @@ pub(crate) fn run(
         hot,
         any,
         range,
+        written: (keys + KILLS as u64 * WRITTEN) * (key(0).len() + VALUE_BYTES) as u64,
+        log: bytes_in(&dir.join(NAMES[0]).join("log"))?,
+        tables: bytes_in(&dir.join(NAMES[0]).join("engine/tables"))?,
     })
 }

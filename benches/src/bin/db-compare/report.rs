@@ -58,5 +58,14 @@ pub(crate) fn reads(found: &Found) -> String {
             opened.disk as f64 / 1e6,
         );
     }
+    let without_log = found.opened[0].disk - found.log;
+    let [written, log, tables, without_log] =
+        [found.written, found.log, found.tables, without_log].map(|bytes| bytes as f64 / 1e6);
+    let _ = writeln!(
+        out,
+        "\nKeys and values have {written:.0} MB. Without its log of {log:.0} MB flotilla takes {:.2} times as much, and its tables alone {:.2} times.",
+        without_log / written,
+        tables / written,
+    );
     out
 }

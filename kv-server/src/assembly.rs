@@ -363,7 +363,7 @@ fn serve(
     let api = Arc::clone(&parts.api);
     let ranged = ranged(node, &api, &serving.setup.options);
     parts.services = parts.services.add_service(ranged);
-    metrics.show_ranges();
+    metrics.show_ranges(node.ranges().counter());
     let backup_every = Arc::<Expected>::default();
     let for_rules = Arc::clone(&api);
     let live = health::join(

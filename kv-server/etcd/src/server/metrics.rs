@@ -30,6 +30,7 @@ use crate::api::{Details, Gauges, VERSION};
 use crate::pb::etcdserverpb::AlarmType;
 use flotilla_http::Traffic;
 use flotilla_keyspace::durations::Spread;
+use flotilla_keyspace::ranged::RangedCounts;
 
 /// Clock ticks per second in `/proc`: fixed at 100 on Linux for programs, whatever the kernel uses.
 const PROC_TICKS_PER_SECOND: f64 = 100.0;
@@ -78,7 +79,7 @@ pub struct Metrics {
     certificate_ends: IntGaugeVec,
     health: OnceLock<Arc<dyn HealthSource>>,
     services: OnceLock<ServicesSource>,
-    ranges: OnceLock<()>,
+    ranges: OnceLock<Box<dyn Fn() -> RangedCounts + Send + Sync>>,
     active_alerts: IntGaugeVec,
     pub(super) tallies: Arc<Tallies>,
     page: OnceLock<PageOptions>,
@@ -404,9 +405,9 @@ impl Metrics {
         self.services.get().cloned()
     }
 
-    /// Tells the page that ranged keyspaces are served beside this keyspace.
-    pub fn show_ranges(&self) {
-        self.ranges.get_or_init(|| ());
+    /// Shows the figures of ranged keyspaces, and tells the page that they are served beside this keyspace.
+    pub fn show_ranges(&self, counts: impl Fn() -> RangedCounts + Send + Sync + 'static) {
+        self.ranges.get_or_init(|| Box::new(counts));
     }
 
     pub(super) fn has_ranges(&self) -> bool {
@@ -514,8 +515,12 @@ impl Metrics {
         if let Some(watcher) = self.links.get() {
             self.link_metrics.set(watcher);
         }
+        let mut families = self.registry.gather();
+        if let Some(counts) = self.ranges.get() {
+            families.extend(super::ranged_series::families(&counts()));
+        }
         let mut page = String::new();
-        if let Err(error) = TextEncoder::new().encode_utf8(&self.registry.gather(), &mut page) {
+        if let Err(error) = TextEncoder::new().encode_utf8(&families, &mut page) {
             tracing::warn!(%error, "cannot render the metrics");
         }
         page

@@ -20,6 +20,7 @@ mod metrics;
 mod options;
 mod pages;
 mod range;
+mod ranged_series;
 mod recent;
 mod recipes;
 mod series;

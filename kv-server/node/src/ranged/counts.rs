@@ -1,5 +1,6 @@
 //! Counts the requests that this member coordinates, and the ranges that it holds, for metrics.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use multiraft::ranged::{Done, No, Refusal, Taken, View as _};
@@ -48,9 +49,17 @@ impl Counts {
 }
 
 impl Ranges {
-    /// The figures for metrics. It reads nothing from the disk.
-    #[must_use]
-    pub fn counts(&self) -> RangedCounts {
+    /// Gives the figures for metrics, without a read of the disk. It keeps nothing of the node alive.
+    pub fn counter(&self) -> impl Fn() -> RangedCounts + Send + Sync + use<> {
+        let weak = Arc::downgrade(&self.0);
+        move || {
+            weak.upgrade()
+                .map(|ranges| Self(ranges).counts())
+                .unwrap_or_default()
+        }
+    }
+
+    fn counts(&self) -> RangedCounts {
         let named = |names: &[&'static str], counts: &[AtomicU64]| {
             let counts = counts.iter().map(|count| count.load(Ordering::Relaxed));
             names.iter().copied().zip(counts).collect()

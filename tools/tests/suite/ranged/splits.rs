@@ -217,6 +217,13 @@ fn range_that_grows_is_split_in_the_middle() {
     execute(&client, asked(puts)).unwrap();
     cluster.wait("a split", || ranges(&client).len() == 2);
     assert_eq!(ranges(&client)[1].start, "d");
+    let (_, metrics) = crate::gateway::http::ask(cluster.server(0), "GET", "/metrics", "");
+    for line in ["ranges 2", r#"transactions_total{outcome="committed"} 1"#] {
+        assert!(
+            metrics.contains(&format!("\nflotilla_ranged_{line}\n")),
+            "{metrics}"
+        );
+    }
 }
 
 #[test]

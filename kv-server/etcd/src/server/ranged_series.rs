@@ -1,0 +1,54 @@
+//! The metrics of ranged keyspaces, which share the page of the default keyspace.
+
+use prometheus::proto::MetricFamily;
+use prometheus::{IntCounterVec, IntGauge, Opts, Registry};
+
+use super::series::VALID;
+use flotilla_keyspace::ranged::RangedCounts;
+
+/// None on a member without ranges.
+pub(super) fn families(counts: &RangedCounts) -> Vec<MetricFamily> {
+    if counts.ranges == 0 {
+        return Vec::new();
+    }
+    let registry = Registry::new_custom(Some("flotilla_ranged".to_owned()), None).expect(VALID);
+    for (name, help, label, values) in [
+        (
+            "transactions_total",
+            "Transactions that this member coordinated.",
+            "outcome",
+            &counts.transactions,
+        ),
+        (
+            "parts_total",
+            "Parts of transactions that it sent to ranges.",
+            "answer",
+            &counts.parts,
+        ),
+    ] {
+        let counter = IntCounterVec::new(Opts::new(name, help), &[label]).expect(VALID);
+        for (value, count) in values {
+            counter.with_label_values(&[value]).inc_by(*count);
+        }
+        registry.register(Box::new(counter)).expect(VALID);
+    }
+    for (name, help, value) in [
+        ("ranges", "Ranges that this member holds.", counts.ranges),
+        ("ranges_led", "Ranges that it leads.", counts.led),
+        (
+            "undecided_parts",
+            "Parts in its ranges without a decision.",
+            counts.undecided,
+        ),
+        (
+            "open_splits",
+            "Splits that have not ended.",
+            counts.open_splits,
+        ),
+    ] {
+        let gauge = IntGauge::new(name, help).expect(VALID);
+        gauge.set(value.into());
+        registry.register(Box::new(gauge)).expect(VALID);
+    }
+    registry.gather()
+}

@@ -7,6 +7,7 @@ work=$(mktemp -d "${DIR:-/var/tmp}/flotilla-bench.XXXXXX")
 declare -A pids
 away=
 cleanup() {
+    touch "$work/stop" # ends the probe
     for pid in "${pids[@]}"; do kill -9 "$pid" 2>/dev/null || true; done
     wait 2>/dev/null || true
     rm -rf "$work" ${away:+"$away"}

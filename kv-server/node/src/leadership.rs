@@ -49,7 +49,13 @@ impl Node {
                 }
             };
             match answer {
-                Ok(()) => return Ok(Some(true)),
+                Ok(()) => {
+                    // The first look came before the election, and must not be the verdict on a member that is ready.
+                    if self.running.keeper.is_some() {
+                        self.monitor.look();
+                    }
+                    return Ok(Some(true));
+                }
                 // The host itself has waited for a leader.
                 Err(HostError::Timeout) => return Ok(Some(false)),
                 Err(HostError::NotLeader(_) | HostError::LeaderChanged) => {

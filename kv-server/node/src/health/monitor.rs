@@ -124,7 +124,7 @@ impl Monitor {
     }
 
     /// Looks now.
-    fn look(&self) -> Arc<Health> {
+    pub(crate) fn look(&self) -> Arc<Health> {
         let mut judge = lock(&self.judge);
         let moment = Moment {
             up: self.begun.elapsed(),

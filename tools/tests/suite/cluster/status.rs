@@ -44,8 +44,13 @@ fn status_shows_every_member_and_says_what_is_wrong() {
     cluster.wait_for_equal_state();
     let leader = cluster.leader();
     // One endpoint is enough to find all.
-    let well = status(&urls[..1], &[]);
     let healthy = "healthy: 3 of 3 voters answer, 1 may fail";
+    // The verdict is of the last second, in which a member may not have been linked yet.
+    let mut well = status(&urls[..1], &[]);
+    cluster.wait("the verdict", || {
+        well = status(&urls[..1], &[]);
+        well.stdout.starts_with(healthy.as_bytes())
+    });
     ends(&well, 0, &["m0", "m1", "m2", healthy]);
     let members = lines(&status(&urls, &["--json"]));
     assert_eq!(members.len(), 4);
@@ -96,6 +101,16 @@ fn status_shows_every_member_and_says_what_is_wrong() {
     ends(&status(&urls, &[]), 1, &[&none, lost]);
     cluster.kill(left);
     ends(&status(&urls, &[]), 1, &["nobody answers at", &urls[0]]);
+}
+
+#[test]
+fn member_alone_is_healthy_as_soon_as_it_is_ready() {
+    let mut cluster = Cluster::new(FLOTILLA, 1, &[]);
+    for _ in 0..5 {
+        cluster.start_all();
+        ends(&status(&cluster.urls(), &[]), 0, &["healthy; a single"]);
+        cluster.kill(0);
+    }
 }
 
 #[test]

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use raft_log::snapshot::PendingSnapshot;
 use raft_log::{GroupId, Index, NodeId, SnapshotRef, Term};
 use raft_node::StateMachine;
-use raft_node::core::{Change, Message};
+use raft_node::core::{Change, Membership, Message};
 use raft_node::driver::Group;
 
 use crate::forward::ForwardMessage;
@@ -27,7 +27,7 @@ pub struct HostHandle<S: StateMachine> {
     pub(crate) silences: Arc<Silences>,
 }
 
-/// The groups of a host; more may come while it runs, none goes.
+/// The groups of a host; they come and go while it runs.
 #[derive(Default)]
 pub(crate) struct Directory(RwLock<BTreeMap<GroupId, Arc<Published>>>);
 
@@ -35,6 +35,11 @@ impl Directory {
     pub(crate) fn insert(&self, group: GroupId, published: Arc<Published>) {
         let mut groups = self.0.write().unwrap_or_else(PoisonError::into_inner);
         groups.insert(group, published);
+    }
+
+    pub(crate) fn remove(&self, group: GroupId) {
+        let mut groups = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        groups.remove(&group);
     }
 
     fn get(&self, group: &GroupId) -> Option<Arc<Published>> {
@@ -94,6 +99,19 @@ impl<S: StateMachine> HostHandle<S> {
             // The host may have looked for the last time.
             drop(self.newcomers.take());
         }
+    }
+
+    /// Takes a group off the host; its log and its state stay as they are. Callers that wait for it hear an error, and its messages are
+    /// dropped from then on. `reply` is called once: when the host writes nothing more for the group; with [`HostError::Busy`] while a
+    /// snapshot of it is being made or taken up.
+    pub fn leave(&self, group: GroupId, reply: Reply<()>) {
+        self.ask(group, reply, |reply| Request::Leave { group, reply });
+    }
+
+    /// Runs short work on the thread that applies entries, between two applies: for writes to a storage that takes one writer. A host that
+    /// has stopped drops the work. The caller bounds how much of it waits.
+    pub fn between_applies(&self, work: Box<dyn FnOnce() + Send>) {
+        self.inbox.push(Request::Work(work));
     }
 
     /// Queues a request that its caller waits for.
@@ -161,8 +179,25 @@ impl<S: StateMachine> HostHandle<S> {
         self.ask(group, reply, |reply| Request::Change {
             group,
             change: Box::new(change),
+            term: None,
             reply,
         });
+    }
+
+    /// As [`Self::change`], for a change that was decided in a term: in another one the answer is [`HostError::NotLeader`].
+    pub fn change_in(&self, group: GroupId, term: Term, change: Change, reply: Reply<S::Output>) {
+        self.ask(group, reply, |reply| Request::Change {
+            group,
+            change: Box::new(change),
+            term: Some(term),
+            reply,
+        });
+    }
+
+    /// Asks a leader for its term and its members. `reply` is called once: with [`HostError::Busy`] until the leader has committed an entry of
+    /// its term, and while a change of the members is under way.
+    pub fn settled_members(&self, group: GroupId, reply: Reply<(Term, Membership)>) {
+        self.ask(group, reply, |reply| Request::Settled { group, reply });
     }
 
     /// Calls `done` once local state holds everything that was acknowledged before this call.

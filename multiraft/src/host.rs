@@ -6,6 +6,7 @@
 //! looked at.
 
 mod forwarding;
+mod roll;
 mod slots;
 mod snapshotting;
 mod stores;
@@ -116,6 +117,8 @@ pub struct HostCore<S: StateMachine> {
     inbox: Arc<Inbox<S::Output>>,
     directory: Arc<Directory>,
     newcomers: Arc<Newcomers<S>>,
+    /// Groups that leave at the end of this turn.
+    leaving: Vec<(GroupId, Promise<()>)>,
     taken: Vec<Request<S::Output>>,
     proposals: HashMap<u64, Proposal<S::Output>>,
     reads: HashMap<u64, Vec<Promise<()>>>,
@@ -165,6 +168,7 @@ impl<S: StateMachine> HostCore<S> {
             inbox,
             directory,
             newcomers: Arc::clone(&handle.newcomers),
+            leaving: Vec::new(),
             taken: Vec::new(),
             proposals: HashMap::new(),
             reads: HashMap::new(),
@@ -235,6 +239,7 @@ impl<S: StateMachine> HostCore<S> {
         self.answer(now);
         self.give_up(now);
         self.forward_answers(now);
+        self.let_go(now);
         self.send_forward();
         busy |= self.forward_deadline().is_some_and(|at| at <= now)
             || !self.inbox.is_empty()
@@ -318,6 +323,7 @@ impl<S: StateMachine> HostCore<S> {
         self.inbox.stop();
         self.inbox.take(&mut self.taken);
         self.taken.clear();
+        self.leaving.clear();
         drop(self.newcomers.take());
         self.forwarder = None;
         if let Some(keeper) = &mut self.keeper {
@@ -354,6 +360,11 @@ impl<S: StateMachine> HostCore<S> {
         let mut taken = std::mem::take(&mut self.taken);
         self.inbox.take(&mut taken);
         for request in taken.drain(..) {
+            if (request.group()).is_some_and(|group| self.slots.place(group).is_none()) {
+                // The group has left since the request was queued.
+                request.refuse(HostError::NoGroup);
+                continue;
+            }
             match request {
                 Request::Propose {
                     group,
@@ -383,11 +394,10 @@ impl<S: StateMachine> HostCore<S> {
                 Request::Change {
                     group,
                     change,
+                    term,
                     reply,
-                } => {
-                    let token = self.expect_outcome(group, reply, None);
-                    self.slot(group).group.propose_change(token, *change);
-                }
+                } => self.change_members(group, term, *change, reply),
+                Request::Settled { group, reply } => reply.answer(self.settled_members(group)),
                 Request::Read { group, done } => self.slot(group).reads.push(done),
                 Request::Deliver {
                     group,
@@ -427,6 +437,8 @@ impl<S: StateMachine> HostCore<S> {
                     reply.answer(Ok(matched.unwrap_or_default()));
                 }
                 Request::Join => self.take_newcomers(),
+                Request::Leave { group, reply } => self.leaving.push((group, reply)),
+                Request::Work(work) => work(),
                 Request::Make { group, reply } => self.make_snapshot(group, reply),
                 Request::Made { group, result } => self.snapshot_made(now, group, &result),
                 Request::Beat { from, beat } => self.take_beat(now, from, beat),
@@ -456,21 +468,6 @@ impl<S: StateMachine> HostCore<S> {
                 self.reads.insert(token, std::mem::take(&mut slot.reads));
                 slot.group.read(token);
             }
-        }
-    }
-
-    /// Groups that were opened while this host runs.
-    fn take_newcomers(&mut self) {
-        for (group, reply) in self.newcomers.take() {
-            let id = group.id();
-            let published = self.slots.add(group);
-            if let Some(forwarder) = &mut self.forwarder {
-                forwarder.add(id);
-            }
-            // A reader that finds it there sees it as it is.
-            self.publish();
-            self.directory.insert(id, published);
-            reply.answer(Ok(()));
         }
     }
 

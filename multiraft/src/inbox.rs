@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use bytes::Bytes;
-use raft_log::{GroupId, Index, NodeId, SnapshotRef};
-use raft_node::core::{Change, Message, SnapshotReport};
+use raft_log::{GroupId, Index, NodeId, SnapshotRef, Term};
+use raft_node::core::{Change, Membership, Message, SnapshotReport};
 
 use crate::forward::ForwardMessage;
 use crate::liveness::Beat;
@@ -50,7 +50,14 @@ pub(crate) enum Request<O> {
     Change {
         group: GroupId,
         change: Box<Change>,
+        /// The only term in which it may be proposed.
+        term: Option<Term>,
         reply: Promise<O>,
+    },
+    /// The members, of a leader that is not changing them.
+    Settled {
+        group: GroupId,
+        reply: Promise<(Term, Membership)>,
     },
     Read {
         group: GroupId,
@@ -139,6 +146,12 @@ pub(crate) enum Request<O> {
     },
     /// Groups wait to join.
     Join,
+    Leave {
+        group: GroupId,
+        reply: Promise<()>,
+    },
+    /// Short work for the thread that applies. Its callers bound the number.
+    Work(Box<dyn FnOnce() + Send>),
     /// A call is done. Who makes calls bounds their number.
     Called {
         group: GroupId,
@@ -150,13 +163,41 @@ pub(crate) enum Request<O> {
 }
 
 impl<O> Request<O> {
+    /// The group that has to be on the host for it.
+    pub(crate) fn group(&self) -> Option<GroupId> {
+        match self {
+            Self::Propose { group, .. }
+            | Self::Change { group, .. }
+            | Self::Settled { group, .. }
+            | Self::Read { group, .. }
+            | Self::Deliver { group, .. }
+            | Self::Forward { group, .. }
+            | Self::Refused { group, .. }
+            | Self::Call { group, .. }
+            | Self::Make { group, .. }
+            | Self::Made { group, .. }
+            | Self::Hold { group, .. }
+            | Self::Replace { group, .. }
+            | Self::Keep { group }
+            | Self::Send { group, .. }
+            | Self::Transfer { group, .. }
+            | Self::Arrived { group, .. }
+            | Self::Matched { group, .. }
+            | Self::HandOver { group, .. }
+            | Self::Hasten { group }
+            | Self::Leave { group, .. } => Some(*group),
+            Self::Beat { .. } | Self::Join | Self::Work(_) | Self::Called { .. } => None,
+        }
+    }
+
     /// Tells the caller, if there is one, why nothing comes of it.
-    fn refuse(self, error: HostError) {
+    pub(crate) fn refuse(self, error: HostError) {
         match self {
             Self::Propose { reply, .. } | Self::Change { reply, .. } => reply.answer(Err(error)),
-            Self::Read { done: reply, .. } | Self::Replace { reply, .. } => {
-                reply.answer(Err(error));
-            }
+            Self::Read { done: reply, .. }
+            | Self::Replace { reply, .. }
+            | Self::Leave { reply, .. } => reply.answer(Err(error)),
+            Self::Settled { reply, .. } => reply.answer(Err(error)),
             Self::Call { reply, .. } => reply.answer(Err(error)),
             Self::Make { reply, .. } => reply.answer(Err(error)),
             Self::Matched { reply, .. } => reply.answer(Err(error)),
@@ -250,6 +291,8 @@ impl<O> Inbox<O> {
             | Request::Make { group, .. }
             | Request::Hold { group, .. }
             | Request::Matched { group, .. }
+            | Request::Settled { group, .. }
+            | Request::Leave { group, .. }
             | Request::Replace { group, .. }
             | Request::Keep { group }
             | Request::Send { group, .. }
@@ -321,6 +364,7 @@ impl<O> Inbox<O> {
             Request::Refused { .. }
             | Request::Called { .. }
             | Request::Join
+            | Request::Work(_)
             | Request::Made { .. }
             | Request::Transfer { .. }
             | Request::Arrived { .. } => {}

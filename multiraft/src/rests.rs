@@ -51,6 +51,11 @@ impl Rests {
         }
     }
 
+    /// A group leaves the host.
+    pub(crate) fn forget(&mut self, group: GroupId) {
+        self.0.retain(|(id, _), _| *id != group);
+    }
+
     pub(crate) fn is_resting(&self, group: GroupId, member: NodeId) -> bool {
         let rest = self.0.get(&(group, member));
         rest.is_some_and(|rest| rest.until.is_some())

@@ -355,6 +355,18 @@ impl<S: StateMachine> Keeper<S> {
         self.making.contains_key(&group) || self.held_until.contains_key(&group)
     }
 
+    /// A group leaves the host. False, and nothing is forgotten, while a snapshot of it is being made or taken up.
+    pub(crate) fn forget(&mut self, group: GroupId) -> bool {
+        if self.is_making(group) || self.taking.contains_key(&group) {
+            return false;
+        }
+        self.arrived.remove(&group);
+        self.release(group);
+        self.rests.forget(group);
+        self.transfers.forget(group);
+        true
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.making.is_empty()
     }

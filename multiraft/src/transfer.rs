@@ -266,6 +266,16 @@ impl Transfers {
         }
     }
 
+    /// A group leaves the host: its transfers are not wanted any more.
+    pub(crate) fn forget(&mut self, group: GroupId) {
+        for (_, running) in self.running.extract_if(.., |(id, _), _| *id == group) {
+            running.wanted.store(false, Ordering::Relaxed);
+        }
+        self.waiting.retain(|(id, _), _| *id != group);
+        self.sent.retain(|(id, _), _| *id != group);
+        self.unusable.remove(&group);
+    }
+
     /// News of a transfer: what the core is to hear of it. Of one that is not wanted any more only that it was taken.
     pub(crate) fn news(&mut self, group: GroupId, news: TransferNews) -> Option<SnapshotReport> {
         if let Some(number) = news.unusable {

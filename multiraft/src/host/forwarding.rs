@@ -91,7 +91,17 @@ impl<O> Forwarder<O> {
             lane: Lane::new(outcomes.member(), outcomes.boot()),
             asks: Asks::default(),
         };
-        self.away.insert(group, away);
+        self.away.entry(group).or_insert(away);
+    }
+
+    /// A group leaves the host, and all that is away for it ends. Its numbers stay: were it to join again, a late answer could otherwise
+    /// pass for that of a new question.
+    pub(super) fn remove(&mut self, group: GroupId) {
+        let away = self.away(group);
+        away.lane.expire(u64::MAX);
+        away.asks.expire(u64::MAX);
+        away.asks.give_up_state();
+        self.active.remove(&group);
     }
 
     fn away(&mut self, group: GroupId) -> &mut Away<O> {
@@ -330,7 +340,9 @@ impl<S: StateMachine> HostCore<S> {
     ) {
         if let Some(forwarder) = &mut self.forwarder {
             forwarder.calls -= 1;
-            forwarder.called(now, group, from, call, answer);
+            if self.slots.place(group).is_some() {
+                forwarder.called(now, group, from, call, answer);
+            }
         }
     }
 

@@ -39,7 +39,7 @@ pub(super) struct Slot<S: StateMachine> {
     due: Option<u64>,
 }
 
-/// Those of the start ascending by group, then those that joined.
+/// The groups, each at a place that changes only when another one leaves.
 pub(super) struct Slots<S: StateMachine> {
     list: Vec<Slot<S>>,
     index: BTreeMap<GroupId, usize>,
@@ -96,6 +96,29 @@ impl<S: StateMachine> Slots<S> {
         self.awake.push(at);
         self.dirty.push(at);
         published
+    }
+
+    /// One less. The last one takes its place.
+    pub(super) fn remove(&mut self, group: GroupId) -> Slot<S> {
+        // Awake, it has no timer.
+        self.wake(group);
+        let at = self.index.remove(&group).expect("it was woken just now");
+        let slot = self.list.swap_remove(at);
+        let last = self.list.len();
+        self.shared -= usize::from(slot.is_shared);
+        for places in [&mut self.awake, &mut self.dirty] {
+            places.retain(|place| *place != at);
+            let moved = places.iter_mut().filter(|place| **place == last);
+            moved.for_each(|place| *place = at);
+        }
+        if let Some(moved) = self.list.get(at) {
+            self.index.insert(moved.group.id(), at);
+            if let Some(due) = moved.due {
+                self.timers.remove(&(due, last));
+                self.timers.insert((due, at));
+            }
+        }
+        slot
     }
 
     pub(super) fn len(&self) -> usize {

@@ -318,7 +318,8 @@ impl Core {
     }
 
     /// True until the newest change is applied here, and left.
-    fn change_in_progress(&self) -> bool {
+    #[must_use]
+    pub fn change_in_progress(&self) -> bool {
         let (index, newest) = self.memberships.newest();
         *index > self.applied || newest.is_joint()
     }

@@ -31,6 +31,11 @@ impl Core {
         }
     }
 
+    /// Neither leads nor campaigns any more in this term. Reads that wait for a round are given up.
+    pub fn resign(&mut self, out: &mut Effects) {
+        self.become_follower(self.term, None, out);
+    }
+
     /// The wait for a leader is over: asks whether a campaign could win. A sole voter need not ask.
     pub(super) fn ask_first(&mut self, out: &mut Effects) {
         let me = self.config.id;

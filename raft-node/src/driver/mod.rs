@@ -241,6 +241,23 @@ impl<S: StateMachine> Group<S> {
         self.absorb();
     }
 
+    /// As [`Core::change_in_progress`].
+    #[must_use]
+    pub fn change_in_progress(&self) -> bool {
+        self.core.change_in_progress()
+    }
+
+    /// Gives each token that is still out its [`Event`], for a group that is about to be dropped.
+    pub fn give_up(&mut self) {
+        self.core.resign(&mut self.effects);
+        self.absorb();
+        self.forget_from(Index::ZERO);
+        let changes = self.changes.drain(..);
+        (self.events).extend(changes.map(|(token, _)| Event::Unknown(token)));
+        let dropped = |(_, token)| Event::Dropped(token, DropReason::LeaderChanged);
+        self.events.extend(self.reads.drain(..).map(dropped));
+    }
+
     /// Says whether the group may sleep: while the stores of all other members are alive. Returns true when that woke it.
     pub fn allow_sleep(&mut self, allowed: bool) -> bool {
         self.core.allow_sleep(allowed)

@@ -50,8 +50,6 @@ pub enum RangedError {
     Exists(String),
     /// The request is wrong; the text says what has to change.
     Invalid(String),
-    /// This version cannot do it; the text says what it can.
-    NotYet(String),
     /// The caller may not do that.
     Denied(String),
     /// It may work later; the text says what is missing.
@@ -70,10 +68,7 @@ impl fmt::Display for RangedError {
             Self::Exists(name) => {
                 write!(f, "the ranged keyspace {name:?} exists with other settings")
             }
-            Self::Invalid(text)
-            | Self::NotYet(text)
-            | Self::Denied(text)
-            | Self::NotReady(text) => f.write_str(text),
+            Self::Invalid(text) | Self::Denied(text) | Self::NotReady(text) => f.write_str(text),
             Self::Refused(range, refusal) => write!(f, "range {range}: {refusal:?}"),
         }
     }
@@ -106,6 +101,28 @@ pub trait RangedKeyspaces: Clone + Send + Sync + 'static {
         range: GroupId,
         to: NodeId,
     ) -> impl Future<Output = Result<(), RangedError>> + Send;
+
+    /// Lets one member hold a range in the place of another, and waits until it does. It may be asked again while the range moves.
+    fn move_replica(
+        &self,
+        name: &str,
+        range: GroupId,
+        from: NodeId,
+        to: NodeId,
+    ) -> impl Future<Output = Result<(), RangedError>> + Send;
+
+    /// Says whether a member is to hold no ranges. Those that it has move away by and by.
+    fn drain(
+        &self,
+        member: NodeId,
+        is_drained: bool,
+    ) -> impl Future<Output = Result<(), RangedError>> + Send;
+
+    /// The members that are to hold no ranges, as this member knows them.
+    fn drained(&self) -> Vec<NodeId>;
+
+    /// Removes a keyspace with all of its keys.
+    fn drop_keyspace(&self, name: &str) -> impl Future<Output = Result<(), RangedError>> + Send;
 
     /// All of them, or the one of a name.
     fn list(

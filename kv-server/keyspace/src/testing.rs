@@ -41,6 +41,18 @@ pub enum Bug {
     ArchiveLowersIndex,
     /// An entry of a range takes effect in another term than that in which it was judged.
     OtherTermApplies,
+    /// The log of a range begins before the engine has its mark durably.
+    RangeBeginsBeforePersist,
+    /// A range gives up its log, and gives a snapshot, while a split is open.
+    SnapshotOverOpenSplit,
+    /// A replica that comes to a store later begins in term 0.
+    ReturnedForgetsTerm,
+    /// It votes before it has caught up.
+    ReturnedUnguarded,
+    /// Rows go that lie in the home of another range.
+    SweepTakesSibling,
+    /// Replicas begin and go by a map that no majority has confirmed.
+    BeginsByStaleMap,
 }
 
 raft_log::bug_switch!(Bug);

@@ -29,7 +29,7 @@ struct PeerCall {
     change: Option<member_call::Op>,
     #[prost(uint32, tag = "20")]
     settle: u32,
-    #[prost(oneof = "range_call::Op", tags = "21, 22, 23, 24, 25, 26, 27")]
+    #[prost(oneof = "range_call::Op", tags = "21, 22, 23, 24, 25, 26, 27, 28")]
     range: Option<range_call::Op>,
 }
 
@@ -87,7 +87,7 @@ impl fmt::Debug for NodeCalls {
 
 impl Calls for NodeCalls {
     fn call(&self, group: GroupId, payload: Bytes, reply: CallReply) {
-        let Ok(call) = PeerCall::decode(payload) else {
+        let Ok(call) = PeerCall::decode(payload.clone()) else {
             return reply(None);
         };
         if let op @ Some(_) = call.change {
@@ -98,9 +98,9 @@ impl Calls for NodeCalls {
         if call.settle > 0 {
             return (self.members)(MemberRequest::Settle(Level(call.settle)), reply);
         }
-        if let Some(op) = call.range {
+        if call.range.is_some() {
             return match self.ranges.get() {
-                Some(ranges) => ranges.answer(group, op, reply),
+                Some(ranges) => ranges.call(group, payload, reply),
                 None => reply(None),
             };
         }
@@ -178,6 +178,7 @@ mod tests {
             RangeOp::Ask(RangeQuestion::default()),
             RangeOp::Split("k".into()),
             RangeOp::Lead(1),
+            RangeOp::Report(0),
         ];
         for (at, op) in range_calls.into_iter().enumerate() {
             let expected = match op {
@@ -188,10 +189,15 @@ mod tests {
                 RangeOp::Ask(_) => 4,
                 RangeOp::Split(_) => 5,
                 RangeOp::Lead(_) => 6,
+                RangeOp::Report(_) => 7,
             };
             assert_eq!(at, expected);
             let range = Some(op);
-            let sent = RangeCall { op: range.clone() }.encode_to_vec();
+            let sent = RangeCall {
+                op: range.clone(),
+                range: 9,
+            }
+            .encode_to_vec();
             let read = PeerCall::decode(&sent[..]).unwrap();
             assert_eq!((read.range, read.change, read.lease), (range, None, None));
         }

@@ -7,9 +7,8 @@ use multiraft::forward::Outcomes;
 use multiraft::{HostHandle, Tasks, restore};
 use raft_log::snapshot::SnapshotStore;
 use raft_log::{GroupId, Log, NodeId};
-use raft_node::StateMachine as _;
 use raft_node::core::Membership;
-use raft_node::driver::{Group, GroupConfig, bootstrap, bootstrap_after};
+use raft_node::driver::{Group, GroupConfig, bootstrap};
 use tracing::info;
 
 use super::checks::{self, Cuts, Hasher, Reporter, Reports};
@@ -18,6 +17,7 @@ use super::error::NodeError;
 use super::health::Events;
 use super::peers::PeerBook;
 use super::quota::{Quota, SharedDirectory};
+use super::ranged::Beginning;
 use super::upkeep::{self, Upkeep};
 use super::view::{GroupReplica, NodeView};
 use flotilla_engine::Engine;
@@ -25,7 +25,6 @@ use flotilla_keyspace::LocalState;
 use flotilla_keyspace::auth::TokenTable;
 use flotilla_keyspace::key_readers::KeyReaders;
 use flotilla_keyspace::lease::{LeaseCalls, Lessor, StateReports};
-use flotilla_keyspace::mvcc::range::{AFTER_SPLIT, RangeMachine, RangeStore};
 use flotilla_keyspace::mvcc::{
     CommandOutput, KvOptions, KvStateMachine, RangeCache, Sinks, Store, first_members,
 };
@@ -63,6 +62,15 @@ pub(super) struct GroupBootstrap {
 }
 
 impl GroupBootstrap {
+    /// For the map of ranges.
+    pub(super) fn of_range(self) -> Beginning {
+        Beginning {
+            creation: self.creation,
+            first: self.first,
+            later: None,
+        }
+    }
+
     /// Of a keyspace that is registered.
     pub(super) fn of(known: &pb::Keyspace) -> Self {
         Self {
@@ -177,46 +185,12 @@ impl NodeContext {
         beginning: Option<GroupBootstrap>,
     ) -> Result<Opened, NodeError> {
         if let Some(beginning) = &beginning {
-            peers.begin_group(group, beginning)?;
+            peers.note_groups([(group, Some(beginning.clone()))])?;
         }
         // The state of the default keyspace, which knows the kinds too, may be older than the group's log.
         let noted = peers.beginning(group);
         let kind = noted.map_or(KeyspaceKind::Etcd, |noted| noted.kind);
         self.open(group, kind, beginning)
-    }
-
-    /// The same of a range, or of the map of all ranges.
-    pub(super) fn open_range(
-        &self,
-        peers: &PeerBook,
-        group: GroupId,
-        beginning: Option<GroupBootstrap>,
-    ) -> Result<(Group<KvStateMachine>, Arc<RangeStore>), NodeError> {
-        let (machine, store) = RangeMachine::open(Arc::clone(&self.engine), group)?;
-        let mut machine = KvStateMachine::Range(Box::new(machine));
-        if let Some(beginning) = beginning {
-            peers.begin_group(group, &beginning)?;
-            // Only the right half of a split has a state before it has a log.
-            let applied = machine.applied();
-            let base = Some((applied.index, applied.term)).filter(|at| *at == AFTER_SPLIT);
-            bootstrap_after(
-                &self.log,
-                group,
-                beginning.creation,
-                &beginning.first,
-                base.unwrap_or_default(),
-            )?;
-        }
-        if let Some(snapshot) = restore(&mut machine, &self.log, &self.snapshots, group)? {
-            info!(%group, index = %snapshot.index, "the state was taken from a snapshot");
-        }
-        let config = GroupConfig {
-            core: core_config(&self.config, group, self.member, self.boot)?,
-            catch_up_entries: CATCH_UP_ENTRIES,
-        };
-        let mut joined = Group::open(group, config, self.log.clone(), machine)?;
-        joined.keep_log_to(LOG_BYTES);
-        Ok((joined, store))
     }
 
     /// Looks after a keyspace from now on: its host runs.

@@ -199,6 +199,8 @@ pub(super) enum Event {
     Done(Task, Result<(), String>),
     /// The default keyspace's state is as new as a majority's.
     Confirmed(bool),
+    /// The ranges of this member cannot go on.
+    Failed(String),
     Stop,
 }
 
@@ -315,7 +317,8 @@ impl Work {
                 received.recv_timeout(PAUSE)
             };
             match next {
-                Ok(Event::Changed) => {}
+                Ok(Event::Changed) => self.parts.ranges.members_changed(),
+                Ok(Event::Failed(reason)) => return Err(reason),
                 Ok(Event::Wanted(kind, one)) => {
                     let wanted = (kind, one);
                     if !self.wanted.contains(&wanted) {
@@ -386,7 +389,7 @@ impl Work {
             }
             let beginning = GroupBootstrap::of(known);
             if is_range(group) {
-                self.begin_range(group, beginning)?;
+                self.begin_map(group, beginning)?;
                 continue;
             }
             let (peers, context) = (&self.parts.peers, &self.parts.context);
@@ -412,37 +415,20 @@ impl Work {
             self.parts.context.look_after(&keyspace, &cuts, handle);
             self.parts.hosted.insert(keyspace);
         }
-        self.begin_ranges()
-    }
-
-    fn begin_ranges(&mut self) -> Result<(), String> {
-        let mut has_begun = false;
-        for range in self.parts.ranges.missing() {
-            if !self.parts.ranges.persist_parent(&range) {
-                // It is tried again after a pause.
-                self.failed.insert(Task::Begin(range.group));
-                continue;
-            }
-            self.begin_range(range.group, range.beginning)?;
-            has_begun |= self.parts.handle.has(range.group);
-        }
-        if has_begun {
-            // Others may have waited for these. This thread has the receiver.
-            let _ = self.events.send(Event::Changed);
-        }
         Ok(())
     }
 
-    /// Begins a range, or the map of all ranges.
-    fn begin_range(&mut self, group: GroupId, beginning: GroupBootstrap) -> Result<(), String> {
-        let (peers, context) = (&self.parts.peers, &self.parts.context);
-        let opened = context.open_range(peers, group, Some(beginning));
+    /// Begins the map of all ranges.
+    fn begin_map(&mut self, group: GroupId, beginning: GroupBootstrap) -> Result<(), String> {
+        let disk = self.parts.ranges.disk();
+        let begun = disk.begin(&[(group, beginning.of_range())]);
+        let opened = begun.and_then(|()| disk.open(group));
         let Some((opened, store)) = self.opened("of ranges", group, opened)? else {
             return Ok(());
         };
         if self.join(opened) {
-            info!(%group, "a range begins");
-            self.parts.ranges.add(group, store);
+            info!(%group, "the map of ranges begins");
+            self.parts.ranges.add_map(store);
         }
         Ok(())
     }
@@ -642,7 +628,7 @@ impl Work {
         }
         let led = self
             .led()
-            .filter(|(group, _)| !self.parts.ranges.is_splitting(*group));
+            .filter(|(group, _)| !is_range(*group) || self.parts.ranges.follows_cluster(*group));
         let free = led.filter(|(group, _)| !self.under_way.contains(&Task::Follow(*group)));
         let next = free.filter_map(|(group, status)| Some((group, next_step(&roster, &status)?)));
         next.collect()

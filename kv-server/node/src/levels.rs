@@ -27,15 +27,17 @@ impl Level {
     pub const CONSUL: Self = Self(2);
     /// The member knows ranged keyspaces.
     pub const RANGED: Self = Self(3);
+    /// The member holds only those ranges that the map names for it.
+    pub const PLACED: Self = Self(4);
     /// That of this version.
-    pub const NEWEST: Self = Self::RANGED;
+    pub const NEWEST: Self = Self::PLACED;
 
     /// The one that a keyspace of a kind needs.
     pub(super) fn of(kind: KeyspaceKind) -> Self {
         match kind {
             KeyspaceKind::Etcd => Self::FIRST_RELEASE,
             KeyspaceKind::Consul => Self::CONSUL,
-            KeyspaceKind::Map => Self::RANGED,
+            KeyspaceKind::Map => Self::PLACED,
         }
     }
 

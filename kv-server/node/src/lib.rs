@@ -44,7 +44,8 @@ mod pacer;
 mod peers;
 mod publish;
 mod quota;
-mod ranged;
+pub mod ranged;
+mod ranged_member;
 mod recover;
 mod refusals;
 mod repair;
@@ -62,7 +63,7 @@ mod view;
 pub mod words;
 
 use std::sync::{Arc, mpsc};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use multiraft::forward::{ForwardLimits, Forwarding, Outcomes};
 use multiraft::{Host, HostHandle, HostOptions, Pace, Proposer, SnapshotSetup, TaskThread, Tasks};
@@ -89,6 +90,8 @@ use net::Network;
 use owner::identify;
 use pacer::{Pacer, SNAPSHOT_MADE_BYTES_PER_SECOND};
 use quota::SharedDirectory;
+use ranged::{Disk, Executor, Timing};
+use ranged_member::RangedMember;
 use roster::{Roster, check_members};
 use running::Running;
 use snapshots::open_snapshots;
@@ -108,7 +111,9 @@ pub use levels::Level;
 pub use options::NodeOptions;
 pub use peers::{PeerBook, known_members};
 pub use ranged::Ranges;
-pub use recover::{RecoveredGroup, Recovery, pending as pending_recovery, recover};
+pub use recover::{
+    RecoverOptions, RecoveredGroup, Recovery, pending as pending_recovery, recover, recover_with,
+};
 pub use refusals::refusal;
 pub use restore::{OpenBackup, RestoreOptions, restore_backup};
 pub use upkeep::UpkeepConfig;
@@ -284,11 +289,28 @@ impl Node {
         if options.is_alone() && !peers.is_ahead_of(roster.table.index) && roster.has_others() {
             return Err(not_alone());
         }
+        let (for_others, others_received) = mpsc::channel();
+        let (to_map, to_fail) = (for_others.clone(), for_others.clone());
+        let disk = Disk {
+            log: log.clone(),
+            engine: Arc::clone(&engine),
+            snapshots: snapshots.clone(),
+            member: Arc::new(RangedMember {
+                context: Arc::clone(&context),
+                registry: Arc::clone(&keyspace.store),
+                peers: Arc::clone(&peers),
+                // A node that stops begins nothing more, and cannot fail any more.
+                want_map: Box::new(move || drop(to_map.send(keyspaces::Event::wanted_map()))),
+                fail: Box::new(move |why| drop(to_fail.send(keyspaces::Event::Failed(why)))),
+            }),
+        };
+        let executor = Arc::new(Executor::new().map_err(no_thread)?);
         let mut groups = vec![group];
         let (mut others, mut of_ranges) = (Vec::new(), Vec::new());
         for (group, beginning) in other_groups(&log, &keyspace.store) {
             if is_range(group) {
-                let (opened, store) = context.open_range(&peers, group, beginning)?;
+                disk.begin(beginning.map(|how| (group, how.of_range())).as_slice())?;
+                let (opened, store) = disk.open_at_start(group)?;
                 groups.push(opened);
                 of_ranges.push((group, store));
                 continue;
@@ -298,7 +320,6 @@ impl Node {
             others.push((opened.keyspace, opened.cuts));
         }
         let network = Network::new(&options);
-        let (for_others, others_received) = mpsc::channel();
         let changed = [network.changed(), context.upkeep.changed(DATA_GROUP)];
         let to_others = for_others.clone();
         keyspace.store.on_members_changed(Box::new(move || {
@@ -354,20 +375,9 @@ impl Node {
             "start",
             format!("started version {}", env!("CARGO_PKG_VERSION")),
         );
-        let (to_map, to_others) = (for_others.clone(), for_others.clone());
-        let ranges = Ranges::start(
-            &handle,
-            &context,
-            Arc::clone(&keyspace.store),
-            // A node that stops begins nothing more.
-            Box::new(move || drop(to_map.send(keyspaces::Event::wanted_map()))),
-            Box::new(move || drop(to_others.send(keyspaces::Event::Changed))),
-        );
-        let ranges = ranges.map_err(no_thread)?;
+        let timing = Timing::new(Duration::from_millis(config.election_ms));
+        let ranges = Ranges::start(&handle, disk, executor.clone(), timing, of_ranges);
         calls.serve(ranges.clone());
-        for (group, store) in of_ranges {
-            ranges.add(group, store);
-        }
         // From here on whatever fails ends what runs.
         let running = Running {
             host: Some(host),
@@ -377,6 +387,7 @@ impl Node {
             context: Arc::clone(&context),
             hosted: Hosted::default(),
             ranges,
+            executor,
             pacer,
             network,
             publisher: None,

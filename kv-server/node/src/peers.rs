@@ -196,18 +196,22 @@ impl PeerBook {
         self.lock().index > index
     }
 
-    /// Notes with what the group of a keyspace begins, durably, before its log does.
-    pub(super) fn begin_group(
+    /// Notes how groups begin, durably, before their logs do; none for a group whose log is gone.
+    pub(super) fn note_groups(
         &self,
-        group: GroupId,
-        beginning: &GroupBootstrap,
+        groups: impl IntoIterator<Item = (GroupId, Option<GroupBootstrap>)>,
     ) -> Result<(), IdentityError> {
         let mut content = self.lock();
-        if content.groups.get(&group) == Some(beginning) {
+        let mut changed = content.clone();
+        for (group, beginning) in groups {
+            match beginning {
+                Some(beginning) => changed.groups.insert(group, beginning),
+                None => changed.groups.remove(&group),
+            };
+        }
+        if changed == *content {
             return Ok(());
         }
-        let mut changed = content.clone();
-        changed.groups.insert(group, beginning.clone());
         self.change(&mut content, changed)
     }
 

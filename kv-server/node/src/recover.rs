@@ -24,6 +24,7 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use raft_log::snapshot::SnapshotStore;
 use raft_log::vfs::{RealFs, SharedVfs};
 use raft_log::{
     Entry, EntryKind, GroupId, HardState, Incarnation, Index, IoMode, Log, LogOptions, NodeId,
@@ -37,7 +38,12 @@ use super::error::NodeError;
 use super::identity::{Identity, IdentityError, random_u64};
 use super::initial::InitialMember;
 use super::peers::{self, PeerBook};
+use super::ranged::missing_ranges;
 use super::text;
+use flotilla_engine::lsm::{LsmEngine, LsmOptions};
+use flotilla_engine::memory::MemoryEngine;
+use flotilla_engine::{Engine, Trouble};
+use flotilla_keyspace::mvcc::range::MAP_GROUP;
 
 const FILE_NAME: &str = "RECOVERY";
 const KIND: &str = "flotilla-recovery";
@@ -85,6 +91,21 @@ pub struct RecoveredGroup {
 /// The directory is in use, holds no member, or one that decides alone; its log is damaged; failures of the file system.
 /// Nothing was decided then, unless a recovery was begun before.
 pub fn recover(dir: &Path) -> Result<Recovery, NodeError> {
+    recover_with(dir, RecoverOptions::default())
+}
+
+/// Further settings of a recovery.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RecoverOptions {
+    /// Go on although the member does not hold all ranges. The keys of the others have no leader until their keyspace is dropped.
+    pub accept_missing_ranges: bool,
+}
+
+/// As [`recover`], with further settings.
+///
+/// # Errors
+/// As there.
+pub fn recover_with(dir: &Path, options: RecoverOptions) -> Result<Recovery, NodeError> {
     let vfs: SharedVfs = Arc::new(RealFs::new());
     if Identity::read(vfs.as_ref(), dir)?.is_none() {
         return Err(refused(
@@ -94,7 +115,7 @@ pub fn recover(dir: &Path) -> Result<Recovery, NodeError> {
     }
     let lock = vfs.lock(&dir.join("LOCK"));
     let _lock = lock.map_err(|error| NodeError::lock(dir, error))?;
-    recover_as(&vfs, dir, random_u64()?)
+    recover_as(&vfs, dir, random_u64()?, options)
 }
 
 /// The recovery that was begun in a directory and is not finished, if there is one.
@@ -108,11 +129,16 @@ pub fn pending(dir: &Path) -> Result<Option<Recovery>, NodeError> {
     )?)
 }
 
-fn recover_as(vfs: &SharedVfs, dir: &Path, cluster: u64) -> Result<Recovery, NodeError> {
+fn recover_as(
+    vfs: &SharedVfs,
+    dir: &Path,
+    cluster: u64,
+    options: RecoverOptions,
+) -> Result<Recovery, NodeError> {
     if let Some(finished) = finish(vfs, dir)? {
         return Ok(finished);
     }
-    let recovery = plan(vfs, dir, cluster)?;
+    let recovery = plan(vfs, dir, cluster, options)?;
     carry_out(vfs, dir, &recovery)?;
     Ok(recovery)
 }
@@ -127,11 +153,19 @@ pub(super) fn finish(vfs: &SharedVfs, dir: &Path) -> Result<Option<Recovery>, No
 }
 
 /// Looks whether there is something to recover, and where the member stands.
-fn plan(vfs: &SharedVfs, dir: &Path, cluster: u64) -> Result<Recovery, NodeError> {
+fn plan(
+    vfs: &SharedVfs,
+    dir: &Path,
+    cluster: u64,
+    options: RecoverOptions,
+) -> Result<Recovery, NodeError> {
     let identity = identity_of(vfs, dir)?;
     let log = open_log(vfs, dir, &identity)?;
+    let missing = lacked_ranges(vfs, dir, &identity, &log)?;
     let mut groups = Vec::new();
-    for group in log.groups() {
+    // A replica that was still being filled would pass for the whole range if it decided alone.
+    let is_whole = |group: &GroupId| missing.iter().all(|(_, range)| range != group);
+    for group in log.groups().into_iter().filter(is_whole) {
         let info = log.group(group).expect("the log names its groups");
         let membership = newest_membership(&log, group)?;
         groups.push(RecoveredGroup {
@@ -166,6 +200,17 @@ fn plan(vfs: &SharedVfs, dir: &Path, cluster: u64) -> Result<Recovery, NodeError
             "holds a member that was removed, or not let in yet: its cluster went on without it",
         ));
     }
+    if !missing.is_empty() && !options.accept_missing_ranges {
+        let mut names: Vec<_> = missing.iter().map(|(name, _)| name.as_str()).collect();
+        names.dedup();
+        let why = format!(
+            "lacks {} ranges of the ranged keyspaces {}: bring a majority back if you can, or give those keys up with \
+             --accept-missing-ranges",
+            missing.len(),
+            names.join(", ")
+        );
+        return Err(refused(dir, &why));
+    }
     Ok(Recovery {
         member: identity.member,
         from: identity.cluster,
@@ -173,6 +218,27 @@ fn plan(vfs: &SharedVfs, dir: &Path, cluster: u64) -> Result<Recovery, NodeError
         groups,
         peers: peers::lines(vfs, dir)?,
     })
+}
+
+/// The ranges that the member does not hold, with the names of their keyspaces.
+fn lacked_ranges(
+    vfs: &SharedVfs,
+    dir: &Path,
+    identity: &Identity,
+    log: &Log,
+) -> Result<Vec<(String, GroupId)>, NodeError> {
+    if log.group(MAP_GROUP).is_none() {
+        return Ok(Vec::new());
+    }
+    let snapshots = SnapshotStore::open(SharedVfs::clone(vfs), dir.join("snap"), identity.store)?;
+    let engine: Arc<dyn Engine> = match LsmEngine::open(&dir.join("engine"), LsmOptions::default())
+    {
+        Ok(engine) => Arc::new(engine),
+        // The next start rebuilds it from snapshots and the log.
+        Err(error) if error.trouble() == Trouble::Damage => Arc::new(MemoryEngine::new()),
+        Err(error) => return Err(error.into()),
+    };
+    missing_ranges(identity.member, log, engine, &snapshots)
 }
 
 /// Each step does nothing where it was done before.
@@ -421,6 +487,10 @@ mod tests {
     use raft_node::driver::bootstrap;
 
     use super::*;
+
+    fn recover_as(vfs: &SharedVfs, dir: &Path, cluster: u64) -> Result<Recovery, NodeError> {
+        super::recover_as(vfs, dir, cluster, RecoverOptions::default())
+    }
 
     const DIR: &str = "/data";
     const STORE: StoreId = StoreId(5);
@@ -678,7 +748,7 @@ mod tests {
     fn damaged_decision_is_refused() {
         let fs = survivor(1);
         let vfs = fs.shared();
-        let recovery = plan(&vfs, dir(), NEW).unwrap();
+        let recovery = plan(&vfs, dir(), NEW, RecoverOptions::default()).unwrap();
         text::write(vfs.as_ref(), dir(), FILE_NAME, &recovery.encode()).unwrap();
         assert_eq!(Recovery::read(&vfs, dir()).unwrap(), Some(recovery));
         let path = format!("{DIR}/{FILE_NAME}");

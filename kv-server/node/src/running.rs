@@ -13,7 +13,7 @@ use super::keyspaces::{Hosted, KeyspaceReconciler};
 use super::net::Network;
 use super::pacer::Pacer;
 use super::publish::Publisher;
-use super::ranged::Ranges;
+use super::ranged::{Executor, Ranges};
 use flotilla_engine::Engine;
 use flotilla_keyspace::mvcc::{KvStateMachine, Store};
 
@@ -29,6 +29,8 @@ pub(super) struct Running {
     /// The other keyspaces.
     pub(super) hosted: Hosted,
     pub(super) ranges: Ranges,
+    /// The threads of ranges.
+    pub(super) executor: Arc<Executor>,
     pub(super) pacer: Arc<Pacer>,
     pub(super) network: Network,
     pub(super) publisher: Option<Publisher>,
@@ -56,7 +58,7 @@ impl Running {
         self.context.upkeep.stop();
         self.context.hasher.stop();
         self.hosted.stop();
-        self.ranges.stop();
+        self.executor.stop();
         // Each is stopped whatever became of the others; the first failure is most often the cause of the rest.
         let groups = host.end().map_err(NodeError::Host);
         let engine = self.engine.close().map_err(NodeError::Engine);

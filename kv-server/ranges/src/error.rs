@@ -24,10 +24,6 @@ pub(crate) fn beyond(text: impl std::fmt::Display) -> Status {
     status("LIMIT", Code::InvalidArgument, text)
 }
 
-pub(crate) fn not_yet(text: impl std::fmt::Display) -> Status {
-    status("NOT_YET", Code::Unimplemented, text)
-}
-
 pub(crate) fn busy() -> Status {
     status("BUSY", Code::ResourceExhausted, "too many requests")
 }
@@ -37,7 +33,6 @@ pub(crate) fn of_error(error: RangedError) -> Status {
         RangedError::NoKeyspace(_) => status("NO_KEYSPACE", Code::NotFound, error),
         RangedError::Exists(_) => status("EXISTS", Code::AlreadyExists, error),
         RangedError::Invalid(_) => invalid(error),
-        RangedError::NotYet(_) => not_yet(error),
         RangedError::Denied(_) => status("DENIED", Code::PermissionDenied, error),
         RangedError::NotReady(_) => status("NOT_READY", Code::FailedPrecondition, error),
         RangedError::Refused(range, refusal) => of_refusal(range, refusal),

@@ -12,12 +12,13 @@ use raft_log::{GroupId, NodeId};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::{Code, Request, Response, Status};
 
-use crate::error::{busy, invalid, not_yet, of_error, status};
+use crate::error::{busy, invalid, of_error, status};
 use crate::pb::change_request::Change;
 use crate::pb::execute_response::Status as Outcome;
 use crate::pb::ranged_server::Ranged;
 use crate::pb::{
-    ChangeRequest, CreateRequest, ExecuteRequest, ExecuteResponse, ListRequest, RangesResponse,
+    ChangeRequest, CreateRequest, ExecuteRequest, ExecuteResponse, ListRequest, MoveReplica,
+    RangedKeyspace, RangesResponse,
 };
 use crate::request;
 
@@ -57,6 +58,11 @@ impl<R: RangedKeyspaces> RangedService<R> {
         let head = Request::from_parts(metadata, extensions, ());
         let access = (self.identify)(head).await?;
         Ok((place, access, message))
+    }
+
+    fn respond(&self, keyspaces: Vec<RangedKeyspace>) -> Response<RangesResponse> {
+        let drained = self.keyspaces.drained().iter().map(|id| id.0).collect();
+        Response::new(RangesResponse { keyspaces, drained })
     }
 }
 
@@ -103,7 +109,7 @@ impl<R: RangedKeyspaces> Ranged for RangedService<R> {
         access.root().map_err(denied)?;
         let created = self.keyspaces.create(request).await.map_err(of_error)?;
         let keyspaces = vec![created];
-        Ok(Response::new(RangesResponse { keyspaces }))
+        Ok(self.respond(keyspaces))
     }
 
     async fn list(
@@ -117,7 +123,7 @@ impl<R: RangedKeyspaces> Ranged for RangedService<R> {
             .list(&request.keyspace)
             .await
             .map_err(of_error)?;
-        Ok(Response::new(RangesResponse { keyspaces }))
+        Ok(self.respond(keyspaces))
     }
 
     async fn change(
@@ -126,7 +132,7 @@ impl<R: RangedKeyspaces> Ranged for RangedService<R> {
     ) -> Result<Response<RangesResponse>, Status> {
         let (_place, access, request) = self.admit(request).await?;
         access.root().map_err(denied)?;
-        let (keyspaces, name) = (&self.keyspaces, &request.keyspace);
+        let (keyspaces, name) = (&self.keyspaces, request.keyspace.as_str());
         let changed = match request.change {
             Some(Change::Split(key)) => keyspaces.split(name, key).await,
             Some(Change::Lead(lead)) => {
@@ -134,18 +140,23 @@ impl<R: RangedKeyspaces> Ranged for RangedService<R> {
                     .lead(name, GroupId(lead.range), NodeId(lead.to))
                     .await
             }
-            Some(Change::Move(_) | Change::Drain(_)) => {
-                return Err(not_yet("this version keeps each range on all members"));
+            Some(Change::Move(MoveReplica { range, from, to })) => {
+                let (range, from, to) = (GroupId(range), NodeId(from), NodeId(to));
+                keyspaces.move_replica(name, range, from, to).await
+            }
+            Some(Change::Drain(member)) => keyspaces.drain(NodeId(member), true).await,
+            Some(Change::Undrain(member)) => keyspaces.drain(NodeId(member), false).await,
+            Some(Change::Drop(named)) if named == name => {
+                keyspaces.drop_keyspace(name).await.map_err(of_error)?;
+                return Ok(self.respond(Vec::new()));
             }
             Some(Change::Drop(_)) => {
-                return Err(not_yet(
-                    "this version cannot remove a ranged keyspace; delete its keys",
-                ));
+                return Err(invalid("`drop` has to repeat the name of the keyspace"));
             }
             None => return Err(invalid("the request does not say what to change")),
         };
         changed.map_err(of_error)?;
         let keyspaces = keyspaces.list(name).await.map_err(of_error)?;
-        Ok(Response::new(RangesResponse { keyspaces }))
+        Ok(self.respond(keyspaces))
     }
 }

@@ -29,6 +29,7 @@ use crate::config::{ChangeRules, DATA_GROUP};
 use crate::health::Events;
 use crate::levels::Level;
 use crate::peers::PeerBook;
+use crate::ranged::Ranges;
 use crate::refusals::refusal;
 use crate::roster::{Member, Roster};
 use flotilla_keyspace::Error;
@@ -79,6 +80,7 @@ pub(super) struct Parts {
     pub(super) links: Links,
     pub(super) watcher: TransportWatcher,
     pub(super) events: Arc<Events>,
+    pub(super) ranges: Ranges,
     pub(super) rules: ChangeRules,
     /// How long a request is tried.
     pub(super) patience: Duration,
@@ -446,6 +448,9 @@ impl Work {
                     return Ok(None);
                 }
                 picture.check_remove(id)?;
+                if self.parts.rules.strict {
+                    (self.parts.ranges.check_removal(id)).map_err(Error::Refused)?;
+                }
                 let removed = vec![id.0];
                 let context = MemberChange {
                     removed,

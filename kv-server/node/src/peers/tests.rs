@@ -37,8 +37,9 @@ fn book_remembers_with_what_groups_begin() {
         kind: KeyspaceKind::Consul,
         ..other
     };
-    book.begin_group(GroupId(2), &one).unwrap();
-    book.begin_group(GroupId(3), &other).unwrap();
+    book.note_groups([(GroupId(2), Some(one.clone()))]).unwrap();
+    book.note_groups([(GroupId(3), Some(other.clone()))])
+        .unwrap();
     // Members that are kept later leave them as they are.
     book.admit(NodeId(7), StoreId(80), Some(0)).unwrap();
     let again = PeerBook::open(&vfs, dir.path()).unwrap().unwrap();

@@ -1,16 +1,17 @@
 //! What a request of this store's clients needs: the ranges of its keyspace, the way to their leaders, and time.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use multiraft::ranged::{
-    Answer, Closed, Layout, Operation, Part, Question, RequestId, RequestName, Share, Surroundings,
-    Taken, Timestamp, Told,
+    Answer, Closed, Done, Layout, Operation, Part, Question, Refusal, Request, RequestId,
+    RequestName, Share, Surroundings, Taken, Timestamp, Told, execute,
 };
 use raft_log::GroupId;
 
+use super::map::{Map, Row};
 use super::{Inner, wire};
-use crate::clock::now;
 use flotilla_proto::peer::range_call::Op;
 
 /// The first pause. Each further one is longer by a quarter of the time waited, up to the last: the end of a split or of an election is
@@ -22,25 +23,69 @@ pub(super) fn pause_after(waited: Duration) -> Duration {
     (PAUSE + waited / 4).min(PAUSE_MAX)
 }
 
+/// What a request takes beside two elections.
+const PATIENCE: Duration = Duration::from_secs(5);
+
 /// A request, and the time that it has.
 pub(super) struct Client {
-    pub(super) ranges: Arc<Inner>,
-    /// Its keyspace; none for the map.
-    pub(super) keyspace: Option<String>,
-    pub(super) began: Instant,
+    ranges: Arc<Inner>,
+    /// The creation of its keyspace, whose name may go to another one meanwhile; none for the map.
+    keyspace: Option<u64>,
+    began: Instant,
+}
+
+impl Inner {
+    /// For a request to a keyspace, or to the map.
+    pub(super) fn client(self: &Arc<Self>, keyspace: Option<u64>) -> Client {
+        Client {
+            ranges: Arc::clone(self),
+            keyspace,
+            began: self.runtime.now(),
+        }
+    }
+
+    /// A transaction on the map. None unless it is known to have taken effect.
+    pub(super) async fn put_rows(self: &Arc<Self>, operations: Vec<Operation>) -> Option<()> {
+        let done = self.client(None).change_map(operations).await.ok()?;
+        done.is_committed.then_some(())
+    }
+}
+
+impl Client {
+    /// A transaction on the map.
+    pub(super) async fn change_map(&self, operations: Vec<Operation>) -> Result<Done, Refusal> {
+        let request = Request {
+            operations: operations.into(),
+            id: None,
+            at: Timestamp::ZERO,
+        };
+        execute(self, &request).await
+    }
+
+    /// Its keyspace, unless that was dropped.
+    pub(super) fn row<'a>(&self, map: &'a Map) -> Option<&'a Row> {
+        map.created(self.keyspace?)
+    }
 }
 
 impl Surroundings for Client {
     async fn draw(&self) -> Option<Timestamp> {
-        self.ranges.draws.draw().await
+        let drawn = self.ranges.draws.draw().await?;
+        if self.keyspace.is_none() {
+            return Some(drawn);
+        }
+        // The ranges of a dropped keyspace serve until their stores hear of it, and must not take what was meant for its successor.
+        let map = self.ranges.map();
+        let is_current = map.drops >= self.ranges.draws.drops.load(Ordering::Acquire);
+        (is_current && self.row(&map).is_some()).then_some(drawn)
     }
 
     fn layout(&self) -> Arc<Layout> {
-        let Some(name) = &self.keyspace else {
+        if self.keyspace.is_none() {
             return Arc::clone(&self.ranges.of_map);
-        };
+        }
         let map = self.ranges.map();
-        let row = map.keyspaces.get(name);
+        let row = self.row(&map);
         row.map(|row| Arc::clone(&row.layout)).unwrap_or_default()
     }
 
@@ -50,7 +95,7 @@ impl Surroundings for Client {
         at: Timestamp,
         operations: Arc<[Operation]>,
     ) -> Option<Told> {
-        if let Some(leader) = self.ranges.led(range) {
+        if let Some(leader) = self.ranges.serving(range) {
             return Some(leader.read(at, operations).await);
         }
         let heard = self.ranges.call(range, wire::read(at, &operations)).await?;
@@ -58,7 +103,7 @@ impl Surroundings for Client {
     }
 
     async fn take(&self, range: GroupId, part: Part) -> Option<Taken> {
-        let taken = match self.ranges.led(range) {
+        let taken = match self.ranges.serving(range) {
             Some(leader) => leader.take(part).await,
             None => wire::to_taken(self.ranges.call(range, Op::Take(wire::part(&part))).await?),
         };
@@ -100,7 +145,7 @@ impl Surroundings for Client {
 
     async fn reach(&self, range: GroupId) -> bool {
         loop {
-            if self.ranges.handle.leader(range).is_some() {
+            if self.ranges.find_leader(range).is_some() {
                 return true;
             }
             if !self.pause().await {
@@ -110,9 +155,12 @@ impl Surroundings for Client {
     }
 
     async fn pause(&self) -> bool {
-        let waited = now().saturating_duration_since(self.began);
-        let left = self.ranges.patience.saturating_sub(waited);
+        if self.keyspace.is_some() && self.row(&self.ranges.map()).is_none() {
+            return false;
+        }
+        let waited = self.ranges.runtime.since(self.began);
+        let left = (PATIENCE + 2 * self.ranges.timing.election).saturating_sub(waited);
         let pause = left.min(pause_after(waited));
-        !left.is_zero() && self.ranges.executor.sleep(pause).await
+        !left.is_zero() && self.ranges.runtime.sleep(pause).await
     }
 }

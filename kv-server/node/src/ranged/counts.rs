@@ -69,8 +69,8 @@ impl Ranges {
             parts: named(&ANSWERS, &self.0.counts.parts),
             ..RangedCounts::default()
         };
-        let members = self.0.members();
-        let places = members.iter().map(|member| &member.leader.ground().place);
+        let members = self.0.all_held();
+        let places = members.iter().map(|leader| &leader.ground().place);
         for place in places.filter(|place| place.group != MAP_GROUP) {
             counts.ranges += 1;
             counts.led += u32::from(place.leads());

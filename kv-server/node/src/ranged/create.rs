@@ -1,8 +1,8 @@
-//! Makes a ranged keyspace: one transaction on the map, by which all members begin its ranges.
+//! Makes a ranged keyspace: one transaction on the map, by which members begin its ranges.
 
 use bytes::Bytes;
 use multiraft::ranged::{Refusal, Surroundings as _};
-use raft_log::{GroupId, NodeId};
+use raft_log::GroupId;
 
 use super::client::Client;
 use super::split::KEY_BYTES_MAX;
@@ -10,7 +10,7 @@ use super::{Ranges, hashed, history, map};
 use flotilla_keyspace::mvcc::check_keyspace_name;
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_keyspace::ranged::RangedError;
-use flotilla_proto::range::{Keyspace, Range};
+use flotilla_proto::range::Keyspace;
 use flotilla_proto::v1::{CreateRequest, RangedKeyspace};
 
 const HISTORY_SECONDS_MAX: u32 = 30 * 24 * 3_600;
@@ -21,6 +21,9 @@ const SPLIT_BYTES: u64 = 256 << 20;
 const SPLIT_BYTES_MIN: u64 = 1 << 20;
 /// Requests a second above which it is.
 const SPLIT_REQUESTS: u32 = 10_000;
+/// Members that hold each range, and at most: the line of a range in `PEERS` names them.
+const REPLICAS: u32 = 3;
+const REPLICAS_MAX: u32 = 7;
 
 impl Ranges {
     pub(super) async fn add_keyspace(
@@ -29,15 +32,13 @@ impl Ranges {
     ) -> Result<RangedKeyspace, RangedError> {
         let (starts, settings) = (starts(&request)?, settings(&request)?);
         let name = &request.name;
-        let client = self.client(None);
+        let client = self.0.client(None);
         self.begin_map(&client).await?;
         let refused = |refusal| RangedError::Refused(MAP_GROUP, refusal);
         loop {
-            let looked = self
-                .change_map(&client, map::look_at_next())
-                .await
-                .map_err(refused)?;
-            if let Some(row) = self.fresh().await?.keyspaces.get(name) {
+            let looked = client.change_map(map::look_at_next()).await;
+            let (looked, map) = (looked.map_err(refused)?, self.fresh().await?);
+            if let Some(row) = map.keyspaces.get(name) {
                 let known = Keyspace {
                     creation: 0,
                     ..row.keyspace
@@ -46,32 +47,35 @@ impl Ranges {
                 if known != settings || !first.map(|(start, _)| start).eq(&starts) {
                     return Err(RangedError::Exists(name.clone()));
                 }
-                // Their groups begin as soon as this store has the row.
-                for range in row.ranges.values().map(|range| GroupId(range.number)) {
-                    while !self.0.handle.has(range) || !client.reach(range).await {
-                        if !client.pause().await {
-                            return Err(RangedError::Refused(range, Refusal::NoLeader));
-                        }
+                // Their groups begin as soon as their stores have the row.
+                let groups = row.ranges.values().map(|range| GroupId(range.number));
+                let mut leaderless: Vec<_> = groups.collect();
+                loop {
+                    self.0.learn_leaders(&map).await;
+                    leaderless.retain(|range| self.0.leader(*range).is_none());
+                    match leaderless.first() {
+                        None => return Ok(self.describe(name, row)),
+                        Some(_) if client.pause().await => {}
+                        Some(range) => return Err(RangedError::Refused(*range, Refusal::NoLeader)),
                     }
                 }
-                return Ok(self.describe(name, row));
             }
-            self.0.map().check_room(starts.len())?;
-            let (voters, learners) = self.replicas();
-            let like = Range {
-                number: self.0.unused_number().0,
-                epoch: 1,
-                voters,
-                learners,
-                ..Range::default()
-            };
+            map.check_room(starts.len())?;
+            let mut places = self.places(&client, &map).await?;
+            if places.clone().choose(1).is_empty() {
+                let text =
+                    "all members are drained; take that back with \"flotilla ranges drain --undo\"";
+                return Err(RangedError::NotReady(text.to_owned()));
+            }
             let keyspace = Keyspace {
                 // Drawn once, so no other group has it.
                 creation: looked.at.0,
                 ..settings
             };
-            let added = map::add(name, &keyspace, &starts, &like, &looked);
-            match self.change_map(&client, added).await {
+            let choose = || places.choose(keyspace.replicas as usize);
+            let numbers = (self.0.unused_number(), &looked);
+            let added = map::add((name, &keyspace), &starts, numbers, choose);
+            match client.change_map(added).await {
                 // Another one was added meanwhile, perhaps this one.
                 Ok(_) | Err(Refusal::Conflict(_)) => {}
                 Err(refusal) => return Err(refused(refusal)),
@@ -79,23 +83,23 @@ impl Ranges {
         }
     }
 
-    /// The members of the map's group, which hold all ranges.
-    fn replicas(&self) -> (Vec<u64>, Vec<u64>) {
-        let status = self.0.handle.status(MAP_GROUP).unwrap_or_default();
-        let ids = |ids: Vec<NodeId>| ids.into_iter().map(|id| id.0).collect();
-        (ids(status.voters), ids(status.learners))
-    }
-
     /// Waits until the map is there.
     async fn begin_map(&self, client: &Client) -> Result<(), RangedError> {
-        if !self.0.handle.has(MAP_GROUP) {
-            (self.0.want_map)();
+        let member = &self.0.disk.member;
+        if self.0.held(MAP_GROUP).is_none() {
+            member.want_map();
         }
-        while !self.0.handle.has(MAP_GROUP) {
+        while self.0.held(MAP_GROUP).is_none() {
             if !client.pause().await {
                 let text = "all members have to know ranged keyspaces before the first one is created; the log of the member that \
                             was asked says which are missing";
                 return Err(RangedError::NotReady(text.to_owned()));
+            }
+        }
+        while let Err(lacking) = member.check_level() {
+            if !client.pause().await {
+                let text = format!("all members have to know how ranges are placed: {lacking}");
+                return Err(RangedError::NotReady(text));
             }
         }
         Ok(())
@@ -106,10 +110,6 @@ impl Ranges {
 fn starts(request: &CreateRequest) -> Result<Vec<Bytes>, RangedError> {
     check_keyspace_name(&request.name).map_err(RangedError::Invalid)?;
     let invalid = |text: String| Err(RangedError::Invalid(text));
-    if request.replicas != 0 {
-        let text = "this version keeps each range on all members: leave out replicas";
-        return Err(RangedError::NotYet(text.to_owned()));
-    }
     let splits = &request.split_keys;
     let starts = if request.hashed {
         if !splits.is_empty() {
@@ -156,8 +156,14 @@ fn settings(request: &CreateRequest) -> Result<Keyspace, RangedError> {
         bytes @ SPLIT_BYTES_MIN.. => bytes,
         _ => return invalid(format!("split_bytes is at least {SPLIT_BYTES_MIN}")),
     };
+    let replicas = match request.replicas {
+        0 => REPLICAS,
+        replicas @ ..=REPLICAS_MAX => replicas,
+        _ => return invalid(format!("replicas is at most {REPLICAS_MAX}")),
+    };
     Ok(Keyspace {
         creation: 0,
+        replicas,
         history_seconds,
         hashed: request.hashed,
         split_bytes,

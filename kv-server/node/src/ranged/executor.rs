@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -15,9 +14,13 @@ use std::time::{Duration, Instant};
 
 use multiraft::reply;
 
-use crate::clock::now;
+use super::seam::{Runtime, Task};
+use crate::clock::{now, today};
+use flotilla_keyspace::ScanPool;
 
-type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
+/// Threads for long reads and for waits on the disk, and the jobs that wait for them.
+const WORK_THREADS: usize = 3;
+const JOBS_QUEUED_MAX: usize = 1_024;
 
 enum Event {
     Begin(Task),
@@ -26,25 +29,17 @@ enum Event {
     Stop,
 }
 
-/// Its thread begins with the first task. Cheap to clone.
-#[derive(Clone)]
-pub(super) struct Executor {
+/// Its threads begin with the first task, and the first job.
+pub(crate) struct Executor {
     events: Sender<Event>,
-    thread: Arc<Mutex<Thread>>,
+    thread: Mutex<Thread>,
+    jobs: ScanPool,
 }
 
 enum Thread {
     Waits(Receiver<Event>),
     Runs(JoinHandle<()>),
     Ended,
-}
-
-impl Default for Executor {
-    fn default() -> Self {
-        let (events, received) = channel();
-        let thread = Arc::new(Mutex::new(Thread::Waits(received)));
-        Self { events, thread }
-    }
 }
 
 struct TaskWaker {
@@ -64,6 +59,15 @@ impl Wake for TaskWaker {
 }
 
 impl Executor {
+    pub(crate) fn new() -> std::io::Result<Self> {
+        let (events, received) = channel();
+        Ok(Self {
+            events,
+            thread: Mutex::new(Thread::Waits(received)),
+            jobs: ScanPool::start_named("flotilla-range", WORK_THREADS, JOBS_QUEUED_MAX)?,
+        })
+    }
+
     /// A node that stops, or can start no thread, carries nothing on: who waits hears that.
     fn send(&self, event: Event) {
         let _ = self.events.send(event);
@@ -86,19 +90,8 @@ impl Executor {
         }
     }
 
-    /// Carries a task on until it ends, or the thread does.
-    pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.send(Event::Begin(Box::pin(task)));
-    }
-
-    /// Waits on whatever thread. False when there is nobody to wait for any more.
-    pub(super) async fn sleep(&self, time: Duration) -> bool {
-        let (sender, receiver) = reply::channel();
-        self.send(Event::Sleep(now() + time, sender));
-        receiver.await.is_ok()
-    }
-
-    pub(super) fn stop(&self) {
+    /// Ends the threads; requests that are under way have no answer then.
+    pub(crate) fn stop(&self) {
         let _ = self.events.send(Event::Stop);
         let mut thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner);
         let ended = std::mem::replace(&mut *thread, Thread::Ended);
@@ -108,6 +101,29 @@ impl Executor {
         {
             tracing::error!("the thread that serves ranges panicked");
         }
+        self.jobs.close();
+    }
+}
+
+impl Runtime for Executor {
+    fn now(&self) -> Instant {
+        now()
+    }
+
+    fn today(&self) -> Duration {
+        today()
+    }
+
+    fn spawn(&self, task: Task) {
+        self.send(Event::Begin(task));
+    }
+
+    fn wake_after(&self, time: Duration, sleeper: reply::Sender<()>) {
+        self.send(Event::Sleep(now() + time, sleeper));
+    }
+
+    fn work(&self, job: Box<dyn FnOnce() + Send>) {
+        self.jobs.try_begin(job);
     }
 }
 
@@ -171,22 +187,22 @@ mod tests {
 
     #[test]
     fn tasks_go_on_when_they_are_woken_and_in_time() {
-        let executor = Executor::default();
+        let executor = Arc::new(Executor::new().unwrap());
         let (done, heard) = channel();
         let (sender, receiver) = reply::channel();
-        let (of_first, of_second) = (done.clone(), executor.clone());
-        executor.spawn(async move {
+        let (of_first, of_second) = (done.clone(), executor.clone() as Arc<dyn Runtime>);
+        executor.spawn(Box::pin(async move {
             let answer = receiver.await;
             of_first
                 .send(answer.map(|()| 1).unwrap_or_default())
                 .unwrap();
-        });
-        executor.spawn(async move {
+        }));
+        executor.spawn(Box::pin(async move {
             assert!(of_second.sleep(Duration::from_millis(5)).await);
             sender.send(());
             assert!(of_second.sleep(Duration::ZERO).await);
             done.send(2).unwrap();
-        });
+        }));
         let mut all = [heard.recv().unwrap(), heard.recv().unwrap()];
         all.sort_unstable();
         assert_eq!(all, [1, 2]);

@@ -1,6 +1,6 @@
 //! The groups of this store as the protocol uses them.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
@@ -12,12 +12,11 @@ use multiraft::{HostError, HostHandle, reply};
 use raft_log::{GroupId, Term};
 
 use super::Inner;
-use crate::clock::now;
+use super::seam::Runtime;
 use flotilla_keyspace::mvcc::range::{
     MAP_GROUP, RangeStore, RangeView, encode, encode_reservation,
 };
 use flotilla_keyspace::mvcc::{CommandOutput, CommandResult, KvStateMachine};
-use flotilla_keyspace::{Error, ScanPool};
 
 /// Between two looks at values that have no decision yet: the first pause, which doubles, and the longest.
 const PAUSE: Duration = Duration::from_millis(1);
@@ -56,9 +55,22 @@ impl Place {
     }
 
     fn propose(&self, payload: bytes::Bytes, settled: Settled) {
-        let reply = Box::new(move |output| settled(fate(output)));
+        let (handle, group) = (self.handle.clone(), self.group);
+        let reply = Box::new(move |output| {
+            settled(match output {
+                // The next leader has room.
+                Err(HostError::Busy) if is_handing_over(&handle, group) => Fate::Nothing,
+                output => fate(output),
+            });
+        });
         self.handle.propose_here(self.group, payload, reply);
     }
+}
+
+fn is_handing_over(handle: &HostHandle<KvStateMachine>, group: GroupId) -> bool {
+    let status = handle.status(group).unwrap_or_default();
+    let stays = status.leader == Some(status.node) && status.voters.contains(&status.node);
+    status.transferring.is_some() || !stays
 }
 
 fn fate(output: Result<CommandOutput, HostError>) -> Fate {
@@ -78,6 +90,8 @@ pub(super) struct Draws {
     pub(super) numbers: Arc<Numbers>,
     /// That of this store, once it holds the map.
     pub(super) oracle: Arc<OnceLock<Arc<Oracle<MapPlace>>>>,
+    /// How many keyspaces were dropped before the newest timestamp that came from another store.
+    pub(super) drops: Arc<AtomicU64>,
 }
 
 impl Draws {
@@ -94,7 +108,9 @@ impl Draws {
 pub(super) struct RangePlace {
     pub(super) place: Place,
     pub(super) draws: Draws,
-    pub(super) scans: Arc<ScanPool>,
+    pub(super) runtime: Arc<dyn Runtime>,
+    /// Reads and parts that it has served.
+    pub(super) requests: AtomicU64,
     /// All ranges of this store.
     pub(super) ranges: Weak<Inner>,
 }
@@ -149,10 +165,8 @@ impl Ground for RangePlace {
 
     async fn pause(&self, looks: u32) -> bool {
         let pause = PAUSE.saturating_mul(1 << looks.min(5)).min(PAUSE_MAX);
-        match self.ranges.upgrade() {
-            Some(ranges) => ranges.executor.sleep(pause).await,
-            None => false,
-        }
+        // A replica that has left settles nothing any more.
+        self.place.handle.has(self.place.group) && self.runtime.sleep(pause).await
     }
 
     fn propose(&self, term: Term, command: Command, settled: Settled) {
@@ -160,7 +174,7 @@ impl Ground for RangePlace {
     }
 
     async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
-        self.scans.run(move || Ok::<_, Error>(work())).await.ok()
+        self.runtime.run(work).await
     }
 }
 
@@ -171,6 +185,7 @@ pub(super) struct MapPlace {
     pub(super) newest: Box<dyn Fn() -> Timestamp + Send + Sync>,
     /// Whether all ranges of this store have applied their logs, if it decides alone.
     pub(super) has_caught_up: AtomicBool,
+    pub(super) runtime: Arc<dyn Runtime>,
     /// The time of day when this process began to count.
     pub(super) began: (Duration, Instant),
 }
@@ -205,7 +220,7 @@ impl Source for MapPlace {
         // After a lost majority the map may be older than the ranges: what is in them counts, applied or not.
         for group in self.place.handle.groups() {
             // One that has begun since, under the lost voters, must not hold up the others.
-            if self.place.handle.status(group)?.voters != status.voters {
+            if (self.place.handle.status(group)).is_none_or(|one| one.voters != status.voters) {
                 continue;
             }
             let (sender, receiver) = reply::channel();
@@ -230,7 +245,7 @@ impl Source for MapPlace {
 
     fn now_ms(&self) -> u64 {
         let (date, at) = self.began;
-        let now = date + now().saturating_duration_since(at);
+        let now = date + self.runtime.since(at);
         u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
     }
 }

@@ -11,7 +11,6 @@ use tracing::warn;
 use super::Ranges;
 use super::ground::RangePlace;
 use super::split::KEY_BYTES_MAX;
-use crate::clock::now;
 use flotilla_keyspace::ranged::{RangedError, RangedKeyspaces as _};
 use flotilla_proto::range::Keyspace;
 
@@ -39,7 +38,9 @@ struct Seen {
 impl Growth {
     /// Looks at each range, and splits one after the other. After a split that fails the others wait for the next look.
     pub(super) async fn look(&mut self, ranges: &Ranges) {
-        for (name, row) in &ranges.0.map().keyspaces {
+        let map = ranges.0.map();
+        self.0.retain(|group, _| map.of(*group).is_some());
+        for (name, row) in &map.keyspaces {
             for group in row.ranges.values().map(|range| GroupId(range.number)) {
                 let Some(leader) = ranges.0.led(group) else {
                     self.0.remove(&group);
@@ -91,7 +92,8 @@ impl Seen {
     fn busy_around(&mut self, leader: &Leader<RangePlace>, per_second: u32) -> Option<Bytes> {
         let load = leader.take_load();
         let before = std::mem::replace(&mut self.asked_around, load.middle());
-        let time = now().saturating_duration_since(self.at.replace(now())?);
+        let runtime = &leader.ground().runtime;
+        let time = runtime.since(self.at.replace(runtime.now())?);
         let is_busy = load.weight() > u64::from(per_second) * time.as_secs();
         before.filter(|key| is_busy && load.is_divided_by(key))
     }

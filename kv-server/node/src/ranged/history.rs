@@ -8,13 +8,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use multiraft::ranged::{Timestamp, View as _};
+use multiraft::ranged::{Leader, Timestamp, View as _};
 
+use super::ground::RangePlace;
 use super::growth::Growth;
-use super::{Inner, Member, Ranges};
-use crate::clock::now;
+use super::{Inner, Ranges};
 
-const NOTE_EVERY: Duration = Duration::from_secs(10);
 /// The floor moves in steps, so that a range that is written all the time has few entries about it.
 const STEP_NOTES: usize = 6;
 
@@ -29,7 +28,7 @@ pub(super) fn begin(ranges: &Arc<Inner>) {
         && !ranges.is_trimming.swap(true, Ordering::AcqRel)
     {
         let for_task = Arc::clone(ranges);
-        ranges.executor.spawn(async move { run(&for_task).await });
+        (ranges.runtime).spawn(Box::pin(async move { run(&for_task).await }));
     }
 }
 
@@ -37,33 +36,33 @@ async fn run(ranges: &Arc<Inner>) {
     let mut notes = VecDeque::new();
     let mut round = 0;
     let mut growth = Growth::default();
-    while ranges.executor.sleep(NOTE_EVERY).await {
+    while ranges.runtime.sleep(ranges.timing.note_every).await {
         round += 1;
         if let Some(drawn) = ranges.draws.draw().await {
-            notes.push_back((now(), drawn));
+            notes.push_back((ranges.runtime.now(), drawn));
         }
         let left_since = notes.iter().rev().nth(1).map(|(_, drawn)| *drawn);
         growth.look(&Ranges(Arc::clone(ranges))).await;
         let mut is_over = !ranges.is_used.swap(false, Ordering::Relaxed);
         let mut longest = Duration::ZERO;
-        for member in ranges.members() {
-            let Some((history, newest, floor)) = past_of(ranges, &member) else {
+        for leader in ranges.all_held() {
+            let Some((history, newest, floor)) = past_of(ranges, &leader) else {
                 continue;
             };
             is_over = false;
             longest = longest.max(history);
             if let Some(before) = left_since {
-                let leader = Arc::clone(&member.leader);
-                (ranges.executor).spawn(async move { leader.tidy(before).await });
+                let leader = Arc::clone(&leader);
+                (ranges.runtime).spawn(Box::pin(async move { leader.tidy(before).await }));
             }
-            let Some(old) = older_than(&notes, history) else {
+            let Some(old) = older_than(&notes, ranges.runtime.now(), history) else {
                 continue;
             };
             if old > floor && (old >= newest || round % STEP_NOTES == 0) {
-                member.leader.trim(old, old).await;
+                leader.trim(old, old).await;
             }
         }
-        let is_needed = |(at, _): &(Instant, _)| now().saturating_duration_since(*at) < longest;
+        let is_needed = |(at, _): &(Instant, _)| ranges.runtime.since(*at) < longest;
         while notes.len() > 1 && !is_needed(&notes[1]) {
             notes.pop_front();
         }
@@ -75,9 +74,12 @@ async fn run(ranges: &Arc<Inner>) {
 }
 
 /// How long a range that is led here keeps its past, the end of that, and its beginning. None when there is nothing to give up.
-fn past_of(ranges: &Inner, member: &Member) -> Option<(Duration, Timestamp, Timestamp)> {
-    let place = &member.leader.ground().place;
-    member.leader.rest();
+fn past_of(
+    ranges: &Inner,
+    leader: &Leader<RangePlace>,
+) -> Option<(Duration, Timestamp, Timestamp)> {
+    let place = &leader.ground().place;
+    leader.rest();
     if !place.leads() {
         return None;
     }
@@ -87,12 +89,15 @@ fn past_of(ranges: &Inner, member: &Member) -> Option<(Duration, Timestamp, Time
         return None;
     }
     let seconds = ranges.history_of(place.group);
-    Some((Duration::from_secs(seconds.into()), newest, floor))
+    Some((ranges.timing.history_second * seconds, newest, floor))
 }
 
 /// The newest note of at least an age.
-fn older_than(notes: &VecDeque<(Instant, Timestamp)>, age: Duration) -> Option<Timestamp> {
-    let now = now();
+fn older_than(
+    notes: &VecDeque<(Instant, Timestamp)>,
+    now: Instant,
+    age: Duration,
+) -> Option<Timestamp> {
     let is_old = |(at, _): &&(Instant, _)| now.saturating_duration_since(*at) >= age;
     let old = notes.iter().rev().find(is_old);
     old.map(|(_, drawn)| *drawn)

@@ -5,8 +5,10 @@
 //! | `k/NAME` | the keyspace, as an encoded `flotilla.range.Keyspace` |
 //! | `r/NAME/FIRST KEY` | a range of it, as an encoded `flotilla.range.Range`; names have no slash |
 //! | `next` | the number of the next range, big-endian |
+//! | `d/MEMBER` | empty: the member, as 8 bytes big-endian, is drained |
+//! | `gone` | how many keyspaces were dropped, big-endian |
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -15,11 +17,11 @@ use multiraft::ranged::{
     View as _,
 };
 use prost::Message;
-use raft_log::GroupId;
+use raft_log::{GroupId, NodeId};
 
 use flotilla_keyspace::mvcc::range::{FIRST_RANGE, RangeStore};
 use flotilla_keyspace::ranged::RangedError;
-use flotilla_proto::range::{Keyspace, Range};
+use flotilla_proto::range::{Keyspace, Move, Range, Replica};
 
 /// Ranges of all keyspaces together: `PEERS` has a line for each.
 const RANGES_MAX: usize = 4_096;
@@ -43,6 +45,34 @@ impl Row {
     pub(super) fn creation(&self, range: GroupId) -> u64 {
         self.keyspace.creation.wrapping_add(range.0)
     }
+
+    /// The creation of the log that a member is to have of a range; none if it is to have none.
+    pub(super) fn creation_on(&self, range: GroupId, member: NodeId) -> Option<u64> {
+        let number = match self.keyspace.replicas {
+            0 => 0,
+            _ => replica(self.range(range)?.1, member)?.number,
+        };
+        Some(if number == 0 {
+            self.creation(range)
+        } else {
+            number
+        })
+    }
+}
+
+/// The replica of a range on a member.
+pub(super) fn replica(range: &Range, member: NodeId) -> Option<Replica> {
+    let mut replicas = range.replicas.iter().copied();
+    replicas.find(|replica| replica.member == member.0)
+}
+
+/// Those on the first members of a group.
+pub(super) fn first_replicas(members: &[NodeId]) -> Vec<Replica> {
+    let on = |member: &NodeId| Replica {
+        member: member.0,
+        ..Replica::default()
+    };
+    members.iter().map(on).collect()
 }
 
 /// All of them, by name, and the names by ranges.
@@ -50,10 +80,18 @@ impl Row {
 pub(super) struct Map {
     pub(super) keyspaces: BTreeMap<String, Row>,
     names: BTreeMap<GroupId, String>,
+    creations: BTreeMap<u64, String>,
+    /// Ranges with a move under way.
+    pub(super) moving: Vec<GroupId>,
+    pub(super) drained: BTreeSet<NodeId>,
+    /// How many keyspaces were dropped.
+    pub(super) drops: u64,
 }
 
 const KEYSPACES: &str = "k/";
 const RANGES: &str = "r/";
+const DRAINED: &str = "d/";
+const DROPS: Bytes = Bytes::from_static(b"gone");
 const NEXT: Bytes = Bytes::from_static(b"next");
 
 fn keyspace_key(name: &str) -> Bytes {
@@ -77,18 +115,59 @@ impl Map {
             result.is_ok()
         })?;
         result?;
-        for (name, row) in &mut map.keyspaces {
+        Ok(map.indexed())
+    }
+
+    fn indexed(mut self) -> Self {
+        for (name, row) in &mut self.keyspaces {
+            self.creations.insert(row.keyspace.creation, name.clone());
             let numbers = row.ranges.iter();
             let numbers = numbers.map(|(start, range)| (start.clone(), GroupId(range.number)));
             row.layout = Arc::new(numbers.clone().collect());
-            (map.names).extend(numbers.map(|(_, number)| (number, name.clone())));
+            (self.names).extend(numbers.map(|(_, number)| (number, name.clone())));
         }
-        Ok(map)
+        self
+    }
+
+    /// One keyspace of so many replicas.
+    #[cfg(test)]
+    pub(super) fn of_ranges(replicas: u32, ranges: &[Range], drained: &BTreeSet<NodeId>) -> Self {
+        let mut map = Self {
+            drained: drained.clone(),
+            ..Self::default()
+        };
+        let keyspace = Keyspace {
+            replicas,
+            ..Keyspace::default()
+        };
+        let rows = ranges.iter().map(|range| {
+            let key = range_key("k", &range.number.to_be_bytes());
+            (key, range.encode_to_vec())
+        });
+        for (key, value) in
+            std::iter::once((keyspace_key("k"), keyspace.encode_to_vec())).chain(rows)
+        {
+            map.add(&key, value.into()).unwrap();
+        }
+        map.indexed()
+    }
+
+    /// The ranges that lie on some members only, each with the number of replicas that it is to have.
+    pub(super) fn placed(&self) -> impl Iterator<Item = (usize, &Range)> {
+        let rows = self.keyspaces.values();
+        let placed = rows.filter(|row| row.keyspace.replicas != 0);
+        placed
+            .flat_map(|row| (row.ranges.values()).map(|one| (row.keyspace.replicas as usize, one)))
     }
 
     /// The keyspace that a range belongs to.
     pub(super) fn of(&self, range: GroupId) -> Option<&Row> {
         self.keyspaces.get(self.names.get(&range)?)
+    }
+
+    /// The keyspace of a creation.
+    pub(super) fn created(&self, creation: u64) -> Option<&Row> {
+        self.keyspaces.get(self.creations.get(&creation)?)
     }
 
     fn add(&mut self, key: &Bytes, value: Bytes) -> Result<(), StateError> {
@@ -116,7 +195,13 @@ impl Map {
             let range = Range::decode(value).map_err(|_| wrong())?;
             let start = Bytes::copy_from_slice(&rest[end + 1..]);
             row.starts.insert(GroupId(range.number), start.clone());
+            (self.moving).extend(range.r#move.map(|_| GroupId(range.number)));
             row.ranges.insert(start, range);
+        } else if let Some(member) = key.strip_prefix(DRAINED.as_bytes()) {
+            let member = member.try_into().map_err(|_| wrong())?;
+            self.drained.insert(NodeId(u64::from_be_bytes(member)));
+        } else if *key == DROPS {
+            self.drops = u64::from_be_bytes(value[..].try_into().map_err(|_| wrong())?);
         }
         Ok(())
     }
@@ -133,7 +218,7 @@ impl Map {
     /// Enters the open split of a range, unless it is entered by then, or this map is older than the row of the range.
     pub(super) fn split(&self, left: GroupId, split: &Split) -> Option<Vec<Operation>> {
         let name = self.names.get(&left)?;
-        let (start, whole) = self.of(left)?.range(left)?;
+        let (_, whole) = self.of(left)?.range(left)?;
         let epoch = whole.epoch + 1;
         let right = Range {
             number: split.range.0,
@@ -142,21 +227,77 @@ impl Map {
             voters: split.voters.iter().map(|id| id.0).collect(),
             learners: split.learners.iter().map(|id| id.0).collect(),
             parent: left.0,
+            replicas: match whole.replicas.is_empty() {
+                true => Vec::new(),
+                false => first_replicas(&split.voters),
+            },
+            r#move: None,
         };
-        let left = Range {
+        let half = Range {
             end: split.key.clone(),
             epoch,
             ..whole.clone()
         };
-        let (left_key, right_key) = (range_key(name, start), range_key(name, &split.key));
-        let known = Expected::Value(whole.encode_to_vec().into());
-        Some(vec![
-            Operation::Check(Keys::One(left_key.clone()), known),
-            Operation::Check(Keys::One(right_key.clone()), Expected::Present(false)),
-            Operation::Put(left_key, left.encode_to_vec().into()),
-            Operation::Put(right_key, right.encode_to_vec().into()),
-        ])
+        let (mut operations, key) = (self.replace(left, &half)?, range_key(name, &split.key));
+        operations.extend([
+            Operation::Check(Keys::One(key.clone()), Expected::Present(false)),
+            Operation::Put(key, right.encode_to_vec().into()),
+        ]);
+        Some(operations)
     }
+
+    /// Replaces the row of a range, unless it has changed since this map.
+    pub(super) fn replace(&self, group: GroupId, new: &Range) -> Option<Vec<Operation>> {
+        let (start, known) = self.of(group)?.range(group)?;
+        let key = range_key(self.names.get(&group)?, start);
+        let put = Operation::Put(key.clone(), new.encode_to_vec().into());
+        Some(vec![unchanged(key, known), put])
+    }
+
+    /// Begins a move, or calls it off, in the same way.
+    pub(super) fn set_move(&self, group: GroupId, wish: Move) -> Option<Vec<Operation>> {
+        let mut range = self.of(group)?.range(group)?.1.clone();
+        range.r#move = Some(wish);
+        self.replace(group, &range)
+    }
+
+    /// Removes a keyspace, unless it has changed since this map. A range that is added changes the row of its parent.
+    pub(super) fn drop_keyspace(&self, name: &str) -> Option<Vec<Operation>> {
+        let row = self.keyspaces.get(name)?;
+        let count = |count: u64| Bytes::copy_from_slice(&count.to_be_bytes());
+        let counted = match self.drops {
+            0 => Expected::Present(false),
+            drops => Expected::Value(count(drops)),
+        };
+        let mut operations = vec![
+            Operation::Check(Keys::One(DROPS), counted),
+            Operation::Put(DROPS, count(self.drops + 1)),
+            Operation::Delete(keyspace_key(name)),
+        ];
+        for (start, range) in &row.ranges {
+            let key = range_key(name, start);
+            operations.extend([unchanged(key.clone(), range), Operation::Delete(key)]);
+        }
+        Some(operations)
+    }
+}
+
+fn unchanged(key: Bytes, known: &Range) -> Operation {
+    Operation::Check(
+        Keys::One(key),
+        Expected::Value(known.encode_to_vec().into()),
+    )
+}
+
+/// Notes whether a member is drained.
+pub(super) fn drain(member: NodeId, is_drained: bool) -> Vec<Operation> {
+    let key = [DRAINED.as_bytes(), &member.0.to_be_bytes()]
+        .concat()
+        .into();
+    vec![match is_drained {
+        true => Operation::Put(key, Bytes::new()),
+        false => Operation::Delete(key),
+    }]
 }
 
 /// The read that comes before numbers of ranges are taken.
@@ -183,16 +324,15 @@ pub(super) fn take_numbers(count: usize, least: GroupId, looked: &Done) -> (u64,
     (number, vec![unchanged, Operation::Put(NEXT, after)])
 }
 
-/// Adds a keyspace whose ranges begin at some keys, unless another one was added since `looked`. All ranges begin on the replicas of `like`,
-/// and none has a lower number.
+/// Adds a keyspace whose ranges begin at some keys, unless another one was added since `looked`. No range has a number below `least`, and
+/// `choose` names the members of each.
 pub(super) fn add(
-    name: &str,
-    keyspace: &Keyspace,
+    (name, keyspace): (&str, &Keyspace),
     starts: &[Bytes],
-    like: &Range,
-    looked: &Done,
+    (least, looked): (GroupId, &Done),
+    mut choose: impl FnMut() -> Vec<NodeId>,
 ) -> Vec<Operation> {
-    let (number, mut operations) = take_numbers(starts.len(), GroupId(like.number), looked);
+    let (number, mut operations) = take_numbers(starts.len(), least, looked);
     let row = keyspace_key(name);
     operations.extend([
         Operation::Check(Keys::One(row.clone()), Expected::Present(false)),
@@ -201,10 +341,14 @@ pub(super) fn add(
     let ends = starts.iter().skip(1).cloned().chain([Bytes::new()]);
     let ranges = (number..).zip(starts.iter().zip(ends));
     operations.extend(ranges.map(|(number, (start, end))| {
+        let members = choose();
         let range = Range {
             number,
             end,
-            ..like.clone()
+            epoch: 1,
+            voters: members.iter().map(|id| id.0).collect(),
+            replicas: first_replicas(&members),
+            ..Range::default()
         };
         Operation::Put(range_key(name, start), range.encode_to_vec().into())
     }));

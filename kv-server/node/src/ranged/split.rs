@@ -1,7 +1,7 @@
 //! Carries a split from the request to its end. `docs/DURABILITY.md` says what a crash after each step leaves.
 //!
 //! 1. The leader takes a number from the map, and proposes the split. It is *open* from then on: the range keeps its log and makes no snapshot.
-//! 2. Each member applies it, and begins the right half (`begin.rs`). The leader of the left half stands for its lead at once.
+//! 2. Each member applies it, and begins the right half (`holding.rs`). The leader of the left half stands for its lead at once.
 //! 3. Once the right half has committed an entry, a majority has its state. The leader of the left half enters it in the map.
 //! 4. It ends the split by another entry.
 //!
@@ -13,15 +13,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use multiraft::ranged::{Fate, Full, Leader, Refusal, Split, Surroundings as _, View as _};
-use multiraft::reply;
 use raft_log::{GroupId, Index};
+use raft_node::core::Membership;
 use tracing::info;
 
 use super::client::pause_after;
 use super::ground::RangePlace;
-use super::{Inner, Ranges, map};
-use crate::clock::now;
-use crate::config::DATA_GROUP;
+use super::{Inner, Ranges, holding, map, sweeping};
 use flotilla_keyspace::mvcc::range::{AFTER_SPLIT, MAP_GROUP, RangeStore};
 use flotilla_keyspace::ranged::RangedError;
 use flotilla_proto::peer::range_answer::Kind;
@@ -43,14 +41,9 @@ impl Inner {
 }
 
 impl Ranges {
-    /// Whether a group has an open split. Its members stay meanwhile, since the right half needs their votes.
-    pub(crate) fn is_splitting(&self, group: GroupId) -> bool {
-        self.0.splitting().contains(&group)
-    }
-
     /// Returns the range that begins at a key, once the map has one.
     pub(super) async fn split_at(&self, name: &str, key: Bytes) -> Result<GroupId, RangedError> {
-        let client = self.client(None);
+        let client = self.0.client(None);
         loop {
             let map = self.map_with(name).await?;
             let row = &map.keyspaces[name];
@@ -84,7 +77,12 @@ impl Ranges {
     pub(super) async fn divide(&self, leader: &Leader<RangePlace>, key: Bytes) -> Kind {
         let group = leader.ground().place.group;
         let may_split = (self.0.view(group)).is_some_and(|view| view.standing().may_split(&key));
-        if !may_split || group == MAP_GROUP {
+        let turn = self.0.reshaping.turn(group);
+        if !may_split
+            || group == MAP_GROUP
+            || turn.is_none()
+            || self.0.map().moving.contains(&group)
+        {
             return Kind::Nothing;
         }
         if self.are_voters_near(group).await != Some(true) {
@@ -96,11 +94,11 @@ impl Ranges {
             Err(_) => return Kind::Nothing,
         };
         // Clients of the right half will wait for a flush: this one leaves little to it. An error stops the member at its next write.
-        let engine = &self.0.engine;
+        let engine = &self.0.disk.engine;
         let applied = self.0.handle.status(group).unwrap_or_default().applied;
         let _ = engine.request_persist();
         for _ in (0..FLUSH_LOOKS_MAX).take_while(|_| engine.durable_index(group) < applied) {
-            self.0.executor.sleep(Duration::from_millis(1)).await;
+            self.0.runtime.sleep(Duration::from_millis(1)).await;
         }
         if engine.out_of_space() {
             return Kind::FullDisk;
@@ -108,13 +106,23 @@ impl Ranges {
         if self.are_voters_near(group).await != Some(true) {
             return Kind::Lags;
         }
-        let status = self.0.handle.status(group).unwrap_or_default();
-        // The right half would wait for the vote of a member that is leaving.
-        let of_cluster = self.0.handle.status(DATA_GROUP).unwrap_or_default().voters;
-        if !status.voters.iter().all(|voter| of_cluster.contains(voter)) {
+        let settled = self
+            .0
+            .asked(|handle, reply| handle.settled_members(group, reply));
+        let Some((
+            _,
+            Membership {
+                voters, learners, ..
+            },
+        )) = settled.await
+        else {
+            return Kind::Nothing;
+        };
+        // The right half would wait for the vote of a member that is leaving. A learner of a placed range belongs to a move.
+        let is_moving = self.0.is_placed(group) && !learners.is_empty();
+        if is_moving || !voters.iter().all(|voter| self.is_member(*voter)) {
             return Kind::Nothing;
         }
-        let (voters, learners) = (status.voters, status.learners);
         match leader
             .split(Split {
                 key,
@@ -133,13 +141,10 @@ impl Ranges {
     /// Whether the other voters of a range that is led here can get the split from its log.
     async fn are_voters_near(&self, group: GroupId) -> Option<bool> {
         let status = self.0.handle.status(group)?;
-        let (sender, matched) = reply::channel();
-        self.0
-            .handle
-            .matched(group, Box::new(|matched| sender.send(matched)));
-        let matched = matched.await.ok()?.ok()?;
+        let matched = self.0.asked(|handle, reply| handle.matched(group, reply));
+        let matched = matched.await?;
         let near = Index(status.commit.0.saturating_sub(LAG_MAX));
-        let near = near.max(self.0.log.group(group)?.base.index);
+        let near = near.max(self.0.disk.log.group(group)?.base.index);
         let mut voters = matched
             .iter()
             .filter(|(id, _)| *id != status.node && status.voters.contains(id));
@@ -147,10 +152,10 @@ impl Ranges {
     }
 
     async fn take_number(&self) -> Result<GroupId, Refusal> {
-        let client = self.client(None);
-        let looked = self.change_map(&client, map::look_at_next()).await?;
+        let client = self.0.client(None);
+        let looked = client.change_map(map::look_at_next()).await?;
         let (number, operations) = map::take_numbers(1, self.0.unused_number(), &looked);
-        match self.change_map(&client, operations).await?.is_committed {
+        match client.change_map(operations).await?.is_committed {
             true => Ok(GroupId(number)),
             false => Err(Refusal::NoLeader),
         }
@@ -164,11 +169,11 @@ impl Ranges {
                 return;
             };
             if ranges.splitting().insert(left) {
-                ranges
-                    .executor
-                    .spawn(Self(Arc::clone(&ranges)).finish(left));
+                let task = Self(Arc::clone(&ranges)).finish(left);
+                ranges.runtime.spawn(Box::pin(task));
             }
-            (ranges.map_changed)();
+            holding::wish(&ranges);
+            sweeping::wish(&ranges);
         };
         store.on_change(Box::new(changed.clone()));
         if store
@@ -180,17 +185,17 @@ impl Ranges {
     }
 
     async fn finish(self, left: GroupId) {
-        let (mut right, mut began) = (None, now());
+        let (mut right, mut began) = (None, self.0.runtime.now());
         while let Some(split) = self.open_split(left) {
             if right.replace(split.range) != Some(split.range) {
-                began = now();
+                began = self.0.runtime.now();
             }
             if let Some(leader) = self.0.led(left) {
                 self.advance(&leader, &split).await;
             }
             // Clients wait for this task, so it looks more often than they do.
-            let pause = pause_after(now().saturating_duration_since(began) / 8);
-            if !self.0.executor.sleep(pause).await {
+            let pause = pause_after(self.0.runtime.since(began) / 8);
+            if !self.0.runtime.sleep(pause).await {
                 return;
             }
         }
@@ -219,8 +224,7 @@ impl Ranges {
             return self.0.handle.hasten_election(right);
         }
         if let Some(operations) = map.split(left, split)
-            && let Ok(done) = self.change_map(&self.client(None), operations).await
-            && done.is_committed
+            && self.0.put_rows(operations).await.is_some()
         {
             info!(%left, %right, "a range is split");
         }

@@ -6,17 +6,24 @@ use multiraft::ranged::{
     Share, Span, Taken, Timestamp, Told, Wish,
 };
 use prost::Message;
+use raft_log::GroupId;
 
 use flotilla_keyspace::mvcc::range::wire;
 use flotilla_proto::peer::range_answer::Kind;
 use flotilla_proto::peer::range_part::Share as SentShare;
 use flotilla_proto::peer::range_question::{Kind as Asked, Wish as SentWish};
 use flotilla_proto::peer::{
-    RangeAnswer, RangeCall, RangePart, RangeQuestion, RangeRead, range_call::Op,
+    RangeAnswer, RangeCall, RangePart, RangeQuestion, RangeRead, ReplicaReport, range_call::Op,
 };
 
 pub(super) fn call(op: Op) -> Bytes {
-    RangeCall { op: Some(op) }.encode_to_vec().into()
+    call_about(GroupId(0), op)
+}
+
+/// For a call by way of the map's group.
+pub(super) fn call_about(range: GroupId, op: Op) -> Bytes {
+    let (op, range) = (Some(op), range.0);
+    RangeCall { op, range }.encode_to_vec().into()
 }
 
 pub(super) fn read(at: Timestamp, operations: &[Operation]) -> Op {
@@ -157,7 +164,7 @@ fn answer(kind: Kind, at: Timestamp, outcomes: Vec<Outcome>) -> RangeAnswer {
         kind: kind.into(),
         timestamp: at.0,
         results: outcomes.into_iter().map(wire::result).collect(),
-        end: Bytes::new(),
+        ..RangeAnswer::default()
     }
 }
 
@@ -172,10 +179,16 @@ fn of_limit(limit: Limit) -> Kind {
     }
 }
 
-pub(super) fn drawn(first: Option<Timestamp>) -> RangeAnswer {
-    match first {
-        Some(first) => answer(Kind::Yes, first, Vec::new()),
-        None => plain(Kind::Nothing),
+pub(super) fn drawn(first: Timestamp, drops: u64) -> RangeAnswer {
+    let drawn = answer(Kind::Yes, first, Vec::new());
+    RangeAnswer { drops, ..drawn }
+}
+
+pub(super) fn reported(replicas: Vec<ReplicaReport>) -> RangeAnswer {
+    let reported = plain(Kind::Yes);
+    RangeAnswer {
+        replicas,
+        ..reported
     }
 }
 
@@ -242,6 +255,8 @@ pub(super) struct Heard {
     pub(super) at: Timestamp,
     outcomes: Vec<Outcome>,
     end: Bytes,
+    pub(super) replicas: Vec<ReplicaReport>,
+    pub(super) drops: u64,
 }
 
 pub(super) fn hear(sent: Bytes) -> Option<Heard> {
@@ -253,6 +268,8 @@ pub(super) fn hear(sent: Bytes) -> Option<Heard> {
         at: Timestamp(answer.timestamp),
         outcomes: outcomes?,
         end: answer.end,
+        replicas: answer.replicas,
+        drops: answer.drops,
     })
 }
 
@@ -287,7 +304,7 @@ pub(super) fn to_taken(heard: Heard) -> Taken {
         Kind::Already => return Taken::Already(at),
         Kind::Failed => return Taken::Failed(at),
         Kind::BelowFloor => return Taken::BelowFloor,
-        Kind::Nothing | Kind::No | Kind::Open | Kind::Settled | Kind::Lags => {
+        Kind::Nothing | Kind::No | Kind::Open | Kind::Settled | Kind::Lags | Kind::Elsewhere => {
             return Taken::Nothing;
         }
         Kind::Unfit => No::Unfit(outcomes),

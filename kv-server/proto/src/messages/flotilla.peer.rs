@@ -116,7 +116,10 @@ pub struct LevelAnswer {
 /// Asked of the leader of a range. May be done twice. No field has the number of one of the other calls.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RangeCall {
-    #[prost(oneof = "range_call::Op", tags = "21, 22, 23, 24, 25, 26, 27")]
+    /// Of a member that does not hold the range, and so asks by way of the map's group.
+    #[prost(uint64, tag = "29")]
+    pub range: u64,
+    #[prost(oneof = "range_call::Op", tags = "21, 22, 23, 24, 25, 26, 27, 28")]
     pub op: ::core::option::Option<range_call::Op>,
 }
 /// Nested message and enum types in `RangeCall`.
@@ -140,7 +143,27 @@ pub mod range_call {
         /// Hand its lead over to this member.
         #[prost(uint64, tag = "27")]
         Lead(u64),
+        /// Tell of this range as the asked member holds it; 0 for all that it leads.
+        #[prost(uint64, tag = "28")]
+        Report(u64),
     }
+}
+/// A range as one member holds it.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplicaReport {
+    #[prost(uint64, tag = "1")]
+    pub range: u64,
+    /// Of its log.
+    #[prost(uint64, tag = "2")]
+    pub creation: u64,
+    #[prost(bool, tag = "3")]
+    pub leads: bool,
+    /// It has a state, and may vote.
+    #[prost(bool, tag = "4")]
+    pub ready: bool,
+    /// Requests that it has served since the member started.
+    #[prost(uint64, tag = "5")]
+    pub requests: u64,
 }
 /// Reads and checks as of just before a timestamp.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -340,6 +363,11 @@ pub struct RangeAnswer {
     pub results: ::prost::alloc::vec::Vec<super::v1::Result>,
     #[prost(bytes = "bytes", tag = "4")]
     pub end: ::prost::bytes::Bytes,
+    #[prost(message, repeated, tag = "5")]
+    pub replicas: ::prost::alloc::vec::Vec<ReplicaReport>,
+    /// With timestamps: how many keyspaces were dropped before they were drawn.
+    #[prost(uint64, tag = "6")]
+    pub drops: u64,
 }
 /// Nested message and enum types in `RangeAnswer`.
 pub mod range_answer {
@@ -384,6 +412,8 @@ pub mod range_answer {
         Settled = 16,
         /// A voter lacks too much of the log.
         Lags = 17,
+        /// To a call by way of the map's group: another member leads the range.
+        Elsewhere = 18,
     }
     impl Kind {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -410,6 +440,7 @@ pub mod range_answer {
                 Self::Open => "OPEN",
                 Self::Settled => "SETTLED",
                 Self::Lags => "LAGS",
+                Self::Elsewhere => "ELSEWHERE",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -433,6 +464,7 @@ pub mod range_answer {
                 "OPEN" => Some(Self::Open),
                 "SETTLED" => Some(Self::Settled),
                 "LAGS" => Some(Self::Lags),
+                "ELSEWHERE" => Some(Self::Elsewhere),
                 _ => None,
             }
         }

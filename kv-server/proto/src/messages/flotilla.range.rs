@@ -181,9 +181,12 @@ pub struct Keyspace {
     pub split_bytes: u64,
     #[prost(uint32, tag = "5")]
     pub split_requests: u32,
+    /// How many members hold each range; 0 is all of them.
+    #[prost(uint32, tag = "6")]
+    pub replicas: u32,
 }
 /// A range, as the map has it below its keyspace and first key.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Range {
     /// Its group.
     #[prost(uint64, tag = "1")]
@@ -202,4 +205,35 @@ pub struct Range {
     /// The range from which it was split; 0 for one with which the keyspace began.
     #[prost(uint64, tag = "6")]
     pub parent: u64,
+    /// The stores that have to hold it. The members of its group are always among them.
+    #[prost(message, repeated, tag = "7")]
+    pub replicas: ::prost::alloc::vec::Vec<Replica>,
+    /// The change of them that is under way.
+    #[prost(message, optional, tag = "8")]
+    pub r#move: ::core::option::Option<Move>,
+}
+/// A range on one store. The first members of a group have nothing but `member`.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Replica {
+    #[prost(uint64, tag = "1")]
+    pub member: u64,
+    /// A timestamp that no other replica has: the creation and the incarnation of its log, and the home of its rows.
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
+    /// The term, and its leader, in which it was entered. Its log begins with a vote for that leader.
+    #[prost(uint64, tag = "3")]
+    pub term: u64,
+    #[prost(uint64, tag = "4")]
+    pub leader: u64,
+}
+/// One member takes the place of another. Either may be 0, for one replica more or less.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Move {
+    #[prost(uint64, tag = "1")]
+    pub from: u64,
+    #[prost(uint64, tag = "2")]
+    pub to: u64,
+    /// The range keeps its members, unless they have changed already.
+    #[prost(bool, tag = "3")]
+    pub called_off: bool,
 }

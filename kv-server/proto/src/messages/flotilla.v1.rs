@@ -235,6 +235,7 @@ pub struct CreateRequest {
     /// Of an ordered one: where its further ranges begin, ascending.
     #[prost(bytes = "bytes", repeated, tag = "4")]
     pub split_keys: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// How many members hold each range, as far as there are so many; 0 is three.
     #[prost(uint32, tag = "5")]
     pub replicas: u32,
     /// How long the past can be read; 0 is ten minutes.
@@ -257,6 +258,9 @@ pub struct ListRequest {
 pub struct RangesResponse {
     #[prost(message, repeated, tag = "1")]
     pub keyspaces: ::prost::alloc::vec::Vec<RangedKeyspace>,
+    /// Members that are to hold no ranges.
+    #[prost(uint64, repeated, tag = "2")]
+    pub drained: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RangedKeyspace {
@@ -272,6 +276,9 @@ pub struct RangedKeyspace {
     pub split_bytes: u64,
     #[prost(uint32, tag = "6")]
     pub split_requests: u32,
+    /// How many members are to hold each range; 0 is all of them.
+    #[prost(uint32, tag = "7")]
+    pub replicas: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Range {
@@ -286,14 +293,20 @@ pub struct Range {
     /// 0 while none is known.
     #[prost(uint64, tag = "5")]
     pub leader: u64,
+    /// The members that hold it.
     #[prost(uint64, repeated, tag = "6")]
     pub replicas: ::prost::alloc::vec::Vec<u64>,
+    /// While it moves: the member that gives it up, and the one that gets it. One of them is 0 for a replica more or less.
+    #[prost(uint64, tag = "7")]
+    pub moving_from: u64,
+    #[prost(uint64, tag = "8")]
+    pub moving_to: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangeRequest {
     #[prost(string, tag = "1")]
     pub keyspace: ::prost::alloc::string::String,
-    #[prost(oneof = "change_request::Change", tags = "2, 3, 4, 5, 6")]
+    #[prost(oneof = "change_request::Change", tags = "2, 3, 4, 5, 6, 7")]
     pub change: ::core::option::Option<change_request::Change>,
 }
 /// Nested message and enum types in `ChangeRequest`.
@@ -313,6 +326,9 @@ pub mod change_request {
         /// Remove the keyspace, by the name that it has.
         #[prost(string, tag = "6")]
         Drop(::prost::alloc::string::String),
+        /// Let a drained member hold ranges again.
+        #[prost(uint64, tag = "7")]
+        Undrain(u64),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

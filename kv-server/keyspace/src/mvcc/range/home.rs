@@ -2,7 +2,7 @@
 //!
 //! The *home* of a range is the group number and the generation in its engine keys. A split hands it on, so both halves share one and nothing
 //! is copied. All tables are ordered by the user's key first, so a range has one interval of each. A snapshot is installed in a new home, under
-//! the range's own number.
+//! the range's own number. A replica that comes to a store later begins in a home under the number of that replica.
 
 use bytes::{Bytes, BytesMut};
 use multiraft::ranged::Span;

@@ -44,7 +44,6 @@ pub struct RangeMachine {
     trimming: Option<Trimming>,
     install: Option<Install>,
     install_step_bytes: usize,
-    sweep: Sweep,
     last_tick: u64,
     upkeep_from: u64,
     failure: Option<EngineError>,
@@ -73,7 +72,7 @@ struct RangeCut {
 
 impl Cut for RangeCut {
     fn write(&self, out: &mut dyn io::Write) -> io::Result<()> {
-        if self.meta.standing.split.is_some() {
+        if self.meta.standing.split.is_some() && !bug(Bug::SnapshotOverOpenSplit) {
             // A member would get the left half without the right one, which may not be on a majority's disks yet.
             return Err(io::Error::other("the range is being split"));
         }
@@ -116,7 +115,6 @@ impl RangeMachine {
             attempts.parts.clone(),
         ));
         let machine = Self {
-            sweep: Sweep::at_open(engine.as_ref(), group, meta.rows())?,
             attempts,
             engine,
             group,
@@ -167,13 +165,13 @@ impl RangeMachine {
             ..self.meta
         };
         if let (_, Some(known)) = self.engine.snapshot_of(split.range) {
-            if RangeMeta::decode(known)?.standing.bounds.start != split.key {
+            let known = RangeMeta::decode(known)?;
+            if known.index > Index::ZERO && known.standing.bounds.start != split.key {
                 return Err(damaged(
                     "the right half of a split has the number of another range",
                 ));
             }
-            // In an engine that is being rebuilt it has a newer state, from a snapshot of its own.
-            self.sweep.add(right.rows());
+            // It has this state already, gets another one from a snapshot, or has left this store.
             return Ok(());
         }
         let (changes, mark) = (Changes::new(), Some(right.mark(split.range)));
@@ -276,29 +274,9 @@ impl RangeMachine {
         };
         let snapshot = self.engine.snapshot();
         let step = trimming.step(&snapshot, self.meta.keys(), &self.meta.standing, STEP_KEYS)?;
-        self.delete(step.deletes)?;
+        Sweep::remove(self.engine.as_ref(), step.deletes)?;
         self.trimming = step.next;
         Ok(())
-    }
-
-    /// One bounded step of removing what a snapshot replaced, or what an install left that was cut short.
-    fn sweep_step(&mut self) -> Result<(), EngineError> {
-        if self.sweep.is_over() || self.install.is_some() {
-            return Ok(());
-        }
-        let deletes = self.sweep.step(self.engine.as_ref(), STEP_KEYS)?;
-        self.delete(deletes)
-    }
-
-    fn delete(&self, keys: impl IntoIterator<Item = Bytes>) -> Result<(), EngineError> {
-        let changes: Changes = keys.into_iter().map(|key| (key, Change::Delete)).collect();
-        if changes.is_empty() {
-            return Ok(());
-        }
-        self.engine.write(EngineBatch {
-            changes,
-            mark: None,
-        })
     }
 
     /// Writes a part of a snapshot. True once it is the state.
@@ -311,10 +289,9 @@ impl RangeMachine {
             return Ok(false);
         }
         self.attempts = Attempts::read(&self.engine.snapshot(), install.meta.rows())?;
-        let former = std::mem::replace(&mut self.meta, install.meta);
+        self.meta = install.meta;
         self.write(Changes::new())?;
         self.trimming = Some(Trimming::default());
-        self.sweep.add(former.rows());
         self.store.tell();
         Ok(true)
     }
@@ -356,8 +333,10 @@ impl StateMachine for RangeMachine {
         let durable = self.engine.durable_index(self.group);
         match self.meta.standing.split {
             // The log keeps an open split, so that members get both halves from it.
-            Some(_) => durable.min(Index(self.meta.split_at.0 - 1)),
-            None => durable,
+            Some(_) if !bug(Bug::SnapshotOverOpenSplit) => {
+                durable.min(Index(self.meta.split_at.0 - 1))
+            }
+            _ => durable,
         }
     }
 
@@ -420,7 +399,7 @@ impl StateMachine for RangeMachine {
         if context.tick < self.upkeep_from {
             return;
         }
-        match self.trim_step().and_then(|()| self.sweep_step()) {
+        match self.trim_step() {
             Ok(()) => {}
             Err(error) if matches!(error.trouble(), Trouble::Passing | Trouble::Full) => {
                 tracing::warn!(%error, "removing the past of a range is tried again");
@@ -439,7 +418,7 @@ impl StateMachine for RangeMachine {
     }
 
     fn next_deadline(&self) -> Option<u64> {
-        let works = self.trimming.is_some() || !self.sweep.is_over();
+        let works = self.trimming.is_some();
         works.then_some(self.upkeep_from.max(self.last_tick + 1))
     }
 }

@@ -10,6 +10,7 @@ mod codec;
 mod entry;
 mod home;
 mod machine;
+pub mod marks;
 mod store;
 mod sweep;
 #[cfg(test)]
@@ -23,6 +24,7 @@ pub(super) use codec::RangeMeta;
 pub use entry::{encode, encode_reservation};
 pub use machine::RangeMachine;
 pub use store::{RangeStore, RangeView};
+pub use sweep::{Incoming, Sweep};
 
 /// The group of the map.
 pub const MAP_GROUP: GroupId = GroupId(0);

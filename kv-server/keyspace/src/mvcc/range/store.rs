@@ -53,7 +53,7 @@ impl RangeStore {
         }
     }
 
-    /// Lets `changed` be called when there may be other ranges: the map was written, or the bounds of this range have changed. The applying
+    /// Lets `changed` be called when the map was written, or this range has other bounds or another home. The applying
     /// thread calls it, so it must not block. Only the first one counts.
     pub fn on_change(&self, changed: Box<dyn Fn() + Send + Sync>) {
         // A second one would have nobody to tell that it is not called.
@@ -119,6 +119,12 @@ impl fmt::Debug for RangeView {
 }
 
 impl RangeView {
+    /// The last entry that is applied.
+    #[must_use]
+    pub fn applied(&self) -> Index {
+        self.meta.index
+    }
+
     /// The entry of the newest split.
     #[must_use]
     pub fn split_at(&self) -> Index {

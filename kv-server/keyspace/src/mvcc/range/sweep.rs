@@ -1,90 +1,117 @@
-//! Removes rows that no range of this store claims: a state that a snapshot replaced, or an install that was cut short.
+//! Finds rows that no range of this store claims: a state that a snapshot replaced, an install that was cut short, a range that has left.
 //!
 //! Other ranges may live in the same home, so rows go key by key, and only outside of the bounds that the marks of the engine have. Views
-//! that were taken before keep them.
+//! that were taken before keep them. No row is ever claimed again, since each new state gets a new home.
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use raft_log::GroupId;
+use raft_log::{GroupId, Index};
 
 use super::super::codec::{Keys, RANGE_TABLES};
 use super::super::read::Read as _;
 use super::codec::RangeMeta;
-use super::home::{Interval, Rows};
+use super::home::Interval;
 use super::is_range;
-use flotilla_engine::{Engine, EngineError};
+use crate::testing::{Bug, bug};
+use flotilla_engine::{Change, Engine, EngineBatch, EngineError};
 
-/// The intervals that are still to be emptied.
-#[derive(Default)]
-pub(super) struct Sweep {
-    intervals: Vec<Interval>,
-    /// The claims of all ranges are taken out of them. Only an install makes a new claim, and then only under the range's own number.
-    are_unclaimed: bool,
+/// The snapshot that the log of a range refers to. Until the range's mark has its index it is being installed, and its rows have no claim.
+#[derive(Clone, Copy, Debug)]
+pub struct Incoming {
+    /// The range.
+    pub group: GroupId,
+    /// The index of the snapshot.
+    pub index: Index,
+    /// Its number.
+    pub number: u64,
+}
+
+/// One walk over the rows of all ranges.
+#[derive(Clone, Debug, Default)]
+pub struct Sweep {
+    from: Bytes,
 }
 
 impl Sweep {
-    /// For an open: the homes under a range's number, as far as they have rows that are not its own.
-    pub(super) fn at_open(
-        engine: &dyn Engine,
-        group: GroupId,
-        own: Rows<'_>,
-    ) -> Result<Self, EngineError> {
-        let all = RANGE_TABLES.map(|(table, _)| {
-            let at = |generation| Keys { group, generation }.first(table);
-            (at(0), at(u32::MAX))
-        });
-        let snapshot = engine.snapshot();
-        let mut sweep = Self::default();
-        for (from, to) in without(all.into(), &own.of_all_tables()) {
-            if snapshot.scan(&from, &to).next().transpose()?.is_some() {
-                sweep.intervals.push((from, to));
-            }
-        }
-        Ok(sweep)
-    }
-
-    /// Rows that the range has given up.
-    pub(super) fn add(&mut self, rows: Rows<'_>) {
-        self.intervals.extend(rows.of_all_tables());
-        self.are_unclaimed = false;
-    }
-
-    pub(super) fn is_over(&self) -> bool {
-        self.intervals.is_empty()
-    }
-
-    /// The next keys to remove. Not while the range installs a snapshot, whose rows have no mark yet.
-    pub(super) fn step(
+    /// The next keys to remove, at most so many; none at the end of the walk. Any thread may call it while ranges apply.
+    ///
+    /// # Errors
+    /// The engine's. The step can be made again.
+    pub fn step(
         &mut self,
         engine: &dyn Engine,
+        incoming: impl FnOnce() -> Vec<Incoming>,
         keys_max: usize,
     ) -> Result<Vec<Bytes>, EngineError> {
-        if !self.are_unclaimed {
-            let mut claimed = Vec::new();
-            for mark in engine
-                .marks()
-                .into_iter()
-                .filter(|mark| is_range(mark.group))
-            {
-                claimed.extend(RangeMeta::decode(mark.record)?.rows().of_all_tables());
-            }
-            claimed.sort_unstable();
-            self.intervals = without(std::mem::take(&mut self.intervals), &claimed);
-            self.are_unclaimed = true;
-        }
-        let (snapshot, mut found) = (engine.snapshot(), Vec::new());
-        while let Some((from, to)) = self.intervals.last_mut() {
-            for pair in snapshot.scan(from, to).take(keys_max) {
+        // In this order: a row of the view belongs to an install that is named then, or has its mark after that.
+        let snapshot = engine.snapshot();
+        let claimed = claims(&incoming(), engine)?;
+        let tables = RANGE_TABLES.map(|(table, _)| (vec![table].into(), vec![table + 1].into()));
+        let mut free = without(tables.into(), &claimed);
+        free.sort_unstable();
+        let mut found = Vec::new();
+        for (from, to) in free.into_iter().filter(|(_, to)| *to > self.from) {
+            let from = from.max(self.from.clone());
+            for pair in snapshot.scan(&from, &to).take(keys_max - found.len()) {
                 found.push(pair?.0);
             }
-            if let Some(first) = found.first() {
-                // The next step passes these once more, in case their removal fails.
-                *from = first.clone();
+            if found.len() == keys_max {
                 break;
             }
-            self.intervals.pop();
+        }
+        if let Some(first) = found.first() {
+            // The next step passes these once more, in case their removal fails.
+            self.from = first.clone();
         }
         Ok(found)
     }
+
+    /// Removes keys that a step has found. For the thread that applies.
+    ///
+    /// # Errors
+    /// The engine's.
+    pub fn remove(
+        engine: &dyn Engine,
+        keys: impl IntoIterator<Item = Bytes>,
+    ) -> Result<(), EngineError> {
+        let changes: BTreeMap<_, _> = keys.into_iter().map(|key| (key, Change::Delete)).collect();
+        if changes.is_empty() {
+            return Ok(());
+        }
+        let mark = None;
+        engine.write(EngineBatch { changes, mark })
+    }
+}
+
+/// The rows that have to stay, ascending by their beginnings.
+fn claims(incoming: &[Incoming], engine: &dyn Engine) -> Result<Vec<Interval>, EngineError> {
+    let (mut claimed, mut applied) = (Vec::new(), BTreeMap::new());
+    let marks = engine.marks().into_iter();
+    for mark in marks.filter(|mark| is_range(mark.group)) {
+        applied.insert(mark.group, mark.index);
+        let meta = RangeMeta::decode(mark.record)?;
+        let is_overlooked = bug(Bug::SweepTakesSibling) && meta.home.0 != mark.group;
+        if meta.index > Index::ZERO && !is_overlooked {
+            claimed.extend(meta.rows().of_all_tables());
+        }
+    }
+    for Incoming {
+        group,
+        index,
+        number,
+    } in incoming.iter().copied()
+    {
+        let generation = u32::try_from(number).ok().filter(|one| *one < u32::MAX);
+        if let Some(generation) = generation
+            && applied.get(&group).is_none_or(|applied| *applied < index)
+        {
+            let home = Keys { group, generation };
+            claimed.extend(RANGE_TABLES.map(|(table, _)| (home.first(table), home.end(table))));
+        }
+    }
+    claimed.sort_unstable();
+    Ok(claimed)
 }
 
 /// The parts of intervals that lie outside of others, which ascend by their beginnings.

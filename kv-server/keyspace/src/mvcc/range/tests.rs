@@ -74,6 +74,14 @@ impl Range {
             self.machine.tick(context, &mut Vec::new());
             assert!(self.machine.take_failure().is_none());
         }
+        let (mut sweep, engine) = (Sweep::default(), self.engine.as_ref());
+        loop {
+            let keys = sweep.step(engine, Vec::new, 7).unwrap();
+            if keys.is_empty() {
+                return;
+            }
+            Sweep::remove(engine, keys).unwrap();
+        }
     }
 
     fn scan(&self, span: &Span, below: Timestamp) -> Vec<(Bytes, Bytes)> {

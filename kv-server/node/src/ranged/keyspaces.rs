@@ -1,0 +1,235 @@
+//! Ranged keyspaces as front ends see them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use multiraft::ranged::{Done, Operation, Refusal, Request, Surroundings as _, execute};
+use raft_log::{GroupId, NodeId};
+
+use super::map::{Map, Row};
+use super::{Inner, Ranges, hashed, history, split};
+use flotilla_keyspace::mvcc::range::MAP_GROUP;
+use flotilla_keyspace::ranged::{RangedError, RangedKeyspaces, Transaction};
+use flotilla_proto::range::Range;
+use flotilla_proto::v1::{self as pb, CreateRequest, RangedKeyspace};
+
+impl Inner {
+    /// Asks the stores for their leads, if this one does not hold all ranges.
+    pub(super) async fn learn_leaders(&self, map: &Map) {
+        let is_here = |range: &Range| super::map::replica(range, self.me).is_some();
+        if !(map.placed()).all(|(_, range)| is_here(range) && range.r#move.is_none()) {
+            self.survey().await;
+        }
+    }
+}
+
+impl Ranges {
+    /// Waits until this store has the map as it is now; there is none before the first keyspace.
+    pub(super) async fn fresh(&self) -> Result<Arc<Map>, RangedError> {
+        let no_leader = || RangedError::Refused(MAP_GROUP, Refusal::NoLeader);
+        if self.0.held(MAP_GROUP).is_none() {
+            // Another member may just have made the first keyspace.
+            self.0.catch_up_with_members().await.ok_or_else(no_leader)?;
+            if !self.0.disk.member.is_map_registered() {
+                return Ok(Arc::default());
+            }
+            let client = self.0.client(None);
+            while self.0.held(MAP_GROUP).is_none() {
+                if !client.pause().await {
+                    return Err(no_leader());
+                }
+            }
+        }
+        self.0.catch_up(MAP_GROUP).await.ok_or_else(no_leader)?;
+        Ok(self.0.map())
+    }
+
+    pub(super) fn describe(&self, name: &str, row: &Row) -> RangedKeyspace {
+        let range = |(start, range): (&Bytes, &Range)| {
+            let wish = range.r#move.unwrap_or_default();
+            pb::Range {
+                number: range.number,
+                start: start.clone(),
+                end: range.end.clone(),
+                epoch: range.epoch,
+                leader: self.0.leader(GroupId(range.number)).map_or(0, |id| id.0),
+                replicas: self.0.holders(range).iter().map(|id| id.0).collect(),
+                moving_from: wish.from,
+                moving_to: wish.to,
+            }
+        };
+        RangedKeyspace {
+            name: name.to_owned(),
+            hashed: row.keyspace.hashed,
+            history_seconds: row.keyspace.history_seconds,
+            split_bytes: row.keyspace.split_bytes,
+            split_requests: row.keyspace.split_requests,
+            replicas: row.keyspace.replicas,
+            ranges: row.ranges.iter().map(range).collect(),
+        }
+    }
+
+    /// The ranges that hold what operations are about.
+    fn affected(&self, row: &Row, operations: &[Operation]) -> Vec<pb::AffectedRange> {
+        let mut counts = BTreeMap::<GroupId, (u32, u32)>::new();
+        for piece in operations
+            .iter()
+            .flat_map(|operation| row.layout.pieces(operation))
+        {
+            let (reads, writes) = counts.entry(piece.range).or_default();
+            *reads += u32::from(piece.operation.reads().is_some());
+            *writes += u32::from(piece.operation.writes_from().is_some());
+        }
+        let affected = counts.into_iter().filter_map(|(group, (reads, writes))| {
+            let (start, range) = row.range(group)?;
+            Some(pb::AffectedRange {
+                range: range.number,
+                start: start.clone(),
+                end: range.end.clone(),
+                epoch: range.epoch,
+                leader: self.0.leader(group).map_or(0, |leader| leader.0),
+                reads,
+                writes,
+            })
+        });
+        let mut affected: Vec<_> = affected.collect();
+        affected.sort_by(|one, other| one.start.cmp(&other.start));
+        affected
+    }
+
+    /// A map that has a keyspace.
+    pub(super) async fn map_with(&self, name: &str) -> Result<Arc<Map>, RangedError> {
+        let mut map = self.0.map();
+        if !map.keyspaces.contains_key(name) {
+            // It may be new.
+            map = self.fresh().await?;
+        }
+        match map.keyspaces.contains_key(name) {
+            true => Ok(map),
+            false => Err(RangedError::NoKeyspace(name.to_owned())),
+        }
+    }
+
+    /// None when the keyspace was dropped, and the transaction has done nothing.
+    async fn execute_in(
+        &self,
+        row: &Row,
+        transaction: &Transaction,
+    ) -> Result<Option<(Done, Vec<pb::AffectedRange>)>, RangedError> {
+        let Transaction {
+            operations, id, at, ..
+        } = transaction;
+        let is_hashed = row.keyspace.hashed;
+        let operations = match is_hashed {
+            true => {
+                if !transaction.may_use_all && operations.iter().any(Operation::is_about_many) {
+                    return Err(RangedError::Denied(
+                        "intervals of a hashed keyspace need the permission for all of its keys"
+                            .to_owned(),
+                    ));
+                }
+                hashed::to_places(operations)?
+            }
+            false => Arc::clone(operations),
+        };
+        let (id, at) = (*id, *at);
+        let request = Request { operations, id, at };
+        history::begin(&self.0);
+        let client = self.0.client(Some(row.keyspace.creation));
+        let done = execute(&client, &request).await;
+        self.0.counts.ended(&done);
+        let done = if is_hashed {
+            hashed::to_keys(done)
+        } else {
+            done
+        };
+        // A split may have come meanwhile.
+        let map = self.0.map();
+        let row = client.row(&map);
+        let affected = row.map_or_else(Vec::new, |row| self.affected(row, &request.operations));
+        match done {
+            Ok(done) => Ok(Some((done, affected))),
+            Err(Refusal::NoLeader) if row.is_none() => Ok(None),
+            Err(refusal) => {
+                let leaderless = affected.iter().find(|range| range.leader == 0);
+                let range = leaderless.or(affected.first());
+                let range = range.map_or(MAP_GROUP, |range| GroupId(range.range));
+                Err(RangedError::Refused(range, refusal))
+            }
+        }
+    }
+}
+
+impl RangedKeyspaces for Ranges {
+    async fn execute(
+        &self,
+        transaction: Transaction,
+    ) -> Result<(Done, Vec<pb::AffectedRange>), RangedError> {
+        // Each further round takes another drop and another keyspace of that name.
+        loop {
+            let map = self.map_with(&transaction.keyspace).await?;
+            let row = &map.keyspaces[&transaction.keyspace];
+            if let Some(done) = self.execute_in(row, &transaction).await? {
+                return Ok(done);
+            }
+        }
+    }
+
+    async fn create(&self, request: CreateRequest) -> Result<RangedKeyspace, RangedError> {
+        self.add_keyspace(request).await
+    }
+
+    async fn split(&self, name: &str, key: Bytes) -> Result<(), RangedError> {
+        if key.is_empty() || key.len() > split::KEY_BYTES_MAX {
+            let text = format!(
+                "a range begins at a key of 1 to {} bytes",
+                split::KEY_BYTES_MAX
+            );
+            return Err(RangedError::Invalid(text));
+        }
+        let is_hashed = self.map_with(name).await?.keyspaces[name].keyspace.hashed;
+        let key = if is_hashed { hashed::place(&key) } else { key };
+        self.split_at(name, key).await.map(drop)
+    }
+
+    async fn lead(&self, name: &str, range: GroupId, to: NodeId) -> Result<(), RangedError> {
+        self.hand_over(name, range, to).await
+    }
+
+    async fn move_replica(
+        &self,
+        name: &str,
+        range: GroupId,
+        from: NodeId,
+        to: NodeId,
+    ) -> Result<(), RangedError> {
+        self.move_range(name, range, (from, to)).await
+    }
+
+    async fn drain(&self, member: NodeId, is_drained: bool) -> Result<(), RangedError> {
+        self.set_drained(member, is_drained).await
+    }
+
+    fn drained(&self) -> Vec<NodeId> {
+        let drained = self.0.map().drained.clone().into_iter();
+        drained.filter(|id| self.is_member(*id)).collect()
+    }
+
+    async fn drop_keyspace(&self, name: &str) -> Result<(), RangedError> {
+        self.remove_keyspace(name).await
+    }
+
+    async fn list(&self, name: &str) -> Result<Vec<RangedKeyspace>, RangedError> {
+        let map = self.fresh().await?;
+        if !name.is_empty() && !map.keyspaces.contains_key(name) {
+            return Err(RangedError::NoKeyspace(name.to_owned()));
+        }
+        self.0.learn_leaders(&map).await;
+        let rows = map
+            .keyspaces
+            .iter()
+            .filter(|(known, _)| name.is_empty() || name == *known);
+        Ok(rows.map(|(name, row)| self.describe(name, row)).collect())
+    }
+}

@@ -1,0 +1,250 @@
+//! Where replicas and leaders should be: decisions alone, from the map and from what is known of the stores.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use raft_log::{GroupId, NodeId};
+
+use super::map::Map;
+use super::seam::Store;
+use flotilla_proto::range::{Move, Range};
+
+/// A member that was not heard for longer gets no replica and no lead.
+pub(super) const SILENCE_MAX: Duration = Duration::from_secs(3);
+/// A move to a member that is silent for longer is called off.
+const TARGET_SILENCE_MAX: Duration = Duration::from_secs(10);
+/// Learners hold ranges only beside so many voters: in a smaller cluster they are on their way to a vote, and nothing should wait for them.
+const VOTERS_BESIDE_LEARNERS: usize = 3;
+/// Replicas are evened out when a store is so many percent off the mean.
+const REPLICAS_OFF_PERCENT: usize = 10;
+/// Leaders are, when the requests of a store are so many percent above the mean, and at least so many a second.
+const LOAD_ABOVE_PERCENT: u64 = 20;
+const LOAD_MIN: u64 = 200;
+/// Moves that one look begins at most.
+const MOVES_MAX: usize = 256;
+
+#[derive(Clone, Copy, Debug)]
+struct Standing {
+    silent: Duration,
+    /// It may hold ranges.
+    is_open: bool,
+    /// Its replicas, once the moves under way have ended.
+    replicas: usize,
+}
+
+/// The members of the cluster, as places for replicas.
+#[derive(Clone, Debug)]
+pub(super) struct Places(BTreeMap<NodeId, Standing>);
+
+fn holders(range: &Range) -> impl Iterator<Item = NodeId> + Clone {
+    range.replicas.iter().map(|replica| NodeId(replica.member))
+}
+
+impl Places {
+    pub(super) fn new(map: &Map, stores: &[Store], silent: impl Fn(NodeId) -> Duration) -> Self {
+        let has_learners = stores.iter().filter(|one| one.votes).count() >= VOTERS_BESIDE_LEARNERS;
+        let standing = |store: &Store| Standing {
+            silent: silent(store.id),
+            is_open: (store.votes || has_learners) && !map.drained.contains(&store.id),
+            replicas: 0,
+        };
+        let mut places = Self(stores.iter().map(|one| (one.id, standing(one))).collect());
+        for (_, range) in map.placed() {
+            let wish = range.r#move.filter(|wish| !wish.called_off);
+            let Move { from, to, .. } = wish.unwrap_or_default();
+            let stays = holders(range).filter(|id| id.0 != from && id.0 != to);
+            stays.chain([NodeId(to)]).for_each(|id| places.count(id, 1));
+        }
+        places
+    }
+
+    fn count(&mut self, id: NodeId, more: isize) {
+        if let Some(store) = self.0.get_mut(&id) {
+            store.replicas = store.replicas.saturating_add_signed(more);
+        }
+    }
+
+    pub(super) fn has(&self, id: NodeId) -> bool {
+        self.0.contains_key(&id)
+    }
+
+    pub(super) fn is_open(&self, id: NodeId) -> bool {
+        self.0.get(&id).is_some_and(|store| store.is_open)
+    }
+
+    pub(super) fn is_heard(&self, id: NodeId) -> bool {
+        (self.0.get(&id)).is_some_and(|store| store.silent < SILENCE_MAX)
+    }
+
+    fn open(&self) -> impl Iterator<Item = (NodeId, Standing)> {
+        let open = self.0.iter().filter(|(_, store)| store.is_open);
+        open.map(|(id, store)| (*id, *store))
+    }
+
+    /// Whether a store that does not hold a range may hold it, now or once it is back.
+    pub(super) fn has_other_for(&self, range: &Range) -> bool {
+        (self.open()).any(|(id, _)| holders(range).all(|holder| holder != id))
+    }
+
+    /// The first members of a new range, ascending: stores that answer before others, and then the emptiest.
+    pub(super) fn choose(&mut self, count: usize) -> Vec<NodeId> {
+        let mut all: Vec<_> = self.open().collect();
+        all.sort_by_key(|(id, store)| (!self.is_heard(*id), store.replicas));
+        let mut chosen: Vec<_> = all.into_iter().take(count).map(|(id, _)| id).collect();
+        chosen.sort_unstable();
+        chosen.iter().for_each(|id| self.count(*id, 1));
+        chosen
+    }
+
+    /// Whether a range can decide. Members that were removed do not count: after a recovery its group does not have them either.
+    fn has_majority(&self, range: &Range) -> bool {
+        let target = range.r#move.map(|wish| NodeId(wish.to));
+        let known = holders(range).filter(|id| self.has(*id) && Some(*id) != target);
+        let heard = known.clone().filter(|id| self.is_heard(*id)).count();
+        heard > 0 && 2 * heard >= known.count()
+    }
+
+    /// The moves to begin or to call off. A store takes part in one at a time, unless it only loses its vote.
+    pub(super) fn moves(
+        mut self,
+        map: &Map,
+        dead_after: Duration,
+        is_overdue: impl Fn(GroupId) -> bool,
+    ) -> Vec<(GroupId, Move)> {
+        let (mut moves, mut busy, mut at_rest) = (Vec::new(), BTreeSet::new(), Vec::new());
+        for (wanted, range) in map.placed() {
+            let group = GroupId(range.number);
+            let Some(wish) = range.r#move else {
+                at_rest.extend(self.has_majority(range).then_some((wanted, range)));
+                continue;
+            };
+            if wish.called_off || wish.to == 0 {
+                continue;
+            }
+            let target = self.0.get(&NodeId(wish.to));
+            if !target.is_some_and(|to| to.is_open && to.silent < TARGET_SILENCE_MAX)
+                || is_overdue(group)
+            {
+                let called_off = true;
+                moves.push((group, Move { called_off, ..wish }));
+            } else if self.has_majority(range) {
+                busy.extend([wish.from, wish.to].map(NodeId));
+            }
+        }
+        // The most urgent first: the source that a range has to lose for each reason, or none for one replica more.
+        for reason in [
+            Reason::Removed,
+            Reason::Few,
+            Reason::Dead,
+            Reason::Closed,
+            Reason::Uneven,
+        ] {
+            at_rest.retain(|(wanted, range)| {
+                let found = self.move_for(reason, (*wanted, range), dead_after, &busy);
+                let Some((from, to)) = found else {
+                    return true;
+                };
+                busy.extend([from, to]);
+                self.count(from, -1);
+                self.count(to, 1);
+                let (from, to, called_off) = (from.0, to.0, false);
+                let wish = Move {
+                    from,
+                    to,
+                    called_off,
+                };
+                moves.push((GroupId(range.number), wish));
+                false
+            });
+        }
+        moves.truncate(MOVES_MAX);
+        moves
+    }
+
+    /// Source and target; zero for none.
+    fn move_for(
+        &self,
+        reason: Reason,
+        (wanted, range): (usize, &Range),
+        dead_after: Duration,
+        busy: &BTreeSet<NodeId>,
+    ) -> Option<(NodeId, NodeId)> {
+        let is_free = |id: &NodeId| !busy.contains(id) || !self.is_heard(*id);
+        let of = |id: &NodeId| self.0.get(id).copied();
+        let mut sources = holders(range).filter(is_free);
+        let from = match reason {
+            Reason::Removed => return Some((sources.find(|id| !self.has(*id))?, NodeId::ZERO)),
+            Reason::Few => (range.replicas.len() < wanted).then_some(NodeId::ZERO)?,
+            Reason::Dead => {
+                sources.find(|id| of(id).is_some_and(|one| one.silent >= dead_after))?
+            }
+            Reason::Closed => sources.find(|id| !self.is_open(*id))?,
+            Reason::Uneven if !holders(range).all(|id| self.is_heard(id)) => return None,
+            Reason::Uneven => sources.max_by_key(|id| of(id).map(|one| one.replicas))?,
+        };
+        let targets = self.open().filter(|(id, _)| {
+            self.is_heard(*id) && is_free(id) && holders(range).all(|holder| holder != *id)
+        });
+        let (to, target) = targets.min_by_key(|(_, store)| store.replicas)?;
+        let is_worth = reason != Reason::Uneven || self.is_uneven(of(&from)?, target);
+        is_worth.then_some((from, to))
+    }
+
+    fn is_uneven(&self, fuller: Standing, emptier: Standing) -> bool {
+        let heard = self.open().filter(|(id, _)| self.is_heard(*id));
+        let (stores, all) = heard.fold((0, 0), |sum, (_, one)| (sum.0 + 1, sum.1 + one.replicas));
+        let is_off = |store: Standing| {
+            (store.replicas * stores).abs_diff(all) * 100 > all * REPLICAS_OFF_PERCENT
+        };
+        fuller.replicas > emptier.replicas + 1 && (is_off(fuller) || is_off(emptier))
+    }
+
+    /// The range whose lead should go to another store, and that store. `loads` has each range's leader and its requests a second.
+    pub(super) fn handover(
+        &self,
+        map: &Map,
+        loads: &BTreeMap<GroupId, (NodeId, u64)>,
+    ) -> Option<(GroupId, NodeId)> {
+        let heard = self.open().filter(|(id, _)| self.is_heard(*id));
+        let mut sums: BTreeMap<_, u64> = heard.map(|(id, _)| (id, 0)).collect();
+        for (leader, load) in loads.values() {
+            sums.entry(*leader).and_modify(|sum| *sum += load);
+        }
+        let (busiest, most) = sums.iter().max_by_key(|(_, sum)| **sum)?;
+        let mean = sums.values().sum::<u64>() / sums.len() as u64;
+        if *most < LOAD_MIN || most * 100 <= mean * (100 + LOAD_ABOVE_PERCENT) {
+            return None;
+        }
+        let led = loads.iter().filter(|(_, (leader, _))| leader == busiest);
+        let at_rest = led.filter_map(|(group, (_, load))| {
+            let (_, range) = map.of(*group)?.range(*group)?;
+            range.r#move.is_none().then_some((*group, range, *load))
+        });
+        let choices = at_rest.flat_map(|(group, range, load)| {
+            let sums = &sums;
+            let after = move |to| Some(((sums.get(&to)? + load).max(most - load), group, to));
+            holders(range).filter_map(after)
+        });
+        // A lead that only takes the load elsewhere would come back at the next look.
+        let (_, group, to) = choices.min().filter(|(after, ..)| after * 20 < most * 19)?;
+        Some((group, to))
+    }
+}
+
+/// Why a replica moves.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reason {
+    /// Its member was removed from the cluster.
+    Removed,
+    /// The range has fewer than its keyspace asks for.
+    Few,
+    /// Its member has been silent for long.
+    Dead,
+    /// Its member is drained.
+    Closed,
+    /// Its member has many more than another one.
+    Uneven,
+}
+
+#[cfg(test)]
+mod tests;

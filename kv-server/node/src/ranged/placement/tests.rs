@@ -1,0 +1,145 @@
+//! The decisions, carried out at once until there are none.
+
+use super::*;
+use crate::ranged::map::first_replicas;
+
+const DEAD_AFTER: Duration = Duration::from_secs(300);
+
+#[derive(Default)]
+struct Cluster {
+    ranges: Vec<Range>,
+    stores: Vec<Store>,
+    silent: BTreeMap<u64, u64>,
+    drained: BTreeSet<NodeId>,
+}
+
+impl Cluster {
+    /// So many ranges of three replicas, created on so many voters.
+    fn new(voters: u64, ranges: u64) -> Self {
+        let mut cluster = Self::default();
+        (1..=voters).for_each(|id| cluster.add(id, true));
+        let mut places = cluster.places();
+        let range = |number| Range {
+            number,
+            replicas: first_replicas(&places.choose(3)),
+            ..Range::default()
+        };
+        cluster.ranges = (0..ranges).map(range).collect();
+        cluster
+    }
+
+    fn add(&mut self, id: u64, votes: bool) {
+        let id = NodeId(id);
+        self.stores.push(Store { id, votes });
+    }
+
+    fn map(&self) -> Map {
+        Map::of_ranges(3, &self.ranges, &self.drained)
+    }
+
+    fn places(&self) -> Places {
+        let silent = |id: NodeId| Duration::from_secs(self.silent.get(&id.0).map_or(0, |s| *s));
+        Places::new(&self.map(), &self.stores, silent)
+    }
+
+    fn moves(&self) -> Vec<(GroupId, Move)> {
+        self.places().moves(&self.map(), DEAD_AFTER, |_| false)
+    }
+
+    /// The replicas of each store at the end, and how many moves it took.
+    fn settle(&mut self) -> (Vec<usize>, usize) {
+        let mut count = 0;
+        while let moves @ [_, ..] = &self.moves()[..] {
+            let targets = moves.iter().map(|(_, wish)| wish.to).filter(|to| *to != 0);
+            assert_eq!(targets.clone().count(), BTreeSet::from_iter(targets).len());
+            for (group, wish) in moves {
+                let replicas = &mut self.ranges[group.0 as usize].replicas;
+                replicas.retain(|replica| replica.member != wish.from);
+                replicas.extend(first_replicas(&[NodeId(wish.to)]));
+                replicas.retain(|replica| replica.member != 0);
+            }
+            count += moves.len();
+            assert!(count < 1_000, "replicas keep moving");
+        }
+        let places = self.places().0.into_values();
+        (places.map(|store| store.replicas).collect(), count)
+    }
+}
+
+#[test]
+fn new_ranges_are_spread_evenly_and_stay() {
+    assert_eq!(Cluster::new(5, 15).settle(), (vec![9; 5], 0));
+    assert_eq!(Cluster::new(1, 4).settle(), (vec![4], 0));
+}
+
+#[test]
+fn ranges_grow_with_the_voters_and_spread_to_further_members() {
+    let mut cluster = Cluster::new(1, 8);
+    cluster.add(2, false);
+    assert_eq!(cluster.settle(), (vec![8, 0], 0));
+    cluster.stores[1].votes = true;
+    cluster.add(3, true);
+    assert_eq!(cluster.settle(), (vec![8; 3], 16));
+    cluster.add(4, false);
+    assert_eq!(cluster.settle(), (vec![6; 4], 6));
+}
+
+#[test]
+fn silent_member_is_replaced_only_once_it_counts_as_dead() {
+    let mut cluster = Cluster::new(4, 8);
+    cluster.silent.insert(2, 299);
+    assert_eq!(cluster.settle(), (vec![6; 4], 0));
+    cluster.silent.insert(2, 300);
+    assert_eq!(cluster.settle(), (vec![8, 0, 8, 8], 6));
+    cluster.silent.clear();
+    assert_eq!(cluster.settle().0, [6; 4]);
+}
+
+#[test]
+fn drained_and_removed_members_lose_their_replicas() {
+    let mut cluster = Cluster::new(5, 10);
+    cluster.drained.insert(NodeId(1));
+    cluster.stores.pop();
+    assert_eq!(cluster.settle().0, [0, 10, 10, 10]);
+    cluster.drained.insert(NodeId(2));
+    assert_eq!(cluster.settle(), (vec![0, 10, 10, 10], 0));
+}
+
+#[test]
+fn range_without_a_majority_is_left_alone() {
+    let mut cluster = Cluster::new(3, 2);
+    cluster.add(4, true);
+    cluster.silent.extend([(1, 400), (2, 400)]);
+    assert_eq!(cluster.moves(), []);
+}
+
+#[test]
+fn move_is_called_off_when_its_target_is_silent_or_it_is_overdue() {
+    let mut cluster = Cluster::new(4, 1);
+    let wish = |called_off| Move {
+        from: 1,
+        to: 4,
+        called_off,
+    };
+    cluster.ranges[0].r#move = Some(wish(false));
+    assert_eq!(cluster.moves(), []);
+    let overdue = cluster.places().moves(&cluster.map(), DEAD_AFTER, |_| true);
+    assert_eq!(overdue, [(GroupId(0), wish(true))]);
+    cluster.silent.insert(4, 10);
+    assert_eq!(cluster.moves(), overdue);
+}
+
+#[test]
+fn lead_is_handed_over_only_where_that_lowers_the_highest_load() {
+    let cluster = Cluster::new(3, 3);
+    let handover = |loads: [(u64, u64); 3]| {
+        let of = |(group, (leader, load))| (GroupId(group), (NodeId(leader), load));
+        let loads = (0..).zip(loads).map(of).collect();
+        let found = cluster.places().handover(&cluster.map(), &loads);
+        found.map(|(group, to)| (group.0, to.0))
+    };
+    assert_eq!(handover([(1, 500), (1, 400), (2, 450)]), Some((0, 3)));
+    assert_eq!(handover([(1, 50), (1, 40), (2, 45)]), None);
+    assert_eq!(handover([(1, 5_000), (2, 10), (3, 10)]), None);
+    assert_eq!(handover([(1, 500), (2, 450), (3, 400)]), None);
+}

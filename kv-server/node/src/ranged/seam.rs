@@ -1,0 +1,144 @@
+//! The needs of ranges beside host and disk: time, threads, and the cluster around them. A node has the real ones; a simulator has its own.
+
+use std::pin::Pin;
+use std::time::{Duration, Instant};
+
+use multiraft::reply;
+use raft_log::{GroupId, NodeId};
+use raft_node::core::Membership;
+use raft_node::driver::GroupConfig;
+
+use crate::error::NodeError;
+use flotilla_proto::range::Replica;
+
+/// Work that waits for answers.
+pub type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
+
+/// Time and threads. One that has stopped drops what it is given.
+pub trait Runtime: Send + Sync + 'static {
+    /// A clock that never goes back. Only differences count.
+    fn now(&self) -> Instant;
+
+    /// The time since 1970, for people. It may jump.
+    fn today(&self) -> Duration;
+
+    /// Carries a task on, but not within this call.
+    fn spawn(&self, task: Task);
+
+    /// Answers after a time.
+    fn wake_after(&self, time: Duration, sleeper: reply::Sender<()>);
+
+    /// Runs a job that may take long, or wait for a disk. Without room for it, the job is dropped.
+    fn work(&self, job: Box<dyn FnOnce() + Send>);
+}
+
+impl dyn Runtime {
+    /// False when the runtime has stopped.
+    pub(super) async fn sleep(&self, time: Duration) -> bool {
+        let (sender, receiver) = reply::channel();
+        self.wake_after(time, sender);
+        receiver.await.is_ok()
+    }
+
+    /// None when there is no room for the job.
+    pub(super) async fn run<T: Send + 'static>(
+        &self,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<T> {
+        let (sender, receiver) = reply::channel();
+        self.work(Box::new(move || sender.send(job())));
+        receiver.await.ok()
+    }
+
+    pub(super) fn since(&self, moment: Instant) -> Duration {
+        self.now().saturating_duration_since(moment)
+    }
+}
+
+/// A member of the cluster that has started at least once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Store {
+    /// The member.
+    pub id: NodeId,
+    /// It is no learner.
+    pub votes: bool,
+}
+
+/// How the log of a range begins on a store.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Beginning {
+    /// Tells it from other logs of that group number.
+    pub creation: u64,
+    /// The first members of the group.
+    pub first: Membership,
+    /// None on one of those.
+    pub later: Option<Replica>,
+}
+
+/// The member that holds ranges, and its cluster.
+pub trait Member: Send + Sync + 'static {
+    /// This member.
+    fn id(&self) -> NodeId;
+
+    /// The group whose applied state tells the members, and whether the map is registered. None where that is always known.
+    fn registry(&self) -> Option<GroupId>;
+
+    /// All members, ascending. None while they are changing, or this member knows only an older list.
+    fn stores(&self) -> Vec<Store>;
+
+    /// Whether the group of the map is to be there.
+    fn is_map_registered(&self) -> bool;
+
+    /// Asks for that group.
+    fn want_map(&self);
+
+    /// Whether all members know how ranges are placed.
+    ///
+    /// # Errors
+    /// The members that do not.
+    fn check_level(&self) -> Result<(), String>;
+
+    /// The settings of a group.
+    ///
+    /// # Errors
+    /// They are out of their bounds.
+    fn group_config(&self, group: GroupId) -> Result<GroupConfig, NodeError>;
+
+    /// Notes, durably and outside of the log, how the logs of groups begin; none for a log that is gone.
+    ///
+    /// # Errors
+    /// Of the disk.
+    fn note(&self, groups: &[(GroupId, Option<&Beginning>)]) -> Result<(), NodeError>;
+
+    /// The member cannot go on.
+    fn fail(&self, reason: String);
+}
+
+/// How long things take.
+#[derive(Clone, Copy, Debug)]
+pub struct Timing {
+    /// The election timeout of groups.
+    pub election: Duration,
+    /// Between two notes of the time, by which the past is given up. Default 10 s.
+    pub note_every: Duration,
+    /// One second of a keyspace's history.
+    pub history_second: Duration,
+    /// Between two looks at where replicas are. Default 1 s.
+    pub balance_every: Duration,
+    /// The replicas of a member that is silent for so long are replaced. Default 5 minutes.
+    pub dead_after: Duration,
+}
+
+impl Timing {
+    /// The defaults.
+    #[must_use]
+    pub fn new(election: Duration) -> Self {
+        Self {
+            election,
+            note_every: Duration::from_secs(10),
+            history_second: Duration::from_secs(1),
+            balance_every: Duration::from_secs(1),
+            dead_after: Duration::from_secs(300),
+        }
+    }
+}

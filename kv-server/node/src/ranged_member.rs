@@ -1,0 +1,81 @@
+//! This member and its cluster, as ranges see them.
+
+use std::sync::Arc;
+
+use raft_log::{GroupId, NodeId};
+use raft_node::driver::GroupConfig;
+
+use super::config::{CATCH_UP_ENTRIES, DATA_GROUP, core_config};
+use super::error::NodeError;
+use super::keyspace::{GroupBootstrap, NodeContext};
+use super::levels::Level;
+use super::peers::PeerBook;
+use super::ranged::{Beginning, Member, Store};
+use super::roster::Roster;
+use flotilla_keyspace::mvcc::{self, MAP_NAME};
+use flotilla_proto::command::KeyspaceKind;
+
+pub(super) struct RangedMember {
+    pub(super) context: Arc<NodeContext>,
+    /// The default keyspace, which has the members, and in which the map is registered.
+    pub(super) registry: Arc<mvcc::Store>,
+    pub(super) peers: Arc<PeerBook>,
+    pub(super) want_map: Box<dyn Fn() + Send + Sync>,
+    pub(super) fail: Box<dyn Fn(String) + Send + Sync>,
+}
+
+impl Member for RangedMember {
+    fn id(&self) -> NodeId {
+        self.context.member
+    }
+
+    fn registry(&self) -> Option<GroupId> {
+        Some(DATA_GROUP)
+    }
+
+    fn stores(&self) -> Vec<Store> {
+        let roster = Roster::of(&self.registry, &self.peers);
+        if self.peers.is_ahead_of(roster.table.index) || !roster.leaving.is_empty() {
+            return Vec::new();
+        }
+        let all = roster.members.iter();
+        let started = all.filter(|member| member.votes || !member.name.is_empty());
+        let store = |id, votes| Store { id, votes };
+        started.map(|one| store(one.id, one.votes)).collect()
+    }
+
+    fn is_map_registered(&self) -> bool {
+        self.registry.keyspaces().contains_key(MAP_NAME)
+    }
+
+    fn want_map(&self) {
+        (self.want_map)();
+    }
+
+    fn check_level(&self) -> Result<(), String> {
+        let roster = Roster::of(&self.registry, &self.peers);
+        self.peers.settle_level(Level::PLACED, &roster, self.id())
+    }
+
+    fn group_config(&self, group: GroupId) -> Result<GroupConfig, NodeError> {
+        let context = &self.context;
+        Ok(GroupConfig {
+            core: core_config(&context.config, group, context.member, context.boot)?,
+            catch_up_entries: CATCH_UP_ENTRIES,
+        })
+    }
+
+    fn note(&self, groups: &[(GroupId, Option<&Beginning>)]) -> Result<(), NodeError> {
+        let line = |beginning: &Beginning| GroupBootstrap {
+            creation: beginning.creation,
+            first: beginning.first.clone(),
+            kind: KeyspaceKind::Map,
+        };
+        let lines = groups.iter().map(|(group, how)| (*group, how.map(line)));
+        Ok(self.peers.note_groups(lines)?)
+    }
+
+    fn fail(&self, reason: String) {
+        (self.fail)(reason);
+    }
+}

@@ -28,8 +28,8 @@ use crate::node::{
 };
 use crate::pb::etcdserverpb::watch_server::WatchServer;
 use crate::server::{
-    BrowserRules, Doors, Metrics, PageOptions, ServerHandle, ServerOptions, ServerParts,
-    WatchOptions, WatchService, access_of, serve_to,
+    BrowserRules, Doors, Execute, Metrics, PageOptions, ServerHandle, ServerOptions, ServerParts,
+    WatchOptions, WatchService, access_of, serve_to, serve_with,
 };
 use flotilla_ranges::{Identify, RangedServer, RangedService};
 
@@ -361,7 +361,7 @@ fn serve(
     let (cluster, member) = (front.cluster, front.member);
     let mut parts = serving.parts(front, Arc::clone(&metrics), authenticator);
     let api = Arc::clone(&parts.api);
-    let ranged = ranged(node, &api, &serving.setup.options);
+    let (ranged, execute) = ranged(node, &api, &serving.setup.options);
     parts.services = parts.services.add_service(ranged);
     metrics.show_ranges(node.ranges().counter());
     let backup_every = Arc::<Expected>::default();
@@ -374,8 +374,13 @@ fn serve(
         move || for_rules.gauges().proposals_failed,
     );
     serving.live = Some(Arc::clone(&live));
-    let handle = serve_to(listeners.calls, listeners.http, parts, browsers)
-        .map_err(StartError::io(UNSERVED))?;
+    let handle = serve_with(
+        (listeners.calls, listeners.http),
+        parts,
+        browsers,
+        Some(execute),
+    )
+    .map_err(StartError::io(UNSERVED))?;
     let of_page = Arc::clone(&metrics);
     let opened = handle.doors().open_pages(listeners.pages, api, metrics);
     for address in opened.map_err(StartError::io(UNSERVED))? {
@@ -423,15 +428,22 @@ fn ranged(
     node: &Node,
     api: &Arc<EtcdApi<GroupReplica, NodeView>>,
     options: &ServerOptions,
-) -> RangedServer<RangedService<Ranges>> {
+) -> (RangedServer<RangedService<Ranges>>, Execute) {
     let api = Arc::clone(api);
     let identify: Identify = Arc::new(move |request| {
         let api = Arc::clone(&api);
         Box::pin(async move { access_of(&api, &request).await })
     });
-    let service = RangedService::new(node.ranges().clone(), identify);
-    let bytes_max = options.message_bytes_max();
-    RangedServer::new(service).max_decoding_message_size(bytes_max)
+    let service = Arc::new(RangedService::new(node.ranges().clone(), identify));
+    let all = RangedServer::from_arc(Arc::clone(&service));
+    let execute: Execute = Arc::new(move |request| {
+        let service = Arc::clone(&service);
+        Box::pin(async move { service.transact(request).await })
+    });
+    (
+        all.max_decoding_message_size(options.message_bytes_max()),
+        execute,
+    )
 }
 
 /// The threads and settings that all keyspaces share.

@@ -29,7 +29,7 @@ pub(crate) fn transaction(request: ExecuteRequest) -> Result<Transaction, Status
             "the request has more than {OPERATIONS_MAX} operations"
         )));
     }
-    let hash = wire::hash(&request.operations);
+    let hash = (!request.request_id.is_empty()).then(|| wire::hash(&request.operations));
     let operations = request.operations.into_iter().map(wire::operation);
     let operations = operations.collect::<Result<Vec<_>, _>>().map_err(invalid)?;
     let is_long = |operation: &Operation| longest_key(operation) > KEY_BYTES_MAX;
@@ -56,7 +56,7 @@ pub(crate) fn transaction(request: ExecuteRequest) -> Result<Transaction, Status
         keyspace: request.keyspace,
         operations: operations.into(),
         // What only reads is as good done twice.
-        id: (id.filter(|_| writes)).map(|id| RequestId { id, hash, since }),
+        id: (id.zip(hash).filter(|_| writes)).map(|(id, hash)| RequestId { id, hash, since }),
         at: Timestamp(request.at),
         may_use_all: false,
     })
@@ -101,6 +101,10 @@ fn check_writes(operations: &[Operation]) -> Result<(), Status> {
 /// Refuses a caller who may not do all of it: the keys of a ranged keyspace are those of `@NAME/` in the roles of the default one. Notes
 /// whether the caller may do to all keys what it asks for intervals.
 pub(crate) fn check_access(access: &Access, transaction: &mut Transaction) -> Result<(), Error> {
+    if access.is_free() {
+        transaction.may_use_all = true;
+        return Ok(());
+    }
     access.known()?;
     let prefix = format!("@{}/", transaction.keyspace);
     let of = |key: &[u8]| [prefix.as_bytes(), key].concat();

@@ -49,6 +49,35 @@ impl<R: RangedKeyspaces> RangedService<R> {
         }
     }
 
+    /// `Execute`, for a server that reads the request itself.
+    ///
+    /// # Errors
+    /// Those of the call.
+    pub async fn transact(
+        &self,
+        request: Request<ExecuteRequest>,
+    ) -> Result<Response<ExecuteResponse>, Status> {
+        let (_place, access, request) = self.admit(request).await?;
+        let mut transaction = request::transaction(request)?;
+        request::check_access(&access, &mut transaction).map_err(denied)?;
+        let (done, affected) = self
+            .keyspaces
+            .execute(transaction)
+            .await
+            .map_err(of_error)?;
+        let outcome = match done.is_committed {
+            true => Outcome::Committed,
+            false => Outcome::CheckFailed,
+        };
+        Ok(Response::new(ExecuteResponse {
+            status: outcome.into(),
+            timestamp: done.at.0,
+            replayed: done.is_replayed,
+            results: done.outcomes.into_iter().map(wire::result).collect(),
+            affected,
+        }))
+    }
+
     async fn admit<T>(
         &self,
         request: Request<T>,
@@ -80,25 +109,7 @@ impl<R: RangedKeyspaces> Ranged for RangedService<R> {
         &self,
         request: Request<ExecuteRequest>,
     ) -> Result<Response<ExecuteResponse>, Status> {
-        let (_place, access, request) = self.admit(request).await?;
-        let mut transaction = request::transaction(request)?;
-        request::check_access(&access, &mut transaction).map_err(denied)?;
-        let (done, affected) = self
-            .keyspaces
-            .execute(transaction)
-            .await
-            .map_err(of_error)?;
-        let outcome = match done.is_committed {
-            true => Outcome::Committed,
-            false => Outcome::CheckFailed,
-        };
-        Ok(Response::new(ExecuteResponse {
-            status: outcome.into(),
-            timestamp: done.at.0,
-            replayed: done.is_replayed,
-            results: done.outcomes.into_iter().map(wire::result).collect(),
-            affected,
-        }))
+        self.transact(request).await
     }
 
     async fn create(

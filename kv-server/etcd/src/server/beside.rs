@@ -1,13 +1,25 @@
 //! Other services on etcd's port: its users are theirs.
 
+use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
-use tonic::{Request, Status};
+use tonic::{Request, Response, Status};
 
 use super::grpc::caller_of;
 use crate::api::EtcdApi;
 use flotilla_keyspace::auth::Access;
 use flotilla_keyspace::{Cluster, LinearKeyspace};
+use flotilla_proto::v1::{ExecuteRequest, ExecuteResponse};
+
+/// The path of transactions on ranged keyspaces.
+pub(super) const EXECUTE: &str = "/flotilla.v1.Ranged/Execute";
+
+/// Answers those on the way of etcd's own calls with one answer, which costs less than tonic's.
+pub type Execute = Arc<dyn Fn(Request<ExecuteRequest>) -> Executed + Send + Sync>;
+
+/// The answer of an [`Execute`].
+pub type Executed = Pin<Box<dyn Future<Output = Result<Response<ExecuteResponse>, Status>> + Send>>;
 
 /// How long a token may take to be known here that another member gave out.
 const PATIENCE: Duration = Duration::from_secs(1);

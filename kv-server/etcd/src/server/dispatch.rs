@@ -17,6 +17,7 @@ use tonic::Status;
 use tonic::body::Body;
 use tower::Service as _;
 
+use super::beside::{EXECUTE, Execute};
 use super::calls::Calls;
 use super::deadline::Deadline;
 use super::gateway::{self, Gateway};
@@ -93,12 +94,21 @@ fn only_calls() -> Response<Body> {
     page.map(Body::new)
 }
 
+/// The service that has a call with one answer.
+#[derive(Clone, Copy)]
+enum Way<'a> {
+    Etcd(Call),
+    Execute(&'a Execute),
+}
+
 /// The service behind each connection.
 #[derive(Clone)]
 pub(super) struct Dispatch {
     served: Served,
     /// None where only pages are served.
     unary: Option<Arc<dyn Unary>>,
+    /// None where no ranged keyspace is served.
+    execute: Option<Execute>,
     /// Streams and pages.
     rest: Router,
     gateway: Option<Arc<Gateway>>,
@@ -123,6 +133,10 @@ impl Dispatch {
             page: None,
             ..self.clone()
         }
+    }
+
+    pub(super) fn with_execute(self, execute: Option<Execute>) -> Self {
+        Self { execute, ..self }
     }
 
     pub(super) fn new<A: Api>(parts: ServerParts<A>) -> Self {
@@ -152,6 +166,7 @@ impl Dispatch {
         Self {
             served: Served::All,
             unary: Some(Arc::new(unary)),
+            execute: None,
             rest: with_pages(streams, asked, unknown_call),
             gateway: gateway.map(Arc::new),
             page: Some(Arc::new(page)),
@@ -171,6 +186,7 @@ impl Dispatch {
         Self {
             served: Served::All,
             unary: None,
+            execute: None,
             rest: with_pages(Router::new(), asked, |_| only_pages()),
             gateway: None,
             page: Some(Arc::new(page)),
@@ -179,10 +195,18 @@ impl Dispatch {
         }
     }
 
-    /// Answers a call that has one answer.
+    /// The way of a call that has one answer.
+    fn way(&self, call: Option<Call>, path: &str) -> Option<Way<'_>> {
+        match call {
+            Some(call) => call.is_unary().then_some(Way::Etcd(call)),
+            None => (self.execute.as_ref().filter(|_| path == EXECUTE)).map(Way::Execute),
+        }
+    }
+
+    /// Answers such a call.
     async fn answer(
         &self,
-        call: Call,
+        way: Way<'_>,
         head: Parts,
         message: impl Future<Output = Given>,
     ) -> Response<Content<Body>> {
@@ -195,7 +219,14 @@ impl Dispatch {
                     message: message.await,
                     bytes_max: self.message_bytes_max,
                 };
-                unary.call(call, asked).await
+                let answer = match way {
+                    Way::Etcd(call) => unary.call(call, asked),
+                    Way::Execute(execute) => {
+                        let execute = Arc::clone(execute);
+                        unary::answer(asked, move |request| execute(request))
+                    }
+                };
+                answer.await
             };
             deadline.bound(answer).await
         };
@@ -235,10 +266,10 @@ impl Dispatch {
     async fn ask(&self, request: Request<Body>) -> Response<Body> {
         let call = Call::of(request.uri().path());
         let timed = self.metrics.meter.begin(call, request.headers());
-        let answer = match call.filter(|call| call.is_unary()) {
-            Some(call) => {
+        let answer = match self.way(call, request.uri().path()) {
+            Some(way) => {
                 let (head, body) = request.into_parts();
-                let answer = self.answer(call, head, ready(Given::Body(body))).await;
+                let answer = self.answer(way, head, ready(Given::Body(body))).await;
                 answer.map(Body::new)
             }
             None => self.serve(request).await,
@@ -276,8 +307,8 @@ impl Service for Dispatch {
             Served::Calls => is_grpc(request.headers()),
             Served::Http => false,
         };
-        let answer = match call.filter(|call| is_served && call.is_unary()) {
-            Some(call) => {
+        let answer = match self.way(call, request.uri().path()).filter(|_| is_served) {
+            Some(way) => {
                 let (head, mut body) = request.into_parts();
                 let message = async {
                     match body.whole().await {
@@ -285,7 +316,7 @@ impl Service for Dispatch {
                         None => Given::Body(Body::new(body)),
                     }
                 };
-                self.answer(call, head, message).await
+                self.answer(way, head, message).await
             }
             // Boxed, so that short calls need not have room for it.
             None => {

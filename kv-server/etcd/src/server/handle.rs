@@ -7,6 +7,7 @@ use std::sync::Arc;
 use multiraft::sockets::{Callers, local_addr};
 use multiraft::tls::Listener;
 
+use super::beside::Execute;
 use super::dispatch::{Dispatch, Served};
 use super::metrics::Metrics;
 use super::options::ServerParts;
@@ -59,7 +60,7 @@ impl Doors {
         listeners: Vec<Listener>,
         parts: ServerParts<A>,
     ) -> io::Result<Vec<SocketAddr>> {
-        self.open_apart(listeners, Vec::new(), parts)
+        self.open_apart(listeners, Vec::new(), parts, None)
     }
 
     /// As [`serve_to`].
@@ -68,13 +69,14 @@ impl Doors {
         listeners: Vec<Listener>,
         http: Vec<Listener>,
         parts: ServerParts<A>,
+        execute: Option<Execute>,
     ) -> io::Result<Vec<SocketAddr>> {
         let (options, traffic, show) = (
             parts.options,
             parts.metrics.traffic(),
             parts.metrics.page().show,
         );
-        let dispatch = Dispatch::new(parts);
+        let dispatch = Dispatch::new(parts).with_execute(execute);
         let endpoint = |dispatch| Endpoint {
             traffic: traffic.clone(),
             client_cert_auth: options.client_cert_auth,
@@ -160,11 +162,24 @@ pub fn serve_to<A: Api>(
     parts: ServerParts<A>,
     browsers: BrowserRules,
 ) -> io::Result<ServerHandle> {
+    serve_with((listeners, http), parts, browsers, None)
+}
+
+/// The same with transactions on ranged keyspaces. Their other calls are among the services of `parts`.
+///
+/// # Errors
+/// Of the sockets; a thread cannot be started.
+pub fn serve_with<A: Api>(
+    (listeners, http): (Vec<Listener>, Vec<Listener>),
+    parts: ServerParts<A>,
+    browsers: BrowserRules,
+    execute: Option<Execute>,
+) -> io::Result<ServerHandle> {
     let options = parts.options;
     let server = Server::start(options.rpc_threads, options.drain, browsers)?;
     let doors = Doors(server.endpoints().clone());
     Ok(ServerHandle {
-        local_addrs: doors.open_apart(listeners, http, parts)?,
+        local_addrs: doors.open_apart(listeners, http, parts, execute)?,
         server,
     })
 }

@@ -34,10 +34,10 @@ mod watch;
 #[cfg(test)]
 mod watch_tests;
 
-pub use beside::access_of;
+pub use beside::{Execute, Executed, access_of};
 pub use flotilla_http::{BrowserRules, ConnectionInfo, ConnectionOptions, Gathered};
 pub use gateway::ROUTES as JSON_ROUTES;
-pub use handle::{Doors, ServerHandle, serve, serve_to, service};
+pub use handle::{Doors, ServerHandle, serve, serve_to, serve_with, service};
 pub use health::{HealthSource, Lines};
 pub use metrics::Metrics;
 pub use options::{ServerOptions, ServerParts};

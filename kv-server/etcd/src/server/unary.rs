@@ -206,7 +206,10 @@ fn only_message(body: &Bytes, bytes_max: usize) -> Option<Bytes> {
     (compressed == 0 && is_whole && message.len() <= bytes_max).then(|| body.slice(HEAD_BYTES..))
 }
 
-fn answer<Q, P, F>(asked: Asked, call: impl FnOnce(Request<Q>) -> F + Send + 'static) -> Answer
+pub(super) fn answer<Q, P, F>(
+    asked: Asked,
+    call: impl FnOnce(Request<Q>) -> F + Send + 'static,
+) -> Answer
 where
     Q: Message + Default + 'static,
     P: Message,

@@ -114,6 +114,12 @@ impl<S: StateMachine> HostHandle<S> {
         self.inbox.push(Request::Work(work));
     }
 
+    /// Wakes an idle host only after all that `work` asks of it, so that proposals to several groups share a sync. The work must not wait for
+    /// this host, nor ask another one.
+    pub fn at_once<T>(&self, work: impl FnOnce() -> T) -> T {
+        self.inbox.gather(work)
+    }
+
     /// Queues a request that its caller waits for.
     fn ask<T>(
         &self,

@@ -1,5 +1,6 @@
 //! The queue in front of the host thread, bounded per group in entries and in bytes.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
@@ -15,6 +16,11 @@ use crate::{HostError, Promise};
 
 /// Counters that are kept from turn to turn; with more groups they are made anew.
 const LOADS_KEPT_MAX: usize = 64;
+
+thread_local! {
+    /// This thread has more to queue, and wakes the host afterwards.
+    static IS_GATHERING: Cell<bool> = const { Cell::new(false) };
+}
 
 /// Bounds of one group's inbox.
 #[derive(Clone, Copy, Debug)]
@@ -222,6 +228,8 @@ struct Queue<O> {
     loads: BTreeMap<GroupId, Load>,
     /// Beats of other stores.
     beats: usize,
+    /// The host was not woken for the first request.
+    is_unannounced: bool,
     stopping: bool,
 }
 
@@ -241,6 +249,7 @@ impl<O> Inbox<O> {
             requests: Vec::new(),
             loads: BTreeMap::new(),
             beats: 0,
+            is_unannounced: false,
             stopping: false,
         };
         Self {
@@ -370,7 +379,25 @@ impl<O> Inbox<O> {
             | Request::Arrived { .. } => {}
         }
         queue.requests.push(request);
-        Ok(queue.requests.len() == 1)
+        let is_due = queue.requests.len() == 1 || queue.is_unannounced;
+        queue.is_unannounced = is_due && IS_GATHERING.get();
+        Ok(is_due && !queue.is_unannounced)
+    }
+
+    /// Wakes the host only after all that `work` queues.
+    pub(crate) fn gather<T>(&self, work: impl FnOnce() -> T) -> T {
+        /// Also when the work panics.
+        struct End<'a, O>(&'a Inbox<O>, bool);
+        impl<O> Drop for End<'_, O> {
+            fn drop(&mut self) {
+                IS_GATHERING.set(self.1);
+                if !self.1 && std::mem::take(&mut self.0.lock().is_unannounced) {
+                    (self.0.wake)();
+                }
+            }
+        }
+        let _end = End(self, IS_GATHERING.replace(true));
+        work()
     }
 
     /// Takes everything; `into` must be empty and its allocation is reused.
@@ -381,7 +408,7 @@ impl<O> Inbox<O> {
             return;
         }
         std::mem::swap(&mut queue.requests, into);
-        queue.beats = 0;
+        (queue.beats, queue.is_unannounced) = (0, false);
         if queue.loads.len() > LOADS_KEPT_MAX {
             queue.loads.clear();
         }

@@ -3,7 +3,8 @@
 //! It ends with an answer that holds for ever, or says that the outcome is not known. What it knows is lost with it: any other copy of the
 //! request finds the same.
 
-use std::future::Future;
+use std::future::{Future, poll_fn};
+use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -100,6 +101,11 @@ pub trait Surroundings: Sync {
 
     /// As [`Ground::tell`](super::Ground::tell).
     fn tell(&self, question: Question);
+
+    /// Does work that may send several parts, so that those for one store share a sync where that can be arranged.
+    fn at_once<T>(&self, work: impl FnOnce() -> T) -> T {
+        work()
+    }
 
     /// Waits until some store leads a range. False when the time is over.
     fn reach(&self, range: GroupId) -> impl Future<Output = bool> + Send;
@@ -244,7 +250,8 @@ impl<S: Surroundings> Copy<'_, S> {
         let shares = shares.chain(std::iter::repeat(Share::Further));
         let parts = plan.parts.iter().zip(shares);
         let taken = parts.map(|(planned, share)| self.take_one(part(planned, share)));
-        let taken = together(taken).await;
+        let mut taken = pin!(together(taken));
+        let taken = poll_fn(|context| self.around.at_once(|| taken.as_mut().poll(context))).await;
         if bug(Bug::ReadRangeLate) {
             found = look_early().await?;
             if !found.fit() {

@@ -85,6 +85,11 @@ pub trait Ground: Send + Sync + 'static {
     /// Queues an entry for the log. It does nothing in another term than `term`. `settled` may be called at once.
     fn propose(&self, term: Term, command: Command, settled: Settled);
 
+    /// The same for an entry that only cleans up. It may be held back for a moment, so later ones may overtake it.
+    fn propose_later(&self, term: Term, command: Command, settled: Settled) {
+        self.propose(term, command, settled);
+    }
+
     /// Does work that may take long where nobody waits for the thread. None when there is no room for it.
     fn run<T: Send + 'static>(
         &self,
@@ -163,6 +168,14 @@ pub struct Leader<G> {
     pub(super) ground: G,
     gate: Mutex<Option<Arc<Gate>>>,
     budget: MarkBudget,
+}
+
+/// The one that an entry keeps waiting.
+#[derive(Clone, Copy)]
+pub(super) enum Waiter {
+    Client,
+    /// It cleans up after a transaction that was answered.
+    Nobody,
 }
 
 /// Why a part was not taken.
@@ -245,9 +258,21 @@ impl<G: Ground> Leader<G> {
 
     /// Queues an entry that changes nothing which the gate has to know. None unless it did what it says.
     pub(super) async fn propose(&self, term: Term, command: Command) -> Option<()> {
+        self.propose_for(Waiter::Client, term, command).await
+    }
+
+    pub(super) async fn propose_for(
+        &self,
+        waiter: Waiter,
+        term: Term,
+        command: Command,
+    ) -> Option<()> {
         let (sender, fate) = reply::channel();
         let settled = Box::new(|fate| sender.send(fate));
-        self.ground.propose(term, command, settled);
+        match waiter {
+            Waiter::Client => self.ground.propose(term, command, settled),
+            Waiter::Nobody => self.ground.propose_later(term, command, settled),
+        }
         (fate.await == Ok(Fate::Applied)).then_some(())
     }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::gate::{Claimed, Gate};
-use super::leader::Halt;
+use super::leader::{Halt, Waiter};
 use super::{
     Answer, Attempt, Command, Ground, Keys, Leader, Operation, Question, Record, Span, Timestamp,
     Undecided, View, Wish,
@@ -79,7 +79,8 @@ impl<G: Ground> Leader<G> {
             Answer::No => false,
             _ => return None,
         };
-        self.settle(gate, &first, at, is_committed).await
+        self.settle(Waiter::Client, gate, &first, at, is_committed)
+            .await
     }
 
     /// Answers what others ask about attempts that write in several ranges. None when nothing is known: this store does not lead the range, or
@@ -94,7 +95,8 @@ impl<G: Ground> Leader<G> {
                 span,
                 is_committed,
             } => {
-                self.settle(&gate, &span.start, at, is_committed).await?;
+                self.settle(Waiter::Nobody, &gate, &span.start, at, is_committed)
+                    .await?;
                 // Looked at afterwards, since a split may have come first.
                 let end = self.view_of(&span.start)?.standing().bounds.end.clone();
                 Some(Answer::Settled(end))
@@ -166,7 +168,11 @@ impl<G: Ground> Leader<G> {
             attempt: attempt.clone(),
             is_committed,
         };
-        self.propose(gate.term, decide).await?;
+        let waiter = match wish {
+            Wish::Commit => Waiter::Nobody,
+            _ => Waiter::Client,
+        };
+        self.propose_for(waiter, gate.term, decide).await?;
         // The first decision counts, which may have been another one. A record that is gone says so as well.
         let view = self.view_of(anchor)?;
         let decided = match view.record(attempt).ok()? {
@@ -193,6 +199,7 @@ impl<G: Ground> Leader<G> {
     /// Lets the values that an attempt has here count, or removes them. `first` is the first key of its part.
     async fn settle(
         &self,
+        waiter: Waiter,
         gate: &Gate,
         first: &Bytes,
         at: Timestamp,
@@ -202,7 +209,7 @@ impl<G: Ground> Leader<G> {
         if !is_committed && let Some(taken_before) = gate.bar(first, at).ok()? {
             taken_before.await;
         }
-        self.propose(gate.term, Command::Settle { at, is_committed })
+        self.propose_for(waiter, gate.term, Command::Settle { at, is_committed })
             .await
     }
 
@@ -224,7 +231,7 @@ impl<G: Ground> Leader<G> {
             self.settle_part(part.clone(), attempt.at, is_committed)
                 .await?;
         }
-        self.propose(gate.term, Command::Forget(attempt.clone()))
+        self.propose_for(Waiter::Nobody, gate.term, Command::Forget(attempt.clone()))
             .await
     }
 

@@ -143,6 +143,10 @@ impl Surroundings for Client {
         self.ranges.tell(&self.layout(), question);
     }
 
+    fn at_once<T>(&self, work: impl FnOnce() -> T) -> T {
+        self.ranges.handle.at_once(work)
+    }
+
     async fn reach(&self, range: GroupId) -> bool {
         loop {
             if self.ranges.find_leader(range).is_some() {

@@ -12,6 +12,7 @@ use multiraft::{HostError, HostHandle, reply};
 use raft_log::{GroupId, Term};
 
 use super::Inner;
+use super::cleaning::Cleaning;
 use super::seam::Runtime;
 use flotilla_keyspace::mvcc::range::{
     MAP_GROUP, RangeStore, RangeView, encode, encode_reservation,
@@ -109,6 +110,7 @@ pub(super) struct RangePlace {
     pub(super) place: Place,
     pub(super) draws: Draws,
     pub(super) runtime: Arc<dyn Runtime>,
+    pub(super) cleaning: Arc<Cleaning>,
     /// Reads and parts that it has served.
     pub(super) requests: AtomicU64,
     /// All ranges of this store.
@@ -165,12 +167,26 @@ impl Ground for RangePlace {
 
     async fn pause(&self, looks: u32) -> bool {
         let pause = PAUSE.saturating_mul(1 << looks.min(5)).min(PAUSE_MAX);
+        self.cleaning.let_go();
         // A replica that has left settles nothing any more.
         self.place.handle.has(self.place.group) && self.runtime.sleep(pause).await
     }
 
     fn propose(&self, term: Term, command: Command, settled: Settled) {
-        self.place.propose(encode(term, command), settled);
+        let payload = encode(term, command);
+        if self.cleaning.is_empty() {
+            return self.place.propose(payload, settled);
+        }
+        self.place.handle.at_once(|| {
+            self.cleaning.let_go();
+            self.place.propose(payload, settled);
+        });
+    }
+
+    fn propose_later(&self, term: Term, command: Command, settled: Settled) {
+        let (place, payload) = (self.place.clone(), encode(term, command));
+        let proposal = Box::new(move || place.propose(payload, settled));
+        self.cleaning.hold(&self.runtime, proposal);
     }
 
     async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {

@@ -11,6 +11,7 @@ mod answers;
 mod balance;
 mod changes;
 mod chore;
+mod cleaning;
 mod client;
 mod counts;
 mod create;
@@ -76,6 +77,7 @@ struct Inner {
     counts: counts::Counts,
     draws: Draws,
     budget: MarkBudget,
+    cleaning: Arc<cleaning::Cleaning>,
     held: RwLock<BTreeMap<GroupId, Held>>,
     leaders: way::Leaders,
     /// Ranges that may have an open split, for each of which a task runs.
@@ -244,6 +246,7 @@ impl Inner {
             place: place.clone(),
             draws: self.draws.clone(),
             runtime: Arc::clone(&self.runtime),
+            cleaning: Arc::clone(&self.cleaning),
             requests: AtomicU64::new(0),
             ranges: Arc::downgrade(self),
         };
@@ -339,6 +342,7 @@ impl Ranges {
                 drops,
             },
             budget: MarkBudget::new(MARKED_RANGES),
+            cleaning: Arc::default(),
             held: RwLock::default(),
             leaders: way::Leaders::default(),
             splitting: Mutex::default(),

@@ -4,7 +4,8 @@
 //! not it serves them. The thread registers those that this member is to serve, begins the groups of those that are
 //! registered, says where they are served, and lets the members of the groups that are led here follow those of the
 //! default one: one step at a time, learners first, and only after a look at the default keyspace that a majority
-//! confirmed, since an older state names members that have gone and lacks those that came.
+//! confirmed, since an older state names members that have gone and lacks those that came. The map of ranges is one of these groups;
+//! the ranges themselves are kept by `ranged`.
 
 mod settling;
 

@@ -486,6 +486,75 @@ fn group_that_joins_a_host_that_runs_serves_from_then_on() {
     assert_eq!(*late.lock().unwrap(), Some(Err(HostError::Stopped)));
 }
 
+/// With a proposal at each stage of its way, and whichever place the group has on the host.
+#[test]
+fn group_that_leaves_answers_all_who_wait_and_the_others_go_on() {
+    for (turns, leaves) in (0..3).flat_map(|turns| [(turns, 0), (turns, 1)]) {
+        let durable: [Arc<Mutex<Durable>>; 2] = Default::default();
+        let (mut node, mut now) = (open(&SimFs::new(3), &durable).unwrap(), 0);
+        run(&mut node, &mut now).unwrap();
+        let (gone, stays) = (GROUPS[leaves], GROUPS[1 - leaves]);
+        let (sender, answers) = std::sync::mpsc::channel();
+        let propose = |node: &Node, id, payload: &'static str| {
+            let sender = sender.clone();
+            let reply = Box::new(move |answer| sender.send((id, answer)).unwrap());
+            node.handle.propose(id, payload.into(), reply);
+        };
+        propose(&node, gone, "x");
+        propose(&node, stays, "each tick");
+        for _ in 0..turns {
+            node.core.turn(now).unwrap();
+        }
+        let (left, has_left) = std::sync::mpsc::channel();
+        (node.handle).leave(gone, Box::new(move |answer| left.send(answer).unwrap()));
+        node.core.turn(now).unwrap();
+        assert_eq!(has_left.try_recv(), Ok(Ok(())));
+        propose(&node, gone, "y");
+        run(&mut node, &mut now).unwrap();
+        let expected = [
+            (gone, Err(HostError::OutcomeUnknown)),
+            (gone, Err(HostError::NoGroup)),
+            (stays, Ok(1)),
+        ];
+        assert_eq!(answers.try_iter().collect::<Vec<_>>(), expected);
+        assert_eq!(node.handle.groups(), [stays]);
+
+        // The other one keeps its timer.
+        now += 1;
+        run(&mut node, &mut now).unwrap();
+        assert_eq!(node.core.machine(stays).unwrap().now.list.len(), 2);
+        // The log is as it was, so the group can join again.
+        join(&node, group(&node.log, gone, &durable[leaves]).unwrap());
+        run(&mut node, &mut now).unwrap();
+        propose(&node, gone, "z");
+        run(&mut node, &mut now).unwrap();
+        assert_eq!(answers.try_recv(), Ok((gone, Ok(2))));
+    }
+}
+
+#[test]
+fn proposals_that_are_made_at_once_wake_the_host_after_the_last() {
+    let fs = SimFs::new(3);
+    let log = open(&fs, &[]).unwrap().log;
+    let groups = GROUPS.map(|id| group(&log, id, &Arc::default()).unwrap());
+    let (woken, wakes) = std::sync::mpsc::channel();
+    let wake = Box::new(move || woken.send(()).unwrap());
+    let (_core, handle) = HostCore::new(
+        log,
+        groups.into(),
+        HostOptions::default(),
+        Box::new(()),
+        wake,
+    );
+    handle.at_once(|| {
+        for id in GROUPS {
+            handle.at_once(|| handle.propose(id, "x".into(), Box::new(drop)));
+        }
+        assert_eq!(wakes.try_iter().count(), 0);
+    });
+    assert_eq!(wakes.try_iter().count(), 1);
+}
+
 /// Lets a group join, and gives back where the answer will be.
 fn join(node: &Node, group: Group<List>) -> Arc<Mutex<Option<Result<(), HostError>>>> {
     let joined = Arc::new(Mutex::new(None));

@@ -1,6 +1,7 @@
 //! No ranged keyspace before all members know them. The member of an older version is a transport alone.
 
 use flotilla_tests::cluster::Cluster;
+use kv_server::node::Level;
 use kv_server::pb_ranged as pb;
 use tonic::Code;
 
@@ -33,7 +34,7 @@ fn first_keyspace_waits_for_a_member_of_an_older_version_which_is_named() {
     });
     assert_eq!(formats(), ["flotilla-identity 1"; 2]);
     older.stop();
-    let newer = member(&cluster, 2, 3);
+    let newer = member(&cluster, 2, Level::NEWEST.0);
     // It is asked now, and cannot answer.
     until("other format", || formats() == ["flotilla-identity 2"; 2]);
     refused();

@@ -56,6 +56,29 @@ pub enum Bug {
     CleanedByFirstKey,
     /// A writer that readers refuse again and again holds nothing.
     NoHolds,
+    /// A reader takes an attempt without a decision for one that never takes effect.
+    UndecidedIsAborted,
+    /// After a split a coordinator plans other parts under the timestamp of its former attempt.
+    ListChanged,
+    /// The right half of a split does not know the requests of its keys. The simulated state machine asks for this one.
+    SplitLosesRequests,
+    /// The floor rises above values without a decision, and above their record.
+    FloorAboveUndecided,
+    /// The mark of an absent part moves into the low mark less one, as that of a read does.
+    AskedMarkLessOne,
+    /// A failed check is told before the id of the request is looked up.
+    IdAfterChecks,
+    /// An attempt whose record is gone is taken for aborted, although its values count.
+    RecordGoneIsAbort,
+    /// A part may come again after its attempt was aborted.
+    AbortLeavesNoMark,
 }
 
 raft_log::bug_switch!(Bug);
+
+/// Whether a simulated state machine is to be wrong in this way.
+#[cfg(feature = "seeded-bugs")]
+#[must_use]
+pub fn is_on(asked: Bug) -> bool {
+    bug(asked)
+}

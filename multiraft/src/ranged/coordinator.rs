@@ -180,7 +180,7 @@ impl<S: Surroundings> Copy<'_, S> {
     }
 
     async fn write(&self, anchor: &Bytes) -> Result<Done, Refusal> {
-        let (mut attempts, mut refused) = (0, None);
+        let (mut attempts, mut refused, mut parts_before) = (0, None, 0);
         loop {
             let plan = Plan::new(&self.around.layout(), &self.request.operations);
             if let Some(plan) = plan {
@@ -198,7 +198,10 @@ impl<S: Surroundings> Copy<'_, S> {
                     )
                 };
                 hold(Timestamp::ZERO).await;
-                let at = self.draw().await?;
+                let at = match refused {
+                    Some(at) if bug(Bug::ListChanged) && plan.parts.len() != parts_before => at,
+                    _ => self.draw().await?,
+                };
                 hold(at).await;
                 let done = self.attempt(anchor, at, &plan).await;
                 for end in holds(&plan, held, Timestamp::MAX) {
@@ -207,7 +210,7 @@ impl<S: Surroundings> Copy<'_, S> {
                 if let Some(done) = done? {
                     return Ok(done);
                 }
-                refused = Some(at);
+                (refused, parts_before) = (Some(at), plan.parts.len());
             }
             // Nothing can complete the former attempt any more.
             attempts += 1;
@@ -419,7 +422,7 @@ impl<S: Surroundings> Copy<'_, S> {
         at: Timestamp,
         found: Outcomes<'_>,
     ) -> Result<Done, Refusal> {
-        let Some(id) = self.request.id else {
+        let Some(id) = self.request.id.filter(|_| !bug(Bug::IdAfterChecks)) else {
             return self.tell_failed(at, found).await;
         };
         let name = RequestName {

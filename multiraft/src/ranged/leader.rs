@@ -375,6 +375,12 @@ impl<G: Ground> Leader<G> {
             return Err(Halt::Final(No::Full(Full::Queue)));
         }
         drop(view);
+        if bug(Bug::IdAfterChecks) {
+            let evaluated = self.look(gate, at, &part.operations).await?;
+            if evaluated.is_unfit {
+                return Err(Halt::Final(No::Unfit(evaluated.outcomes)));
+            }
+        }
         let mut claims = vec![attempt];
         if let Some((name, request)) = part.name() {
             let (claim, row) = self.claim_request(gate, name, &request).await?;
@@ -566,6 +572,7 @@ impl<G: Ground> Leader<G> {
         let recorded = view.attempts().ok()?.into_iter();
         let recorded = recorded.map(|(attempt, _)| attempt.at);
         let oldest = undecided.chain(recorded).chain(on_its_way).min();
+        let oldest = oldest.filter(|_| !bug(Bug::FloorAboveUndecided));
         let most = oldest.map_or(Timestamp::MAX, Timestamp::before);
         let (floor, forgotten) = (floor.min(most), forgotten.min(most));
         let standing = view.standing();

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 
 use super::{Keys, Span, Timestamp};
+use crate::testing::{Bug, bug};
 
 /// Slots for single keys: 64 KiB.
 const SLOTS: usize = 8_192;
@@ -151,6 +152,10 @@ impl Marks {
         let spans = self.spans.iter().map(|(_, at)| at);
         let newest = slots.chain(spans).max().map(|at| at.before());
         let absent = std::mem::take(&mut self.absent).into_values().max();
+        let absent = absent.map(|at| match bug(Bug::AskedMarkLessOne) {
+            true => at.before(),
+            false => at,
+        });
         self.low = self.low.max(newest.max(absent).unwrap_or_default());
         self.spans.clear();
     }

@@ -77,6 +77,7 @@ impl<G: Ground> Leader<G> {
         let is_committed = match self.ground.ask(Question::Outcome { attempt, wish }).await? {
             Answer::Yes => true,
             Answer::No => false,
+            Answer::Open if bug(Bug::UndecidedIsAborted) => false,
             _ => return None,
         };
         self.settle(Waiter::Client, gate, &first, at, is_committed)
@@ -134,6 +135,7 @@ impl<G: Ground> Leader<G> {
     ) -> Option<Answer> {
         let Attempt { anchor, at } = attempt;
         if wish != Wish::None
+            && !(wish == Wish::Abort && bug(Bug::AbortLeavesNoMark))
             && let Some(taken_before) = gate.bar(anchor, *at).ok()?
         {
             taken_before.await;
@@ -150,7 +152,7 @@ impl<G: Ground> Leader<G> {
         let Some(record) = record else {
             return Some(match wish {
                 // All of it was settled before the record went.
-                _ if is_there => Answer::Yes,
+                _ if is_there && !bug(Bug::RecordGoneIsAbort) => Answer::Yes,
                 Wish::None => Answer::Open,
                 // Values without a decision keep the record there, and the floor below it: so a reader that met some hears the truth.
                 Wish::Abort if *at <= standing.floor => Answer::BelowFloor,
@@ -206,7 +208,10 @@ impl<G: Ground> Leader<G> {
         is_committed: bool,
     ) -> Option<()> {
         // A copy of the part must not come again after its values are removed.
-        if !is_committed && let Some(taken_before) = gate.bar(first, at).ok()? {
+        if !is_committed
+            && !bug(Bug::AbortLeavesNoMark)
+            && let Some(taken_before) = gate.bar(first, at).ok()?
+        {
             taken_before.await;
         }
         self.propose_for(waiter, gate.term, Command::Settle { at, is_committed })

@@ -5,6 +5,7 @@
     reason = "a failed expectation of a test harness is a failed test"
 )]
 
+mod again;
 mod check;
 mod group;
 mod progress;
@@ -21,6 +22,7 @@ const SEEDS: u64 = 400;
 fn run(seed: u64) {
     world::run(seed);
     progress::run(seed);
+    again::run(seed);
 }
 
 #[test]
@@ -64,6 +66,14 @@ fn seeded_bugs_are_found() {
         (Bug::BoundsBeforeFirstKey, 131),
         (Bug::CleanedByFirstKey, 85),
         (Bug::NoHolds, 0),
+        (Bug::UndecidedIsAborted, 0),
+        (Bug::ListChanged, 154),
+        (Bug::SplitLosesRequests, 0),
+        (Bug::FloorAboveUndecided, 15),
+        (Bug::AskedMarkLessOne, 0),
+        (Bug::IdAfterChecks, 13),
+        (Bug::RecordGoneIsAbort, 8),
+        (Bug::AbortLeavesNoMark, 0),
     ] {
         let is_found = |seed: &u64| {
             let run = std::panic::AssertUnwindSafe(|| with_bug(bug, || run(*seed)));

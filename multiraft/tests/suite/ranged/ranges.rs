@@ -33,6 +33,8 @@ struct State {
     numbers: u64,
     /// Attempts of which some leader has said that they never take effect, whether or not anybody heard it.
     denied: BTreeSet<Timestamp>,
+    /// Parts of which a leader has said that they are absent or aborted, by first key and attempt.
+    barred: BTreeSet<(Bytes, Timestamp)>,
 }
 
 impl Ranges {
@@ -162,6 +164,14 @@ impl Ranges {
 
     pub(super) fn deny(&self, at: Timestamp) {
         self.lock().denied.insert(at);
+    }
+
+    pub(super) fn bar(&self, first: &Bytes, at: Timestamp) {
+        self.lock().barred.insert((first.clone(), at));
+    }
+
+    pub(super) fn is_barred(&self, first: &Bytes, at: Timestamp) -> bool {
+        self.lock().barred.contains(&(first.clone(), at))
     }
 
     pub(super) fn assert_settled(&self, at: Timestamp) {

@@ -124,6 +124,12 @@ impl RangeState {
             }),
             ..Self::default()
         };
+        #[cfg(feature = "seeded-bugs")]
+        if multiraft::testing::is_on(multiraft::testing::Bug::SplitLosesRequests) {
+            right
+                .requests
+                .retain(|_, row| row.state == RequestState::Open);
+        }
         self.undecided.retain(|at, (attempt, changes)| {
             let moved = changes.split_off(changes.partition_point(|one| one.key < split.key));
             if !moved.is_empty() {

@@ -79,12 +79,8 @@ impl Way {
                 let (leader, question) = (Arc::clone(&leader), question.clone());
                 async move {
                     let answer = leader.answer(question.clone()).await;
-                    let Range { store, group, .. } = leader.ground();
-                    if let Question::Part { at, .. } | Question::Outcome { attempt: Attempt { at, .. }, .. } = question
-// Below the floor an attempt was decided long ago, and nobody goes by the answer.
-&& answer == Some(Answer::No) && at > group.newest().standing.floor
-                    {
-                        store.way.ranges().deny(at);
+                    if let Some(answer) = &answer {
+                        leader.ground().note(&question, answer);
                     }
                     answer
                 }
@@ -106,6 +102,38 @@ pub(super) struct Range {
     pub(super) store: Store,
     pub(super) group: Group<RangeState>,
     pub(super) bounds: Span,
+}
+
+impl Range {
+    /// Remembers the promise that an answer makes.
+    fn note(&self, question: &Question, answer: &Answer) {
+        let ranges = self.store.way.ranges();
+        match (question, answer) {
+            (
+                Question::Part { at, .. }
+                | Question::Outcome {
+                    attempt: Attempt { at, .. },
+                    ..
+                },
+                Answer::No,
+            ) => {
+                ranges.bar(question.key(), *at);
+                // Below the floor an attempt was decided long ago, and nobody goes by the answer.
+                if *at > self.group.newest().standing.floor {
+                    ranges.deny(*at);
+                }
+            }
+            (
+                Question::Settle {
+                    at,
+                    is_committed: false,
+                    ..
+                },
+                _,
+            ) => ranges.bar(question.key(), *at),
+            _ => {}
+        }
+    }
 }
 
 impl Ground for Range {
@@ -161,6 +189,17 @@ impl Ground for Range {
         if self.store.schedule.fault(3) {
             return settled(Fate::Full(multiraft::ranged::Full::Queue));
         }
+        let is_barred = matches!(&command, Command::Stage { attempt, changes, .. }
+            if self.store.way.ranges().is_barred(&changes[0].key, attempt.at));
+        let settled = Box::new(move |fate| {
+            // A deposed leader may propose it, but in vain.
+            let has_come = is_barred && fate == Fate::Applied;
+            assert!(
+                !has_come,
+                "a part comes after it was called absent or aborted"
+            );
+            settled(fate);
+        });
         self.group.propose(self.store.place, term, command, settled);
     }
 

@@ -12,6 +12,7 @@ use raft_log::Term;
 
 use super::holds::Holds;
 use super::latch::Latch;
+use super::lateness::Lateness;
 pub use super::marks::MarkBudget;
 use super::marks::Marks;
 use super::{Change, Keys, Operation, RequestName, Sample, Span, Standing, Timestamp};
@@ -39,6 +40,7 @@ struct State {
     is_used: bool,
     /// The requests since the last look at the load, by their first keys.
     load: Sample,
+    lateness: Lateness,
 }
 
 struct Pending {
@@ -128,6 +130,7 @@ impl Gate {
                 claims: BTreeMap::new(),
                 is_used: true,
                 load: Sample::default(),
+                lateness: Lateness::default(),
             }),
         }
     }
@@ -196,6 +199,9 @@ impl Gate {
         state.check_bounds(|bounds| changes.iter().all(|one| bounds.contains(&one.key)))?;
         let is_allowed = (changes.iter()).all(|change| state.marks.allow(&change.key, at));
         if !is_allowed || !state.marks.may_come(first, at) {
+            if (changes.iter()).any(|change| state.marks.is_scanned(&change.key, at)) {
+                state.lateness.refused();
+            }
             return Err(Barred::Late);
         }
         if since.is_some_and(|since| since <= state.standing.forgotten) {
@@ -204,6 +210,7 @@ impl Gate {
         if is_past {
             return Err(Barred::BelowFloor);
         }
+        state.lateness.admitted();
         let keys: Vec<_> = changes.iter().map(|change| change.key.clone()).collect();
         (state.written).extend(keys.iter().map(|key| (key.clone(), at)));
         let done = Latch::default();
@@ -298,10 +305,16 @@ impl Gate {
     /// Gives memory back if nothing was asked since the last call.
     pub(super) fn rest(&self) {
         let mut state = self.state();
+        state.lateness.rest();
         if !std::mem::take(&mut state.is_used) {
             state.marks.rest();
             *self.holds() = Holds::default();
         }
+    }
+
+    /// The pauses that a scan makes for writers on their way.
+    pub(super) fn pauses_of_scans(&self) -> u32 {
+        self.state().lateness.pauses()
     }
 
     pub(super) fn take_load(&self) -> Sample {

@@ -281,6 +281,11 @@ impl<G: Ground> Leader<G> {
         let Some(gate) = self.gate().await else {
             return Told::Nothing;
         };
+        if operations.iter().any(Operation::is_about_many) {
+            for looks in 0..gate.pauses_of_scans() {
+                self.ground.pause(looks).await;
+            }
+        }
         let told = match self.look(&gate, at, &operations).await {
             Ok(found) => Told::Found(found.outcomes, !found.is_unfit),
             Err(Halt::Told(Taken::BelowFloor)) => match self.ground.view() {

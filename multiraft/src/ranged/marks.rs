@@ -121,10 +121,14 @@ impl Marks {
 
     /// Whether a key may be written at a timestamp.
     pub(super) fn allow(&mut self, key: &[u8], at: Timestamp) -> bool {
-        let is_read = |(span, read): &(Span, Timestamp)| *read > at && span.contains(key);
         at > self.low
             && self.slots.as_mut().is_none_or(|slots| *slots.of(key) <= at)
-            && !self.spans.iter().any(is_read)
+            && !self.is_scanned(key, at)
+    }
+
+    /// Whether an interval with a key was read as of later.
+    pub(super) fn is_scanned(&self, key: &[u8], at: Timestamp) -> bool {
+        (self.spans.iter()).any(|(span, read)| *read > at && span.contains(key))
     }
 
     /// A part that begins with a key is absent at a timestamp, and will be.

@@ -42,6 +42,7 @@ mod gate;
 mod holds;
 mod keys;
 mod latch;
+mod lateness;
 mod layout;
 mod leader;
 mod marks;

@@ -47,6 +47,12 @@ impl Directory {
         groups.get(group).cloned()
     }
 
+    /// For a short look, which need not count a reference.
+    fn with<T>(&self, group: GroupId, look: impl FnOnce(&Published) -> T) -> Option<T> {
+        let groups = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        groups.get(&group).map(|published| look(published))
+    }
+
     fn keys(&self) -> Vec<GroupId> {
         let groups = self.0.read().unwrap_or_else(PoisonError::into_inner);
         groups.keys().copied().collect()
@@ -221,9 +227,7 @@ impl<S: StateMachine> HostHandle<S> {
     /// a wait, for a group whose only voter is this member.
     #[must_use]
     pub fn read_now(&self, group: GroupId) -> bool {
-        self.groups
-            .get(&group)
-            .is_some_and(|published| published.read_now())
+        self.groups.with(group, Published::read_now) == Some(true)
     }
 
     /// Hands over a message of a peer. It may be lost, as on a network.
@@ -370,7 +374,7 @@ impl<S: StateMachine> HostHandle<S> {
     /// The group's leader as last published, and whether that is this member; cheaper than the whole status.
     #[must_use]
     pub fn leader(&self, group: GroupId) -> Option<(NodeId, bool)> {
-        self.groups.get(&group)?.leader()
+        self.groups.with(group, Published::leader)?
     }
 
     /// How long ago the store of another member was heard last; one that was never heard counts from when it was first watched. None for
@@ -383,7 +387,7 @@ impl<S: StateMachine> HostHandle<S> {
     /// The group's term as last published; cheaper than the whole status.
     #[must_use]
     pub fn term(&self, group: GroupId) -> Option<Term> {
-        self.groups.get(&group).map(|published| published.term())
+        self.groups.with(group, Published::term)
     }
 
     /// The group as last published.

@@ -129,7 +129,7 @@ pub async fn execute<S: Surroundings>(around: &S, request: &Request) -> Result<D
     let copy = Copy { around, request };
     let written = request.operations.iter().filter_map(Operation::writes_from);
     match written.min() {
-        Some(anchor) => copy.write(anchor).await,
+        Some(anchor) => Box::pin(copy.write(anchor)).await,
         None => copy.read().await,
     }
 }
@@ -228,7 +228,10 @@ impl<S: Surroundings> Copy<'_, S> {
         plan: &Plan,
     ) -> Result<Option<Done>, Refusal> {
         let operations = &self.request.operations;
-        let look_early = || Outcomes::read(self.around, at, operations, &plan.early);
+        let look_early = async || match plan.early.is_empty() {
+            true => Ok(Outcomes::of(operations)),
+            false => Box::pin(Outcomes::read(self.around, at, operations, &plan.early)).await,
+        };
         // What is read elsewhere comes first: whoever ends the attempt asks for its parts, and would not know that a check failed.
         let mut found = match bug(Bug::ReadRangeLate) {
             true => Outcomes::of(operations),
@@ -431,7 +434,7 @@ impl<S: Surroundings> Copy<'_, S> {
         };
         loop {
             let closed = match self.around.layout().holder(anchor) {
-                Some(range) => self.around.close(range, name.clone(), at, id).await,
+                Some(range) => Box::pin(self.around.close(range, name.clone(), at, id)).await,
                 None => None,
             };
             match closed {
@@ -479,8 +482,8 @@ impl<S: Surroundings> Copy<'_, S> {
     /// None when that is not known any more, or not in time.
     async fn look_again(&self, at: Timestamp) -> Option<Vec<Outcome>> {
         let all: Vec<_> = (0..self.request.operations.len()).collect();
-        let found = Outcomes::read(self.around, at, &self.request.operations, &all).await;
-        found.ok().map(Outcomes::whole)
+        let found = Outcomes::read(self.around, at, &self.request.operations, &all);
+        Box::pin(found).await.ok().map(Outcomes::whole)
     }
 
     fn finish(

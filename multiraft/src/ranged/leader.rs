@@ -223,9 +223,14 @@ impl<G: Ground> Leader<G> {
     /// The gate of the current term, if this store leads in it.
     pub(super) async fn gate(&self) -> Option<Arc<Gate>> {
         let term = self.ground.term();
-        if let Some(gate) = self.opened(term) {
-            return Some(gate);
+        match self.opened(term) {
+            Some(gate) => Some(gate),
+            // Boxed, here and on other rare ways: each request carries room for all that is not, and is copied with it.
+            None => Box::pin(self.open_gate(term)).await,
         }
+    }
+
+    async fn open_gate(&self, term: Term) -> Option<Arc<Gate>> {
         if !self.ground.leads() || !self.ground.confirm(term).await {
             return None;
         }
@@ -438,7 +443,7 @@ impl<G: Ground> Leader<G> {
                 anchor: name.anchor.clone(),
                 at: open.at,
             };
-            match self.outcome(gate, &attempt, wish_after(looks)).await {
+            match Box::pin(self.outcome(gate, &attempt, wish_after(looks))).await {
                 Some(Answer::Yes) => return Ok(row),
                 Some(Answer::Open) if self.ground.pause(looks).await => looks += 1,
                 Some(Answer::No) => {}

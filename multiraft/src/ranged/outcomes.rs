@@ -85,8 +85,10 @@ impl<'a> Outcomes<'a> {
         }
         for (place, pieces) in over_ranges {
             let outcome = match &self.operations[place] {
-                Operation::Scan { keys_max, .. } => scan(around, at, *keys_max, pieces).await?,
-                operation => add_up(around, at, operation, pieces).await?,
+                Operation::Scan { keys_max, .. } => {
+                    Box::pin(scan(around, at, *keys_max, pieces)).await?
+                }
+                operation => Box::pin(add_up(around, at, operation, pieces)).await?,
             };
             self.found[place] = Some(outcome);
         }

@@ -44,7 +44,7 @@ impl<G: Ground> Leader<G> {
             let mut is_settled = true;
             for values in undecided {
                 let settled = self.settle_if_decided(gate, values, wish_after(looks));
-                is_settled &= settled.await.is_some();
+                is_settled &= Box::pin(settled).await.is_some();
             }
             if is_settled {
                 continue;

@@ -98,14 +98,16 @@ impl Surroundings for Client {
         if let Some(leader) = self.ranges.serving(range) {
             return Some(leader.read(at, operations).await);
         }
-        let heard = self.ranges.call(range, wire::read(at, &operations)).await?;
+        let heard = Box::pin(self.ranges.call(range, wire::read(at, &operations))).await?;
         Some(wire::to_told(heard))
     }
 
     async fn take(&self, range: GroupId, part: Part) -> Option<Taken> {
         let taken = match self.ranges.serving(range) {
             Some(leader) => leader.take(part).await,
-            None => wire::to_taken(self.ranges.call(range, Op::Take(wire::part(&part))).await?),
+            None => wire::to_taken(
+                Box::pin(self.ranges.call(range, Op::Take(wire::part(&part)))).await?,
+            ),
         };
         self.ranges.counts.sent(&taken);
         Some(taken)

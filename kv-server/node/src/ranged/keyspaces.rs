@@ -103,7 +103,7 @@ impl Ranges {
         let mut map = self.0.map();
         if !map.keyspaces.contains_key(name) {
             // It may be new.
-            map = self.fresh().await?;
+            map = Box::pin(self.fresh()).await?;
         }
         match map.keyspaces.contains_key(name) {
             true => Ok(map),

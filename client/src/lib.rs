@@ -32,15 +32,14 @@
 //! A commit has at most 1.5 MiB and 10,000 operations: one for each key written, each key read, and each page scanned. Scans go forwards
 //! only. Nothing is locked, so a long transaction on keys that change all the time may never commit.
 
-mod buffer;
 mod client;
 mod error;
 mod retry;
 mod txn;
 
-pub use buffer::{Page, Savepoint};
 pub use bytes::Bytes;
 pub use client::{Client, Options};
 pub use error::{Error, ErrorKind, Result};
+pub use flotilla_proto::txn::{Page, Savepoint};
 pub use flotilla_proto::v1 as pb;
 pub use txn::{Committed, Transaction, Txn};

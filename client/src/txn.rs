@@ -2,12 +2,12 @@
 
 use std::fmt;
 use std::ops::Deref;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use flotilla_proto::txn::{Backend, Draft, Page, Savepoint};
 use tokio::sync::OnceCell;
 
-use crate::buffer::{Buffer, Page, Savepoint};
 use crate::pb::{self, execute_response::Status, operation::Op};
 use crate::retry::Backoff;
 use crate::{Client, Error, ErrorKind, Result};
@@ -68,13 +68,7 @@ impl Client {
 
     /// Begins a transaction that reads the state just before a timestamp of an earlier answer; 0 is now.
     pub fn begin_at(&self, keyspace: &str, timestamp: u64) -> Transaction {
-        let txn = Txn(Arc::new(State {
-            client: self.clone(),
-            keyspace: keyspace.to_owned(),
-            at: OnceCell::new_with((timestamp != 0).then_some(timestamp)),
-            is_hashed: OnceCell::new(),
-            buffer: Mutex::default(),
-        }));
+        let txn = Txn(Arc::new(Draft::new(Remote::new(self, keyspace, timestamp))));
         Transaction {
             txn,
             is_dated: timestamp != 0,
@@ -105,7 +99,7 @@ impl Transaction {
     /// # Errors
     /// [`ErrorKind::Conflict`] when something has changed, and as for [`Client::execute`].
     pub async fn commit(self) -> Result<Committed> {
-        if !self.buffer().has_writes() {
+        if !self.txn.0.has_writes() {
             let timestamp = self.timestamp().await?;
             return Ok(Committed {
                 value: (),
@@ -113,13 +107,8 @@ impl Transaction {
                 affected: Vec::new(),
             });
         }
-        let client = self.txn.0.client.clone();
-        let answer = client.execute(self.into_request().await?).await?;
-        // A member that cannot tell any more which digest did not fit answers with a failed check.
-        if answer.status != i32::from(Status::Committed) {
-            let text = "another transaction changed a key after it was read; begin again";
-            return Err(Error::new(ErrorKind::Conflict, text));
-        }
+        let client = self.txn.0.backend().client.clone();
+        let answer = committed(client.execute(self.into_request().await?).await?)?;
         Ok(Committed {
             value: (),
             timestamp: answer.timestamp,
@@ -133,33 +122,24 @@ impl Transaction {
     /// # Errors
     /// As for [`Txn::get`].
     pub async fn into_request(self) -> Result<pb::ExecuteRequest> {
-        let state = &self.txn.0;
-        let operations = std::mem::take(&mut *self.buffer()).into_operations();
-        let mut request = self.request(operations);
+        let remote = self.txn.0.backend();
+        let mut request = remote.request(self.txn.0.take_operations());
         if !self.is_dated {
             request.since = self.timestamp().await?;
         }
-        state.client.identify(&mut request).await?;
+        remote.client.identify(&mut request).await?;
         Ok(request)
     }
 }
 
 /// Reads and writes of a transaction. It sees one moment of the keyspace, and its own writes. Several reads may be under way at once.
-pub struct Txn(Arc<State>);
-
-struct State {
-    client: Client,
-    keyspace: String,
-    at: OnceCell<u64>,
-    is_hashed: OnceCell<bool>,
-    buffer: Mutex<Buffer>,
-}
+pub struct Txn(Arc<Draft<Remote>>);
 
 impl fmt::Debug for Txn {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Txn")
-            .field("keyspace", &self.0.keyspace)
-            .field("at", &self.0.at.get())
+            .field("keyspace", &self.0.backend().keyspace)
+            .field("at", &self.0.backend().at.get())
             .finish_non_exhaustive()
     }
 }
@@ -170,15 +150,7 @@ impl Txn {
     /// # Errors
     /// As for [`Txn::get`].
     pub async fn timestamp(&self) -> Result<u64> {
-        let now = || async {
-            Ok(self
-                .0
-                .client
-                .execute(self.request(Vec::new()))
-                .await?
-                .timestamp)
-        };
-        self.0.at.get_or_try_init(now).await.copied()
+        self.0.backend().timestamp().await
     }
 
     /// The value of a key.
@@ -195,22 +167,7 @@ impl Txn {
     /// # Errors
     /// As for [`Txn::get`]; [`ErrorKind::TooLarge`] past 1 MiB from one range.
     pub async fn get_many(&self, keys: &[impl AsRef<[u8]>]) -> Result<Vec<Option<Bytes>>> {
-        let (mut values, mut places, mut gets) = (vec![None; keys.len()], Vec::new(), Vec::new());
-        for (place, key) in keys.iter().enumerate() {
-            if let Some(own) = self.buffer().written(key.as_ref()) {
-                values[place] = own;
-                continue;
-            }
-            let key = Bytes::copy_from_slice(key.as_ref());
-            places.push(place);
-            gets.push(Op::Get(pb::Get { key }));
-        }
-        if !gets.is_empty() {
-            for (place, found) in places.into_iter().zip(self.read(gets).await?) {
-                values[place] = self.buffer().got(keys[place].as_ref(), found);
-            }
-        }
-        Ok(values)
+        self.0.get(keys).await
     }
 
     /// One page of the keys from `start` up to `end`, which is not one of them. An empty `end` is none, and so is a `limit` of 0; a page
@@ -227,20 +184,7 @@ impl Txn {
         limit: u32,
     ) -> Result<Page> {
         let [start, end] = [start.as_ref(), end.as_ref()].map(Bytes::copy_from_slice);
-        if !matches!(end[..], [] | [0]) && end <= start {
-            return Ok(Page::default());
-        }
-        let scan = pb::Scan { start, end, limit };
-        let found = self.read(vec![Op::Scan(scan.clone())]).await?.remove(0);
-        {
-            // The kind of the keyspace costs a call, and only says where own writes belong.
-            let mut buffer = self.buffer();
-            if !buffer.has_writes() {
-                return Ok(buffer.scanned(&scan, found, false));
-            }
-        }
-        let is_hashed = self.is_hashed().await?;
-        Ok(self.buffer().scanned(&scan, found, is_hashed))
+        self.0.scan(pb::Scan { start, end, limit }).await
     }
 
     /// All pages of [`Txn::scan`], in memory.
@@ -252,29 +196,24 @@ impl Txn {
         start: impl AsRef<[u8]>,
         end: impl AsRef<[u8]>,
     ) -> Result<Vec<(Bytes, Bytes)>> {
-        let (mut pairs, mut next) = (Vec::new(), Some(Bytes::copy_from_slice(start.as_ref())));
-        while let Some(start) = next {
-            let page = self.scan(start, end.as_ref(), 0).await?;
-            pairs.extend(page.pairs);
-            next = page.next;
-        }
-        Ok(pairs)
+        let [start, end] = [start.as_ref(), end.as_ref()].map(Bytes::copy_from_slice);
+        self.0.range(start, end).await
     }
 
     /// Writes a key.
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
-        self.buffer().write(key.as_ref(), Some(value.as_ref()));
+        self.0.write(key.as_ref(), Some(value.as_ref()));
     }
 
     /// Deletes a key; one that does not exist is fine.
     pub fn delete(&self, key: impl AsRef<[u8]>) {
-        self.buffer().write(key.as_ref(), None);
+        self.0.write(key.as_ref(), None);
     }
 
     /// Marks the writes so far.
     #[must_use]
     pub fn savepoint(&self) -> Savepoint {
-        self.buffer().savepoint()
+        self.0.savepoint()
     }
 
     /// Undoes the writes since a savepoint, which stays; later savepoints end. The transaction still depends on all that it read.
@@ -282,41 +221,79 @@ impl Txn {
     /// # Errors
     /// [`ErrorKind::Invalid`] for a savepoint that has ended, or is another transaction's.
     pub fn roll_back_to(&self, savepoint: Savepoint) -> Result<()> {
-        let undone = self.buffer().roll_back_to(savepoint);
+        let undone = self.0.roll_back_to(savepoint);
         undone.map_err(|text| Error::new(ErrorKind::Invalid, text))
     }
+}
 
-    fn buffer(&self) -> MutexGuard<'_, Buffer> {
-        self.0.buffer.lock().unwrap_or_else(PoisonError::into_inner)
+/// Refuses the answer to a commit that wrote nothing.
+fn committed(answer: pb::ExecuteResponse) -> Result<pb::ExecuteResponse> {
+    // A member that cannot tell any more which digest did not fit answers with a failed check.
+    if answer.status != i32::from(Status::Committed) {
+        let text = "another transaction changed a key after it was read; begin again";
+        return Err(Error::new(ErrorKind::Conflict, text));
+    }
+    Ok(answer)
+}
+
+/// A keyspace of a cluster, at the moment of one transaction.
+struct Remote {
+    client: Client,
+    keyspace: String,
+    at: OnceCell<u64>,
+    is_hashed: OnceCell<bool>,
+}
+
+impl Remote {
+    /// With a timestamp of 0 the first read fixes the moment.
+    fn new(client: &Client, keyspace: &str, timestamp: u64) -> Self {
+        Self {
+            client: client.clone(),
+            keyspace: keyspace.to_owned(),
+            at: OnceCell::new_with((timestamp != 0).then_some(timestamp)),
+            is_hashed: OnceCell::new(),
+        }
+    }
+
+    async fn timestamp(&self) -> Result<u64> {
+        let now = || async {
+            let answer = self.client.execute(self.request(Vec::new())).await?;
+            Ok(answer.timestamp)
+        };
+        self.at.get_or_try_init(now).await.copied()
     }
 
     fn request(&self, operations: Vec<Op>) -> pb::ExecuteRequest {
         let operation = |op| pb::Operation { op: Some(op) };
         pb::ExecuteRequest {
-            keyspace: self.0.keyspace.clone(),
+            keyspace: self.keyspace.clone(),
             operations: operations.into_iter().map(operation).collect(),
             ..pb::ExecuteRequest::default()
         }
     }
+}
+
+impl Backend for Remote {
+    type Error = Error;
 
     async fn is_hashed(&self) -> Result<bool> {
         let ask = || async {
-            let keyspace = self.0.keyspace.clone();
-            let listed = self.0.client.list(pb::ListRequest { keyspace }).await?;
+            let keyspace = self.keyspace.clone();
+            let listed = self.client.list(pb::ListRequest { keyspace }).await?;
             Ok(listed.keyspaces.iter().any(|keyspace| keyspace.hashed))
         };
-        self.0.is_hashed.get_or_try_init(ask).await.copied()
+        self.is_hashed.get_or_try_init(ask).await.copied()
     }
 
-    /// Returns one result for each read. Reads that come while the first is under way wait for its timestamp.
+    /// Reads that come while the first is under way wait for its timestamp.
     async fn read(&self, reads: Vec<Op>) -> Result<Vec<pb::Found>> {
-        let (count, client) = (reads.len(), &self.0.client);
+        let (count, client) = (reads.len(), &self.client);
         let (mut request, mut first) = (self.request(reads), None);
         let begin = async {
             let answer = client.execute(request.clone()).await?;
             Result::Ok(first.insert(answer).timestamp)
         };
-        request.at = *self.0.at.get_or_try_init(|| begin).await?;
+        request.at = *self.at.get_or_try_init(|| begin).await?;
         let answer = match first {
             Some(answer) => answer,
             None => client.execute(request).await?,

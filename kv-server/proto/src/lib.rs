@@ -1,6 +1,7 @@
 //! The generated messages: etcd v3's, of the gRPC health protocol, of our log entries, and of members to each other.
 //!
-//! The test `generated` of `kv-server` writes `messages` from the .proto files beside this folder.
+//! The test `generated` of `kv-server` writes `messages` from the .proto files beside this folder. [`txn`] is written by hand: the client
+//! and the library share it.
 #![allow(
     missing_docs,
     unreachable_pub,
@@ -12,6 +13,8 @@
 use std::fmt;
 
 mod key_value;
+#[warn(missing_docs, unreachable_pub, clippy::all)]
+pub mod txn;
 
 /// etcd's users, roles and permissions.
 pub mod authpb {

@@ -1,6 +1,5 @@
 //! Ranged keyspaces of an open directory. The calling thread coordinates its transaction, as a server's thread does for a client.
 
-mod buffer;
 mod txn;
 
 use std::fmt;
@@ -17,7 +16,7 @@ use prost::Message;
 use crate::shared::Shared;
 use crate::wait::block_on;
 use crate::{Db, Error, ErrorKind, Result};
-pub use buffer::{Page, Savepoint};
+pub use flotilla_proto::txn::{Page, Savepoint};
 pub use txn::RangedTxn;
 
 /// The limits of a server's clients, who may use the same keyspace.
@@ -102,7 +101,7 @@ fn ranges(shared: &Shared) -> Result<Ranges> {
 }
 
 impl Ranged {
-    fn execute(
+    async fn execute(
         &self,
         operations: &[pb::Operation],
         at: Timestamp,
@@ -117,7 +116,8 @@ impl Ranged {
             at,
             may_use_all: true,
         };
-        match block_on(ranges(&self.shared)?.execute(transaction)).map_err(explain) {
+        let ranges = ranges(&self.shared)?;
+        match ranges.execute(transaction).await.map_err(explain) {
             Ok((done, _)) => Ok(done),
             // A node that has stopped looks like one without a leader.
             Err(error) if error.kind() == ErrorKind::NoLeader => {
@@ -127,16 +127,17 @@ impl Ranged {
         }
     }
 
-    fn read(&self, read: Op, at: Timestamp) -> Result<pb::Found> {
-        let mut done = self.execute(&within_limits(vec![read])?, at, None)?;
-        match done.outcomes.pop().and_then(|found| wire::result(found).is) {
-            Some(pb::result::Is::Found(found)) => Ok(found),
-            _ => unreachable!("a get and a scan say what they found"),
-        }
+    async fn read(&self, reads: Vec<Op>, at: Timestamp) -> Result<Vec<pb::Found>> {
+        let done = self.execute(&within_limits(reads)?, at, None).await?;
+        let found = |outcome| match wire::result(outcome).is {
+            Some(pb::result::Is::Found(found)) => found,
+            _ => unreachable!("a read says what it found"),
+        };
+        Ok(done.outcomes.into_iter().map(found).collect())
     }
 
     /// Commits the transaction that began at `since`. No other has that timestamp, so it serves as the request's id.
-    fn write(&self, operations: Vec<Op>, since: Timestamp) -> Result<Done> {
+    async fn write(&self, operations: Vec<Op>, since: Timestamp) -> Result<Done> {
         let operations = within_limits(operations)?;
         let id = RequestId {
             id: u128::from(since.0).to_be_bytes(),
@@ -144,12 +145,12 @@ impl Ranged {
             since,
         };
         let send = || self.execute(&operations, Timestamp::ZERO, Some(id));
-        let unknown = match send() {
+        let unknown = match send().await {
             Err(error) if error.kind() == ErrorKind::OutcomeUnknown => error,
             known => return known,
         };
         for _ in 0..RESENDS_MAX {
-            match send() {
+            match send().await {
                 // Other refusals speak of their own copy only.
                 Err(error) if error.kind() != ErrorKind::Conflict => {}
                 known => return known,

@@ -1,15 +1,15 @@
 //! Transactions of a ranged keyspace: reads of one moment, and a commit that checks their digests.
 
-use std::cell::RefCell;
 use std::fmt;
 
 use bytes::Bytes;
+use flotilla_proto::txn::{Backend, Draft, Page, Savepoint};
 use flotilla_proto::v1::{self as pb, operation::Op};
 use multiraft::ranged::Timestamp;
 
 use super::Ranged;
-use super::buffer::{Buffer, Page, Savepoint};
 use crate::txn::{conflict, until_committed};
+use crate::wait::block_on;
 use crate::{Error, ErrorKind, KeyRange, Result};
 
 impl Ranged {
@@ -30,25 +30,37 @@ impl Ranged {
     /// # Errors
     /// As for [`Db::get`](crate::Db::get).
     pub fn begin(&self) -> Result<RangedTxn> {
-        Ok(RangedTxn {
-            at: self.execute(&[], Timestamp::ZERO, None)?.at,
-            keyspace: self.clone(),
-            buffer: RefCell::default(),
-        })
+        let at = block_on(self.execute(&[], Timestamp::ZERO, None))?.at;
+        let keyspace = self.clone();
+        Ok(RangedTxn(Draft::new(Local { keyspace, at })))
+    }
+}
+
+/// A keyspace of this process, at the moment of one transaction.
+struct Local {
+    keyspace: Ranged,
+    at: Timestamp,
+}
+
+impl Backend for Local {
+    type Error = Error;
+
+    async fn read(&self, reads: Vec<Op>) -> Result<Vec<pb::Found>> {
+        self.keyspace.read(reads, self.at).await
+    }
+
+    async fn is_hashed(&self) -> Result<bool> {
+        Ok(self.keyspace.is_hashed)
     }
 }
 
 /// A transaction: sees a ranged keyspace as it was at its beginning, and its own writes. When it is dropped nothing was written.
-pub struct RangedTxn {
-    keyspace: Ranged,
-    at: Timestamp,
-    buffer: RefCell<Buffer>,
-}
+pub struct RangedTxn(Draft<Local>);
 
 impl fmt::Debug for RangedTxn {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("RangedTxn")
-            .field("at", &self.at)
+            .field("at", &self.0.backend().at)
             .finish_non_exhaustive()
     }
 }
@@ -59,15 +71,7 @@ impl RangedTxn {
     /// # Errors
     /// As for [`Db::get`](crate::Db::get); [`ErrorKind::Compacted`] when the transaction is older than the keyspace's history.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>> {
-        let key = key.as_ref();
-        if let Some(own) = self.buffer.borrow().written(key) {
-            return Ok(own);
-        }
-        let get = pb::Get {
-            key: Bytes::copy_from_slice(key),
-        };
-        let found = self.keyspace.read(Op::Get(get), self.at)?;
-        Ok(self.buffer.borrow_mut().got(key, found))
+        Ok(block_on(self.0.get(&[key]))?.pop().flatten())
     }
 
     /// One page of keys: at most `limit`, unless that is 0, and about 1 MiB. The transaction depends on the interval as far as it was
@@ -81,10 +85,7 @@ impl RangedTxn {
             return Ok(Page::default());
         }
         let (start, end) = keys.on_wire();
-        let scan = pb::Scan { start, end, limit };
-        let found = self.keyspace.read(Op::Scan(scan.clone()), self.at)?;
-        let is_hashed = self.keyspace.is_hashed;
-        Ok(self.buffer.borrow_mut().scanned(&scan, found, is_hashed))
+        block_on(self.0.scan(pb::Scan { start, end, limit }))
     }
 
     /// All pages of [`RangedTxn::scan`], in memory.
@@ -92,35 +93,30 @@ impl RangedTxn {
     /// # Errors
     /// As for [`RangedTxn::get`].
     pub fn range(&self, keys: impl KeyRange) -> Result<Vec<(Bytes, Bytes)>> {
-        let (mut keys, mut pairs) = (keys.keys(), Vec::new());
-        loop {
-            let page = self.scan(keys.clone(), 0)?;
-            pairs.extend(page.pairs);
-            match page.next {
-                Some(next) => keys.from = next,
-                None => return Ok(pairs),
-            }
+        let keys = keys.keys();
+        if keys.is_empty() {
+            return Ok(Vec::new());
         }
+        let (start, end) = keys.on_wire();
+        block_on(self.0.range(start, end))
     }
 
     /// Writes a key.
     pub fn put(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> &mut Self {
-        self.buffer
-            .get_mut()
-            .write(key.as_ref(), Some(value.as_ref()));
+        self.0.write(key.as_ref(), Some(value.as_ref()));
         self
     }
 
     /// Deletes a key; one that does not exist is fine.
     pub fn delete(&mut self, key: impl AsRef<[u8]>) -> &mut Self {
-        self.buffer.get_mut().write(key.as_ref(), None);
+        self.0.write(key.as_ref(), None);
         self
     }
 
     /// Marks the writes so far.
     #[must_use]
     pub fn savepoint(&mut self) -> Savepoint {
-        self.buffer.get_mut().savepoint()
+        self.0.savepoint()
     }
 
     /// Undoes the writes since a savepoint, which stays; later savepoints end. The transaction still depends on all that it read.
@@ -128,7 +124,7 @@ impl RangedTxn {
     /// # Errors
     /// [`ErrorKind::Invalid`] for a savepoint that has ended, or is another transaction's.
     pub fn roll_back_to(&mut self, savepoint: Savepoint) -> Result<()> {
-        let undone = self.buffer.get_mut().roll_back_to(savepoint);
+        let undone = self.0.roll_back_to(savepoint);
         undone.map_err(|text| Error::new(ErrorKind::Invalid, text))
     }
 
@@ -138,11 +134,11 @@ impl RangedTxn {
     /// [`ErrorKind::Conflict`] when something has changed; [`ErrorKind::TooLarge`] past 1.5 MiB, 10,000 reads and writes, or 4 KiB in a
     /// key; and as for [`Db::write`](crate::Db::write).
     pub fn commit(self) -> Result<u64> {
-        let buffer = self.buffer.into_inner();
-        if !buffer.has_writes() {
-            return Ok(self.at.0);
+        let Local { keyspace, at } = self.0.backend();
+        if !self.0.has_writes() {
+            return Ok(at.0);
         }
-        let done = self.keyspace.write(buffer.into_operations(), self.at)?;
+        let done = block_on(keyspace.write(self.0.take_operations(), *at))?;
         done.is_committed.then_some(done.at.0).ok_or_else(conflict)
     }
 }

@@ -1,14 +1,12 @@
 //! The state of one transaction on a ranged keyspace: its writes, its savepoints, and the digests of its reads. It does no IO.
-//!
-//! `flotilla-client` and `flotilla-db` both compile this file, the latter through a link, so that neither depends on the other.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use flotilla_proto::v1 as pb;
-use pb::operation::Op;
 use xxhash_rust::xxh3::xxh3_64;
+
+use crate::v1::{self as pb, operation::Op};
 
 /// As the end of an interval it stands for none. A check needs it, since a check without an end is about one key.
 const NO_END: Bytes = Bytes::from_static(&[0]);
@@ -30,7 +28,7 @@ pub struct Savepoint(u64);
 type Write = Option<Bytes>;
 
 #[derive(Default)]
-pub(crate) struct Buffer {
+pub(super) struct Buffer {
     writes: BTreeMap<Bytes, Write>,
     /// Digests by start and end. The end of a single key is empty.
     reads: BTreeMap<(Bytes, Bytes), Bytes>,
@@ -39,16 +37,16 @@ pub(crate) struct Buffer {
 }
 
 impl Buffer {
-    pub(crate) fn has_writes(&self) -> bool {
+    pub(super) fn has_writes(&self) -> bool {
         !self.writes.is_empty()
     }
 
     /// The transaction's own write of a key, if there is one.
-    pub(crate) fn written(&self, key: &[u8]) -> Option<Write> {
+    pub(super) fn written(&self, key: &[u8]) -> Option<Write> {
         self.writes.get(key).cloned()
     }
 
-    pub(crate) fn write(&mut self, key: &[u8], value: Option<&[u8]>) {
+    pub(super) fn write(&mut self, key: &[u8], value: Option<&[u8]>) {
         let key = Bytes::copy_from_slice(key);
         let value = value.map(Bytes::copy_from_slice);
         let former = self.writes.insert(key.clone(), value);
@@ -58,7 +56,7 @@ impl Buffer {
     }
 
     /// Notes the answer to a get, and returns its value.
-    pub(crate) fn got(&mut self, key: &[u8], found: pb::Found) -> Option<Bytes> {
+    pub(super) fn got(&mut self, key: &[u8], found: pb::Found) -> Option<Bytes> {
         self.depend(key, &[], &found.digest);
         found.pairs.into_iter().next().map(|pair| pair.value)
     }
@@ -70,7 +68,7 @@ impl Buffer {
     }
 
     /// Notes the answer to a scan, and lays the transaction's own writes over it.
-    pub(crate) fn scanned(&mut self, scan: &pb::Scan, found: pb::Found, is_hashed: bool) -> Page {
+    pub(super) fn scanned(&mut self, scan: &pb::Scan, found: pb::Found, is_hashed: bool) -> Page {
         let next = Some(found.next).filter(|next| !next.is_empty());
         let end = match &next {
             Some(next) => next.clone(),
@@ -110,7 +108,7 @@ impl Buffer {
         Page { pairs, next }
     }
 
-    pub(crate) fn savepoint(&mut self) -> Savepoint {
+    pub(super) fn savepoint(&mut self) -> Savepoint {
         // One count for all transactions, so that none takes another's savepoint for its own.
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let savepoint = Savepoint(NEXT.fetch_add(1, Ordering::Relaxed));
@@ -119,7 +117,7 @@ impl Buffer {
     }
 
     /// Undoes the writes since a savepoint. Reads stay, since the program may have acted on them.
-    pub(crate) fn roll_back_to(&mut self, to: Savepoint) -> Result<(), &'static str> {
+    pub(super) fn roll_back_to(&mut self, to: Savepoint) -> Result<(), &'static str> {
         let at = self.savepoints.iter().rposition(|(one, _)| *one == to);
         let at = at.ok_or("the savepoint belongs to another transaction, or ended with a rollback to an earlier one")?;
         for (key, former) in self.savepoints.drain(at..).rev().flat_map(|(_, undo)| undo) {
@@ -133,7 +131,7 @@ impl Buffer {
     }
 
     /// The operations of the commit: a check for each read, then the writes.
-    pub(crate) fn into_operations(self) -> Vec<Op> {
+    pub(super) fn into_operations(self) -> Vec<Op> {
         let checks = self.reads.into_iter().map(|((key, end), digest)| {
             let is = Some(pb::check::Is::Digest(digest));
             Op::Check(pb::Check { key, end, is })

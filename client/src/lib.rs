@@ -27,19 +27,22 @@
 //!
 //! For TLS, give channels of your own to [`Client::with_channels`]. For a user, give a token to [`Client::set_token`].
 //!
+//! A layer that also runs inside a member, such as SQL, is written for [`traits`], which [`Client`] implements.
+//!
 //! # Limits
 //!
-//! A commit has at most 1.5 MiB and 10,000 operations: one for each key written, each key read, and each page scanned. Scans go forwards
-//! only. Nothing is locked, so a long transaction on keys that change all the time may never commit.
+//! A commit has at most 1.5 MiB and 10,000 operations: one for each key written, each key read, and each page scanned. Only [`traits`] scan
+//! backwards. Nothing is locked, so a long transaction on keys that change all the time may never commit.
 
 mod client;
 mod error;
+mod layer;
 mod retry;
 mod txn;
 
 pub use bytes::Bytes;
 pub use client::{Client, Options};
 pub use error::{Error, ErrorKind, Result};
-pub use flotilla_proto::txn::{Page, Savepoint};
+pub use flotilla_proto::txn::{Page, Savepoint, traits};
 pub use flotilla_proto::v1 as pb;
 pub use txn::{Committed, Transaction, Txn};

@@ -227,7 +227,7 @@ impl Txn {
 }
 
 /// Refuses the answer to a commit that wrote nothing.
-fn committed(answer: pb::ExecuteResponse) -> Result<pb::ExecuteResponse> {
+pub(crate) fn committed(answer: pb::ExecuteResponse) -> Result<pb::ExecuteResponse> {
     // A member that cannot tell any more which digest did not fit answers with a failed check.
     if answer.status != i32::from(Status::Committed) {
         let text = "another transaction changed a key after it was read; begin again";
@@ -237,8 +237,8 @@ fn committed(answer: pb::ExecuteResponse) -> Result<pb::ExecuteResponse> {
 }
 
 /// A keyspace of a cluster, at the moment of one transaction.
-struct Remote {
-    client: Client,
+pub struct Remote {
+    pub(crate) client: Client,
     keyspace: String,
     at: OnceCell<u64>,
     is_hashed: OnceCell<bool>,
@@ -246,7 +246,7 @@ struct Remote {
 
 impl Remote {
     /// With a timestamp of 0 the first read fixes the moment.
-    fn new(client: &Client, keyspace: &str, timestamp: u64) -> Self {
+    pub(crate) fn new(client: &Client, keyspace: &str, timestamp: u64) -> Self {
         Self {
             client: client.clone(),
             keyspace: keyspace.to_owned(),
@@ -255,7 +255,7 @@ impl Remote {
         }
     }
 
-    async fn timestamp(&self) -> Result<u64> {
+    pub(crate) async fn timestamp(&self) -> Result<u64> {
         let now = || async {
             let answer = self.client.execute(self.request(Vec::new())).await?;
             Ok(answer.timestamp)
@@ -263,7 +263,7 @@ impl Remote {
         self.at.get_or_try_init(now).await.copied()
     }
 
-    fn request(&self, operations: Vec<Op>) -> pb::ExecuteRequest {
+    pub(crate) fn request(&self, operations: Vec<Op>) -> pb::ExecuteRequest {
         let operation = |op| pb::Operation { op: Some(op) };
         pb::ExecuteRequest {
             keyspace: self.keyspace.clone(),

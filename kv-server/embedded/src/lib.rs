@@ -63,6 +63,7 @@ pub use cluster::{Certificates, Cluster, Member};
 pub use db::Db;
 pub use entry::{Change, Changes, Entry};
 pub use error::{Error, ErrorKind, Result};
+pub use flotilla_proto::txn::traits;
 #[cfg(feature = "json")]
 pub use json::{Key, Table};
 pub use keys::{KeyRange, Keys, prefix};

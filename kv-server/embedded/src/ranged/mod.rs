@@ -1,9 +1,10 @@
 //! Ranged keyspaces of an open directory. The calling thread coordinates its transaction, as a server's thread does for a client.
 
+mod layer;
 mod txn;
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use flotilla_keyspace::mvcc::range::wire;
@@ -14,6 +15,7 @@ use multiraft::ranged::{Done, Full, Refusal, RequestId, Timestamp};
 use prost::Message;
 
 use crate::shared::Shared;
+use crate::traits::Committed;
 use crate::wait::block_on;
 use crate::{Db, Error, ErrorKind, Result};
 pub use flotilla_proto::txn::{Page, Savepoint};
@@ -40,7 +42,7 @@ pub enum Spread {
 pub struct Ranged {
     shared: Arc<Shared>,
     name: String,
-    is_hashed: bool,
+    is_hashed: OnceLock<bool>,
 }
 
 impl fmt::Debug for Ranged {
@@ -69,9 +71,7 @@ impl Db {
     /// # Errors
     /// [`ErrorKind::Invalid`] for a name or a spread that cannot be, and as for [`Db::put`].
     pub fn ranged(&self, name: &str, spread: Spread) -> Result<Ranged> {
-        let shared = Arc::clone(self.shared());
-        // The thread that keeps keyspaces also begins ranges.
-        shared.with_node(|node| shared.keyspaces().keep(node))?;
+        let shared = self.with_ranges()?;
         let ranges = ranges(&shared)?;
         let known = block_on(ranges.list("")).map_err(explain)?;
         let keyspace = match known.into_iter().find(|known| known.name == name) {
@@ -91,8 +91,16 @@ impl Db {
         Ok(Ranged {
             shared,
             name: keyspace.name,
-            is_hashed: keyspace.hashed,
+            is_hashed: keyspace.hashed.into(),
         })
+    }
+
+    /// The node, once it serves its ranges.
+    fn with_ranges(&self) -> Result<Arc<Shared>> {
+        let shared = Arc::clone(self.shared());
+        // The thread that keeps keyspaces also begins ranges.
+        shared.with_node(|node| shared.keyspaces().keep(node))?;
+        Ok(shared)
     }
 }
 
@@ -106,7 +114,7 @@ impl Ranged {
         operations: &[pb::Operation],
         at: Timestamp,
         id: Option<RequestId>,
-    ) -> Result<Done> {
+    ) -> Result<(Done, Vec<pb::AffectedRange>)> {
         let operations = operations.iter().cloned().map(wire::operation);
         let operations: std::result::Result<_, _> = operations.collect();
         let transaction = Transaction {
@@ -118,17 +126,31 @@ impl Ranged {
         };
         let ranges = ranges(&self.shared)?;
         match ranges.execute(transaction).await.map_err(explain) {
-            Ok((done, _)) => Ok(done),
             // A node that has stopped looks like one without a leader.
             Err(error) if error.kind() == ErrorKind::NoLeader => {
                 self.shared.check().and(Err(error))
             }
-            Err(error) => Err(error),
+            answer => answer,
         }
     }
 
+    /// Draws a timestamp.
+    async fn now(&self) -> Result<Timestamp> {
+        Ok(self.execute(&[], Timestamp::ZERO, None).await?.0.at)
+    }
+
+    async fn is_hashed(&self) -> Result<bool> {
+        if let Some(known) = self.is_hashed.get() {
+            return Ok(*known);
+        }
+        let ranges = ranges(&self.shared)?;
+        let listed = ranges.list(&self.name).await.map_err(explain)?;
+        let is_hashed = || listed.iter().any(|keyspace| keyspace.hashed);
+        Ok(*self.is_hashed.get_or_init(is_hashed))
+    }
+
     async fn read(&self, reads: Vec<Op>, at: Timestamp) -> Result<Vec<pb::Found>> {
-        let done = self.execute(&within_limits(reads)?, at, None).await?;
+        let (done, _) = self.execute(&within_limits(reads)?, at, None).await?;
         let found = |outcome| match wire::result(outcome).is {
             Some(pb::result::Is::Found(found)) => found,
             _ => unreachable!("a read says what it found"),
@@ -136,15 +158,25 @@ impl Ranged {
         Ok(done.outcomes.into_iter().map(found).collect())
     }
 
-    /// Commits the transaction that began at `since`. No other has that timestamp, so it serves as the request's id.
-    async fn write(&self, operations: Vec<Op>, since: Timestamp) -> Result<Done> {
+    /// Commits the transaction that began at `since`.
+    async fn write(
+        &self,
+        operations: Vec<Op>,
+        id: [u8; 16],
+        since: Timestamp,
+    ) -> Result<Committed> {
         let operations = within_limits(operations)?;
-        let id = RequestId {
-            id: u128::from(since.0).to_be_bytes(),
-            hash: wire::hash(&operations),
-            since,
+        let hash = wire::hash(&operations);
+        let id = Some(RequestId { id, hash, since });
+        let send = || async {
+            let (done, affected) = self.execute(&operations, Timestamp::ZERO, id).await?;
+            let timestamp = done.at.0;
+            let committed = done.is_committed.then_some(Committed {
+                timestamp,
+                affected,
+            });
+            committed.ok_or_else(crate::txn::conflict)
         };
-        let send = || self.execute(&operations, Timestamp::ZERO, Some(id));
         let unknown = match send().await {
             Err(error) if error.kind() == ErrorKind::OutcomeUnknown => error,
             known => return known,

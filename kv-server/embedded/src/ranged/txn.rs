@@ -8,7 +8,7 @@ use flotilla_proto::v1::{self as pb, operation::Op};
 use multiraft::ranged::Timestamp;
 
 use super::Ranged;
-use crate::txn::{conflict, until_committed};
+use crate::txn::until_committed;
 use crate::wait::block_on;
 use crate::{Error, ErrorKind, KeyRange, Result};
 
@@ -30,16 +30,16 @@ impl Ranged {
     /// # Errors
     /// As for [`Db::get`](crate::Db::get).
     pub fn begin(&self) -> Result<RangedTxn> {
-        let at = block_on(self.execute(&[], Timestamp::ZERO, None))?.at;
+        let at = block_on(self.now())?;
         let keyspace = self.clone();
         Ok(RangedTxn(Draft::new(Local { keyspace, at })))
     }
 }
 
 /// A keyspace of this process, at the moment of one transaction.
-struct Local {
-    keyspace: Ranged,
-    at: Timestamp,
+pub struct Local {
+    pub(super) keyspace: Ranged,
+    pub(super) at: Timestamp,
 }
 
 impl Backend for Local {
@@ -50,7 +50,7 @@ impl Backend for Local {
     }
 
     async fn is_hashed(&self) -> Result<bool> {
-        Ok(self.keyspace.is_hashed)
+        self.keyspace.is_hashed().await
     }
 }
 
@@ -138,7 +138,9 @@ impl RangedTxn {
         if !self.0.has_writes() {
             return Ok(at.0);
         }
-        let done = block_on(keyspace.write(self.0.take_operations(), *at))?;
-        done.is_committed.then_some(done.at.0).ok_or_else(conflict)
+        // No other transaction has its timestamp, so that serves as the request's id.
+        let id = u128::from(at.0).to_be_bytes();
+        let done = block_on(keyspace.write(self.0.take_operations(), id, *at))?;
+        Ok(done.timestamp)
     }
 }

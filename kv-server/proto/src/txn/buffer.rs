@@ -16,7 +16,7 @@ const NO_END: Bytes = Bytes::from_static(&[0]);
 pub struct Page {
     /// Keys with their values. There may be fewer than the limit, or none, although more follow.
     pub pairs: Vec<(Bytes, Bytes)>,
-    /// The start of the next page, or `None` at the end of the interval. In a hashed keyspace it is not a key.
+    /// The start of the next page, or its end in a backward scan; `None` after the last page. In a hashed keyspace it is not a key.
     pub next: Option<Bytes>,
 }
 

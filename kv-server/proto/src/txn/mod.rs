@@ -1,10 +1,13 @@
 //! Transactions on a ranged keyspace that read before they write, as `flotilla-client` and `flotilla-db` both carry them out.
 //!
 //! Each of the two has a [`Backend`]: its way to the ranges. A [`Draft`] reads through it, remembers the digests, and keeps the writes until
-//! the commit. Nothing here does IO or needs a runtime.
+//! the commit. A [`Session`] makes it a transaction of [`traits`]. Nothing here does IO or needs a runtime.
 
 mod buffer;
 mod draft;
+mod session;
+pub mod traits;
 
 pub use buffer::{Page, Savepoint};
 pub use draft::{Backend, Draft};
+pub use session::{Commit, Session};

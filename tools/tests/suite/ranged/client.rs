@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 use super::relay::Relay;
 use super::{FLOTILLA, KEYSPACE, asked, decimal, put};
 
-const HASHED: &str = "hashed";
+pub(super) const HASHED: &str = "hashed";
 const OPTIONS: Options = Options {
     timeout: PATIENCE,
     patience: PATIENCE,
@@ -23,7 +23,7 @@ const OPTIONS: Options = Options {
 };
 
 /// A member with an ordered keyspace and a hashed one, of three ranges each.
-async fn start() -> (TempDir, Server, Client) {
+pub(super) async fn start() -> (TempDir, Server, Client) {
     let dir = tempfile::tempdir().unwrap();
     let server = Setup::new(FLOTILLA, &dir.path().join("data")).start();
     let client = Client::new([server.url()], OPTIONS).unwrap();

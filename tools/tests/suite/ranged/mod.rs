@@ -15,6 +15,7 @@ mod manual;
 mod relay;
 mod splits;
 mod teller;
+mod traits;
 mod transfers;
 
 use flotilla_tests::cluster::Client;

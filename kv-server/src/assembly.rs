@@ -93,20 +93,27 @@ impl Default for FrontSetup {
     }
 }
 
-/// Serves a keyspace of a node that runs in this process already, with `election_ms` as the node has it. Close the keyspace's watches
-/// before [`ServerHandle::shutdown`], so that they end with a status.
+/// Serves a keyspace of a node that runs in this process already, with `election_ms` as the node has it. The default keyspace also
+/// serves `ranges`, whose users are its own. Close the keyspace's watches before [`ServerHandle::shutdown`], so that they end with a
+/// status.
 ///
 /// # Errors
 /// Nothing is served then.
 pub fn serve_front(
     front: Front,
+    ranges: Ranges,
     listeners: Vec<Listener>,
     setup: FrontSetup,
     election_ms: u64,
 ) -> Result<ServerHandle, StartError> {
     let serving = Serving::start(&front, setup, election_ms, 0)?;
     let authenticator = Arc::clone(&serving.authenticator);
-    let parts = serving.parts(front, Arc::new(Metrics::new()), authenticator);
+    let is_default = front.is_default;
+    let mut parts = serving.parts(front, Arc::new(Metrics::new()), authenticator);
+    if is_default {
+        let (ranged, _) = ranged(ranges, &parts.api, &serving.setup.options);
+        parts.services = parts.services.add_service(ranged);
+    }
     serve_to(listeners, Vec::new(), parts, serving.setup.browsers).map_err(StartError::io(UNSERVED))
 }
 
@@ -361,7 +368,7 @@ fn serve(
     let (cluster, member) = (front.cluster, front.member);
     let mut parts = serving.parts(front, Arc::clone(&metrics), authenticator);
     let api = Arc::clone(&parts.api);
-    let (ranged, execute) = ranged(node, &api, &serving.setup.options);
+    let (ranged, execute) = ranged(node.ranges().clone(), &api, &serving.setup.options);
     parts.services = parts.services.add_service(ranged);
     metrics.show_ranges(node.ranges().counter());
     let backup_every = Arc::<Expected>::default();
@@ -425,7 +432,7 @@ fn serve(
 
 /// The service of ranged keyspaces, whose users are those of the default keyspace.
 fn ranged(
-    node: &Node,
+    ranges: Ranges,
     api: &Arc<EtcdApi<GroupReplica, NodeView>>,
     options: &ServerOptions,
 ) -> (RangedServer<RangedService<Ranges>>, Execute) {
@@ -434,7 +441,7 @@ fn ranged(
         let api = Arc::clone(&api);
         Box::pin(async move { access_of(&api, &request).await })
     });
-    let service = Arc::new(RangedService::new(node.ranges().clone(), identify));
+    let service = Arc::new(RangedService::new(ranges, identify));
     let all = RangedServer::from_arc(Arc::clone(&service));
     let execute: Execute = Arc::new(move |request| {
         let service = Arc::clone(&service);

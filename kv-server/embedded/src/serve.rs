@@ -7,6 +7,7 @@ use std::sync::Arc;
 use kv_server::assembly::{FrontSetup, StartError, serve_front};
 use kv_server::server::ServerHandle;
 
+use crate::ranged::ranges;
 use crate::shared::Shared;
 use crate::{Db, Error, ErrorKind, Result};
 
@@ -31,7 +32,7 @@ impl fmt::Debug for Server {
 impl Db {
     /// Serves this database to clients of etcd, in any language: they read and write the same keys, while the program goes on. Port
     /// 0 stands for one that is free. An address that other machines reach is refused while the database has no users; see
-    /// [`Db::serve_to_all`].
+    /// [`Db::serve_to_all`]. The default database also serves the ranged keyspaces of the directory.
     ///
     /// ```
     /// # let dir = tempfile::tempdir().unwrap();
@@ -67,8 +68,10 @@ impl Db {
     fn serve_on(&self, socket: TcpListener) -> Result<Server> {
         self.fresh()?;
         let front = self.keyspace_parts().front.clone();
+        let shared = self.with_ranges()?;
         let served = serve_front(
             front,
+            ranges(&shared)?,
             vec![socket.into()],
             FrontSetup::default(),
             ELECTION_MS,
@@ -76,7 +79,7 @@ impl Db {
         let failed = |error: StartError| Error::new(ErrorKind::Failed, error.to_string());
         Ok(Server {
             handle: Some(served.map_err(failed)?),
-            _shared: Arc::clone(self.shared()),
+            _shared: shared,
         })
     }
 }

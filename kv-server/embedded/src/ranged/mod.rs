@@ -96,7 +96,7 @@ impl Db {
     }
 
     /// The node, once it serves its ranges.
-    fn with_ranges(&self) -> Result<Arc<Shared>> {
+    pub(crate) fn with_ranges(&self) -> Result<Arc<Shared>> {
         let shared = Arc::clone(self.shared());
         // The thread that keeps keyspaces also begins ranges.
         shared.with_node(|node| shared.keyspaces().keep(node))?;
@@ -104,7 +104,7 @@ impl Db {
     }
 }
 
-fn ranges(shared: &Shared) -> Result<Ranges> {
+pub(crate) fn ranges(shared: &Shared) -> Result<Ranges> {
     shared.with_node(|node| Ok(node.ranges().clone()))
 }
 

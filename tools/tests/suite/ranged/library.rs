@@ -6,7 +6,7 @@ use flotilla::{Db, ErrorKind, Ranged, Spread, prefix};
 use flotilla_tests::cluster::Client;
 use flotilla_tests::process::{PATIENCE, Setup};
 
-use super::{FLOTILLA, KEYSPACE, asked, decimal, execute, found, get, put};
+use super::{FLOTILLA, KEYSPACE, asked, create_bank, decimal, execute, found, get, put};
 
 fn increment(bank: &Ranged) {
     let done = bank.transact(|txn| {
@@ -55,6 +55,24 @@ fn threads_and_a_server_share_the_keys_of_a_directory() {
             [("a".into(), expected.into()), ("b".into(), "7".into())]
         );
     }
+}
+
+#[test]
+fn default_database_that_is_served_serves_ranged_keyspaces_and_no_other_does() {
+    let dir = tempfile::tempdir().unwrap();
+    let db = Db::open(dir.path()).unwrap();
+    let servers =
+        [db.clone(), db.keyspace("other").unwrap()].map(|db| db.serve("127.0.0.1:0").unwrap());
+    let [client, other] =
+        [0, 1].map(|at| Client::new(&format!("http://{}", servers[at].address()), PATIENCE));
+    create_bank(&client, 2);
+    execute(&client, asked([put("a", 7)])).unwrap();
+    increment(&db.ranged(KEYSPACE, Spread::Hashed(2)).unwrap());
+    let read = execute(&client, asked([get("a")])).unwrap();
+    assert_eq!(found(&read)[0].pairs[0].value, "8");
+    // The users of another database have no say over these keys.
+    let refused = execute(&other, asked([get("a")])).unwrap_err();
+    assert_eq!(refused.code(), tonic::Code::Unimplemented);
 }
 
 #[test]

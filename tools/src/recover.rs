@@ -9,7 +9,9 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use clap::Args;
-use kv_server::node::{DATA_GROUP, Identity, NodeError, Recovery, pending_recovery, recover};
+use kv_server::node::{
+    DATA_GROUP, Identity, NodeError, RecoverOptions, Recovery, pending_recovery, recover_with,
+};
 use raft_log::log::inspect::DiskRecord;
 use raft_log::vfs::RealFs;
 use raft_log::{EntryKind, Index, NodeId, Record, Term};
@@ -30,6 +32,9 @@ pub(crate) struct RecoverArgs {
     /// Make the member in the one directory, whose server is stopped, the only member of a new cluster
     #[arg(long)]
     force_new_cluster: bool,
+    /// Recover although the member lacks some ranges: their keys are lost, and have no leader until their keyspace is dropped
+    #[arg(long, requires = "force_new_cluster")]
+    accept_missing_ranges: bool,
     /// Print JSON, an object on a line for each directory
     #[arg(long)]
     json: bool,
@@ -47,7 +52,10 @@ pub(crate) fn run(args: &RecoverArgs) -> Result<(), Failure> {
                 .to_owned(),
         ));
     };
-    let recovery = recover(dir).map_err(|error| match error {
+    let options = RecoverOptions {
+        accept_missing_ranges: args.accept_missing_ranges,
+    };
+    let recovery = recover_with(dir, options).map_err(|error| match error {
         NodeError::NotRecoverable(_) => Failure::Failed(format!("{error}; nothing was changed")),
         _ if error.is_damage() => Failure::Damaged(error.to_string()),
         _ => Failure::Failed(error.to_string()),

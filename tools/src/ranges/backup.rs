@@ -171,7 +171,7 @@ fn settings(keyspace: pb::RangedKeyspace) -> pb::CreateRequest {
         hashed: keyspace.hashed,
         ranges: u32::try_from(starts.len()).expect("they are few"),
         split_keys: starts.skip(1).filter(|_| !keyspace.hashed).collect(),
-        replicas: 0,
+        replicas: keyspace.replicas,
         history_seconds: keyspace.history_seconds,
         split_bytes: keyspace.split_bytes,
         split_requests: keyspace.split_requests,

@@ -3,6 +3,7 @@
 mod ask;
 mod backup;
 mod line;
+mod placement;
 
 use std::path::PathBuf;
 
@@ -35,6 +36,9 @@ enum RangesCommand {
         /// Spread them over so many ranges
         #[arg(long, value_name = "COUNT", default_value_t = 1, requires = "hashed")]
         ranges: u32,
+        /// Keep each range on so many members, as far as there are enough [default: 3]
+        #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
+        replicas: Option<u32>,
         /// Begin a further range at this key; may be given several times, in order
         #[arg(long, value_name = "KEY", conflicts_with = "hashed")]
         split: Vec<String>,
@@ -64,8 +68,44 @@ enum RangesCommand {
         /// The number of the range, as `list` prints it
         range: u64,
         /// The id of the member, in hexadecimal
-        #[arg(value_parser = |id: &str| u64::from_str_radix(id, 16))]
+        #[arg(value_parser = member_id)]
         member: u64,
+        #[command(flatten)]
+        server: ServerArgs,
+    },
+    /// Move the replica of a range from one member to another, and wait until it is there
+    Move {
+        /// The keyspace
+        name: String,
+        /// The number of the range, as `list` prints it
+        range: u64,
+        /// The id of a member that holds it, in hexadecimal
+        #[arg(value_parser = member_id)]
+        from: u64,
+        /// The id of a member that does not
+        #[arg(value_parser = member_id)]
+        to: u64,
+        #[command(flatten)]
+        server: ServerArgs,
+    },
+    /// Move all ranges away from a member, and wait until it holds none
+    Drain {
+        /// The id of the member, in hexadecimal
+        #[arg(value_parser = member_id)]
+        member: u64,
+        /// Let the member hold ranges again
+        #[arg(long)]
+        undo: bool,
+        #[command(flatten)]
+        server: ServerArgs,
+    },
+    /// Remove a keyspace, and destroy its keys on all members
+    Drop {
+        /// The keyspace
+        name: String,
+        /// Confirm it; it cannot be undone
+        #[arg(long)]
+        yes: bool,
         #[command(flatten)]
         server: ServerArgs,
     },
@@ -96,6 +136,11 @@ enum RangesCommand {
     },
 }
 
+fn member_id(text: &str) -> Result<u64, &'static str> {
+    let id = u64::from_str_radix(text, 16).ok().filter(|id| *id != 0);
+    id.ok_or("expected the hexadecimal id of a member, as `flotilla ranges list` prints it")
+}
+
 /// Flags of `flotilla txn`.
 #[derive(Args, Debug)]
 #[command(after_help = line::HELP)]
@@ -121,6 +166,7 @@ pub(crate) fn run(args: &RangesArgs) -> Result<(), Failure> {
             history,
             hashed,
             ranges,
+            replicas,
             split,
             split_mib,
             split_requests,
@@ -134,7 +180,7 @@ pub(crate) fn run(args: &RangesArgs) -> Result<(), Failure> {
                 split_keys: split.iter().map(|key| key.clone().into()).collect(),
                 split_bytes: u64::from(split_mib.unwrap_or(0)) << 20,
                 split_requests: split_requests.unwrap_or(0),
-                ..pb::CreateRequest::default()
+                replicas: replicas.unwrap_or(0),
             };
             (server.create(request)?, server.json)
         }
@@ -157,6 +203,30 @@ pub(crate) fn run(args: &RangesArgs) -> Result<(), Failure> {
                 server.change(name, Change::Lead(pb::Lead { range, to }))?,
                 server.json,
             )
+        }
+        RangesCommand::Move {
+            name,
+            range,
+            from,
+            to,
+            server,
+        } => {
+            let (range, from, to) = (*range, *from, *to);
+            let replica = pb::MoveReplica { range, from, to };
+            (placement::move_replica(server, name, replica)?, server.json)
+        }
+        RangesCommand::Drain {
+            member,
+            undo,
+            server,
+        } => {
+            return match undo {
+                true => placement::undrain(server, *member),
+                false => placement::drain(server, *member),
+            };
+        }
+        RangesCommand::Drop { name, yes, server } => {
+            return placement::drop_keyspace(server, name, *yes);
         }
         RangesCommand::Backup { name, file, server } => return backup::save(server, name, file),
         RangesCommand::Restore { name, file, server } => {

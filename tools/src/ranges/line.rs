@@ -169,26 +169,43 @@ pub(super) fn keyspaces(answer: &pb::RangesResponse) -> String {
                 leader => format!("led by {leader:x}"),
             };
             let (name, number) = (&keyspace.name, range.number);
+            let replicas = ids(&range.replicas).join(" ");
+            let moving = match (range.moving_from, range.moving_to) {
+                (0, 0) => String::new(),
+                (0, to) => format!(", being copied to {to:x}"),
+                (from, 0) => format!(", leaving {from:x}"),
+                (from, to) => format!(", moving from {from:x} to {to:x}"),
+            };
             writeln!(
                 text,
-                "{name}: range {number} from {start} to {end}, {leader}"
+                "{name}: range {number} from {start} to {end}, {leader}, on {replicas}{moving}"
             )
             .expect("a string takes all");
         }
     }
+    for member in &answer.drained {
+        writeln!(text, "member {member:x} is drained").expect("a string takes all");
+    }
     text
 }
 
+fn ids(members: &[u64]) -> Vec<String> {
+    members.iter().map(|id| format!("{id:x}")).collect()
+}
+
+/// A line for each keyspace. Each has the drained members, so that all lines have one shape.
 pub(super) fn keyspaces_as_json(answer: &pb::RangesResponse) -> String {
     let range = |range: &pb::Range| {
-        let replicas = range.replicas.iter().map(|id| format!("{id:x}"));
+        let member = |id: u64| (id != 0).then(|| format!("{id:x}"));
         json!({
             "range": range.number,
             "start": plain(&range.start),
             "end": plain(&range.end),
             "epoch": range.epoch,
             "leader": format!("{:x}", range.leader),
-            "replicas": replicas.collect::<Vec<_>>(),
+            "replicas": ids(&range.replicas),
+            "moving_from": member(range.moving_from),
+            "moving_to": member(range.moving_to),
         })
     };
     let mut text = String::new();
@@ -197,6 +214,8 @@ pub(super) fn keyspaces_as_json(answer: &pb::RangesResponse) -> String {
             "name": keyspace.name,
             "hashed": keyspace.hashed,
             "history_seconds": keyspace.history_seconds,
+            "replicas": keyspace.replicas,
+            "drained": ids(&answer.drained),
             "ranges": keyspace.ranges.iter().map(range).collect::<Vec<_>>(),
         });
         writeln!(text, "{line}").expect("a string takes all");
@@ -237,6 +256,35 @@ mod tests {
         ] {
             assert!(operation(wrong).is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn list_shows_replicas_moves_and_drained_members() {
+        let range = |(moving_from, moving_to)| pb::Range {
+            number: 7,
+            leader: 10,
+            replicas: vec![10, 11],
+            moving_from,
+            moving_to,
+            ..pb::Range::default()
+        };
+        let answer = pb::RangesResponse {
+            keyspaces: vec![pb::RangedKeyspace {
+                name: "k".to_owned(),
+                ranges: [(0, 0), (11, 12), (0, 12), (11, 0)].map(range).into(),
+                ..pb::RangedKeyspace::default()
+            }],
+            drained: vec![11],
+        };
+        let same = "k: range 7 from the beginning to the end, led by a, on a b";
+        let text = format!(
+            "{same}\n{same}, moving from b to c\n{same}, being copied to c\n{same}, leaving b\nmember b is drained\n"
+        );
+        assert_eq!(keyspaces(&answer), text);
+        let line: Value = serde_json::from_str(&keyspaces_as_json(&answer)).unwrap();
+        assert_eq!(line["drained"], json!(["b"]));
+        let moving = |at: usize| &line["ranges"][at]["moving_to"];
+        assert_eq!([moving(0), moving(1)], [&Value::Null, &json!("c")]);
     }
 
     #[test]

@@ -22,7 +22,7 @@ pub(super) fn peer_url(cluster: &Cluster, member: usize) -> String {
 }
 
 /// Asks again while the members have not been connected for long enough.
-pub(super) fn when_healthy<T>(
+pub(crate) fn when_healthy<T>(
     cluster: &Cluster,
     mut ask: impl FnMut() -> Result<T, Status>,
 ) -> Result<T, Status> {
@@ -40,7 +40,7 @@ pub(super) fn when_healthy<T>(
 }
 
 /// Adds a process as a voter, by a client of `at`, starts it, and waits until it serves and votes.
-pub(super) fn grow(cluster: &mut Cluster, at: usize, member: usize) -> Member {
+pub(crate) fn grow(cluster: &mut Cluster, at: usize, member: usize) -> Member {
     let (client, url) = (cluster.client(at), peer_url(cluster, member));
     let (added, members) = when_healthy(cluster, || client.member_add(&url, false)).unwrap();
     assert!(!added.is_learner, "{added:?}");

@@ -20,7 +20,7 @@ mod https;
 mod idle;
 mod leases;
 mod majority;
-mod members;
+pub(crate) mod members;
 mod moves;
 mod recover;
 mod repair;

@@ -1,8 +1,10 @@
-//! A bank over 16 ranges while members are killed, paused and cut off, ranges split, and leaders change. The sum never changes, each request
-//! takes effect once, and the history is strictly serializable.
+//! A bank over 16 ranges while members are killed, paused and cut off, ranges split and move, and leaders change. The sum never changes, each
+//! request takes effect once, and the history is strictly serializable.
 //!
-//! Variables: `FLOTILLA_BANK_SECONDS` (60), `FLOTILLA_BANK_MEMBERS` (3), `FLOTILLA_BANK_CLIENTS` (6), and `FLOTILLA_BANK_SEED`, which
-//! repeats the choices of a run but not its timing.
+//! Each range has three replicas, so it can miss one member. Three members get a learner as a fourth store, for replicas to move to.
+//!
+//! Variables: `FLOTILLA_BANK_SECONDS` (60), `FLOTILLA_BANK_MEMBERS` (3, at least), `FLOTILLA_BANK_CLIENTS` (6), `FLOTILLA_BANK_BINARY`
+//! (the server of this build), and `FLOTILLA_BANK_SEED`, which repeats the choices of a run but not its timing.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -11,14 +13,15 @@ use std::time::{Duration, Instant};
 use flotilla_client::{Client, ErrorKind, pb};
 use flotilla_tests::cluster::{Cluster, Fault};
 use pb::change_request::Change;
+use rand::SeedableRng;
 use rand::rngs::StdRng;
-use rand::seq::{IndexedRandom, SliceRandom};
-use rand::{RngExt, SeedableRng};
+use rand::seq::{IndexedRandom, IteratorRandom, SliceRandom};
 use tokio::time::sleep;
 
 use super::history::{Record, check_by_adya, check_by_timestamps};
 use super::teller::{Counts, OPTIONS, SLOTS, Teller, Work};
 use super::{FLOTILLA, KEYSPACE};
+use crate::cluster::members::when_healthy;
 
 const RANGES: u64 = 16;
 /// Splits are spread over a run, whatever its length.
@@ -28,16 +31,26 @@ const COMMITS: u64 = 30;
 /// A client's rest between transactions, which leaves the processors to other tests.
 const REST: Duration = Duration::from_millis(40);
 const CHANGE_EVERY: Duration = Duration::from_millis(400);
-/// Further tries after a run in which no split, or no choice of a leader, was confirmed.
-const LATE_CHANGES_MAX: u32 = 10;
+/// Further tries after a run in which no split, no move, or no choice of a leader was confirmed.
+const LATE_CHANGES_MAX: u32 = 20;
 
-/// Each but the last hits as many members as may be missing.
+/// Each but the last two hits one member.
 #[derive(Clone, Copy, Debug)]
 enum Trouble {
     Kill,
     Pause,
     Partition(Fault),
+    /// As many as the cluster may miss. Of five members that may be the majority of a range, so clients need not get on meanwhile.
+    KillMinority,
     KillAll,
+}
+
+/// Changes of ranges that were confirmed.
+#[derive(Debug, Default)]
+struct Changes {
+    splits: usize,
+    moves: usize,
+    leads: usize,
 }
 
 /// The state that all threads of a run share.
@@ -45,6 +58,7 @@ struct Run {
     seed: u64,
     length: Duration,
     urls: Vec<String>,
+    ids: Vec<u64>,
     counts: Counts,
     is_over: AtomicBool,
 }
@@ -116,8 +130,19 @@ impl Run {
         teller.records
     }
 
-    /// Splits ranges and hands their lead on, also during faults. Returns how many of each were confirmed.
-    async fn change_ranges(&self) -> (u32, u32) {
+    /// A move of one of a range's replicas, or another leader for it.
+    fn change_of(&self, range: &pb::Range, is_move: bool, random: &mut StdRng) -> Option<Change> {
+        let fits = |id: &u64| *id != range.leader && range.replicas.contains(id) != is_move;
+        let to = self.ids.iter().copied().filter(fits).choose(random)?;
+        let (from, range) = (*range.replicas.choose(random)?, range.number);
+        Some(match is_move {
+            true => Change::Move(pb::MoveReplica { range, from, to }),
+            false => Change::Lead(pb::Lead { range, to }),
+        })
+    }
+
+    /// Splits ranges, moves them and hands their lead on, also during faults.
+    async fn change_ranges(&self) -> Changes {
         let _over = Over(self);
         let mut random = StdRng::seed_from_u64(!self.seed);
         let once = flotilla_client::Options {
@@ -132,44 +157,44 @@ impl Run {
         let mut places: Vec<_> = places.collect();
         places.shuffle(&mut random);
         let (begun, mut confirmed, mut split) = (Instant::now(), Vec::new(), 0);
-        let (mut leads, mut late) = (0, 0);
+        let (mut changes, mut late) = (Changes::default(), 0);
         for turn in 0.. {
             if self.is_over() {
-                if leads > 0 && !confirmed.is_empty() {
+                if changes.leads.min(changes.moves).min(changes.splits) > 0 {
                     break;
                 }
                 late += 1;
-                assert!(
-                    late <= LATE_CHANGES_MAX,
-                    "{leads} leaders chosen, splits at {confirmed:?}"
-                );
+                assert!(late <= LATE_CHANGES_MAX, "{changes:?}");
             }
             sleep(CHANGE_EVERY).await;
-            let change = if turn % 2 == 0
+            let change = if turn % 3 == 0
                 && split < SPLITS
                 && begun.elapsed() > self.length * split / SPLITS
             {
                 split += 1;
                 Change::Split(places.pop().unwrap().into())
             } else {
-                let mut ranges = ranges(&client).await;
-                let mut range = ranges.remove(random.random_range(0..ranges.len()));
-                range.replicas.retain(|id| *id != range.leader);
-                let Some(&to) = range.replicas.choose(&mut random) else {
+                let ranges = ranges(&client).await;
+                let range = ranges.choose(&mut random).unwrap();
+                let Some(change) = self.change_of(range, turn % 3 == 1, &mut random) else {
                     continue;
                 };
-                Change::Lead(pb::Lead {
-                    range: range.number,
-                    to,
-                })
+                change
             };
             let request = pb::ChangeRequest {
                 keyspace: KEYSPACE.to_owned(),
                 change: Some(change.clone()),
             };
             match (hasty.change(request).await, change) {
-                (Ok(_), Change::Split(key)) => confirmed.push(key),
-                (Ok(_), _) => leads += 1,
+                (Ok(_), Change::Split(key)) => {
+                    confirmed.push(key);
+                    changes.splits += 1;
+                }
+                (Ok(_), Change::Move(_)) => changes.moves += 1,
+                (Ok(_), _) => changes.leads += 1,
+                // The balance, or a move without an answer, has changed the replicas since they were listed.
+                (Err(error), Change::Move(_) | Change::Lead(_))
+                    if error.kind() == ErrorKind::Invalid => {}
                 (Err(error), change) => assert!(
                     matches!(
                         error.kind(),
@@ -190,7 +215,7 @@ impl Run {
                 "the split at {key:?} is lost"
             );
         }
-        (confirmed.len().try_into().unwrap(), leads)
+        changes
     }
 
     /// Waits for further commits. The deadline is for each of them, so that a slow machine is no failure.
@@ -210,14 +235,13 @@ impl Run {
         let mut random = StdRng::seed_from_u64(self.seed);
         let mut troubles = [
             Trouble::Kill,
-            Trouble::Kill,
+            Trouble::KillMinority,
             Trouble::Pause,
             Trouble::Partition(Fault::Cut),
             Trouble::Partition(Fault::Hold),
             Trouble::KillAll,
         ];
         let mut members: Vec<_> = (0..self.urls.len()).collect();
-        let ids: Vec<_> = members.iter().map(|member| cluster.id(*member)).collect();
         let (begun, mut made) = (Instant::now(), 0);
         while !self.is_over() && (made < troubles.len() || begun.elapsed() < self.length) {
             if made % troubles.len() == 0 {
@@ -228,12 +252,18 @@ impl Run {
                 block_on(async { ranges(&Client::new(&self.urls, OPTIONS).unwrap()).await });
             let leader = ranges.choose(&mut random).unwrap().leader;
             members.shuffle(&mut random);
-            members.sort_by_key(|member| ids[*member] != leader);
+            members.sort_by_key(|member| self.ids[*member] != leader);
             let trouble = troubles[made % troubles.len()];
-            let (few, most) = members.split_at((members.len() - 1) / 2);
+            let (few, most) = members.split_at(match trouble {
+                Trouble::KillMinority => (members.len() - 1) / 2,
+                _ => 1,
+            });
             eprintln!("{:.1?}: {trouble:?} of {few:?}", begun.elapsed());
             set(cluster, trouble, few, most, true);
-            self.progress(cluster, &format!("during {trouble:?}"));
+            match few.len() {
+                1 => self.progress(cluster, &format!("during {trouble:?}")),
+                _ => _ = cluster.leader_among(most),
+            }
             set(cluster, trouble, few, most, false);
             self.progress(cluster, &format!("after {trouble:?}"));
             made += 1;
@@ -245,13 +275,15 @@ impl Run {
 /// Begins or ends a trouble.
 fn set(cluster: &mut Cluster, trouble: Trouble, few: &[usize], most: &[usize], is_on: bool) {
     match trouble {
-        Trouble::Kill | Trouble::KillAll if !is_on => cluster.start_all(),
-        Trouble::Kill => few.iter().for_each(|member| cluster.kill(*member)),
+        Trouble::Kill | Trouble::KillMinority | Trouble::KillAll if !is_on => cluster.start_all(),
+        Trouble::Kill | Trouble::KillMinority => {
+            few.iter().for_each(|member| cluster.kill(*member))
+        }
         Trouble::KillAll => {
             few.iter()
                 .chain(most)
                 .for_each(|member| cluster.kill(*member));
-            // A bare majority has to know all that was acknowledged.
+            // A bare majority of each range's replicas has to know all that was acknowledged.
             most.iter().for_each(|member| cluster.spawn(*member));
         }
         Trouble::Pause => few
@@ -268,16 +300,36 @@ fn set(cluster: &mut Cluster, trouble: Trouble, few: &[usize], most: &[usize], i
     }
 }
 
+/// A cluster with more stores than a range has replicas.
+fn start(members: usize) -> Cluster {
+    assert!(members >= 3, "the bank needs three members or more");
+    let binary = std::env::var("FLOTILLA_BANK_BINARY").unwrap_or_else(|_| FLOTILLA.to_owned());
+    let flags = ["--heartbeat-interval", "50", "--election-timeout", "400"];
+    let mut cluster = Cluster::start(&binary, members, &flags);
+    if members == 3 {
+        let learner = cluster.add_setup(&binary, &flags);
+        let (client, url) = (
+            cluster.client(0),
+            cluster.setups[learner].peer_url.clone().unwrap(),
+        );
+        let (_, all) = when_healthy(&cluster, || client.member_add(&url, true)).unwrap();
+        cluster.joins(learner, &all);
+        cluster.start_all();
+    }
+    cluster
+}
+
 #[test]
 fn bank_under_faults_is_strictly_serializable() {
     let [members, clients] = [variable("MEMBERS", 3), variable("CLIENTS", 6)]
         .map(|count| usize::try_from(count).unwrap());
-    let flags = ["--heartbeat-interval", "50", "--election-timeout", "400"];
-    let mut cluster = Cluster::start(FLOTILLA, members, &flags);
+    let mut cluster = start(members);
+    let stores = 0..cluster.setups.len();
     let run = &Run {
         seed: variable("SEED", rand::random()),
         length: Duration::from_secs(variable("SECONDS", 60)),
         urls: cluster.urls(),
+        ids: stores.clone().map(|member| cluster.id(member)).collect(),
         counts: Counts::default(),
         is_over: AtomicBool::new(false),
     };
@@ -296,15 +348,22 @@ fn bank_under_faults_is_strictly_serializable() {
         for teller in tellers {
             records.extend(teller.join().unwrap_or_else(|_| panic!("{}", logs())));
         }
-        let (splits, leads) = changes.join().unwrap_or_else(|_| panic!("{}", logs()));
-        println!("{splits} splits, {leads} leaders chosen");
+        let changes = changes.join().unwrap_or_else(|_| panic!("{}", logs()));
+        println!("{changes:?}");
         println!(
             "{faults} faults, {} transactions, {:?}",
             records.len(),
             run.counts
         );
     });
-    for member in 0..members {
+    let rests =
+        |range: &pb::Range| (range.replicas.len(), range.moving_from, range.moving_to) == (3, 0, 0);
+    cluster.wait("three replicas of each range, at rest", || {
+        block_on(async { ranges(&Client::new(&run.urls, OPTIONS).unwrap()).await })
+            .iter()
+            .all(rests)
+    });
+    for member in stores {
         records.extend(block_on(run.once(member, Work::Audit)));
     }
     assert_eq!(

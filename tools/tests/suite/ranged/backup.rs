@@ -6,7 +6,8 @@ use std::{fs, thread};
 use flotilla_tests::cluster::Cluster;
 use kv_server::pb_ranged as pb;
 
-use super::{FLOTILLA, asked, create_bank, execute, found, get, number, put};
+use super::fleet::flotilla;
+use super::{FLOTILLA, KEYSPACE, asked, create, execute, found, get, number, put};
 
 #[test]
 fn backup_beside_a_writer_restores_one_moment_and_a_damaged_one_nothing() {
@@ -32,7 +33,14 @@ fn backup_beside_a_writer_restores_one_moment_and_a_damaged_one_nothing() {
                 String::from_utf8([output.stdout, output.stderr].concat()).unwrap(),
             )
         };
-        create_bank(&client, ranges);
+        let settings = pb::CreateRequest {
+            name: KEYSPACE.to_owned(),
+            hashed: ranges > 1,
+            ranges,
+            replicas: 5,
+            ..pb::CreateRequest::default()
+        };
+        create(&client, settings).unwrap();
         // Pages end at keys of the greatest length, between the counters.
         let (counters, long) = (["a", "b", "c", "d", "e", "f"], "v".repeat(900_000));
         for key in counters {
@@ -55,6 +63,7 @@ fn backup_beside_a_writer_restores_one_moment_and_a_damaged_one_nothing() {
             run("restore", "copy"),
             (0, "restored 12 keys to copy\n".to_owned())
         );
+        flotilla("ranges list copy --json --endpoint", url).with(0, r#""replicas":5"#);
         let read = |name: &str, at| {
             let request = pb::ExecuteRequest {
                 keyspace: name.to_owned(),

@@ -40,7 +40,7 @@ fn ranges(client: &Client) -> Vec<pb::Range> {
 }
 
 /// Asks until there is an answer: leaders may change.
-fn until<T>(cluster: &Cluster, what: &str, ask: impl Fn() -> Result<T, Status>) -> T {
+pub(super) fn until<T>(cluster: &Cluster, what: &str, ask: impl Fn() -> Result<T, Status>) -> T {
     let mut answer = None;
     cluster.wait(what, || {
         answer = ask().inspect_err(|error| eprintln!("{what}: {error}")).ok();

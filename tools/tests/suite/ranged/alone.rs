@@ -102,18 +102,18 @@ fn refusals_have_a_reason_by_grpc_and_json() {
         (
             pb::CreateRequest {
                 name: name(),
-                replicas: 5,
+                replicas: 8,
                 ..pb::CreateRequest::default()
             },
-            "NOT_YET",
+            "INVALID",
         ),
     ] {
         let refused = create(&client, request).unwrap_err();
         assert_eq!(reason(&refused), expected, "{refused}");
     }
-    let body = r#"{"keyspace": "bank", "drop": "bank"}"#;
-    let (status, later) = post(&server, "/v1/ranged/change", body);
-    assert_eq!((status, later["reason"].as_str()), (501, Some("NOT_YET")));
+    let body = r#"{"keyspace": "bank", "drop": "other"}"#;
+    let (status, unnamed) = post(&server, "/v1/ranged/change", body);
+    assert_eq!((status, unnamed["reason"].as_str()), (400, Some("INVALID")));
     let future = pb::ExecuteRequest {
         at: u64::MAX,
         ..asked([get("a")])

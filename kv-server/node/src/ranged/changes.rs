@@ -134,10 +134,7 @@ impl Ranges {
             return Ok(());
         }
         let mut held = map.placed().map(|(_, range)| range);
-        let stuck = held.find(|range| {
-            let leaves = range.r#move.is_some_and(|wish| wish.from == member.0);
-            map::replica(range, member).is_some() && !leaves && !places.has_other_for(range)
-        });
+        let stuck = held.find(|range| !places.can_spare(member, range));
         if let Some(range) = stuck.filter(|_| is_drained) {
             return Err(RangedError::NotReady(format!(
                 "no other member could take range {}: add one first, or remove this member without draining it",

@@ -86,6 +86,14 @@ impl Places {
         (self.open()).any(|(id, _)| holders(range).all(|holder| holder != id))
     }
 
+    /// Whether a range can do without a member. During a move its row names both stores, and one of them is free afterwards.
+    pub(super) fn can_spare(&self, member: NodeId, range: &Range) -> bool {
+        let source = range.r#move.map(|wish| NodeId(wish.from));
+        holders(range).all(|holder| holder != member)
+            || source.is_some_and(|source| source == member || self.is_open(source))
+            || self.has_other_for(range)
+    }
+
     /// The first members of a new range, ascending: stores that answer before others, and then the emptiest.
     pub(super) fn choose(&mut self, count: usize) -> Vec<NodeId> {
         let mut all: Vec<_> = self.open().collect();

@@ -73,6 +73,26 @@ fn new_ranges_are_spread_evenly_and_stay() {
 }
 
 #[test]
+fn any_of_four_members_can_be_drained_during_a_move_unless_its_source_is() {
+    let spared = |cluster: &Cluster| {
+        [1, 2, 3, 4].map(|id| cluster.places().can_spare(NodeId(id), &cluster.ranges[0]))
+    };
+    let mut cluster = Cluster::new(3, 1);
+    assert_eq!(spared(&cluster), [false, false, false, true]);
+    cluster.add(4, true);
+    let range = &mut cluster.ranges[0];
+    range.replicas.extend(first_replicas(&[NodeId(4)]));
+    range.r#move = Some(Move {
+        from: 1,
+        to: 4,
+        called_off: false,
+    });
+    assert_eq!(spared(&cluster), [true; 4]);
+    cluster.drained.insert(NodeId(1));
+    assert_eq!(spared(&cluster), [true, false, false, false]);
+}
+
+#[test]
 fn ranges_grow_with_the_voters_and_spread_to_further_members() {
     let mut cluster = Cluster::new(1, 8);
     cluster.add(2, false);

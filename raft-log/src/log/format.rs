@@ -643,6 +643,15 @@ pub(crate) fn u64_at(data: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(data[at..at + 8].try_into().expect("eight bytes"))
 }
 
+/// Decodes the record of one entry. `None` if the bytes do not verify, or hold another entry.
+pub(super) fn entry_in(bytes: &[u8], id: GroupId, index: Index) -> Option<Entry> {
+    let raw = raw_record(bytes, 0).filter(|raw| raw.group == id)?;
+    match decode_record(bytes, raw) {
+        Some(DiskRecord::Entry(entry)) if entry.index == index => Some(entry),
+        _ => None,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::{footer, manifest, votes};

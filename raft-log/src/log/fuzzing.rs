@@ -8,7 +8,7 @@ use super::format::{
 use super::index::Groups;
 use super::manifest::{self, Block};
 use super::votes::{self, Slots};
-use crate::fuzzing::{Bytes, assert_same, put_crc, repair};
+use crate::fuzzing::bytes::{Bytes, assert_same, put_crc, repair};
 use crate::{Base, Index, Record, StoreId};
 
 /// Runs a check on the bytes, and on what the repair makes of them.

@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::format::{self, DiskRecord};
+use super::format::entry_in;
 use super::index::Position;
 use super::{Core, Log, Shared, segment};
 use crate::vfs::VfsFile;
@@ -206,14 +206,5 @@ impl Shared {
 
     fn path(&self, at: &Cold) -> PathBuf {
         segment::segment_path(&self.options.dir, at.position.segment())
-    }
-}
-
-/// The entry whose record these bytes are, if they verify and are that one.
-pub(super) fn entry_in(bytes: &[u8], id: GroupId, index: Index) -> Option<Entry> {
-    let raw = format::raw_record(bytes, 0).filter(|raw| raw.group == id)?;
-    match format::decode_record(bytes, raw) {
-        Some(DiskRecord::Entry(entry)) if entry.index == index => Some(entry),
-        _ => None,
     }
 }

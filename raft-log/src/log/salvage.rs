@@ -14,8 +14,8 @@ use std::path::Path;
 
 use bytes::Bytes;
 
+use super::format::entry_in;
 use super::index::{Group, Position};
-use super::read::entry_in;
 use super::recovery::{Run, runs};
 use super::segment::segment_path;
 use super::votes::Slots;

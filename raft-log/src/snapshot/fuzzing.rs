@@ -10,7 +10,7 @@ use super::number::{self, COPY_LEN, COPY_STRIDE};
 use super::reader::SnapshotReader;
 use super::sender::SnapshotManifest;
 use super::{SnapshotOptions, SnapshotStore};
-use crate::fuzzing::{Bytes, assert_same, put_crc, repair};
+use crate::fuzzing::bytes::{Bytes, assert_same, put_crc, repair};
 use crate::lz4::LZ4_RATIO_MAX;
 use crate::vfs::{SimFs, Vfs};
 use crate::{GroupId, IoMode, SnapshotRef, StoreId};

@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use super::chunk::{CHUNK_HEAD_LEN, CHUNK_SIZE_MAX, ChunkHead, Compression, seal};
 use super::format::{Footer, Header, Origin};
 use super::{fuzzing, number};
-use crate::fuzzing::Bytes;
+use crate::fuzzing::bytes::Bytes;
 use crate::{GroupId, Index, StoreId, Term};
 
 fn file(data: Vec<u8>) -> Bytes {

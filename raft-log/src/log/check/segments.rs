@@ -4,11 +4,10 @@ use std::path::PathBuf;
 
 use super::super::footer::{FOOTER, Footer};
 use super::super::format::{
-    self, BATCH_HEADER, BatchHeader, SEGMENT_DATA, SegmentHeader, u32_at, u64_at,
+    self, BATCH_HEADER, BatchHeader, SEGMENT_DATA, SegmentHeader, entry_in, u32_at, u64_at,
 };
 use super::super::index::Groups;
 use super::super::inspect::{batch_at, behind};
-use super::super::read::entry_in;
 use super::super::recovery::load;
 use super::super::segment::segment_path;
 use super::super::{LogOptions, footer};

@@ -1,7 +1,7 @@
 //! Keyspaces of Consul's kind: what the state machine does with their commands.
 //!
 //! The keys are in the engine; everything else is in memory too, as a [`Catalog`], which is published once the batch is visible. An
-//! entry is [`Work`] on top of the batch: it joins the batch if nothing in it was refused, and leaves no trace otherwise. Whatever it
+//! entry is [`Work`](work::Work) on top of the batch: it joins the batch if nothing in it was refused, and leaves no trace otherwise. Whatever it
 //! changes has one index, which is the revision after it.
 //!
 //! Each member applies an entry by itself, and all have to come to the same. So the bounds of what is taken here are part of the form: one
@@ -9,8 +9,10 @@
 //!
 //! An etcd keyspace has none of this: its table is empty, and reads nothing.
 
+mod commands;
 mod documents;
 mod keys;
+mod leftovers;
 mod read;
 mod registry;
 mod restore;
@@ -18,24 +20,17 @@ mod sessions;
 mod work;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use raft_log::Index;
 
-use super::batch::Batch;
 use super::codec::{CATALOG, Keys, Meta, PREFIX, damaged};
-use super::leases::Leases;
-use super::read::{Fail, Read, header};
+use super::read::Read;
 use super::table::{Audience, Table};
-use super::tables::Tables;
-use super::types::CommandResult;
-use crate::Error;
-use crate::consul::{Answer, Catalog, Change, Item, Op as Operate, Operation, Operations, Refusal};
+use crate::consul::{Catalog, Change, Item};
 use flotilla_engine::EngineError;
-use flotilla_proto::command::command::Op;
-use flotilla_proto::etcdserverpb::LeaseRevokeResponse;
-use work::{Done, Stop, Work};
+
+pub(super) use leftovers::Restores;
 
 /// Bytes of the epoch, with which what follows the prefix of a key begins.
 const EPOCH: usize = 4;
@@ -133,20 +128,6 @@ impl Table for Consul {
     }
 }
 
-/// Leftovers of restored archives, for the leader, which removes them.
-#[derive(Debug, Default)]
-pub(super) struct Restores {
-    filled: AtomicU64,
-    has_leftovers: AtomicBool,
-}
-
-impl Restores {
-    fn tell(&self, filled: Index, has_leftovers: bool) {
-        self.filled.store(filled.0, Ordering::Relaxed);
-        self.has_leftovers.store(has_leftovers, Ordering::Relaxed);
-    }
-}
-
 /// The catalog of an epoch, from its rows.
 fn catalog(read: &dyn Read, keys: Keys, epoch: u32) -> Result<Catalog, EngineError> {
     let mut catalog = Catalog::default();
@@ -165,154 +146,4 @@ pub(super) fn add_row(catalog: &mut Catalog, key: &[u8], record: &[u8]) -> Resul
     let item = item.and_then(|name| Item::decode(name, record));
     catalog.put(item.ok_or_else(|| damaged("a row of the catalog cannot be read"))?);
     Ok(())
-}
-
-impl Tables {
-    /// Executes a command that means something else in a keyspace of this kind, or nothing. An error has changed nothing.
-    pub(super) fn execute_consul(
-        &mut self,
-        op: Op,
-        index: Index,
-        batch: &mut Batch<'_>,
-    ) -> Result<CommandResult, Fail> {
-        match op {
-            Op::Consul(mut list) => {
-                if let [
-                    Operation {
-                        op: Some(Operate::Restore(step)),
-                    },
-                ] = &mut list.operations[..]
-                {
-                    let answer = self.restore(std::mem::take(step), index, batch)?;
-                    return Ok(CommandResult::Consul(answer));
-                }
-                let is_full = self.alarms.is_full();
-                let answer = self.change(index, batch, |work| run(work, list, is_full))?;
-                Ok(CommandResult::Consul(answer))
-            }
-            Op::LeaseRevoke(request) => {
-                if !self.leases.contains(request.id) {
-                    return Err(Error::LeaseNotFound.into());
-                }
-                self.change(index, batch, |work| Ok(Ok(work.end_lease(request.id)?)))?
-                    .expect("the end of a lease is never refused");
-                let header = header(batch.meta.revision);
-                Ok(CommandResult::LeaseRevoke(LeaseRevokeResponse { header }))
-            }
-            Op::LeaseExpire(expire) => {
-                let leases = &self.leases;
-                let items = expire.items.iter();
-                let over = items.filter(|item| leases.is_granted(item.id, item.granted_index));
-                let over: Vec<_> = over.map(|item| item.id).collect();
-                let end = |work: &mut Work<'_>| {
-                    over.into_iter().try_for_each(|id| work.end_lease(id))?;
-                    Ok(Ok(()))
-                };
-                self.change(index, batch, end)?
-                    .expect("the end of a lease is never refused");
-                Ok(CommandResult::None)
-            }
-            _ => {
-                let text = "a keyspace of Consul's kind has no such command".to_owned();
-                Err(Error::Invalid(text).into())
-            }
-        }
-    }
-
-    /// Ends all lock-delays, as only a seeded bug does.
-    pub(super) fn end_delays(&mut self, index: Index, batch: &mut Batch<'_>) -> Result<(), Fail> {
-        if !self.consul.is_kept() {
-            return Ok(());
-        }
-        let end = |work: &mut Work<'_>| {
-            let leases = work.catalog().delaying();
-            leases.into_iter().try_for_each(|id| work.end_lease(id))?;
-            Ok(Ok(()))
-        };
-        self.change(index, batch, end)?
-            .expect("the end of a lease is never refused");
-        Ok(())
-    }
-
-    /// Does the work of one entry, which takes effect unless it ends with refusals or an error.
-    fn change<T>(
-        &mut self,
-        entry: Index,
-        batch: &mut Batch<'_>,
-        work: impl FnOnce(&mut Work<'_>) -> Result<Result<T, Vec<Refusal>>, Fail>,
-    ) -> Result<Result<T, Vec<Refusal>>, Fail> {
-        let state = self.consul.0.as_mut().expect("the kind was looked at");
-        let mut scratch = Work::new(
-            &*batch,
-            (batch.rows.keys, &batch.meta),
-            &self.leases,
-            &state.catalog,
-            entry,
-        );
-        let done = work(&mut scratch)?;
-        if done.is_ok() {
-            scratch.finish().join(state, &mut self.leases, batch);
-        }
-        Ok(done)
-    }
-}
-
-impl Done {
-    /// Adds the rows to a batch.
-    fn write(&mut self, batch: &mut Batch<'_>) {
-        for (key, change) in std::mem::take(&mut self.changes) {
-            batch.rows.changes.insert(key, change);
-        }
-        match usize::try_from(self.grown) {
-            Ok(grown) => batch.meta.grow(grown),
-            Err(_) => batch.meta.shrink(self.grown.unsigned_abs() as usize),
-        }
-    }
-
-    fn join(mut self, state: &mut State, leases: &mut Leases, batch: &mut Batch<'_>) {
-        self.write(batch);
-        for step in self.leases {
-            step.take(leases, self.entry, batch);
-        }
-        batch.meta.consul = Some(self.meta);
-        if let Some(catalog) = self.catalog {
-            state.catalog = catalog;
-            state.is_changed = true;
-        }
-        if let Some(change) = self.change {
-            batch.meta.revision += 1;
-            state.catalog.index = change.index;
-            state.is_changed = true;
-            state.news.push(change);
-        }
-    }
-}
-
-/// Runs a list of operations. Those behind one that is refused are looked at as well, so that the client hears of all.
-fn run(work: &mut Work<'_>, list: Operations, is_full: bool) -> Result<Answer, Fail> {
-    let (mut rows, mut refusals) = (Vec::new(), Vec::new());
-    for (operation, one) in list.operations.into_iter().enumerate() {
-        let Some(op) = one.op else {
-            return Err(Error::Invalid("an operation is empty".to_owned()).into());
-        };
-        let (grown, bytes) = (work.grown(), work.catalog().bytes);
-        let may_grow = work.may_grow(&op);
-        match work.execute(op, &mut rows) {
-            Ok(()) if !may_grow => {}
-            Ok(()) if is_full && work.grown() > grown => return Err(Error::NoSpace.into()),
-            Ok(()) => {
-                let now = work.catalog().bytes;
-                if now > bytes && now > CATALOG_BYTES_MAX {
-                    let why = crate::consul::Why::Full;
-                    refusals.push(Refusal { operation, why });
-                }
-            }
-            Err(Stop::Refused(why)) => refusals.push(Refusal { operation, why }),
-            Err(Stop::Failed(error)) => return Err(error.into()),
-        }
-    }
-    Ok(match refusals.is_empty() {
-        true => Ok(rows),
-        false => Err(refusals),
-    })
 }

@@ -11,9 +11,10 @@ use super::super::leases::Leases;
 use super::super::opened::Opened;
 use super::super::read::{Fail, Read};
 use super::super::store::Store;
+use super::commands::run;
 use super::keys::{decode, held};
 use super::work::Work;
-use super::{EPOCH, PREFIX, run};
+use super::{EPOCH, PREFIX};
 use crate::Error;
 use crate::consul::{
     Answer, Catalog, Changes, Entry, KeyQuery, KeyVerb, KeysRead, Op, Operation, Operations, Verb,

@@ -8,14 +8,14 @@ use multiraft::{GroupStatus, HostError};
 use raft_log::GroupId;
 use tracing::info;
 
+use super::Node;
 use super::config::DATA_GROUP;
 use super::error::NodeError;
-use super::{Node, rests};
+use super::rests::{self, LEADER_POLL};
 use flotilla_keyspace::lease::Lessor;
 
 /// How long a start waits for a leader, and a stop for another one, in polls: five seconds.
 const LEADER_POLLS_MAX: u32 = 5_000;
-pub(super) const LEADER_POLL: Duration = Duration::from_millis(1);
 /// How often a start that waits asks whether it is to go on.
 const STOP_POLL: Duration = Duration::from_millis(50);
 

@@ -1,14 +1,17 @@
 //! What leases have left, recorded before leadership moves.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tracing::warn;
 
 use super::clock::now;
-use super::leadership::LEADER_POLL;
 use flotilla_keyspace::lease::{Lessor, RECORD_RESTS_MAX};
 
-/// Lets whoever leads next know what leases have left. Blocks until that is applied, but never longer than
+/// The pause between two looks at a change of leadership that is under way.
+pub(super) const LEADER_POLL: Duration = Duration::from_millis(1);
+
+/// Lets the next leader know what leases have left. Blocks until that is applied, but never longer than
 /// [`RECORD_RESTS_MAX`]: what is missing then is what passed since each lease's last record.
 pub(super) fn record(mut lessors: Vec<Arc<Lessor>>) {
     let until = now() + RECORD_RESTS_MAX;

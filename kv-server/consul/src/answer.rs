@@ -20,7 +20,7 @@ use http_body_util::{BodyExt, Full};
 use multiraft::HostError;
 use serde::Serialize;
 
-use crate::request::Parameters;
+use crate::parameters::Parameters;
 
 /// An answer that is sent as its client takes it.
 pub(crate) type Stream = UnsyncBoxBody<Bytes, BoxError>;

@@ -17,9 +17,10 @@ use http::{HeaderName, HeaderValue};
 use tokio::time::timeout;
 
 use crate::answer::{Outcome, Style};
+use crate::parameters::Parameters;
 use crate::permission::{Access, Caller, Resource};
 use crate::relay::{Evaluate, Since, Waiting};
-use crate::request::{Call, Consistency, Parameters};
+use crate::request::{Call, Consistency};
 use crate::server::{Consul, Datacenter};
 
 /// How long a query waits unless it says something else.

@@ -14,9 +14,10 @@ use http::{HeaderName, HeaderValue, Method};
 
 use crate::answer::{Answer, Failure, Outcome, beside};
 use crate::ask::{Asked, Read};
+use crate::parameters::Parameters;
 use crate::permission::{Access, Resource};
 use crate::refusal;
-use crate::request::{Call, Parameters};
+use crate::request::Call;
 use crate::route::{Route, get, route};
 
 const NO_SNIFF: HeaderName = HeaderName::from_static("x-content-type-options");

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
@@ -15,18 +14,16 @@ use flotilla_proto::command::command::Op as Command;
 use http::{HeaderName, HeaderValue};
 use tokio::time::timeout;
 
-use crate::acl::{self, Tokens};
+use crate::acl;
 use crate::agent::Local;
 use crate::answer::{Answer, Failure};
 use crate::archive::Archives;
-use crate::configuration::Configuration;
-use crate::network::{self, Network};
+use crate::network::Network;
 use crate::permission::{Authority, Caller};
 use crate::probe::{Runner, Scripts};
 use crate::relay::Relays;
 use crate::request::Consistency;
 use crate::route::Table;
-use crate::service::Front;
 
 /// How long a request waits for a leader.
 pub(crate) const LEADER_WAIT: Duration = Duration::from_secs(7);
@@ -261,7 +258,7 @@ pub struct Consul<K: ConsulKeyspace> {
     /// None while everybody may do everything.
     pub(crate) authority: Option<Box<dyn Authority>>,
     /// In place of the one that the agent began with.
-    default_token: RwLock<Arc<str>>,
+    pub(crate) default_token: RwLock<Arc<str>>,
     pub(crate) waiting: AtomicUsize,
     pub(crate) archives: Archives,
     /// Connections are to end with their next answer.
@@ -275,77 +272,6 @@ impl<K: ConsulKeyspace> fmt::Debug for Consul<K> {
 }
 
 impl<K: ConsulKeyspace> Consul<K> {
-    /// Serves keyspaces as datacenters of these names. The first one has the tokens of all: it has to be the same on all members, and for
-    /// good. `membership` is the default keyspace, of which only the leader is asked: to remove members.
-    #[must_use]
-    pub fn new(
-        agent: Agent,
-        datacenters: impl IntoIterator<Item = (String, K)>,
-        cluster: Arc<dyn Cluster>,
-        membership: K,
-    ) -> Arc<Self> {
-        let runner = Runner::new(agent.scripts);
-        let datacenters = datacenters.into_iter().map(|(name, keyspace)| {
-            Arc::new(Datacenter {
-                name,
-                keyspace,
-                relays: Relays::default(),
-                local: Local::new(&agent.node, &runner),
-            })
-        });
-        let datacenters: Vec<_> = datacenters.collect();
-        let home = datacenters.first().expect("a server has a datacenter");
-        let authority = agent.acl.clone().map(|options| {
-            let tokens = Tokens::new(home.keyspace.clone(), &agent.node, options);
-            Box::new(tokens) as Box<dyn Authority>
-        });
-        Arc::new(Self {
-            default_token: RwLock::new(agent.default_token.as_str().into()),
-            networks: network::read(&agent.allow_write_http_from),
-            datacenters,
-            agent,
-            of_files: OnceLock::new(),
-            cluster,
-            membership,
-            runner,
-            table: crate::service::table(),
-            authority,
-            waiting: AtomicUsize::new(0),
-            archives: Archives::default(),
-            is_stopping: AtomicBool::new(false),
-        })
-    }
-
-    /// Registers this member as a node of each datacenter, and runs its health checks from now on, until this is dropped.
-    ///
-    /// # Errors
-    /// The thread for it cannot be started, or the agent has an option that is wrong.
-    pub fn start(&self) -> io::Result<()> {
-        if let Err(reason) = &self.networks {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, reason.clone()));
-        }
-        crate::agent::start(self)
-    }
-
-    /// Registers the services and checks of files in a datacenter, and removes those that files defined before and do no longer. To be
-    /// called after each time that the files are read; it needs a leader.
-    ///
-    /// # Errors
-    /// The first definition that is wrong, with its file, or what else went wrong.
-    pub async fn load(&self, datacenter: &str, files: &Configuration) -> Result<(), String> {
-        let named = self.datacenter(datacenter);
-        let datacenter = named.ok_or_else(|| format!("there is no datacenter {datacenter}"))?;
-        self.of_files.get_or_init(|| Arc::clone(datacenter));
-        crate::agent::load(&self.agent, datacenter, files).await
-    }
-
-    /// The service for listeners of a datacenter: requests that name no other are for it. None if there is no such datacenter.
-    #[must_use]
-    pub fn front(self: &Arc<Self>, datacenter: &str) -> Option<Front<K>> {
-        let datacenter = Arc::clone(self.datacenter(datacenter)?);
-        Some(Front::new(Arc::clone(self), datacenter))
-    }
-
     pub(crate) fn datacenter(&self, name: &str) -> Option<&Arc<Datacenter<K>>> {
         self.datacenters.iter().find(|own| own.name == name)
     }

@@ -10,8 +10,9 @@ use http::header::{ALLOW, CONNECTION};
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version};
 
 use crate::answer::{Answer, Failure, Outcome, Stream, Style};
+use crate::parameters::{Parameters, decode};
 use crate::permission::{Caller, Nothing};
-use crate::request::{Call, Parameters, decode, secret};
+use crate::request::{Call, secret};
 use crate::route::{Table, get};
 use crate::server::{Consul, Datacenter};
 use crate::{

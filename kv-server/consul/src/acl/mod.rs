@@ -8,6 +8,7 @@
 mod agent;
 mod authority;
 mod named;
+mod options;
 mod policies;
 mod record;
 mod roles;
@@ -16,7 +17,6 @@ mod templates;
 mod time;
 mod tokens;
 
-use std::fmt;
 use std::sync::Arc;
 
 use flotilla_keyspace::consul::{
@@ -35,31 +35,9 @@ use crate::route::{Route, get, put, route};
 use crate::uuid;
 
 pub(crate) use authority::Tokens;
+pub use options::Options;
 use record::Token;
 use store::{Store, Stored};
-
-/// Settings of access control. Without any, everybody may do everything.
-#[derive(Clone, Default, PartialEq, Eq)]
-pub struct Options {
-    /// Allow everything that no rule forbids, but for the tokens themselves. In Consul's configuration that is the default, here it is not.
-    pub allows_by_default: bool,
-    /// Listing keys needs a rule that says so; default false.
-    pub enable_key_list_policy: bool,
-    /// The secret of a token for everything, which is made when it is first used. Empty for none: then a client has to bootstrap.
-    pub initial_management: String,
-    /// The secret with which this member's agent can always be managed. Empty for none.
-    pub agent_recovery: String,
-}
-
-impl fmt::Debug for Options {
-    /// Without the secrets.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Options")
-            .field("allows_by_default", &self.allows_by_default)
-            .field("enable_key_list_policy", &self.enable_key_list_policy)
-            .finish_non_exhaustive()
-    }
-}
 
 pub(crate) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
     let own = vec![

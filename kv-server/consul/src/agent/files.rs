@@ -1,7 +1,5 @@
 //! Services and checks of configuration files: registered at a start, and again whenever the files are read.
 
-use std::collections::BTreeSet;
-
 use flotilla_keyspace::consul::ConsulKeyspace;
 use rustix::process::{Signal, getpid, kill_process};
 use serde::de::DeserializeOwned;
@@ -105,6 +103,3 @@ fn read<T: DeserializeOwned>(definition: &Definition) -> Result<T, String> {
 fn of_file(definition: &Definition, failure: &Failure) -> String {
     format!("{}: {failure}", definition.path.display())
 }
-
-/// Ids of definitions.
-pub(super) type Ids = BTreeSet<String>;

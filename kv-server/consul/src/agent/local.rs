@@ -13,13 +13,15 @@ use flotilla_keyspace::consul::{
 use serde::{Deserialize, Serialize};
 
 use super::definition::{Alias, CheckDefinition};
-use super::files::Ids;
 use super::told::Told;
 use crate::probe::{Checks, Definition, Outcome, Runner, Status};
 
 /// What a definition is of, as its name says.
 const SERVICE: u8 = b's';
 const CHECK: u8 = b'c';
+
+/// Ids of definitions.
+pub(super) type Ids = BTreeSet<String>;
 
 /// A definition of a check as it is kept.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

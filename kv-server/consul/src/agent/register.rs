@@ -8,9 +8,8 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::definition::CheckDefinition;
-use super::files::Ids;
 use super::keeper::missing;
-use super::local::Kept;
+use super::local::{Ids, Kept};
 use crate::answer::Failure;
 use crate::catalog::{remove_check, set_check, set_service};
 use crate::owners::permit_check;

@@ -24,6 +24,7 @@ mod status;
 mod systemd;
 mod tls;
 mod user;
+mod version;
 mod words;
 
 use std::path::Path;
@@ -44,11 +45,10 @@ use crate::ranges::{RangesArgs, TxnArgs};
 use crate::recover::RecoverArgs;
 use crate::snapshot::SnapshotArgs;
 use crate::status::StatusArgs;
+use crate::version::VERSION;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
-const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 fn command() -> Command {
     let command = Command::new("flotilla")

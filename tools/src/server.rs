@@ -53,7 +53,7 @@ fn version() -> String {
     format!(
         "etcd Version: {VERSION}\nGit SHA: Not provided\nGo Version: none\nGo OS/Arch: {}/{arch}\nFlotilla Version: {}\n",
         std::env::consts::OS,
-        crate::VERSION
+        crate::version::VERSION
     )
 }
 
@@ -86,7 +86,7 @@ pub(crate) fn serve(
     }
     raise_file_limit()?;
     refuse_huge_pages();
-    info!(version = crate::VERSION, data_dir = %config.data_dir.display(), "starting");
+    info!(version = crate::version::VERSION, data_dir = %config.data_dir.display(), "starting");
 
     let tokens = signed_tokens(&config.auth_token)?;
 

@@ -4,12 +4,9 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
-use clap::{Args, Command, FromArgMatches, Subcommand, ValueEnum, value_parser};
+use clap::{Args, Command, FromArgMatches, ValueEnum, value_parser};
 
-use super::checks::ChecksArgs;
-use super::suite::SuiteArgs;
 use super::target::{CONSUL, RANGED};
-use super::waiters::WaitersArgs;
 use crate::failure::Failure;
 use crate::tls::TlsArgs;
 use crate::user::UserArgs;
@@ -57,37 +54,6 @@ pub(super) enum Distribution {
     Zipf,
     /// One after the other.
     Sequential,
-}
-
-/// Flags of `flotilla bench`.
-#[derive(Args, Clone, Debug)]
-pub(crate) struct BenchArgs {
-    #[command(subcommand)]
-    pub(super) what: What,
-}
-
-#[derive(Subcommand, Clone, Debug)]
-pub(super) enum What {
-    /// One key written per request
-    Put(Box<LoadArgs>),
-    /// One key read per request
-    Get(Box<LoadArgs>),
-    /// `--limit` keys read per request, from a random one on
-    Range(Box<LoadArgs>),
-    /// Compare, then put; else get
-    Txn(Box<LoadArgs>),
-    /// `--read-percent` of gets, the rest puts
-    Mixed(Box<LoadArgs>),
-    /// Puts under a prefix that `--watchers` watch: latency from the put to each event, and events per second
-    Watch(Box<LoadArgs>),
-    /// Leases granted, kept alive and revoked; `--read-percent` of keepalives
-    Lease(Box<LoadArgs>),
-    /// Compare two running servers at everything that one table asks for
-    Suite(Box<SuiteArgs>),
-    /// Consul's API: the CPU for clients that wait for a service, beside as many that ask for it
-    Waiters(Box<WaitersArgs>),
-    /// Consul's API: the CPU and the log entries for HTTP checks whose results stay the same
-    Checks(Box<ChecksArgs>),
 }
 
 /// Flags of all workloads.

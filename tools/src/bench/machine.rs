@@ -75,7 +75,7 @@ impl Machine {
                 .next()
                 .unwrap_or("")
                 .to_owned(),
-            client: format!("flotilla {}", crate::VERSION),
+            client: format!("flotilla {}", crate::version::VERSION),
             servers: servers.collect(),
             sync_ms: None,
             stolen_cores: None,

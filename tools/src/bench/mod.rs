@@ -36,9 +36,45 @@ mod watch;
 mod wire;
 mod workload;
 
+use clap::{Args, Subcommand};
+
 use crate::failure::Failure;
-pub(crate) use args::{BenchArgs, parse_duration};
-use args::{Kind, What};
+pub(crate) use args::parse_duration;
+use args::{Kind, LoadArgs};
+use checks::ChecksArgs;
+use suite::SuiteArgs;
+use waiters::WaitersArgs;
+
+/// Flags of `flotilla bench`.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct BenchArgs {
+    #[command(subcommand)]
+    what: What,
+}
+
+#[derive(Subcommand, Clone, Debug)]
+enum What {
+    /// One key written per request
+    Put(Box<LoadArgs>),
+    /// One key read per request
+    Get(Box<LoadArgs>),
+    /// `--limit` keys read per request, from a random one on
+    Range(Box<LoadArgs>),
+    /// Compare, then put; else get
+    Txn(Box<LoadArgs>),
+    /// `--read-percent` of gets, the rest puts
+    Mixed(Box<LoadArgs>),
+    /// Puts under a prefix that `--watchers` watch: latency from the put to each event, and events per second
+    Watch(Box<LoadArgs>),
+    /// Leases granted, kept alive and revoked; `--read-percent` of keepalives
+    Lease(Box<LoadArgs>),
+    /// Compare two running servers at everything that one table asks for
+    Suite(Box<SuiteArgs>),
+    /// Consul's API: the CPU for clients that wait for a service, beside as many that ask for it
+    Waiters(Box<WaitersArgs>),
+    /// Consul's API: the CPU and the log entries for HTTP checks whose results stay the same
+    Checks(Box<ChecksArgs>),
+}
 
 /// Runs what the flags ask for. An error that a server returned makes it fail, after the report.
 pub(crate) fn run(args: &BenchArgs) -> Result<(), Failure> {
@@ -54,7 +90,7 @@ pub(crate) fn run(args: &BenchArgs) -> Result<(), Failure> {
         What::Waiters(waiters) => return waiters::run(waiters),
         What::Checks(checks) => return checks::run(checks),
     };
-    run::run(&args::LoadArgs {
+    run::run(&LoadArgs {
         kind,
         ..(**load).clone()
     })

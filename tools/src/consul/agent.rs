@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use clap::ArgMatches;
 use kv_server::consul::Configuration;
 
-use super::{host_name, read};
+use super::settings::{host_name, read};
 use crate::config::{ServerConfig, gather, server_command};
 use crate::failure::Failure;
 use crate::server;

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use tokio::time::sleep;
 
 use super::picture::{Cut, Member, Phase, Picture};
-use super::{Demo, MEMBERS_MAX, SLOWER_MS};
+use super::running::{Demo, MEMBERS_MAX, SLOWER_MS, name_of};
 
 /// How long anything may take that a cluster does by itself.
 pub(super) const PATIENCE: Duration = Duration::from_secs(30);
@@ -283,7 +283,7 @@ impl Demo {
             if number == MEMBERS_MAX {
                 return Err(format!("{MEMBERS_MAX} members are enough for one computer"));
             }
-            let name = super::name_of(number);
+            let name = name_of(number);
             let ports = self.ports().member(number)?;
             picture.members.push(Member::new(name.clone(), ports, true));
             name

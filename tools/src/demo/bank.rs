@@ -15,10 +15,10 @@ use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
-use super::Demo;
 use super::accounts::{Account, Accounts, EACH, NAMES, Range, TOTAL};
 use super::acts::PATIENCE;
 use super::picture::Member;
+use super::running::Demo;
 
 const KEYSPACE: &str = "bank";
 /// The first account of the second range.

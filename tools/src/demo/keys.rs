@@ -7,9 +7,8 @@ use rustix::process::getpgrp;
 use rustix::termios::tcgetpgrp;
 use tokio::sync::mpsc::Sender;
 
-use super::Command;
 use super::acts::Act;
-use super::lessons::Steer;
+use super::command::{Command, Steer};
 
 /// Bytes of one key, at most.
 const KEY_BYTES: usize = 8;

@@ -13,6 +13,7 @@ use std::time::Instant;
 use super::member::NAME;
 use super::picture::{Member, Phase, Picture};
 use super::protocol::Order;
+use super::running::SLOWER_MS;
 
 /// The processes that run, by member.
 pub(super) struct Members {
@@ -215,10 +216,7 @@ impl Members {
         let (faults, slower_ms) = {
             let picture = self.picture();
             let is_slow = picture.member(name).is_some_and(|member| member.is_slow);
-            (
-                picture.faults(name),
-                if is_slow { super::SLOWER_MS } else { 0 },
-            )
+            (picture.faults(name), if is_slow { SLOWER_MS } else { 0 })
         };
         self.order(name, &Order::Network(faults));
         self.order(name, &Order::Disk(slower_ms));

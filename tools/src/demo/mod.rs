@@ -12,6 +12,7 @@ mod accounts;
 mod acts;
 mod bank;
 mod bytes;
+mod command;
 mod home;
 mod keys;
 mod ledger;
@@ -24,8 +25,10 @@ mod picture;
 mod plain;
 mod ports;
 mod protocol;
+mod running;
 mod screen;
 mod seen;
+mod shown;
 mod view;
 mod watcher;
 
@@ -33,36 +36,29 @@ use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use clap::Args;
-use kv_server::pb::etcdserverpb::cluster_client::ClusterClient;
-use serde::Deserialize;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc::{self, Receiver, Sender};
 use tokio::task::{LocalSet, spawn_local};
-use tokio::time::{sleep, timeout};
-use tonic::Status;
-use tonic::transport::{Channel, Endpoint};
+use tokio::time::timeout;
 
 use crate::failure::{Failure, print};
 use crate::page::draw_key;
-use acts::{Act, PATIENCE};
+use command::Command;
 use home::Home;
-use lessons::{LESSONS, Steer};
+use lessons::{LESSONS, Wanted};
 use load::Load;
 use members::Members;
 use picture::{Member, Picture};
+use running::{Demo, lock, name_of};
 
 pub(crate) use ports::Ports;
 
 pub(crate) use member::{NAME as MEMBER, command as member_command, run as run_member};
 
-/// Members on one computer.
-const MEMBERS_MAX: usize = 7;
-/// How much longer a slow disk takes for each sync.
-const SLOWER_MS: u64 = 500;
 /// Commands that wait.
 const COMMANDS_MAX: usize = 64;
 /// How long all that was saved is read back at the end.
@@ -91,13 +87,6 @@ pub(crate) struct DemoArgs {
     ports: Vec<u16>,
 }
 
-/// The lessons to play, by their place.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Wanted {
-    One(usize),
-    All,
-}
-
 fn lesson(text: &str) -> Result<Wanted, String> {
     match text.parse() {
         Ok(number) if (1..=LESSONS.len()).contains(&number) => Ok(Wanted::One(number - 1)),
@@ -106,84 +95,6 @@ fn lesson(text: &str) -> Result<Wanted, String> {
             "expected a number from 1 to {}, or all",
             LESSONS.len()
         )),
-    }
-}
-
-/// What people ask for, by keys or by the page.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-enum Command {
-    Do(Act),
-    /// Choose the member that acts are about; none for the leader.
-    Select(Option<String>),
-    /// Begin a lesson, by its place.
-    Lesson(usize),
-    Steer(Steer),
-    /// Open the page in the browser of this computer.
-    Browse,
-    /// Give the terminal back to the shell for a while; not for the page.
-    #[serde(skip)]
-    Pause,
-    Quit,
-}
-
-/// A demo that runs.
-struct Demo {
-    members: Arc<Members>,
-    picture: Arc<Mutex<Picture>>,
-    load: Rc<Load>,
-    ports: Mutex<Ports>,
-    /// Members to begin with.
-    nodes: usize,
-    /// Held while something is done that takes its time.
-    busy: tokio::sync::Mutex<()>,
-    /// Where the page is, with the key to its buttons.
-    page: String,
-}
-
-/// A member's name by its number.
-fn name_of(number: usize) -> String {
-    let letter = u8::try_from(number).expect("there are few members");
-    char::from(b'a' + letter).to_string()
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // A panic of another holder leaves nothing half done.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-impl Demo {
-    fn picture(&self) -> MutexGuard<'_, Picture> {
-        lock(&self.picture)
-    }
-
-    fn ports(&self) -> MutexGuard<'_, Ports> {
-        lock(&self.ports)
-    }
-
-    /// Asks members for a change of the cluster until one of them has done it.
-    async fn ask_members<T>(
-        &self,
-        what: &str,
-        ask: impl AsyncFn(ClusterClient<Channel>) -> Result<T, Status>,
-    ) -> Result<T, String> {
-        let begun = Instant::now();
-        let mut reason = "nobody serves".to_owned();
-        while begun.elapsed() < PATIENCE {
-            let url = self.picture().leader().map(Member::client_url);
-            if let Some(url) = url {
-                let endpoint = Endpoint::from_shared(url).map_err(|error| error.to_string())?;
-                let client = ClusterClient::new(endpoint.connect_lazy());
-                match timeout(PATIENCE, ask(client)).await {
-                    Ok(Ok(answer)) => return Ok(answer),
-                    // It may have to wait until all members have met.
-                    Ok(Err(status)) => reason = status.message().to_owned(),
-                    Err(_) => break,
-                }
-            }
-            sleep(Duration::from_millis(50)).await;
-        }
-        Err(format!("this did not happen: {what}; {reason}"))
     }
 }
 

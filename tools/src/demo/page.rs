@@ -13,9 +13,10 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
 use super::accounts::TOTAL;
+use super::command::Command;
 use super::lessons::LESSONS;
 use super::picture::{Member, Picture};
-use super::{Command, Demo};
+use super::running::Demo;
 use crate::page::{self, Answer};
 
 const FRAME_EVERY: Duration = Duration::from_millis(100);

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use multiraft::tap::{Event, Faults, Message, Says};
 use serde::Serialize;
 
-use super::lessons::Shown;
 use super::protocol::{Cell, Status, Told};
 use super::seen::Seen;
+use super::shown::Shown;
 
 /// What happened, at most.
 const NEWS_MAX: usize = 200;

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::Demo;
 use super::accounts::TOTAL;
 use super::home::Home;
 use super::picture::{Member, Picture};
+use super::running::{Demo, name_of};
 use crate::failure::print;
 
 const LOOK_EVERY: Duration = Duration::from_millis(50);
@@ -109,7 +109,7 @@ pub(super) fn farewell(demo: &Demo, checked: Option<(usize, usize)>, home: &Home
         }
     }
     if home.stays() {
-        let first = demo.members.data_dir(&super::name_of(0));
+        let first = demo.members.data_dir(&name_of(0));
         writeln!(
             text,
             "to look at the data: flotilla log show {}",

@@ -7,7 +7,7 @@ use std::ops::Range;
 /// Where the page is.
 const PAGE: u16 = 2378;
 /// Where clients of each member connect; other members do at the next port.
-const CLIENTS: [u16; super::MEMBERS_MAX] = [2379, 22379, 32379, 12379, 27379, 17379, 7379];
+const CLIENTS: [u16; super::running::MEMBERS_MAX] = [2379, 22379, 32379, 12379, 27379, 17379, 7379];
 /// Those that take the place of others. Above, the system gives them to outgoing connections, and a member that starts again could find
 /// its port taken.
 const OTHERS: Range<u16> = 20_000..32_000;

@@ -10,7 +10,8 @@ use rustix::process::{Signal, kill_current_process_group};
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 use tokio::time::sleep;
 
-use super::{Demo, view};
+use super::running::Demo;
+use super::view;
 
 const DRAW_EVERY: Duration = Duration::from_millis(250);
 /// A screen of its own, without a cursor, on which a line that is too long goes nowhere.

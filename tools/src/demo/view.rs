@@ -4,10 +4,11 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use super::accounts::TOTAL;
-use super::lessons::{LESSONS, Question, Shown};
+use super::lessons::LESSONS;
 use super::picture::{Cut, HINT_AFTER, Member, Phase, Picture};
 use super::plain;
 use super::seen::Seen;
+use super::shown::{Question, Shown};
 
 const BOLD: &str = "1";
 const DIM: &str = "2";
@@ -375,7 +376,7 @@ mod tests {
     fn screen_fits_its_terminal_and_always_names_the_keys() {
         let mut picture = Picture::new();
         for number in 0..5 {
-            let name = crate::demo::name_of(number);
+            let name = crate::demo::running::name_of(number);
             picture
                 .members
                 .push(Member::new(name, (22_379, 22_380), false));

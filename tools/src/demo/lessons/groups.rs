@@ -4,7 +4,8 @@ use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
 
-use super::run::{Run, Who};
+use super::orders::Who;
+use super::run::Run;
 use crate::demo::acts::PATIENCE;
 use crate::demo::picture::{Member, Picture};
 use crate::demo::protocol::Order;

@@ -4,6 +4,7 @@
 //! by [`check`], which fails when something does not go as the text says.
 
 mod groups;
+mod orders;
 mod run;
 mod texts;
 mod votes;
@@ -11,59 +12,26 @@ mod votes;
 use std::cell::Cell;
 use std::rc::Rc;
 
-use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::task::spawn_local;
 
 use super::bytes::Row;
+use super::command::Steer;
 use super::picture::Picture;
 use super::plain::Teller;
-use super::{Demo, Wanted};
+use super::running::Demo;
+use super::shown::{Question, Shown};
 use crate::failure::print;
 use run::Run;
 use texts::{Ask, Lesson, Step};
 
 pub(super) use texts::LESSONS;
 
-/// How a learner goes on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub(super) enum Steer {
-    /// The answer above, or the member before.
-    Up,
-    Down,
-    /// This answer.
-    Choose(usize),
-    /// Takes the answer that is chosen, or the next step.
-    Next,
-    Leave,
-}
-
-/// A lesson as it is seen.
-#[derive(Clone, Debug, Default, Serialize)]
-pub(super) struct Shown {
-    /// From 1 on, as are steps.
-    pub(super) number: usize,
-    pub(super) title: &'static str,
-    pub(super) step: usize,
-    pub(super) steps: usize,
-    pub(super) text: String,
-    pub(super) ask: Option<Question>,
-    /// The next thing to happen; nothing while the cluster is at work.
-    pub(super) next: Option<String>,
-    pub(super) rows: Vec<Row>,
-    pub(super) closer: &'static str,
-}
-
-#[derive(Clone, Debug, Serialize)]
-pub(super) struct Question {
-    pub(super) question: String,
-    pub(super) choices: Vec<String>,
-    pub(super) chosen: Option<usize>,
-    /// The right answer and its reason, once the learner has answered.
-    pub(super) answer: Option<(usize, String)>,
-    #[serde(skip)]
-    right: (usize, String),
+/// The lessons to play, by their place.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Wanted {
+    One(usize),
+    All,
 }
 
 impl Question {

@@ -2,7 +2,7 @@
 //!
 //! Names and numbers in braces come from the run, so a text can say nothing that did not happen.
 
-use super::run::{Do, Until, Who};
+use super::orders::{Do, Until, Who};
 
 /// One lesson.
 #[derive(Debug)]

@@ -3,7 +3,8 @@
 
 use multiraft::tap::{Event, Says};
 
-use super::run::{Run, Who};
+use super::orders::Who;
+use super::run::Run;
 use crate::demo::picture::{Cut, Member, Picture};
 
 /// More than the second by which the waiting times of members can differ.

@@ -14,6 +14,7 @@ mod drop_in;
 mod embedded;
 mod gateway;
 mod health;
+mod history;
 mod inspection;
 mod keyspaces;
 mod kill_9;

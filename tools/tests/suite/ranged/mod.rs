@@ -9,7 +9,6 @@ mod backup;
 mod bench;
 mod client;
 mod fleet;
-mod history;
 mod levels;
 mod library;
 mod manual;

@@ -10,8 +10,8 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
-use super::history::{Record, Step, appended, checksum, list};
 use super::{KEYSPACE, decimal};
+use crate::history::{Record, Step, appended, checksum, list};
 
 /// Keys begin with the number of a slot. Each slot has one account, one note, and lists.
 pub(super) const SLOTS: u64 = 32;

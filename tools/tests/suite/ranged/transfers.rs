@@ -18,10 +18,10 @@ use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom, SliceRandom};
 use tokio::time::sleep;
 
-use super::history::{Record, check_by_adya, check_by_timestamps};
 use super::teller::{Counts, OPTIONS, SLOTS, Teller, Work};
 use super::{FLOTILLA, KEYSPACE};
 use crate::cluster::members::when_healthy;
+use crate::history::{Record, check_by_adya, check_by_timestamps};
 
 const RANGES: u64 = 16;
 /// Splits are spread over a run, whatever its length.

@@ -1,5 +1,9 @@
 //! Two judges of strict serializability. Ours replays transactions in the order of their timestamps, and holds that order against real
 //! time. `adya` is told no timestamps: it looks for cycles among the transactions that read and append to lists.
+#![expect(
+    clippy::unwrap_used,
+    reason = "a test stops at the first thing that is not as it must be"
+)]
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

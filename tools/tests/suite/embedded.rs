@@ -1,6 +1,8 @@
 //! The library and the server on the same data: directories that one made and the other opens, etcd's clients on a database that a
 //! program has open, and a program on a full disk.
 
+mod serialisable;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;

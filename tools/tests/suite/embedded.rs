@@ -206,6 +206,31 @@ fn full_disk_refuses_writes_and_serves_reads() {
     assert_eq!(db.count(..).unwrap(), written + 1);
 }
 
+/// The library's own tests have the same for modes of files, which needs no mount.
+#[test]
+fn open_without_the_right_to_write_changes_nothing_on_a_read_only_mount() {
+    let Some(disk) = SmallDisk::mount(256) else {
+        println!("skipped: this process may not mount a file system");
+        return;
+    };
+    let remount = |how: &str| {
+        let mut mount = Command::new("mount");
+        let output = mount.args(["-o", how]).arg(disk.path()).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    };
+    let data = disk.path().join("data");
+    Db::open(&data).unwrap().put("a", "1").unwrap();
+    remount("remount,ro");
+    for dir in [&data, &disk.path().join("new")] {
+        let refused = Db::open(dir).unwrap_err();
+        assert_eq!(refused.kind(), ErrorKind::Failed, "{refused}");
+        let expected = format!("{}: Read-only file system", dir.display());
+        assert!(refused.to_string().contains(&expected), "{refused}");
+    }
+    remount("remount,rw");
+    assert_eq!(Db::open(&data).unwrap().get("a").unwrap().unwrap(), "1");
+}
+
 #[test]
 fn backups_of_either_are_restored_by_the_other() {
     let dir = tempfile::tempdir().unwrap();

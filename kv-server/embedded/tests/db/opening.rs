@@ -1,13 +1,15 @@
-//! Who has a directory, and what is left of one that was refused.
+//! The one owner of a directory, and the files after an open that was refused.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
+use std::os::unix::fs::PermissionsExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
 use flotilla::{Db, ErrorKind};
+use rustix::thread::{CapabilitySet, capabilities, set_capabilities};
 
 use super::{all, child_dir, run_child};
 
@@ -145,6 +147,58 @@ fn open_that_is_refused_changes_nothing() {
     let before = files(&damaged);
     assert_eq!(Db::open(&damaged).unwrap_err().kind(), ErrorKind::Damaged);
     assert!(files(&damaged) == before);
+}
+
+/// Runs on a thread that the modes of files hold for, also in a process of root. Threads that it starts are like it.
+fn without_privileges<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+    let unprivileged = || {
+        let mut sets = capabilities(None).unwrap();
+        sets.effective = CapabilitySet::empty();
+        set_capabilities(None, sets).unwrap();
+        work()
+    };
+    thread::scope(|scope| scope.spawn(unprivileged).join().unwrap())
+}
+
+/// A path with all that is below it.
+fn tree(path: &Path) -> Vec<std::path::PathBuf> {
+    let below = fs::read_dir(path).into_iter().flatten();
+    let below = below.flat_map(|entry| tree(&entry.unwrap().path()));
+    [path.to_owned()].into_iter().chain(below).collect()
+}
+
+fn set_modes(paths: &[std::path::PathBuf], mode: u32) {
+    for path in paths {
+        fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+    }
+}
+
+#[test]
+fn open_without_the_right_to_write_changes_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let (used, empty) = (dir.path().join("used"), dir.path().join("empty"));
+    Db::open(&used).unwrap().put("a", "1").unwrap();
+    fs::create_dir(&empty).unwrap();
+    let content = || (tree(dir.path()), files(dir.path()));
+    let before = content();
+    for (case, opened, protected) in [
+        ("all of it", used.clone(), tree(&used)),
+        ("its top alone", used.clone(), vec![used.clone()]),
+        ("an empty one", empty.clone(), vec![empty.clone()]),
+        ("above a new one", empty.join("new"), vec![empty.clone()]),
+    ] {
+        set_modes(&protected, 0o555);
+        let refused = without_privileges(|| Db::open(&opened).map(drop));
+        set_modes(&protected, 0o700);
+        let refused = refused.expect_err(case);
+        assert_eq!(refused.kind(), ErrorKind::Failed, "{case}: {refused}");
+        let text = refused.to_string();
+        assert!(text.contains(opened.to_str().unwrap()), "{case}: {text}");
+        assert!(text.contains("Permission denied"), "{case}: {text}");
+        assert!(content() == before, "{case}: {text}");
+    }
+    let db = without_privileges(|| Db::open(&used)).unwrap();
+    assert_eq!(all(&db), [("a".to_owned(), "1".to_owned())]);
 }
 
 #[test]

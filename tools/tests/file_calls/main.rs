@@ -3,13 +3,14 @@
 //! over, and whatever passes ends no process.
 //!
 //! `scene` is what goes on meanwhile, `plan` finds the calls and makes the list of runs, `run` has one of them and judges it.
-//! Needs a C compiler and Linux on x86-64.
+//! `embedded` has a program with the library in the place of the server. Needs a C compiler and Linux on x86-64.
 #![expect(
     clippy::unwrap_used,
     reason = "a failed expectation of a test harness is a failed test"
 )]
 
 mod command;
+mod embedded;
 mod load;
 mod plan;
 mod power;
@@ -38,6 +39,8 @@ const MEMORY: &str = "/dev/shm";
 const LOOK: Duration = Duration::from_millis(10);
 /// Runs that go on side by side: they wait most of the time.
 const STAGES: usize = 6;
+/// The room that all of them need.
+const STAGES_BYTES: u64 = 4 << 30;
 /// Runs of the part that runs with all tests: some for each module.
 const SHORT_RUNS: usize = 150;
 /// How long that part takes at most.
@@ -50,17 +53,16 @@ fn number(name: &str, default: u64) -> u64 {
     given.map_or(default, |text| text.parse().unwrap())
 }
 
-/// Where a file system in memory has room for all stages.
-fn memory() -> Option<TempDir> {
-    const NEEDED: u64 = 4 << 30;
+/// Where a file system in memory has room for so many bytes.
+fn memory(needed: u64) -> Option<TempDir> {
     let free = rustix::fs::statvfs(MEMORY).ok()?;
-    let has_room = free.f_bavail * free.f_frsize >= NEEDED;
+    let has_room = free.f_bavail * free.f_frsize >= needed;
     has_room.then(|| tempfile::tempdir_in(MEMORY).unwrap())
 }
 
 #[test]
 fn member_whose_calls_on_files_fail_keeps_what_it_acknowledged() {
-    let memory = memory();
+    let memory = memory(STAGES_BYTES);
     let is_in_memory = memory.is_some();
     let dir = memory.unwrap_or_else(|| tempfile::tempdir().unwrap());
     let tools =

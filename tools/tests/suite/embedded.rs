@@ -45,7 +45,7 @@ fn has_all(db: &Db, release: &str, list: &str) -> i64 {
 }
 
 #[test]
-fn directory_of_a_released_server_opens() {
+fn directory_of_a_server_opens() {
     for release in RELEASES {
         for archive in ["one.killed.tar.gz", "one.stopped.tar.gz"] {
             let dir = tempfile::tempdir().unwrap();
@@ -289,7 +289,15 @@ fn light_build_stays_light() {
         "{} packages: {names:?}",
         names.len()
     );
-    let heavy = ["tokio", "tonic", "hyper", "h2", "prometheus", "rustls"];
+    let heavy = [
+        "tokio",
+        "tonic",
+        "hyper",
+        "h2",
+        "axum",
+        "prometheus",
+        "rustls",
+    ];
     let heavy: Vec<_> = heavy.iter().filter(|name| names.contains(**name)).collect();
     assert!(heavy.is_empty(), "{heavy:?}");
     for ours in tree.lines().filter_map(|line| line.split_once(" (/")) {

@@ -175,3 +175,40 @@ fn submit_keeps_order_and_a_prefix() {
         }
     }
 }
+
+/// A program handles its own changes and tells the revision of each. After a kill it goes on behind the last one that it told.
+#[test]
+fn watch_resumes_without_a_gap_after_kill_9() {
+    if let Some(dir) = child_dir() {
+        let mut last = String::new();
+        std::io::stdin().read_line(&mut last).unwrap();
+        let db = Db::open(dir).unwrap();
+        let next = last.trim().parse::<i64>().unwrap() + 1;
+        for changes in db.watch_from(.., next).unwrap().take(100_000) {
+            println!("\nhandled {}", changes.unwrap().revision);
+            // The writes stay ahead, so that each kill leaves changes that were not handled.
+            db.put("a", "").unwrap();
+        }
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let db = Db::open(dir.path()).unwrap();
+    for _ in 0..10 {
+        db.put("a", "").unwrap();
+    }
+    db.close().unwrap();
+    let mut last = 1;
+    for round in 1..5 {
+        let test = "crashes::watch_resumes_without_a_gap_after_kill_9";
+        let mut child = run_child(test, dir.path());
+        writeln!(child.stdin.take().unwrap(), "{last}").unwrap();
+        let lines = BufReader::new(child.stdout.take().unwrap()).lines();
+        let lines = lines.map_while(Result::ok);
+        let handled = lines.filter_map(|line| line.strip_prefix("handled ")?.parse().ok());
+        let handled: Vec<usize> = handled.take(30 * round).collect();
+        child.kill().unwrap();
+        child.wait().unwrap();
+        assert_eq!(handled, Vec::from_iter(last + 1..=last + 30 * round));
+        last += handled.len();
+    }
+}

@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
+use std::time::Duration;
 
 use flotilla::{Batch, Db};
 
@@ -17,8 +18,45 @@ async fn work(db: &Db) {
     assert_eq!((changes.revision, changes.changes.len()), (revision, 1));
 }
 
+/// The tests of the workspace have tokio linked in, so a call that looked for its runtime would panic here.
 #[test]
-fn futures_run_on_an_executor_of_ten_lines_and_on_tokio() {
+fn no_runtime_is_needed() {
+    let dir = tempfile::tempdir().unwrap();
+    let db = Db::open(dir.path()).unwrap();
+    let watch = db.watch(..).unwrap();
+    let write = |key: &str| {
+        assert!(tokio::runtime::Handle::try_current().is_err());
+        let lease = db.lease(Duration::from_secs(3_600)).unwrap();
+        let mut batch = Batch::new();
+        batch.put_leased(key, "1", &lease);
+        db.submit(batch).wait().unwrap();
+        lease.renew().unwrap();
+        assert!(db.compare_and_swap(key, Some(b"1"), Some(b"2")).unwrap());
+        db.transact(|txn| {
+            txn.put(key, txn.count(key..=key)?.to_string());
+            Ok(())
+        })
+        .unwrap();
+        assert_eq!(db.get(key).unwrap().unwrap(), "1");
+        assert!(db.delete(key).unwrap());
+    };
+    let seen = std::thread::scope(|scope| {
+        for key in ["a", "b"] {
+            scope.spawn(move || write(key));
+        }
+        let mut watch = watch;
+        let next = |_| watch.next_within(Duration::from_secs(60)).unwrap();
+        Vec::from_iter((0..8).map(next).map(|changes| changes.unwrap().revision))
+    });
+    assert_eq!(seen, Vec::from_iter(2..10));
+    db.compact(9).unwrap();
+    assert_eq!(db.backup(Vec::new()).unwrap(), 9);
+    db.close().unwrap();
+}
+
+/// On an executor of ten lines, which has nothing but wakers, and on tokio without its timers and sockets.
+#[test]
+fn works_on_any_runtime() {
     struct Woken(AtomicBool);
     impl Wake for Woken {
         fn wake(self: Arc<Self>) {

@@ -16,6 +16,15 @@ impl Db {
     ///
     /// A file that is cut short is refused by [`Db::restore`]. Sync it before you rely on it.
     ///
+    /// ```
+    /// # let dir = tempfile::tempdir().unwrap();
+    /// # let db = flotilla::Db::open(dir.path())?;
+    /// let revision = db.put("a", "1")?;
+    /// let mut backup = Vec::new(); // or a file
+    /// assert_eq!(db.backup(&mut backup)?, revision);
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    ///
     /// # Errors
     /// [`ErrorKind::Other`] when `to` gives one, and as for [`Db::get`].
     pub fn backup(&self, mut to: impl Write) -> Result<i64> {

@@ -71,6 +71,13 @@ impl Db {
     /// Opens a directory, and creates a database where there is none. One process at a time can have it open; others, in any
     /// language, can use it as clients of `Db::serve`.
     ///
+    /// ```
+    /// # let dir = tempfile::tempdir().unwrap();
+    /// let db = flotilla::Db::open(dir.path().join("app.data"))?;
+    /// assert_eq!(db.count(..)?, 0);
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    ///
     /// # Errors
     /// [`ErrorKind::InUse`] when somebody has it open, [`ErrorKind::Damaged`] when files are not as they were written.
     pub fn open(dir: impl AsRef<Path>) -> Result<Self> {
@@ -78,6 +85,13 @@ impl Db {
     }
 
     /// Opens a directory in another way than [`Db::open`].
+    ///
+    /// ```
+    /// # let dir = tempfile::tempdir().unwrap();
+    /// let missing = flotilla::Db::options().create(false).open(dir.path().join("app.data"));
+    /// assert_eq!(missing.unwrap_err().kind(), flotilla::ErrorKind::Missing);
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
     pub fn options() -> Options {
         Options::default()
     }
@@ -125,6 +139,14 @@ impl Db {
     /// Another database in the same directory, with keys and revisions of its own, created when it is not there. All of them share
     /// the log and the waits for the disk; no write changes two of them together.
     ///
+    /// ```
+    /// # let dir = tempfile::tempdir().unwrap();
+    /// # let db = flotilla::Db::open(dir.path())?;
+    /// db.keyspace("staging")?.put("a", "1")?;
+    /// assert_eq!(db.get("a")?, None);
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    ///
     /// # Errors
     /// [`ErrorKind::Invalid`] for a name that is none: letters `a` to `z`, digits and `-`, at most 63 of them.
     pub fn keyspace(&self, name: &str) -> Result<Self> {
@@ -142,6 +164,15 @@ impl Db {
 
     /// Closes the directory for all clones, and says whether that went well. What was acknowledged is on disk in any case.
     ///
+    /// ```
+    /// # let dir = tempfile::tempdir().unwrap();
+    /// # let db = flotilla::Db::open(dir.path())?;
+    /// let clone = db.clone();
+    /// db.close()?;
+    /// assert_eq!(clone.get("a").unwrap_err().kind(), flotilla::ErrorKind::Closed);
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    ///
     /// # Errors
     /// Of the disk.
     pub fn close(self) -> Result<()> {
@@ -153,6 +184,15 @@ impl Db {
 impl Db {
     /// The value of a key.
     ///
+    /// ```
+    /// # let dir = tempfile::tempdir().unwrap();
+    /// # let db = flotilla::Db::open(dir.path())?;
+    /// db.put("a", "1")?;
+    /// assert_eq!(db.get("a")?, Some("1".into()));
+    /// assert_eq!(db.get("b")?, None);
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    ///
     /// # Errors
     /// Of the disk; and when the database is closed.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>> {
@@ -160,6 +200,15 @@ impl Db {
     }
 
     /// A key with its value, and where both come from.
+    ///
+    /// ```
+    /// # let dir = tempfile::tempdir().unwrap();
+    /// # let db = flotilla::Db::open(dir.path())?;
+    /// let (first, second) = (db.put("a", "1")?, db.put("a", "2")?);
+    /// let entry = db.entry("a")?.expect("it was written");
+    /// assert_eq!((entry.created, entry.changed, entry.version), (first, second, 2));
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
     ///
     /// # Errors
     /// As for [`Db::get`].
@@ -189,6 +238,15 @@ impl Db {
 
     /// How many keys a range has.
     ///
+    /// ```
+    /// # let dir = tempfile::tempdir().unwrap();
+    /// # let db = flotilla::Db::open(dir.path())?;
+    /// db.put("todo/1", "sail")?;
+    /// db.put("done/1", "row")?;
+    /// assert_eq!(db.count(flotilla::prefix("todo/"))?, 1);
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    ///
     /// # Errors
     /// As for [`Db::get`].
     pub fn count(&self, keys: impl KeyRange) -> Result<u64> {
@@ -196,6 +254,17 @@ impl Db {
     }
 
     /// All keys as they are now, for as long as this is held.
+    ///
+    /// ```
+    /// # let dir = tempfile::tempdir().unwrap();
+    /// # let db = flotilla::Db::open(dir.path())?;
+    /// let revision = db.put("a", "1")?;
+    /// let before = db.snapshot()?;
+    /// db.delete("a")?;
+    /// assert_eq!((before.revision(), before.count(..)?), (revision, 1));
+    /// assert_eq!(before.get("a")?, Some("1".into()));
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
     ///
     /// # Errors
     /// As for [`Db::get`].
@@ -206,6 +275,15 @@ impl Db {
     }
 
     /// All keys as they were at a revision.
+    ///
+    /// ```
+    /// # let dir = tempfile::tempdir().unwrap();
+    /// # let db = flotilla::Db::open(dir.path())?;
+    /// let first = db.put("a", "1")?;
+    /// db.put("a", "2")?;
+    /// assert_eq!(db.at(first)?.get("a")?, Some("1".into()));
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
     ///
     /// # Errors
     /// [`ErrorKind::Compacted`] when that history was removed, [`ErrorKind::Invalid`] for a revision that does not exist yet.
@@ -219,6 +297,14 @@ impl Db {
 /// Writes. Each is on disk when it returns.
 impl Db {
     /// Writes a key. Gives the revision that this made.
+    ///
+    /// ```
+    /// # let dir = tempfile::tempdir().unwrap();
+    /// # let db = flotilla::Db::open(dir.path())?;
+    /// let revision = db.put("a", "1")?;
+    /// assert_eq!(db.put("b", [1, 2, 3])?, revision + 1);
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
     ///
     /// # Errors
     /// [`ErrorKind::NoSpace`] while the disk is full; nothing was written then. Only after [`ErrorKind::OutcomeUnknown`] it is not
@@ -235,6 +321,15 @@ impl Db {
 
     /// Deletes a key. Says whether there was one.
     ///
+    /// ```
+    /// # let dir = tempfile::tempdir().unwrap();
+    /// # let db = flotilla::Db::open(dir.path())?;
+    /// db.put("a", "1")?;
+    /// assert!(db.delete("a")?);
+    /// assert!(!db.delete("a")?);
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    ///
     /// # Errors
     /// As for [`Db::put`].
     pub fn delete(&self, key: impl AsRef<[u8]>) -> Result<bool> {
@@ -246,6 +341,16 @@ impl Db {
     }
 
     /// Deletes the keys of a range. Says how many there were.
+    ///
+    /// ```
+    /// # let dir = tempfile::tempdir().unwrap();
+    /// # let db = flotilla::Db::open(dir.path())?;
+    /// for key in ["a", "b", "c"] {
+    ///     db.put(key, "")?;
+    /// }
+    /// assert_eq!(db.delete_range("a".."c")?, 2);
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
     ///
     /// # Errors
     /// As for [`Db::put`].
@@ -271,6 +376,17 @@ impl Db {
     }
 
     /// Makes several changes together. Gives the revision that they made.
+    ///
+    /// ```
+    /// # let dir = tempfile::tempdir().unwrap();
+    /// # let db = flotilla::Db::open(dir.path())?;
+    /// db.put("todo/1", "sail")?;
+    /// let mut batch = flotilla::Batch::new();
+    /// batch.delete("todo/1").put("done/1", "sail");
+    /// db.write(batch)?;
+    /// assert_eq!(db.get("todo/1")?, None);
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
     ///
     /// # Errors
     /// As for [`Db::put`]; [`ErrorKind::TooLarge`] for more than [`Options::batch_bytes_max`].
@@ -371,6 +487,15 @@ impl Db {
     }
 
     /// Removes the history before a revision: [`Db::at`] and watches cannot go back behind it any more.
+    ///
+    /// ```
+    /// # let dir = tempfile::tempdir().unwrap();
+    /// # let db = flotilla::Db::open(dir.path())?;
+    /// let (first, second) = (db.put("a", "1")?, db.put("a", "2")?);
+    /// db.compact(second)?;
+    /// assert_eq!(db.at(first).unwrap_err().kind(), flotilla::ErrorKind::Compacted);
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
     ///
     /// # Errors
     /// [`ErrorKind::Compacted`] when it was removed before, and as for [`Db::put`].

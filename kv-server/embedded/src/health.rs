@@ -39,6 +39,14 @@ impl Db {
     /// What happened after a moment, the oldest first: starts, leaders, alerts, backups. The newest 1,000 events are kept, also over a
     /// restart.
     ///
+    /// ```
+    /// # let dir = tempfile::tempdir().unwrap();
+    /// # let db = flotilla::Db::open(dir.path())?;
+    /// let events = db.events(std::time::UNIX_EPOCH)?;
+    /// assert_eq!(events[0].kind, "start");
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    ///
     /// # Errors
     /// As for [`Db::health`].
     pub fn events(&self, since: SystemTime) -> Result<Vec<Event>> {

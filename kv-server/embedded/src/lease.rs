@@ -47,6 +47,18 @@ impl fmt::Debug for Lease {
 impl Db {
     /// A lease that ends after this time, rounded up to seconds.
     ///
+    /// ```
+    /// # let dir = tempfile::tempdir().unwrap();
+    /// # let db = flotilla::Db::open(dir.path())?;
+    /// let lease = db.lease(std::time::Duration::from_secs(60))?;
+    /// let mut batch = flotilla::Batch::new();
+    /// batch.put_leased("worker/1", "alive", &lease);
+    /// db.write(batch)?;
+    /// lease.revoke()?;
+    /// assert_eq!(db.get("worker/1")?, None);
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    ///
     /// # Errors
     /// As for [`Db::put`].
     pub fn lease(&self, ttl: Duration) -> Result<Lease> {

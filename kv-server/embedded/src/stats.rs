@@ -29,6 +29,15 @@ pub struct Stats {
 impl Db {
     /// Numbers about this database.
     ///
+    /// ```
+    /// # let dir = tempfile::tempdir().unwrap();
+    /// # let db = flotilla::Db::open(dir.path())?;
+    /// let revision = db.put("a", "1")?;
+    /// let stats = db.stats()?;
+    /// assert_eq!((stats.revision, stats.keys), (revision, 1));
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    ///
     /// # Errors
     /// As for [`Db::get`].
     pub fn stats(&self) -> Result<Stats> {

@@ -55,6 +55,17 @@ impl Db {
 
     /// Begins a transaction that the caller commits. [`Db::transact`] tries again by itself.
     ///
+    /// ```
+    /// # let dir = tempfile::tempdir().unwrap();
+    /// # let db = flotilla::Db::open(dir.path())?;
+    /// let mut txn = db.begin()?;
+    /// assert_eq!(txn.get("owner")?, None);
+    /// txn.put("owner", "me");
+    /// db.put("owner", "you")?;
+    /// assert_eq!(txn.commit().unwrap_err().kind(), flotilla::ErrorKind::Conflict);
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    ///
     /// # Errors
     /// As for [`Db::get`].
     pub fn begin(&self) -> Result<Txn> {

@@ -55,6 +55,15 @@ impl fmt::Debug for Watch {
 impl Db {
     /// Changes from now on.
     ///
+    /// ```
+    /// # let dir = tempfile::tempdir().unwrap();
+    /// # let db = flotilla::Db::open(dir.path())?;
+    /// let mut watch = db.watch(flotilla::prefix("todo/"))?;
+    /// let revision = db.put("todo/1", "sail")?;
+    /// assert_eq!(watch.next().expect("the database is open")?.revision, revision);
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    ///
     /// # Errors
     /// When the database is closed.
     pub fn watch(&self, keys: impl KeyRange) -> Result<Watch> {
@@ -62,6 +71,16 @@ impl Db {
     }
 
     /// Changes from a revision on, those that have happened first.
+    ///
+    /// ```
+    /// # let dir = tempfile::tempdir().unwrap();
+    /// # let db = flotilla::Db::open(dir.path())?;
+    /// let handled = db.put("a", "1")?;
+    /// db.put("b", "2")?;
+    /// let next = db.watch_from(.., handled + 1)?.next().expect("the database is open")?;
+    /// assert_eq!(next.changes[0].key(), "b");
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
     ///
     /// # Errors
     /// When the database is closed. That the history of the revision was removed is the first item of the watch.

@@ -26,6 +26,7 @@ mod history;
 mod identity;
 mod initial;
 mod initial_check;
+mod keeping;
 mod keyspace;
 #[cfg(test)]
 #[cfg(feature = "net")]

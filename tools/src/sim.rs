@@ -7,11 +7,11 @@ use std::panic;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use flotilla_tests::sim::bugs;
 use flotilla_tests::sim::world::Plan;
 use flotilla_tests::sim::world::fault::SECOND;
 use flotilla_tests::sim::world::run::{self, Failure as Failed, Report};
 use flotilla_tests::sim::world::what_if::Change;
+use flotilla_tests::sim::{bugs, ranged};
 use rand::TryRng as _;
 use rand::rngs::SysRng;
 use serde::de::Error as _;
@@ -23,6 +23,10 @@ use crate::failure::{Failure, print};
 const TWICE_EVERY: u64 = 64;
 /// Of random seeds, every so many have a keyspace of Consul's kind.
 const CONSUL_EVERY: u64 = 4;
+/// Of a span of seeds, the progress is printed after every so many.
+const PROGRESS_EVERY: u64 = 1_000;
+const NO_SUCH_BUG: &str = "this build has no bug of that name; --bug list names those it has";
+const RUNS_DIFFER: &str = "two runs of the seed differ";
 
 /// Which run of the simulator: from flags, or from the page.
 #[derive(Args, Clone, Debug, Deserialize)]
@@ -91,9 +95,7 @@ impl Wanted {
         }
         if let Some(bug) = &self.bug {
             if !bug_names().contains(bug) {
-                return Err(
-                    "this build has no bug of that name; --bug list names those it has".to_owned(),
-                );
+                return Err(NO_SUCH_BUG.to_owned());
             }
             plan = plan.with_bug(bug);
         }
@@ -113,14 +115,17 @@ pub(crate) struct SimArgs {
     /// How many seeds.
     #[arg(long, default_value_t = 1)]
     seeds: u64,
+    /// Three to five stores with ranged keyspaces, whose ranges split and move. The seed chooses the stores, and the time is fixed.
+    #[arg(long, conflicts_with_all = ["nodes", "seconds", "consul", "faults", "what_if", "minimize", "page"])]
+    ranged: bool,
     /// Print what happens, of one seed.
     #[arg(long)]
     trace: bool,
     /// Look for a shorter schedule of faults with which a failing seed fails, and print it.
     #[arg(long)]
     minimize: bool,
-    /// Run seeds from a random one on, for so many seconds of wall time, and stop at the first that fails. Every fourth has a keyspace of
-    /// Consul's kind.
+    /// Run seeds from a random one on, for so many seconds of wall time, and stop at the first that fails. Without --ranged every fourth
+    /// has a keyspace of Consul's kind.
     #[arg(long, value_name = "SECONDS", conflicts_with_all = ["seed", "seeds", "faults"])]
     random_for: Option<u64>,
     /// Show the run of a seed in a browser, as a film with stops, in which one thing can be made different.
@@ -133,11 +138,22 @@ pub(crate) struct SimArgs {
 
 pub(crate) fn run(args: &SimArgs) -> Result<(), Failure> {
     let wanted = &args.wanted;
-    if wanted.bug.as_deref() == Some("list") {
-        let names = bug_names().into_iter().map(|name| format!("{name}\n"));
-        return print(&names.collect::<String>());
+    let names = match args.ranged {
+        true => bugs::of_ranges()
+            .into_iter()
+            .map(|(name, _)| name)
+            .collect(),
+        false => bug_names(),
+    };
+    match &wanted.bug {
+        Some(bug) if bug == "list" => {
+            let lines = names.iter().map(|name| format!("{name}\n"));
+            return print(&lines.collect::<String>());
+        }
+        Some(bug) if !names.contains(bug) => return Err(Failure::Usage(NO_SUCH_BUG.to_owned())),
+        _ if args.ranged => {}
+        _ => drop(wanted.plan(wanted.seed).map_err(Failure::Usage)?),
     }
-    wanted.plan(wanted.seed).map_err(Failure::Usage)?;
     if args.page {
         return page::run(wanted, args.port);
     }
@@ -161,27 +177,24 @@ pub(crate) fn run(args: &SimArgs) -> Result<(), Failure> {
             break;
         }
         ran += 1;
-        let mut plan = wanted.plan(seed).map_err(Failure::Usage)?;
-        if limit.is_some() && seed % CONSUL_EVERY == 0 {
-            plan = plan.of_consul();
+        let report = match args.ranged {
+            true => of_ranges(args, seed)?,
+            false => of_one_group(args, seed)?,
+        };
+        failed += u64::from(report.is_none());
+        if let Some(report) = report {
+            for (what, count) in report.coverage {
+                *total.entry(what).or_insert(0_u64) += count;
+            }
+            if count == 1 {
+                print(&format!("trace {:016x}\n", report.trace_hash))?;
+            }
         }
-        match once(&plan, args.trace, seed % TWICE_EVERY == 0) {
-            Ok(report) => {
-                for (what, count) in report.coverage {
-                    *total.entry(what).or_insert(0_u64) += count;
-                }
-                if count == 1 {
-                    print(&format!("trace {:016x}\n", report.trace_hash))?;
-                }
-            }
-            Err(failure) => {
-                failed += 1;
-                print(&format!("{failure}\n"))?;
-                if args.minimize {
-                    let small = run::minimize(*failure);
-                    print(&format!("shortest: {small}\n{}", faults(&small.plan)))?;
-                }
-            }
+        if limit.is_none() && ran % PROGRESS_EVERY == 0 && ran < count {
+            let (next, left) = (seed + 1, count - ran);
+            print(&format!(
+                "{failed} of {ran} seeds failed so far; --seed {next} --seeds {left} goes on from here\n"
+            ))?;
         }
     }
     for (what, count) in total {
@@ -192,6 +205,43 @@ pub(crate) fn run(args: &SimArgs) -> Result<(), Failure> {
         return Err(Failure::Failed(format!("{failed} of {ran} seeds failed")));
     }
     Ok(())
+}
+
+/// Runs a seed of a cluster with one group. `None` when it fails, which is printed.
+fn of_one_group(args: &SimArgs, seed: u64) -> Result<Option<Report>, Failure> {
+    let mut plan = args.wanted.plan(seed).map_err(Failure::Usage)?;
+    if args.random_for.is_some() && seed.is_multiple_of(CONSUL_EVERY) {
+        plan = plan.of_consul();
+    }
+    let failure = match once(&plan, args.trace, seed.is_multiple_of(TWICE_EVERY)) {
+        Ok(report) => return Ok(Some(report)),
+        Err(failure) => failure,
+    };
+    print(&format!("{failure}\n"))?;
+    if args.minimize {
+        let small = run::minimize(*failure);
+        print(&format!("shortest: {small}\n{}", faults(&small.plan)))?;
+    }
+    Ok(None)
+}
+
+/// The same for stores with ranged keyspaces.
+fn of_ranges(args: &SimArgs, seed: u64) -> Result<Option<Report>, Failure> {
+    let bug = args.wanted.bug.clone();
+    let plan = ranged::Plan { seed, bug };
+    let differs = |report: &Report| {
+        seed.is_multiple_of(TWICE_EVERY) && ranged::run(&plan, false).as_ref() != Ok(report)
+    };
+    let outcome = ranged::run(&plan, args.trace);
+    let failure = match &outcome {
+        Ok(report) if differs(report) => ranged::Failure {
+            message: RUNS_DIFFER.to_owned(),
+            plan: plan.clone(),
+        },
+        Ok(report) => return Ok(Some(report.clone())),
+        Err(failure) => failure.clone(),
+    };
+    print(&format!("{failure}\n")).map(|()| None)
 }
 
 /// Small enough to be typed.
@@ -206,7 +256,7 @@ fn once(plan: &Plan, tell: bool, twice: bool) -> Result<Report, Box<Failed>> {
     let report = run::run(plan, tell)?;
     if twice && run::run(plan, false)? != report {
         return Err(Box::new(Failed {
-            message: "two runs of the seed differ".to_owned(),
+            message: RUNS_DIFFER.to_owned(),
             plan: plan.clone(),
         }));
     }

@@ -93,6 +93,22 @@ mod table {
         (Bug::Kv(kv::Bug::ArchiveLowersIndex), 40, 1),
     ];
 
+    /// The bugs of [ranges on stores](crate::sim::ranged), each with a seed that finds it. `sim_ranged` prints today's with `-- --nocapture`.
+    const OF_RANGES: &[(kv::Bug, u64)] = &[
+        (kv::Bug::OtherTermApplies, 1),
+        (kv::Bug::RangeBeginsBeforePersist, 1),
+        (kv::Bug::SnapshotOverOpenSplit, 1),
+        (kv::Bug::ReturnedForgetsTerm, 1),
+        (kv::Bug::ReturnedUnguarded, 1),
+        (kv::Bug::SweepTakesSibling, 1),
+        (kv::Bug::BeginsByStaleMap, 1),
+    ];
+
+    pub(super) fn of_ranges() -> Vec<(String, u64)> {
+        let named = |(bug, seed): &(kv::Bug, u64)| (name(Bug::Kv(*bug)), *seed);
+        OF_RANGES.iter().map(named).collect()
+    }
+
     /// The bugs that only a keyspace of Consul's kind can have.
     const OF_CONSUL: [kv::Bug; 5] = [
         kv::Bug::LeaderForgetsDelays,
@@ -129,8 +145,9 @@ mod table {
     }
 
     pub(super) fn with<T>(wanted: &str, work: impl FnOnce() -> T) -> T {
-        let found = TABLE.iter().find(|(bug, ..)| name(*bug) == wanted);
-        match found.map(|(bug, ..)| *bug) {
+        let of_ranges = OF_RANGES.iter().map(|(bug, _)| Bug::Kv(*bug));
+        let mut all = TABLE.iter().map(|(bug, ..)| *bug).chain(of_ranges);
+        match all.find(|bug| name(*bug) == wanted) {
             Some(Bug::Log(bug)) => log::with_bug(bug, work),
             Some(Bug::Node(bug)) => node::with_bug(bug, work),
             Some(Bug::Host(bug)) => host::with_bug(bug, work),
@@ -143,6 +160,10 @@ mod table {
 #[cfg(not(feature = "seeded-bugs"))]
 mod table {
     pub(super) fn all() -> Vec<(String, u64)> {
+        Vec::new()
+    }
+
+    pub(super) fn of_ranges() -> Vec<(String, u64)> {
         Vec::new()
     }
 
@@ -163,6 +184,12 @@ mod table {
 #[must_use]
 pub fn all() -> Vec<(String, u64)> {
     table::all()
+}
+
+/// The name of each bug that [ranges on stores](super::ranged) can have, and a seed that found it when the table was last written.
+#[must_use]
+pub fn of_ranges() -> Vec<(String, u64)> {
+    table::of_ranges()
 }
 
 /// The first seed that found a bug when the table was last written. A change of what is simulated can make it another one.

@@ -5,6 +5,7 @@
 //! - [`Solo`](solo::Solo): a store with one member under random clients, faults and crashes.
 //! - [`Cluster`](cluster::Cluster): several members and a network between them.
 //! - [`Oracle`](oracle::Oracle) and [`Model`](model::Model): what must be true of them. Whatever is not ends in a panic.
+//! - [`ranged`]: stores with ranged keyspaces, whose ranges split and move.
 //! - [`run`]: seeds, counts, and the line that runs a failing run again.
 //!
 //! Everything random is drawn from the seed; nothing reads a clock or starts a thread.
@@ -18,6 +19,7 @@ pub mod forwarding;
 pub mod model;
 pub mod node;
 pub mod oracle;
+pub mod ranged;
 pub mod run;
 pub mod settings;
 pub mod sinks;

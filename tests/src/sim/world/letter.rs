@@ -34,22 +34,26 @@ pub(super) fn kind(letter: &Letter) -> impl Hash + use<> {
 
 /// A message for the reader of a story.
 pub(super) fn brief(letter: &Letter) -> String {
-    let message = match letter {
-        Letter::Raft(message) => message,
+    match letter {
+        Letter::Raft(message) => brief_of_group(message),
         Letter::Forward(ForwardMessage::Propose {
             boot,
             sequence,
             attempt,
             payload,
         }) => {
-            return format!(
+            format!(
                 "forwards command {boot}/{sequence}, attempt {attempt}, {} bytes",
                 payload.len()
-            );
+            )
         }
-        Letter::Forward(message) => return format!("{message:?}"),
-        Letter::Snapshot(frame) => return format!("{frame}"),
-    };
+        Letter::Forward(message) => format!("{message:?}"),
+        Letter::Snapshot(frame) => format!("{frame}"),
+    }
+}
+
+/// The same for a message of the core.
+pub(in crate::sim) fn brief_of_group(message: &Message) -> String {
     let term = message.term.0;
     match &message.body {
         Body::Append {

@@ -64,6 +64,7 @@ use watcher::Watcher;
 use what_if::Losing;
 use witness::{Refusal, Witness};
 
+pub(super) use letter::brief_of_group;
 pub use plan::Plan;
 
 /// Turns of one member in one tick at most.

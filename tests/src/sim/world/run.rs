@@ -1,5 +1,6 @@
 //! A whole run: faults, then peace; what must hold in the end; many runs; and how a failing one gets shorter.
 
+use std::any::Any;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -101,15 +102,18 @@ fn play(plan: &Plan, tell: bool, film: Option<Shared<Film>>) -> Result<Report, B
         drop(catch_unwind(AssertUnwindSafe(move || {
             last.inspect(World::film_end);
         })));
-        let text = panic
-            .downcast_ref::<String>()
-            .cloned()
-            .or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
         Box::new(Failure {
-            message: text.unwrap_or_else(|| "a panic without a text".to_owned()),
+            message: text_of(panic.as_ref()),
             plan: plan.clone(),
         })
     })
+}
+
+/// The message of a panic.
+pub(in crate::sim) fn text_of(panic: &(dyn Any + Send)) -> String {
+    let text = panic.downcast_ref::<String>().map(String::as_str);
+    let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
+    text.unwrap_or("a panic without a text").to_owned()
 }
 
 /// Leaves out whatever a failing run fails without: time first, then halves of the faults, single ones last.

@@ -7,6 +7,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 pub struct Trace {
     hasher: DefaultHasher,
     tell: bool,
+    /// Units of time in a second.
+    per_second: f64,
 }
 
 impl Trace {
@@ -17,6 +19,16 @@ impl Trace {
         Self {
             hasher: DefaultHasher::new(),
             tell,
+            per_second: 100.0,
+        }
+    }
+
+    /// The same for a world that counts milliseconds, not ticks.
+    #[must_use]
+    pub fn in_milliseconds(tell: bool) -> Self {
+        Self {
+            per_second: 1_000.0,
+            ..Self::new(tell)
         }
     }
 
@@ -31,7 +43,8 @@ impl Trace {
     /// For the reader only: whether it is printed does not change the hash.
     pub fn say(&self, now: u64, story: &impl fmt::Display) {
         if self.tell {
-            eprintln!("{:>8.2}s  {story}", now as f64 / 100.0);
+            let digits = self.per_second.log10().round() as usize;
+            eprintln!("{:>8.digits$}s  {story}", now as f64 / self.per_second);
         }
     }
 

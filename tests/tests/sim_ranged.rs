@@ -1,0 +1,86 @@
+//! Ranged keyspaces on simulated stores: `flotilla_tests::sim::ranged`.
+//!
+//! `FLOTILLA_SIM_SEED` runs one seed and prints its trace, `FLOTILLA_SIM_RUNS` multiplies the seeds, and `FLOTILLA_SIM_BUG` looks for one bug alone.
+
+use flotilla_tests::sim::bugs;
+use flotilla_tests::sim::ranged::{Failure, Plan, Report, run};
+use flotilla_tests::sim::run::{each_seed, is_narrowed};
+use flotilla_tests::sim::solo::Coverage;
+
+const SEEDS: u64 = 60;
+/// Seeds within which each bug must be found.
+const BUG_SEEDS: u64 = 400;
+
+fn passed(seed: u64) -> Report {
+    run(&Plan::new(seed), is_narrowed()).unwrap_or_else(|failure| panic!("{failure}"))
+}
+
+#[test]
+fn runs_under_faults_pass_all_checkers_and_reach_splits_moves_and_snapshots() {
+    let mut total = Coverage::new();
+    each_seed(1, SEEDS, |seed| {
+        for (thing, count) in passed(seed).coverage {
+            *total.entry(thing).or_default() += count;
+        }
+    });
+    eprintln!("{total:#?}");
+    for thing in [
+        "splits",
+        "moves",
+        "returns",
+        "leads",
+        "drains",
+        "keyspaces dropped",
+        "snapshots taken",
+        "engines rebuilt",
+        "power losses",
+        "crashes within a call to the disk",
+        "requests replayed",
+        "requests in conflict",
+        "requests below the floor",
+        "requests that lost their coordinator",
+    ] {
+        let count = total.get(thing).copied().unwrap_or_default();
+        assert!(count > 0 || is_narrowed(), "no run has any {thing}");
+    }
+}
+
+#[test]
+fn one_seed_twice_gives_the_same_trace() {
+    let mut before = None;
+    each_seed(1, 6, |seed| {
+        let report = passed(seed);
+        assert_eq!(report, passed(seed));
+        let hash = Some(report.trace_hash);
+        assert_ne!(std::mem::replace(&mut before, hash), hash);
+    });
+}
+
+/// A seed that fails with a bug: the known one if it still does, or else the first.
+fn find(bug: &str, known: u64) -> Option<Failure> {
+    let mut seeds = std::iter::once(known).chain(1..=BUG_SEEDS);
+    seeds.find_map(|seed| {
+        let bug = Some(bug.to_owned());
+        run(&Plan { seed, bug }, false).err()
+    })
+}
+
+#[test]
+fn each_seeded_bug_is_found_within_its_seeds() {
+    let one = std::env::var("FLOTILLA_SIM_BUG").ok();
+    let mut all = bugs::of_ranges();
+    all.retain(|(bug, _)| one.as_ref().is_none_or(|one| one == bug));
+    assert!(!all.is_empty(), "there is no bug {one:?}");
+    all.retain(|(bug, known)| {
+        let Some(failure) = find(bug, *known) else {
+            return true;
+        };
+        let (seed, line) = (failure.plan.seed, failure.to_string());
+        eprintln!("{bug}: {line}");
+        assert!(line.ends_with(&format!("sim --ranged --seed {seed} --bug {bug}")));
+        // Otherwise the bug is not the reason.
+        passed(seed);
+        false
+    });
+    assert!(all.is_empty(), "not found: {all:?}");
+}

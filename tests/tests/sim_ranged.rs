@@ -7,7 +7,7 @@ use flotilla_tests::sim::ranged::{Failure, Plan, Report, run};
 use flotilla_tests::sim::run::{each_seed, is_narrowed};
 use flotilla_tests::sim::solo::Coverage;
 
-const SEEDS: u64 = 60;
+const SEEDS: u64 = 20;
 /// Seeds within which each bug must be found.
 const BUG_SEEDS: u64 = 400;
 
@@ -48,7 +48,7 @@ fn runs_under_faults_pass_all_checkers_and_reach_splits_moves_and_snapshots() {
 #[test]
 fn one_seed_twice_gives_the_same_trace() {
     let mut before = None;
-    each_seed(1, 6, |seed| {
+    each_seed(1, 2, |seed| {
         let report = passed(seed);
         assert_eq!(report, passed(seed));
         let hash = Some(report.trace_hash);

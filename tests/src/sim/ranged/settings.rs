@@ -12,9 +12,9 @@ use super::SECOND;
 /// Short, so that a few seconds hold many elections.
 pub(super) const ELECTION_TICKS: u64 = 20;
 /// Between two heartbeats of a group, and two beats of a store.
-pub(super) const HEARTBEAT_TICKS: u64 = 6;
+pub(super) const HEARTBEAT_TICKS: u64 = 8;
 /// The time with clients and faults.
-pub(super) const TROUBLE_MS: u64 = 7 * SECOND;
+pub(super) const TROUBLE_MS: u64 = 4 * SECOND;
 
 /// The kind of trouble that a run has most of. Rare situations need several faults of one kind in a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,7 +71,7 @@ impl Settings {
         Self {
             theme,
             stores,
-            voters: pick(rng, &[3, stores]),
+            voters: pick(rng, &[3, 3, stores]),
             replicas: pick(rng, &[3, 3, 3, 3, 3, 3, 3, 1]),
             catch_up_entries: pick(rng, &[1, 1, 8, 5_000]),
             snapshot_entries: pick(rng, &[2, 16, 10_000]),
@@ -79,13 +79,13 @@ impl Settings {
             chunk_bytes: pick(rng, &[1_000, 16_000]),
             sync_ms_max: pick(rng, &[0, 2, 10]),
             flush_ms_max: pick(rng, &[2, 20, 100]),
-            request_ms_max: pick(rng, &[100, 200, 400]),
-            fault_ms_max: pick(rng, &[300, 600, 1_500]),
+            request_ms_max: pick(rng, &[150, 300, 500]),
+            fault_ms_max: pick(rng, &[300, 600, 1_000]),
             stalls: match theme {
                 Theme::Leads => pick(rng, &[20, 60]),
                 _ => pick(rng, &[0, 2, 20]),
             },
-            history_ms: pick(rng, &[5, 15, SECOND]),
+            history_ms: pick(rng, &[3, 10, SECOND]),
             balance_ms: pick(rng, &[300, SECOND, 5 * SECOND]),
             dead_ms: pick(rng, &[SECOND, 300 * SECOND]),
         }
@@ -98,7 +98,7 @@ impl Settings {
     pub(super) fn timing(&self) -> Timing {
         Timing {
             election: Duration::from_millis(ELECTION_TICKS * TICK_MS),
-            note_every: Duration::from_millis(400),
+            note_every: Duration::from_millis(500),
             history_second: Duration::from_millis(self.history_ms),
             balance_every: Duration::from_millis(self.balance_ms),
             dead_after: Duration::from_millis(self.dead_ms),

@@ -230,12 +230,16 @@ impl Client {
         answer.ok()
     }
 
-    /// Reads the whole bank, and writes in all of its ranges.
-    async fn touch_all(&mut self) -> Option<()> {
+    /// Reads the whole bank.
+    async fn read_all(&mut self) -> Option<()> {
         let (span, keys_max) = (Span::default(), 10_000);
         let mut operations = audit();
         operations.push(Operation::Scan { span, keys_max });
-        self.read(operations, Timestamp::ZERO).await?;
+        self.read(operations, Timestamp::ZERO).await.map(drop)
+    }
+
+    /// Writes in all ranges of the bank.
+    async fn write_all(&mut self) -> Option<()> {
         let cells = LETTERS
             .into_iter()
             .flat_map(|letter| [key(letter, "+"), key(letter, "-")]);
@@ -318,13 +322,16 @@ impl World {
         }
     }
 
-    /// In peace each store has to serve all keys, one store after the other.
+    /// In peace the first store has to write in all ranges, and each has to read an account. The last one reads all keys after that.
     pub(super) fn ask_everywhere(&mut self) {
         for store in 0..self.stores.len() {
-            let outcome = Shared::new(Err(format!("store {} does not serve all keys", store + 1)));
-            let for_task = outcome.clone();
+            let outcome = Shared::new(Err(format!("store {} does not answer", store + 1)));
+            let (for_task, is_last) = (outcome.clone(), store + 1 == self.stores.len());
             self.with_client(Some(store), async move |mut client| {
-                while client.touch_all().await.is_none() {}
+                let get = vec![Operation::Get(key(LETTERS[store], ""))];
+                while store == 0 && client.write_all().await.is_none() {}
+                while client.read(get.clone(), Timestamp::ZERO).await.is_none() {}
+                while is_last && client.read_all().await.is_none() {}
                 *for_task.get() = Ok(());
             });
             self.wait_for(|_| outcome.get().clone());

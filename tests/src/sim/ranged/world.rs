@@ -160,7 +160,7 @@ impl World {
                 Ok(found) => return found,
                 Err(missing) => assert!(self.now < began + PATIENCE_MS, "rest: {missing}"),
             }
-            self.run_until(self.now + 50 + (self.now - began) / 4);
+            self.run_until(self.now + 20 + (self.now - began) / 4);
         }
     }
 

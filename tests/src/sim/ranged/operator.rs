@@ -101,7 +101,7 @@ impl Session {
             }
             Order::Drain => {
                 let store = pick(&mut self.rng, &self.operator.stores);
-                self.say(format!("drain s{store}"));
+                self.say(format!("drain {store}"));
                 self.note("drains", self.ranges.drain(store, true).await);
                 self.linger(3 * SECOND).await;
                 self.note("drains ended", self.ranges.drain(store, false).await)
@@ -198,7 +198,7 @@ impl Session {
         (from, to): (NodeId, NodeId),
         kind: &'static str,
     ) -> Option<()> {
-        self.announce(range, &[from, to], format!("move from s{from} to s{to}"));
+        self.announce(range, &[from, to], format!("move from {from} to {to}"));
         let group = GroupId(range.number);
         self.note(
             kind,
@@ -211,7 +211,7 @@ impl Session {
         let others: Vec<_> = others.copied().map(NodeId).collect();
         let to = (!others.is_empty()).then(|| pick(&mut self.rng, &others))?;
         let group = GroupId(range.number);
-        self.say(format!("{}: lead to s{to}", name(group)));
+        self.say(format!("{}: lead to {to}", name(group)));
         self.note("leads", self.ranges.lead(keyspace, group, to).await)
     }
 

@@ -154,7 +154,7 @@ impl World {
         self.trace
             .event(self.now, &(from, to, due, group, kind), || {
                 let (from, to, group) = (from + 1, to + 1, name(group));
-                format!("s{from} -> s{to} {group}: {} in {ms}", brief())
+                format!("n{from} -> n{to} {group}: {} in {ms}", brief())
             });
     }
 

@@ -93,13 +93,13 @@ impl World {
         let state = view(&self.stores[from], group);
         assert!(
             state.standing().split.is_none() || index < state.split_at(),
-            "splits: store {} sends a snapshot of {} in which a split is open",
+            "splits: store n{} sends a snapshot of {} in which a split is open",
             from + 1,
             name(group)
         );
         self.say(|| {
             format!(
-                "s{} -> s{} {}: snapshot of {index}",
+                "n{} -> n{} {}: snapshot of {index}",
                 from + 1,
                 to + 1,
                 name(group)
@@ -134,7 +134,7 @@ impl World {
             one.heard_at = now;
             let was_delivered = matches!(one.stage, Stage::Delivered(_));
             if let Err(Stopped(why)) = one.step(process) {
-                self.say(|| format!("s{}: no snapshot: {why}", to + 1));
+                self.say(|| format!("n{}: no snapshot: {why}", to + 1));
             }
             if let Stage::Ended { is_taken } = one.stage {
                 if is_taken {

@@ -259,7 +259,7 @@ impl World {
             self.carry(place);
             self.hear_tasks();
         }
-        panic!("store {} does not come to rest", place + 1);
+        panic!("store n{} does not come to rest", place + 1);
     }
 
     pub(super) fn start(&mut self, store: usize) {
@@ -270,7 +270,7 @@ impl World {
             Ok(rebuilds) => {
                 self.tally.add("engines rebuilt", u64::from(rebuilds));
                 let how = if rebuilds { " with a new engine" } else { "" };
-                self.say(|| format!("s{}: starts{how}", store + 1));
+                self.say(|| format!("n{}: starts{how}", store + 1));
             }
             Err(stopped) => self.stopped(store, &stopped),
         }
@@ -280,13 +280,13 @@ impl World {
     fn stopped(&mut self, store: usize, why: &Stopped) {
         let crash = self.fuses.get(&store).copied();
         let crash = crash.filter(|_| self.stores[store].fs.is_down());
-        let crash = crash.unwrap_or_else(|| panic!("store {} stops: {}", store + 1, why.0));
+        let crash = crash.unwrap_or_else(|| panic!("store n{} stops: {}", store + 1, why.0));
         self.tally.count("crashes within a call to the disk");
         self.crash(store, crash);
     }
 
     pub(super) fn crash(&mut self, store: usize, crash: Crash) {
-        self.say(|| format!("s{}: {crash:?}", store + 1));
+        self.say(|| format!("n{}: {crash:?}", store + 1));
         self.tally.count(match crash.kind {
             CrashKind::Process => "crashes",
             CrashKind::Power => "power losses",

@@ -24,6 +24,8 @@ const LOAD_EVERY: u32 = 5;
 const BUSY_LOOKS: u32 = 3;
 /// A move that takes longer is called off: its target may have no room.
 const MOVE_TIME_MAX: Duration = Duration::from_secs(600);
+/// That is the time for so many bytes. Ranges that may grow larger get more.
+const MOVE_BYTES: u64 = 256 << 20;
 
 /// The members or the map have changed.
 pub(super) fn wish(ranges: &Arc<Inner>) {
@@ -82,7 +84,11 @@ impl Balance {
         });
         self.began = under_way.collect();
         let decide = || {
-            let is_overdue = |group| ranges.runtime.since(self.began[&group].1) > MOVE_TIME_MAX;
+            let is_overdue = |group| {
+                let bytes = map.of(group).map_or(0, |row| row.keyspace.split_bytes);
+                let taken = ranges.runtime.since(self.began[&group].1).as_secs();
+                taken / MOVE_TIME_MAX.as_secs() >= bytes.div_ceil(MOVE_BYTES).max(1)
+            };
             let moves = (ranges.places(&map)?).moves(&map, ranges.timing.dead_after, is_overdue);
             Some(moves).filter(|moves| !moves.is_empty())
         };

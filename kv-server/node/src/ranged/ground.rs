@@ -235,8 +235,10 @@ impl Source for MapPlace {
         }
         // After a lost majority the map may be older than the ranges: what is in them counts, applied or not.
         for group in self.place.handle.groups() {
-            // One that has begun since, under the lost voters, must not hold up the others.
-            if (self.place.handle.status(group)).is_none_or(|one| one.voters != status.voters) {
+            // One that has begun since under the lost voters, or was still being filled, must not hold up the others.
+            if (self.place.handle.status(group))
+                .is_none_or(|one| one.voters != status.voters || one.guarded)
+            {
                 continue;
             }
             let (sender, receiver) = reply::channel();

@@ -27,13 +27,20 @@ pub(crate) fn missing_ranges(
     engine: Arc<dyn Engine>,
     snapshots: &SnapshotStore,
 ) -> Result<Vec<(String, GroupId)>, NodeError> {
-    let (map, mut missing) = (newest_map(log, engine, snapshots)?, Vec::new());
+    missing_of(&newest_map(log, engine, snapshots)?, me, log)
+}
+
+fn missing_of(map: &Map, me: NodeId, log: &Log) -> Result<Vec<(String, GroupId)>, NodeError> {
+    let mut missing = Vec::new();
     for (name, row) in &map.keyspaces {
         for range in row.ranges.values().filter(|one| !one.replicas.is_empty()) {
             let group = GroupId(range.number);
             let is_begun = log.group(group).is_some_and(|info| {
                 let has_state = range.parent == 0 || info.last_index > Index::ZERO;
-                has_state && row.creation_on(group, me) == Some(info.base.creation)
+                // Until a target has caught up its log names the first members of the range, which it may have been one of.
+                let is_target = range.r#move.is_some_and(|wish| wish.to == me.0);
+                let is_filling = is_target && info.incarnation.guarded;
+                has_state && !is_filling && row.creation_on(group, me) == Some(info.base.creation)
             });
             if !is_begun || !newest_membership(log, group)?.is_voter(me) {
                 missing.push((name.clone(), group));
@@ -83,4 +90,52 @@ fn newest_map(
         }
     }
     Ok(Map::read(&store).map_err(|error| ApplyError(Box::new(error)))?)
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_log::vfs::SimFs;
+    use raft_log::{Incarnation, IoMode, LogOptions, Record, StoreId, WriteBatch};
+    use raft_node::driver::bootstrap;
+
+    use super::*;
+    use flotilla_proto::range::{Move, Range, Replica};
+
+    #[test]
+    fn replica_that_came_back_to_a_first_member_is_missing_while_it_is_filled() {
+        let (me, group, number) = (NodeId(1), GroupId(1 << 32), 77);
+        let mut options = LogOptions::new("/log", StoreId(5));
+        options.io = IoMode::Inline;
+        let (log, _) = Log::open(SimFs::new(1).shared(), options).unwrap();
+        let range = Range {
+            number: group.0,
+            replicas: vec![Replica {
+                member: me.0,
+                number,
+                ..Replica::default()
+            }],
+            r#move: Some(Move {
+                from: 4,
+                to: me.0,
+                called_off: false,
+            }),
+            ..Range::default()
+        };
+        let map = Map::of_ranges(3, &[range], &[].into());
+        let missing = || missing_of(&map, me, &log).unwrap().len();
+        assert_eq!(missing(), 1);
+        bootstrap(
+            &log,
+            group,
+            number,
+            &Membership::of_voters([1, 2, 3].map(NodeId)),
+        )
+        .unwrap();
+        for guarded in [true, false] {
+            let mut batch = WriteBatch::new();
+            batch.push(group, Record::Incarnation(Incarnation { number, guarded }));
+            log.write(batch).unwrap();
+            assert_eq!(missing(), usize::from(guarded));
+        }
+    }
 }

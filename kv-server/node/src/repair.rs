@@ -24,6 +24,7 @@ use super::identity::Identity;
 use super::keyspace::GroupBootstrap;
 use super::peers::PeerBook;
 use flotilla_keyspace::mvcc::Survey;
+use flotilla_keyspace::mvcc::range::FIRST_RANGE;
 use flotilla_proto::command::KeyspaceKind;
 
 /// Opens the log, or the one that takes its place.
@@ -146,13 +147,14 @@ impl Repair<'_> {
     /// Where the log begins at the latest, if this member has peers that can repair it.
     fn state_of(&self, group: GroupId, base: &Base) -> Result<Option<Covered>, String> {
         let survey = (self.survey)()?;
-        let beginning = self.beginning(group);
+        let (beginning, applied) = (self.beginning(group), survey.applied(group));
         let Some(GroupBootstrap { first, .. }) =
             beginning.filter(|beginning| beginning.creation == base.creation)
         else {
-            return Ok(None);
+            // A range that has left keeps its vote slot until the next start. It comes back guarded, and the map sends it away again.
+            let has_left = group >= FIRST_RANGE;
+            return Ok(has_left.then(|| covered(base, &applied, &self.peers.first())));
         };
-        let applied = survey.applied(group);
         if is_alone(&newest_membership(base, &applied, &first), self.identity) {
             return Err("this member is the only voter, so nobody can repair it".to_owned());
         }

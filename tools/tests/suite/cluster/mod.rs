@@ -23,7 +23,7 @@ mod majority;
 pub(crate) mod members;
 mod moves;
 mod recover;
-mod repair;
+pub(crate) mod repair;
 mod replace;
 mod status;
 mod upgrade;

@@ -51,7 +51,7 @@ fn lose_a_segment(data_dir: &Path) {
     fs::remove_file(&segments(data_dir)[0]).unwrap();
 }
 
-fn lose_all_segments(data_dir: &Path) {
+pub(crate) fn lose_all_segments(data_dir: &Path) {
     for path in segments(data_dir) {
         fs::remove_file(path).unwrap();
     }

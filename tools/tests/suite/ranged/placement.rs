@@ -11,6 +11,7 @@ use kv_server::pb_ranged as pb;
 use super::fleet::{Fleet, flotilla};
 use super::{asked, execute, get, reason};
 use crate::cluster::members::when_healthy;
+use crate::cluster::repair::lose_all_segments;
 
 /// One for each range, in their order.
 const KEYS: [&str; 10] = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j"];
@@ -181,4 +182,24 @@ fn ranges_follow_a_cluster_that_grows_and_leave_a_drained_member() {
     fleet.ids.remove(0);
     fleet.even(1);
     check_keys(fleet, 1, "kept");
+}
+
+/// A range that has left keeps its vote slot until the next start, and has nothing else on the member.
+#[test]
+fn damaged_log_is_repaired_after_ranges_have_left() {
+    let mut fleet = Fleet::start(3);
+    fleet.ranges(0, "create bank").with(0, "bank");
+    fleet.ranges(0, "create old --split m").with(0, "old");
+    fleet.put(0, "a", "1");
+    let all = fleet.list(0);
+    fleet.wait_for_files(2, &all);
+    fleet.ranges(0, "drop old --yes").with(0, "");
+    let kept = fleet.list(0);
+    fleet.wait_for_files(2, &kept);
+    fleet.cluster.kill(2);
+    lose_all_segments(fleet.cluster.data_dir(2));
+    fleet.cluster.spawn(2);
+    fleet.cluster.server(2).wait_for_line("it was begun anew");
+    fleet.wait_for_files(2, &kept);
+    assert_eq!(fleet.get(2, "a"), "1");
 }

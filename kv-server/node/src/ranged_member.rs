@@ -12,6 +12,7 @@ use super::levels::Level;
 use super::peers::PeerBook;
 use super::ranged::{Beginning, Member, Store};
 use super::roster::Roster;
+use flotilla_keyspace::mvcc::range::FIRST_RANGE;
 use flotilla_keyspace::mvcc::{self, MAP_NAME};
 use flotilla_proto::command::KeyspaceKind;
 
@@ -72,7 +73,11 @@ impl Member for RangedMember {
             kind: KeyspaceKind::Map,
         };
         let lines = groups.iter().map(|(group, how)| (*group, how.map(line)));
-        Ok(self.peers.note_groups(lines)?)
+        // A crash or a full disk may have left the line of a range whose log is gone.
+        let mut left: Vec<GroupId> = self.peers.lock().groups.keys().copied().collect();
+        left.retain(|group| *group >= FIRST_RANGE && self.context.log.group(*group).is_none());
+        let left = left.into_iter().map(|group| (group, None));
+        Ok(self.peers.note_groups(left.chain(lines))?)
     }
 
     fn fail(&self, reason: String) {

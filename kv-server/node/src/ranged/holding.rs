@@ -248,7 +248,8 @@ impl Inner {
             }
         }
         let (disk, gone) = (self.disk.clone(), groups.clone());
-        self.work(move || disk.forget(&gone)).await?;
+        // The rows go also if that fails: on a full disk they are the room that is needed.
+        let forgotten = self.work(move || disk.forget(&gone)).await;
         let cleared = self.write_engine(move |engine| {
             (groups.into_iter()).try_for_each(|group| marks::clear(engine, group, group))
         });
@@ -256,7 +257,7 @@ impl Inner {
         sweeping::wish(self);
         // A right half may have waited for one of them.
         wish(self);
-        Ok(())
+        forgotten
     }
 
     async fn begin(

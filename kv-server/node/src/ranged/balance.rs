@@ -24,7 +24,9 @@ const LOAD_EVERY: u32 = 5;
 const BUSY_LOOKS: u32 = 3;
 /// A move that takes longer is called off: its target may have no room.
 const MOVE_TIME_MAX: Duration = Duration::from_secs(600);
-/// That is the time for so many bytes. Ranges that may grow larger get more.
+/// Then that store is no target for so long.
+const SHUNNED_FOR: Duration = Duration::from_secs(3_600);
+/// The time of a move is for so many bytes. Ranges that may grow larger get more.
 const MOVE_BYTES: u64 = 256 << 20;
 
 /// The members or the map have changed.
@@ -67,6 +69,8 @@ async fn run(ranges: Arc<Inner>) {
 struct Balance {
     /// When each move was seen first.
     began: BTreeMap<GroupId, (Move, Instant)>,
+    /// Since when no move goes to a store, because one took too long.
+    shunned: BTreeMap<NodeId, Instant>,
     /// When the stores were asked for their load.
     asked_at: Option<Instant>,
     /// The requests that each leader had served by then.
@@ -83,13 +87,18 @@ impl Balance {
             Some((group, known.copied().unwrap_or((wish, now))))
         });
         self.began = under_way.collect();
+        let is_overdue = |group| {
+            let bytes = map.of(group).map_or(0, |row| row.keyspace.split_bytes);
+            let taken = ranges.runtime.since(self.began[&group].1).as_secs();
+            taken / MOVE_TIME_MAX.as_secs() >= bytes.div_ceil(MOVE_BYTES).max(1)
+        };
+        let overdue = self.began.iter().filter(|(group, _)| is_overdue(**group));
+        (self.shunned).extend(overdue.map(|(_, (wish, _))| (NodeId(wish.to), now)));
+        (self.shunned).retain(|_, at| ranges.runtime.since(*at) < SHUNNED_FOR);
         let decide = || {
-            let is_overdue = |group| {
-                let bytes = map.of(group).map_or(0, |row| row.keyspace.split_bytes);
-                let taken = ranges.runtime.since(self.began[&group].1).as_secs();
-                taken / MOVE_TIME_MAX.as_secs() >= bytes.div_ceil(MOVE_BYTES).max(1)
-            };
-            let moves = (ranges.places(&map)?).moves(&map, ranges.timing.dead_after, is_overdue);
+            let mut places = ranges.places(&map)?;
+            self.shunned.keys().for_each(|id| places.shun(*id));
+            let moves = places.moves(&map, ranges.timing.dead_after, is_overdue);
             Some(moves).filter(|moves| !moves.is_empty())
         };
         decide()?;

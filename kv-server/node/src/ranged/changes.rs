@@ -133,8 +133,13 @@ impl Ranges {
         if map.drained.contains(&member) == is_drained || !self.0.handle.has(MAP_GROUP) {
             return Ok(());
         }
-        let mut held = map.placed().map(|(_, range)| range);
-        let stuck = held.find(|range| !places.can_spare(member, range));
+        let held = map.placed().map(|(_, range)| range);
+        let held = held.filter(|range| map::replica(range, member).is_some());
+        let (free, stuck): (Vec<&Range>, Vec<&Range>) =
+            held.partition(|range| places.can_spare(member, range));
+        // Beside ranges that can move, one that all stores hold loses a replica: as it would by the removal, which the others wait for.
+        let mut stuck = stuck.into_iter();
+        let stuck = stuck.find(|range| free.is_empty() || range.replicas.len() == 1);
         if let Some(range) = stuck.filter(|_| is_drained) {
             return Err(RangedError::NotReady(format!(
                 "no other member could take range {}: add one first, or remove this member without draining it",
@@ -160,8 +165,8 @@ impl Ranges {
         }
     }
 
-    /// Whether a member may be removed from the cluster as far as ranges go. A range that all other stores hold already loses no more by that
-    /// than the default keyspace does.
+    /// Whether a member may be removed from the cluster as far as ranges go. A range that all other stores hold has nowhere to move,
+    /// so it only has to keep a majority.
     ///
     /// # Errors
     /// The advice to drain it.
@@ -170,13 +175,16 @@ impl Ranges {
         let Some(places) = self.0.places(&map) else {
             return Ok(());
         };
-        let needed = map.placed().filter(|(_, range)| {
-            let is_target = range.r#move.is_some_and(|wish| wish.to == member.0);
-            let can_move = range.r#move.is_some() || places.has_other_for(range);
-            let holds = map::replica(range, member).is_some();
-            holds && !is_target && (can_move || range.replicas.len() == 1)
-        });
-        match needed.count() {
+        let all = map.placed().map(|(_, range)| range);
+        let needed: Vec<&Range> = all.filter(|one| places.is_needed(member, one)).collect();
+        if let Some(stuck) = needed.iter().find(|range| !places.has_majority(range)) {
+            return Err(format!(
+                "the member holds range {}, which has no majority: start its members, or drop its keyspace and restore a backup; \
+                 \"flotilla ranges list\" names them",
+                stuck.number
+            ));
+        }
+        match needed.len() {
             0 => Ok(()),
             count => Err(format!(
                 "the member holds {count} ranges; move them away first with \"flotilla ranges drain {:x}\"",

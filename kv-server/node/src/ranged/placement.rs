@@ -28,6 +28,8 @@ struct Standing {
     silent: Duration,
     /// It may hold ranges.
     is_open: bool,
+    /// A move to it took too long.
+    is_shunned: bool,
     /// Its replicas, once the moves under way have ended.
     replicas: usize,
 }
@@ -46,6 +48,7 @@ impl Places {
         let standing = |store: &Store| Standing {
             silent: silent(store.id),
             is_open: (store.votes || has_learners) && !map.drained.contains(&store.id),
+            is_shunned: false,
             replicas: 0,
         };
         let mut places = Self(stores.iter().map(|one| (one.id, standing(one))).collect());
@@ -61,6 +64,13 @@ impl Places {
     fn count(&mut self, id: NodeId, more: isize) {
         if let Some(store) = self.0.get_mut(&id) {
             store.replicas = store.replicas.saturating_add_signed(more);
+        }
+    }
+
+    /// Makes a store no target of further moves.
+    pub(super) fn shun(&mut self, id: NodeId) {
+        if let Some(store) = self.0.get_mut(&id) {
+            store.is_shunned = true;
         }
     }
 
@@ -105,11 +115,24 @@ impl Places {
     }
 
     /// Whether a range can decide. Members that were removed do not count: after a recovery its group does not have them either.
-    fn has_majority(&self, range: &Range) -> bool {
+    pub(super) fn has_majority(&self, range: &Range) -> bool {
         let target = range.r#move.map(|wish| NodeId(wish.to));
         let known = holders(range).filter(|id| self.has(*id) && Some(*id) != target);
         let heard = known.clone().filter(|id| self.is_heard(*id)).count();
-        heard > 0 && 2 * heard >= known.count()
+        2 * heard > known.count()
+    }
+
+    /// Whether a member has to stay in the cluster for a range: another store could take its replica, or the rest could not decide.
+    pub(super) fn is_needed(&self, member: NodeId, range: &Range) -> bool {
+        let is_target = range.r#move.is_some_and(|wish| wish.to == member.0);
+        let others = holders(range).filter(|id| *id != member && self.has(*id));
+        let heard = others.clone().filter(|id| self.is_heard(*id)).count();
+        let is_needed = match is_target {
+            // It may be the only voter at any moment.
+            true => range.replicas.len() <= 2,
+            false => range.r#move.is_some() || self.has_other_for(range),
+        };
+        holders(range).any(|id| id == member) && (is_needed || 2 * heard <= others.count())
     }
 
     /// The moves to begin or to call off. A store takes part in one at a time, unless it only loses its vote.
@@ -190,7 +213,13 @@ impl Places {
             Reason::Uneven if !holders(range).all(|id| self.is_heard(id)) => return None,
             Reason::Uneven => sources.max_by_key(|id| of(id).map(|one| one.replicas))?,
         };
-        let targets = self.open().filter(|(id, _)| {
+        if reason == Reason::Closed && !self.has_other_for(range) {
+            let mut others = holders(range).filter(|id| *id != from).peekable();
+            let can_go = others.peek().is_some() && others.all(|id| self.is_heard(id));
+            return can_go.then_some((from, NodeId::ZERO));
+        }
+        let targets = self.open().filter(|(_, store)| !store.is_shunned);
+        let targets = targets.filter(|(id, _)| {
             self.is_heard(*id) && is_free(id) && holders(range).all(|holder| holder != *id)
         });
         let (to, target) = targets.min_by_key(|(_, store)| store.replicas)?;
@@ -248,7 +277,7 @@ enum Reason {
     Few,
     /// Its member has been silent for long.
     Dead,
-    /// Its member is drained.
+    /// Its member is drained. If all other stores hold the range, it has one replica less.
     Closed,
     /// Its member has many more than another one.
     Uneven,

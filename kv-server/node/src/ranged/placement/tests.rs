@@ -122,7 +122,33 @@ fn drained_and_removed_members_lose_their_replicas() {
     cluster.stores.pop();
     assert_eq!(cluster.settle().0, [0, 10, 10, 10]);
     cluster.drained.insert(NodeId(2));
-    assert_eq!(cluster.settle(), (vec![0, 10, 10, 10], 0));
+    assert_eq!(cluster.settle(), (vec![0, 0, 10, 10], 10));
+    cluster.drained.clear();
+    assert_eq!(cluster.settle().0.iter().sum::<usize>(), 30);
+}
+
+#[test]
+fn shunned_store_is_no_target() {
+    let mut cluster = Cluster::new(5, 1);
+    cluster.drained.insert(NodeId(1));
+    let mut places = cluster.places();
+    places.shun(NodeId(4));
+    let moves = places.moves(&cluster.map(), DEAD_AFTER, |_| false);
+    assert_eq!((moves[0].1.from, moves[0].1.to), (1, 5));
+}
+
+#[test]
+fn member_is_needed_unless_all_stores_hold_the_range_and_the_rest_can_decide() {
+    let needed = |cluster: &Cluster| {
+        [1, 2, 3, 4].map(|id| cluster.places().is_needed(NodeId(id), &cluster.ranges[0]))
+    };
+    assert_eq!(needed(&Cluster::new(1, 1)), [true, false, false, false]);
+    assert_eq!(needed(&Cluster::new(3, 1)), [false; 4]);
+    let mut cluster = Cluster::new(4, 1);
+    assert_eq!(needed(&cluster), [true, true, true, false]);
+    cluster.drained.insert(NodeId(4));
+    cluster.silent.insert(2, 60);
+    assert_eq!(needed(&cluster), [true, false, true, false]);
 }
 
 #[test]

@@ -70,7 +70,7 @@ fn seeded_bugs_are_found() {
         (Bug::ListChanged, 154),
         (Bug::SplitLosesRequests, 0),
         (Bug::FloorAboveUndecided, 15),
-        (Bug::AskedMarkLessOne, 0),
+        (Bug::AskedMarkLessOne, 1),
         (Bug::IdAfterChecks, 13),
         (Bug::RecordGoneIsAbort, 8),
         (Bug::AbortLeavesNoMark, 0),

@@ -45,6 +45,12 @@ fn runs_under_faults_pass_all_checkers_and_reach_splits_moves_and_snapshots() {
     }
 }
 
+/// A split took a record along while it was being cleaned, and the lead of the right half went to a store that no request reached any more.
+#[test]
+fn record_is_cleaned_by_a_leader_that_nobody_uses() {
+    passed(928);
+}
+
 #[test]
 fn one_seed_twice_gives_the_same_trace() {
     let mut before = None;

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use raft_log::{GroupId, NodeId};
 use tracing::info;
 
-use super::Inner;
+use super::{Inner, history};
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_proto::peer::range_call::Op;
 use flotilla_proto::range::{Move, Range};
@@ -38,7 +38,7 @@ pub(super) fn wish(ranges: &Arc<Inner>) {
 }
 
 async fn run(ranges: Arc<Inner>) {
-    let mut balance = Balance::default();
+    let (mut balance, mut seen) = (Balance::default(), BTreeMap::new());
     while ranges.balancing.next_round() {
         let map = ranges.map();
         let is_here = |range: &Range| range.replicas.iter().all(|one| one.member == ranges.me.0);
@@ -46,6 +46,8 @@ async fn run(ranges: Arc<Inner>) {
         if map.placed().all(|(_, range)| is_alone && is_here(range)) {
             continue;
         }
+        // This is the one task that every store of a cluster runs while nobody uses it.
+        history::resume(&ranges, &mut seen);
         let mut pause = ranges.timing.balance_every;
         if ranges.led(MAP_GROUP).is_none() {
             balance = Balance::default();

@@ -3,12 +3,13 @@
 //!
 //! It does so while ranges are in use or one that it leads has a past to give up, and rests otherwise. Each round also looks at their growth.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use multiraft::ranged::{Leader, Timestamp, View as _};
+use raft_log::{GroupId, Index};
 
 use super::ground::RangePlace;
 use super::growth::Growth;
@@ -29,6 +30,29 @@ pub(super) fn begin(ranges: &Arc<Inner>) {
     {
         let for_task = Arc::clone(ranges);
         (ranges.runtime).spawn(Box::pin(async move { run(&for_task).await }));
+    }
+}
+
+/// Begins the rounds if a range that is led here has records or undecided values: the lead may come to a store that nobody uses. `seen` has the
+/// applied index of each range at its last look, so that idle ranges are not read again.
+pub(super) fn resume(ranges: &Arc<Inner>, seen: &mut BTreeMap<GroupId, Index>) {
+    let before = std::mem::take(seen);
+    if ranges.is_trimming.load(Ordering::Relaxed) {
+        return;
+    }
+    for leader in ranges.all_held() {
+        let place = &leader.ground().place;
+        let status = place.leads().then(|| ranges.handle.status(place.group));
+        let Some(status) = status.flatten() else {
+            continue;
+        };
+        seen.insert(place.group, status.applied);
+        if before.get(&place.group) != Some(&status.applied)
+            && let Ok(view) = place.store.view()
+            && (view.standing().undecided > 0 || view.attempts().is_ok_and(|all| !all.is_empty()))
+        {
+            return begin(ranges);
+        }
     }
 }
 

@@ -49,6 +49,14 @@ fn runs_under_faults_pass_all_checkers_and_reach_splits_moves_and_snapshots() {
 #[test]
 fn record_is_cleaned_by_a_leader_that_nobody_uses() {
     passed(928);
+    // The same after a move.
+    passed(1763);
+}
+
+/// A replica left a store before the task had run that ends the install of its snapshot.
+#[test]
+fn snapshot_goes_with_a_replica_that_leaves_right_after_its_install() {
+    passed(2413);
 }
 
 #[test]

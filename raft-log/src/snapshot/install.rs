@@ -192,6 +192,13 @@ impl SnapshotStore {
         let _one_at_a_time = self.0.installing();
         self.0.latch.healthy()?;
         self.remove_files(group, |_| true)?;
+        // An install that has not been ended yet spares its file. It is pinned, so it goes with the end of that install.
+        for file in self.0.catalog.list_group(group)? {
+            let path = self.path_of(&file);
+            if self.0.is_pending(&path) {
+                self.0.pins.remove(&path)?;
+            }
+        }
         self.remove_parts(group, |_| true)?;
         self.sync_group(group)
     }

@@ -61,6 +61,7 @@ pub enum Bug {
     /// After a split a coordinator plans other parts under the timestamp of its former attempt.
     ListChanged,
     /// The right half of a split does not know the requests of its keys. The simulated state machine asks for this one.
+    #[cfg(feature = "seeded-bugs")]
     SplitLosesRequests,
     /// The floor rises above values without a decision, and above their record.
     FloorAboveUndecided,

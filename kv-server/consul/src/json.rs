@@ -164,10 +164,8 @@ impl Fields {
                 continue;
             }
             let key = known.map_or(key, |name| (*name).to_owned());
-            match fields
-                .iter_mut()
-                .find(|(other, _)| known.is_some() && *other == key)
-            {
+            // Only a field can come twice, in two spellings. A map has any number of keys, so they are not searched.
+            match known.and_then(|_| fields.iter_mut().find(|(other, _)| *other == key)) {
                 Some(twice) => twice.1 = value,
                 None => fields.push((key, value)),
             }
@@ -244,6 +242,17 @@ mod tests {
             port: 5,
         };
         assert_eq!(read, expected);
+    }
+
+    #[test]
+    fn large_map_is_read_whole_and_a_field_in_two_spellings_once() {
+        let pairs: Vec<_> = (0..200_000).map(|n| format!(r#""{n}": """#)).collect();
+        let body = format!(
+            r#"{{"Meta": {{{}}}, "Port": 1, "port": 1}}"#,
+            pairs.join(",")
+        );
+        let read: Outer = read(body.as_bytes()).unwrap();
+        assert_eq!((read.meta.len(), read.port), (pairs.len(), 1));
     }
 
     #[test]

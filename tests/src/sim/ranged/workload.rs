@@ -324,11 +324,11 @@ impl World {
 
     /// In peace the first store has to write in all ranges, and each has to read an account. The last one reads all keys after that.
     pub(super) fn ask_everywhere(&mut self) {
-        for store in 0..self.stores.len() {
+        for (store, letter) in LETTERS.into_iter().enumerate().take(self.stores.len()) {
             let outcome = Shared::new(Err(format!("store n{} does not answer", store + 1)));
             let (for_task, is_last) = (outcome.clone(), store + 1 == self.stores.len());
             self.with_client(Some(store), async move |mut client| {
-                let get = vec![Operation::Get(key(LETTERS[store], ""))];
+                let get = vec![Operation::Get(key(letter, ""))];
                 while store == 0 && client.write_all().await.is_none() {}
                 while client.read(get.clone(), Timestamp::ZERO).await.is_none() {}
                 while is_last && client.read_all().await.is_none() {}

@@ -59,6 +59,12 @@ fn snapshot_goes_with_a_replica_that_leaves_right_after_its_install() {
     passed(2413);
 }
 
+/// The only replica of a range moved, and the message by which its leader hands over was lost.
+#[test]
+fn follower_that_is_left_as_the_only_voter_campaigns_by_itself() {
+    passed(4352);
+}
+
 #[test]
 fn one_seed_twice_gives_the_same_trace() {
     let mut before = None;

@@ -477,12 +477,19 @@ impl Core {
     #[must_use]
     pub fn patience(&self) -> Option<(u64, u64)> {
         let leads = matches!(self.role, RoleState::Leader(_));
-        let is_sole = self.membership.is_sole_voter(self.config.id);
-        let waits = !leads && !is_sole && !self.sleep.asleep && self.may_campaign();
+        let waits = !leads && !self.sleep.asleep && self.waits_for_leader();
         let left = self
             .election_timeout
             .saturating_sub(self.ticks_since_contact);
         waits.then_some((left, self.election_timeout))
+    }
+
+    /// Whether a member that does not lead campaigns after its election timeout. A sole candidate waits for its disk alone. A sole follower
+    /// needs the timeout: its leader has left the group, and the message that hands over may be lost.
+    fn waits_for_leader(&self) -> bool {
+        let waits_for_disk = self.membership.is_sole_voter(self.config.id)
+            && matches!(self.role, RoleState::Candidate(_));
+        self.may_campaign() && !waits_for_disk
     }
 
     /// The group.
@@ -504,8 +511,7 @@ impl Core {
                 !sole || leader.progress.len() > 1,
             ),
             RoleState::Follower | RoleState::PreCandidate(_) | RoleState::Candidate(_) => {
-                // A sole candidate waits for its disk alone.
-                (self.election_timeout, !sole && self.may_campaign())
+                (self.election_timeout, self.waits_for_leader())
             }
         };
         let own = active.then(|| period.saturating_sub(self.ticks_since_contact));
@@ -548,13 +554,7 @@ impl Core {
                 self.confirm_by_clock(out);
             }
             RoleState::Follower | RoleState::PreCandidate(_) | RoleState::Candidate(_) => {
-                let me = self.config.id;
-                let waits_for_disk = self.membership.is_sole_voter(me)
-                    && matches!(self.role, RoleState::Candidate(_));
-                if self.ticks_since_contact >= self.election_timeout
-                    && self.may_campaign()
-                    && !waits_for_disk
-                {
+                if self.ticks_since_contact >= self.election_timeout && self.waits_for_leader() {
                     if self.disk_stalls() || self.is_restoring() || self.is_promised() {
                         // Its vote for itself could not become durable either; or it could serve nobody; or it
                         // has promised not to vote.

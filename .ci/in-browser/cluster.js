@@ -70,7 +70,7 @@ export async function a_server_that_restarts_is_missed_and_found_again(browser) 
   expectSilence(true);
   await server.stop();
   await until(async () => (await verdict(page)) === "No answer", "it is missed");
-  assert.match(await page.title(), /No answer/);
+  await until(async () => (await page.title()).includes("No answer"), "the tab says so");
   server.start();
   await until(async () => (await verdict(page)) === "Healthy", "it is found again, without a click");
   await close();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flotilla_proto::consul::{Check, Document, Entry, Node, Service, Session};
 
-/// What a list of operations came to: the rows that they gave, in order, or all that was wrong; nothing has changed then.
+/// The outcome of a list of operations: the rows that they gave, in order, or all that was wrong; nothing has changed then.
 pub type Answer = Result<Vec<Row>, Vec<Refusal>>;
 
 /// A row that an operation gives: as it is after it. Removals and checks of indexes, sessions and absence give none.
@@ -92,6 +92,6 @@ pub enum Why {
     Full,
     /// No restore of that id is under way: another one has begun since.
     OtherRestore,
-    /// What is to be restored is no state of a keyspace.
+    /// The data to restore is no state of a keyspace.
     Damaged(&'static str),
 }

@@ -66,7 +66,7 @@ async fn run(ranges: Arc<Inner>) {
     }
 }
 
-/// What earlier looks of this leader found.
+/// The findings of this leader's earlier looks.
 #[derive(Default)]
 struct Balance {
     /// When each move was seen first.

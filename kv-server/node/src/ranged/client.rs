@@ -23,7 +23,7 @@ pub(super) fn pause_after(waited: Duration) -> Duration {
     (PAUSE + waited / 4).min(PAUSE_MAX)
 }
 
-/// What a request takes beside two elections.
+/// The time that a request may take beside two elections.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// A request, and the time that it has.

@@ -43,7 +43,7 @@ pub(super) enum Do {
     FlipBit(Who),
 }
 
-/// What has to come of the orders.
+/// The expected outcome of the orders.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Until {
     /// They are done.

@@ -64,6 +64,12 @@ impl Outgoing {
     }
 }
 
+impl Drop for Outgoing {
+    fn drop(&mut self) {
+        self.peer.queue.forget(self.link);
+    }
+}
+
 impl Stream for Outgoing {
     type Item = pb::Frame;
 

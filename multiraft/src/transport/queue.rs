@@ -7,7 +7,7 @@
 //! arrives meanwhile leaves in one frame. Without a link, and past a bound, messages are lost, as on a network. A command
 //! that is lost before it left is told to whoever forwarded it as not proposed, which is the truth.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
@@ -39,13 +39,13 @@ pub(super) enum Way {
     Answer,
 }
 
-/// The newest links of one way.
+/// The links of one way.
 #[derive(Default)]
 struct Slot {
     /// The one that is up.
     open: Option<u64>,
-    /// Waker of the newest link that found the queue empty. An older link is ending and must not replace it.
-    waker: Option<(u64, Waker)>,
+    /// Of each link that found nothing to take, by its number. A newer link may never come up, and an older one may still poll.
+    wakers: BTreeMap<u64, Waker>,
 }
 
 #[derive(Default)]
@@ -167,13 +167,8 @@ impl Queue {
         let way = link.way as usize;
         let mine = state.way() == Some(way) && state.slots[way].open == Some(link.number);
         if !mine || (state.items.is_empty() && state.beat.is_none()) {
-            let waker = &mut state.slots[way].waker;
-            if waker
-                .as_ref()
-                .is_none_or(|(other, _)| *other <= link.number)
-            {
-                *waker = Some((link.number, context.waker().clone()));
-            }
+            let waker = context.waker().clone();
+            state.slots[way].wakers.insert(link.number, waker);
             return Poll::Pending;
         }
         let (mut items, mut bytes) = (Vec::new(), 0);
@@ -185,6 +180,12 @@ impl Queue {
         }
         state.bytes -= bytes;
         Poll::Ready((items, state.beat.take()))
+    }
+
+    /// The link polls no more.
+    pub(super) fn forget(&self, link: Link) {
+        let waker = (self.lock().slots[link.way as usize].wakers).remove(&link.number);
+        drop(waker);
     }
 
     /// Messages and bytes that wait.
@@ -224,16 +225,21 @@ impl Queue {
 }
 
 fn wake(mut state: MutexGuard<'_, State>) {
-    let waker = state.way().and_then(|way| state.slots[way].waker.take());
+    let waker = state.way().and_then(|way| {
+        let slot = &mut state.slots[way];
+        slot.wakers.remove(&slot.open?)
+    });
     drop(state);
-    if let Some((_, waker)) = waker {
+    if let Some(waker) = waker {
         waker.wake();
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::task::Waker;
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::task::{Wake, Waker};
 
     use bytes::Bytes;
     use raft_log::{GroupId, Index, Term};
@@ -370,6 +376,39 @@ mod tests {
             assert_eq!(take_by(&queue, older), None);
             assert_eq!(queue.close(older), None);
             assert_eq!(take_by(&queue, newer), Some((vec![heartbeat(1)], None)));
+        }
+    }
+
+    #[derive(Default)]
+    struct Woken(AtomicBool);
+
+    impl Wake for Woken {
+        fn wake(self: Arc<Self>) {
+            self.0.store(true, Ordering::SeqCst);
+        }
+    }
+
+    /// A member that was frozen finds abandoned streams beside the live one, and numbers them in any order.
+    #[test]
+    fn link_that_is_up_is_woken_whichever_others_poll() {
+        for (live, others) in [(1, [2, 3]), (2, [1, 3]), (3, [1, 2])] {
+            let queue = Queue::new(NodeId(2), LIMITS);
+            let poll = |number| {
+                let woken = Arc::new(Woken::default());
+                let waker = Waker::from(Arc::clone(&woken));
+                let polled = queue.poll_take(call(number), &mut Context::from_waker(&waker));
+                assert!(polled.is_pending());
+                woken
+            };
+            queue.open(call(live));
+            let (woken, _others) = (poll(live), others.map(poll));
+            assert!(queue.push(heartbeat(1)).is_ok());
+            assert!(woken.0.load(Ordering::SeqCst), "link {live}");
+            others
+                .map(call)
+                .into_iter()
+                .for_each(|link| queue.forget(link));
+            assert!(queue.lock().slots[0].wakers.is_empty());
         }
     }
 

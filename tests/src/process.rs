@@ -311,11 +311,23 @@ impl fmt::Display for Server {
     }
 }
 
+/// Lines of each server's log that a test prints when it fails.
+const LINES_OF_FAILURE: usize = 60;
+
 impl Drop for Server {
     fn drop(&mut self) {
         // Both fail only when the process is already gone.
         let _ = self.child.kill();
         let _ = self.child.wait();
+        if thread::panicking() {
+            let log = self.log();
+            let last: Vec<_> = log.lines().rev().take(LINES_OF_FAILURE).collect();
+            let last: Vec<_> = last.into_iter().rev().collect();
+            #[expect(clippy::print_stderr, reason = "the test harness shows it")]
+            {
+                eprintln!("the log of {} ends so:\n{}", self.url(), last.join("\n"));
+            }
+        }
     }
 }
 

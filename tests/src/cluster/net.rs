@@ -10,11 +10,13 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::thread;
+use std::thread::{self, ThreadId};
 use std::time::Duration;
 
 /// Bytes that are forwarded at once.
 const CHUNK_BYTES: usize = 16 << 10;
+/// After a connection could not be accepted.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
 
 /// What happens to bytes on their way from one member to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,8 +39,8 @@ struct State {
     faults: BTreeMap<Way, Fault>,
     /// The process of each member that runs.
     pids: BTreeMap<usize, u32>,
-    /// Both ends of each connection, by who called whom.
-    open: Vec<(Way, TcpStream, TcpStream)>,
+    /// Both ends of each connection, by the direction of the call, with the thread that forwards it.
+    open: Vec<(Way, TcpStream, TcpStream, ThreadId)>,
 }
 
 #[derive(Default)]
@@ -62,8 +64,13 @@ impl Net {
         let address = listener.local_addr().expect("it is bound");
         let net = self.clone();
         spawn("proxy-accept", move || {
-            for caller in listener.incoming().map_while(Result::ok) {
-                net.connect(to, port, caller);
+            for caller in listener.incoming() {
+                let net = net.clone();
+                match caller {
+                    // Finding the caller takes long on a busy machine, and a member that was frozen has many connections at once.
+                    Ok(caller) => spawn("proxy-back", move || net.connect(to, port, caller)),
+                    Err(_) => thread::park_timeout(ACCEPT_PAUSE),
+                }
             }
         });
         address
@@ -86,7 +93,7 @@ impl Net {
             None => state.faults.remove(&(from, to)),
         };
         if fault == Some(Fault::Cut) {
-            state.open.retain(|((caller, called), near, far)| {
+            state.open.retain(|((caller, called), near, far, _)| {
                 let is_hit = [(from, to), (to, from)].contains(&(*caller, *called));
                 if is_hit {
                     // One that is closed already is what is wanted.
@@ -107,6 +114,7 @@ impl Net {
         }
     }
 
+    /// Forwards a connection until it ends.
     fn connect(&self, to: usize, port: u16, caller: TcpStream) {
         let pids = self.0.lock().pids.clone();
         // Nobody else connects to a proxy; a process that has ended meanwhile does not count.
@@ -131,14 +139,14 @@ impl Net {
         let copy = |socket: &TcpStream| socket.try_clone().expect("descriptors are left");
         let (near, far) = (copy(&caller), copy(&called));
         let (read_near, read_far) = (copy(&caller), copy(&called));
-        self.0.lock().open.push(((from, to), near, far));
-        let (there, back) = (self.clone(), self.clone());
+        let thread = thread::current().id();
+        self.0.lock().open.push(((from, to), near, far, thread));
+        let there = self.clone();
         spawn("proxy-there", move || {
             there.pump((from, to), read_near, called)
         });
-        spawn("proxy-back", move || {
-            back.pump((to, from), read_far, caller)
-        });
+        self.pump((to, from), read_far, caller);
+        self.0.lock().open.retain(|(.., of)| *of != thread);
     }
 
     /// Forwards what comes, as the faults of that way allow.

@@ -86,13 +86,20 @@ fn try_ask(port: u16, method: &str, path: &str, body: impl AsRef<[u8]>) -> Optio
 }
 
 /// Reads a path, again while there is no leader.
+#[track_caller]
 fn read(port: u16, path: &str) -> Reply {
-    let mut reply = None;
-    until(&format!("answer to {path}"), || {
-        reply = try_ask(port, "GET", path, "").filter(|reply| reply.status != 500);
-        reply.is_some()
-    });
-    reply.unwrap()
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        let refusal = match try_ask(port, "GET", path, "") {
+            Some(reply) if reply.status != 500 => return reply,
+            reply => reply.map(|reply| String::from_utf8_lossy(&reply.body).into_owned()),
+        };
+        assert!(
+            Instant::now() < deadline,
+            "no answer to {path} at port {port} in time; the last refusal: {refusal:?}"
+        );
+        thread::park_timeout(Duration::from_millis(10));
+    }
 }
 
 /// Puts JSON, and gives the status.
@@ -167,6 +174,7 @@ fn get(port: u16, key: &str) -> Answer {
 }
 
 /// Looks again and again until something is so.
+#[track_caller]
 pub(crate) fn until(what: &str, mut is_so: impl FnMut() -> bool) {
     let deadline = Instant::now() + PATIENCE;
     while !is_so() {

@@ -62,6 +62,7 @@
 mod background;
 mod digest;
 mod files;
+mod lookup;
 mod marks;
 mod memtable;
 mod merge;

@@ -10,8 +10,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use lsm_tree::table::filter::standard_bloom::Builder as Bloom;
-use lsm_tree::{AbstractTree, DescriptorTable, InternalValue, Slice, Table, Tree};
+use lsm_tree::{AbstractTree, InternalValue, Slice, Table, Tree};
 
+use super::lookup::{Lookup, Wanted};
 use super::memtable::Memtable;
 use super::merge::{End, Merge, Source, Version};
 use crate::{EngineError, PairIter, Patience, Snapshot, Trouble, is_empty_range};
@@ -27,9 +28,7 @@ pub(super) struct Tables {
     pub(super) runs: Vec<Run>,
     /// Their size on disk.
     pub(super) bytes: u64,
-    /// Files of tables that are open, and the tree under whose id they are kept.
-    files: Option<Arc<DescriptorTable>>,
-    tree_id: u64,
+    lookup: Lookup,
 }
 
 impl Tables {
@@ -46,8 +45,7 @@ impl Tables {
         Self {
             runs,
             bytes,
-            files: tree.config.descriptor_table.clone(),
-            tree_id: tree.id,
+            lookup: Lookup::new(tree),
         }
     }
 
@@ -55,10 +53,8 @@ impl Tables {
     /// and opened again when they are read.
     fn read_again(&self, patience: &mut Patience, error: &lsm_tree::Error) -> bool {
         let is_allowed = patience.allows(Trouble::of(error));
-        if is_allowed && let Some(files) = &self.files {
-            for table in self.iter() {
-                files.remove_for_table(&(self.tree_id, table.id()).into());
-            }
+        if is_allowed {
+            self.iter().for_each(|table| self.lookup.close(table));
         }
         is_allowed
     }
@@ -69,6 +65,7 @@ impl Tables {
 
     fn get(&self, key: &[u8], at: u64) -> Result<Option<Bytes>, EngineError> {
         let hash = Bloom::get_hash(key);
+        let wanted = Wanted { key, at, hash };
         for run in &self.runs {
             let index = run.partition_point(|table| **table.metadata.key_range.max() < *key);
             let Some(table) = run.get(index) else {
@@ -77,9 +74,9 @@ impl Tables {
             if **table.metadata.key_range.min() > *key {
                 continue;
             }
-            let found = match table.get(key, at, hash) {
+            let found = match self.lookup.get(table, wanted) {
                 Ok(found) => found,
-                Err(error) => self.get_again(table, key, at, hash, error)?,
+                Err(error) => self.get_again(table, wanted, error)?,
             };
             if let Some(found) = found {
                 return Ok((!found.is_tombstone()).then(|| found.value.into()));
@@ -92,14 +89,12 @@ impl Tables {
     fn get_again(
         &self,
         table: &Table,
-        key: &[u8],
-        at: u64,
-        hash: u64,
+        wanted: Wanted<'_>,
         mut error: lsm_tree::Error,
     ) -> Result<Option<InternalValue>, EngineError> {
         let mut patience = Patience::default();
         while self.read_again(&mut patience, &error) {
-            match table.get(key, at, hash) {
+            match self.lookup.get(table, wanted) {
                 Ok(found) => return Ok(found),
                 Err(again) => error = again,
             }

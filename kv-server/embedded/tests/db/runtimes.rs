@@ -54,7 +54,7 @@ fn no_runtime_is_needed() {
     db.close().unwrap();
 }
 
-/// On an executor of ten lines, which has nothing but wakers, and on tokio without its timers and sockets.
+/// On an executor of ten lines, which has nothing but wakers, on tokio without its timers and sockets, and on smol's.
 #[test]
 fn works_on_any_runtime() {
     struct Woken(AtomicBool);
@@ -82,6 +82,8 @@ fn works_on_any_runtime() {
         .build()
         .unwrap();
     runtime.block_on(work(&db));
+    let smol = async_executor::Executor::new();
+    futures_lite::future::block_on(smol.run(smol.spawn(work(&db))));
 }
 
 /// Threads of a process, and what it has in memory.

@@ -12,12 +12,14 @@ use super::ask::{ServerArgs, refused};
 use crate::failure::{Failure, print};
 
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// A drain that makes no progress for so long says what it needs.
+/// A move or a drain that makes no progress for so long says what it needs.
 const STALL: Duration = Duration::from_secs(30);
 
+/// The ranges that can move. Those of a keyspace from a version without placement lie on all members.
 fn ranges(answer: &pb::RangesResponse) -> impl Iterator<Item = &pb::Range> {
     let keyspaces = answer.keyspaces.iter();
-    keyspaces.flat_map(|keyspace| &keyspace.ranges)
+    let placed = keyspaces.filter(|keyspace| keyspace.replicas != 0);
+    placed.flat_map(|keyspace| &keyspace.ranges)
 }
 
 /// Moves a replica, and returns the keyspace once the move has ended.
@@ -31,6 +33,7 @@ pub(super) fn move_replica(
         change: Some(Change::Move(replica)),
     };
     server.connected(async |client: Client| {
+        let mut told_at = Instant::now();
         loop {
             let error = match client.change(request.clone()).await {
                 Ok(answer) => return Ok(answer),
@@ -53,6 +56,13 @@ pub(super) fn move_replica(
             if (range.moving_from, range.moving_to) == (0, 0) {
                 let has_ended = range.replicas.contains(&to) && !range.replicas.contains(&from);
                 return has_ended.then_some(listed).ok_or_else(|| refused(error));
+            }
+            if !server.json && told_at.elapsed() >= STALL {
+                let number = range.number;
+                print(&format!(
+                    "range {number} is still moving; that needs a majority of its replicas\n"
+                ))?;
+                told_at = Instant::now();
             }
             sleep(LOOK_EVERY).await;
         }

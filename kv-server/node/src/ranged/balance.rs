@@ -94,8 +94,8 @@ impl Balance {
             let taken = ranges.runtime.since(self.began[&group].1).as_secs();
             taken / MOVE_TIME_MAX.as_secs() >= bytes.div_ceil(MOVE_BYTES).max(1)
         };
-        let overdue = self.began.iter().filter(|(group, _)| is_overdue(**group));
-        (self.shunned).extend(overdue.map(|(_, (wish, _))| (NodeId(wish.to), now)));
+        let slow = ranges.places(&map)?.slow_targets(&map, is_overdue);
+        self.shunned.extend(slow.into_iter().map(|id| (id, now)));
         (self.shunned).retain(|_, at| ranges.runtime.since(*at) < SHUNNED_FOR);
         let decide = || {
             let mut places = ranges.places(&map)?;

@@ -259,6 +259,10 @@ fn check_move(
         ))
     } else if !places.is_heard(to) {
         Err(silent(to))
+    } else if !places.has_majority(range) {
+        Err(RangedError::NotReady(format!(
+            "range {number} has no majority, and cannot move: start its members; {list}"
+        )))
     } else {
         Ok(())
     }

@@ -122,6 +122,20 @@ impl Places {
         2 * heard > known.count()
     }
 
+    /// The targets of moves that take too long, and are to be called off now. A range without a majority moves to no store, however good.
+    pub(super) fn slow_targets(
+        &self,
+        map: &Map,
+        is_overdue: impl Fn(GroupId) -> bool,
+    ) -> Vec<NodeId> {
+        let slow = map.placed().filter_map(|(_, range)| {
+            let wish = range.r#move.filter(|wish| !wish.called_off)?;
+            let is_slow = is_overdue(GroupId(range.number)) && self.has_majority(range);
+            is_slow.then_some(NodeId(wish.to))
+        });
+        slow.collect()
+    }
+
     /// Whether a member has to stay in the cluster for a range: another store could take its replica, or the rest could not decide.
     pub(super) fn is_needed(&self, member: NodeId, range: &Range) -> bool {
         let is_target = range.r#move.is_some_and(|wish| wish.to == member.0);

@@ -128,6 +128,26 @@ fn drained_and_removed_members_lose_their_replicas() {
 }
 
 #[test]
+fn target_is_slow_only_while_its_move_could_go_on() {
+    let mut cluster = Cluster::new(3, 1);
+    cluster.add(4, true);
+    let slow = |cluster: &mut Cluster, called_off, is_overdue: bool| {
+        let (from, to) = (1, 4);
+        cluster.ranges[0].r#move = Some(Move {
+            from,
+            to,
+            called_off,
+        });
+        (cluster.places()).slow_targets(&cluster.map(), |_| is_overdue)
+    };
+    assert_eq!(slow(&mut cluster, false, true), [NodeId(4)]);
+    assert_eq!(slow(&mut cluster, false, false), []);
+    assert_eq!(slow(&mut cluster, true, true), []);
+    cluster.silent = [(1, 60), (2, 60)].into();
+    assert_eq!(slow(&mut cluster, false, true), []);
+}
+
+#[test]
 fn shunned_store_is_no_target() {
     let mut cluster = Cluster::new(5, 1);
     cluster.drained.insert(NodeId(1));

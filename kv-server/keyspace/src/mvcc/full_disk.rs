@@ -3,21 +3,19 @@
 use bytes::Bytes;
 use prost::Message;
 
+use super::range::DROPS;
 use crate::consul::{KeyVerb, Op as Remove, Operation, RestoreStep, Verb};
 use flotilla_proto::command::{Command, command::Op};
 use flotilla_proto::range;
 
 /// True for a command that gives space back, whichever member it comes from: a compaction of the history, and where there is none a list
-/// that only removes. Of ranges that is the end of a past; and timestamps are reserved, without which nothing could be read.
+/// that only removes. Of ranges, the entries that reads wait for are taken as well.
 #[must_use]
 pub fn gives_space(payload: &Bytes) -> bool {
     // No entry of a range is one of another keyspace: it begins with a number in the place of a message.
     let Ok(command) = Command::decode(payload.clone()) else {
         let of_range = range::Command::decode(payload.clone());
-        return of_range.is_ok_and(|command| {
-            use range::command::Op::{Reserve, Trim};
-            matches!(command.op, Some(Trim(_) | Reserve(_)))
-        });
+        return of_range.is_ok_and(|command| command.op.is_some_and(is_needed_by_range));
     };
     match command.op {
         Some(Op::Compact(_)) => true,
@@ -25,6 +23,22 @@ pub fn gives_space(payload: &Bytes) -> bool {
             !list.operations.is_empty() && list.operations.iter().all(removes)
         }
         _ => false,
+    }
+}
+
+fn is_needed_by_range(op: range::command::Op) -> bool {
+    use range::command::Op;
+    match op {
+        Op::Trim(_) | Op::Forget(_) => true,
+        // A read needs a timestamp, the bounds of its range, and the decisions of the transactions that it meets.
+        Op::Reserve(_) | Op::Begin(_) | Op::Decide(_) | Op::Settle(_) => true,
+        // The drop of a keyspace removes its rows from the map, and counts itself.
+        Op::Write(write) => {
+            let mut put = write.changes.iter().filter(|change| change.value.is_some());
+            let counts = put.next().is_some_and(|change| change.key == DROPS);
+            counts && put.next().is_none() && write.changes.len() > 1
+        }
+        Op::Stage(_) | Op::Fail(_) | Op::Split(_) | Op::EndSplit(_) => false,
     }
 }
 
@@ -96,7 +110,25 @@ mod tests {
     #[test]
     fn range_can_be_read_and_gives_up_its_past_on_a_full_disk() {
         use range::command::Op;
+        let write = |put: &[&'static str], deleted: &[&'static str]| {
+            let change = |key: &&'static str| range::Change {
+                key: (*key).into(),
+                value: put.contains(key).then(Bytes::new),
+            };
+            Op::Write(range::Write {
+                changes: put.iter().chain(deleted).map(change).collect(),
+                ..range::Write::default()
+            })
+        };
         for (op, gives) in [
+            (Op::Begin(range::Span::default()), true),
+            (Op::Decide(range::Decide::default()), true),
+            (Op::Settle(range::Settle::default()), true),
+            (Op::Forget(range::Attempt::default()), true),
+            (Op::Stage(range::Stage::default()), false),
+            (write(&["gone"], &["k/bank", "r/bank/"]), true),
+            (write(&["gone"], &[]), false),
+            (write(&["gone", "k/bank"], &["r/bank/"]), false),
             (Op::Trim(range::Trim::default()), true),
             (Op::Reserve(1 << 60), true),
             (Op::Write(range::Write::default()), false),

@@ -19,7 +19,7 @@ use multiraft::ranged::{
 use prost::Message;
 use raft_log::{GroupId, NodeId};
 
-use flotilla_keyspace::mvcc::range::{FIRST_RANGE, RangeStore};
+use flotilla_keyspace::mvcc::range::{DROPS, FIRST_RANGE, RangeStore};
 use flotilla_keyspace::ranged::RangedError;
 use flotilla_proto::range::{Keyspace, Move, Range, Replica};
 
@@ -91,7 +91,6 @@ pub(super) struct Map {
 const KEYSPACES: &str = "k/";
 const RANGES: &str = "r/";
 const DRAINED: &str = "d/";
-const DROPS: Bytes = Bytes::from_static(b"gone");
 const NEXT: Bytes = Bytes::from_static(b"next");
 
 fn keyspace_key(name: &str) -> Bytes {

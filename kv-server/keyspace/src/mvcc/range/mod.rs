@@ -18,6 +18,7 @@ mod tests;
 mod trim;
 pub mod wire;
 
+use bytes::Bytes;
 use raft_log::{GroupId, Index, Term};
 
 pub(super) use codec::RangeMeta;
@@ -28,7 +29,9 @@ pub use sweep::{Incoming, Sweep};
 
 /// The group of the map.
 pub const MAP_GROUP: GroupId = GroupId(0);
-/// That of the first range; linear keyspaces have those below.
+/// The key of the map that counts the keyspaces that were dropped.
+pub const DROPS: Bytes = Bytes::from_static(b"gone");
+/// The group of the first range; linear keyspaces have those below.
 pub const FIRST_RANGE: GroupId = GroupId(1 << 32);
 
 /// The entry at which the state of the right half of a split stands when it is made. No log has that entry.

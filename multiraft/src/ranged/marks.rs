@@ -20,6 +20,8 @@ const SLOTS: usize = 8_192;
 const SPANS_MAX: usize = 64;
 /// Absent parts that are kept.
 const ABSENT_MAX: usize = 1_024;
+/// The oldest of them that go at once: each commit over several ranges adds one, and to find the oldest takes a look at all.
+const ABSENT_DROPPED: usize = ABSENT_MAX / 8;
 
 /// How many ranges of a store may have marks of single keys at a time; the others go by one mark for all.
 #[derive(Clone, Debug)]
@@ -136,11 +138,10 @@ impl Marks {
         let mark = self.absent.entry(first.clone()).or_default();
         *mark = at.max(*mark);
         if self.absent.len() > ABSENT_MAX {
-            let oldest = self.absent.iter().min_by_key(|(_, at)| **at);
-            if let Some((key, at)) = oldest.map(|(key, at)| (key.clone(), *at)) {
-                self.absent.remove(&key);
-                self.low = self.low.max(at);
-            }
+            let mut marks: Vec<_> = self.absent.values().copied().collect();
+            let newest_gone = *marks.select_nth_unstable(ABSENT_DROPPED - 1).1;
+            self.absent.retain(|_, at| *at > newest_gone);
+            self.low = self.low.max(newest_gone);
         }
     }
 
@@ -207,7 +208,9 @@ mod tests {
         for n in 0..=ABSENT_MAX as u64 {
             marks.bar(&Bytes::from(n.to_string()), T(20 + n));
         }
-        assert!(!marks.allow(b"x", T(20)) && marks.allow(b"x", T(21)));
+        let kept = 20 + ABSENT_DROPPED as u64;
+        assert!(!marks.allow(b"x", T(kept - 1)) && marks.allow(b"x", T(kept)));
+        assert!(!marks.may_come(ABSENT_DROPPED.to_string().as_bytes(), T(kept)));
     }
 
     #[test]

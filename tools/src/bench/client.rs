@@ -260,18 +260,20 @@ impl Connection {
         Ok(answer)
     }
 
+    /// Asks, and leaves the answer to be read as it comes.
+    pub(super) async fn call_in_pieces(
+        &self,
+        method: Method,
+        message: Bytes,
+    ) -> Result<Stream, Status> {
+        let (sending, response) = self.begin(method, message, true).await?;
+        Stream::of(sending, response)
+    }
+
     /// Opens a stream in both directions, with a first message.
     pub(super) async fn stream(&self, method: Method, message: Bytes) -> Result<Stream, Status> {
         let (sending, response) = self.begin(method, message, false).await?;
-        let (head, body) = response.into_parts();
-        if body.is_end_stream() {
-            end(&head, None)?;
-        }
-        Ok(Stream {
-            head,
-            _sending: sending,
-            body,
-        })
+        Stream::of(sending, response)
     }
 }
 
@@ -293,6 +295,21 @@ pub(super) struct Stream {
 }
 
 impl Stream {
+    fn of(
+        sending: SendStream<Bytes>,
+        response: http::Response<RecvStream>,
+    ) -> Result<Self, Status> {
+        let (head, body) = response.into_parts();
+        if body.is_end_stream() {
+            end(&head, None)?;
+        }
+        Ok(Self {
+            head,
+            _sending: sending,
+            body,
+        })
+    }
+
     /// The next piece; none at the stream's end.
     pub(super) async fn data(&mut self) -> Result<Option<Bytes>, Status> {
         match self.body.data().await {

@@ -22,6 +22,7 @@ mod keys;
 mod ledger;
 mod load;
 mod machine;
+mod page;
 mod parked;
 mod procs;
 mod ranged;

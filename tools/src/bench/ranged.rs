@@ -9,14 +9,7 @@ use prost::Message;
 use tonic::Status;
 
 use super::client::{self, Answer, Method, framed};
-use super::wire::{Field, bytes_of, fields};
-
-/// Numbers of fields in `ranged.proto`: two of `ExecuteResponse`, one of `Result`, two of `Found`.
-const TIMESTAMP: u64 = 2;
-const RESULTS: u64 = 4;
-const FOUND: u64 = 1;
-const PAIRS: u64 = 1;
-const NEXT: u64 = 3;
+use super::page::Page;
 
 /// A transaction, ready to send.
 pub(super) fn request(keyspace: &str, operations: impl IntoIterator<Item = Op>) -> Bytes {
@@ -92,25 +85,21 @@ impl Connection {
         };
         let mut whole = Answer::default();
         loop {
-            let page = self.grpc.call(Method::Execute, message, true).await?;
+            let mut page = Page::default();
+            let mut pieces = self.grpc.call_in_pieces(Method::Execute, message).await?;
+            while let Some(piece) = pieces.data().await? {
+                page.push(&piece);
+            }
             whole.bytes += page.bytes;
-            let found = bytes_of(&page.message, RESULTS).and_then(|result| bytes_of(result, FOUND));
-            let at = fields(&page.message).find(|(number, _)| *number == TIMESTAMP);
-            let (Some(found), Some((_, Field::Number(at)))) = (found, at) else {
+            let Some(pairs) = page.pairs else {
                 return Err(Status::internal("a scan was answered without a page"));
             };
-            let Some(next) = bytes_of(found, NEXT) else {
+            if page.next.is_empty() || (1..=pairs).contains(&scan.limit) {
                 return Ok(whole);
-            };
-            if scan.limit > 0 {
-                let pairs = fields(found).filter(|(number, _)| *number == PAIRS).count();
-                if pairs >= scan.limit as usize {
-                    return Ok(whole);
-                }
-                scan.limit -= pairs as u32;
             }
-            scan.start = Bytes::copy_from_slice(next);
-            message = request_at(&self.keyspace, at, [Op::Scan(scan.clone())]);
+            scan.limit = scan.limit.saturating_sub(pairs);
+            scan.start = page.next.into();
+            message = request_at(&self.keyspace, page.at, [Op::Scan(scan.clone())]);
         }
     }
 

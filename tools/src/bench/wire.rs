@@ -80,7 +80,7 @@ pub(super) fn bytes_of(message: &[u8], number: u64) -> Option<&[u8]> {
     })
 }
 
-fn varint(from: &mut &[u8]) -> Option<u64> {
+pub(super) fn varint(from: &mut &[u8]) -> Option<u64> {
     let mut value = 0;
     for shift in (0..64).step_by(7) {
         let byte = *from.split_off_first()?;

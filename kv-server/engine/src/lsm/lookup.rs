@@ -137,3 +137,81 @@ impl Lookup {
         (self.tree_id, table.id()).into()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use lsm_tree::config::{BlockSizePolicy, PinningPolicy};
+    use lsm_tree::table::filter::standard_bloom::Builder as Bloom;
+    use lsm_tree::{AbstractTree, AnyTree, Config, SequenceNumberCounter};
+
+    use super::*;
+
+    const KEYS: u64 = 600;
+    const VERSIONS: u64 = 7;
+
+    fn key(number: u64) -> String {
+        format!("key-{number:05}")
+    }
+
+    /// One table of the even keys, whose versions lie in several blocks.
+    fn table(dir: &tempfile::TempDir, has_pages: bool) -> (Tree, Table) {
+        let counter = SequenceNumberCounter::default;
+        let config = Config::new(dir.path(), counter(), counter())
+            .data_block_size_policy(BlockSizePolicy::all(512))
+            .filter_block_pinning_policy(PinningPolicy::all(true))
+            .index_block_partitioning_policy(PinningPolicy::all(has_pages));
+        let AnyTree::Standard(tree) = config.open().unwrap() else {
+            panic!("values are not kept apart");
+        };
+        for sequence in 1..=VERSIONS {
+            for number in (0..KEYS).step_by(2) {
+                match (number + sequence) % 5 {
+                    0 => tree.remove(key(number), sequence),
+                    _ => tree.insert(key(number), format!("{sequence:200}"), sequence),
+                };
+            }
+        }
+        tree.flush_active_memtable(0).unwrap();
+        let table = tree.current_version().iter_tables().next().unwrap().clone();
+        assert_eq!(table.regions.index.is_some(), has_pages);
+        (tree, table)
+    }
+
+    fn get(lookup: &Lookup, table: &Table, key: &str, at: u64) -> Option<InternalValue> {
+        let (key, hash) = (key.as_bytes(), Bloom::get_hash(key.as_bytes()));
+        lookup.get(table, Wanted { key, at, hash }).unwrap()
+    }
+
+    #[test]
+    fn each_version_is_found_as_the_tree_finds_it() {
+        for has_pages in [false, true] {
+            let dir = tempfile::tempdir().unwrap();
+            let (tree, table) = table(&dir, has_pages);
+            let (lookup, mut found) = (Lookup::new(&tree), 0);
+            for (key, at) in (0..=KEYS).flat_map(|n| (0..VERSIONS + 3).map(move |at| (key(n), at)))
+            {
+                let told = |one: InternalValue| (one.key.seqno, one.is_tombstone(), one.value);
+                let ours = get(&lookup, &table, &key, at).map(told);
+                let trees = table.get(key.as_bytes(), at, Bloom::get_hash(key.as_bytes()));
+                assert_eq!(ours, trees.unwrap().map(told), "{key} below {at}");
+                found += u64::from(ours.is_some());
+            }
+            assert_eq!(found, KEYS / 2 * (VERSIONS + 1));
+        }
+    }
+
+    #[test]
+    fn block_of_data_enters_the_cache_at_its_second_miss() {
+        let dir = tempfile::tempdir().unwrap();
+        let (tree, table) = table(&dir, true);
+        let lookup = Lookup::new(&tree);
+        let cached = [(); 3].map(|()| {
+            get(&lookup, &table, &key(100), u64::MAX).unwrap();
+            table.cache.size()
+        });
+        assert!(
+            cached[0] < cached[1] && cached[1] == cached[2],
+            "{cached:?}"
+        );
+    }
+}

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use flotilla_keyspace::Error;
 use flotilla_keyspace::auth::Access;
-use flotilla_keyspace::mvcc::range::wire;
+use flotilla_keyspace::mvcc::range::Answer;
 use flotilla_keyspace::ranged::RangedKeyspaces;
 use raft_log::{GroupId, NodeId};
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -39,7 +39,7 @@ pub struct RangedService<R> {
     places: Semaphore,
 }
 
-impl<R: RangedKeyspaces> RangedService<R> {
+impl<R> RangedService<R> {
     /// For callers whom `identify` knows.
     pub fn new(keyspaces: R, identify: Identify) -> Self {
         Self {
@@ -49,6 +49,19 @@ impl<R: RangedKeyspaces> RangedService<R> {
         }
     }
 
+    async fn admit<T>(
+        &self,
+        request: Request<T>,
+    ) -> Result<(SemaphorePermit<'_>, Access, T), Status> {
+        let place = self.places.try_acquire().map_err(|_| busy())?;
+        let (metadata, extensions, message) = request.into_parts();
+        let head = Request::from_parts(metadata, extensions, ());
+        let access = (self.identify)(head).await?;
+        Ok((place, access, message))
+    }
+}
+
+impl<R: RangedKeyspaces> RangedService<R> {
     /// `Execute`, for a server that reads the request itself.
     ///
     /// # Errors
@@ -56,7 +69,7 @@ impl<R: RangedKeyspaces> RangedService<R> {
     pub async fn transact(
         &self,
         request: Request<ExecuteRequest>,
-    ) -> Result<Response<ExecuteResponse>, Status> {
+    ) -> Result<Response<Answer>, Status> {
         let (_place, access, request) = self.admit(request).await?;
         let mut transaction = request::transaction(request)?;
         request::check_access(&access, &mut transaction).map_err(denied)?;
@@ -69,24 +82,15 @@ impl<R: RangedKeyspaces> RangedService<R> {
             true => Outcome::Committed,
             false => Outcome::CheckFailed,
         };
-        Ok(Response::new(ExecuteResponse {
+        let head = ExecuteResponse {
             status: outcome.into(),
             timestamp: done.at.0,
             replayed: done.is_replayed,
-            results: done.outcomes.into_iter().map(wire::result).collect(),
+            results: Vec::new(),
             affected,
-        }))
-    }
-
-    async fn admit<T>(
-        &self,
-        request: Request<T>,
-    ) -> Result<(SemaphorePermit<'_>, Access, T), Status> {
-        let place = self.places.try_acquire().map_err(|_| busy())?;
-        let (metadata, extensions, message) = request.into_parts();
-        let head = Request::from_parts(metadata, extensions, ());
-        let access = (self.identify)(head).await?;
-        Ok((place, access, message))
+        };
+        let outcomes = done.outcomes;
+        Ok(Response::new(Answer { head, outcomes }))
     }
 
     fn respond(&self, keyspaces: Vec<RangedKeyspace>) -> Response<RangesResponse> {
@@ -109,7 +113,7 @@ impl<R: RangedKeyspaces> Ranged for RangedService<R> {
         &self,
         request: Request<ExecuteRequest>,
     ) -> Result<Response<ExecuteResponse>, Status> {
-        self.transact(request).await
+        Ok(self.transact(request).await?.map(Into::into))
     }
 
     async fn create(
@@ -169,5 +173,30 @@ impl<R: RangedKeyspaces> Ranged for RangedService<R> {
         changed.map_err(of_error)?;
         let keyspaces = keyspaces.list(name).await.map_err(of_error)?;
         Ok(self.respond(keyspaces))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::task::{Context, Poll, Waker};
+
+    use super::*;
+
+    #[test]
+    fn request_behind_the_bound_is_busy_until_another_one_has_ended() {
+        let anybody: Identify = Arc::new(|_| Box::pin(async { Ok(Access::default()) }));
+        let service = RangedService::new((), anybody);
+        let admit = || {
+            let admitted = pin!(service.admit(Request::new(())));
+            match admitted.poll(&mut Context::from_waker(Waker::noop())) {
+                Poll::Ready(admitted) => admitted,
+                Poll::Pending => panic!("a request waits for its place"),
+            }
+        };
+        let mut places: Vec<_> = (0..4_096).map(|_| admit().unwrap()).collect();
+        assert_eq!(admit().unwrap_err().message(), busy().message());
+        places.pop();
+        assert!(admit().is_ok());
     }
 }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
+
 use super::{Change, Expected, Found, Keys, Operation, Outcome, Span, StateError, Timestamp, View};
 
 /// Bytes of keys and values after which an answer ends: a scan says where to go on.
@@ -62,7 +64,7 @@ pub(super) fn evaluate(
                 if let Some(version) = view.get(key, below)? {
                     answer_bytes += version.key.len() + version.value.len();
                     found.digest = version.hash;
-                    found.pairs.push((version.key, version.value));
+                    found.pairs.push(&version.key, &version.value);
                 }
                 Outcome::Found(found)
             }
@@ -91,7 +93,7 @@ pub(super) fn evaluate(
                 view.scan(span, below, &mut |version| {
                     count += 1;
                     deleted_bytes += version.key.len();
-                    changes.insert(version.key, None);
+                    changes.insert(Bytes::copy_from_slice(version.key), None);
                     deleted_keys + count <= DELETED_KEYS_MAX && deleted_bytes <= DELETED_BYTES_MAX
                 })?;
                 deleted_keys += count;
@@ -127,12 +129,12 @@ fn scan(
     }
     view.scan(span, below, &mut |version| {
         if found.pairs.len() >= keys_max || *answer_bytes >= ANSWER_BYTES {
-            found.next = version.key;
+            found.next = Bytes::copy_from_slice(version.key);
             return false;
         }
         *answer_bytes += version.key.len() + version.value.len();
         found.digest = found.digest.wrapping_add(version.hash);
-        found.pairs.push((version.key, version.value));
+        found.pairs.push(version.key, version.value);
         true
     })?;
     Ok(found)
@@ -145,7 +147,7 @@ fn holds(
     below: Timestamp,
 ) -> Result<bool, StateError> {
     let (mut count, mut digest, mut all_have) = (0, 0_u128, true);
-    let mut see = |version: super::Version| {
+    let mut see = |version: super::Version<&[u8]>| {
         count += 1;
         digest = digest.wrapping_add(version.hash);
         all_have &= matches!(expected, Expected::Value(value) if *value == version.value);
@@ -154,7 +156,7 @@ fn holds(
     match keys {
         Keys::One(key) => {
             if let Some(version) = view.get(key, below)? {
-                see(version);
+                see(version.borrowed());
             }
         }
         Keys::Span(span) => view.scan(span, below, &mut see)?,

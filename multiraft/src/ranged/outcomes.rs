@@ -1,5 +1,6 @@
 //! What the operations of a request found, put together from the ranges that hold their keys.
 
+use bytes::Bytes;
 use raft_log::GroupId;
 
 use super::evaluate::ANSWER_BYTES;
@@ -144,13 +145,13 @@ async fn scan<S: Surroundings>(
     keys_max: usize,
     pieces: Vec<Piece>,
 ) -> Result<Outcome, Missed> {
-    let (mut all, mut bytes) = (Found::default(), 0);
+    let mut all = Found::default();
     for Piece { range, operation } in pieces {
         let Operation::Scan { span, .. } = operation else {
             continue;
         };
         let left = keys_max.saturating_sub(all.pairs.len());
-        let is_full = left == 0 || bytes >= ANSWER_BYTES;
+        let is_full = left == 0 || all.pairs.bytes() >= ANSWER_BYTES;
         // One more key says where to go on.
         let keys_max = if is_full { 1 } else { left };
         let operations = vec![Operation::Scan { span, keys_max }];
@@ -159,19 +160,14 @@ async fn scan<S: Surroundings>(
             continue;
         };
         if is_full {
-            if let Some((key, _)) = found.pairs.into_iter().next() {
-                all.next = key;
+            if let Some((key, _)) = found.pairs.first() {
+                all.next = Bytes::copy_from_slice(key);
                 break;
             }
             continue;
         }
-        let lens = found
-            .pairs
-            .iter()
-            .map(|(key, value)| key.len() + value.len());
-        bytes += lens.sum::<usize>();
         all.digest = all.digest.wrapping_add(found.digest);
-        all.pairs.extend(found.pairs);
+        all.pairs.append(found.pairs);
         all.next = found.next;
         if !all.next.is_empty() {
             break;

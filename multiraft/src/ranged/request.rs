@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Keys, Span, Timestamp};
+use super::{Keys, Pairs, Span, Timestamp};
 
 /// One operation of a transaction. All reads and checks see what was there before its writes, and no key is written twice.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -121,7 +121,7 @@ pub enum Outcome {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Found {
     /// With their values, in order.
-    pub pairs: Vec<(Bytes, Bytes)>,
+    pub pairs: Pairs,
     /// Of the keys and their versions, up to where the answer ends.
     pub digest: u128,
     /// Where it ends, if that is before the end of the interval: to go on from.

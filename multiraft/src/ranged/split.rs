@@ -59,7 +59,7 @@ impl<G: Ground> Leader<G> {
         let walk = move || {
             let mut sample = Sample::default();
             let walked = view.scan(&view.standing().bounds, Timestamp::MAX, &mut |found| {
-                sample.add(&found.key, (found.key.len() + found.value.len()) as u64);
+                sample.add(found.key, (found.key.len() + found.value.len()) as u64);
                 true
             });
             walked.ok().map(|()| sample)

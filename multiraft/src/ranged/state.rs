@@ -97,13 +97,22 @@ pub struct Standing {
 
 /// A value of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Version {
+pub struct Version<B = Bytes> {
     /// The key.
-    pub key: Bytes,
+    pub key: B,
     /// Its value.
-    pub value: Bytes,
+    pub value: B,
     /// Of the key and its timestamp. Sums of these are digests, so that parts of an interval can be added up.
     pub hash: u128,
+}
+
+impl Version {
+    /// As a scan shows it.
+    #[must_use]
+    pub fn borrowed(&self) -> Version<&[u8]> {
+        let (key, value, hash) = (&self.key[..], &self.value[..], self.hash);
+        Version { key, value, hash }
+    }
 }
 
 /// The state of a range as of one moment.
@@ -125,7 +134,7 @@ pub trait View: Send + Sync + 'static {
         &self,
         span: &Span,
         below: Timestamp,
-        see: &mut dyn FnMut(Version) -> bool,
+        see: &mut dyn FnMut(Version<&[u8]>) -> bool,
     ) -> Result<(), StateError>;
 
     /// Whether a key was written, or deleted, by an attempt.

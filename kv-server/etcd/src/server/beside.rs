@@ -9,8 +9,9 @@ use tonic::{Request, Response, Status};
 use super::grpc::caller_of;
 use crate::api::EtcdApi;
 use flotilla_keyspace::auth::Access;
+use flotilla_keyspace::mvcc::range::Answer;
 use flotilla_keyspace::{Cluster, LinearKeyspace};
-use flotilla_proto::v1::{ExecuteRequest, ExecuteResponse};
+use flotilla_proto::v1::ExecuteRequest;
 
 /// The path of transactions on ranged keyspaces.
 pub(super) const EXECUTE: &str = "/flotilla.v1.Ranged/Execute";
@@ -19,7 +20,7 @@ pub(super) const EXECUTE: &str = "/flotilla.v1.Ranged/Execute";
 pub type Execute = Arc<dyn Fn(Request<ExecuteRequest>) -> Executed + Send + Sync>;
 
 /// The answer of an [`Execute`].
-pub type Executed = Pin<Box<dyn Future<Output = Result<Response<ExecuteResponse>, Status>> + Send>>;
+pub type Executed = Pin<Box<dyn Future<Output = Result<Response<Answer>, Status>> + Send>>;
 
 /// How long a token may take to be known here that another member gave out.
 const PATIENCE: Duration = Duration::from_secs(1);

@@ -29,6 +29,7 @@
 //!
 //! Where the keyspace stands, a [`Meta`], is the record of the group's mark in the engine. Table 6 had it before.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -321,6 +322,17 @@ pub(super) fn split_version(key: &Bytes) -> Result<(Bytes, i64), EngineError> {
 
 /// Splits an engine key into the user key that is escaped in it, and the number behind that.
 pub(super) fn split_numbered(key: &Bytes) -> Result<(Bytes, u64), EngineError> {
+    let (plain, number) = read_numbered(key)?;
+    let plain = match plain {
+        Cow::Borrowed(plain) => key.slice(PREFIX..PREFIX + plain.len()),
+        Cow::Owned(plain) => plain.into(),
+    };
+    Ok((plain, number))
+}
+
+/// The same, borrowed unless the user key has zero bytes.
+#[inline]
+pub(super) fn read_numbered(key: &[u8]) -> Result<(Cow<'_, [u8]>, u64), EngineError> {
     let end = key.len().checked_sub(10).filter(|end| *end >= PREFIX);
     let end = end.ok_or_else(|| damaged("a version's key is too short"))?;
     let mut number = [0; 8];
@@ -328,17 +340,17 @@ pub(super) fn split_numbered(key: &Bytes) -> Result<(Bytes, u64), EngineError> {
     let number = u64::from_be_bytes(number);
     let escaped = &key[PREFIX..end];
     if !escaped.contains(&0) {
-        return Ok((key.slice(PREFIX..end), number));
+        return Ok((Cow::Borrowed(escaped), number));
     }
-    let mut plain = BytesMut::with_capacity(escaped.len());
+    let mut plain = Vec::with_capacity(escaped.len());
     let mut bytes = escaped.iter();
     while let Some(byte) = bytes.next() {
-        plain.put_u8(*byte);
+        plain.push(*byte);
         if *byte == 0 && bytes.next() != Some(&0xff) {
             return Err(damaged("a version's key is not escaped"));
         }
     }
-    Ok((plain.freeze(), number))
+    Ok((Cow::Owned(plain), number))
 }
 
 /// Begins a record with room for so many bytes.

@@ -25,8 +25,8 @@ pub(super) fn place(key: &Bytes) -> Bytes {
     [&bucket(key)[..], key].concat().into()
 }
 
-fn key_of(place: &Bytes) -> Bytes {
-    place.slice(BUCKET_BYTES.min(place.len())..)
+fn key_of(place: &[u8]) -> &[u8] {
+    &place[BUCKET_BYTES.min(place.len())..]
 }
 
 /// Where so many ranges begin.
@@ -82,14 +82,13 @@ pub(super) fn to_places(operations: &[Operation]) -> Result<Arc<[Operation]>, Ra
 /// Gives keys back as their client knows them.
 pub(super) fn to_keys(done: Result<Done, Refusal>) -> Result<Done, Refusal> {
     let mut done = done.map_err(|refusal| match refusal {
-        Refusal::Conflict(place) => Refusal::Conflict(key_of(&place)),
+        Refusal::Conflict(place) => Refusal::Conflict(place.slice_ref(key_of(&place))),
         refusal => refusal,
     })?;
     for outcome in &mut done.outcomes {
         if let Outcome::Found(found) = outcome {
-            for (place, _) in &mut found.pairs {
-                *place = key_of(place);
-            }
+            let pairs = found.pairs.iter();
+            found.pairs = pairs.map(|(place, value)| (key_of(place), value)).collect();
         }
     }
     Ok(done)

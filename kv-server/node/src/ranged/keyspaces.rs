@@ -7,6 +7,7 @@ use bytes::Bytes;
 use multiraft::ranged::{Done, Operation, Refusal, Request, Surroundings as _, execute};
 use raft_log::{GroupId, NodeId};
 
+use super::ahead::Page;
 use super::map::{Map, Row};
 use super::{Inner, Ranges, hashed, history, split};
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
@@ -137,7 +138,10 @@ impl Ranges {
         let request = Request { operations, id, at };
         history::begin(&self.0);
         let client = self.0.client(Some(row.keyspace.creation));
-        let done = execute(&client, &request).await;
+        let done = match Page::of(row.keyspace.creation, &request) {
+            Some(page) => Box::pin(self.0.scan(page)).await,
+            None => execute(&client, &request).await,
+        };
         self.0.counts.ended(&done);
         let done = if is_hashed {
             hashed::to_keys(done)

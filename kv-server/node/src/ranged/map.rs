@@ -110,7 +110,8 @@ impl Map {
         let mut result = Ok(());
         let view = store.view()?;
         view.scan(&Span::default(), Timestamp::MAX, &mut |version| {
-            result = map.add(&version.key, version.value);
+            let [key, value] = [version.key, version.value].map(Bytes::copy_from_slice);
+            result = map.add(&key, value);
             result.is_ok()
         })?;
         result?;
@@ -314,7 +315,7 @@ pub(super) fn take_numbers(count: usize, least: GroupId, looked: &Done) -> (u64,
     let number = next
         .pairs
         .first()
-        .and_then(|(_, value)| value[..].try_into().ok());
+        .and_then(|(_, value)| value.try_into().ok());
     let number = number
         .map_or(FIRST_RANGE.0, u64::from_be_bytes)
         .max(least.0);

@@ -7,6 +7,7 @@
 //! (`moves`), and each store follows the map (`holding`). All of it reaches time and threads through [`Runtime`], and the cluster through
 //! [`Member`], so a simulator runs this very code.
 
+mod ahead;
 mod answers;
 mod balance;
 mod changes;
@@ -80,6 +81,7 @@ struct Inner {
     cleaning: Arc<cleaning::Cleaning>,
     held: RwLock<BTreeMap<GroupId, Held>>,
     leaders: way::Leaders,
+    ahead: ahead::Ahead,
     /// Ranges that may have an open split, for each of which a task runs.
     splitting: Mutex<BTreeSet<GroupId>>,
     reshaping: moves::Reshaping,
@@ -345,6 +347,7 @@ impl Ranges {
             cleaning: Arc::default(),
             held: RwLock::default(),
             leaders: way::Leaders::default(),
+            ahead: ahead::Ahead::default(),
             splitting: Mutex::default(),
             reshaping: moves::Reshaping::default(),
             map: RwLock::default(),

@@ -69,12 +69,14 @@ fn explains(state: &State, operation: &Operation, outcome: &Outcome) -> bool {
             .collect()
     };
     match (operation, outcome) {
-        (Operation::Get(key), Outcome::Found(found)) => of(&Keys::One(key.clone())) == found.pairs,
+        (Operation::Get(key), Outcome::Found(found)) => {
+            found.pairs == of(&Keys::One(key.clone())).into_iter().collect()
+        }
         (Operation::Scan { span, keys_max }, Outcome::Found(found)) => {
             let mut all = of(&Keys::Span(span.clone()));
             let next = all.get(*keys_max).map(|(key, _)| key.clone());
             all.truncate(*keys_max);
-            all == found.pairs && next.unwrap_or_default() == found.next
+            found.pairs == all.into_iter().collect() && next.unwrap_or_default() == found.next
         }
         (Operation::DeleteSpan(span), Outcome::Deleted(count)) => {
             of(&Keys::Span(span.clone())).len() as u64 == *count

@@ -218,11 +218,11 @@ impl View for Moment {
         &self,
         span: &Span,
         below: Timestamp,
-        see: &mut dyn FnMut(Version) -> bool,
+        see: &mut dyn FnMut(Version<&[u8]>) -> bool,
     ) -> Result<(), StateError> {
         let keys = self.0.versions.keys().filter(|key| span.contains(key));
         for version in keys.filter_map(|key| self.0.before(key, below)) {
-            if !see(version) {
+            if !see(version.borrowed()) {
                 break;
             }
         }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use flotilla_keyspace::ranged::{RangedError, Transaction};
-use multiraft::ranged::{Done, Expected, Keys, Operation, Outcome, Refusal, Timestamp};
+use multiraft::ranged::{Done, Expected, Keys, Operation, Outcome, Pairs, Refusal, Timestamp};
 use raft_log::vfs::sim::Rng;
 
 use super::settings::pick;
@@ -317,10 +317,10 @@ impl Model {
                 .reads()
                 .map(|keys| self.find(&keys, at))
                 .unwrap_or_default();
-            let are = |told: &[(Bytes, Bytes)], most: usize| {
+            let are = |told: &Pairs, most: usize| {
                 let first = found.iter().take(most);
-                let pairs = first.map(|(key, value, _)| (Bytes::clone(key), Bytes::clone(value)));
-                pairs.eq(told.iter().cloned())
+                let pairs = first.map(|(key, value, _)| (&key[..], &value[..]));
+                pairs.eq(told.iter())
             };
             let is_explained = match (operation, outcome) {
                 (Operation::Get(_), Outcome::Found(told)) => are(&told.pairs, 1),

@@ -146,7 +146,10 @@ impl Client {
             let Outcome::Found(found) = outcome else {
                 panic!("a get has the outcome {outcome:?}");
             };
-            let value = found.pairs.first().map(|(_, value)| value.clone());
+            let value = found
+                .pairs
+                .first()
+                .map(|(_, value)| Bytes::copy_from_slice(value));
             let after = value.as_deref().map_or(0, balance) + change;
             let by_value = value.map_or(Expected::Present(false), Expected::Value);
             let expected = pick(&mut self.rng, &[by_value, Expected::Digest(found.digest)]);

@@ -1,5 +1,6 @@
 //! Keys and records of a range in the engine.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -13,7 +14,7 @@ use raft_node::core::Membership;
 
 use super::super::codec::{
     Fields, Keys, PREFIX, RANGE_ATTEMPT, RANGE_REQUEST, RANGE_UNDECIDED, RANGE_VERSION,
-    RANGE_WRITTEN, damaged, escape, put_membership, record, split_numbered,
+    RANGE_WRITTEN, damaged, escape, put_membership, read_numbered, record, split_numbered,
 };
 use super::super::read::Read as _;
 use super::entry::{split, to_split};
@@ -178,10 +179,16 @@ pub(super) fn version_end(keys: Keys, key: &[u8]) -> Bytes {
     version(keys, key, Timestamp::ZERO)
 }
 
-/// Splits the key of a version.
-pub(super) fn split_version(key: &Bytes) -> Result<(Bytes, Timestamp), EngineError> {
-    let (key, number) = split_numbered(key)?;
+/// The key and the timestamp of a version.
+pub(super) fn read_version(row: &[u8]) -> Result<(Cow<'_, [u8]>, Timestamp), EngineError> {
+    let (key, number) = read_numbered(row)?;
     Ok((key, Timestamp(!number)))
+}
+
+/// Whether two rows are versions of the same key.
+pub(super) fn are_of_one_key(row: &[u8], other: &[u8]) -> bool {
+    let key_bytes = row.len().saturating_sub(size_of::<u64>());
+    row.len() == other.len() && row[..key_bytes] == other[..key_bytes]
 }
 
 pub(super) fn written(keys: Keys, key: &[u8], at: Timestamp) -> Bytes {

@@ -5,6 +5,7 @@
 //!
 //! The protocol is in [`multiraft::ranged`]; it says what may be written.
 
+mod answer;
 mod attempts;
 mod codec;
 mod entry;
@@ -21,6 +22,7 @@ pub mod wire;
 use bytes::Bytes;
 use raft_log::{GroupId, Index, Term};
 
+pub use answer::Answer;
 pub(super) use codec::RangeMeta;
 pub use entry::{encode, encode_reservation};
 pub use machine::RangeMachine;

@@ -155,8 +155,8 @@ impl RangeView {
         let Some(found) = self.snapshot.scan(&from, &to).next() else {
             return Ok(None);
         };
-        let (at, record) = found?;
-        let (_, at) = codec::split_version(&at)?;
+        let (row, record) = found?;
+        let (_, at) = codec::read_version(&row)?;
         let value = codec::decode_value(record)?;
         Ok(value.map(|value| version(key.clone(), at, value)))
     }
@@ -165,7 +165,7 @@ impl RangeView {
         &self,
         span: &Span,
         below: Timestamp,
-        see: &mut dyn FnMut(Version) -> bool,
+        see: &mut dyn FnMut(Version<&[u8]>) -> bool,
     ) -> Result<(), EngineError> {
         let end = match span.end.is_empty() {
             true => self.keys.end(RANGE_VERSION),
@@ -173,12 +173,12 @@ impl RangeView {
         };
         let mut from = codec::version_below(self.keys, &span.start, below);
         'look: loop {
-            // The key whose version was found, and how many older ones were passed since.
-            let (mut seen, mut passed) = (None, 0);
+            // The row of the version that was found last, and how many older ones were passed since.
+            let (mut seen, mut passed) = (Bytes::new(), 0);
             for pair in self.snapshot.scan(&from, &end) {
-                let (at, record) = pair?;
-                let (key, at) = codec::split_version(&at)?;
-                let is_seen = seen.as_ref() == Some(&key);
+                let (row, record) = pair?;
+                let (key, at) = codec::read_version(&row)?;
+                let is_seen = codec::are_of_one_key(&row, &seen);
                 if is_seen || at >= below {
                     passed += 1;
                     if passed > PASSED_MAX {
@@ -190,20 +190,20 @@ impl RangeView {
                     }
                     continue;
                 }
-                (seen, passed) = (Some(key.clone()), 0);
                 if let Some(value) = codec::decode_value(record)?
-                    && !see(version(key, at, value))
+                    && !see(version(&key[..], at, &value[..]))
                 {
                     return Ok(());
                 }
+                (seen, passed) = (row, 0);
             }
             return Ok(());
         }
     }
 }
 
-fn version(key: Bytes, at: Timestamp, value: Bytes) -> Version {
-    let hash = xxh3_128_with_seed(&key, at.0);
+fn version<B: AsRef<[u8]>>(key: B, at: Timestamp, value: B) -> Version<B> {
+    let hash = xxh3_128_with_seed(key.as_ref(), at.0);
     Version { key, value, hash }
 }
 
@@ -220,12 +220,16 @@ impl View for RangeView {
         &self,
         span: &Span,
         below: Timestamp,
-        see: &mut dyn FnMut(Version) -> bool,
+        see: &mut dyn FnMut(Version<&[u8]>) -> bool,
     ) -> Result<(), StateError> {
         self.walk(span, below, see).map_err(unreadable)
     }
 
     fn has(&self, key: &Bytes, at: Timestamp) -> Result<bool, StateError> {
+        // So it is for most writes, which have the newest timestamp.
+        if at > self.meta.newest {
+            return Ok(false);
+        }
         let found = self.snapshot.get(&codec::version(self.keys, key, at));
         Ok(found.map_err(unreadable)?.is_some())
     }

@@ -86,8 +86,8 @@ impl Range {
 
     fn scan(&self, span: &Span, below: Timestamp) -> Vec<(Bytes, Bytes)> {
         let mut found = Vec::new();
-        let mut see = |Version { key, value, .. }| {
-            found.push((key, value));
+        let mut see = |Version { key, value, .. }: Version<&[u8]>| {
+            found.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
             true
         };
         self.store

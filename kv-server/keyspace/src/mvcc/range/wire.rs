@@ -125,14 +125,17 @@ fn of_digest(digest: u128) -> Bytes {
     Bytes::copy_from_slice(&digest.to_be_bytes())
 }
 
+fn key_value((key, value): (&[u8], &[u8])) -> pb::KeyValue {
+    let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
+    pb::KeyValue { key, value }
+}
+
 /// What came of an operation, as it is sent.
 #[must_use]
 pub fn result(outcome: Outcome) -> pb::Result {
     let is = match outcome {
         Outcome::Found(found) => Some(Told::Found(pb::Found {
-            pairs: (found.pairs.into_iter())
-                .map(|(key, value)| pb::KeyValue { key, value })
-                .collect(),
+            pairs: found.pairs.iter().map(key_value).collect(),
             digest: of_digest(found.digest),
             next: found.next,
         })),

@@ -50,6 +50,8 @@ pub enum RangedError {
     Exists(String),
     /// The request is wrong; the text says what has to change.
     Invalid(String),
+    /// There would be more ranges than the limit, which the text names.
+    Beyond(String),
     /// The caller may not do that.
     Denied(String),
     /// It may work later; the text says what is missing.
@@ -68,7 +70,10 @@ impl fmt::Display for RangedError {
             Self::Exists(name) => {
                 write!(f, "the ranged keyspace {name:?} exists with other settings")
             }
-            Self::Invalid(text) | Self::Denied(text) | Self::NotReady(text) => f.write_str(text),
+            Self::Invalid(text)
+            | Self::Beyond(text)
+            | Self::Denied(text)
+            | Self::NotReady(text) => f.write_str(text),
             Self::Refused(range, refusal) => write!(f, "range {range}: {refusal:?}"),
         }
     }

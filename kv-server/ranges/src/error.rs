@@ -33,6 +33,7 @@ pub(crate) fn of_error(error: RangedError) -> Status {
         RangedError::NoKeyspace(_) => status("NO_KEYSPACE", Code::NotFound, error),
         RangedError::Exists(_) => status("EXISTS", Code::AlreadyExists, error),
         RangedError::Invalid(_) => invalid(error),
+        RangedError::Beyond(_) => beyond(error),
         RangedError::Denied(_) => status("DENIED", Code::PermissionDenied, error),
         RangedError::NotReady(_) => status("NOT_READY", Code::FailedPrecondition, error),
         RangedError::Refused(range, refusal) => of_refusal(range, refusal),
@@ -86,5 +87,41 @@ fn of_refusal(range: GroupId, refusal: Refusal) -> Status {
             Code::Unavailable,
             format!("range {range} took nothing in time; nothing was done"),
         ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use multiraft::ranged::Timestamp;
+
+    use super::*;
+
+    /// Clients decide by both whether to send a request again.
+    #[test]
+    fn each_refusal_has_its_reason_and_code() {
+        for (refusal, reason, code) in [
+            (Refusal::Conflict("a".into()), "CONFLICT", Code::Aborted),
+            (Refusal::Unknown, "UNKNOWN", Code::Unknown),
+            (Refusal::Expired, "EXPIRED", Code::FailedPrecondition),
+            (Refusal::Reused, "REUSED", Code::InvalidArgument),
+            (Refusal::History(Timestamp(7)), "HISTORY", Code::OutOfRange),
+            (Refusal::Future, "INVALID", Code::InvalidArgument),
+            (
+                Refusal::Beyond(Limit::Answer),
+                "LIMIT",
+                Code::InvalidArgument,
+            ),
+            (Refusal::Full(Full::Queue), "BUSY", Code::ResourceExhausted),
+            (
+                Refusal::Full(Full::Disk),
+                "NO_SPACE",
+                Code::ResourceExhausted,
+            ),
+            (Refusal::NoLeader, "NO_LEADER", Code::Unavailable),
+        ] {
+            let status = of_error(RangedError::Refused(GroupId(1), refusal));
+            let told = status.metadata().get(REASON).unwrap().to_str().unwrap();
+            assert_eq!((told, status.code()), (reason, code));
+        }
     }
 }

@@ -131,9 +131,9 @@ fn starts(request: &CreateRequest) -> Result<Vec<Bytes>, RangedError> {
     };
     let too_long = starts.iter().any(|start| start.len() > KEY_BYTES_MAX);
     if too_long || starts.len() > NEW_RANGES_MAX {
-        return invalid(format!(
+        return Err(RangedError::Beyond(format!(
             "a keyspace begins with at most {NEW_RANGES_MAX} ranges, at keys of at most {KEY_BYTES_MAX} bytes"
-        ));
+        )));
     }
     Ok(starts)
 }
@@ -172,4 +172,50 @@ fn settings(request: &CreateRequest) -> Result<Keyspace, RangedError> {
             requests => requests,
         },
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use flotilla_proto::range::Range;
+
+    #[test]
+    fn numbers_of_ranges_hold_at_their_edges() {
+        let hashed = |ranges| CreateRequest {
+            name: "bank".to_owned(),
+            hashed: true,
+            ranges,
+            ..CreateRequest::default()
+        };
+        assert_eq!(starts(&hashed(1_024)).unwrap().len(), 1_024);
+        let refused = starts(&hashed(1_025));
+        assert!(matches!(refused, Err(RangedError::Beyond(_))));
+        let range = |number| Range {
+            number,
+            ..Range::default()
+        };
+        let ranges: Vec<_> = (0..4_095).map(range).collect();
+        let map = map::Map::of_ranges(3, &ranges, &BTreeSet::new());
+        assert_eq!(map.check_room(1), Ok(()));
+        assert!(matches!(map.check_room(2), Err(RangedError::Beyond(_))));
+    }
+
+    #[test]
+    fn settings_hold_at_their_edges() {
+        const DAYS_30: u32 = 30 * 24 * 3_600;
+        let is_taken = |history_seconds, split_bytes, replicas| {
+            let request = CreateRequest {
+                history_seconds,
+                split_bytes,
+                replicas,
+                ..CreateRequest::default()
+            };
+            settings(&request).is_ok()
+        };
+        assert!(is_taken(180, 1 << 20, 1) && is_taken(DAYS_30, u64::MAX, 7));
+        assert!(!is_taken(179, 0, 0) && !is_taken(DAYS_30 + 1, 0, 0));
+        assert!(!is_taken(0, (1 << 20) - 1, 0) && !is_taken(0, 0, 8));
+    }
 }

@@ -211,7 +211,7 @@ impl Map {
         let text = || format!("there may be {RANGES_MAX} ranges, and no more");
         match self.names.len() + more <= RANGES_MAX {
             true => Ok(()),
-            false => Err(RangedError::Invalid(text())),
+            false => Err(RangedError::Beyond(text())),
         }
     }
 

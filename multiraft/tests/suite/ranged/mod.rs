@@ -6,6 +6,7 @@
 )]
 
 mod again;
+mod bounds;
 mod check;
 mod group;
 mod progress;

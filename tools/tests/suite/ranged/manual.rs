@@ -2,7 +2,8 @@
 
 use std::process::Command;
 
-use flotilla_tests::process::Setup;
+use flotilla_tests::cluster::Cluster;
+use flotilla_tests::process::{Server, Setup};
 
 use super::FLOTILLA;
 
@@ -19,13 +20,24 @@ fn commands() -> String {
 }
 
 #[test]
-fn commands_of_the_manual_print_what_it_says() {
+fn commands_of_the_manual_print_what_it_says_on_one_member() {
+    let dir = tempfile::tempdir().unwrap();
+    follow(&Setup::new(FLOTILLA, &dir.path().join("data")).start());
+}
+
+#[test]
+fn commands_of_the_manual_print_what_it_says_on_three_members() {
+    let cluster = Cluster::start(FLOTILLA, 3, &[]);
+    follow(cluster.server((cluster.leader() + 1) % 3));
+}
+
+#[expect(clippy::print_stdout, reason = "a test says that it is skipped")]
+fn follow(server: &Server) {
     if Command::new("curl").arg("--version").output().is_err() {
         println!("skipped: there is no curl");
         return;
     }
     let dir = tempfile::tempdir().unwrap();
-    let server = Setup::new(FLOTILLA, &dir.path().join("data")).start();
     let commands = commands().replace(URL, server.url());
     // The server runs already, at another port.
     let script = format!(

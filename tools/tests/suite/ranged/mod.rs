@@ -11,6 +11,7 @@ mod client;
 mod fleet;
 mod levels;
 mod library;
+mod limits;
 mod manual;
 mod moves;
 mod placement;

@@ -65,6 +65,12 @@ fn follower_that_is_left_as_the_only_voter_campaigns_by_itself() {
     passed(4352);
 }
 
+/// A leader sent a snapshot from before its crash while it had replayed its log only up to a split.
+#[test]
+fn snapshot_behind_a_replayed_split_is_sent() {
+    passed(7365);
+}
+
 #[test]
 fn one_seed_twice_gives_the_same_trace() {
     let mut before = None;

@@ -91,8 +91,10 @@ impl World {
         let index = transfer.snapshot().index;
         // The receiver would have the left half without the right one.
         let state = view(&self.stores[from], group);
+        // After a crash the state may lie before the snapshot, at a split that had ended by then.
+        let open = state.split_at()..=state.applied();
         assert!(
-            state.standing().split.is_none() || index < state.split_at(),
+            state.standing().split.is_none() || !open.contains(&index),
             "splits: store n{} sends a snapshot of {} in which a split is open",
             from + 1,
             name(group)

@@ -2,7 +2,7 @@
 //!
 //! The tree's get puts each block that it reads into the cache. Among many keys most blocks are read once: they push the indexes out,
 //! and each is copied into memory that the processor has not seen for long. Here a block of data enters the cache only when it is missed
-//! twice within a short while.
+//! twice within a short while. The newest tables, which are few, are left to the tree.
 
 use std::fs::File;
 use std::sync::Arc;
@@ -15,6 +15,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Bytes of the cache for each block that is remembered as missed: about as many are remembered as it holds.
 const BYTES_FOR_EACH_MISS: u64 = 8 << 10;
+
+/// Above a block of data lie a page of the index, and the index of the pages.
+const INDEXES: u8 = 2;
 
 /// The way to the blocks of a tree's tables.
 pub(super) struct Lookup {
@@ -49,6 +52,10 @@ impl Lookup {
         table: &Table,
         wanted: Wanted<'_>,
     ) -> Result<Option<InternalValue>, Error> {
+        // The tree holds an index without pages in memory, and a part of the cache may be too small for a second copy.
+        if table.regions.index.is_none() {
+            return table.get(wanted.key, wanted.at, wanted.hash);
+        }
         if let Some(filter) = &table.pinned_filter_block
             && !filter.maybe_contains_hash(wanted.hash)?
         {
@@ -58,9 +65,7 @@ impl Lookup {
             at: wanted.at.saturating_sub(table.global_seqno()),
             ..wanted
         };
-        // An index in pages has one above them.
-        let indexes = 1 + u8::from(table.regions.index.is_some());
-        self.find(table, table.regions.tli, indexes, wanted)
+        self.find(table, table.regions.tli, INDEXES, wanted)
     }
 
     /// Looks into a block that lies so many indexes above the data.

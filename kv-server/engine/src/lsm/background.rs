@@ -174,6 +174,7 @@ impl Background {
                 self.shared.fail(&error);
             }
         }
+        files::forget_versions(&self.shared.dir, &self.shared.tree);
     }
 
     /// Waits for something to do; `None` when the engine stops.
@@ -591,6 +592,10 @@ impl Background {
                 if ranges.is_empty() {
                     return Ok(());
                 }
+                // The tree would keep its older versions, and with them these files, until the next flush.
+                let mut versions = shared.tree.get_version_history_lock();
+                versions.maintenance(&shared.dir, KEEP_NEWEST)?;
+                drop(versions);
                 self.install_tables();
             }
         };

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 
 use lsm_tree::checksum::ChecksummedWriter;
 use lsm_tree::file::rewrite_atomic;
-use lsm_tree::{AbstractTree, Table, Tree};
+use lsm_tree::{AbstractTree, SeqNo, Table, Tree};
 
 use super::view::Tables;
 use crate::EngineError;
@@ -191,6 +191,17 @@ pub(super) fn prepare(dir: &Path) -> Result<(), EngineError> {
 /// Syncs the tables that a freshly opened tree names, so that what was found counts as durable.
 pub(super) fn sync_tables(tables: &Tables) -> Result<(), EngineError> {
     tables.iter().try_for_each(|table| sync(&table.path))
+}
+
+/// Lets the tree of an engine that stops go of older versions, which it holds after their files could not be removed. They hold replaced
+/// tables, whose files have to go while the directory is still this engine's. The files of the versions are left to the next open.
+pub(super) fn forget_versions(dir: &Path, tree: &Tree) {
+    // No version has a file there.
+    let elsewhere = dir.join(TABLES);
+    let mut versions = tree.get_version_history_lock();
+    if let Err(error) = versions.maintenance(&elsewhere, SeqNo::MAX) {
+        tracing::warn!(%error, dir = %dir.display(), "replaced tables stay open");
+    }
 }
 
 /// Where the tree keeps a table.

@@ -56,8 +56,8 @@
 //! # What it deliberately does not do
 //!
 //! It verifies blocks when they are read, not all at open. It does not bound how long a snapshot may be held: one keeps
-//! its memtables in memory and its tables on disk. A directory may be opened again only after the snapshots of the
-//! engine that had it are gone, since the file of a dropped table is removed with its last reader.
+//! its memtables in memory and its tables on disk. A snapshot that outlives its engine removes no file, but it opens tables by name: it
+//! must not be read once the directory is opened again.
 
 mod background;
 mod digest;

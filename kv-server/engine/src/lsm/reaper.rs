@@ -35,13 +35,23 @@ pub(super) fn reap(shared: &Shared, retired: &Receiver<Option<Arc<View>>>) {
         };
         match next {
             Ok(Some(view)) => held.push(view),
-            Ok(None) => return,
             Err(RecvTimeoutError::Timeout) => (),
-            Err(RecvTimeoutError::Disconnected) => return,
+            Ok(None) | Err(RecvTimeoutError::Disconnected) => break,
         }
         for view in held.extract_if(.., |view| Arc::strong_count(view) == 1) {
             discard(shared, view);
         }
+    }
+    held.retain(|view| Arc::strong_count(view) > 1);
+    held.push(shared.read().0);
+    held.iter().for_each(|view| leave_files(view));
+}
+
+/// Leaves the files of a view that outlives the engine to the next open. Its last reader would remove them by name, and by then the
+/// directory may have new tables of those names.
+fn leave_files(view: &View) {
+    for table in view.tables.iter() {
+        table.is_deleted.store(false, Ordering::Release);
     }
 }
 
@@ -49,7 +59,7 @@ fn discard(shared: &Shared, view: Arc<View>) {
     let replaced = replaced(shared, &view);
     drop(view);
     for (path, file) in replaced {
-        // Ids of tables are not used again. One that still has its name is read by somebody.
+        // An engine uses no id of a table again. One that still has its name is read by somebody.
         while !path.exists() && !is_urgent(shared) && shorten(&*file) {
             std::thread::park_timeout(SHORTEN_PAUSE);
         }

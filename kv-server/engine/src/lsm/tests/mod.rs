@@ -293,6 +293,49 @@ fn files_of_replaced_tables_are_whole_until_nobody_reads_them() {
     assert!(left[0].1.ends_with('2') && left.len() == expected.len());
 }
 
+/// A new engine in the same place gives its tables the same names.
+#[test]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the directory is replaced, as by a restore"
+)]
+fn handles_that_outlive_their_engine_remove_no_file_of_the_next() {
+    let fill = |engine: &LsmEngine, index: u64| {
+        let changes = (0..200).map(|n| put(&format!("b{n:03}"), &format!("{index:0>100}")));
+        engine.write(batch(index, changes)).unwrap();
+        engine.request_reclaim().unwrap();
+        wait_until(engine, |state| state.idle && !state.wants_reclaim());
+    };
+    let merge = |engine: &LsmEngine| fill(engine, 2);
+    let drop_tables = |engine: &LsmEngine| {
+        let deletes = (0..200).map(|n| delete(&format!("b{n:03}")));
+        engine.write(batch(2, deletes)).unwrap();
+        engine.drop_range(b"b", b"c").unwrap();
+    };
+    for replace in [&merge as &dyn Fn(&LsmEngine), &drop_tables] {
+        for is_read in [true, false] {
+            let setup = with(LsmOptions {
+                table_bytes: 4096,
+                block_bytes: 512,
+                ..LsmOptions::default()
+            });
+            let old = setup.open();
+            fill(&old, 1);
+            let reader = is_read.then(|| old.snapshot());
+            replace(&old);
+            old.close().unwrap();
+
+            std::fs::remove_dir_all(setup.dir.path()).unwrap();
+            let new = setup.open();
+            fill(&new, 1);
+            let expected = contents(new.snapshot().as_ref());
+            new.close().unwrap();
+            drop((reader, old));
+            assert!(contents(setup.reopen(new).snapshot().as_ref()) == expected);
+        }
+    }
+}
+
 #[test]
 fn use_after_close_is_refused_but_reads_work() {
     let setup = with(small());
@@ -338,6 +381,11 @@ fn tables_of_a_range_that_was_removed_go_as_a_whole() {
     assert!(engine.disk_bytes() < before * 3 / 4, "a third was removed");
     assert_eq!(in_b(engine.snapshot().as_ref()), 0);
     assert_eq!(in_b(older.as_ref()), KEYS);
+    assert_eq!(
+        engine.shared.tree.version_free_list_len(),
+        0,
+        "the tree holds their files no longer"
+    );
     drop(older);
     engine = setup.reopen(engine);
     assert_eq!(in_b(engine.snapshot().as_ref()), 0);

@@ -64,7 +64,7 @@ impl Snapshot {
         Entries {
             refused: None,
             found: (!keys.is_empty()).then(|| self.view.range(&keys.from, keys.to.as_deref())),
-            _shared: Some(Arc::clone(&self.shared)),
+            shared: Some(Arc::clone(&self.shared)),
         }
     }
 
@@ -82,12 +82,13 @@ impl Snapshot {
     }
 }
 
-/// The keys of a range, read as they are asked for: forwards, backwards, or from both ends. After an error it ends.
+/// The keys of a range, read as they are asked for: forwards, backwards, or from both ends. After an error it ends, such as the one
+/// that says that the database was closed.
 pub struct Entries {
     refused: Option<Error>,
     found: Option<StoreEntries>,
     /// The last to go.
-    _shared: Option<Arc<Shared>>,
+    shared: Option<Arc<Shared>>,
 }
 
 impl fmt::Debug for Entries {
@@ -101,7 +102,7 @@ impl Entries {
         Self {
             refused: Some(error),
             found: None,
-            _shared: None,
+            shared: None,
         }
     }
 
@@ -116,13 +117,15 @@ impl Entries {
         if let Some(error) = self.refused.take() {
             return Some(Err(error));
         }
-        match take(self.found.as_mut()?)? {
-            Ok(kv) => Some(Ok(kv.into())),
-            Err(error) => {
-                self.found = None;
-                Some(Err(error.into()))
-            }
+        let found = self.found.as_mut()?;
+        let next = match self.shared.as_ref()?.check() {
+            Ok(()) => take(found)?.map(Entry::from).map_err(Error::from),
+            Err(closed) => Err(closed),
+        };
+        if next.is_err() {
+            self.found = None;
         }
+        Some(next)
     }
 }
 

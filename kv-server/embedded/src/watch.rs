@@ -5,12 +5,12 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_keyspace::Error as Refusal;
 use flotilla_keyspace::mvcc::{RevisionEvents, Store};
 use flotilla_keyspace::watch::{Signal, Subscription, Tail, WatchHub};
 
 use crate::entry::Changes;
 use crate::keys::{KeyRange, Keys};
+use crate::shared::Shared;
 use crate::wait::{block_on, block_within};
 use crate::{Db, Result};
 
@@ -117,6 +117,7 @@ impl Db {
             last: self.store().revision(),
             pending: VecDeque::new(),
             refused,
+            shared: Arc::clone(self.shared()),
         }
     }
 }
@@ -206,6 +207,8 @@ pub struct History {
     last: i64,
     pending: VecDeque<Changes>,
     refused: Option<crate::Error>,
+    /// The last to go.
+    shared: Arc<Shared>,
 }
 
 impl fmt::Debug for History {
@@ -226,7 +229,8 @@ impl Iterator for History {
             return Some(Err(error));
         }
         while self.pending.is_empty() && self.next <= self.last {
-            match self.store.history(self.next, CHUNK_BYTES) {
+            let read = || Ok(self.store.history(self.next, CHUNK_BYTES)?);
+            match self.shared.check().and_then(|()| read()) {
                 Ok(read) => {
                     let wanted = read.revisions.iter();
                     let wanted = wanted.take_while(|events| events.revision <= self.last);
@@ -236,7 +240,7 @@ impl Iterator for History {
                 }
                 Err(error) => {
                     self.last = 0;
-                    return Some(Err(Refusal::into(error)));
+                    return Some(Err(error));
                 }
             }
         }
@@ -274,6 +278,17 @@ mod stream {
 
     impl Watch {
         /// The same changes as a stream.
+        ///
+        /// ```
+        /// # let dir = tempfile::tempdir().unwrap();
+        /// use futures_lite::{StreamExt, future};
+        /// let db = flotilla::Db::open(dir.path())?;
+        /// let mut changes = db.watch(..)?.into_stream();
+        /// let revision = db.put("a", "1")?;
+        /// let next = future::block_on(changes.next()).expect("the database is open")?;
+        /// assert_eq!(next.revision, revision);
+        /// # Ok::<(), flotilla::Error>(())
+        /// ```
         pub fn into_stream(self) -> impl Stream<Item = Result<Changes>> + Send + Unpin {
             Streamed(self)
         }

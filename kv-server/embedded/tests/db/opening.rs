@@ -92,9 +92,13 @@ fn open_after_a_panic_succeeds() {
 fn closed_database_says_so_to_all_handles() {
     let dir = tempfile::tempdir().unwrap();
     let db = Db::open(dir.path()).unwrap();
+    db.put("a", "0").unwrap();
     let (clone, snapshot) = (db.clone(), db.snapshot().unwrap());
+    let (mut range, mut history) = (db.range(..), db.history(.., 1));
     db.close().unwrap();
     for error in [
+        range.next().unwrap().unwrap_err(),
+        history.next().unwrap().unwrap_err(),
         clone.get("a").unwrap_err(),
         clone.put("a", "1").unwrap_err(),
         clone.submit(flotilla::Batch::new()).wait().unwrap_err(),
@@ -104,6 +108,7 @@ fn closed_database_says_so_to_all_handles() {
     ] {
         assert_eq!(error.kind(), ErrorKind::Closed, "{error}");
     }
+    assert!(range.next().is_none() && history.next().is_none());
     Db::open(dir.path()).unwrap().put("a", "1").unwrap();
 }
 

@@ -117,7 +117,8 @@ impl Keyspace {
         }
     }
 
-    /// Removes old history once there is enough of it. Nobody waits for that; one that fails is followed by another.
+    /// Removes old history once there is enough of it. Nobody waits for that; one that fails is followed by another. Only a
+    /// leader does it, since the others may be told to keep more.
     pub(crate) fn trim(&self) {
         if self.keep == 0 {
             return;
@@ -142,7 +143,7 @@ impl Keyspace {
         let is_trimming = Arc::clone(&self.is_trimming);
         let done = move |_| is_trimming.store(false, Ordering::Release);
         self.handle
-            .propose(self.group, command.encode_to_vec().into(), Box::new(done));
+            .propose_here(self.group, command.encode_to_vec().into(), Box::new(done));
     }
 
     /// True when local state holds all that was acknowledged, whoever acknowledged it.

@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use flotilla::{Db, ErrorKind};
+use flotilla::{Db, ErrorKind, Keep};
 
 use super::{all, child_dir, run_limited};
 
@@ -146,6 +146,25 @@ fn learner_has_the_data_and_is_not_needed() {
             .all(|member| !member.is_learner)
     );
     assert_eq!(second.get("a").unwrap().as_deref(), Some(&b"2"[..]));
+}
+
+#[test]
+fn member_that_does_not_lead_removes_no_history() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = Db::options().history(Keep::All);
+    let leader = options.open(dir.path().join("0")).unwrap();
+    let at = leader.cluster().listen("http://127.0.0.1:0").unwrap();
+    let url = free_url();
+    // It never leads.
+    leader.cluster().add_learner(&url).unwrap();
+    let options = Db::options().history(Keep::Revisions(1));
+    let options = options.listen(&url).join(at);
+    let other = options.open(dir.path().join("1")).unwrap();
+    super::history::fill(&leader, 1_100);
+    for value in ["1", "2", "3"] {
+        other.put("a", value).unwrap();
+    }
+    assert_eq!(leader.stats().unwrap().compacted, 0);
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use flotilla::{Batch, Change, Db, ErrorKind, Keep};
 
 /// Writes so many revisions, most of them together.
-fn fill(db: &Db, revisions: usize) {
+pub(super) fn fill(db: &Db, revisions: usize) {
     let submit = |n: usize| {
         let mut batch = Batch::new();
         batch.put(format!("{}", n % 10), n.to_string());

@@ -1,6 +1,7 @@
 //! The data that a killed process leaves.
 
 use std::io::{BufRead, BufReader, Write};
+use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 
 use flotilla::{Batch, Db};
@@ -64,8 +65,8 @@ fn write(dir: PathBuf) {
                 writeln!(out, "queue {n}").unwrap();
             }
             _ => {
+                writeln!(out, "deleting {n}").unwrap();
                 db.delete_range("queue/".."queue0").unwrap();
-                writeln!(out, "queue 0").unwrap();
                 db.compact(db.stats().unwrap().revision).unwrap();
                 db.write(batch).unwrap();
             }
@@ -91,10 +92,15 @@ fn kill_9_between_any_two_calls_keeps_what_returned() {
             "crashes::kill_9_between_any_two_calls_keeps_what_returned",
             dir.path(),
         );
-        let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        let told = usize::try_from(dice.roll(200)).unwrap() + 1;
+        let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
+        // The harness prints three lines of its own.
+        let told = usize::try_from(dice.roll(200)).unwrap() + 6;
+        let mut said: Vec<_> = lines.by_ref().take(told).collect();
+        child.kill().unwrap();
+        assert_eq!(child.wait().unwrap().signal(), Some(9), "round {round}");
+        said.extend(lines);
         let (mut last, mut other, mut queue) = (0, 0, None);
-        for line in lines.map_while(Result::ok).take(told + 3) {
+        for line in said.into_iter().map(Result::unwrap) {
             let Some((what, n)) = line.split_once(' ') else {
                 continue;
             };
@@ -102,11 +108,11 @@ fn kill_9_between_any_two_calls_keeps_what_returned() {
                 ("last", Ok(n)) => last = n,
                 ("other", Ok(n)) => other = n,
                 ("queue", Ok(n)) => queue = Some(n),
+                ("deleting", _) => queue = None,
                 _ => {}
             }
         }
-        child.kill().unwrap();
-        child.wait().unwrap();
+        assert!(last > 0, "round {round}: nothing returned");
 
         let db = Db::open(dir.path()).unwrap();
         let found = number(db.get("last").unwrap());
@@ -124,12 +130,11 @@ fn kill_9_between_any_two_calls_keeps_what_returned() {
             in_other >= other,
             "round {round}: {other} returned, {in_other} was found"
         );
-        if let Some(queue) = queue.filter(|queue| *queue > 0 && last >= *queue) {
+        if let Some(queue) = queue {
             let found = db.range("queue/".."queue0").map(Result::unwrap);
             let found: Vec<u64> = found.map(|entry| number(Some(entry.value))).collect();
-            let is_deleted = found.is_empty() && number(db.get("last").unwrap()) >= queue;
             assert!(
-                is_deleted || (found.len() == 8 && found.iter().all(|n| *n >= queue)),
+                found.len() == 8 && found.iter().all(|n| *n >= queue),
                 "round {round}: {queue} was submitted before a write that returned, {found:?} was found"
             );
         }

@@ -14,6 +14,8 @@ impl Db {
     /// Writes all keys with their history and leases, as of this moment. Reads and writes go on. `flotilla snapshot restore` reads it
     /// as well. Gives the revision of the moment.
     ///
+    /// Each [`Db::keyspace`] needs a backup of its own, and is the default one of the directory that is restored from it.
+    ///
     /// A file that is cut short is refused by [`Db::restore`]. Sync it before you rely on it.
     ///
     /// ```

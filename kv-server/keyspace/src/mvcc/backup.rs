@@ -317,7 +317,7 @@ impl BackupReader {
                 n => format!("{n} bytes"),
             };
             return Err(damaged(format!(
-                "offset {at}: expected the SHA-256 of all before it, found {found}; --skip-hash-check goes on without it"
+                "offset {at}: expected the SHA-256 of all before it, found {found}; `flotilla snapshot restore --skip-hash-check` goes on without it"
             )));
         }
         Ok(info)

@@ -14,6 +14,8 @@ const SECONDS: u64 = 60;
 const LONGER: (&str, u64) = ("RenewOverCheckpoint", 2 * SECONDS);
 /// Workers: as many as CI has cores.
 const WORKERS: usize = 2;
+/// A search through more seeds takes minutes, so the table has to name the seed.
+const SEARCHED_MAX: u64 = 40;
 
 /// A seed that finds a bug: the known one if it still does, or else the first.
 fn find(bug: &str, seeds: u64) -> Option<Box<Failure>> {
@@ -40,14 +42,20 @@ fn each_seeded_bug_is_found_within_its_seeds() {
             match find(bug, *seeds) {
                 Some(failure) => {
                     let text: String = failure.message.chars().take(120).collect();
-                    eprintln!("{bug}: seed {}: {text}", failure.plan.seed);
+                    let seed = failure.plan.seed;
+                    eprintln!("{bug}: seed {seed}: {text}");
+                    if seed > SEARCHED_MAX && seed != bugs::first_seed(bug) {
+                        missed.push(format!(
+                            "{bug} by its seed in the table; write {seed} there"
+                        ));
+                    }
                 }
-                None => missed.push(bug.as_str()),
+                None => missed.push(bug.clone()),
             }
         }
         missed
     };
-    let missed: Vec<&str> = std::thread::scope(|scope| {
+    let missed: Vec<String> = std::thread::scope(|scope| {
         let workers: Vec<_> = (0..WORKERS).map(|_| scope.spawn(work)).collect();
         let results = workers.into_iter().map(|worker| worker.join());
         results

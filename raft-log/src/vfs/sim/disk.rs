@@ -473,7 +473,9 @@ impl Disk {
     pub(super) fn close(&mut self, id: Id) {
         let file = self.file_mut(id);
         file.handles -= 1;
-        if file.handles == 0 {
+        let is_free = file.handles == 0;
+        let names_it = |dir: &Dir| dir.nodes().any(|node| node == Node::File(id));
+        if is_free && !self.dirs.values().any(names_it) {
             self.collect();
         }
     }

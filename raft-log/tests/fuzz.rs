@@ -167,7 +167,7 @@ impl Drop for Reproduce {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!(
-                "reproduce: FLOTILLA_LOG_SEED={} cargo test -p raft-log --test suite -- --exact fuzz::{}",
+                "reproduce: FLOTILLA_LOG_SEED={} cargo test -p raft-log --test fuzz -- --exact {}",
                 self.1, self.0
             );
         }

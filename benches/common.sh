@@ -14,23 +14,7 @@ cleanup() {
 }
 trap cleanup EXIT
 
-# Below those that the system gives to connections: one of these could be in use when a member starts again.
-free_ports() {
-    python3 - "$1" <<'PY'
-import random, socket, sys
-held = []
-for port in random.sample(range(12000, 32000), 1000):
-    one = socket.socket()
-    try: one.bind(("127.0.0.1", port))
-    except OSError: continue
-    held.append(one)
-    if len(held) == int(sys.argv[1]): break
-ports = [one.getsockname()[1] for one in held]
-# Whoever reads them may be faster than the end of this process.
-for one in held: one.close()
-print(*ports)
-PY
-}
+free_ports() { "$root/.ci/free-ports" "$1"; }
 
 # until_true SECONDS COMMAND...: polls.
 until_true() {

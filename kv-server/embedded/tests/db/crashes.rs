@@ -67,7 +67,11 @@ fn write(dir: PathBuf) {
             _ => {
                 writeln!(out, "deleting {n}").unwrap();
                 db.delete_range("queue/".."queue0").unwrap();
-                db.compact(db.stats().unwrap().revision).unwrap();
+                // The process before may have been killed right behind this call.
+                let stats = db.stats().unwrap();
+                if stats.compacted < stats.revision {
+                    db.compact(stats.revision).unwrap();
+                }
                 db.write(batch).unwrap();
             }
         }

@@ -118,7 +118,7 @@ impl Keyspace {
     }
 
     /// Removes old history once there is enough of it. Nobody waits for that; one that fails is followed by another. Only a
-    /// leader does it, since the others may be told to keep more.
+    /// leader does it, because its setting counts for all members.
     pub(crate) fn trim(&self) {
         if self.keep == 0 {
             return;

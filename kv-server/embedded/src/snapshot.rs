@@ -82,8 +82,8 @@ impl Snapshot {
     }
 }
 
-/// The keys of a range, read as they are asked for: forwards, backwards, or from both ends. After an error it ends, such as the one
-/// that says that the database was closed.
+/// The keys of a range, read as they are asked for: forwards, backwards, or from both ends. After an error it ends. Once the
+/// database is closed, the next item is an error.
 pub struct Entries {
     refused: Option<Error>,
     found: Option<StoreEntries>,

@@ -160,7 +160,7 @@ pub(crate) fn run(args: &SimArgs) -> Result<(), Failure> {
     // What a run fails with is printed with its seed.
     panic::set_hook(Box::new(|_| {}));
     let mut total = std::collections::BTreeMap::new();
-    let mut failed = 0;
+    let (mut failed, mut first_failure) = (0_u64, None);
     let (first, count) = match args.random_for {
         Some(seconds) => {
             let first = random_seed()?;
@@ -177,17 +177,22 @@ pub(crate) fn run(args: &SimArgs) -> Result<(), Failure> {
             break;
         }
         ran += 1;
-        let report = match args.ranged {
+        let verdict = match args.ranged {
             true => of_ranges(args, seed)?,
             false => of_one_group(args, seed)?,
         };
-        failed += u64::from(report.is_none());
-        if let Some(report) = report {
-            for (what, count) in report.coverage {
-                *total.entry(what).or_insert(0_u64) += count;
+        match verdict {
+            Ok(report) => {
+                for (what, count) in report.coverage {
+                    *total.entry(what).or_insert(0_u64) += count;
+                }
+                if count == 1 {
+                    print(&format!("trace {:016x}\n", report.trace_hash))?;
+                }
             }
-            if count == 1 {
-                print(&format!("trace {:016x}\n", report.trace_hash))?;
+            Err(failure) => {
+                failed += 1;
+                first_failure.get_or_insert(failure);
             }
         }
         if limit.is_none() && ran % PROGRESS_EVERY == 0 && ran < count {
@@ -201,32 +206,37 @@ pub(crate) fn run(args: &SimArgs) -> Result<(), Failure> {
         print(&format!("{count:>10} {what}\n"))?;
     }
     print(&format!("{ran:>10} seeds\n"))?;
-    if failed > 0 {
-        return Err(Failure::Failed(format!("{failed} of {ran} seeds failed")));
-    }
-    Ok(())
+    // Said again, since a log may keep its last lines only, and a random seed is lost with them.
+    first_failure.map_or(Ok(()), |first| {
+        let text = format!("{failed} of {ran} seeds failed, first {first}");
+        Err(Failure::Failed(text))
+    })
 }
 
-/// Runs a seed of a cluster with one group. `None` when it fails, which is printed.
-fn of_one_group(args: &SimArgs, seed: u64) -> Result<Option<Report>, Failure> {
+/// The report of a seed, or its failure with the line that repeats it.
+type Verdict = Result<Report, String>;
+
+/// Runs a seed of a cluster with one group, and prints its failure.
+fn of_one_group(args: &SimArgs, seed: u64) -> Result<Verdict, Failure> {
     let mut plan = args.wanted.plan(seed).map_err(Failure::Usage)?;
     if args.random_for.is_some() && seed.is_multiple_of(CONSUL_EVERY) {
         plan = plan.of_consul();
     }
     let failure = match once(&plan, args.trace, seed.is_multiple_of(TWICE_EVERY)) {
-        Ok(report) => return Ok(Some(report)),
+        Ok(report) => return Ok(Ok(report)),
         Err(failure) => failure,
     };
-    print(&format!("{failure}\n"))?;
+    let text = failure.to_string();
+    print(&format!("{text}\n"))?;
     if args.minimize {
         let small = run::minimize(*failure);
         print(&format!("shortest: {small}\n{}", faults(&small.plan)))?;
     }
-    Ok(None)
+    Ok(Err(text))
 }
 
 /// The same for stores with ranged keyspaces.
-fn of_ranges(args: &SimArgs, seed: u64) -> Result<Option<Report>, Failure> {
+fn of_ranges(args: &SimArgs, seed: u64) -> Result<Verdict, Failure> {
     let bug = args.wanted.bug.clone();
     let plan = ranged::Plan { seed, bug };
     let differs = |report: &Report| {
@@ -238,10 +248,11 @@ fn of_ranges(args: &SimArgs, seed: u64) -> Result<Option<Report>, Failure> {
             message: RUNS_DIFFER.to_owned(),
             plan: plan.clone(),
         },
-        Ok(report) => return Ok(Some(report.clone())),
+        Ok(report) => return Ok(Ok(report.clone())),
         Err(failure) => failure.clone(),
     };
-    print(&format!("{failure}\n")).map(|()| None)
+    print(&format!("{failure}\n"))?;
+    Ok(Err(failure.to_string()))
 }
 
 /// Small enough to be typed.

@@ -6,6 +6,7 @@
 //! looked at.
 
 mod forwarding;
+mod guard;
 mod roll;
 mod slots;
 mod snapshotting;
@@ -31,6 +32,7 @@ use crate::status::GroupStatus;
 use crate::transfer::SnapshotTransfer;
 use crate::{HostError, Promise};
 use forwarding::Forwarder;
+use guard::Guard;
 use slots::{Slot, Slots};
 use stores::Stores;
 
@@ -477,12 +479,15 @@ impl<S: StateMachine> HostCore<S> {
             return Ok(());
         }
         let mut batch = WriteBatch::new();
-        let mut ids = Vec::new();
+        let (mut ids, mut repaired) = (Vec::new(), Vec::new());
         for n in 0..self.slots.awake_len() {
             let slot = self.slots.awake(n);
             slot.is_collected = true;
             if let Some(persist) = slot.group.collect(&mut batch) {
                 ids.push((slot.group.id(), persist));
+            }
+            if matches!(slot.guard, Guard::On) && !slot.group.status().guarded {
+                repaired.push(slot.group.id());
             }
         }
         if now >= self.housekeeping_at {
@@ -504,6 +509,9 @@ impl<S: StateMachine> HostCore<S> {
         // Proposals are refused as soon as the log is full; what was accepted before that is kept.
         let ticket = self.log.enqueue_accepted(batch)?;
         self.inflight.push_back((ticket, ids));
+        for group in repaired {
+            self.slot(group).guard = Guard::Ending(ticket);
+        }
         Ok(())
     }
 
@@ -563,6 +571,9 @@ impl<S: StateMachine> HostCore<S> {
             let status = slot.group.status();
             let serving = status.is_sole_voter && status.committed_in_term;
             slot.published.set_commit(serving, slot.group.commit());
+            if slot.guard.ends(&self.log) {
+                info!(group = %slot.group.id(), "repaired: the log has everything again, and this member votes");
+            }
             let published = GroupStatus {
                 node: status.id,
                 term: status.term,
@@ -574,7 +585,7 @@ impl<S: StateMachine> HostCore<S> {
                 applied: slot.group.applied(),
                 voters: slot.group.membership().voters.clone(),
                 learners: slot.group.membership().learners.clone(),
-                guarded: status.guarded,
+                guarded: !slot.guard.is_off(),
                 wants_state_above: slot.wants_state_above(),
                 transferring: status.transferring,
             };
@@ -583,9 +594,6 @@ impl<S: StateMachine> HostCore<S> {
             let campaign = slot.group.patience();
             slot.published
                 .set_campaign(campaign.map(|(left, all)| (now + left, all)));
-            if std::mem::replace(&mut slot.is_guarded, status.guarded) && !status.guarded {
-                info!(group = %slot.group.id(), "repaired: the log has everything again, and this member votes");
-            }
             debug_assert!(!serving || status.role == Role::Leader);
             self.slots.set_shared(n, !status.is_sole_voter);
         }

@@ -28,7 +28,8 @@ pub struct GroupStatus {
     pub voters: Vec<NodeId>,
     /// The learners.
     pub learners: Vec<NodeId>,
-    /// The log was begun anew after damage, and this member does not vote before it has caught up.
+    /// The log was begun anew after damage, and this member does not vote before it has caught up. It stays true until no crash can
+    /// bring the guard back.
     pub guarded: bool,
     /// This member's state is to be replaced: it applies nothing after this index, and waits for a snapshot from above it.
     pub wants_state_above: Option<Index>,

@@ -71,6 +71,13 @@ fn snapshot_behind_a_replayed_split_is_sent() {
     passed(7365);
 }
 
+/// The only replica of a range moved. The target was promoted, and lost power before the end of its guard was synced.
+#[test]
+fn target_of_a_move_stays_a_voter_through_a_power_loss() {
+    passed(2_000_113_024);
+    passed(2_000_136_640);
+}
+
 #[test]
 fn one_seed_twice_gives_the_same_trace() {
     let mut before = None;

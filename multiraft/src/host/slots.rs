@@ -11,6 +11,7 @@ use raft_node::StateMachine;
 use raft_node::core::Membership;
 use raft_node::driver::Group;
 
+use super::guard::Guard;
 use crate::Promise;
 use crate::status::Published;
 
@@ -23,8 +24,7 @@ pub(super) struct Slot<S: StateMachine> {
     pub(super) members: Membership,
     /// Told that the state was replaced, while it is to be.
     pub(super) replaced: Option<Promise<()>>,
-    /// The log was begun anew, and has not caught up as far as was seen.
-    pub(super) is_guarded: bool,
+    pub(super) guard: Guard,
     /// Since when no leader is known, of a group with several voters.
     pub(super) leaderless_since: Option<u64>,
     /// Somebody else votes as well.
@@ -215,6 +215,7 @@ impl<S: StateMachine> Slots<S> {
                 && !slot.group.can_apply()
                 && !slot.group.is_restoring()
                 && !slot.group.waits_for_clock()
+                && !matches!(slot.guard, Guard::Ending(_))
                 && slot.reads.is_empty();
             if rests {
                 slot.is_awake = false;
@@ -290,7 +291,10 @@ impl<S: StateMachine> Slot<S> {
             reads: Vec::new(),
             members: Membership::default(),
             replaced: None,
-            is_guarded: false,
+            guard: match group.status().guarded {
+                true => Guard::On,
+                false => Guard::Off,
+            },
             leaderless_since: None,
             is_shared: false,
             is_dirty: true,

@@ -9,8 +9,10 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use multiraft::{HostCore, HostError, HostHandle, HostOptions, Outbox};
-use raft_log::vfs::SimFs;
-use raft_log::{GroupId, IoMode, Log, LogOptions, NodeId, Space, StoreId};
+use raft_log::vfs::{SimFs, sim::CrashKind};
+use raft_log::{
+    GroupId, Incarnation, IoMode, Log, LogOptions, NodeId, Record, Space, StoreId, WriteBatch,
+};
 use raft_node::core::{Change, ChangeError, ChangeStep, Config, Membership, Message, Role};
 use raft_node::driver::{Group, GroupConfig, bootstrap};
 use raft_node::{Applied, ApplyError, Entry, EntryKind, Index, StateMachine, TickContext};
@@ -88,10 +90,18 @@ struct World {
     stores: BTreeMap<NodeId, Store>,
     sent: Sent,
     cut: Vec<NodeId>,
+    /// Logs sync only at each tick that this divides; zero for at once.
+    sync_every: u64,
     now: u64,
 }
 
 type Heard = Arc<Mutex<Vec<Result<(Index, usize), HostError>>>>;
+
+fn open_log(fs: &SimFs, id: NodeId) -> Log {
+    let mut options = LogOptions::new("/log", StoreId(id.0));
+    options.io = IoMode::Inline;
+    Log::open(fs.shared(), options).unwrap().0
+}
 
 impl World {
     /// Members that begin together, and others that know of them and wait to be added.
@@ -100,39 +110,52 @@ impl World {
             stores: BTreeMap::new(),
             sent: Sent::default(),
             cut: Vec::new(),
+            sync_every: 0,
             now: 0,
         };
         for id in voters.iter().chain(waiting) {
             let fs = SimFs::new(id.0);
-            let mut options = LogOptions::new("/log", StoreId(id.0));
-            options.io = IoMode::Inline;
-            let (log, _) = Log::open(fs.shared(), options).unwrap();
             let membership = Membership::of_voters(voters.iter().copied());
-            bootstrap(&log, GROUP, 1, &membership).unwrap();
-            let core = Config {
-                id: *id,
-                group: GROUP,
-                seed: id.0,
-                ..Config::default()
-            };
-            let config = GroupConfig {
-                core: core.validate().unwrap(),
-                catch_up_entries: 1_000,
-            };
-            let group = Group::open(GROUP, config, log.clone(), Contexts::default()).unwrap();
-            let outbox = Box::new(Wire(*id, Arc::clone(&world.sent)));
-            let options = HostOptions::default();
-            let (core, handle) =
-                HostCore::new(log.clone(), vec![group], options, outbox, Box::new(|| {}));
-            let store = Store {
-                fs,
-                log,
-                core,
-                handle,
-            };
-            world.stores.insert(*id, store);
+            bootstrap(&open_log(&fs, *id), GROUP, 1, &membership).unwrap();
+            world.start(*id, fs);
         }
         world
+    }
+
+    fn start(&mut self, id: NodeId, fs: SimFs) {
+        let log = open_log(&fs, id);
+        let core = Config {
+            id,
+            group: GROUP,
+            seed: id.0,
+            ..Config::default()
+        };
+        let config = GroupConfig {
+            core: core.validate().unwrap(),
+            catch_up_entries: 1_000,
+        };
+        let group = Group::open(GROUP, config, log.clone(), Contexts::default()).unwrap();
+        let outbox = Box::new(Wire(id, Arc::clone(&self.sent)));
+        let options = HostOptions::default();
+        let (core, handle) =
+            HostCore::new(log.clone(), vec![group], options, outbox, Box::new(|| {}));
+        let store = Store {
+            fs,
+            log,
+            core,
+            handle,
+        };
+        self.stores.insert(id, store);
+    }
+
+    fn lose_power(&mut self, id: NodeId) {
+        let fs = self.stores[&id].fs.clone();
+        fs.crash(CrashKind::Power);
+        self.start(id, fs);
+    }
+
+    fn is_guarded(&self, id: NodeId) -> bool {
+        self.stores[&id].handle.status(GROUP).unwrap().guarded
     }
 
     fn run(&mut self, ticks: u64) {
@@ -145,9 +168,12 @@ impl World {
                 }
             }
             for store in self.stores.values_mut() {
+                if self.now.is_multiple_of(self.sync_every) {
+                    store.log.drive().unwrap();
+                }
                 for _ in 0..100 {
                     let turn = store.core.turn(self.now).unwrap();
-                    let wrote = store.log.drive().unwrap();
+                    let wrote = self.sync_every == 0 && store.log.drive().unwrap();
                     if !turn.busy && !wrote {
                         break;
                     }
@@ -320,4 +346,33 @@ fn stopped_host_or_a_full_disk_or_an_unknown_group_refuses() {
     store.handle.stop();
     store.handle.change(GROUP, change(), reply());
     assert_eq!(take(&heard), Some(Err(HostError::Stopped)));
+}
+
+/// Two voters of which one is guarded cannot elect. So the word on which a learner is promoted has to outlast a crash.
+#[test]
+fn learner_that_calls_itself_unguarded_votes_after_a_power_loss() {
+    for sync_every in 0..5 {
+        let mut world = World::new(&[ONE], &[TWO]);
+        let (number, guarded) = (1, true);
+        let mut batch = WriteBatch::new();
+        batch.push(GROUP, Record::Incarnation(Incarnation { number, guarded }));
+        world.stores[&TWO].log.write(batch).unwrap();
+        world.lose_power(TWO);
+        world.leader();
+        world.sync_every = sync_every;
+        world.change(ONE, &[ChangeStep::AddLearner(TWO)], "");
+        assert!(world.is_guarded(TWO));
+        while world.is_guarded(TWO) {
+            assert!(world.now < 1_000, "the guard does not end");
+            world.run(1);
+        }
+        world.lose_power(TWO);
+        world.cut.push(TWO);
+        world.change(ONE, &[ChangeStep::Promote(TWO)], "");
+        world.run(500);
+        world.cut.clear();
+        world.leader();
+        world.run(100);
+        assert_eq!(world.members(TWO), (vec![ONE, TWO], vec![]));
+    }
 }

@@ -130,7 +130,8 @@ impl Keyspace {
         );
         let slack = self.keep.max(TRIM_REVISIONS_MIN);
         let is_due = revision - asked > self.keep.saturating_add(slack) && done >= asked;
-        if !is_due || self.is_trimming.swap(true, Ordering::AcqRel) {
+        let leads = || matches!(self.handle.leader(self.group), Some((_, true)));
+        if !is_due || !leads() || self.is_trimming.swap(true, Ordering::AcqRel) {
             return;
         }
         let request = CompactionRequest {

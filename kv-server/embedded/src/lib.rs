@@ -39,6 +39,7 @@ mod db;
 mod entry;
 mod error;
 pub mod health;
+mod held;
 #[cfg(feature = "json")]
 mod json;
 mod keys;

@@ -10,6 +10,7 @@ use flotilla_keyspace::durations::Durations;
 use flotilla_node::Node;
 use multiraft::HostError;
 
+use crate::held::Held;
 use crate::keyspaces::Keyspaces;
 use crate::options::OnFailure;
 use crate::{Error, ErrorKind, Result};
@@ -22,6 +23,7 @@ pub(crate) struct Shared {
     pub(crate) failing: Failing,
     pub(crate) syncs: Arc<Syncs>,
     pub(crate) turns: Turns,
+    pub(crate) snapshots: Held,
     /// How long writes take.
     pub(crate) puts: Arc<Durations>,
     is_closed: AtomicBool,
@@ -94,6 +96,7 @@ impl Shared {
             failing,
             syncs,
             turns: Turns::default(),
+            snapshots: Held::default(),
             is_closed: AtomicBool::new(false),
         }
     }

@@ -18,7 +18,19 @@ use crate::{Error, Result};
 pub struct Snapshot {
     view: StoreSnapshot,
     /// The last to go.
+    hold: Arc<Hold>,
+}
+
+/// Keeps the directory open for a snapshot, its clones and its ranges, and counts as one snapshot in `stats`.
+struct Hold {
     shared: Arc<Shared>,
+    number: u64,
+}
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        self.shared.snapshots.end(self.number);
+    }
 }
 
 impl fmt::Debug for Snapshot {
@@ -29,7 +41,9 @@ impl fmt::Debug for Snapshot {
 
 impl Snapshot {
     pub(crate) fn new(shared: Arc<Shared>, view: StoreSnapshot) -> Self {
-        Self { shared, view }
+        let number = shared.snapshots.begin();
+        let hold = Arc::new(Hold { shared, number });
+        Self { view, hold }
     }
 
     /// The revision of the moment.
@@ -51,20 +65,20 @@ impl Snapshot {
     /// # Errors
     /// As for [`Snapshot::get`].
     pub fn entry(&self, key: impl AsRef<[u8]>) -> Result<Option<Entry>> {
-        self.shared.check()?;
+        self.hold.shared.check()?;
         Ok(self.view.get(key.as_ref())?.map(Entry::from))
     }
 
     /// The keys of a range in their order, or backwards with [`Iterator::rev`].
     pub fn range(&self, keys: impl KeyRange) -> Entries {
-        if let Err(error) = self.shared.check() {
+        if let Err(error) = self.hold.shared.check() {
             return Entries::failed(error);
         }
         let keys = keys.keys();
         Entries {
             refused: None,
             found: (!keys.is_empty()).then(|| self.view.range(&keys.from, keys.to.as_deref())),
-            shared: Some(Arc::clone(&self.shared)),
+            hold: Some(Arc::clone(&self.hold)),
         }
     }
 
@@ -73,7 +87,7 @@ impl Snapshot {
     /// # Errors
     /// As for [`Snapshot::get`].
     pub fn count(&self, keys: impl KeyRange) -> Result<u64> {
-        self.shared.check()?;
+        self.hold.shared.check()?;
         let keys = keys.keys();
         if keys.is_empty() {
             return Ok(0);
@@ -88,7 +102,7 @@ pub struct Entries {
     refused: Option<Error>,
     found: Option<StoreEntries>,
     /// The last to go.
-    shared: Option<Arc<Shared>>,
+    hold: Option<Arc<Hold>>,
 }
 
 impl fmt::Debug for Entries {
@@ -102,7 +116,7 @@ impl Entries {
         Self {
             refused: Some(error),
             found: None,
-            shared: None,
+            hold: None,
         }
     }
 
@@ -118,7 +132,7 @@ impl Entries {
             return Some(Err(error));
         }
         let found = self.found.as_mut()?;
-        let next = match self.shared.as_ref()?.check() {
+        let next = match self.hold.as_ref()?.shared.check() {
             Ok(()) => take(found)?.map(Entry::from).map_err(Error::from),
             Err(closed) => Err(closed),
         };

@@ -20,6 +20,11 @@ pub struct Stats {
     pub bytes: u64,
     /// Bytes that the tables of all databases of the directory take on disk, without the log.
     pub disk_bytes: u64,
+    /// Bytes in the caches of the directory, and in memory on their way to its tables: see [`Options::memory`](crate::Options::memory).
+    pub memory_bytes: u64,
+    /// The age of the oldest [`Snapshot`](crate::Snapshot) of the directory that is still held, also by a range or a transaction. The
+    /// tables that it reads stay on disk, beside `disk_bytes`.
+    pub oldest_snapshot: Option<Duration>,
     /// How often the disk was waited for since the directory was opened.
     pub syncs: u64,
     /// The longest of these waits.
@@ -42,9 +47,10 @@ impl Db {
     /// As for [`Db::get`].
     pub fn stats(&self) -> Result<Stats> {
         let (syncs, longest_sync) = self.syncs();
-        let disk_bytes = self
-            .shared()
-            .with_node(|node| Ok(node.engine.disk_bytes()))?;
+        let shared = self.shared();
+        let (disk_bytes, memory_bytes) =
+            shared.with_node(|node| Ok((node.engine.disk_bytes(), node.memory_bytes())))?;
+        let oldest_snapshot = shared.snapshots.longest();
         let size = self.keyspace_parts().view.data_size();
         Ok(Stats {
             revision: self.store().revision(),
@@ -52,6 +58,8 @@ impl Db {
             keys: self.count(..)?,
             bytes: size.in_use,
             disk_bytes,
+            memory_bytes,
+            oldest_snapshot,
             syncs,
             longest_sync,
         })

@@ -149,6 +149,11 @@ pub trait Engine: Send + Sync + 'static {
         self.disk_bytes()
     }
 
+    /// Bytes in its cache, and in memory on their way to the disk.
+    fn memory_bytes(&self) -> u64 {
+        0
+    }
+
     /// Asks that the space of what was removed is given back, in the background: everything is written anew. An
     /// engine that gives space back at once has nothing to do.
     fn request_reclaim(&self) -> Result<(), EngineError> {

@@ -449,6 +449,14 @@ impl Node {
         host.expect("it runs until the node ends").proposer()
     }
 
+    /// Bytes in the caches of the log, the engine and the keyspaces, and in memory on their way to the engine's tables.
+    #[must_use]
+    pub fn memory_bytes(&self) -> u64 {
+        let ranges = &self.context.ranges;
+        let of_keyspaces = (ranges.bytes() + ranges.key_bytes()) as u64;
+        self.log.stats().cache_bytes + self.engine.memory_bytes() + of_keyspaces
+    }
+
     /// The revisions that stay readable at least, as [`NodeOptions::history`] asked; 0 for all.
     #[must_use]
     pub fn kept_revisions(&self) -> i64 {

@@ -13,6 +13,7 @@ mod history;
 mod limits;
 mod opening;
 mod runtimes;
+mod stats;
 mod transactions;
 mod watches;
 

@@ -253,6 +253,10 @@ impl Engine for LsmEngine {
         state.tables.bytes + state.unpersisted_bytes()
     }
 
+    fn memory_bytes(&self) -> u64 {
+        self.shared.tree.config.cache.size() + self.shared.lock().unpersisted_bytes()
+    }
+
     fn request_reclaim(&self) -> Result<(), EngineError> {
         self.shared.request_reclaim()
     }

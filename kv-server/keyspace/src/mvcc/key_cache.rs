@@ -126,6 +126,7 @@ struct Shard {
     young: HashMap<Pair, Numbers>,
     old: HashMap<Pair, Numbers>,
     young_bytes: usize,
+    old_bytes: usize,
     /// Entries have been pushed out.
     is_full: bool,
     /// Parts of the hashes of keys that were missed lately, each in the place that another part gives.
@@ -151,14 +152,20 @@ impl Shard {
         if self.young_bytes + bytes > bytes_max / 2 {
             self.is_full |= !self.old.is_empty();
             self.old = std::mem::take(&mut self.young);
-            self.young_bytes = 0;
+            self.old_bytes = std::mem::take(&mut self.young_bytes);
         }
         self.young_bytes += bytes;
         self.young.insert(pair, numbers);
     }
 
+    fn take_old(&mut self, key: &[u8]) -> Option<(Pair, Numbers)> {
+        let (pair, numbers) = self.old.remove_entry(key)?;
+        self.old_bytes -= pair.held_bytes();
+        Some((pair, numbers))
+    }
+
     fn remove(&mut self, key: &[u8]) {
-        self.old.remove(key);
+        self.take_old(key);
         if let Some((pair, _)) = self.young.remove_entry(key) {
             self.young_bytes -= pair.held_bytes();
         }
@@ -195,7 +202,7 @@ impl KeyCache {
         if let Some((pair, numbers)) = shard.young.get_key_value(key) {
             return Some(pair.key_value(*numbers));
         }
-        let (pair, numbers) = shard.old.remove_entry(key)?;
+        let (pair, numbers) = shard.take_old(key)?;
         let found = pair.key_value(numbers);
         shard.insert(pair, numbers, self.shard_bytes_max);
         Some(found)
@@ -225,6 +232,14 @@ impl KeyCache {
 
     pub(super) fn remove(&self, key: &[u8]) {
         self.shard(key).remove(key);
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        let shards = self.shards.iter();
+        let shards = shards.map(|shard| shard.lock().unwrap_or_else(PoisonError::into_inner));
+        shards
+            .map(|shard| shard.young_bytes + shard.old_bytes)
+            .sum()
     }
 }
 
@@ -267,6 +282,10 @@ mod tests {
             (most / 2..=most).contains(&held(&cache)),
             "{}",
             held(&cache)
+        );
+        assert_eq!(
+            cache.bytes(),
+            held(&cache) * (PREFIX + 8 + 100 + ENTRY_BYTES)
         );
 
         // Keys that are read once push none out.

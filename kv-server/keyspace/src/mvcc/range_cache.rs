@@ -183,6 +183,12 @@ impl RangeCache {
         self.lock().bytes
     }
 
+    /// Bytes that single keys take beside them.
+    #[must_use]
+    pub fn key_bytes(&self) -> usize {
+        self.keys.bytes()
+    }
+
     pub(super) fn insert(&self, slot: &Arc<Slot>, content: Content) {
         let mut queue = self.lock();
         let mut held = slot.lock();

@@ -1,0 +1,48 @@
+//! The numbers by which a program finds the cause of its use of memory and disk.
+
+use std::time::Instant;
+
+use flotilla::{Batch, Db};
+
+#[test]
+fn oldest_snapshot_counts_while_a_clone_or_a_range_of_it_is_held() {
+    let dir = tempfile::tempdir().unwrap();
+    let db = Db::open(dir.path()).unwrap();
+    let oldest = || db.stats().unwrap().oldest_snapshot;
+    assert_eq!(oldest(), None);
+    let first = db.snapshot().unwrap();
+    let range = first.clone().range(..);
+    let after_first = Instant::now();
+    drop(first);
+    db.put("a", "1").unwrap();
+    let before_second = Instant::now();
+    let second = db.begin().unwrap();
+    let least = after_first.elapsed();
+    assert!(oldest().unwrap() >= least);
+    drop(range);
+    assert!(oldest().unwrap() <= before_second.elapsed());
+    drop(second);
+    assert_eq!(oldest(), None);
+}
+
+#[test]
+fn memory_grows_with_use_and_stays_near_its_limit() {
+    const LIMIT: u64 = 8 << 20;
+    let dir = tempfile::tempdir().unwrap();
+    let db = Db::options().memory(LIMIT).open(dir.path()).unwrap();
+    let memory = || db.stats().unwrap().memory_bytes;
+    assert!(memory() < LIMIT / 100, "{}", memory());
+    let key = |number: u32| format!("{number:08}");
+    for first in (0..24_000).step_by(100) {
+        let mut batch = Batch::new();
+        for number in first..first + 100 {
+            batch.put(key(number), key(number).repeat(128));
+        }
+        db.write(batch).unwrap();
+    }
+    for number in 0..24_000 {
+        db.get(key(number)).unwrap().unwrap();
+    }
+    let used = memory();
+    assert!((LIMIT / 8..2 * LIMIT).contains(&used), "{used}");
+}

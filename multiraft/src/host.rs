@@ -476,6 +476,10 @@ impl<S: StateMachine> HostCore<S> {
     /// Gathers what all groups must persist into one batch of the log.
     fn collect(&mut self, now: u64) -> Result<(), GroupError> {
         if self.inflight.len() >= INFLIGHT_BATCHES_MAX {
+            // No group may rest with the records of this turn.
+            for n in 0..self.slots.awake_len() {
+                self.slots.awake(n).is_collected = false;
+            }
             return Ok(());
         }
         let mut batch = WriteBatch::new();

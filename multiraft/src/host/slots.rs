@@ -32,7 +32,7 @@ pub(super) struct Slot<S: StateMachine> {
     /// There may be something for the log to give up.
     is_dirty: bool,
     is_awake: bool,
-    /// Its records were collected since it woke.
+    /// Its records were collected since its last input.
     pub(super) is_collected: bool,
     ticked_at: u64,
     /// When it wakes by itself.

@@ -563,3 +563,35 @@ fn join(node: &Node, group: Group<List>) -> Arc<Mutex<Option<Result<(), HostErro
     node.handle.join(group, reply);
     joined
 }
+
+/// The log takes no further batch while some wait for their sync. Time stands still here, so no timer wakes a group that was forgotten.
+#[test]
+fn proposal_is_answered_in_whichever_turn_of_a_slow_disk_it_comes() {
+    const TURNS: u32 = 12;
+    for comes_in in 0..TURNS {
+        let (sender, answers) = std::sync::mpsc::channel();
+        let durable = GROUPS.map(|_| Arc::default());
+        let (mut node, mut now) = (open(&SimFs::new(1), &durable).unwrap(), 1);
+        run(&mut node, &mut now).unwrap();
+        let propose = |handle: &HostHandle<List>, group, reply| {
+            handle.propose(group, Bytes::from_static(b"x"), reply);
+        };
+        // So many that it takes several turns to apply them.
+        for _ in 0..4_000 {
+            propose(&node.handle, GROUPS[0], Box::new(drop));
+        }
+        node.core.turn(now).unwrap();
+        node.log.drive().unwrap();
+        for turn in 0..TURNS {
+            propose(&node.handle, GROUPS[1], Box::new(drop));
+            if turn == comes_in {
+                let sender = sender.clone();
+                let reply = Box::new(move |outcome| sender.send(outcome).unwrap());
+                propose(&node.handle, GROUPS[0], reply);
+            }
+            node.core.turn(now).unwrap();
+        }
+        run(&mut node, &mut now).unwrap();
+        assert_eq!(answers.try_recv(), Ok(Ok(4_001)), "turn {comes_in}");
+    }
+}

@@ -396,6 +396,14 @@ impl<S: StateMachine> HostHandle<S> {
         self.groups.get(&group).map(|published| published.status())
     }
 
+    /// Whether the group may need a member's vote: also after it has left the voters, until that change is applied here to its end.
+    #[must_use]
+    pub fn counts_on(&self, group: GroupId, member: NodeId) -> bool {
+        self.groups
+            .with(group, |published| published.counts_on(member))
+            == Some(true)
+    }
+
     /// The members that elected this one, the last time that it began to lead the group; empty if it never did.
     #[must_use]
     pub fn elected_by(&self, group: GroupId) -> Vec<NodeId> {

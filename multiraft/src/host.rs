@@ -594,7 +594,8 @@ impl<S: StateMachine> HostCore<S> {
                 transferring: status.transferring,
             };
             let elected_by = || slot.group.elected_by();
-            slot.published.set_status(published, elected_by);
+            let former_voters = slot.group.former_voters();
+            (slot.published).set_status(published, former_voters, elected_by);
             let campaign = slot.group.patience();
             slot.published
                 .set_campaign(campaign.map(|(left, all)| (now + left, all)));

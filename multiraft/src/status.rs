@@ -54,7 +54,8 @@ pub(crate) struct Published {
     patience: AtomicU64,
     waiting: AtomicUsize,
     waiters: Mutex<Vec<(Index, Promise<()>)>>,
-    status: Mutex<GroupStatus>,
+    /// With the voters from before a change that is in progress.
+    status: Mutex<(GroupStatus, Vec<NodeId>)>,
     /// The members that elected this one, the last time that it began to lead.
     elected_by: Mutex<Vec<NodeId>>,
 }
@@ -71,6 +72,7 @@ impl Published {
     pub(crate) fn set_status(
         &self,
         mut status: GroupStatus,
+        former_voters: Vec<NodeId>,
         elected_by: impl FnOnce() -> Vec<NodeId>,
     ) {
         let applied = status.applied;
@@ -79,13 +81,13 @@ impl Published {
         self.learns.store(learns, Ordering::Relaxed);
         self.applied.store(applied.0, Ordering::SeqCst);
         {
-            let mut published = lock(&self.status);
+            let (published, former) = &mut *lock(&self.status);
             let begins = status.leader.is_some() && status.leader != published.leader;
             if begins && status.leader == Some(status.node) {
                 *lock(&self.elected_by) = elected_by();
             }
             status.leader_changes = published.leader_changes + u64::from(begins);
-            *published = status;
+            (*published, *former) = (status, former_voters);
         }
         if self.waiting.load(Ordering::SeqCst) > 0 {
             self.release(applied);
@@ -113,12 +115,17 @@ impl Published {
     }
 
     pub(crate) fn leader(&self) -> Option<(NodeId, bool)> {
-        let status = lock(&self.status);
+        let (status, _) = &*lock(&self.status);
         status.leader.map(|leader| (leader, leader == status.node))
     }
 
     pub(crate) fn status(&self) -> GroupStatus {
-        lock(&self.status).clone()
+        lock(&self.status).0.clone()
+    }
+
+    pub(crate) fn counts_on(&self, member: NodeId) -> bool {
+        let (status, former) = &*lock(&self.status);
+        status.voters.contains(&member) || former.contains(&member)
     }
 
     pub(crate) fn elected_by(&self) -> Vec<NodeId> {

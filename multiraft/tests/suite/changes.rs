@@ -376,3 +376,27 @@ fn learner_that_calls_itself_unguarded_votes_after_a_power_loss() {
         assert_eq!(world.members(TWO), (vec![ONE, TWO], vec![]));
     }
 }
+
+/// A member that is let go earlier takes the majority of the old voters along.
+#[test]
+fn voter_that_leaves_is_counted_on_until_the_others_can_go_on_without_it() {
+    let mut world = World::new(&[ONE, TWO], &[]);
+    let leader = world.leader();
+    let other = if leader == ONE { TWO } else { ONE };
+    let counts_on = |world: &World, id| world.stores[&leader].handle.counts_on(GROUP, id);
+    world.cut.push(other);
+    world.change(leader, &[ChangeStep::Remove(other)], "");
+    world.run(5);
+    assert_eq!(world.members(leader).0, [leader]);
+    assert!(counts_on(&world, other) && counts_on(&world, leader) && !counts_on(&world, THREE));
+    world.cut.clear();
+    world.sync_every = 3;
+    while counts_on(&world, other) {
+        assert!(world.now < 5_000, "the change does not end");
+        world.run(1);
+    }
+    world.stores.remove(&other);
+    world.cut.push(other);
+    world.lose_power(leader);
+    assert_eq!(world.leader(), leader);
+}

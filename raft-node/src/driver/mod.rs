@@ -247,6 +247,18 @@ impl<S: StateMachine> Group<S> {
         self.core.change_in_progress()
     }
 
+    /// While a change is in progress, the voters of the membership that was applied last: a majority may still need them.
+    #[must_use]
+    pub fn former_voters(&self) -> Vec<NodeId> {
+        let applied = self
+            .memberships
+            .back()
+            .filter(|_| self.change_in_progress());
+        applied.map_or_else(Vec::new, |(_, applied)| {
+            [&applied.voters[..], &applied.voters_outgoing].concat()
+        })
+    }
+
     /// Gives each token that is still out its [`Event`], for a group that is about to be dropped.
     pub fn give_up(&mut self) {
         self.core.resign(&mut self.effects);

@@ -333,6 +333,34 @@ fn members_of_a_keyspace_follow_those_of_the_default_one() {
     assert_eq!(read.as_deref(), Some("last"));
 }
 
+/// Each group of two needs both votes to become one of one.
+#[test]
+fn member_of_two_can_be_killed_once_its_removal_is_answered() {
+    for (leaves, is_asked) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
+        let mut cluster = Cluster::new(FLOTILLA, 2, &QUICK);
+        let served = [(); 2].map(|()| Served::new("a"));
+        for (setup, one) in cluster.setups.iter_mut().zip(&served) {
+            setup.flags.extend(one.flags());
+            // Otherwise the members have to be linked for five seconds first.
+            setup.flags.push("--strict-reconfig-check=false".to_owned());
+        }
+        cluster.start_all();
+        let stays = &served[1 - leaves];
+        stays.wait(cluster.server(1 - leaves));
+        stays.client().put("key", "before").unwrap();
+        let id = cluster.id(leaves);
+        let asked = Instant::now();
+        cluster.client(is_asked).member_remove(id).unwrap();
+        // After so long the answer comes in any case, and the member has to stop by itself.
+        if asked.elapsed() < Duration::from_secs(3) {
+            cluster.kill(leaves);
+        }
+        cluster.wait("write of the member that stays", || {
+            stays.client().put("key", "after").is_ok()
+        });
+    }
+}
+
 #[test]
 fn wrong_keyspace_is_refused_with_what_is_expected() {
     let dir = tempfile::tempdir().unwrap();

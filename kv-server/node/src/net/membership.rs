@@ -49,6 +49,8 @@ const PROMOTE_EVERY: Duration = Duration::from_millis(200);
 const PROMOTE_LAG_MAX: u64 = 500;
 /// How long a member that left keeps its links, so that it hears of it.
 const FAREWELL: Duration = Duration::from_secs(2);
+/// The longest wait of the answer to a removal for the other groups to follow; etcdctl gives up after five seconds.
+const FOLLOWED_MAX: Duration = Duration::from_secs(3);
 /// How long this member goes on after it was removed, so that others and its clients hear what they wait for.
 const LAST_MOMENTS: Duration = Duration::from_secs(1);
 /// How long it goes on at most while a keyspace's group still counts on it.
@@ -148,6 +150,8 @@ struct Work {
     told: Members,
     waiting: VecDeque<Request>,
     proposed: Option<Proposed>,
+    /// Removals that are done, and answered once no group needs the member: its operator may switch it off then.
+    removals: Vec<(NodeId, Request)>,
     /// Nothing is proposed before.
     pause_until: Option<Instant>,
     promote_at: Option<Instant>,
@@ -171,6 +175,7 @@ impl Work {
             told: Members::default(),
             waiting: VecDeque::new(),
             proposed: None,
+            removals: Vec::new(),
             pause_until: None,
             promote_at: None,
             leaving: BTreeMap::new(),
@@ -184,6 +189,7 @@ impl Work {
     fn run(&mut self, received: &Receiver<Event>) -> Result<(), String> {
         loop {
             self.follow()?;
+            self.answer_removals();
             self.serve();
             self.promote();
             self.tell();
@@ -207,7 +213,9 @@ impl Work {
             .chain(self.note_at)
             .chain(self.stop_at);
         let next = times.min().map(|at| at.saturating_duration_since(now()));
-        let look = if self.told.urls.is_empty() {
+        let look = if !self.removals.is_empty() {
+            RETRY
+        } else if self.told.urls.is_empty() {
             LONG
         } else {
             LOOK_EVERY
@@ -244,26 +252,22 @@ impl Work {
         status.leader == Some(self.parts.me)
     }
 
-    /// Whether a member votes in the group of a keyspace.
+    /// Whether the group of a keyspace may need a member's vote.
     fn is_counted_on(&self, id: NodeId) -> bool {
         let handle = &self.parts.handle;
-        let groups = handle
-            .groups()
-            .into_iter()
-            .filter(|group| *group != DATA_GROUP);
-        let mut statuses = groups.filter_map(|group| handle.status(group));
-        statuses.any(|status| status.voters.contains(&id))
+        let mut groups = handle.groups().into_iter();
+        groups.any(|group| group != DATA_GROUP && handle.counts_on(group, id))
     }
 
     /// Makes the disk and the links follow applied state, in this order: nobody is linked to whom a restart would not know.
     fn follow(&mut self) -> Result<(), String> {
         let now = now();
-        if self.stop_at.is_some_and(|at| at <= now) {
-            let is_over = self.stop_last.is_none_or(|at| at <= now);
-            if is_over || !self.is_counted_on(self.parts.me) {
-                return Err(REMOVED_ADVICE.to_owned());
-            }
+        // Last moments and farewells begin once no group needs the member, since the answer to its removal comes only then.
+        if self.stop_last.is_some_and(|at| at > now) && self.is_counted_on(self.parts.me) {
             self.stop_at = Some(now + LAST_MOMENTS);
+        }
+        if self.stop_at.is_some_and(|at| at <= now) {
+            return Err(REMOVED_ADVICE.to_owned());
         }
         let roster = Roster::of(&self.parts.store, &self.parts.peers);
         if roster != self.roster {
@@ -287,7 +291,7 @@ impl Work {
         }
         // The members of keyspaces follow: without its vote they may not be able to.
         for (id, (urls, mut until)) in std::mem::take(&mut self.leaving) {
-            if until <= now && self.is_counted_on(id) {
+            if self.is_counted_on(id) {
                 until = now + FAREWELL;
             }
             self.leaving.insert(id, (urls, until));
@@ -330,7 +334,7 @@ impl Work {
     }
 
     fn take(&mut self, call: MemberCall, reply: CallReply) {
-        if self.waiting.len() >= CALLS_MAX || !self.leads() {
+        if self.waiting.len() + self.removals.len() >= CALLS_MAX || !self.leads() {
             return reply(None);
         }
         let until = now() + self.parts.patience;
@@ -367,7 +371,7 @@ impl Work {
                     self.propose(change);
                     self.proposed = Some(Proposed::Asked(request));
                 }
-                Ok(None) => self.answer(request, Ok(())),
+                Ok(None) => self.succeed(request),
                 Err(error) => self.answer(request, Err(error)),
             }
         }
@@ -397,7 +401,7 @@ impl Work {
             None => return Ok(()),
         };
         match outcome {
-            Ok(()) => self.answer(request, Ok(())),
+            Ok(()) => self.succeed(request),
             Err(
                 HostError::Busy
                 | HostError::Change(ChangeError::InProgress(_) | ChangeError::NothingCommittedInTerm),
@@ -492,6 +496,25 @@ impl Work {
         links
             .filter_map(|link| Some((link.id, link.linked_for?)))
             .collect()
+    }
+
+    fn succeed(&mut self, mut request: Request) {
+        match request.call.op {
+            Some(Op::Remove(id)) if self.is_counted_on(NodeId(id)) => {
+                request.until = request.until.min(now() + FOLLOWED_MAX);
+                self.removals.push((NodeId(id), request));
+            }
+            _ => self.answer(request, Ok(())),
+        }
+    }
+
+    fn answer_removals(&mut self) {
+        for (id, request) in std::mem::take(&mut self.removals) {
+            match request.until > now() && self.is_counted_on(id) {
+                true => self.removals.push((id, request)),
+                false => self.answer(request, Ok(())),
+            }
+        }
     }
 
     fn answer(&self, request: Request, outcome: Result<(), Error>) {

@@ -7,7 +7,7 @@ use flotilla_tests::sim::ranged::{Failure, Plan, Report, run};
 use flotilla_tests::sim::run::{each_seed, is_narrowed};
 use flotilla_tests::sim::solo::Coverage;
 
-const SEEDS: u64 = 20;
+const SEEDS: u64 = 40;
 /// Seeds within which each bug must be found.
 const BUG_SEEDS: u64 = 400;
 

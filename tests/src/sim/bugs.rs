@@ -95,13 +95,13 @@ mod table {
 
     /// The bugs of [ranges on stores](crate::sim::ranged), each with a seed that finds it. `sim_ranged` prints today's with `-- --nocapture`.
     const OF_RANGES: &[(kv::Bug, u64)] = &[
-        (kv::Bug::OtherTermApplies, 86),
+        (kv::Bug::OtherTermApplies, 152),
         (kv::Bug::RangeBeginsBeforePersist, 1),
-        (kv::Bug::SnapshotOverOpenSplit, 4),
+        (kv::Bug::SnapshotOverOpenSplit, 37),
         (kv::Bug::ReturnedForgetsTerm, 1),
         (kv::Bug::ReturnedUnguarded, 1),
         (kv::Bug::SweepTakesSibling, 1),
-        (kv::Bug::BeginsByStaleMap, 2),
+        (kv::Bug::BeginsByStaleMap, 5),
     ];
 
     pub(super) fn of_ranges() -> Vec<(String, u64)> {

@@ -167,7 +167,7 @@ const OLDER: &[(&str, &str)] = &[
     ("proxy-refresh-interval", "30000"),
     ("proxy-write-timeout", "5000"),
 ];
-const PAGE: &str = include_str!("../../../../docs/COMPATIBILITY.md");
+const PAGE: &str = include_str!("../../../docs/COMPATIBILITY.md");
 
 /// A process that is killed at the end.
 struct Etcd {

@@ -245,7 +245,7 @@ fn kill_9_between_any_two_calls_keeps_what_returned_across_power_loss() {
     let seed = number("FLOTILLA_KILL_SEED", 1);
     let rounds = number("FLOTILLA_KILL_ROUNDS", 20);
     println!(
-        "reproduce: FLOTILLA_KILL_SEED={seed} FLOTILLA_KILL_ROUNDS={rounds} cargo test -p flotilla --test file_calls embedded"
+        "reproduce: FLOTILLA_KILL_SEED={seed} FLOTILLA_KILL_ROUNDS={rounds} cargo test --workspace --test faults embedded"
     );
     let mut rng = StdRng::seed_from_u64(seed);
     let mut machine = Machine::new(&library, dir.path());

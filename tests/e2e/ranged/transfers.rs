@@ -334,7 +334,7 @@ fn bank_under_faults_is_strictly_serializable() {
         is_over: AtomicBool::new(false),
     };
     println!(
-        "FLOTILLA_BANK_SEED={} FLOTILLA_BANK_MEMBERS={members} cargo test -p flotilla --test suite bank_under_faults",
+        "FLOTILLA_BANK_SEED={} FLOTILLA_BANK_MEMBERS={members} cargo test --workspace --test e2e bank_under_faults",
         run.seed
     );
     block_on(run.create());

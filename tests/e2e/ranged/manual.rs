@@ -7,7 +7,7 @@ use flotilla_tests::process::{Server, Setup};
 
 use super::FLOTILLA;
 
-const PAGE: &str = include_str!("../../../../docs/RANGES.md");
+const PAGE: &str = include_str!("../../../docs/RANGES.md");
 
 /// Where the page has its server.
 const URL: &str = "http://127.0.0.1:2379";

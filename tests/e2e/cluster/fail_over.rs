@@ -1,7 +1,7 @@
 //! How long nothing can be written after the leader was killed, again and again on the same cluster, and that nothing is lost
 //! meanwhile.
 //!
-//! `FLOTILLA_FAIL_OVERS=100 cargo test -p flotilla --test suite cluster::fail_over -- --nocapture --test-threads 1`
+//! `FLOTILLA_FAIL_OVERS=100 cargo test --workspace --test e2e cluster::fail_over -- --nocapture --test-threads 1`
 //! prints the figures that docs/BENCHMARKS.md has.
 
 use std::sync::atomic::{AtomicBool, Ordering};

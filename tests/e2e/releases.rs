@@ -3,7 +3,7 @@
 //! The directories of three members name fixed ports, so their test runs in a network namespace of its own. Where the machine allows
 //! none, it waits up to a minute for the ports.
 //!
-//! `testdata/releases` has a folder for each released format, named after the commit whose binary wrote it: data directories
+//! `tests/data/releases` has a folder for each released format, named after the commit whose binary wrote it: data directories
 //! of a member alone (two keyspaces, leases, a user, compacted history) after `kill -9` and after a stop, those of three members after
 //! `kill -9`, a backup, and lists of what clients saw. A list has a line for each key, in order: the key in
 //! base64, create and mod revision, version, length of the value in base64, lease; then the revision and the number of keys.
@@ -43,7 +43,7 @@ const PORT_PATIENCE: Duration = Duration::from_secs(60);
 const HAS_OWN_NETWORK: &str = "FLOTILLA_TEST_HAS_OWN_NETWORK";
 
 fn kept(release: &str, name: &str) -> PathBuf {
-    let all = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/releases");
+    let all = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/data/releases");
     all.join(release).join(name)
 }
 

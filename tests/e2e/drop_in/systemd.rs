@@ -27,7 +27,7 @@ LimitNOFILE=40000
 
 /// The unit of docs/OPERATIONS.md.
 fn of_ours() -> &'static str {
-    let page = include_str!("../../../../docs/OPERATIONS.md");
+    let page = include_str!("../../../docs/OPERATIONS.md");
     let (_, unit) = page.split_once("```ini\n").unwrap();
     unit.split_once("```").unwrap().0
 }

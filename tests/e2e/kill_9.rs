@@ -344,7 +344,7 @@ fn kill_9_under_load_loses_nothing_and_applies_nothing_twice() {
     let rounds = from_env("FLOTILLA_KILL_ROUNDS", 20);
     let seed = from_env("FLOTILLA_KILL_SEED", 1);
     println!(
-        "reproduce: FLOTILLA_KILL_SEED={seed} FLOTILLA_KILL_ROUNDS={rounds} cargo test -p flotilla --test suite kill_9"
+        "reproduce: FLOTILLA_KILL_SEED={seed} FLOTILLA_KILL_ROUNDS={rounds} cargo test --workspace --test e2e kill_9"
     );
     let dir = tempfile::tempdir().unwrap();
     let mut setup = Setup::new(env!("CARGO_BIN_EXE_flotilla"), &dir.path().join("data"));

@@ -443,7 +443,7 @@ impl Plan {
         assert!(
             run.differences.is_empty() && outcome.is_ok(),
             "{}\nreproduce: FLOTILLA_ETCD={} FLOTILLA_DIFF_SEED={seed} FLOTILLA_DIFF_REQUESTS={} \
-             cargo test --workspace --test suite differential -- --nocapture",
+             cargo test --workspace --test e2e differential -- --nocapture",
             run.differences.join("\n"),
             self.etcd,
             from_env("FLOTILLA_DIFF_REQUESTS", REQUESTS),

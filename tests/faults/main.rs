@@ -166,5 +166,5 @@ fn carry_out(
 }
 
 fn reproduce(run: &Run) -> String {
-    format!("reproduce: FLOTILLA_FAULT='{run}' cargo test -p flotilla --test file_calls")
+    format!("reproduce: FLOTILLA_FAULT='{run}' cargo test --workspace --test faults")
 }

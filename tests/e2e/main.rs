@@ -1,5 +1,7 @@
-//! The integration tests of this package in one binary, because linking one for each file takes longer than running them.
-//! `file_calls` keeps all processors busy for its whole time, so it has a binary of its own.
+//! Tests that run the `flotilla` binary as real processes: `cargo test --workspace --test e2e`.
+//!
+//! They are one program, because linking one per file takes longer than running them. `tools/Cargo.toml` declares it, because Cargo gives
+//! the path of a binary only to tests of the same package.
 
 mod abuse;
 mod auth;

@@ -243,7 +243,7 @@ decoders! {
     receive_of_mutated_bytes_goes_on_with_what_verifies: "snapshot_receive", 20_000;
 }
 
-/// With `FLOTILLA_FUZZ_SEEDS` the golden bytes of each decoder are written below that directory, for `fuzz/run`.
+/// With `FLOTILLA_FUZZ_SEEDS` the golden bytes of each decoder are written below that directory, for `tests/fuzz/run`.
 #[test]
 fn every_decoder_is_tested_and_has_a_fuzz_target() {
     let names: Vec<&str> = TARGETS.iter().map(|target| target.name).collect();

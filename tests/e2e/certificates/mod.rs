@@ -1,7 +1,7 @@
 //! Certificates as `openssl` and others make them, shown to etcd 3.6 and to this server: the same verdict, or a refusal of ours
 //! that names its reason and stands in `docs/COMPATIBILITY.md`.
 //!
-//! `FLOTILLA_JUDGE` names the program that `.ci/certificates` builds from `.ci/judge`. Without it our verdicts are held against
+//! `FLOTILLA_JUDGE` names the program that `tests/interop/certificates` builds from `tests/interop/etcd-3.6`. Without it our verdicts are held against
 //! the table all the same, and the test says that etcd was not asked.
 #![expect(
     clippy::unwrap_used,

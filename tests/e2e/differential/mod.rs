@@ -1,6 +1,6 @@
 //! The same random requests to etcd 3.5.1 and to this server: every answer and every event of a watch must be the same.
 //!
-//! `FLOTILLA_ETCD` names an etcd; without it the test says that it is skipped. `.ci/differential` downloads one.
+//! `FLOTILLA_ETCD` names an etcd; without it the test says that it is skipped. `tests/interop/differential` downloads one.
 //! `FLOTILLA_DIFF_REQUESTS` and `FLOTILLA_DIFF_SEED` say how much, and which; `FLOTILLA_DIFF_SHOW` how many differences
 //! are gathered before the run stops, unless the servers no longer have the same revision.
 #![expect(
@@ -394,7 +394,7 @@ impl Plan {
     fn of(share: impl Fn(u64) -> u64) -> Option<Self> {
         let Ok(etcd) = std::env::var("FLOTILLA_ETCD") else {
             eprintln!(
-                "skipped: FLOTILLA_ETCD names no etcd to compare with; .ci/differential downloads one"
+                "skipped: FLOTILLA_ETCD names no etcd to compare with; tests/interop/differential downloads one"
             );
             return None;
         };

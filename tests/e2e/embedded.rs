@@ -3,10 +3,8 @@
 
 mod serialisable;
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use flotilla::{Batch, Db, ErrorKind, Keep};
@@ -267,42 +265,4 @@ fn backups_of_either_are_restored_by_the_other() {
     }
     let refused = Db::restore(&b""[..], path("first")).unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::Invalid, "{refused}");
-}
-
-/// What a program builds that has the library without its features.
-#[test]
-fn light_build_stays_light() {
-    // Four of them are for the maps of catalogs: `rpds`, and what it needs.
-    const PACKAGES_MAX: usize = 57;
-    let root = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
-    let mut cargo = Command::new(env!("CARGO"));
-    cargo.current_dir(root);
-    cargo.args(["tree", "--locked", "-p", "flotilla-db", "--prefix", "none"]);
-    let tree = cargo.args(["-e", "normal,build"]).output().unwrap();
-    assert!(tree.status.success(), "{tree:?}");
-    let tree = String::from_utf8(tree.stdout).unwrap();
-    let names = tree.lines().filter_map(|line| line.split(' ').next());
-    let names: BTreeSet<&str> = names.filter(|name| !name.is_empty()).collect();
-    assert!(names.contains("flotilla-db"), "{names:?}");
-    assert!(
-        names.len() <= PACKAGES_MAX,
-        "{} packages: {names:?}",
-        names.len()
-    );
-    let heavy = [
-        "tokio",
-        "tonic",
-        "hyper",
-        "h2",
-        "axum",
-        "prometheus",
-        "rustls",
-    ];
-    let heavy: Vec<_> = heavy.iter().filter(|name| names.contains(**name)).collect();
-    assert!(heavy.is_empty(), "{heavy:?}");
-    for ours in tree.lines().filter_map(|line| line.split_once(" (/")) {
-        let dir = ours.1.trim_end_matches(" (*)").trim_end_matches(')');
-        let build = Path::new("/").join(dir).join("build.rs");
-        assert!(!build.exists(), "{}", build.display());
-    }
 }

@@ -4,7 +4,6 @@ mod assembly;
 mod compatibility;
 mod fields;
 mod forwarding;
-mod generated;
 mod leases;
 mod release;
 mod snapshots;

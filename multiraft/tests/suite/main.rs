@@ -2,13 +2,11 @@
 
 mod changes;
 mod forward;
-mod generated;
 mod host;
 mod lagging;
 mod liveness;
 #[cfg(feature = "net")]
 mod members;
-mod packages;
 mod proposer;
 mod ranged;
 mod sleep;

@@ -2,5 +2,4 @@
 
 mod alerts;
 mod alone;
-mod packages;
 mod slow_disk;

@@ -1,17 +1,12 @@
-//! The code and the descriptors in `proto/src/messages` and `etcd/src/pb/services` are generated from the .proto files, and committed so that a build needs no compiler for
-//! .proto files.
-//! `UPDATE=1 cargo test -p kv-server --test suite generated` writes them anew.
-#![expect(
-    clippy::unwrap_used,
-    clippy::disallowed_methods,
-    reason = "a test stops at the first thing that is not as it must be, and generated code is in files"
-)]
+//! The messages, services and descriptors of the .proto files are generated and committed, so that a build needs no .proto compiler.
+//! `UPDATE=1 cargo test --workspace --test repo generated` regenerates them.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use prost::Message;
+use protox::prost_reflect::prost_types::FileDescriptorSet;
 
 /// Messages need only prost, services also tonic.
 const FOLDERS: [&str; 3] = [
@@ -19,7 +14,8 @@ const FOLDERS: [&str; 3] = [
     "etcd/src/pb/services",
     "ranges/src/services",
 ];
-/// Its services are in the last of these folders.
+const TRANSPORT_FOLDERS: [&str; 2] = ["src/transport/pb/messages", "src/transport/pb/services"];
+/// Its services are in the last of `FOLDERS`.
 const RANGED: &str = "ranged.proto";
 const PROTO_FILES: [&str; 11] = [
     "auth.proto",
@@ -44,9 +40,9 @@ const SECRET: [&str; 6] = [
     ".flotilla.AssignToken",
 ];
 
-fn generate(dir: &Path) {
-    let mut messages = protox::compile(PROTO_FILES, ["proto"]).unwrap();
-    let (mut services, mut descriptors) = (messages.clone(), messages.clone());
+/// Splits .proto files into their messages and their services.
+fn split(files: &FileDescriptorSet) -> [FileDescriptorSet; 2] {
+    let (mut messages, mut services) = (files.clone(), files.clone());
     for file in &mut messages.file {
         file.service.clear();
     }
@@ -54,6 +50,22 @@ fn generate(dir: &Path) {
         file.message_type.clear();
         file.enum_type.clear();
     }
+    [messages, services]
+}
+
+fn generate_transport(protos: &Path, dir: &Path) {
+    let files = protox::compile(["transport.proto"], [protos]).unwrap();
+    for (folder, files) in TRANSPORT_FOLDERS.into_iter().zip(split(&files)) {
+        let dir = dir.join(folder);
+        fs::create_dir_all(&dir).unwrap();
+        let builder = tonic_prost_build::configure().bytes(".").out_dir(dir);
+        builder.compile_fds(files).unwrap();
+    }
+}
+
+fn generate_server(protos: &Path, dir: &Path) {
+    let mut descriptors = protox::compile(PROTO_FILES, [protos]).unwrap();
+    let [messages, mut services] = split(&descriptors);
     let mut ranged = services.clone();
     ranged.file.retain(|file| file.name() == RANGED);
     services.file.retain(|file| file.name() != RANGED);
@@ -84,27 +96,39 @@ fn generate(dir: &Path) {
 }
 
 /// The files in the folders of `dir`, by their paths from there.
-fn names(dir: &Path) -> BTreeSet<PathBuf> {
+fn names(dir: &Path, folders: &[&str]) -> BTreeSet<PathBuf> {
     let names = |folder| {
         let entries = fs::read_dir(dir.join(folder)).unwrap();
         entries.map(move |entry| Path::new(folder).join(entry.unwrap().file_name()))
     };
-    FOLDERS.into_iter().flat_map(names).collect()
+    folders.iter().flat_map(names).collect()
 }
 
-#[test]
-fn committed_code_is_what_the_proto_files_generate() {
-    let (fresh, committed) = (tempfile::tempdir().unwrap(), Path::new("."));
-    generate(fresh.path());
+fn compare(package: &str, folders: &[&str], generate: fn(&Path, &Path)) {
+    let (fresh, committed) = (
+        tempfile::tempdir().unwrap(),
+        crate::workspace().join(package),
+    );
+    generate(&committed.join("proto"), fresh.path());
     let update = std::env::var_os("UPDATE").is_some();
-    for name in &names(fresh.path()) | &names(committed) {
+    for name in &names(fresh.path(), folders) | &names(&committed, folders) {
         let path = committed.join(&name);
         let expected = fs::read(fresh.path().join(&name)).ok();
         match expected {
             _ if expected == fs::read(&path).ok() => {}
-            _ if !update => panic!("{}: UPDATE=1 writes it anew", path.display()),
+            _ if !update => panic!("{}: UPDATE=1 regenerates it", path.display()),
             Some(content) => fs::write(path, content).unwrap(),
             None => fs::remove_file(path).unwrap(),
         }
     }
+}
+
+#[test]
+fn server_code_is_what_the_proto_files_generate() {
+    compare("kv-server", &FOLDERS, generate_server);
+}
+
+#[test]
+fn transport_code_is_what_the_proto_file_generates() {
+    compare("multiraft", &TRANSPORT_FOLDERS, generate_transport);
 }

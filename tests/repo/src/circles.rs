@@ -66,7 +66,7 @@ fn circles(root: &Path) -> Vec<String> {
 
 /// The first files of all libraries and programs of the workspace.
 fn roots() -> Vec<PathBuf> {
-    let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let workspace = crate::workspace();
     let manifest = fs::read_to_string(workspace.join("Cargo.toml")).expect("it is there");
     let (_, members) = manifest.split_once("members = [").expect("it has members");
     let (members, _) = members.split_once(']').expect("their list ends");
@@ -75,7 +75,7 @@ fn roots() -> Vec<PathBuf> {
         let src = workspace.join(member).join("src");
         let programs = fs::read_dir(src.join("bin")).into_iter().flatten();
         let programs = programs.map(|entry| entry.expect("it is listed").path().join("main.rs"));
-        let own = ["lib.rs", "main.rs"].map(|name| src.join(name));
+        let own = ["lib.rs", "main.rs", "repo.rs"].map(|name| src.join(name));
         let own = Vec::from_iter(own.into_iter().chain(programs).filter(|root| root.exists()));
         assert!(!own.is_empty(), "{member} has no lib.rs and no main.rs");
         roots.extend(own);

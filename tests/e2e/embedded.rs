@@ -5,6 +5,7 @@ mod serialisable;
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use flotilla::{Batch, Db, ErrorKind, Keep};

@@ -3,19 +3,8 @@
 use std::fmt;
 use std::time::Duration;
 
+pub(crate) use flotilla_http::duration::parse;
 use serde::de::{Deserialize, Deserializer, Error, Visitor};
-
-/// Units with their nanoseconds.
-const UNITS: [(&str, u64); 8] = [
-    ("ns", 1),
-    ("us", 1_000),
-    ("µs", 1_000),
-    ("μs", 1_000),
-    ("ms", 1_000_000),
-    ("s", 1_000_000_000),
-    ("m", 60_000_000_000),
-    ("h", 3_600_000_000_000),
-];
 
 /// A span in a request's body. Never negative: no field of the API has a use for that.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,51 +13,6 @@ pub(crate) struct Span {
     pub(crate) nanos: u64,
     /// It was a number without a unit.
     pub(crate) is_number: bool,
-}
-
-/// Reads one of Go's durations. None for another text, a negative span, and one above 292 years.
-pub(crate) fn parse(text: &str) -> Option<Duration> {
-    nanos(text).map(Duration::from_nanos)
-}
-
-fn nanos(text: &str) -> Option<u64> {
-    let mut rest = text.strip_prefix('+').unwrap_or(text);
-    if rest == "0" {
-        return Some(0);
-    }
-    let mut total = 0_u64;
-    loop {
-        let digits = |text: &str| text.bytes().take_while(u8::is_ascii_digit).count();
-        let (whole, after) = rest.split_at(digits(rest));
-        let (part, after) = match after.strip_prefix('.') {
-            Some(after) => after.split_at(digits(after)),
-            None => ("", after),
-        };
-        if whole.is_empty() && part.is_empty() {
-            return None;
-        }
-        let end = after.find(|c: char| c == '.' || c.is_ascii_digit());
-        let (unit, after) = after.split_at(end.unwrap_or(after.len()));
-        let (_, unit) = UNITS.iter().find(|(name, _)| *name == unit)?;
-        let whole: u64 = if whole.is_empty() {
-            0
-        } else {
-            whole.parse().ok()?
-        };
-        total = total.checked_add(whole.checked_mul(*unit)?)?;
-        let mut place = *unit;
-        for digit in part.bytes() {
-            place /= 10;
-            total = total.checked_add(place * u64::from(digit - b'0'))?;
-        }
-        if total > i64::MAX as u64 {
-            return None;
-        }
-        if after.is_empty() {
-            return Some(total);
-        }
-        rest = after;
-    }
 }
 
 /// Writes a span as Go does: `1m30s`, `1.5s`, `0s`.
@@ -118,7 +62,7 @@ impl<'de> Deserialize<'de> for Span {
             fn visit_str<E: Error>(self, text: &str) -> Result<Span, E> {
                 let number = text.parse().ok();
                 let nanos = number
-                    .or_else(|| nanos(text))
+                    .or_else(|| u64::try_from(parse(text)?.as_nanos()).ok())
                     .or(text.is_empty().then_some(0));
                 let nanos =
                     nanos.ok_or_else(|| E::custom(format!("time: invalid duration {text:?}")))?;
@@ -157,26 +101,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_read_as_go_reads_them() {
-        let seconds = Duration::from_secs;
-        for (text, span) in [
-            ("300000ms", Some(seconds(300))),
-            ("1h30m", Some(seconds(5_400))),
-            ("1.5s", Some(Duration::from_millis(1_500))),
-            (".5s", Some(Duration::from_millis(500))),
-            ("0", Some(seconds(0))),
-            ("5", None),
-            ("", None),
-            ("s", None),
-            ("-1s", None),
-            ("1x", None),
-            ("99999999h", None),
-        ] {
-            assert_eq!(parse(text), span, "{text}");
-        }
-    }
-
-    #[test]
     fn durations_are_written_as_go_writes_them() {
         for (nanos, expected) in [
             (0, "0s"),
@@ -187,7 +111,7 @@ mod tests {
             (86_400_000_000_000, "24h0m0s"),
         ] {
             assert_eq!(text(Duration::from_nanos(nanos)), expected);
-            assert_eq!(super::nanos(expected), Some(nanos));
+            assert_eq!(parse(expected), Some(Duration::from_nanos(nanos)));
         }
     }
 }

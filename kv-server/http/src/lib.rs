@@ -32,6 +32,8 @@
 mod authority;
 mod browsers;
 mod client;
+#[doc(hidden)]
+pub mod duration;
 mod frames;
 mod gathered;
 mod http2;

@@ -40,7 +40,6 @@ mod workload;
 use clap::{Args, Subcommand};
 
 use crate::failure::Failure;
-pub(crate) use args::parse_duration;
 use args::{Kind, LoadArgs};
 use checks::ChecksArgs;
 use suite::SuiteArgs;

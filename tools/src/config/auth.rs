@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use kv_server::auth::{COST_MAX, COST_MIN};
+use kv_server::http::duration;
 
 use super::reader::Reader;
 
@@ -51,12 +52,12 @@ fn parse(text: &str) -> Result<AuthToken, String> {
         }
     }
     let [sign_method, public_key, private_key, ttl] = values;
-    let ttl = ttl.map(|text| crate::bench::parse_duration(&text));
+    let ttl = ttl.map(|text| duration::parse(&text).ok_or("a ttl such as 10m"));
     Ok(AuthToken::Jwt {
         sign_method: sign_method.ok_or("a sign-method")?,
         public_key,
         private_key,
-        ttl: ttl.transpose().map_err(|_| "a ttl such as 10m")?,
+        ttl: ttl.transpose()?,
     })
 }
 
@@ -102,6 +103,18 @@ mod tests {
             "paseto",
         ] {
             assert!(parse(bad).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn ttl_of_a_token_is_any_duration_of_go() {
+        for (text, ms) in [("1h30m", 5_400_000), ("1.5h", 5_400_000), ("90s", 90_000)] {
+            let Ok(AuthToken::Jwt { ttl, .. }) =
+                parse(&format!("jwt,sign-method=HS256,ttl={text}"))
+            else {
+                panic!("{text} was refused");
+            };
+            assert_eq!(ttl, Some(Duration::from_millis(ms)), "{text}");
         }
     }
 }

@@ -7,7 +7,6 @@
 mod auth;
 mod consul;
 mod dashes;
-mod duration;
 mod file;
 mod forms;
 mod layers;

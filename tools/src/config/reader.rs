@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kv_server::http::duration;
 use kv_server::mvcc::{KEYSPACES_MAX, check_keyspace_name};
 use kv_server::node::{InitialCluster, InitialState};
 use kv_server::server::{ConnectionOptions, ShowPage};
@@ -14,7 +15,7 @@ use super::forms::as_bool;
 use super::layers::{Setting, Settings};
 use super::options::{Support, options};
 use super::tls::is_https;
-use super::{KeyspaceConfig, LogFormat, LogOutput, duration};
+use super::{KeyspaceConfig, LogFormat, LogOutput};
 use crate::listen::{ListenAddress, Place};
 
 /// What gRPC has where `--grpc-keepalive-min-time` is 0.

@@ -1,18 +1,14 @@
 //! The `flotilla` binary: flags in, exit code out. Each subcommand has a module of its own; nothing here decides
 //! anything about data.
 
-mod bench;
 mod config;
 mod consul;
 mod demo;
-mod failure;
-mod files;
 #[cfg(feature = "sim")]
 mod hot_paths;
 mod listen;
 mod log;
 mod logging;
-mod output;
 mod page;
 mod ranges;
 mod recover;
@@ -22,9 +18,6 @@ mod sim;
 mod snapshot;
 mod status;
 mod systemd;
-mod tls;
-mod user;
-mod version;
 mod words;
 
 use std::path::Path;
@@ -34,10 +27,11 @@ use std::process::ExitCode;
 use clap::Arg;
 use clap::error::{ContextKind, ContextValue};
 use clap::{ArgMatches, Args, Command, FromArgMatches};
+use flotilla_cli_common::{failure, files, output, tls, user, version};
+use flotilla_load::{self as bench, BenchArgs};
 use rustix::fs::Mode;
 use rustix::process::umask;
 
-use crate::bench::BenchArgs;
 use crate::demo::DemoArgs;
 use crate::failure::{Failure, print};
 use crate::log::LogArgs;

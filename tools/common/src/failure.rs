@@ -1,0 +1,144 @@
+//! How a subcommand ends: the exit codes of the binary, and writing to standard output.
+//!
+//! 0: fine. 1: the operation failed. 2: wrong usage. 3: data is damaged.
+
+use std::error::Error;
+use std::fmt::Display;
+use std::io::{ErrorKind, Write};
+use std::path::Path;
+use std::process::ExitCode;
+
+use kv_server::words::plain;
+
+/// Why a subcommand did not succeed.
+#[derive(Debug)]
+pub enum Failure {
+    /// The operation failed; trying again may help. Exit code 1.
+    Failed(String),
+    /// Flags, environment or configuration file are wrong. Exit code 2.
+    Usage(String),
+    /// Data is damaged or missing; nothing was changed. Exit code 3.
+    Damaged(String),
+    /// Standard output says what is wrong already. Exit code 1.
+    Told,
+}
+
+impl Failure {
+    /// Wraps any error as [`Failure::Failed`], saying what was being done.
+    pub fn failed(doing: impl Display, error: impl Display) -> Self {
+        Self::Failed(format!("{doing}: {error}"))
+    }
+
+    /// For a file that cannot be read: invalid data is damage.
+    pub fn of_file(file: &Path, error: &std::io::Error) -> Self {
+        let text = format!("{}: {error}", file.display());
+        match error.kind() {
+            ErrorKind::InvalidData => Self::Damaged(text),
+            _ => Self::Failed(text),
+        }
+    }
+
+    /// Adds what went wrong after this; how the process ends stays as it is.
+    pub fn then(self, next: &Self) -> Self {
+        let after = next.text().to_owned();
+        self.map(|text| format!("{text}; while stopping: {after}"))
+    }
+
+    /// The same failure in other words.
+    pub fn map(self, change: impl FnOnce(String) -> String) -> Self {
+        match self {
+            Self::Failed(text) => Self::Failed(change(text)),
+            Self::Usage(text) => Self::Usage(change(text)),
+            Self::Damaged(text) => Self::Damaged(change(text)),
+            Self::Told => Self::Told,
+        }
+    }
+
+    /// What is said on standard error; empty where nothing is.
+    pub fn text(&self) -> &str {
+        match self {
+            Self::Failed(text) | Self::Usage(text) | Self::Damaged(text) => text,
+            Self::Told => "",
+        }
+    }
+
+    /// Says on standard error what happened, and gives the exit code.
+    pub fn report(&self) -> ExitCode {
+        let code = match self {
+            Self::Failed(_) | Self::Told => 1,
+            Self::Usage(_) => 2,
+            Self::Damaged(_) => 3,
+        };
+        if !matches!(self, Self::Told) {
+            // A closed standard error leaves nobody to tell; the exit code still does.
+            let _ = writeln!(std::io::stderr(), "error: {}", self.text());
+        }
+        ExitCode::from(code)
+    }
+}
+
+/// What the system says of a connection that nobody takes.
+pub const REFUSED: &str = "connection refused";
+
+/// An error with its sources: the outermost alone often says only which layer failed. Each thing is said once, and what the system
+/// says in its words without the number.
+pub fn chain(error: &dyn Error) -> String {
+    let mut texts: Vec<String> = Vec::new();
+    let mut next = Some(error);
+    while let Some(error) = next {
+        let text = plain(&error.to_string());
+        if !texts.iter().any(|known| known.contains(&text)) {
+            texts.push(text);
+        }
+        next = error.source();
+    }
+    if texts.len() > 1 {
+        texts.retain(|text| text != "transport error");
+    }
+    texts.join(": ")
+}
+
+/// Writes to standard output. A reader that has gone away (`| head`) is not an error.
+pub fn print(text: &str) -> Result<(), Failure> {
+    let mut out = std::io::stdout().lock();
+    match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
+        Err(error) if error.kind() != ErrorKind::BrokenPipe => {
+            Err(Failure::failed("writing to standard output", error))
+        }
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fmt;
+    use std::io;
+
+    use super::*;
+
+    #[derive(Debug)]
+    struct Layer(&'static str, Option<Box<dyn Error>>);
+
+    impl fmt::Display for Layer {
+        fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str(self.0)
+        }
+    }
+
+    impl Error for Layer {
+        fn source(&self) -> Option<&(dyn Error + 'static)> {
+            self.1.as_deref()
+        }
+    }
+
+    #[test]
+    fn chain_says_each_cause_once_and_in_plain_words() {
+        let refused = || Box::new(io::Error::from_raw_os_error(111));
+        let twice = Layer("Connection refused (os error 111)", Some(refused()));
+        let error = Layer("transport error", Some(Box::new(twice)));
+        assert_eq!(chain(&error), REFUSED);
+        let error = Layer("tcp connect error", Some(refused()));
+        assert_eq!(chain(&error), "tcp connect error: connection refused");
+        assert_eq!(chain(&Layer("transport error", None)), "transport error");
+    }
+}

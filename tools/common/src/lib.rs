@@ -1,0 +1,8 @@
+//! What the commands of the `flotilla` binary share. This package is internal to the binary and has no stable interface.
+
+pub mod failure;
+pub mod files;
+pub mod output;
+pub mod tls;
+pub mod user;
+pub mod version;

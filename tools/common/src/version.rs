@@ -1,0 +1,4 @@
+//! The version of this program.
+
+/// As the package has it.
+pub const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -31,8 +31,6 @@ mod rests;
 mod seat;
 mod silence;
 mod snapshots;
-#[cfg(feature = "net")]
-pub mod sockets;
 mod status;
 #[cfg(feature = "tap")]
 pub mod tap;
@@ -43,13 +41,9 @@ pub mod testing;
 #[cfg(not(feature = "seeded-bugs"))]
 mod testing;
 mod thread;
-#[cfg(feature = "net")]
-pub mod tls;
 mod transfer;
 #[cfg(feature = "net")]
 pub mod transport;
-#[cfg(feature = "net")]
-pub mod urls;
 mod waker;
 mod writer;
 
@@ -57,6 +51,8 @@ pub use error::{HostError, REMOVED_ADVICE};
 pub use handle::HostHandle;
 pub use host::{HostCore, HostOptions, Outbox, Turn};
 pub use inbox::InboxLimits;
+#[cfg(feature = "net")]
+pub use multiraft_net::{sockets, tls, urls};
 pub use proposer::Proposer;
 pub use snapshots::{Cut, HOLD_TICKS, Pace, SnapshotSetup, SnapshotState, install, restore};
 pub use status::GroupStatus;

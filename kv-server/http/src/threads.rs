@@ -15,8 +15,9 @@ use std::time::Duration;
 
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use multiraft::sockets::{Acceptor, Callers, local_addr, prepare};
-use multiraft::tls::{Connection, Listener, Refusals, ServerTls, ShownCertificate};
+use multiraft::reply::Lane;
+use multiraft_net::sockets::{Acceptor, Callers, local_addr, prepare};
+use multiraft_net::tls::{Connection, Listener, Refusals, ServerTls, ShownCertificate};
 use tokio::net::TcpStream;
 use tokio::runtime::{Builder as RuntimeBuilder, Runtime};
 use tokio::sync::{mpsc, watch};
@@ -29,7 +30,6 @@ use super::client::{Client, Http1};
 use super::http2::{self, ConnectionOptions};
 use super::service::{ClientAddress, ConnectionInfo, Service};
 use super::traffic::{Counted, Traffic};
-use flotilla_keyspace::reply::Lane;
 
 /// Sockets that wait for one RPC thread at most; past it the backlog of the listener holds them.
 const LANE_SOCKETS_MAX: usize = 128;

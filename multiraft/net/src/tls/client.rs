@@ -128,7 +128,7 @@ pub async fn open(uri: &Uri, tls: Option<&ClientTls>) -> io::Result<Box<dyn Conn
 }
 
 /// Whether connections to a URL are protected.
-pub(crate) fn is_protected(url: &str) -> bool {
+pub fn is_protected(url: &str) -> bool {
     url.starts_with("https://") || url.starts_with("unixs://")
 }
 

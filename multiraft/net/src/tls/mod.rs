@@ -30,7 +30,8 @@ use rustls::{SupportedCipherSuite, SupportedProtocolVersion};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 pub use certificate::{NameRules, ShownCertificate};
-pub(crate) use client::is_protected;
+#[doc(hidden)]
+pub use client::is_protected;
 pub use client::{ClientTls, ClientTlsOptions, connect, connect_url, open};
 pub use refusals::Refusals;
 pub use self_signed::self_signed;

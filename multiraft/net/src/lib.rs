@@ -1,0 +1,7 @@
+//! TLS, listening sockets and URLs for the members and clients of a cluster. Nothing here depends on Raft.
+//!
+//! `multiraft` re-exports these modules with its feature `net`.
+
+pub mod sockets;
+pub mod tls;
+pub mod urls;

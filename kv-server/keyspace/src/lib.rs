@@ -20,6 +20,7 @@ pub mod ranged;
 mod replica;
 mod scan;
 pub mod sha256;
+mod state;
 #[doc(hidden)]
 pub mod testing;
 pub mod upkeep;

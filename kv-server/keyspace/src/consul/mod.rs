@@ -7,6 +7,7 @@
 //! It knows nothing of HTTP, and it makes no texts for clients: [`Why`] is what `flotilla-consul` has words for.
 
 mod answer;
+pub(crate) mod apply;
 pub mod archive;
 mod catalog;
 mod changes;

@@ -11,9 +11,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::codec::{self, Keys, REVISION, RevisionChange, VERSION_BYTES};
 use super::read::Read;
-use super::types::EventKind;
+use crate::state::codec::{self, Keys, REVISION, RevisionChange, VERSION_BYTES};
+use crate::state::types::EventKind;
 use flotilla_engine::{Change, Engine, EngineError};
 
 /// In how many steps a walk is to be done, if larger ones allow it: ten seconds of ticks.
@@ -25,15 +25,15 @@ const LOOKS_PER_REMOVAL: usize = 8;
 
 /// What a step found.
 #[derive(Default)]
-pub(super) struct Step {
+pub(crate) struct Step {
     /// Removals of engine keys, all of which are there.
-    pub(super) changes: BTreeMap<Bytes, Change>,
+    pub(crate) changes: BTreeMap<Bytes, Change>,
     /// The bytes of those keys and their records.
-    pub(super) bytes: usize,
+    pub(crate) bytes: usize,
     /// Those of the revision table.
-    pub(super) revision_bytes: usize,
+    pub(crate) revision_bytes: usize,
     /// True when nothing at or below the floor is left to do.
-    pub(super) finished: bool,
+    pub(crate) finished: bool,
 }
 
 impl Step {
@@ -44,18 +44,18 @@ impl Step {
 }
 
 /// A walk towards one floor.
-pub(super) struct Compactor {
-    pub(super) floor: i64,
+pub(crate) struct Compactor {
+    pub(crate) floor: i64,
     /// The floor of the last walk that was finished.
     former: i64,
     /// Records that end before it are gone.
-    pub(super) next: i64,
+    pub(crate) next: i64,
 }
 
 impl Compactor {
     /// A walk that goes on where another one towards a lower floor is. It begins where records may be left: a look over those that
     /// were removed not long ago takes as long as over as many that are there.
-    pub(super) fn new(former: i64, floor: i64, running: Option<&Self>) -> Self {
+    pub(crate) fn new(former: i64, floor: i64, running: Option<&Self>) -> Self {
         Self {
             floor,
             former,
@@ -65,7 +65,7 @@ impl Compactor {
 
     /// Goes on until about `least` engine keys are to be removed, or up to four times as many if many changes are left; whole
     /// revision records only.
-    pub(super) fn step(
+    pub(crate) fn step(
         &mut self,
         read: &dyn Read,
         keys: Keys,
@@ -119,7 +119,7 @@ impl Compactor {
 
 /// Revision records that were removed have a range of the engine's keys to themselves, so that tables of them can go as they are.
 /// Whatever was removed with them is durable by then.
-pub(super) fn drop_tables(engine: Arc<dyn Engine>, keys: Keys, next: i64) -> multiraft::Task {
+pub(crate) fn drop_tables(engine: Arc<dyn Engine>, keys: Keys, next: i64) -> multiraft::Task {
     Box::new(move || {
         let (from, to) = (keys.first(REVISION), keys.revision(next));
         if let Err(error) = engine.drop_range(&from, &to) {

@@ -7,7 +7,7 @@ use flotilla_proto::etcdserverpb::compare::{CompareResult, CompareTarget, Target
 use flotilla_proto::mvccpb::KeyValue;
 
 /// Whether a key satisfies a compare.
-pub(super) fn matches(compare: &Compare, kv: &KeyValue) -> bool {
+pub(crate) fn matches(compare: &Compare, kv: &KeyValue) -> bool {
     let number = |target: Option<i64>, of: i64| of.cmp(&target.unwrap_or(0));
     let union = compare.target_union.as_ref();
     let order = match CompareTarget::try_from(compare.target) {

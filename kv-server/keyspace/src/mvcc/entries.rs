@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::codec::{self, Keys, VERSION, Version};
-use super::opened::Opened;
 use super::read::{Fail, STEPS_MAX, View, check_revision, key_value};
-use super::store::Store;
 use crate::Error;
+use crate::state::codec::{self, Keys, VERSION, Version};
+use crate::state::opened::Opened;
+use crate::state::store::Store;
 use flotilla_engine::{EngineError, Pair, PairIter};
 use flotilla_proto::etcdserverpb::RangeRequest;
 use flotilla_proto::mvccpb::KeyValue;

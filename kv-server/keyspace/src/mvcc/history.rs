@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::codec::{self, REVISION, RevisionChange, Version, damaged};
-use super::opened::Opened;
 use super::read::{Fail, Read, key_value};
-use super::store::Store;
-use super::types::{Event, EventKind, RevisionEvents};
 use crate::Error;
+use crate::state::codec::{self, REVISION, RevisionChange, Version, damaged};
+use crate::state::opened::Opened;
+use crate::state::store::Store;
+use crate::state::types::{Event, EventKind, RevisionEvents};
 use flotilla_engine::EngineError;
 use flotilla_proto::mvccpb::KeyValue;
 

@@ -5,14 +5,14 @@ use flotilla_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use flotilla_proto::mvccpb::KeyValue;
 
 /// How a range wants its keys filtered and sorted.
-pub(super) struct Plan<'a> {
+pub(crate) struct Plan<'a> {
     request: &'a RangeRequest,
     order: SortOrder,
     target: SortTarget,
 }
 
 impl<'a> Plan<'a> {
-    pub(super) fn of(request: &'a RangeRequest) -> Self {
+    pub(crate) fn of(request: &'a RangeRequest) -> Self {
         let target = SortTarget::try_from(request.sort_target).unwrap_or(SortTarget::Key);
         let mut order = SortOrder::try_from(request.sort_order).unwrap_or(SortOrder::None);
         if order == SortOrder::None && target != SortTarget::Key {
@@ -26,13 +26,13 @@ impl<'a> Plan<'a> {
     }
 
     /// True when keys come out as they lie, so that a limit can stop the scan.
-    pub(super) fn plain(&self) -> bool {
+    pub(crate) fn plain(&self) -> bool {
         self.target == SortTarget::Key && self.order != SortOrder::Descend && !self.filters()
     }
 
     /// True when only the keys up to the limit, and one more, are sorted and cut again: as etcd does where a target has no
     /// order.
-    pub(super) fn cut_unsorted(&self) -> bool {
+    pub(crate) fn cut_unsorted(&self) -> bool {
         let no_order = self.request.sort_order == i32::from(SortOrder::None);
         no_order && self.target != SortTarget::Key && !self.filters()
     }
@@ -48,7 +48,7 @@ impl<'a> Plan<'a> {
         filters.iter().any(|filter| *filter != 0)
     }
 
-    pub(super) fn filter(&self, kvs: &mut Vec<KeyValue>) {
+    pub(crate) fn filter(&self, kvs: &mut Vec<KeyValue>) {
         if self.plain() {
             return;
         }
@@ -66,7 +66,7 @@ impl<'a> Plan<'a> {
         });
     }
 
-    pub(super) fn sort(&self, kvs: &mut [KeyValue]) {
+    pub(crate) fn sort(&self, kvs: &mut [KeyValue]) {
         let by = |a: &KeyValue, b: &KeyValue| match self.target {
             SortTarget::Key => a.key.cmp(&b.key),
             SortTarget::Version => a.version.cmp(&b.version),

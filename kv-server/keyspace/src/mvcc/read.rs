@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::cached::{Blocks, is_behind};
-use super::codec::{self, Keys, LATEST, Latest, REVISION, VERSION, Version, damaged};
 use super::compare::matches;
 use super::order::Plan;
-use super::range_cache::{CONTENT_BYTES_MAX, Content};
-use super::types::EventKind;
 use crate::Error;
+use crate::mvcc::cache::cached::{Blocks, is_behind};
+use crate::mvcc::cache::range_cache::{CONTENT_BYTES_MAX, Content};
+use crate::state::codec::{self, Keys, LATEST, Latest, REVISION, VERSION, Version, damaged};
+use crate::state::types::EventKind;
 use flotilla_engine::{EngineError, Pair, Snapshot};
 use flotilla_proto::etcdserverpb::compare::CompareTarget;
 use flotilla_proto::etcdserverpb::range_request::SortTarget;
@@ -20,7 +20,7 @@ use flotilla_proto::etcdserverpb::{Compare, RangeRequest, RangeResponse, Respons
 use flotilla_proto::mvccpb::KeyValue;
 
 /// Superseded versions of one key that a scan steps over before it seeks past them.
-pub(super) const STEPS_MAX: usize = 8;
+pub(crate) const STEPS_MAX: usize = 8;
 /// The same where the newest state is read, which has another way to the rest: a get for each key costs as much as these.
 const NEWEST_STEPS_MAX: usize = 4;
 
@@ -33,7 +33,7 @@ const FILLS_MAX: usize = 16;
 
 /// Why a read or a command failed: the caller's fault, or the engine's.
 #[derive(Debug)]
-pub(super) enum Fail {
+pub(crate) enum Fail {
     Api(Error),
     Engine(EngineError),
 }
@@ -59,10 +59,10 @@ impl From<Fail> for Error {
     }
 }
 
-pub(super) type Pairs<'a> = Box<dyn Iterator<Item = Result<Pair, EngineError>> + 'a>;
+pub(crate) type Pairs<'a> = Box<dyn Iterator<Item = Result<Pair, EngineError>> + 'a>;
 
 /// What reads need of an engine.
-pub(super) trait Read {
+pub(crate) trait Read {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
     fn scan(&self, from: &[u8], to: &[u8]) -> Pairs<'_>;
 }
@@ -84,7 +84,7 @@ impl Read for Arc<dyn Snapshot> {
 }
 
 /// The keys of a lease, in order.
-pub(super) fn lease_keys(read: &dyn Read, keys: Keys, id: i64) -> Result<Vec<Bytes>, EngineError> {
+pub(crate) fn lease_keys(read: &dyn Read, keys: Keys, id: i64) -> Result<Vec<Bytes>, EngineError> {
     let from = keys.lease_key(id, b"");
     let skip = from.len();
     read.scan(&from, &keys.lease_keys_end(id))
@@ -92,14 +92,14 @@ pub(super) fn lease_keys(read: &dyn Read, keys: Keys, id: i64) -> Result<Vec<Byt
         .collect()
 }
 
-pub(super) fn header(revision: i64) -> Option<ResponseHeader> {
+pub(crate) fn header(revision: i64) -> Option<ResponseHeader> {
     Some(ResponseHeader {
         revision,
         ..ResponseHeader::default()
     })
 }
 
-pub(super) fn check_revision(wanted: i64, current: i64, compact: i64) -> Result<(), Error> {
+pub(crate) fn check_revision(wanted: i64, current: i64, compact: i64) -> Result<(), Error> {
     if wanted <= 0 {
         Ok(())
     } else if wanted > current {
@@ -112,7 +112,7 @@ pub(super) fn check_revision(wanted: i64, current: i64, compact: i64) -> Result<
 }
 
 /// For a range in a transaction, where etcd takes a revision below zero for one that was compacted.
-pub(super) fn check_txn_revision(wanted: i64, current: i64, compact: i64) -> Result<(), Error> {
+pub(crate) fn check_txn_revision(wanted: i64, current: i64, compact: i64) -> Result<(), Error> {
     if wanted < 0 && wanted < compact {
         return Err(Error::Compacted);
     }
@@ -120,15 +120,15 @@ pub(super) fn check_txn_revision(wanted: i64, current: i64, compact: i64) -> Res
 }
 
 /// One view of one keyspace.
-pub(super) struct View<'a> {
-    pub(super) read: &'a dyn Read,
-    pub(super) keys: Keys,
+pub(crate) struct View<'a> {
+    pub(crate) read: &'a dyn Read,
+    pub(crate) keys: Keys,
     /// Of the state that is read, if there are some.
-    pub(super) blocks: Option<Blocks<'a>>,
+    pub(crate) blocks: Option<Blocks<'a>>,
 }
 
 impl View<'_> {
-    pub(super) fn latest(&self, key: &[u8]) -> Result<Option<Latest>, EngineError> {
+    pub(crate) fn latest(&self, key: &[u8]) -> Result<Option<Latest>, EngineError> {
         self.read
             .get(&self.keys.latest(key))?
             .map(Latest::decode)
@@ -136,7 +136,7 @@ impl View<'_> {
     }
 
     /// A live key in full.
-    pub(super) fn current(&self, key: &Bytes, latest: Latest) -> Result<KeyValue, EngineError> {
+    pub(crate) fn current(&self, key: &Bytes, latest: Latest) -> Result<KeyValue, EngineError> {
         let record = self.read.get(&self.keys.version(key, latest.modified))?;
         let record = record.ok_or_else(|| damaged("a live key has no version record"))?;
         key_value(key.clone(), latest.modified, Version::decode(record)?)
@@ -144,14 +144,14 @@ impl View<'_> {
     }
 
     /// The key in the newest state.
-    pub(super) fn get(&self, key: &[u8]) -> Result<Option<KeyValue>, EngineError> {
+    pub(crate) fn get(&self, key: &[u8]) -> Result<Option<KeyValue>, EngineError> {
         let latest = self.latest(key)?;
         let found = latest.map(|latest| self.current(&Bytes::copy_from_slice(key), latest));
         found.transpose()
     }
 
     /// The key as of a revision.
-    pub(super) fn at(&self, key: &Bytes, revision: i64) -> Result<Option<KeyValue>, EngineError> {
+    pub(crate) fn at(&self, key: &Bytes, revision: i64) -> Result<Option<KeyValue>, EngineError> {
         let (from, to) = (self.keys.version(key, revision), self.keys.version_end(key));
         let Some(found) = self.read.scan(&from, &to).next() else {
             return Ok(None);
@@ -175,7 +175,7 @@ impl View<'_> {
     }
 
     /// The live keys of a range, newest state. An empty `end` means the one key.
-    pub(super) fn live(
+    pub(crate) fn live(
         &self,
         key: &Bytes,
         end: &[u8],
@@ -353,7 +353,7 @@ impl View<'_> {
     }
 
     /// Answers a range. `newest` is the revision that a request without one reads at, pending changes included.
-    pub(super) fn range(
+    pub(crate) fn range(
         &self,
         request: &RangeRequest,
         newest: i64,
@@ -559,7 +559,7 @@ impl View<'_> {
 
     /// The first live keys of a range as of a revision, at most so many, and no more once there are so many bytes of
     /// them; and whether there are others.
-    pub(super) fn part(
+    pub(crate) fn part(
         &self,
         request: &RangeRequest,
         newest: i64,
@@ -581,7 +581,7 @@ impl View<'_> {
 
     /// As [`Self::range`], if all that the answer needs is in memory and it is short: whoever asks need not wait for the
     /// engine.
-    pub(super) fn range_at_once(
+    pub(crate) fn range_at_once(
         &self,
         request: &RangeRequest,
         newest: i64,
@@ -619,7 +619,7 @@ impl View<'_> {
     }
 
     /// A key in the middle of a list of at least so many keys.
-    pub(super) fn middle_of_list(
+    pub(crate) fn middle_of_list(
         &self,
         request: &RangeRequest,
         newest: i64,
@@ -635,7 +635,7 @@ impl View<'_> {
 
     /// As [`Self::range`], but the keys go to `write` one by one, and are not in the answer. A request that has to see all
     /// keys before it can answer is answered as ever.
-    pub(super) fn list(
+    pub(crate) fn list(
         &self,
         request: &RangeRequest,
         newest: i64,
@@ -674,7 +674,7 @@ impl View<'_> {
     }
 
     /// Evaluates one compare. A missing key compares as zeros; its value compares as false.
-    pub(super) fn holds(&self, compare: &Compare) -> Result<bool, EngineError> {
+    pub(crate) fn holds(&self, compare: &Compare) -> Result<bool, EngineError> {
         let by_value = compare.target == CompareTarget::Value as i32;
         let (mut found, mut all) = (false, true);
         self.live(&compare.key, &compare.range_end, |key, latest| {
@@ -721,7 +721,7 @@ fn without_value(key: Bytes, latest: Latest) -> KeyValue {
     }
 }
 
-pub(super) fn key_value(key: Bytes, modified: i64, version: Version) -> Option<KeyValue> {
+pub(crate) fn key_value(key: Bytes, modified: i64, version: Version) -> Option<KeyValue> {
     (!version.tombstone).then_some(KeyValue {
         key,
         create_revision: version.created,

@@ -29,6 +29,7 @@ use rand::{RngExt, SeedableRng};
 use super::*;
 use crate::Error;
 use crate::key_readers::KeyReaders;
+use crate::state::codec;
 use flotilla_engine::{Change, Engine, EngineBatch, EngineError, Mark, Pair, PairIter, Snapshot};
 use flotilla_proto::command::{
     Command, KeyspaceKind, LeaseExpire, LeaseGrant, PublishMember, command::Op, lease_expire,

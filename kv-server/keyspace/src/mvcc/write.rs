@@ -8,21 +8,21 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use raft_log::Index;
 
-use super::batch::Batch;
 use super::cache::Cache;
-use super::cached::Blocks;
 use super::check::check_txn;
-use super::codec::{self, Latest, Meta, Superseded};
-use super::counting::{Counting, Found};
-use super::counts::{Counts, Note};
-use super::range_cache::RangeCache;
 use super::read::{Fail, View, check_txn_revision, header, lease_keys};
-use super::store::Store;
-use super::tables::Tables;
-use super::tally::{Counters, Seen};
-use super::types::{CommandResult, Event, EventKind, RevisionEvents};
 use crate::Error;
 use crate::auth::check_op;
+use crate::mvcc::cache::cached::Blocks;
+use crate::mvcc::cache::counting::{Counting, Found};
+use crate::mvcc::cache::counts::{Counts, Note};
+use crate::mvcc::cache::range_cache::RangeCache;
+use crate::state::batch::Batch;
+use crate::state::codec::{self, Latest, Meta, Superseded};
+use crate::state::store::Store;
+use crate::state::tables::Tables;
+use crate::state::tally::{Counters, Seen};
+use crate::state::types::{CommandResult, Event, EventKind, RevisionEvents};
 use flotilla_engine::{Change, EngineError};
 use flotilla_proto::command::{Caller, LeaseExpire, LeaseGrant, command::Op};
 use flotilla_proto::etcdserverpb::{
@@ -33,22 +33,22 @@ use flotilla_proto::etcdserverpb::{
 use flotilla_proto::mvccpb::KeyValue;
 
 /// A batch that is ready for the engine, and what it did to keys.
-pub(super) struct Written {
-    pub(super) meta: Meta,
-    pub(super) changes: BTreeMap<Bytes, Change>,
+pub(crate) struct Written {
+    pub(crate) meta: Meta,
+    pub(crate) changes: BTreeMap<Bytes, Change>,
     /// Its last command asked for a cut of the state.
-    pub(super) is_cut: bool,
+    pub(crate) is_cut: bool,
     /// The keys that came into being, or went.
-    pub(super) notes: Vec<Note>,
-    pub(super) revisions: Vec<Arc<RevisionEvents>>,
+    pub(crate) notes: Vec<Note>,
+    pub(crate) revisions: Vec<Arc<RevisionEvents>>,
     /// The new compaction floor, if it moved.
-    pub(super) compacted: Option<i64>,
+    pub(crate) compacted: Option<i64>,
 }
 
 /// Writes the keys of one batch.
-pub(super) struct Writer<'a> {
-    pub(super) batch: Batch<'a>,
-    pub(super) tables: &'a mut Tables,
+pub(crate) struct Writer<'a> {
+    pub(crate) batch: Batch<'a>,
+    pub(crate) tables: &'a mut Tables,
     cache: &'a mut Cache,
     /// Where keys and records of the changes are, which the engine copies.
     room: BytesMut,
@@ -70,7 +70,7 @@ pub(super) struct Writer<'a> {
 
 impl<'a> Writer<'a> {
     /// Begins with an empty batch; its keys and records will take about `room` bytes.
-    pub(super) fn new(
+    pub(crate) fn new(
         batch: Batch<'a>,
         tables: &'a mut Tables,
         cache: &'a mut Cache,
@@ -96,7 +96,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Ends the batch: adds the rows that it has once.
-    pub(super) fn finish(mut self) -> Result<Written, EngineError> {
+    pub(crate) fn finish(mut self) -> Result<Written, EngineError> {
         if !self.revisions.is_empty() {
             let record = codec::encode_revisions(&self.revisions, &self.superseded)?;
             let key = self.batch.rows.keys.revision(self.batch.meta.revision);
@@ -184,7 +184,7 @@ impl Writer<'_> {
     }
 
     /// Executes one command. An error of the client has changed nothing.
-    pub(super) fn execute(
+    pub(crate) fn execute(
         &mut self,
         op: Op,
         caller: Option<&Caller>,
@@ -510,7 +510,7 @@ fn is_shared(op: &Op) -> bool {
     )
 }
 
-pub(super) fn branch(txn: &TxnRequest, succeeded: bool) -> &[RequestOp] {
+pub(crate) fn branch(txn: &TxnRequest, succeeded: bool) -> &[RequestOp] {
     if succeeded {
         &txn.success
     } else {
@@ -519,7 +519,7 @@ pub(super) fn branch(txn: &TxnRequest, succeeded: bool) -> &[RequestOp] {
 }
 
 /// Decides all branches against the state before the transaction, in the order in which they are met.
-pub(super) fn plan_txn(
+pub(crate) fn plan_txn(
     view: &View<'_>,
     txn: &TxnRequest,
     path: &mut Vec<bool>,

@@ -353,18 +353,18 @@ fn snapshot_and_backup_carry_users_and_roles() {
     let mut content = Vec::new();
     reader.write_restored(&change, &mut content).unwrap();
     let (mut restored, mut tables) = (
-        super::super::snapshot::Content::open(&content[..])
+        crate::state::snapshot::Content::open(&content[..])
             .unwrap()
             .0,
         std::collections::BTreeMap::<u8, usize>::new(),
     );
     while let Some((table, _, record)) = restored.next().unwrap() {
         *tables.entry(table).or_default() += 1;
-        if table == super::super::codec::AUTH {
+        if table == crate::state::codec::AUTH {
             assert_eq!(record[1], 1, "enabled");
         }
     }
-    use super::super::codec::{AUTH, ROLE, USER};
+    use crate::state::codec::{AUTH, ROLE, USER};
     assert_eq!([AUTH, USER, ROLE].map(|table| tables[&table]), [1, 2, 1]);
 }
 

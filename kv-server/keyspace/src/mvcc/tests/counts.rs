@@ -3,7 +3,7 @@
 use multiraft::{InlineTasks, Task, Tasks};
 
 use super::*;
-use crate::mvcc::counting::Found;
+use crate::mvcc::cache::counting::Found;
 
 fn key(number: u32) -> String {
     format!("/{:02}/{number:07}", number % 13)

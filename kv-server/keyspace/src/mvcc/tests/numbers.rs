@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use prost::encoding::{WireType, encode_key};
 
-use super::super::log_entry::Proposed;
 use super::*;
+use crate::state::log_entry::Proposed;
 
 const FORMAT: &str = include_str!("../../../../../docs/FORMAT.md");
 

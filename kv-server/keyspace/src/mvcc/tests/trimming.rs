@@ -5,8 +5,8 @@ use std::cmp::Reverse;
 use std::io::ErrorKind;
 
 use super::*;
-use crate::mvcc::codec::{self, Keys, REVISION, VERSION};
 use crate::mvcc::read::Read;
+use crate::state::codec::{self, Keys, REVISION, VERSION};
 
 const KEYS: Keys = Keys {
     group: GroupId(1),

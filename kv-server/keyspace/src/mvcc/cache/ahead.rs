@@ -1,0 +1,124 @@
+//! What the commands of a batch will ask of single keys, read together before they are applied.
+//!
+//! One by one, reads that wait for the disk would hold up everybody. These only bring into memory what is about to be needed: into
+//! the cache of metadata and, behind it, into the engine's blocks. Whatever is not there is read when it is needed.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::Cache;
+use crate::key_readers::KeyReaders;
+use crate::state::codec::{ConsulMeta, ENTRY, Keys, Latest};
+use crate::state::log_entry::{Content, Decoded};
+use flotilla_engine::Engine;
+use flotilla_proto::command::command::Op;
+use flotilla_proto::consul::{Operations, key_operation::Verb, operation};
+use flotilla_proto::etcdserverpb::compare::CompareTarget;
+use flotilla_proto::etcdserverpb::request_op::Request;
+use flotilla_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest};
+
+pub(crate) fn read_ahead(
+    entries: &[Decoded],
+    readers: &KeyReaders,
+    engine: &Arc<dyn Engine>,
+    keys: Keys,
+    consul: Option<ConsulMeta>,
+    cache: &mut Cache,
+) {
+    if !readers.are_slow() {
+        return;
+    }
+    let mut wanted = Wanted::default();
+    for entry in entries {
+        let Content::Command(command) = &entry.content else {
+            continue;
+        };
+        match &command.op {
+            Op::Put(put) => wanted.put(put, cache),
+            Op::DeleteRange(delete) => wanted.delete(delete),
+            Op::Txn(txn) => wanted.txn(txn, cache),
+            Op::Consul(list) => wanted.consul(list),
+            _ => {}
+        }
+    }
+    if wanted.0.is_empty() {
+        // It took no time: else nothing would tell that the disk is not needed any more.
+        readers.here(|| ());
+        return;
+    }
+    let engine = Arc::clone(engine);
+    if let Some(consul) = consul {
+        let rows = wanted.0.into_keys();
+        let rows = rows.map(|key| keys.in_epoch(ENTRY, consul.epoch, &key));
+        readers.read_all(rows.collect(), move |row: Bytes| drop(engine.get(&row)));
+        return;
+    }
+    let found = readers.read_all(wanted.0.into_iter().collect(), move |(key, value)| {
+        let record = engine.get(&keys.latest(&key)).ok()??;
+        let latest = Latest::decode(record).ok()?;
+        if value {
+            drop(engine.get(&keys.version(&key, latest.modified)));
+        }
+        Some((key, latest))
+    });
+    for (key, latest) in found.into_iter().flatten() {
+        cache.insert(&key, latest);
+    }
+}
+
+/// Keys that commands name, and whether they need more of them than metadata.
+#[derive(Default)]
+struct Wanted(BTreeMap<Bytes, bool>);
+
+impl Wanted {
+    fn add(&mut self, key: &Bytes, value: bool) {
+        *self.0.entry(key.clone()).or_default() |= value;
+    }
+
+    fn put(&mut self, put: &PutRequest, cache: &mut Cache) {
+        let value = put.prev_kv || put.ignore_value;
+        if value || cache.get(&put.key).is_none() {
+            self.add(&put.key, value);
+        }
+    }
+
+    /// The keys of Consul's kind, whose records have their values.
+    fn consul(&mut self, list: &Operations) {
+        for operation in &list.operations {
+            if let Some(operation::Op::Key(op)) = &operation.op
+                && !matches!(op.verb(), Verb::GetTree | Verb::DeleteTree)
+            {
+                self.add(&op.key, true);
+            }
+        }
+    }
+
+    fn delete(&mut self, delete: &DeleteRangeRequest) {
+        if delete.range_end.is_empty() {
+            self.add(&delete.key, delete.prev_kv);
+        }
+    }
+
+    /// Of both branches: which one it takes is not known yet.
+    fn txn(&mut self, txn: &TxnRequest, cache: &mut Cache) {
+        for compare in &txn.compare {
+            if compare.range_end.is_empty() {
+                self.add(&compare.key, compare.target == CompareTarget::Value as i32);
+            }
+        }
+        let ops = txn.success.iter().chain(&txn.failure);
+        for op in ops.filter_map(|op| op.request.as_ref()) {
+            match op {
+                Request::RequestPut(put) => self.put(put, cache),
+                Request::RequestDeleteRange(delete) => self.delete(delete),
+                Request::RequestTxn(txn) => self.txn(txn, cache),
+                Request::RequestRange(range) if range.range_end.is_empty() => {
+                    self.add(&range.key, !range.keys_only && !range.count_only);
+                }
+                Request::RequestRange(_) => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,462 @@
+//! The state machine of a range: the only writer of its state. Driven by the host thread.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use multiraft::ranged::{RequestName, RequestRow, RequestState, Span, Split, Timestamp};
+use multiraft::{Cut, SnapshotState};
+use prost::Message;
+use raft_log::{GroupId, SnapshotRef};
+use raft_node::core::Membership;
+use raft_node::{Applied, ApplyError, Entry, EntryKind, Index, StateMachine, TickContext};
+
+use super::attempts::{Attempts, to_attempt};
+use super::codec::{self, RangeMeta};
+use super::entry::to_split;
+use super::store::RangeStore;
+use super::sweep::Sweep;
+use super::trim::Trimming;
+use super::{AFTER_SPLIT, MAP_GROUP};
+use crate::state::codec::{damaged, record};
+use crate::state::install::PAIR_OVERHEAD_BYTES;
+use crate::state::linear::{INSTALL_STEP_BYTES, UPKEEP_PAUSE};
+use crate::state::snapshot::{Content, Pairs};
+use crate::state::types::{CommandOutput, CommandResult};
+use crate::testing::{Bug, bug};
+use flotilla_engine::{Change, Engine, EngineBatch, EngineError, Snapshot, Trouble};
+use flotilla_proto::range::{self as pb, Command, Request, command::Op};
+
+/// Engine keys that one step of upkeep looks at.
+const STEP_KEYS: usize = 256;
+
+pub(super) type Changes = BTreeMap<Bytes, Change>;
+
+/// Applies the entries of one range.
+pub struct RangeMachine {
+    engine: Arc<dyn Engine>,
+    group: GroupId,
+    meta: RangeMeta,
+    attempts: Attempts,
+    store: Arc<RangeStore>,
+    trimming: Option<Trimming>,
+    install: Option<Install>,
+    install_step_bytes: usize,
+    last_tick: u64,
+    upkeep_from: u64,
+    failure: Option<EngineError>,
+}
+
+impl fmt::Debug for RangeMachine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RangeMachine")
+            .field("group", &self.group)
+            .field("meta", &self.meta)
+            .finish_non_exhaustive()
+    }
+}
+
+/// A snapshot that is being written beside the state.
+struct Install {
+    content: Content<Box<dyn io::Read + Send>>,
+    /// With the new home.
+    meta: RangeMeta,
+}
+
+struct RangeCut {
+    snapshot: Arc<dyn Snapshot>,
+    meta: RangeMeta,
+}
+
+impl Cut for RangeCut {
+    fn write(&self, out: &mut dyn io::Write) -> io::Result<()> {
+        if self.meta.standing.split.is_some() && !bug(Bug::SnapshotOverOpenSplit) {
+            // A member would get the left half without the right one, which may not be on a majority's disks yet.
+            return Err(io::Error::other("the range is being split"));
+        }
+        let meta = RangeMeta {
+            home: (GroupId(0), 0),
+            ..self.meta.clone()
+        };
+        let pairs = Pairs::begin_with(&meta.encode(), out)?;
+        pairs.add_all(&self.snapshot, &self.meta.rows().of_all_tables())
+    }
+}
+
+fn id_of(request: &Request) -> Result<[u8; 16], ApplyError> {
+    let id = <[u8; 16]>::try_from(&request.id[..]);
+    id.map_err(|_| ApplyError("the id of a request has another length".into()))
+}
+
+fn failed(error: EngineError) -> ApplyError {
+    ApplyError(Box::new(error))
+}
+
+impl RangeMachine {
+    /// Opens a range at what the engine holds of it.
+    ///
+    /// # Errors
+    /// The engine's, and a record that cannot be decoded.
+    pub fn open(
+        engine: Arc<dyn Engine>,
+        group: GroupId,
+    ) -> Result<(Self, Arc<RangeStore>), EngineError> {
+        let (snapshot, found) = engine.snapshot_of(group);
+        let meta = found
+            .map(RangeMeta::decode)
+            .transpose()?
+            .unwrap_or_else(|| RangeMeta::new(group));
+        let attempts = Attempts::read(&snapshot, meta.rows())?;
+        let store = Arc::new(RangeStore::new(
+            Arc::clone(&engine),
+            group,
+            attempts.parts.clone(),
+        ));
+        let machine = Self {
+            attempts,
+            engine,
+            group,
+            // A crash may have cut a walk short.
+            trimming: (meta.standing.floor > Timestamp::ZERO).then(Trimming::default),
+            meta,
+            store: Arc::clone(&store),
+            install: None,
+            install_step_bytes: INSTALL_STEP_BYTES,
+            last_tick: 0,
+            upkeep_from: 0,
+            failure: None,
+        };
+        Ok((machine, store))
+    }
+
+    /// As of a linear keyspace.
+    pub fn install_in_steps_of(&mut self, bytes: usize) {
+        self.install_step_bytes = bytes;
+    }
+
+    fn write(&mut self, changes: Changes) -> Result<(), EngineError> {
+        self.meta.standing.undecided = self.attempts.undecided();
+        let mark = Some(self.meta.mark(self.group));
+        let write = || self.engine.write(EngineBatch { changes, mark });
+        self.store.publish(&self.attempts.parts, write)
+    }
+
+    /// Gives the right half a mark of its own. A batch has one mark, so it takes three, and a crash may come after each:
+    ///
+    /// 1. all entries before the split, and rows of parts that fit both halves;
+    /// 2. the mark of the right half, which a replay finds and leaves alone;
+    /// 3. the mark of the left half, with the caller's batch. The right half begins only once that is durable.
+    fn split(&mut self, split: &Split, changes: &mut Changes) -> Result<(), EngineError> {
+        self.attempts.cut_at(self.meta.keys(), &split.key, changes);
+        self.write(std::mem::take(changes))?;
+        self.attempts.keep_below(&split.key);
+        let mut standing = self.meta.standing.divide(split);
+        standing.undecided -= self.attempts.undecided();
+        self.meta.split_at = self.meta.index.next();
+        let (index, term) = AFTER_SPLIT;
+        let right = RangeMeta {
+            index,
+            term,
+            standing,
+            split_at: Index::ZERO,
+            membership: None,
+            ..self.meta
+        };
+        if let (_, Some(known)) = self.engine.snapshot_of(split.range) {
+            let known = RangeMeta::decode(known)?;
+            if known.index > Index::ZERO && known.standing.bounds.start != split.key {
+                return Err(damaged(
+                    "the right half of a split has the number of another range",
+                ));
+            }
+            // It has this state already, gets another one from a snapshot, or has left this store.
+            return Ok(());
+        }
+        let (changes, mark) = (Changes::new(), Some(right.mark(split.range)));
+        self.engine.write(EngineBatch { changes, mark })
+    }
+
+    /// Carries out the entry behind the applied ones. False when it does nothing.
+    fn carry_out(&mut self, op: Op, changes: &mut Changes) -> Result<bool, ApplyError> {
+        match op {
+            Op::Begin(bounds) if !self.meta.standing.has_begun => {
+                let pb::Span { start, end } = bounds;
+                self.meta.standing.bounds = Span { start, end };
+                self.meta.standing.has_begun = true;
+            }
+            Op::Begin(_) => {}
+            Op::Write(write) => {
+                let at = Timestamp(write.timestamp);
+                if let (Some(request), Some(first)) = (write.request, write.changes.first()) {
+                    let state = RequestState::Done;
+                    self.add_request(first.key.clone(), &request, at, state, changes)?;
+                }
+                self.add_versions(at, &write.changes, changes);
+            }
+            Op::Stage(stage) => {
+                let request = stage
+                    .record
+                    .as_ref()
+                    .and_then(|record| record.request.as_ref());
+                request.map(id_of).transpose()?;
+                let at = stage
+                    .attempt
+                    .as_ref()
+                    .map_or(0, |attempt| attempt.timestamp);
+                self.add_versions(Timestamp(at), &stage.changes, changes);
+                self.attempts.stage(self.meta.keys(), stage, changes);
+            }
+            Op::Decide(decide) => self.attempts.decide(self.meta.keys(), decide, changes),
+            Op::Settle(settle) => {
+                let at = Timestamp(settle.timestamp);
+                self.attempts
+                    .settle(self.meta.keys(), at, settle.committed, changes);
+            }
+            Op::Forget(attempt) => {
+                self.attempts
+                    .forget(self.meta.keys(), &to_attempt(attempt), changes);
+            }
+            Op::Fail(fail) => {
+                let request = fail.request.unwrap_or_default();
+                let at = Timestamp(fail.timestamp);
+                let state = RequestState::Failed;
+                self.add_request(fail.anchor, &request, at, state, changes)?;
+            }
+            Op::Trim(trim) => {
+                let standing = &mut self.meta.standing;
+                standing.floor = standing.floor.max(Timestamp(trim.floor));
+                standing.forgotten = standing.forgotten.max(Timestamp(trim.forgotten));
+                self.trimming = Some(Trimming::default());
+            }
+            Op::Reserve(edge) => self.meta.edge = self.meta.edge.max(Timestamp(edge)),
+            Op::Split(split) if !self.meta.standing.may_split(&split.key) => return Ok(false),
+            Op::Split(split) => self.split(&to_split(split), changes).map_err(failed)?,
+            Op::EndSplit(right) => {
+                (self.meta.standing.split).take_if(|open| open.range.0 == right);
+            }
+        }
+        Ok(true)
+    }
+
+    fn add_versions(&mut self, at: Timestamp, written: &[pb::Change], changes: &mut Changes) {
+        for change in written {
+            let value = codec::encode_value(change.value.as_ref());
+            self.meta.written += (change.key.len() + value.len()) as u64;
+            let version = codec::version(self.meta.keys(), &change.key, at);
+            changes.insert(version, Change::Put(value));
+            let written = codec::written(self.meta.keys(), &change.key, at);
+            changes.insert(written, Change::Put(record(0).freeze()));
+        }
+        self.meta.newest = self.meta.newest.max(at);
+    }
+
+    fn add_request(
+        &self,
+        anchor: Bytes,
+        request: &Request,
+        at: Timestamp,
+        state: RequestState,
+        changes: &mut Changes,
+    ) -> Result<(), ApplyError> {
+        let (id, hash) = (id_of(request)?, request.hash);
+        let row = codec::encode_request(RequestRow { at, hash, state });
+        let key = codec::request(self.meta.keys(), &RequestName { anchor, id });
+        changes.insert(key, Change::Put(row));
+        Ok(())
+    }
+
+    /// One bounded step of removing what was given up.
+    fn trim_step(&mut self) -> Result<(), EngineError> {
+        let Some(trimming) = &mut self.trimming else {
+            return Ok(());
+        };
+        let snapshot = self.engine.snapshot();
+        let step = trimming.step(&snapshot, self.meta.keys(), &self.meta.standing, STEP_KEYS)?;
+        Sweep::remove(self.engine.as_ref(), step.deletes)?;
+        self.trimming = step.next;
+        Ok(())
+    }
+
+    /// Writes a part of a snapshot. True once it is the state.
+    fn go_on_installing(&mut self) -> Result<bool, EngineError> {
+        let Some(mut install) = self.install.take() else {
+            return Ok(true);
+        };
+        if !install.step(self.engine.as_ref(), self.install_step_bytes)? {
+            self.install = Some(install);
+            return Ok(false);
+        }
+        self.attempts = Attempts::read(&self.engine.snapshot(), install.meta.rows())?;
+        self.meta = install.meta;
+        self.write(Changes::new())?;
+        self.trimming = Some(Trimming::default());
+        self.store.tell();
+        Ok(true)
+    }
+}
+
+impl Install {
+    /// Writes the next pairs, about so many bytes. True when there are no more.
+    fn step(&mut self, engine: &dyn Engine, step_bytes: usize) -> Result<bool, EngineError> {
+        let (mut changes, mut bytes) = (Changes::new(), 0);
+        let is_over = loop {
+            if bytes >= step_bytes.max(1) {
+                break false;
+            }
+            let Some((table, rest, record)) = self.content.next()? else {
+                break true;
+            };
+            bytes += rest.len() + record.len() + PAIR_OVERHEAD_BYTES;
+            let key = self.meta.keys().with_rest(table, &rest);
+            if changes.insert(key, Change::Put(record)).is_some() {
+                return Err(damaged("a snapshot has a key twice"));
+            }
+        };
+        if !changes.is_empty() {
+            let mark = None;
+            engine.write(EngineBatch { changes, mark })?;
+        }
+        Ok(is_over)
+    }
+}
+
+impl StateMachine for RangeMachine {
+    type Output = CommandOutput;
+
+    fn applied(&self) -> Applied {
+        self.meta.clone().applied()
+    }
+
+    fn durable_index(&self) -> Index {
+        let durable = self.engine.durable_index(self.group);
+        match self.meta.standing.split {
+            // The log keeps an open split, so that members get both halves from it.
+            Some(_) if !bug(Bug::SnapshotOverOpenSplit) => {
+                durable.min(Index(self.meta.split_at.0 - 1))
+            }
+            _ => durable,
+        }
+    }
+
+    fn request_persist(&mut self) {
+        if let Err(error) = self.engine.request_persist() {
+            // The next write meets the same error and stops the member.
+            tracing::error!(%error, "the storage engine cannot persist");
+        }
+    }
+
+    fn apply(
+        &mut self,
+        entries: &[Entry],
+        membership: Option<&Membership>,
+        outputs: &mut Vec<Self::Output>,
+    ) -> Result<(), ApplyError> {
+        assert!(
+            self.install.is_none(),
+            "nothing is applied while a snapshot is installed"
+        );
+        let mut changes = Changes::new();
+        let split_at = self.meta.split_at;
+        for entry in entries {
+            assert_eq!(
+                entry.index,
+                self.meta.index.next(),
+                "entries are applied in order"
+            );
+            let mut did = false;
+            if entry.kind == EntryKind::Config {
+                let membership = membership.expect("a membership comes with each change of it");
+                self.meta.membership = Some((entry.index, membership.clone()));
+            } else if !entry.payload.is_empty() {
+                let unknown = |what: String| {
+                    let index = entry.index;
+                    let text = format!("entry {index} is not one of this version: {what}");
+                    ApplyError(text.into())
+                };
+                let command = Command::decode(entry.payload.clone());
+                let command = command.map_err(|error| unknown(error.to_string()))?;
+                let op = (command.op).ok_or_else(|| unknown("it has no operation".to_owned()))?;
+                // Its leader judged by what it knew in that term.
+                let is_in_time = command.term == entry.term.0 || bug(Bug::OtherTermApplies);
+                did = is_in_time && self.carry_out(op, &mut changes)?;
+            }
+            (self.meta.index, self.meta.term) = (entry.index, entry.term);
+            outputs.push(Ok(CommandResult::Range(did)));
+        }
+        let is_told =
+            split_at != self.meta.split_at || (self.group == MAP_GROUP && !changes.is_empty());
+        self.write(changes).map_err(failed)?;
+        if is_told {
+            self.store.tell();
+        }
+        Ok(())
+    }
+
+    fn tick(&mut self, context: TickContext, _: &mut Vec<Bytes>) {
+        self.last_tick = context.tick;
+        if context.tick < self.upkeep_from {
+            return;
+        }
+        match self.trim_step() {
+            Ok(()) => {}
+            Err(error) if matches!(error.trouble(), Trouble::Passing | Trouble::Full) => {
+                tracing::warn!(%error, "removing the past of a range is tried again");
+                if error.trouble() == Trouble::Full {
+                    // The removals that wait in memory are what gives space back.
+                    let _ = self.engine.request_reclaim();
+                }
+                self.upkeep_from = context.tick + UPKEEP_PAUSE;
+            }
+            Err(error) => self.failure = Some(error),
+        }
+    }
+
+    fn take_failure(&mut self) -> Option<ApplyError> {
+        self.failure.take().map(failed)
+    }
+
+    fn next_deadline(&self) -> Option<u64> {
+        let works = self.trimming.is_some();
+        works.then_some(self.upkeep_from.max(self.last_tick + 1))
+    }
+}
+
+impl SnapshotState for RangeMachine {
+    fn cut(&self) -> Box<dyn Cut> {
+        Box::new(RangeCut {
+            snapshot: self.engine.snapshot(),
+            meta: self.meta.clone(),
+        })
+    }
+
+    fn begin_install(
+        &mut self,
+        snapshot: &SnapshotRef,
+        content: Box<dyn io::Read + Send>,
+    ) -> Result<(), ApplyError> {
+        let begin = || {
+            let generation = u32::try_from(snapshot.number).ok();
+            let generation = generation.filter(|number| {
+                *number != 0 && *number < u32::MAX && (self.group, *number) != self.meta.home
+            });
+            let generation =
+                generation.ok_or_else(|| damaged("the number of a snapshot cannot be used"))?;
+            let (content, record) = Content::open_with(content)?;
+            let mut meta = RangeMeta::decode(record)?;
+            let is_named = (meta.index, meta.term) == (snapshot.index, snapshot.term);
+            if !is_named || meta.index <= self.meta.index {
+                return Err(damaged("a snapshot is not of the index that is needed"));
+            }
+            meta.home = (self.group, generation);
+            Ok(Install { content, meta })
+        };
+        self.install = Some(begin().map_err(failed)?);
+        Ok(())
+    }
+
+    fn install_step(&mut self) -> Result<bool, ApplyError> {
+        self.go_on_installing().map_err(failed)
+    }
+}

@@ -1,0 +1,48 @@
+//! A range on disk: versions of its keys by timestamp, the requests that it knows, and what may be removed once the past is given up.
+//!
+//! [`RangeMachine`] applies what its leader has judged: nothing is read for that. [`RangeStore`] is the read side. The map of all ranges is
+//! one itself, in group 0, and has the edge of the oracle's reservations as well.
+//!
+//! Front ends reach all ranged keyspaces through [`RangedKeyspaces`]. The protocol is in [`multiraft::ranged`]; it says what may be written.
+
+mod answer;
+mod attempts;
+mod codec;
+mod entry;
+mod home;
+mod keyspaces;
+mod machine;
+pub mod marks;
+mod store;
+mod sweep;
+#[cfg(test)]
+mod tests;
+mod trim;
+pub mod wire;
+
+use bytes::Bytes;
+use raft_log::{GroupId, Index, Term};
+
+pub use answer::Answer;
+pub(crate) use codec::RangeMeta;
+pub use entry::{encode, encode_reservation};
+pub use keyspaces::*;
+pub use machine::RangeMachine;
+pub use store::{RangeStore, RangeView};
+pub use sweep::{Incoming, Sweep};
+
+/// The group of the map.
+pub const MAP_GROUP: GroupId = GroupId(0);
+/// The key of the map that counts the keyspaces that were dropped.
+pub const DROPS: Bytes = Bytes::from_static(b"gone");
+/// The group of the first range; linear keyspaces have those below.
+pub const FIRST_RANGE: GroupId = GroupId(1 << 32);
+
+/// The entry at which the state of the right half of a split stands when it is made. No log has that entry.
+pub const AFTER_SPLIT: (Index, Term) = (Index(1), Term(1));
+
+/// Whether a group is a range, or the map of them.
+#[must_use]
+pub fn is_range(group: GroupId) -> bool {
+    group == MAP_GROUP || group >= FIRST_RANGE
+}

@@ -1,0 +1,143 @@
+//! Which commands are taken while the disk is full.
+
+use bytes::Bytes;
+use prost::Message;
+
+use crate::consul::{KeyVerb, Op as Remove, Operation, RestoreStep, Verb};
+use crate::ranged::DROPS;
+use flotilla_proto::command::{Command, command::Op};
+use flotilla_proto::range;
+
+/// True for a command that gives space back, whichever member it comes from: a compaction of the history, and where there is none a list
+/// that only removes. Of ranges, the entries that reads wait for are taken as well.
+#[must_use]
+pub fn gives_space(payload: &Bytes) -> bool {
+    // No entry of a range is one of another keyspace: it begins with a number in the place of a message.
+    let Ok(command) = Command::decode(payload.clone()) else {
+        let of_range = range::Command::decode(payload.clone());
+        return of_range.is_ok_and(|command| command.op.is_some_and(is_needed_by_range));
+    };
+    match command.op {
+        Some(Op::Compact(_)) => true,
+        Some(Op::Consul(list)) => {
+            !list.operations.is_empty() && list.operations.iter().all(removes)
+        }
+        _ => false,
+    }
+}
+
+fn is_needed_by_range(op: range::command::Op) -> bool {
+    use range::command::Op;
+    match op {
+        Op::Trim(_) | Op::Forget(_) => true,
+        // A read needs a timestamp, the bounds of its range, and the decisions of the transactions that it meets.
+        Op::Reserve(_) | Op::Begin(_) | Op::Decide(_) | Op::Settle(_) => true,
+        // The drop of a keyspace removes its rows from the map, and counts itself.
+        Op::Write(write) => {
+            let mut put = write.changes.iter().filter(|change| change.value.is_some());
+            let counts = put.next().is_some_and(|change| change.key == DROPS);
+            counts && put.next().is_none() && write.changes.len() > 1
+        }
+        Op::Stage(_) | Op::Fail(_) | Op::Split(_) | Op::EndSplit(_) => false,
+    }
+}
+
+fn removes(operation: &Operation) -> bool {
+    let deletes = |verb: i32| [Verb::Delete as i32, Verb::DeleteCas as i32].contains(&verb);
+    match &operation.op {
+        Some(Remove::Key(op)) => matches!(
+            op.verb(),
+            KeyVerb::Delete | KeyVerb::DeleteCas | KeyVerb::DeleteTree
+        ),
+        Some(Remove::Node(op)) => deletes(op.verb),
+        Some(Remove::Service(op)) => deletes(op.verb),
+        Some(Remove::Check(op)) => deletes(op.verb),
+        Some(Remove::Document(op)) => deletes(op.verb),
+        Some(Remove::DestroySession(_)) => true,
+        // The last step of a restore removes what it replaced.
+        Some(Remove::Restore(op)) => matches!(op.step, Some(RestoreStep::Sweep(_))),
+        Some(Remove::CreateSession(_)) | None => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use multiraft::forward::Origin;
+    use raft_log::NodeId;
+
+    use super::*;
+    use crate::consul::{KeyOperation, Operations};
+    use crate::mvcc::{call, stamp};
+    use flotilla_proto::command::Caller;
+    use flotilla_proto::etcdserverpb as pb;
+
+    #[test]
+    fn compaction_gives_space_whoever_asks_for_it_and_passes_it_on() {
+        let compact = Op::Compact(pb::CompactionRequest::default());
+        let put = Op::Put(pb::PutRequest::default());
+        let origin = Origin {
+            member: NodeId(3),
+            boot: 1,
+            sequence: 9,
+            lowest_open: 8,
+        };
+        let consul = |verbs: &[KeyVerb]| {
+            let operation = |verb: &KeyVerb| Operation {
+                op: Some(Remove::Key(KeyOperation {
+                    verb: (*verb).into(),
+                    ..KeyOperation::default()
+                })),
+            };
+            let operations = verbs.iter().map(operation).collect();
+            Op::Consul(Operations { operations })
+        };
+        for (op, gives) in [
+            (compact, true),
+            (put, false),
+            (consul(&[]), false),
+            (consul(&[KeyVerb::Delete, KeyVerb::DeleteTree]), true),
+            (consul(&[KeyVerb::Delete, KeyVerb::Set]), false),
+        ] {
+            let command = Command { op: Some(op) };
+            let called = call(Caller::default(), &command);
+            let forwarded = stamp(&origin, &called);
+            for payload in [command.encode_to_vec().into(), called, forwarded] {
+                assert_eq!(gives_space(&payload), gives, "{command:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn range_can_be_read_and_gives_up_its_past_on_a_full_disk() {
+        use range::command::Op;
+        let write = |put: &[&'static str], deleted: &[&'static str]| {
+            let change = |key: &&'static str| range::Change {
+                key: (*key).into(),
+                value: put.contains(key).then(Bytes::new),
+            };
+            Op::Write(range::Write {
+                changes: put.iter().chain(deleted).map(change).collect(),
+                ..range::Write::default()
+            })
+        };
+        for (op, gives) in [
+            (Op::Begin(range::Span::default()), true),
+            (Op::Decide(range::Decide::default()), true),
+            (Op::Settle(range::Settle::default()), true),
+            (Op::Forget(range::Attempt::default()), true),
+            (Op::Stage(range::Stage::default()), false),
+            (write(&["gone"], &["k/bank", "r/bank/"]), true),
+            (write(&["gone"], &[]), false),
+            (write(&["gone", "k/bank"], &["r/bank/"]), false),
+            (Op::Trim(range::Trim::default()), true),
+            (Op::Reserve(1 << 60), true),
+            (Op::Write(range::Write::default()), false),
+            (Op::Fail(range::Fail::default()), false),
+        ] {
+            let (term, op) = (7, Some(op));
+            let command = range::Command { term, op };
+            let payload = command.encode_to_vec().into();
+            assert_eq!(gives_space(&payload), gives, "{command:?}");
+        }
+    }
+}

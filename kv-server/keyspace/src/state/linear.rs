@@ -1,0 +1,579 @@
+//! The state machine of a linear keyspace: the only writer. Driven by the host thread.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use multiraft::forward::{Origin, Outcomes};
+use multiraft::{Cut, InlineTasks, SnapshotState, Tasks};
+use raft_log::SnapshotRef;
+use raft_node::core::Membership;
+use raft_node::{Applied, ApplyError, Entry, Index, StateMachine, TickContext};
+
+use super::batch::Batch;
+use super::codec::{Keys, Meta, damaged};
+use super::install::{Install, Sweep};
+use super::log_entry::{Content, Decoded, Proposed};
+use super::options::KvOptions;
+use super::size;
+use super::snapshot::{Generation, KvCut};
+use super::state_check::{CheckSink, StateCut};
+use super::store::Store;
+use super::tables::Tables;
+use super::types::{CommandOutput, CommandResult, Sinks};
+use crate::auth::TokenSink;
+use crate::key_readers::KeyReaders;
+use crate::mvcc::cache::Cache;
+use crate::mvcc::cache::ahead::read_ahead;
+use crate::mvcc::compact::{self, Compactor};
+use crate::mvcc::read::Fail;
+use crate::mvcc::write::{Writer, Written};
+use crate::state::tables::table::Audience;
+use crate::testing::{Bug, bug};
+use flotilla_engine::{Change, Engine, EngineBatch, EngineError, Trouble};
+use flotilla_proto::command::KeyspaceKind;
+
+/// Bytes of removed revision records for which it pays to look for whole tables of them: the engine has to persist first.
+const DROP_WORTH_BYTES: usize = 32 << 20;
+/// Ticks after which upkeep goes on that met a full disk, or no free descriptor.
+pub(crate) const UPKEEP_PAUSE: u64 = 100;
+/// Bytes of a snapshot that one step of an install writes, about: a few milliseconds.
+pub(crate) const INSTALL_STEP_BYTES: usize = 1 << 20;
+
+/// Room for keys and records is taken in pieces of this size, and less for few entries.
+const ROOM_BYTES_MAX: usize = 64 << 10;
+/// What a small put makes beside what it brings.
+const ROOM_BYTES_EACH: usize = 192;
+
+/// Applies commands to one linear keyspace.
+pub struct LinearMachine {
+    engine: Arc<dyn Engine>,
+    options: KvOptions,
+    keys: Keys,
+    audience: Audience,
+    meta: Meta,
+    cache: Cache,
+    tables: Tables,
+    outcomes: Option<Arc<Outcomes<CommandOutput>>>,
+    checks: Option<Arc<dyn CheckSink>>,
+    readers: Arc<KeyReaders>,
+    compactor: Option<Compactor>,
+    /// What the walks removed of the revision table since its tables were dropped the last time.
+    removed_revision_bytes: usize,
+    install: Option<Install>,
+    install_step_bytes: usize,
+    sweep: Option<Sweep>,
+    /// Generations that were replaced and that somebody may still read.
+    replaced: Vec<Generation>,
+    tasks: Arc<dyn Tasks>,
+    last_tick: u64,
+    /// The tick from which on history is compacted and replaced states are removed.
+    upkeep_from: u64,
+    failure: Option<EngineError>,
+}
+
+impl fmt::Debug for LinearMachine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LinearMachine")
+            .field("group", &self.options.group)
+            .field("meta", &self.meta)
+            .finish_non_exhaustive()
+    }
+}
+
+impl LinearMachine {
+    /// Opens the keyspace of a group at what the engine holds of it, and tells the lessor of each lease. It is of etcd's kind.
+    ///
+    /// # Errors
+    /// The engine's, and a record that cannot be decoded.
+    pub fn open(
+        engine: Arc<dyn Engine>,
+        options: KvOptions,
+        sinks: Sinks,
+    ) -> Result<(Self, Arc<Store>), EngineError> {
+        Self::open_of(KeyspaceKind::Etcd, engine, options, sinks)
+    }
+
+    /// The same, of any kind.
+    ///
+    /// # Errors
+    /// As [`Self::open`]; the engine holds a keyspace of another kind.
+    pub fn open_of(
+        kind: KeyspaceKind,
+        engine: Arc<dyn Engine>,
+        options: KvOptions,
+        sinks: Sinks,
+    ) -> Result<(Self, Arc<Store>), EngineError> {
+        let mut keys = Keys {
+            group: options.group,
+            generation: 0,
+        };
+        let (snapshot, record) = engine.snapshot_of(options.group);
+        let meta = record.map(Meta::decode).transpose()?;
+        let mut meta = meta.unwrap_or_else(|| Meta::new(kind));
+        keys.generation = meta.generation;
+        if meta.kind() != kind {
+            return Err(damaged("the keyspace is of another kind"));
+        }
+        if meta.bytes.is_none() {
+            meta.bytes = Some(size::walk(&snapshot, keys)?);
+        }
+        let mut tables = Tables::default();
+        tables.load(&snapshot, keys, &meta)?;
+        let sweep = Sweep::if_needed(&engine, keys)?;
+        let store = Arc::new(Store::new(Arc::clone(&engine), &options, keys, &meta));
+        let audience = Audience {
+            store: Arc::clone(&store),
+            sinks,
+            tokens: None,
+        };
+        tables.publish(&audience, meta.index);
+        let mut machine = Self {
+            cache: Cache::new(options.cache_entries),
+            engine,
+            options,
+            keys,
+            audience,
+            meta,
+            tables,
+            outcomes: None,
+            checks: None,
+            readers: Arc::default(),
+            compactor: None,
+            removed_revision_bytes: 0,
+            install: None,
+            install_step_bytes: INSTALL_STEP_BYTES,
+            sweep,
+            replaced: Vec::new(),
+            tasks: Arc::new(InlineTasks),
+            last_tick: 0,
+            upkeep_from: 0,
+            failure: None,
+        };
+        machine.schedule();
+        Ok((machine, store))
+    }
+
+    /// Names who hears what became of forwarded commands.
+    pub fn report_forwarded(&mut self, outcomes: Arc<Outcomes<CommandOutput>>) {
+        self.outcomes = Some(outcomes);
+    }
+
+    /// Names who remembers tokens; nobody does unless this is called.
+    pub fn tell_tokens(&mut self, tokens: Arc<dyn TokenSink>) {
+        self.audience.tokens = Some(tokens);
+    }
+
+    /// Names who gets a cut of the state when an entry asks for one; nobody does unless this is called.
+    pub fn check_state(&mut self, checks: Arc<dyn CheckSink>) {
+        self.checks = Some(checks);
+    }
+
+    /// Names who reads keys of several entries at a time while that waits for the disk; unless this is called, they are read one
+    /// by one.
+    pub fn read_keys_with(&mut self, readers: Arc<KeyReaders>) {
+        self.readers = readers;
+    }
+
+    /// Lets a step of an install write about so many bytes; 1 MiB unless this is called.
+    pub fn install_in_steps_of(&mut self, bytes: usize) {
+        self.install_step_bytes = bytes;
+    }
+
+    /// Names who gives space back after a snapshot was installed, inline if nobody is named; and who makes counts of keys, of
+    /// which there are none if nobody is.
+    pub fn run_tasks_on(&mut self, tasks: Arc<dyn Tasks>) {
+        self.audience.store.count_on(Arc::clone(&tasks));
+        self.tasks = tasks;
+    }
+
+    /// Starts the walk to the floor, if it was not finished.
+    fn schedule(&mut self) {
+        if self.meta.compact > self.meta.compact_finished {
+            self.compactor = Some(Compactor::new(
+                self.meta.compact_finished,
+                self.meta.compact,
+                self.compactor.as_ref(),
+            ));
+        }
+    }
+
+    fn write(&mut self, changes: BTreeMap<Bytes, Change>) -> Result<(), EngineError> {
+        let mark = Some(self.meta.mark(self.options.group));
+        self.audience
+            .store
+            .write(self.keys, EngineBatch { changes, mark })
+    }
+
+    /// One bounded step of history compaction. One that fails has removed nothing, and can be repeated.
+    fn compact_step(&mut self) -> Result<(), EngineError> {
+        let Some(mut compactor) = self.compactor.take() else {
+            return Ok(());
+        };
+        let (next, meta) = (compactor.next, self.meta.clone());
+        let removed = self.remove_history(&mut compactor);
+        if removed.is_err() {
+            compactor.next = next;
+            self.meta = meta;
+        }
+        if !matches!(removed, Ok(true)) {
+            self.compactor = Some(compactor);
+        }
+        removed.map(drop)
+    }
+
+    /// True at the end of the walk.
+    fn remove_history(&mut self, compactor: &mut Compactor) -> Result<bool, EngineError> {
+        let snapshot = self.engine.snapshot();
+        let step = compactor.step(&snapshot, self.keys, self.options.compaction_step.max(1))?;
+        let next = compactor.next;
+        if step.finished {
+            self.meta.compact_finished = compactor.floor;
+        }
+        self.meta.shrink(step.bytes);
+        self.write(step.changes)?;
+        self.audience.store.publish(&self.meta);
+        self.removed_revision_bytes += step.revision_bytes;
+        if self.removed_revision_bytes >= DROP_WORTH_BYTES {
+            self.removed_revision_bytes = 0;
+            let task = compact::drop_tables(Arc::clone(&self.engine), self.keys, next);
+            // Without room for it the tables stay until the next time.
+            drop(self.tasks.run(task));
+        }
+        if step.finished && self.engine.out_of_space() {
+            // Operators compact to free a full disk, so the space is given back at once. If the request fails, the next write
+            // returns the same error.
+            let _ = self.engine.request_reclaim();
+        }
+        Ok(step.finished)
+    }
+
+    /// One bounded step of removing what a snapshot replaced, or what an install left that was cut short.
+    fn sweep_step(&mut self) -> Result<(), EngineError> {
+        let Some(sweep) = self.sweep.as_mut().filter(|_| self.install.is_none()) else {
+            return Ok(());
+        };
+        let budget = self.options.compaction_step.max(1);
+        let deletes = sweep.step(
+            &self.engine,
+            &self.tasks,
+            self.keys,
+            &mut self.replaced,
+            budget,
+        )?;
+        match deletes {
+            Some(deletes) if deletes.is_empty() => Ok(()),
+            Some(deletes) => {
+                let deletes = deletes.into_iter().map(|key| (key, Change::Delete));
+                self.write(deletes.collect())
+            }
+            None => {
+                self.sweep = None;
+                Ok(())
+            }
+        }
+    }
+
+    /// Makes a snapshot that is written as a whole the state, in one engine batch, and tells everybody.
+    fn replace(&mut self, install: Install) -> Result<(), EngineError> {
+        let Install {
+            keys,
+            meta,
+            catalog,
+            ..
+        } = install;
+        let snapshot = self.engine.snapshot();
+        let duplicates = std::mem::take(&mut self.tables.duplicates);
+        self.tables.consul.prepare(catalog);
+        self.tables.load(&snapshot, keys, &meta)?;
+        if bug(Bug::InstallKeepsDuplicates) {
+            self.tables.duplicates = duplicates;
+        }
+        drop(snapshot);
+        let batch = EngineBatch {
+            changes: BTreeMap::new(),
+            mark: Some(meta.mark(self.options.group)),
+        };
+        let (store, engine) = (&self.audience.store, &self.engine);
+        let former = store.replace(&meta, || engine.write(batch))?;
+        self.replaced.push(former);
+        self.tables.publish(&self.audience, meta.index);
+        if !bug(Bug::InstallKeepsCache) {
+            self.cache = Cache::new(self.options.cache_entries);
+        }
+        self.keys = keys;
+        let former_floor = self.meta.compact;
+        self.meta = meta;
+        self.compactor = None;
+        self.schedule();
+        self.sweep = Some(Sweep::new());
+        if let Some(outcomes) = &self.outcomes {
+            outcomes.jumped(self.options.group);
+        }
+        if self.meta.compact > former_floor {
+            self.audience.sinks.events.compacted(self.meta.compact);
+        }
+        self.audience.sinks.events.jumped(self.meta.revision);
+        Ok(())
+    }
+
+    /// Applies entries in one engine batch, up to the first that asks for a cut of the state.
+    fn apply_batch(
+        &mut self,
+        entries: &mut std::vec::IntoIter<Decoded>,
+        membership: Option<&Membership>,
+        outputs: &mut Vec<CommandOutput>,
+    ) -> Result<(), ApplyError> {
+        let (engine, meta) = (self.engine.as_ref(), self.meta.clone());
+        let batch = Batch::new(engine, &self.readers, self.keys, meta);
+        let (tables, store) = (&mut self.tables, &self.audience.store);
+        let room = room_bytes(entries.as_slice());
+        let mut writer = Writer::new(batch, tables, &mut self.cache, store, room);
+        let mut forwarded = Vec::new();
+        for entry in entries {
+            assert_eq!(
+                entry.index,
+                writer.batch.meta.index.next(),
+                "entries are applied in order"
+            );
+            (writer.batch.meta.index, writer.batch.meta.term) = (entry.index, entry.term);
+            let (output, origin) = apply_entry(&mut writer, entry, membership)?;
+            forwarded.extend(origin.map(|origin| (origin, outputs.len())));
+            outputs.push(output);
+            if writer.batch.is_cut {
+                break;
+            }
+        }
+        let written = writer.finish();
+        let written = written.map_err(|error| ApplyError(Box::new(error)))?;
+        self.commit(written, &forwarded, outputs)
+            .map_err(|error| ApplyError(Box::new(error)))
+    }
+
+    /// Writes a batch, and tells everybody once it is visible. `forwarded` has the places of outputs that other members asked for.
+    fn commit(
+        &mut self,
+        written: Written,
+        forwarded: &[(Origin, usize)],
+        outputs: &[CommandOutput],
+    ) -> Result<(), EngineError> {
+        let Written {
+            meta,
+            changes,
+            is_cut,
+            notes,
+            revisions,
+            compacted,
+        } = written;
+        // Where history is kept, compaction gives the space back.
+        let shrinks = meta.consul.is_some() && meta.bytes < self.meta.bytes;
+        self.meta = meta;
+        self.write(changes)?;
+        let (store, engine) = (&self.audience.store, &self.engine);
+        if shrinks && engine.out_of_space() && !matches!(engine.is_reclaiming(), Ok(true)) {
+            // As at the end of a compaction.
+            let _ = engine.request_reclaim();
+        }
+        let index = self.meta.index;
+        store
+            .counting()
+            .applied(index, &revisions, notes, self.keys, || engine.snapshot());
+        if let Some(outcomes) = &self.outcomes {
+            for (origin, output) in forwarded {
+                outcomes.applied(self.options.group, origin, &outputs[*output]);
+            }
+        }
+        // Before the events, so that nobody is sent one that came after the permission was lost.
+        self.tables.publish(&self.audience, index);
+        store.publish(&self.meta);
+        let events = &self.audience.sinks.events;
+        if !revisions.is_empty() {
+            events.publish(&revisions);
+        }
+        if let Some(floor) = compacted {
+            events.compacted(floor);
+            self.schedule();
+        }
+        if let (true, Some(checks)) = (is_cut, &self.checks) {
+            checks.cut(StateCut::open(&self.audience.store)?);
+        }
+        Ok(())
+    }
+}
+
+/// About what entries take for the keys and records of their changes.
+fn room_bytes(entries: &[Decoded]) -> usize {
+    let bytes = |entry: &Decoded| entry.bytes + ROOM_BYTES_EACH;
+    let bytes = entries.iter().map(bytes).sum::<usize>();
+    bytes.min(ROOM_BYTES_MAX)
+}
+
+/// The output of an entry, and who forwarded it, when somebody did and it took effect.
+fn apply_entry(
+    writer: &mut Writer<'_>,
+    entry: Decoded,
+    membership: Option<&Membership>,
+) -> Result<(CommandOutput, Option<Origin>), ApplyError> {
+    let nothing = (Ok(CommandResult::None), None);
+    let Proposed { origin, caller, op } = match entry.content {
+        Content::Nothing => {
+            if bug(Bug::LeaderForgetsDelays) {
+                let ended = (writer.tables).end_delays(entry.index, &mut writer.batch);
+                ended.map_err(|error| ApplyError(format!("{error:?}").into()))?;
+            }
+            return Ok(nothing);
+        }
+        Content::Members(change) => {
+            let membership = membership.expect("a membership comes with each change of it");
+            let batch = &mut writer.batch;
+            (writer.tables).change_members(&change, membership, entry.index, batch);
+            return Ok(nothing);
+        }
+        Content::Command(command) => command,
+    };
+    if let Some(origin) = origin {
+        let members = writer.batch.meta.membership.as_ref();
+        let members = members.map(|(_, members)| members);
+        let admitted = writer.tables.duplicates.admit(&origin, members);
+        if !admitted && !bug(Bug::ForgetDuplicates) {
+            return Ok(nothing);
+        }
+    }
+    if bug(Bug::ApplyTwice) {
+        drop(writer.execute(op.clone(), caller.as_ref(), entry.index));
+    }
+    match writer.execute(op, caller.as_ref(), entry.index) {
+        Ok(result) => Ok((Ok(result), origin)),
+        Err(Fail::Api(error)) => Ok((Err(error), origin)),
+        Err(Fail::Engine(error)) => Err(ApplyError(Box::new(error))),
+    }
+}
+
+impl StateMachine for LinearMachine {
+    type Output = CommandOutput;
+
+    fn applied(&self) -> Applied {
+        Applied {
+            index: self.meta.index,
+            term: self.meta.term,
+            membership: self.meta.membership.clone(),
+        }
+    }
+
+    fn durable_index(&self) -> Index {
+        self.engine.durable_index(self.options.group)
+    }
+
+    fn request_persist(&mut self) {
+        if let Err(error) = self.engine.request_persist() {
+            // The next write meets the same error and stops the member.
+            tracing::error!(%error, "the storage engine cannot persist");
+        }
+    }
+
+    fn apply(
+        &mut self,
+        entries: &[Entry],
+        membership: Option<&Membership>,
+        outputs: &mut Vec<Self::Output>,
+    ) -> Result<(), ApplyError> {
+        assert!(
+            self.install.is_none(),
+            "nothing is applied while a snapshot is installed"
+        );
+        let decoded = entries.iter().map(Decoded::of);
+        let decoded = decoded.collect::<Result<Vec<_>, _>>()?;
+        read_ahead(
+            &decoded,
+            &self.readers,
+            &self.engine,
+            self.keys,
+            self.meta.consul,
+            &mut self.cache,
+        );
+        let mut rest = decoded.into_iter();
+        while !rest.as_slice().is_empty() {
+            self.apply_batch(&mut rest, membership, outputs)?;
+        }
+        Ok(())
+    }
+
+    fn tick(&mut self, context: TickContext, proposals: &mut Vec<Bytes>) {
+        self.last_tick = context.tick;
+        // A commit is known before it is applied: until an entry of its own term is, there may be renewals and
+        // expiries of earlier leaders that the lessor has not heard of.
+        let leading = context.leading.filter(|term| *term == self.meta.term);
+        let for_leases = TickContext { leading, ..context };
+        self.audience.sinks.leases.tick(for_leases, proposals);
+        if context.tick < self.upkeep_from {
+            return;
+        }
+        match self.compact_step().and_then(|()| self.sweep_step()) {
+            Ok(()) => (),
+            Err(error) if matches!(error.trouble(), Trouble::Passing | Trouble::Full) => {
+                tracing::warn!(%error, "removing history, or a replaced state, is tried again");
+                if error.trouble() == Trouble::Full {
+                    // The removals that wait in memory are what gives space back.
+                    let _ = self.engine.request_reclaim();
+                }
+                self.upkeep_from = context.tick + UPKEEP_PAUSE;
+            }
+            Err(error) => self.failure = Some(error),
+        }
+    }
+
+    fn take_failure(&mut self) -> Option<ApplyError> {
+        let error = self.failure.take()?;
+        Some(ApplyError(Box::new(error)))
+    }
+
+    fn next_deadline(&self) -> Option<u64> {
+        let lease = self.audience.sinks.leases.next_deadline();
+        let works = self.compactor.is_some() || self.sweep.is_some();
+        let next = works.then_some(self.upkeep_from.max(self.last_tick + 1));
+        lease.into_iter().chain(next).min()
+    }
+}
+
+impl SnapshotState for LinearMachine {
+    fn cut(&self) -> Box<dyn Cut> {
+        let generation = self.audience.store.generation();
+        Box::new(KvCut {
+            snapshot: self.engine.snapshot(),
+            keys: self.keys,
+            meta: self.meta.clone(),
+            _generation: generation,
+        })
+    }
+
+    fn begin_install(
+        &mut self,
+        snapshot: &SnapshotRef,
+        content: Box<dyn std::io::Read + Send>,
+    ) -> Result<(), ApplyError> {
+        let begun = Install::begin(self.keys, &self.meta, snapshot, content);
+        self.install = Some(begun.map_err(|error| ApplyError(Box::new(error)))?);
+        Ok(())
+    }
+
+    fn install_step(&mut self) -> Result<bool, ApplyError> {
+        let mut step = || {
+            let Some(mut install) = self.install.take() else {
+                return Ok(true);
+            };
+            let is_dropping = self.sweep.as_ref().is_some_and(Sweep::is_dropping);
+            // Where tables are being dropped nothing new may be written.
+            if is_dropping || !install.step(self.engine.as_ref(), self.install_step_bytes)? {
+                self.install = Some(install);
+                return Ok(false);
+            }
+            self.replace(install).map(|()| true)
+        };
+        step().map_err(|error: EngineError| ApplyError(Box::new(error)))
+    }
+
+    fn install_waits(&self) -> bool {
+        self.install.is_some() && self.sweep.as_ref().is_some_and(Sweep::is_dropping)
+    }
+}

@@ -1,0 +1,178 @@
+//! Log entries, decoded once for everybody who looks at them: before a batch is applied, and while it is.
+//!
+//! Two messages may stand before a command: which member passed it on, and for which client. They are written one by one, since
+//! each is added by another part of the program. As a whole the bytes are one message, and are read as such.
+
+use bytes::{BufMut, Bytes, BytesMut};
+use multiraft::forward::Origin;
+use prost::Message;
+use raft_log::{NodeId, Term};
+use raft_node::core::Membership;
+use raft_node::{ApplyError, Entry, EntryKind, Index};
+
+use flotilla_proto::command::{self, Called, Caller, Forwarded, MemberChange, command::Op};
+
+/// Puts the caller in front of an encoded command.
+#[must_use]
+pub fn call(caller: Caller, command: &impl Message) -> Bytes {
+    let called = Called {
+        caller: Some(caller),
+    };
+    let mut out = BytesMut::with_capacity(called.encoded_len() + command.encoded_len());
+    out.put_slice(&called.encode_to_vec());
+    out.put_slice(&command.encode_to_vec());
+    out.freeze()
+}
+
+/// Puts the origin in front of an encoded command.
+#[must_use]
+pub fn stamp(origin: &Origin, payload: &[u8]) -> Bytes {
+    let forwarded = Forwarded {
+        origin: Some(command::Origin {
+            member: origin.member.0,
+            boot: origin.boot,
+            sequence: origin.sequence,
+            lowest_open: origin.lowest_open,
+        }),
+    };
+    let mut out = BytesMut::with_capacity(forwarded.encoded_len() + payload.len());
+    out.put_slice(&forwarded.encode_to_vec());
+    out.put_slice(payload);
+    out.freeze()
+}
+
+/// `flotilla.Forwarded`, `flotilla.Called` and `flotilla.Command` as one message.
+#[derive(Clone, PartialEq, Message)]
+struct Whole {
+    #[prost(message, optional, tag = "15")]
+    origin: Option<command::Origin>,
+    #[prost(message, optional, tag = "14")]
+    caller: Option<Caller>,
+    #[prost(
+        oneof = "Op",
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 12, 13, 16, 17, 18"
+    )]
+    op: Option<Op>,
+}
+
+/// A command, and where it comes from.
+#[derive(Debug, PartialEq)]
+pub(crate) struct Proposed {
+    /// The member that passed it on, and its number there.
+    pub(crate) origin: Option<Origin>,
+    /// The client that asked for it, if it was known by name or might have been.
+    pub(crate) caller: Option<Caller>,
+    pub(crate) op: Op,
+}
+
+impl Proposed {
+    /// Decodes the payload of an entry, or says what is wrong with it.
+    pub(crate) fn decode(payload: Bytes) -> Result<Self, String> {
+        let Whole { origin, caller, op } =
+            Whole::decode(payload).map_err(|error| error.to_string())?;
+        let origin = origin.map(|origin| Origin {
+            member: NodeId(origin.member),
+            boot: origin.boot,
+            sequence: origin.sequence,
+            lowest_open: origin.lowest_open,
+        });
+        let op = op.ok_or_else(|| "it has no operation".to_owned())?;
+        Ok(Self { origin, caller, op })
+    }
+}
+
+/// What an entry is for.
+pub(crate) enum Content {
+    /// It only moves the index, as the first entry of a leader does.
+    Nothing,
+    /// The group has other members; this is what their ids do not say.
+    Members(MemberChange),
+    Command(Proposed),
+}
+
+/// A log entry.
+pub(crate) struct Decoded {
+    pub(crate) index: Index,
+    pub(crate) term: Term,
+    /// Bytes of its payload.
+    pub(crate) bytes: usize,
+    pub(crate) content: Content,
+}
+
+impl Decoded {
+    /// Decodes an entry. An error stops the member: it cannot know what the others make of that entry.
+    pub(crate) fn of(entry: &Entry) -> Result<Self, ApplyError> {
+        let content = content(entry).map_err(|what| {
+            let index = entry.index;
+            let text = format!("entry {index} is not a command of this version: {what}");
+            ApplyError(text.into())
+        })?;
+        Ok(Self {
+            index: entry.index,
+            term: entry.term,
+            bytes: entry.payload.len(),
+            content,
+        })
+    }
+}
+
+fn content(entry: &Entry) -> Result<Content, String> {
+    if entry.kind == EntryKind::Config {
+        let context = Membership::context(&entry.payload).map_err(|error| error.to_string())?;
+        let change = MemberChange::decode(context).map_err(|error| error.to_string())?;
+        Ok(Content::Members(change))
+    } else if entry.payload.is_empty() {
+        Ok(Content::Nothing)
+    } else {
+        Proposed::decode(entry.payload.clone()).map(Content::Command)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flotilla_proto::command::Command;
+
+    use super::*;
+
+    /// Bytes as they were written before there were users, and as they are now: what is in a log stays readable.
+    #[test]
+    fn commands_are_written_as_they_were_and_read_with_all_that_stands_before_them() {
+        let bare = Bytes::from_static(b"\x0a\x06\x0a\x01k\x12\x01v");
+        let command = Command::decode(bare.clone()).unwrap();
+        assert_eq!(command.encode_to_vec(), bare);
+        let caller = Caller {
+            user: "al".to_owned(),
+            revision: 3,
+        };
+        let called = call(caller.clone(), &command);
+        let before = b"\x72\x06\x0a\x02al\x10\x03";
+        assert_eq!(called, [&before[..], &bare[..]].concat());
+        let origin = Origin {
+            member: NodeId(9),
+            boot: 1,
+            sequence: 2,
+            lowest_open: 1,
+        };
+        let forwarded = stamp(&origin, &called);
+        assert_eq!(forwarded[..2], [0x7a, 8]);
+        assert_eq!(forwarded[10..], called[..]);
+        let nobody = call(Caller::default(), &command);
+        assert_eq!(nobody[..2], *b"\x72\x00");
+
+        let op = command.op.unwrap();
+        for (payload, origin, caller) in [
+            (bare.clone(), None, None),
+            (called, None, Some(caller.clone())),
+            (stamp(&origin, &bare), Some(origin), None),
+            (forwarded, Some(origin), Some(caller)),
+            (nobody, None, Some(Caller::default())),
+        ] {
+            let op = op.clone();
+            let read = Proposed::decode(payload);
+            assert_eq!(read, Ok(Proposed { origin, caller, op }));
+        }
+        for damaged in [&b"\x7a\x09"[..], b"\x72\x09", b"\x72\x00", b"\x0a\x07"] {
+            assert!(Proposed::decode(damaged.into()).is_err(), "{damaged:?}");
+        }
+    }
+}

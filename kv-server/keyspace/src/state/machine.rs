@@ -1,0 +1,183 @@
+//! The state machines of a host: each group has that of its kind.
+
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use multiraft::forward::Outcomes;
+use multiraft::{Cut, SnapshotState, Tasks};
+use raft_log::SnapshotRef;
+use raft_node::core::Membership;
+use raft_node::{Applied, ApplyError, Entry, Index, StateMachine, TickContext};
+
+use super::linear::LinearMachine;
+use super::options::KvOptions;
+use super::state_check::CheckSink;
+use super::store::Store;
+use super::types::{CommandOutput, Sinks};
+use crate::auth::TokenSink;
+use crate::key_readers::KeyReaders;
+use crate::ranged::RangeMachine;
+use flotilla_engine::{Engine, EngineError};
+use flotilla_proto::command::KeyspaceKind;
+
+/// Does the same with a machine of any kind.
+macro_rules! each {
+    ($self:expr, $machine:ident => $work:expr) => {
+        match $self {
+            Self::Linear($machine) => $work,
+            Self::Range($machine) => $work,
+        }
+    };
+}
+
+/// Applies what one group replicates.
+pub enum KvStateMachine {
+    /// A linear keyspace, of etcd's or of Consul's kind.
+    Linear(Box<LinearMachine>),
+    /// A range, or the map of all ranges.
+    Range(Box<RangeMachine>),
+}
+
+impl fmt::Debug for KvStateMachine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        each!(self, machine => machine.fmt(f))
+    }
+}
+
+impl KvStateMachine {
+    /// Opens the linear keyspace of a group at what the engine holds of it, and tells the lessor of each lease.
+    ///
+    /// # Errors
+    /// The engine's, and a record that cannot be decoded.
+    pub fn open(
+        engine: Arc<dyn Engine>,
+        options: KvOptions,
+        sinks: Sinks,
+    ) -> Result<(Self, Arc<Store>), EngineError> {
+        Self::open_of(KeyspaceKind::Etcd, engine, options, sinks)
+    }
+
+    /// The same, of any kind of linear keyspace.
+    ///
+    /// # Errors
+    /// As [`Self::open`]; the engine holds a keyspace of another kind.
+    pub fn open_of(
+        kind: KeyspaceKind,
+        engine: Arc<dyn Engine>,
+        options: KvOptions,
+        sinks: Sinks,
+    ) -> Result<(Self, Arc<Store>), EngineError> {
+        let (machine, store) = LinearMachine::open_of(kind, engine, options, sinks)?;
+        Ok((Self::Linear(Box::new(machine)), store))
+    }
+
+    /// The machine of a linear keyspace. A range has none of the settings below.
+    fn linear(&mut self) -> Option<&mut LinearMachine> {
+        match self {
+            Self::Linear(machine) => Some(machine),
+            Self::Range(_) => None,
+        }
+    }
+
+    /// Names who hears what became of forwarded commands.
+    pub fn report_forwarded(&mut self, outcomes: Arc<Outcomes<CommandOutput>>) {
+        if let Some(machine) = self.linear() {
+            machine.report_forwarded(outcomes);
+        }
+    }
+
+    /// Names who remembers tokens; nobody does unless this is called.
+    pub fn tell_tokens(&mut self, tokens: Arc<dyn TokenSink>) {
+        if let Some(machine) = self.linear() {
+            machine.tell_tokens(tokens);
+        }
+    }
+
+    /// Names who gets a cut of the state when an entry asks for one; nobody does unless this is called.
+    pub fn check_state(&mut self, checks: Arc<dyn CheckSink>) {
+        if let Some(machine) = self.linear() {
+            machine.check_state(checks);
+        }
+    }
+
+    /// Names who reads keys of several entries at a time while that waits for the disk; unless this is called, they are read one
+    /// by one.
+    pub fn read_keys_with(&mut self, readers: Arc<KeyReaders>) {
+        if let Some(machine) = self.linear() {
+            machine.read_keys_with(readers);
+        }
+    }
+
+    /// Lets a step of an install write about so many bytes; 1 MiB unless this is called.
+    pub fn install_in_steps_of(&mut self, bytes: usize) {
+        each!(self, machine => machine.install_in_steps_of(bytes));
+    }
+
+    /// Names who gives space back after a snapshot was installed, inline if nobody is named; and who makes counts of keys, of
+    /// which there are none if nobody is.
+    pub fn run_tasks_on(&mut self, tasks: Arc<dyn Tasks>) {
+        if let Some(machine) = self.linear() {
+            machine.run_tasks_on(tasks);
+        }
+    }
+}
+
+impl StateMachine for KvStateMachine {
+    type Output = CommandOutput;
+
+    fn applied(&self) -> Applied {
+        each!(self, machine => machine.applied())
+    }
+
+    fn durable_index(&self) -> Index {
+        each!(self, machine => machine.durable_index())
+    }
+
+    fn request_persist(&mut self) {
+        each!(self, machine => machine.request_persist());
+    }
+
+    fn apply(
+        &mut self,
+        entries: &[Entry],
+        membership: Option<&Membership>,
+        outputs: &mut Vec<Self::Output>,
+    ) -> Result<(), ApplyError> {
+        each!(self, machine => machine.apply(entries, membership, outputs))
+    }
+
+    fn tick(&mut self, context: TickContext, proposals: &mut Vec<Bytes>) {
+        each!(self, machine => machine.tick(context, proposals));
+    }
+
+    fn take_failure(&mut self) -> Option<ApplyError> {
+        each!(self, machine => machine.take_failure())
+    }
+
+    fn next_deadline(&self) -> Option<u64> {
+        each!(self, machine => machine.next_deadline())
+    }
+}
+
+impl SnapshotState for KvStateMachine {
+    fn cut(&self) -> Box<dyn Cut> {
+        each!(self, machine => machine.cut())
+    }
+
+    fn begin_install(
+        &mut self,
+        snapshot: &SnapshotRef,
+        content: Box<dyn std::io::Read + Send>,
+    ) -> Result<(), ApplyError> {
+        each!(self, machine => machine.begin_install(snapshot, content))
+    }
+
+    fn install_step(&mut self) -> Result<bool, ApplyError> {
+        each!(self, machine => machine.install_step())
+    }
+
+    fn install_waits(&self) -> bool {
+        each!(self, machine => machine.install_waits())
+    }
+}

@@ -1,0 +1,24 @@
+//! The replicated state that all kinds of keyspace share: the state machine's frame, engine batches, snapshots, backups, and the
+//! [`tables`] of members, users and leases.
+//!
+//! Each kind applies its own commands: `mvcc` those of etcd, `consul::apply` those of Consul, and `ranged` those of a range.
+//! [`crate::mvcc`] re-exports the public items.
+
+pub(crate) mod backup;
+pub(crate) mod batch;
+pub(crate) mod codec;
+pub(crate) mod full_disk;
+pub(crate) mod install;
+pub(crate) mod linear;
+pub(crate) mod log_entry;
+pub(crate) mod machine;
+pub(crate) mod opened;
+pub(crate) mod options;
+pub(crate) mod size;
+pub(crate) mod snapshot;
+pub(crate) mod state_check;
+pub(crate) mod store;
+pub(crate) mod survey;
+pub(crate) mod tables;
+pub(crate) mod tally;
+pub(crate) mod types;

@@ -1,0 +1,499 @@
+//! The read side of a keyspace, for any thread: the state that the writer published last, and an engine snapshot for each read.
+//!
+//! Reads of keys are in `ranges.rs`, those of former revisions in `history.rs`, hashes of the state in `state_check.rs`.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+
+use bytes::Bytes;
+use multiraft::Tasks;
+use raft_log::{GroupId, NodeId};
+
+use super::backup::Backup;
+use super::codec::{Keys, LATEST, Meta};
+use super::opened::Opened;
+use super::options::KvOptions;
+use super::size;
+use super::snapshot::{Generation, KvCut};
+use super::tally::{Counters, Tally};
+use super::types::{KeyspaceTable, LeaseInfo, LeaseNews, MemberTable};
+use crate::Error;
+use crate::auth::AuthState;
+use crate::consul::apply::Restores;
+use crate::consul::{Catalog, Changes};
+use crate::mvcc::cache::counting::{Counting, Found};
+use crate::mvcc::cache::key_cache::Writes;
+use crate::mvcc::cache::range_cache::RangeCache;
+use crate::mvcc::read::{Fail, lease_keys};
+use flotilla_engine::{Engine, EngineBatch, EngineError};
+use flotilla_proto::command::{KeyspaceKind, PublishMember};
+use flotilla_proto::etcdserverpb::{AlarmMember, AlarmType};
+
+/// How often a reader that counts looks again whether there are counts of what it reads.
+const COUNTS_TRIES: usize = 8;
+
+/// Reads the key-value store of one group.
+pub struct Store {
+    engine: Arc<dyn Engine>,
+    group: GroupId,
+    kind: KeyspaceKind,
+    /// Held while the state is replaced, so that whoever opens a snapshot holds the generation that it reads.
+    generation: RwLock<Generation>,
+    counting: Counting,
+    ranges: Arc<RangeCache>,
+    writes: Writes,
+    revision: AtomicI64,
+    compact: AtomicI64,
+    compact_finished: AtomicI64,
+    bytes: AtomicU64,
+    leases: RwLock<BTreeMap<i64, LeaseInfo>>,
+    members: RwLock<Arc<MemberTable>>,
+    keyspaces: RwLock<Arc<KeyspaceTable>>,
+    /// Called after each change of the members or the keyspaces.
+    members_changed: OnceLock<Box<dyn Fn() + Send + Sync>>,
+    /// Whether a member raised each by itself.
+    alarms: RwLock<Vec<(AlarmMember, bool)>>,
+    /// So that whoever asks for each request need not look at the alarms when there are none.
+    has_alarms: AtomicBool,
+    auth: RwLock<Arc<AuthState>>,
+    consul: Published,
+    /// The same reason.
+    auth_enabled: AtomicBool,
+    /// Counts what [`Store::publish_auth`] was called for.
+    auth_changes: AtomicU64,
+    counters: Counters,
+}
+
+/// What a keyspace of Consul's kind has in memory.
+#[derive(Default)]
+pub(crate) struct Published {
+    catalog: RwLock<Arc<Catalog>>,
+    pub(crate) changes: Arc<Changes>,
+    pub(crate) restores: Restores,
+}
+
+impl Published {
+    pub(crate) fn catalog(&self) -> Arc<Catalog> {
+        Arc::clone(&self.catalog.read().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+impl fmt::Debug for Store {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Store")
+            .field("revision", &self.revision())
+            .finish_non_exhaustive()
+    }
+}
+
+impl Store {
+    pub(crate) fn new(
+        engine: Arc<dyn Engine>,
+        options: &KvOptions,
+        keys: Keys,
+        meta: &Meta,
+    ) -> Self {
+        Self {
+            engine,
+            ranges: Arc::clone(&options.ranges),
+            group: keys.group,
+            kind: meta.kind(),
+            generation: RwLock::new(Arc::new(keys.generation)),
+            counting: Counting::new(options.count_worth_keys),
+            writes: Writes::default(),
+            revision: AtomicI64::new(meta.revision),
+            compact: AtomicI64::new(meta.compact),
+            compact_finished: AtomicI64::new(meta.compact_finished),
+            bytes: AtomicU64::new(meta.bytes.unwrap_or(0)),
+            leases: RwLock::default(),
+            members: RwLock::default(),
+            keyspaces: RwLock::default(),
+            members_changed: OnceLock::new(),
+            alarms: RwLock::default(),
+            has_alarms: AtomicBool::new(false),
+            auth: RwLock::default(),
+            consul: Published::default(),
+            auth_enabled: AtomicBool::new(false),
+            auth_changes: AtomicU64::new(0),
+            counters: Counters::default(),
+        }
+    }
+
+    /// Counts of operations, for reads and the writer to add to.
+    pub(crate) fn counters(&self) -> &Counters {
+        &self.counters
+    }
+
+    /// How many operations there were since the start of the process.
+    #[must_use]
+    pub fn tally(&self) -> Tally {
+        self.counters.read()
+    }
+
+    /// Called by the writer with each batch that changes what is read.
+    pub(crate) fn write(&self, keys: Keys, batch: EngineBatch) -> Result<(), EngineError> {
+        if self.writes.begin() {
+            let newest = keys.first(LATEST)..keys.end(LATEST);
+            for (key, _) in batch.changes.range(newest) {
+                self.ranges.keys.remove(key);
+            }
+        }
+        self.engine.write(batch)?;
+        self.writes.end();
+        Ok(())
+    }
+
+    /// Batches that were written, for those that read single keys.
+    pub(crate) fn writes(&self) -> &Writes {
+        &self.writes
+    }
+
+    /// Called by the writer once a batch is visible.
+    pub(crate) fn publish(&self, meta: &Meta) {
+        self.compact.store(meta.compact, Ordering::Release);
+        self.compact_finished
+            .store(meta.compact_finished, Ordering::Release);
+        self.bytes.store(meta.bytes.unwrap_or(0), Ordering::Release);
+        self.revision.store(meta.revision, Ordering::Release);
+    }
+
+    /// Called by the writer with what a batch did to leases, in order.
+    pub(crate) fn publish_leases(&self, news: &[LeaseNews]) {
+        let mut leases = self.leases.write().unwrap_or_else(PoisonError::into_inner);
+        for news in news {
+            match news {
+                LeaseNews::Granted(lease) => {
+                    leases.insert(lease.id, *lease);
+                }
+                LeaseNews::Revoked(id) => {
+                    leases.remove(id);
+                }
+                LeaseNews::Checkpointed(id, rest) => {
+                    if let Some(lease) = leases.get_mut(id) {
+                        lease.remaining_ttl = *rest;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Called by the writer with what is known of the members.
+    pub(crate) fn publish_members(&self, table: Arc<MemberTable>) {
+        *self.members.write().unwrap_or_else(PoisonError::into_inner) = table;
+        if let Some(changed) = self.members_changed.get() {
+            changed();
+        }
+    }
+
+    /// Called by the writer with the keyspaces beside the default one.
+    pub(crate) fn publish_keyspaces(&self, table: Arc<KeyspaceTable>) {
+        *(self.keyspaces.write()).unwrap_or_else(PoisonError::into_inner) = table;
+        if let Some(changed) = self.members_changed.get() {
+            changed();
+        }
+    }
+
+    /// Called by the writer with all alarms.
+    pub(crate) fn publish_alarms(&self, raised: Vec<(AlarmMember, bool)>) {
+        let mut alarms = self.alarms.write().unwrap_or_else(PoisonError::into_inner);
+        self.has_alarms.store(!raised.is_empty(), Ordering::Release);
+        *alarms = raised;
+        drop(alarms);
+        if let Some(changed) = self.members_changed.get() {
+            changed();
+        }
+    }
+
+    /// Called by the writer with users and roles.
+    pub(crate) fn publish_auth(&self, state: Arc<AuthState>) {
+        let mut auth = self.auth.write().unwrap_or_else(PoisonError::into_inner);
+        self.auth_enabled
+            .store(state.is_enabled(), Ordering::Release);
+        *auth = state;
+        self.auth_changes.fetch_add(1, Ordering::Release);
+    }
+
+    /// Called by the writer with the catalog of a keyspace of Consul's kind.
+    pub(crate) fn publish_catalog(&self, catalog: Arc<Catalog>) {
+        let mut published = (self.consul.catalog.write()).unwrap_or_else(PoisonError::into_inner);
+        let former = std::mem::replace(&mut *published, catalog);
+        drop(published);
+        // It may be the last one that has some rows: nobody waits until they are gone.
+        drop(former);
+    }
+
+    /// What a keyspace of Consul's kind has in memory.
+    pub(crate) fn consul(&self) -> &Published {
+        &self.consul
+    }
+
+    /// Another number after each change of users and roles, in this run.
+    #[must_use]
+    pub fn auth_changes(&self) -> u64 {
+        self.auth_changes.load(Ordering::Acquire)
+    }
+
+    /// Users and roles.
+    #[must_use]
+    pub fn auth(&self) -> Arc<AuthState> {
+        Arc::clone(&self.auth.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// True while every call needs a user.
+    #[must_use]
+    pub fn auth_enabled(&self) -> bool {
+        self.auth_enabled.load(Ordering::Acquire)
+    }
+
+    /// The alarms that are raised, those of one kind together.
+    #[must_use]
+    pub fn alarms(&self) -> Vec<AlarmMember> {
+        if !self.has_alarms.load(Ordering::Acquire) {
+            return Vec::new();
+        }
+        let alarms = self.alarms.read().unwrap_or_else(PoisonError::into_inner);
+        alarms.iter().map(|(alarm, _)| *alarm).collect()
+    }
+
+    /// Whether an alarm is raised, and then whether a member raised it by itself.
+    #[must_use]
+    pub fn alarm(&self, wanted: AlarmMember) -> Option<bool> {
+        let alarms = self.alarms.read().unwrap_or_else(PoisonError::into_inner);
+        alarms
+            .iter()
+            .find_map(|(alarm, automatic)| (*alarm == wanted).then_some(*automatic))
+    }
+
+    /// True while the data of a member, or of the whole cluster, is known to be wrong.
+    #[must_use]
+    pub fn is_corrupt(&self, member: u64) -> bool {
+        let concerns = |raised: &AlarmMember| {
+            raised.alarm() == AlarmType::Corrupt && [0, member].contains(&raised.member_id)
+        };
+        self.alarms().iter().any(concerns)
+    }
+
+    /// Lets `changed` be called after each change of the members, alarms or keyspaces, by the applying thread: it must not block. One at most
+    /// is called, the first.
+    pub fn on_members_changed(&self, changed: Box<dyn Fn() + Send + Sync>) {
+        // A second one would have nobody to tell that it is not called.
+        drop(self.members_changed.set(changed));
+    }
+
+    /// What applied state says of the members.
+    #[must_use]
+    pub fn members(&self) -> Arc<MemberTable> {
+        Arc::clone(&self.members.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// The keyspaces beside the default one; none in another one's store.
+    #[must_use]
+    pub fn keyspaces(&self) -> Arc<KeyspaceTable> {
+        Arc::clone(&(self.keyspaces.read()).unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// What is known of a member.
+    #[must_use]
+    pub fn member(&self, id: NodeId) -> Option<PublishMember> {
+        self.members().rows.get(&id).cloned()
+    }
+
+    /// The newest revision whose changes are visible.
+    #[must_use]
+    pub fn revision(&self) -> i64 {
+        self.revision.load(Ordering::Acquire)
+    }
+
+    /// Reads below this revision fail; -1 before the first compaction.
+    #[must_use]
+    pub fn compact_revision(&self) -> i64 {
+        self.compact.load(Ordering::Acquire)
+    }
+
+    /// Bytes that keys with their history, and leases, take on this member: keys and records of the engine.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.bytes.load(Ordering::Acquire)
+    }
+
+    /// The same as the meta record has it, and as a walk over everything finds it in the same view.
+    ///
+    /// # Errors
+    /// An internal error when the engine fails.
+    pub fn count_bytes(&self) -> Result<(u64, u64), Error> {
+        let opened = self.open().map_err(Fail::Engine)?;
+        let walked = size::walk(&opened.snapshot, opened.keys).map_err(Fail::Engine)?;
+        Ok((opened.meta.bytes.unwrap_or(0), walked))
+    }
+
+    /// The revision up to which compaction has removed what it may.
+    #[must_use]
+    pub fn finished_compact_revision(&self) -> i64 {
+        self.compact_finished.load(Ordering::Acquire)
+    }
+
+    /// Called by the writer: makes another generation the state, by `write`, and gives the former one back.
+    pub(crate) fn replace(
+        &self,
+        meta: &Meta,
+        write: impl FnOnce() -> Result<(), EngineError>,
+    ) -> Result<Generation, EngineError> {
+        let mut generation = self
+            .generation
+            .write()
+            .unwrap_or_else(PoisonError::into_inner);
+        write()?;
+        self.counting.forget();
+        let former = std::mem::replace(&mut *generation, Arc::new(meta.generation));
+        self.publish(meta);
+        Ok(former)
+    }
+
+    /// The generation that is the state.
+    pub(crate) fn generation(&self) -> Generation {
+        Arc::clone(
+            &self
+                .generation
+                .read()
+                .unwrap_or_else(PoisonError::into_inner),
+        )
+    }
+
+    pub(crate) fn engine(&self) -> &dyn Engine {
+        self.engine.as_ref()
+    }
+
+    /// Builds engine keys of a generation.
+    pub(crate) fn keys_of(&self, generation: &Generation) -> Keys {
+        Keys {
+            group: self.group,
+            generation: **generation,
+        }
+    }
+
+    /// A snapshot and where it stands. The revision comes from the snapshot itself, so both belong together.
+    pub(crate) fn open(&self) -> Result<Opened, EngineError> {
+        let current = self
+            .generation
+            .read()
+            .unwrap_or_else(PoisonError::into_inner);
+        let (snapshot, record) = self.engine.snapshot_of(self.group);
+        let generation = Arc::clone(&current);
+        drop(current);
+        let keys = self.keys_of(&generation);
+        let meta = record.map(Meta::decode).transpose()?;
+        let meta = meta.unwrap_or_else(|| Meta::new(self.kind));
+        assert_eq!(
+            meta.generation, *generation,
+            "a snapshot is of the generation that is current when it is taken"
+        );
+        Ok(Opened {
+            snapshot,
+            keys,
+            meta,
+            _generation: generation,
+            counts: None,
+            ranges: Arc::clone(&self.ranges),
+        })
+    }
+
+    /// The same, with the counts of the same index if there are some.
+    pub(crate) fn open_counted(&self) -> Result<Opened, EngineError> {
+        let mut opened = self.open()?;
+        for _ in 0..COUNTS_TRIES {
+            match self.counting.at(opened.meta.index) {
+                Found::Nothing => break,
+                Found::These(counts) => {
+                    opened.counts = Some(counts);
+                    break;
+                }
+                // The writer is about to say that it has written, or has written again.
+                Found::Other => opened = self.open()?,
+            }
+        }
+        Ok(opened)
+    }
+
+    /// How many keys there are, for who writes.
+    pub(crate) fn counting(&self) -> &Counting {
+        &self.counting
+    }
+
+    /// What is held in memory of ranges.
+    pub(crate) fn ranges(&self) -> &RangeCache {
+        &self.ranges
+    }
+
+    /// Names the threads that make counts of keys; there are none unless this is called. Only the first call counts.
+    pub(crate) fn count_on(self: &Arc<Self>, tasks: Arc<dyn Tasks>) {
+        let store = Arc::downgrade(self);
+        self.counting.walk_by(tasks, move |number| {
+            if let Some(store) = store.upgrade() {
+                store.walk(number);
+            }
+        });
+    }
+
+    /// Makes the counts, as a task.
+    fn walk(&self, number: u64) {
+        match self.open() {
+            Ok(opened) => self.counting.walk(number, &opened),
+            Err(error) => self.counting.give_up(number, &error),
+        }
+    }
+
+    /// Ends what goes on in the background.
+    pub fn close(&self) {
+        self.counting.close();
+    }
+
+    /// A lease, if it exists.
+    #[must_use]
+    pub fn lease(&self, id: i64) -> Option<LeaseInfo> {
+        self.leases
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .get(&id)
+            .copied()
+    }
+
+    /// All leases, by id.
+    #[must_use]
+    pub fn leases(&self) -> Vec<LeaseInfo> {
+        let leases = self.leases.read().unwrap_or_else(PoisonError::into_inner);
+        leases.values().copied().collect()
+    }
+
+    /// The keys attached to a lease, in order.
+    ///
+    /// # Errors
+    /// An internal error when the engine fails.
+    pub fn lease_keys(&self, id: i64) -> Result<Vec<Bytes>, Error> {
+        let opened = self.open().map_err(Fail::Engine)?;
+        Ok(lease_keys(&opened.snapshot, opened.keys, id).map_err(Fail::Engine)?)
+    }
+
+    /// All applied state as of now, to be written as a backup.
+    ///
+    /// # Errors
+    /// An internal error when the engine fails.
+    pub fn backup(&self) -> Result<Backup, Error> {
+        let Opened {
+            snapshot,
+            keys,
+            meta,
+            _generation,
+            ..
+        } = self.open().map_err(Fail::Engine)?;
+        let revision = meta.revision;
+        let cut = KvCut {
+            snapshot,
+            keys,
+            meta,
+            _generation,
+        };
+        Ok(Backup { cut, revision })
+    }
+}

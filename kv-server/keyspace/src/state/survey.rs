@@ -1,0 +1,47 @@
+//! What an engine holds, before any keyspace of it is opened.
+
+use std::collections::BTreeMap;
+
+use raft_log::GroupId;
+use raft_node::Applied;
+
+use super::codec::Meta;
+use crate::ranged::{RangeMeta, is_range};
+use flotilla_engine::{Engine, EngineError};
+
+/// What an engine holds.
+#[derive(Clone, Debug, Default)]
+pub struct Survey {
+    /// Where the state of each group stands.
+    pub applied: BTreeMap<GroupId, Applied>,
+}
+
+impl Survey {
+    /// Looks at every group of an engine.
+    ///
+    /// # Errors
+    /// The engine's, and a record that cannot be decoded.
+    pub fn of(engine: &dyn Engine) -> Result<Self, EngineError> {
+        let mut survey = Self::default();
+        for mark in engine.marks() {
+            let applied = if is_range(mark.group) {
+                RangeMeta::decode(mark.record)?.applied()
+            } else {
+                let meta = Meta::decode(mark.record)?;
+                Applied {
+                    index: meta.index,
+                    term: meta.term,
+                    membership: meta.membership,
+                }
+            };
+            survey.applied.insert(mark.group, applied);
+        }
+        Ok(survey)
+    }
+
+    /// Where a group's state stands; nowhere when there is none.
+    #[must_use]
+    pub fn applied(&self, group: GroupId) -> Applied {
+        self.applied.get(&group).cloned().unwrap_or_default()
+    }
+}

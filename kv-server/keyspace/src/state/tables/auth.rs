@@ -1,0 +1,135 @@
+//! Users, roles and whether they count, part of applied state: the rows behind [`AuthState`], and what is told of it once a
+//! batch is visible.
+
+use std::sync::Arc;
+
+use bytes::{BufMut, Bytes};
+use prost::Message;
+use raft_log::Index;
+
+use super::table::{Audience, Table};
+use crate::Error;
+use crate::auth::{AuthState, TokenNews, Touched};
+use crate::mvcc::read::Read;
+use crate::state::batch::Rows;
+use crate::state::codec::{self, AUTH, Fields, Keys, Meta, PREFIX, ROLE, USER, damaged};
+use flotilla_engine::EngineError;
+use flotilla_proto::authpb;
+use flotilla_proto::command::AuthCommand;
+
+/// The tables, as the state machine keeps them.
+#[derive(Debug, Default)]
+pub(crate) struct Auth {
+    state: Arc<AuthState>,
+    changed: bool,
+    /// What happened to tokens in the batch in progress.
+    news: Vec<TokenNews>,
+}
+
+impl Auth {
+    /// As it is.
+    pub(crate) fn state(&self) -> &Arc<AuthState> {
+        &self.state
+    }
+
+    /// Executes a command; the token is that of who asked for one. An error has changed nothing.
+    pub(crate) fn execute(
+        &mut self,
+        command: &AuthCommand,
+        index: Index,
+        rows: &mut Rows,
+    ) -> Result<String, Error> {
+        let Some(op) = &command.op else {
+            return Ok(String::new());
+        };
+        let mut touched = Touched::default();
+        let state = Arc::make_mut(&mut self.state);
+        let token = state.execute(op, index, &mut touched, &mut self.news)?;
+        for name in &touched.users {
+            write(USER, name, state.user(name).map(encode), rows);
+        }
+        for name in &touched.roles {
+            write(ROLE, name, state.role(name).map(encode), rows);
+        }
+        if touched.config {
+            let mut record = codec::record(9);
+            record.put_u8(u8::from(state.is_enabled()));
+            record.put_u64_le(state.revision());
+            rows.put(rows.keys.first(AUTH), record.freeze());
+        }
+        self.changed |= touched != Touched::default();
+        Ok(token)
+    }
+}
+
+impl Table for Auth {
+    fn load(&mut self, read: &dyn Read, keys: Keys, _: &Meta) -> Result<(), EngineError> {
+        let config = read
+            .get(&keys.first(AUTH))?
+            .map(decode_config)
+            .transpose()?;
+        let mut users = Vec::new();
+        for pair in read.scan(&keys.first(USER), &keys.end(USER)) {
+            let (key, record) = pair?;
+            let user = authpb::User::decode(Fields::of(record)?.rest());
+            let user = user.map_err(|_| damaged("a user's record cannot be decoded"))?;
+            users.push((name_in(&key)?, user));
+        }
+        let mut roles = Vec::new();
+        for pair in read.scan(&keys.first(ROLE), &keys.end(ROLE)) {
+            let (key, record) = pair?;
+            let role = authpb::Role::decode(Fields::of(record)?.rest());
+            let role = role.map_err(|_| damaged("a role's record cannot be decoded"))?;
+            roles.push((name_in(&key)?, role));
+        }
+        self.state = Arc::new(AuthState::restore(config, users, roles));
+        self.changed = true;
+        // What became of them in the entries between is not known.
+        self.news.push(TokenNews::Cleared);
+        Ok(())
+    }
+
+    fn publish(&mut self, audience: &Audience, _: Index) {
+        for news in std::mem::take(&mut self.news) {
+            let Some(tokens) = &audience.tokens else {
+                continue;
+            };
+            match news {
+                TokenNews::Assigned { token, user } => tokens.assigned(&token, &user),
+                TokenNews::Invalidated(user) => tokens.invalidated(&user),
+                TokenNews::Cleared => tokens.cleared(),
+            }
+        }
+        if std::mem::take(&mut self.changed) {
+            audience.store.publish_auth(Arc::clone(&self.state));
+            audience.sinks.events.auth_changed();
+        }
+    }
+}
+
+/// Writes the record of a user or role, or removes it where there is none any more.
+fn write(table: u8, name: &str, record: Option<Bytes>, rows: &mut Rows) {
+    let key = rows.keys.with_rest(table, name.as_bytes());
+    match record {
+        Some(record) => rows.put(key, record),
+        None => rows.delete(key),
+    }
+}
+
+fn encode(message: &impl Message) -> Bytes {
+    let mut record = codec::record(message.encoded_len());
+    record.put_slice(&message.encode_to_vec());
+    record.freeze()
+}
+
+fn decode_config(record: Bytes) -> Result<(bool, u64), EngineError> {
+    let mut fields = Fields::of(record)?;
+    let enabled = fields.u8()? != 0;
+    Ok((enabled, fields.u64()?))
+}
+
+fn name_in(key: &[u8]) -> Result<String, EngineError> {
+    let name = std::str::from_utf8(&key[PREFIX..]);
+    let name = name.map_err(|_| damaged("the name of a user or role is no text"))?;
+    Ok(name.to_owned())
+}

@@ -1,0 +1,135 @@
+//! The tables that every linear keyspace has beside what its clients write, and the commands that change only them.
+
+pub(crate) mod alarms;
+pub(crate) mod auth;
+pub(crate) mod duplicates;
+pub(crate) mod keyspaces;
+pub(crate) mod leases;
+pub(crate) mod members;
+pub(crate) mod table;
+
+use raft_log::Index;
+use raft_node::core::Membership;
+
+use super::batch::{Batch, Rows};
+use super::codec::{Keys, Meta};
+use super::types::CommandResult;
+use crate::Error;
+use crate::consul::apply::Consul;
+use crate::mvcc::read::{Fail, Read, header};
+use alarms::Alarms;
+use auth::Auth;
+use duplicates::Duplicates;
+use flotilla_engine::EngineError;
+use flotilla_proto::command::{CheckState, MemberChange, command::Op};
+use flotilla_proto::etcdserverpb::{AlarmResponse, AuthenticateResponse};
+use keyspaces::Keyspaces;
+use leases::Leases;
+use members::Members;
+use table::{Audience, MembersChange, Table};
+
+#[derive(Default)]
+pub(crate) struct Tables {
+    pub(crate) leases: Leases,
+    pub(crate) duplicates: Duplicates,
+    pub(crate) members: Members,
+    pub(crate) keyspaces: Keyspaces,
+    pub(crate) alarms: Alarms,
+    pub(crate) auth: Auth,
+    pub(crate) consul: Consul,
+}
+
+impl Tables {
+    /// All of them, in the order in which their changes are told.
+    fn all(&mut self) -> [&mut dyn Table; 7] {
+        let Self {
+            leases,
+            duplicates,
+            members,
+            keyspaces,
+            alarms,
+            auth,
+            consul,
+        } = self;
+        [leases, duplicates, members, keyspaces, alarms, auth, consul]
+    }
+
+    /// Reads all of them anew.
+    pub(crate) fn load(
+        &mut self,
+        read: &dyn Read,
+        keys: Keys,
+        meta: &Meta,
+    ) -> Result<(), EngineError> {
+        let mut all = self.all().into_iter();
+        all.try_for_each(|table| table.load(read, keys, meta))
+    }
+
+    /// Adds the rows that a batch has once to it.
+    pub(crate) fn flush(&mut self, rows: &mut Rows) {
+        self.all().into_iter().for_each(|table| table.flush(rows));
+    }
+
+    /// Tells of all changes since the last call, once they are visible.
+    pub(crate) fn publish(&mut self, audience: &Audience, index: Index) {
+        let all = self.all().into_iter();
+        all.for_each(|table| table.publish(audience, index));
+    }
+
+    /// The entry at `index` made others the members of the group.
+    pub(crate) fn change_members(
+        &mut self,
+        context: &MemberChange,
+        after: &Membership,
+        index: Index,
+        batch: &mut Batch<'_>,
+    ) {
+        let before = batch.meta.membership.replace((index, after.clone()));
+        let change = MembersChange {
+            context,
+            before: before.as_ref().map(|(_, before)| before),
+            after,
+        };
+        for table in self.all() {
+            table.change_members(&change, &mut batch.rows);
+        }
+    }
+
+    /// Executes a command that means the same in every linear keyspace. An error has changed nothing.
+    pub(crate) fn execute(
+        &mut self,
+        op: Op,
+        index: Index,
+        batch: &mut Batch<'_>,
+    ) -> Result<CommandResult, Fail> {
+        let members = batch.meta.membership.as_ref().map(|(_, members)| members);
+        let (rows, header) = (&mut batch.rows, header(batch.meta.revision));
+        match op {
+            Op::SetAlarm(command) => {
+                let alarms = self.alarms.set(&command, rows);
+                return Ok(CommandResult::Alarm(AlarmResponse { header, alarms }));
+            }
+            Op::Auth(command) => {
+                let token = self.auth.execute(&command, index, rows)?;
+                return Ok(CommandResult::Auth(AuthenticateResponse { header, token }));
+            }
+            Op::RegisterKeyspace(request) => self.keyspaces.register(request, members, rows)?,
+            Op::PublishMember(member) => self.members.publish_row(member, members, rows),
+            Op::UpdateMember(update) => self.members.update(update, members, rows)?,
+            Op::CheckState(CheckState {}) => batch.is_cut = true,
+            Op::Put(_)
+            | Op::DeleteRange(_)
+            | Op::Txn(_)
+            | Op::Compact(_)
+            | Op::LeaseGrant(_)
+            | Op::LeaseRevoke(_)
+            | Op::LeaseExpire(_)
+            | Op::LeaseCheckpoint(_)
+            | Op::Consul(_) => {
+                let text = "a keyspace of this kind has no such command".to_owned();
+                return Err(Error::Invalid(text).into());
+            }
+        }
+        Ok(CommandResult::None)
+    }
+}

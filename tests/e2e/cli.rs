@@ -67,7 +67,7 @@ fn server_flag_of_missing_feature_exits_2_and_says_which() {
     let output = flotilla(&["server", "--discovery", "http://127.0.0.1:1"]);
     assert_eq!(output.status.code(), Some(2));
     assert!(
-        stderr(&output).contains("finding members by discovery"),
+        stderr(&output).contains("member discovery"),
         "{}",
         stderr(&output)
     );
@@ -140,9 +140,9 @@ fn help_says_what_each_command_is_for() {
     let output = flotilla(&["--help"]);
     let text = String::from_utf8_lossy(&output.stdout);
     for wanted in [
-        "Look at the log of",
-        "Back up and restore, and look at the snapshots of",
-        "Measure a server",
+        "Inspect, verify or salvage the Raft log",
+        "Save and restore backups, and inspect Raft snapshots",
+        "Benchmark a server",
     ] {
         assert!(text.contains(wanted), "{text}");
     }

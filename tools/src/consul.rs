@@ -35,7 +35,7 @@ pub(crate) fn named(args: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
 /// `flotilla consul`.
 pub(crate) fn command() -> Command {
     Command::new(NAME)
-        .about("Serve Consul's clients, started as Consul is")
+        .about("Run a Consul-compatible server, using Consul's command line")
         .subcommand_required(true)
         .arg_required_else_help(true)
         .allow_external_subcommands(true)

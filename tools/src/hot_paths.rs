@@ -9,9 +9,9 @@ use crate::failure::{Failure, print};
 /// What to run.
 #[derive(Args, Debug)]
 pub(crate) struct HotPathsArgs {
-    /// One of the paths; without it their names are printed.
+    /// The path to run; omit it to list the paths
     path: Option<String>,
-    /// How many times.
+    /// Number of iterations
     #[arg(default_value_t = 1)]
     count: u64,
 }

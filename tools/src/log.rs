@@ -37,19 +37,19 @@ pub(crate) struct LogArgs {
 
 #[derive(Subcommand, Debug)]
 enum What {
-    /// Sum up the segments and groups of a log
+    /// List the segments and Raft groups of a log
     Ls(ls::LsArgs),
     /// Print the records of a log, one per line
     Show(show::ShowArgs),
-    /// Sum up bytes by group and kind of record
+    /// Show space usage by group and record kind
     Stat(stat::StatArgs),
-    /// Print terms, votes, cuts, compactions and segments, without commands
+    /// Print the history of terms, votes, truncations, compactions and segments
     Timeline(timeline::TimelineArgs),
-    /// Say where the logs of two members part
+    /// Show where the logs of two members diverge
     Diff(diff::DiffArgs),
-    /// Say whether everything is there and verifies: exit code 0, or 3 with what and where
+    /// Check the log for missing or damaged data; exits with 3 if there is any
     Verify(verify::VerifyArgs),
-    /// Copy what can be trusted of a damaged data directory to a new one
+    /// Copy the intact data of a damaged data directory to a new directory
     Salvage(salvage::SalvageArgs),
 }
 

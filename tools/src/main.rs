@@ -47,7 +47,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 fn command() -> Command {
     let command = Command::new("flotilla")
         .version(VERSION)
-        .about("A durable key-value store that speaks etcd's v3 protocol")
+        .about("A replicated key-value store with the APIs of etcd and Consul")
+        .after_help("To read and write keys, use etcdctl or any other etcd or Consul client.")
         .max_term_width(100)
         .subcommand_required(true)
         .arg_required_else_help(true)
@@ -56,35 +57,36 @@ fn command() -> Command {
         .subcommand(consul::command())
         // After the flags, which bring a text of their own.
         .subcommand(
-            LogArgs::augment_args(Command::new("log")).about("Look at the log of a data directory"),
+            LogArgs::augment_args(Command::new("log"))
+                .about("Inspect, verify or salvage the Raft log of a data directory"),
         )
         .subcommand(
             SnapshotArgs::augment_args(Command::new("snapshot"))
-                .about("Back up and restore, and look at the snapshots of a data directory"),
+                .about("Save and restore backups, and inspect Raft snapshots"),
         )
         .subcommand(
             StatusArgs::augment_args(Command::new("status"))
-                .about("Show all members of a cluster, and whether it is healthy"),
+                .about("Show the members of a cluster and its health"),
         )
         .subcommand(
             TxnArgs::augment_args(Command::new("txn"))
-                .about("Carry operations out on a ranged keyspace, all or none"),
+                .about("Run a transaction on a ranged keyspace"),
         )
         .subcommand(
             RangesArgs::augment_args(Command::new("ranges"))
-                .about("Create and list ranged keyspaces"),
+                .about("Manage ranged (sharded) keyspaces and their ranges"),
         )
         .subcommand(
             RecoverArgs::augment_args(Command::new("recover"))
-                .about("Make what is left of a lost majority a cluster of its own"),
+                .about("Recover a cluster that has permanently lost its majority"),
         )
         .subcommand(
             BenchArgs::augment_args(Command::new("bench"))
-                .about("Measure a server by etcd's v3 API or by Consul's, or compare two"),
+                .about("Benchmark a server through etcd's or Consul's API, or compare two servers"),
         )
         .subcommand(
             DemoArgs::augment_args(Command::new("demo"))
-                .about("Start three members on this computer, and break them to see what happens"),
+                .about("Run a local three-member cluster and inject faults into it"),
         )
         .subcommand(demo::member_command())
         .subcommand(Command::new("version").about("Print the version"));
@@ -102,11 +104,11 @@ fn command() -> Command {
     let command = command
         .subcommand(
             sim::SimArgs::augment_args(Command::new("sim"))
-                .about("Run simulated clusters under faults, from seeds"),
+                .about("Run deterministic cluster simulations with fault injection"),
         )
         .subcommand(
             hot_paths::HotPathsArgs::augment_args(Command::new("hot-paths"))
-                .about("Do what every request goes through, so many times")
+                .about("Run a hot code path repeatedly, to count its instructions")
                 .hide(true),
         );
     command

@@ -23,35 +23,35 @@ pub(crate) struct RangesArgs {
 
 #[derive(Debug, Subcommand)]
 enum RangesCommand {
-    /// Create a ranged keyspace; one that is there with the same settings stays as it is
+    /// Create a ranged keyspace; does nothing if it exists with the same settings
     Create {
-        /// 1 to 63 of a-z, 0-9 and "-", not first
+        /// Name of the keyspace: 1 to 63 characters from a-z, 0-9 and "-", not starting with "-"
         name: String,
-        /// Seconds for which the past can be read, from 180
+        /// How long old versions stay readable, in seconds (minimum 180)
         #[arg(long, value_name = "SECONDS", default_value_t = 600)]
         history: u32,
-        /// Spread the keys by their hashes; then they have no order
+        /// Shard keys by hash; scans then do not return them in key order
         #[arg(long)]
         hashed: bool,
-        /// Spread them over so many ranges
+        /// Initial number of ranges; requires --hashed
         #[arg(long, value_name = "COUNT", default_value_t = 1, requires = "hashed")]
         ranges: u32,
-        /// Keep each range on so many members, as far as there are enough [default: 3]
+        /// Replicas per range, limited by the number of members [default: 3]
         #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
         replicas: Option<u32>,
-        /// Begin a further range at this key; may be given several times, in order
+        /// Start an additional range at this key; repeatable, in ascending order
         #[arg(long, value_name = "KEY", conflicts_with = "hashed")]
         split: Vec<String>,
-        /// Split a range that has more keys and values than this [default: 256]
+        /// Split a range when its keys and values exceed this size [default: 256]
         #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u32).range(1..))]
         split_mib: Option<u32>,
-        /// Split a range that gets more requests a second, if another member can lead a half [default: 10000]
+        /// Split a range above this many requests per second, if another member can lead one half [default: 10000]
         #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
         split_requests: Option<u32>,
         #[command(flatten)]
         server: ServerArgs,
     },
-    /// Let a new range begin at a key; no data is copied
+    /// Split a range at a key; no data is copied
     Split {
         /// The keyspace
         name: String,
@@ -61,68 +61,68 @@ enum RangesCommand {
         #[command(flatten)]
         server: ServerArgs,
     },
-    /// Let another member lead a range
+    /// Transfer the leadership of a range to another member
     Lead {
         /// The keyspace
         name: String,
-        /// The number of the range, as `list` prints it
+        /// Range number, from `ranges list`
         range: u64,
-        /// The id of the member, in hexadecimal
+        /// Hexadecimal id of the member, not its name; `etcdctl member list` shows both
         #[arg(value_parser = member_id)]
         member: u64,
         #[command(flatten)]
         server: ServerArgs,
     },
-    /// Move the replica of a range from one member to another, and wait until it is there
+    /// Move a replica of a range to another member, and wait for the move to finish
     Move {
         /// The keyspace
         name: String,
-        /// The number of the range, as `list` prints it
+        /// Range number, from `ranges list`
         range: u64,
-        /// The id of a member that holds it, in hexadecimal
+        /// Hexadecimal id (not the name) of a member that has a replica of the range
         #[arg(value_parser = member_id)]
         from: u64,
-        /// The id of a member that does not
+        /// Hexadecimal id (not the name) of the destination member, which must not have one
         #[arg(value_parser = member_id)]
         to: u64,
         #[command(flatten)]
         server: ServerArgs,
     },
-    /// Move all ranges away from a member, and wait until it holds none
+    /// Move all replicas off a member, and wait until it has none
     Drain {
-        /// The id of the member, in hexadecimal
+        /// Hexadecimal id of the member, not its name; `etcdctl member list` shows both
         #[arg(value_parser = member_id)]
         member: u64,
-        /// Let the member hold ranges again
+        /// Cancel the drain, so that the member can receive replicas again
         #[arg(long)]
         undo: bool,
         #[command(flatten)]
         server: ServerArgs,
     },
-    /// Remove a keyspace, and destroy its keys on all members
+    /// Delete a keyspace and its keys on all members
     Drop {
         /// The keyspace
         name: String,
-        /// Confirm it; it cannot be undone
+        /// Confirm the deletion, which cannot be undone
         #[arg(long)]
         yes: bool,
         #[command(flatten)]
         server: ServerArgs,
     },
-    /// Save the settings and keys of a keyspace as of one moment
+    /// Save a consistent backup of a keyspace's settings and keys
     Backup {
         /// The keyspace
         name: String,
-        /// The file to write, for its owner alone; one that is there is replaced once the new one is complete
+        /// The file to write, with mode 0600. An existing file is replaced only when the backup is complete
         file: PathBuf,
         #[command(flatten)]
         server: ServerArgs,
     },
-    /// Create a keyspace from a backup; use it once this has ended
+    /// Create a keyspace from a backup; do not use the keyspace until this finishes
     Restore {
         /// The new keyspace
         name: String,
-        /// The backup: a file, since it is read twice
+        /// A file from `ranges backup`; not a pipe, because it is read twice
         file: PathBuf,
         #[command(flatten)]
         server: ServerArgs,
@@ -145,13 +145,13 @@ fn member_id(text: &str) -> Result<u64, &'static str> {
 #[derive(Args, Debug)]
 #[command(after_help = line::HELP)]
 pub(crate) struct TxnArgs {
-    /// The ranged keyspace
+    /// A keyspace created with `flotilla ranges create`; etcd and Consul keyspaces are not supported
     #[arg(long, short)]
     keyspace: String,
-    /// Read as of just before this timestamp, which an earlier answer had
+    /// Read the state just before this timestamp, taken from an earlier response
     #[arg(long, default_value_t = 0, hide_default_value = true)]
     at: u64,
-    /// Operations, each as one argument: all of them take effect, or none
+    /// Operations, one per argument; they are applied atomically
     #[arg(required = true, value_name = "OPERATION")]
     operations: Vec<String>,
     #[command(flatten)]

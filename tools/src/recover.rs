@@ -26,16 +26,16 @@ use crate::log::{Dir, INTO_STRING};
 /// Flags of `flotilla recover`.
 #[derive(Args, Debug)]
 pub(crate) struct RecoverArgs {
-    /// The data directories of the members that are left
+    /// Data directories of the surviving members; without --force-new-cluster they are only compared
     #[arg(required = true)]
     dirs: Vec<PathBuf>,
-    /// Make the member in the one directory, whose server is stopped, the only member of a new cluster
+    /// Make this member the only member of a new cluster; stop its server first, and give only its directory
     #[arg(long)]
     force_new_cluster: bool,
-    /// Recover although the member lacks some ranges: their keys are lost, and have no leader until their keyspace is dropped
+    /// Recover even if the member lacks some ranges. Their keys are lost, and the ranges have no leader until their keyspace is dropped
     #[arg(long, requires = "force_new_cluster")]
     accept_missing_ranges: bool,
-    /// Print JSON, an object on a line for each directory
+    /// Print JSON, one line per directory
     #[arg(long)]
     json: bool,
 }

@@ -32,17 +32,20 @@ pub(crate) struct SnapshotArgs {
 
 #[derive(Subcommand, Debug)]
 enum What {
-    /// List the snapshots, as their headers and footers describe them
+    /// List the Raft snapshots in a data directory, reading only headers and footers
     Ls(LookArgs),
-    /// Read every snapshot to the end, and say what does not verify: exit code 0 or 3
+    /// Verify the Raft snapshots in a data directory; exits with 3 if one is damaged
     Verify(LookArgs),
-    /// Print header, footer and chunks of a snapshot
+    /// Print the header, footer and chunks of the Raft snapshots in a data directory
     Show(ShowArgs),
-    /// Get a backup of all keys, with history and leases, from a server
+    /// Save a backup of one etcd keyspace from a running server
+    ///
+    /// The backup holds the keys, history and leases of the keyspace that is served at --endpoint. It does not include other keyspaces.
+    /// Back up ranged keyspaces with `flotilla ranges backup`, and Consul keyspaces with HashiCorp's `consul snapshot save`.
     Save(backup::SaveArgs),
-    /// Read a backup to the end, and say what it is
+    /// Verify a backup file from `snapshot save` and print a summary
     Status(backup::StatusArgs),
-    /// Make the data directory of a new cluster's member from a backup
+    /// Restore a backup file from `snapshot save` as a member of a new cluster
     Restore(backup::RestoreArgs),
 }
 
@@ -50,7 +53,7 @@ enum What {
 struct LookArgs {
     #[command(flatten)]
     dir: Dir,
-    /// Print JSON, on one line
+    /// Print the result as one line of JSON
     #[arg(long)]
     json: bool,
 }
@@ -59,7 +62,7 @@ struct LookArgs {
 struct ShowArgs {
     #[command(flatten)]
     look: LookArgs,
-    /// Only the snapshot with this number, as `snapshot ls` lists it
+    /// Show only this snapshot (a number from `snapshot ls`)
     #[arg(long)]
     number: Option<u64>,
 }

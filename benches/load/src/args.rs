@@ -48,11 +48,11 @@ impl Kind {
 /// Which key is next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Distribution {
-    /// Each as likely as any other.
+    /// All keys are equally likely.
     Uniform,
-    /// A few most of the time; which ones is spread over the key space.
+    /// A few hot keys, scattered over the key space, get most requests.
     Zipf,
-    /// One after the other.
+    /// Keys are used in order.
     Sequential,
 }
 
@@ -61,8 +61,8 @@ pub(super) enum Distribution {
 pub(super) struct LoadArgs {
     #[arg(skip = Kind::Put)]
     pub(super) kind: Kind,
-    /// Where the server listens; of several, separated by commas, each gets its share of the connections. One that begins with
-    /// consul+ is loaded by Consul's API: put, get, mixed and watch. ranged+URL/NAME is a ranged keyspace: put, get, mixed, range and txn
+    /// Comma-separated server URLs; connections are spread across them. Use consul+URL for Consul's API (put, get, mixed and watch), or
+    /// ranged+URL/NAME for a ranged keyspace (put, get, mixed, range and txn)
     #[arg(
         long,
         visible_alias = "endpoints",
@@ -70,32 +70,32 @@ pub(super) struct LoadArgs {
         value_name = "URLS"
     )]
     pub(super) endpoint: String,
-    /// A second server: rounds alternate between the two, ratios are second over first
+    /// A second server to compare with; rounds alternate, and ratios are the second divided by the first
     #[arg(long, value_name = "URLS")]
     pub(super) compare: Option<String>,
-    /// Processes of the first server, on this machine: reports their CPU and memory
+    /// Local process ids of the first server, to report its CPU and memory use
     #[arg(long, value_name = "PID", value_delimiter = ',')]
     pub(super) pids: Vec<u32>,
-    /// Processes of the second
+    /// Local process ids of the second server
     #[arg(long, value_name = "PID", value_delimiter = ',', requires = "compare")]
     pub(super) compare_pids: Vec<u32>,
     #[command(flatten)]
     pub(super) tls: TlsArgs,
     #[command(flatten)]
     pub(super) user: UserArgs,
-    /// Consul's API: compare the server with itself while so many queries wait there
+    /// Compare the server with and without this many pending blocking queries (Consul's API only)
     #[arg(long, value_name = "QUERIES", conflicts_with = "compare", default_value_t = 0, value_parser = value_parser!(u32).range(0..=100_000))]
     pub(super) parked: u32,
-    /// Rounds per endpoint [default: 1, or 5 where two are compared]
+    /// Rounds per endpoint [default: 1, or 5 when comparing]
     #[arg(long, value_parser = value_parser!(u32).range(1..=1_000))]
     pub(super) rounds: Option<u32>,
     /// Requests in flight in a closed loop
     #[arg(long, default_value_t = 64, value_parser = value_parser!(u32).range(1..=100_000))]
     pub(super) clients: u32,
-    /// TCP connections; to Consul's API at least one for each client
+    /// Number of TCP connections; Consul's API uses at least one per client
     #[arg(long, default_value_t = 8, value_parser = value_parser!(u32).range(1..=10_000))]
     pub(super) conns: u32,
-    /// Threads that send [default: one per core, at most one per connection]
+    /// Number of sending threads [default: one per core, at most one per connection]
     #[arg(long, value_parser = value_parser!(u32).range(1..=1_024))]
     pub(super) threads: Option<u32>,
     /// Stop a round after this many requests instead of after --duration
@@ -104,22 +104,22 @@ pub(super) struct LoadArgs {
     /// Length of a round, such as 500ms, 10s or 2m
     #[arg(long, default_value = "10s", value_parser = parse_duration)]
     pub(super) duration: Duration,
-    /// What a round begins with and does not count [default: 1s, or nothing with --total]
+    /// Unmeasured time at the start of each round [default: 1s, or none with --total]
     #[arg(long, value_parser = parse_duration)]
     pub(super) warm_up: Option<Duration>,
-    /// Open loop: requests per second, each timed from the moment at which it was due
+    /// Run an open loop at this many requests per second; latency counts from each request's scheduled time
     #[arg(long, value_parser = value_parser!(u64).range(1..=10_000_000))]
     pub(super) rate: Option<u64>,
-    /// Open loop: requests that may be outstanding; those due beyond it are counted as `overflow`
+    /// Maximum requests in flight in an open loop; requests beyond it are not sent, and count as `overflow`
     #[arg(long, default_value_t = 10_000, value_parser = value_parser!(u32).range(1..=1_000_000))]
     pub(super) max_inflight: u32,
-    /// A request without an answer after this long counts as an error
+    /// Count a request as an error if it gets no response within this time
     #[arg(long, default_value = "10s", value_parser = parse_duration)]
     pub(super) timeout: Duration,
     /// Number of different keys
     #[arg(long, default_value_t = 10_000, value_parser = value_parser!(u64).range(1..))]
     pub(super) key_space: u64,
-    /// What keys begin with
+    /// Key prefix
     #[arg(long, default_value = "bench/")]
     pub(super) prefix: String,
     /// Length of a key in bytes, with the prefix
@@ -128,64 +128,64 @@ pub(super) struct LoadArgs {
     /// Length of a value in bytes; values are random
     #[arg(long, default_value_t = 256)]
     pub(super) val_size: usize,
-    /// Which key is next
+    /// How keys are chosen
     #[arg(long, value_enum, default_value = "uniform")]
     pub(super) distribution: Distribution,
-    /// How uneven `--distribution zipf` is
+    /// Skew of `--distribution zipf`
     #[arg(long, default_value_t = 0.99)]
     pub(super) zipf_exponent: f64,
-    /// Send each write of `put` and `mixed` as a transaction of so many puts, at even distances over the key space
+    /// Send each write of `put` and `mixed` as a transaction of this many puts, evenly spaced over the key space
     #[arg(long, value_name = "KEYS", value_parser = value_parser!(u64).range(1..=10_000))]
     pub(super) puts: Option<u64>,
-    /// Reads may be stale
+    /// Use serializable reads, which may be stale
     #[arg(long)]
     pub(super) serializable: bool,
-    /// Keys per range request; 0: all, from the first on
+    /// Keys per range request; 0 reads all keys, starting at the first
     #[arg(long, default_value_t = 100, value_parser = value_parser!(i64).range(0..))]
     pub(super) limit: i64,
-    /// Ranges by RangeStream, which etcd has from 3.7 on
+    /// Read ranges with RangeStream (etcd 3.7 or later)
     #[arg(long)]
     pub(super) stream: bool,
-    /// Share of gets in `mixed`, of keepalives in `lease`
+    /// Percentage of gets in `mixed`, or of keepalives in `lease`
     #[arg(long, default_value_t = 80, value_parser = value_parser!(u8).range(0..=100))]
     pub(super) read_percent: u8,
-    /// Watchers of the prefix in `watch`, a stream each
+    /// Number of watchers of the prefix in `watch`, each with its own stream
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u32).range(1..=100_000))]
     pub(super) watchers: u32,
-    /// TCP connections of the watchers, beside --conns
+    /// TCP connections for the watchers, in addition to --conns
     #[arg(long, default_value_t = 8, value_parser = value_parser!(u32).range(1..=10_000))]
     pub(super) watch_conns: u32,
-    /// Compact at the newest revision each time this has passed
+    /// Compact to the latest revision at this interval
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub(super) compact_every: Option<Duration>,
-    /// Do not write the key space before a workload that reads
+    /// Do not populate the keys before a read workload
     #[arg(long)]
     pub(super) no_fill: bool,
-    /// Keys whose last acknowledged write is remembered, 16 bytes each, and read back at the end; 0: none
+    /// Number of keys whose last acknowledged write is verified at the end (16 bytes of memory each); 0 disables the check
     #[arg(long, default_value_t = 1 << 20, value_parser = value_parser!(u64).range(0..=1 << 26))]
     pub(super) check_keys: u64,
-    /// Seed of keys and values
+    /// Random seed for keys and values
     #[arg(long, default_value_t = 1)]
     pub(super) seed: u64,
-    /// A line a second on standard error, also where that is no terminal
+    /// Print progress to standard error every second, even if it is not a terminal
     #[arg(long)]
     pub(super) progress: bool,
-    /// Write the report as JSON; `-`: to standard output, instead of text
+    /// Write the report as JSON; `-` prints it to standard output instead of the text report
     #[arg(long, value_name = "FILE")]
     pub(super) json: Option<PathBuf>,
-    /// Write histograms of each second as an HDR histogram log (V2), in nanoseconds
+    /// Write per-second histograms as an HDR histogram log (V2), in nanoseconds
     #[arg(long, value_name = "FILE")]
     pub(super) hdr: Option<PathBuf>,
-    /// Write a report with plots, which needs no network
+    /// Write a self-contained HTML report with plots
     #[arg(long, value_name = "FILE")]
     pub(super) html: Option<PathBuf>,
-    /// Search the highest rate of an open loop that keeps to --slo; each step is a round
+    /// Find the highest open-loop rate that meets --slo; each step is one round
     #[arg(long, requires = "slo", conflicts_with_all = ["rate", "total", "rounds", "html", "hdr"])]
     pub(super) find_max: bool,
-    /// What --find-max keeps to, such as p99=10ms; several, separated by commas, hold together
+    /// Comma-separated latency objectives for --find-max, such as p99=10ms; all must be met
     #[arg(long, value_delimiter = ',')]
     pub(super) slo: Vec<Slo>,
-    /// Steps of --find-max at most, for each server
+    /// Maximum number of --find-max steps per server
     #[arg(long, default_value_t = 10, value_parser = value_parser!(u32).range(2..=100))]
     pub(super) steps: u32,
 }

@@ -35,19 +35,19 @@ const ANSWER: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: clos
 /// Flags of `flotilla bench checks`.
 #[derive(Args, Clone, Debug)]
 pub(super) struct ChecksArgs {
-    /// Where Consul's API is served, on this machine
+    /// URL of Consul's API; the server must run on this machine
     #[arg(long, default_value = "http://127.0.0.1:8500", value_name = "URL")]
     endpoint: String,
-    /// Processes of the server
+    /// Local process ids of the server
     #[arg(long, value_name = "PID", value_delimiter = ',', required = true)]
     pids: Vec<u32>,
-    /// Services with a check each; they are registered before, and removed at the end
+    /// Number of services, each with one check; they are registered first and removed at the end
     #[arg(long, default_value_t = 5_000, value_parser = value_parser!(u32).range(1..=100_000))]
     checks: u32,
-    /// Between two probes of a check
+    /// Interval between the probes of a check
     #[arg(long, default_value = "10s", value_parser = parse_duration)]
     interval: Duration,
-    /// How long it is measured
+    /// How long to measure
     #[arg(long, default_value = "30s", value_parser = parse_duration)]
     duration: Duration,
 }

@@ -54,25 +54,25 @@ pub struct BenchArgs {
 
 #[derive(Subcommand, Clone, Debug)]
 enum What {
-    /// One key written per request
+    /// Write one key per request
     Put(Box<LoadArgs>),
-    /// One key read per request
+    /// Read one key per request
     Get(Box<LoadArgs>),
-    /// `--limit` keys read per request, from a random one on
+    /// Read `--limit` keys per request, starting at a random key
     Range(Box<LoadArgs>),
-    /// Compare, then put; else get
+    /// Run transactions that compare a key, put it on success and get it on failure
     Txn(Box<LoadArgs>),
-    /// `--read-percent` of gets, the rest puts
+    /// Mix gets (`--read-percent`) and puts
     Mixed(Box<LoadArgs>),
-    /// Puts under a prefix that `--watchers` watch: latency from the put to each event, and events per second
+    /// Write under a watched prefix; measure put-to-event latency and events per second
     Watch(Box<LoadArgs>),
-    /// Leases granted, kept alive and revoked; `--read-percent` of keepalives
+    /// Grant, renew and revoke leases; `--read-percent` is the share of keepalives
     Lease(Box<LoadArgs>),
-    /// Compare two running servers at everything that one table asks for
+    /// Compare two running servers on a standard set of workloads, and print a table
     Suite(Box<SuiteArgs>),
-    /// Consul's API: the CPU for clients that wait for a service, beside as many that ask for it
+    /// Compare the server's CPU cost of blocking queries and of polling (Consul's API)
     Waiters(Box<WaitersArgs>),
-    /// Consul's API: the CPU and the log entries for HTTP checks whose results stay the same
+    /// Measure the CPU and log entries used by HTTP checks with unchanging results (Consul's API)
     Checks(Box<ChecksArgs>),
 }
 

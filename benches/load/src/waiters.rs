@@ -24,25 +24,25 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// Flags of `flotilla bench waiters`.
 #[derive(Args, Clone, Debug)]
 pub(super) struct WaitersArgs {
-    /// Where Consul's API is served
+    /// URL of Consul's API
     #[arg(long, default_value = "http://127.0.0.1:8500", value_name = "URL")]
     endpoint: String,
-    /// Processes of the server, on this machine
+    /// Local process ids of the server
     #[arg(long, value_name = "PID", value_delimiter = ',', required = true)]
     pids: Vec<u32>,
-    /// Clients, each with a connection
+    /// Number of clients, each with its own connection
     #[arg(long, default_value_t = 1_000, value_parser = value_parser!(u32).range(1..=20_000))]
     clients: u32,
-    /// Instances of the service; they are registered before, and removed at the end
+    /// Number of service instances; they are registered first and removed at the end
     #[arg(long, default_value_t = 100, value_parser = value_parser!(u32).range(1..=10_000))]
     instances: u32,
-    /// Answers that each client gets in a round, either way
+    /// Responses per client and round, both when polling and when blocking
     #[arg(long, default_value_t = 10, value_parser = value_parser!(u32).range(1..=10_000))]
     answers: u32,
-    /// Rounds
+    /// Number of rounds
     #[arg(long, default_value_t = 5, value_parser = value_parser!(u32).range(1..=1_000))]
     rounds: u32,
-    /// Take compressed answers, as Go's client does
+    /// Accept compressed responses, as the Go client does
     #[arg(long)]
     gzip: bool,
 }

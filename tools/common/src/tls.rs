@@ -10,16 +10,16 @@ use crate::failure::Failure;
 /// What protects a call to an https endpoint.
 #[derive(Args, Clone, Debug, Default)]
 pub struct TlsArgs {
-    /// Authorities of the server's certificate, in PEM, for https endpoints [default: those of the system]
+    /// CA certificates (PEM) for verifying https endpoints [default: the system's CAs]
     #[arg(long, value_name = "FILE")]
     cacert: Option<PathBuf>,
-    /// Certificate to show to the server, in PEM
+    /// Client certificate (PEM)
     #[arg(long, value_name = "FILE", requires = "key")]
     cert: Option<PathBuf>,
-    /// Its private key, in PEM
+    /// Private key for --cert (PEM)
     #[arg(long, value_name = "FILE", requires = "cert")]
     key: Option<PathBuf>,
-    /// Take any certificate of the server. Whoever is in between can read and change everything
+    /// Do not verify the server's certificate. An attacker on the network can then read and change all traffic
     #[arg(long, conflicts_with = "cacert")]
     insecure_skip_tls_verify: bool,
 }

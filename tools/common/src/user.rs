@@ -40,7 +40,7 @@ impl fmt::Debug for Secret {
 /// Flags of who asks.
 #[derive(Args, Clone, Debug)]
 pub struct UserArgs {
-    /// The user, as NAME or NAME:PASSWORD; a password that is not given is asked for
+    /// User to authenticate as; prompts for the password if none is given
     #[arg(
         long,
         env = VARIABLES[0],
@@ -48,7 +48,7 @@ pub struct UserArgs {
         value_name = "NAME[:PASSWORD]"
     )]
     user: Option<Secret>,
-    /// The password; then all of --user is the name
+    /// Password; with this flag, the whole value of --user is the name
     #[arg(long, env = VARIABLES[1], hide_env_values = true, requires = "user")]
     password: Option<Secret>,
 }

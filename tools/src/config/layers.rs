@@ -62,13 +62,13 @@ pub(crate) fn add_flags(mut command: Command) -> Command {
             .value_name("FILE")
             .overrides_with("config-file")
             .help(
-                "File whose keys are the names of the flags, in TOML, or etcd's in YAML [env: FLOTILLA_CONFIG_FILE]",
+                "Configuration file: TOML with the flag names as keys, or etcd's YAML [env: FLOTILLA_CONFIG_FILE]",
             ),
     );
     for opt in options() {
         let mut help = match opt.support {
-            Support::Only(..) if opt.default.is_empty() => format!("Only empty; {}", opt.help),
-            Support::Only(..) => format!("Only {}; {}", opt.default, opt.help),
+            Support::Only(..) if opt.default.is_empty() => format!("Must be empty; {}", opt.help),
+            Support::Only(..) => format!("Must be {}; {}", opt.default, opt.help),
             Support::Full | Support::Idle(..) => opt.help.to_owned(),
         };
         if !opt.default.is_empty() && !matches!(opt.support, Support::Only(..)) {
@@ -80,10 +80,12 @@ pub(crate) fn add_flags(mut command: Command) -> Command {
             .aliases(aliases(opt.name))
             .help(help);
         let arg = match opt.support {
-            Support::Idle(..) => arg.help_heading("Accepted as etcd has them, without effect"),
-            Support::Only(..) => arg.help_heading(
-                "Options of etcd that are not supported: only the value shown is accepted",
-            ),
+            Support::Idle(..) => {
+                arg.help_heading("etcd options that are accepted but have no effect")
+            }
+            Support::Only(..) => {
+                arg.help_heading("Unsupported etcd options (only the value shown is accepted)")
+            }
             Support::Full => arg,
         };
         command = command.arg(match opt.kind {

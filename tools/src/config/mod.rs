@@ -337,8 +337,8 @@ pub(crate) fn server_command() -> Command {
     let version = clap::Arg::new("version")
         .long("version")
         .action(clap::ArgAction::SetTrue)
-        .help("Print the version as etcd does, and which etcd this behaves as");
-    add_flags(Command::new("server").about("Serve clients")).arg(version)
+        .help("Print the compatible etcd version and Flotilla's version, in etcd's format");
+    add_flags(Command::new("server").about("Run a server")).arg(version)
 }
 
 /// The `config` subcommand's flags.
@@ -353,10 +353,10 @@ pub(crate) fn config_command() -> Command {
         Command::new("show")
             .about("Print the configuration that `server` would use with the same flags"),
     )
-    .arg(switch("origin", "Say where each value came from"))
-    .arg(switch("changed", "Leave out what is at its default"));
+    .arg(switch("origin", "Show where each value came from"))
+    .arg(switch("changed", "Omit options that are not set"));
     Command::new("config")
-        .about("Look at the configuration")
+        .about("Inspect the server configuration")
         .subcommand_required(true)
         .arg_required_else_help(true)
         .subcommand(show)

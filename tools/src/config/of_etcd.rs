@@ -37,21 +37,21 @@ const fn idle(name: &'static str, default: &'static str, form: Form, why: &'stat
     }
 }
 
-const DISCOVERY: &str = "finding members by discovery";
-const MEMBERS: &str = "name the members: --initial-cluster a=http://HOST:2380,b=...; one that joins later is announced by \
-     `etcdctl member add`, and started with --initial-cluster-state existing";
-const NO_DISCOVERY: &str = "there is no discovery";
+const DISCOVERY: &str = "member discovery";
+const MEMBERS: &str = "list the members with --initial-cluster a=http://HOST:2380,b=...; to add one later, run `etcdctl member add` and \
+ start it with --initial-cluster-state existing";
+const NO_DISCOVERY: &str = "member discovery is not supported";
 const V2: &str = "etcd's version 2 API";
-const USE_V3: &str = "clients use version 3";
-const LEASES: &str = "what is left of a lease is always recorded";
-const STORAGE: &str = "a knob of etcd's storage, which is not ours";
-const SLOW: &str = "slow requests are not logged; /metrics has how long calls take";
-const CHECKS: &str = "members are compared as --corrupt-check-time says";
-const GATEWAY: &str = "the JSON gateway calls nobody";
-const TRACING: &str = "there is no distributed tracing";
-const PROXY: &str = "there is no proxy";
-const DEFRAG: &str = "space is given back while the server serves";
-const LINKS: &str = "a link that is silent is given up after some election timeouts";
+const USE_V3: &str = "use the version 3 API";
+const LEASES: &str = "the remaining TTLs of leases are always checkpointed";
+const STORAGE: &str = "this tunes etcd's storage, which Flotilla does not use";
+const SLOW: &str = "slow requests are not logged; /metrics reports request latencies";
+const CHECKS: &str = "--corrupt-check-time controls the corruption checks";
+const GATEWAY: &str = "the JSON gateway opens no connections, so it needs no client certificate";
+const TRACING: &str = "distributed tracing is not supported";
+const PROXY: &str = "proxy mode is not supported";
+const DEFRAG: &str = "the server reclaims space while it serves requests";
+const LINKS: &str = "an unresponsive peer connection is closed after a few election timeouts";
 
 /// All of them, in the order of the help.
 pub(super) const OF_ETCD: &[Opt] = &[
@@ -59,7 +59,7 @@ pub(super) const OF_ETCD: &[Opt] = &[
         "logger",
         &["zap"],
         "another logger",
-        "--log-format says how lines look",
+        "use --log-format to choose the format",
     ),
     missing(
         "pre-vote",
@@ -72,8 +72,8 @@ pub(super) const OF_ETCD: &[Opt] = &[
     missing(
         "force-new-cluster",
         &["false"],
-        "forcing a new cluster at a start",
-        "stop the server, and `flotilla recover DATA_DIR --force-new-cluster` makes what this member has a cluster of its own",
+        "forcing a new cluster at startup",
+        "stop the server and run `flotilla recover DATA_DIR --force-new-cluster`",
     ),
     missing("discovery", &[""], DISCOVERY, MEMBERS),
     missing("discovery-endpoints", &[""], DISCOVERY, MEMBERS),
@@ -85,49 +85,49 @@ pub(super) const OF_ETCD: &[Opt] = &[
         "wal-dir",
         &[""],
         "a log outside of --data-dir",
-        "let --data-dir be on the disk that syncs fastest",
+        "put --data-dir on the disk with the fastest syncs",
     ),
     missing(
         "proxy",
         &["off"],
-        "being a proxy of version 2",
-        "give clients the URLs of all members, or of a TCP load balancer before them",
+        "the version 2 proxy mode",
+        "give clients the URLs of all members, or use a TCP load balancer",
     ),
     missing(
         "socket-reuse-port",
         &["false"],
         "sharing a port with another process",
-        "stop the other one first",
+        "stop the other process that uses the port first",
     ),
     missing(
         "enable-log-rotation",
         &["false"],
-        "a log in files of its own",
-        "journald, or logrotate behind a pipe, rotates what --log-outputs sends out",
+        "log rotation",
+        "send the log to journald, or pipe it to a file that logrotate manages",
     ),
     missing(
         "enable-distributed-tracing",
         &["false"],
         "distributed tracing",
-        "/metrics has how long calls take",
+        "/metrics reports request latencies",
     ),
     missing(
         "memory-mlock",
         &["false"],
-        "keeping all memory from being swapped out",
-        "MemorySwapMax=0 in a systemd unit does that",
+        "locking memory",
+        "set MemorySwapMax=0 in the systemd unit to prevent swapping",
     ),
     missing(
         "experimental-set-member-localaddr",
         &["false"],
-        "calling members from a chosen address",
-        "the system's routes choose it",
+        "choosing the source address of peer connections",
+        "the routing table determines the source address",
     ),
     idle(
         "enable-pprof",
         "false",
         Form::Flag,
-        "a running server is profiled from outside, by `perf record -g -p PID`",
+        "profile a running server with `perf record -g -p PID`",
     ),
     idle(
         "experimental-enable-lease-checkpoint",
@@ -145,25 +145,25 @@ pub(super) const OF_ETCD: &[Opt] = &[
         "unsafe-no-fsync",
         "false",
         Form::Flag,
-        "what is acknowledged is on disk first, always",
+        "writes are always synced to disk before they are acknowledged",
     ),
     idle(
         "metrics",
         "basic",
         Form::OneOf(&["basic", "extensive"]),
-        "how long calls take is always shown",
+        "request latencies are always reported",
     ),
     idle(
         "socket-reuse-address",
         "false",
         Form::Flag,
-        "an address in TIME_WAIT is always taken",
+        "an address in TIME_WAIT is always reused",
     ),
     idle(
         "initial-election-tick-advance",
         "true",
         Form::Flag,
-        "how soon a start elects is not to be chosen",
+        "the delay before the first election is not configurable",
     ),
     idle("raft-read-timeout", "5s", Form::Duration, LINKS),
     idle("raft-write-timeout", "5s", Form::Duration, LINKS),
@@ -201,7 +201,7 @@ pub(super) const OF_ETCD: &[Opt] = &[
         "snapshot-catchup-entries",
         "5000",
         Form::Number,
-        "the log keeps what members need to catch up",
+        "the log keeps the entries that members need to catch up",
     ),
     idle("warning-apply-duration", "100ms", Form::Duration, SLOW),
     idle(
@@ -214,13 +214,13 @@ pub(super) const OF_ETCD: &[Opt] = &[
         "downgrade-check-time",
         "5s",
         Form::Duration,
-        "there are no downgrades",
+        "downgrades are not supported",
     ),
     idle(
         "experimental-wait-cluster-ready-timeout",
         "5s",
         Form::Duration,
-        "a start waits a few seconds for a leader",
+        "the server waits a few seconds for a leader at startup",
     ),
     idle(
         "experimental-compact-hash-check-enabled",
@@ -235,7 +235,7 @@ pub(super) const OF_ETCD: &[Opt] = &[
         "log-rotation-config-json",
         "{\"maxsize\": 100, \"maxage\": 0, \"maxbackups\": 0, \"localtime\": false, \"compress\": false}",
         Form::Any,
-        "the log is not rotated; its reader does that",
+        "the server does not rotate its log",
     ),
     idle(
         "distributed-tracing-address",
@@ -308,7 +308,7 @@ pub(super) const OF_ETCD: &[Opt] = &[
             "write-only-drop-data",
             "gone",
         ]),
-        "there is no store of version 2",
+        "there is no version 2 store",
     ),
     idle("proxy-failure-wait", "5000", Form::Number, PROXY),
     idle("proxy-refresh-interval", "30000", Form::Number, PROXY),

@@ -43,48 +43,57 @@ fn switch(name: &'static str, help: &'static str) -> Arg {
 /// `consul agent`.
 pub(super) fn agent() -> Command {
     Command::new("agent")
-        .about("Run a server with its agent")
+        .about("Run a single-node server with a built-in agent")
         .args([
             switch(
                 "dev",
-                "Serve 127.0.0.1 with data that is gone at the end, for trying things out",
+                "Development mode: listen on 127.0.0.1, and delete the data on exit",
             ),
             values(
                 "config-file",
-                "Consul's configuration in JSON or HCL; repeatable",
+                "Consul configuration file in JSON or HCL; repeatable",
             ),
-            values("config-dir", "A directory of such files; repeatable"),
+            values("config-dir", "Directory of configuration files; repeatable"),
             value("data-dir", "Directory that holds all data"),
-            value("node", "Name of this node [default: the host's]"),
-            value("bind", "Address for other members [default: 127.0.0.1]"),
-            value("advertise", "Address that others reach this node at"),
-            value("client", "Addresses for clients [default: 127.0.0.1]"),
+            value("node", "Name of this node [default: the host name]"),
+            value(
+                "bind",
+                "Address to listen on for other members [default: 127.0.0.1]",
+            ),
+            value("advertise", "Address to advertise for this node"),
+            value(
+                "client",
+                "Addresses to listen on for clients [default: 127.0.0.1]",
+            ),
             value("datacenter", "Name of the datacenter [default: dc1]"),
             value("http-port", "Port of the HTTP API [default: 8500]"),
-            value("dns-port", "Port of the DNS [default: 8600]"),
-            value("log-level", "trace, debug, info, warn or error"),
-            switch("server", "Run as a server; there are no other agents here"),
+            value("dns-port", "Port of the DNS server [default: 8600]"),
+            value("log-level", "Log level: trace, debug, info, warn or error"),
+            switch("server", "Run as a server; client agents are not supported"),
             switch(
                 "bootstrap",
-                "Begin a datacenter, which a server without data does anyway",
+                "No effect: a server without data always bootstraps a datacenter",
             ),
-            value("bootstrap-expect", "Servers that begin it together: 1"),
+            value(
+                "bootstrap-expect",
+                "Number of servers to bootstrap with; only 1 is supported",
+            ),
             values(
                 "retry-join",
-                "Refused: `flotilla server --initial-cluster` says how members find each other",
+                "Not supported; list the members with `flotilla server --initial-cluster`",
             ),
             value(
                 "pid-file",
-                "File that has the number of the process while it runs",
+                "File that holds the process id while the server runs",
             ),
         ])
 }
 
 /// `consul version`.
 pub(super) fn version() -> Command {
-    let format = value("format", "pretty or json").value_parser(["pretty", "json"]);
+    let format = value("format", "Output format").value_parser(["pretty", "json"]);
     Command::new("version")
-        .about("Print the version of Consul whose API this is")
+        .about("Print the Consul version whose API this server implements")
         .arg(format)
 }
 

@@ -21,9 +21,9 @@ const LISTED_MAX: usize = 20;
 pub(super) struct DiffArgs {
     /// The data directory of one member
     a: PathBuf,
-    /// The data directory of another
+    /// The data directory of another member
     b: PathBuf,
-    /// Print JSON, on one line
+    /// Print the result as one line of JSON
     #[arg(long)]
     json: bool,
 }

@@ -19,7 +19,7 @@ use crate::failure::{Failure, print};
 pub(super) struct LsArgs {
     #[command(flatten)]
     dir: Dir,
-    /// Print JSON, on one line
+    /// Print the result as one line of JSON
     #[arg(long)]
     json: bool,
 }

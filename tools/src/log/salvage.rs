@@ -31,10 +31,10 @@ use crate::output;
 pub(super) struct SalvageArgs {
     #[command(flatten)]
     dir: Dir,
-    /// The new data directory; it must be empty or not there
+    /// The new data directory; it must be empty or not exist
     #[arg(long)]
     to: PathBuf,
-    /// Print JSON, on one line
+    /// Print the result as one line of JSON
     #[arg(long)]
     json: bool,
 }

@@ -30,22 +30,22 @@ const GROUPS_LISTED_MAX: usize = 20;
 pub(super) struct ShowArgs {
     #[command(flatten)]
     dir: Dir,
-    /// Only this segment, as `log ls` names it
+    /// Show only this segment (an id from `log ls`)
     #[arg(long, value_parser = parse_hex)]
     segment: Option<u64>,
-    /// Only this group
+    /// Show only this Raft group
     #[arg(long)]
     group: Option<u64>,
-    /// Only entries from this index on
+    /// Show only entries at or after this index
     #[arg(long)]
     from: Option<u64>,
-    /// Only entries up to this index
+    /// Show only entries at or before this index
     #[arg(long)]
     to: Option<u64>,
-    /// Only records of this kind: entry, hard-state, truncate, compact, snapshot, destroy or checkpoint
+    /// Show only records of this kind
     #[arg(long, value_parser = ["entry", "hard-state", "truncate", "compact", "snapshot", "destroy", "checkpoint"])]
     kind: Option<String>,
-    /// Go on with what a server adds, until interrupted
+    /// Keep printing new records until interrupted
     #[arg(long, short, conflicts_with_all = ["segment", "to"])]
     follow: bool,
     /// Print JSON, one object per line

@@ -22,7 +22,7 @@ const BYTES_MAX: u64 = 1 << 40;
 pub(super) struct StatArgs {
     #[command(flatten)]
     dir: Dir,
-    /// Print JSON, on one line
+    /// Print the result as one line of JSON
     #[arg(long)]
     json: bool,
 }

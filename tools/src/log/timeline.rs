@@ -17,7 +17,7 @@ use crate::failure::{Failure, print};
 pub(super) struct TimelineArgs {
     #[command(flatten)]
     dir: Dir,
-    /// Only this group
+    /// Show only this Raft group
     #[arg(long)]
     group: Option<u64>,
     /// Print JSON, one object per line

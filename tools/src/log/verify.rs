@@ -25,7 +25,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 pub(super) struct VerifyArgs {
     #[command(flatten)]
     dir: Dir,
-    /// Print JSON, on one line
+    /// Print the result as one line of JSON
     #[arg(long)]
     json: bool,
 }

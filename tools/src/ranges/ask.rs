@@ -18,7 +18,7 @@ const TIMEOUTS_MAX: u32 = 2;
 /// The server, and how it is asked.
 #[derive(Args, Clone, Debug)]
 pub(super) struct ServerArgs {
-    /// The member to ask; any will do
+    /// Client URL of any one member
     #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:2379")]
     endpoint: String,
     #[command(flatten)]
@@ -26,7 +26,7 @@ pub(super) struct ServerArgs {
     /// Print JSON
     #[arg(long)]
     pub(super) json: bool,
-    /// Seconds to wait for an answer
+    /// Seconds to wait for a response
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=600))]
     timeout: u64,
     #[command(flatten)]

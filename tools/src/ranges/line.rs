@@ -12,14 +12,17 @@ use serde_json::{Value, json};
 pub(super) const HELP: &str = "\
 Operations:
   get KEY                 read a key
-  scan [START [END]]      read the keys from START on, up to END
-  put KEY VALUE           write a key; all behind the key is the value
+  scan [START [END]]      read the keys from START up to, but not including, END
+  put KEY VALUE           write a key; everything after the key is the value
   delete KEY              delete a key
-  delete-span START END   delete the keys from START on, up to END
+  delete-span START END   delete the keys from START up to, but not including, END
   check KEY = VALUE       write nothing unless the key has the value
-  check KEY present       write nothing unless there is such a key, or, with `absent`, none
+  check KEY present       write nothing unless the key exists
+  check KEY absent        write nothing if the key exists
 
 All reads and checks see the state before the writes.
+A key cannot contain spaces: quotes inside an operation are ordinary characters.
+These keys are not visible through etcd's API, so etcdctl does not show them.
 
   flotilla txn -k bank 'check a = 5' 'put a 4' 'put b 6' 'get c'";
 

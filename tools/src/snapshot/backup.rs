@@ -35,10 +35,10 @@ const NEXT_PART: Duration = Duration::from_secs(600);
 
 #[derive(Args, Debug)]
 pub(super) struct SaveArgs {
-    /// The file to write, for its owner alone; one that is there is replaced once the new one is complete. A pipe or a
-    /// device gets the backup as it comes
+    /// The file to write, with mode 0600. An existing file is replaced only when the backup is complete. A pipe or device receives the
+    /// backup as a stream
     file: PathBuf,
-    /// The member to ask
+    /// Client URL of one member, including the scheme
     #[arg(
         long,
         visible_alias = "endpoints",
@@ -53,39 +53,39 @@ pub(super) struct SaveArgs {
 
 #[derive(Args, Debug)]
 pub(super) struct StatusArgs {
-    /// The backup
+    /// The backup file
     file: PathBuf,
-    /// Print JSON, on one line
+    /// Print the result as one line of JSON
     #[arg(long)]
     json: bool,
 }
 
 #[derive(Args, Debug)]
 pub(super) struct RestoreArgs {
-    /// The backup
+    /// The backup file
     file: PathBuf,
-    /// The data directory to make: missing or empty
+    /// The data directory to create; it must be empty or not exist
     #[arg(long, default_value = "flotilla.data")]
     data_dir: PathBuf,
     /// Name of the member
     #[arg(long, default_value = "default")]
     name: String,
-    /// Members of the new cluster, as name=url [default: this one]
+    /// Members of the new cluster, as comma-separated NAME=URL pairs [default: only this member]
     #[arg(long)]
     initial_cluster: Option<String>,
-    /// Tells clusters apart; choose a new one
+    /// Token that distinguishes the new cluster from others; do not reuse the old one
     #[arg(long, default_value = "etcd-cluster")]
     initial_cluster_token: String,
-    /// Peer URLs of the member, separated by commas
+    /// Comma-separated peer URLs of the member
     #[arg(long, default_value = "http://127.0.0.1:2380")]
     initial_advertise_peer_urls: String,
-    /// Take a backup whose checksum at the end is missing or wrong
+    /// Accept a backup whose final checksum is missing or wrong
     #[arg(long)]
     skip_hash_check: bool,
-    /// Revisions to skip; needs --mark-compacted
+    /// Increase the revision by this amount; requires --mark-compacted
     #[arg(long, default_value_t = 0, requires = "mark_compacted", value_parser = clap::value_parser!(i64).range(0..=1 << 48))]
     bump_revision: i64,
-    /// Mark all revisions up to the newest as compacted, so that watchers begin anew; needs --bump-revision
+    /// Mark all revisions up to the latest as compacted, so that watchers resynchronize; requires --bump-revision
     #[arg(long, requires = "bump_revision")]
     mark_compacted: bool,
 }

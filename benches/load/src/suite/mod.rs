@@ -21,23 +21,23 @@ use table::Table;
 /// What is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(super) enum Row {
-    /// Puts by one client
+    /// Puts from one client
     Put1,
-    /// By 64, and the servers' CPU per put
+    /// Puts from 64 clients, and the servers' CPU time per put
     Put64,
-    /// By 256
+    /// Puts from 256 clients
     Put256,
-    /// Linearizable reads of one key by 64
+    /// Linearizable single-key reads from 64 clients
     Get,
-    /// Transactions by 64
+    /// Transactions from 64 clients
     Txn,
-    /// Ranges of 100 keys by 16
+    /// Range reads of 100 keys from 16 clients
     Range,
-    /// Latencies in an open loop at 70 % of what the peer can do
+    /// Latencies in an open loop at 70% of the peer's maximum throughput
     Tails,
-    /// Peak memory, as far as the run has come
+    /// Peak memory up to this point of the run
     Memory,
-    /// Lists of 100,000 keys of 1 KiB, in one answer and as a stream
+    /// Lists of 100,000 keys of 1 KiB, in one response and as a stream
     List,
     /// Events to 1,000 watchers of one prefix
     Watch,
@@ -48,16 +48,16 @@ pub(super) enum Row {
 /// Flags of `flotilla bench suite`.
 #[derive(Args, Clone, Debug)]
 pub(super) struct SuiteArgs {
-    /// Our server; of several members, separated by commas, each gets its share of the connections
+    /// Comma-separated URLs of the server under test; connections are spread across them
     #[arg(long, default_value = "http://127.0.0.1:2379", value_name = "URLS")]
     endpoint: String,
-    /// What it is compared with
+    /// URLs of the server to compare with (the peer)
     #[arg(long, value_name = "URLS")]
     peer: String,
-    /// Processes of our server, on this machine: for CPU and memory
+    /// Local process ids of the server under test, to report its CPU and memory use
     #[arg(long, value_name = "PID", value_delimiter = ',')]
     pids: Vec<u32>,
-    /// Processes of the peer
+    /// Local process ids of the peer
     #[arg(long, value_name = "PID", value_delimiter = ',')]
     peer_pids: Vec<u32>,
     #[command(flatten)]
@@ -67,16 +67,16 @@ pub(super) struct SuiteArgs {
     /// What to measure [default: all, in this order]
     #[arg(long, value_enum, value_delimiter = ',')]
     rows: Vec<Row>,
-    /// Rounds of each row for each server, in turns
+    /// Rounds per row and server; the servers alternate
     #[arg(long, default_value_t = 5, value_parser = value_parser!(u32).range(1..=1_000))]
     rounds: u32,
     /// Length of a round
     #[arg(long, default_value = "4s", value_parser = parse_duration)]
     duration: Duration,
-    /// What a round begins with and does not count
+    /// Unmeasured time at the start of each round
     #[arg(long, default_value = "1s", value_parser = parse_duration)]
     warm_up: Duration,
-    /// TCP connections; with fewer clients, one for each
+    /// Number of TCP connections, at most one per client
     #[arg(long, default_value_t = 16, value_parser = value_parser!(u32).range(1..=10_000))]
     conns: u32,
     /// Number of different keys
@@ -85,10 +85,10 @@ pub(super) struct SuiteArgs {
     /// Length of a value in bytes
     #[arg(long, default_value_t = 256)]
     val_size: usize,
-    /// Keys of the list
+    /// Number of keys in the `list` row
     #[arg(long, default_value_t = 100_000, value_parser = value_parser!(u64).range(1..=10_000_000))]
     list_keys: u64,
-    /// Lists in each round
+    /// List requests per round
     #[arg(long, default_value_t = 5, value_parser = value_parser!(u64).range(1..))]
     lists: u64,
     /// Watchers of one prefix
@@ -97,10 +97,10 @@ pub(super) struct SuiteArgs {
     /// Puts that the watchers see in each round
     #[arg(long, default_value_t = 1_000, value_parser = value_parser!(u64).range(1..))]
     watched_puts: u64,
-    /// How long the longest gap is looked for
+    /// Duration of the `gap` row
     #[arg(long, default_value = "120s", value_parser = parse_duration)]
     gap_duration: Duration,
-    /// How often history is compacted meanwhile
+    /// Compaction interval during the `gap` row
     #[arg(long, default_value = "10s", value_parser = parse_duration)]
     compact_every: Duration,
     /// A directory on the disk that the servers use, to say what a sync takes there

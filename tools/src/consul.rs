@@ -48,8 +48,8 @@ pub(crate) fn run(matches: &ArgMatches) -> Result<(), Failure> {
         Some(("agent", flags)) => agent::run(flags),
         Some(("version", flags)) => version(flags),
         Some((other, _)) => Err(Failure::Usage(format!(
-            "`consul {other}` is a command of Consul's client: use HashiCorp's program for it, which finds this server by \
-             CONSUL_HTTP_ADDR; here are `consul agent` and `consul version`"
+            "`consul {other}` is not supported: use HashiCorp's program for client commands, with CONSUL_HTTP_ADDR set to this server; \
+             Flotilla provides only `consul agent` and `consul version`"
         ))),
         None => unreachable!("clap requires one of the subcommands"),
     }

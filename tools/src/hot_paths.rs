@@ -24,6 +24,6 @@ pub(crate) fn run(args: &HotPathsArgs) -> Result<(), Failure> {
     if hot_paths::run(path, args.count) {
         return Ok(());
     }
-    let text = format!("there is no path {path}; without an argument the names are printed");
+    let text = format!("unknown path {path}; run without arguments to list the paths");
     Err(Failure::Usage(text))
 }

@@ -79,7 +79,7 @@ impl SocketFiles {
             bound.map_err(|error| {
                 let hint = match error.kind() {
                     ErrorKind::AddrInUse => {
-                        format!("; stop what listens there, or choose another with {option}")
+                        format!("; stop the process that listens there, or choose another address with {option}")
                     }
                     _ => format!("; see {option}"),
                 };

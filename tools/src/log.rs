@@ -91,7 +91,7 @@ fn segments(dir: &Dir) -> Result<Vec<u64>, Failure> {
     })?;
     if ids.is_empty() {
         return Err(Failure::Failed(format!(
-            "{}: there is no segment",
+            "{}: no log segments found",
             log.display()
         )));
     }
@@ -127,7 +127,7 @@ fn damage(info: &SegmentInfo, next_first_seq: Option<u64>) -> Option<String> {
         Tail::WrongLength => {
             let (path, len) = (info.path.display(), info.len);
             return Some(format!(
-                "{path} at offset {len}: the file ends here, which is not where its header says"
+                "{path} at offset {len}: the file ends here, but its header gives a different length"
             ));
         }
         Tail::Clean if next_first_seq.is_none() || covered => return None,

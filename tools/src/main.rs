@@ -174,7 +174,7 @@ fn run(matches: &ArgMatches) -> Result<(), Failure> {
         Some((demo::MEMBER, flags)) => demo::run_member(flags),
         #[cfg(not(feature = "sim"))]
         Some(("sim", _)) => Err(Failure::Usage(
-            "this build has no simulator; for one that has it, build from source: cargo build --release -p flotilla --features sim"
+            "this build does not include the simulator; build it from source: cargo build --release -p flotilla --features sim"
                 .to_owned(),
         )),
         #[cfg(feature = "sim")]
@@ -223,7 +223,7 @@ fn instead(error: &clap::Error) -> Option<String> {
         .find(|command| usage.contains(&format!("flotilla {command} ")))?;
     let to_read = if command == "log" { "show" } else { "ls" };
     Path::new(given).is_dir().then(|| {
-        format!("{given} is no subcommand; to read it: flotilla {command} {to_read} {given}")
+        format!("{given} is not a subcommand; to inspect this directory, run: flotilla {command} {to_read} {given}")
     })
 }
 

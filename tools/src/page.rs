@@ -76,15 +76,20 @@ pub(crate) async fn order<T: DeserializeOwned>(
     if given != Some(key.as_bytes()) {
         return Err(refusal(
             StatusCode::FORBIDDEN,
-            "this needs the key of the page: open the address that was printed, with all that is behind #",
+            "the page key is missing or wrong: open the full URL that was printed, including the part after #",
         ));
     }
     let body = Limited::new(request.into_body(), ORDER_BYTES_MAX)
         .collect()
         .await;
-    let body = body.map_err(|_| refusal(StatusCode::PAYLOAD_TOO_LARGE, "an order is shorter"))?;
+    let body = body.map_err(|_| {
+        refusal(
+            StatusCode::PAYLOAD_TOO_LARGE,
+            "the request body is too large",
+        )
+    })?;
     serde_json::from_slice(&body.to_bytes()).map_err(|error| {
-        let text = format!("this is no order of the page: {error}");
+        let text = format!("invalid command: {error}");
         refusal(StatusCode::BAD_REQUEST, &text)
     })
 }

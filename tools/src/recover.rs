@@ -47,8 +47,7 @@ pub(crate) fn run(args: &RecoverArgs) -> Result<(), Failure> {
     }
     let [dir] = &args.dirs[..] else {
         return Err(Failure::Usage(
-            "--force-new-cluster takes one directory: that of the member with the newest entries, which `flotilla recover` \
-             without it names"
+            "--force-new-cluster takes one directory; run `flotilla recover` without the flag to find the member with the newest entries"
                 .to_owned(),
         ));
     };
@@ -178,7 +177,7 @@ fn standing(dir: &Path) -> Result<Standing, Failure> {
         .map_err(|error| Failure::Damaged(error.to_string()))?
         .ok_or_else(|| {
             Failure::Failed(format!(
-                "{} holds no member: there is no IDENTITY file in it",
+                "{} is not a member's data directory: it has no IDENTITY file",
                 dir.display()
             ))
         })?;
@@ -192,7 +191,12 @@ fn standing(dir: &Path) -> Result<Standing, Failure> {
         }
     })?;
     walk.verdict().map_err(|failure| {
-        failure.map(|text| format!("{text}; `flotilla log verify {}` says more", dir.display()))
+        failure.map(|text| {
+            format!(
+                "{text}; run `flotilla log verify {}` for details",
+                dir.display()
+            )
+        })
     })?;
     let group = seen.groups.0.remove(&DATA_GROUP).unwrap_or_default();
     let above = |index: &Index| *index > group.base.index;

@@ -78,7 +78,7 @@ pub(crate) fn serve(
     for name in config::unknown_variables(std::env::vars_os().map(|(name, _)| name)) {
         warn!(
             name,
-            "a variable of the environment looks like an option, but is none"
+            "ignoring an environment variable that matches no option"
         );
     }
     for (option, why) in config::without_effect(settings) {
@@ -169,7 +169,7 @@ pub(crate) fn serve(
                 match consul::read(&config.consul.files) {
                     Ok(configuration) => server.load_definitions(configuration),
                     Err(failure) => {
-                        warn!("services and checks stay as they are: {}", failure.text())
+                        warn!("cannot reload Consul's configuration; keeping the current services and checks: {}", failure.text())
                     }
                 }
                 manager.ready();
@@ -234,7 +234,9 @@ impl Protected {
         for tls in [&self.client, &self.peer].into_iter().flatten() {
             let _ = tls.expires();
         }
-        info!("looked for changed certificates, as SIGHUP asks; all else needs a restart");
+        info!(
+            "received SIGHUP and checked for changed certificates; changing an option requires a restart"
+        );
     }
 }
 
@@ -246,7 +248,7 @@ fn listeners_of(
     if tls.is_some() && !addresses.iter().any(|address| address.is_protected) {
         warn!(
             addresses = ?addresses.iter().map(|listen| &listen.place).collect::<Vec<_>>(),
-            "certificates are given, but no https URL to listen on: connections are not protected"
+            "certificates are configured, but no listen URL uses https: connections are not encrypted"
         );
     }
     protect(sockets, addresses, tls)
@@ -408,7 +410,7 @@ impl Signals {
                 _ = term.recv() => Some(Ok(())),
                 _ = int.recv() => Some(Ok(())),
                 Some(error) = failure.recv() => {
-                    Some(Err(Failure::failed("the server cannot go on", error)))
+                    Some(Err(Failure::failed("the server cannot continue", error)))
                 }
                 // Signals are seen by a runtime that rests.
                 () = tokio::time::sleep(Duration::from_millis(1)) => None,
@@ -431,14 +433,14 @@ impl Signals {
                     _ = int.recv() => return Ok("SIGINT"),
                     _ = hung_up(&mut hup) => reload(),
                     Some(error) = failure.recv() => {
-                        return Err(Failure::failed("the server cannot go on", error));
+                        return Err(Failure::failed("the server cannot continue", error));
                     }
                 }
             }
         })?;
         info!(
             signal = name,
-            "stopping: finishing what is under way, refusing what is new"
+            "stopping: finishing requests in flight, refusing new ones"
         );
         Ok(())
     }
@@ -459,8 +461,8 @@ fn raise_file_limit() -> Result<(), Failure> {
     match files::limit() {
         Some(files) if files < FILES_MIN => {
             let text = format!(
-                "this process may have {files} files open, and a server should have {FILES_MIN} at least: raise the limit with \
-                 `ulimit -n 65536`, or LimitNOFILE=65536 in its unit of systemd"
+                "the limit of open files is {files}, but a server should have at least {FILES_MIN}: raise the limit with `ulimit -n \
+                 65536`, or with LimitNOFILE=65536 in the systemd unit"
             );
             if files < FILES_NEEDED {
                 return Err(Failure::Failed(text));

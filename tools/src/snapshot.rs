@@ -94,7 +94,7 @@ impl Snapshots {
             Identity::read(&*vfs, data_dir).map_err(|error| Failure::Damaged(error.to_string()))?;
         let Some(identity) = identity else {
             return Err(Failure::Failed(format!(
-                "{}: there is no IDENTITY; is it a data directory?",
+                "{}: no IDENTITY file found; is it a data directory?",
                 data_dir.display()
             )));
         };
@@ -287,12 +287,12 @@ fn missing(referred: &BTreeMap<GroupId, SnapshotRef>, files: &[SnapshotFile]) ->
         let what = match file.map(|file| &file.state) {
             Some(Err(_)) => return None,
             Some(Ok(found)) if found == wanted => return None,
-            Some(Ok(_)) => "one with other content",
+            Some(Ok(_)) => "a file with different content",
             None => "no file",
         };
         Some(Failure::Damaged(format!(
-            "{id}: expected snapshot {} at index {}, to which the log refers, found {what}; an older one is used \
-             only where the log covers the gap",
+            "{id}: expected snapshot {} at index {}, to which the log refers, found {what}; the server can use an older snapshot only if \
+             the log covers the gap",
             wanted.number, wanted.index
         )))
     });

@@ -60,7 +60,7 @@ impl Manager {
         if let Some(socket) = &self.0
             && let Err(error) = send(socket.as_bytes(), state)
         {
-            warn!(%error, ?socket, state, "the service manager is not told");
+            warn!(%error, ?socket, state, "cannot notify the service manager");
         }
     }
 }

@@ -227,13 +227,13 @@ impl LoadArgs {
         }
         if self.prefix.is_empty() {
             return Err(Failure::Usage(
-                "--prefix must not be empty: ranges and watches would see the keys of others"
+                "--prefix must not be empty: ranges and watches would include unrelated keys"
                     .into(),
             ));
         }
         if !self.slo.is_empty() && !self.find_max {
             return Err(Failure::Usage(
-                "--slo needs --find-max, which searches the rate that keeps to it".into(),
+                "--slo needs --find-max, which finds the highest rate that meets it".into(),
             ));
         }
         if self.duration.is_zero() || self.timeout.is_zero() {
@@ -246,11 +246,11 @@ impl LoadArgs {
         }
         if self.kind == Kind::Watch && self.val_size < STAMP_BYTES {
             return Err(Failure::Usage(format!(
-                "--val-size must be at least {STAMP_BYTES} for watch, whose values have the time in them"
+                "--val-size must be at least {STAMP_BYTES} for watch, whose values contain a timestamp"
             )));
         }
         if !(self.zipf_exponent.is_finite() && self.zipf_exponent >= 0.0) {
-            return Err(Failure::Usage("--zipf-exponent starts at 0".into()));
+            return Err(Failure::Usage("--zipf-exponent must be at least 0".into()));
         }
         let is_put = matches!(self.kind, Kind::Put | Kind::Mixed);
         if self
@@ -258,7 +258,7 @@ impl LoadArgs {
             .is_some_and(|puts| !is_put || puts > self.key_space)
         {
             return Err(Failure::Usage(
-                "--puts is for put and mixed, and at most --key-space".into(),
+                "--puts is for put and mixed, and must not exceed --key-space".into(),
             ));
         }
         let endpoints = || self.compare.iter().chain([&self.endpoint]);
@@ -286,7 +286,7 @@ impl LoadArgs {
             _ => return Ok(()),
         };
         Err(format!(
-            "{missing} is for etcd's API; a ranged keyspace has no such thing"
+            "{missing} is for etcd's API; a ranged keyspace does not support it"
         ))
     }
 
@@ -296,7 +296,9 @@ impl LoadArgs {
         match self.kind {
             Kind::Put | Kind::Get | Kind::Mixed => {}
             Kind::Watch if self.rate.is_some() || self.find_max => {
-                return Err("--rate: a watch by Consul's API is a closed loop".to_owned());
+                return Err(
+                    "--rate: a watch through Consul's API is always a closed loop".to_owned(),
+                );
             }
             Kind::Watch if self.key_space < self.clients.into() => {
                 return Err(format!(
@@ -308,7 +310,7 @@ impl LoadArgs {
             Kind::Range | Kind::Txn | Kind::Lease => {
                 let kind = self.kind.name();
                 return Err(format!(
-                    "{kind} is for etcd's API; Consul's is loaded by put, get, mixed and watch"
+                    "{kind} is for etcd's API; Consul's API supports put, get, mixed and watch"
                 ));
             }
         }
@@ -320,7 +322,7 @@ impl LoadArgs {
         }
         if !self.prefix.chars().all(is_plain) {
             return Err(
-                "--prefix: in a path of Consul's API it may have letters, digits and /-_.~"
+                "--prefix: with Consul's API it may contain only letters, digits and /-_.~"
                     .to_owned(),
             );
         }

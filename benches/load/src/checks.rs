@@ -55,7 +55,7 @@ pub(super) struct ChecksArgs {
 /// Registers the services, measures, and removes them again.
 pub(super) fn run(args: &ChecksArgs) -> Result<(), Failure> {
     if args.interval < Duration::from_secs(1) || args.duration.is_zero() {
-        let text = "--interval must be at least 1s, and --duration not zero";
+        let text = "--interval must be at least 1s, and --duration must not be zero";
         return Err(Failure::Usage(text.to_owned()));
     }
     let probes = Arc::new(AtomicU64::new(0));
@@ -155,7 +155,7 @@ async fn settle(args: &ChecksArgs, consul: &Consul, probes: &AtomicU64) -> Resul
         }
     }
     Err(Failure::Failed(format!(
-        "after {PATIENCE:?} not all checks pass, or others write to {}",
+        "after {PATIENCE:?} some checks still do not pass, or another client is writing to {}",
         consul.url
     )))
 }
@@ -198,7 +198,7 @@ async fn measure(
     let expected = f64::from(args.checks) * took / args.interval.as_secs_f64();
     if (probed as f64) < expected.floor() * PROBES_MIN {
         return Err(Failure::Failed(format!(
-            "{probed} probes came, and {expected:.0} were due: the server or this machine is too busy"
+            "received {probed} probes, expected {expected:.0}: the server or this machine is too busy"
         )));
     }
     Ok(())

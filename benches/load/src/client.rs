@@ -87,7 +87,7 @@ pub(super) fn framed(message: &impl prost::Message) -> Bytes {
 
 /// Says that a server cannot be reached.
 pub(super) fn unreachable(url: &str, text: &str) -> Failure {
-    Failure::Failed(format!("nobody answers at {url}: {text}"))
+    Failure::Failed(format!("cannot connect to {url}: {text}"))
 }
 
 /// What each request to a URL begins with.
@@ -341,7 +341,7 @@ fn end(head: &http::response::Parts, trailers: Option<&HeaderMap>) -> Result<(),
         Some(status) if status.code() == Code::Ok => Ok(()),
         Some(status) => Err(status),
         None => Err(Status::unknown(format!(
-            "an answer without a gRPC status, HTTP {}",
+            "the response has no gRPC status, HTTP {}",
             head.status
         ))),
     }

@@ -75,7 +75,7 @@ impl Consul {
         let values: Vec<u64> = named.filter_map(|gauge| gauge["Value"].as_u64()).collect();
         match values[..] {
             [] => Err(Failure::Failed(format!(
-                "{} does not count {name}, which this needs",
+                "{} does not report the metric {name}, which this benchmark needs",
                 self.url
             ))),
             _ => Ok(values.iter().sum()),
@@ -92,7 +92,7 @@ impl Consul {
             }
             if begun.elapsed() > PATIENCE {
                 return Err(Failure::Failed(format!(
-                    "{waiting} queries wait at {}, which is another number than was sent; its log may say why",
+                    "{waiting} blocking queries are pending at {}, which differs from the number sent; check the server's log",
                     self.url
                 )));
             }

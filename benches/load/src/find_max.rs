@@ -98,7 +98,7 @@ pub(super) fn search(
     match all.iter().find(|found| found.rate.is_none()) {
         None => Ok(all),
         Some(found) => Err(Failure::Failed(format!(
-            "{} keeps to the objectives at none of the rates that were tried; more --steps try lower ones",
+            "{} missed the objectives at every rate tried; increase --steps to try lower rates",
             found.endpoint
         ))),
     }

@@ -106,7 +106,7 @@ impl Follower {
 
     async fn ask(&self, query: &str) -> Result<Page, Status> {
         let request = http1::get(self.text.path(self.key, query));
-        let late = |_| Err(Status::deadline_exceeded("a query had no answer in time"));
+        let late = |_| Err(Status::deadline_exceeded("a query timed out"));
         let asking = self.waits.ask(&request, true);
         timeout(self.patience, asking).await.unwrap_or_else(late)
     }
@@ -140,7 +140,7 @@ impl Follower {
         };
         let putting = async {
             let from = Instant::now();
-            let late = |_| Err(Status::deadline_exceeded("no answer in time"));
+            let late = |_| Err(Status::deadline_exceeded("request timed out"));
             let sending = beside.ledger.send(writes, op);
             let bytes = timeout(self.patience, sending).await.unwrap_or_else(late)?;
             let clock = &beside.clock;
@@ -150,7 +150,9 @@ impl Follower {
         // The query goes first, and waits when the put comes.
         let ((page, told), (from, answered)) = tokio::try_join!(waiting, putting)?;
         if crc32fast::hash(&page.body) != crc {
-            return Err(Status::internal("a query ended without the newest value"));
+            return Err(Status::internal(
+                "a blocking query returned without the latest value",
+            ));
         }
         if from >= beside.clock.measured_from {
             let age = nanos(told.saturating_duration_since(answered));

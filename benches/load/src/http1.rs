@@ -81,7 +81,7 @@ pub(super) fn address(url: &str) -> Result<String, Failure> {
     let wrong = |why: &dyn Display| Failure::Usage(format!("endpoint {url:?}: {why}"));
     let uri: Uri = url.parse().map_err(|error| wrong(&error))?;
     if uri.scheme_str() != Some("http") {
-        return Err(wrong(&"Consul's API is loaded over http only"));
+        return Err(wrong(&"the benchmark supports Consul's API over http only"));
     }
     let host = uri.host().ok_or_else(|| wrong(&"it has no host"))?;
     Ok(format!("{host}:{}", uri.port_u16().unwrap_or(80)))
@@ -165,7 +165,12 @@ impl Wire {
 
     /// Reads a body whose length its server did not know before, from a place in the buffer on. Returns it, and where it ends.
     async fn read_chunks(&mut self, mut at: usize, keeps: bool) -> io::Result<(Bytes, usize)> {
-        let wrong = || io::Error::new(io::ErrorKind::InvalidData, "a part without its length");
+        let wrong = || {
+            io::Error::new(
+                io::ErrorKind::InvalidData,
+                "a chunk of the response has no valid length",
+            )
+        };
         let mut body = BytesMut::new();
         loop {
             let line = loop {
@@ -239,12 +244,12 @@ impl Head {
             }
         }
         if length.is_none() && !is_chunked {
-            return Err(wrong("an answer that does not say its length"));
+            return Err(wrong("the response does not specify its length"));
         }
         let length = length.map(usize::try_from).transpose();
         Ok(Self {
-            status: status.ok_or_else(|| wrong("an answer that is not of HTTP/1"))?,
-            length: length.map_err(|_| wrong("an answer that is too long"))?,
+            status: status.ok_or_else(|| wrong("the response is not HTTP/1"))?,
+            length: length.map_err(|_| wrong("the response is too long"))?,
             index,
         })
     }

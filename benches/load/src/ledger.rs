@@ -135,7 +135,7 @@ impl Ledger {
             self.begin(write);
             let answer = connection.call(op.method, op.message, keeps).await?;
             if answer.message != "true" {
-                return Err(Status::internal("a write was not done"));
+                return Err(Status::internal("the server did not apply a write"));
             }
             self.end(write);
             return Ok(answer.bytes);
@@ -256,14 +256,14 @@ fn is_passing(status: &Status) -> bool {
 
 /// The revision at which a write was done, from its answer; none if the transaction did not write.
 fn revision(method: Method, message: Bytes) -> Result<Option<i64>, Status> {
-    let wrong = |error| Status::internal(format!("an answer that is none: {error}"));
+    let wrong = |error| Status::internal(format!("invalid response: {error}"));
     let (header, wrote) = if method == Method::Txn {
         let answer = TxnResponse::decode(message).map_err(wrong)?;
         (answer.header, answer.succeeded)
     } else {
         (PutResponse::decode(message).map_err(wrong)?.header, true)
     };
-    let header = header.ok_or_else(|| Status::internal("an answer without a header"))?;
+    let header = header.ok_or_else(|| Status::internal("the response has no header"))?;
     Ok(wrote.then_some(header.revision))
 }
 
@@ -337,10 +337,10 @@ async fn read_together(
     };
     let answer = connection.call(Method::Txn, framed(&txn), true).await?;
     let answer = TxnResponse::decode(answer.message)
-        .map_err(|error| Status::internal(format!("an answer that is none: {error}")))?;
+        .map_err(|error| Status::internal(format!("invalid response: {error}")))?;
     if answer.responses.len() != keys.len() {
         return Err(Status::internal(
-            "an answer with fewer keys than were asked for",
+            "the response has fewer keys than requested",
         ));
     }
     let kv = |response: response_op::Response| match response {

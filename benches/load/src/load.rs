@@ -57,7 +57,7 @@ impl Round {
     async fn perform(&self, connection: &Connection, op: Op, shelf: &Shelf, from: Instant) {
         let (method, grants) = (op.method, op.grants);
         let sending = self.ledger.send(connection, op);
-        let late = |_| Err(Status::deadline_exceeded("no answer in time"));
+        let late = |_| Err(Status::deadline_exceeded("request timed out"));
         let result = timeout(self.timeout, sending).await.unwrap_or_else(late);
         if let (Ok(_), Some(id)) = (&result, grants) {
             self.shared.granted(id);

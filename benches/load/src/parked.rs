@@ -48,7 +48,7 @@ impl Parked {
             && limit < u64::from(count) + OTHER_FILES
         {
             return Err(Failure::Failed(format!(
-                "this process may have {limit} files open, too few for --parked {count}: raise the limit with `ulimit -n`"
+                "the limit of open files is {limit}, too low for --parked {count}: raise the limit with `ulimit -n`"
             )));
         }
         let runtime = runtime()?;
@@ -96,7 +96,7 @@ impl Parked {
         let waiting = self.runtime.block_on(self.consul.gauge(WAITING))?;
         if waiting < all {
             return Err(Failure::Failed(format!(
-                "{} of {} queries ended before the round, though nobody wrote their keys",
+                "{} of {} blocking queries returned early, although their keys were not written",
                 all - waiting,
                 self.cost.queries
             )));

@@ -86,16 +86,14 @@ fn read(pid: u32, file: &str) -> Result<String, Failure> {
     let text = fs::read_to_string(&path);
     text.map_err(|error| {
         Failure::failed(
-            format!("reading {path} (--pids are processes of the server, on this machine)"),
+            format!("reading {path} (--pids must be server processes on this machine)"),
             error,
         )
     })
 }
 
 fn unreadable(pid: u32, file: &str) -> Failure {
-    Failure::Failed(format!(
-        "/proc/{pid}/{file} has not what Linux writes there"
-    ))
+    Failure::Failed(format!("/proc/{pid}/{file} has an unexpected format"))
 }
 
 #[cfg(test)]

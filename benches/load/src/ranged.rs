@@ -45,7 +45,7 @@ pub(super) fn exists(key: Bytes) -> Op {
 }
 
 fn decode(message: Bytes) -> Result<pb::ExecuteResponse, Status> {
-    let wrong = |error| Status::internal(format!("an answer that is none: {error}"));
+    let wrong = |error| Status::internal(format!("invalid response: {error}"));
     pb::ExecuteResponse::decode(message).map_err(wrong)
 }
 
@@ -92,7 +92,9 @@ impl Connection {
             }
             whole.bytes += page.bytes;
             let Some(pairs) = page.pairs else {
-                return Err(Status::internal("a scan was answered without a page"));
+                return Err(Status::internal(
+                    "the response to a scan has no scan result",
+                ));
             };
             if page.next.is_empty() || (1..=pairs).contains(&scan.limit) {
                 return Ok(whole);
@@ -114,7 +116,7 @@ impl Connection {
         let answer = decode(self.call(Method::Get, request, true).await?.message)?;
         if answer.results.len() != count {
             return Err(Status::internal(
-                "an answer with fewer keys than were asked for",
+                "the response has fewer keys than requested",
             ));
         }
         let value = |result: pb::Result| match result.is? {

@@ -144,7 +144,7 @@ pub(super) fn judge(read_back: &[Checked]) -> Result<(), Failure> {
         })
         .collect();
     Err(Failure::Failed(format!(
-        "{lost} acknowledged writes are lost, unless somebody else deletes there; the first {}:{}",
+        "{lost} acknowledged writes are lost, unless another client deleted the keys; the first {}:{}",
         keys.len(),
         keys.concat()
     )))
@@ -199,7 +199,7 @@ pub(super) fn run(args: &LoadArgs) -> Result<(), Failure> {
     let faults: u64 = rounds.iter().map(Round::faults).sum();
     if faults > 0 {
         return Err(Failure::Failed(format!(
-            "{faults} requests failed, or events are missing; the report has which"
+            "{faults} requests failed, or events are missing; see the report"
         )));
     }
     Ok(())

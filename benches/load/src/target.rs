@@ -94,7 +94,7 @@ impl Target {
                 false => "name the same ranged keyspace".to_owned(),
             };
             return Err(Failure::Usage(format!(
-                "{endpoints}: either all endpoints of a server {alike}, or none"
+                "{endpoints}: either all endpoints of a server must {alike}, or none"
             )));
         }
         if api == Api::Consul {

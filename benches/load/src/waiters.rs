@@ -135,12 +135,12 @@ async fn answered(mut asking: JoinSet<Result<Page, tonic::Status>>) -> Result<u6
         while let Some(done) = asking.join_next().await {
             let page = done.expect("a client does not panic");
             let page =
-                page.map_err(|status| Failure::failed("asking for a service", status.message()))?;
+                page.map_err(|status| Failure::failed("querying a service", status.message()))?;
             index = index.min(page.index);
         }
         Ok(index)
     };
-    let late = |_| Err(Failure::Failed("a client has no answer in time".to_owned()));
+    let late = |_| Err(Failure::Failed("a client's request timed out".to_owned()));
     timeout(PATIENCE, all).await.unwrap_or_else(late)
 }
 
@@ -163,7 +163,7 @@ async fn wait(
     match answered(waiting).await? {
         newest if newest > index => Ok(()),
         _ => Err(Failure::Failed(
-            "a query ended though nothing had changed".to_owned(),
+            "a blocking query returned although nothing had changed".to_owned(),
         )),
     }
 }

@@ -39,7 +39,9 @@ impl Watcher {
         let mut watcher = Self { stream, frames };
         loop {
             let Some(data) = watcher.stream.data().await? else {
-                return Err(Status::unavailable("the watch ended before it began"));
+                return Err(Status::unavailable(
+                    "the stream ended before the watch was created",
+                ));
             };
             watcher.frames.push(data);
             while let Some(message) = watcher.frames.next() {
@@ -133,7 +135,7 @@ impl Watchers {
             };
             let late = |_| {
                 Err(Status::deadline_exceeded(
-                    "the server did not begin it in time",
+                    "the server did not create the watch in time",
                 ))
             };
             let opened = timeout(args.timeout, opening).await.unwrap_or_else(late);

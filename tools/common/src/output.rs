@@ -108,7 +108,7 @@ fn open_part(part: &Path) -> io::Result<File> {
         let options = options.mode(FILE_MODE).custom_flags(nofollow.cast_signed());
         let file = options.open(part)?;
         if let Err(TryLockError::WouldBlock) = file.try_lock() {
-            let text = format!("another process writes {} now", part.display());
+            let text = format!("another process is writing {}", part.display());
             return Err(io::Error::new(ErrorKind::WouldBlock, text));
         }
         // The other process may have finished in between: then this is its file, under its final name.

@@ -108,7 +108,7 @@ impl UserArgs {
 fn ask_password() -> Result<String, Failure> {
     rpassword::prompt_password("password: ").map_err(|error| {
         Failure::Usage(format!(
-            "--user: no password is given, and none can be asked for: {error}; use --user NAME:PASSWORD or {}",
+            "--user: no password was given, and prompting for one failed: {error}; use --user NAME:PASSWORD or {}",
             VARIABLES[1]
         ))
     })
@@ -135,7 +135,7 @@ pub async fn log_in(channel: &Channel, user: Option<&User>) -> Result<Token, Sta
     };
     let token = token
         .parse()
-        .map_err(|_| Status::internal("the server's token is no metadata"))?;
+        .map_err(|_| Status::internal("the server's token is not valid gRPC metadata"))?;
     Ok(Token(Some(token)))
 }
 

@@ -48,7 +48,7 @@ fn parse(text: &str) -> Result<AuthToken, String> {
         let at = names.iter().position(|known| *known == name);
         let at = at.ok_or("sign-method, pub-key, priv-key and ttl as options")?;
         if values[at].replace(value.to_owned()).is_some() {
-            return Err("each option once".to_owned());
+            return Err("each option at most once".to_owned());
         }
     }
     let [sign_method, public_key, private_key, ttl] = values;

@@ -32,7 +32,7 @@ impl Reader<'_> {
             if datacenters.is_empty() && !self.settings.get(option).value.is_empty() {
                 return Err(self.wrong(
                     option,
-                    "--consul beside it, such as --consul http://127.0.0.1:8500",
+                    "--consul to be set too, such as --consul http://127.0.0.1:8500",
                 ));
             }
         }
@@ -60,7 +60,7 @@ impl Reader<'_> {
                 .map_err(|error| format!("--{option} ({origin}): {error}"))?;
             if keyspaces.iter().any(|one| one.name == name) {
                 return Err(format!(
-                    "--{option} ({origin}): --keyspace names \"{name}\" too, and one name cannot be both; choose another one"
+                    "--{option} ({origin}): --keyspace also uses the name \"{name}\"; a keyspace and a datacenter cannot share a name"
                 ));
             }
             let urls = self.checked_urls(option, std::iter::once(url))?;
@@ -120,15 +120,18 @@ mod tests {
                 "is no name of a datacenter",
             ),
             (vec!["--consul=127.0.0.1:8500"], "expected URLs such as"),
-            (vec!["--consul-dns=127.0.0.1:8600"], "--consul beside it"),
-            (vec!["--consul-config=a.json"], "--consul beside it"),
+            (
+                vec!["--consul-dns=127.0.0.1:8600"],
+                "--consul to be set too",
+            ),
+            (vec!["--consul-config=a.json"], "--consul to be set too"),
             (
                 vec![url, "--consul-dns=localhost"],
                 "such as 127.0.0.1:8600",
             ),
             (
                 vec![url, "--keyspace=dc1=http://127.0.0.1:1"],
-                "one name cannot be both",
+                "cannot share a name",
             ),
         ] {
             let error = read(&args).unwrap_err();

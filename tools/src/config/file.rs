@@ -59,7 +59,7 @@ fn parse(path: &Path, text: &str) -> Result<BTreeMap<&'static str, Setting>, Str
             .get(opt.name)
             .is_some_and(|other| other.value != value)
         {
-            return Err(format!("{at}: {key} is there twice, with different values"));
+            return Err(format!("{at}: {key} is set twice, with different values"));
         }
         let origin = Origin::File(path.to_owned(), line);
         settings.insert(opt.name, Setting { value, origin });

@@ -32,7 +32,7 @@ impl Form {
     /// What an error says was expected.
     pub(super) fn expected(self) -> String {
         match self {
-            Self::Number => "a number from 0 on".to_owned(),
+            Self::Number => "a non-negative integer".to_owned(),
             Self::Flag => "true or false".to_owned(),
             Self::Duration => "a duration such as 100ms".to_owned(),
             Self::OneOf(values) => values.join(" or "),

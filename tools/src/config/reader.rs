@@ -69,7 +69,7 @@ impl Reader<'_> {
 
     pub(super) fn nonempty(&self, name: &str) -> Result<String, String> {
         match self.settings.get(name).value.as_str() {
-            "" => Err(self.wrong(name, "some text")),
+            "" => Err(self.wrong(name, "a non-empty value")),
             value => Ok(value.to_owned()),
         }
     }
@@ -105,7 +105,7 @@ impl Reader<'_> {
             true => Ok(origins),
             false => Err(self.wrong(
                 "cors",
-                "web sites such as https://example.com, separated by commas, or *",
+                "origins such as https://example.com, separated by commas, or *",
             )),
         }
     }
@@ -145,7 +145,7 @@ impl Reader<'_> {
             "stdout" => Ok(LogOutput::Stdout),
             _ => Err(self.wrong(
                 option,
-                "one of default, stderr and stdout, which the shell or a supervisor can send to a file",
+                "default, stderr or stdout (to log to a file, redirect the output)",
             )),
         }
     }
@@ -172,7 +172,7 @@ impl Reader<'_> {
         let urls: Vec<_> = given.map(str::to_owned).collect();
         if urls.is_empty() || !urls.iter().all(|url| is_url(url)) {
             let expected =
-                "URLs such as http://127.0.0.1:2379, separated by commas and without blanks";
+                "URLs such as http://127.0.0.1:2379, separated by commas and without spaces";
             return Err(self.wrong(name, expected));
         }
         Ok(urls)
@@ -230,8 +230,7 @@ impl Reader<'_> {
         let is_set = |option: &str| !self.settings.get(option).value.is_empty();
         let is_protected = is_set("cert-file") || self.flag("auto-tls")?;
         if !is_protected && urls.iter().any(|url| is_https(url)) {
-            let expected =
-                "http URLs, or --cert-file and --key-file, or --auto-tls, beside https ones";
+            let expected = "http URLs (https requires --cert-file and --key-file, or --auto-tls)";
             return Err(self.wrong(option, expected));
         }
         Ok(urls)
@@ -361,7 +360,10 @@ impl Reader<'_> {
                 }
                 _ => {
                     let names: Vec<_> = GATES.iter().map(|(name, _)| *name).collect();
-                    return Err(self.wrong(option, &format!("features among {}", names.join(", "))));
+                    return Err(self.wrong(
+                        option,
+                        &format!("one of the feature gates {}", names.join(", ")),
+                    ));
                 }
             }
         }

@@ -159,13 +159,13 @@ impl Reader<'_> {
     ) -> Result<Protection, String> {
         let client_ca = self.path(side.ca);
         if self.flag(side.auth)? && client_ca.is_none() {
-            return Err(self.wrong(side.auth, &format!("--{} beside it", side.ca)));
+            return Err(self.wrong(side.auth, &format!("--{} to be set too", side.ca)));
         }
         let rules = [side.crl, side.host_names];
         let rules = rules.iter().any(|option| self.path(option).is_some());
         if (rules || !common_names.is_empty()) && client_ca.is_none() {
             return Err(format!(
-                "rules for certificates (--{}, --{}{}) need --{}",
+                "certificate restrictions (--{}, --{}{}) need --{}",
                 side.crl,
                 side.host_names,
                 if side.dir == PEER.dir {
@@ -183,7 +183,7 @@ impl Reader<'_> {
             if client_ca.is_some() {
                 return Err(self.wrong(
                     side.auto,
-                    &format!("--{} for certificates that an authority signs", side.cert),
+                    &format!("--{} instead, because a trusted CA is set", side.cert),
                 ));
             }
             let years = self.number("self-signed-cert-validity", 1, YEARS_MAX)?;
@@ -243,8 +243,8 @@ impl Reader<'_> {
         match (self.path(cert), self.path(key)) {
             (Some(cert), Some(key)) => Ok(Some(KeyPairFiles { cert, key })),
             (None, None) => Ok(None),
-            (Some(_), None) => Err(self.wrong(cert, &format!("--{key} beside it"))),
-            (None, Some(_)) => Err(self.wrong(key, &format!("--{cert} beside it"))),
+            (Some(_), None) => Err(self.wrong(cert, &format!("--{key} to be set too"))),
+            (None, Some(_)) => Err(self.wrong(key, &format!("--{cert} to be set too"))),
         }
     }
 
@@ -262,7 +262,10 @@ impl Reader<'_> {
         };
         let (min, max) = (version("tls-min-version")?, version("tls-max-version")?);
         if max.is_some_and(|max| min.is_some_and(|min| min > max)) {
-            return Err(self.wrong("tls-max-version", "one that --tls-min-version allows"));
+            return Err(self.wrong(
+                "tls-max-version",
+                "a version no lower than --tls-min-version",
+            ));
         }
         Ok(Protocol {
             min,

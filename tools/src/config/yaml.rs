@@ -73,7 +73,11 @@ pub(super) fn read(text: &str) -> Result<Vec<Entry>, String> {
             Event::StreamEnd => return Ok(entries),
             Event::MappingStart(..) if entries.is_empty() => mapping(&mut events, &mut entries)?,
             Event::Scalar(text, ..) if text.is_empty() => {}
-            _ => return Err(format!("{line}: expected one list of `key: value`")),
+            _ => {
+                return Err(format!(
+                    "{line}: expected one mapping of `key: value` pairs"
+                ));
+            }
         }
     }
 }
@@ -279,8 +283,8 @@ mod tests {
                 "client-transport-security:\n  allowed-cn: [a]",
                 "2: client-transport-security.allowed-cn is not supported",
             ),
-            ("name: a\n---\nname: b", "3: expected one list"),
-            ("- a", "1: expected one list"),
+            ("name: a\n---\nname: b", "3: expected one mapping"),
+            ("- a", "1: expected one mapping"),
             ("name: 'a", "1: "),
             ("peer-transport-security:\n\tcert-file: a", "2: "),
             ("name: &a b\ndata-dir: *a", "2: data-dir: expected text"),

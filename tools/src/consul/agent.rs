@@ -36,7 +36,7 @@ pub(super) fn run(flags: &ArgMatches) -> Result<(), Failure> {
     let temporary = (is_dev && configuration.data_dir.is_none())
         .then(|| tempfile::Builder::new().prefix("flotilla-dev-").tempdir())
         .transpose()
-        .map_err(|error| Failure::failed("making a directory for the data", error))?;
+        .map_err(|error| Failure::failed("creating a temporary data directory", error))?;
     if let Some(dir) = &temporary {
         configuration.data_dir = Some(dir.path().join("data"));
     }
@@ -95,12 +95,12 @@ fn take_flags(configuration: &mut Configuration, flags: &ArgMatches) -> Result<(
 fn check(configuration: &Configuration, is_dev: bool) -> Result<(), String> {
     if !configuration.join.is_empty() {
         return Err(format!(
-            "retry_join: members do not find each other by Consul's gossip here; {CLUSTER}"
+            "retry_join: Consul's gossip protocol is not supported; {CLUSTER}"
         ));
     }
     if configuration.bootstrap_expect > Some(1) {
         return Err(format!(
-            "bootstrap_expect: this starts one server; for several, {CLUSTER}"
+            "bootstrap_expect: this command starts only a single-node server; for a cluster, {CLUSTER}"
         ));
     }
     if is_dev {
@@ -108,14 +108,14 @@ fn check(configuration: &Configuration, is_dev: bool) -> Result<(), String> {
     }
     if configuration.server != Some(true) {
         return Err(
-            "an agent without a server is not supported: add -server, or let programs call the address of a server"
+            "client agents are not supported: add -server, or point applications directly at a server"
                 .to_owned(),
         );
     }
     match configuration.data_dir {
         Some(_) => Ok(()),
         None => Err(
-            "data_dir: expected a directory; give -data-dir, or -dev for data that is gone at the end"
+            "data_dir: expected a directory; set -data-dir, or use -dev for temporary data"
                 .to_owned(),
         ),
     }
@@ -128,7 +128,7 @@ fn options(configuration: &Configuration, files: &[PathBuf]) -> Result<Vec<Strin
     let http = addresses.http.as_deref().unwrap_or(client);
     let http = urls("http", http, ports.http.unwrap_or(HTTP_PORT))?;
     if http.is_empty() {
-        return Err("ports.http: expected a port, at which clients are served".to_owned());
+        return Err("ports.http: expected a port; the HTTP API cannot be disabled".to_owned());
     }
     let dns = addresses.dns.as_deref().unwrap_or(client);
     let dns = sockets("dns", dns, ports.dns.unwrap_or(DNS_PORT))?;
@@ -203,7 +203,8 @@ fn sockets(name: &str, addresses: &str, port: i32) -> Result<Vec<SocketAddr>, St
     if port < 0 {
         return Ok(Vec::new());
     }
-    let port = u16::try_from(port).map_err(|_| format!("ports.{name}: {port} is no port"))?;
+    let port =
+        u16::try_from(port).map_err(|_| format!("ports.{name}: {port} is not a valid port"))?;
     let socket = |address: &str| {
         let address = match address {
             "localhost" => LOOPBACK,

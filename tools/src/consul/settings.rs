@@ -23,10 +23,7 @@ pub(crate) fn setup(config: &ServerConfig, configuration: &Configuration) -> Opt
         return None;
     }
     for name in &configuration.unknown {
-        warn!(
-            name,
-            "a setting of Consul's configuration has no effect here"
-        );
+        warn!(name, "a setting in Consul's configuration has no effect");
     }
     let datacenters = config.consul.datacenters.iter();
     let datacenters = datacenters.map(|one| WantedKeyspace {

@@ -143,7 +143,7 @@ impl Copied {
 fn refuse_used(from: &Path, to: &Path) -> Result<(), Failure> {
     let refuse = |why: &str| Err(Failure::Failed(format!("{}: {why}", to.display())));
     match fs::read_dir(to).map(|mut entries| entries.next().is_some()) {
-        Ok(true) => return refuse("the new directory must be empty or not there"),
+        Ok(true) => return refuse("the new directory must be empty or not exist"),
         Ok(false) => {}
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => return refuse(&error.to_string()),
@@ -160,7 +160,7 @@ fn refuse_used(from: &Path, to: &Path) -> Result<(), Failure> {
         there.unwrap_or_else(|| path.to_owned())
     };
     if to.starts_with(&from) || real(&to).starts_with(real(&from)) {
-        return refuse("the new directory must not lie in the old one");
+        return refuse("the new directory must not be inside the old one");
     }
     Ok(())
 }

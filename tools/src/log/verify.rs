@@ -48,7 +48,7 @@ impl Owner {
                 });
             }
             Ok(None) => format!(
-                "{}: expected a file, found none; a start is refused: restore it from a backup of this data directory",
+                "{}: expected a file, found none; the server cannot start without it: restore it from a backup of this data directory",
                 data_dir.join("IDENTITY").display()
             ),
             Err(error @ IdentityError::Damaged { .. }) => error.to_string(),
@@ -57,7 +57,7 @@ impl Owner {
         let Some(store) = inspect::store_of(&**vfs, log).map_err(|error| failure_of(&error))?
         else {
             return Err(Failure::Damaged(format!(
-                "{damage}; no segment says which store this is either"
+                "{damage}; no segment header identifies the store either"
             )));
         };
         Ok(Self {
@@ -137,11 +137,11 @@ impl Remedy {
         match self {
             Self::None | Self::Nobody => None,
             Self::Peers => Some(
-                "this is a member of a cluster: a start begins the log anew, and its peers give back what is missing",
+                "this member belongs to a cluster: start it, and it rebuilds its log and fetches the missing entries from its peers",
             ),
             Self::AddAgain => Some(
-                "this is a member of a cluster, but term and vote are damaged as well, so a start is refused: remove the \
-                 member and add it again with an empty data directory",
+                "this member belongs to a cluster, but its term and vote are also damaged, so it cannot start: remove the member and add \
+                 it again with an empty data directory",
             ),
         }
     }
@@ -179,18 +179,17 @@ fn outcome(
     match verdict {
         Verdict::Fine | Verdict::TornTail => Ok(()),
         Verdict::Damaged => Err(Failure::Damaged(match remedy.advice() {
-            Some(advice) => format!("{count} places are damaged, the first is {first}; {advice}"),
+            Some(advice) => format!("damaged locations: {count}; the first is {first}; {advice}"),
             None => format!(
-                "{count} places are damaged, the first is {first}; to copy what can be trusted: flotilla log salvage \
-                 {} --to NEW",
+                "damaged locations: {count}; the first is {first}; to copy the intact data, run: flotilla log salvage {} --to NEW",
                 args.dir.data_dir.display()
             ),
         })),
         Verdict::Unknown => Err(Failure::Failed(format!(
-            "{count} places cannot be judged, the first is {first}"
+            "locations that cannot be verified: {count}; the first is {first}"
         ))),
         Verdict::Changing => Err(Failure::Failed(format!(
-            "the log changed at each of {} looks; try again, or stop the server: {first}",
+            "the log changed during each of {} reads; try again, or stop the server: {first}",
             found.looks
         ))),
     }

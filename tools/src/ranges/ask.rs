@@ -51,7 +51,7 @@ impl ServerArgs {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
-            .map_err(|error| Failure::failed("starting the runtime that asks", error))?;
+            .map_err(|error| Failure::failed("starting the client runtime", error))?;
         let user = self.user.user()?;
         runtime.block_on(async {
             let url = match self.endpoint.contains("://") {

@@ -65,9 +65,9 @@ impl<F: Read> Frames<F> {
     fn open(file: F) -> io::Result<(Self, pb::CreateRequest)> {
         let mut frames = Self::new(file);
         if frames.bytes(HEADER.len())? != HEADER[..] {
-            return Err(
-                frames.damaged("it is no backup of a ranged keyspace, or one of a later version")
-            );
+            return Err(frames.damaged(
+                "the file is not a backup of a ranged keyspace, or a newer version wrote it",
+            ));
         }
         let settings = frames.read()?;
         Ok((frames, settings))
@@ -84,7 +84,7 @@ impl<F: Read> Frames<F> {
         let mut bytes = vec![0; count];
         match self.file.read_exact(&mut bytes) {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                Err(self.damaged("the backup is cut short"))
+                Err(self.damaged("the backup is truncated"))
             }
             read => read.map(|()| bytes.into()),
         }
@@ -93,11 +93,11 @@ impl<F: Read> Frames<F> {
     fn read<M: Message + Default>(&mut self) -> io::Result<M> {
         let length = bytes::Buf::get_u32_le(&mut self.bytes(4)?);
         if length > FRAME_BYTES_MAX {
-            return Err(self.damaged("a length is wrong"));
+            return Err(self.damaged("invalid frame length"));
         }
         let content = self.bytes(length as usize)?;
         if self.bytes(4)? != self.checksum(length.to_le_bytes(), &content)[..] {
-            return Err(self.damaged("a checksum is wrong"));
+            return Err(self.damaged("checksum mismatch"));
         }
         let message = M::decode(content).map_err(|_| self.damaged("a frame cannot be decoded"))?;
         self.offset += 8 + length as usize;
@@ -153,7 +153,7 @@ async fn scan(
     match answer.results.pop().and_then(|result| result.is) {
         Some(pb::result::Is::Found(found)) => Ok((found, answer.timestamp)),
         _ => Err(Failure::Failed(
-            "the answer to a scan has no keys".to_owned(),
+            "the response to a scan has no scan result".to_owned(),
         )),
     }
 }
@@ -246,12 +246,12 @@ pub(super) fn restore(server: &ServerArgs, name: &str, path: &Path) -> Result<()
             .is_empty()
         {
             return Err(Failure::Failed(format!(
-                "{name:?} has keys; restore under another name"
+                "{name:?} already has keys; restore under another name"
             )));
         }
         let in_part = |failure: Failure| {
             failure.map(|text| {
-                format!("{text}; {name:?} has a part of the backup: restore under another name")
+                format!("{text}; {name:?} is only partly restored: restore under another name")
             })
         };
         let mut keys = 0;

@@ -28,7 +28,7 @@ These keys are not visible through etcd's API, so etcdctl does not show them.
 
 /// Reads an operation.
 pub(super) fn operation(text: &str) -> Result<pb::Operation, String> {
-    let wrong = || format!("{text:?} is no operation; `flotilla txn --help` lists them");
+    let wrong = || format!("{text:?} is not a valid operation; see `flotilla txn --help`");
     let (name, rest) = text
         .trim_start()
         .split_once(' ')

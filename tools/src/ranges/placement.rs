@@ -77,7 +77,7 @@ pub(super) fn drain(server: &ServerArgs, member: u64) -> Result<(), Failure> {
     let tell = |text: String| if server.json { Ok(()) } else { print(&text) };
     let goes_on = |error| {
         Failure::Failed(format!(
-            "{error}; the drain goes on: run this command again to wait for its end"
+            "{error}; the drain continues: run this command again to wait for it to finish"
         ))
     };
     let mut listed = server.change("", Change::Drain(member))?;
@@ -90,7 +90,7 @@ pub(super) fn drain(server: &ServerArgs, member: u64) -> Result<(), Failure> {
             }
             if !listed.drained.contains(&member) {
                 return Err(Failure::Failed(format!(
-                    "the drain of member {member:x} was taken back; ranges left on it: {held}"
+                    "the drain of member {member:x} was cancelled; ranges left on it: {held}"
                 )));
             }
             if held != told || told_at.elapsed() >= STALL {
@@ -130,7 +130,8 @@ pub(super) fn undrain(server: &ServerArgs, member: u64) -> Result<(), Failure> {
 pub(super) fn drop_keyspace(server: &ServerArgs, name: &str, yes: bool) -> Result<(), Failure> {
     if !yes {
         return Err(Failure::Usage(format!(
-            "this destroys all keys of {name:?} on all members; add --yes to do it, after `flotilla ranges backup` if they are needed"
+            "this destroys all keys of {name:?} on all members; add --yes to confirm, and run `flotilla ranges backup` first if you need \
+             them"
         )));
     }
     server.change(name, Change::Drop(name.to_owned()))?;

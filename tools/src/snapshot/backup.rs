@@ -94,7 +94,7 @@ pub(super) struct RestoreArgs {
 pub(super) fn save(args: &SaveArgs) -> Result<(), Failure> {
     let name = args.file.display().to_string();
     if args.file.file_name().is_none() {
-        return Err(Failure::Usage(format!("{name:?} is no name for a file")));
+        return Err(Failure::Usage(format!("{name:?} is not a valid file name")));
     }
     let tls = args.tls.open([&args.endpoint])?;
     let user = args.user.user()?;
@@ -113,7 +113,7 @@ pub(super) fn save(args: &SaveArgs) -> Result<(), Failure> {
             .take();
         match failure {
             Some(Broken::Endpoint(error)) => Err(Failure::failed(
-                format!("a backup from {}", args.endpoint),
+                format!("fetching a backup from {}", args.endpoint),
                 error,
             )),
             Some(Broken::Output(error)) => Err(written(error)),
@@ -180,7 +180,8 @@ impl Incoming {
     fn next(&mut self) -> Result<Option<Bytes>, Broken> {
         let next = async { tokio::time::timeout(NEXT_PART, self.parts.message()).await };
         let next = self.runtime.block_on(next);
-        let next = next.map_err(|_| Broken::Endpoint("no part came for ten minutes".to_owned()))?;
+        let next = next
+            .map_err(|_| Broken::Endpoint("the server sent no data for ten minutes".to_owned()))?;
         let next = next.map_err(|status| Broken::Endpoint(status.message().to_owned()))?;
         let Some(SnapshotResponse { blob, .. }) = next else {
             return Ok(None);
@@ -199,7 +200,7 @@ impl Read for Incoming {
                 Err(broken) => {
                     let mut failure = self.failure.lock().unwrap_or_else(PoisonError::into_inner);
                     *failure = Some(broken);
-                    return Err(io::Error::other("it ended early"));
+                    return Err(io::Error::other("the backup stream ended early"));
                 }
             }
         }
@@ -215,7 +216,7 @@ async fn ask(
     user: Option<&User>,
 ) -> Result<Streaming<SnapshotResponse>, Failure> {
     let failed = |error: &dyn std::error::Error| {
-        Failure::failed(format!("a backup from {endpoint}"), chain(error))
+        Failure::failed(format!("fetching a backup from {endpoint}"), chain(error))
     };
     if file_of(endpoint).is_none() {
         Endpoint::from_shared(endpoint.to_owned()).map_err(|error| {
@@ -229,8 +230,12 @@ async fn ask(
         .map_err(|status| Failure::failed(format!("logging in at {endpoint}"), status.message()))?;
     let mut client = MaintenanceClient::with_interceptor(channel, token);
     let answer = client.snapshot(SnapshotRequest {}).await;
-    let answer = answer
-        .map_err(|status| Failure::failed(format!("a backup from {endpoint}"), status.message()))?;
+    let answer = answer.map_err(|status| {
+        Failure::failed(
+            format!("fetching a backup from {endpoint}"),
+            status.message(),
+        )
+    })?;
     Ok(answer.into_inner())
 }
 

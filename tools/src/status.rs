@@ -28,7 +28,7 @@ const CLEAR: &str = "\x1b[H\x1b[2J";
 /// Flags of `flotilla status`.
 #[derive(Args, Debug)]
 pub(crate) struct StatusArgs {
-    /// Members to ask for the others; one that answers is enough
+    /// Client URLs of members; one reachable member is enough to find the others
     #[arg(
         long,
         visible_alias = "endpoint",
@@ -38,16 +38,16 @@ pub(crate) struct StatusArgs {
     endpoints: Vec<String>,
     #[command(flatten)]
     tls: TlsArgs,
-    /// Print JSON, an object on a line for each member
+    /// Print JSON, one object per line for each member
     #[arg(long)]
     json: bool,
     /// Seconds to wait for each member
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=60))]
     timeout: u64,
-    /// Look again each second, until it is interrupted
+    /// Refresh every second until interrupted
     #[arg(long, conflicts_with = "events")]
     follow: bool,
-    /// List what happened, as the first endpoint that answers has it: leaders, members, alerts, backups
+    /// List the events recorded by the first reachable endpoint: leaders, members, alerts, backups
     #[arg(long)]
     events: bool,
     #[command(flatten)]
@@ -87,7 +87,7 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|error| Failure::failed("starting the runtime that asks", error))?;
+        .map_err(|error| Failure::failed("starting the async runtime", error))?;
     let user = args.user.user()?;
     if args.events {
         return print(&runtime.block_on(events(args))?);
@@ -152,7 +152,7 @@ async fn events(args: &StatusArgs) -> Result<String, Failure> {
         }
     }
     let urls: Vec<_> = endpoints.iter().map(String::as_str).collect();
-    let text = format!("no endpoint tells what happened: {}", urls.join(", "));
+    let text = format!("no endpoint returned its events: {}", urls.join(", "));
     Err(Failure::Failed(text))
 }
 
@@ -288,7 +288,7 @@ fn wrong_with(rows: &[Row]) -> Vec<String> {
         if leaders.len() > 1 {
             let ids: Vec<_> = leaders.iter().map(|id| format!("{id:x}")).collect();
             problems.push(format!(
-                "members name different leaders: {}; look again, an election may be under way",
+                "members name different leaders: {}; retry, an election may be in progress",
                 ids.join(", ")
             ));
         }
@@ -394,7 +394,7 @@ mod tests {
             "m2: memberID:2 alarm:NOSPACE",
             "m3: etcdserver: no leader",
             "m4 does not answer: connection refused",
-            "members name different leaders: 1, 2; look again, an election may be under way",
+            "members name different leaders: 1, 2; retry, an election may be in progress",
         ];
         assert_eq!(problems, expected);
     }

@@ -124,7 +124,7 @@ pub(super) async fn ask_first(
         }
     }
     if errors.is_empty() {
-        return Err("it has not told yet where it serves clients".to_owned());
+        return Err("it has not published its client URLs yet".to_owned());
     }
     Err(errors.join("; "))
 }
@@ -174,11 +174,11 @@ pub(super) async fn events(url: &str, access: &Access) -> Option<String> {
 /// What a member says instead of an answer; what is none says nothing.
 fn why(status: &Status) -> String {
     if status.code() == Code::Unimplemented {
-        return "this is not where clients are served, such as a peer URL; name a client URL"
+        return "this address does not serve clients (it may be a peer URL); specify a client URL"
             .to_owned();
     }
     match status.message() {
-        "" => format!("it refuses with {:?} and gives no reason", status.code()),
+        "" => format!("the request failed with {:?} and no message", status.code()),
         text => text.to_owned(),
     }
 }

@@ -203,7 +203,7 @@ impl Events {
         if let Err(error) = written {
             // Opened anew next time: somebody may have removed it, or made room.
             *file = None;
-            tracing::debug!(%error, "events are not written down");
+            tracing::debug!(%error, "cannot write the events file");
         }
     }
 

@@ -337,7 +337,7 @@ fn alert(
 fn change(alert: &Alert, severity: Option<Severity>, was: Option<Severity>) -> String {
     let Alert { title, what, .. } = alert;
     match (severity, was) {
-        (None, _) => format!("over: {}", lower(title)),
+        (None, _) => format!("resolved: {}", lower(title)),
         (Some(now), Some(_)) => format!("now {}: {what}", now.name()),
         (Some(_), None) => what.clone(),
     }

@@ -255,8 +255,8 @@ pub(super) fn alarms(look: &Look<'_>) -> Vec<Measured> {
             let of = of.map_or("the cluster".to_owned(), |id| look.sample.name(id));
             let subject = format!("{alarm} of {of} in the keyspace {}", keyspace.name);
             let effect = match alarm.as_str() {
-                NO_SPACE => "nothing that grows is taken; reads and deletions go on",
-                _ => "what is damaged is not served",
+                NO_SPACE => "writes that add data are refused; reads and deletes continue",
+                _ => "damaged data is not served",
             };
             Measured::is(subject, true, effect)
         })
@@ -289,8 +289,10 @@ pub(super) fn snapshots(look: &Look<'_>) -> Vec<Measured> {
             let taken = member.snapshots_taken.saturating_sub(taken);
             let failed = member.snapshots_failed.saturating_sub(failed);
             let detail = match failed >= SNAPSHOTS {
-                true => format!("{failed} in a row did not get to it"),
-                false => format!("it took {taken}, and the log had gone on further each time"),
+                true => format!("{failed} transfers in a row failed"),
+                false => {
+                    format!("it installed {taken}, and each time the log had already moved on")
+                }
             };
             Measured::is(&member.name, failed.max(taken) >= SNAPSHOTS, detail)
         })
@@ -303,8 +305,8 @@ pub(super) fn certificates(look: &Look<'_>) -> Vec<Measured> {
         .map(|(address, ends)| {
             let left = ends.as_secs_f64() - look.now.date.as_secs_f64();
             let detail = match ends.checked_sub(look.now.date) {
-                Some(left) => format!("ends in {}", spell(left)),
-                None => "has ended".to_owned(),
+                Some(left) => format!("expires in {}", spell(left)),
+                None => "has expired".to_owned(),
             };
             let subject = format!("the {address} address of {}", look.me());
             Measured::new(subject, -left / 86_400.0, detail)

@@ -358,7 +358,7 @@ impl Keeper {
         // A thread that panicked hears nothing.
         let _ = self.stop.send(());
         if self.thread.join().is_err() {
-            tracing::error!("the thread that looks at the health of this member panicked");
+            tracing::error!("the health monitor thread panicked");
         }
     }
 }

@@ -13,22 +13,23 @@ use flotilla_node::health::{Grade, Hold, RULES, Rule, Severity, spell};
 
 const PAGE: &str = "# Alerts
 
-Each server judges itself and its cluster by these rules. The result is in `flotilla status`, on the
-[page for browsers](OPERATIONS.md#see-it-in-a-browser), and for programs in `/health?detail`, the metric `flotilla_alert_active` and the
+Each server checks itself and its cluster against these rules. You can see the result in `flotilla status` and on the
+[web page](OPERATIONS.md#see-it-in-a-browser). Programs can read it from `/health?detail`, the metric `flotilla_alert_active` or the
 library's `Db::health`. [alerts.yml](alerts.yml) has the same rules for Prometheus.
 
-| verdict | meaning |
+| health status | meaning |
 |---|---|
 | healthy | no alert is active |
-| degraded | the cluster serves, and somebody should look. A member that stopped and an election count from the first second, before they are alerts |
-| unavailable | a keyspace takes no writes: `majority-lost`, `no-leader` or the alarm NOSPACE is active |
+| degraded | the cluster serves requests but needs attention. A stopped member or an election counts immediately, before its alert fires |
+| unavailable | a keyspace accepts no writes: `majority-lost`, `no-leader` or the alarm NOSPACE is active |
 
-Members tell each other once a second, so any that answers knows of all, also without a majority. An alert begins when its condition has
-held for its time. It ends when the condition has been false for a minute, or for that time if it is shorter.
+Members exchange health reports once a second, so any reachable member can report on all of them, even without a majority. An alert fires
+when its condition has held for the time in the column “for”. It resolves when the condition has been false for one minute, or for that
+time if it is shorter.
 ";
 
-const RULES_FOR_PROMETHEUS: &str = "# Alerts of Flotilla for Prometheus, written from the table by which servers judge: docs/ALERTS.md explains each. The servers have waited for the
-# time of each condition already, so that these rules wait no longer.
+const RULES_FOR_PROMETHEUS: &str = "# Prometheus alerting rules for Flotilla, generated from the servers' own rule table. docs/ALERTS.md explains each
+# rule. A server reports an alert only after its condition has held long enough, so those rules need no `for` clause.
 groups:
   - name: flotilla
     rules:
@@ -38,12 +39,12 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: No server of Flotilla can be asked for its metrics
+          summary: Prometheus cannot scrape any Flotilla server
 ";
 
 fn time(hold: Hold) -> String {
     match hold {
-        Hold::Seconds(0) => "at once".to_owned(),
+        Hold::Seconds(0) => "immediately".to_owned(),
         Hold::Seconds(seconds @ 1..60) => format!("{seconds} s"),
         Hold::Seconds(seconds) => spell(std::time::Duration::from_secs(seconds)),
         Hold::Elections(count) => format!("{count} election timeouts"),
@@ -56,7 +57,7 @@ fn shown(sentence: &str) -> String {
         ("{subject}", "*name*"),
         ("{detail}", "*value*"),
         ("{for}", "*time*"),
-        ("{spare}", "it says how many more may fail"),
+        ("{spare}", "the alert says how many more members may fail"),
     ];
     named
         .iter()
@@ -90,8 +91,8 @@ fn page() -> String {
             shown(rule.what)
         )
         .unwrap();
-        writeln!(page, "- For clients: {}.", shown(rule.effect)).unwrap();
-        write!(page, "- Advice: {}", shown(rule.advice)).unwrap();
+        writeln!(page, "- Effect: {}.", shown(rule.effect)).unwrap();
+        write!(page, "- What to do: {}", shown(rule.advice)).unwrap();
         let command = match rule.command {
             "" => ".".to_owned(),
             command => format!(": `{command}`"),
@@ -122,7 +123,7 @@ fn rules() -> String {
           severity: {level}
         annotations:
           summary: {}
-          description: \"{}. `flotilla status` says more, and what to do.\"
+          description: \"{}. Run `flotilla status` for details and advice.\"
 ",
                 rule.name, rule.title, grade.condition,
             )

@@ -153,7 +153,7 @@ async fn aside<T: Send + 'static>(
     read: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, ApiError> {
     let lost = |_| {
-        let text = "flotilla: the disk was not read; see the log".to_owned();
+        let text = "flotilla: cannot read the disk usage; see the server log".to_owned();
         ApiError::Other(tonic::Code::Internal, text)
     };
     spawn_blocking(read).await.map_err(lost)

@@ -62,7 +62,7 @@ fn all_lessons_go_as_their_texts_say() {
     let wrong = String::from_utf8_lossy(&played.stderr);
     assert!(played.status.success(), "{text}\n{wrong}");
     assert!(
-        text.contains("10. How can one disk serve many rafts?"),
+        text.contains("10. How can one disk serve many Raft groups?"),
         "{text}"
     );
     assert!(text.contains("never had a leader"), "{text}");
@@ -97,22 +97,22 @@ fn each_key_does_what_it_says_and_quitting_leaves_nothing() {
     read_to("leads in term");
     // Each begins when the one before is done.
     for (key, words) in [
-        ("w", "200 writes a second from now on"),
+        ("w", "the load is now 200 writes per second"),
         ("t", "you moved 20 from anna to eva"),
         ("h", "all members follow"),
         ("s", "each sync takes 500 ms longer"),
-        ("s", "is as quick as before"),
-        ("C", "it hears the others, and they do not hear it"),
-        ("C", "again"),
+        ("s", "is back to normal speed"),
+        ("C", "it receives messages, but the ones it sends are lost"),
+        ("C", "you reconnected"),
         ("h", "all members follow"),
         ("c", "you cut"),
         ("h", "all members follow"),
         ("k", "you killed"),
         ("k", "again"),
         ("h", "all members follow"),
-        ("l", "you took the disk"),
-        ("", "has the log, and votes"),
-        ("a", "d has the log, and votes"),
+        ("l", "you wiped the disk"),
+        ("", "has caught up and is a voter"),
+        ("a", "d has caught up and is a voter"),
         ("t", "the sum is 1000"),
     ] {
         writeln!(keys, "{key}").unwrap();
@@ -134,7 +134,7 @@ fn port_that_is_taken_and_directory_in_use_are_refused_before_anything_starts() 
     let keep = dir.path().to_str().unwrap();
     for (flags, code, words) in [
         (["--ports", &port], 1, "is taken"),
-        (["--keep", keep], 2, "is not empty; name a new directory"),
+        (["--keep", keep], 2, "is not empty; specify a new directory"),
     ] {
         let refused = Command::new(FLOTILLA).arg("demo").args(flags).output();
         let refused = refused.unwrap();

@@ -74,7 +74,7 @@ impl Accounts {
             let account = range.accounts.iter().find(|account| account.0 == name)?;
             Some((range, *account))
         });
-        found.ok_or_else(|| format!("the account of {name} is gone: start the demo again"))
+        found.ok_or_else(|| format!("the account of {name} is missing: restart the demo"))
     }
 
     /// The first of the ranges with the most accounts, unless each has only one.

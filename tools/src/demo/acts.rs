@@ -13,7 +13,7 @@ use super::running::{Demo, MEMBERS_MAX, SLOWER_MS, name_of};
 pub(super) const PATIENCE: Duration = Duration::from_secs(30);
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// A change of the members needs their votes.
-const NOT_WELL: &str = "all others have to be well for that: H heals them";
+const NOT_WELL: &str = "this needs all other members to be healthy: press H to heal them";
 
 /// One of them. Those about a member act on the one that is chosen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -40,8 +40,8 @@ impl Demo {
         let Ok(_alone) = self.busy.try_lock() else {
             let mut picture = self.picture();
             let reason = match picture.lesson {
-                Some(_) => "the lesson has the cluster until you leave it",
-                None => "one thing at a time: the last one is not done yet",
+                Some(_) => "a lesson controls the cluster: leave it first",
+                None => "the previous action is still running",
             };
             return picture.say(reason);
         };
@@ -63,7 +63,7 @@ impl Demo {
             _ => {
                 let chosen = self.picture().chosen().map(|member| member.name.clone());
                 match chosen {
-                    None => Err("nobody leads at this moment; choose a member".to_owned()),
+                    None => Err("there is no leader right now; select a member".to_owned()),
                     Some(name) => self.act_on(act, &name).await,
                 }
             }
@@ -78,7 +78,7 @@ impl Demo {
             let mut picture = self.picture();
             // The same key takes it back.
             picture.selected = Some(name.to_owned());
-            let member = picture.member(name).ok_or("that member is gone")?;
+            let member = picture.member(name).ok_or("that member was removed")?;
             (member.phase, member.cut, member.is_slow)
         };
         match act {
@@ -123,7 +123,7 @@ impl Demo {
                 Some(found) => return Ok(found),
                 None if begun.elapsed() > PATIENCE => {
                     return Err(format!(
-                        "this did not happen within {} s: {what}",
+                        "timed out after {} s waiting until {what}",
                         PATIENCE.as_secs()
                     ));
                 }
@@ -138,7 +138,7 @@ impl Demo {
             .leader()
             .is_some_and(|leader| leader.name == name);
         if let Some(pid) = self.members.kill(name) {
-            let led = if led { ", which led" } else { "" };
+            let led = if led { " (the leader)" } else { "" };
             let text = format!("you killed {name}{led}");
             self.picture().say_with(text, format!("kill -9 {pid}"));
         }
@@ -162,11 +162,11 @@ impl Demo {
                 (member.cut, member.since) = (cut, Instant::now());
             }
             let (text, by_hand) = match cut {
-                Cut::None => (format!("you connected {name} again"), "ip link set eth0 up"),
+                Cut::None => (format!("you reconnected {name}"), "ip link set eth0 up"),
                 Cut::Both => (format!("you cut {name} off"), "ip link set eth0 down"),
                 Cut::Out => (
                     format!(
-                        "you cut {name} off in one direction: it hears the others, and they do not hear it"
+                        "you cut {name} off in one direction: it receives messages, but the ones it sends are lost"
                     ),
                     "iptables -A OUTPUT -o eth0 -j DROP",
                 ),
@@ -189,7 +189,7 @@ impl Demo {
                     ),
                     SLOWER_MS,
                 ),
-                false => (format!("the disk of {name} is as quick as before"), 0),
+                false => (format!("the disk of {name} is back to normal speed"), 0),
             };
             let table = format!("0 $(blockdev --getsz /dev/sdb) delay /dev/sdb 0 {ms}");
             picture.say_with(text, format!("dmsetup reload disk --table \"{table}\""));
@@ -214,7 +214,7 @@ impl Demo {
                 (member.cut, member.is_slow) = (Cut::None, false);
             }
             if had_faults {
-                picture.say("you ended all faults");
+                picture.say("you cleared all faults");
             }
             let away = picture.members.iter();
             let away = away.filter(|member| !member.runs() || member.has_lost_disk);
@@ -244,7 +244,7 @@ impl Demo {
         }
         let dir = self.members.data_dir(name);
         self.picture().say_with(
-            format!("you took the disk of {name} away"),
+            format!("you wiped the disk of {name}"),
             format!("kill -9 {pid}; rm -r {}", dir.display()),
         );
         self.members.start(name)?;
@@ -254,7 +254,7 @@ impl Demo {
         });
         let refusal = refusal.await?;
         self.picture().say(format!(
-            "{name} comes with an empty disk and is refused: {refusal}"
+            "{name} restarts with an empty disk and is refused: {refusal}"
         ));
         self.replace(name).await
     }
@@ -266,7 +266,7 @@ impl Demo {
         self.members.lose_disk(name)?;
         let id = self.remove_member(name).await?;
         self.picture().say_with(
-            format!("{name} was removed, to be added again"),
+            format!("{name} was removed and will be added again"),
             format!("etcdctl member remove {id:x}"),
         );
         self.join(name).await
@@ -281,7 +281,7 @@ impl Demo {
             }
             let number = picture.members.len();
             if number == MEMBERS_MAX {
-                return Err(format!("{MEMBERS_MAX} members are enough for one computer"));
+                return Err(format!("the demo runs at most {MEMBERS_MAX} members"));
             }
             let name = name_of(number);
             let ports = self.ports().member(number)?;
@@ -300,14 +300,15 @@ impl Demo {
     async fn join(&self, name: &str) -> Result<(), String> {
         let url = {
             let mut picture = self.picture();
-            let member = picture.member_mut(name).ok_or("that member is gone")?;
+            let member = picture.member_mut(name).ok_or("that member was removed")?;
             member.joined = true;
             member.peer_url()
         };
         let by_hand = format!("etcdctl member add {name} --peer-urls={url}");
-        self.picture().say_with(format!("you add {name}"), by_hand);
+        self.picture()
+            .say_with(format!("you are adding {name}"), by_hand);
         let urls = vec![url];
-        let what = format!("the cluster takes {name}");
+        let what = format!("the cluster adds {name}");
         self.ask_members(&what, async |mut client| {
             let request = MemberAddRequest {
                 peer_ur_ls: urls.clone(),
@@ -325,12 +326,13 @@ impl Demo {
             if let Some(member) = picture.member_mut(name) {
                 member.has_lost_disk = false;
             }
-            picture.say(format!("the others know {name} now, and it starts"));
+            picture.say(format!("{name} is now a member and is starting"));
         }
         self.members.start(name)?;
         self.until(&format!("{name} votes"), Picture::is_whole)
             .await?;
-        self.picture().say(format!("{name} has the log, and votes"));
+        self.picture()
+            .say(format!("{name} has caught up and is a voter"));
         Ok(())
     }
 
@@ -341,7 +343,7 @@ impl Demo {
             .picture()
             .member(name)
             .map_or(String::new(), Member::peer_url);
-        let what = format!("the cluster lets {name} go");
+        let what = format!("the cluster removes {name}");
         self.ask_members(&what, async |mut client| {
             let list = client
                 .member_list(MemberListRequest { linearizable: true })

@@ -106,10 +106,11 @@ impl Demo {
         let before = self.open_bank().await?;
         // A split waits for members that lag, and H could not bring them back meanwhile.
         if !self.picture().members.iter().all(Member::is_reached) {
-            return Err("all members have to be well for a split: H heals them".to_owned());
+            return Err("a split needs all members to be healthy: press H to heal them".to_owned());
         }
         let range = before.largest();
-        let range = range.ok_or("each account has a range of its own: nothing is left to split")?;
+        let range =
+            range.ok_or("each account already has its own range: nothing is left to split")?;
         let middle = range.accounts.len() / 2;
         let names @ [left, right] = [middle - 1, middle].map(|at| range.accounts[at].0);
         self.picture().say_with(
@@ -151,7 +152,7 @@ impl Demo {
     /// Creates the keyspace and its accounts, unless they are there, and reads them.
     async fn open_bank(&self) -> Result<Accounts, String> {
         if !self.picture().has_majority() {
-            return Err("that needs a majority of the members: H heals them".to_owned());
+            return Err("this needs a majority of the members: press H to heal them".to_owned());
         }
         if self.picture().seen.accounts.is_none() {
             let create = pb::CreateRequest {
@@ -244,14 +245,17 @@ impl Demo {
                 .serving()
                 .filter(|member| member.status.id != first.leader);
             let other = others.min_by_key(|member| (member.is_slow, led(member.status.id).count()));
-            let other = other.ok_or("no other member can lead a range: H heals them")?;
+            let other = other.ok_or("no other member can lead a range: press H to heal them")?;
             (other.status.id, other.name.clone())
         };
         let range = second.number;
-        self.change("handing a range over", Change::Lead(pb::Lead { range, to }))
-            .await?;
+        self.change(
+            "transferring the leadership of a range",
+            Change::Lead(pb::Lead { range, to }),
+        )
+        .await?;
         self.picture().say_with(
-            format!("{name} takes over the range {}", second.title()),
+            format!("{name} now leads the range {}", second.title()),
             format!("flotilla ranges lead {KEYSPACE} {range} {to:x}"),
         );
         Ok(())
@@ -286,7 +290,7 @@ impl Demo {
         ask: impl AsyncFn(RangedClient<Channel>) -> Result<Response<T>, Status>,
     ) -> Result<T, String> {
         let (begun, mut turn) = (Instant::now(), 0);
-        let mut reason = "no member answers".to_owned();
+        let mut reason = "no member is reachable".to_owned();
         while let Some(left) = PATIENCE.checked_sub(begun.elapsed()) {
             let ports = Vec::from_iter(self.picture().serving().map(|member| member.ports.0));
             if let Some(port) = ports.iter().cycle().nth(turn) {
@@ -310,6 +314,6 @@ impl Demo {
             turn += 1;
             sleep(AGAIN_AFTER).await;
         }
-        Err(format!("{what} got no result: {reason}"))
+        Err(format!("{what} did not complete: {reason}"))
     }
 }

@@ -20,16 +20,16 @@ const BATCH_HEAD: usize = 64;
 /// Name, first byte and length of the fields at the beginning of a batch that are shown.
 const OF_BATCH: [(&str, usize, usize); 6] = [
     ("magic", 0, 4),
-    ("number of the batch", 16, 8),
-    ("synced before it", 32, 8),
+    ("batch sequence", 16, 8),
+    ("synced sequence", 32, 8),
     ("length", 40, 4),
-    ("checksum of the body", 52, 4),
-    ("checksum of this header", 60, 4),
+    ("body checksum", 52, 4),
+    ("header checksum", 60, 4),
 ];
 /// The same for an entry, from the beginning of its record on.
 const OF_ENTRY: [(&str, usize, usize); 4] = [
     ("keyspace", 0, 8),
-    ("checksum of the record", 16, 4),
+    ("record checksum", 16, 4),
     ("index", RECORD_HEAD, 8),
     ("term", RECORD_HEAD + 8, 8),
 ];
@@ -122,7 +122,7 @@ fn read(path: PathBuf, batch: &BatchInfo, key: &str) -> Result<Found, String> {
     let mut rows: Vec<_> = OF_BATCH.iter().map(|one| field(one, 0)).collect();
     rows.extend(OF_ENTRY.iter().map(|one| field(one, at)));
     rows.push(Row {
-        name: "your words",
+        name: "your data",
         hex: hex(&bytes[content.clone()]),
         value: bytes[content.clone()].escape_ascii().to_string(),
     });

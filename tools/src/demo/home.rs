@@ -49,7 +49,7 @@ impl Home {
         };
         made().map_err(|error: io::Error| {
             let dir = std::env::temp_dir();
-            Failure::failed(format!("making a directory in {}", dir.display()), error)
+            Failure::failed(format!("creating a directory in {}", dir.display()), error)
         })
     }
 
@@ -59,7 +59,7 @@ impl Home {
         create_dirs(dir).map_err(failed)?;
         if fs::read_dir(dir).map_err(failed)?.next().is_some() {
             return Err(Failure::Usage(format!(
-                "--keep: {} is not empty; name a new directory",
+                "--keep: {} is not empty; specify a new directory",
                 dir.display()
             )));
         }
@@ -94,7 +94,7 @@ impl Home {
         match free >= needed {
             true => Ok(()),
             false => Err(Failure::Failed(format!(
-                "{} has {free} MiB of free space, and the demo needs {needed}: make room, or name another directory by TMPDIR or --keep",
+                "{} has {free} MiB of free space, and the demo needs {needed}: free some space, or choose another directory with TMPDIR or --keep",
                 self.path.display()
             ))),
         }

@@ -106,9 +106,9 @@ impl Load {
         let text = match rate {
             0 => {
                 picture.seen.pause();
-                "nobody writes any more".to_owned()
+                "the clients have stopped writing".to_owned()
             }
-            rate => format!("{rate} writes a second from now on"),
+            rate => format!("the load is now {rate} writes per second"),
         };
         picture.say_with(text, format!("flotilla bench put --rate {rate}"));
     }
@@ -231,7 +231,10 @@ impl Load {
             .map_or(0, |header| header.revision);
         self.ledger.borrow_mut().note(number, revision);
         if let Some(gap) = picture.seen.saved(Instant::now()) {
-            picture.say(format!("for {:.1} s nothing was saved", gap.as_secs_f64()));
+            picture.say(format!(
+                "no write was acknowledged for {:.1} s",
+                gap.as_secs_f64()
+            ));
         }
     }
 
@@ -295,7 +298,7 @@ impl Load {
         let mut picture = self.picture();
         picture.seen.lost += 1;
         picture.say(format!(
-            "{} is lost: it was saved with revision {revision}, and no read finds that",
+            "{} is lost: it was acknowledged at revision {revision}, but no read returns it",
             Ledger::key(number)
         ));
     }

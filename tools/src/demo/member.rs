@@ -40,7 +40,7 @@ const FILLING_MAX: usize = 256;
 
 pub(crate) fn command() -> Command {
     let command = config::server_command().name(NAME).hide(true);
-    command.about("A member of `flotilla demo`, which starts it")
+    command.about("Run one member of the demo; started by `flotilla demo`")
 }
 
 /// The way of the story to the demo. It never blocks.
@@ -125,7 +125,7 @@ pub(crate) fn run(flags: &ArgMatches) -> Result<(), Failure> {
     };
     let options = NodeOptions::default().on_disk(disk).on_network(tap.clone());
     let failed = |error: &str| {
-        tracing::error!(error, "this member cannot go on");
+        tracing::error!(error, "this member cannot continue");
         exit(1);
     };
     let node = Node::start_with(&setup.node, options, Box::new(failed), observers);
@@ -171,7 +171,7 @@ impl Ears {
                 Ok(Order::Answer(number)) => self.teller.tell(Told::Obeyed(number)),
                 // The server may be about to end.
                 Ok(order) => drop(self.orders.send(order)),
-                Err(error) => tracing::warn!(%error, line, "an order that is none"),
+                Err(error) => tracing::warn!(%error, line, "ignoring an invalid command"),
             }
         }
         self.home.leave_with_all();

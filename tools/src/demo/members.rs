@@ -170,10 +170,11 @@ impl Members {
         drop(running);
         // It closed its end of the pipe, so it has ended or is about to.
         drop(ended.child.wait());
-        let reason = last_error(&self.log(name)).unwrap_or_else(|| "somebody killed it".to_owned());
+        let reason = last_error(&self.log(name))
+            .unwrap_or_else(|| "it was killed from outside the demo".to_owned());
         self.is_down(name);
         self.picture()
-            .say(format!("{name} ended by itself: {reason}"));
+            .say(format!("{name} exited unexpectedly: {reason}"));
     }
 
     /// Kills a member as a power cut would, and returns when it is gone. The id of its process is returned, if it ran.

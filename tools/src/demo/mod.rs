@@ -67,22 +67,22 @@ const LAST_CHECK: Duration = Duration::from_secs(4);
 /// Flags of `flotilla demo`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct DemoArgs {
-    /// Members to begin with, from 3 to 7
+    /// Number of members to start with, from 3 to 7
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(3..=7))]
     nodes: u8,
-    /// Print lines instead of a screen, as without a terminal
+    /// Print plain lines instead of a full-screen view (the default without a terminal)
     #[arg(long)]
     plain: bool,
-    /// Keep the members' data and logs in this new directory; else they go with the demo
+    /// Keep the members' data and logs in this new directory; by default they are deleted on exit
     #[arg(long, value_name = "DIR")]
     keep: Option<PathBuf>,
-    /// Begin with a lesson, from 1 to 10; `all` with --check
+    /// Start with this lesson, from 1 to 10; `all` requires --check
     #[arg(long, value_name = "NUMBER", value_parser = lesson)]
     lesson: Option<Wanted>,
-    /// Play lessons without pauses, fail if one does not go as it says, and end
+    /// Run lessons without pauses and exit; fail if the cluster does not behave as a lesson describes
     #[arg(long, requires = "lesson")]
     check: bool,
-    /// Ports to use: the page's, then two for each member, for clients and for other members [default: 2378, and etcd's]
+    /// Ports to use: one for the web page, then a client port and a peer port per member [default: 2378, and etcd's]
     #[arg(long, value_name = "PORTS", value_delimiter = ',')]
     ports: Vec<u16>,
 }
@@ -102,7 +102,7 @@ fn lesson(text: &str) -> Result<Wanted, String> {
 pub(crate) fn run(args: &DemoArgs) -> Result<(), Failure> {
     if args.lesson == Some(Wanted::All) && !args.check {
         return Err(Failure::Usage(
-            "--lesson all plays without pauses, so it needs --check; to learn, begin with --lesson 1".to_owned(),
+            "--lesson all runs without pauses and requires --check; to take the lessons, start with --lesson 1".to_owned(),
         ));
     }
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -150,7 +150,7 @@ async fn play(args: &DemoArgs) -> Result<(), Failure> {
         page: format!("http://127.0.0.1:{page}/#key={key}"),
     });
     for (usual, other) in &demo.ports().replaced {
-        let text = format!("port {usual} is taken, so {other} takes its place");
+        let text = format!("port {usual} is taken; using port {other} instead");
         demo.picture().say(text);
     }
     let is_plain = args.plain || args.check || !has_screen();
@@ -231,7 +231,7 @@ fn browse(demo: &Demo) {
     // Some browsers end only when they are closed.
     std::thread::spawn(move || {
         if !open.status().is_ok_and(|status| status.success()) {
-            let text = format!("no program here opens a browser; the page is at {page}");
+            let text = format!("cannot open a browser; the page is at {page}");
             lock(&picture).say(text);
         }
     });

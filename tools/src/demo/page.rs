@@ -56,7 +56,7 @@ impl Service for Pages {
                     Ok(()) => page::json("{}"),
                     Err(_) => {
                         let status = StatusCode::SERVICE_UNAVAILABLE;
-                        page::refusal(status, "too many orders wait")
+                        page::refusal(status, "too many commands are queued")
                     }
                 },
                 Err(refusal) => refusal,

@@ -15,7 +15,7 @@ use crate::failure::print;
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// When the keys are named.
 const KEYS_AFTER: Duration = Duration::from_secs(5);
-const KEYS: &str = "keys, each with Enter: K kill the leader, C cut it off, S slow its disk, L lose its disk, H heal, A add a member, \
+const KEYS: &str = "press a key, then Enter: K kill the leader, C cut it off, S slow its disk, L lose its disk, H heal, A add a member, \
                     W load, T transfer, R split a range, Q quit";
 
 /// Numbers up to seven as words.
@@ -105,14 +105,14 @@ pub(super) fn farewell(demo: &Demo, checked: Option<(usize, usize)>, home: &Home
     match checked {
         Some((read, all)) if read == all => {}
         _ => {
-            text.push_str("not all of them were read back at the end\n");
+            text.push_str("the final check did not read back all writes\n");
         }
     }
     if home.stays() {
         let first = demo.members.data_dir(&name_of(0));
         writeln!(
             text,
-            "to look at the data: flotilla log show {}",
+            "to inspect the data: flotilla log show {}",
             first.display()
         )
         .expect("writing to a string does not fail");

@@ -54,7 +54,7 @@ impl Ports {
         let start = OTHERS.start + u16::try_from(std::process::id() % 10_000).unwrap_or_default();
         let mut others = (start..OTHERS.end).chain(OTHERS.start..start);
         let other = others.find(|port| self.is_free(*port));
-        let other = other.ok_or("no port of this computer is free")?;
+        let other = other.ok_or("cannot find a free port")?;
         self.replaced.push((usual, other));
         Ok(other)
     }

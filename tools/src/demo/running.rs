@@ -62,7 +62,7 @@ impl Demo {
         ask: impl AsyncFn(ClusterClient<Channel>) -> Result<T, Status>,
     ) -> Result<T, String> {
         let begun = Instant::now();
-        let mut reason = "nobody serves".to_owned();
+        let mut reason = "there is no leader".to_owned();
         while begun.elapsed() < PATIENCE {
             let url = self.picture().leader().map(Member::client_url);
             if let Some(url) = url {
@@ -77,6 +77,6 @@ impl Demo {
             }
             sleep(Duration::from_millis(50)).await;
         }
-        Err(format!("this did not happen: {what}; {reason}"))
+        Err(format!("gave up waiting until {what}: {reason}"))
     }
 }

@@ -128,9 +128,9 @@ fn of_member(line: Line, member: &Member, longest: u64, is_chosen: bool) -> Line
     let status = &member.status;
     let (word, style) = match (member.phase, member.cut) {
         (Phase::Down, _) => ("✕ down", RED),
-        (Phase::Starts, _) => ("· starts", DIM),
+        (Phase::Starts, _) => ("· starting", DIM),
         (_, Cut::Both) => ("⊘ cut off", RED),
-        (_, Cut::Out) => ("⊘ is not heard", RED),
+        (_, Cut::Out) => ("⊘ cannot send", RED),
         _ if member.leads() => ("★ leader", BLUE),
         _ if status.leader.is_none() => ("? no leader", RED),
         _ => ("  follower", ""),
@@ -170,7 +170,7 @@ fn of_clients(width: usize, picture: &mut Picture) -> Line {
     let wrong = seen.lost + seen.stale;
     let style = if wrong == 0 { GREEN } else { RED };
     Line::new(width)
-        .add(DIM, "  saved  ")
+        .add(DIM, "  writes ")
         .add(BLUE, &format!("{strip:>cells$}"))
         .add(style, &lost)
         .add("", &saved)
@@ -262,7 +262,7 @@ fn of_keys(picture: &Picture, width: usize) -> Vec<Line> {
     let (kill, cut) = match picture.chosen() {
         None => ("kill".to_owned(), "cut off".to_owned()),
         Some(Member { name, cut, .. }) if *cut != Cut::None => {
-            (format!("kill {name}"), format!("connect {name}"))
+            (format!("kill {name}"), format!("reconnect {name}"))
         }
         Some(chosen) if !chosen.runs() => (format!("start {}", chosen.name), "cut off".to_owned()),
         Some(Member { name, .. }) => (format!("kill {name}"), format!("cut {name} off")),
@@ -277,7 +277,7 @@ fn of_keys(picture: &Picture, width: usize) -> Vec<Line> {
         ("W", "load"),
         ("T", "transfer"),
         ("R", "split a range"),
-        ("↑ ↓", "choose"),
+        ("↑ ↓", "select"),
         ("1–0", "lessons"),
         ("O", "page"),
         ("Q", "quit"),
@@ -335,10 +335,10 @@ fn of_lesson(lesson: &Shown, width: usize, lines: &mut Vec<Line>) {
         }
     }
     lines.push(Line::new(width));
-    lines.push(line().add(DIM, &format!("look closer: {}", lesson.closer)));
+    lines.push(line().add(DIM, &format!("read more: {}", lesson.closer)));
     let asks = lesson.ask.as_ref().is_some_and(|ask| ask.answer.is_none());
     let keys = match &lesson.next {
-        None => line().add(DIM, "the cluster is at work …"),
+        None => line().add(DIM, "waiting for the cluster …"),
         Some(_) if asks => line()
             .add(BOLD, "↑ ↓")
             .add(DIM, " choose  ")

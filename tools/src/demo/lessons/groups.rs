@@ -30,7 +30,9 @@ impl Run<'_> {
         let begun = Instant::now();
         while !is_cut(&self.demo.picture()) {
             if begun.elapsed() > PATIENCE {
-                return Err(format!("the logs are still whole after {saved} writes"));
+                return Err(format!(
+                    "the logs are still not truncated after {saved} writes"
+                ));
             }
             saved += self.fill_keyspace(name, "", MORE_KEYS, bytes).await?;
             sleep(ASK_EVERY).await;
@@ -62,7 +64,7 @@ impl Run<'_> {
             .await?;
         match saved == keys {
             true => Ok(saved),
-            false => Err(format!("only {saved} of {keys} keys were saved")),
+            false => Err(format!("only {saved} of {keys} keys were written")),
         }
     }
 
@@ -101,7 +103,7 @@ impl Run<'_> {
             }
             sleep(Duration::from_millis(20)).await;
         }
-        Err(format!("this did not happen: {what}"))
+        Err(format!("gave up waiting until {what}"))
     }
 
     pub(super) async fn fill_all(&mut self, keys: u64) -> Result<(), String> {

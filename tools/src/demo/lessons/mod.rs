@@ -85,7 +85,7 @@ impl Steering {
             number: number + 1,
             title: lesson.title,
             steps: lesson.steps.len(),
-            text: "All members have to be well to begin with.".to_owned(),
+            text: "Waiting until all members are healthy.".to_owned(),
             closer: lesson.closer,
             ..Shown::default()
         };
@@ -191,9 +191,9 @@ async fn play(
     let played: Result<(), String> = played.await;
     if let Err(reason) = &played {
         let failed = Shown {
-            text: format!("This did not go as it should: {reason}."),
+            text: format!("The lesson did not go as expected: {reason}."),
             ask: None,
-            next: Some("End all faults".to_owned()),
+            next: Some("Clear all faults".to_owned()),
             ..shown
         };
         playing.show(demo, &failed).await;

@@ -65,7 +65,7 @@ impl<'a> Run<'a> {
         // More writes would push the interesting entries out of sight.
         demo.load.calm();
         let picture = demo.picture();
-        let leader = picture.leader().ok_or("nobody leads")?.name.clone();
+        let leader = picture.leader().ok_or("there is no leader")?.name.clone();
         let others = picture
             .members
             .iter()
@@ -95,7 +95,7 @@ impl<'a> Run<'a> {
                 .demo
                 .picture()
                 .leader()
-                .ok_or("nobody leads")?
+                .ok_or("there is no leader")?
                 .name
                 .clone(),
         })
@@ -226,7 +226,7 @@ impl<'a> Run<'a> {
                     }
                     // It counts as damage once later writes have proved that it was synced.
                     if begun.elapsed() > PATIENCE {
-                        return Err("no check has found the bit that flipped".to_owned());
+                        return Err("no check detected the flipped bit".to_owned());
                     }
                     sleep(Duration::from_millis(200)).await;
                 };
@@ -247,7 +247,7 @@ impl<'a> Run<'a> {
         for name in &names {
             self.demo.members.order(name, &Order::Answer(number));
         }
-        let what = "the members take the faults";
+        let what = "the members apply the faults";
         let has_obeyed = |picture: &Picture| {
             let mut asked = names.iter().filter_map(|name| picture.member(name));
             asked.all(|member| member.obeyed == number)
@@ -269,7 +269,7 @@ impl<'a> Run<'a> {
             Until::OtherEntry(key) => {
                 self.new_leader().await?;
                 let old = self.names[0].clone();
-                let other = demo.until_some("the new leader goes on", |picture| {
+                let other = demo.until_some("the new leader appends entries", |picture| {
                     let own = cell(picture, &old, key)?;
                     let leader = picture.leader()?;
                     // The leader's entry may have left the end of its log. An entry of this term there would still be wrong.
@@ -290,7 +290,7 @@ impl<'a> Run<'a> {
             }
             Until::Lacked(who) => {
                 let (name, since) = (self.name(who)?, self.since);
-                let what = format!("{name} says what it lacks");
+                let what = format!("{name} reports missing entries");
                 let lacked = demo.until_some(&what, |picture| {
                     picture.find(since, |event| match event {
                         Event::Message(message) if message.from == name => match message.says {
@@ -305,7 +305,7 @@ impl<'a> Run<'a> {
             }
             Until::TookState(who) => {
                 let (name, since) = (self.name(who)?, self.since);
-                let what = format!("{name} takes the state");
+                let what = format!("{name} installs a snapshot");
                 let taken = demo.until_some(&what, |picture| {
                     picture.find(since, |event| match event {
                         Event::TakesState {
@@ -339,7 +339,9 @@ impl<'a> Run<'a> {
                 let found = [&self.facts["stale"], &self.facts["fresh"]];
                 match found == [stale, fresh] {
                     true => Ok(()),
-                    false => Err(format!("the reads gave {found:?}, not {stale} and {fresh}")),
+                    false => Err(format!(
+                        "the reads returned {found:?}, not {stale} and {fresh}"
+                    )),
                 }
             }
         }
@@ -348,7 +350,11 @@ impl<'a> Run<'a> {
     fn port(&self, who: Who) -> Result<u16, String> {
         let name = self.name(who)?;
         let picture = self.demo.picture();
-        Ok(picture.member(&name).ok_or("that member is gone")?.ports.0)
+        Ok(picture
+            .member(&name)
+            .ok_or("that member was removed")?
+            .ports
+            .0)
     }
 
     /// Waits for another leader, and for the first write that it saves.
@@ -369,7 +375,7 @@ impl<'a> Run<'a> {
         let (new, term, votes) = elected.await?;
         self.demo.load.calm();
         let saved = self.demo.picture().seen.saved;
-        let again = self.demo.until("writes are saved again", |picture| {
+        let again = self.demo.until("writes are acknowledged again", |picture| {
             picture.seen.saved > saved
         });
         again.await?;
@@ -423,7 +429,7 @@ impl<'a> Run<'a> {
                 Some(kv) => kv.value.escape_ascii().to_string(),
                 None => "nothing".to_owned(),
             },
-            _ => "no answer".to_owned(),
+            _ => "no response".to_owned(),
         })
     }
 

@@ -43,31 +43,33 @@ pub(in crate::demo) const LESSONS: [Lesson; 10] = [
             Step {
                 orders: &[Do::Kill(Who::Leader)],
                 until: Until::Now,
-                text: "{leader} led, and its process is gone. Nobody tells the others; they only stop hearing from it. Each waits for a time \
-                       of its own, one to two seconds. The first whose time is up asks for votes, and a majority is enough.",
+                text: "We killed the leader, {leader}. The followers are not notified; they just stop receiving heartbeats. Each waits \
+                       for a random election timeout of one to two seconds. The first to time out asks for votes, and wins if a majority \
+                       votes for it.",
                 ask: Some(Ask {
                     question: "{third} has not voted yet. When does it still refuse {second}?",
                     choices: [
-                        "When its own log is newer.",
+                        "When its own log is more up to date.",
                         "When it wants to lead itself.",
                         "Never: the first that asks gets the vote.",
                     ],
                     right: 0,
-                    why: "Else a leader could lack a write that was saved.",
+                    why: "Otherwise the new leader could be missing an acknowledged write.",
                 }),
                 next: "See who leads",
             },
             Step {
                 orders: &[],
                 until: Until::NewLeader,
-                text: "{new} leads in term {term}, with the votes of {votes}. Clients waited for {gap}. Of {saved} saved writes {lost} are lost.",
+                text: "{new} leads in term {term}, with the votes of {votes}. Clients waited for {gap}. Of {saved} acknowledged writes, \
+                       {lost} were lost.",
                 ask: None,
-                next: "Start {leader} again",
+                next: "Restart {leader}",
             },
             Step {
                 orders: &[Do::Heal],
                 until: Until::Now,
-                text: "{leader} runs again on the disk that it had. It has heard of term {term}, and follows {new}.",
+                text: "{leader} has restarted with its old disk. It has learned of term {term} and now follows {new}.",
                 ask: None,
                 next: END,
             },
@@ -80,79 +82,80 @@ pub(in crate::demo) const LESSONS: [Lesson; 10] = [
             Step {
                 orders: &[Do::SlowNetwork(300), Do::Put(Who::Leader, "lesson")],
                 until: Until::TookAtLeast(600),
-                text: "Messages take 300 ms longer now, so that you can watch. The leader {leader} writes your entry to its log, and sends it to \
-                       {second} and {third} at the same moment. Each answers once the entry is on its disk, not before. After {took} you were told \
-                       “saved”.",
+                text: "We delayed all messages by 300 ms, so that you can watch. The leader {leader} appends your entry to its log and \
+                       sends it to {second} and {third} at the same time. Each follower responds only after it has synced the entry to \
+                       disk. Your write was acknowledged after {took}.",
                 ask: Some(Ask {
-                    question: "Why does {second} not answer at once?",
+                    question: "Why does {second} not respond immediately?",
                     choices: [
-                        "The leader has to hear {third} first.",
-                        "It could lose power, and would have promised what it does not have.",
-                        "It asks the leader whether the entry is right.",
+                        "The leader must hear from {third} first.",
+                        "It could lose power, and with it an entry that it had confirmed.",
+                        "It first asks the leader to validate the entry.",
                     ],
                     right: 1,
-                    why: "What is not on disk yet is gone after a power cut.",
+                    why: "Data that is not yet synced to disk is lost in a power failure.",
                 }),
-                next: "At full speed",
+                next: "Remove the delay",
             },
             Step {
                 orders: &[Do::Heal, Do::Put(Who::Leader, "lesson")],
                 until: Until::TookLessThan(300),
-                text: "The same way, without our delay: {took}.",
+                text: "Without the delay, the same write took {took}.",
                 ask: None,
                 next: END,
             },
         ],
     },
     Lesson {
-        title: "When may a client be told “saved”?",
+        title: "When may a write be acknowledged?",
         closer: "raft-node/src/core/quorum.rs; Raft paper, section 5.3",
         steps: &[
             Step {
                 orders: &[Do::SlowDisk(Who::Third), Do::Put(Who::Leader, "lesson")],
                 until: Until::TookLessThan(400),
-                text: "The disk of {third} needs half a second more for each write, and yours took {took}, as before: {leader} and {second} are two \
-                       of three.",
+                text: "Each sync on {third} now takes half a second longer, but your write took only {took}. {leader} and {second} are a \
+                       majority, so the leader did not wait for {third}.",
                 ask: Some(Ask {
-                    question: "Now the disk of {second} becomes as slow. What about writes?",
+                    question: "Now the disk of {second} becomes just as slow. What happens to writes?",
                     choices: [
-                        "They go on as before.",
+                        "They are as fast as before.",
                         "They are refused.",
                         "Each waits for one of the two slow disks.",
                     ],
                     right: 2,
-                    why: "One disk is no majority, however quick it is.",
+                    why: "One disk is not a majority, however fast it is.",
                 }),
-                next: "Slow it, and write",
+                next: "Slow it and write",
             },
             Step {
                 orders: &[Do::SlowDisk(Who::Second), Do::Put(Who::Leader, "lesson")],
                 until: Until::TookAtLeast(500),
                 text: "This write took {took}: it waited for one of the slow disks.",
                 ask: Some(Ask {
-                    question: "{third} loses its disk. Is a saved write gone?",
+                    question: "{third} loses its disk. Is an acknowledged write lost?",
                     choices: [
                         "Yes, if {third} was one of the two.",
-                        "No: it was on two disks at least, so one still has it.",
+                        "No: it was on at least two disks, so one still has it.",
                         "Only until {third} is back.",
                     ],
                     right: 1,
-                    why: "That is why two have to have it before a client hears “saved”.",
+                    why: "That is why two members must store a write before it is acknowledged.",
                 }),
-                next: "Lose the disk, and see",
+                next: "Wipe the disk",
             },
             Step {
                 orders: &[Do::Heal, Do::LoseDisk(Who::Third)],
                 until: Until::Now,
-                text: "{third} came with an empty disk, and the others refused it: it had lost what it voted and acknowledged. So it was removed, \
-                       added again, and got all from them. Of {saved} saved writes {lost} are lost.",
+                text: "{third} restarted with an empty disk. The others refused it, because it had forgotten its votes and the entries \
+                       that it had confirmed. We removed it and added it again, and it copied all data from them. Of {saved} \
+                       acknowledged writes, {lost} were lost.",
                 ask: None,
                 next: END,
             },
         ],
     },
     Lesson {
-        title: "Which side is right after a cut?",
+        title: "Which side wins a network partition?",
         closer: "raft-node/src/core/election.rs; Raft paper, section 5.4",
         steps: &[
             Step {
@@ -161,72 +164,73 @@ pub(in crate::demo) const LESSONS: [Lesson; 10] = [
                     Do::Send(Who::Leader, &["x1", "x2", "x3"]),
                 ],
                 until: Until::Has(Who::Leader, "x3"),
-                text: "{leader} led, and we cut it off. We sent it three more writes, x1 to x3. They are on its disk, and on no other. So nobody was \
-                       told “saved”. Other clients pause, so that you can read the logs.",
+                text: "We cut off the leader, {leader}, and sent it three more writes, x1 to x3. They are only on its own disk, so none \
+                       of them was acknowledged. The other clients are paused, so that you can read the logs.",
                 ask: Some(Ask {
-                    question: "{second} and {third} hear no leader. What do they do?",
+                    question: "{second} and {third} cannot reach the leader. What do they do?",
                     choices: [
                         "They elect one of them: two of three are a majority.",
                         "They wait until {leader} is back.",
                         "Each serves its own clients.",
                     ],
                     right: 0,
-                    why: "{leader} alone can never have a majority, so there are never two leaders that save writes.",
+                    why: "{leader} cannot form a majority by itself, so two leaders can never both commit writes.",
                 }),
-                next: "See whom they elect",
+                next: "See who is elected",
             },
             Step {
                 orders: &[],
                 until: Until::OtherEntry("x1"),
-                text: "{new} leads in term {term}, and has gone on: entry {entry} is another one there.",
+                text: "{new} leads in term {term} and has appended new entries. The two logs now differ at entry {entry}.",
                 ask: Some(Ask {
-                    question: "The cut heals. What becomes of {leader}’s three writes?",
+                    question: "The partition heals. What happens to {leader}’s three writes?",
                     choices: [
-                        "{new} takes them over, after its own.",
-                        "{leader} drops them and takes {new}’s entries.",
+                        "{new} appends them after its own entries.",
+                        "{leader} discards them and copies {new}’s entries.",
                         "Both stay, and clients see two versions.",
                     ],
                     right: 1,
-                    why: "Nobody was told “saved”, so no promise is broken.",
+                    why: "They were never acknowledged, so discarding them breaks no guarantee.",
                 }),
-                next: "Heal, and see",
+                next: "Heal the partition",
             },
             Step {
                 orders: &[Do::Heal],
                 until: Until::Absent("x1"),
-                text: "{leader} dropped its three writes, and has the entries of {new} now. No client finds x1.",
+                text: "{leader} discarded its three writes and now has the entries of {new}. No client can read x1.",
                 ask: Some(Ask {
                     question: "We cut the leader off again, and the others ask for votes at the same moment. Who wins?",
                     choices: [
                         "The one with the lower id.",
-                        "Each of them, until they hear of each other.",
+                        "Both, until they hear from each other.",
                         "Nobody: each has voted for itself.",
                     ],
                     right: 2,
-                    why: "A member has one vote in each term.",
+                    why: "A member votes at most once per term.",
                 }),
                 next: "Split the vote",
             },
             Step {
                 orders: &[Do::SplitVote],
                 until: Until::Now,
-                text: "A split vote is rare, so we helped: {leader} is cut off, and messages take 1.5 s. {second} and {third} both asked for \
-                       votes in term {split} before they heard of each other. Each voted for itself, and nobody has a majority.",
+                text: "A split vote is rare, so we forced one: {leader} is cut off, and messages take 1.5 s. {second} and {third} both \
+                       asked for votes in term {split} before either received the other’s request. Each voted for itself, and nobody has \
+                       a majority.",
                 ask: None,
-                next: "At full speed",
+                next: "Remove the delay",
             },
             Step {
                 orders: &[Do::SlowNetwork(0)],
                 until: Until::NewLeader,
-                text: "Each waited anew, for a time of its own, and one was first: {new} leads in term {term}, with the votes of {votes}. Term \
-                       {split} never had a leader.",
+                text: "Each candidate waited for a new random timeout, and one timed out first: {new} leads in term {term}, with the \
+                       votes of {votes}. Term {split} never had a leader.",
                 ask: None,
                 next: END,
             },
         ],
     },
     Lesson {
-        title: "How do two logs that differ become one?",
+        title: "How do diverged logs converge?",
         closer: "raft-node/src/core/replication.rs; Raft paper, section 5.3",
         steps: &[
             Step {
@@ -236,118 +240,122 @@ pub(in crate::demo) const LESSONS: [Lesson; 10] = [
                     Do::ChangeLeader,
                 ],
                 until: Until::OtherEntry("y1"),
-                text: "We cut {leader} off, which led. It has two entries that nobody else has. The others went on, with one leader and then another. \
-                       Now {new} leads in term {term}, and does not know that the logs differ from entry {entry} on.",
+                text: "We cut off the leader, {leader}. It has two entries that no other member has. The others continued, first under \
+                       one leader and then under another. {new} now leads in term {term}, and does not know that the logs diverge at \
+                       entry {entry}.",
                 ask: Some(Ask {
-                    question: "The cut heals, and {new} sends its newest entry. Can {leader} take it?",
+                    question: "The partition heals, and {new} sends its newest entry. Can {leader} accept it?",
                     choices: [
-                        "Yes, behind its own.",
-                        "Yes, in the place of its last one.",
-                        "No: it lacks the entry before it.",
+                        "Yes, after its own entries.",
+                        "Yes, in place of its last entry.",
+                        "No: it is missing the preceding entry.",
                     ],
                     right: 2,
-                    why: "Each entry is sent with the name of the one before it: index and term.",
+                    why: "The leader sends entries with the index and term of the preceding entry, and the follower must have that entry.",
                 }),
-                next: "Heal, and see",
+                next: "Heal the partition",
             },
             Step {
                 orders: &[Do::Heal],
                 until: Until::Lacked(Who::Leader),
-                text: "{new} named entry {lacked}, which {leader} does not have, and {leader} said so. {new} went back to where both logs agree, and sent \
-                       all that follows. What only {leader} had is cut off.",
+                text: "{new} referred to entry {lacked}, which {leader} does not have, so {leader} rejected the message. {new} went back \
+                       to the last entry on which both logs agree, and sent everything after it. The entries that only {leader} had were \
+                       truncated.",
                 ask: Some(Ask {
-                    question: "Can a saved write be cut off like this?",
+                    question: "Can an acknowledged write be truncated like this?",
                     choices: [
-                        "Yes, if its leader is cut off at once.",
-                        "No: a leader needs a majority, and somebody in it has each saved write.",
-                        "Yes, but its client is told.",
+                        "Yes, if its leader is cut off right afterwards.",
+                        "No: a leader needs a majority, and some member of any majority has the write.",
+                        "Yes, but its client is notified.",
                     ],
                     right: 1,
-                    why: "A member that has the write votes for nobody that lacks it.",
+                    why: "A member that has the write never votes for a candidate that is missing it.",
                 }),
                 next: END,
             },
         ],
     },
     Lesson {
-        title: "What if a member missed more than the log still has?",
+        title: "What if a member needs entries that are gone?",
         closer: "multiraft/src/transfer.rs; Raft paper, section 7",
         steps: &[
             Step {
                 orders: &[Do::Kill(Who::Third), Do::Fill(Who::Leader, 6_500, 4_096)],
                 until: Until::Now,
-                text: "{third} is stopped. Meanwhile we have written {filled} entries of 4 KiB. No log grows for ever: the others keep the newest 5,000 \
-                       entries, and {third} needs older ones.",
+                text: "We stopped {third} and then wrote {filled} entries of 4 KiB each. A log cannot grow forever: the others keep only \
+                       the newest 5,000 entries, and {third} needs older ones.",
                 ask: Some(Ask {
-                    question: "What does {third} get when it is back?",
+                    question: "What does {third} receive when it restarts?",
                     choices: [
-                        "The whole state, then the log from there.",
+                        "A snapshot of the state, then the log after it.",
                         "The newest 5,000 entries.",
-                        "Nothing: it has to be added anew.",
+                        "Nothing: it must be removed and added again.",
                     ],
                     right: 0,
-                    why: "The state has the effect of all entries that went into it.",
+                    why: "A snapshot contains the effect of every entry up to its index.",
                 }),
                 next: "Start it",
             },
             Step {
                 orders: &[Do::Heal],
                 until: Until::TookState(Who::Third),
-                text: "It got the whole state as of entry {index}, in {pieces} pieces, then the log from there.",
+                text: "It received a snapshot as of entry {index}, in {pieces} chunks, and then the log after that entry.",
                 ask: Some(Ask {
-                    question: "{third} dies halfway. What does it get then?",
+                    question: "{third} crashes halfway through the transfer. What does it receive after a restart?",
                     choices: [
-                        "All pieces again.",
-                        "The missing pieces.",
+                        "All chunks again.",
+                        "Only the missing chunks.",
                         "The newest entries.",
                     ],
                     right: 1,
-                    why: "Pieces that have arrived are on its disk.",
+                    why: "The chunks that it has already received are on its disk.",
                 }),
                 next: END,
             },
         ],
     },
     Lesson {
-        title: "How does a cluster grow without a moment of doubt?",
+        title: "How does a cluster add a member safely?",
         closer: "raft-node/src/core/change.rs; Raft paper, section 6",
         steps: &[Step {
             orders: &[Do::Add],
             until: Until::Now,
-            text: "{fourth} had no vote until it had nearly all of the log. Then, for a moment, two lists counted, the old one and the new one, and each \
-                   decision needed a majority of both. Now {voters} vote.",
+            text: "{fourth} had no vote until it had nearly caught up with the log. The cluster then passed through a joint \
+                   configuration, in which each decision needed a majority of both the old and the new voters. There are now {voters} \
+                   voters.",
             ask: Some(Ask {
-                question: "Do four members stand more failures than three?",
+                question: "Do four members tolerate more failures than three?",
                 choices: [
                     "Yes, two.",
-                    "No: three of four must live, so one may fail.",
-                    "Yes, as long as the leader lives.",
+                    "No: a majority is three, so only one may fail.",
+                    "Yes, as long as the leader survives.",
                 ],
                 right: 1,
-                why: "Two halves of four could each believe that they are enough. So clusters have three members, or five.",
+                why: "If two of four were enough, both halves of a partition could commit writes. That is why clusters have three or \
+                      five members.",
             }),
             next: END,
         }],
     },
     Lesson {
-        title: "Why does a read ask the others?",
+        title: "Why does a read need a majority?",
         closer: "raft-node/src/core/read.rs; Raft paper, section 8",
         steps: &[
             Step {
                 orders: &[Do::PutValue(Who::Leader, "k", "1"), Do::Cut(Who::Leader)],
                 until: Until::NewLeader,
-                text: "The key k had the value 1 when we cut {leader} off, which led. {new} leads now.",
+                text: "The key k had the value 1 when we cut off the leader, {leader}. Now {new} leads.",
                 ask: Some(Ask {
-                    question: "We write 2 at {new}, and ask {leader} for k. What should it answer?",
+                    question: "We write 2 through {new}, then read k from {leader}. What should it return?",
                     choices: [
                         "1: that is what it has.",
                         "2.",
-                        "Nothing, while it hears nobody.",
+                        "Nothing, while it cannot reach the others.",
                     ],
                     right: 2,
-                    why: "It cannot know whether there is something newer.",
+                    why: "It cannot know whether a newer value exists.",
                 }),
-                next: "Write, and ask",
+                next: "Write and read",
             },
             Step {
                 orders: &[
@@ -355,25 +363,25 @@ pub(in crate::demo) const LESSONS: [Lesson; 10] = [
                     Do::ReadStale(Who::Leader, "k"),
                     Do::ReadFresh(Who::Leader, "k"),
                 ],
-                until: Until::Found("1", "no answer"),
-                text: "We asked {leader} twice. The read that may be stale says {stale}. The other one needs a majority to confirm who leads, and got \
-                       {fresh}: better none than a wrong one.",
+                until: Until::Found("1", "no response"),
+                text: "We read from {leader} twice. The serializable read, which may be stale, returned {stale}. The linearizable read \
+                       needs a majority to confirm the leader, and got {fresh}. That is better than a wrong value.",
                 ask: Some(Ask {
-                    question: "Which of the two is `etcdctl get`?",
+                    question: "Which of the two does `etcdctl get` use by default?",
                     choices: [
                         "The first; it is faster.",
                         "The second.",
                         "The first at a follower, the second at the leader.",
                     ],
                     right: 1,
-                    why: "`--consistency=s` asks for the first.",
+                    why: "Reads are linearizable by default; `--consistency=s` requests a serializable read.",
                 }),
                 next: "Heal",
             },
             Step {
                 orders: &[Do::Heal, Do::ReadFresh(Who::Leader, "k")],
                 until: Until::Found("1", "2"),
-                text: "{leader} hears the others again, and says {fresh}.",
+                text: "{leader} can reach the others again, and returns {fresh}.",
                 ask: None,
                 next: END,
             },
@@ -389,46 +397,46 @@ pub(in crate::demo) const LESSONS: [Lesson; 10] = [
                     Do::ShowBytes(Who::Third, "greeting"),
                 ],
                 until: Until::Now,
-                text: "We wrote hello to the key greeting. These are the {bytes} bytes that the disk of {third} got for it, in the file {file}.",
+                text: "We wrote hello to the key greeting. These are the {bytes} bytes that {third} stored for it, in the file {file}.",
                 ask: Some(Ask {
-                    question: "One of these bits flips. Who notices?",
+                    question: "One of these bits flips. What detects it?",
                     choices: [
-                        "Nobody, until a client reads the key.",
-                        "The checksum of the batch, at the next look.",
+                        "Nothing, until a client reads the key.",
+                        "The batch checksum, when the batch is next read.",
                         "The disk.",
                     ],
                     right: 1,
-                    why: "Disks do not always notice; that is why each batch and each record has a checksum.",
+                    why: "Disks do not always detect corruption, so every batch and every record has a checksum.",
                 }),
                 next: "Flip one in a copy",
             },
             Step {
                 orders: &[Do::FlipBit(Who::Third)],
                 until: Until::Now,
-                text: "We flipped a bit in a copy. `flotilla log verify` says: {verdict}",
+                text: "We flipped a bit in a copy of the log. `flotilla log verify` reports: {verdict}",
                 ask: Some(Ask {
-                    question: "It happens on the disk of {third} itself. Who repairs it?",
+                    question: "Suppose the bit flips on the real disk of {third}. Who repairs it?",
                     choices: [
-                        "{leader} and {second}; {third} has no vote until then.",
-                        "Nobody: what was there is lost.",
+                        "{leader} and {second}; {third} does not vote until it is repaired.",
+                        "Nobody: the data is lost.",
                         "{third}, from its last backup.",
                     ],
                     right: 0,
-                    why: "They have every saved write.",
+                    why: "Together they have every acknowledged write.",
                 }),
                 next: END,
             },
         ],
     },
     Lesson {
-        title: "How can one disk serve many rafts?",
+        title: "How can one disk serve many Raft groups?",
         closer: "multiraft/src/host.rs",
         steps: &[
             Step {
                 orders: &[Do::Keyspaces],
                 until: Until::Now,
-                text: "There are two more keyspaces now, each with a Raft group of its own: {leader} leads the first, {second} leads orders, and {third} \
-                       leads stock. Each member still has one log on its disk.",
+                text: "We created two more keyspaces, each with its own Raft group: {leader} leads the original keyspace, {second} leads \
+                       orders, and {third} leads stock. Each member still has a single log on its disk.",
                 ask: Some(Ask {
                     question: "{second} dies. Which groups stop?",
                     choices: [
@@ -437,15 +445,15 @@ pub(in crate::demo) const LESSONS: [Lesson; 10] = [
                         "The one that it leads, for a second or two.",
                     ],
                     right: 2,
-                    why: "The others still have their leaders, and a majority.",
+                    why: "The other groups still have a leader and a majority.",
                 }),
                 next: "Write to all three",
             },
             Step {
                 orders: &[Do::FillAll(2_000)],
                 until: Until::Now,
-                text: "Three groups, three leaders, one log on each disk. A sync carries what all of them wrote meanwhile: {each} entries each, just now. \
-                       A group without work sends nothing.",
+                text: "Three groups with three leaders share one log on each disk. One sync covers everything that the groups wrote \
+                       since the previous sync: {each} entries per sync just now. An idle group sends no messages.",
                 ask: None,
                 next: END,
             },

@@ -17,7 +17,7 @@ impl Run<'_> {
         *self = Self::begin(demo).await?;
         // A member with a shorter log would not stand. A fresh read is answered once the member has all that was saved.
         demo.load.pause();
-        demo.until("all writes have their answers", |_| demo.load.is_idle())
+        demo.until("no write is in flight", |_| demo.load.is_idle())
             .await?;
         for who in [Who::Second, Who::Third] {
             self.read(who, "lesson", false).await?;

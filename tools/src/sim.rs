@@ -25,35 +25,36 @@ const TWICE_EVERY: u64 = 64;
 const CONSUL_EVERY: u64 = 4;
 /// Of a span of seeds, the progress is printed after every so many.
 const PROGRESS_EVERY: u64 = 1_000;
-const NO_SUCH_BUG: &str = "this build has no bug of that name; --bug list names those it has";
+const NO_SUCH_BUG: &str =
+    "this build has no seeded bug of that name; --bug list shows the available ones";
 const RUNS_DIFFER: &str = "two runs of the seed differ";
 
 /// Which run of the simulator: from flags, or from the page.
 #[derive(Args, Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Wanted {
-    /// The seed, or the first of them.
+    /// The seed, or the first seed with --seeds.
     #[arg(long, default_value_t = 1)]
     #[serde(deserialize_with = "from_text")]
     seed: u64,
-    /// Members.
+    /// Number of members: 3 or 5.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(3..=5))]
     nodes: u8,
-    /// Simulated seconds with clients and faults; peace comes after them.
+    /// Simulated seconds of client load and faults; a fault-free period follows.
     #[arg(long, default_value_t = 120)]
     seconds: u64,
-    /// A keyspace of Consul's kind, with clients that take locks and wait for changes.
+    /// Simulate a Consul keyspace, with clients that acquire locks and run blocking queries.
     #[arg(long)]
     consul: bool,
-    /// Only these faults of the seed, by their numbers, as a minimized failure names them.
+    /// Inject only the faults with these numbers, as printed by --minimize.
     #[arg(long, value_delimiter = ',', value_name = "NUMBERS")]
     faults: Option<Vec<usize>>,
-    /// Change one thing or more, and leave all before it as it was: kill-m2@18.42 ends the process of the second member after 18.42 seconds,
-    /// cut-m2@18.42 cuts it off, lose-m1-m2-0@18.42 loses the first message that m1 sends m2 then, and spare-5 leaves fault 5 out.
+    /// Change the run, leaving everything before the change identical: kill-m2@18.42 kills the second member at 18.42 seconds,
+    /// cut-m2@18.42 cuts it off, lose-m1-m2-0@18.42 drops the first message from m1 to m2 at that time, and spare-5 skips fault 5.
     #[arg(long, value_delimiter = ',', value_name = "CHANGES")]
     #[serde(default, deserialize_with = "from_texts")]
     what_if: Vec<Change>,
-    /// Put a bug into the product, to see it found. Builds with the feature `seeded-bugs` have some; `list` names them.
+    /// Enable a seeded bug, to check that the simulator finds it. Requires the feature `seeded-bugs`; `list` prints their names.
     #[arg(long, value_name = "NAME")]
     bug: Option<String>,
 }
@@ -76,14 +77,14 @@ impl Wanted {
     /// The run of a seed, or why there is none.
     fn plan(&self, seed: u64) -> Result<Plan, String> {
         if !matches!(self.nodes, 3 | 5) {
-            return Err("--nodes is 3 or 5".to_owned());
+            return Err("--nodes must be 3 or 5".to_owned());
         }
         let end = self.seconds.saturating_mul(SECOND);
         let is_late = |change: &&Change| matches!(change, Change::Do(_, at) if *at >= end);
         if let Some(late) = self.what_if.iter().find(is_late) {
             let seconds = self.seconds;
             return Err(format!(
-                "{late} comes too late: after {seconds} s nothing more goes wrong"
+                "{late} comes too late: faults stop after {seconds} s"
             ));
         }
         let mut plan = Plan::new(seed, self.nodes.into(), self.seconds);
@@ -112,26 +113,26 @@ fn bug_names() -> Vec<String> {
 pub(crate) struct SimArgs {
     #[command(flatten)]
     wanted: Wanted,
-    /// How many seeds.
+    /// Number of consecutive seeds to run.
     #[arg(long, default_value_t = 1)]
     seeds: u64,
-    /// Three to five stores with ranged keyspaces, whose ranges split and move. The seed chooses the stores, and the time is fixed.
+    /// Simulate ranged (sharded) keyspaces whose ranges split and move. The seed picks three to five stores; the duration is fixed.
     #[arg(long, conflicts_with_all = ["nodes", "seconds", "consul", "faults", "what_if", "minimize", "page"])]
     ranged: bool,
-    /// Print what happens, of one seed.
+    /// Print a trace of the events of one seed.
     #[arg(long)]
     trace: bool,
-    /// Look for a shorter schedule of faults with which a failing seed fails, and print it.
+    /// If a seed fails, search for a shorter fault schedule that still fails, and print it.
     #[arg(long)]
     minimize: bool,
-    /// Run seeds from a random one on, for so many seconds of wall time, and stop at the first that fails. Without --ranged every fourth
-    /// has a keyspace of Consul's kind.
+    /// Run consecutive seeds from a random start for this many seconds of wall time, and stop at the first failure. Without --ranged,
+    /// every fourth seed uses a Consul keyspace.
     #[arg(long, value_name = "SECONDS", conflicts_with_all = ["seed", "seeds", "faults"])]
     random_for: Option<u64>,
-    /// Show the run of a seed in a browser, as a film with stops, in which one thing can be made different.
+    /// Replay the run of a seed in a browser, where you can pause it, change one event and compare the outcome.
     #[arg(long, conflicts_with_all = ["seeds", "trace", "minimize", "random_for"])]
     page: bool,
-    /// Where the page is [default: 2378, or another one if that is taken]
+    /// Port of the replay page [default: 2378, or another port if that is taken]
     #[arg(long, requires = "page")]
     port: Option<u16>,
 }
@@ -198,7 +199,7 @@ pub(crate) fn run(args: &SimArgs) -> Result<(), Failure> {
         if limit.is_none() && ran % PROGRESS_EVERY == 0 && ran < count {
             let (next, left) = (seed + 1, count - ran);
             print(&format!(
-                "{failed} of {ran} seeds failed so far; --seed {next} --seeds {left} goes on from here\n"
+                "{failed} of {ran} seeds failed so far; --seed {next} --seeds {left} continues from here\n"
             ))?;
         }
     }
@@ -260,7 +261,7 @@ fn random_seed() -> Result<u64, Failure> {
     let drawn = SysRng.try_next_u32();
     drawn
         .map(u64::from)
-        .map_err(|error| Failure::failed("cannot draw a seed", error))
+        .map_err(|error| Failure::failed("cannot generate a random seed", error))
 }
 
 fn once(plan: &Plan, tell: bool, twice: bool) -> Result<Report, Box<Failed>> {

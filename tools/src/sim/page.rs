@@ -56,7 +56,7 @@ impl Pages {
         };
         let Ok(place) = Arc::clone(&self.places).try_acquire_owned() else {
             let status = StatusCode::SERVICE_UNAVAILABLE;
-            return page::refusal(status, "too many runs wait");
+            return page::refusal(status, "too many runs are queued");
         };
         let stage = Arc::clone(&self.stage).lock_owned().await;
         let (told, done) = oneshot::channel::<Bytes>();
@@ -71,7 +71,7 @@ impl Pages {
             (Ok(_), Ok(film)) => page::json(film),
             _ => page::refusal(
                 StatusCode::INTERNAL_SERVER_ERROR,
-                "the run could not be filmed",
+                "the run could not be recorded",
             ),
         }
     }
@@ -79,7 +79,7 @@ impl Pages {
 
 fn plan(wanted: &Wanted) -> Result<Plan, String> {
     if !(1..=SECONDS_MAX).contains(&wanted.seconds) {
-        return Err(format!("a film has 1 to {SECONDS_MAX} seconds"));
+        return Err(format!("a replay must be 1 to {SECONDS_MAX} seconds long"));
     }
     wanted.plan(wanted.seed)
 }
@@ -131,7 +131,7 @@ pub(super) fn run(wanted: &Wanted, port: Option<u16>) -> Result<(), Failure> {
     let port = ports.page().map_err(Failure::Failed)?;
     for (usual, other) in &ports.replaced {
         print(&format!(
-            "port {usual} is taken, so {other} takes its place\n"
+            "port {usual} is taken; using port {other} instead\n"
         ))?;
     }
     let key = page::draw_key();
@@ -143,7 +143,7 @@ pub(super) fn run(wanted: &Wanted, port: Option<u16>) -> Result<(), Failure> {
     };
     let served = page::serve(port, pages);
     let _server = served.map_err(|error| Failure::failed("serving the page", error))?;
-    print(&format!("page     {address}\nCtrl-C ends it\n"))?;
+    print(&format!("page     {address}\npress Ctrl-C to stop\n"))?;
     loop {
         thread::park();
     }

@@ -196,7 +196,7 @@ impl Film {
             self.say(
                 now,
                 Kind::Gap,
-                format!("a write is saved, after {seconds:.1} s without one"),
+                format!("a write is acknowledged, after {seconds:.1} s without one"),
             );
         }
         self.saved.push(now);
@@ -283,7 +283,7 @@ impl Film {
         fault.until = fault.at;
         let mut lines = self.lines.iter_mut().rev();
         if let Some(line) = lines.find(|line| line.text.ends_with(&fault.text)) {
-            line.text += "; nothing comes of it";
+            line.text += "; it has no effect";
         }
     }
 
@@ -368,7 +368,7 @@ impl World {
                     Grouped(had as u64)
                 ),
             };
-            let text = format!("{} drops {which}: a leader has others there", name(at));
+            let text = format!("{} discards {which}: the leader's log differs", name(at));
             film.say(now, Kind::Overwritten, text);
         }
         film.state(
@@ -416,7 +416,7 @@ impl World {
                 ),
             };
             if anew {
-                text += ", for it was damaged and is begun anew";
+                text += ", because the log was damaged and is being rebuilt";
             } else if kept < had {
                 text += match had - kept {
                     1 => "; one entry was not synced".to_owned(),
@@ -443,9 +443,9 @@ impl World {
             track.lead = Lead::default();
             let last = track.states.last().cloned().unwrap_or_default();
             let text = match (was_up, reason) {
-                (true, _) if is_gone => format!("{} has left, and is stopped", name(at)),
-                (true, None) if power => format!("{} loses its power", name(at)),
-                (true, None) => format!("the process of {} ends", name(at)),
+                (true, _) if is_gone => format!("{} was removed and is stopped", name(at)),
+                (true, None) if power => format!("{} loses power", name(at)),
+                (true, None) => format!("{} crashes", name(at)),
                 (true, Some(reason)) => format!("{} stops: {reason}", name(at)),
                 (false, Some(reason)) => format!("{} does not start: {reason}", name(at)),
                 (false, None) => return,

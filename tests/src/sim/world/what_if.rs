@@ -78,7 +78,7 @@ impl FromStr for Change {
     fn from_str(text: &str) -> Result<Self, String> {
         parse(text).ok_or_else(|| {
             format!(
-                "{text:?} is no change of a run: expected one like kill-m2@18.42, cut-m2@18.42, lose-m1-m2-0@18.42 or spare-5"
+                "{text:?} is not a valid change: expected one like kill-m2@18.42, cut-m2@18.42, lose-m1-m2-0@18.42 or spare-5"
             )
         })
     }

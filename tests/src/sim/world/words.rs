@@ -21,18 +21,18 @@ impl fmt::Display for Time {
 /// Who does not hear whom.
 pub(super) fn partition(cut: &[(usize, usize)]) -> String {
     let Some(&(from, to)) = cut.first() else {
-        return "the network falls apart, with all members on one side".to_owned();
+        return "the network is partitioned, with all members on one side".to_owned();
     };
     let all = |is_so: &dyn Fn(usize, usize) -> bool| cut.iter().all(|(from, to)| is_so(*from, *to));
     let (one, other) = (name(from), name(to));
     if cut.len() == 2 && cut.contains(&(to, from)) {
-        return format!("{one} and {other} do not hear each other");
+        return format!("{one} and {other} cannot reach each other");
     }
     if all(&|a, _| a == from) {
-        return format!("nobody hears {one}");
+        return format!("all messages from {one} are lost");
     }
     if all(&|_, b| b == to) {
-        return format!("{other} hears nobody");
+        return format!("all messages to {other} are lost");
     }
     for alone in [from, to] {
         if all(&|a, b| a == alone || b == alone) {
@@ -44,7 +44,7 @@ pub(super) fn partition(cut: &[(usize, usize)]) -> String {
     let side = (0..members).filter(|at| *at == from || !cut.contains(&(from, *at)));
     let side: Vec<String> = side.map(name).collect();
     format!(
-        "the network falls apart, with {} on one side",
+        "the network is partitioned, with {} on one side",
         side.join(", ")
     )
 }
@@ -55,35 +55,38 @@ fn network(net: Net) -> String {
         does.push(format!("loses {} % of the messages", net.loss));
     }
     if net.duplicates > 0 {
-        does.push(format!("doubles {} %", net.duplicates));
+        does.push(format!("duplicates {} %", net.duplicates));
     }
     if net.strays > 0 {
-        does.push(format!("brings {} % very late", net.strays));
+        does.push(format!("delivers {} % very late", net.strays));
     }
     if net.delay > 0 {
-        does.push(format!("takes up to {} longer", Time(net.delay)));
+        does.push(format!("adds up to {} of delay", Time(net.delay)));
     }
     match does.is_empty() {
-        true => "the network is as good as usual".to_owned(),
+        true => "the network behaves normally".to_owned(),
         false => format!("the network {}", does.join(", ")),
     }
 }
 
 fn cut_off(who: &str, how: CutOff) -> String {
     match how {
-        CutOff::Mute => format!("nobody hears {who}"),
-        CutOff::Deaf => format!("{who} hears nobody"),
+        CutOff::Mute => format!("all messages from {who} are lost"),
+        CutOff::Deaf => format!("all messages to {who} are lost"),
         CutOff::Alone => format!("{who} is cut off"),
         CutOff::With(other) => format!("{who} is cut off together with {}", name(other)),
-        CutOff::From(other) => format!("{who} and {} do not hear each other", name(other)),
+        CutOff::From(other) => format!("{who} and {} cannot reach each other", name(other)),
         CutOff::MuteAndDeafTo(other) => {
-            format!("nobody hears {who}, and it does not hear {}", name(other))
+            format!(
+                "all messages from {who} are lost, as are those to it from {}",
+                name(other)
+            )
         }
     }
 }
 
 fn ends(power: bool) -> &'static str {
-    if power { "loses its power" } else { "ends" }
+    if power { "loses power" } else { "crashes" }
 }
 
 impl fmt::Display for Deed {
@@ -105,11 +108,11 @@ impl fmt::Display for Fault {
             Self::Crash { node, power, .. } => {
                 format!("{} {} at one of its next writes", name(*node), ends(*power))
             }
-            Self::PowerLossOfAll { .. } => "all members lose their power".to_owned(),
+            Self::PowerLossOfAll { .. } => "all members lose power".to_owned(),
             Self::SlowDisk {
                 node, sync_ticks, ..
             } => format!(
-                "the disk of {} takes {} for a sync",
+                "the disk of {} takes {} per sync",
                 name(*node),
                 Time(*sync_ticks)
             ),
@@ -118,20 +121,20 @@ impl fmt::Display for Fault {
                     DiskError::Read => "read",
                     DiskError::Write => "write",
                     DiskError::Sync => "sync",
-                    DiskError::SyncDir => "sync of a directory",
+                    DiskError::SyncDir => "directory sync",
                 };
-                format!("a {what} of {} is going to fail", name(*node))
+                format!("a {what} on {} will fail", name(*node))
             }
             Self::DiskFull { node, room, .. } => {
                 format!("the disk of {} has {} KB left", name(*node), room / 1_000)
             }
-            Self::BitRot { node, .. } => format!("a bit on the disk of {} changes", name(*node)),
+            Self::BitRot { node, .. } => format!("a bit flips on the disk of {}", name(*node)),
             Self::LoseLog { node, .. } => format!(
                 "{} is left with a bare majority, and then loses the end of its log",
                 name(*node)
             ),
             Self::ClockRate { node, percent, .. } => {
-                format!("the clock of {} goes at {percent} %", name(*node))
+                format!("the clock of {} runs at {percent} % speed", name(*node))
             }
             Self::ClockJump { node, ticks } => {
                 format!(
@@ -140,7 +143,7 @@ impl fmt::Display for Fault {
                     Time(*ticks)
                 )
             }
-            Self::Pause { node, .. } => format!("{} stands still", name(*node)),
+            Self::Pause { node, .. } => format!("{} is paused", name(*node)),
             Self::SlowApply {
                 node, apply_ticks, ..
             } => format!(
@@ -150,37 +153,40 @@ impl fmt::Display for Fault {
             ),
             Self::Partition { cut, .. } => partition(cut),
             Self::Network { net, .. } => network(*net),
-            Self::Persist { node } => format!("{} brings its state to its disk", name(*node)),
-            Self::Transfer { to } => format!("the leader hands over to {}", name(*to)),
+            Self::Persist { node } => format!("{} flushes its state to disk", name(*node)),
+            Self::Transfer { to } => format!("the leader transfers leadership to {}", name(*to)),
             Self::Depose {
                 to: Some(to), how, ..
             } => {
-                let then = cut_off("the old one", *how);
-                format!("the leader hands over to {}, and {then}", name(*to))
+                let then = cut_off("the old leader", *how);
+                format!(
+                    "the leader transfers leadership to {}, and {then}",
+                    name(*to)
+                )
             }
             Self::Depose { how, .. } => cut_off("the leader", *how),
             Self::OldMail { to, late, .. } => format!(
-                "all that the leader is sent comes up to {} late; then it hands over to {}",
+                "messages to the leader arrive up to {} late; then it transfers leadership to {}",
                 Time(*late),
                 name(*to)
             ),
             Self::Flap { node, times, .. } => {
-                format!("the process of {} ends {times} times in a row", name(*node))
+                format!("{} crashes {times} times in a row", name(*node))
             }
             Self::Compact { node, .. } => {
                 format!("a client of {} compacts the history", name(*node))
             }
-            Self::SlowWatcher { watcher, .. } => format!("watcher {} takes nothing", watcher + 1),
+            Self::SlowWatcher { watcher, .. } => format!("watcher {} stops reading", watcher + 1),
             Self::Lag { node, .. } => format!("{} is cut off", name(*node)),
-            Self::Snapshot { node } => format!("{} makes a snapshot", name(*node)),
+            Self::Snapshot { node } => format!("{} creates a snapshot", name(*node)),
             Self::Change { kind, alone, .. } => {
                 let what = match kind {
-                    ChangeKind::Learner => "a new member is to learn",
-                    ChangeKind::Voter => "a new member is to vote",
-                    ChangeKind::Promote => "a learner is to vote",
-                    ChangeKind::Remove => "a member is to leave",
-                    ChangeKind::Replace => "a member is to be replaced",
-                    ChangeKind::Several => "several members are to change",
+                    ChangeKind::Learner => "request to add a learner",
+                    ChangeKind::Voter => "request to add a voter",
+                    ChangeKind::Promote => "request to promote a learner",
+                    ChangeKind::Remove => "request to remove a member",
+                    ChangeKind::Replace => "request to replace a member",
+                    ChangeKind::Several => "request to change several members",
                 };
                 let then = if *alone > 0 {
                     ", and the leader is cut off"
@@ -196,10 +202,10 @@ impl fmt::Display for Fault {
                 ..
             } => {
                 let does = match (moment, sender) {
-                    (Moment::Making, _) => "makes",
+                    (Moment::Making, _) => "creates",
                     (_, true) => "sends",
-                    (Moment::Receiving, _) => "gets",
-                    (Moment::Taking, _) => "takes up",
+                    (Moment::Receiving, _) => "receives",
+                    (Moment::Taking, _) => "installs",
                 };
                 format!("the next member that {does} a snapshot {}", ends(*power))
             }
@@ -215,9 +221,9 @@ mod tests {
     #[test]
     fn partition_says_who_does_not_hear_whom() {
         for (cut, text) in [
-            (&[(0, 1), (1, 0)][..], "m1 and m2 do not hear each other"),
-            (&[(0, 1), (0, 2)], "nobody hears m1"),
-            (&[(0, 2), (1, 2)], "m3 hears nobody"),
+            (&[(0, 1), (1, 0)][..], "m1 and m2 cannot reach each other"),
+            (&[(0, 1), (0, 2)], "all messages from m1 are lost"),
+            (&[(0, 2), (1, 2)], "all messages to m3 are lost"),
             (&[(0, 1), (1, 0), (1, 2), (2, 1)], "m2 is cut off"),
             (
                 &[
@@ -230,7 +236,7 @@ mod tests {
                     (3, 0),
                     (3, 2),
                 ],
-                "the network falls apart, with m1, m3 on one side",
+                "the network is partitioned, with m1, m3 on one side",
             ),
         ] {
             assert_eq!(partition(cut), text);

@@ -173,7 +173,7 @@ impl LogError {
             return self;
         }
         let text = format!(
-            "{self}: the disk is full where the log cannot wait for it; make room, then start again"
+            "{self}: the disk is full, and the log cannot retry this operation; free disk space, then restart"
         );
         Self::new(ErrorKind::Io, text)
     }

@@ -88,7 +88,7 @@ impl Log {
                 true => Disk::Full(LogError::of(
                     ErrorKind::Full,
                     &options.dir,
-                    "no room for the next segment",
+                    "no space for the next segment",
                 )),
                 false => Disk::Available,
             },
@@ -142,7 +142,7 @@ impl Log {
     pub(super) fn lock(vfs: &SharedVfs, dir: &Path) -> Result<Box<dyn VfsLock>, LogError> {
         renewal::finish(&**vfs, dir)?;
         vfs.create_dir_all(dir)
-            .map_err(|error| LogError::io("cannot make the log's directory", dir, error))?;
+            .map_err(|error| LogError::io("cannot create the log's directory", dir, error))?;
         let path = dir.join("LOCK");
         let lock = vfs.lock(&path).map_err(|error| match error.kind() {
             std::io::ErrorKind::WouldBlock => LogError::of(

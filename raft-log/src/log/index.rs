@@ -225,7 +225,7 @@ impl Groups {
                 };
                 if let Some(before) = ended.get(id).filter(|before| base.creation <= **before) {
                     let text = format!(
-                        "group {id}: creation {} follows creation {before}, which ends in the same batch; create it in a batch of its own, or with a greater number",
+                        "group {id}: creation {} follows creation {before}, which ends in the same batch; create it in a separate batch, or with a greater number",
                         base.creation
                     );
                     return Err((false, text));
@@ -282,7 +282,7 @@ impl Groups {
                 Record::Truncate(from) => {
                     if *from <= base.index || *from > last.next() {
                         return wrong(format!(
-                            "cut from {from} is outside {} to {last}",
+                            "truncation from {from} is outside {} to {last}",
                             base.index
                         ));
                     }
@@ -310,7 +310,8 @@ impl Groups {
                     };
                     if !follows {
                         return wrong(format!(
-                            "{new:?} cannot follow {incarnation:?}: a new log begins guarded, and a guard ends once"
+                            "{new:?} cannot follow {incarnation:?}: a rebuilt log must start guarded (non-voting), and cannot become \
+                             guarded again after its repair"
                         ));
                     }
                     *incarnation = *new;

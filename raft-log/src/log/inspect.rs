@@ -136,7 +136,7 @@ pub fn segment(
             &path,
             0,
             format!(
-                "expected format {} or older, found {found}; look at it with a newer version",
+                "expected format {} or older, found {found}; inspect it with a newer version",
                 format::FORMAT_VERSION
             ),
         ),
@@ -233,11 +233,8 @@ impl fmt::Display for Behind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { count, last } = self;
         match count {
-            1 => write!(f, "1 further batch verifies behind it, of sequence {last}"),
-            _ => write!(
-                f,
-                "{count} further batches verify behind it, up to sequence {last}"
-            ),
+            1 => write!(f, "1 valid batch follows it, with sequence {last}"),
+            _ => write!(f, "{count} valid batches follow it, up to sequence {last}"),
         }
     }
 }

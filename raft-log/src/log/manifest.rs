@@ -240,7 +240,7 @@ impl Manifest {
         contents: Contents,
     ) -> Result<Self, LogError> {
         let path = dir.join("MANIFEST");
-        let failed = |error| LogError::io("cannot write the manifest anew", &path, error);
+        let failed = |error| LogError::io("cannot rewrite the manifest", &path, error);
         let file = vfs.open(&path, OpenMode::ReadWrite).map_err(failed)?;
         let at = found.generation % 2 * BLOCK as u64;
         file.write_all_at(&encode(store, &found), at)

@@ -207,7 +207,8 @@ impl Shared {
                 .shortage()
                 .filter(|_| core.disk.is_full() || !fits)
         {
-            let text = format!("{why}; compact groups or make room, then submit the entries again");
+            let text =
+                format!("{why}; compact groups or free disk space, then submit the entries again");
             return Err(LogError::new(ErrorKind::Full, text));
         }
         if !fits {
@@ -388,7 +389,7 @@ impl Shared {
                 // The log's thread tries again; everybody else would only repeat the failure.
                 return Err(LogError::new(
                     ErrorKind::Full,
-                    "there is no room for another segment; the batch is kept, and written once there is",
+                    "no space for another segment; the log keeps the batch and writes it when space is available",
                 ));
             }
             drop(core);

@@ -115,7 +115,7 @@ impl Core {
             return Err(LogError::new(
                 ErrorKind::Compacted,
                 format!(
-                    "group {id}: entry {} is gone, the log begins after {base}",
+                    "group {id}: entry {} was compacted; the log starts after {base}",
                     range.start
                 ),
             ));
@@ -124,7 +124,7 @@ impl Core {
             return Err(LogError::new(
                 ErrorKind::OutOfRange,
                 format!(
-                    "group {id}: entries up to {} asked for, the last is {last}",
+                    "group {id}: entries up to {} were requested, but the last is {last}",
                     range.end.prev()
                 ),
             ));

@@ -70,7 +70,7 @@ pub fn renew(
 ) -> Result<Renewal, LogError> {
     let dir = &options.dir;
     let names = Names::of(dir).ok_or_else(|| {
-        let text = "the log's directory has no name of its own, beside which another one could be";
+        let text = "the path of the log's directory must end in a name, so that a sibling directory can be created";
         LogError::at(ErrorKind::InvalidBatch, dir, 0, text)
     })?;
     let lock = Log::lock(vfs, dir)?;
@@ -144,7 +144,7 @@ pub fn open_or_renew(
         } else {
             why.kind()
         };
-        LogError::new(kind, format!("{cause}; and it does not begin anew: {why}"))
+        LogError::new(kind, format!("{cause}; the log cannot be rebuilt: {why}"))
     })?;
     let (log, report) = open()?;
     Ok(Opened {
@@ -196,7 +196,7 @@ impl Names {
         }
         let last = self.damaged.last().expect("there is a bound above zero");
         let text = format!(
-            "{EVIDENCE_MAX} damaged logs are kept already, up to this one; look after the disk, and remove them"
+            "{EVIDENCE_MAX} damaged logs are kept already, and this is the last; check the disk, then remove them"
         );
         Err(LogError::at(ErrorKind::Corruption, last, 0, text))
     }
@@ -257,7 +257,7 @@ fn empty(vfs: &dyn Vfs, dir: &Path) -> Result<(), LogError> {
     if !is_there(vfs, dir)? {
         return Ok(());
     }
-    let failed = |error| LogError::io("cannot remove what an earlier copy left", dir, error);
+    let failed = |error| LogError::io("cannot remove the leftovers of an earlier copy", dir, error);
     for name in vfs.list(dir).map_err(failed)? {
         vfs.remove(&dir.join(name)).map_err(failed)?;
     }
@@ -274,7 +274,7 @@ fn keep<'a>(
 ) -> Result<Vec<Kept<'a>>, LogError> {
     let state_of = |group: GroupId, base: &Base| {
         state_of(group, base).map_err(|reason| {
-            let text = format!("group {group} does not begin anew: {reason}");
+            let text = format!("the log of group {group} cannot be rebuilt: {reason}");
             LogError::at(ErrorKind::Corruption, &options.dir, 0, text)
         })
     };
@@ -318,7 +318,7 @@ fn keep<'a>(
             ..Base::default()
         };
         let Some(state) = state_of(group, &unread)? else {
-            let found = "no log that can be read, and no state elsewhere";
+            let found = "neither a readable log nor any other state";
             let text = format!("the log of group {group}, which has voted");
             return Err(LogError::differs(
                 ErrorKind::Corruption,
@@ -334,7 +334,7 @@ fn keep<'a>(
         all.push(kept);
     }
     if all.is_empty() {
-        let text = format!("nothing of the log can be read, and nobody has voted: {REMEDY}");
+        let text = format!("no part of the log is readable, and no vote is recorded: {REMEDY}");
         return Err(LogError::at(ErrorKind::Corruption, &options.dir, 0, text));
     }
     Ok(all)
@@ -366,7 +366,7 @@ fn restart(kept: &mut Kept<'_>, latest: &Group, mut state: Covered) {
     other.told = Salvaged {
         known,
         reason: (other.base.index < known)
-            .then(|| "the log does not meet the state that is there".to_owned()),
+            .then(|| "the log does not connect to the stored state".to_owned()),
         dropped_snapshot: kept.told.dropped_snapshot.take().or(snapshot),
         ..other.told
     };
@@ -393,10 +393,10 @@ fn promise(
         ))
     };
     if mine.is_empty() {
-        return unknown("none, so that they are unknown");
+        return unknown("none, so they are unknown");
     }
     if slots.is_half(group) {
-        return unknown("a damaged block, so that they are unknown");
+        return unknown("a damaged block, so they are unknown");
     }
     for slot in mine {
         let state = &kept.hard_state;

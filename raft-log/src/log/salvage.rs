@@ -195,7 +195,7 @@ fn lost_votes<'a>(
             *at,
             "a vote slot or zeros",
             "bytes that do not verify",
-            "term and vote are those of the log, which may be older",
+            "salvage uses the term and vote from the log, which may be older",
         )
     })
 }
@@ -248,7 +248,7 @@ pub(super) fn choose<'a>(
         readable(id, group, run, base.index, from)
     } else {
         let (first, last) = (base.index.next(), group.missing_to);
-        let text = format!("entries {first} to {last} are in no segment that can be read");
+        let text = format!("entries {first} to {last} are not in any readable segment");
         (base.index, Some(LogError::new(ErrorKind::Corruption, text)))
     };
     // What lay behind the newest end that is known was cut later.
@@ -340,7 +340,10 @@ fn readable(
             }
             Ok(Some(entry)) => (
                 ErrorKind::Corruption,
-                format!("is of term {}, behind one of term {term}", entry.term),
+                format!(
+                    "has term {}, but follows an entry of term {term}",
+                    entry.term
+                ),
             ),
             Ok(None) => (ErrorKind::Corruption, "does not verify".to_owned()),
             Err(error) => (ErrorKind::Io, format!("cannot be read: {error}")),
@@ -400,12 +403,14 @@ fn write(log: &Log, kept: Kept<'_>) -> Result<Salvaged, LogError> {
         let entry = match read(run, id, index, at) {
             Ok(Some(entry)) => entry,
             Ok(None) => {
-                let text = format!("entry {index} of group {id} verified, and does not any more");
+                let text = format!(
+                    "entry {index} of group {id} was valid at first, but fails verification now"
+                );
                 return Err(LogError::new(ErrorKind::Corruption, text));
             }
             Err(error) => {
                 let text = format!(
-                    "entry {index} of group {id} verified, and cannot be read now: {error}; look at the disk, then try again"
+                    "entry {index} of group {id} was valid at first, but cannot be read now: {error}; check the disk, then try again"
                 );
                 return Err(LogError::new(ErrorKind::Io, text));
             }
@@ -449,7 +454,7 @@ fn prove(vfs: &SharedVfs, options: LogOptions, report: &Report) -> Result<(), Lo
         .collect();
     if groups != told {
         return Err(wrong(format!(
-            "expected groups and last indexes {told:?}, found {groups:?}; the copy is of no use"
+            "expected groups and last indexes {told:?}, found {groups:?}; the copy is unusable"
         )));
     }
     log.close()

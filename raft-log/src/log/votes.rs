@@ -252,7 +252,7 @@ impl Votes {
         slots: &[Slot],
     ) -> Result<Self, LogError> {
         let path = dir.join("votes");
-        let failed = |error| LogError::io("cannot write the vote slots anew", &path, error);
+        let failed = |error| LogError::io("cannot rewrite the vote slots", &path, error);
         let file = vfs.open(&path, OpenMode::ReadWrite).map_err(failed)?;
         let pairs = file.len().map_err(failed)?.div_ceil(2 * BLOCK as u64);
         let (mut owners, mut free) = (BTreeMap::new(), Vec::new());

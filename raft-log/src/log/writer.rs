@@ -337,7 +337,7 @@ pub(super) fn publish(
         .sync_data()
         .map_err(failed("cannot sync a segment"))?;
     vfs.rename(&prepared.path, &path)
-        .map_err(failed("cannot name a segment"))?;
+        .map_err(failed("cannot rename a segment"))?;
     vfs.sync_dir(dir)
         .map_err(|error| failed("cannot sync the log's directory")(error).latched())?;
     match vfs.open(&path, OpenMode::ReadWrite) {

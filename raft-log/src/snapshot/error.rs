@@ -250,13 +250,13 @@ impl fmt::Display for SnapshotError {
             Self::NumbersUnknown { path, source } => write!(
                 f,
                 "the counter of snapshot numbers {} cannot be read, and numbers must not be used \
-                 twice; bring the file back from a copy of the data directory ({source})",
+                 twice; restore the file from a copy of the data directory ({source})",
                 path.display()
             ),
             Self::Busy { group, what } => {
                 write!(
                     f,
-                    "no snapshot of group {group} can begin: {what}; try again later"
+                    "cannot start a snapshot of group {group}: {what}; try again later"
                 )
             }
             Self::Stale { group, what } => {
@@ -268,7 +268,7 @@ impl fmt::Display for SnapshotError {
             Self::BadManifest { what } => {
                 write!(
                     f,
-                    "the announced snapshot is impossible: {what}; check the sender"
+                    "the announced snapshot is invalid: {what}; check the sender"
                 )
             }
             Self::Failed { path, doing, cause } => write!(

@@ -305,7 +305,7 @@ fn check(log: &Log, pending: &PendingSnapshot) -> Result<(), SnapshotError> {
     let stale = |what| Err(SnapshotError::Stale { group, what });
     if let Some(info) = log.group(group) {
         if info.base.creation != pending.creation() {
-            return stale("the group was destroyed and made anew".to_owned());
+            return stale("the group was destroyed and recreated".to_owned());
         }
         if let Some(newest) = &info.snapshot
             && (newest.number > snapshot.number || newest.index > snapshot.index)

@@ -173,7 +173,7 @@ impl Output {
         if !self.failed {
             return Ok(());
         }
-        let doing = "go on after a failed write to";
+        let doing = "continue after a failed write to";
         Err(SnapshotError::io(&self.path, doing)(
             io::ErrorKind::Other.into(),
         ))

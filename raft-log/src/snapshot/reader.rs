@@ -77,7 +77,7 @@ impl SnapshotReader {
             let source = io::ErrorKind::InvalidData.into();
             return Err(SnapshotError::io(
                 &self.path,
-                "go on after a failed read of",
+                "continue after a failed read of",
             )(source));
         }
         if let Err(error) = self.load() {

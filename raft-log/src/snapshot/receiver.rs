@@ -156,7 +156,7 @@ impl SnapshotReceiver {
         let bad = |what| Err(SnapshotError::BadChunk { wanted, what });
         if number != wanted || wanted == self.chunks() {
             let chunks = self.chunks();
-            return bad(format!("chunk {number} of {chunks} came out of turn"));
+            return bad(format!("chunk {number} of {chunks} arrived out of order"));
         }
         let Some((head, stored)) = chunk.split_first_chunk() else {
             return bad(format!("chunk {number} has {} bytes", chunk.len()));
@@ -197,7 +197,7 @@ impl SnapshotReceiver {
     pub fn finish(mut self) -> Result<PendingSnapshot, SnapshotError> {
         if self.next != self.chunks() {
             let (wanted, chunks) = (self.next, self.chunks());
-            let what = format!("{wanted} of {chunks} chunks are there");
+            let what = format!("only {wanted} of {chunks} chunks have arrived");
             return Err(SnapshotError::BadChunk { wanted, what });
         }
         let announced = self.manifest.snapshot.content_crc;

@@ -66,7 +66,7 @@ impl Shared {
     /// The right to make a snapshot of the group, until the claim is dropped.
     pub(super) fn claim_making(self: &Arc<Self>, group: GroupId) -> Result<Claim, SnapshotError> {
         if !self.claims().making.insert(group) {
-            let what = "another one is being made or installed";
+            let what = "another one is being created or installed";
             return Err(SnapshotError::Busy { group, what });
         }
         Ok(self.claim(group, Work::Making))

@@ -180,7 +180,7 @@ fn verify_of_rot_in_a_sealed_segment_names_the_entries_that_a_start_does_not_mis
         finding["meaning"]
             .as_str()
             .unwrap()
-            .contains("does not notice at its start"),
+            .contains("does not detect this at startup"),
         "{finding}"
     );
     stop(setup.start());

@@ -112,22 +112,22 @@ impl Finding {
         let difference = error.difference().cloned().unwrap_or_else(|| Difference {
             expected: "a log that can be opened".into(),
             found: error.to_string(),
-            advice: "look at the file, then start again or rebuild this member".into(),
+            advice: "inspect the file, then restart or rebuild this member".into(),
         });
         let meaning = match error.kind() {
             ErrorKind::Corruption => {
-                "a server alone refuses to start: acknowledged data is damaged or missing here"
+                "a single-node server refuses to start: acknowledged data is damaged or missing here"
             }
             ErrorKind::SuspectTail => {
-                "a server alone refuses to start: what is damaged may have been acknowledged, or not"
+                "a single-node server refuses to start: the damaged data may have been acknowledged"
             }
             ErrorKind::ForeignStore => {
-                "a server alone refuses to start: nothing in this file belongs to this store"
+                "a single-node server refuses to start: this file belongs to another store"
             }
             ErrorKind::NewerFormat => {
-                "a server alone refuses to start: nothing is known about the file's content"
+                "a single-node server refuses to start: this version cannot read the file's format"
             }
-            _ => "a server alone refuses to start: what lies here is not known",
+            _ => "a single-node server refuses to start: the content at this location is unknown",
         };
         Self {
             severity: Severity::Damage,
@@ -283,9 +283,9 @@ fn torn(dir: &Path, cut: &recovery::Cut) -> Finding {
                 None => format!("{} bytes of a torn write", cut.bytes.len()),
                 Some(behind) => format!("{} bytes of a torn write ({behind})", cut.bytes.len()),
             },
-            advice: "the next start leaves them behind and keeps a copy".into(),
+            advice: "the next startup discards them and keeps a copy".into(),
         },
-        meaning: "it was never acknowledged".into(),
+        meaning: "the write was never acknowledged".into(),
         lost: Vec::new(),
     }
 }
@@ -300,10 +300,10 @@ fn read_votes(vfs: &SharedVfs, options: &LogOptions, check: &mut Check) {
         let both = found.damaged.contains(&votes::other_half(*at));
         let meaning = match (&check.start, both) {
             (Ok(_), true) => {
-                "nothing is lost, the log has term and vote as well; no crash does this"
+                "nothing is lost, because the log also has the term and vote, but a crash cannot cause this"
             }
-            (Ok(_), false) => "nothing is lost, a crash may leave it so",
-            (Err(_), _) => "term and vote of a group are known from elsewhere at best",
+            (Ok(_), false) => "nothing is lost, and a crash can cause this",
+            (Err(_), _) => "a group's term and vote may be lost, unless another copy is intact",
         };
         check.add(Finding {
             severity: if both {
@@ -317,7 +317,7 @@ fn read_votes(vfs: &SharedVfs, options: &LogOptions, check: &mut Check) {
             difference: Difference {
                 expected: "a vote slot or zeros".into(),
                 found: "bytes that do not verify".into(),
-                advice: "the next start that is not refused writes it anew".into(),
+                advice: "the next successful startup rewrites it".into(),
             },
             meaning: meaning.into(),
             lost: Vec::new(),
@@ -337,9 +337,10 @@ fn read_manifest(vfs: &SharedVfs, options: &LogOptions, check: &mut Check) {
             difference: Difference {
                 expected: "a block of the manifest".into(),
                 found: "bytes that do not verify".into(),
-                advice: "the next start that is not refused writes it anew".into(),
+                advice: "the next successful startup rewrites it".into(),
             },
-            meaning: "nothing is lost, the other block verifies; a crash may leave it so".into(),
+            meaning: "nothing is lost, because the other block is valid; a crash can cause this"
+                .into(),
             lost: Vec::new(),
         });
     }

@@ -109,9 +109,10 @@ fn read_one(
         finding.difference.found.clone_from(&gap.found);
         if groups.is_none() {
             finding.meaning =
-                "a server alone refuses to start: acknowledged data may lie here".into();
+                "a single-node server refuses to start: this region may hold acknowledged data"
+                    .into();
         } else if finding.lost.is_empty() {
-            finding.meaning = "no entry that is still needed lies here".into();
+            finding.meaning = "this region holds no entry that is still needed".into();
         }
         check.add(finding);
     }
@@ -162,7 +163,7 @@ fn damage(path: PathBuf, offset: u64, lost: Vec<(GroupId, Index, u64)>) -> Findi
             advice: "restore the file or rebuild this member".into(),
         },
         meaning: format!(
-            "a server alone does not notice at its start, but reading {} fails",
+            "a single-node server does not detect this at startup, but reading {} fails",
             list.join(", ")
         ),
         lost,
@@ -180,7 +181,7 @@ fn footer_note(path: PathBuf, len: usize) -> Finding {
             found: "bytes that do not verify".into(),
             advice: "nothing to do".into(),
         },
-        meaning: "nothing is lost, a start reads the segment instead".into(),
+        meaning: "nothing is lost: the server scans the segment at startup instead".into(),
         lost: Vec::new(),
     }
 }
@@ -329,13 +330,13 @@ fn describe(
             (batch, "zeros".into())
         } else if stored != own {
             (
-                format!("{batch} with a header of checksum {own:08x}"),
+                format!("{batch} with header checksum {own:08x}"),
                 format!("{stored:08x}"),
             )
         } else if u64_at(head, 8) != salt {
             (batch, "a batch of another segment or store".into())
         } else {
-            (batch, "a header that is not of this place".into())
+            (batch, "a header that does not belong at this offset".into())
         };
     };
     if header.seq != seq {
@@ -343,8 +344,8 @@ fn describe(
     }
     if header.chain != chain {
         return (
-            format!("{batch} behind a header of checksum {chain:08x}"),
-            format!("one behind {:08x}", header.chain),
+            format!("{batch} chained to header checksum {chain:08x}"),
+            format!("a batch chained to {:08x}", header.chain),
         );
     }
     match rest[BATCH_HEADER..].get(..header.body_len as usize) {
@@ -355,7 +356,7 @@ fn describe(
                 (batch, "a record that does not verify".into())
             } else {
                 (
-                    format!("{batch} with a body of checksum {:08x}", header.body_crc),
+                    format!("{batch} with body checksum {:08x}", header.body_crc),
                     format!("{own:08x}"),
                 )
             }

@@ -78,7 +78,7 @@ pub(super) fn merge(
         if trust == Trust::Unknown && !options.accept_suspect_tail {
             return Err(damage(
                 format!("the vote slots of group {id}, whose log has a torn tail"),
-                "a damaged or missing one, so that term and vote are unknown",
+                "a damaged or missing slot, so the term and vote are unknown",
                 "remove this member and add it again",
             ));
         }

@@ -185,7 +185,7 @@ fn check_complete(groups: &Groups, path: &Path) -> Result<(), LogError> {
                     state.base.index.next(),
                     state.missing_to
                 ),
-                "them in none",
+                "no segment that has them",
                 "restore the log or rebuild this member",
             ));
         }
@@ -300,7 +300,7 @@ fn keep_evidence(vfs: &SharedVfs, options: &LogOptions, cut: &Cut) -> Result<Str
         .map_err(|error| LogError::io("cannot list the log's directory", dir, error))?;
     let kept = names.iter().filter(|name| name.contains(".torn-")).count();
     let mut what = format!(
-        "left {} bytes of an un-synced tail of segment {segment:016x} at offset {offset}",
+        "discarded {} bytes of an un-synced tail of segment {segment:016x} at offset {offset}",
         bytes.len()
     );
     if let Some(behind) = behind {
@@ -308,14 +308,14 @@ fn keep_evidence(vfs: &SharedVfs, options: &LogOptions, cut: &Cut) -> Result<Str
     }
     if kept >= EVIDENCE_FILES_MAX {
         return Ok(format!(
-            "{what}; no evidence kept, {kept} files are there already"
+            "{what}; no copy was saved, because {kept} such files exist already"
         ));
     }
     let number = (0..)
         .find(|n| !names.contains(&format!("{segment:016x}.seg.torn-{n}")))
         .expect("unbounded");
     let path = dir.join(format!("{segment:016x}.seg.torn-{number}"));
-    let failed = |error| LogError::io("cannot keep the evidence of a torn tail", &path, error);
+    let failed = |error| LogError::io("cannot save a copy of a torn tail", &path, error);
     let part = &bytes[..bytes.len().min(EVIDENCE_BYTES_MAX)];
     let kept = vfs.open(&path, OpenMode::CreateNew).and_then(|file| {
         file.write_all_at(part, 0)?;
@@ -328,7 +328,7 @@ fn keep_evidence(vfs: &SharedVfs, options: &LogOptions, cut: &Cut) -> Result<Str
         }
         let _ = vfs.remove(&path);
         return Ok(format!(
-            "{what}; the disk is full, so they are kept in the segment alone"
+            "{what}; the disk is full, so the bytes remain only in the segment"
         ));
     }
     Ok(format!("{what}; the bytes are in {}", path.display()))

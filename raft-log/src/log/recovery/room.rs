@@ -76,16 +76,18 @@ fn full(vfs: &SharedVfs, options: &LogOptions, plan: &Plan, needed: u64) -> Stri
     let what = match plan.survey.headers.last() {
         None => "a new log".to_owned(),
         Some(_) => format!(
-            "a start that must write {} batches again, of which nothing proves that they were synced,",
+            "rewriting {} batches that may not have been synced",
             plan.next.seq - plan.next.proven
         ),
     };
     match needed.saturating_sub(free) {
         0 => format!(
-            "the disk takes no more, although {free} bytes are free and {what} takes {needed}: raise the quota of this user or directory, or remove files if there are too many, then start again"
+            "the disk refuses writes, although {free} bytes are free and {what} takes {needed}: raise the quota of this user or \
+             directory, or remove files if there are too many, then restart"
         ),
         missing => format!(
-            "the disk is full: {what} takes {needed} bytes, and {free} are free; free {missing} more on the disk of this directory, then start again"
+            "the disk is full: {what} takes {needed} bytes, and {free} are free; free {missing} more on the disk of this directory, then \
+             restart"
         ),
     }
 }
@@ -222,8 +224,7 @@ fn prepare_both(
             other => return other,
         }
     }
-    Err(failure
-        .unwrap_or_else(|| LogError::of(ErrorKind::Full, dir, "there is no room for a segment")))
+    Err(failure.unwrap_or_else(|| LogError::of(ErrorKind::Full, dir, "no space for a segment")))
 }
 
 /// The slots in a new file; in the old one where there is no room for it.
@@ -276,7 +277,7 @@ fn wait_for_space(
     let file = vfs.open(&path, OpenMode::ReadWrite).map_err(failed)?;
     let size = file.len().map_err(failed)?;
     report.notes.push(format!(
-        "opened for reading, as {} has no room for another segment",
+        "opened read-only, because {} has no space for another segment",
         dir.display()
     ));
     Ok(Recovered {

@@ -151,8 +151,8 @@ fn headers(
         Ok(Found::Whole(contents) | Found::Half(contents)) => Some(contents),
         Ok(Found::Absent) => None,
         Ok(Found::Damaged) => {
-            let found = "none, so it is not known whether the newest segment is there".into();
-            damage.push(differs("a block that verifies".into(), found));
+            let found = "none, so the newest segment may be missing".into();
+            damage.push(differs("a valid block".into(), found));
             None
         }
         Err(error) if error.kind() == ErrorKind::NewerFormat => return Err(error),

@@ -32,9 +32,8 @@ impl Segment {
     pub(super) fn unread(&self, options: &LogOptions, offset: u64) -> Option<LogError> {
         let error = self.io_error.as_ref()?;
         let path = segment_path(&options.dir, self.header.id);
-        let text = format!(
-            "a part of the segment cannot be read: {error}; look at the disk, then start again"
-        );
+        let text =
+            format!("a part of the segment cannot be read: {error}; check the disk, then restart");
         Some(LogError::at(ErrorKind::Io, &path, offset, text))
     }
 }
@@ -110,7 +109,7 @@ pub(in super::super) fn load(
         let what = if len > header.len && header.len > 0 {
             "something was appended to the file"
         } else {
-            "the file was cut"
+            "the file was truncated"
         };
         return Err(LogError::differs(
             ErrorKind::Corruption,
@@ -202,7 +201,7 @@ impl Scan<'_> {
         }
         if !footer::adopt(&mut self.groups, sealed, after) {
             self.report.notes.push(format!(
-                "read segment {:016x}, whose footer does not fit what is around it",
+                "scanned segment {:016x}, because its footer is inconsistent with the rest of the log",
                 top.id
             ));
             return None;
@@ -400,7 +399,7 @@ impl Scan<'_> {
                     Some(_) => format!("batch {expected}, among the last ones"),
                 },
                 found("bytes that do not verify and may have been acknowledged"),
-                "read the file, then accept the suspect tail or rebuild this member",
+                "inspect the file, then accept the suspect tail or rebuild this member",
             )),
         };
         match refusal {
@@ -508,7 +507,8 @@ fn decode_all(body: &[u8]) -> Result<Vec<(GroupId, DiskRecord)>, String> {
     format::decode_records(body).ok_or_else(|| UNVERIFIED.to_owned())
 }
 
-const UNVERIFIED: &str = "a record does not verify inside a batch that does; rebuild this member";
+const UNVERIFIED: &str =
+    "a batch with a valid checksum contains an invalid record; rebuild this member";
 
 /// Takes the records of one batch that verified.
 pub(super) fn replay(
@@ -524,7 +524,9 @@ pub(super) fn replay(
         let start = offset + (BATCH_HEADER + at) as u64;
         at = next;
         match format::decode_record(body, raw).ok_or(UNVERIFIED)? {
-            DiskRecord::Checkpoint(_) => return Err("a checkpoint lies among other batches".into()),
+            DiskRecord::Checkpoint(_) => {
+                return Err("found a checkpoint in the middle of a segment".into());
+            }
             DiskRecord::Entry(entry) => {
                 let len = format::RECORD_HEADER + ENTRY_HEADER + entry.payload.len();
                 let position = Position::new(segment, start, len as u32);

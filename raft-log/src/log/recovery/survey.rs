@@ -68,7 +68,7 @@ pub(super) fn survey(
                 &segment_path(dir, pair[1].id),
                 0,
                 format!("the successor of segment {:016x}", pair[0].id),
-                format!("one of {:016x}", pair[1].predecessor),
+                format!("the successor of {:016x}", pair[1].predecessor),
                 "a segment is missing, restore it or rebuild this member",
             ));
         }
@@ -140,9 +140,9 @@ fn unnamed(
         Stock::Suspect if !options.accept_suspect_tail => {
             return refuse(
                 ErrorKind::SuspectTail,
-                "a block that verifies".into(),
-                "none, so it is not known whether the newest segment is there".into(),
-                "look at the segments, then accept the suspect tail or rebuild this member",
+                "a valid block".into(),
+                "none, so the newest segment may be missing".into(),
+                "inspect the segments, then accept the suspect tail or rebuild this member",
             );
         }
         Stock::Missing => {
@@ -160,13 +160,13 @@ fn unnamed(
                 ErrorKind::Corruption,
                 format!("segment {named:016x} as the newest"),
                 format!("batches in {}", hex(used.as_ref())),
-                "the manifest is not of this log, restore it or rebuild this member",
+                "the manifest belongs to another log; restore it or rebuild this member",
             );
         }
         Stock::Named => {
             let unnamed: Vec<u64> = headers.drain(split..).map(|top| top.id).collect();
             report.notes.push(format!(
-                "made segment {} again, which a start or a rotation left unused",
+                "recreated segment {}, which a startup or a rotation left unused",
                 hex(unnamed.first())
             ));
             return Ok(unnamed);
@@ -179,10 +179,10 @@ fn unnamed(
             .push("replaced a damaged block of MANIFEST".into()),
         Found::Damaged => report
             .notes
-            .push("replaced MANIFEST, of which no block verified".into()),
-        Found::Absent if !headers.is_empty() => report
-            .notes
-            .push("made MANIFEST, which was not there".into()),
+            .push("replaced MANIFEST, which had no valid block".into()),
+        Found::Absent if !headers.is_empty() => {
+            report.notes.push("created the missing MANIFEST".into())
+        }
         Found::Absent | Found::Whole(_) => {}
     }
     Ok(Vec::new())

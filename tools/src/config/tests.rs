@@ -215,8 +215,8 @@ fn new_flag_of_etcd_without_meaning_is_accepted_and_told() {
         assert_eq!(told(&[flag]), Ok(vec![name]), "{flag}");
     }
     for (flag, expected) in [
-        ("--max-wals=many", "a number from 0 on"),
-        ("--max-snapshots=-1", "a number from 0 on"),
+        ("--max-wals=many", "a non-negative integer"),
+        ("--max-snapshots=-1", "a non-negative integer"),
         ("--warning-apply-duration=100", "a duration such as 100ms"),
         ("--v2-deprecation=soon", "not-yet or write-only"),
         ("--unsafe-no-fsync=maybe", "true or false"),
@@ -451,7 +451,10 @@ fn new_feature_gates_are_read_and_one_that_cannot_be_is_refused() {
             "InitialCorruptCheck",
             "InitialCorruptCheck=true or InitialCorruptCheck=false",
         ),
-        ("Telepathy=true", "features among InitialCorruptCheck"),
+        (
+            "Telepathy=true",
+            "one of the feature gates InitialCorruptCheck",
+        ),
     ] {
         let error = read(value).unwrap_err();
         assert!(error.contains(expected), "{value}: {error}");
@@ -498,7 +501,7 @@ fn new_url_with_a_blank_is_refused() {
         "--initial-cluster=default=http://my host:2380",
     ] {
         let error = config(&[flag]).unwrap_err();
-        assert!(error.contains("without blanks"), "{flag}: {error}");
+        assert!(error.contains("without spaces"), "{flag}: {error}");
     }
 }
 

@@ -8,7 +8,7 @@ use kv_server::pb_ranged as pb;
 use multiraft::tls;
 use tonic::transport::Endpoint;
 
-use crate::failure::Failure;
+use crate::failure::{Failure, chain};
 use crate::tls::TlsArgs;
 use crate::user::{UserArgs, log_in};
 
@@ -64,8 +64,8 @@ impl ServerArgs {
             let endpoint = endpoint.timeout(timeout);
             let opened = self.tls.open([&url])?;
             let channel = tls::connect(&endpoint, opened.as_ref()).await;
-            let channel =
-                channel.map_err(|error| Failure::failed(format!("connecting to {url}"), error))?;
+            let channel = channel
+                .map_err(|error| Failure::failed(format!("connecting to {url}"), chain(&error)))?;
             let token = log_in(&channel, user.as_ref()).await;
             let token = token.map_err(|status| Failure::Failed(status.message().to_owned()))?;
             let options = Options {

@@ -41,7 +41,7 @@ enum What {
     /// Save a backup of one etcd keyspace from a running server
     ///
     /// The backup holds the keys, history and leases of the keyspace that is served at --endpoint. It does not include other keyspaces.
-    /// Back up ranged keyspaces with `flotilla ranges backup`, and Consul keyspaces with HashiCorp's `consul snapshot save`.
+    /// Back up ranged keyspaces with `flotilla ranges backup`, and Consul keyspaces with `GET /v1/snapshot`.
     Save(backup::SaveArgs),
     /// Verify a backup file from `snapshot save` and print a summary
     Status(backup::StatusArgs),

@@ -27,9 +27,9 @@ export function Clients({ of }) {
   });
   const wrong = of.lost + of.stale;
   return html`<section class="seen" aria-label="What clients see">
-    <div><h2>What clients see</h2><span class="key"><i class="saved"></i>saved</span><span class="key"><i class="read"></i>read</span></div>
+    <div><h2>What clients see</h2><span class="key"><i class="saved"></i>writes</span><span class="key"><i class="read"></i>reads</span></div>
     <div class="strip">${gaps}<svg viewBox=${`0 0 ${BARS * WIDTH} ${HEIGHT}`} preserveAspectRatio="none" role="img" aria-label=${`The longest wait was ${of.longest.toFixed(1)} seconds`}>${bars}</svg></div>
-    <div class="dim"><span><b class=${wrong ? "bad" : "ok"}>${count(of.lost)} lost</b> of ${count(of.saved)} saved writes</span>
+    <div class="dim"><span><b class=${wrong ? "bad" : "ok"}>${count(of.lost)} lost</b> of ${count(of.saved)} writes</span>
       <span>${count(of.stale)} stale reads</span></div>
   </section>`;
 }

@@ -25,7 +25,7 @@ export function Lesson({ of, send, mayAct }) {
   const { lesson } = of;
   if (!lesson) {
     return html`<section class="lesson"><h1>What would you like to know?</h1>
-      <p class="dim">Each lesson does something to the cluster, and shows what comes of it.</p>
+      <p class="dim">Each lesson runs an experiment on the live cluster and explains the result.</p>
       <ol class="titles">${of.lessons.map((title, at) => html`<li key=${title}><button disabled=${!mayAct} onClick=${() => send({ lesson: at })}><kbd>${(at + 1) % 10}</kbd>${title}</button></li>`)}</ol></section>`;
   }
   const isOpen = lesson.ask !== null && lesson.ask.answer === null;
@@ -39,7 +39,7 @@ export function Lesson({ of, send, mayAct }) {
     <p aria-live="polite">${lesson.text}</p>
     ${lesson.rows.length ? html`<dl class="bytes">${lesson.rows.map((row) => html`<dt>${row.name}</dt><dd><b>${row.value}</b><code>${row.hex}</code></dd>`)}</dl>` : null}
     ${lesson.ask ? html`<${Ask} of=${lesson.ask} send=${send} mayAct=${mayAct} />` : null}
-    <div class="go"><button class="main" disabled=${!mayAct} aria-disabled=${!isReady} onClick=${next}>${lesson.next === null ? "At work …" : isOpen ? "Answer" : lesson.next}</button>
+    <div class="go"><button class="main" disabled=${!mayAct} aria-disabled=${!isReady} onClick=${next}>${lesson.next === null ? "Running …" : isOpen ? "Answer" : lesson.next}</button>
       <button disabled=${!mayAct} onClick=${() => send({ steer: "leave" })}>Leave</button></div>
-    <p class="closer dim">Look closer: ${lesson.closer}</p></section>`;
+    <p class="closer dim">Read more: ${lesson.closer}</p></section>`;
 }

@@ -57,15 +57,15 @@ function Buttons({ of }) {
   return html`<footer>
     <div role="group" aria-label="Break"><span>Break</span>
       <${Button} name="K" order="kill" isOn=${isDown} isHinted=${of.hint} say=${isDown ? `Start ${name}` : leads ? "Kill the leader" : `Kill ${name}`} />
-      <${Button} name="C" order="cut" isOn=${isCut} say=${isCut ? `Connect ${name}` : `Cut off ${name}`} />
+      <${Button} name="C" order="cut" isOn=${isCut} say=${isCut ? `Reconnect ${name}` : `Cut off ${name}`} />
       <${Button} name="S" order="slow-disk" isOn=${chosen?.slow ?? false} say="Slow disk" />
       <${Button} name="L" order="lose-disk" say="Lose a disk" /></div>
-    <div role="group" aria-label="Mend"><span>Mend</span>
+    <div role="group" aria-label="Fix"><span>Fix</span>
       <${Button} name="H" order="heal" say="Heal all" /><${Button} name="A" order="add" say="Add a member" /></div>
     <div role="group" aria-label="Use"><span>Use</span>
       <${Button} name="W" order="load" kind=${of.clients.rate ? "on" : ""} say=${of.clients.rate ? `${count(of.clients.rate)} writes /s` : "No writes"} />
       <${Button} name="T" order="transfer" say="Transfer" /><${Button} name="R" order="split" say="Split a range" /></div>
-    ${key ? null : html`<span class="push dim">To press buttons, open the address that the demo printed, with all that is behind #.</span>`}
+    ${key ? null : html`<span class="push dim">To use the buttons, open the full URL that the demo printed, including the part after #.</span>`}
   </footer>`;
 }
 
@@ -106,7 +106,7 @@ function Demo() {
       <span class="push dim opt">${picture ? html`real servers on this computer, <span class="mono">${picture.members[0]?.url.slice(7)}</span>` : null}</span>
       <${Theme} />
     </header>
-    ${isAway ? html`<p class="away" role="alert">The demo does not answer: it has ended, or is about to.</p>` : null}
+    ${isAway ? html`<p class="away" role="alert">The demo is not responding: it has exited or is shutting down.</p>` : null}
     ${picture
       ? html`<main>
           <div class="left"><${Stage} of=${picture} choose=${(/** @type {string} */ name) => key && send({ select: name })} /><${Clients} of=${picture.clients} />

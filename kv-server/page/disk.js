@@ -23,7 +23,7 @@ async function place(signal) {
 /** @param {{ title: string, note: string, files: Stored[], all: number }} props */
 const Files = ({ title, note, files, all }) => html`<${Panel} title=${title} note=${note}>${files.length === 0
   ? html`<p class="empty">None.</p>`
-  : html`<${Wide} label=${title}><table><thead><tr><th>File</th><th class="num">Size</th><th class="num">Changed</th></tr></thead>
+  : html`<${Wide} label=${title}><table><thead><tr><th>File</th><th class="num">Size</th><th class="num">Modified</th></tr></thead>
       <tbody>${files.map((file) => html`<tr key=${file.name}><td class="mono">${file.name}</td><td class="num">${bytes(file.bytes)}</td>
         <td class="num dim" title=${exactly(file.changed)}>${moment(file.changed, Date.now() / 1000)}</td></tr>`)}</tbody></table><//>
       ${all > files.length ? html`<p class="empty">The newest ${count(files.length)} of ${count(all)}.</p>` : null}`}<//>`;
@@ -36,18 +36,18 @@ export function Disk() {
   const disk = /** @type {Disk | null} */ (answer);
   if (!disk) return html`<${Title} title="Log and disk" />${error ? html`<${Failure} error=${error} again=${again} />` : null}`;
   const facts = [
-    [bytes(disk.free_bytes), "free on the disk"],
+    [bytes(disk.free_bytes), "free disk space"],
     [bytes(disk.log_bytes), "log"],
     [bytes(disk.engine_bytes), "keys and tables"],
     [bytes(disk.snapshot_bytes), "snapshots"],
-    [disk.syncs ? millis(disk.syncs.p50_ms) : NONE, "half of the syncs"],
+    [disk.syncs ? millis(disk.syncs.p50_ms) : NONE, "median sync"],
     [disk.syncs ? millis(disk.syncs.p99_ms) : NONE, "99 of 100 syncs"],
     [disk.syncs ? millis(disk.syncs.longest_ms) : NONE, "longest sync"],
   ];
-  return html`<${Title} title="Log and disk" note="Of this member; syncs are those of the last minute." />
+  return html`<${Title} title="Log and disk" note="This member only. Sync times cover the last minute." />
     <section class="panel facts wrap">${facts.map(([value, name]) => html`<div><b>${value}</b><span>${name}</span></div>`)}</section>
-    <${Files} title="Log" note="A write is saved once it is in the newest of these." files=${disk.segments} all=${disk.segment_count} />
-    <${Files} title="Snapshots" note="Whole states, for members that missed too much of the log." files=${disk.snapshots} all=${disk.snapshot_count} />
-    <${Panel} title="Look closer"><div class="body"><${Command} before="Read the log:" text=${`flotilla log show ${dir}`} />
-      <${Command} before="Check it:" text=${`flotilla log verify ${dir}`} /></div><//>`;
+    <${Files} title="Log" note="A write is durable on this member once it is synced to the newest segment." files=${disk.segments} all=${disk.segment_count} />
+    <${Files} title="Snapshots" note="Full copies of the state, for members that are too far behind the log." files=${disk.snapshots} all=${disk.snapshot_count} />
+    <${Panel} title="Inspect"><div class="body"><${Command} before="Read the log:" text=${`flotilla log show ${dir}`} />
+      <${Command} before="Verify it:" text=${`flotilla log verify ${dir}`} /></div><//>`;
 }

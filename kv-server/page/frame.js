@@ -3,7 +3,7 @@
 import { html, useEffect, useState } from "./others/preact.js";
 
 const THEMES = /** @type {const} */ ([
-  ["", "◐", "as the system has it"],
+  ["", "◐", "system default"],
   ["light", "○", "light"],
   ["dark", "●", "dark"],
 ]);
@@ -36,7 +36,7 @@ export function Copy({ text, what, say: name = "Copy" }) {
       await navigator.clipboard.writeText(text);
       say("Copied");
     } catch {
-      say("Select it by hand");
+      say("Copy it manually");
     }
   };
   return html`<button class="small" onClick=${copy} aria-label=${`${said || name}: ${what}`}>${said || name}</button>`;

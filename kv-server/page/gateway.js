@@ -85,7 +85,7 @@ async function refusal(answer) {
   if (isUnknown) (await about).open = false;
   if (isUnknown && token) know("", "");
   const kind = isUnknown ? "login" : answer.status === 403 ? "forbidden" : "other";
-  return new Refused(text || `the server answered with status ${answer.status}`, kind);
+  return new Refused(text || `the server responded with status ${answer.status}`, kind);
 }
 
 /**
@@ -103,7 +103,7 @@ async function send(read, body, signal) {
   const headers = token ? { authorization: token } : {};
   const answer = await fetch(path, { ...how, headers, signal: signal ?? null }).catch((error) => {
     if (signal?.aborted) throw error;
-    throw new Refused("this server does not answer", "away");
+    throw new Refused("this server is not responding", "away");
   });
   if (!answer.ok) throw await refusal(answer);
   return answer;

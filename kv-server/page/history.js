@@ -55,6 +55,6 @@ export function History({ of, read }) {
     <ol class="history">${known.map((one, at) => html`<li key=${one.changed}><div><b>Revision ${count(one.changed)}</b>
         <span class="dim">${one.changed === one.created ? "created" : `version ${count(one.version)}`}, ${size(one.value.length)}</span></div>
       <${Change} from=${all[at + 1] ?? null} to=${one} form=${form} /></li>`)}</ol>
-    ${end && !isCreated ? html`<p class="empty">Earlier revisions are gone: ${end}.</p>` : null}
+    ${end && !isCreated ? html`<p class="empty">Earlier revisions are unavailable: ${end}.</p>` : null}
     ${!end && all.length > wanted ? html`<p class="empty"><button onClick=${() => want(wanted + STEP)}>Older revisions</button></p>` : null}<//>`;
 }

@@ -39,10 +39,10 @@ function Chosen({ asked, revision }) {
   if (error) return html`<${Failure} error=${error} again=${again} />`;
   if (!answer) return html`<${Panel} title="Key"><p class="empty">${isAsking ? "Reading …" : "This key has been deleted."}</p><//>`;
   const word = shellWord(key);
-  const facts = [[count(answer.changed), "changed at revision"], [count(answer.created), "created at revision"], [count(answer.version), "times written"], [size(answer.value.length), "value"]];
+  const facts = [[count(answer.changed), "modified at revision"], [count(answer.created), "created at revision"], [count(answer.version), "times written"], [size(answer.value.length), "value"]];
   return html`<section class="panel"><h2 class="key"><${Bytes} of=${key} most=${4096} /></h2>
       <div class="facts wrap">${facts.map(([value, name]) => html`<div><b>${value}</b><span>${name}</span></div>`)}
-        ${answer.lease === "0" ? null : html`<div><b class="mono">${BigInt(answer.lease).toString(16)}</b><span>ends with this lease</span></div>`}</div>
+        ${answer.lease === "0" ? null : html`<div><b class="mono">${BigInt(answer.lease).toString(16)}</b><span>expires with this lease</span></div>`}</div>
       <${Value} of=${answer.value} key=${`${asked} ${answer.changed}`} />
       <div class="body"><${Command} before="Read it:" text=${word && etcdctl(`get -- ${word}`)} />${word ? html`<${Command} before="Delete it:" text=${etcdctl(`del -- ${word}`)} />` : null}</div>
     </section><${History} of=${answer} read=${read} key=${`${asked} ${answer.changed}`} />`;
@@ -75,18 +75,18 @@ export function Keys() {
   const keys = answer?.keys ?? [];
   const last = keys.at(-1);
   const hasMore = answer !== null && answer.count > keys.length;
-  return html`<${Title} title="Keys" note="Read as you, and never changed from here." />
+  return html`<${Title} title="Keys" note="Read with your permissions. This page never modifies keys." />
     <form class="panel ask" onSubmit=${submit}>
       <label class="grow">Prefix <input name="prefix" class="mono" spellcheck=${false} autocomplete="off" placeholder="all keys" /></label>
       <label>As of revision <input name="revision" type="number" min="1" placeholder=${answer ? `${answer.revision}` : "newest"} /></label>
       <button>Show</button></form>
     ${error ? html`<${Failure} error=${error} again=${again} />` : null}
     ${answer
-      ? html`<div class="two"><${Panel} title="Keys" note=${hasMore || question.from ? `${count(keys.length)} of ${count(answer.count)}${question.from ? " that are left" : ""}` : count(answer.count)}
+      ? html`<div class="two"><${Panel} title="Keys" note=${hasMore || question.from ? `${count(keys.length)} of ${count(answer.count)}${question.from ? " remaining" : ""}` : count(answer.count)}
           more=${hasMore && last ? html`<button class="small" onClick=${() => put({ ...question, from: after(last.key) })}>Next ${KEYS_MAX}</button>` : null}>
           ${keys.length === 0
-            ? html`<p class="empty">There are none. <code>${etcdctl("put greeting hello")}</code> writes one.</p>`
-            : html`<${Wide} label="Keys"><table><thead><tr><th>Key</th><th class="num">Version</th><th class="num">Changed at</th></tr></thead>
+            ? html`<p class="empty">No keys found. <code>${etcdctl("put greeting hello")}</code> writes one.</p>`
+            : html`<${Wide} label="Keys"><table><thead><tr><th>Key</th><th class="num">Version</th><th class="num">Modified at</th></tr></thead>
                 <tbody>${keys.map((one) => {
                   const id = toBase64(one.key);
                   const label = plain(one.key.subarray(0, 512)) || "empty";

@@ -20,8 +20,8 @@ export function Keyspaces() {
   const { cluster } = useCluster();
   const all = cluster?.keyspaces ?? [];
   const hasRates = all.some((one) => typeof one.requests_per_second === "number");
-  return html`<${Title} title="Keyspaces" note="Each has keys, users and revisions of its own, and a leader of its own." />
-    <${Panel} title="In one group each" note=${`${all.length}`}>
+  return html`<${Title} title="Keyspaces" note="Each keyspace has its own keys, users, revisions and leader." />
+    <${Panel} title="Single-group keyspaces" note=${`${all.length}`}>
       <${Wide} label="Keyspaces"><table><thead><tr><th>Name</th><th>Leader</th>${hasRates ? html`<th class="num">Requests</th>` : null}
         <th class="num">Size</th><th class="num">Quota</th><th class="num">In use</th></tr></thead><tbody>
         ${all.map((one) => html`<tr key=${one.name}><td><b>${one.name}</b></td>
@@ -30,6 +30,6 @@ export function Keyspaces() {
           <td class="num q"><${Quota} of=${one} /></td></tr>`)}
       </tbody></table><//>
     <//>
-    <p class="dim foot">Another keyspace is served by its own address: <code>flotilla server --keyspace NAME=URL</code></p>
+    <p class="dim foot">To serve another keyspace on its own address: <code>flotilla server --keyspace NAME=URL</code></p>
     <${Ranges} members=${cluster?.members ?? []} />`;
 }

@@ -38,17 +38,17 @@ export function Leases() {
   const name = (/** @type {string} */ id) => BigInt(id).toString(16).padStart(16, "0");
   const rows = answer?.leases ?? [];
   const one = rows.find((lease) => lease.id === chosen);
-  return html`<${Title} title="Leases" note="A lease that nobody renews takes its keys with it." />
+  return html`<${Title} title="Leases" note="When a lease expires, its keys are deleted." />
     ${error ? html`<${Failure} error=${error} again=${again} />` : null}
     ${answer
       ? html`<${Panel} title="All" note=${answer.all > rows.length ? `${count(rows.length)} of ${count(answer.all)}` : count(answer.all)}>
-          ${rows.length === 0 ? html`<p class="empty">There are none. <code>etcdctl lease grant 60</code> makes one.</p>` : html`<${Wide} label="Leases"><table>
-            <thead><tr><th>Lease</th><th class="num">Time left</th><th class="num">Of</th><th>Keys</th></tr></thead>
+          ${rows.length === 0 ? html`<p class="empty">No leases. <code>etcdctl lease grant 60</code> creates one.</p>` : html`<${Wide} label="Leases"><table>
+            <thead><tr><th>Lease</th><th class="num">Time left</th><th class="num">TTL</th><th>Keys</th></tr></thead>
             <tbody>${rows.map((lease) => html`<tr key=${lease.id}><td><button class="link mono" aria-pressed=${lease.id === chosen} onClick=${() => choose(lease.id)}>${name(lease.id)}</button></td>
               <td class="num">${span(lease.left)}</td><td class="num dim">${span(lease.granted)}</td>
               <td class="keys">${lease.keys.length === 0 ? html`<span class="dim">none</span>` : lease.keys.slice(0, KEYS_MAX).map((key) => html`<${Bytes} of=${key} most=${64} />`)}
                 ${lease.keys.length > KEYS_MAX ? html`<span class="dim">and ${count(lease.keys.length - KEYS_MAX)} more</span>` : null}</td></tr>`)}</tbody></table><//>`}
         <//>`
       : null}
-    ${one ? html`<${Panel} title=${`Lease ${name(one.id)}`}><div class="body"><${Command} before="End it, and its keys:" text=${`etcdctl lease revoke ${name(one.id)}`} /></div><//>` : null}`;
+    ${one ? html`<${Panel} title=${`Lease ${name(one.id)}`}><div class="body"><${Command} before="Revoke it and delete its keys:" text=${`etcdctl lease revoke ${name(one.id)}`} /></div><//>` : null}`;
 }

@@ -31,9 +31,9 @@ export function Logs({ of }) {
     const isApart = of.members[member]?.cut !== "none" || others.some((other) => other !== undefined && other !== term);
     return member !== leader && isApart && !others.includes(term);
   };
-  return html`<section class="logs" aria-label="The logs on their disks">
-    <div class="head"><h2>The logs on their disks</h2>${terms.map((term) => html`<span class="key"><i class=${`t${term % 4}`}></i>term ${term}</span>`)}
-      <span class="key"><i class="open"></i>not yet committed</span><span class="key"><i class="void"></i>nobody else has it</span></div>
+  return html`<section class="logs" aria-label="Each member’s log">
+    <div class="head"><h2>Each member’s log</h2>${terms.map((term) => html`<span class="key"><i class=${`t${term % 4}`}></i>term ${term}</span>`)}
+      <span class="key"><i class="open"></i>not yet committed</span><span class="key"><i class="void"></i>on no other member</span></div>
     <div class="log" style=${{ "--columns": most }}>
       <span></span>${indexes.map((index) => html`<span class="ix">${count(index)}</span>`)}<span class="end"></span>
       ${of.members.map((member, at) => html`<span class="who">${member.name}${member.name === of.leader ? " ★" : ""}</span>
@@ -41,7 +41,7 @@ export function Logs({ of }) {
           const cell = logs[at]?.get(index);
           if (!cell) return html`<span></span>`;
           const kind = isAlone(at, index, cell.term) ? "void" : index > committed ? "open" : "";
-          const words = kind === "void" ? ", nobody else has it" : kind ? ", not yet committed" : "";
+          const words = kind === "void" ? ", on no other member" : kind ? ", not yet committed" : "";
           return html`<span class=${`cell t${cell.term % 4} ${kind} ${cell.text === "begins" ? "first" : ""}`} title=${`entry ${count(index)} of term ${cell.term}${words}`}><bdi>${cell.text}</bdi></span>`;
         })}
         <span class="end">committed to ${count(member.commit)}</span>`)}

@@ -43,13 +43,13 @@ function Seen() {
   const { cluster, isConnected, age } = useCluster();
   if (!cluster) return null;
   if (isConnected) return html`<span class="dim opt">seen from <b>${cluster.seen_from}</b></span>`;
-  return html`<span class="tag warn" role="status">▲ ${cluster.seen_from ?? "the server"} is silent for ${span(age)}</span>`;
+  return html`<span class="tag warn" role="status">▲ ${cluster.seen_from ?? "the server"} unreachable for ${span(age)}</span>`;
 }
 
 /** The state in the name of the tab. Apart from the page, which need not be drawn again each second. @param {{ part: string, title: string }} props */
 function TabName({ part, title }) {
   const { cluster, isConnected } = useCluster();
-  const state = isConnected ? cluster && WORDS[cluster.overall][0] : cluster && "No answer";
+  const state = isConnected ? cluster && WORDS[cluster.overall][0] : cluster && "Unreachable";
   const name = [part === "overview" ? state : title, cluster?.seen_from, "Flotilla"].filter(Boolean).join(" · ");
   useEffect(() => {
     document.title = name;
@@ -79,7 +79,7 @@ function Page() {
     <a class="skip" href="#content" onClick=${(/** @type {Event} */ event) => {
       event.preventDefault();
       content.current?.focus();
-    }}>To the content</a>
+    }}>Skip to content</a>
     <header class="bar">
       <span class="mark"><${Sails} />Flotilla</span>
       <nav aria-label="Pages">${pages.map(([to, words]) => html`<a key=${to} href=${`#/${to}`} aria-current=${to === name ? "page" : null}>${words}</a>`)}</nav>

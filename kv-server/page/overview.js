@@ -26,20 +26,20 @@ const speaker = (of) => {
 function Verdict({ of, isConnected, age }) {
   const say = speaker(of);
   const { performance: all } = of;
-  const [word, kind] = isConnected ? WORDS[of.overall] : ["No answer", "bad"];
+  const [word, kind] = isConnected ? WORDS[of.overall] : ["Unreachable", "bad"];
   const spare = Math.max(0, Math.ceil(of.voters / 2) - 1);
   const requests = all.reads_per_second === null || all.writes_per_second === null ? null : all.reads_per_second + all.writes_per_second;
   const facts = [
     [spare === 0 ? "none" : `${of.may_fail} of ${spare}`, "more may fail"],
     [all.current_leader ?? "nobody", `leads${all.term === null ? "" : `, term ${all.term}`}`],
     [rate(requests), "requests"],
-    [millis(all.put_p99_ms), "p99 of a put"],
+    [millis(all.put_p99_ms), "put p99"],
   ];
   return html`<section class=${`panel verdict ${kind}`}>
     <h1>${word}</h1>
     <div aria-live="polite">${isConnected
       ? html`<p>${say(of.verdict)}</p>${of.effect ? html`<p>${say(of.effect)}</p>` : null}`
-      : html`<p>${of.seen_from ?? "The server"} is silent. The page asks again by itself.</p><p>All below is as it was ${span(age)} ago.</p>`}</div>
+      : html`<p>${of.seen_from ?? "The server"} is not responding. The page retries automatically.</p><p>The data below is from ${span(age)} ago.</p>`}</div>
     <div class="facts">${facts.map(([value, name]) => html`<div><b>${value}</b><span>${name}</span></div>`)}</div>
   </section>`;
 }
@@ -60,7 +60,7 @@ function Alerts({ of }) {
   <//>`;
 }
 
-const ROLES = /** @type {const} */ ({ leader: ["★ leader", "lead"], follower: ["follower", ""], learner: ["learner", ""], silent: ["▲ silent", "warn"] });
+const ROLES = /** @type {const} */ ({ leader: ["★ leader", "lead"], follower: ["follower", ""], learner: ["learner", ""], silent: ["▲ unreachable", "warn"] });
 
 /** @param {{ of: Member }} props */
 function Row({ of }) {
@@ -77,8 +77,8 @@ function Row({ of }) {
 
 /** @param {{ of: Cluster }} props */
 const Members = ({ of }) => html`<${Panel} title="Members"><${Wide} label="Members"><table>
-  <thead><tr><th>Name</th><th>Role</th><th class="num">Behind</th><th class="num">Sync of the log, p99</th><th class="num">Round trip</th>
-    <th class="num">Disk free</th><th class="num">Memory</th><th>Version</th><th class="num">Up</th></tr></thead>
+  <thead><tr><th>Name</th><th>Role</th><th class="num">Behind</th><th class="num">Log sync p99</th><th class="num">Round trip</th>
+    <th class="num">Disk free</th><th class="num">Memory</th><th>Version</th><th class="num">Uptime</th></tr></thead>
   <tbody>${of.members.map((member) => html`<${Row} key=${member.id} of=${member} />`)}</tbody></table><//><//>`;
 
 /** How far back the plots go at most: words, in which list, how many of its values, and the seconds between two. */
@@ -129,14 +129,14 @@ function Plots({ of }) {
     return [
       { title: "Requests", unit: "per second", least: 10, marks, series: [
         { name: "reads", colour: "--accent", values: cut(past.reads) }, { name: "writes", colour: "--warn", values: cut(past.writes) }] },
-      { title: "Latency of a put", unit: "ms", least: 1, marks: silent, series: [
+      { title: "Put latency", unit: "ms", least: 1, marks: silent, series: [
         { name: "p99", colour: "--accent", values: cut(past.put_p99_ms) }, { name: "p50", colour: "--dim", values: cut(past.put_p50_ms) }] },
-      { title: "Sync of the log, p99", unit: "ms", least: 1, marks: silent, series: each("sync_p99_ms", () => true) },
-      { title: "Entries that followers are behind", unit: "", least: 10, marks: silent, series: each("behind", (member) => member.role !== "leader") },
+      { title: "Log sync p99", unit: "ms", least: 1, marks: silent, series: each("sync_p99_ms", () => true) },
+      { title: "Follower lag", unit: "entries", least: 10, marks: silent, series: each("behind", (member) => member.role !== "leader") },
     ].filter(({ series }) => series.length > 0).map((plot) => ({ ...plot, times, span }));
   }, [end, at]);
   const spans = SPANS.map(([name], index) => html`<button class="link" aria-pressed=${index === at} onClick=${() => choose(index)}>${name}</button>`);
-  return html`<${Panel} title=${`The last ${words(span)}`} note="all members that answer" more=${html`<span class="spans">${spans}</span>`}>
+  return html`<${Panel} title=${`The last ${words(span)}`} note="all reachable members" more=${html`<span class="spans">${spans}</span>`}>
     <div class="plots">${plots.map((plot) => html`<${Plot} key=${plot.title} ...${plot} />`)}</div><//>`;
 }
 
@@ -169,7 +169,7 @@ const SomeKeyspaces = ({ of }) => html`<${Panel} title="Keyspaces" more=${html`<
 
 export function Overview() {
   const { cluster, isConnected, age } = useCluster();
-  if (!cluster) return html`<section class="panel verdict"><h1>Looking …</h1><div aria-live="polite"><p>The page asks this server how the cluster is.</p></div></section>`;
+  if (!cluster) return html`<section class="panel verdict"><h1>Loading …</h1><div aria-live="polite"><p>Requesting the cluster’s health from this server.</p></div></section>`;
   return html`<${Verdict} of=${cluster} isConnected=${isConnected} age=${age} />
     <div class="col"><${Alerts} of=${cluster} /><${Members} of=${cluster} /><${Plots} of=${cluster} /></div>
     <div class="col"><${Feed} of=${cluster} /><${SomeKeyspaces} of=${cluster} /><${Slowest} of=${cluster} /></div>`;

@@ -38,7 +38,7 @@ export function Bytes({ of, most = 512, lines = false }) {
 
 /** A command to run elsewhere: the page itself changes nothing. @param {{ text: string | null, before?: string }} props */
 export function Command({ text, before = "" }) {
-  if (text === null) return html`<p class="dim">No command can name this key: it has a zero byte.</p>`;
+  if (text === null) return html`<p class="dim">This key contains a zero byte, so it cannot be passed on a command line.</p>`;
   return html`<div class="do">${before ? html`<span>${before}</span>` : null}<code tabindex="0">${text}</code><${Copy} text=${text} what="the command" /></div>`;
 }
 
@@ -63,10 +63,10 @@ export function Failure({ error, again }) {
   if (refused.kind === "forbidden") {
     const who = visible(user) || "this user";
     return html`<div class="notice"><p><b>${who} may not read this.</b> ${refused.message}</p>${
-      user ? html`<button onClick=${logout}>Log in as somebody else</button>` : null
+      user ? html`<button onClick=${logout}>Log in as another user</button>` : null
     }</div>`;
   }
-  return html`<div class="notice" role="alert"><p><b>There is no answer to show.</b> ${refused.message}</p><button onClick=${again}>Try again</button></div>`;
+  return html`<div class="notice" role="alert"><p><b>The request failed.</b> ${refused.message}</p><button onClick=${again}>Retry</button></div>`;
 }
 
 /** @param {{ done: () => void }} props */
@@ -74,8 +74,8 @@ function Login({ done }) {
   const [trouble, say] = useState("");
   const [isBusy, work] = useState(false);
   if (!mayLogin()) {
-    return html`<div class="notice"><p><b>This needs a login, and nobody can log in here.</b>
-      A password could be read on its way to this server. Open the page by https, or on the machine itself.</p></div>`;
+    return html`<div class="notice"><p><b>This requires a login, which is disabled on insecure connections.</b>
+      Your password could be intercepted. Open the page over HTTPS, or on the server itself.</p></div>`;
   }
   const submit = async (/** @type {SubmitEvent} */ event) => {
     event.preventDefault();
@@ -90,7 +90,7 @@ function Login({ done }) {
     }
   };
   return html`<form class="notice login" onSubmit=${submit}>
-    <p><b>Log in to read this.</b> It is asked for as you, and forgotten when the page is closed.</p>
+    <p><b>Log in to read this.</b> Requests use your permissions. Closing the page logs you out.</p>
     <label>User <input name="name" autocomplete="username" required /></label>
     <label>Password <input name="password" type="password" autocomplete="current-password" required /></label>
     <button disabled=${isBusy}>Log in</button>

@@ -30,13 +30,13 @@ function Keyspace({ of, members }) {
   // The gateway writes ids as decimal numbers, and health as hexadecimal ones.
   const place = (id = "0") => members.findIndex((member) => member.id === BigInt(id).toString(16));
   const name = (/** @type {string} */ id) => members[place(id)]?.name ?? BigInt(id).toString(16);
-  const note = `${count(all.length)} ${all.length === 1 ? "range" : "ranges"}, ${of.hashed ? "by the hashes of keys" : "in the order of keys"}`;
+  const note = `${count(all.length)} ${all.length === 1 ? "range" : "ranges"}, ${of.hashed ? "sharded by key hash" : "sharded in key order"}`;
   const isLast = from + ROWS >= all.length;
   const more = all.length > ROWS ? html`<button onClick=${() => turn(isLast ? 0 : from + ROWS)}>${isLast ? "First" : "Next"} ${ROWS}</button>` : null;
   return html`<${Panel} title=${of.name} note=${note} more=${more} class="ranges">
     <div class="map" aria-hidden="true">${shown.map(({ number, leader }) =>
       html`<span key=${number} class=${leader ? `by${place(leader) % 4}` : "none"}>${leader ? name(leader) : "▲"}</span>`)}</div>
-    <${Wide} label=${`Ranges of ${of.name}`}><table><thead><tr><th>Range</th><th>From</th><th>Up to</th><th>Leader</th><th>Held by</th></tr></thead>
+    <${Wide} label=${`Ranges of ${of.name}`}><table><thead><tr><th>Range</th><th>From</th><th>Up to</th><th>Leader</th><th>Replicas</th></tr></thead>
       <tbody>${shown.map((range) => html`<tr key=${range.number}><td class="mono">${range.number}</td>
         <td class="mono"><${Bound} of=${range.start} hashed=${of.hashed} none="the start" /></td>
         <td class="mono"><${Bound} of=${range.end} hashed=${of.hashed} none="the end" /></td>
@@ -52,5 +52,5 @@ export function Ranges({ members }) {
   if (!answer) return null;
   const all = /** @type {Ranged[]} */ (answer.keyspaces ?? []);
   return html`${all.map((one) => html`<${Keyspace} key=${one.name} of=${one} members=${members} />`)}
-    <p class="dim foot">A ranged keyspace spreads its keys over many groups: <code>flotilla ranges create NAME</code></p>`;
+    <p class="dim foot">A ranged keyspace shards its keys across many Raft groups: <code>flotilla ranges create NAME</code></p>`;
 }

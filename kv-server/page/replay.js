@@ -16,8 +16,8 @@ import { WhatIf } from "./what-if.js";
 
 const SPEEDS = /** @type {const} */ ([["1/100", 0.01], ["1/10", 0.1], ["1", 1], ["10", 10]]);
 const STOPS = /** @type {const} */ ([
-  ["elected", "a leader is elected"], ["overwritten", "entries are overwritten"], ["snapshot", "a snapshot is taken up"],
-  ["process", "a member stops or starts"], ["gap", "nothing was saved for 1 s"], ["fault", "a fault begins"],
+  ["elected", "a leader is elected"], ["overwritten", "entries are overwritten"], ["snapshot", "a snapshot is installed"],
+  ["process", "a member stops or starts"], ["gap", "writes stall for 1 s"], ["fault", "a fault begins"],
 ]);
 /** Events before the one that is shown, and after it. */
 const [BEFORE, AFTER] = [4, 40];
@@ -35,7 +35,7 @@ function play(key, wanted) {
   const body = JSON.stringify(wanted);
   const ask = async () => {
     const answer = await fetch("/film", { method: "POST", headers: { "flotilla-page-key": key }, body }).catch(() => null);
-    if (!answer) throw new Error("The simulator does not answer: it has ended.");
+    if (!answer) throw new Error("The simulator is not responding: it has exited.");
     if (!answer.ok) throw new Error(await answer.text());
     return develop(await answer.json());
   };
@@ -77,7 +77,7 @@ function Run({ wanted, bugs, run }) {
     <label>Seconds <input name="seconds" value=${wanted.seconds} type="number" min="1" max="600" required /></label>
     <button>Run</button><button type="button" onClick=${() => other({ seed: `${Math.floor(SEEDS * Math.random())}` })}>Another seed</button>
     ${bugs.length > 0
-      ? html`<label>With a bug <select onChange=${(/** @type {InputEvent} */ event) => other({ bug: /** @type {HTMLSelectElement} */ (event.currentTarget).value || null })}>
+      ? html`<label>Seeded bug <select onChange=${(/** @type {InputEvent} */ event) => other({ bug: /** @type {HTMLSelectElement} */ (event.currentTarget).value || null })}>
           <option value="">none</option>${bugs.map((bug) => html`<option value=${bug} selected=${bug === wanted.bug}>${bug}</option>`)}</select></label>`
       : null}</form>`;
 }
@@ -180,26 +180,26 @@ function Replay() {
   }, []);
 
   const verdict = !film || isBusy
-    ? html`<span class="tag" role="status">${trouble ? "" : "the run is played …"}</span>`
+    ? html`<span class="tag" role="status">${trouble ? "" : "simulating …"}</span>`
     : film.finding === null
-      ? html`<span class="tag ok" role="status">✓ all checks held</span>`
+      ? html`<span class="tag ok" role="status">✓ all checks passed</span>`
       : html`<button class="tag bad" onClick=${() => go(film.end)}>✕ a check failed at ${seconds(film.end)} s</button>`;
   return html`<header class="bar"><span class="mark"><${Sails} />flotilla replay</span>
-      <span class="push dim opt">the product’s own code, in simulated time; the address plays the same run again</span><${Theme} /></header>
+      <span class="push dim opt">Flotilla’s real code in simulated time; this URL reproduces the run</span><${Theme} /></header>
     <section class="run" aria-label="The run"><h1 class="unseen">The run of seed ${wanted.seed}</h1><${Run} wanted=${wanted} bugs=${film?.bugs ?? []} run=${run} />
-      <span class="push">${verdict}</span><${Copy} say="Copy link" what="the address of this moment" text=${new URL(write({ key, wanted, at: Math.floor(at), trace: film?.trace ?? "" }), location.href).href} />
-      <${Copy} say="Copy as test" what="the command that plays this run" text=${film?.command ?? ""} /></section>
+      <span class="push">${verdict}</span><${Copy} say="Copy link" what="the URL of this moment" text=${new URL(write({ key, wanted, at: Math.floor(at), trace: film?.trace ?? "" }), location.href).href} />
+      <${Copy} say="Copy command" what="the command that reproduces this run" text=${film?.command ?? ""} /></section>
     ${trouble ? html`<p class="away" role="alert">${trouble}</p>` : null}
-    ${film && trace && trace !== film.trace ? html`<p class="elsewhere" role="status">This version plays another film of the seed than the one that this address was made for.</p>` : null}
+    ${film && trace && trace !== film.trace ? html`<p class="elsewhere" role="status">This link was made with another version of Flotilla, in which this seed produces a different run.</p>` : null}
     ${film && film.finding !== null ? html`<div class="found" tabindex="0" role="region" aria-label="What the check found"><b>What the check found</b> ${film.finding}</div>` : null}
     ${film && scene
       ? html`<main><div class="left">
           <${Stage} of=${{ ...scene, chosen, busy: isPlaying && speed >= 1 }} choose=${pick} row held=${!isPlaying} />
           <${Logs} of=${scene} />
           <section class="time" aria-label="Time"><div class="controls">
-            <button aria-label="Back to the last stop" onClick=${() => back(isStop)}>|‹</button><button aria-label="One event back" onClick=${() => back(() => true)}>‹</button>
+            <button aria-label="Previous stop" onClick=${() => back(isStop)}>|‹</button><button aria-label="Previous event" onClick=${() => back(() => true)}>‹</button>
             <button aria-label=${isPlaying ? "Pause" : "Play"} onClick=${() => (at >= film.end ? go(0) : null, roll(!isPlaying))}>${isPlaying ? "❚❚" : "▶"}</button>
-            <button aria-label="One event on" onClick=${() => on(() => true)}>›</button><button aria-label="On to the next stop" onClick=${() => on(isStop)}>›|</button>
+            <button aria-label="Next event" onClick=${() => on(() => true)}>›</button><button aria-label="Next stop" onClick=${() => on(isStop)}>›|</button>
             <b>${seconds(at)} s</b><span class="dim">of ${(film.end / SECOND).toFixed(0)}</span>
             <span class="push speed" role="group" aria-label="Speed"><span class="dim">speed</span>${SPEEDS.map(([name, value]) => html`<button aria-pressed=${value === speed} onClick=${() => hurry(value)}>${name}</button>`)}</span></div>
             <${Timeline} film=${film} before=${before} at=${at} go=${go} /></section>

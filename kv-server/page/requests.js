@@ -18,8 +18,8 @@ export function reason(request, events) {
   const election = events.find((event) => event.kind === "leader" && event.at >= begun - 1 && event.at <= request.at + 1);
   const gap = election && /for ([\d.,]+ m?s) there was no leader/.exec(election.text);
   if (gap) return `no leader for ${gap[1]}`;
-  if (election) return "a new leader began";
-  if (request.sync_ms > request.took_ms / 3) return `sync of the log ${millis(request.sync_ms)}`;
+  if (election) return "leader change";
+  if (request.sync_ms > request.took_ms / 3) return `log sync ${millis(request.sync_ms)}`;
   if ((request.keys ?? 0) >= MANY) return `${count(request.keys)} keys read`;
   if ((request.bytes ?? 0) > 1 << 20) return `${bytes(request.bytes)} read`;
   return "";
@@ -35,8 +35,8 @@ export function Slowest({ of }) {
   const shown = answer.slice(0, 5);
   return html`<${Panel} title="Slowest requests" note="last hour" class="slow" more=${html`<a href="#/requests">All</a>`}>
     ${shown.length === 0
-      ? html`<p class="empty">None took 10 ms.</p>`
-      : html`<table><thead><tr><th class="num">Took</th><th>Call</th><th>Where the time went</th></tr></thead>
+      ? html`<p class="empty">No request took 10 ms or more.</p>`
+      : html`<table><thead><tr><th class="num">Took</th><th>Method</th><th>Likely cause</th></tr></thead>
           <tbody>${shown.map((one) => html`<tr><td class="num">${millis(one.took_ms)}</td><td>${one.call}</td>
             <td class="dim">${reason(one, of.events) || "no single cause"}</td></tr>`)}</tbody></table>`}<//>`;
 }
@@ -46,13 +46,13 @@ export function Requests() {
   const { answer, error, again } = useAnswer(look, []);
   useEvery(() => error || again(), EVERY_MS);
   const events = cluster?.events ?? [];
-  return html`<${Title} title="Requests" note="The slowest of the last hour at this member, from 10 ms on." />
+  return html`<${Title} title="Requests" note="This member’s slowest requests of the last hour (10 ms or more)." />
     ${error ? html`<${Failure} error=${error} again=${again} />` : null}
     ${answer
       ? html`<${Panel} title="Slowest" note=${count(answer.length)}>${answer.length === 0
-          ? html`<p class="empty">None took 10 ms.</p>`
-          : html`<${Wide} label="Slowest requests"><table><thead><tr><th class="num">Took</th><th>Call</th><th>Where the time went</th>
-              <th class="num">Slowest sync meanwhile</th><th class="num">Keys</th><th class="num">Answer</th><th class="num">Ended</th></tr></thead><tbody>${answer.map((one) => html`<tr>
+          ? html`<p class="empty">No request took 10 ms or more.</p>`
+          : html`<${Wide} label="Slowest requests"><table><thead><tr><th class="num">Took</th><th>Method</th><th>Likely cause</th>
+              <th class="num">Slowest concurrent sync</th><th class="num">Keys</th><th class="num">Response</th><th class="num">Finished</th></tr></thead><tbody>${answer.map((one) => html`<tr>
               <td class="num"><b>${millis(one.took_ms)}</b></td><td>${one.call}</td>
               <td>${reason(one, events) || html`<span class="dim">no single cause</span>`}</td><td class="num">${one.sync_ms ? millis(one.sync_ms) : "–"}</td>
               <td class="num">${count(one.keys)}</td><td class="num">${bytes(one.bytes)}</td>

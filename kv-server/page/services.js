@@ -45,7 +45,7 @@ function Content({ of }) {
   const one = of.services.find((service) => service.name === chosen);
   const all = of.service_count > of.services.length ? `${count(of.services.length)} of ${count(of.service_count)}` : count(of.service_count);
   return html`<div class="two"><${Panel} title="Services" note=${all}>${of.services.length === 0
-        ? html`<p class="empty">None is registered.</p>`
+        ? html`<p class="empty">No services are registered.</p>`
         : html`<${Wide} label="Services"><table><thead><tr><th>Name</th><th>Health</th><th class="num">Instances</th><th>Tags</th></tr></thead>
             <tbody>${of.services.map((service) => html`<tr key=${service.name} class=${service.name === chosen ? "chosen" : ""}>
               <td><button class="link" aria-pressed=${service.name === chosen} onClick=${() => choose(service.name)}><${Words} of=${service.name} /></button></td>
@@ -54,7 +54,7 @@ function Content({ of }) {
       <div class="col" aria-live="polite">${one ? html`<${Chosen} of=${one} />` : html`<section class="panel"><p class="empty">Choose a service to see where it runs.</p></section>`}</div></div>
     <${Panel} title="Locks" note=${of.more_locks ? `the first ${count(of.locks.length)}` : count(of.locks.length)}>${of.locks.length === 0
       ? html`<p class="empty">No session holds a key.</p>`
-      : html`<${Wide} label="Locks"><table><thead><tr><th>Key</th><th>Held by</th><th>On</th><th>Session</th></tr></thead>
+      : html`<${Wide} label="Locks"><table><thead><tr><th>Key</th><th>Held by</th><th>Node</th><th>Session</th></tr></thead>
           <tbody>${of.locks.map((lock) => html`<tr key=${lock.key}><td class="keys mono"><${Bytes} of=${fromBase64(lock.key)} most=${256} /></td>
             <td>${lock.name ? html`<${Words} of=${lock.name} />` : html`<span class="dim">no name</span>`}</td><td><${Words} of=${lock.node} /></td>
             <td class="mono dim"><${Words} of=${lock.session} /></td></tr>`)}</tbody></table><//>`}<//>`;
@@ -68,7 +68,7 @@ export function Services() {
   const one = all[chosen] ?? all[0];
   return html`<${Title} title="Services" note="As Consul's clients see them." />
     ${error ? html`<${Failure} error=${error} again=${again} />` : null}
-    ${answer?.protected ? html`<div class="notice"><p><b>Tokens protect these.</b> Ask with one of yours: <code>consul catalog services</code></p></div>` : null}
+    ${answer?.protected ? html`<div class="notice"><p><b>ACLs protect these services.</b> List them with your token: <code>consul catalog services</code></p></div>` : null}
     ${all.length > 1
       ? html`<p class="spans" role="group" aria-label="Datacenters">${all.map(({ name }, at) => html`<button class="link" aria-pressed=${all[at] === one} onClick=${() => choose(at)}><${Words} of=${name} /></button>`)}</p>`
       : null}

@@ -72,7 +72,7 @@ export function words(message) {
   if (says === "would-you-vote") return "“would you vote for me?”";
   if (says === "asks-for-vote") return `“vote for me in term ${message.term}”`;
   if (says === "votes" || says === "would-vote") return granted ? "“yes”" : "“no”";
-  if (says === "lacks") return `“I lack ${count(index)}”`;
+  if (says === "lacks") return `“I am missing ${count(index)}”`;
   if (says === "hands-over") return "“take over”";
   // Requests that members pass on, and signs of life, are seen without words.
   return "";
@@ -81,10 +81,10 @@ export function words(message) {
 /** @param {Member} of @param {Scene} all */
 function state(of, all) {
   if (of.phase === "down") return ["✕ down", `for ${span(of.since)}`];
-  if (of.phase === "starts") return ["starts", "reads its log"];
+  if (of.phase === "starts") return ["starting", "reading its log"];
   const note = of.note ?? "";
-  if (of.cut === "both") return ["⊘ hears nobody", of.leads ? "believes to lead" : "has no leader"];
-  if (of.cut === "out") return ["⊘ is not heard", note];
+  if (of.cut === "both") return ["⊘ cut off", of.leads ? "thinks it leads" : "has no leader"];
+  if (of.cut === "out") return ["⊘ cannot send", note];
   if (of.name === all.leader) return ["★ leader", note];
   return [all.leader ? "follower" : "no leader", note];
 }
@@ -95,8 +95,8 @@ function headline(of) {
   const all = of.members.length;
   const leader = of.members.find((member) => member.name === of.leader);
   const many = here === all ? `All ${(WORDS[all] ?? `${all}`).toLowerCase()}` : `${WORDS[here] ?? here} of ${(WORDS[all] ?? `${all}`).toLowerCase()}`;
-  if (leader && isReached(leader)) return [here === all ? `${many} are well` : `${many} go on`, `${leader.name} leads in term ${leader.term}`];
-  return here > all / 2 ? ["Nobody leads", "the next election is a second or two away"] : ["Nothing can be saved", `${here} of ${all} are no majority`];
+  if (leader && isReached(leader)) return [here === all ? `${many} are healthy` : `${many} are serving`, `${leader.name} leads in term ${leader.term}`];
+  return here > all / 2 ? ["No leader", "the next election is a second or two away"] : ["Writes are blocked", `${here} of ${all} is not a majority`];
 }
 
 /** Lets dots travel, and takes them away again; or holds them on their way. @param {Scene} of @param {Map<string, Place>} at @param {Form} form @param {boolean} isHeld */
@@ -229,7 +229,7 @@ export function Stage({ of, choose, row = false, held = false }) {
       ${links.map(([one, other, between]) => html`<path key=${one.name + other.name} class=${`link ${isHeard(one, other) ? "" : "broken"}`} d=${path(way(form, place(one.name), place(other.name), between))} />`)}
       ${leader && of.clients ? html`<path class="link" d=${path(way(form, leader, clients, 0, 70))} />` : null}
       ${cut && here.length > 0
-        ? html`<line class="cut" x1=${cutAt} x2=${cutAt} y1="96" y2=${height - 62} /><text class="cut-text" x=${cutAt} y="84" text-anchor="middle">cut for ${cut.since.toFixed(1)} s</text>`
+        ? html`<line class="cut" x1=${cutAt} x2=${cutAt} y1="96" y2=${height - 62} /><text class="cut-text" x=${cutAt} y="84" text-anchor="middle">cut off for ${cut.since.toFixed(1)} s</text>`
         : null}
       ${of.clients && html`<g><rect class="clients" x=${clients.x - 78} y=${clients.y - 32} width="156" height="64" rx="9" />
         <text class="say" x=${clients.x} y=${clients.y - 4} text-anchor="middle">clients</text>

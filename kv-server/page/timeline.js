@@ -67,7 +67,7 @@ function draw(film, before, width) {
           <text class="on" x=${x(from) + 6} y=${y + 17}>${fitting(from, to, `★ term ${term}`, `term ${term}`, `${term}`)}</text>`)}
         ${was?.led.map(({ from, to }) => html`<rect class="was" x=${x(from)} y=${y + 29} width=${Math.max(2, x(Math.min(to, film.end)) - x(from) - 1)} height="3" rx="1.5" />`)}</g>`;
     })}
-    <text class="who" x="18" y=${saved + 26}>Saved</text>
+    <text class="who" x="18" y=${saved + 26}>Writes</text>
     ${bars.map((writes, at) => (writes ? html`<rect class="saved" x=${x(at * 2 * BAR)} y=${saved + 38 - 10 - (13 * writes) / most} width=${Math.min(4, Math.max(1, (wide * BAR) / film.end))} height=${10 + (13 * writes) / most} />` : null))}
     ${marks.map((mark) => html`<text x=${x(mark * SECOND)} y=${saved + 70} text-anchor="middle">${mark} s</text>`)}`;
   return { drawing, height: saved + 78 };

@@ -45,7 +45,7 @@ export function Value({ of }) {
   const [form, choose] = useState(/** @type {Form | null} */ (null));
   const shown = form ?? bestForm(of);
   const json = shown === "json" && of.length <= SHOWN_MAX ? indented(of) : null;
-  const note = shown === "json" && json === null ? "This is no JSON, or too long to be judged." : of.length > SHOWN_MAX ? `The first ${size(SHOWN_MAX)} of ${size(of.length)}.` : "";
+  const note = shown === "json" && json === null ? "This value is not JSON, or is too long to validate." : of.length > SHOWN_MAX ? `The first ${size(SHOWN_MAX)} of ${size(of.length)}.` : "";
   return html`<div class="value-head"><${Forms} form=${shown} choose=${choose} /><span class="dim">${note}</span>
       <button class="small push" onClick=${() => save(of)}>Save as a file</button></div>
     <pre class="value" tabindex="0" aria-label="Value">${shown === "hex"

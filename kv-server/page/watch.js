@@ -65,13 +65,13 @@ export function Watch() {
     const form = new FormData(/** @type {HTMLFormElement} */ (event.currentTarget));
     put(question ? null : { prefix: String(form.get("prefix")), revision: Number(form.get("revision") || 0) });
   };
-  return html`<${Title} title="Watch" note="Each change of a key, the moment it is saved." />
+  return html`<${Title} title="Watch" note="Changes to keys, as they are committed." />
     <form class="panel ask" onSubmit=${submit}>
       <label class="grow">Prefix <input name="prefix" class="mono" spellcheck=${false} autocomplete="off" placeholder="all keys" disabled=${!!question} /></label>
       <label>From revision <input name="revision" type="number" min="1" placeholder="now" disabled=${!!question} /></label>
       <button>${question ? "Stop" : "Watch"}</button></form>
     ${error ? html`<${Failure} error=${error} again=${() => fail(null)} />` : null}
-    ${gone ? html`<div class="notice" role="alert"><p><b>History goes back to revision ${count(gone)}.</b> What was before has been compacted.</p></div>` : null}
+    ${gone ? html`<div class="notice" role="alert"><p><b>History goes back to revision ${count(gone)}.</b> Earlier revisions have been compacted.</p></div>` : null}
     ${question || shown.length > 0
       ? html`<${Panel} title="Changes" note=${question ? `${count(seen.current)} so far` : `${count(seen.current)}, stopped`}>
           ${shown.length === 0

@@ -14,7 +14,7 @@ const MESSAGES = 6;
 const AFTER = 3 * SECOND;
 
 /** @param {import("./scene.js").Message} message */
-const line = (message) => `${message.from} to ${message.to}: ${words(message) || (message.says === "requests" ? "a client’s request" : "“I am there”")}`;
+const line = (message) => `${message.from} to ${message.to}: ${words(message) || (message.says === "requests" ? "a client’s request" : "a heartbeat")}`;
 
 /** A change in words. @param {string} change @param {Film | null} before */
 function sentence(change, before) {
@@ -31,13 +31,13 @@ function sentence(change, before) {
 /** @type {[string, (film: Film) => string][]} */
 const FIGURES = [
   ["leaders elected", ({ figures }) => count(figures.elected)],
-  ["saved writes", ({ figures }) => count(figures.saved)],
-  ["longest time without one", ({ figures }) => `${(figures.gap / SECOND).toFixed(1)} s`],
-  ["checks", ({ finding }) => (finding === null ? "held" : "failed")],
+  ["acknowledged writes", ({ figures }) => count(figures.saved)],
+  ["longest write stall", ({ figures }) => `${(figures.gap / SECOND).toFixed(1)} s`],
+  ["checks", ({ finding }) => (finding === null ? "passed" : "failed")],
 ];
 
 /** @param {{ before: Film, film: Film }} props */
-const Compared = ({ before, film }) => html`<table class="compared"><thead><tr><td></td><th class="num">as it was</th><th class="num">now</th></tr></thead><tbody>
+const Compared = ({ before, film }) => html`<table class="compared"><thead><tr><td></td><th class="num">original</th><th class="num">changed</th></tr></thead><tbody>
   ${FIGURES.map(
     ([name, value]) => html`<tr><td>${name}</td><td class="num">${value(before)}</td><td class=${`num ${value(before) === value(film) ? "" : "differs"}`}>${value(film)}</td></tr>`,
   )}</tbody></table>`;
@@ -57,15 +57,15 @@ export function WhatIf({ film, before, scene, at, changes, change }) {
   const name = chosen?.name ?? "a member";
   return html`<section class="if" aria-label="What if"><h2>What if, at ${seconds(now)} s …</h2>
     ${isOver
-      ? html`<p class="dim">${film.finding === null ? "Nothing goes wrong any more: the members have to agree now." : "The run has ended here. Go back to change something."}</p>`
+      ? html`<p class="dim">${film.finding === null ? "No more faults are injected: the members must now converge." : "The run has ended here. Go back to change something."}</p>`
       : html`<div class="go"><button disabled=${isDown} onClick=${() => add(`kill-${name}@${seconds(now)}`)}><kbd>K</kbd>Kill ${name}</button>
             <button disabled=${isDown} onClick=${() => add(`cut-${name}@${seconds(now)}`)}><kbd>C</kbd>Cut off ${name}</button></div>
-          <ul>${faults.map(({ number, text }) => html`<li key=${number}><span>fault ${number}: ${text}</span><button class="small" aria-label=${`Leave out: fault ${number}`} onClick=${() => add(`spare-${number}`)}>Leave out</button></li>`)}
+          <ul>${faults.map(({ number, text }) => html`<li key=${number}><span>fault ${number}: ${text}</span><button class="small" aria-label=${`Skip: fault ${number}`} onClick=${() => add(`spare-${number}`)}>Skip</button></li>`)}
             ${sent.map((message) => html`<li key=${`${message.from}${message.to}${message.nth}`}><span>${line(message)}</span>
-              <button class="small" aria-label=${`Lose it: ${line(message)}`} onClick=${() => add(`lose-${message.from}-${message.to}-${message.nth}@${seconds(now)}`)}>Lose it</button></li>`)}</ul>`}
+              <button class="small" aria-label=${`Drop: ${line(message)}`} onClick=${() => add(`lose-${message.from}-${message.to}-${message.nth}@${seconds(now)}`)}>Drop</button></li>`)}</ul>`}
     ${changes.length > 0
-      ? html`<h2>Changed</h2><ul>${changes.map((one) => html`<li key=${one}><span>${sentence(one, before)}</span>
-            <button class="small" aria-label=${`Take back: ${sentence(one, before)}`} onClick=${() => change(changes.filter((other) => other !== one))}>Take back</button></li>`)}</ul>
+      ? html`<h2>Your changes</h2><ul>${changes.map((one) => html`<li key=${one}><span>${sentence(one, before)}</span>
+            <button class="small" aria-label=${`Undo: ${sentence(one, before)}`} onClick=${() => change(changes.filter((other) => other !== one))}>Undo</button></li>`)}</ul>
           ${before ? html`<${Compared} before=${before} film=${film} />` : null}`
       : null}
   </section>`;

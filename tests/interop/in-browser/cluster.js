@@ -53,7 +53,7 @@ export async function a_killed_leader_and_its_successor_are_shown(browser) {
   await until(async () => (await page.locator(".feed").innerText()).includes(`${await leader(page)} leads`), "the change is told");
   check();
   killed.start();
-  await until(async () => (await page.locator(".tag.warn", { hasText: "silent" }).count()) === 0 && (await verdict(page)) === "Healthy", "all is well again", 60_000);
+  await until(async () => (await page.locator(".tag.warn", { hasText: "unreachable" }).count()) === 0 && (await verdict(page)) === "Healthy", "all is well again", 60_000);
   await close();
   await look.context.close();
   await Promise.all(servers.map((server) => server.stop()));
@@ -69,8 +69,8 @@ export async function a_server_that_restarts_is_missed_and_found_again(browser) 
   await until(async () => (await verdict(page)) === "Healthy", "it is healthy");
   expectSilence(true);
   await server.stop();
-  await until(async () => (await verdict(page)) === "No answer", "it is missed");
-  await until(async () => (await page.title()).includes("No answer"), "the tab says so");
+  await until(async () => (await verdict(page)) === "Unreachable", "it is missed");
+  await until(async () => (await page.title()).includes("Unreachable"), "the tab says so");
   server.start();
   await until(async () => (await verdict(page)) === "Healthy", "it is found again, without a click");
   await close();

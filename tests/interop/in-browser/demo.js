@@ -17,11 +17,11 @@ const isSaid = (page, words) => until(async () => (await state(page)).includes(w
 async function kill_the_leader(page) {
   const old = await page.locator(".node.lead .name").textContent();
   await page.keyboard.press("k");
-  await isSaid(page, "Two of three go on");
+  await isSaid(page, "Two of three are serving");
   assert.notEqual(await page.locator(".node.lead .name").textContent(), old);
   await photograph(page, "demo-killed");
   await page.keyboard.press("h");
-  await isSaid(page, "All three are well");
+  await isSaid(page, "All three are healthy");
   await page.getByText("All members follow").waitFor();
 }
 
@@ -63,24 +63,24 @@ async function answer(page, first, place) {
 /** @param {Page} page */
 async function play_the_fourth_lesson(page) {
   await page.keyboard.press("4");
-  await page.getByRole("heading", { name: "Which side is right after a cut?" }).waitFor();
+  await page.getByRole("heading", { name: "Which side wins a network partition?" }).waitFor();
   await answer(page, /They elect one of them/, 0);
   // The entries stay in sight, however long the learner thinks.
   await page.getByRole("button", { name: "No writes" }).waitFor();
-  await goOn(page, "See whom they elect");
-  await answer(page, /takes them over/, 1);
+  await goOn(page, "See who is elected");
+  await answer(page, /appends them after/, 1);
   await page.locator(".cell.void", { hasText: "x1" }).waitFor();
   await photograph(page, "demo-lesson");
   await isForAll(page, "a lesson");
-  await goOn(page, "Heal, and see");
+  await goOn(page, "Heal the partition");
   await answer(page, /lower id/, 2);
   await goOn(page, "Split the vote");
   await page.getByText("Each voted for itself, and nobody has a majority.").waitFor();
   await photograph(page, "demo-split-vote");
-  await goOn(page, "At full speed");
+  await goOn(page, "Remove the delay");
   await goOn(page, "Done");
   await page.getByRole("heading", { name: "What would you like to know?" }).waitFor();
-  await isSaid(page, "All three are well");
+  await isSaid(page, "All three are healthy");
 }
 
 /** @param {Browser} browser */
@@ -90,7 +90,7 @@ export async function the_demo_is_used_by_keyboard_and_fits_all_screens(browser)
   for (const colorScheme of /** @type {const} */ (["light", "dark"])) {
     const { page, close } = await visit(browser, origin, { colorScheme }, "/demo.html");
     await page.goto(`${origin}/${hash}`);
-    await isSaid(page, "All three are well");
+    await isSaid(page, "All three are healthy");
     for (const use of colorScheme === "light" ? [kill_the_leader, transfer_and_split] : [play_the_fourth_lesson]) await use(page);
     await isForAll(page, `the demo in ${colorScheme}`);
     for (const width of WIDTHS) {

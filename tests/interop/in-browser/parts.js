@@ -43,7 +43,7 @@ export const PARTS = {
     await page.getByRole("cell", { name: "orders/leader" }).waitFor();
   },
   requests: async (page) => page.getByRole("heading", { name: "Slowest" }).waitFor(),
-  disk: async (page) => page.getByText("free on the disk").waitFor(),
+  disk: async (page) => page.getByText("free disk space").waitFor(),
   settings: async (page) => {
     await page.getByRole("button", { name: "Show defaults" }).waitFor();
     await tabTo(page, "Show defaults");

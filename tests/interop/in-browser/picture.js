@@ -49,7 +49,7 @@ try {
   const { url } = one();
   const { page, close } = await visit(browser, url, { colorScheme: "dark", viewport: { width: 1280, height: 860 }, deviceScaleFactor: 2 });
   await open(page, url, "overview");
-  await page.getByText("A member does not answer").waitFor();
+  await page.getByText("A member is unreachable").waitFor();
   await pause(2_000);
   await page.screenshot({ path: FILE });
   await close();

@@ -12,7 +12,7 @@ import { Replay, until } from "./servers.js";
 const HOME = "/replay.html";
 
 /** @param {Page} page */
-const isPlayed = (page) => page.getByText("✓ all checks held").waitFor();
+const isPlayed = (page) => page.getByText("✓ all checks passed").waitFor();
 /** The event that is shown. @param {Page} page */
 const now = (page) => page.locator(".feed .now").innerText();
 /** @param {Page} page @param {RegExp} part */
@@ -59,7 +59,7 @@ export async function a_run_is_played_and_changed_by_keyboard_and_fits_all_scree
     await page.keyboard.press("k");
     await page.getByText(/^m\d is killed at/).waitFor();
     await isPlayed(page);
-    await page.getByRole("columnheader", { name: "as it was" }).waitFor();
+    await page.getByRole("columnheader", { name: "original" }).waitFor();
     await isNamed(page, /&what-if=kill-m\d@/);
     await isForAll(page, `the replay in ${colorScheme}`);
     for (const width of WIDTHS) {
@@ -83,7 +83,7 @@ export async function the_address_of_a_replay_brings_back_moment_and_changes(bro
   await first.page.getByLabel("Time", { exact: true }).and(first.page.locator("input")).fill("700");
   await isNamed(first.page, /&t=7\.00&trace=[0-9a-f]{16}$/);
   // A message of some moment after that is lost.
-  const lose = first.page.getByRole("button", { name: /^Lose it: m/ }).first();
+  const lose = first.page.getByRole("button", { name: /^Drop: m/ }).first();
   for (let steps = 0; steps < 200 && !(await lose.isVisible()); steps++) {
     await first.page.locator("input[type=range]").press("ArrowRight");
   }

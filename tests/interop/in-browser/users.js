@@ -26,7 +26,7 @@ export async function users_log_in_and_read_what_their_roles_allow(browser) {
   await open(page, server.url, "overview");
   await page.getByText("Healthy").waitFor();
   await open(page, server.url, "disk");
-  await page.getByText("free on the disk").waitFor();
+  await page.getByText("free disk space").waitFor();
   // Refusals are lines of the console.
   expectSilence(true);
   await open(page, server.url, "keyspaces");
@@ -61,7 +61,7 @@ export async function users_log_in_and_read_what_their_roles_allow(browser) {
   const away = await visit(browser, far);
   away.expectSilence(true);
   await open(away.page, far, "keys");
-  await away.page.getByText("nobody can log in here").waitFor();
+  await away.page.getByText("disabled on insecure connections").waitFor();
   assert.equal(await away.page.locator("input[type=password]").count(), 0);
   await away.close();
   await server.stop();

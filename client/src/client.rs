@@ -111,7 +111,10 @@ impl Client {
     ) -> Result<Self> {
         let channels: Vec<_> = channels.into_iter().collect();
         if channels.is_empty() {
-            return Err(Error::new(ErrorKind::Invalid, "name at least one member"));
+            return Err(Error::new(
+                ErrorKind::Invalid,
+                "specify at least one member",
+            ));
         }
         let members = Arc::new(Members {
             channels,
@@ -182,7 +185,7 @@ impl Client {
     /// [`ErrorKind::OutcomeUnknown`] for every other failure.
     pub async fn resend(&self, request: pb::ExecuteRequest) -> Result<pb::ExecuteResponse> {
         if request.request_id.is_empty() {
-            let text = "a request without an id could take effect twice; take the one of `Error::unsettled`";
+            let text = "a request without an id could be applied twice; resend the request from `Error::unsettled`";
             return Err(Error::new(ErrorKind::Invalid, text));
         }
         let answer = self.send(EXECUTE, &request, Effect::Once).await;
@@ -207,7 +210,7 @@ impl Client {
         }
         let mut id = vec![0; 16];
         getrandom::fill(&mut id)
-            .map_err(|error| Error::other(format!("cannot draw a request id: {error}")))?;
+            .map_err(|error| Error::other(format!("cannot generate a request id: {error}")))?;
         request.request_id = id.into();
         Ok(())
     }
@@ -280,7 +283,7 @@ impl Client {
         let late = |_| {
             Error::new(
                 ErrorKind::OutcomeUnknown,
-                format!("no answer within {wait:?}"),
+                format!("no response within {wait:?}"),
             )
         };
         timeout(wait, call).await.map_err(late)?

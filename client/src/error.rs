@@ -112,7 +112,7 @@ impl Error {
         if !matches!(self.kind, ErrorKind::Conflict | ErrorKind::Expired) {
             let last = self.message.trim_end_matches("; nothing was done");
             self.message = format!(
-                "the request may have taken effect or not; its last copy ended with: {last}"
+                "the request may or may not have been applied; the last attempt ended with: {last}"
             );
             self.kind = ErrorKind::OutcomeUnknown;
         }

@@ -230,7 +230,7 @@ impl Txn {
 pub(crate) fn committed(answer: pb::ExecuteResponse) -> Result<pb::ExecuteResponse> {
     // A member that cannot tell any more which digest did not fit answers with a failed check.
     if answer.status != i32::from(Status::Committed) {
-        let text = "another transaction changed a key after it was read; begin again";
+        let text = "another transaction changed a key after it was read; retry the transaction";
         return Err(Error::new(ErrorKind::Conflict, text));
     }
     Ok(answer)
@@ -307,7 +307,10 @@ impl Backend for Remote {
             });
         let found: Vec<_> = found.collect();
         if found.len() != count {
-            let text = format!("the member answered {} of {count} reads", found.len());
+            let text = format!(
+                "the member returned results for {} of {count} reads",
+                found.len()
+            );
             return Err(Error::new(ErrorKind::Unsupported, text));
         }
         Ok(found)

@@ -7,8 +7,8 @@ use raft_log::NodeId;
 use raft_node::core::ChangeError;
 
 /// What a member that was removed tells its operator, in etcd's words and with what to do.
-pub const REMOVED_ADVICE: &str = "the member has been permanently removed from the cluster; if it is to come back, remove its \
-     data directory, add it again as a new member, and start it with --initial-cluster-state existing";
+pub const REMOVED_ADVICE: &str = "the member has been permanently removed from the cluster; to bring it back, remove its data \
+    directory, add it again as a new member, and start it with --initial-cluster-state existing";
 
 /// Why a proposal or a read did not get an answer of the state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,7 +45,7 @@ impl fmt::Display for HostError {
             Self::NotLeader(None) => f.write_str("not the leader; no leader is known"),
             Self::OutcomeUnknown => f.write_str("the leader changed; the outcome is unknown"),
             Self::LeaderChanged => f.write_str("the leader changed"),
-            Self::Timeout => f.write_str("no leader answered in time"),
+            Self::Timeout => f.write_str("no leader responded in time"),
             Self::Change(error) => error.fmt(f),
             Self::Stopped => f.write_str("the host stopped"),
             Self::NoGroup => f.write_str("no such group on this host"),

@@ -202,9 +202,9 @@ impl<S: StateMachine> HostCore<S> {
         let shortage = self.log.shortage();
         match (&shortage, self.log_is_full) {
             (Some(error), false) => {
-                tracing::warn!(%error, "nothing more is written until the log has room");
+                tracing::warn!(%error, "writes are suspended until the log has free space");
             }
-            (None, true) => tracing::info!("the log has room again"),
+            (None, true) => tracing::info!("the log has free space again"),
             _ => {}
         }
         self.log_is_full = shortage.is_some();
@@ -576,7 +576,7 @@ impl<S: StateMachine> HostCore<S> {
             let serving = status.is_sole_voter && status.committed_in_term;
             slot.published.set_commit(serving, slot.group.commit());
             if slot.guard.ends(&self.log) {
-                info!(group = %slot.group.id(), "repaired: the log has everything again, and this member votes");
+                info!(group = %slot.group.id(), "repaired: the log is complete again, and this member votes");
             }
             let published = GroupStatus {
                 node: status.id,

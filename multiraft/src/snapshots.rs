@@ -264,7 +264,9 @@ impl<S: StateMachine> Keeper<S> {
         let done = Promise::new(Box::new(move |result: Result<_, HostError>| {
             let result = result.map_err(|error| match error {
                 // The task was not run, or did not end.
-                HostError::Stopped => HostError::Snapshot("it was given up".to_owned()),
+                HostError::Stopped => {
+                    HostError::Snapshot("the snapshot task was abandoned".to_owned())
+                }
                 error => error,
             });
             inbox.push(Request::Made { group, result });

@@ -81,7 +81,7 @@ pub fn file_of(url: &str) -> Option<&Path> {
 pub fn listen_at(path: &Path) -> io::Result<StdListener> {
     match fs::symlink_metadata(path) {
         Ok(found) if !found.file_type().is_socket() => {
-            let text = "there is a file that is no socket";
+            let text = "a file that is not a socket exists at this path";
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, text));
         }
         Ok(_) if is_served(path)? => return Err(io::ErrorKind::AddrInUse.into()),
@@ -202,8 +202,8 @@ impl Acceptor {
             self.told = Some(now);
             tracing::warn!(
                 files_max = self.files_max,
-                "new connections wait until others end: so many files and connections are open, and the rest of the limit is kept for \
-                 data; raise it with `ulimit -n`, or LimitNOFILE= in a unit of systemd"
+                "too many files and connections are open, and the rest of the limit is reserved for data files: new connections wait \
+                 until others close; raise the limit with `ulimit -n`, or LimitNOFILE= in a systemd unit"
             );
         }
     }

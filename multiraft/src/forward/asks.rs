@@ -163,7 +163,10 @@ impl Asks {
             }
             (Waiter::Call(_, reply), Answer::Call(payload)) => reply.answer(Ok(payload)),
             (waiter, _) => {
-                tracing::warn!(id, "a peer answered another question than it was asked");
+                tracing::warn!(
+                    id,
+                    "a peer's response does not match the type of the request"
+                );
                 waiter.fail(&HostError::LeaderChanged);
             }
         }

@@ -25,7 +25,9 @@ impl<S: StateMachine> HostCore<S> {
         };
         let slot = self.slots.wake(group);
         if slot.group.is_restoring() {
-            return reply.answer(Err(refused("the state is being replaced by another's")));
+            return reply.answer(Err(refused(
+                "the state is being replaced with another member's",
+            )));
         }
         let machine = slot.group.machine();
         keeper.make(&self.log, &self.inbox, group, machine, reply);
@@ -67,8 +69,8 @@ impl<S: StateMachine> HostCore<S> {
                 tracing::error!(
                     %group,
                     member = %to,
-                    "a member lacks entries that this one has compacted, and snapshots are not sent to members in this \
-                     version: it stays behind"
+                    "a member needs entries that this member has compacted, and this version does not send snapshots to members: it \
+                     cannot catch up"
                 );
                 let slot = self.slot(group);
                 slot.group.snapshot_report(to, SnapshotReport::Failed);
@@ -260,7 +262,7 @@ impl<S: StateMachine> HostCore<S> {
             return reply.answer(Err(HostError::NotLeader(status.leader)));
         }
         if !slot.group.membership().contains(to) {
-            return reply.answer(Err(refused("who waits for it is no member")));
+            return reply.answer(Err(refused("the recipient is not a member")));
         }
         if keeper.transfers.is_under_way(group, to) || keeper.rests.is_resting(group, to) {
             return reply.answer(Ok(false));

@@ -189,7 +189,7 @@ impl<S: StateMachine> HostCore<S> {
             // One that lags does not take over in time; then it is another one's turn.
             let turn = usize::try_from(now / HOUSEKEEPING_TICKS).unwrap_or_default();
             if let Some(to) = others.get(turn % others.len().max(1)) {
-                tracing::info!(group = %group.id(), %to, "handing leadership over: the disk is full");
+                tracing::info!(group = %group.id(), %to, "transferring leadership: the disk is full");
                 self.slots.wake_at(at).group.transfer(*to);
             }
         }

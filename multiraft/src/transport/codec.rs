@@ -407,7 +407,7 @@ fn decode_forward(forward: pb::Forward) -> Result<ForwardMessage, BadFrame> {
             let question = match ask.question {
                 Some(pb::ask::Question::Read(_)) => Question::Read,
                 Some(pb::ask::Question::Call(call)) => Question::Call(call),
-                None => return bad("a question is of an unknown kind"),
+                None => return bad("a request is of an unknown kind"),
             };
             let (boot, id) = (ask.boot, ask.id);
             Ok(ForwardMessage::Ask { boot, id, question })
@@ -420,7 +420,7 @@ fn decode_forward(forward: pb::Forward) -> Result<ForwardMessage, BadFrame> {
                 pb::answer::Answer::Call(call) => Answer::Call(call),
             }),
         }),
-        None => bad("a message about a client's work is of an unknown kind"),
+        None => bad("a forwarded client message is of an unknown kind"),
     }
 }
 

@@ -36,7 +36,7 @@ impl Meeting {
         *self.waiting() = Some(sender);
         match timeout(TLS_HELLO_TIMEOUT, call).await {
             Ok(Ok(call)) => Ok(call),
-            _ => Err("it did not come for it".to_owned()),
+            _ => Err("the member did not connect to fetch the snapshot".to_owned()),
         }
     }
 
@@ -73,7 +73,7 @@ pub(super) async fn keep(shared: Arc<Shared>, from: NodeId, peer: Arc<Peer>) -> 
                 from = shared.name(from),
                 url,
                 reason,
-                "cannot come for a snapshot"
+                "cannot connect to fetch a snapshot"
             );
         }
     }
@@ -96,7 +96,7 @@ async fn collect(shared: &Arc<Shared>, from: NodeId, url: &str) -> Result<(), St
         greeted(shared, from, client.collect(answered).await).await
     };
     let shaken = timeout(hello_timeout(url), shake).await;
-    let inbound = shaken.unwrap_or_else(|_| Err("no answer in time".to_owned()))?;
+    let inbound = shaken.unwrap_or_else(|_| Err("no response in time".to_owned()))?;
     let received = receive(shared, from, inbound, answers).await;
-    received.map_err(|error| format!("the thread that takes it ended: {error}"))
+    received.map_err(|error| format!("the thread that receives the snapshot exited: {error}"))
 }

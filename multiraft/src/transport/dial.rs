@@ -109,24 +109,39 @@ pub(super) async fn keep(
             // The server reports a lost member once (`node::news`), so this is for debugging only.
             Ended::Refused(Refusal::Unreached(reason)) if was_linked => {
                 peer.counters.refused(Begun::Here, Some(reason.clone()));
-                tracing::debug!(to = shared.name(to), url, reason, "cannot link to a member");
+                tracing::debug!(
+                    to = shared.name(to),
+                    url,
+                    reason,
+                    "cannot connect to a member"
+                );
             }
             Ended::Refused(Refusal::Unreached(reason) | Refusal::Other(reason)) => {
                 if peer.counters.refused(Begun::Here, Some(reason.clone())) {
-                    tracing::warn!(to = shared.name(to), url, reason, "cannot link to a member");
+                    tracing::warn!(
+                        to = shared.name(to),
+                        url,
+                        reason,
+                        "cannot connect to a member"
+                    );
                 }
             }
             // A member that was just added may have heard of that before the one that it calls.
             Ended::Refused(Refusal::Unknown(reason)) => {
                 peer.counters.refused(Begun::Here, Some(reason.clone()));
                 if strange.lasts(Instant::now()) {
-                    tracing::warn!(to = shared.name(to), url, reason, "cannot link to a member");
+                    tracing::warn!(
+                        to = shared.name(to),
+                        url,
+                        reason,
+                        "cannot connect to a member"
+                    );
                 } else {
                     tracing::debug!(
                         to = shared.name(to),
                         url,
                         reason,
-                        "cannot link to a member yet"
+                        "cannot connect to a member yet"
                     );
                 }
             }
@@ -134,7 +149,7 @@ pub(super) async fn keep(
                 tracing::error!(
                     to = shared.name(to),
                     url,
-                    "a member says that this one was removed"
+                    "a peer reports that this member was removed"
                 );
                 return Some(REMOVED_ADVICE.to_owned());
             }
@@ -165,7 +180,7 @@ async fn hold(
 ) -> Ended {
     let _held = Held::new(shared, peer, link);
     peer.counters.refused(Begun::Here, None);
-    tracing::info!(to = shared.name(to), url, "linked to a member");
+    tracing::info!(to = shared.name(to), url, "connected to a member");
     loop {
         match inbound.message().await {
             // The other member cannot open a stream to this one, so its messages come here.
@@ -208,7 +223,7 @@ async fn open(
     };
     timeout(hello_timeout(url), shake)
         .await
-        .unwrap_or_else(|_| Err(Refusal::Unreached("no answer in time".to_owned())))
+        .unwrap_or_else(|_| Err(Refusal::Unreached("no response in time".to_owned())))
 }
 
 /// A connection of its own to one of a member's URLs.
@@ -252,7 +267,9 @@ fn refusal(status: &Status) -> Refusal {
 /// What the other side said, or what became of the connection.
 pub(super) fn describe(status: &Status) -> String {
     match status.code() {
-        Code::FailedPrecondition | Code::NotFound => format!("it refuses us: {}", status.message()),
+        Code::FailedPrecondition | Code::NotFound => {
+            format!("it refused this member: {}", status.message())
+        }
         _ => match status.source() {
             Some(source) => chain(source),
             None => status.message().to_owned(),

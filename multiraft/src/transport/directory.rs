@@ -69,7 +69,7 @@ pub(super) fn encode(view: ClusterView) -> pb::MembersResponse {
 pub(super) fn decode(response: pb::MembersResponse) -> Result<ClusterView, String> {
     if response.format != FORMAT {
         return Err(format!(
-            "it speaks version {} of the peer protocol, this one version {FORMAT}",
+            "it uses version {} of the peer protocol, but this member uses version {FORMAT}",
             response.format
         ));
     }
@@ -110,6 +110,6 @@ pub fn ask_members(
     };
     runtime.block_on(async {
         let asked = timeout(patience, ask).await;
-        asked.unwrap_or_else(|_| Err("no answer in time".to_owned()))
+        asked.unwrap_or_else(|_| Err("no response in time".to_owned()))
     })
 }

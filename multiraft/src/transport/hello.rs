@@ -97,23 +97,24 @@ impl Me {
         gate: &dyn StoreGate,
     ) -> Result<NodeId, Refusal> {
         let Some(hello) = hello else {
-            let text = "the other side does not begin with a hello: it is no flotilla";
+            let text =
+                "the other side did not start with a hello message: it is not a flotilla member";
             return Err(text.to_owned().into());
         };
         let (member, store) = (NodeId(hello.member), StoreId(hello.store));
         if hello.format != FORMAT {
             return Err(format!(
-                "member {:x} speaks version {} of the peer protocol, this one version {FORMAT}",
+                "member {:x} uses version {} of the peer protocol, but this member uses version {FORMAT}",
                 hello.member, hello.format
             )
             .into());
         }
         if hello.cluster != self.cluster {
             return Err(format!(
-                "cluster ID mismatch: member {:x} belongs to cluster {:x}, member {:x} to {:x}; if one of them was added \
-                 with `member add` and started without --initial-cluster-state existing, it began a cluster of its own: \
-                 stop it, remove its data directory, and start it with --initial-cluster-state existing; else compare \
-                 --initial-cluster and --initial-cluster-token, which count at the first start only",
+                "cluster ID mismatch: member {:x} belongs to cluster {:x}, member {:x} to {:x}; if one of them was added with `member \
+                 add` and started without --initial-cluster-state existing, it created its own cluster: stop it, remove its data \
+                 directory, and start it with --initial-cluster-state existing; otherwise compare --initial-cluster and \
+                 --initial-cluster-token, which apply only at the first start",
                 hello.member, hello.cluster, self.member.0, self.cluster
             )
             .into());
@@ -130,7 +131,7 @@ impl Me {
         }
         if links.get(member).is_none() {
             return Err(Refusal::Unknown(format!(
-                "{:x} is not another member of this cluster: it was not added, or that is not known here yet",
+                "{:x} is not another member of this cluster: it was not added, or this member has not learned of it yet",
                 hello.member
             )));
         }
@@ -152,7 +153,7 @@ impl Me {
         let from = from.map_err(|refusal| refusal.to_string())?;
         if from != to {
             return Err(format!(
-                "member {:x} answers where member {:x} should: peer URLs are mixed up",
+                "member {:x} responded at the address of member {:x}: peer URLs are mixed up",
                 from.0, to.0
             ));
         }

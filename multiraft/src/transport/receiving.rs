@@ -117,7 +117,9 @@ pub(super) fn receive(
     spawn_blocking(move || {
         let taken = match snapshots {
             Some(snapshots) => take(snapshots.as_ref(), (from, &name), received, &answers),
-            None => Err(Status::unimplemented("this member takes no snapshots")),
+            None => Err(Status::unimplemented(
+                "this member does not accept snapshots",
+            )),
         };
         let last = match taken {
             Ok(()) => Ok(frame(Body::Taken(true))),
@@ -125,7 +127,7 @@ pub(super) fn receive(
                 tracing::warn!(
                     from = name,
                     reason = status.message(),
-                    "a snapshot was not taken"
+                    "failed to receive a snapshot"
                 );
                 Err(status)
             }
@@ -145,7 +147,7 @@ fn take(
     let failed = |error: SnapshotError| Status::aborted(error.to_string());
     let mut next_frame = || received.blocking_recv().and_then(|frame| frame.body);
     let Some(Body::Offer(offer)) = next_frame() else {
-        return Err(Status::invalid_argument("no offer came"));
+        return Err(Status::invalid_argument("no snapshot offer was received"));
     };
     let sent_in = Term(offer.sent_in);
     let manifest = manifest(offer);
@@ -157,12 +159,12 @@ fn take(
         %group, from = name, %index,
         chunks = receiver.chunks(),
         begins_with = receiver.next(),
-        "a snapshot comes from a member"
+        "receiving a snapshot from a member"
     );
     loop {
         let next = frame(Body::Next(receiver.next()));
         if answers.blocking_send(Ok(next)).is_err() {
-            return Err(Status::cancelled("its sender is gone"));
+            return Err(Status::cancelled("the sender disconnected"));
         }
         if receiver.next() == receiver.chunks() {
             break;
@@ -171,8 +173,12 @@ fn take(
             Some(Body::Chunk(chunk)) => {
                 receiver.push(chunk.number, &chunk.bytes).map_err(failed)?;
             }
-            Some(_) => return Err(Status::invalid_argument("something else than a chunk came")),
-            None => return Err(Status::cancelled("it ended before its last chunk")),
+            Some(_) => {
+                return Err(Status::invalid_argument(
+                    "received a frame that is not a chunk",
+                ));
+            }
+            None => return Err(Status::cancelled("the stream ended before the last chunk")),
         }
     }
     let pending = receiver.finish().map_err(failed)?;
@@ -188,7 +194,7 @@ fn take(
                 Ok(Err(error)) => Err(Status::aborted(error.to_string())),
                 Err(_) => Err(Status::aborted("the host stopped")),
             },
-            () = answers.closed() => Err(Status::cancelled("its sender went before it was taken up")),
+            () = answers.closed() => Err(Status::cancelled("the sender disconnected before the snapshot was installed")),
         }
     })
 }

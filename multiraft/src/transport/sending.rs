@@ -36,7 +36,7 @@ pub(super) async fn keep(shared: Arc<Shared>, to: NodeId, peer: Arc<Peer>) -> Op
         .unwrap_or_else(std::sync::PoisonError::into_inner)
         .take();
     let Some(mut carried) = carried else {
-        return Some("the links of a transport belong to another one".to_owned());
+        return Some("the links are already in use by another transport".to_owned());
     };
     let mut moved = peer.urls.subscribe();
     loop {
@@ -56,10 +56,10 @@ pub(super) async fn keep(shared: Arc<Shared>, to: NodeId, peer: Arc<Peer>) -> Op
         peer.counters.carried(carried.is_ok());
         match carried {
             Ok(()) => {
-                tracing::info!(%group, to = shared.name(to), index = %snapshot.index, "a member has taken a snapshot");
+                tracing::info!(%group, to = shared.name(to), index = %snapshot.index, "sent a snapshot to a member");
             }
             Err(reason) => {
-                tracing::warn!(%group, to = shared.name(to), index = %snapshot.index, reason, "a snapshot did not get to a member");
+                tracing::warn!(%group, to = shared.name(to), index = %snapshot.index, reason, "failed to send a snapshot to a member");
             }
         }
     }
@@ -72,7 +72,7 @@ async fn carry(
     peer: &Peer,
     urls: &[String],
 ) -> Result<(), String> {
-    let gone = |error| format!("the thread that reads it ended: {error}");
+    let gone = |error| format!("the thread that reads the snapshot exited: {error}");
     let opening = spawn_blocking(move || {
         let opened = transfer.open();
         (transfer, opened)
@@ -160,7 +160,7 @@ async fn call(
     };
     timeout(hello_timeout(url), shake)
         .await
-        .unwrap_or_else(|_| Err("no answer in time".to_owned()))
+        .unwrap_or_else(|_| Err("no response in time".to_owned()))
 }
 
 /// The frames of a member that was called, once its hello says that it is the right one.
@@ -211,12 +211,14 @@ impl Course {
             Some(Body::Next(wanted)) => {
                 if wanted < self.wanted || wanted > self.next.unwrap_or(self.chunks) {
                     let chunks = self.chunks;
-                    return Err(format!("it wants chunk {wanted} of {chunks} out of turn"));
+                    return Err(format!(
+                        "the receiver requested chunk {wanted} of {chunks} out of order"
+                    ));
                 }
                 self.wanted = wanted;
                 self.next.get_or_insert(wanted);
             }
-            _ => return Err("it ended the call".to_owned()),
+            _ => return Err("the receiver ended the call".to_owned()),
         }
         if self.told_at.elapsed() >= LOOK {
             self.told_at = Instant::now();
@@ -263,7 +265,7 @@ async fn send(
     let mut free_at = Instant::now();
     loop {
         if !course.transfer.is_wanted() {
-            return Err("another one is on its way".to_owned());
+            return Err("another snapshot is in flight".to_owned());
         }
         let may_send = course.may_send();
         tokio::select! {
@@ -277,7 +279,7 @@ async fn send(
             () = sleep_until(free_at), if may_send => {
                 let (number, bytes) = match course.read().await {
                     Ok(Some(chunk)) => chunk,
-                    Ok(None) | Err(None) => return Err("it cannot be read to its end".to_owned()),
+                    Ok(None) | Err(None) => return Err("the snapshot cannot be read completely".to_owned()),
                     Err(Some(error)) => {
                         course.transfer.unusable();
                         return Err(error.to_string());

@@ -82,7 +82,7 @@ impl Peer for Service {
         let mut inbound = request.into_inner();
         let first = timeout(HELLO_TIMEOUT, inbound.message())
             .await
-            .map_err(|_| Status::deadline_exceeded("no hello in time"))??;
+            .map_err(|_| Status::deadline_exceeded("no hello message arrived in time"))??;
         let hello = first.and_then(|frame| frame.hello);
         let takes_messages = hello.is_some_and(|hello| hello.takes_messages);
         let (from, peer) = admit(shared, hello)?;
@@ -135,7 +135,7 @@ impl Peer for Service {
         let (from, peer) = greet(&self.0, &mut inbound).await?;
         let (call, frames) = answer(&self.0, from, inbound);
         if !peer.meeting.meet(call) {
-            return Err(Status::unavailable("no snapshot waits here any more"));
+            return Err(Status::unavailable("no snapshot is waiting to be fetched"));
         }
         let frames = ReceiverStream::new(frames).map(Ok);
         Ok(Response::new(Box::pin(frames)))
@@ -197,7 +197,7 @@ async fn greet(
 ) -> Result<(NodeId, Arc<Other>), Status> {
     let first = timeout(HELLO_TIMEOUT, inbound.message())
         .await
-        .map_err(|_| Status::deadline_exceeded("no hello in time"))??;
+        .map_err(|_| Status::deadline_exceeded("no hello message arrived in time"))??;
     let hello = match first.and_then(|frame| frame.body) {
         Some(Body::Hello(hello)) => Some(hello),
         _ => None,
@@ -229,13 +229,13 @@ fn admit(shared: &Shared, hello: Option<pb::Hello>) -> Result<(NodeId, Arc<Other
             tracing::warn!(
                 from = shared.name(claimed),
                 reason,
-                "refused a member that called"
+                "refused a member's connection"
             );
         } else {
             tracing::debug!(
                 from = shared.name(claimed),
                 reason,
-                "refused a member that called"
+                "refused a member's connection"
             );
         }
         refusal.into()
@@ -247,7 +247,7 @@ fn gone(shared: &Shared, from: NodeId) -> Refusal {
     if shared.links.is_removed(from) {
         return Refusal::Removed;
     }
-    Refusal::Other(format!("{:x} is no member any more", from.0))
+    Refusal::Other(format!("{:x} is no longer a member", from.0))
 }
 
 /// Hands over what a member sends, until it ends the stream or leaves.
@@ -291,8 +291,8 @@ async fn receive(
                         from = shared.name(from),
                         one,
                         other,
-                        "two processes call as one member: a copy of its data directory runs beside the original, and both \
-                         vote and acknowledge; stop the copy, and never start it again"
+                        "two processes are connecting as the same member: a copy of its data directory is running alongside the \
+                         original, and both vote and acknowledge writes; stop the copy, and never start it again"
                     );
                 }
             }

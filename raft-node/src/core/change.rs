@@ -114,19 +114,22 @@ impl fmt::Display for ChangeError {
                 f,
                 "member {id} is named twice in one change, or its id is zero"
             ),
-            Self::AlreadyMember(id) => write!(f, "{id} is a member already"),
-            Self::NotMember(id) => write!(f, "{id} is no member"),
-            Self::NotLearner(id) => write!(f, "{id} is no learner: it votes already"),
+            Self::AlreadyMember(id) => write!(f, "{id} is already a member"),
+            Self::NotMember(id) => write!(f, "{id} is not a member"),
+            Self::NotLearner(id) => write!(f, "{id} is not a learner: it is already a voter"),
             Self::NotInSync {
                 learner,
                 matched,
                 last_index,
             } => write!(
                 f,
-                "learner {learner} holds the log up to {matched} of {last_index}; promote it when it has caught up"
+                "learner {learner} has replicated the log up to index {matched} of {last_index}; promote it when it has caught up"
             ),
-            Self::NoVoters => f.write_str("nobody would be left to vote"),
-            Self::TooManyVoters => write!(f, "more than {VOTERS_MAX} members would vote"),
+            Self::NoVoters => f.write_str("the change would leave no voters"),
+            Self::TooManyVoters => write!(
+                f,
+                "the change would result in more than {VOTERS_MAX} voters"
+            ),
         }
     }
 }

@@ -108,7 +108,7 @@ impl Config {
             ),
             (
                 self.persist_ticks_max >= 1,
-                "the time that a write may take is below one tick of 10 ms",
+                "the write timeout is below one tick of 10 ms",
             ),
             (
                 self.lease_ticks < self.election_ticks,
@@ -116,23 +116,23 @@ impl Config {
             ),
             (
                 self.snapshot_ticks_max >= 1,
-                "the time without news of a snapshot is below one tick of 10 ms",
+                "the snapshot timeout is below one tick of 10 ms",
             ),
             (
                 self.message_bytes_max > 0,
-                "append messages need room for at least one byte",
+                "the size limit of append messages must be at least one byte",
             ),
             (
                 self.inflight_messages_max > 0,
-                "at least one append message must be in flight",
+                "the limit on append messages in flight must be at least one",
             ),
             (
                 self.inflight_bytes_max > 0,
-                "at least one byte must be in flight",
+                "the limit on bytes in flight must be at least one",
             ),
             (
                 self.uncommitted_bytes_max > 0,
-                "at least one byte must be allowed uncommitted",
+                "the limit on uncommitted bytes must be at least one",
             ),
         ];
         match checks.into_iter().find(|(holds, _)| !holds) {

@@ -37,7 +37,7 @@ impl fmt::Display for MembershipError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "not a membership: unexpected content at offset {}",
+            "invalid membership: unexpected content at offset {}",
             self.offset
         )
     }

@@ -29,7 +29,8 @@ use super::revoked::Revoked;
 
 const ANY_PURPOSE: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.37.0");
 
-const MAY_NOT_SIGN: &str = "may not sign others: make it with basicConstraints=CA:TRUE and, if it has a keyUsage, keyCertSign";
+const MAY_NOT_SIGN: &str = "is not allowed to sign certificates: create it with basicConstraints=CA:TRUE and, if it has a keyUsage, \
+    keyCertSign";
 
 /// The side that shows a certificate, which its extended key usage has to allow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +61,7 @@ impl Purpose {
             Self::Client => ("a client", "clientAuth"),
         };
         format!(
-            "is not for {side}: make it with extendedKeyUsage={name}, or without that extension"
+            "is not valid for {side}: create it with extendedKeyUsage={name}, or without that extension"
         )
     }
 }
@@ -145,7 +146,9 @@ impl Authority {
         Ok(Self {
             anchor,
             name,
-            validity: parts.validity().ok_or("its validity cannot be read")?,
+            validity: parts
+                .validity()
+                .ok_or("its validity period cannot be read")?,
             purposes: parts.purposes(),
             problem,
             certificate,
@@ -187,7 +190,10 @@ impl Authorities {
         let known: Result<_, _> = known.collect();
         Ok(Self {
             known: known.map_err(|error: String| {
-                format!("{}: not usable as an authority: {error}", path.display())
+                format!(
+                    "{}: not usable as a CA certificate: {error}",
+                    path.display()
+                )
             })?,
             revoked,
             missing: None,
@@ -205,7 +211,7 @@ impl Authorities {
         let missing = known.is_empty().then(|| {
             let errors = found.errors.iter().map(|error| format!(": {error}"));
             format!(
-                "the system has no authorities that can be used; install them, or name a file of them{}",
+                "the system has no usable CA certificates; install them, or specify a CA file{}",
                 errors.collect::<String>()
             )
         });
@@ -291,7 +297,7 @@ impl Authorities {
             .filter(|known| issuers.contains(&known.name));
         let fault = meant.find_map(|known| {
             let problem = known.problem(purpose, now)?;
-            Some(format!("the authority {}: {problem}", known.name))
+            Some(format!("the CA {}: {problem}", known.name))
         });
         match (error, fault) {
             (webpki::Error::UnknownIssuer, Some(fault)) => refused(fault),
@@ -309,10 +315,10 @@ impl Authorities {
                 refused(format!("the certificate {}", purpose.missing()))
             }
             (webpki::Error::EndEntityUsedAsCa, _) => refused(format!(
-                "a certificate between it and the authority {MAY_NOT_SIGN}"
+                "an intermediate certificate {MAY_NOT_SIGN}"
             )),
             (webpki::Error::UnsupportedSignatureAlgorithmContext(_), _) => refused(
-                "the certificate is signed in a way that is not supported: sign it with SHA-256 or SHA-384".to_owned(),
+                "the certificate's signature algorithm is not supported: sign it with SHA-256 or SHA-384".to_owned(),
             ),
             (other, _) => CertificateError::Other(OtherError(Arc::new(other))),
         }

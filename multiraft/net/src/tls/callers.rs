@@ -100,7 +100,7 @@ impl Names {
             let reason = match timeout(PATIENCE, ask(server, address)).await {
                 Ok(Ok(names)) => return Ok(names),
                 Ok(Err(error)) => error.to_string(),
-                Err(_) => "no answer in time".to_owned(),
+                Err(_) => "no response in time".to_owned(),
             };
             failed = Err(format!("name server {}: {reason}", server.ip()));
         }
@@ -140,13 +140,13 @@ async fn ask(server: SocketAddr, address: IpAddr) -> io::Result<Vec<String>> {
     let random = default_provider().secure_random;
     random
         .fill(&mut id)
-        .map_err(|_| io::Error::other("no randomness"))?;
+        .map_err(|_| io::Error::other("cannot get random numbers"))?;
     let question = [&id[..], &question(address)].concat();
     let mut answer = ask_by_packet(server, &question).await?;
     if answer.get(2).is_some_and(|flags| flags & IS_CUT != 0) {
         answer = ask_by_stream(server, &question).await?;
     }
-    names(&answer).ok_or_else(|| io::Error::other("an answer that cannot be read"))
+    names(&answer).ok_or_else(|| io::Error::other("malformed response"))
 }
 
 async fn ask_by_packet(server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {

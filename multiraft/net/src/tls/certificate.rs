@@ -28,23 +28,25 @@ pub struct ShownCertificate {
 
 impl ShownCertificate {
     pub(super) fn parse(der: &CertificateDer<'_>) -> Result<Self, String> {
-        let parts = Parts::read(der).ok_or("a certificate that cannot be read")?;
+        let parts = Parts::read(der).ok_or("cannot parse the certificate")?;
         let subject = parts
             .subject_name()
-            .ok_or("a subject that cannot be read")?;
+            .ok_or("cannot parse the certificate's subject")?;
         // Of several the last one, as in etcd.
         let common_name = subject.iter().filter(|part| part.oid == COMMON_NAME).last();
         let common_name = common_name
             .map(|part| DirectoryString::try_from(&part.value))
             .transpose()
-            .map_err(|error| format!("a common name that cannot be read: {error}"))?;
+            .map_err(|error| format!("cannot parse the certificate's common name: {error}"))?;
         let mut shown = Self {
             common_name: common_name.map_or_else(String::new, |name| name.value().into_owned()),
             ..Self::default()
         };
         let names = parts
             .extension::<SubjectAltName>(ALTERNATIVE_NAMES)
-            .map_err(|error| format!("alternative names that cannot be read: {error}"))?;
+            .map_err(|error| {
+                format!("cannot parse the certificate's subject alternative names: {error}")
+            })?;
         for name in names.map_or_else(Vec::new, |names| names.0) {
             match name {
                 GeneralName::DnsName(name) => shown.host_names.push(name.to_string()),
@@ -61,7 +63,7 @@ impl ShownCertificate {
 /// When a certificate ends: time since 1970.
 pub(super) fn end_of(der: &CertificateDer<'_>) -> Result<Duration, String> {
     let validity = Parts::read(der).and_then(|parts| parts.validity());
-    let [_, until] = validity.ok_or("a certificate that cannot be read")?;
+    let [_, until] = validity.ok_or("cannot parse the certificate")?;
     Ok(until.to_unix_duration())
 }
 
@@ -92,14 +94,14 @@ impl NameRules {
         let name = &shown.common_name;
         if !self.common_names.is_empty() && !self.common_names.contains(name) {
             return Err(format!(
-                "the certificate's common name is {name:?}, allowed are {}",
+                "the certificate's common name is {name:?}; the allowed names are {}",
                 self.common_names.join(", ")
             ));
         }
         if self.host_names.is_empty() {
             return Ok(());
         }
-        let readable = Parts::read(der).ok_or("a certificate that cannot be read")?;
+        let readable = Parts::read(der).ok_or("cannot parse the certificate")?;
         let readable = readable.readable().der;
         let parsed = ParsedCertificate::try_from(&readable).map_err(|error| error.to_string())?;
         let is_for = |host: &String| {
@@ -110,7 +112,7 @@ impl NameRules {
             return Ok(());
         }
         Err(format!(
-            "the certificate is for none of the allowed hosts {}",
+            "the certificate is not valid for any of the allowed hosts {}",
             self.host_names.join(", ")
         ))
     }

@@ -100,7 +100,7 @@ impl ClientTls {
             let checked = match certificate {
                 Some(certificate) => ShownCertificate::parse(certificate)
                     .and_then(|shown| self.0.names.check(certificate, &shown)),
-                None => Err("it shows no certificate".to_owned()),
+                None => Err("it presented no certificate".to_owned()),
             };
             checked.map_err(io::Error::other)?;
         }
@@ -136,7 +136,7 @@ pub fn is_protected(url: &str) -> bool {
 /// once.
 fn protection(protects: bool, tls: Option<&ClientTls>) -> io::Result<Option<&ClientTls>> {
     if protects && tls.is_none() {
-        let text = "an https URL needs the authority that signed its certificate";
+        let text = "an https URL requires the CA that signed the server's certificate";
         return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
     }
     Ok(tls.filter(|_| protects))
@@ -207,9 +207,7 @@ fn config(options: &ClientTlsOptions) -> Result<ClientConfig, String> {
         Some(path) => Some(Authorities::open(path, Revoked::default())?),
         None if options.system_authorities => Some(Authorities::of_system()),
         None => {
-            return Err(
-                "the authority that signs the servers' certificates is not given".to_owned(),
-            );
+            return Err("no CA is configured to verify server certificates".to_owned());
         }
     };
     let verifier = Verifier::new(authorities, provider.signature_verification_algorithms);

@@ -98,7 +98,7 @@ impl Protocol {
             if provider.cipher_suites.is_empty() {
                 let names: Vec<_> = known.iter().map(suite_name).collect();
                 return Err(format!(
-                    "the cipher suites {} are unknown or not safe; there are {}",
+                    "the cipher suites {} are unknown or insecure; the supported ones are {}",
                     self.cipher_suites.join(", "),
                     names.join(", ")
                 ));
@@ -128,7 +128,7 @@ impl Protocol {
         let spoken = all.into_iter().filter(|(v, _)| (min..=max).contains(v));
         let versions: Vec<_> = spoken.map(|(_, version)| version).collect();
         if versions.is_empty() {
-            return Err("the oldest TLS version allowed is newer than the newest".to_owned());
+            return Err("the minimum TLS version is higher than the maximum".to_owned());
         }
         Ok(versions)
     }

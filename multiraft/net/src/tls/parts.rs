@@ -152,7 +152,7 @@ impl<'a> Parts<'a> {
 
     /// Why its key is of no use here, and what to do; to be read after "it has".
     pub(super) fn key_problem(&self) -> Option<String> {
-        const CURE: &str = "take ECDSA on P-256 or P-384, RSA of 2048 bits or more, or Ed25519";
+        const CURE: &str = "use ECDSA on P-256 or P-384, RSA of 2048 bits or more, or Ed25519";
         let key = items(self.fields[5]).ok()?;
         let algorithm = items(*key.first()?).ok()?;
         let kind: ObjectIdentifier = algorithm.first()?.decode_as().ok()?;
@@ -173,7 +173,7 @@ impl<'a> Parts<'a> {
                 P521 => "a key on the curve P-521".to_owned(),
                 other => format!("a key on the curve {other}"),
             },
-            other => format!("a key of the kind {other}"),
+            other => format!("a key of type {other}"),
         };
         Some(format!("{found}, which is not supported: {CURE}"))
     }

@@ -76,7 +76,7 @@ impl<T> Reloaded<T> {
         }
         match (self.make)() {
             Ok(made) => {
-                info!(files = ?self.files, "certificates changed and were read again");
+                info!(files = ?self.files, "reloaded the changed certificates");
                 state.made = Arc::new(made);
                 state.stamps = stamps;
                 state.told = None;
@@ -86,7 +86,7 @@ impl<T> Reloaded<T> {
                 if state.told.as_ref() != Some(&error) {
                     warn!(
                         error,
-                        "certificates changed, and cannot be used; the ones of before stay in use"
+                        "the changed certificates cannot be used; keeping the previous ones"
                     );
                     state.told = Some(error);
                 }

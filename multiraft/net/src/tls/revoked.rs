@@ -36,9 +36,9 @@ impl Revoked {
         };
         let mut revoked = Self::default();
         for list in &lists {
-            revoked.add(list).ok_or_else(|| {
-                format!("{}: a revocation list that cannot be read", path.display())
-            })?;
+            revoked
+                .add(list)
+                .ok_or_else(|| format!("{}: cannot parse a revocation list", path.display()))?;
         }
         if lists.is_empty() {
             return Err(format!(

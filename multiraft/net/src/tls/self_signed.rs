@@ -35,7 +35,7 @@ pub fn self_signed(
         return Ok(files);
     }
     make(dir, &files, hosts, valid_for)
-        .map_err(|error| format!("cannot make a certificate in {}: {error}", dir.display()))?;
+        .map_err(|error| format!("cannot create a certificate in {}: {error}", dir.display()))?;
     Ok(files)
 }
 

@@ -80,9 +80,7 @@ impl ServerTls {
     /// The file that cannot be used, and why; or what of the options is wrong.
     pub fn open(options: ServerTlsOptions) -> Result<Self, String> {
         if options.client_ca.is_none() && (options.names.are_given() || options.revoked.is_some()) {
-            return Err(
-                "rules for clients' certificates need the authority that signs them".to_owned(),
-            );
+            return Err("rules for client certificates require the CA that signs them".to_owned());
         }
         let files = [&options.identity.cert, &options.identity.key]
             .into_iter()
@@ -94,7 +92,7 @@ impl ServerTls {
         if !missing.is_empty() {
             warn!(
                 suites = missing.join(", "),
-                "cipher suites that are unknown or not safe are left out"
+                "ignoring unknown or insecure cipher suites"
             );
         }
         let (names, check_address) = (options.names.clone(), options.check_address);
@@ -135,7 +133,7 @@ impl ServerTls {
         let acceptor = TlsAcceptor::from(Arc::clone(&self.0.shown.get().config));
         let stream = timeout(HANDSHAKE, acceptor.accept(socket))
             .await
-            .map_err(|_| "no TLS handshake in time".to_owned())?
+            .map_err(|_| "the TLS handshake timed out".to_owned())?
             .map_err(|error| describe(&error))?;
         let chain = stream.get_ref().1.peer_certificates();
         let Some(certificate) = chain.and_then(|chain| chain.first()) else {
@@ -149,8 +147,8 @@ impl ServerTls {
                 .await
                 .map_err(|_| {
                     format!(
-                        "looking up the hosts of its certificate took longer than {} s; see to the name servers, or let it in \
-                         with --peer-skip-client-san-verification",
+                        "looking up the hosts in its certificate took longer than {} s; check the name servers, or skip this \
+                         verification with --peer-skip-client-san-verification",
                         LOOK_UP.as_secs()
                     )
                 })??;
@@ -164,10 +162,10 @@ fn describe(error: &std::io::Error) -> String {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref());
     match inner {
         Some(Error::InvalidMessage(InvalidMessage::InvalidContentType)) => {
-            "it speaks plain text, and this address takes TLS: use https://".to_owned()
+            "it sent plain text, but this address requires TLS: use https://".to_owned()
         }
         Some(Error::NoCertificatesPresented) => {
-            "it shows no certificate, and this address asks for one".to_owned()
+            "it presented no certificate, but this address requires one".to_owned()
         }
         Some(error) => reason(error),
         None => error.to_string(),
@@ -191,7 +189,7 @@ fn config(options: &ServerTlsOptions) -> Result<ServerConfig, String> {
             for (authority, reason) in authorities.useless(Purpose::Client, UnixTime::now()) {
                 warn!(
                     authority,
-                    reason, "certificates that this authority signed are refused"
+                    reason, "certificates signed by this CA are refused"
                 );
             }
             let algorithms = provider.signature_verification_algorithms;
@@ -257,7 +255,7 @@ async fn check_address(
         Err(error) => format!(" (its names cannot be looked up: {error})"),
     };
     Err(format!(
-        "it comes from {from}{named}, and its certificate is for {}; --peer-skip-client-san-verification lets it in",
+        "it connected from {from}{named}, but its certificate is for {}; --peer-skip-client-san-verification skips this verification",
         shown
             .addresses
             .iter()

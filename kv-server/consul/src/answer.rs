@@ -243,7 +243,7 @@ pub(crate) async fn beside<T: Send + 'static>(
         return Ok(work());
     }
     let done = tokio::task::spawn_blocking(work).await;
-    done.map_err(|_| Failure::internal("the member stops"))
+    done.map_err(|_| Failure::internal("the member is stopping"))
 }
 
 fn content(bytes: Bytes) -> Content<Stream> {

@@ -262,7 +262,7 @@ async fn register<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
     }
     if !body.id.is_empty() && !uuid::is_one(&body.id) {
         return Err(Failure::bad(format!(
-            "Bad node ID: {:?} is no UUID",
+            "Bad node ID: {:?} is not a UUID",
             body.id
         )));
     }

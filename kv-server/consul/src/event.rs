@@ -154,7 +154,7 @@ async fn fire<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
     Target::of(&event)?;
     let random = getrandom::u64();
     let random =
-        random.map_err(|error| Failure::internal(format!("no random numbers: {error}")))?;
+        random.map_err(|error| Failure::internal(format!("cannot get random numbers: {error}")))?;
     for _ in 0..TRIES_MAX {
         let catalog = call.datacenter.keyspace.catalog();
         let old: Vec<u64> = numbered(&catalog).map(|(number, _)| number).collect();

@@ -79,7 +79,7 @@ impl<'de> Deserializer<'de> for Lenient {
             Value::Object(object) => visitor.visit_map(Fields::of(object, fields)),
             Value::Null => visitor.visit_map(Fields::of(Map::new(), fields)),
             // An array would be read as the fields in their order.
-            Value::Array(_) => Err(serde::de::Error::custom("an object is wanted, not a list")),
+            Value::Array(_) => Err(serde::de::Error::custom("expected an object, found a list")),
             _ => self.deserialize_any(visitor),
         }
     }
@@ -106,7 +106,7 @@ impl<'de> Deserializer<'de> for Lenient {
         visitor: V,
     ) -> Result<V::Value, Error> {
         let Value::String(text) = self.0 else {
-            return Err(serde::de::Error::custom("a string is wanted"));
+            return Err(serde::de::Error::custom("expected a string"));
         };
         let variant = variants.iter().find(|variant| is_same(&text, variant));
         let name = variant.map_or(text.as_str(), |variant| variant);

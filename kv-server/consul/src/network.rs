@@ -25,7 +25,7 @@ impl FromStr for Network {
             (bits <= bits_max).then_some(Self { address, bits })
         });
         parts.ok_or_else(|| {
-            format!("allow_write_http_from: {text:?} is no network, such as 10.0.0.0/8")
+            format!("allow_write_http_from: {text:?} is not a network such as 10.0.0.0/8")
         })
     }
 }
@@ -73,7 +73,7 @@ pub(crate) fn check(
     match is_allowed {
         true => Ok(()),
         false => Err(Failure::forbidden(
-            "Access is restricted: allow_write_http_from does not name the network of this client",
+            "Access is restricted: allow_write_http_from does not include this client's network",
         )),
     }
 }

@@ -91,7 +91,7 @@ pub(crate) fn text(why: &Why) -> String {
         Why::Missing => "it doesn't exist".to_owned(),
         Why::NoSession(id) if id.is_empty() => "missing session".to_owned(),
         Why::NoSession(id) => format!("invalid session {id:?}"),
-        Why::SessionExists => "a session has that id already".to_owned(),
+        Why::SessionExists => "a session with that id already exists".to_owned(),
         Why::NoNode(name) => format!("Missing node registration: there is no node {name:?}"),
         Why::NoService(id) => {
             format!("Missing service registration: the node has no service {id:?}")
@@ -99,13 +99,13 @@ pub(crate) fn text(why: &Why) -> String {
         Why::NoCheck(id) => format!("Missing check {id:?} registration"),
         Why::Critical(id) => format!("Check {id:?} is in critical state"),
         Why::NodeIdTaken { id, node } => {
-            format!("node ID {id:?} is that of the node {node:?}")
+            format!("node ID {id:?} already belongs to the node {node:?}")
         }
         Why::Empty("session") => "missing session".to_owned(),
         Why::Empty(field) => format!("Must provide {field}"),
         Why::TooLong(field) => format!("the {field} is too long"),
-        Why::Full => "flotilla: the catalog has as many bytes as it may".to_owned(),
-        Why::OtherRestore => "another restore has begun since".to_owned(),
+        Why::Full => "flotilla: the catalog has reached its size limit".to_owned(),
+        Why::OtherRestore => "another restore has started in the meantime".to_owned(),
         Why::Damaged(text) => format!("the archive is damaged: {text}"),
         // The list may grow.
         why => format!("{why:?}"),

@@ -71,13 +71,15 @@ async fn empty<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
 }
 
 async fn mesh<K: ConsulKeyspace>(_: Call<K>) -> Outcome {
-    Err(Failure::missing("flotilla: the service mesh is not served"))
+    Err(Failure::missing(
+        "flotilla: the service mesh is not supported",
+    ))
 }
 
 /// As for a method that is unknown, and for a token that comes from none.
 async fn log_in<K: ConsulKeyspace>(_: Call<K>) -> Outcome {
     Err(Failure::forbidden(
-        "flotilla: methods of login are not served",
+        "flotilla: auth methods are not supported",
     ))
 }
 

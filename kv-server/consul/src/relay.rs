@@ -72,7 +72,7 @@ impl<K: ConsulKeyspace> Waiting<K> {
         let others = server.waiting.fetch_add(1, Ordering::Relaxed);
         let room = Self(Arc::clone(server));
         if others >= server.agent.limits.waiting_max {
-            let text = format!("flotilla: {others} queries wait already");
+            let text = format!("flotilla: {others} blocking queries are already waiting");
             return Err(Failure::new(StatusCode::TOO_MANY_REQUESTS, text));
         }
         Ok(room)
@@ -357,9 +357,9 @@ impl Relay {
 
 fn copy(outcome: &Outcome) -> Outcome {
     match outcome {
-        Ok(answer) => {
-            (answer.copy()).ok_or_else(|| Failure::internal("a stream is for one client"))
-        }
+        Ok(answer) => (answer.copy()).ok_or_else(|| {
+            Failure::internal("a streamed response cannot be shared between clients")
+        }),
         Err(failure) => Err(failure.clone()),
     }
 }

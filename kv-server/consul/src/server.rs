@@ -225,7 +225,7 @@ impl<K: ConsulKeyspace> Datacenter<K> {
         match timeout(LEADER_WAIT, self.keyspace.commit(command)).await {
             Ok(Ok(CommandResult::Consul(done))) => Ok(done),
             Ok(Ok(_)) => {
-                Err(Error::Internal("the answer is not one of Consul's".to_owned()).into())
+                Err(Error::Internal("the result is not that of a Consul command".to_owned()).into())
             }
             Ok(Err(error)) => Err(error.into()),
             Err(_) => Err(Failure::no_leader()),

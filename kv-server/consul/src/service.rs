@@ -160,7 +160,7 @@ impl<K: ConsulKeyspace> Front<K> {
             let other = parameters.get(only);
             if other.is_some_and(|other| !matches!(&*other, "" | "default")) {
                 return Err(Failure::bad(format!(
-                    "Invalid query parameter: {only:?} - flotilla has the one that is called \"default\""
+                    "Invalid query parameter: {only:?} - flotilla supports only \"default\""
                 )));
             }
         }

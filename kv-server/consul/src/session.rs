@@ -151,7 +151,7 @@ fn id_of<K: ConsulKeyspace>(call: &Call<K>) -> Result<&str, Failure> {
     match id.len() {
         36 => Ok(id),
         _ => Err(Failure::bad(format!(
-            "the id of a session has 36 characters, and {id:?} is none"
+            "{id:?} is not a session id: it must have 36 characters"
         ))),
     }
 }

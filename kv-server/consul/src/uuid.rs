@@ -11,7 +11,7 @@ use crate::answer::Failure;
 pub(crate) fn draw() -> Result<String, Failure> {
     let mut bytes = [0; 16];
     let drawn = getrandom::fill(&mut bytes);
-    drawn.map_err(|error| Failure::internal(format!("no random id can be had: {error}")))?;
+    drawn.map_err(|error| Failure::internal(format!("cannot generate a random id: {error}")))?;
     Ok(text(bytes))
 }
 

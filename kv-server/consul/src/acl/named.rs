@@ -83,7 +83,7 @@ async fn receive<K: ConsulKeyspace, T: Named>(call: &mut Call<K>) -> Result<(Str
 fn changeable<K: ConsulKeyspace, T: Named>(call: &Call<K>) -> Result<String, Failure> {
     let id = call.name_or("Missing ID")?;
     if T::built_in().iter().any(|own| own.id == id) {
-        let text = format!("{} {id:?} is built in, and stays as it is", T::TITLE);
+        let text = format!("{} {id:?} is built in and cannot be changed", T::TITLE);
         return Err(Failure::bad(text));
     }
     Ok(id.to_owned())

@@ -42,7 +42,7 @@ impl<T: DeserializeOwned> Stored<T> {
         let id = String::from_utf8_lossy(&document.name).into_owned();
         let record = serde_json::from_slice(&document.body).map_err(|error| {
             Failure::internal(format!(
-                "flotilla: the record {id} of an ACL cannot be read: {error}"
+                "flotilla: cannot decode the ACL record {id}: {error}"
             ))
         })?;
         Ok(Self {

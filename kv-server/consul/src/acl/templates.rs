@@ -61,7 +61,7 @@ service "{{.Name}}" {
   policy = "write"
 }
 "#,
-        description: "Gives what an API gateway needs.",
+        description: "Grants the permissions that an API gateway needs.",
     },
     Template {
         name: "builtin/dns",
@@ -76,13 +76,13 @@ query_prefix "" {
   policy = "read"
 }
 "#,
-        description: "Gives what the DNS needs to answer.",
+        description: "Grants the permissions needed to answer DNS queries.",
     },
     Template {
         name: "builtin/node",
         schema: WITH_NAME,
         template: NODE,
-        description: "Gives what a node needs to register itself, and to find services.",
+        description: "Grants the permissions that a node needs to register itself and discover services.",
     },
     Template {
         name: "builtin/nomad-client",
@@ -100,7 +100,7 @@ key_prefix "" {
   policy = "read"
 }
 "#,
-        description: "Gives what a client of Nomad needs.",
+        description: "Grants the permissions that a Nomad client needs.",
     },
     Template {
         name: "builtin/nomad-server",
@@ -116,13 +116,13 @@ service_prefix "" {
   policy = "write"
 }
 "#,
-        description: "Gives what a server of Nomad needs.",
+        description: "Grants the permissions that a Nomad server needs.",
     },
     Template {
         name: "builtin/service",
         schema: WITH_NAME,
         template: SERVICE,
-        description: "Gives what a service needs to register itself, and to find others.",
+        description: "Grants the permissions that a service needs to register itself and discover other services.",
     },
 ];
 

@@ -169,7 +169,7 @@ impl CheckDefinition {
                 "Check type is missing: it must have one of TTL, HTTP, TCP, GRPC, Args, AliasNode and AliasService".to_owned(),
             ),
             (Some((one, _)), Some((other, _))) => {
-                Err(format!("Check is of two types, {one} and {other}"))
+                Err(format!("Check has two types, {one} and {other}"))
             }
         }
     }
@@ -235,7 +235,7 @@ impl CheckDefinition {
             }),
         };
         if self.interval.nanos == 0 {
-            return Err("Interval must be > 0 for checks that this agent does".to_owned());
+            return Err("Interval must be > 0 for checks that this agent runs".to_owned());
         }
         let (warning, critical) = (self.failures_before_warning, self.failures_before_critical);
         if warning > critical {

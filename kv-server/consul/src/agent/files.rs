@@ -38,7 +38,7 @@ pub(super) async fn leave<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     let node = &call.server.agent.node;
     call.caller.check(Resource::Agent, node, Access::Write)?;
     let ended = kill_process(getpid(), Signal::TERM);
-    ended.map_err(|error| Failure::internal(format!("cannot end the server: {error}")))?;
+    ended.map_err(|error| Failure::internal(format!("cannot stop the server: {error}")))?;
     Ok(Answer::nothing())
 }
 

@@ -168,7 +168,7 @@ async fn tell<K: ConsulKeyspace>(datacenter: &Datacenter<K>) -> bool {
                 let is_race = |why: &Why| matches!(why, Why::OtherIndex | Why::Missing);
                 if let Some(refusal) = refusals.iter().find(|refusal| !is_race(&refusal.why)) {
                     let why = crate::refusal::text(&refusal.why);
-                    tracing::warn!(why, "results of health checks are refused");
+                    tracing::warn!(why, "health check results were refused");
                     return false;
                 }
                 if datacenter.fresh().await.is_err() {

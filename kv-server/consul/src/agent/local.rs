@@ -310,7 +310,7 @@ fn stand_in(alias: &Alias, own_node: &str, catalog: &Catalog) -> Outcome {
         catalog.service(node, &alias.service).is_some()
     };
     if !is_there {
-        let output = "what the alias stands for is not registered";
+        let output = "the target of the alias is not registered";
         return Outcome::new(Status::Critical, output);
     }
     let checks = catalog.checks_of(node);

@@ -80,7 +80,7 @@ impl ServiceDefinition {
         }
         if self.has_sidecar() {
             return Err(Failure::bad(
-                "flotilla: the service mesh is not served: register the service without Connect.SidecarService",
+                "flotilla: the service mesh is not supported: register the service without Connect.SidecarService",
             ));
         }
         check_meta(&self.meta)?;
@@ -235,7 +235,7 @@ fn check_operations<K: ConsulKeyspace>(
     // The runner and the leader would undo each other's status for ever.
     if definition.check_id == SERF_HEALTH {
         return Err(Failure::bad(
-            "flotilla: the check serfHealth is the cluster's own: choose another id",
+            "flotilla: the check id serfHealth is reserved: choose another id",
         ));
     }
     let kind = definition.kind().map_err(Failure::bad)?;

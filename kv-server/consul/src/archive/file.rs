@@ -161,7 +161,11 @@ pub(super) fn verify(file: impl Read) -> io::Result<Meta> {
                 found.push((hex(counted.hash.finalize()), STATE));
             }
             SUMS if sums.is_none() => sums = Some(short(entry, SUMS)?),
-            other => return Err(wrong(format!("the archive has a file {other:?} too many"))),
+            other => {
+                return Err(wrong(format!(
+                    "the archive has an unexpected file {other:?}"
+                )));
+            }
         }
     }
     // The checksum of the whole stands at its end.
@@ -181,7 +185,7 @@ pub(super) fn verify(file: impl Read) -> io::Result<Meta> {
     }
     if meta.format != FORMAT {
         return Err(wrong(
-            "the archive is not one of flotilla; from Consul, move keys with `consul kv export` and `import`",
+            "the archive was not created by flotilla; to migrate keys from Consul, use `consul kv export` and `import`",
         ));
     }
     Ok(meta)
@@ -260,8 +264,11 @@ mod tests {
                 vec![(META, "{}"), good[1], good[2]],
                 "the hash of meta.json",
             ),
-            (vec![good[0], good[1], good[2], ("x", "")], "too many"),
-            (vec![good[0], good[1], good[1], good[2]], "too many"),
+            (
+                vec![good[0], good[1], good[2], ("x", "")],
+                "unexpected file",
+            ),
+            (vec![good[0], good[1], good[1], good[2]], "unexpected file"),
         ] {
             let error = verify(&with(&files)[..]).unwrap_err();
             assert!(error.to_string().contains(text), "{error}");

@@ -74,7 +74,7 @@ async fn restore<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
     let mut chunks = upload.chunks()?;
     while let Some(chunk) = chunks.recv().await {
         let chunk = chunk.map_err(|error| {
-            Failure::internal(format!("the archive can be read no longer: {error}"))
+            Failure::internal(format!("cannot continue reading the archive: {error}"))
         })?;
         take(datacenter, step(Step::Rows(chunk))).await?;
     }
@@ -97,7 +97,9 @@ async fn sweep<K: ConsulKeyspace>(datacenter: Arc<Datacenter<K>>) {
             Ok(Err(refusals)) if refusals.iter().all(|refusal| refusal.why == Why::Missing) => {
                 return;
             }
-            ended => return tracing::warn!(?ended, "rows of a replaced state are left for now"),
+            ended => {
+                return tracing::warn!(?ended, "cannot remove the rows of a replaced state yet");
+            }
         }
     }
 }

@@ -63,7 +63,7 @@ impl Default for Archives {
 impl Archives {
     pub(super) async fn room(&self) -> Result<OwnedSemaphorePermit, Failure> {
         let room = Arc::clone(&self.room).acquire_owned();
-        let text = "flotilla: as many archives as may are under way already";
+        let text = "flotilla: too many snapshot saves or restores are in progress";
         let full = || Failure::new(StatusCode::TOO_MANY_REQUESTS, text);
         let room = timeout(ROOM_WAIT, room).await;
         room.ok().and_then(Result::ok).ok_or_else(full)
@@ -76,7 +76,8 @@ impl Archives {
     ) -> Result<Sent, Failure> {
         let room = self.room().await?;
         let runtime = RuntimeBuilder::new_current_thread().enable_time().build();
-        let runtime = runtime.map_err(|error| failed("no thread for an archive", &error))?;
+        let runtime =
+            runtime.map_err(|error| failed("cannot start a thread for the archive", &error))?;
         let (sender, receiver) = mpsc::channel(PARTS_MAX);
         let mut parts = Parts {
             part: BytesMut::with_capacity(PART_BYTES),
@@ -87,7 +88,7 @@ impl Archives {
             let _room = room;
             let written = write(&mut parts).and_then(|()| parts.flush());
             if let Err(error) = written {
-                tracing::warn!(%error, "an archive was cut short");
+                tracing::warn!(%error, "an archive download was interrupted");
                 // So that the client does not take it for whole.
                 drop(parts.send(Err(error.into())));
             }
@@ -117,12 +118,12 @@ impl Archives {
         receive(body, sender).await?;
         let upload = verified
             .await
-            .map_err(|error| failed("no archive", &error))?;
+            .map_err(|error| failed("cannot process the archive", &error))?;
         upload.map_err(|error| match error.kind() {
             io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => {
                 Failure::bad(format!("failed to read snapshot file: {error}"))
             }
-            _ => failed("the archive cannot be kept", &error),
+            _ => failed("cannot store the archive", &error),
         })
     }
 }
@@ -132,7 +133,7 @@ fn spawn(work: impl FnOnce() + Send + 'static) -> Result<(), Failure> {
     let spawned = thread.spawn(work);
     spawned
         .map(drop)
-        .map_err(|error| failed("no thread for an archive", &error))
+        .map_err(|error| failed("cannot start a thread for the archive", &error))
 }
 
 /// The file has no name, so that nothing is left of it.
@@ -149,7 +150,7 @@ async fn receive(body: &mut Received, parts: mpsc::Sender<Bytes>) -> Result<(), 
     let mut length = 0;
     loop {
         let frame = timeout(STALLED, body.frame()).await;
-        let frame = frame.map_err(|_| Failure::bad("nothing came of the archive for a minute"))?;
+        let frame = frame.map_err(|_| Failure::bad("received no archive data for a minute"))?;
         let Some(frame) = frame else { return Ok(()) };
         let frame = frame.map_err(|error| Failure::bad(format!("Failed to read body: {error}")))?;
         let Ok(part) = frame.into_data() else {
@@ -210,7 +211,7 @@ impl Parts {
         let sent = async { timeout(STALLED, self.sender.send(part)).await };
         match self.runtime.block_on(sent) {
             Ok(Ok(())) => Ok(()),
-            Ok(Err(_)) => Err(io::Error::other("the client went away")),
+            Ok(Err(_)) => Err(io::Error::other("the client disconnected")),
             Err(_) => Err(io::Error::other("the client did not read for a minute")),
         }
     }

@@ -57,7 +57,7 @@ fn blocks(value: Option<Value>, name: &str) -> Result<Vec<Map<String, Value>>, S
     };
     let blocks = blocks.into_iter().map(|block| match block {
         Value::Object(block) => Ok(block),
-        _ => Err(format!("{name}: a definition has to be a block")),
+        _ => Err(format!("{name}: a definition must be a block")),
     });
     blocks.collect()
 }
@@ -102,6 +102,6 @@ fn named(body: Map<String, Value>, kind: &str) -> Result<Map<String, Value>, Str
     });
     match has_name {
         true => Ok(body),
-        false => Err(format!("{kind}: a definition without a name")),
+        false => Err(format!("{kind}: the definition has no name")),
     }
 }

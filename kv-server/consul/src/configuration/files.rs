@@ -77,6 +77,6 @@ fn text(bytes: Vec<u8>) -> Result<String, String> {
             .iter()
             .filter(|byte| **byte == b'\n');
         let line = line.count() + 1;
-        format!("line {line}: not UTF-8; save the file in that encoding")
+        format!("line {line}: not valid UTF-8; save the file as UTF-8")
     })
 }

@@ -41,7 +41,7 @@ impl Section {
         // The place of the value may be that of a token.
         let found = match value {
             Value::String(text) if !self.prefix.contains("tokens") => format!("{text:?}"),
-            Value::String(_) => "a text".to_owned(),
+            Value::String(_) => "a string".to_owned(),
             Value::Array(_) => "a list".to_owned(),
             Value::Object(_) => "a block".to_owned(),
             simple => simple.to_string(),
@@ -64,7 +64,7 @@ impl Section {
     }
 
     pub(super) fn text(&mut self, name: &str) -> Result<Option<String>, String> {
-        self.read(name, "a text", text)
+        self.read(name, "a string", text)
     }
 
     /// An address. Consul also takes templates that choose one of the machine's.
@@ -86,7 +86,7 @@ impl Section {
     /// A whole number that fits the type.
     pub(super) fn number<T: TryFrom<i64>>(&mut self, name: &str) -> Result<Option<T>, String> {
         let read = |value: &Value| T::try_from(text(value)?.trim().parse().ok()?).ok();
-        self.read(name, "a whole number within its bounds", read)
+        self.read(name, "an integer in the allowed range", read)
     }
 
     pub(super) fn port(&mut self, name: &str) -> Result<Option<i32>, String> {
@@ -105,13 +105,13 @@ impl Section {
             Value::Array(items) => items.iter().map(text).collect(),
             one => text(one).map(|one| vec![one]),
         };
-        let list = self.read(name, "a list of texts", read)?;
+        let list = self.read(name, "a list of strings", read)?;
         Ok(list.unwrap_or_default())
     }
 
     /// Texts by names that users choose.
     pub(super) fn texts(&mut self, name: &str) -> Result<BTreeMap<String, String>, String> {
-        self.each(name, "a text", text)
+        self.each(name, "a string", text)
     }
 
     /// Durations by names that users choose.

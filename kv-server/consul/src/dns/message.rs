@@ -76,7 +76,7 @@ pub(super) fn answer(
         }
     }
     encode(&answer, size).or_else(|| {
-        tracing::warn!(question = ?answer.queries, "cannot write an answer of the DNS");
+        tracing::warn!(question = ?answer.queries, "cannot encode a DNS response");
         let error = Message::error_msg(request.id, request.op_code, ResponseCode::ServFail);
         error.to_vec().ok()
     })

@@ -65,7 +65,7 @@ impl Server {
             tokio::select! {
                 _ = stopped.changed() => {}
                 Some(ended) = loops.join_next() => {
-                    tracing::error!(?ended, "the DNS is no longer served");
+                    tracing::error!(?ended, "the DNS server has stopped");
                 }
             }
         };
@@ -92,7 +92,7 @@ impl Drop for Server {
             .take()
             .is_some_and(|thread| thread.join().is_err())
         {
-            tracing::error!("the thread of the DNS panicked");
+            tracing::error!("the DNS thread panicked");
         }
     }
 }
@@ -121,9 +121,7 @@ fn bind(address: SocketAddr) -> io::Result<(StdUdpSocket, TcpListener)> {
 fn reply(resolver: &Resolver, message: &[u8], way: Way, random: &mut StdRng) -> Option<Vec<u8>> {
     let answered = catch_unwind(AssertUnwindSafe(|| answer(resolver, message, way, random)));
     answered.unwrap_or_else(|_| {
-        tracing::error!(
-            "a question of the DNS cannot be answered: there is a fault in this program"
-        );
+        tracing::error!("cannot answer a DNS query because of a bug in this program");
         None
     })
 }
@@ -131,7 +129,7 @@ fn reply(resolver: &Resolver, message: &[u8], way: Way, random: &mut StdRng) -> 
 async fn datagrams(socket: StdUdpSocket, resolver: Arc<Resolver>, mut random: StdRng) {
     let socket = match UdpSocket::from_std(socket) {
         Ok(socket) => socket,
-        Err(error) => return tracing::error!(%error, "cannot watch a socket of the DNS"),
+        Err(error) => return tracing::error!(%error, "cannot poll a DNS socket"),
     };
     let mut question = vec![0; QUESTION_MAX];
     loop {
@@ -139,7 +137,7 @@ async fn datagrams(socket: StdUdpSocket, resolver: Arc<Resolver>, mut random: St
             Ok(received) => received,
             Err(error) => {
                 // Also that an earlier answer did not arrive, which concerns nobody.
-                tracing::debug!(%error, "cannot receive a question of the DNS");
+                tracing::debug!(%error, "cannot receive a DNS query");
                 sleep(PAUSE).await;
                 continue;
             }
@@ -154,7 +152,7 @@ async fn datagrams(socket: StdUdpSocket, resolver: Arc<Resolver>, mut random: St
         if let Some(answer) = answer
             && let Err(error) = socket.send_to(&answer, from).await
         {
-            tracing::debug!(%error, %from, "cannot send an answer of the DNS");
+            tracing::debug!(%error, %from, "cannot send a DNS response");
         }
     }
 }
@@ -162,7 +160,7 @@ async fn datagrams(socket: StdUdpSocket, resolver: Arc<Resolver>, mut random: St
 async fn connections(socket: TcpListener, resolver: Arc<Resolver>, mut random: StdRng) {
     let mut listener = match Acceptor::new(socket, Callers::Clients) {
         Ok(listener) => listener,
-        Err(error) => return tracing::error!(%error, "cannot watch a listener of the DNS"),
+        Err(error) => return tracing::error!(%error, "cannot poll a DNS listener"),
     };
     let mut connections = JoinSet::new();
     loop {
@@ -176,13 +174,13 @@ async fn connections(socket: TcpListener, resolver: Arc<Resolver>, mut random: S
                     });
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "cannot accept a connection of the DNS");
+                    tracing::warn!(%error, "cannot accept a DNS connection");
                     sleep(PAUSE).await;
                 }
             },
             Some(ended) = connections.join_next(), if !connections.is_empty() => {
                 if let Ok(Err(error)) = ended {
-                    tracing::debug!(%error, "a connection of the DNS ended");
+                    tracing::debug!(%error, "a DNS connection ended");
                 }
             }
         }
@@ -202,7 +200,7 @@ async fn connection(
             let length = usize::from(socket.read_u16().await?);
             if length > QUESTION_MAX {
                 let text =
-                    format!("a question has {length} bytes, {QUESTION_MAX} at most are read");
+                    format!("a query has {length} bytes, at most {QUESTION_MAX} are allowed");
                 return Err(io::Error::new(io::ErrorKind::InvalidData, text));
             }
             question.resize(length, 0);

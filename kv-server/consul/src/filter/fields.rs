@@ -28,7 +28,7 @@ impl Field {
 
     pub(super) fn description(self) -> &'static str {
         match self {
-            Text => "a text",
+            Text => "a string",
             Integer => "a whole number",
             Number => "a number",
             Flag => "true or false",

@@ -152,7 +152,7 @@ fn selector(text: &str) -> Result<(Vec<String>, usize), &'static str> {
         let rest = &text[used..];
         let length = if let Some(rest) = rest.strip_prefix('.') {
             let length =
-                name(rest).ok_or("a name has to follow the dot; use [\"…\"] for others")?;
+                name(rest).ok_or("a name must follow the dot; use [\"…\"] for other keys")?;
             names.push(rest[..length].to_owned());
             1 + length
         } else if let Some(inner) = rest.strip_prefix('[') {
@@ -274,7 +274,7 @@ impl Tokens {
         if let Kind::Quoted(value) | Kind::Number(value) = left.kind {
             let is_negated = self.take("not");
             if !self.take("in") {
-                return Err(self.peek().expected("\"in\" behind a value"));
+                return Err(self.peek().expected("\"in\" after a value"));
             }
             return self.within(value, is_negated);
         }

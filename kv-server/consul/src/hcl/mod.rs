@@ -75,7 +75,7 @@ fn add(entries: &mut Map<String, Value>, name: String, value: Value) -> Result<(
         }
         // The last one counts, as if it were written over the first.
         (present, value) if !is_list(present) && !is_list(&value) => *present = value,
-        _ => return Err(format!("{name:?} is there twice, as different things")),
+        _ => return Err(format!("{name:?} is defined twice, with different types")),
     }
     Ok(())
 }

@@ -71,7 +71,7 @@ impl<'a> Reader<'a> {
                 self.while_are(|next| next != '\n');
             } else if self.rest().starts_with("/*") {
                 let end = self.rest()[2..].find("*/");
-                let end = end.ok_or_else(|| self.wrong("the comment has no end"))?;
+                let end = end.ok_or_else(|| self.wrong("unterminated comment"))?;
                 self.at += end + 4;
             } else {
                 return Ok(());
@@ -121,8 +121,8 @@ impl<'a> Reader<'a> {
             }
             if !self.is_at_name() {
                 let expected = match labels.is_empty() {
-                    true => format!("\"=\" or a block behind the name {name:?}"),
-                    false => format!("a block behind the labels of {name:?}"),
+                    true => format!("\"=\" or a block after the name {name:?}"),
+                    false => format!("a block after the labels of {name:?}"),
                 };
                 return Err(self.unexpected(&expected));
             }
@@ -182,7 +182,7 @@ impl<'a> Reader<'a> {
                     "false" => Ok(false.into()),
                     word => {
                         self.at = start;
-                        Err(self.wrong(format!("the text {word} needs quotes")))
+                        Err(self.wrong(format!("the string {word} needs quotes")))
                     }
                 }
             }
@@ -223,7 +223,7 @@ impl<'a> Reader<'a> {
                 let unescaped = quoted::unescape(&self.text[part..self.at]);
                 text += &unescaped.map_err(|escape| {
                     self.at = start;
-                    self.wrong(format!("unknown escape {escape} in a text"))
+                    self.wrong(format!("unknown escape {escape} in a string"))
                 })?;
             }
             match self.next() {
@@ -252,7 +252,7 @@ impl<'a> Reader<'a> {
             }
         }
         self.at = start;
-        Err(self.wrong("the text has no closing quote on its line"))
+        Err(self.wrong("the string has no closing quote on its line"))
     }
 
     /// `<<END`, lines, and `END` on a line of its own. With `<<-`, lines lose the indentation of the last one if all have it; else that
@@ -261,20 +261,22 @@ impl<'a> Reader<'a> {
         let start = self.at;
         if !self.take("<<") {
             return Err(self.wrong(
-                "a value cannot begin with \"<\"; write \"<<END\" for a text of several lines",
+                "a value cannot begin with \"<\"; write \"<<END\" for a multi-line string",
             ));
         }
         let is_indented = self.take("-");
         let end = self.while_are(|next| next.is_alphanumeric() || next == '_');
         self.take("\r");
         if end.is_empty() || !self.take("\n") {
-            return Err(self.unexpected("one word that ends the text, and a new line"));
+            return Err(self.unexpected("a heredoc delimiter and a new line"));
         }
         let mut lines: Vec<String> = Vec::new();
         loop {
             if self.rest().is_empty() {
                 self.at = start;
-                return Err(self.wrong(format!("no line {end} ends the text that begins here")));
+                return Err(self.wrong(format!(
+                    "the heredoc that begins here has no closing line {end}"
+                )));
             }
             let line = self.while_are(|next| next != '\n');
             let line = line.strip_suffix('\r').unwrap_or(line);
@@ -328,11 +330,11 @@ impl<'a> Reader<'a> {
         value.ok_or_else(|| {
             self.at = start;
             let octal = if is_octal {
-                "; one that begins with 0 is octal"
+                "; a number that begins with 0 is octal"
             } else {
                 ""
             };
-            self.wrong(format!("{text} is no number, or too large for one{octal}"))
+            self.wrong(format!("{text} is not a number, or is too large{octal}"))
         })
     }
 }

@@ -61,13 +61,13 @@ fn gauges<K: ConsulKeyspace>(server: &Consul<K>) -> Vec<Gauge<'_>> {
             name: "consul.rpc.queries_blocking".into(),
             value: server.waiting.load(Ordering::Relaxed) as u64,
             labels,
-            help: "Queries that wait for a change.",
+            help: "Blocking queries that are waiting for a change.",
         },
         Gauge {
             name: "consul.runtime.alloc_bytes".into(),
             value: memory_bytes(),
             labels,
-            help: "Memory that this process takes.",
+            help: "Memory used by this process.",
         },
     ];
     for datacenter in &server.datacenters {
@@ -81,12 +81,12 @@ fn gauges<K: ConsulKeyspace>(server: &Consul<K>) -> Vec<Gauge<'_>> {
             (
                 "consul.server.isLeader",
                 u64::from(group.leader == Some(group.node)),
-                "1 on the member that leads.",
+                "1 on the leader.",
             ),
             (
                 "consul.raft.peers",
                 group.voters.len() as u64,
-                "Members that vote.",
+                "Voting members.",
             ),
             (
                 "consul.raft.last_index",
@@ -116,7 +116,7 @@ fn gauges<K: ConsulKeyspace>(server: &Consul<K>) -> Vec<Gauge<'_>> {
             (
                 "consul.state.service_instances",
                 per_node.sum::<usize>() as u64,
-                "Registered services.",
+                "Registered service instances.",
             ),
             (
                 "consul.state.sessions",

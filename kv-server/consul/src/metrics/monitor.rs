@@ -44,7 +44,7 @@ pub(super) async fn monitor<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     let following =
         follow(call.server.number(), level, call.parameters.has("logjson")).ok_or(Failure::new(
             StatusCode::TOO_MANY_REQUESTS,
-            "flotilla: as many clients as may already follow the log",
+            "flotilla: too many clients are already streaming the log",
         ))?;
     Ok(Answer::stream(
         "text/plain; charset=utf-8",

@@ -111,7 +111,7 @@ pub(super) fn follow(server: usize, level: Level, is_json: bool) -> Option<Follo
         lost: 0,
     };
     let text = format!(
-        "log lines from level {} on follow",
+        "streaming log lines at level {} and above",
         word(level).to_lowercase()
     );
     follower.tell(&Line::own(Level::INFO, text));
@@ -229,7 +229,7 @@ impl Follower {
     fn tell(&mut self, line: &Line) {
         if self.lost > 0 {
             let text = format!(
-                "{} lines are missing here: they came faster than they were read",
+                "{} lines were dropped here: the client read them too slowly",
                 self.lost
             );
             let notice = self.form(&Line::own(Level::WARN, text));
@@ -312,7 +312,7 @@ mod tests {
             assert!(next(&mut plain).ends_with("many\n"));
         }
         tracing::info!(target: "flotilla", "after");
-        assert!(next(&mut plain).contains("[WARN]  flotilla: 7 lines are missing here"));
+        assert!(next(&mut plain).contains("[WARN]  flotilla: 7 lines were dropped here"));
         assert!(next(&mut plain).ends_with("after\n"));
 
         close(2);

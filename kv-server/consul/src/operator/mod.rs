@@ -31,6 +31,6 @@ pub(crate) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
 /// Consul has keys for the gossip between its members.
 async fn keyring<K: ConsulKeyspace>(_: Call<K>) -> Outcome {
     Err(Failure::internal(
-        "flotilla: members do not gossip, so there are no keys for it; TLS protects their connections",
+        "flotilla: members do not gossip, so there is no gossip keyring; TLS protects their connections",
     ))
 }

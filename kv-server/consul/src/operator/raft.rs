@@ -91,16 +91,22 @@ async fn transfer<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
         Some(id) if leader.id.eq_ignore_ascii_case(id) => leader,
         Some(id) => {
             let found = others.find(|server| server.id.eq_ignore_ascii_case(id));
-            found
-                .ok_or_else(|| Failure::internal(format!("cannot find peer: {id:?} has no vote")))?
+            found.ok_or_else(|| {
+                Failure::internal(format!("cannot find peer: {id:?} is not a voter"))
+            })?
         }
         None => {
             let alive = others.find(|server| server.is_alive);
-            alive.ok_or(Failure::internal("cannot find peer: nobody else can lead"))?
+            alive.ok_or(Failure::internal(
+                "cannot find peer: no other member can become the leader",
+            ))?
         }
     };
     if !leader.is_self && to != leader {
-        let text = format!("flotilla: ask the member that leads, {}", leader.address);
+        let text = format!(
+            "flotilla: send this request to the leader, {}",
+            leader.address
+        );
         return Err(Failure::internal(text));
     }
     let success = hand_over(&call.datacenter, to.member).await;
@@ -157,7 +163,7 @@ async fn remove<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     })?;
     let mut request = [0; 8];
     let drawn = getrandom::fill(&mut request);
-    drawn.map_err(|error| Failure::internal(format!("no random id can be had: {error}")))?;
+    drawn.map_err(|error| Failure::internal(format!("cannot generate a random id: {error}")))?;
     let removal = MemberCall {
         request: u64::from_be_bytes(request).max(1),
         op: Some(member_call::Op::Remove(meant.member.0)),
@@ -176,7 +182,7 @@ async fn remove<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
         Ok(None) => Ok(Answer::nothing()),
         Ok(Some(error)) => Err(Failure::internal(error.text)),
         Err(error) => Err(Failure::internal(format!(
-            "flotilla: the leader's answer cannot be read: {error}"
+            "flotilla: cannot decode the leader's response: {error}"
         ))),
     }
 }

@@ -75,7 +75,7 @@ async fn call(
     stream.send_data(frame(service), true).map_err(text)?;
     let response = response.await.map_err(text)?;
     if response.status() != StatusCode::OK {
-        return Err(format!("the answer is {}", response.status()));
+        return Err(format!("the response has status {}", response.status()));
     }
     // An answer without a message has the status in its headers.
     judge(response.headers())?;
@@ -84,7 +84,7 @@ async fn call(
     let trailers = body.trailers().await.map_err(text)?;
     judge(&trailers.unwrap_or_default())?;
     if message.len() < PREFIX_LEN || message[0] != 0 {
-        return Err("the answer has no message".to_owned());
+        return Err("the response has no message".to_owned());
     }
     message.advance(PREFIX_LEN);
     let answer = HealthCheckResponse::decode(message).map_err(|error| error.to_string())?;
@@ -107,7 +107,7 @@ async fn read(body: &mut RecvStream, message: &mut BytesMut) -> Result<(), Strin
     while let Some(data) = body.data().await {
         let data = data.map_err(|error| error.to_string())?;
         if message.len() + data.len() > ANSWER_BYTES_MAX {
-            return Err("the answer is too long".to_owned());
+            return Err("the response is too large".to_owned());
         }
         message.extend_from_slice(&data);
         // Far less than the window: nothing has to be given back.

@@ -12,7 +12,7 @@ pub(super) fn refusal(address: IpAddr) -> Option<String> {
         IpAddr::V4(address) => address.is_link_local(),
         IpAddr::V6(address) => address.is_unicast_link_local(),
     };
-    is_of_link.then(|| format!("checks do not connect to link-local addresses, as {address} is"))
+    is_of_link.then(|| format!("checks may not connect to link-local addresses such as {address}"))
 }
 
 #[cfg(test)]

@@ -100,7 +100,7 @@ fn shown(url: &Url) -> String {
 
 fn host(url: &Url) -> Result<HeaderValue, String> {
     let host = &url[Position::BeforeHost..Position::AfterPort];
-    HeaderValue::from_str(host).map_err(|_| format!("{host} cannot be the name of a host"))
+    HeaderValue::from_str(host).map_err(|_| format!("{host} is not a valid host name"))
 }
 
 /// Ours, then those of the check.
@@ -141,7 +141,7 @@ fn request(
     let path = &url[Position::BeforePath..Position::AfterQuery];
     *request.uri_mut() = path
         .parse()
-        .map_err(|error| format!("{path} cannot be asked for: {error}"))?;
+        .map_err(|error| format!("cannot request {path}: {error}"))?;
     *request.method_mut() = method.clone();
     *request.headers_mut() = headers.clone();
     Ok(request)

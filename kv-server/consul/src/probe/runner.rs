@@ -90,7 +90,7 @@ impl Runner {
     pub(crate) fn start(&self, beside: Vec<Beside>) -> io::Result<()> {
         let mut thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner);
         if thread.is_some() {
-            return Err(io::Error::other("health checks run already"));
+            return Err(io::Error::other("health checks are already running"));
         }
         let runtime = Builder::new_current_thread()
             .enable_all()
@@ -213,8 +213,7 @@ impl Shared {
         let mut of_files = self.of_files.subscribe();
         let known = of_files.wait_for(Option::is_some).await;
         let is_own = known.is_ok_and(|known| known.iter().any(|all| all.contains(command)));
-        let text =
-            "the script is in no file of this server: define the check there, or deregister it";
+        let text = "the script is not in any configuration file of this server: define the check there, or deregister it";
         is_own.then_some(()).ok_or_else(|| text.to_owned())
     }
 
@@ -274,7 +273,7 @@ fn step(at: Duration) -> Duration {
 
 fn finish(shared: &Shared, jobs: &mut HashMap<Id, Job>, done: Result<(Id, Outcome), JoinError>) {
     let (id, outcome) = done.unwrap_or_else(|error| {
-        let output = "the check could not be done: the server has a fault";
+        let output = "the check could not run because of an internal server error";
         (error.id(), Outcome::new(Status::Critical, output))
     });
     let job = jobs.remove(&id).expect("each probe has a job");

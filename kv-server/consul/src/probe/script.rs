@@ -41,8 +41,8 @@ impl Scripts {
         let open = listeners.iter().find(|address| !address.ip().is_loopback());
         match open {
             Some(address) if self == Self::Always && !needs_token => Err(format!(
-                "enable_script_checks lets everybody who reaches {address} run programs here: enable ACLs with default_policy = \"deny\", \
-                 listen on loopback only, or set enable_local_script_checks instead"
+                "enable_script_checks lets anyone who can reach {address} run programs on this machine: enable ACLs with \
+                 default_policy = \"deny\", listen on loopback only, or set enable_local_script_checks instead"
             )),
             _ => Ok(()),
         }
@@ -73,7 +73,10 @@ pub(super) async fn probe(
     if !scripts.allow(probe.is_of_file) {
         return Err("scripts are not enabled on this server".to_owned());
     }
-    let (program, arguments) = probe.command.split_first().ok_or("there is no program")?;
+    let (program, arguments) = probe
+        .command
+        .split_first()
+        .ok_or("the check specifies no program")?;
     let (status, output) = run(program, arguments, output_max)
         .await
         .map_err(|error| format!("cannot run {program}: {error}"))?;

@@ -126,7 +126,7 @@ impl Definition {
             return Err("Must provide a Service name to query".to_owned());
         }
         if self.service.connect || self.has_peers() {
-            return Err("flotilla: the service mesh is not served".to_owned());
+            return Err("flotilla: the service mesh is not supported".to_owned());
         }
         let failover = &self.service.failover;
         if !failover.targets.is_empty()
@@ -145,7 +145,7 @@ impl Definition {
         }
         template::check(self)?;
         if serde_json::to_vec(self).map_or(true, |body| body.len() > BYTES_MAX) {
-            return Err(format!("A query may have {BYTES_MAX} bytes"));
+            return Err(format!("A query may have at most {BYTES_MAX} bytes"));
         }
         Ok(())
     }

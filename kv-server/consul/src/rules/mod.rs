@@ -120,8 +120,7 @@ impl Rules {
             None => (name, false),
         };
         let resource = NAMED.iter().find(|(own, _)| *own == kind);
-        let (_, resource) =
-            resource.ok_or_else(|| format!("there are no rules of the kind {name:?}"))?;
+        let (_, resource) = resource.ok_or_else(|| format!("unknown kind of rule {name:?}"))?;
         let names = self.named.entry(*resource).or_default();
         let levels = if is_prefix {
             &mut names.prefixes
@@ -267,7 +266,7 @@ fn level(place: &str, value: &Value) -> Result<Level, String> {
         Some("write") => Ok(Level::Write),
         Some("deny") => Ok(Level::Deny),
         _ => Err(format!(
-            "{place}: the policy has to be \"read\", \"write\" or \"deny\", and is {value}"
+            "{place}: the policy must be \"read\", \"write\" or \"deny\", found {value}"
         )),
     }
 }

@@ -41,7 +41,7 @@ const PUBLISH_WAIT: Duration = Duration::from_secs(5);
 const SCANS_QUEUED_MAX: usize = 1_024;
 /// Those of them that the watches of one keyspace may take.
 const SCANS_OF_WATCHES_MAX: usize = 4;
-const UNSERVED: &str = "starting the threads that serve";
+const UNSERVED: &str = "starting the server threads";
 
 /// The settings of a server.
 pub struct ServerSetup {
@@ -273,7 +273,7 @@ impl Server {
                 consul,
             })),
             Ok(None) => {
-                info!("stopping before anybody was served");
+                info!("stopping before serving any client");
                 node.stop()?;
                 Ok(None)
             }
@@ -474,7 +474,7 @@ impl Serving {
     ) -> Result<Self, StartError> {
         let queued = SCANS_QUEUED_MAX + others * SCANS_OF_WATCHES_MAX;
         let scans = ScanPool::start(SCAN_THREADS, queued)
-            .map_err(StartError::io("starting the threads that scan"))?;
+            .map_err(StartError::io("starting the scan threads"))?;
         front.keyspace.tokens.keep_for(setup.token_ttl);
         let remembered = || Tokens::Simple(Arc::clone(&front.keyspace.tokens));
         let tokens = setup.signed.clone().unwrap_or_else(remembered);
@@ -601,7 +601,7 @@ fn addresses_of(listeners: &[Listener]) -> Result<Vec<SocketAddr>, StartError> {
         .iter()
         .map(|listener| local_addr(&listener.socket));
     let addresses: io::Result<_> = addresses.collect();
-    addresses.map_err(StartError::io("asking for the address of a socket"))
+    addresses.map_err(StartError::io("reading the address of a socket"))
 }
 
 /// The URLs that clients are told, with the port that the system chose where none was given.

@@ -277,7 +277,7 @@ impl Work {
                         let reason = loaded.as_deref();
                         warn!(
                             reason,
-                            "services and checks of Consul's files are not registered; it is tried again"
+                            "cannot register the services and checks from Consul's configuration files; retrying"
                         );
                     }
                     (wrong, served) = (loaded, Some(serving));
@@ -294,7 +294,7 @@ impl Work {
                     if told.is_none() {
                         warn!(
                             reason,
-                            "this member is no node of its datacenters yet; it is tried again"
+                            "cannot register this member as a node in its datacenters yet; retrying"
                         );
                     }
                     told.get_or_insert(reason);
@@ -315,8 +315,8 @@ impl Work {
         for (datacenter, (_, keyspace)) in fronts {
             let taken = |NameTaken(other)| {
                 Unclaimed::Taken(format!(
-                    "member {other} has the node {node:?} in the datacenter {datacenter:?}, so this one does not serve Consul's clients: \
-                     give it another node_name in a file of --consul-config"
+                    "member {other} already uses the node name {node:?} in the datacenter {datacenter:?}, so this member does not \
+                     serve Consul's clients: set a different node_name in a --consul-config file"
                 ))
             };
             let ops = claim(&keyspace.catalog(), node, self.member).map_err(taken)?;

@@ -114,11 +114,11 @@ impl Options {
 fn bind(url: &str, certificates: Option<&Certificates>) -> Result<(Listener, String)> {
     let unusable = |why: &dyn fmt::Display| {
         invalid(format!(
-            "members cannot be reached at {url:?}: {why}; give an URL such as http://10.0.0.1:2380"
+            "cannot use {url:?} as a peer URL: {why}; use a URL such as http://10.0.0.1:2380"
         ))
     };
     let failed = |error: &io::Error| {
-        let text = format!("no socket for members at {url}: {error}");
+        let text = format!("cannot listen for peers at {url}: {error}");
         Error::new(ErrorKind::Failed, text)
     };
     let (scheme, place) = url.split_once("://").unwrap_or(("", url));
@@ -130,14 +130,14 @@ fn bind(url: &str, certificates: Option<&Certificates>) -> Result<(Listener, Str
                 &"https needs `Options::certificates`, and the URL in `Options::listen`",
             ));
         }
-        _ => return Err(unusable(&"it is neither http nor https")),
+        _ => return Err(unusable(&"the scheme must be http or https")),
     };
     if !is_url(url) {
-        return Err(unusable(&"it is no URL with a host and a port"));
+        return Err(unusable(&"it must have a host and a port"));
     }
     let socket = TcpListener::bind(place).map_err(|error| match error.kind() {
         io::ErrorKind::AddrInUse => {
-            let text = format!("another process listens at {url}; close that first");
+            let text = format!("another process is listening at {url}; stop it first");
             Error::new(ErrorKind::InUse, text)
         }
         io::ErrorKind::AddrNotAvailable | io::ErrorKind::PermissionDenied => unusable(&error),
@@ -147,7 +147,9 @@ fn bind(url: &str, certificates: Option<&Certificates>) -> Result<(Listener, Str
     })?;
     let local = socket.local_addr().map_err(|error| failed(&error))?;
     if local.ip().is_unspecified() {
-        return Err(unusable(&"the others need the address of this machine"));
+        return Err(unusable(
+            &"other members cannot connect to a wildcard address",
+        ));
     }
     let port = local.port();
     let url = match url.strip_suffix(":0") {
@@ -176,7 +178,7 @@ impl PeerOptions {
         let Some(url) = &self.listen else {
             return match self.join {
                 Some(_) => Err(invalid(
-                    "a member that joins a cluster has to be reached by the others: see `Options::listen`",
+                    "a member that joins a cluster must be reachable by its peers: see `Options::listen`",
                 )),
                 None => Ok(Bound::default()),
             };
@@ -231,7 +233,7 @@ impl Bound {
             return Ok(());
         };
         if let Err(error) = db.cluster().publish(url) {
-            tracing::warn!(%error, url, "the others are not told of the URL of this member yet; the next start does it");
+            tracing::warn!(%error, url, "cannot publish this member's URL to the cluster; the next start retries");
         }
         if self.join.is_some() {
             db.cluster().wait_until_counted();
@@ -315,13 +317,14 @@ impl Cluster {
         let mut bound = options.bind()?;
         let shared = self.db.shared();
         shared.with_node(|node| match node.link_watcher() {
-            Some(_) => Err(invalid("this member can be reached by others already")),
+            Some(_) => Err(invalid("this member is already listening for peers")),
             None => bound.link(node, &shared.failing),
         })?;
         let url = bound.url.unwrap_or_default();
         self.publish(&url).map_err(|error| {
             let text = format!(
-                "this member listens at {url}, but the cluster has not noted it: {error}; open the database again with `Options::listen`"
+                "this member is listening at {url}, but the cluster has not recorded that URL: {error}; open the database again with \
+                 `Options::listen`"
             );
             Error::new(error.kind(), text)
         })?;
@@ -409,7 +412,9 @@ impl Cluster {
             return Err(invalid(text));
         }
         if !is_url(&peer_url) {
-            let text = format!("{peer_url:?} is no URL of a member, such as http://10.0.0.2:2380");
+            let text = format!(
+                "{peer_url:?} is not a valid peer URL; use one such as http://10.0.0.2:2380"
+            );
             return Err(invalid(text));
         }
         let id = flotilla_node::random_id()?.unsigned_abs();
@@ -420,7 +425,12 @@ impl Cluster {
         };
         let members = self.change(Op::Add(add))?;
         let added = members.into_iter().find(|member| member.id == id);
-        added.ok_or_else(|| Error::new(ErrorKind::OutcomeUnknown, "the member is gone again"))
+        added.ok_or_else(|| {
+            Error::new(
+                ErrorKind::OutcomeUnknown,
+                "the member was added, but has already been removed",
+            )
+        })
     }
 
     /// Lets a learner that has the data count where a majority is needed.
@@ -477,7 +487,7 @@ impl Cluster {
             Some(refusal) if unanswered == 0 => Err(refusal),
             _ => Err(Error::new(
                 ErrorKind::OutcomeUnknown,
-                "no leader has answered; the change may have happened or not: see `Cluster::members`",
+                "no leader responded; the change may or may not have been applied: check `Cluster::members`",
             )),
         }
     }
@@ -500,5 +510,5 @@ fn refused(error: &MemberError) -> Error {
     };
     // The texts are those of etcd's clients.
     let text = (error.text.split_once(": ")).map_or(&*error.text, |(_, text)| text);
-    Error::new(kind, format!("the members stay as they are: {text}"))
+    Error::new(kind, format!("the membership was not changed: {text}"))
 }

@@ -104,7 +104,7 @@ impl Db {
         })?;
         if !options.create && Identity::read(vfs.as_ref(), &dir)?.is_none() {
             let text = format!(
-                "{} holds no database, and none was to be created",
+                "{} contains no database, and the options do not allow creating one",
                 dir.display()
             );
             return Err(Error::new(ErrorKind::Missing, text));
@@ -122,7 +122,7 @@ impl Db {
         let is_linked = peers.link(&mut node, &failing)?;
         // A member of several waits for others as long as it takes, and says so to those that ask.
         if !node.wait_until_serving()? && !is_linked {
-            let text = format!("{} has nobody to lead it", dir.display());
+            let text = format!("{} has no leader", dir.display());
             return Err(Error::new(ErrorKind::NoLeader, text));
         }
         let keep = node.kept_revisions();

@@ -163,16 +163,16 @@ impl From<NodeError> for Error {
         let kind = match &error {
             NodeError::InUse(dir) => {
                 let text = format!(
-                    "{} is open already, in another process or by another handle of this one; close that first, or \
-                     wait for it with `Options::wait_for_lock`",
+                    "{} is already open in another process or through another handle; close that first, or wait for it with \
+                     `Options::wait_for_lock`",
                     dir.display()
                 );
                 return Self::new(ErrorKind::InUse, text);
             }
             NodeError::NotAlone { dir } => {
                 let text = format!(
-                    "{} belongs to a member of a cluster of several, which needs the others: open it with `Options::listen`, of \
-                     the feature `cluster`, or start it as a server",
+                    "{} belongs to a member of a multi-node cluster and cannot run without its peers: open it with `Options::listen` \
+                     (feature `cluster`), or start it as a server",
                     dir.display()
                 );
                 return Self::new(ErrorKind::Invalid, text);

@@ -203,7 +203,10 @@ impl<K: Key, V: Serialize + DeserializeOwned> Table<K, V> {
             let mut key = &entry.key[self.prefix.len()..];
             let key = K::read(&mut key, true).filter(|_| key.is_empty());
             let wrong = || {
-                let text = format!("{} is no key of this table", entry.key.escape_ascii());
+                let text = format!(
+                    "{} is not a valid key for this table",
+                    entry.key.escape_ascii()
+                );
                 Error::new(ErrorKind::Invalid, text)
             };
             Ok((key.ok_or_else(wrong)?, self.read(&entry.value)?))
@@ -215,7 +218,7 @@ impl<K: Key, V: Serialize + DeserializeOwned> Table<K, V> {
     }
 
     fn wrong(&self, error: &serde_json::Error) -> Error {
-        let text = format!("a value of {}: {error}", self.prefix.escape_ascii());
+        let text = format!("invalid value for {}: {error}", self.prefix.escape_ascii());
         Error::new(ErrorKind::Invalid, text)
     }
 }

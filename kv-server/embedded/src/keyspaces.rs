@@ -228,7 +228,7 @@ impl Keyspaces {
         default.check(NAME_BYTES)?;
         let registered = default.store.keyspaces();
         if registered.len() >= KEYSPACES_MAX && !registered.contains_key(name) {
-            let text = format!("there are {KEYSPACES_MAX} databases, and no more may be");
+            let text = format!("the limit of {KEYSPACES_MAX} databases has been reached");
             return Err(Error::new(ErrorKind::Invalid, text));
         }
         drop(known);
@@ -254,7 +254,7 @@ impl Keyspaces {
             let waited = self.0.1.wait_timeout(known, LOOK);
             known = waited.unwrap_or_else(PoisonError::into_inner).0;
         }
-        let text = format!("the database {name} is not there yet; ask for it again");
+        let text = format!("the database {name} is not ready yet; try again");
         Err(Error::new(ErrorKind::Busy, text))
     }
 

@@ -93,7 +93,7 @@ impl Lease {
         match renewed {
             0 => Err(Error::new(
                 ErrorKind::LeaseGone,
-                format!("the lease {id} has ended"),
+                format!("the lease {id} has expired or was revoked"),
             )),
             _ => Ok(()),
         }
@@ -125,7 +125,7 @@ impl Lease {
             }
             thread::park_timeout(LOOK);
         }
-        let text = "nobody counts the time of leases at the moment";
+        let text = "no leader is tracking lease expiry at the moment; try again";
         Err(Error::new(ErrorKind::NoLeader, text))
     }
 

@@ -17,7 +17,7 @@ use crate::{Error, Result};
 /// The outcome of a write that was submitted: a future for any runtime, or none.
 ///
 /// The write goes on when this is dropped.
-#[must_use = "whether the write is on disk is known only once this is done"]
+#[must_use = "the write is not known to be durable until this completes"]
 pub struct Pending<T> {
     state: State<T>,
     shared: Arc<Shared>,
@@ -69,7 +69,7 @@ impl<T: Unpin> Future for Pending<T> {
                 let polled_again = || {
                     Err(Error::new(
                         crate::ErrorKind::Invalid,
-                        "polled after its end",
+                        "polled after completion",
                     ))
                 };
                 Poll::Ready(result.take().unwrap_or_else(polled_again))

@@ -15,7 +15,7 @@ use crate::{Db, Error, ErrorKind, Result};
 const ELECTION_MS: u64 = 1_000;
 
 /// Serves a database to clients of etcd, until it is dropped. The database stays open for as long.
-#[must_use = "dropping it ends it"]
+#[must_use = "dropping this stops the server"]
 pub struct Server {
     /// None once it has ended.
     handle: Option<ServerHandle>,
@@ -49,8 +49,8 @@ impl Db {
         let address = socket.local_addr().map_err(unusable)?;
         if !address.ip().is_loopback() && !self.store().auth_enabled() {
             let text = format!(
-                "{address} is open to other machines, and the database has no users: enable authentication, listen on \
-                 127.0.0.1, or call `serve_to_all`"
+                "{address} is reachable from other machines, and authentication is disabled: enable it, listen on 127.0.0.1, or call \
+                 `serve_to_all`"
             );
             return Err(Error::new(ErrorKind::Invalid, text));
         }
@@ -85,7 +85,10 @@ impl Db {
 }
 
 fn unusable(error: std::io::Error) -> Error {
-    Error::new(ErrorKind::Invalid, format!("cannot listen there: {error}"))
+    Error::new(
+        ErrorKind::Invalid,
+        format!("cannot listen on the address: {error}"),
+    )
 }
 
 fn bind(address: impl ToSocketAddrs) -> Result<TcpListener> {

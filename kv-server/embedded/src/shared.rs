@@ -61,7 +61,7 @@ impl Failing {
 fn tell(told: OnFailure, cause: String) {
     let builder = thread::Builder::new().name("on-failure".to_owned());
     if let Err(error) = builder.spawn(move || told(&cause)) {
-        tracing::error!(%error, "the program is not told that its database failed: no thread could be started");
+        tracing::error!(%error, "the database failed, but no thread could be started to run the failure callback");
     }
 }
 
@@ -140,7 +140,7 @@ impl Shared {
             // Callers hear of it a moment before the cause is known here.
             None => Error::new(
                 ErrorKind::Failed,
-                format!("{dir} stopped after an error, which the next call names"),
+                format!("{dir} stopped after an error; the next call reports the cause"),
             ),
         }
     }
@@ -151,7 +151,7 @@ impl Shared {
             HostError::Stopped | HostError::NoGroup => self.ended(),
             HostError::OutcomeUnknown => {
                 let cause = self.failing.first.get().map(|cause| format!(": {cause}"));
-                let text = "the write may have happened or not; read the key to find out";
+                let text = "the write may or may not have been applied; read the key to find out";
                 let text = format!("{text}{}", cause.unwrap_or_default());
                 Error::new(ErrorKind::OutcomeUnknown, text)
             }

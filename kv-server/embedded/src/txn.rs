@@ -96,7 +96,7 @@ pub(crate) fn until_committed<T>(
 }
 
 pub(crate) fn conflict() -> Error {
-    let text = "something that the transaction read was changed meanwhile; run it again";
+    let text = "data that the transaction read has changed since; retry the transaction";
     Error::new(ErrorKind::Conflict, text)
 }
 

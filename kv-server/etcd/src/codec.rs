@@ -89,8 +89,9 @@ pub fn frame<T: Message>(message: &T) -> Result<Bytes, Status> {
 /// The length of a message as its head has it.
 fn length_in_head(length: usize) -> Result<u32, Status> {
     u32::try_from(length).map_err(|_| {
-        let text =
-            format!("flotilla: the answer has {length} bytes, and gRPC ends at 4 GiB; set a limit");
+        let text = format!(
+            "flotilla: the response has {length} bytes, and gRPC allows at most 4 GiB; set a limit"
+        );
         Status::resource_exhausted(text)
     })
 }
@@ -192,7 +193,8 @@ struct ListBody {
 impl ListBody {
     fn begin(&mut self, message: &[u8], keys: WrittenKeys) -> Result<Bytes, Status> {
         let message = message.get(HEAD_BYTES..);
-        let message = message.ok_or_else(|| Status::internal("flotilla: a list has no head"))?;
+        let message = message
+            .ok_or_else(|| Status::internal("flotilla: a list response has no frame header"))?;
         let length = message.len() + keys.bytes();
         let length = length_in_head(length)?;
         let mut first = BytesMut::with_capacity(HEAD_BYTES + message.len());
@@ -221,7 +223,8 @@ impl HttpBody for ListBody {
         };
         Poll::Ready(frame.map(|frame| {
             let data = frame?.into_data();
-            let data = data.map_err(|_| Status::internal("flotilla: a list has no message"))?;
+            let data =
+                data.map_err(|_| Status::internal("flotilla: a list response has no message"))?;
             // A service sends a short message in one piece.
             self.begin(&data, keys).map(Frame::data)
         }))

@@ -216,7 +216,7 @@ impl Scan {
                 self.frame = end;
             } else {
                 if let Some(repaired) = repair_frames(&self.held[..end]) {
-                    tracing::debug!("replaced an authority that is none");
+                    tracing::debug!("replaced an invalid :authority header");
                     self.held.splice(..end, repaired);
                 }
                 return self.release();

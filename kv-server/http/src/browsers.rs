@@ -149,7 +149,7 @@ impl BrowserRules {
                 let flag = (!host.is_empty()).then(|| format!("--host-whitelist={host}"));
                 return Err(refusal(
                     &format!(
-                        "{host:?} is not known as a name of this server, and a web site could have pointed it here"
+                        "{host:?} is not a known name of this server, and a web site could have pointed that name here"
                     ),
                     flag,
                 ));
@@ -171,7 +171,9 @@ impl BrowserRules {
         // Others cannot be told apart: each page that hides where it is from sends `null`.
         let is_site = ["http", "https"].contains(&scheme);
         Err(refusal(
-            &format!("a page of {from} asks, and only pages of this server may"),
+            &format!(
+                "the request comes from a page of {from}, and only this server's own pages are allowed"
+            ),
             is_site.then(|| format!("--cors={from}")),
         ))
     }

@@ -75,7 +75,7 @@ impl<S: Service> Client<S> {
             return Err(Refusal {
                 status: StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
                 text: format!(
-                    "flotilla: {bytes} bytes of headers, and at most {HEADERS_BYTES_MAX} are taken"
+                    "flotilla: the headers have {bytes} bytes, at most {HEADERS_BYTES_MAX} are allowed"
                 ),
             });
         }

@@ -218,7 +218,7 @@ async fn answer<S: Service>(
         Content::Stream(body) => Box::pin(send(respond, head, body)).await,
     };
     if let Err(error) = sent {
-        tracing::debug!(%error, "an answer was not sent");
+        tracing::debug!(%error, "cannot send a response");
     }
 }
 
@@ -275,7 +275,7 @@ where
             Some(Ok(frame)) => frame,
             Some(Err(error)) => {
                 let error: BoxError = error.into();
-                tracing::debug!(%error, "an answer was cut");
+                tracing::debug!(%error, "a response was aborted");
                 stream.send_reset(Reason::INTERNAL_ERROR);
                 return Ok(());
             }

@@ -286,7 +286,9 @@ async fn accept_loop(
                     _ = stopped.changed() => return,
                 };
                 if !handed_over {
-                    tracing::error!("an rpc thread is gone; its share of connections is dropped");
+                    tracing::error!(
+                        "an rpc thread has exited; its share of the connections is dropped"
+                    );
                 }
             }
             Err(error) => {
@@ -319,7 +321,7 @@ async fn lane_loop(
     }
     let finish = async { while connections.join_next().await.is_some() {} };
     if timeout(drain, finish).await.is_err() {
-        tracing::info!("calls that were still open after the drain time are cut");
+        tracing::info!("aborting the calls that are still open after the drain timeout");
     }
 }
 

@@ -49,69 +49,69 @@ errors! {
     /// The value, or the lease, of a key is to stay, and there is no such key; or an operation of a transaction is empty.
     KeyNotFound => "there is no such key";
     /// The value is to stay, and another one is given.
-    ValueProvided => "the value is to stay, and another one is given";
+    ValueProvided => "the request both keeps the current value and provides a new one";
     /// The lease is to stay, and another one is given.
-    LeaseProvided => "the lease is to stay, and another one is given";
+    LeaseProvided => "the request both keeps the current lease and provides a new one";
     /// A transaction has more operations than it may have.
     TooManyOps => "the transaction has too many operations";
     /// One branch of a transaction changes a key twice.
     DuplicateKey => "the transaction changes a key twice";
     /// A sort order or target that does not exist.
-    InvalidSortOption => "there is no such order";
+    InvalidSortOption => "invalid sort order or sort target";
     /// A revision below the compaction floor.
-    Compacted => "the history of that revision was removed";
+    Compacted => "the requested revision has been compacted";
     /// A revision that does not exist yet.
-    FutureRevision => "there is no such revision yet";
+    FutureRevision => "the requested revision is in the future";
     /// The disk, or the quota, is full.
     NoSpace => "there is no space left for the data";
     /// A command above the limit.
     TooLarge => "the command is too large";
     /// A queue is at its bound.
-    TooManyRequests => "too many requests wait already";
+    TooManyRequests => "too many requests are pending";
     /// No such lease.
     LeaseNotFound => "there is no such lease";
     /// A grant under an id that is in use.
-    LeaseExists => "a lease has that id already";
+    LeaseExists => "a lease with that id already exists";
     /// Damage was found.
     Corrupt => "the data of a member is damaged";
     /// No such member.
     MemberNotFound => "there is no such member";
     /// A member under an id that is in use.
-    MemberExists => "a member has that id already";
+    MemberExists => "a member with that id already exists";
     /// A peer URL is another member's.
-    PeerUrlExists => "the peer URL is another member's";
+    PeerUrlExists => "another member already uses that peer URL";
     /// Of the voters that there would be, too few have ever started.
-    NotEnoughStarted => "too few members would have started";
+    NotEnoughStarted => "the change would leave too few started members";
     /// The member that is to be promoted votes already.
     NotLearner => "only a learner can be promoted";
     /// The member that is to be promoted lacks too much of the log.
     LearnerNotReady => "the learner has not caught up with the leader";
     /// There may be no more learners.
-    TooManyLearners => "there may be no more learners";
+    TooManyLearners => "the limit on learners has been reached";
     /// Members that are needed to decide are not connected, or not for long enough.
-    Unhealthy => "members that are needed to decide are not connected";
+    Unhealthy => "members that are needed for a majority are not connected";
     /// Authentication cannot be enabled without root.
-    RootUserNotExist => "there is no user root";
+    RootUserNotExist => "the root user does not exist";
     /// Authentication cannot be enabled by a root without that role.
-    RootRoleNotExist => "the user root does not have the role root";
+    RootRoleNotExist => "the root user does not have the root role";
     /// A user under a name that is in use.
-    UserAlreadyExists => "a user has that name already";
+    UserAlreadyExists => "a user with that name already exists";
     /// A user without a name; a call of nobody, while authentication is enabled.
-    UserEmpty => "a user has to be named";
+    UserEmpty => "the user name is empty";
     /// No such user.
     UserNotFound => "there is no such user";
     /// A role under a name that is in use.
-    RoleAlreadyExists => "a role has that name already";
+    RoleAlreadyExists => "a role with that name already exists";
     /// No such role.
     RoleNotFound => "there is no such role";
     /// A role without a name.
-    RoleEmpty => "a role has to be named";
+    RoleEmpty => "the role name is empty";
     /// No such user, or another password.
-    AuthFailed => "there is no such user, or the password is another one";
+    AuthFailed => "invalid user name or password";
     /// A grant without a permission.
-    PermissionNotGiven => "no permission is given";
+    PermissionNotGiven => "the request specifies no permission";
     /// The user may not do that.
-    PermissionDenied => "the user may not do that";
+    PermissionDenied => "the user does not have permission for this request";
     /// The user does not hold the role.
     RoleNotGranted => "the user does not have that role";
     /// The role does not have the permission.
@@ -119,7 +119,7 @@ errors! {
     /// A login while no call needs one.
     AuthNotEnabled => "authentication is not enabled";
     /// A change that would leave nobody to manage users, or a range that is none.
-    InvalidAuthManagement => "nobody could manage users then, or the range is none";
+    InvalidAuthManagement => "the change would leave nobody able to manage users, or the key range is invalid";
     /// Users or roles changed since the caller was known; clients log in again.
     AuthOldRevision => "users or roles have changed since the login";
 }

@@ -53,7 +53,6 @@ pub(crate) fn join(
     _: Option<&str>,
 ) -> Result<(Identity, PeerBook), NodeError> {
     Err(NodeError::Initial(
-        "this program cannot join a cluster: it was built without links to other members"
-            .to_owned(),
+        "this program cannot join a cluster: it was built without peer networking".to_owned(),
     ))
 }

@@ -88,7 +88,7 @@ impl Cuts {
             while let Some(cut) = take(&cuts) {
                 // Looked at after the cut: what is hashed is durable, then.
                 if reporter.reports.is_silent() {
-                    debug!("the state is not hashed: it is being replaced");
+                    debug!("skipped hashing the state: it is being replaced");
                 } else {
                     hash(cut, &reporter, &stopped);
                 }
@@ -97,7 +97,7 @@ impl Cuts {
         let cuts = Arc::clone(&self.next);
         let work = move || {
             if catch_unwind(AssertUnwindSafe(hash_all)).is_err() {
-                error!("hashing the state panicked; the next comparison tries again");
+                error!("hashing the state panicked; the next corruption check retries");
                 let mut next = lock(&cuts);
                 (next.cut, next.is_hashing) = (None, false);
             }
@@ -114,7 +114,7 @@ impl CheckSink for Cuts {
     fn cut(&self, cut: StateCut) {
         let mut next = lock(&self.next);
         if next.cut.is_some() {
-            return debug!("the state is not hashed: the one before is not done");
+            return debug!("skipped hashing the state: the previous hash is still in progress");
         }
         next.cut = Some(cut);
         self.begin(&mut next);
@@ -190,7 +190,7 @@ impl StateReports for Answers {
         let reply = Box::new(move |sent: Result<bool, HostError>| match sent {
             Ok(begins) => done(Some(begins)),
             Err(error) => {
-                debug!(%error, %member, "a member does not get this one's state now");
+                debug!(%error, %member, "cannot send this member's state to a peer now");
                 done(None);
             }
         });

@@ -47,7 +47,7 @@ pub(super) fn open(
     }
     let error = rebuildable(error, &dir, restorable)?;
     let aside = move_aside(&config.data_dir, &dir)?;
-    warn!(%error, moved_to = %aside, "the engine cannot be opened and is rebuilt from the log, or from a snapshot and the log");
+    warn!(%error, moved_to = %aside, "cannot open the storage engine; rebuilding it from the log, or from a snapshot and the log");
     Ok(Arc::new(LsmEngine::open(&dir, options)?))
 }
 

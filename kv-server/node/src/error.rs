@@ -155,8 +155,8 @@ impl fmt::Display for NodeError {
             }
             Self::LogLost { dir } => write!(
                 f,
-                "{} has run before, but its log is gone: restore the directory from a backup; a member of a cluster is \
-                 removed and added again instead, with an empty directory",
+                "{} has been used before, but its log is missing: restore the directory from a backup; for a cluster member, remove \
+                 the member and add it again with an empty directory instead",
                 dir.display()
             ),
             Self::NoPeerUrl { member } => write!(
@@ -168,42 +168,45 @@ impl fmt::Display for NodeError {
             Self::Removed { dir } => write!(f, "{}: {REMOVED_ADVICE}", dir.display()),
             Self::NotAlone { dir } => write!(
                 f,
-                "{} belongs to a member of a cluster of several, which needs the others: start it as a server, or remove the \
+                "{} belongs to a member of a multi-node cluster and cannot run without its peers: start it as a server, or remove the \
                  other members first",
                 dir.display()
             ),
             Self::Identity(error) => error.fmt(f),
             Self::Log(error) if error.kind() == ErrorKind::SuspectTail => write!(
                 f,
-                "{error}; `flotilla log show` prints what is before it, and the server drops it when started once with \
-                 --accept-suspect-tail"
+                "{error}; `flotilla log show` prints the entries before the damage; to discard the damaged tail, start the server once \
+                 with --accept-suspect-tail"
             ),
             Self::Log(error) => error.fmt(f),
             Self::Engine(error) => error.fmt(f),
             Self::EngineLost { dir, cause } => write!(
                 f,
-                "{cause}; the log does not reach back to the first entry, and there is no snapshot that it follows, so {} \
-                 cannot be rebuilt: restore the data directory from a backup",
+                "{cause}; the log does not reach back to the first entry and no snapshot covers the gap, so {} cannot be rebuilt: \
+                 restore the data directory from a backup",
                 dir.display()
             ),
             Self::SnapshotsLost { dir } => write!(
                 f,
-                "{} is gone or empty, but the log refers to a snapshot in it: restore it from a backup of this data directory",
+                "{} is missing or empty, but the log refers to a snapshot in it: restore it from a backup of this data directory",
                 dir.display()
             ),
             Self::Snapshot(error) => error.fmt(f),
             Self::Restore(error) => error.fmt(f),
-            Self::Backup(error) => write!(f, "the backup: {error}"),
+            Self::Backup(error) => write!(f, "backup: {error}"),
             Self::Inconsistent { member } => write!(
                 f,
-                "{:x} found data inconsistency with peers: where the others agree, a start takes the leader's data in the \
-                 place of this member's, which takes a moment; else compare them as docs/OPERATIONS.md says",
+                "{:x} found data inconsistency with peers: if the other members agree with each other, starting this member replaces \
+                 its data with the leader's, which takes a moment; otherwise compare the members as described in docs/OPERATIONS.md",
                 member.0
             ),
             Self::Open(error) => error.fmt(f),
             Self::Config(error) => error.fmt(f),
             Self::Random(error) => {
-                write!(f, "the operating system gives no random numbers: {error}")
+                write!(
+                    f,
+                    "cannot get random numbers from the operating system: {error}"
+                )
             }
             Self::Host(error) => write!(f, "the host stopped with an error: {error}"),
         }

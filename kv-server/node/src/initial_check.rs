@@ -78,7 +78,7 @@ impl Node {
             std::thread::park_timeout(PAUSE);
         }
         warn!(
-            "initial corruption check: no other member has told its hash in time; going on without"
+            "initial corruption check: no other member reported its hash in time; continuing without the check"
         );
         Ok(())
     }
@@ -92,7 +92,7 @@ impl Node {
         let payload = Command { op }.encode_to_vec().into();
         self.handle.propose(DATA_GROUP, payload, reply);
         if let Ok(Err(error)) = receiver.recv() {
-            warn!(%error, "initial corruption check: the states are not compared now; it is tried again");
+            warn!(%error, "initial corruption check: cannot compare the states now; retrying");
         }
     }
 

@@ -33,7 +33,7 @@ impl Node {
         let dir = &self.config.data_dir;
         self.running.reconciler = Some(reconciler.map_err(|error| {
             NodeError::io(
-                "cannot start the thread that keeps the keyspaces of",
+                "cannot start the keyspace reconciler thread for",
                 dir,
                 error,
             )

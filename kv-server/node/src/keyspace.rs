@@ -141,7 +141,7 @@ impl NodeContext {
         }
         machine.run_tasks_on(Arc::clone(&self.tasks));
         if let Some(snapshot) = restore(&mut machine, &self.log, &self.snapshots, group)? {
-            info!(%group, index = %snapshot.index, "the state was taken from a snapshot");
+            info!(%group, index = %snapshot.index, "restored the state from a snapshot");
         }
         machine.read_keys_with(Arc::clone(&self.ahead));
         machine.report_forwarded(Arc::clone(&self.outcomes));

@@ -225,7 +225,7 @@ impl KeyspaceReconciler {
         // A thread that has ended hears nothing.
         let _ = self.events.send(Event::Stop);
         if self.thread.join().is_err() {
-            tracing::error!("the thread that keeps keyspaces panicked");
+            tracing::error!("the keyspace reconciler thread panicked");
         }
     }
 }
@@ -322,12 +322,9 @@ impl Work {
         };
         // A learner that lags, or no leader, is nothing that anybody has to know of.
         if matches!(task, Task::Register(_)) && self.told.insert(task.clone()) {
-            warn!(
-                ?task,
-                error, "a keyspace is not there yet; it is tried again"
-            );
+            warn!(?task, error, "cannot create a keyspace yet; retrying");
         } else {
-            debug!(?task, error, "it is tried again");
+            debug!(?task, error, "a keyspace task failed; retrying");
         }
         self.failed.insert(task);
     }
@@ -362,7 +359,7 @@ impl Work {
             if !self.join(opened) {
                 return Ok(());
             }
-            info!(name, %group, "a keyspace begins");
+            info!(name, %group, "started a keyspace");
             let handle = &self.parts.handle;
             self.parts.context.look_after(&keyspace, &cuts, handle);
             self.parts.hosted.insert(keyspace);
@@ -379,7 +376,7 @@ impl Work {
             return Ok(());
         };
         if self.join(opened) {
-            info!(%group, "the map of ranges begins");
+            info!(%group, "started the range directory");
             self.parts.ranges.add_map(store);
         }
         Ok(())
@@ -397,7 +394,7 @@ impl Work {
         {
             // `PEERS` cannot be written, most often for want of room.
             if self.told.insert(Task::Begin(group)) {
-                warn!(name, %error, "a keyspace cannot begin yet; it is tried again");
+                warn!(name, %error, "cannot start a keyspace yet; retrying");
             }
             return Ok(None);
         }
@@ -554,7 +551,7 @@ impl Work {
             let reply = Box::new(move |outcome: Result<_, HostError>| {
                 let outcome = match outcome {
                     Ok(_) => {
-                        info!(%group, ?step, "the members of a keyspace follow");
+                        info!(%group, ?step, "updated a keyspace's membership to match the cluster");
                         Ok(())
                     }
                     Err(error) => Err(error.to_string()),

@@ -44,7 +44,9 @@ impl Node {
                     Err(RecvTimeoutError::Timeout) if is_told() => return Ok(None),
                     Err(RecvTimeoutError::Timeout) => {}
                     Err(RecvTimeoutError::Disconnected) => {
-                        return Err(NodeError::Host("it ended before it served".to_owned()));
+                        return Err(NodeError::Host(
+                            "it stopped before it began serving".to_owned(),
+                        ));
                     }
                 }
             };
@@ -89,7 +91,7 @@ impl Node {
                     .iter()
                     .filter(|(one, _)| !still.iter().any(|(other, _)| one == other))
                 {
-                    info!(%group, "handed leadership over");
+                    info!(%group, "transferred leadership");
                 }
                 led = still;
             }

@@ -197,7 +197,7 @@ impl Node {
             .map_err(|error| NodeError::lock(dir, error))?;
         if is_open_to_others(dir).unwrap_or(false) {
             warn!(
-                "other users of this machine may be able to read the data: `chmod -R go= '{}'` ends that",
+                "other users of this machine may be able to read the data: restrict access with `chmod -R go= '{}'`",
                 dir.display()
             );
         }
@@ -205,7 +205,7 @@ impl Node {
             warn!(
                 from = format!("{:x}", finished.from),
                 to = format!("{:x}", finished.to),
-                "finished a recovery that was cut short: this member is the only one of a new cluster"
+                "finished an interrupted recovery: this member is the only member of a new cluster"
             );
         }
         let not_alone = || NodeError::NotAlone { dir: dir.clone() };
@@ -225,8 +225,8 @@ impl Node {
         let peers = Arc::new(peers);
         if config.accept_suspect_tail && peers.ids().len() > 1 {
             return Err(NodeError::Initial(
-                "--accept-suspect-tail is for a member alone: what this one has acknowledged counts for the others, and \
-                 must not be dropped; leave it out of the cluster until it can be removed and added again"
+                "--accept-suspect-tail is only for a single-node server: the other members rely on the entries that this member \
+                 acknowledged, so they must not be dropped; keep this member stopped until you can remove it and add it again"
                     .to_owned(),
             ));
         }
@@ -253,7 +253,7 @@ impl Node {
             .map_err(|error| NodeError::io("cannot start the task thread for", dir, error))?;
         let tasks: Arc<dyn Tasks> = Arc::new(tasks);
         let no_thread =
-            |error| NodeError::io("cannot start the threads that look after", dir, error);
+            |error| NodeError::io("cannot start the maintenance threads for", dir, error);
         // The number of the run that begins.
         let boot = identity.boot + 1;
         let outcomes = Arc::new(Outcomes::new(identity.member, boot));
@@ -493,7 +493,13 @@ impl Node {
         }
         let settled = self.peers.settle_level(level, &roster, me);
         settled
-            .inspect_err(|missing| debug!(missing, level = level.0, "not all members have a level"))
+            .inspect_err(|missing| {
+                debug!(
+                    missing,
+                    level = level.0,
+                    "not all members support the protocol version"
+                )
+            })
             .is_ok()
     }
 

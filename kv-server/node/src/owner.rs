@@ -25,7 +25,7 @@ pub(super) fn identify(
         Some(identity) => {
             info!(
                 member = %identity.member,
-                "the data directory belongs to a member already; the --initial flags are not looked at"
+                "the data directory already belongs to a member; ignoring the --initial flags"
             );
             let peers = match PeerBook::open(vfs, dir)? {
                 Some(peers) => peers,
@@ -41,7 +41,7 @@ pub(super) fn identify(
             };
             if joins.is_some() && peers.creation().is_none() && peers.ids().len() == 1 {
                 return Err(NodeError::Initial(format!(
-                    "{} holds a database of its own, so it cannot join a cluster; give it an empty directory",
+                    "{} already contains a standalone database, so it cannot join a cluster; use an empty directory",
                     dir.display()
                 )));
             }

@@ -282,7 +282,9 @@ impl PeerBook {
             match told.get(id) {
                 Some(told) if *told >= level => None,
                 Some(_) => Some(format!("{name} runs an older version: upgrade it")),
-                None => Some(format!("{name} was not reached since this member started")),
+                None => Some(format!(
+                    "{name} has not been reachable since this member started"
+                )),
             }
         });
         let lacking: Vec<_> = lacking.collect();

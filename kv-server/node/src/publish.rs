@@ -40,7 +40,11 @@ impl Node {
             let publisher = Publisher::start(self.handle.clone(), row, done);
             let dir = &self.config.data_dir;
             self.running.publisher = Some(publisher.map_err(|error| {
-                NodeError::io("cannot start the thread that publishes", dir, error)
+                NodeError::io(
+                    "cannot start the thread that publishes the client URLs of",
+                    dir,
+                    error,
+                )
             })?);
         }
         Ok(receiver)
@@ -70,7 +74,7 @@ impl Publisher {
     /// Waits for the end; call it after the host was stopped.
     pub(super) fn join(self) {
         if self.0.join().is_err() {
-            tracing::error!("the thread that publishes panicked");
+            tracing::error!("the thread that publishes the client URLs panicked");
         }
     }
 }

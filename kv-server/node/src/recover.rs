@@ -110,7 +110,7 @@ pub fn recover_with(dir: &Path, options: RecoverOptions) -> Result<Recovery, Nod
     if Identity::read(vfs.as_ref(), dir)?.is_none() {
         return Err(refused(
             dir,
-            "holds no member: there is no IDENTITY file in it",
+            "is not a member's data directory: it has no IDENTITY file",
         ));
     }
     let lock = vfs.lock(&dir.join("LOCK"));
@@ -183,28 +183,28 @@ fn plan(
     if groups.iter().all(|group| group.last == Index::ZERO) {
         return Err(refused(
             dir,
-            "holds nothing of its cluster yet: begin a new one in an empty directory instead",
+            "contains no data from its cluster yet: start a new cluster in an empty directory instead",
         ));
     }
     let alone = |group: &RecoveredGroup| group.membership.is_sole_voter(identity.member);
     if groups.iter().all(alone) {
         return Err(refused(
             dir,
-            "holds a member that decides alone: there is no majority to recover from; start the server",
+            "belongs to the only voter of its cluster, so there is no lost majority to recover from; start the server",
         ));
     }
     let knows = |group: &RecoveredGroup| group.membership.contains(identity.member);
     if !groups.iter().any(knows) {
         return Err(refused(
             dir,
-            "holds a member that was removed, or not let in yet: its cluster went on without it",
+            "belongs to a member that was removed or has not joined yet: its cluster continued without it",
         ));
     }
     if !missing.is_empty() && !options.accept_missing_ranges {
         let mut names: Vec<_> = missing.iter().map(|(name, _)| name.as_str()).collect();
         names.dedup();
         let why = format!(
-            "lacks {} ranges of the ranged keyspaces {}: bring a majority back if you can, or give those keys up with \
+            "lacks {} ranges of the ranged keyspaces {}: bring a majority back if you can, or accept the loss of those keys with \
              --accept-missing-ranges",
             missing.len(),
             names.join(", ")
@@ -267,7 +267,7 @@ fn carry_out(vfs: &SharedVfs, dir: &Path, recovery: &Recovery) -> Result<(), Nod
         identity.cluster = recovery.to;
     } else if identity.cluster != recovery.to {
         let detail = format!(
-            "it is about the clusters {:x} and {:x}, but IDENTITY says {:x}",
+            "it refers to clusters {:x} and {:x}, but IDENTITY names {:x}",
             recovery.from, recovery.to, identity.cluster
         );
         return Err(text::damaged(&dir.join(FILE_NAME), detail).into());
@@ -651,7 +651,10 @@ mod tests {
             assert!(evidence.contains(part), "{evidence}");
         }
         let again = recover_as(&fs.shared(), dir(), 0xc).unwrap_err();
-        assert!(again.to_string().contains("decides alone"), "{again}");
+        assert!(
+            again.to_string().contains("the only voter of its cluster"),
+            "{again}"
+        );
         assert_eq!(found(&fs), new());
     }
 
@@ -716,7 +719,7 @@ mod tests {
         bootstrap(&log, GROUPS[0], OLD, &three).unwrap();
         log.close().unwrap();
         let empty = recover_as(&vfs, dir(), NEW).unwrap_err();
-        assert!(empty.to_string().contains("holds nothing"), "{empty}");
+        assert!(empty.to_string().contains("contains no data"), "{empty}");
         let now = Identity::read(vfs.as_ref(), dir()).unwrap();
         assert_eq!(now, Some(identity));
     }

@@ -93,7 +93,7 @@ pub(super) fn reach(
         if !config.accept_suspect_tail {
             return Err(cause.into());
         }
-        warn!(%cause, "told to accept it: the log begins behind what was applied");
+        warn!(%cause, "accepting the loss as --accept-suspect-tail requests: the log restarts after the last applied entry");
         restart(&log, group, info.base, &applied, &first)?;
     }
     let Some(cause) = lost else {
@@ -156,7 +156,7 @@ impl Repair<'_> {
             return Ok(has_left.then(|| covered(base, &applied, &self.peers.first())));
         };
         if is_alone(&newest_membership(base, &applied, &first), self.identity) {
-            return Err("this member is the only voter, so nobody can repair it".to_owned());
+            return Err("this member is the only voter, so no peer can repair it".to_owned());
         }
         Ok(Some(covered(base, &applied, &first)))
     }
@@ -179,11 +179,11 @@ fn report(cause: &dyn std::error::Error, renewal: &Renewal) {
     error!(
         %cause,
         moved_to = %renewal.evidence.display(),
-        "the log lost what may have been acknowledged: it was begun anew, and its peers give back what is missing; this \
-         member does not vote until they have"
+        "the log lost entries that may have been acknowledged and was rebuilt; this member does not vote until its peers have sent the \
+         missing entries"
     );
     for damage in &renewal.report.damage {
-        warn!(%damage, "damage in the log that was moved");
+        warn!(%damage, "damage found in the log that was moved aside");
     }
     for told in &renewal.report.groups {
         let reason = told
@@ -192,7 +192,7 @@ fn report(cause: &dyn std::error::Error, renewal: &Renewal) {
             .unwrap_or("nothing is known to be lost");
         warn!(
             group = %told.group, base = %told.base, last = %told.last, known = %told.known, reason,
-            "kept of the log"
+            "entries kept from the damaged log"
         );
     }
 }

@@ -86,7 +86,7 @@ pub fn restore_backup(
     let (parent, temporary) = beside(dir)?;
     if has_files(vfs, &temporary)? {
         let text = format!(
-            "{}: left by a restore that was cut short; remove it",
+            "{}: left over from an interrupted restore; remove it",
             temporary.display()
         );
         return Err(NodeError::Initial(text));
@@ -118,7 +118,10 @@ fn reader(open: OpenBackup<'_>) -> Result<BackupReader, NodeError> {
 /// The directory's parent, and the temporary name in it.
 fn beside(dir: &Path) -> Result<(PathBuf, PathBuf), NodeError> {
     let Some(name) = dir.file_name().and_then(|name| name.to_str()) else {
-        let text = format!("{:?} is no name for a data directory", dir.display());
+        let text = format!(
+            "{:?} is not a valid name for a data directory",
+            dir.display()
+        );
         return Err(NodeError::Initial(text));
     };
     let parent = match dir.parent() {

@@ -23,7 +23,7 @@ pub(super) fn record(mut lessors: Vec<Arc<Lessor>>) {
         }
         if now() >= until {
             return warn!(
-                "what leases have left is not recorded: they get back what passed since the last record"
+                "cannot checkpoint the remaining TTLs of leases: they will be extended by the time since the last checkpoint"
             );
         }
         std::thread::park_timeout(LEADER_POLL);

@@ -87,14 +87,14 @@ impl Running {
 fn give_back(mut groups: HostCore<KvStateMachine>) {
     if let Err(error) = groups.compact() {
         // The next run does it; a log that failed says so when it is closed.
-        warn!(%error, "the log is left longer than it need be");
+        warn!(%error, "cannot compact the log at shutdown; the next run compacts it");
     }
 }
 
 impl Drop for Running {
     fn drop(&mut self) {
         if let Err(error) = self.end() {
-            warn!(%error, "a node that was dropped did not end well; what was acknowledged is in its log");
+            warn!(%error, "a dropped node did not shut down cleanly; acknowledged writes are in its log");
         }
     }
 }

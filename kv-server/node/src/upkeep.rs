@@ -146,7 +146,7 @@ impl Upkeep {
     pub(super) fn join(&self) {
         let mut thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner);
         if thread.take().is_some_and(|thread| thread.join().is_err()) {
-            error!("the thread that looks after this member panicked");
+            error!("the member's maintenance thread panicked");
         }
     }
 
@@ -191,7 +191,7 @@ fn run(received: &Receiver<Told>) {
         let looked = catch_unwind(AssertUnwindSafe(|| rounds.look()));
         let pause = looked.unwrap_or_else(|_| {
             // The others are looked after all the same.
-            error!(%group, "the thread that looks after a keyspace panicked; it looks again later");
+            error!(%group, "maintenance of a keyspace panicked; retrying later");
             Some(PAUSE_AFTER_PANIC)
         });
         *due = pause.map(|pause| Instant::now() + pause);
@@ -287,7 +287,7 @@ impl Rounds {
             Some(QuotaAct::Reclaim) => {
                 if let Err(error) = self.parts.engine.request_reclaim() {
                     // The next write meets the same error and stops the member.
-                    warn!(%error, "space is not given back");
+                    warn!(%error, "cannot reclaim disk space");
                 }
                 return;
             }
@@ -308,18 +308,18 @@ impl Rounds {
             (Ok(Ok(_)), AlarmAction::Activate) => warn!(
                 used,
                 limit,
-                "the quota is full: raised the alarm NOSPACE, and nothing that grows is taken; delete and compact"
+                "the quota is full: raised the NOSPACE alarm, and writes that add data are refused; delete keys and compact"
             ),
             (Ok(Ok(_)), _) => info!(
                 used,
-                limit, "a tenth of the quota is free: cleared the alarm NOSPACE"
+                limit, "a tenth of the quota is free: cleared the NOSPACE alarm"
             ),
             (Err(HostError::Stopped), _) => {}
             (Ok(Err(error)), _) => {
-                warn!(%error, used, limit, "the alarm NOSPACE is not set; it is tried again")
+                warn!(%error, used, limit, "cannot update the NOSPACE alarm; retrying")
             }
             (Err(error), _) => {
-                warn!(%error, used, limit, "the alarm NOSPACE is not set; it is tried again")
+                warn!(%error, used, limit, "cannot update the NOSPACE alarm; retrying")
             }
         }
     }
@@ -353,12 +353,12 @@ impl Rounds {
         let operations = ops.into_iter().map(|op| Operation { op: Some(op) });
         let operations = operations.collect();
         match self.propose(Op::Consul(Operations { operations })) {
-            Ok(Ok(_)) => debug!("the nodes of members, or rows of archives, were looked after"),
+            Ok(Ok(_)) => debug!("updated member nodes or archive rows in a datacenter"),
             Ok(Err(error)) => {
-                warn!(%error, "a datacenter is not looked after; it is tried again")
+                warn!(%error, "maintenance of a datacenter failed; retrying")
             }
             Err(error) => {
-                debug!(%error, "a datacenter is not looked after; it is tried again")
+                debug!(%error, "maintenance of a datacenter failed; retrying")
             }
         }
     }
@@ -373,7 +373,7 @@ impl Rounds {
         if reports.is_due(now, leads, members, status.applied) {
             drop(reports);
             if let Err(error) = self.propose(Op::CheckState(CheckState {})) {
-                return debug!(%error, "the states of members are not compared now");
+                return debug!(%error, "cannot start a corruption check now");
             }
             reports = self.parts.reports.lock();
             // What is published may be older than the answer.
@@ -398,7 +398,7 @@ impl Rounds {
                 }
                 Finding::Recovered(index, members) => {
                     for member in members {
-                        warn!(%index, %member, "the state of a member is the majority's again");
+                        warn!(%index, %member, "the state of a member matches the majority's again");
                         self.set_corrupt(member, AlarmAction::Deactivate);
                     }
                 }
@@ -435,7 +435,7 @@ impl Rounds {
             automatic: true,
         };
         if let Err(error) = self.propose(Op::SetAlarm(command)) {
-            error!(%error, %member, "the alarm CORRUPT is not set; the next comparison finds the same");
+            error!(%error, %member, "cannot update the CORRUPT alarm; the next corruption check retries");
         }
     }
 
@@ -446,11 +446,11 @@ impl Rounds {
         let quarantined = self.corrupt(self.parts.member).is_some();
         if quarantined && !self.quarantined {
             error!(
-                "the alarm CORRUPT is raised for this member: it serves nobody from now on; when a comparison has raised \
-                 it, the data is taken anew from the leader"
+                "the CORRUPT alarm is raised for this member: it refuses client requests from now on; if a corruption check raised the \
+                 alarm, the member replaces its data with the leader's"
             );
         } else if self.quarantined && !quarantined {
-            warn!("the alarm CORRUPT of this member is cleared: it serves again");
+            warn!("the CORRUPT alarm of this member is cleared: it serves clients again");
         }
         if quarantined && status.leader == Some(status.node) {
             let others = status.voters.iter().filter(|voter| **voter != status.node);
@@ -474,10 +474,10 @@ impl Rounds {
                     if is_replaced {
                         if let Err(error) = self.parts.engine.persist() {
                             // The next write meets the same error and stops the member.
-                            return error!(%error, "this member's new data is not durable");
+                            return error!(%error, "cannot persist the data that this member received from the leader");
                         }
                         warn!(
-                            "this member's data was taken anew from the leader; it is compared with the others'"
+                            "this member's data has been replaced with the leader's; comparing it with the other members'"
                         );
                         self.rebuild.replaced(now);
                     }
@@ -499,7 +499,7 @@ impl Rounds {
             None => {}
             Some(RebuildAct::Begin) => {
                 warn!(
-                    "nothing is applied any more until this member's data was taken anew from the leader"
+                    "this member stops applying entries until its data has been replaced with the leader's"
                 );
                 self.requests += 1;
                 self.parts.reports.be_silent(true);
@@ -530,12 +530,12 @@ impl Rounds {
             Some(RebuildAct::CallOff) => handle.keep_state(*group),
             Some(RebuildAct::Compare) => {
                 if let Err(error) = self.propose(Op::CheckState(CheckState {})) {
-                    debug!(%error, "the states of members are not compared now; it is tried again");
+                    debug!(%error, "cannot start a corruption check now; retrying");
                 }
             }
             Some(RebuildAct::GiveUp) => error!(
-                "this member's data could not be taken anew from the leader, or was wrong again: replace it by a new member \
-                 with an empty data directory"
+                "this member's data could not be replaced with the leader's, or differed again afterwards: replace this member with a \
+                 new one that has an empty data directory"
             ),
         }
     }
@@ -560,18 +560,18 @@ impl Rounds {
             Ok(Ok(_)) => {
                 info!(
                     revision = to,
-                    "compacted history, as --auto-compaction-retention says"
+                    "compacted history according to --auto-compaction-retention"
                 );
                 self.compaction.done(now, to);
             }
             // By somebody else.
             Ok(Err(Error::Compacted)) => self.compaction.done(now, to),
             Ok(Err(error)) => {
-                warn!(%error, revision = to, "history is not compacted; it is tried again")
+                warn!(%error, revision = to, "cannot compact history; retrying")
             }
             Err(HostError::Stopped) => {}
             Err(error) => {
-                warn!(%error, revision = to, "history is not compacted; it is tried again")
+                warn!(%error, revision = to, "cannot compact history; retrying")
             }
         }
     }

@@ -44,7 +44,7 @@ fn of_refusal(range: GroupId, refusal: Refusal) -> Status {
     match refusal {
         Refusal::Conflict(key) => {
             let text = format!(
-                "another transaction changed \"{}\" after it was read; begin again",
+                "another transaction changed \"{}\" after it was read; retry the transaction",
                 key.escape_ascii()
             );
             status("CONFLICT", Code::Aborted, text)
@@ -52,12 +52,12 @@ fn of_refusal(range: GroupId, refusal: Refusal) -> Status {
         Refusal::Unknown => status(
             "UNKNOWN",
             Code::Unknown,
-            "the outcome is not known; send the same request id again",
+            "the outcome is unknown; retry with the same request id",
         ),
         Refusal::Expired => status(
             "EXPIRED",
             Code::FailedPrecondition,
-            "the outcome of a request of this age is not kept",
+            "the request is too old: its outcome is no longer retained",
         ),
         Refusal::Reused => status(
             "REUSED",
@@ -67,14 +67,14 @@ fn of_refusal(range: GroupId, refusal: Refusal) -> Status {
         Refusal::History(floor) => status(
             "HISTORY",
             Code::OutOfRange,
-            format!("history begins at {floor}"),
+            format!("the oldest readable timestamp is {floor}"),
         ),
-        Refusal::Future => invalid("`at` lies in the future"),
+        Refusal::Future => invalid("`at` is in the future"),
         Refusal::Beyond(Limit::Answer) => {
-            beyond("the answer is longer than 1 MiB; read fewer keys at a time")
+            beyond("the response is larger than 1 MiB; read fewer keys at a time")
         }
         Refusal::Beyond(Limit::Deleted) => beyond(
-            "the intervals have more than 10,000 keys, or 1 MiB of keys; delete parts of them",
+            "the intervals contain more than 10,000 keys or more than 1 MiB of keys; delete them in smaller parts",
         ),
         Refusal::Full(Full::Queue) => busy(),
         Refusal::Full(Full::Disk) => status(
@@ -85,7 +85,9 @@ fn of_refusal(range: GroupId, refusal: Refusal) -> Status {
         Refusal::NoLeader => status(
             "NO_LEADER",
             Code::Unavailable,
-            format!("range {range} took nothing in time; nothing was done"),
+            format!(
+                "range {range} is unavailable: no leader accepted the request in time; nothing was done"
+            ),
         ),
     }
 }

@@ -39,16 +39,16 @@ pub(crate) fn transaction(request: ExecuteRequest) -> Result<Transaction, Status
     check_writes(&operations)?;
     let writes = operations.iter().any(|one| one.writes_from().is_some());
     if writes && request.at != 0 {
-        return Err(invalid("`at` is for requests that write nothing"));
+        return Err(invalid("`at` is allowed only in read-only requests"));
     }
     let id = match request.request_id[..].try_into() {
         Ok(id) => Some(id),
         Err(_) if request.request_id.is_empty() => None,
-        Err(_) => return Err(invalid("a request id has 16 bytes")),
+        Err(_) => return Err(invalid("a request id must have 16 bytes")),
     };
     if id.is_some() && request.since == 0 {
         return Err(invalid(
-            "a request id needs `since`: a timestamp from an answer that came before",
+            "a request id requires `since`: a timestamp from an earlier response",
         ));
     }
     let since = Timestamp(request.since);
@@ -212,7 +212,7 @@ mod tests {
             (refused(asked(twice)), "the key \"a\" is written twice"),
             (
                 refused(asked(vec![delete_span("a", "")])),
-                "an interval to delete has no end; a zero byte stands for none",
+                "an interval to delete has an empty end; use a zero byte for an unbounded interval",
             ),
             (
                 refused(asked(vec![delete_span("b", "a")])),
@@ -225,15 +225,15 @@ mod tests {
             (refused(asked(vec![put("", "1")])), "a key is empty"),
             (
                 with(|request| request.at = 7),
-                "`at` is for requests that write nothing",
+                "`at` is allowed only in read-only requests",
             ),
             (
                 with(|request| request.request_id = "id".into()),
-                "a request id has 16 bytes",
+                "a request id must have 16 bytes",
             ),
             (
                 with(|request| request.request_id = vec![1; 16].into()),
-                "a request id needs `since`: a timestamp from an answer that came before",
+                "a request id requires `since`: a timestamp from an earlier response",
             ),
         ] {
             assert_eq!(refusal, format!("INVALID flotilla: {text}"));

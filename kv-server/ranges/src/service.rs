@@ -166,7 +166,7 @@ impl<R: RangedKeyspaces> Ranged for RangedService<R> {
                 return Ok(self.respond(Vec::new()));
             }
             Some(Change::Drop(_)) => {
-                return Err(invalid("`drop` has to repeat the name of the keyspace"));
+                return Err(invalid("`drop` must repeat the name of the keyspace"));
             }
             None => return Err(invalid("the request does not say what to change")),
         };

@@ -232,24 +232,27 @@ fn explain(error: RangedError) -> Error {
         Refusal::Conflict(_) => return crate::txn::conflict(),
         Refusal::Unknown => (
             ErrorKind::OutcomeUnknown,
-            "the write may have happened or not; read a key to find out",
+            "the write may or may not have been applied; read a key to find out",
         ),
         Refusal::Expired | Refusal::History(_) => (
             ErrorKind::Compacted,
-            "the transaction is older than the history that is kept; begin again",
+            "the transaction is older than the retained history; start a new one",
         ),
         Refusal::Beyond(_) => (
             ErrorKind::TooLarge,
-            "the answer is too long; read fewer keys at a time",
+            "the response is too large; read fewer keys at a time",
         ),
-        Refusal::Full(Full::Queue) => (ErrorKind::Busy, "too many writes wait; nothing was done"),
+        Refusal::Full(Full::Queue) => (
+            ErrorKind::Busy,
+            "too many writes are pending; nothing was done",
+        ),
         Refusal::Full(Full::Disk) => (
             ErrorKind::NoSpace,
             "there is no space left; nothing was done",
         ),
         Refusal::NoLeader => (
             ErrorKind::NoLeader,
-            "no leader answered in time; nothing was done",
+            "no leader responded in time; nothing was done",
         ),
         Refusal::Reused | Refusal::Future => return Error::caused(ErrorKind::Invalid, error),
     };

@@ -142,7 +142,7 @@ impl Background {
     /// The thread. A panic stops the engine.
     pub(super) fn run(&self) {
         if catch_unwind(AssertUnwindSafe(|| self.work())).is_err() {
-            let error = EngineError::new("work in the background", "the thread panicked");
+            let error = EngineError::new("background work", "the thread panicked");
             self.shared.fail(&error);
         }
     }
@@ -160,7 +160,8 @@ impl Background {
                 Job::Compact => self.compact().map(|changed| compact = changed),
                 Job::Reclaim => self.reclaim().map(|()| compact = true),
                 Job::Release => {
-                    tracing::warn!(dir = %self.shared.dir.display(), "the disk is full: removals get the space that was kept back for them");
+                    tracing::warn!(dir = %self.shared.dir.display(), "the disk is full: releasing the reserved space so that deletions \
+                        can proceed");
                     lock(&self.reserve).release();
                     self.shared.lock().retries.end(Kind::Reserve);
                     Ok(())
@@ -242,7 +243,7 @@ impl Background {
         if !matches!(trouble, Trouble::Passing | Trouble::Full) {
             return Err(error);
         }
-        tracing::warn!(%error, "taken back, and tried again later");
+        tracing::warn!(%error, "rolled back the operation; retrying later");
         let mut leftovers = lock(&self.leftovers);
         *leftovers = Some(match *leftovers {
             Some(before) => Leftovers {
@@ -291,7 +292,7 @@ impl Background {
             return Ok(self.put_flush_off(false));
         }
         if self.is_over_limit() {
-            tracing::warn!(dir = %shared.dir.display(), "flushed tables wait for a compaction, which finds no space");
+            tracing::warn!(dir = %shared.dir.display(), "flushed tables are waiting for a compaction, which lacks disk space");
             return Ok(self.put_flush_off(true));
         }
         let first = shared.tree.next_table_id();
@@ -364,7 +365,7 @@ impl Background {
         if is_full || state.retries.pause(Kind::Flush) == Some(PAUSE_MAX) {
             self.shared.out_of_space.store(true, Ordering::Release);
             if !lock(&self.reserve).is_kept() {
-                state.hold_reclaim("the disk has no room to write down what was removed");
+                state.hold_reclaim("not enough disk space to record the deletions");
             }
         }
         drop(state);
@@ -455,9 +456,7 @@ impl Background {
         };
         let failure = match rewritten {
             Rewrite::PutOff => return Ok(()),
-            Rewrite::Full => {
-                Some("the disk has no room for the tables that are to replace the others")
-            }
+            Rewrite::Full => Some("not enough disk space to rewrite the tables"),
             Rewrite::Changed | Rewrite::Nothing => None,
         };
         self.shared.lock().end_reclaim(requests, failure);
@@ -602,7 +601,7 @@ impl Background {
         let dropped = drop_all();
         if let Err(error) = dropped {
             self.install_tables();
-            self.put_off("a drop of tables", first, error)?;
+            self.put_off("dropping tables", first, error)?;
             return Ok(false);
         }
         Ok(true)

@@ -130,7 +130,7 @@ fn refuse_strays(dir: &Path) -> Result<(), EngineError> {
             continue;
         }
         let text = format!(
-            "{} is not a file of the engine: move it away and start again",
+            "{} does not belong to the storage engine: move it away and start again",
             path.display()
         );
         return Err(EngineError::new(at("open", dir), io::Error::other(text)));
@@ -173,7 +173,7 @@ pub(super) fn prepare(dir: &Path) -> Result<(), EngineError> {
                 let missing = dir.join(CURRENT);
                 return Err(damaged(
                     &missing,
-                    format!("the file is missing, but there is {}", stray.display()),
+                    format!("the file is missing, but {} exists", stray.display()),
                 ));
             }
         }
@@ -200,7 +200,7 @@ pub(super) fn forget_versions(dir: &Path, tree: &Tree) {
     let elsewhere = dir.join(TABLES);
     let mut versions = tree.get_version_history_lock();
     if let Err(error) = versions.maintenance(&elsewhere, SeqNo::MAX) {
-        tracing::warn!(%error, dir = %dir.display(), "replaced tables stay open");
+        tracing::warn!(%error, dir = %dir.display(), "cannot close replaced tables");
     }
 }
 
@@ -231,7 +231,7 @@ pub(super) fn take_back(dir: &Path, tree: &Tree, sync_failed: bool) -> Result<()
     let held = tree.current_version().id();
     if Current::read(dir)?.is_none_or(|current| current.version != held) {
         if sync_failed {
-            let text = "the disk was full; make room and start again";
+            let text = "the disk was full; free some space and start again";
             let full = io::Error::other(text);
             return Err(EngineError::new(at("sync", &dir.join(CURRENT)), full));
         }

@@ -53,8 +53,8 @@ pub(super) fn load(shared: &Shared) -> Result<Vec<Mark>, EngineError> {
         let (key, value) = pair?;
         found.push(read(&key, &value).ok_or_else(|| {
             let text = format!(
-                "expected where a group stands, in version {MARK_FORMAT}, found {key:?}: {value:?}; if it begins with \
-                 another version, another version of the program wrote it"
+                "expected a group's applied position in format version {MARK_FORMAT}, found {key:?}: {value:?}; if the value starts \
+                 with a different version number, a different version of the program wrote it"
             );
             EngineError::new("read the engine's own records", text)
         })?);

@@ -170,11 +170,14 @@ fn load(dir: &Path, options: LsmOptions) -> Result<(Arc<Background>, Retired), E
     let tree = match catch_unwind(AssertUnwindSafe(|| config.open())) {
         Ok(Ok(AnyTree::Standard(tree))) => tree,
         Ok(Ok(AnyTree::Blob(_))) => {
-            return Err(EngineError::new(context(), "it separates keys and values"));
+            return Err(EngineError::new(
+                context(),
+                "it uses key-value separation, which is not supported",
+            ));
         }
         Ok(Err(error)) => return Err(EngineError::new(context(), error)),
         Err(_) => {
-            let text = "the tree panicked on its files";
+            let text = "the LSM tree panicked while reading its files";
             return Err(EngineError::new(context(), text));
         }
     };

@@ -102,17 +102,17 @@ impl LsmOptions {
             ),
             (
                 (512..=1 << 20).contains(&self.block_bytes),
-                "block_bytes is not within 512 bytes and 1 MiB",
+                "block_bytes is not between 512 bytes and 1 MiB",
             ),
             (self.restart_interval >= 1, "restart_interval is zero"),
             (self.table_bytes >= 1024, "table_bytes is under 1 KiB"),
             (
                 (2..=12).contains(&self.flushed_tables_max),
-                "flushed_tables_max is not within 2 and 12",
+                "flushed_tables_max is not between 2 and 12",
             ),
             (
                 (0.0..=64.0).contains(&self.filter_bits),
-                "filter_bits is not within 0 and 64",
+                "filter_bits is not between 0 and 64",
             ),
             (self.open_files_max >= 8, "open_files_max is under 8"),
         ];

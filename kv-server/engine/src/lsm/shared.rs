@@ -337,7 +337,7 @@ impl Shared {
     pub(super) fn fail(&self, error: &EngineError) {
         let mut state = self.lock();
         if state.failure.is_none() {
-            tracing::error!(%error, "the storage engine stops");
+            tracing::error!(%error, "the storage engine is stopping");
             state.failure = Some(error.to_string().into());
         }
         self.interrupt.store(true, Ordering::Release);
@@ -387,7 +387,7 @@ impl Shared {
         loop {
             state.check()?;
             if state.phase != Phase::Open {
-                return Err(EngineError::new("write a batch", "the engine closes"));
+                return Err(EngineError::new("write a batch", "the engine is closing"));
             }
             if state.active.bytes() < options.memtable_bytes {
                 return Ok(state);
@@ -423,7 +423,7 @@ impl Shared {
         for key in batch.changes.keys() {
             if key.len() > KEY_BYTES_MAX || key.as_ref() < super::view::FIRST_USER_KEY {
                 let text = format!(
-                    "a key of {} bytes; it takes 1 to {KEY_BYTES_MAX}, and the first is not zero",
+                    "invalid key of {} bytes: a key must have 1 to {KEY_BYTES_MAX} bytes and must not start with a zero byte",
                     key.len()
                 );
                 return Err(EngineError::new("write a batch", text));
@@ -485,9 +485,9 @@ impl Shared {
         state.check()?;
         match &state.reclaim_failure {
             _ if state.wants_reclaim() && state.is_closing_soon => {
-                Err(EngineError::new("give space back", "the engine closes"))
+                Err(EngineError::new("reclaim space", "the engine is closing"))
             }
-            Some(text) => Err(EngineError::new("give space back", text.clone())),
+            Some(text) => Err(EngineError::new("reclaim space", text.clone())),
             None => Ok(state.wants_reclaim()),
         }
     }
@@ -539,7 +539,7 @@ impl Shared {
         match self.persist() {
             Err(error) if error.trouble() == Trouble::Full => {
                 let dir = self.dir.display();
-                tracing::warn!(%dir, "no room to persist: the next start takes the rest from the log");
+                tracing::warn!(%dir, "not enough disk space to persist: the next start replays the remaining writes from the log");
                 Ok(())
             }
             persisted => persisted,

@@ -263,8 +263,9 @@ macro_rules! expect_output {
 use expect_output;
 
 fn mismatch(output: &CommandResult) -> ApiError {
-    let text =
-        format!("flotilla: the command was applied, but its answer is of another kind: {output:?}");
+    let text = format!(
+        "flotilla: the command was applied, but its result has an unexpected type: {output:?}"
+    );
     ApiError::Other(Code::Internal, text)
 }
 

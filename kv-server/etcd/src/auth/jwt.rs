@@ -151,7 +151,7 @@ fn algorithm(method: &str) -> Result<Algorithm, String> {
     match method {
         "" => Err("sign-method is missing".to_owned()),
         "EdDSA" => Ok(Algorithm::EdDSA),
-        "ES512" => Err("sign-method ES512 is not supported; take ES256 or ES384".to_owned()),
+        "ES512" => Err("sign-method ES512 is not supported; use ES256 or ES384".to_owned()),
         _ => method.parse().map_err(|_| {
             format!("sign-method {method:?} is not one of RS, PS, HS with 256, 384 or 512, ES256, ES384, EdDSA")
         }),
@@ -173,9 +173,8 @@ fn keys(algorithm: Algorithm, options: &JwtOptions) -> Result<Keys, String> {
         );
         return Ok((Some(signing), verifying));
     }
-    let unreadable = |which, error| {
-        format!("{which} is no PEM of a key for {algorithm:?}, without a password: {error}")
-    };
+    let unreadable =
+        |which, error| format!("{which} is not an unencrypted PEM key for {algorithm:?}: {error}");
     let signing = private
         .map(|pem| match family {
             AlgorithmFamily::Rsa => EncodingKey::from_rsa_pem(pem),

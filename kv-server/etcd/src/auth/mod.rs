@@ -163,7 +163,7 @@ impl Authenticator {
 /// The random part of a token.
 pub(crate) fn draw_prefix() -> Result<String, ApiError> {
     let failed = |error: <SysRng as TryRng>::Error| {
-        let text = format!("flotilla: no randomness for a token: {error}");
+        let text = format!("flotilla: cannot generate a random token: {error}");
         ApiError::Other(Code::Internal, text)
     };
     let mut prefix = String::with_capacity(TOKEN_LETTERS);

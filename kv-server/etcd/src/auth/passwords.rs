@@ -116,14 +116,14 @@ pub(super) fn decode(hashed: &str) -> Option<Bytes> {
 pub(crate) fn check_given(hashed: &str) -> Result<(), ApiError> {
     let refused = |found: &str| {
         let text = format!(
-            "flotilla: hashedPassword has to be the base64 of a bcrypt hash of a cost from {COST_MIN} to {COST_GIVEN_MAX}; \
-             found {found}"
+            "flotilla: hashedPassword must be a base64-encoded bcrypt hash with a cost from {COST_MIN} to {COST_GIVEN_MAX}; found \
+             {found}"
         );
         ApiError::Other(Code::InvalidArgument, text)
     };
-    let hash = decode(hashed).ok_or_else(|| refused("no base64"))?;
-    let hash = std::str::from_utf8(&hash).map_err(|_| refused("bytes that are no text"))?;
-    let parts: bcrypt::HashParts = hash.parse().map_err(|_| refused("no such hash"))?;
+    let hash = decode(hashed).ok_or_else(|| refused("invalid base64"))?;
+    let hash = std::str::from_utf8(&hash).map_err(|_| refused("invalid UTF-8"))?;
+    let parts: bcrypt::HashParts = hash.parse().map_err(|_| refused("no bcrypt hash"))?;
     let cost = parts.get_cost();
     if (COST_MIN..=COST_GIVEN_MAX).contains(&cost) {
         return Ok(());

@@ -43,7 +43,9 @@ use pb::maintenance_server::MaintenanceServer;
 
 /// The reply to a call where only pages are served.
 fn only_pages() -> Status {
-    Status::unimplemented("flotilla: this address has pages only; calls go to the client address")
+    Status::unimplemented(
+        "flotilla: this address serves only HTTP pages; send API requests to the client address",
+    )
 }
 
 /// The reply to an unknown gRPC method.
@@ -83,13 +85,14 @@ pub(super) enum Served {
 
 /// The error for a gRPC call on an address for HTTP only.
 fn only_http() -> Status {
-    let text = "flotilla: this address has HTTP only; calls go to --listen-client-urls";
+    let text =
+        "flotilla: this address serves only HTTP; send gRPC requests to --listen-client-urls";
     Status::unimplemented(text)
 }
 
 /// The response to an HTTP request on an address for gRPC only.
 fn only_calls() -> Response<Body> {
-    let text = "this address has gRPC only; HTTP is served at --listen-client-http-urls\n";
+    let text = "this address serves only gRPC; HTTP is served at --listen-client-http-urls\n";
     let page = (StatusCode::NOT_FOUND, text).into_response();
     page.map(Body::new)
 }

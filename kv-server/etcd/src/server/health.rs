@@ -50,7 +50,7 @@ pub(super) fn events(source: &dyn HealthSource) -> Response {
 
 pub(super) fn follow(source: &dyn HealthSource) -> Response {
     let Some(lines) = source.follow() else {
-        let text = "too many follow the health of this member already\n";
+        let text = "too many clients are already streaming this member's health\n";
         return (StatusCode::SERVICE_UNAVAILABLE, text).into_response();
     };
     let body = Body::from_stream(lines.map(Ok::<_, std::convert::Infallible>));

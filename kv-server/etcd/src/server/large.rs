@@ -177,7 +177,7 @@ struct Pieces {
 
 impl Pieces {
     fn cut(&mut self) {
-        tracing::info!("an answer that its client does not read was dropped to make room");
+        tracing::info!("dropped a response that its client was not reading, to free memory");
         self.rest = None;
         self.bytes = Bytes::new();
         self.held = None;
@@ -236,7 +236,7 @@ impl HttpBody for LargeBody {
                 return Poll::Ready(Some(Ok(Frame::data(piece))));
             }
             let Some(rest) = &mut pieces.rest else {
-                let text = "flotilla: the answer was not read, and others waited for room";
+                let text = "flotilla: the response was dropped: the client was not reading it, and other responses needed the memory";
                 return Poll::Ready(Some(Err(Status::resource_exhausted(text))));
             };
             match ready!(Pin::new(rest).poll_frame(context)) {

@@ -47,18 +47,15 @@ impl Meter {
         all_slow: &Arc<SlowCalls>,
     ) -> Self {
         let labels = ["grpc_type", "grpc_service", "grpc_method"];
-        let started = Opts::new("grpc_server_started_total", "Calls begun.");
+        let started = Opts::new("grpc_server_started_total", "RPCs started.");
         let started = IntCounterVec::new(started, &labels).expect(VALID);
-        let seconds = HistogramOpts::new(
-            "grpc_server_handling_seconds",
-            "How long calls with one answer took.",
-        );
+        let seconds = HistogramOpts::new("grpc_server_handling_seconds", "Latency of unary RPCs.");
         let seconds = HistogramVec::new(seconds, &labels).expect(VALID);
         registry.register(Box::new(started.clone())).expect(VALID);
         registry.register(Box::new(seconds.clone())).expect(VALID);
         let slow = IntCounter::new(
             "etcd_server_slow_apply_total",
-            "Reads and writes of keys that took over 100 ms, the wait for disk and quorum included.",
+            "Key reads and writes that took over 100 ms, including the wait for disk and quorum.",
         );
         let slow = slow.expect(VALID);
         registry.register(Box::new(slow.clone())).expect(VALID);

@@ -117,13 +117,13 @@ impl LinkMetrics {
         };
         let active = Opts::new(
             "etcd_network_active_peers",
-            "1 while a member can be sent to.",
+            "1 while the link to a peer is up.",
         );
         let active = IntGaugeVec::new(active, &["Remote"]).expect(VALID);
         registry.register(Box::new(active.clone())).expect(VALID);
         let trips = HistogramOpts::new(
             "etcd_network_peer_round_trip_time_seconds",
-            "How long it took to a member and back.",
+            "Round-trip time to a peer.",
         );
         let trips = trips.buckets(exponential_buckets(0.0001, 2.0, 16).expect(VALID));
         let trips = HistogramVec::new(trips, &["To"]).expect(VALID);
@@ -141,7 +141,7 @@ impl LinkMetrics {
             ),
             failed: counter(
                 "etcd_network_peer_sent_failures_total",
-                "Messages to members that found no link, or no room.",
+                "Messages to peers that were dropped because the link was down or its queue was full.",
                 "To",
             ),
             active,
@@ -182,7 +182,7 @@ impl Metrics {
             gauge
         };
         let labels = ["grpc_type", "grpc_service", "grpc_method", "grpc_code"];
-        let handled = Opts::new("grpc_server_handled_total", "Calls completed, by outcome.");
+        let handled = Opts::new("grpc_server_handled_total", "RPCs completed, by outcome.");
         let handled = IntCounterVec::new(handled, &labels).expect(VALID);
         let durations = |name: &str, help: &str| {
             let buckets = exponential_buckets(0.001, 2.0, 14).expect(VALID);
@@ -198,13 +198,13 @@ impl Metrics {
         };
         let alarms = Opts::new(
             "flotilla_alarm_raised",
-            "1 while an alarm of that kind is raised, whoever it is of.",
+            "1 while an alarm of this kind is raised for any member.",
         );
         let alarms = IntGaugeVec::new(alarms, &["alarm"]).expect(VALID);
         registry.register(Box::new(alarms.clone())).expect(VALID);
         let certificate_ends = Opts::new(
             "flotilla_tls_certificate_expiry_timestamp_seconds",
-            "When the certificate of an address ends, or the first that leads to its authority: seconds since 1970.",
+            "Earliest expiry in the certificate chain of an address, in seconds since 1970.",
         );
         let certificate_ends = IntGaugeVec::new(certificate_ends, &["address"]).expect(VALID);
         registry
@@ -220,14 +220,14 @@ impl Metrics {
         let slow = Arc::new(SlowCalls::new());
         let quota = Opts::new(
             "etcd_server_quota_backend_bytes",
-            "Bytes that the keyspace may take; without a quota all that the disk has for it.",
+            "Storage quota of the keyspace in bytes; without a quota, the disk space available to it.",
         );
         let quota = IntGaugeVec::new(quota, &[]).expect(VALID);
         registry.register(Box::new(quota.clone())).expect(VALID);
         let cpu = "Processor time used, in seconds.";
         let cpu = Gauge::new("process_cpu_seconds_total", cpu).expect(VALID);
         let recent =
-            "How long syncs of the log took in the last minute, by quantile; none without a sync.";
+            "Log sync latency over the last minute, by quantile; absent if there was no sync.";
         let recent = Opts::new(RECENT_FSYNC, recent);
         let fsync_quantiles = GaugeVec::new(recent, &["quantile"]).expect(VALID);
         let build = Opts::new("flotilla_build_info", "1, with the version as a label.");
@@ -240,7 +240,7 @@ impl Metrics {
         registry.register(Box::new(handled.clone())).expect(VALID);
         let active_alerts = Opts::new(
             "flotilla_alert_active",
-            "1 while this member tells of an alert, of itself or of its cluster; docs/ALERTS.md has all of them.",
+            "1 while this member reports an alert about itself or its cluster; docs/ALERTS.md lists all alerts.",
         );
         let active_alerts = IntGaugeVec::new(active_alerts, &["alert", "level"]).expect(VALID);
         registry
@@ -254,11 +254,11 @@ impl Metrics {
         registry.register(Box::new(cpu.clone())).expect(VALID);
         Self {
             has_leader: gauge("etcd_server_has_leader", "1 when a leader is known."),
-            is_leader: gauge("etcd_server_is_leader", "1 when this member leads."),
-            is_learner: gauge("etcd_server_is_learner", "1 when this member has no vote."),
+            is_leader: gauge("etcd_server_is_leader", "1 when this member is the leader."),
+            is_learner: gauge("etcd_server_is_learner", "1 when this member is a learner."),
             leader_changes: counter(
                 "etcd_server_leader_changes_seen_total",
-                "How often a leader was seen to begin.",
+                "Leader changes seen.",
             ),
             meter: Meter::new(&registry, &tallies, &slow),
             series: Series::new(&registry),
@@ -273,17 +273,14 @@ impl Metrics {
             ),
             committed: gauge("etcd_server_proposals_committed_total", "The commit index."),
             applied: gauge("etcd_server_proposals_applied_total", "The applied index."),
-            pending: gauge(
-                "etcd_server_proposals_pending",
-                "Proposals that wait for an answer.",
-            ),
+            pending: gauge("etcd_server_proposals_pending", "Pending proposals."),
             db_total: gauge(
                 "etcd_mvcc_db_total_size_in_bytes",
-                "Bytes that count for the quota: what is in use, or an equal share of the directory where that is more.",
+                "Bytes that count toward the quota: the bytes in use, or an equal share of the directory if that is larger.",
             ),
             db_in_use: gauge(
                 "etcd_mvcc_db_total_size_in_use_in_bytes",
-                "Bytes that keys with their history, and leases, take.",
+                "Bytes used by keys, their history and leases.",
             ),
             quota,
             alarms,
@@ -293,15 +290,18 @@ impl Metrics {
             ),
             compact_revision: gauge(
                 "etcd_debugging_mvcc_compact_revision",
-                "The compaction floor.",
+                "The revision of the last compaction.",
             ),
             guarded: gauge(
                 "flotilla_log_guarded",
-                "1 while the log was begun anew after damage and lacks what the other members have.",
+                "1 while this member does not vote because its log was rebuilt after damage and still lacks entries.",
             ),
             resident: gauge("process_resident_memory_bytes", "Memory in use, in bytes."),
             open_fds: gauge("process_open_fds", "Open file descriptors."),
-            max_fds: gauge("process_max_fds", "File descriptors that may be open."),
+            max_fds: gauge(
+                "process_max_fds",
+                "Maximum number of open file descriptors.",
+            ),
             watch: WatchGauges {
                 watchers: gauge("etcd_debugging_mvcc_watcher_total", "Watchers."),
                 streams: gauge("etcd_debugging_mvcc_watch_stream_total", "Watch streams."),
@@ -328,19 +328,19 @@ impl Metrics {
             fsync_quantiles,
             wal_fsync: durations(
                 "etcd_disk_wal_fsync_duration_seconds",
-                "How long syncs of the log took.",
+                "Latency of log syncs.",
             ),
             backend_commit: durations(
                 "etcd_disk_backend_commit_duration_seconds",
-                "How long it took to make commits durable: the syncs of the log.",
+                "Latency of making commits durable, which is that of log syncs.",
             ),
             flush: durations(
                 "flotilla_engine_flush_duration_seconds",
-                "How long it took to write what was in memory as a table. No write waits for it.",
+                "Latency of flushing a memtable to disk. Writes do not wait for it.",
             ),
             failed: counter(
                 "etcd_server_proposals_failed_total",
-                "Proposals that got no answer of the state machine.",
+                "Proposals that failed without a result from the state machine.",
             ),
             cpu,
             registry,

@@ -21,7 +21,7 @@ pub(super) fn families(counts: &RangedCounts) -> Vec<MetricFamily> {
         ),
         (
             "parts_total",
-            "Parts of transactions that it sent to ranges.",
+            "Transaction parts that this member sent to ranges.",
             "answer",
             &counts.parts,
         ),
@@ -34,17 +34,13 @@ pub(super) fn families(counts: &RangedCounts) -> Vec<MetricFamily> {
     }
     for (name, help, value) in [
         ("ranges", "Ranges that this member holds.", counts.ranges),
-        ("ranges_led", "Ranges that it leads.", counts.led),
+        ("ranges_led", "Ranges that this member leads.", counts.led),
         (
             "undecided_parts",
-            "Parts in its ranges without a decision.",
+            "Unresolved transaction parts (write intents) in this member's ranges.",
             counts.undecided,
         ),
-        (
-            "open_splits",
-            "Splits that have not ended.",
-            counts.open_splits,
-        ),
+        ("open_splits", "Splits in progress.", counts.open_splits),
     ] {
         let gauge = IntGauge::new(name, help).expect(VALID);
         gauge.set(value.into());

@@ -26,7 +26,7 @@ type Operation = (&'static str, &'static str, fn(&Tally) -> u64);
 
 /// What is counted where commands are applied and ranges are read.
 const OPERATIONS: [Operation; 7] = [
-    ("etcd_mvcc_range_total", "Ranges read.", |all| all.ranges),
+    ("etcd_mvcc_range_total", "Range reads.", |all| all.ranges),
     ("etcd_mvcc_put_total", "Keys written.", |all| all.puts),
     ("etcd_mvcc_delete_total", "Deletions.", |all| all.deletes),
     ("etcd_mvcc_txn_total", "Transactions.", |all| all.txns),
@@ -37,12 +37,12 @@ const OPERATIONS: [Operation; 7] = [
     ),
     (
         "etcd_debugging_lease_revoked_total",
-        "Leases that ended, those included that nobody renewed.",
+        "Leases revoked, including those that expired.",
         |all| all.leases_revoked + all.leases_expired,
     ),
     (
         "etcd_debugging_server_lease_expired_total",
-        "Leases that nobody renewed.",
+        "Leases that expired.",
         |all| all.leases_expired,
     ),
 ];
@@ -94,21 +94,21 @@ impl Series {
         };
         let cluster = labelled(
             "etcd_cluster_version",
-            "1, with the version of etcd's API that the cluster has.",
+            "1, with the cluster's etcd API version as a label.",
             "cluster_version",
         );
         let version = VERSION.rsplit_once('.').map_or(VERSION, |(minor, _)| minor);
         cluster.with_label_values(&[version]).set(1);
         let ranges = HistogramOpts::new(
             "etcd_server_range_duration_seconds",
-            "How long ranges took, from the wait for a quorum to the last key.",
+            "Latency of range reads, from the wait for a quorum to the last key.",
         );
         let ranges = ranges.buckets(exponential_buckets(0.0001, 2.0, 20).expect(VALID));
         let ranges = HistogramVec::new(ranges, &["success"]).expect(VALID);
         registry.register(Box::new(ranges.clone())).expect(VALID);
         let defragmentations = HistogramOpts::new(
             "etcd_disk_backend_defrag_duration_seconds",
-            "How long calls of Defragment took.",
+            "Latency of Defragment calls.",
         );
         let buckets = exponential_buckets(0.1, 2.0, 13).expect(VALID);
         let defragmentations =
@@ -120,7 +120,7 @@ impl Series {
             operations,
             member: labelled(
                 "etcd_server_id",
-                "1, with the id of the member.",
+                "1, with the member id as a label.",
                 "server_id",
             ),
             durations: Durations {
@@ -128,7 +128,7 @@ impl Series {
                 defragmentations,
             },
             open_files: gauge("os_fd_used", "Open file descriptors."),
-            files_max: gauge("os_fd_limit", "File descriptors that may be open."),
+            files_max: gauge("os_fd_limit", "Maximum number of open file descriptors."),
         }
     }
 
@@ -160,7 +160,7 @@ impl Clients {
     pub(super) fn new(registry: &Registry) -> Self {
         let all = Opts::new(
             "etcd_server_client_requests_total",
-            "Calls begun, by the version that the client names.",
+            "RPCs started, by the API version that the client reports.",
         );
         let all = IntCounterVec::new(all, &["type", "client_api_version"]).expect(VALID);
         registry.register(Box::new(all.clone())).expect(VALID);

@@ -552,5 +552,5 @@ pub fn has_no_password(user: &User) -> bool {
 fn decoded(hashed: &str) -> Result<Bytes, Error> {
     let hash = base64::decode(hashed).filter(|hash| !hash.is_empty());
     hash.map(Bytes::from)
-        .ok_or_else(|| Error::Invalid("the command has no hash of a password".to_owned()))
+        .ok_or_else(|| Error::Invalid("the command has no password hash".to_owned()))
 }

@@ -84,7 +84,7 @@ impl<R: Read> Chunks<R> {
             let mut header = [0; HEADER.len()];
             self.from.read_exact(&mut header)?;
             if header != *HEADER {
-                return Err(wrong("the state in the archive is of an unknown version"));
+                return Err(wrong("the state in the archive has an unknown version"));
             }
             self.has_begun = true;
         }
@@ -113,7 +113,9 @@ impl<R: Read> Chunks<R> {
         let read = (&mut self.from).take(length).read_to_end(chunk)?;
         match read as u64 == length {
             true => Ok(()),
-            false => Err(wrong("the state in the archive ends within a row")),
+            false => Err(wrong(
+                "the state in the archive ends in the middle of a row",
+            )),
         }
     }
 }

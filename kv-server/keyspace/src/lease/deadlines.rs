@@ -303,7 +303,7 @@ impl Deadlines {
             let ms = (jump - STEP_MAX) * TICK_MS;
             tracing::warn!(
                 ms,
-                "time stood still for the leases: the host was held up for longer than they can tell"
+                "the host stalled for longer than the lease clock can measure; leases were extended by the excess"
             );
         }
         self.rounds += 1;

@@ -54,7 +54,7 @@ impl<R: Replica> LocalKeyspace<R> {
     async fn ask_about(&self, op: lease_call::Op) -> Result<i64, Error> {
         let answer = self.ask_leader(encode_call(op)).await?;
         decode_answer(answer).ok_or_else(|| {
-            Error::Internal("the leader's answer about a lease cannot be read".to_owned())
+            Error::Internal("cannot decode the leader's response to a lease request".to_owned())
         })
     }
 }

@@ -124,7 +124,7 @@ pub(crate) fn drop_tables(engine: Arc<dyn Engine>, keys: Keys, next: i64) -> mul
         let (from, to) = (keys.first(REVISION), keys.revision(next));
         if let Err(error) = engine.drop_range(&from, &to) {
             // The next write meets the same error and stops the member.
-            tracing::error!(%error, "tables of removed history were not dropped");
+            tracing::error!(%error, "cannot drop the tables of compacted history");
         }
     })
 }

@@ -238,7 +238,7 @@ pub(super) fn decode_request(record: Bytes) -> Result<RequestRow, EngineError> {
     let mut fields = Fields::of(record)?;
     let (at, hash) = (Timestamp(fields.u64()?), fields.u64()?);
     let state = REQUEST_STATES.get(usize::from(fields.u8()?)).copied();
-    let state = state.ok_or_else(|| damaged("a request has a state that is not known"))?;
+    let state = state.ok_or_else(|| damaged("a request has an unknown state"))?;
     Ok(RequestRow { at, hash, state })
 }
 

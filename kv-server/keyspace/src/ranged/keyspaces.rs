@@ -68,7 +68,10 @@ impl fmt::Display for RangedError {
                 "no ranged keyspace {name:?}; create it with \"flotilla ranges create {name}\""
             ),
             Self::Exists(name) => {
-                write!(f, "the ranged keyspace {name:?} exists with other settings")
+                write!(
+                    f,
+                    "the ranged keyspace {name:?} already exists with different settings"
+                )
             }
             Self::Invalid(text)
             | Self::Beyond(text)

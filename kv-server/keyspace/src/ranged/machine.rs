@@ -87,7 +87,7 @@ impl Cut for RangeCut {
 
 fn id_of(request: &Request) -> Result<[u8; 16], ApplyError> {
     let id = <[u8; 16]>::try_from(&request.id[..]);
-    id.map_err(|_| ApplyError("the id of a request has another length".into()))
+    id.map_err(|_| ApplyError("a request id has the wrong length".into()))
 }
 
 fn failed(error: EngineError) -> ApplyError {
@@ -311,7 +311,7 @@ impl Install {
             bytes += rest.len() + record.len() + PAIR_OVERHEAD_BYTES;
             let key = self.meta.keys().with_rest(table, &rest);
             if changes.insert(key, Change::Put(record)).is_some() {
-                return Err(damaged("a snapshot has a key twice"));
+                return Err(damaged("a snapshot contains a duplicate key"));
             }
         };
         if !changes.is_empty() {
@@ -372,7 +372,9 @@ impl StateMachine for RangeMachine {
             } else if !entry.payload.is_empty() {
                 let unknown = |what: String| {
                     let index = entry.index;
-                    let text = format!("entry {index} is not one of this version: {what}");
+                    let text = format!(
+                        "entry {index} is not a command that this version supports: {what}"
+                    );
                     ApplyError(text.into())
                 };
                 let command = Command::decode(entry.payload.clone());
@@ -402,7 +404,7 @@ impl StateMachine for RangeMachine {
         match self.trim_step() {
             Ok(()) => {}
             Err(error) if matches!(error.trouble(), Trouble::Passing | Trouble::Full) => {
-                tracing::warn!(%error, "removing the past of a range is tried again");
+                tracing::warn!(%error, "cannot remove old versions from a range; retrying");
                 if error.trouble() == Trouble::Full {
                     // The removals that wait in memory are what gives space back.
                     let _ = self.engine.request_reclaim();
@@ -442,12 +444,12 @@ impl SnapshotState for RangeMachine {
                 *number != 0 && *number < u32::MAX && (self.group, *number) != self.meta.home
             });
             let generation =
-                generation.ok_or_else(|| damaged("the number of a snapshot cannot be used"))?;
+                generation.ok_or_else(|| damaged("a snapshot number is not usable"))?;
             let (content, record) = Content::open_with(content)?;
             let mut meta = RangeMeta::decode(record)?;
             let is_named = (meta.index, meta.term) == (snapshot.index, snapshot.term);
             if !is_named || meta.index <= self.meta.index {
-                return Err(damaged("a snapshot is not of the index that is needed"));
+                return Err(damaged("a snapshot does not have the required index"));
             }
             meta.home = (self.group, generation);
             Ok(Install { content, meta })

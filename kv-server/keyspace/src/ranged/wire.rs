@@ -63,7 +63,9 @@ pub fn operation(sent: pb::Operation) -> Result<Operation, &'static str> {
         Op::Put(put) => Operation::Put(key(put.key)?, put.value),
         Op::Delete(delete) => Operation::Delete(key(delete.key)?),
         Op::DeleteSpan(delete) if delete.end.is_empty() => {
-            return Err("an interval to delete has no end; a zero byte stands for none");
+            return Err(
+                "an interval to delete has an empty end; use a zero byte for an unbounded interval",
+            );
         }
         Op::DeleteSpan(delete) => Operation::DeleteSpan(span(delete.start, delete.end)),
         Op::Check(check) => {
@@ -72,13 +74,16 @@ pub fn operation(sent: pb::Operation) -> Result<Operation, &'static str> {
                 true => Keys::One(key(check.key)?),
                 false => Keys::Span(span(check.key, check.end)),
             };
-            let expected = match check.is.ok_or("a check does not say what it is about")? {
-                Is::Value(_) if !is_one => return Err("a value is checked of one key"),
+            let expected = match check.is.ok_or("a check does not specify a condition")? {
+                Is::Value(_) if !is_one => {
+                    return Err("a value check applies to a single key, not an interval");
+                }
                 Is::Value(value) => Expected::Value(value),
                 Is::Present(present) => Expected::Present(present),
                 Is::Digest(digest) => {
                     let digest = <[u8; 16]>::try_from(&digest[..]);
-                    let digest = digest.map_err(|_| "a digest is not from an answer")?;
+                    let digest = digest
+                        .map_err(|_| "a digest must be the 16 bytes from an earlier response")?;
                     Expected::Digest(u128::from_be_bytes(digest))
                 }
             };

@@ -248,7 +248,7 @@ impl BackupReader {
                 _ => error,
             })?;
         if !found.starts_with(&MAGIC[..7]) {
-            let text = "offset 0: expected FLOTBAK, which begins a backup of flotilla; a backup of etcd cannot be restored";
+            let text = "offset 0: expected FLOTBAK, the start of a flotilla backup; an etcd backup cannot be restored";
             return Err(damaged(text.to_owned()));
         }
         if found[7] != MAGIC[7] {
@@ -313,11 +313,12 @@ impl BackupReader {
         self.file.from.take(HASH_LEN + 1).read_to_end(&mut end)?;
         if check_hash && end != info.hash {
             let found = match end.len() {
-                32 => "another one".to_owned(),
+                32 => "a different hash".to_owned(),
                 n => format!("{n} bytes"),
             };
             return Err(damaged(format!(
-                "offset {at}: expected the SHA-256 of all before it, found {found}; `flotilla snapshot restore --skip-hash-check` goes on without it"
+                "offset {at}: expected the SHA-256 of the preceding bytes, found {found}; `flotilla snapshot restore \
+                 --skip-hash-check` skips this check"
             )));
         }
         Ok(info)

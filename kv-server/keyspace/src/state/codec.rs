@@ -129,7 +129,7 @@ impl TableKind {
 /// 1 knew less of a change and of a key: what it supersedes, and the length of the record.
 const FORMAT: u8 = 2;
 const OTHER_FORMAT: &str =
-    "a record has another version than 2: another version of the program wrote it";
+    "a record's format version is not 2: a different version of the program wrote it";
 /// Table, group and generation.
 pub(crate) const PREFIX: usize = 13;
 /// What a version's key has beside prefix and user key: the end of that, and the revision. Zeros in the key take more.
@@ -307,7 +307,7 @@ pub(crate) fn split_alarm(key: &[u8]) -> Result<(i32, NodeId), EngineError> {
     let (alarm, member) = key[PREFIX..]
         .split_first_chunk::<4>()
         .and_then(|(alarm, member)| Some((*alarm, member.try_into().ok()?)))
-        .ok_or_else(|| damaged("an alarm's key has another length"))?;
+        .ok_or_else(|| damaged("an alarm key has the wrong length"))?;
     let member = NodeId(u64::from_be_bytes(member));
     Ok((i32::from_be_bytes(alarm), member))
 }

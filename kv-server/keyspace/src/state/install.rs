@@ -47,21 +47,23 @@ impl Install {
         let generation = u32::try_from(snapshot.number)
             .ok()
             .filter(|number| *number != 0 && *number < u32::MAX)
-            .ok_or_else(|| damaged("the number of a snapshot is out of range"))?;
+            .ok_or_else(|| damaged("a snapshot number is out of range"))?;
         if generation == keys.generation {
-            return Err(damaged("a snapshot is installed already"));
+            return Err(damaged("a snapshot is already installed"));
         }
         let (content, mut meta) = Content::open(content)?;
         if (meta.index, meta.term) != (snapshot.index, snapshot.term) {
             return Err(damaged(
-                "a snapshot is not of the index that its reference names",
+                "a snapshot's index or term does not match its reference",
             ));
         }
         if meta.index <= applied.index {
-            return Err(damaged("a snapshot lies behind what is applied"));
+            return Err(damaged("a snapshot is not newer than the applied state"));
         }
         if meta.consul.is_some() != applied.consul.is_some() {
-            return Err(damaged("a snapshot is of a keyspace of another kind"));
+            return Err(damaged(
+                "a snapshot belongs to a different kind of keyspace",
+            ));
         }
         if bug(Bug::RestoreLowersIndex)
             && let Some(consul) = &mut meta.consul
@@ -101,7 +103,7 @@ impl Install {
                 add_row(&mut self.catalog, &key, &record)?;
             }
             if changes.insert(key, Change::Put(record)).is_some() {
-                return Err(damaged("a snapshot has a key twice"));
+                return Err(damaged("a snapshot contains a duplicate key"));
             }
         };
         if !changes.is_empty() {
@@ -201,7 +203,7 @@ fn drop_tables(engine: Arc<dyn Engine>, keys: Keys, done: Arc<AtomicBool>) -> mu
         for (from, to) in other_generations(keys) {
             if let Err(error) = engine.drop_range(&from, &to) {
                 // The next write meets the same error and stops the member.
-                tracing::error!(%error, "tables of a replaced state were not dropped");
+                tracing::error!(%error, "cannot drop the tables of a replaced state");
                 break;
             }
         }

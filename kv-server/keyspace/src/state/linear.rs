@@ -114,7 +114,7 @@ impl LinearMachine {
         let mut meta = meta.unwrap_or_else(|| Meta::new(kind));
         keys.generation = meta.generation;
         if meta.kind() != kind {
-            return Err(damaged("the keyspace is of another kind"));
+            return Err(damaged("the keyspace is of a different kind"));
         }
         if meta.bytes.is_none() {
             meta.bytes = Some(size::walk(&snapshot, keys)?);
@@ -512,7 +512,7 @@ impl StateMachine for LinearMachine {
         match self.compact_step().and_then(|()| self.sweep_step()) {
             Ok(()) => (),
             Err(error) if matches!(error.trouble(), Trouble::Passing | Trouble::Full) => {
-                tracing::warn!(%error, "removing history, or a replaced state, is tried again");
+                tracing::warn!(%error, "cannot remove compacted history or a replaced state; retrying");
                 if error.trouble() == Trouble::Full {
                     // The removals that wait in memory are what gives space back.
                     let _ = self.engine.request_reclaim();

@@ -104,7 +104,7 @@ impl Decoded {
     pub(crate) fn of(entry: &Entry) -> Result<Self, ApplyError> {
         let content = content(entry).map_err(|what| {
             let index = entry.index;
-            let text = format!("entry {index} is not a command of this version: {what}");
+            let text = format!("entry {index} is not a command that this version supports: {what}");
             ApplyError(text.into())
         })?;
         Ok(Self {

@@ -129,9 +129,7 @@ impl<R: io::Read> Content<R> {
             is_over: false,
         };
         if content.array()? != *HEADER {
-            return Err(damaged(
-                "the content of a snapshot is of an unknown version",
-            ));
+            return Err(damaged("a snapshot's content has an unknown version"));
         }
         let length = u32::from_le_bytes(content.array()?);
         if length > META_BYTES_MAX {
@@ -150,18 +148,18 @@ impl<R: io::Read> Content<R> {
         if table == 0 {
             if u64::from_le_bytes(self.array()?) != self.pairs {
                 return Err(damaged(
-                    "a snapshot has another number of pairs than it says",
+                    "a snapshot does not contain the number of pairs that it declares",
                 ));
             }
             // So that the store verifies the checksum of the whole.
             if self.from.read(&mut [0]).map_err(failed)? != 0 {
-                return Err(damaged("a snapshot goes on behind its end"));
+                return Err(damaged("a snapshot has trailing data"));
             }
             self.is_over = true;
             return Ok(None);
         }
         if TableKind::of(table).is_none() {
-            return Err(damaged("a snapshot has a table that is not known"));
+            return Err(damaged("a snapshot contains an unknown table"));
         }
         let (key, record) = (
             u32::from_le_bytes(self.array()?),
@@ -183,7 +181,7 @@ impl<R: io::Read> Content<R> {
         let mut limited = io::Read::take(&mut self.from, u64::from(length));
         limited.read_to_end(&mut bytes).map_err(failed)?;
         if bytes.len() != length as usize {
-            return Err(damaged("a snapshot ends within a record"));
+            return Err(damaged("a snapshot ends in the middle of a record"));
         }
         Ok(bytes.into())
     }

@@ -52,7 +52,7 @@ impl Work {
             }
             tracing::debug!(
                 name,
-                "asking for the members, which all have to know its kind"
+                "checking that all members support this kind of keyspace"
             );
             self.under_way.insert(Task::Look);
             let events = self.events.clone();
@@ -101,7 +101,7 @@ impl Work {
         if missing.is_empty() {
             info!(
                 level = self.settling.level.0,
-                "all members can hold keyspaces of that kind; older versions are refused from now on"
+                "all members support this kind of keyspace; older versions are refused from now on"
             );
             self.settling.is_done = true;
             return;
@@ -148,7 +148,7 @@ impl Work {
         let asked = asked.unwrap_or_else(|| id.to_string());
         warn!(
             asked,
-            reason, "a keyspace waits until all members can hold it"
+            reason, "a keyspace is waiting until all members support it"
         );
         self.settling.told.insert(id, reason);
     }
@@ -157,12 +157,12 @@ impl Work {
 /// The answer of a member.
 fn understood(answer: Result<Bytes, HostError>) -> Result<(), String> {
     let answer = match answer {
-        Err(HostError::Timeout) => return Err("it does not answer".to_owned()),
+        Err(HostError::Timeout) => return Err("it does not respond".to_owned()),
         answer => answer.map_err(|error| error.to_string())?,
     };
     match LevelAnswer::decode(answer) {
         Ok(LevelAnswer { refusal }) if refusal.is_empty() => Ok(()),
         Ok(LevelAnswer { refusal }) => Err(refusal),
-        Err(error) => Err(format!("its answer cannot be read: {error}")),
+        Err(error) => Err(format!("cannot decode its response: {error}")),
     }
 }

@@ -102,8 +102,8 @@ impl PeerBook {
         let (content, level) = (self.lock(), Level(level));
         if level < content.level {
             return Err(format!(
-                "member {:x} runs an older version than all members had: it has level {}, and the others need {}; start it with \
-                 the version that it had last, or with a newer one",
+                "member {:x} runs a version that is too old for this cluster: it has protocol version {}, and the cluster requires {}; \
+                 start it with the version that it last ran, or a newer one",
                 member.0, level.0, content.level.0
             ));
         }
@@ -137,16 +137,20 @@ impl PeerBook {
         }
         let mut changed = content.clone();
         changed.peers.insert(member, met);
-        self.change(&mut content, changed)
-            .map_err(|error| format!("the disk of member {:x} is not noted: {error}", member.0))
+        self.change(&mut content, changed).map_err(|error| {
+            format!(
+                "cannot record the data directory id of member {:x}: {error}",
+                member.0
+            )
+        })
     }
 }
 
 /// Why a member is refused that has another data directory than before.
 pub(crate) fn other_disk(member: NodeId, store: StoreId, known: StoreId) -> String {
     format!(
-        "member {:x} comes with the data directory {store}, but had {known}: it lost what it voted and acknowledged; \
-         remove the member and add it again",
+        "member {:x} connected with data directory {store}, but previously had {known}: it has lost its votes and the entries that it \
+         acknowledged; remove the member and add it again",
         member.0
     )
 }
@@ -154,8 +158,8 @@ pub(crate) fn other_disk(member: NodeId, store: StoreId, known: StoreId) -> Stri
 /// Why a member is refused whose log is older than one that it had before.
 fn older_log(member: NodeId, incarnation: u64, known: u64) -> String {
     format!(
-        "member {:x} comes with incarnation {incarnation} of its log, but had {known}: an old copy of its data directory was \
-         put back, which lacks what it voted and acknowledged since; put the newest one back, or remove the member and add it \
+        "member {:x} connected with log incarnation {incarnation}, but previously had {known}: an old copy of its data directory was \
+         restored, which lacks its later votes and acknowledged entries; restore the newest copy, or remove the member and add it \
          again with an empty directory",
         member.0
     )

@@ -79,13 +79,14 @@ impl StoreGate for MemberGate {
         let level = Level(level);
         if level > Level::NEWEST {
             return Err(format!(
-                "this member runs an older version than all members had: it has level {}, and they need {}; start it with a newer version",
+                "this member runs a version that is too old for this cluster: it has protocol version {}, and the cluster requires {}; \
+                 start it with a newer version",
                 Level::NEWEST.0,
                 level.0
             ));
         }
         let noted = self.peers.adopt_level(level);
-        noted.map_err(|error| format!("the level of the members is not noted: {error}"))
+        noted.map_err(|error| format!("cannot record the cluster's protocol version: {error}"))
     }
 
     fn name(&self, member: NodeId) -> Option<String> {

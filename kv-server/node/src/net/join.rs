@@ -115,14 +115,14 @@ impl Asked<'_> {
         if self.others.is_empty() {
             let named = self.initial.map(ToString::to_string).unwrap_or_default();
             return Err(NodeError::Initial(self.say(format!(
-                "--initial-cluster={named} names nobody but this member, so there is nobody to ask; name all members of the \
-                 cluster, as `member add` prints them"
+                "--initial-cluster={named} lists only this member, so there is no peer to contact; list all members of the cluster, as \
+                 `member add` prints them"
             ))));
         }
         info!(
             urls = self.others.join(","),
             seconds = PATIENCE.as_secs(),
-            "asking the members of the cluster for this one, until one of them knows it"
+            "contacting the cluster's members until one of them recognizes this member"
         );
         let until = Instant::now() + PATIENCE;
         let mut told = BTreeMap::new();
@@ -133,7 +133,7 @@ impl Asked<'_> {
                 let asked = ask_members(url, tls, ONE_ANSWER).map_err(Why::Silent);
                 let reason = match asked.and_then(|view| judge(self.initial, mine, view)) {
                     Ok(joining) => {
-                        info!(url, member = %joining.me, "the members know this one");
+                        info!(url, member = %joining.me, "the cluster recognizes this member");
                         return Ok(joining);
                     }
                     Err(Why::Silent(reason)) => reason,
@@ -147,9 +147,7 @@ impl Asked<'_> {
                     let seconds_left = left.as_secs();
                     warn!(
                         url,
-                        reason,
-                        seconds_left,
-                        "a member does not let this one in; it is asked again"
+                        reason, seconds_left, "a peer refused to let this member join; retrying"
                     );
                 }
             }
@@ -167,7 +165,7 @@ impl Asked<'_> {
     ) -> NodeError {
         if !refusals.is_empty() {
             let all = all(refusals);
-            let text = format!("no member of the cluster lets this one in: {all}");
+            let text = format!("every peer refused to let this member join: {all}");
             return NodeError::Initial(self.say(text));
         }
         let (seconds, all) = (PATIENCE.as_secs(), all(told));
@@ -176,7 +174,7 @@ impl Asked<'_> {
             None => "its URL",
         };
         NodeError::NoAnswer(self.say(format!(
-            "no member of the cluster could be asked in {seconds} s: {all}; start them, or correct {correct}"
+            "could not reach any member of the cluster in {seconds} s: {all}; start them, or correct {correct}"
         )))
     }
 }
@@ -194,7 +192,7 @@ pub(super) fn judge(
     view: ClusterView,
 ) -> Result<Joining, Why> {
     if view.members.is_empty() {
-        return Err(Why::Silent("it is catching up itself".to_owned()));
+        return Err(Why::Silent("it is still catching up".to_owned()));
     }
     let same = |member: &ListedMember, urls: &[String]| {
         let mut listed = member.peer_urls.clone();
@@ -229,8 +227,8 @@ pub(super) fn judge(
     }
     if let Some(store) = me.store {
         return Err(Why::Refused(format!(
-            "member {:x} has run with the data directory {store}, and this one is empty: what it voted and acknowledged is \
-             lost; remove the member and add it again",
+            "member {:x} previously ran with data directory {store}, but this directory is empty: its votes and the entries that it \
+             acknowledged are lost; remove the member and add it again",
             me.id.0
         )));
     }
@@ -309,6 +307,6 @@ mod tests {
             );
         }
         let behind = judge_with(both, Vec::new());
-        assert_eq!(behind, Err("silent: it is catching up itself".to_owned()));
+        assert_eq!(behind, Err("silent: it is still catching up".to_owned()));
     }
 }

@@ -53,7 +53,7 @@ impl Node {
         if !self.peers.is_ahead_of(roster.table.index)
             && let Err(error) = self.peers.keep(&roster)
         {
-            warn!(%error, "the members are not noted yet");
+            warn!(%error, "cannot save the member list yet");
         }
         let others = membership::others(&roster, &self.peers, self.identity.member);
         self.running.network.links.update(&others);
@@ -92,7 +92,7 @@ impl Node {
         let transport = Transport::start(listeners, links.clone(), setup, links_failed);
         let dir = &self.config.data_dir;
         let transport = transport.map_err(|error| {
-            NodeError::io("cannot start the thread that links members for", dir, error)
+            NodeError::io("cannot start the peer transport thread for", dir, error)
         })?;
         self.monitor.reach_by(Box::new(Reached {
             links: links.clone(),
@@ -117,19 +117,11 @@ impl Node {
         let events = (network.events.clone(), received);
         let reconciler = MembershipReconciler::start(parts, events, Box::new(on_failure));
         network.reconciler = Some(reconciler.map_err(|error| {
-            NodeError::io(
-                "cannot start the thread that follows the members of",
-                dir,
-                error,
-            )
+            NodeError::io("cannot start the membership thread for", dir, error)
         })?);
         let keeper = Keeper::start(&self.monitor);
         self.running.keeper = Some(keeper.map_err(|error| {
-            NodeError::io(
-                "cannot start the thread that looks at the health of",
-                dir,
-                error,
-            )
+            NodeError::io("cannot start the health monitor thread for", dir, error)
         })?);
         Ok(())
     }

@@ -118,7 +118,7 @@ impl MembershipReconciler {
         // A thread that has ended hears nothing.
         let _ = self.events.send(Event::Stop);
         if self.thread.join().is_err() {
-            tracing::error!("the thread that follows the members panicked");
+            tracing::error!("the membership thread panicked");
         }
     }
 }
@@ -273,7 +273,7 @@ impl Work {
         if roster != self.roster {
             let is_removed = roster.table.removed.contains_key(&self.parts.me);
             if is_removed && self.stop_at.is_none() {
-                warn!("this member was removed from the cluster; it stops");
+                warn!("this member was removed from the cluster; stopping");
                 self.stop_at = Some(now + LAST_MOMENTS);
                 self.stop_last = Some(now + LAST_MOMENTS_MAX);
             }
@@ -303,7 +303,10 @@ impl Work {
             }
         }
         if members != self.told {
-            info!(members = members.urls.len() + 1, "the members have changed");
+            info!(
+                members = members.urls.len() + 1,
+                "the membership has changed"
+            );
             self.parts.links.update(&members);
             self.told = members;
         }
@@ -326,7 +329,7 @@ impl Work {
             Ok(()) => self.is_full = false,
             Err(error) => {
                 if !std::mem::replace(&mut self.is_full, true) {
-                    warn!(%error, "the members are not noted; it is tried again, and new ones wait for it");
+                    warn!(%error, "cannot save the member list; retrying, and new members must wait until it is saved");
                 }
                 self.note_at = Some(now + NOTE_AGAIN);
             }
@@ -393,8 +396,10 @@ impl Work {
             Some(Proposed::Asked(request)) => request,
             Some(Proposed::Promotion(id)) => {
                 match outcome {
-                    Ok(()) => info!(member = %id, "a member that was added votes now"),
-                    Err(error) => tracing::debug!(member = %id, %error, "it does not vote yet"),
+                    Ok(()) => info!(member = %id, "promoted a new member to voter"),
+                    Err(error) => {
+                        tracing::debug!(member = %id, %error, "cannot promote the new member yet")
+                    }
                 }
                 return Ok(());
             }
@@ -477,7 +482,7 @@ impl Work {
             }
             None => {
                 return Err(Error::Refused(
-                    "the leader does not know that change of the members; upgrade it".to_owned(),
+                    "the leader does not support this membership change; upgrade it".to_owned(),
                 ));
             }
         };

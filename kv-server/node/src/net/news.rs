@@ -122,11 +122,11 @@ impl News {
 fn lost(look: &Look<'_>, link: &PeerStatus, led: bool) -> String {
     let (all, left) = voters(look);
     let effect = match (left > all / 2, led) {
-        (true, false) => "writes go on",
+        (true, false) => "writes continue",
         (true, true) => "they elect another leader",
-        (false, _) => "nothing can be written until more are back",
+        (false, _) => "writes are unavailable until a majority is back",
     };
-    let led = if led { ", which led" } else { "" };
+    let led = if led { ", which was the leader" } else { "" };
     let are = if left == 1 { "is" } else { "are" };
     format!(
         "lost {}{led}: {}; {left} of {all} voters {are} left, {effect}",
@@ -225,7 +225,7 @@ mod tests {
         assert_eq!(look(news, 1_000, 1, Some(B), [false, true]), "");
         assert_eq!(
             look(news, 1_300, 1, None, [false, true]),
-            "lost b, which led: connection refused; 2 of 3 voters are left, they elect another leader"
+            "lost b, which was the leader: connection refused; 2 of 3 voters are left, they elect another leader"
         );
         assert_eq!(look(news, 1_400, 1, None, [false, true]), "");
         assert_eq!(
@@ -248,7 +248,7 @@ mod tests {
         let told = look(news, 5_300, 1, Some(A), [false, false]);
         let lines: Vec<_> = told.lines().collect();
         assert_eq!(lines.len(), 2, "{told}");
-        let expected = "lost c: connection refused; 1 of 3 voters is left, nothing can be written until more are back";
+        let expected = "lost c: connection refused; 1 of 3 voters is left, writes are unavailable until a majority is back";
         assert_eq!(lines[1], expected);
         assert_eq!(look(news, 9_000, 1, Some(A), [false, false]), "");
     }

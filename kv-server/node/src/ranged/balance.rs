@@ -113,7 +113,7 @@ impl Balance {
         ranges.put_rows(operations).await?;
         for (group, wish) in moves {
             let (from, to) = (NodeId(wish.from), NodeId(wish.to));
-            info!(%group, %from, %to, called_off = wish.called_off, "a replica is to move");
+            info!(%group, %from, %to, called_off = wish.called_off, "scheduled a replica move");
             self.began.insert(group, (wish, now));
         }
         Some(())
@@ -144,7 +144,7 @@ impl Balance {
         };
         self.busy_looks += 1;
         if self.busy_looks >= BUSY_LOOKS {
-            info!(%group, %to, "the lead of a range goes to a member with less load");
+            info!(%group, %to, "transferring leadership of a range to a less loaded member");
             ranges.call(group, Op::Lead(to.0)).await;
         }
     }

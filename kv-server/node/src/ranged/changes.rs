@@ -18,7 +18,7 @@ fn invalid<T>(text: String) -> Result<T, RangedError> {
 }
 
 fn see_list(name: &str) -> String {
-    format!("\"flotilla ranges list {name}\" names them")
+    format!("\"flotilla ranges list {name}\" lists them")
 }
 
 fn range_of<'a>(map: &'a Map, name: &str, range: GroupId) -> Result<&'a Range, RangedError> {
@@ -27,7 +27,7 @@ fn range_of<'a>(map: &'a Map, name: &str, range: GroupId) -> Result<&'a Range, R
     match row.range(range) {
         Some((_, found)) => Ok(found),
         None => invalid(format!(
-            "{} is none of the ranges of {name:?}; {}",
+            "{} is not a range of {name:?}; {}",
             range.0,
             see_list(name)
         )),
@@ -35,13 +35,13 @@ fn range_of<'a>(map: &'a Map, name: &str, range: GroupId) -> Result<&'a Range, R
 }
 
 fn silent(member: NodeId) -> RangedError {
-    let text = format!("member {:x} does not answer; start it first", member.0);
+    let text = format!("member {:x} does not respond; start it first", member.0);
     RangedError::NotReady(text)
 }
 
 fn no_member<T>(member: NodeId) -> Result<T, RangedError> {
     invalid(format!(
-        "{:x} is no member that has started; \"etcdctl member list\" names them",
+        "{:x} is not a member, or has never started; \"etcdctl member list\" lists the members",
         member.0
     ))
 }
@@ -56,10 +56,7 @@ impl Ranges {
         let map = self.fresh().await?;
         if !self.0.holders(range_of(&map, name, group)?).contains(&to) {
             let list = see_list(name);
-            return invalid(format!(
-                "{:x} is none of the voters of the range; {list}",
-                to.0
-            ));
+            return invalid(format!("{:x} is not a voter of the range; {list}", to.0));
         }
         let client = self.0.client(None);
         loop {
@@ -103,7 +100,7 @@ impl Ranges {
                 None if holds(to) && !holds(from) && self.is_member(from) => return Ok(()),
                 None if is_ordered => {
                     return Err(RangedError::NotReady(format!(
-                        "the move was called off: member {:x} was silent, or took too long",
+                        "the move was cancelled: member {:x} was unreachable or took too long",
                         to.0
                     )));
                 }
@@ -114,7 +111,7 @@ impl Ranges {
                 }
             }
             if !client.pause().await {
-                let text = format!("range {} is still moving; ask again", group.0);
+                let text = format!("range {} is still moving; try again", group.0);
                 return Err(RangedError::NotReady(text));
             }
         }
@@ -142,7 +139,7 @@ impl Ranges {
         let stuck = stuck.find(|range| free.is_empty() || range.replicas.len() == 1);
         if let Some(range) = stuck.filter(|_| is_drained) {
             return Err(RangedError::NotReady(format!(
-                "no other member could take range {}: add one first, or remove this member without draining it",
+                "no other member can host range {}: add one first, or remove this member without draining it",
                 range.number
             )));
         }
@@ -179,8 +176,8 @@ impl Ranges {
         let needed: Vec<&Range> = all.filter(|one| places.is_needed(member, one)).collect();
         if let Some(stuck) = needed.iter().find(|range| !places.has_majority(range)) {
             return Err(format!(
-                "the member holds range {}, which has no majority: start its members, or drop its keyspace and restore a backup; \
-                 \"flotilla ranges list\" names them",
+                "the member holds range {}, which has no majority: start the range's members, or drop its keyspace and restore a \
+                 backup; \"flotilla ranges list\" lists the members",
                 stuck.number
             ));
         }
@@ -213,7 +210,7 @@ impl Ranges {
                 return Ok(places);
             }
             if !client.pause().await {
-                let text = "the members are changing, or have no leader; ask again";
+                let text = "the membership is changing, or the cluster has no leader; try again";
                 return Err(RangedError::NotReady(text.to_owned()));
             }
         }
@@ -241,20 +238,23 @@ fn check_move(
     let (list, number) = (see_list(name), range.number);
     if range.replicas.is_empty() {
         invalid(format!(
-            "all members hold the ranges of {name:?}; a backup of it can be restored with fewer replicas"
+            "the ranges of {name:?} are replicated on every member; to use fewer replicas, restore a backup of the keyspace"
         ))
     } else if !holds(from) {
         invalid(format!(
-            "{:x} is none of the members that hold range {number}; {list}",
+            "{:x} does not hold a replica of range {number}; {list}",
             from.0
         ))
     } else if holds(to) {
-        invalid(format!("{:x} holds range {number} already; {list}", to.0))
+        invalid(format!(
+            "{:x} already holds a replica of range {number}; {list}",
+            to.0
+        ))
     } else if !places.has(to) {
         no_member(to)
     } else if !places.is_open(to) {
         invalid(format!(
-            "member {:x} takes no ranges: it is drained, or a learner beside fewer than three voters",
+            "member {:x} cannot accept ranges: it is drained, or it is a learner in a cluster with fewer than three voters",
             to.0
         ))
     } else if !places.is_heard(to) {

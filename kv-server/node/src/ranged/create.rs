@@ -64,7 +64,7 @@ impl Ranges {
             let mut places = self.places(&client, &map).await?;
             if places.clone().choose(1).is_empty() {
                 let text =
-                    "all members are drained; take that back with \"flotilla ranges drain --undo\"";
+                    "all members are drained; undo that with \"flotilla ranges drain --undo\"";
                 return Err(RangedError::NotReady(text.to_owned()));
             }
             let keyspace = Keyspace {
@@ -91,14 +91,14 @@ impl Ranges {
         }
         while self.0.held(MAP_GROUP).is_none() {
             if !client.pause().await {
-                let text = "all members have to know ranged keyspaces before the first one is created; the log of the member that \
-                            was asked says which are missing";
+                let text = "all members must support ranged keyspaces before the first one is created; the log of the member that \
+                    received this request lists those that do not";
                 return Err(RangedError::NotReady(text.to_owned()));
             }
         }
         while let Err(lacking) = member.check_level() {
             if !client.pause().await {
-                let text = format!("all members have to know how ranges are placed: {lacking}");
+                let text = format!("all members must support replica placement: {lacking}");
                 return Err(RangedError::NotReady(text));
             }
         }
@@ -113,17 +113,20 @@ fn starts(request: &CreateRequest) -> Result<Vec<Bytes>, RangedError> {
     let splits = &request.split_keys;
     let starts = if request.hashed {
         if !splits.is_empty() {
-            return invalid("split_keys are for keyspaces that are not hashed".to_owned());
+            return invalid("split_keys cannot be used with a hashed keyspace".to_owned());
         }
         hashed::starts(request.ranges.clamp(1, hashed::BUCKETS))
     } else {
         let is_ascending = splits.is_sorted_by(|one, next| one < next);
         if !is_ascending || splits.first().is_some_and(Bytes::is_empty) {
-            return invalid("split_keys ascend, and none is empty".to_owned());
+            return invalid(
+                "split_keys must be in ascending order, and none may be empty".to_owned(),
+            );
         }
         if request.ranges > 1 && request.ranges as usize != splits.len() + 1 {
             return invalid(
-                "the ranges of an ordered keyspace begin at its split_keys; ranges is for hashed ones".to_owned(),
+                "ranges applies only to a hashed keyspace; use split_keys to split an ordered one"
+                    .to_owned(),
             );
         }
         let first = std::iter::once(Bytes::new());
@@ -132,7 +135,7 @@ fn starts(request: &CreateRequest) -> Result<Vec<Bytes>, RangedError> {
     let too_long = starts.iter().any(|start| start.len() > KEY_BYTES_MAX);
     if too_long || starts.len() > NEW_RANGES_MAX {
         return Err(RangedError::Beyond(format!(
-            "a keyspace begins with at most {NEW_RANGES_MAX} ranges, at keys of at most {KEY_BYTES_MAX} bytes"
+            "a new keyspace may have at most {NEW_RANGES_MAX} ranges, and split keys of at most {KEY_BYTES_MAX} bytes"
         )));
     }
     Ok(starts)
@@ -146,7 +149,7 @@ fn settings(request: &CreateRequest) -> Result<Keyspace, RangedError> {
         seconds @ history::HISTORY_SECONDS_MIN..=HISTORY_SECONDS_MAX => seconds,
         _ => {
             return invalid(format!(
-                "history_seconds is from {} to {HISTORY_SECONDS_MAX}",
+                "history_seconds must be between {} and {HISTORY_SECONDS_MAX}",
                 history::HISTORY_SECONDS_MIN
             ));
         }
@@ -154,12 +157,12 @@ fn settings(request: &CreateRequest) -> Result<Keyspace, RangedError> {
     let split_bytes = match request.split_bytes {
         0 => SPLIT_BYTES,
         bytes @ SPLIT_BYTES_MIN.. => bytes,
-        _ => return invalid(format!("split_bytes is at least {SPLIT_BYTES_MIN}")),
+        _ => return invalid(format!("split_bytes must be at least {SPLIT_BYTES_MIN}")),
     };
     let replicas = match request.replicas {
         0 => REPLICAS,
         replicas @ ..=REPLICAS_MAX => replicas,
-        _ => return invalid(format!("replicas is at most {REPLICAS_MAX}")),
+        _ => return invalid(format!("replicas must be at most {REPLICAS_MAX}")),
     };
     Ok(Keyspace {
         creation: 0,

@@ -97,7 +97,7 @@ impl Disk {
         let (machine, store) = RangeMachine::open(Arc::clone(&self.engine), group)?;
         let mut machine = KvStateMachine::Range(Box::new(machine));
         if let Some(snapshot) = restore(&mut machine, &self.log, &self.snapshots, group)? {
-            info!(%group, index = %snapshot.index, "the state was taken from a snapshot");
+            info!(%group, index = %snapshot.index, "restored the state from a snapshot");
         }
         let config = self.member.group_config(group)?;
         let mut joined = Group::open(group, config, self.log.clone(), machine)?;

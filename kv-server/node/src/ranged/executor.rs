@@ -143,7 +143,7 @@ fn run(received: &Receiver<Event>, events: &Sender<Event>) {
             match catch_unwind(AssertUnwindSafe(|| task.as_mut().poll(&mut context))) {
                 Ok(Poll::Pending) => continue,
                 Ok(Poll::Ready(())) => {}
-                Err(_) => tracing::error!("a request to a range panicked, and has no answer"),
+                Err(_) => tracing::error!("a request to a range panicked and gets no response"),
             }
             tasks.remove(&id);
         }

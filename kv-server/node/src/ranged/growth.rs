@@ -53,7 +53,7 @@ impl Growth {
                 }
                 if let Err(error) = seen.look(ranges, (name, &row.keyspace), &leader).await {
                     seen.rests = RESTS;
-                    return warn!(%group, %error, "a range is to be split; it is tried again");
+                    return warn!(%group, %error, "cannot split a range yet; retrying");
                 }
             }
         }

@@ -50,7 +50,7 @@ fn check_span(span: &Span) -> Result<Span, RangedError> {
         return Ok(span.clone());
     }
     Err(RangedError::Invalid(
-        "the keys of a hashed keyspace are in no order: leave start and end out, or go on from the `next` of an answer"
+        "the keys of a hashed keyspace are unordered: omit start and end, or continue from the `next` of a response"
             .to_owned(),
     ))
 }

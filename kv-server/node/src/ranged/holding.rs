@@ -72,7 +72,7 @@ impl<E: Into<NodeError>> From<E> for Halt {
         if !passes {
             return Self::Failed(error);
         }
-        warn!(%error, "a range cannot begin or leave yet; it is tried again");
+        warn!(%error, "cannot start or remove a replica yet; retrying");
         Self::Later
     }
 }
@@ -91,7 +91,7 @@ async fn run(ranges: Arc<Inner>) {
         let mut pause = PAUSE;
         while let Err(halt) = ranges.hold().await {
             if let Halt::Failed(error) = halt {
-                let reason = format!("a range cannot begin or leave: {error}");
+                let reason = format!("cannot start or remove a replica: {error}");
                 return ranges.disk.member.fail(reason);
             }
             if !ranges.runtime.sleep(pause).await {
@@ -217,7 +217,7 @@ impl Inner {
             match self.asked(|handle, reply| handle.leave(group, reply)).await {
                 Some(()) => {
                     self.forget(group);
-                    info!(%group, "a range leaves this member");
+                    info!(%group, "removed a replica from this member");
                 }
                 None => busy.push(group),
             }
@@ -281,7 +281,7 @@ impl Inner {
             let group = opened.id();
             let joined = self.asked(|handle, reply| handle.join(opened, reply));
             joined.await.ok_or(Halt::Later)?;
-            info!(%group, "a range begins");
+            info!(%group, "started a replica");
             self.add(group, store);
         }
         Ok(())

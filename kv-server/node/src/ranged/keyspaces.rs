@@ -126,7 +126,7 @@ impl Ranges {
             true => {
                 if !transaction.may_use_all && operations.iter().any(Operation::is_about_many) {
                     return Err(RangedError::Denied(
-                        "intervals of a hashed keyspace need the permission for all of its keys"
+                        "an interval in a hashed keyspace requires permission for all of its keys"
                             .to_owned(),
                     ));
                 }
@@ -186,10 +186,7 @@ impl RangedKeyspaces for Ranges {
 
     async fn split(&self, name: &str, key: Bytes) -> Result<(), RangedError> {
         if key.is_empty() || key.len() > split::KEY_BYTES_MAX {
-            let text = format!(
-                "a range begins at a key of 1 to {} bytes",
-                split::KEY_BYTES_MAX
-            );
+            let text = format!("a split key must have 1 to {} bytes", split::KEY_BYTES_MAX);
             return Err(RangedError::Invalid(text));
         }
         let is_hashed = self.map_with(name).await?.keyspaces[name].keyspace.hashed;

@@ -173,7 +173,7 @@ impl Map {
     fn add(&mut self, key: &Bytes, value: Bytes) -> Result<(), StateError> {
         let wrong = || {
             StateError(format!(
-                "the map of ranges has a row that cannot be read: {key:?}"
+                "the range directory has a row that cannot be decoded: {key:?}"
             ))
         };
         // Keyspaces come before their ranges.
@@ -208,7 +208,7 @@ impl Map {
 
     /// Whether there may be so many more ranges.
     pub(super) fn check_room(&self, more: usize) -> Result<(), RangedError> {
-        let text = || format!("there may be {RANGES_MAX} ranges, and no more");
+        let text = || format!("the limit of {RANGES_MAX} ranges has been reached");
         match self.names.len() + more <= RANGES_MAX {
             true => Ok(()),
             false => Err(RangedError::Beyond(text())),

@@ -132,7 +132,7 @@ impl Inner {
     /// The map for routing: an older one while the applied one cannot be read.
     fn map(&self) -> Arc<Map> {
         self.applied_map().unwrap_or_else(|error| {
-            tracing::error!(%error, "the map of ranges cannot be read");
+            tracing::error!(%error, "cannot read the range directory");
             let known = self.map.read().unwrap_or_else(PoisonError::into_inner);
             known.clone().unwrap_or_default()
         })

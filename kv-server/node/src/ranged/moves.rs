@@ -147,7 +147,7 @@ impl Inner {
                 (changed.replicas).retain(|replica| members.contains(NodeId(replica.member)));
                 changed.r#move = None;
                 self.put_rows(map.replace(group, &changed)?).await?;
-                info!(%group, voters = ?members.voters, "a move has ended");
+                info!(%group, voters = ?members.voters, "a replica move has ended");
                 return Some(());
             }
             Step::Teach(target) => {

@@ -63,11 +63,13 @@ impl Ranges {
                     return Err(RangedError::Refused(range, Refusal::Full(Full::Disk)));
                 }
                 _ if client.pause().await => continue,
-                Some(Kind::Lags) => "a member lacks a part of its log; start or remove that member",
-                _ => "it may still be under way; ask again",
+                Some(Kind::Lags) => {
+                    "a member is behind on the range's log; start or remove that member"
+                }
+                _ => "the split may still be in progress; try again",
             };
             return Err(RangedError::NotReady(format!(
-                "range {} is not split: {text}",
+                "range {} has not been split: {text}",
                 range.0
             )));
         }
@@ -226,7 +228,7 @@ impl Ranges {
         if let Some(operations) = map.split(left, split)
             && self.0.put_rows(operations).await.is_some()
         {
-            info!(%left, %right, "a range is split");
+            info!(%left, %right, "split a range");
         }
     }
 }

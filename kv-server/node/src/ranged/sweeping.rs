@@ -29,7 +29,7 @@ async fn run(ranges: Arc<Inner>) {
         match sweep(&ranges).await {
             Some(Ok(())) => {}
             Some(Err(error)) if matches!(error.trouble(), Trouble::Passing | Trouble::Full) => {
-                warn!(%error, "removing rows that no range needs is tried again");
+                warn!(%error, "cannot remove rows that belong to no range; retrying");
                 if error.trouble() == Trouble::Full {
                     // The removals that wait in memory are what gives space back. A failed engine says so at its next write.
                     let _ = ranges.disk.engine.request_reclaim();

@@ -72,7 +72,7 @@ impl<B: Commit> Session<B> {
         let at = at.unwrap_or(now);
         if !(1..=now).contains(&at) {
             return Err(invalid(format!(
-                "{at} is no timestamp of the past; take one from an earlier answer"
+                "{at} is not a past timestamp; use one from an earlier response"
             )));
         }
         Ok(Self {
@@ -183,7 +183,7 @@ impl<B: Commit> Transaction for Session<B> {
         }
         if self.draft.backend().is_hashed().await.map_err(Into::into)? {
             return Err(invalid(
-                "the keys of a hashed keyspace are in no order; scan them forwards",
+                "the keys of a hashed keyspace are unordered; scan them forwards",
             ));
         }
         self.scan_back(start, end, limit).await.map_err(Into::into)

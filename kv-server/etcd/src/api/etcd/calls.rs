@@ -367,9 +367,9 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
             return Err(ApiError::Other(
                 tonic::Code::Unavailable,
                 format!(
-                    "flotilla: no backup: there is no leader, and this member may lack acknowledged writes: its log ends \
-                     with entry {}, and it has applied {}; start the other members, or if they are lost for good see \
-                     `flotilla recover`",
+                    "flotilla: cannot take a backup: there is no leader, and this member may lack acknowledged writes: its log ends \
+                     with entry {}, and it has applied {}; start the other members, or see `flotilla recover` if they are permanently \
+                     lost",
                     group.last_index, group.applied
                 ),
             ));

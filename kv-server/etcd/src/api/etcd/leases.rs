@@ -30,7 +30,7 @@ fn ttl_min(options: &ApiOptions) -> i64 {
 /// Positive, from the operating system: drawn before the proposal, so that applying stays deterministic.
 fn random_lease_id() -> Result<i64, ApiError> {
     let drawn = SysRng.try_next_u64().map_err(|error| {
-        let text = format!("flotilla: no randomness for a lease id: {error}");
+        let text = format!("flotilla: cannot generate a random lease id: {error}");
         ApiError::Other(Code::Internal, text)
     })?;
     Ok(((drawn >> 1).max(1)).cast_signed())

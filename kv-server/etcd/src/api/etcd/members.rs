@@ -65,7 +65,8 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
     /// Asks the leader for a change. Gives all members as they are then.
     pub(super) async fn change_members(&self, op: Op) -> Result<Vec<pb::Member>, ApiError> {
         if !self.options.changes_members {
-            let text = "flotilla: members are changed through the default keyspace".to_owned();
+            let text =
+                "flotilla: membership changes must be sent to the default keyspace".to_owned();
             return Err(ApiError::Other(Code::FailedPrecondition, text));
         }
         let request = random()?.max(1);
@@ -76,7 +77,7 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
         let asked = self.keyspace().ask_leader(call.encode_to_vec().into());
         let answer = in_time(timeout(self.options.request_timeout(), asked).await)?;
         let answer = MemberAnswer::decode(answer).map_err(|error| {
-            let text = format!("flotilla: the leader's answer cannot be read: {error}");
+            let text = format!("flotilla: cannot decode the leader's response: {error}");
             ApiError::Other(Code::Internal, text)
         })?;
         match answer.error {
@@ -113,7 +114,7 @@ fn new_id(peer_urls: &[String]) -> u64 {
 
 fn random() -> Result<u64, ApiError> {
     SysRng.try_next_u64().map_err(|error| {
-        let text = format!("flotilla: no randomness for a request: {error}");
+        let text = format!("flotilla: cannot generate a random request id: {error}");
         ApiError::Other(Code::Internal, text)
     })
 }

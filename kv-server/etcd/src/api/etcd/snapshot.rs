@@ -50,7 +50,7 @@ impl Streams {
         let permit = Arc::clone(&self.0).try_acquire_owned();
         let permit = permit.map_err(|_| ApiError::TooManyRequests)?;
         let failed = |error: io::Error| {
-            let text = format!("flotilla: no thread for a backup: {error}");
+            let text = format!("flotilla: cannot start a thread for the backup: {error}");
             ApiError::Other(Code::Internal, text)
         };
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -72,10 +72,10 @@ impl Streams {
                     })
                     .err()
                     .map(|error| {
-                        tracing::warn!(%error, "a backup was cut short");
+                        tracing::warn!(%error, "a backup was interrupted");
                         ApiError::Other(
                             Code::Internal,
-                            format!("flotilla: the backup was cut short: {error}"),
+                            format!("flotilla: the backup was interrupted: {error}"),
                         )
                     }),
                 Err(error) => Some(error.into()),
@@ -106,7 +106,9 @@ fn stream(
     };
     backup.write(source, content_len, &mut parts)?;
     if parts.left > 0 {
-        return Err(io::Error::other("the state was shorter than it had been"));
+        return Err(io::Error::other(
+            "the state is shorter than its measured size",
+        ));
     }
     Ok(())
 }
@@ -133,7 +135,7 @@ impl Parts<'_> {
         let sent = async { timeout(STALLED, self.sender.send(Ok(response))).await };
         match self.runtime.block_on(sent) {
             Ok(Ok(())) => Ok(()),
-            Ok(Err(_)) => Err(io::Error::other("the client went away")),
+            Ok(Err(_)) => Err(io::Error::other("the client disconnected")),
             Err(_) => Err(io::Error::other("the client did not read for a minute")),
         }
     }
@@ -152,7 +154,9 @@ impl Write for Parts<'_> {
         let n = usize::try_from(room.min(section)).expect("a part is small");
         let n = n.min(bytes.len());
         if n == 0 && !bytes.is_empty() {
-            return Err(io::Error::other("the state was longer than it had been"));
+            return Err(io::Error::other(
+                "the state is longer than its measured size",
+            ));
         }
         self.part.extend_from_slice(&bytes[..n]);
         self.left -= n as u64;

@@ -117,7 +117,7 @@ impl Requests {
                 }
                 None if self.objects.text.is_empty() => return Poll::Ready(Ok(None)),
                 None => {
-                    let text = "the request ends within an object";
+                    let text = "the request ends in the middle of an object";
                     return Poll::Ready(Err(Status::invalid_argument(text)));
                 }
             }
@@ -167,7 +167,9 @@ impl Answers {
         };
         let [compressed, a, b, c, d] = *head;
         if compressed != 0 {
-            return Err(Status::internal("flotilla: an answer is compressed"));
+            return Err(Status::internal(
+                "flotilla: a response is unexpectedly compressed",
+            ));
         }
         let end = HEAD_BYTES + u32::from_be_bytes([a, b, c, d]) as usize;
         if self.held.len() < end {

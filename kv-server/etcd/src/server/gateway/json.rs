@@ -108,10 +108,14 @@ pub(super) fn from_message(
     let mut json = Vec::with_capacity(message.len() * 3 / 2 + 256);
     json.extend_from_slice(before.as_bytes());
     let message = DynamicMessage::decode(output.clone(), message)
-        .map_err(|error| Status::internal(format!("flotilla: an answer is malformed: {error}")))?;
+        .map_err(|error| Status::internal(format!("flotilla: a response is malformed: {error}")))?;
     message
         .serialize_with_options(&mut serde_json::Serializer::new(&mut json), &WRITE)
-        .map_err(|error| Status::internal(format!("flotilla: an answer is no JSON: {error}")))?;
+        .map_err(|error| {
+            Status::internal(format!(
+                "flotilla: cannot encode a response as JSON: {error}"
+            ))
+        })?;
     json.extend_from_slice(after.as_bytes());
     Ok(json.into())
 }

@@ -104,7 +104,8 @@ impl Gateway {
         if let Some(timeout) = head.headers.get(&GRPC_TIMEOUT)
             && deadline::parse(timeout).is_none()
         {
-            let text = format!("invalid grpc-timeout: {timeout:?}, expected such as 500m or 10S");
+            let text =
+                format!("invalid grpc-timeout: {timeout:?}, expected a value such as 500m or 10S");
             return Err(Status::invalid_argument(text));
         }
         let body = if method.streams_in {
@@ -128,7 +129,7 @@ impl Gateway {
             };
             return Ok(respond(StatusCode::OK, lines));
         }
-        let message = first.ok_or_else(|| Status::internal("flotilla: there was no answer"))?;
+        let message = first.ok_or_else(|| Status::internal("flotilla: there was no response"))?;
         let message_bytes = message.len();
         // What follows can only be a failure.
         while poll_fn(|context| answers.poll_next(context))
@@ -140,7 +141,7 @@ impl Gateway {
         let json = if message_bytes <= INLINE_BYTES {
             translate()
         } else {
-            let lost = |_| Status::internal("flotilla: an answer was not translated; see the log");
+            let lost = |_| Status::internal("flotilla: cannot translate a response; see the log");
             spawn_blocking(translate).await.map_err(lost)?
         };
         Ok(respond(StatusCode::OK, Full::new(json?)))

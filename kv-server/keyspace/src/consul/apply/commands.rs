@@ -60,7 +60,7 @@ impl Tables {
                 Ok(CommandResult::None)
             }
             _ => {
-                let text = "a keyspace of Consul's kind has no such command".to_owned();
+                let text = "a Consul keyspace does not support this command".to_owned();
                 Err(Error::Invalid(text).into())
             }
         }

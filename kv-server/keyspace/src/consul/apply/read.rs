@@ -91,7 +91,7 @@ impl Store {
     /// An operation that writes; a keyspace of another kind; an internal error when the engine fails.
     pub fn look(&self, list: Operations) -> Result<Answer, Error> {
         if !list.operations.iter().all(only_reads) {
-            let text = "an operation that writes needs a command".to_owned();
+            let text = "a read-only request cannot contain a write operation".to_owned();
             return Err(Error::Invalid(text));
         }
         let is_key = |operation: &Operation| matches!(operation.op, Some(Op::Key(_)));
@@ -116,7 +116,7 @@ impl Store {
     pub(super) fn open_keys(&self) -> Result<Opened, Error> {
         let opened = self.open().map_err(Fail::Engine)?;
         if opened.meta.consul.is_none() {
-            let text = "a keyspace of this kind has no such keys".to_owned();
+            let text = "this is not a Consul keyspace".to_owned();
             return Err(Error::Invalid(text));
         }
         Ok(opened)

@@ -148,11 +148,11 @@ impl Tables {
         let newest = self.mark(id)?.modify_index;
         self.fill(entry, batch, |work| {
             for row in archive::rows(chunk) {
-                let (table, name, record) = row.ok_or(Why::Damaged("a row is cut"))?;
+                let (table, name, record) = row.ok_or(Why::Damaged("a row is truncated"))?;
                 let index = match table {
                     CATALOG => add_item(work, name, record)?,
                     ENTRY => add_key(work, name, record)?,
-                    _ => return Err(Why::Damaged("it has a table that is not known").into()),
+                    _ => return Err(Why::Damaged("it contains an unknown table").into()),
                 };
                 if index > newest {
                     return Err(Why::Damaged("a row is newer than the archive").into());
@@ -342,7 +342,7 @@ fn add_item(work: &mut Work<'_>, name: Bytes, record: Bytes) -> Result<u64, Stop
         Item::Document(document) => (document.kind() != Kind::None, document.modify_index),
     };
     if !has_place || name.len() > DOCUMENT_NAME_BYTES_MAX + EPOCH + 1 || item.name() != name {
-        return Err(Why::Damaged("a row of the catalog has a wrong name").into());
+        return Err(Why::Damaged("a catalog row has an invalid name").into());
     }
     work.put(match item {
         Item::Session(session) => Item::Session(Arc::new(Session {
@@ -360,7 +360,7 @@ fn add_key(work: &mut Work<'_>, key: Bytes, record: Bytes) -> Result<u64, Stop> 
         return Err(Why::Damaged("the name of a key is empty, or too long").into());
     }
     if work.entry(&key)?.is_some() {
-        return Err(Why::Damaged("a key is there twice").into());
+        return Err(Why::Damaged("it contains a duplicate key").into());
     }
     let mut entry = found.entry;
     let index = entry.modify_index;

@@ -223,7 +223,7 @@ impl Counting {
                 }
                 if let Err(error) = split(counts, large, keys, &snapshot()) {
                     // The next read of the same place meets the same error, and says so.
-                    tracing::warn!(%error, "keys are counted one by one");
+                    tracing::warn!(%error, "cannot maintain the key counts; falling back to counting keys one by one");
                     *state = State::Off;
                 }
             }
@@ -241,7 +241,7 @@ impl Counting {
 
     /// The engine failed: what is next to read it says so too.
     pub(crate) fn give_up(&self, number: u64, error: &EngineError) {
-        tracing::warn!(%error, "keys are counted one by one");
+        tracing::warn!(%error, "cannot maintain the key counts; falling back to counting keys one by one");
         self.end(number);
     }
 

@@ -114,7 +114,7 @@ impl Table for Alarms {
             let raised = codec::split_alarm(&key)?;
             let automatic = match *Fields::of(record)?.rest() {
                 [automatic] => automatic != 0,
-                _ => return Err(damaged("an alarm's record has another length")),
+                _ => return Err(damaged("an alarm record has the wrong length")),
             };
             self.rows.insert(raised, automatic);
         }

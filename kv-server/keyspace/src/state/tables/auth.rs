@@ -130,6 +130,6 @@ fn decode_config(record: Bytes) -> Result<(bool, u64), EngineError> {
 
 fn name_in(key: &[u8]) -> Result<String, EngineError> {
     let name = std::str::from_utf8(&key[PREFIX..]);
-    let name = name.map_err(|_| damaged("the name of a user or role is no text"))?;
+    let name = name.map_err(|_| damaged("a user or role name is not valid UTF-8"))?;
     Ok(name.to_owned())
 }

@@ -64,13 +64,13 @@ impl Keyspaces {
         rows: &mut Rows,
     ) -> Result<(), Error> {
         let kind = KeyspaceKind::try_from(request.kind)
-            .map_err(|_| Error::Invalid(format!("there is no kind {}", request.kind)))?;
+            .map_err(|_| Error::Invalid(format!("unknown keyspace kind {}", request.kind)))?;
         if let Some(known) = self.table.get(&request.name) {
             return check_kind(known, kind).map_err(Error::Refused);
         }
         check_name_of(kind, &request.name).map_err(Error::Invalid)?;
         if self.table.len() >= KEYSPACES_MAX {
-            let text = format!("there are {KEYSPACES_MAX} keyspaces, and no more may be");
+            let text = format!("the limit of {KEYSPACES_MAX} keyspaces has been reached");
             return Err(Error::Full(text));
         }
         let ids = |ids: &[NodeId]| ids.iter().map(|id| id.0).collect();
@@ -107,7 +107,7 @@ impl Table for Keyspaces {
         for pair in read.scan(&keys.first(KEYSPACE), &keys.end(KEYSPACE)) {
             let record = Fields::of(pair?.1)?.rest();
             let keyspace = Keyspace::decode(record);
-            let keyspace = keyspace.map_err(|_| damaged("a keyspace's record is no message"))?;
+            let keyspace = keyspace.map_err(|_| damaged("a keyspace record cannot be decoded"))?;
             table.insert(keyspace.name.clone(), keyspace);
         }
         (self.table, self.changed) = (Arc::new(table), true);
@@ -132,12 +132,12 @@ pub fn check_kind(known: &Keyspace, kind: KeyspaceKind) -> Result<(), String> {
     let name = &known.name;
     Err(match kind {
         KeyspaceKind::Etcd => format!(
-            "\"{name}\" is a datacenter of Consul's clients, so no keyspace of etcd's can have the name; choose another one"
+            "\"{name}\" is already a Consul datacenter, so an etcd keyspace cannot have that name; choose another one"
         ),
         KeyspaceKind::Consul => format!(
-            "\"{name}\" is a keyspace of etcd's clients, so no datacenter can have the name; choose another one"
+            "\"{name}\" is already an etcd keyspace, so a Consul datacenter cannot have that name; choose another one"
         ),
-        KeyspaceKind::Map => format!("\"{name}\" is no map of ranges"),
+        KeyspaceKind::Map => format!("\"{name}\" is not the range directory"),
     })
 }
 
@@ -158,7 +158,7 @@ pub fn check_name_of(kind: KeyspaceKind, name: &str) -> Result<(), String> {
         let is_map = name == MAP_NAME;
         return is_map
             .then_some(())
-            .ok_or_else(|| format!("{name:?} is no map of ranges"));
+            .ok_or_else(|| format!("{name:?} is not the range directory"));
     }
     let is_consul = kind == KeyspaceKind::Consul;
     let is_plain = |byte: u8| {
@@ -176,11 +176,12 @@ pub fn check_name_of(kind: KeyspaceKind, name: &str) -> Result<(), String> {
     let name = name.escape_default();
     Err(match kind {
         KeyspaceKind::Etcd | KeyspaceKind::Map => format!(
-            "\"{name}\" is no name of a keyspace: 1 to {KEYSPACE_NAME_MAX} of a-z, 0-9 and \"-\", not first, and not \"default\""
+            "\"{name}\" is not a valid keyspace name: use 1 to {KEYSPACE_NAME_MAX} characters from a-z, 0-9 and \"-\"; it must not \
+             start with \"-\" or be \"default\""
         ),
         KeyspaceKind::Consul => format!(
-            "\"{name}\" is no name of a datacenter: 1 to {KEYSPACE_NAME_MAX} of a-z, 0-9, \"-\" and \"_\", these two not first, and \
-             not \"default\""
+            "\"{name}\" is not a valid datacenter name: use 1 to {KEYSPACE_NAME_MAX} characters from a-z, 0-9, \"-\" and \"_\"; it \
+             must not start with \"-\" or \"_\", or be \"default\""
         ),
     })
 }
@@ -271,11 +272,8 @@ mod tests {
         known.register(consul("dc_1"), None, &mut rows).unwrap();
         assert_eq!(known.table["dc_1"].kind(), KeyspaceKind::Consul);
         for (other, text) in [
-            (consul("a"), "\"a\" is a keyspace of etcd's clients"),
-            (
-                request("dc_1"),
-                "\"dc_1\" is a datacenter of Consul's clients",
-            ),
+            (consul("a"), "\"a\" is already an etcd keyspace"),
+            (request("dc_1"), "\"dc_1\" is already a Consul datacenter"),
         ] {
             let refused = known.register(other, None, &mut rows).unwrap_err();
             assert!(refused.to_string().starts_with(text), "{refused}");

@@ -126,7 +126,7 @@ impl Tables {
             | Op::LeaseExpire(_)
             | Op::LeaseCheckpoint(_)
             | Op::Consul(_) => {
-                let text = "a keyspace of this kind has no such command".to_owned();
+                let text = "this kind of keyspace does not support the command".to_owned();
                 return Err(Error::Invalid(text).into());
             }
         }

@@ -201,6 +201,23 @@ pub fn observers(metrics: &Arc<Metrics>) -> Observers {
     }
 }
 
+/// A callback for fatal errors that can be cloned behind a `Box`.
+trait OnFailure: Fn(&str) + Send {
+    fn boxed(&self) -> Box<dyn OnFailure>;
+}
+
+impl<F: Fn(&str) + Clone + Send + 'static> OnFailure for F {
+    fn boxed(&self) -> Box<dyn OnFailure> {
+        Box::new(self.clone())
+    }
+}
+
+impl Clone for Box<dyn OnFailure> {
+    fn clone(&self) -> Self {
+        (**self).boxed()
+    }
+}
+
 /// A server that runs.
 pub struct Server {
     node: Node,
@@ -252,14 +269,34 @@ impl Server {
     /// # Errors
     /// Nothing runs then.
     pub fn around(
-        (mut node, metrics): (Node, Arc<Metrics>),
+        node: (Node, Arc<Metrics>),
         setup: ServerSetup,
         consul: Option<ConsulSetup>,
         listeners: impl FnOnce(&Metrics) -> Result<(Listeners, Vec<Vec<Listener>>), StartError>,
         is_told: &mut dyn FnMut() -> bool,
         on_failure: impl Fn(&str) + Clone + Send + 'static,
     ) -> Result<Option<Self>, StartError> {
-        let served = listeners(&metrics).and_then(|(listeners, of_datacenters)| {
+        let listeners = listeners(&node.1);
+        Self::serve_node(
+            node,
+            setup,
+            consul,
+            listeners,
+            is_told,
+            Box::new(on_failure),
+        )
+    }
+
+    /// Not generic, so that the front ends are compiled once, in this crate, and not again for each caller.
+    fn serve_node(
+        (mut node, metrics): (Node, Arc<Metrics>),
+        setup: ServerSetup,
+        consul: Option<ConsulSetup>,
+        listeners: Result<(Listeners, Vec<Vec<Listener>>), StartError>,
+        is_told: &mut dyn FnMut() -> bool,
+        on_failure: Box<dyn OnFailure>,
+    ) -> Result<Option<Self>, StartError> {
+        let served = listeners.and_then(|(listeners, of_datacenters)| {
             let consul = consul.map(|consul| (consul, of_datacenters));
             let setup = (setup, consul);
             serve(&mut node, setup, listeners, metrics, is_told, on_failure)
@@ -339,7 +376,7 @@ fn serve(
     listeners: Listeners,
     metrics: Arc<Metrics>,
     is_told: &mut dyn FnMut() -> bool,
-    on_failure: impl Fn(&str) + Clone + Send + 'static,
+    on_failure: Box<dyn OnFailure>,
 ) -> Result<Option<Served>, StartError> {
     node.connect(listeners.peers, on_failure.clone())?;
     let Some(has_leader) = node.wait_until_serving_unless(is_told)? else {

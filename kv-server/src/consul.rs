@@ -13,12 +13,13 @@ use std::time::Duration;
 pub use flotilla_consul::configuration::{self, Configuration};
 pub use flotilla_consul::{Agent, Limits, Ports, Scripts, log_layer};
 
+use flotilla_consul::compiled::{self, Local};
 use flotilla_consul::{Consul, dns};
 use flotilla_http::{Endpoint, Endpoints};
 use flotilla_keyspace::consul::{ConsulKeyspace as _, Operation, Operations};
 use flotilla_keyspace::mvcc::CommandResult;
 use flotilla_keyspace::sha256::Sha256;
-use flotilla_keyspace::{Keyspace as _, LocalKeyspace, LocalState, ScanPool};
+use flotilla_keyspace::{Keyspace as _, LocalState, ScanPool};
 use flotilla_proto::command::command::Op;
 use multiraft::sockets::local_addr;
 use multiraft::tls::Listener;
@@ -30,9 +31,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tracing::{error, info, warn};
 
-use crate::node::{
-    Front, GroupReplica, KeyspaceKind, NameTaken, Node, NodeView, WantedKeyspace, claim,
-};
+use crate::node::{Front, KeyspaceKind, NameTaken, Node, NodeView, WantedKeyspace, claim};
 use crate::server::ServerOptions;
 use crate::services::Services;
 
@@ -65,7 +64,6 @@ pub(crate) struct Beside {
     pub(crate) peer_urls: Vec<String>,
 }
 
-type Local = LocalKeyspace<GroupReplica>;
 /// Datacenters by name, each with its group.
 type Fronts = BTreeMap<String, (GroupId, Local)>;
 
@@ -342,7 +340,7 @@ impl Work {
     /// Registers the services and checks of files, if that is still to be done.
     async fn load(&mut self, consul: &Consul<Local>) -> Result<(), String> {
         if let Some(files) = &self.to_load {
-            consul.load(&self.own, files).await?;
+            compiled::load(consul, &self.own, files).await?;
             self.to_load = None;
         }
         Ok(())
@@ -355,14 +353,14 @@ impl Work {
         let datacenters = fronts.into_iter();
         let datacenters = datacenters.map(|(name, (_, keyspace))| (name.clone(), keyspace.clone()));
         let members = Arc::new(self.members.clone());
-        let consul = Consul::new(
+        let started = compiled::start(
             self.agent.clone(),
-            datacenters,
+            datacenters.collect(),
             members,
             self.local(&self.default),
         );
-        let started = consul.start();
-        started.map_err(|error| format!("starting the thread of Consul's agent: {error}"))?;
+        let consul =
+            started.map_err(|error| format!("starting the thread of Consul's agent: {error}"))?;
         for (name, listeners) in std::mem::take(&mut self.listeners) {
             let front = consul.front(&name).expect("each datacenter has a front");
             let endpoint = Endpoint {
@@ -385,7 +383,7 @@ impl Work {
             return Ok(None);
         }
         let options = dns::Options::of(&self.settings, &self.own, &self.agent.node)?;
-        let resolver = dns::Resolver::new(options, Arc::clone(consul));
+        let resolver = compiled::resolver(options, Arc::clone(consul));
         let server = dns::Server::start(&self.dns, resolver);
         let server =
             server.map_err(|error| format!("serving Consul's DNS at {:?}: {error}", self.dns))?;
@@ -399,8 +397,12 @@ impl Work {
     fn local(&self, front: &Front) -> Local {
         let state: &LocalState = front.view.as_ref();
         let scans = Arc::clone(&self.beside.scans);
-        let mut local =
-            LocalKeyspace::new(front.replica.clone(), self.member, state.clone(), scans);
+        let mut local = Local::new(
+            Arc::new(front.replica.clone()),
+            self.member,
+            state.clone(),
+            scans,
+        );
         local.read_keys_with(Arc::clone(&front.keyspace.readers));
         local
     }

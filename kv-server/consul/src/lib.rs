@@ -12,6 +12,8 @@ mod archive;
 mod ask;
 mod assembly;
 mod catalog;
+#[doc(hidden)]
+pub mod compiled;
 pub mod configuration;
 mod coordinate;
 pub mod dns;

@@ -29,17 +29,13 @@ use super::metrics::Metrics;
 use super::options::ServerParts;
 use super::pages::{self, Line};
 use super::recipes::Recipes;
+use super::streams;
 use super::ui::{self, KeyspacePage, Page};
 use super::unary::{self, Asked, Given, Services, Unary};
 use crate::api::Api;
 use crate::codec::with_written_keys;
-use crate::pb::etcdserverpb as pb;
 use crate::pb::health::health_server::HealthServer;
-use crate::pb::v3electionpb::election_server::ElectionServer;
 use flotilla_http::{Content, Received, Refusal, Service};
-use pb::kv_server::KvServer;
-use pb::lease_server::LeaseServer;
-use pb::maintenance_server::MaintenanceServer;
 
 /// The reply to a call where only pages are served.
 fn only_pages() -> Status {
@@ -147,19 +143,12 @@ impl Dispatch {
         let gateway = parts.options.json_gateway.then(|| Gateway::new(limit));
         let calls = Arc::new(Calls::new(&parts.metrics));
         let front = || Front::new(Arc::clone(&parts.api), Arc::clone(&calls));
-        let recipes = || Recipes::new(front(), Arc::clone(&parts.hub));
         let unary = Services {
             front: Arc::new(front()),
-            recipes: Arc::new(recipes()),
+            recipes: Arc::new(Recipes::new(front(), Arc::clone(&parts.hub))),
         };
-        let streams = parts
-            .services
-            .add_service(KvServer::new(front()).max_decoding_message_size(limit))
-            .add_service(LeaseServer::new(front()).max_decoding_message_size(limit))
-            .add_service(MaintenanceServer::new(front()).max_decoding_message_size(limit))
-            .add_service(ElectionServer::new(recipes()).max_decoding_message_size(limit))
-            .add_service(HealthServer::new(HealthService))
-            .into_axum_router();
+        let others = parts.services.add_service(HealthServer::new(HealthService));
+        let streams = streams::add(others.into_axum_router(), &unary, limit);
         let page = KeyspacePage {
             api: Arc::clone(&parts.api),
             metrics: Arc::clone(&parts.metrics),

@@ -25,6 +25,7 @@ mod recent;
 mod recipes;
 mod series;
 mod snapshot;
+mod streams;
 mod tallies;
 #[cfg(test)]
 mod tests;

@@ -6,14 +6,14 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use http::header::CONTENT_TYPE;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue};
 use http_body_util::{BodyExt, Full};
 use prost::Message;
 use tonic::body::Body;
-use tonic::codec::Codec;
+use tonic::codec::{DecodeBuf, Decoder};
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Request, Response, Status, Streaming};
 
@@ -24,7 +24,7 @@ use super::limit::Limited;
 use super::methods::Call;
 use super::recipes::Recipes;
 use crate::api::Api;
-use crate::codec::{self, HEAD_BYTES, SizedCodec};
+use crate::codec::{self, HEAD_BYTES};
 use crate::pb::etcdserverpb as pb;
 use crate::pb::v3electionpb::election_server::Election;
 use crate::pb::v3lockpb::lock_server::Lock;
@@ -159,43 +159,50 @@ pub(super) enum Given {
 }
 
 impl Asked {
-    async fn read<Q: Message + Default + 'static>(mut self) -> Result<Request<Q>, Status> {
-        let body = match self.message {
-            Given::Whole(body) => match only_message(&body, self.bytes_max) {
-                Some(message) => {
-                    let message = Q::decode(message);
-                    let message = message.map_err(|error| Status::internal(error.to_string()))?;
-                    return Ok(request(self.head, message));
-                }
-                None => Body::new(Full::new(body)),
-            },
-            Given::Body(body) => body,
-        };
-        // Boxed, so that a message that comes whole need not have room for it.
-        let (message, trailers) = Box::pin(read(body, self.bytes_max)).await?;
-        if let Some(trailers) = trailers {
-            self.head.headers.extend(trailers.into_headers());
+    /// The message, if it arrived in one piece, as most do.
+    fn whole(&self) -> Option<Bytes> {
+        match &self.message {
+            Given::Whole(body) => only_message(body, self.bytes_max),
+            Given::Body(_) => None,
         }
-        Ok(request(self.head, message))
+    }
+
+    /// Reads the first message of any other body, and adds its trailers to the headers. Boxed, so that it is compiled once and the
+    /// futures of short calls stay small.
+    fn read(&mut self) -> Pin<Box<dyn Future<Output = Result<Bytes, Status>> + Send + '_>> {
+        Box::pin(async move {
+            let body = match std::mem::replace(&mut self.message, Given::Whole(Bytes::new())) {
+                Given::Whole(body) => Body::new(Full::new(body)),
+                Given::Body(body) => body,
+            };
+            let body = Limited::new(body, self.bytes_max);
+            let mut messages = Streaming::new_request(Undecoded, body, None, Some(self.bytes_max));
+            let message = messages.message().await?;
+            let message = message.ok_or_else(|| Status::internal("Missing request message."))?;
+            if let Some(trailers) = messages.trailers().await? {
+                self.head.headers.extend(trailers.into_headers());
+            }
+            Ok(message)
+        })
+    }
+
+    fn decode<Q: Message + Default>(self, message: Bytes) -> Result<Request<Q>, Status> {
+        let message = Q::decode(message).map_err(|error| Status::internal(error.to_string()))?;
+        let metadata = MetadataMap::from_headers(self.head.headers);
+        Ok(Request::from_parts(metadata, self.head.extensions, message))
     }
 }
 
-fn request<Q>(head: Parts, message: Q) -> Request<Q> {
-    let metadata = MetadataMap::from_headers(head.headers);
-    Request::from_parts(metadata, head.extensions, message)
-}
+/// Lets tonic find the messages of a body without decoding them.
+struct Undecoded;
 
-/// The first message of a body, and its trailers.
-async fn read<Q: Message + Default + 'static>(
-    body: Body,
-    bytes_max: usize,
-) -> Result<(Q, Option<MetadataMap>), Status> {
-    let decoder = SizedCodec::<Q, Q>::default().decoder();
-    let body = Limited::new(body, bytes_max);
-    let mut messages = Streaming::new_request(decoder, body, None, Some(bytes_max));
-    let message = messages.message().await?;
-    let message = message.ok_or_else(|| Status::internal("Missing request message."))?;
-    Ok((message, messages.trailers().await?))
+impl Decoder for Undecoded {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn decode(&mut self, message: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
+        Ok(Some(message.copy_to_bytes(message.remaining())))
+    }
 }
 
 /// The message of a body, if that is one of at most so many bytes, not compressed, and nothing else.
@@ -207,7 +214,7 @@ fn only_message(body: &Bytes, bytes_max: usize) -> Option<Bytes> {
 }
 
 pub(super) fn answer<Q, P, F>(
-    asked: Asked,
+    mut asked: Asked,
     call: impl FnOnce(Request<Q>) -> F + Send + 'static,
 ) -> Answer
 where
@@ -216,7 +223,11 @@ where
     F: Future<Output = calls::Answer<P>> + Send,
 {
     Box::pin(async move {
-        let answer = call(asked.read().await?).await?;
+        let message = match asked.whole() {
+            Some(message) => message,
+            None => asked.read().await?,
+        };
+        let answer = call(asked.decode(message)?).await?;
         let (metadata, message, extensions) = answer.into_parts();
         let frame = codec::frame(&message)?;
         Ok(Response::from_parts(metadata, frame, extensions))

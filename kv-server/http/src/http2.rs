@@ -206,8 +206,12 @@ async fn answer<S: Service>(
     request: Request<RecvStream>,
     mut respond: SendResponse<Bytes>,
 ) {
-    let call = client.call(request.map(Received::from));
-    let Some(answer) = unless_reset(&mut respond, call).await else {
+    let answer = {
+        // Pinned here: a future that is passed by value is stored twice, and copied with this one.
+        let call = pin!(client.call(request.map(Received::from)));
+        unless_reset(&mut respond, call).await
+    };
+    let Some(answer) = answer else {
         return;
     };
     let (head, content) = answer.into_parts();
@@ -324,8 +328,10 @@ async fn room(stream: &mut SendStream<Bytes>) -> Result<(), h2::Error> {
 }
 
 /// What a call answers; none once its client has reset the stream.
-async fn unless_reset<F: Future>(respond: &mut SendResponse<Bytes>, call: F) -> Option<F::Output> {
-    let mut call = pin!(call);
+async fn unless_reset<F: Future>(
+    respond: &mut SendResponse<Bytes>,
+    mut call: Pin<&mut F>,
+) -> Option<F::Output> {
     poll_fn(|context| {
         if let Poll::Ready(answer) = call.as_mut().poll(context) {
             return Poll::Ready(Some(answer));

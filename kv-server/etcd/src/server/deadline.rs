@@ -5,7 +5,7 @@
 //! once costs none. Used by `dispatch`.
 
 use std::future::{Future, poll_fn};
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -89,12 +89,11 @@ impl Deadline {
         }
     }
 
-    /// The answer of a call, or `DeadlineExceeded` past its deadline.
+    /// The response to a call, or `DeadlineExceeded` past its deadline. The caller pins the call: taking it by value would store it twice.
     pub(super) async fn bound<T>(
         &mut self,
-        call: impl Future<Output = Result<T, Status>>,
+        mut call: Pin<&mut impl Future<Output = Result<T, Status>>>,
     ) -> Result<T, Status> {
-        let mut call = pin!(call);
         poll_fn(|context| match call.as_mut().poll(context) {
             Poll::Ready(answer) => Poll::Ready(answer),
             Poll::Pending => self.poll(context).map(|()| Err(exceeded())),

@@ -5,6 +5,7 @@
 //! `Unimplemented` with the method's name when it is gRPC.
 
 use std::future::{Future, ready};
+use std::pin::pin;
 use std::sync::Arc;
 
 use axum::Router;
@@ -220,7 +221,7 @@ impl Dispatch {
                 };
                 answer.await
             };
-            deadline.bound(answer).await
+            deadline.bound(pin!(answer)).await
         };
         match answer.await {
             Ok(answer) if answer.extensions().is_empty() => unary::whole(answer),
@@ -281,7 +282,7 @@ impl Dispatch {
             let Ok(answer) = self.rest.clone().call(request).await;
             Ok(finished(answer.map(Body::new)))
         };
-        match deadline.bound(answer).await {
+        match deadline.bound(pin!(answer)).await {
             Ok(answer) => deadline.over(answer),
             Err(status) => status.into_http(),
         }

@@ -28,10 +28,10 @@ use crate::node::{
 };
 use crate::pb::etcdserverpb::watch_server::WatchServer;
 use crate::server::{
-    BrowserRules, Doors, Execute, Metrics, PageOptions, ServerHandle, ServerOptions, ServerParts,
-    WatchOptions, WatchService, access_of, serve_to, serve_with,
+    BrowserRules, Doors, Metrics, PageOptions, ServerHandle, ServerOptions, ServerParts,
+    UnaryMethod, WatchOptions, WatchService, access_of, serve_extended, serve_to,
 };
-use flotilla_ranges::{Identify, RangedServer, RangedService};
+use flotilla_ranges::{EXECUTE, Identify, RangedServer, RangedService};
 
 /// Threads for reads of ranges.
 const SCAN_THREADS: usize = 2;
@@ -418,11 +418,11 @@ fn serve(
         move || for_rules.gauges().proposals_failed,
     );
     serving.live = Some(Arc::clone(&live));
-    let handle = serve_with(
+    let handle = serve_extended(
         (listeners.calls, listeners.http),
         parts,
         browsers,
-        Some(execute),
+        vec![execute],
     )
     .map_err(StartError::io(UNSERVED))?;
     let of_page = Arc::clone(&metrics);
@@ -472,7 +472,7 @@ fn ranged(
     ranges: Ranges,
     api: &Arc<EtcdApi<GroupReplica, NodeView>>,
     options: &ServerOptions,
-) -> (RangedServer<RangedService<Ranges>>, Execute) {
+) -> (RangedServer<RangedService<Ranges>>, UnaryMethod) {
     let api = Arc::clone(api);
     let identify: Identify = Arc::new(move |request| {
         let api = Arc::clone(&api);
@@ -480,9 +480,8 @@ fn ranged(
     });
     let service = Arc::new(RangedService::new(ranges, identify));
     let all = RangedServer::from_arc(Arc::clone(&service));
-    let execute: Execute = Arc::new(move |request| {
-        let service = Arc::clone(&service);
-        Box::pin(async move { service.transact(request).await })
+    let execute = UnaryMethod::new(EXECUTE, async move |request| {
+        service.transact(request).await
     });
     (
         all.max_decoding_message_size(options.message_bytes_max()),

@@ -19,6 +19,8 @@ pub mod mvcc;
 pub mod ranged;
 mod replica;
 mod scan;
+#[doc(hidden)]
+pub mod series;
 pub mod sha256;
 mod state;
 #[doc(hidden)]

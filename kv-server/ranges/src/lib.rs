@@ -20,6 +20,10 @@ pub mod pb {
     include!("services/flotilla.v1.rs");
 }
 
+/// The gRPC path of [`RangedService::transact`].
+#[doc(hidden)]
+pub const EXECUTE: &str = "/flotilla.v1.Ranged/Execute";
+
 pub use error::REASON;
 pub use pb::ranged_server::RangedServer;
 pub use service::{Identify, RangedService};

@@ -18,9 +18,9 @@ use tonic::Status;
 use tonic::body::Body;
 use tower::Service as _;
 
-use super::beside::{EXECUTE, Execute};
 use super::calls::Calls;
 use super::deadline::Deadline;
+use super::extension::UnaryMethod;
 use super::gateway::{self, Gateway};
 use super::grpc::{Front, HealthService};
 use super::large;
@@ -98,7 +98,7 @@ fn only_calls() -> Response<Body> {
 #[derive(Clone, Copy)]
 enum Way<'a> {
     Etcd(Call),
-    Execute(&'a Execute),
+    Other(&'a UnaryMethod),
 }
 
 /// The service behind each connection.
@@ -107,8 +107,8 @@ pub(super) struct Dispatch {
     served: Served,
     /// None where only pages are served.
     unary: Option<Arc<dyn Unary>>,
-    /// None where no ranged keyspace is served.
-    execute: Option<Execute>,
+    /// Unary RPCs of other front ends.
+    methods: Arc<[UnaryMethod]>,
     /// Streams and pages.
     rest: Router,
     gateway: Option<Arc<Gateway>>,
@@ -135,8 +135,9 @@ impl Dispatch {
         }
     }
 
-    pub(super) fn with_execute(self, execute: Option<Execute>) -> Self {
-        Self { execute, ..self }
+    pub(super) fn with_methods(self, methods: Vec<UnaryMethod>) -> Self {
+        let methods = methods.into();
+        Self { methods, ..self }
     }
 
     pub(super) fn new<A: Api>(parts: ServerParts<A>) -> Self {
@@ -159,7 +160,7 @@ impl Dispatch {
         Self {
             served: Served::All,
             unary: Some(Arc::new(unary)),
-            execute: None,
+            methods: Arc::default(),
             rest: with_pages(streams, asked, unknown_call),
             gateway: gateway.map(Arc::new),
             page: Some(Arc::new(page)),
@@ -179,7 +180,7 @@ impl Dispatch {
         Self {
             served: Served::All,
             unary: None,
-            execute: None,
+            methods: Arc::default(),
             rest: with_pages(Router::new(), asked, |_| only_pages()),
             gateway: None,
             page: Some(Arc::new(page)),
@@ -192,7 +193,7 @@ impl Dispatch {
     fn way(&self, call: Option<Call>, path: &str) -> Option<Way<'_>> {
         match call {
             Some(call) => call.is_unary().then_some(Way::Etcd(call)),
-            None => (self.execute.as_ref().filter(|_| path == EXECUTE)).map(Way::Execute),
+            None => (self.methods.iter().find(|method| method.path == path)).map(Way::Other),
         }
     }
 
@@ -214,10 +215,7 @@ impl Dispatch {
                 };
                 let answer = match way {
                     Way::Etcd(call) => unary.call(call, asked),
-                    Way::Execute(execute) => {
-                        let execute = Arc::clone(execute);
-                        unary::answer(asked, move |request| execute(request))
-                    }
+                    Way::Other(method) => (method.call)(asked),
                 };
                 answer.await
             };
@@ -248,7 +246,7 @@ impl Dispatch {
                 .await;
         }
         match &self.gateway {
-            Some(gateway) if gateway::is_json(request.uri()) => {
+            Some(gateway) if gateway.claims(request.uri()) => {
                 gateway.serve(request, |request| self.ask(request)).await
             }
             _ => self.serve(request).await,
@@ -331,7 +329,7 @@ impl Service for Dispatch {
         };
         let answer = match &self.gateway {
             _ if is_grpc(&request.headers) => status.into_http(),
-            Some(_) if gateway::is_json(&request.uri) => gateway::refuse(&status),
+            Some(gateway) if gateway.claims(&request.uri) => gateway::refuse(&status),
             _ => {
                 let text = format!("{}\n", status.message());
                 let page = (gateway::http_status(&status), text).into_response();

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use multiraft::sockets::{Callers, local_addr};
 use multiraft::tls::Listener;
 
-use super::beside::Execute;
 use super::dispatch::{Dispatch, Served};
+use super::extension::UnaryMethod;
 use super::metrics::Metrics;
 use super::options::ServerParts;
 use super::ui::{self, ShowPage};
@@ -60,7 +60,7 @@ impl Doors {
         listeners: Vec<Listener>,
         parts: ServerParts<A>,
     ) -> io::Result<Vec<SocketAddr>> {
-        self.open_apart(listeners, Vec::new(), parts, None)
+        self.open_apart(listeners, Vec::new(), parts, Vec::new())
     }
 
     /// As [`serve_to`].
@@ -69,14 +69,14 @@ impl Doors {
         listeners: Vec<Listener>,
         http: Vec<Listener>,
         parts: ServerParts<A>,
-        execute: Option<Execute>,
+        methods: Vec<UnaryMethod>,
     ) -> io::Result<Vec<SocketAddr>> {
         let (options, traffic, show) = (
             parts.options,
             parts.metrics.traffic(),
             parts.metrics.page().show,
         );
-        let dispatch = Dispatch::new(parts).with_execute(execute);
+        let dispatch = Dispatch::new(parts).with_methods(methods);
         let endpoint = |dispatch| Endpoint {
             traffic: traffic.clone(),
             client_cert_auth: options.client_cert_auth,
@@ -162,24 +162,25 @@ pub fn serve_to<A: Api>(
     parts: ServerParts<A>,
     browsers: BrowserRules,
 ) -> io::Result<ServerHandle> {
-    serve_with((listeners, http), parts, browsers, None)
+    serve_extended((listeners, http), parts, browsers, Vec::new())
 }
 
-/// The same with transactions on ranged keyspaces. Their other calls are among the services of `parts`.
+/// Like [`serve_to`], and also serves unary RPCs of other front ends. Their other RPCs are among the services of `parts`.
 ///
 /// # Errors
 /// Of the sockets; a thread cannot be started.
-pub fn serve_with<A: Api>(
+#[doc(hidden)]
+pub fn serve_extended<A: Api>(
     (listeners, http): (Vec<Listener>, Vec<Listener>),
     parts: ServerParts<A>,
     browsers: BrowserRules,
-    execute: Option<Execute>,
+    methods: Vec<UnaryMethod>,
 ) -> io::Result<ServerHandle> {
     let options = parts.options;
     let server = Server::start(options.rpc_threads, options.drain, browsers)?;
     let doors = Doors(server.endpoints().clone());
     Ok(ServerHandle {
-        local_addrs: doors.open_apart(listeners, http, parts, execute)?,
+        local_addrs: doors.open_apart(listeners, http, parts, methods)?,
         server,
     })
 }

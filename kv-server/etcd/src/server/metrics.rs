@@ -5,8 +5,9 @@
     reason = "the process reads its own numbers from /proc, which is no file of ours, and a clock for its figures"
 )]
 
+use std::collections::BTreeMap;
 use std::fs;
-use std::sync::{Arc, Mutex, Once, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, Once, OnceLock, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
 use multiraft::tls::ServerTls;
@@ -31,9 +32,13 @@ use crate::pb::etcdserverpb::AlarmType;
 use flotilla_http::Traffic;
 use flotilla_keyspace::durations::Spread;
 use flotilla_keyspace::ranged::RangedCounts;
+use flotilla_keyspace::series::SeriesSource;
 
 /// Clock ticks per second in `/proc`: fixed at 100 on Linux for programs, whatever the kernel uses.
 const PROC_TICKS_PER_SECOND: f64 = 100.0;
+
+/// The name under which ranged keyspaces register their metrics.
+const RANGES: &str = "ranges";
 
 /// Tells of services and locks.
 type ServicesSource = Arc<dyn Fn() -> Value + Send + Sync>;
@@ -79,7 +84,8 @@ pub struct Metrics {
     certificate_ends: IntGaugeVec,
     health: OnceLock<Arc<dyn HealthSource>>,
     services: OnceLock<ServicesSource>,
-    ranges: OnceLock<Box<dyn Fn() -> RangedCounts + Send + Sync>>,
+    /// The metrics of other front ends, by their names.
+    others: RwLock<BTreeMap<&'static str, SeriesSource>>,
     active_alerts: IntGaugeVec,
     pub(super) tallies: Arc<Tallies>,
     page: OnceLock<PageOptions>,
@@ -313,7 +319,7 @@ impl Metrics {
             },
             health: OnceLock::new(),
             services: OnceLock::new(),
-            ranges: OnceLock::new(),
+            others: RwLock::default(),
             active_alerts,
             tallies,
             certificates: Mutex::default(),
@@ -407,11 +413,19 @@ impl Metrics {
 
     /// Shows the figures of ranged keyspaces, and tells the page that they are served beside this keyspace.
     pub fn show_ranges(&self, counts: impl Fn() -> RangedCounts + Send + Sync + 'static) {
-        self.ranges.get_or_init(|| Box::new(counts));
+        self.show_series(RANGES, Box::new(move || counts().series()));
+    }
+
+    /// Adds the metrics of another front end to the page. Only the first call for each `front_end` has an effect.
+    #[doc(hidden)]
+    pub fn show_series(&self, front_end: &'static str, source: SeriesSource) {
+        let mut others = self.others.write().unwrap_or_else(PoisonError::into_inner);
+        others.entry(front_end).or_insert(source);
     }
 
     pub(super) fn has_ranges(&self) -> bool {
-        self.ranges.get().is_some()
+        let others = self.others.read().unwrap_or_else(PoisonError::into_inner);
+        others.contains_key(RANGES)
     }
 
     pub(super) fn health(&self) -> Option<&dyn HealthSource> {
@@ -516,9 +530,9 @@ impl Metrics {
             self.link_metrics.set(watcher);
         }
         let mut families = self.registry.gather();
-        if let Some(counts) = self.ranges.get() {
-            families.extend(super::ranged_series::families(&counts()));
-        }
+        let others = self.others.read().unwrap_or_else(PoisonError::into_inner);
+        let series = others.values().flat_map(|source| source());
+        families.extend(super::series::families(series));
         let mut page = String::new();
         if let Err(error) = TextEncoder::new().encode_utf8(&families, &mut page) {
             tracing::warn!(%error, "cannot render the metrics");

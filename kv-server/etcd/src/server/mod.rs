@@ -3,10 +3,10 @@
 //! Started with an [`Api`](crate::api::Api) and what else is to be served. It opens no data directory.
 
 mod auth;
-mod beside;
 mod calls;
 mod deadline;
 mod dispatch;
+mod extension;
 mod gateway;
 mod grpc;
 mod handle;
@@ -20,9 +20,9 @@ mod metrics;
 mod options;
 mod pages;
 mod range;
-mod ranged_series;
 mod recent;
 mod recipes;
+mod released;
 mod series;
 mod snapshot;
 mod streams;
@@ -35,13 +35,14 @@ mod watch;
 #[cfg(test)]
 mod watch_tests;
 
-pub use beside::{Execute, Executed, access_of};
+pub use extension::{UnaryMethod, access_of};
 pub use flotilla_http::{BrowserRules, ConnectionInfo, ConnectionOptions, Gathered};
 pub use gateway::ROUTES as JSON_ROUTES;
-pub use handle::{Doors, ServerHandle, serve, serve_to, serve_with, service};
+pub use handle::{Doors, ServerHandle, serve, serve_extended, serve_to, service};
 pub use health::{HealthSource, Lines};
 pub use metrics::Metrics;
 pub use options::{ServerOptions, ServerParts};
+pub use released::{Execute, Executed, serve_with};
 pub use tallies::MethodCounts;
 pub use ui::{PageOptions, PageSetting, ShowPage};
 pub use watch::{WatchOptions, WatchService};

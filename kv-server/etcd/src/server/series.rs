@@ -4,6 +4,7 @@ use std::sync::{PoisonError, RwLock};
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderName};
+use prometheus::proto::MetricFamily;
 use prometheus::{
     Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts,
     Registry, exponential_buckets,
@@ -11,9 +12,33 @@ use prometheus::{
 
 use crate::api::{Details, VERSION};
 use flotilla_keyspace::mvcc::Tally;
+use flotilla_keyspace::series::{self, Value};
 
 /// Why building metrics cannot fail.
 pub(super) const VALID: &str = "names are valid and registered once";
+
+/// Converts the metrics of another front end for the page `/metrics`.
+pub(super) fn families(all: impl Iterator<Item = series::Series>) -> Vec<MetricFamily> {
+    let registry = Registry::new();
+    for series::Series { name, help, value } in all {
+        let registered = match value {
+            Value::Gauge(value) => {
+                let gauge = IntGauge::new(name, help).expect(VALID);
+                gauge.set(value);
+                registry.register(Box::new(gauge))
+            }
+            Value::Counters(label, counts) => {
+                let counter = IntCounterVec::new(Opts::new(name, help), &[label]).expect(VALID);
+                for (value, count) in counts {
+                    counter.with_label_values(&[value]).inc_by(count);
+                }
+                registry.register(Box::new(counter))
+            }
+        };
+        registered.expect(VALID);
+    }
+    registry.gather()
+}
 
 /// Versions of clients that have a label of their own. A client says what it likes, and each label takes memory.
 const CLIENT_VERSIONS_MAX: usize = 16;

@@ -9,6 +9,8 @@ use flotilla_proto::v1::{AffectedRange, CreateRequest, RangedKeyspace};
 use multiraft::ranged::{Done, Operation, Refusal, RequestId, Timestamp};
 use raft_log::{GroupId, NodeId};
 
+use crate::series::{Series, Value};
+
 /// One transaction.
 #[derive(Clone, Debug)]
 pub struct Transaction {
@@ -39,6 +41,52 @@ pub struct RangedCounts {
     pub undecided: u32,
     /// Splits that it has applied and that have not ended.
     pub open_splits: u32,
+}
+
+impl RangedCounts {
+    /// The counts as metrics. A member without ranges has none.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn series(self) -> Vec<Series> {
+        if self.ranges == 0 {
+            return Vec::new();
+        }
+        let gauge = |count: u32| Value::Gauge(count.into());
+        let all = [
+            (
+                "flotilla_ranged_transactions_total",
+                "Transactions that this member coordinated.",
+                Value::Counters("outcome", self.transactions),
+            ),
+            (
+                "flotilla_ranged_parts_total",
+                "Transaction parts that this member sent to ranges.",
+                Value::Counters("answer", self.parts),
+            ),
+            (
+                "flotilla_ranged_ranges",
+                "Ranges that this member holds.",
+                gauge(self.ranges),
+            ),
+            (
+                "flotilla_ranged_ranges_led",
+                "Ranges that this member leads.",
+                gauge(self.led),
+            ),
+            (
+                "flotilla_ranged_undecided_parts",
+                "Unresolved transaction parts (write intents) in this member's ranges.",
+                gauge(self.undecided),
+            ),
+            (
+                "flotilla_ranged_open_splits",
+                "Splits in progress.",
+                gauge(self.open_splits),
+            ),
+        ];
+        all.map(|(name, help, value)| Series { name, help, value })
+            .into()
+    }
 }
 
 /// Why there is no answer.

@@ -34,8 +34,8 @@ pub use routes::ROUTES;
 
 /// Where the paths of the gateway begin.
 const PREFIX: &str = "/v3/";
-/// Where those of ranged keyspaces do.
-const RANGED_PREFIX: &str = "/v1/ranged/";
+/// Every method of this package is served at `/v1/SERVICE/METHOD`, in lower case.
+const OWN_PACKAGE: &str = "flotilla.v1";
 /// What precedes the name of metadata in HTTP.
 const METADATA: &str = "grpc-metadata-";
 /// The JSON of a message may take twice as much as the message, and this: base64 takes a third more, and names are longer.
@@ -46,7 +46,7 @@ const INLINE_BYTES: usize = 256 << 10;
 
 /// A gRPC method behind a path.
 struct Method {
-    path: &'static str,
+    path: Uri,
     input: MessageDescriptor,
     output: MessageDescriptor,
     streams_in: bool,
@@ -56,7 +56,8 @@ struct Method {
 /// The gateway; see the module.
 pub(super) struct Gateway {
     /// By path; none where this version lacks the method.
-    methods: HashMap<&'static str, (&'static str, Option<Method>)>,
+    methods: HashMap<String, (String, Option<Method>)>,
+    prefixes: Vec<String>,
     json_bytes_max: usize,
 }
 
@@ -64,15 +65,32 @@ impl Gateway {
     /// For services that take messages of at most so many bytes.
     pub(super) fn new(message_bytes_max: usize) -> Self {
         let pool = DescriptorPool::decode(DESCRIPTORS).expect("the .proto files were compiled");
-        let methods = routes::ROUTES
-            .iter()
-            .chain(routes::RANGED_ROUTES)
-            .map(|(route, path)| (*route, (*path, find(&pool, path))))
-            .collect();
+        let owned = |(route, path): &(&str, &str)| ((*route).to_owned(), (*path).to_owned());
+        let mut routes: Vec<_> = routes::ROUTES.iter().map(owned).collect();
+        let mut prefixes = vec![PREFIX.to_owned()];
+        for service in (pool.services()).filter(|service| service.package_name() == OWN_PACKAGE) {
+            let prefix = format!("/v1/{}/", service.name().to_lowercase());
+            for method in service.methods() {
+                let route = format!("{prefix}{}", method.name().to_lowercase());
+                routes.push((route, format!("/{}/{}", service.full_name(), method.name())));
+            }
+            prefixes.push(prefix);
+        }
+        let with_method = |(route, path): (String, String)| {
+            let method = find(&pool, &path);
+            (route, (path, method))
+        };
+        let methods = routes.into_iter().map(with_method).collect();
         Self {
             methods,
+            prefixes,
             json_bytes_max: 2 * message_bytes_max + JSON_OVERHEAD_BYTES,
         }
+    }
+
+    /// True for a path below one of the gateway's prefixes, whether or not a method is there.
+    pub(super) fn claims(&self, uri: &Uri) -> bool {
+        (self.prefixes.iter()).any(|prefix| uri.path().starts_with(prefix))
     }
 
     /// Answers a request by what `ask` answers to one of gRPC.
@@ -157,11 +175,6 @@ impl Gateway {
     }
 }
 
-/// True for a path of the gateway.
-pub(super) fn is_json(uri: &Uri) -> bool {
-    uri.path().starts_with(PREFIX) || uri.path().starts_with(RANGED_PREFIX)
-}
-
 /// What HTTP has for a status of gRPC.
 pub(super) fn http_status(status: &Status) -> StatusCode {
     StatusCode::from_u16(json::http_status(status.code())).expect("the statuses are HTTP's")
@@ -175,12 +188,12 @@ pub(super) fn refuse(status: &Status) -> Response<Body> {
     )
 }
 
-fn find(pool: &DescriptorPool, path: &'static str) -> Option<Method> {
+fn find(pool: &DescriptorPool, path: &str) -> Option<Method> {
     let (service, name) = path.strip_prefix('/')?.split_once('/')?;
     let service = pool.get_service_by_name(service)?;
     let method = service.methods().find(|method| method.name() == name)?;
     Some(Method {
-        path,
+        path: path.parse().ok()?,
         input: method.input(),
         output: method.output(),
         streams_in: method.is_client_streaming(),
@@ -192,7 +205,7 @@ impl Method {
     fn request(&self, given: &HeaderMap, body: Body) -> Request<Body> {
         let mut request = Request::new(body);
         *request.method_mut() = HttpMethod::POST;
-        *request.uri_mut() = Uri::from_static(self.path);
+        *request.uri_mut() = self.path.clone();
         let headers = request.headers_mut();
         metadata(given, headers);
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
@@ -298,14 +311,17 @@ mod tests {
     fn every_route_leads_to_a_method_or_to_users_and_roles() {
         let gateway = Gateway::new(1 << 20);
         for (route, path) in ROUTES {
-            let (found, method) = &gateway.methods[route];
+            let (found, method) = &gateway.methods[*route];
             assert_eq!(found, path);
             assert!(method.is_some() || path.contains(".Auth/"), "{route}");
         }
-        for (route, _) in routes::RANGED_ROUTES {
+        let own = ["execute", "create", "list", "change"].map(|name| format!("/v1/ranged/{name}"));
+        for route in &own {
             assert!(gateway.methods[route].1.is_some(), "{route}");
+            assert!(gateway.claims(&route.parse().unwrap()), "{route}");
         }
-        let all = ROUTES.len() + routes::RANGED_ROUTES.len();
+        assert!(!gateway.claims(&Uri::from_static("/v1/kv/key")));
+        let all = ROUTES.len() + own.len();
         assert_eq!(gateway.methods.len(), all, "each once");
     }
 }

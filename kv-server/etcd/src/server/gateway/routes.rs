@@ -93,11 +93,3 @@ pub const ROUTES: &[(&str, &str)] = &[
     ("/v3/election/observe", "/v3electionpb.Election/Observe"),
     ("/v3/election/resign", "/v3electionpb.Election/Resign"),
 ];
-
-/// Those of ranged keyspaces.
-pub(super) const RANGED_ROUTES: &[(&str, &str)] = &[
-    ("/v1/ranged/execute", "/flotilla.v1.Ranged/Execute"),
-    ("/v1/ranged/create", "/flotilla.v1.Ranged/Create"),
-    ("/v1/ranged/list", "/flotilla.v1.Ranged/List"),
-    ("/v1/ranged/change", "/flotilla.v1.Ranged/Change"),
-];

@@ -4,12 +4,18 @@
 //!
 //! Used by the tests of this package and of `tools`, by `benches`, and by `flotilla sim`. Nothing here is part of the product.
 
+#[cfg(feature = "processes")]
 pub mod cluster;
+#[cfg(feature = "processes")]
 pub mod file_calls;
+#[cfg(feature = "processes")]
 pub mod frames;
 pub mod hot_paths;
 pub mod leader;
+#[cfg(feature = "processes")]
 pub mod pki;
+#[cfg(feature = "processes")]
 pub mod process;
 pub mod sim;
+#[cfg(feature = "processes")]
 pub mod symbols;

@@ -243,7 +243,7 @@ const WORKING: &[Opt] = &[
     text(
         "log-level",
         "info",
-        "Log level: trace, debug, info, warn or error; panic and fatal are treated as error",
+        "Log level: debug, info, warn or error; trace is treated as debug, and panic and fatal as error",
     ),
     text(
         "log-format",

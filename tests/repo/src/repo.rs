@@ -3,6 +3,7 @@
 
 mod circles;
 mod generated;
+mod links;
 mod packages;
 
 use std::path::Path;

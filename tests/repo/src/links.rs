@@ -1,0 +1,63 @@
+//! Every relative link in the documents leads to a file, and to a heading of it.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// The lines of a page outside its code blocks.
+fn prose(page: &str) -> impl Iterator<Item = &str> {
+    let mut in_code = false;
+    page.lines().filter(move |line| {
+        in_code ^= line.trim_start().starts_with("```");
+        !in_code
+    })
+}
+
+/// The anchors that GitHub gives the headings of a page.
+fn anchors(page: &str) -> BTreeSet<String> {
+    let anchor = |heading: &str| {
+        let heading = heading.trim_start_matches('#').trim().to_lowercase();
+        let kept = |c: &char| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_');
+        String::from_iter(heading.chars().filter(kept)).replace(' ', "-")
+    };
+    prose(page).filter(|line| line.starts_with('#')).map(anchor).collect()
+}
+
+/// The targets of the relative links in a page that lead nowhere.
+fn broken(path: &Path) -> Vec<String> {
+    let page = fs::read_to_string(path).unwrap();
+    let targets = prose(&page).flat_map(|line| line.split("](").skip(1));
+    let targets = targets.filter_map(|rest| Some(rest.split_once(')')?.0));
+    let leads_somewhere = |target: &&str| {
+        let (file, anchor) = target.split_once('#').unwrap_or((target, ""));
+        let file = match file {
+            "" => path.to_owned(),
+            file => path.parent().unwrap().join(file),
+        };
+        let has_anchor = || anchors(&fs::read_to_string(&file).unwrap()).contains(anchor);
+        target.contains("://") || file.exists() && (anchor.is_empty() || has_anchor())
+    };
+    let broken = targets.filter(|target| !leads_somewhere(target));
+    broken.map(|target| format!("{}: {target}", path.display())).collect()
+}
+
+#[test]
+fn links_in_the_documents_lead_somewhere() {
+    let folders = [crate::workspace().to_owned(), crate::workspace().join("docs")];
+    let files = folders.iter().flat_map(|dir| fs::read_dir(dir).unwrap());
+    let files = files.map(|entry| entry.unwrap().path());
+    let pages: Vec<PathBuf> = files.filter(|path| path.extension() == Some("md".as_ref())).collect();
+    assert!(pages.iter().any(|page| page.ends_with("docs/OPERATIONS.md")));
+    let broken: Vec<_> = pages.iter().flat_map(|page| broken(page)).collect();
+    assert!(broken.is_empty(), "{broken:#?}");
+}
+
+#[test]
+fn missing_file_or_heading_is_found() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("a.md");
+    let page = "# Back up, `etcd`'s\n[a](#back-up-etcds) [b](a.md#other) [c](b.md) [d](a.md)\n```\n# other\n[e](c.md)\n```\n";
+    fs::write(&path, page).unwrap();
+    let expected = ["a.md#other", "b.md"].map(|target| format!("{}: {target}", path.display()));
+    assert_eq!(broken(&path), expected);
+}

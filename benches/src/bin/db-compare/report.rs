@@ -14,8 +14,9 @@ fn micros(series: &Series, quantile: f64) -> String {
 }
 
 pub(crate) fn puts(points: &[(u64, usize, Vec<Series>)]) -> String {
-    let mut out = "| puts | by | per second | ours over it | p50, us | p99, us | processor, us |\n"
-        .to_owned();
+    let mut out =
+        "| workload | database | puts/s | Flotilla ÷ this | p50, us | p99, us | CPU per put, us |\n"
+            .to_owned();
     out += "|---|---|---|---|---|---|---|\n";
     for (threads, bytes, point) in points {
         let ours = &point[0];
@@ -39,7 +40,7 @@ pub(crate) fn puts(points: &[(u64, usize, Vec<Series>)]) -> String {
 pub(crate) fn reads(found: &Found) -> String {
     let keys = thousands(found.keys as f64);
     let mut out = format!(
-        "\n| {keys} keys | get of a hot key: p50, p99, us | of any key | range of 100 | open after a kill, ms | on disk, MB |\n"
+        "\n| {keys} keys | get, hot key: p50, p99, us | get, random key | scan of 100 keys | open after a kill, ms | on disk, MB |\n"
     );
     out += "|---|---|---|---|---|---|\n";
     for (at, opened) in found.opened.iter().enumerate() {
@@ -63,9 +64,11 @@ pub(crate) fn reads(found: &Found) -> String {
         [found.written, found.log, found.tables, without_log].map(|bytes| bytes as f64 / 1e6);
     let _ = writeln!(
         out,
-        "\nKeys and values have {written:.0} MB. Without its log of {log:.0} MB flotilla takes {:.2} times as much, and its tables alone {:.2} times.",
-        without_log / written,
+        "\nKeys and values total {written:.0} MB. Flotilla's tables take {:.2} times as much, and all its files except the log {:.2} times.\n\
+         After a clean close the log takes at most {:.0} MB.",
         tables / written,
+        without_log / written,
+        log.ceil(),
     );
     out
 }

@@ -16,7 +16,7 @@ pub(crate) fn table(points: &[(&str, Point)], reopened: Option<&Reopened>) -> St
     let mut out = String::new();
     if !points.is_empty() {
         out.push_str(
-            "| workload | engine | entries/s | ours over it | p50 | p99 | p99.9 |\n|---|---|---|---|---|---|---|\n",
+            "| workload | engine | entries/s | ours ÷ this | p50 | p99 | p99.9 |\n|---|---|---|---|---|---|---|\n",
         );
     }
     for (name, point) in points {

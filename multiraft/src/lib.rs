@@ -35,10 +35,10 @@ mod status;
 #[cfg(feature = "tap")]
 pub mod tap;
 mod tasks;
-#[cfg(feature = "seeded-bugs")]
+#[cfg(any(feature = "seeded-bugs", feature = "testing"))]
 #[doc(hidden)]
 pub mod testing;
-#[cfg(not(feature = "seeded-bugs"))]
+#[cfg(not(any(feature = "seeded-bugs", feature = "testing")))]
 mod testing;
 mod thread;
 mod transfer;

@@ -1,13 +1,20 @@
-//! Bugs that can be put into the host on purpose, to see that its tests notice them.
+//! Support for tests: bugs that can be put into the host on purpose, and a cluster of hosts in one thread.
 //!
-//! Only in builds with the feature `seeded-bugs`, and only on the thread that asks for one; without the feature every
-//! question is answered `false` at compile time.
+//! The bugs show that the tests notice them. They exist only with the feature `seeded-bugs`, and only on the thread that asks
+//! for one; without the feature every check for a bug is `false` at compile time.
+//!
+//! The cluster needs the feature `testing`, which only dev-dependencies enable. Neither is part of the public API.
+
+#[cfg(feature = "testing")]
+mod cluster;
+#[cfg(feature = "testing")]
+pub use cluster::{Cluster, InFlight, Node, Packet, Stateless, capture, open_group};
 
 /// A bug that the simulator must find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(
-    not(feature = "seeded-bugs"),
-    expect(unreachable_pub, reason = "public with the feature only")
+    not(any(feature = "seeded-bugs", feature = "testing")),
+    expect(unreachable_pub, reason = "public with these features only")
 )]
 pub enum Bug {
     /// A read that the leader answered is served before local state is there.

@@ -4,17 +4,15 @@
     reason = "a failed expectation of a test harness is a failed test"
 )]
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::mpsc::Receiver;
 
 use bytes::Bytes;
-use multiraft::{HostCore, HostError, HostHandle, HostOptions, Outbox};
-use raft_log::vfs::{SimFs, sim::CrashKind};
-use raft_log::{
-    GroupId, Incarnation, IoMode, Log, LogOptions, NodeId, Record, Space, StoreId, WriteBatch,
-};
-use raft_node::core::{Change, ChangeError, ChangeStep, Config, Membership, Message, Role};
-use raft_node::driver::{Group, GroupConfig, bootstrap};
+use multiraft::testing::{Cluster, capture, open_group};
+use multiraft::{HostError, HostOptions};
+use raft_log::vfs::sim::CrashKind;
+use raft_log::{GroupId, Incarnation, NodeId, Record, Space, WriteBatch};
+use raft_node::core::{Change, ChangeError, ChangeStep, Config, Membership};
+use raft_node::driver::bootstrap;
 use raft_node::{Applied, ApplyError, Entry, EntryKind, Index, StateMachine, TickContext};
 
 const GROUP: GroupId = GroupId(1);
@@ -69,173 +67,85 @@ impl StateMachine for Contexts {
     }
 }
 
-type Sent = Arc<Mutex<Vec<(NodeId, NodeId, Message)>>>;
+type World = Cluster<Contexts>;
+type Heard = Receiver<Result<(Index, usize), HostError>>;
 
-struct Wire(NodeId, Sent);
-
-impl Outbox for Wire {
-    fn send(&mut self, _: GroupId, to: NodeId, message: Message) {
-        self.1.lock().unwrap().push((self.0, to, message));
+/// The initial voters, and other members that know of them and wait to be added.
+fn cluster(voters: &[NodeId], waiting: &[NodeId]) -> World {
+    let mut world = World::default();
+    let membership = Membership::of_voters(voters.iter().copied());
+    for id in voters.iter().chain(waiting) {
+        bootstrap(&world.open_log(*id), GROUP, 1, &membership).unwrap();
+        start(&mut world, *id);
     }
+    world
 }
 
-struct Store {
-    fs: SimFs,
-    log: Log,
-    core: HostCore<Contexts>,
-    handle: HostHandle<Contexts>,
+/// Starts a member whose log already has the group.
+fn start(world: &mut World, id: NodeId) {
+    let log = world.open_log(id);
+    let config = Config {
+        id,
+        group: GROUP,
+        seed: id.0,
+        ..Config::default()
+    };
+    let group = open_group(&log, &[id], config, 1_000, Contexts::default());
+    world.start(id, log, vec![group], HostOptions::default());
 }
 
-struct World {
-    stores: BTreeMap<NodeId, Store>,
-    sent: Sent,
-    cut: Vec<NodeId>,
-    /// Logs sync only at each tick that this divides; zero for at once.
-    sync_every: u64,
-    now: u64,
+fn lose_power(world: &mut World, id: NodeId) {
+    world.disk(id).crash(CrashKind::Power);
+    start(world, id);
 }
 
-type Heard = Arc<Mutex<Vec<Result<(Index, usize), HostError>>>>;
-
-fn open_log(fs: &SimFs, id: NodeId) -> Log {
-    let mut options = LogOptions::new("/log", StoreId(id.0));
-    options.io = IoMode::Inline;
-    Log::open(fs.shared(), options).unwrap().0
+fn is_guarded(world: &World, id: NodeId) -> bool {
+    world[id].handle.status(GROUP).unwrap().guarded
 }
 
-impl World {
-    /// Members that begin together, and others that know of them and wait to be added.
-    fn new(voters: &[NodeId], waiting: &[NodeId]) -> Self {
-        let mut world = Self {
-            stores: BTreeMap::new(),
-            sent: Sent::default(),
-            cut: Vec::new(),
-            sync_every: 0,
-            now: 0,
-        };
-        for id in voters.iter().chain(waiting) {
-            let fs = SimFs::new(id.0);
-            let membership = Membership::of_voters(voters.iter().copied());
-            bootstrap(&open_log(&fs, *id), GROUP, 1, &membership).unwrap();
-            world.start(*id, fs);
-        }
-        world
-    }
+fn elect(world: &mut World) -> NodeId {
+    let leader = (0..1_000).find_map(|_| {
+        world.run(1);
+        world.leader(GROUP)
+    });
+    leader.expect("a member leads")
+}
 
-    fn start(&mut self, id: NodeId, fs: SimFs) {
-        let log = open_log(&fs, id);
-        let core = Config {
-            id,
-            group: GROUP,
-            seed: id.0,
-            ..Config::default()
-        };
-        let config = GroupConfig {
-            core: core.validate().unwrap(),
-            catch_up_entries: 1_000,
-        };
-        let group = Group::open(GROUP, config, log.clone(), Contexts::default()).unwrap();
-        let outbox = Box::new(Wire(id, Arc::clone(&self.sent)));
-        let options = HostOptions::default();
-        let (core, handle) =
-            HostCore::new(log.clone(), vec![group], options, outbox, Box::new(|| {}));
-        let store = Store {
-            fs,
-            log,
-            core,
-            handle,
-        };
-        self.stores.insert(id, store);
-    }
+fn change(world: &World, at: NodeId, steps: &[ChangeStep], context: &'static str) -> Heard {
+    let (reply, heard) = capture();
+    let change = Change {
+        steps: steps.to_vec(),
+        context: context.into(),
+    };
+    world[at].handle.change(GROUP, change, reply);
+    heard
+}
 
-    fn lose_power(&mut self, id: NodeId) {
-        let fs = self.stores[&id].fs.clone();
-        fs.crash(CrashKind::Power);
-        self.start(id, fs);
-    }
+fn matched(world: &mut World, at: NodeId) -> Vec<(NodeId, Index)> {
+    let (reply, heard) = capture();
+    world[at].handle.matched(GROUP, reply);
+    world.run(1);
+    heard.try_recv().unwrap().unwrap()
+}
 
-    fn is_guarded(&self, id: NodeId) -> bool {
-        self.stores[&id].handle.status(GROUP).unwrap().guarded
-    }
-
-    fn run(&mut self, ticks: u64) {
-        for _ in 0..ticks {
-            self.now += 1;
-            let sent = std::mem::take(&mut *self.sent.lock().unwrap());
-            for (from, to, message) in sent {
-                if !self.cut.contains(&from) && !self.cut.contains(&to) {
-                    self.stores[&to].handle.deliver(GROUP, from, message);
-                }
-            }
-            for store in self.stores.values_mut() {
-                if self.now.is_multiple_of(self.sync_every) {
-                    store.log.drive().unwrap();
-                }
-                for _ in 0..100 {
-                    let turn = store.core.turn(self.now).unwrap();
-                    let wrote = self.sync_every == 0 && store.log.drive().unwrap();
-                    if !turn.busy && !wrote {
-                        break;
-                    }
-                }
-            }
-        }
-    }
-
-    fn leader(&mut self) -> NodeId {
-        for _ in 0..1_000 {
-            self.run(1);
-            let leads = |store: &Store| {
-                let status = store.core.core_status(GROUP).unwrap();
-                status.role == Role::Leader && status.committed_in_term
-            };
-            if let Some((id, _)) = self.stores.iter().find(|(_, store)| leads(store)) {
-                return *id;
-            }
-        }
-        panic!("nobody leads");
-    }
-
-    fn change(&self, at: NodeId, steps: &[ChangeStep], context: &'static str) -> Heard {
-        let heard = Heard::default();
-        let into = Arc::clone(&heard);
-        let change = Change {
-            steps: steps.to_vec(),
-            context: Bytes::from_static(context.as_bytes()),
-        };
-        let reply = Box::new(move |outcome| into.lock().unwrap().push(outcome));
-        self.stores[&at].handle.change(GROUP, change, reply);
-        heard
-    }
-
-    fn matched(&mut self, at: NodeId) -> Vec<(NodeId, Index)> {
-        let heard = Arc::new(Mutex::new(None));
-        let into = Arc::clone(&heard);
-        let reply = Box::new(move |matched| *into.lock().unwrap() = Some(matched));
-        self.stores[&at].handle.matched(GROUP, reply);
-        self.run(1);
-        heard.lock().unwrap().take().unwrap().unwrap()
-    }
-
-    fn members(&self, at: NodeId) -> (Vec<NodeId>, Vec<NodeId>) {
-        let status = self.stores[&at].handle.status(GROUP).unwrap();
-        (status.voters, status.learners)
-    }
+fn members(world: &World, at: NodeId) -> (Vec<NodeId>, Vec<NodeId>) {
+    let status = world[at].handle.status(GROUP).unwrap();
+    (status.voters, status.learners)
 }
 
 fn take(heard: &Heard) -> Option<Result<(Index, usize), HostError>> {
-    let mut heard = heard.lock().unwrap();
-    assert!(heard.len() <= 1, "a caller hears once");
-    heard.pop()
+    let first = heard.try_recv().ok();
+    assert!(heard.try_recv().is_err(), "a caller hears once");
+    first
 }
 
 #[test]
 fn one_member_grows_to_three_in_one_joint_change() {
-    let mut world = World::new(&[ONE], &[TWO, THREE]);
-    assert_eq!(world.leader(), ONE);
+    let mut world = cluster(&[ONE], &[TWO, THREE]);
+    assert_eq!(elect(&mut world), ONE);
     let steps = [ChangeStep::AddVoter(TWO), ChangeStep::AddVoter(THREE)];
-    let heard = world.change(ONE, &steps, "where they are");
-    let second = world.change(ONE, &[ChangeStep::Remove(TWO)], "");
+    let heard = change(&world, ONE, &steps, "where they are");
+    let second = change(&world, ONE, &[ChangeStep::Remove(TWO)], "");
     world.run(20);
     let (entered, contexts) = take(&heard).unwrap().unwrap();
     assert_eq!(contexts, 1, "applied when its caller hears");
@@ -244,59 +154,59 @@ fn one_member_grows_to_three_in_one_joint_change() {
         Some(Err(HostError::Change(ChangeError::InProgress(entered))))
     );
     for id in [ONE, TWO, THREE] {
-        assert_eq!(world.members(id), (vec![ONE, TWO, THREE], vec![]));
+        assert_eq!(members(&world, id), (vec![ONE, TWO, THREE], vec![]));
     }
     // The former sole voter needs the others from now on.
-    assert!(!world.stores[&ONE].handle.read_now(GROUP));
+    assert!(!world[ONE].handle.read_now(GROUP));
 }
 
 #[test]
 fn learner_is_added_promoted_and_removed() {
-    let mut world = World::new(&[ONE], &[TWO]);
-    world.leader();
+    let mut world = cluster(&[ONE], &[TWO]);
+    elect(&mut world);
     let promote = [ChangeStep::Promote(TWO)];
-    let early = world.change(ONE, &promote, "");
-    let added = world.change(ONE, &[ChangeStep::AddLearner(TWO)], "");
+    let early = change(&world, ONE, &promote, "");
+    let added = change(&world, ONE, &[ChangeStep::AddLearner(TWO)], "");
     world.run(20);
     let not_member = HostError::Change(ChangeError::NotMember(TWO));
     assert_eq!(take(&early), Some(Err(not_member)));
     assert!(take(&added).unwrap().is_ok());
-    assert_eq!(world.members(TWO), (vec![ONE], vec![TWO]));
-    assert!(world.stores[&TWO].handle.learns(GROUP));
-    assert_eq!(world.matched(ONE).len(), 2);
-    assert_eq!(world.matched(TWO), []);
-    let promoted = world.change(ONE, &promote, "");
+    assert_eq!(members(&world, TWO), (vec![ONE], vec![TWO]));
+    assert!(world[TWO].handle.learns(GROUP));
+    assert_eq!(matched(&mut world, ONE).len(), 2);
+    assert_eq!(matched(&mut world, TWO), []);
+    let promoted = change(&world, ONE, &promote, "");
     world.run(20);
-    assert!(!world.stores[&TWO].handle.learns(GROUP));
+    assert!(!world[TWO].handle.learns(GROUP));
     assert!(take(&promoted).unwrap().is_ok());
-    assert_eq!(world.members(TWO), (vec![ONE, TWO], vec![]));
-    let removed = world.change(ONE, &[ChangeStep::Remove(TWO)], "");
+    assert_eq!(members(&world, TWO), (vec![ONE, TWO], vec![]));
+    let removed = change(&world, ONE, &[ChangeStep::Remove(TWO)], "");
     world.run(20);
     assert!(take(&removed).unwrap().is_ok());
-    assert_eq!(world.members(ONE), (vec![ONE], vec![]));
-    assert!(world.stores[&ONE].handle.read_now(GROUP));
+    assert_eq!(members(&world, ONE), (vec![ONE], vec![]));
+    assert!(world[ONE].handle.read_now(GROUP));
 }
 
 #[test]
 fn leader_removes_itself_and_its_caller_hears_of_it() {
     let all = [ONE, TWO, THREE];
-    let mut world = World::new(&all, &[]);
-    let leader = world.leader();
-    let heard = world.change(leader, &[ChangeStep::Remove(leader)], "");
+    let mut world = cluster(&all, &[]);
+    let leader = elect(&mut world);
+    let heard = change(&world, leader, &[ChangeStep::Remove(leader)], "");
     world.run(20);
     assert!(take(&heard).unwrap().is_ok());
-    let heir = world.leader();
+    let heir = elect(&mut world);
     assert_ne!(heir, leader);
-    assert_eq!(world.members(heir).0.len(), 2);
+    assert_eq!(members(&world, heir).0.len(), 2);
 }
 
 #[test]
 fn follower_refuses_and_names_the_leader() {
-    let mut world = World::new(&[ONE, TWO, THREE], &[]);
-    let leader = world.leader();
+    let mut world = cluster(&[ONE, TWO, THREE], &[]);
+    let leader = elect(&mut world);
     world.run(5);
     let follower = [ONE, TWO].into_iter().find(|id| *id != leader).unwrap();
-    let heard = world.change(follower, &[ChangeStep::Remove(THREE)], "");
+    let heard = change(&world, follower, &[ChangeStep::Remove(THREE)], "");
     world.run(1);
     let expected = HostError::NotLeader(Some(leader));
     assert_eq!(take(&heard), Some(Err(expected)));
@@ -304,90 +214,80 @@ fn follower_refuses_and_names_the_leader() {
 
 #[test]
 fn change_of_a_leader_that_is_cut_off_has_an_unknown_outcome() {
-    let mut world = World::new(&[ONE, TWO, THREE], &[]);
-    let leader = world.leader();
+    let mut world = cluster(&[ONE, TWO, THREE], &[]);
+    let leader = elect(&mut world);
     world.cut = vec![leader];
-    let heard = world.change(leader, &[ChangeStep::Remove(leader)], "");
+    let heard = change(&world, leader, &[ChangeStep::Remove(leader)], "");
     world.run(1_000);
     world.cut.clear();
     world.run(1_000);
     assert_eq!(take(&heard), Some(Err(HostError::OutcomeUnknown)));
-    let now = world.leader();
-    assert_eq!(world.members(now).0, [ONE, TWO, THREE]);
+    let now = elect(&mut world);
+    assert_eq!(members(&world, now).0, [ONE, TWO, THREE]);
 }
 
 #[test]
 fn stopped_host_or_a_full_disk_or_an_unknown_group_refuses() {
-    let mut world = World::new(&[ONE], &[]);
-    world.leader();
-    let change = || Change {
-        steps: vec![ChangeStep::AddLearner(TWO)],
-        context: Bytes::new(),
-    };
-    let heard = Heard::default();
-    let reply = || -> multiraft::Reply<(Index, usize)> {
-        let into = Arc::clone(&heard);
-        Box::new(move |outcome| into.lock().unwrap().push(outcome))
-    };
-    let store = &world.stores[&ONE];
-    store.handle.change(GroupId(9), change(), reply());
+    let mut world = cluster(&[ONE], &[]);
+    elect(&mut world);
+    let steps = vec![ChangeStep::AddLearner(TWO)];
+    let add = |world: &World| take(&change(world, ONE, &steps, ""));
+    let (reply, heard) = capture();
+    let (steps, context) = (steps.clone(), Bytes::new());
+    let handle = world[ONE].handle.clone();
+    handle.change(GroupId(9), Change { steps, context }, reply);
     assert_eq!(take(&heard), Some(Err(HostError::NoGroup)));
 
-    store.fs.set_capacity(Some(0));
-    store
-        .handle
-        .propose(GROUP, Bytes::from(vec![1; 2 << 20]), Box::new(|_| {}));
+    world.disk(ONE).set_capacity(Some(0));
+    handle.propose(GROUP, Bytes::from(vec![1; 2 << 20]), Box::new(|_| {}));
     world.run(300);
-    let store = &world.stores[&ONE];
-    assert_eq!(store.log.space(), Space::Full);
-    store.handle.change(GROUP, change(), reply());
-    assert_eq!(take(&heard), Some(Err(HostError::NoSpace)));
+    assert_eq!(world[ONE].log.space(), Space::Full);
+    assert_eq!(add(&world), Some(Err(HostError::NoSpace)));
 
-    store.handle.stop();
-    store.handle.change(GROUP, change(), reply());
-    assert_eq!(take(&heard), Some(Err(HostError::Stopped)));
+    handle.stop();
+    assert_eq!(add(&world), Some(Err(HostError::Stopped)));
 }
 
 /// Two voters of which one is guarded cannot elect. So the word on which a learner is promoted has to outlast a crash.
 #[test]
 fn learner_that_calls_itself_unguarded_votes_after_a_power_loss() {
     for sync_every in 0..5 {
-        let mut world = World::new(&[ONE], &[TWO]);
+        let mut world = cluster(&[ONE], &[TWO]);
         let (number, guarded) = (1, true);
         let mut batch = WriteBatch::new();
         batch.push(GROUP, Record::Incarnation(Incarnation { number, guarded }));
-        world.stores[&TWO].log.write(batch).unwrap();
-        world.lose_power(TWO);
-        world.leader();
+        world[TWO].log.write(batch).unwrap();
+        lose_power(&mut world, TWO);
+        elect(&mut world);
         world.sync_every = sync_every;
-        world.change(ONE, &[ChangeStep::AddLearner(TWO)], "");
-        assert!(world.is_guarded(TWO));
-        while world.is_guarded(TWO) {
+        change(&world, ONE, &[ChangeStep::AddLearner(TWO)], "");
+        assert!(is_guarded(&world, TWO));
+        while is_guarded(&world, TWO) {
             assert!(world.now < 1_000, "the guard does not end");
             world.run(1);
         }
-        world.lose_power(TWO);
+        lose_power(&mut world, TWO);
         world.cut.push(TWO);
-        world.change(ONE, &[ChangeStep::Promote(TWO)], "");
+        change(&world, ONE, &[ChangeStep::Promote(TWO)], "");
         world.run(500);
         world.cut.clear();
-        world.leader();
+        elect(&mut world);
         world.run(100);
-        assert_eq!(world.members(TWO), (vec![ONE, TWO], vec![]));
+        assert_eq!(members(&world, TWO), (vec![ONE, TWO], vec![]));
     }
 }
 
 /// A member that is let go earlier takes the majority of the old voters along.
 #[test]
 fn voter_that_leaves_is_counted_on_until_the_others_can_go_on_without_it() {
-    let mut world = World::new(&[ONE, TWO], &[]);
-    let leader = world.leader();
+    let mut world = cluster(&[ONE, TWO], &[]);
+    let leader = elect(&mut world);
     let other = if leader == ONE { TWO } else { ONE };
-    let counts_on = |world: &World, id| world.stores[&leader].handle.counts_on(GROUP, id);
+    let counts_on = |world: &World, id| world[leader].handle.counts_on(GROUP, id);
     world.cut.push(other);
-    world.change(leader, &[ChangeStep::Remove(other)], "");
+    change(&world, leader, &[ChangeStep::Remove(other)], "");
     world.run(5);
-    assert_eq!(world.members(leader).0, [leader]);
+    assert_eq!(members(&world, leader).0, [leader]);
     assert!(counts_on(&world, other) && counts_on(&world, leader) && !counts_on(&world, THREE));
     world.cut.clear();
     world.sync_every = 3;
@@ -395,8 +295,8 @@ fn voter_that_leaves_is_counted_on_until_the_others_can_go_on_without_it() {
         assert!(world.now < 5_000, "the change does not end");
         world.run(1);
     }
-    world.stores.remove(&other);
+    world.nodes.remove(&other);
     world.cut.push(other);
-    world.lose_power(leader);
-    assert_eq!(world.leader(), leader);
+    lose_power(&mut world, leader);
+    assert_eq!(elect(&mut world), leader);
 }

@@ -12,14 +12,15 @@ use multiraft::forward::{
     CallReply, Calls, ForwardLimits, ForwardMessage, Forwarding, OPEN_SEQUENCES_MAX, Origin,
     Outcomes, Question,
 };
-use multiraft::{HostCore, HostError, HostHandle, HostOptions, InboxLimits, Outbox};
-use raft_log::vfs::SimFs;
-use raft_log::{GroupId, IoMode, Log, LogOptions, NodeId, StoreId};
-use raft_node::core::{Config, Membership, Message};
-use raft_node::driver::{Group, GroupConfig, bootstrap};
+use multiraft::testing::{Cluster, Packet, capture, open_group};
+use multiraft::{HostError, HostHandle, HostOptions, InboxLimits};
+use raft_log::vfs::sim::Rng;
+use raft_log::{GroupId, NodeId};
+use raft_node::core::{Config, Membership};
 use raft_node::{Applied, ApplyError, Entry, Index, StateMachine, TickContext};
 
 const GROUP: GroupId = GroupId(1);
+const MEMBERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 const BOOT: u64 = 4;
 const ELECTION_TICKS: u64 = 100;
 
@@ -110,123 +111,55 @@ impl StateMachine for List {
     }
 }
 
-#[derive(Clone, Debug)]
-enum Packet {
-    Raft(Message),
-    Forward(ForwardMessage),
-}
-
-type Wire = Arc<Mutex<Vec<(NodeId, NodeId, Packet)>>>;
-
-struct Sender {
-    me: NodeId,
-    wire: Wire,
-}
-
-impl Outbox for Sender {
-    fn send(&mut self, _: GroupId, to: NodeId, message: Message) {
-        let packet = (self.me, to, Packet::Raft(message));
-        self.wire.lock().unwrap().push(packet);
-    }
-
-    fn forward(&mut self, _: GroupId, to: NodeId, message: ForwardMessage) {
-        let packet = (self.me, to, Packet::Forward(message));
-        self.wire.lock().unwrap().push(packet);
-    }
-}
-
 /// Answers a call with who answers it, when it leads.
 struct WhoLeads {
     me: NodeId,
-    handle: Mutex<Option<HostHandle<List>>>,
+    handle: HostHandle<List>,
 }
 
 impl Calls for WhoLeads {
     fn call(&self, group: GroupId, payload: Bytes, reply: CallReply) {
-        let status = self.handle.lock().unwrap().as_ref().unwrap().status(group);
-        let leads = status.unwrap().leader == Some(self.me);
+        let leads = self.handle.status(group).unwrap().leader == Some(self.me);
         let text = String::from_utf8(payload.to_vec()).unwrap();
         reply(leads.then(|| format!("{text} by {}", self.me).into()));
     }
 }
 
-struct Node {
-    id: NodeId,
-    log: Log,
-    core: HostCore<List>,
-    handle: HostHandle<List>,
-}
-
 type Heard = Arc<Mutex<Vec<(String, Result<usize, HostError>)>>>;
 
 struct World {
-    nodes: Vec<Node>,
-    wire: Wire,
-    now: u64,
+    cluster: Cluster<List>,
     heard: Heard,
 }
 
 impl World {
-    fn new(members: u64) -> Self {
-        Self::with(members, InboxLimits::default())
+    fn new() -> Self {
+        Self::with(InboxLimits::default())
     }
 
-    fn with(members: u64, inbox: InboxLimits) -> Self {
-        let wire = Wire::default();
-        let ids: Vec<_> = (1..=members).map(NodeId).collect();
-        let nodes = ids.iter().map(|id| node(*id, &ids, inbox, &wire)).collect();
-        Self {
-            nodes,
-            wire,
-            now: 0,
-            heard: Heard::default(),
+    fn with(inbox: InboxLimits) -> Self {
+        let (mut cluster, heard) = Default::default();
+        for id in MEMBERS {
+            start(&mut cluster, id, inbox);
         }
-    }
-
-    fn at(&mut self, id: NodeId) -> &mut Node {
-        self.nodes.iter_mut().find(|node| node.id == id).unwrap()
+        Self { cluster, heard }
     }
 
     /// One tick; `pass` decides how many copies of a packet arrive.
-    fn tick(&mut self, mut pass: impl FnMut(NodeId, NodeId, &Packet) -> usize) {
-        self.now += 1;
-        for _ in 0..4 {
-            for node in &mut self.nodes {
-                loop {
-                    let turn = node.core.turn(self.now).unwrap();
-                    if !(node.log.drive().unwrap() || turn.busy) {
-                        break;
-                    }
-                }
-            }
-            let packets = std::mem::take(&mut *self.wire.lock().unwrap());
-            for (from, to, packet) in packets {
-                for _ in 0..pass(from, to, &packet) {
-                    let handle = &self.at(to).handle;
-                    match packet.clone() {
-                        Packet::Raft(message) => handle.deliver(GROUP, from, message),
-                        Packet::Forward(message) => handle.deliver_forward(GROUP, from, message),
-                    }
-                }
-            }
-        }
+    fn tick(&mut self, pass: impl FnMut(NodeId, NodeId, &Packet) -> usize) {
+        self.cluster.run_with(1, pass);
     }
 
     fn run(&mut self, ticks: u64) {
-        for _ in 0..ticks {
-            self.tick(|_, _, _| 1);
-        }
+        self.cluster.run_with(ticks, |_, _, _| 1);
     }
 
-    /// The member that all who are not `except` take for the leader.
+    /// The member that all members take for the leader.
     fn leader(&mut self) -> NodeId {
         for _ in 0..50 * ELECTION_TICKS {
             self.run(1);
-            let leaders: BTreeSet<_> = self
-                .nodes
-                .iter()
-                .map(|node| node.handle.status(GROUP).unwrap().leader)
-                .collect();
+            let leader_at = |id| self.cluster[id].handle.status(GROUP).unwrap().leader;
+            let leaders = BTreeSet::from(MEMBERS.map(leader_at));
             if let (1, Some(Some(leader))) = (leaders.len(), leaders.first()) {
                 let leader = *leader;
                 self.run(20);
@@ -236,19 +169,11 @@ impl World {
         panic!("no leader");
     }
 
-    fn other(&self, than: NodeId) -> NodeId {
-        self.nodes
-            .iter()
-            .map(|node| node.id)
-            .find(|id| *id != than)
-            .unwrap()
-    }
-
     fn propose(&mut self, at: NodeId, command: &str) {
         let (heard, name) = (Arc::clone(&self.heard), command.to_owned());
         let reply = Box::new(move |result| heard.lock().unwrap().push((name, result)));
         let payload = Bytes::copy_from_slice(command.as_bytes());
-        self.at(at).handle.propose(GROUP, payload, reply);
+        self.cluster[at].handle.propose(GROUP, payload, reply);
     }
 
     fn heard(&self) -> Vec<(String, Result<usize, HostError>)> {
@@ -256,27 +181,21 @@ impl World {
     }
 
     fn list(&self, id: NodeId) -> Vec<String> {
-        let node = self.nodes.iter().find(|node| node.id == id).unwrap();
-        node.core.machine(GROUP).unwrap().list.clone()
+        self.cluster[id].core.machine(GROUP).unwrap().list.clone()
     }
 }
 
-fn node(id: NodeId, members: &[NodeId], inbox: InboxLimits, wire: &Wire) -> Node {
-    let mut options = LogOptions::new("/log", StoreId(id.0));
-    options.io = IoMode::Inline;
-    let (log, _) = Log::open(SimFs::new(id.0).shared(), options).unwrap();
-    let membership = Membership::of_voters(members.iter().copied());
-    bootstrap(&log, GROUP, 1, &membership).unwrap();
-    let core = Config {
+fn other(than: NodeId) -> NodeId {
+    MEMBERS.into_iter().find(|id| *id != than).unwrap()
+}
+
+fn start(cluster: &mut Cluster<List>, id: NodeId, inbox: InboxLimits) {
+    let config = Config {
         id,
         group: GROUP,
         seed: id.0,
         election_ticks: ELECTION_TICKS,
         ..Config::default()
-    };
-    let config = GroupConfig {
-        core: core.validate().unwrap(),
-        catch_up_entries: 100,
     };
     let outcomes = Arc::new(Outcomes::new(id, BOOT));
     let machine = List {
@@ -286,42 +205,30 @@ fn node(id: NodeId, members: &[NodeId], inbox: InboxLimits, wire: &Wire) -> Node
         closed: BTreeMap::new(),
         outcomes: Arc::clone(&outcomes),
     };
-    let group = Group::open(GROUP, config, log.clone(), machine).unwrap();
-    let sender = Box::new(Sender {
-        me: id,
-        wire: Arc::clone(wire),
-    });
+    let log = cluster.open_log(id);
+    let group = open_group(&log, &MEMBERS, config, 100, machine);
     let options = HostOptions {
         inbox,
         ..HostOptions::default()
     };
-    let (mut core, handle) =
-        HostCore::new(log.clone(), vec![group], options, sender, Box::new(|| {}));
-    let calls = Arc::new(WhoLeads {
-        me: id,
-        handle: Mutex::new(Some(handle.clone())),
-    });
-    core.forward(Forwarding {
+    let node = cluster.start(id, log, vec![group], options);
+    let handle = node.handle.clone();
+    let calls = Arc::new(WhoLeads { me: id, handle });
+    node.core.forward(Forwarding {
         outcomes,
         stamp,
         calls,
         limits: ForwardLimits::new(ELECTION_TICKS),
     });
-    Node {
-        id,
-        log,
-        core,
-        handle,
-    }
 }
 
 /// The leader took it from its own clients only.
 #[test]
 fn command_that_gives_space_is_taken_by_a_leader_with_a_full_disk_from_a_follower() {
-    let mut world = World::new(3);
+    let mut world = World::new();
     let leader = world.leader();
-    let follower = world.other(leader);
-    let core = &mut world.at(leader).core;
+    let follower = other(leader);
+    let core = &mut world.cluster[leader].core;
     core.share_disk(Box::new(|| true));
     core.take_on_full_disk(|payload| payload.ends_with(b"compact"));
     world.run(1);
@@ -333,14 +240,14 @@ fn command_that_gives_space_is_taken_by_a_leader_with_a_full_disk_from_a_followe
 }
 
 fn is_propose(packet: &Packet) -> bool {
-    matches!(packet, Packet::Forward(ForwardMessage::Propose { .. }))
+    matches!(packet, Packet::Forward(_, ForwardMessage::Propose { .. }))
 }
 
 #[test]
 fn command_at_a_follower_is_answered_when_the_follower_has_applied_it() {
-    let mut world = World::new(3);
+    let mut world = World::new();
     let leader = world.leader();
-    let follower = world.other(leader);
+    let follower = other(leader);
     world.propose(follower, "a");
     world.propose(leader, "b");
     world.run(20);
@@ -352,17 +259,17 @@ fn command_at_a_follower_is_answered_when_the_follower_has_applied_it() {
 
 #[test]
 fn leader_that_is_told_to_hand_over_does_and_commands_go_on() {
-    let mut world = World::new(3);
+    let mut world = World::new();
     let leader = world.leader();
-    let next = world.other(leader);
-    world.at(next).handle.transfer(GROUP, leader);
+    let next = other(leader);
+    world.cluster[next].handle.transfer(GROUP, leader);
     world.run(1);
     assert_eq!(
         world.leader(),
         leader,
         "who does not lead hands nothing over"
     );
-    world.at(leader).handle.transfer(GROUP, next);
+    world.cluster[leader].handle.transfer(GROUP, next);
     world.propose(leader, "a");
     world.run(1);
     assert_eq!(world.leader(), next);
@@ -374,9 +281,9 @@ fn leader_that_is_told_to_hand_over_does_and_commands_go_on() {
 
 #[test]
 fn command_whose_message_is_doubled_is_applied_once() {
-    let mut world = World::new(3);
+    let mut world = World::new();
     let leader = world.leader();
-    let follower = world.other(leader);
+    let follower = other(leader);
     world.propose(follower, "a");
     for _ in 0..20 {
         world.tick(|_, _, packet| 1 + usize::from(is_propose(packet)));
@@ -387,10 +294,10 @@ fn command_whose_message_is_doubled_is_applied_once() {
 
 #[test]
 fn command_whose_message_is_lost_is_not_sent_again_and_ends_unknown() {
-    let mut world = World::new(3);
+    let mut world = World::new();
     let leader = world.leader();
-    let follower = world.other(leader);
-    let begin = world.now;
+    let follower = other(leader);
+    let begin = world.cluster.now;
     world.propose(follower, "a");
     let timeout = ForwardLimits::new(ELECTION_TICKS).timeout_ticks;
     assert_eq!(timeout, 500 + 2 * ELECTION_TICKS);
@@ -400,31 +307,31 @@ fn command_whose_message_is_lost_is_not_sent_again_and_ends_unknown() {
             sent += usize::from(is_propose(packet));
             usize::from(!is_propose(packet))
         });
-        assert!(world.now <= begin + timeout + 2);
+        assert!(world.cluster.now <= begin + timeout + 2);
     }
     assert_eq!(
         world.heard(),
         [("a".to_owned(), Err(HostError::OutcomeUnknown))]
     );
-    assert!(world.now > begin + timeout);
+    assert!(world.cluster.now > begin + timeout);
     assert_eq!(sent, 1);
 }
 
 /// The caller waited for ever: a server gives up by itself, a program that waits for its write does not.
 #[test]
 fn command_of_a_leader_that_loses_the_others_for_good_ends_unknown() {
-    let mut world = World::new(3);
+    let mut world = World::new();
     let leader = world.leader();
-    let begin = world.now;
+    let begin = world.cluster.now;
     world.propose(leader, "a");
     let timeout = ForwardLimits::new(ELECTION_TICKS).timeout_ticks;
     while world.heard.lock().unwrap().is_empty() {
         world.tick(|_, _, _| 0);
-        assert!(world.now <= begin + timeout + 5 * ELECTION_TICKS);
+        assert!(world.cluster.now <= begin + timeout + 5 * ELECTION_TICKS);
     }
     let unknown = Err(HostError::OutcomeUnknown);
     assert_eq!(world.heard(), [("a".to_owned(), unknown)]);
-    assert!(world.now > begin + timeout);
+    assert!(world.cluster.now > begin + timeout);
 
     world.leader();
     world.propose(leader, "b");
@@ -436,37 +343,41 @@ fn command_of_a_leader_that_loses_the_others_for_good_ends_unknown() {
 /// An index came from a leader that was lost before it brought the state: a start that waits for that never ended.
 #[test]
 fn read_whose_leader_is_lost_for_good_ends() {
-    let mut world = World::new(3);
+    let mut world = World::new();
     let leader = world.leader();
-    let follower = world.other(leader);
+    let follower = other(leader);
     let without_entries = |_, to, packet: &Packet| {
-        usize::from(to != follower || matches!(packet, Packet::Forward(_)))
+        usize::from(to != follower || matches!(packet, Packet::Forward(..)))
     };
     world.propose(leader, "a");
     for _ in 0..10 {
         world.tick(without_entries);
     }
     assert_eq!(world.heard(), [("a".to_owned(), Ok(1))]);
-    let answer = Arc::new(Mutex::new(None));
-    let heard = Arc::clone(&answer);
-    let done = Box::new(move |done| *heard.lock().unwrap() = Some(done));
-    world.at(follower).handle.read_barrier(GROUP, done);
+    let (done, answer) = capture();
+    world.cluster[follower].handle.read_barrier(GROUP, done);
     for _ in 0..10 {
         world.tick(without_entries);
     }
-    let begin = world.now;
+    let begin = world.cluster.now;
     let timeout = ForwardLimits::new(ELECTION_TICKS).timeout_ticks;
-    while answer.lock().unwrap().is_none() {
+    let answer = loop {
+        if let Ok(answer) = answer.try_recv() {
+            break answer;
+        }
         world.tick(|_, _, _| 0);
-        assert!(world.now <= begin + timeout + 5 * ELECTION_TICKS);
-    }
-    assert_eq!(*answer.lock().unwrap(), Some(Err(HostError::Timeout)));
-    assert!(world.now > begin + timeout, "a leader may come back");
+        assert!(world.cluster.now <= begin + timeout + 5 * ELECTION_TICKS);
+    };
+    assert_eq!(answer, Err(HostError::Timeout));
+    assert!(
+        world.cluster.now > begin + timeout,
+        "a leader may come back"
+    );
 }
 
 #[test]
 fn command_that_finds_no_leader_waits_for_one() {
-    let mut world = World::new(3);
+    let mut world = World::new();
     world.propose(NodeId(1), "a");
     world.leader();
     world.run(30);
@@ -475,7 +386,7 @@ fn command_that_finds_no_leader_waits_for_one() {
 
 #[test]
 fn command_that_never_finds_a_leader_was_not_proposed() {
-    let mut world = World::new(3);
+    let mut world = World::new();
     world.propose(NodeId(1), "a");
     for _ in 0..=ForwardLimits::new(ELECTION_TICKS).timeout_ticks + 1 {
         world.tick(|_, _, _| 0);
@@ -485,22 +396,22 @@ fn command_that_never_finds_a_leader_was_not_proposed() {
 
 #[test]
 fn command_refused_by_a_full_inbox_is_tried_again() {
-    let mut world = World::with(
-        3,
-        InboxLimits {
-            bytes_max: 1,
-            ..InboxLimits::default()
-        },
-    );
+    let mut world = World::with(InboxLimits {
+        bytes_max: 1,
+        ..InboxLimits::default()
+    });
     let leader = world.leader();
     // Both arrive at once, and there is room for one.
-    for id in [1, 2, 3].map(NodeId).into_iter().filter(|id| *id != leader) {
+    for id in MEMBERS.into_iter().filter(|id| *id != leader) {
         world.propose(id, &format!("from {id}"));
     }
     let mut refused = 0;
     for _ in 0..40 {
         world.tick(|_, _, packet| {
-            let is_refusal = matches!(packet, Packet::Forward(ForwardMessage::NotProposed { .. }));
+            let is_refusal = matches!(
+                packet,
+                Packet::Forward(_, ForwardMessage::NotProposed { .. })
+            );
             refused += usize::from(is_refusal);
             1
         });
@@ -516,90 +427,75 @@ fn command_refused_by_a_full_inbox_is_tried_again() {
 
 #[test]
 fn read_at_a_follower_sees_what_was_acknowledged_before() {
-    let mut world = World::new(3);
+    let mut world = World::new();
     let leader = world.leader();
-    let follower = world.other(leader);
+    let follower = other(leader);
     world.propose(leader, "a");
     // The follower hears nothing of it at first.
     for _ in 0..5 {
         world.tick(|_, to, _| usize::from(to != follower));
     }
     assert_eq!(world.heard(), [("a".to_owned(), Ok(1))]);
-    let seen = Arc::new(Mutex::new(None));
-    let into = Arc::clone(&seen);
-    let done = Box::new(move |result| *into.lock().unwrap() = Some(result));
-    world.at(follower).handle.read_barrier(GROUP, done);
+    let (done, seen) = capture();
+    world.cluster[follower].handle.read_barrier(GROUP, done);
     for _ in 0..5 {
         world.tick(|_, to, packet| {
-            usize::from(to != follower || !matches!(packet, Packet::Raft(_)))
+            usize::from(to != follower || !matches!(packet, Packet::Raft(..)))
         });
     }
-    assert_eq!(*seen.lock().unwrap(), None, "it has not applied it yet");
+    assert_eq!(seen.try_recv().ok(), None, "it has not applied it yet");
     world.run(60);
-    assert_eq!(*seen.lock().unwrap(), Some(Ok(())));
+    assert_eq!(seen.try_recv().ok(), Some(Ok(())));
     assert_eq!(world.list(follower), ["a"]);
 }
 
 #[test]
 fn call_at_any_member_is_answered_by_the_leader() {
-    let mut world = World::new(3);
+    let mut world = World::new();
     let leader = world.leader();
     let heard = Arc::new(Mutex::new(Vec::new()));
-    for id in [1, 2, 3].map(NodeId) {
+    for id in MEMBERS {
         let into = Arc::clone(&heard);
         let reply =
             Box::new(move |result: Result<Bytes, HostError>| into.lock().unwrap().push(result));
-        let handle = world.at(id).handle.clone();
+        let handle = world.cluster[id].handle.clone();
         handle.call_leader(GROUP, format!("call {id}").into(), reply);
     }
     world.run(10);
     let mut heard: Vec<_> = heard.lock().unwrap().drain(..).collect();
     heard.sort_by_key(|answer| answer.clone().unwrap());
-    let expected = [1, 2, 3].map(NodeId);
-    let expected = expected.map(|id| Ok(Bytes::from(format!("call {id} by {leader}"))));
+    let expected = MEMBERS.map(|id| Ok(Bytes::from(format!("call {id} by {leader}"))));
     assert_eq!(heard, expected);
 }
 
 #[test]
 fn question_that_is_lost_is_asked_again() {
-    let mut world = World::new(3);
+    let mut world = World::new();
     let leader = world.leader();
-    let follower = world.other(leader);
-    let seen: Arc<Mutex<Option<Result<Bytes, HostError>>>> = Arc::default();
-    let into = Arc::clone(&seen);
-    let reply = Box::new(move |result| *into.lock().unwrap() = Some(result));
-    let handle = world.at(follower).handle.clone();
+    let follower = other(leader);
+    let (reply, seen) = capture();
+    let handle = world.cluster[follower].handle.clone();
     handle.call_leader(GROUP, Bytes::from("call"), reply);
     let mut asked = 0;
     for _ in 0..100 {
         world.tick(|_, _, packet| {
             let is_question = matches!(
                 packet,
-                Packet::Forward(ForwardMessage::Ask {
-                    question: Question::Call(_),
-                    ..
-                })
+                Packet::Forward(
+                    _,
+                    ForwardMessage::Ask {
+                        question: Question::Call(_),
+                        ..
+                    }
+                )
             );
             asked += usize::from(is_question);
             usize::from(!is_question || asked > 1)
         });
     }
     assert_eq!(asked, 2, "once in vain, once more");
-    let answer = seen.lock().unwrap().take();
+    let answer = seen.try_recv().ok();
     assert_eq!(answer, Some(Ok(Bytes::from(format!("call by {leader}")))));
-}
-
-/// Small and reproducible.
-struct Rng(u64);
-
-impl Rng {
-    fn below(&mut self, bound: u64) -> u64 {
-        self.0 = self
-            .0
-            .wrapping_mul(0x5851_f42d_4c95_7f2d)
-            .wrapping_add(0x1405_7b7e_f767_814f);
-        (self.0 >> 33) % bound
-    }
 }
 
 /// Under loss, doubling, and members that are cut off for a while: what was answered was applied once, what is unknown at
@@ -608,8 +504,8 @@ impl Rng {
 fn random_faults_never_make_an_answer_wrong() {
     for seed in 1..=20 {
         println!("seed {seed}");
-        let mut rng = Rng(seed);
-        let mut world = World::new(3);
+        let mut rng = Rng::new(seed);
+        let mut world = World::new();
         let mut cut = None;
         let mut count = 0;
         for tick in 0..3_000 {

@@ -9,9 +9,11 @@
     reason = "a failing run must name its seed and crash point"
 )]
 
+use std::sync::mpsc::Receiver;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use multiraft::testing::{self, capture};
 use multiraft::{HostCore, HostError, HostHandle, HostOptions};
 use raft_log::vfs::{SimFs, sim::CrashKind};
 use raft_log::{GroupId, IoMode, Log, LogOptions, NodeId, Space, StoreId};
@@ -102,11 +104,7 @@ impl StateMachine for List {
 /// What a client saw of one proposal: its group, what it proposed, and the answer.
 type Seen = Arc<Mutex<Vec<(GroupId, Bytes, Result<usize, HostError>)>>>;
 
-struct Node {
-    log: Log,
-    core: HostCore<List>,
-    handle: HostHandle<List>,
-}
+type Node = testing::Node<List>;
 
 /// Begins a group in a log, or opens it.
 fn group(log: &Log, id: GroupId, durable: &Arc<Mutex<Durable>>) -> Result<Group<List>, String> {
@@ -148,9 +146,8 @@ fn open(fs: &SimFs, durable: &[Arc<Mutex<Durable>>]) -> Result<Node, String> {
 /// Turns until nothing is left to do, with the disk in between.
 fn run(node: &mut Node, now: &mut u64) -> Result<(), String> {
     for _ in 0..200 {
-        let turn = node.core.turn(*now).map_err(|error| error.to_string())?;
-        let wrote = node.log.drive().map_err(|error| error.to_string())?;
-        if !turn.busy && !wrote && turn.unsynced.is_none() {
+        let turn = node.turn(*now).map_err(|error| error.to_string())?;
+        if !turn.busy && turn.unsynced.is_none() {
             return Ok(());
         }
     }
@@ -277,14 +274,10 @@ fn read_is_served_once_an_own_entry_is_committed() {
     // Committed and published, but not applied: the log has the entry on disk only after this turn.
     node.core.turn(now).unwrap();
     node.log.drive().unwrap();
-    let read = Arc::new(Mutex::new(None));
-    let seen = Arc::clone(&read);
-    node.handle.read_barrier(
-        GROUPS[0],
-        Box::new(move |r| *seen.lock().unwrap() = Some(r)),
-    );
+    let (reply, read) = capture();
+    node.handle.read_barrier(GROUPS[0], reply);
     run(&mut node, &mut now).unwrap();
-    assert_eq!(*read.lock().unwrap(), Some(Ok(())));
+    assert_eq!(read.try_recv(), Ok(Ok(())));
     assert_eq!(node.core.machine(GROUPS[0]).unwrap().now.list.len(), 1);
     assert_eq!(node.handle.status(GROUPS[0]).unwrap().leader, Some(ME));
 }
@@ -427,9 +420,8 @@ fn commands_on_a_full_disk_leave_room_for_the_compaction_of_the_log() {
 /// Turns when the host asks for it, until it would sleep for ever.
 fn run_until_rest(node: &mut Node, now: &mut u64) -> usize {
     for turns in 0..1000 {
-        let turn = node.core.turn(*now).unwrap();
-        let wrote = node.log.drive().unwrap();
-        if turn.busy || wrote || turn.unsynced.is_some() {
+        let turn = node.turn(*now).unwrap();
+        if turn.busy || turn.unsynced.is_some() {
             continue;
         }
         match turn.deadline {
@@ -461,7 +453,7 @@ fn group_that_joins_a_host_that_runs_serves_from_then_on() {
     let joined = join(&node, group(&node.log, GROUPS[1], &second).unwrap());
     now += 5_000;
     run(&mut node, &mut now).unwrap();
-    assert_eq!(*joined.lock().unwrap(), Some(Ok(())));
+    assert_eq!(joined.try_recv(), Ok(Ok(())));
     assert!(node.handle.has(GROUPS[1]));
     assert_eq!(node.handle.status(GROUPS[1]).unwrap().node, ME);
     // Its time began when it joined.
@@ -483,7 +475,7 @@ fn group_that_joins_a_host_that_runs_serves_from_then_on() {
     options.io = IoMode::Inline;
     let (log, _) = Log::open(fs.shared(), options).unwrap();
     let late = join(&node, group(&log, GroupId(9), &Arc::default()).unwrap());
-    assert_eq!(*late.lock().unwrap(), Some(Err(HostError::Stopped)));
+    assert_eq!(late.try_recv(), Ok(Err(HostError::Stopped)));
 }
 
 /// With a proposal at each stage of its way, and whichever place the group has on the host.
@@ -505,8 +497,8 @@ fn group_that_leaves_answers_all_who_wait_and_the_others_go_on() {
         for _ in 0..turns {
             node.core.turn(now).unwrap();
         }
-        let (left, has_left) = std::sync::mpsc::channel();
-        (node.handle).leave(gone, Box::new(move |answer| left.send(answer).unwrap()));
+        let (reply, has_left) = capture();
+        node.handle.leave(gone, reply);
         node.core.turn(now).unwrap();
         assert_eq!(has_left.try_recv(), Ok(Ok(())));
         propose(&node, gone, "y");
@@ -556,10 +548,8 @@ fn proposals_that_are_made_at_once_wake_the_host_after_the_last() {
 }
 
 /// Lets a group join, and gives back where the answer will be.
-fn join(node: &Node, group: Group<List>) -> Arc<Mutex<Option<Result<(), HostError>>>> {
-    let joined = Arc::new(Mutex::new(None));
-    let told = Arc::clone(&joined);
-    let reply = Box::new(move |answer| *told.lock().unwrap() = Some(answer));
+fn join(node: &Node, group: Group<List>) -> Receiver<Result<(), HostError>> {
+    let (reply, joined) = capture();
     node.handle.join(group, reply);
     joined
 }

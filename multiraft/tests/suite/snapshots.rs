@@ -12,6 +12,7 @@
 use std::sync::{Arc, Mutex};
 
 use multiraft::liveness::{Beat, Liveness, LivenessConfig};
+use multiraft::testing::capture;
 use multiraft::{HOLD_TICKS, HostError, InlineTasks, Task, Tasks};
 use raft_log::vfs::sim::{CrashKind, Fault};
 use raft_log::{NodeId, SnapshotRef, StoreId};
@@ -33,22 +34,17 @@ fn lagging(tasks: Arc<dyn Tasks>) -> World {
     world.propose(60, "meanwhile");
     let behind = world.state(LAGS).applied.index;
     world.until("the logs are compacted", |world| {
-        let base = |id: &NodeId| world.members[id].node.as_ref().unwrap().log.group(GROUP);
-        MEMBERS[..2]
-            .iter()
-            .all(|id| base(id).unwrap().base.index > behind)
+        MEMBERS[..2].iter().all(|id| base(world, *id) > behind)
     });
     world
 }
 
 fn base(world: &World, id: NodeId) -> Index {
-    let node = world.members[&id].node.as_ref().unwrap();
-    node.log.group(GROUP).unwrap().base.index
+    world.cluster[id].log.group(GROUP).unwrap().base.index
 }
 
 fn snapshot(world: &World, id: NodeId) -> Option<SnapshotRef> {
-    let node = world.members[&id].node.as_ref().unwrap();
-    node.log.group(GROUP).unwrap().snapshot
+    world.cluster[id].log.group(GROUP).unwrap().snapshot
 }
 
 fn caught_up(world: &World) -> bool {
@@ -71,7 +67,7 @@ fn member_that_lags_gets_a_snapshot_and_what_follows() {
     assert_eq!(world.began, 1);
     // The snapshot that was received is kept, and nothing else.
     let kept = snapshot(&world, LAGS);
-    let files = world.node(LAGS).snapshots.list().unwrap();
+    let files = world.snapshots(LAGS).list().unwrap();
     let numbers: Vec<_> = files.iter().map(|file| file.number).collect();
     assert_eq!(numbers, [kept.unwrap().number]);
 }
@@ -238,7 +234,7 @@ fn member_that_cannot_keep_a_snapshot_rests_longer_each_time_until_it_has_room()
         let before = world.began;
         assert_eq!(world.step(), None);
         if world.began > before {
-            begun.push(world.now);
+            begun.push(world.cluster.now);
         }
     }
     let pauses: Vec<_> = begun.windows(2).map(|two| two[1] - two[0]).collect();
@@ -293,9 +289,7 @@ fn snapshot_whose_file_is_damaged_is_not_sent_twice() {
 fn snapshot_that_arrives_while_one_is_in_the_making_waits_for_it() {
     let tasks = Arc::new(Later::default());
     let mut world = lagging(tasks.clone());
-    let made: Arc<Mutex<Option<Result<SnapshotRef, HostError>>>> = Arc::default();
-    let into = Arc::clone(&made);
-    let reply = Box::new(move |result| *into.lock().unwrap() = Some(result));
+    let (reply, made) = capture();
     world.node(LAGS).handle.make_snapshot(GROUP, reply);
     assert_eq!(world.step(), None);
     let own: Vec<_> = std::mem::take(&mut *tasks.0.lock().unwrap());
@@ -315,7 +309,7 @@ fn snapshot_that_arrives_while_one_is_in_the_making_waits_for_it() {
         tasks.run_all();
     }
     assert!(caught_up(&world));
-    let made = made.lock().unwrap().take().unwrap().unwrap();
+    let made = made.try_recv().unwrap().unwrap();
     assert!(made.index < base(&world, LAGS));
     assert!(made.number < snapshot(&world, LAGS).unwrap().number);
     let margin = Index(world.state(LAGS).applied.index.0 - CATCH_UP);
@@ -326,7 +320,7 @@ fn snapshot_that_arrives_while_one_is_in_the_making_waits_for_it() {
 #[test]
 fn entries_that_leave_the_log_while_they_are_fetched_stop_nobody() {
     let step_to = |world: &mut World, now| {
-        while world.now < now {
+        while world.cluster.now < now {
             assert_eq!(world.step(), None);
         }
     };
@@ -355,7 +349,7 @@ fn entries_that_left_memory_are_sent_without_waiting_for_acknowledgements() {
     world.until("it takes some", |world| {
         world.members[&LAGS].acknowledged > before
     });
-    let (leader, now) = (world.leader().unwrap(), world.now);
+    let (leader, now) = (world.leader().unwrap(), world.cluster.now);
     let last = world.state(leader).applied.index;
     assert!(world.members[&LAGS].acknowledged.0 + 20 < last.0);
     while world.node(leader).core.turn(now).unwrap().busy {}
@@ -368,9 +362,7 @@ fn failed_sync_of_a_snapshot_stops_the_host() {
     let mut world = lagging(Arc::new(InlineTasks));
     let leader = world.leader().unwrap();
     world.members[&leader].fs.fail_next(Fault::SyncDir);
-    let made: Arc<Mutex<Option<Result<SnapshotRef, HostError>>>> = Arc::default();
-    let answer = Arc::clone(&made);
-    let reply = Box::new(move |result| *answer.lock().unwrap() = Some(result));
+    let (reply, made) = capture();
     world.node(leader).handle.make_snapshot(GROUP, reply);
     let stopped = (0..3).find_map(|_| world.step());
     assert_eq!(stopped, Some(leader));
@@ -378,7 +370,7 @@ fn failed_sync_of_a_snapshot_stops_the_host() {
     assert!(matches!(error, GroupError::Snapshots(_)), "{error}");
     // As whoever runs a host does with one that cannot go on: nobody is left waiting.
     world.node(leader).core.fail();
-    let told = made.lock().unwrap().take();
+    let told = made.try_recv().ok();
     assert_eq!(told, Some(Err(HostError::Stopped)));
 }
 
@@ -432,22 +424,20 @@ fn wrong_state_is_replaced_and_the_log_goes_on() {
     world.away = None;
     assert_eq!(world.state(LAGS).applied.index, applied);
 
-    let replaced: Arc<Mutex<Option<Result<(), HostError>>>> = Arc::default();
-    let into = Arc::clone(&replaced);
-    let reply = Box::new(move |result| *into.lock().unwrap() = Some(result));
+    let (reply, replaced) = capture();
     world.node(LAGS).handle.replace_state(GROUP, reply);
     assert_eq!(world.step(), None);
     ask(&mut world);
     world.until("it is replaced", |world| {
         world.agree() && world.state(LAGS).list.len() == 15
     });
-    assert_eq!(replaced.lock().unwrap().take(), Some(Ok(())));
+    assert_eq!(replaced.try_recv().ok(), Some(Ok(())));
     assert_eq!(world.began, 1, "one transfer is enough");
     assert_eq!(wants_state_above(&mut world), None);
     // The log neither begins anew nor refers to what came, so that nothing of it is left.
     assert_eq!(snapshot(&world, LAGS), None);
     assert!(base(&world, LAGS) <= applied);
-    assert!(world.node(LAGS).snapshots.list().unwrap().is_empty());
+    assert!(world.snapshots(LAGS).list().unwrap().is_empty());
     world.propose(20, "later");
     world.until("all have it", |world| {
         world.agree() && world.state(LAGS).list.len() == 35
@@ -471,25 +461,21 @@ fn state_above_which_nothing_was_proposed_is_replaced() {
 #[test]
 fn member_that_waits_for_another_state_applies_when_it_leads_or_is_called_off() {
     let mut world = spoiled();
-    let told: Arc<Mutex<Option<Result<(), HostError>>>> = Arc::default();
-    let into = Arc::clone(&told);
-    let reply = Box::new(move |result| *into.lock().unwrap() = Some(result));
+    let (reply, told) = capture();
     world.node(LAGS).handle.replace_state(GROUP, reply);
     let leader = world.leader().unwrap();
     world.node(leader).handle.transfer(GROUP, LAGS);
     world.until("it leads", |world| world.leader() == Some(LAGS));
     world.propose(3, "led");
     world.until("it applies", |world| world.state(LAGS).list.len() == 13);
-    let refused: Arc<Mutex<Option<Result<bool, HostError>>>> = Arc::default();
-    let into = Arc::clone(&refused);
-    let reply = Box::new(move |result| *into.lock().unwrap() = Some(result));
+    let (reply, refused) = capture();
     let above = world.state(LAGS).applied.index;
     world
         .node(leader)
         .handle
         .send_state(GROUP, LAGS, above, reply);
     assert_eq!(world.step(), None);
-    let refused = refused.lock().unwrap().take();
+    let refused = refused.try_recv().ok();
     assert_eq!(refused, Some(Err(HostError::NotLeader(Some(LAGS)))));
 
     world.node(LAGS).handle.transfer(GROUP, leader);
@@ -500,7 +486,7 @@ fn member_that_waits_for_another_state_applies_when_it_leads_or_is_called_off() 
     world.until("it applies again", |world| {
         world.state(LAGS).list.len() == 16
     });
-    assert_eq!(told.lock().unwrap().take(), Some(Err(HostError::Stopped)));
+    assert_eq!(told.try_recv().ok(), Some(Err(HostError::Stopped)));
 }
 
 /// Whatever operation of the disk is the last one, there is the old state or the new one, and its log has all that it

@@ -10,13 +10,14 @@ use std::fmt;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
+use multiraft::testing::Cluster;
 use multiraft::transport::{Directory, StoreGate};
-use multiraft::{HostCore, HostError, HostHandle, HostOptions, Outbox};
+use multiraft::{HostError, HostHandle, HostOptions};
 use raft_log::log::renewal;
 use raft_log::vfs::sim::CrashKind;
 use raft_log::vfs::{SharedVfs, SimFs};
-use raft_log::{GroupId, IoMode, Log, LogOptions, NodeId};
-use raft_node::core::{ChangeStep, Config, Membership, Message};
+use raft_log::{IoMode, Log, LogOptions, NodeId};
+use raft_node::core::{ChangeStep, Config, Membership};
 use raft_node::driver::{Group, GroupConfig, bootstrap};
 
 use super::directory::{MemberDirectory, MemberGate};
@@ -70,30 +71,19 @@ pub(crate) fn config(side: usize) -> NodeConfig {
     }
 }
 
-/// The messages of a host, until the test delivers them.
-#[derive(Clone, Default)]
-pub(crate) struct Sent(Arc<Mutex<Vec<Message>>>);
-
-impl Outbox for Sent {
-    fn send(&mut self, _: GroupId, _: NodeId, message: Message) {
-        self.0.lock().unwrap().push(message);
-    }
-}
-
 /// A member that runs.
 struct Running {
     identity: Identity,
     peers: Arc<PeerBook>,
     log: Log,
     store: Arc<Store>,
-    core: HostCore<KvStateMachine>,
     handle: HostHandle<KvStateMachine>,
-    sent: Sent,
 }
 
 impl Running {
     /// The steps of `Node::start`, in its order. `view` is the cluster as a new member is told of it.
     fn start(
+        cluster: &mut Cluster<KvStateMachine>,
         side: usize,
         vfs: &SharedVfs,
         engine: &MemoryEngine,
@@ -156,24 +146,22 @@ impl Running {
             snapshot_entries: config.snapshot_entries,
             ..HostOptions::default()
         };
-        let sent = Sent::default();
-        let (outbox, wake) = (Box::new(sent.clone()), Box::new(|| {}));
-        let (core, handle) = HostCore::new(log.clone(), vec![group], host, outbox, wake);
+        let node = cluster.start(identity.member, log.clone(), vec![group], host);
+        let handle = node.handle.clone();
         Ok(Self {
             identity,
             peers: Arc::new(peers),
             log,
             store,
-            core,
             handle,
-            sent,
         })
     }
 
     /// One turn of the host, of the log, and of the thread that follows the members.
-    fn turn(&mut self, now: u64) -> Result<(), String> {
-        self.core.turn(now).map_err(|error| error.to_string())?;
-        self.log.drive().map_err(|error| error.to_string())?;
+    fn turn(&self, cluster: &mut Cluster<KvStateMachine>) -> Result<(), String> {
+        let now = cluster.now;
+        let turn = cluster[self.identity.member].turn(now);
+        turn.map_err(|error| error.to_string())?;
         let roster = self.roster();
         if !self.peers.is_ahead_of(roster.table.index) {
             let kept = self.peers.keep(&roster);
@@ -267,13 +255,13 @@ struct World {
     disks: [SimFs; 2],
     engines: [MemoryEngine; 2],
     members: [Option<Running>; 2],
+    cluster: Cluster<KvStateMachine>,
     linked: bool,
     /// Which member was asked for the change that is under way.
     asked: Option<(usize, Answer)>,
     /// The new member is being removed: it may know that, and then it does not start.
     removing: bool,
     gone: bool,
-    now: u64,
     crashes: u64,
     /// How often a restart found the new member in its book, and not.
     found: [u64; 2],
@@ -293,11 +281,11 @@ impl World {
             disks,
             engines: [(); 2].map(|()| MemoryEngine::new()),
             members: [None, None],
+            cluster: Cluster::default(),
             linked: false,
             asked: None,
             removing: false,
             gone: false,
-            now: 0,
             crashes: 0,
             found: [0, 0],
             first: first.unwrap().me,
@@ -308,6 +296,7 @@ impl World {
         assert!(self.disks[side].is_down(), "{}", self.plan);
         self.crashes += 1;
         self.members[side] = None;
+        self.cluster.nodes.remove(&[self.first, NEW][side]);
         self.linked = false;
         if self.asked.as_ref().is_some_and(|(asked, _)| *asked == side) {
             self.asked = None;
@@ -341,7 +330,7 @@ impl World {
                 Some(view)
             }
         };
-        match Running::start(side, &vfs, &self.engines[side], view) {
+        match Running::start(&mut self.cluster, side, &vfs, &self.engines[side], view) {
             Ok(running) => {
                 let has_both = running.check(side, self.first);
                 if self.crashes > 0 {
@@ -386,30 +375,20 @@ impl World {
     }
 
     fn turn(&mut self) {
-        self.now += 1;
+        self.cluster.now += 1;
         self.start_all();
         for side in 0..2 {
-            let Some(member) = &mut self.members[side] else {
+            let Some(member) = &self.members[side] else {
                 continue;
             };
-            match member.turn(self.now) {
+            match member.turn(&mut self.cluster) {
                 Ok(()) => {}
                 Err(_) if self.disks[side].is_down() => self.crash(side),
                 Err(error) => panic!("{}: {error}", self.plan),
             }
         }
         self.link();
-        for (side, from) in [self.first, NEW].into_iter().enumerate() {
-            let Some(member) = &self.members[side] else {
-                continue;
-            };
-            let sent = std::mem::take(&mut *member.sent.0.lock().unwrap());
-            if let Some(other) = self.members[1 - side].as_ref().filter(|_| self.linked) {
-                for message in sent {
-                    other.handle.deliver(DATA_GROUP, from, message);
-                }
-            }
-        }
+        self.cluster.deliver(|_, _, _| usize::from(self.linked));
     }
 
     /// Asks whoever leads for a change, if nothing is asked.
@@ -452,7 +431,11 @@ impl World {
         is_so: impl Fn(&[Option<Running>; 2]) -> bool,
     ) {
         while !is_so(&self.members) {
-            assert!(self.now < TURNS_MAX, "{}: it does not end", self.plan);
+            assert!(
+                self.cluster.now < TURNS_MAX,
+                "{}: it does not end",
+                self.plan
+            );
             if let Some((step, context)) = &step {
                 self.ask(*step, context);
             }

@@ -9,15 +9,16 @@ use std::io;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use multiraft::testing::{Cluster, Node, Packet};
 use multiraft::{
-    Cut, HostCore, HostError, HostHandle, HostOptions, Outbox, SnapshotSetup, SnapshotState,
-    SnapshotTransfer, Tasks, begin_receive, restore,
+    Cut, HostError, HostOptions, SnapshotSetup, SnapshotState, SnapshotTransfer, Tasks,
+    begin_receive, restore,
 };
 use raft_log::snapshot::{SnapshotOptions, SnapshotReceiver, SnapshotSender, SnapshotStore};
 use raft_log::vfs::SimFs;
 use raft_log::vfs::sim::CrashKind;
 use raft_log::{GroupId, IoMode, Log, LogOptions, NodeId, SnapshotRef, StoreId, Term};
-use raft_node::core::{Body, Config, Membership, Message, Role};
+use raft_node::core::{Body, Config, Membership, Message};
 use raft_node::driver::{Group, GroupConfig, bootstrap};
 use raft_node::{Applied, ApplyError, Entry, Index, StateMachine, TickContext};
 
@@ -178,42 +179,12 @@ impl SnapshotState for List {
     }
 }
 
-/// What the hosts have sent.
-#[derive(Default)]
-pub(crate) struct Sent {
-    messages: Vec<(NodeId, NodeId, Message)>,
-    transfers: Vec<(NodeId, SnapshotTransfer)>,
-}
-
-struct Wire {
-    me: NodeId,
-    sent: Arc<Mutex<Sent>>,
-}
-
-impl Outbox for Wire {
-    fn send(&mut self, _: GroupId, to: NodeId, message: Message) {
-        let mut sent = self.sent.lock().unwrap();
-        sent.messages.push((self.me, to, message));
-    }
-
-    fn send_snapshot(&mut self, transfer: SnapshotTransfer) {
-        let mut sent = self.sent.lock().unwrap();
-        sent.transfers.push((self.me, transfer));
-    }
-}
-
-pub(crate) struct Node {
-    pub(crate) log: Log,
-    pub(crate) snapshots: SnapshotStore,
-    pub(crate) core: HostCore<List>,
-    pub(crate) handle: HostHandle<List>,
-}
-
 /// A member, also while it is down.
 pub(crate) struct Member {
     pub(crate) fs: SimFs,
     pub(crate) kept: Arc<Mutex<Kept>>,
-    pub(crate) node: Option<Node>,
+    /// None while it is down.
+    pub(crate) snapshots: Option<SnapshotStore>,
     /// The highest index that it has acknowledged to anybody.
     pub(crate) acknowledged: Index,
 }
@@ -228,9 +199,8 @@ pub(crate) struct Carrier {
 
 pub(crate) struct World {
     pub(crate) members: BTreeMap<NodeId, Member>,
-    sent: Arc<Mutex<Sent>>,
+    pub(crate) cluster: Cluster<List>,
     pub(crate) carriers: Vec<Carrier>,
-    pub(crate) now: u64,
     pub(crate) away: Option<NodeId>,
     /// Nothing of a transfer moves.
     pub(crate) stuck: bool,
@@ -240,55 +210,40 @@ pub(crate) struct World {
 
 impl World {
     pub(crate) fn new(seed: u64, tasks: Arc<dyn Tasks>) -> Self {
+        Self::open_all(tasks, |id| (SimFs::new(seed * 31 + id.0), Kept::default()))
+    }
+
+    /// The same disks and states, opened anew.
+    pub(crate) fn fork(&self, seed: u64) -> Self {
+        Self::open_all(Arc::clone(&self.tasks), |id| {
+            let member = &self.members[&id];
+            let kept = member.kept.lock().unwrap();
+            let (durable, newest) = (kept.durable.clone(), kept.newest.clone());
+            let fs = member.fs.fork(seed * 31 + id.0);
+            fs.crash(CrashKind::Process);
+            (fs, Kept { durable, newest })
+        })
+    }
+
+    fn open_all(tasks: Arc<dyn Tasks>, stored: impl Fn(NodeId) -> (SimFs, Kept)) -> Self {
         let members = MEMBERS.into_iter().map(|id| {
+            let (fs, kept) = stored(id);
             let member = Member {
-                fs: SimFs::new(seed * 31 + id.0),
-                kept: Arc::default(),
-                node: None,
+                fs,
+                kept: Arc::new(Mutex::new(kept)),
+                snapshots: None,
                 acknowledged: Index::ZERO,
             };
             (id, member)
         });
         let mut world = Self {
             members: members.collect(),
-            sent: Arc::default(),
+            cluster: Cluster::default(),
             carriers: Vec::new(),
-            now: 0,
             away: None,
             stuck: false,
             began: 0,
             tasks,
-        };
-        for id in MEMBERS {
-            world.open(id).unwrap();
-        }
-        world
-    }
-
-    /// The same disks and states, opened anew.
-    pub(crate) fn fork(&self, seed: u64) -> Self {
-        let members = self.members.iter().map(|(id, member)| {
-            let kept = member.kept.lock().unwrap();
-            let (durable, newest) = (kept.durable.clone(), kept.newest.clone());
-            let fs = member.fs.fork(seed * 31 + id.0);
-            fs.crash(CrashKind::Process);
-            let member = Member {
-                fs,
-                kept: Arc::new(Mutex::new(Kept { durable, newest })),
-                node: None,
-                acknowledged: Index::ZERO,
-            };
-            (*id, member)
-        });
-        let mut world = Self {
-            members: members.collect(),
-            sent: Arc::default(),
-            carriers: Vec::new(),
-            now: 0,
-            away: None,
-            stuck: false,
-            began: 0,
-            tasks: Arc::clone(&self.tasks),
         };
         for id in MEMBERS {
             world.open(id).unwrap();
@@ -339,36 +294,27 @@ impl World {
         };
         restore(&mut machine, &log, &snapshots, GROUP).map_err(text)?;
         let group = Group::open(GROUP, config, log.clone(), machine).map_err(text)?;
-        let wire = Wire {
-            me: id,
-            sent: Arc::clone(&self.sent),
-        };
         let options = HostOptions {
             snapshot_entries: 4,
             ..HostOptions::default()
         };
-        let (outbox, wake) = (Box::new(wire), Box::new(|| {}));
-        let (mut core, handle) = HostCore::new(log.clone(), vec![group], options, outbox, wake);
-        core.keep_snapshots(SnapshotSetup {
+        let node = self.cluster.start(id, log, vec![group], options);
+        node.core.keep_snapshots(SnapshotSetup {
             store: snapshots.clone(),
             tasks: Arc::clone(&self.tasks),
             pace: None,
         });
-        member.node = Some(Node {
-            log,
-            snapshots,
-            core,
-            handle,
-        });
+        member.snapshots = Some(snapshots);
         Ok(())
     }
 
     /// A member stops as it is; of its state machine the newest batches survive or do not.
     pub(crate) fn crash(&mut self, id: NodeId, kind: CrashKind, newest: bool) {
         let member = self.members.get_mut(&id).unwrap();
-        if let Some(mut node) = member.node.take() {
+        if let Some(mut node) = self.cluster.nodes.remove(&id) {
             node.core.fail();
         }
+        member.snapshots = None;
         member.fs.crash(kind);
         let mut kept = member.kept.lock().unwrap();
         if newest {
@@ -378,11 +324,10 @@ impl World {
         drop(kept);
         let to = |carrier: &Carrier| carrier.from == id || carrier.transfer.to() == id;
         self.carriers.retain(|carrier| !to(carrier));
-        let mut sent = self.sent.lock().unwrap();
-        sent.messages
+        let mut sent = self.cluster.in_flight();
+        sent.packets
             .retain(|(from, to, _)| *from != id && *to != id);
-        let gone = sent.transfers.extract_if(.., |(from, _)| *from == id);
-        drop(gone.collect::<Vec<_>>());
+        sent.transfers.retain(|(from, _)| *from != id);
     }
 
     /// Changes what a member has applied first, durably, as no disk does it.
@@ -395,55 +340,42 @@ impl World {
         self.open(id).unwrap();
     }
 
-    pub(crate) fn node(&mut self, id: NodeId) -> &mut Node {
-        self.members.get_mut(&id).unwrap().node.as_mut().unwrap()
+    pub(crate) fn node(&mut self, id: NodeId) -> &mut Node<List> {
+        &mut self.cluster[id]
+    }
+
+    pub(crate) fn snapshots(&self, id: NodeId) -> &SnapshotStore {
+        self.members[&id].snapshots.as_ref().unwrap()
     }
 
     pub(crate) fn leader(&self) -> Option<NodeId> {
-        let leads = |member: &Member| {
-            let status = member.node.as_ref()?.core.core_status(GROUP)?;
-            (status.role == Role::Leader && status.committed_in_term).then_some(status.term)
-        };
-        let leaders = self
-            .members
-            .iter()
-            .filter_map(|(id, m)| Some((leads(m)?, *id)));
-        leaders.max().map(|(_, id)| id)
+        self.cluster.leader(GROUP)
     }
 
     pub(crate) fn state(&self, id: NodeId) -> State {
-        let node = self.members[&id].node.as_ref().unwrap();
-        node.core.machine(GROUP).unwrap().now.clone()
+        self.cluster[id].core.machine(GROUP).unwrap().now.clone()
     }
 
     /// One tick. Names the member whose disk failed, if one did.
     pub(crate) fn step(&mut self) -> Option<NodeId> {
-        self.now += 1;
+        self.cluster.now += 1;
         let mut down = None;
-        for (id, member) in &mut self.members {
-            let Some(node) = &mut member.node else {
-                continue;
-            };
-            let turned = node.core.turn(self.now).is_ok();
-            if !turned || node.log.drive().is_err() || member.fs.is_down() {
+        for (id, node) in &mut self.cluster.nodes {
+            if node.turn(self.cluster.now).is_err() || self.members[id].fs.is_down() {
                 down = Some(*id);
             }
         }
-        let (messages, transfers) = {
-            let mut sent = self.sent.lock().unwrap();
-            let sent = std::mem::take(&mut *sent);
-            (sent.messages, sent.transfers)
-        };
-        for (from, to, message) in messages {
+        self.cluster.deliver(|from, to, packet| {
+            let Packet::Raft(_, message) = packet else {
+                return 0;
+            };
             if let Body::AppendReply { matched } = message.body {
                 let member = self.members.get_mut(&from).unwrap();
                 member.acknowledged = member.acknowledged.max(matched);
             }
-            let cut = self.away == Some(from) || self.away == Some(to);
-            if let Some(node) = self.members[&to].node.as_ref().filter(|_| !cut) {
-                node.handle.deliver(GROUP, from, message);
-            }
-        }
+            usize::from(self.away != Some(from) && self.away != Some(to))
+        });
+        let transfers = std::mem::take(&mut self.cluster.in_flight().transfers);
         for (from, transfer) in transfers {
             self.began += 1;
             self.carriers.push(Carrier {
@@ -454,16 +386,18 @@ impl World {
             });
         }
         self.carry();
-        let failed = |member: &Member| member.node.is_some() && member.fs.is_down();
-        let failed = self.members.iter().find(|(_, member)| failed(member));
-        down.or(failed.map(|(id, _)| *id))
+        let mut running = self.cluster.nodes.keys().copied();
+        down.or(running.find(|id| self.members[id].fs.is_down()))
     }
 
     /// The last index of what was sent to a member and is on its way.
     pub(crate) fn last_sent(&self, id: NodeId) -> Option<Index> {
-        let sent = self.sent.lock().unwrap();
-        let last = sent.messages.iter().filter_map(|(_, to, message)| {
-            let Body::Append { entries, .. } = &message.body else {
+        let sent = self.cluster.in_flight();
+        let last = sent.packets.iter().filter_map(|(_, to, packet)| {
+            let Packet::Raft(_, Message { body, .. }) = packet else {
+                return None;
+            };
+            let Body::Append { entries, .. } = body else {
                 return None;
             };
             entries
@@ -482,7 +416,7 @@ impl World {
         for mut carrier in std::mem::take(&mut self.carriers) {
             let to = carrier.transfer.to();
             let cut = [carrier.from, to].iter().any(|id| self.away == Some(*id));
-            let Some(node) = self.members[&to].node.as_ref().filter(|_| !cut) else {
+            let Some(node) = self.cluster.nodes.get(&to).filter(|_| !cut) else {
                 continue;
             };
             let answer = carrier.answer.lock().unwrap().take();
@@ -490,7 +424,7 @@ impl World {
                 Some(Ok(())) => carrier.transfer.taken(),
                 Some(Err(_)) => {}
                 None => {
-                    if carry_one(&mut carrier, node).is_some() {
+                    if carry_one(&mut carrier, node, self.snapshots(to)).is_some() {
                         self.carriers.push(carrier);
                     }
                 }
@@ -528,7 +462,7 @@ impl World {
 }
 
 /// None when one of the ends failed.
-fn carry_one(carrier: &mut Carrier, node: &Node) -> Option<()> {
+fn carry_one(carrier: &mut Carrier, node: &Node<List>, store: &SnapshotStore) -> Option<()> {
     if carrier.ends.is_none() {
         if carrier.answer_is_awaited() {
             return Some(());
@@ -537,7 +471,7 @@ fn carry_one(carrier: &mut Carrier, node: &Node) -> Option<()> {
         let manifest = sender.manifest();
         let status = node.handle.status(GROUP).unwrap();
         let wanted_above = status.wants_state_above;
-        let receiver = begin_receive(&node.log, &node.snapshots, manifest, wanted_above).ok()?;
+        let receiver = begin_receive(&node.log, store, manifest, wanted_above).ok()?;
         let Some(receiver) = receiver else {
             *carrier.answer.lock().unwrap() = Some(Ok(()));
             return Some(());

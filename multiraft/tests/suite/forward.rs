@@ -502,7 +502,9 @@ fn question_that_is_lost_is_asked_again() {
 /// most once, what was refused never.
 #[test]
 fn random_faults_never_make_an_answer_wrong() {
-    for seed in 1..=20 {
+    let seeds = flotilla_effort::pick(1, 7, 20);
+    assert!(seeds > 0);
+    for seed in 1..=seeds {
         println!("seed {seed}");
         let mut rng = Rng::new(seed);
         let mut world = World::new();

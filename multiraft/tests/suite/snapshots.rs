@@ -72,12 +72,17 @@ fn member_that_lags_gets_a_snapshot_and_what_follows() {
     assert_eq!(numbers, [kept.unwrap().number]);
 }
 
+/// A sweep crashes at every Nth operation. Its counts are multiplied by N, so that the same bounds hold in each tier.
+fn stride() -> usize {
+    flotilla_effort::pick(11, 3, 1)
+}
+
 /// What is true after the member's disk failed at any operation and it came back.
 /// Returns how many operations were cut short.
 fn crash_of(id: NodeId, kind: CrashKind, newest: bool) -> u64 {
     let start = lagging(Arc::new(InlineTasks));
     let (mut outcomes, mut again, mut points) = ([0, 0], 0, 0);
-    for point in 0.. {
+    for point in (0..).step_by(stride()) {
         println!("member {id}, {kind:?}, operation {point}, newest {newest}");
         let mut world = start.fork(point + 1);
         world.away = Some(LAGS);
@@ -110,13 +115,13 @@ fn crash_of(id: NodeId, kind: CrashKind, newest: bool) -> u64 {
             info.last_index
         );
         let began = world.began;
-        outcomes[usize::from(info.base.index > Index(11))] += 1;
+        outcomes[usize::from(info.base.index > Index(11))] += stride();
         world.until("everybody agrees", caught_up);
         world.propose(3, "after");
         world.until("everybody goes on", |world| {
             world.agree() && world.state(LAGS).list.len() >= 73
         });
-        again += world.began - began;
+        again += (world.began - began) * stride();
         if !failed {
             points += point;
             break;
@@ -494,7 +499,7 @@ fn member_that_waits_for_another_state_applies_when_it_leads_or_is_called_off() 
 fn crash_of_the_replaced(kind: CrashKind, newest: bool) {
     let start = spoiled();
     let (mut outcomes, mut points) = ([0, 0], 0);
-    for point in 0.. {
+    for point in (0..).step_by(stride()) {
         println!("{kind:?}, operation {point}, newest {newest}");
         let mut world = start.fork(point + 1);
         world.until("a leader", |world| world.leader().is_some());
@@ -532,7 +537,7 @@ fn crash_of_the_replaced(kind: CrashKind, newest: bool) {
         let right = world.state(leader).list;
         assert_eq!(list[1..], right[1..list.len()], "nothing of both");
         assert!(is_wrong || list[0] == right[0]);
-        outcomes[usize::from(!is_wrong)] += 1;
+        outcomes[usize::from(!is_wrong)] += stride();
         for _ in 0..300 {
             if world.state(LAGS).list[0] == WRONG {
                 ask(&mut world);

@@ -504,9 +504,12 @@ fn self_first(member: &Running) -> NodeId {
 }
 
 /// How many restarts found the new member, and how many did not.
+///
+/// The shorter tiers crash at every Nth operation and multiply the counts by N, so that the same bounds hold in each tier.
 fn enumerate(side: usize, kind: CrashKind) -> [u64; 2] {
     let mut found = [0, 0];
-    for operation in 0.. {
+    let stride = flotilla_effort::pick(23, 3, 1);
+    for operation in (0..).step_by(stride) {
         let mut finished = false;
         for seed in 0..2 {
             let mut world = World::new(Plan {
@@ -518,7 +521,7 @@ fn enumerate(side: usize, kind: CrashKind) -> [u64; 2] {
             world.run();
             finished = world.crashes == 0;
             for (sum, count) in found.iter_mut().zip(world.found) {
-                *sum += count;
+                *sum += count * stride as u64;
             }
         }
         if finished {

@@ -8,6 +8,7 @@
 
 use std::path::{Path, PathBuf};
 
+use flotilla_effort::{number, pick, seed};
 use raft_log::fuzzing::{TARGETS, Target};
 use raft_log::vfs::sim::Rng;
 
@@ -167,27 +168,23 @@ impl Drop for Reproduce {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!(
-                "reproduce: FLOTILLA_LOG_SEED={} cargo test -p raft-log --test fuzz -- --exact {}",
+                "reproduce: FLOTILLA_SEED={} cargo test --workspace --test fuzz -- --exact {}",
                 self.1, self.0
             );
         }
     }
 }
 
-fn number(name: &str) -> Option<u64> {
-    std::env::var(name).ok()?.parse().ok()
-}
-
-/// Runs a decoder on mutated golden bytes; how many inputs it decoded.
+/// Runs a decoder on mutated golden bytes, `rounds` times in the long tier.
 fn run(target: &Target, test: &'static str, rounds: u64) {
     let seeds = seeds(target);
     assert!(!seeds.is_empty(), "{}: no golden bytes", target.name);
     for (at, seed) in seeds.iter().enumerate() {
         assert!((target.run)(seed), "{}: seed {at} fails", target.name);
     }
-    let rounds = match number("FLOTILLA_LOG_SEED") {
+    let rounds = match seed("FLOTILLA_LOG_SEED") {
         Some(seed) => seed..seed + 1,
-        None => 0..rounds * number("FLOTILLA_LOG_RUNS").unwrap_or(1),
+        None => 0..rounds / pick(50, 3, 1) * number("FLOTILLA_LOG_RUNS").unwrap_or(1),
     };
     let all = rounds.end - rounds.start;
     let mut decoded = 0;
@@ -248,7 +245,7 @@ decoders! {
 fn every_decoder_is_tested_and_has_a_fuzz_target() {
     let names: Vec<&str> = TARGETS.iter().map(|target| target.name).collect();
     assert_eq!(names, NAMES);
-    let fuzz = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz");
+    let fuzz = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fuzz");
     let manifest = std::fs::read_to_string(fuzz.join("Cargo.toml")).unwrap();
     for target in &TARGETS {
         let path = format!("targets/{}.rs", target.name);

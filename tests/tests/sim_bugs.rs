@@ -1,8 +1,10 @@
 //! The simulator itself is checked: bugs are put into the product on purpose, and each must be found within a number of
-//! seeds. `flotilla_tests::sim::bugs` has the table. `FLOTILLA_SIM_BUG` looks for one of them alone.
+//! seeds. `flotilla_tests::sim::bugs` has the table. `FLOTILLA_SIM_BUG` looks for one of them alone. The quick tier looks
+//! for a sample of them.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use flotilla_effort::pick;
 use flotilla_tests::sim::bugs;
 use flotilla_tests::sim::world::Plan;
 use flotilla_tests::sim::world::fault::SECOND;
@@ -33,7 +35,8 @@ fn each_seeded_bug_is_found_within_its_seeds() {
     std::panic::set_hook(Box::new(|_| {}));
     let one = std::env::var("FLOTILLA_SIM_BUG").ok();
     let wanted = |(bug, _): &(String, u64)| one.as_ref().is_none_or(|one| one == bug);
-    let all: Vec<_> = bugs::all().into_iter().filter(wanted).collect();
+    let all = bugs::all().into_iter().filter(wanted);
+    let all: Vec<_> = all.step_by(pick(12, 1, 1)).collect();
     assert!(!all.is_empty(), "there is no bug {one:?}");
     let next = AtomicUsize::new(0);
     let work = || {

@@ -1,13 +1,13 @@
 //! Ranged keyspaces on simulated stores: `flotilla_tests::sim::ranged`.
 //!
-//! `FLOTILLA_SIM_SEED` runs one seed and prints its trace, `FLOTILLA_SIM_RUNS` multiplies the seeds, and `FLOTILLA_SIM_BUG` looks for one bug alone.
+//! `FLOTILLA_SEED` runs one seed and prints its trace, `FLOTILLA_SIM_RUNS` multiplies the seeds, and `FLOTILLA_SIM_BUG` looks for one
+//! bug alone.
 
+use flotilla_effort::pick;
 use flotilla_tests::sim::bugs;
 use flotilla_tests::sim::ranged::{Failure, Plan, Report, run};
-use flotilla_tests::sim::run::{each_seed, is_narrowed};
-use flotilla_tests::sim::solo::Coverage;
+use flotilla_tests::sim::run::{each_seed, is_complete, is_narrowed, total_of_seeds};
 
-const SEEDS: u64 = 40;
 /// Seeds within which each bug must be found.
 const BUG_SEEDS: u64 = 400;
 
@@ -17,12 +17,8 @@ fn passed(seed: u64) -> Report {
 
 #[test]
 fn runs_under_faults_pass_all_checkers_and_reach_splits_moves_and_snapshots() {
-    let mut total = Coverage::new();
-    each_seed(1, SEEDS, |seed| {
-        for (thing, count) in passed(seed).coverage {
-            *total.entry(thing).or_default() += count;
-        }
-    });
+    let total = total_of_seeds(1, pick(2, 14, 40), |seed| passed(seed).coverage);
+    assert!(!total.is_empty(), "nothing ran");
     eprintln!("{total:#?}");
     for thing in [
         "splits",
@@ -41,7 +37,7 @@ fn runs_under_faults_pass_all_checkers_and_reach_splits_moves_and_snapshots() {
         "requests that lost their coordinator",
     ] {
         let count = total.get(thing).copied().unwrap_or_default();
-        assert!(count > 0 || is_narrowed(), "no run has any {thing}");
+        assert!(count > 0 || !is_complete(), "no run has any {thing}");
     }
 }
 
@@ -81,7 +77,7 @@ fn target_of_a_move_stays_a_voter_through_a_power_loss() {
 #[test]
 fn one_seed_twice_gives_the_same_trace() {
     let mut before = None;
-    each_seed(1, 2, |seed| {
+    each_seed(1, pick(1, 2, 2), |seed| {
         let report = passed(seed);
         assert_eq!(report, passed(seed));
         let hash = Some(report.trace_hash);
@@ -104,6 +100,7 @@ fn each_seeded_bug_is_found_within_its_seeds() {
     let mut all = bugs::of_ranges();
     all.retain(|(bug, _)| one.as_ref().is_none_or(|one| one == bug));
     assert!(!all.is_empty(), "there is no bug {one:?}");
+    all.truncate(pick(1, usize::MAX, usize::MAX));
     all.retain(|(bug, known)| {
         let Some(failure) = find(bug, *known) else {
             return true;

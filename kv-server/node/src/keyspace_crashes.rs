@@ -361,9 +361,9 @@ fn crash_while_a_keyspace_begins_leaves_none_or_one_that_is_whole() {
         .flat_map(|holds| crashes.map(|kind| (holds, kind)))
     {
         let mut found = BTreeMap::<Found, u64>::new();
-        for operation in 0.. {
+        for operation in (0..).step_by(flotilla_effort::pick(5, 1, 1)) {
             let mut finished = false;
-            for seed in 0..2 {
+            for seed in 0..flotilla_effort::pick(1, 1, 2) {
                 let mut world = World::new(holds, kind, operation, seed);
                 finished = world.run();
                 for (what, count) in world.found {
@@ -378,7 +378,9 @@ fn crash_while_a_keyspace_begins_leaves_none_or_one_that_is_whole() {
         }
         for what in [Found::Nothing, Found::Noted, Found::Begun] {
             assert!(
-                found.get(&what).is_some_and(|count| *count > 2),
+                found
+                    .get(&what)
+                    .is_some_and(|count| *count > flotilla_effort::pick(0, 0, 2)),
                 "{found:?}"
             );
         }

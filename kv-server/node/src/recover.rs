@@ -665,7 +665,7 @@ mod tests {
             let (mut olds, mut news) = (0, 0);
             for n in 0.. {
                 let mut finished = false;
-                for seed in 0..4 {
+                for seed in 0..flotilla_effort::pick(1, 2, 4) {
                     let place = format!("{kind:?}, operation {n}, seed {seed}");
                     let fs = survivor(seed);
                     fs.fail_after(n);
@@ -695,7 +695,11 @@ mod tests {
                     break;
                 }
             }
-            assert!(olds > 20 && news > 20, "{kind:?}: {olds} old, {news} new");
+            let least = flotilla_effort::pick(2, 5, 20);
+            assert!(
+                olds > least && news > least,
+                "{kind:?}: {olds} old, {news} new"
+            );
         }
     }
 

@@ -377,7 +377,7 @@ fn lessor_counts_only_once_an_entry_of_the_own_term_is_applied() {
 /// Clients grant and renew at random, and the machine crashes; each lease lasts as long as its client was told.
 fn random_life(seed: u64) {
     println!(
-        "reproduce: cargo test -p kv-server --test suite leases::random_lives, which failed at seed {seed}"
+        "reproduce: FLOTILLA_SEED={seed} cargo test --workspace --test suite leases::random_lives"
     );
     let mut rng = Rng::new(seed);
     let mut node = start(seed);
@@ -432,7 +432,9 @@ fn random_life(seed: u64) {
 
 #[test]
 fn random_lives_with_crashes_end_each_lease_and_none_early() {
-    for seed in 0..30 {
+    let count = flotilla_effort::pick(2, 10, 30);
+    let only = flotilla_effort::number("FLOTILLA_SEED");
+    for seed in only.map_or(0..count, |seed| seed..seed + 1) {
         random_life(seed);
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! The test starts itself as the writer, which reports each durable entry over a pipe. The kernel survives, so this is
 //! no proof of syncs (the simulated disk is); it is one of threads, real files, and starts after any moment.
-//! `FLOTILLA_LOG_KILLS=200` kills that often.
+//! `FLOTILLA_LOG_KILLS` overrides the number of kills.
 #![expect(clippy::unwrap_used, reason = "a failed expectation is a failed test")]
 
 use std::collections::BTreeMap;
@@ -11,6 +11,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 
+use flotilla_effort::{number, pick};
 use raft_log::vfs::RealFs;
 use raft_log::vfs::sim::Rng;
 use raft_log::{
@@ -166,7 +167,7 @@ fn killed_writer_keeps_every_entry_that_it_reported() {
     if let Some(dir) = std::env::var_os(DIR) {
         return writer(Path::new(&dir));
     }
-    let kills = std::env::var("FLOTILLA_LOG_KILLS").map_or(20, |text| text.parse().unwrap());
+    let kills = number("FLOTILLA_LOG_KILLS").unwrap_or(pick(3, 7, 200));
     let dir = tempfile::tempdir().unwrap();
     let (mut rng, mut durable) = (Rng::new(kills), BTreeMap::new());
     for _ in 0..kills {

@@ -3,11 +3,13 @@
 //!
 //! Checked after each step: one leader per term; a leader has what was committed before its term; what is committed at an
 //! index never differs and never goes away; logs that agree on an index and term agree up to it. After the faults: everybody
-//! converges. What is on the disks is compared every 64 steps. `SEEDS=n` runs the first n seeds of each test, instead of 200.
+//! converges. What is on the disks is compared every 64 steps. `FLOTILLA_SEED=n` runs one seed, `SEEDS=n` the first n.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
+use flotilla_effort::{number, pick, seed};
 use raft_node::core::{
     Body, Change, ChangeStep, Config, Core, Effects, Incarnation, Initial, Input, Membership,
     Message, PersistId, Role,
@@ -463,16 +465,31 @@ impl Cluster {
     }
 }
 
+/// Seeds of each test in the long tier.
+const SEEDS: u64 = 200;
+const STEPS: u64 = 3_000;
+
+fn seeds() -> RangeInclusive<u64> {
+    let count = number("SEEDS").unwrap_or(pick(3, SEEDS / 3, SEEDS));
+    seed("SEED").map_or(1..=count, |seed| seed..=seed)
+}
+
+/// The lower bound for a count that reaches `full` with [`SEEDS`] seeds. Fewer seeds need half of their share, and a single seed
+/// needs nothing.
+fn at_least(full: usize) -> usize {
+    match seeds().count() {
+        1 => 0,
+        count if count < SEEDS as usize => (full * count / SEEDS as usize / 2).max(1),
+        _ => full,
+    }
+}
+
 /// Runs of all seeds; how many entries, of them changes, were committed, and how many times a log lost something.
-fn runs_of(plan: Plan, seeds: u64, steps: u64) -> (usize, usize, u64) {
-    let seeds = match std::env::var("SEEDS").map(|count| count.parse()) {
-        Ok(Ok(count)) => count,
-        _ => seeds,
-    };
+fn runs_of(plan: Plan) -> (usize, usize, u64) {
     let (mut committed, mut changes, mut losses) = (0, 0, 0);
-    for seed in 1..=seeds {
+    for seed in seeds() {
         let mut cluster = Cluster::new(seed, plan);
-        cluster.run(steps);
+        cluster.run(STEPS);
         committed += cluster.committed.len();
         let entries = cluster.committed.values();
         changes += entries.filter(|(e, _)| e.kind == EntryKind::Config).count();
@@ -484,8 +501,11 @@ fn runs_of(plan: Plan, seeds: u64, steps: u64) -> (usize, usize, u64) {
 #[test]
 fn clusters_under_faults_keep_what_was_committed_and_converge() {
     for voters in [3, 5] {
-        let (committed, _, _) = runs_of(Plan::steady(voters), 200, 3_000);
-        assert!(committed > 1_000, "{committed} entries show little");
+        let (committed, _, _) = runs_of(Plan::steady(voters));
+        assert!(
+            committed >= at_least(1_001),
+            "{committed} entries show little"
+        );
     }
 }
 
@@ -496,9 +516,12 @@ fn clusters_whose_members_change_keep_what_was_committed_and_converge() {
             joiners: 2,
             ..Plan::steady(voters)
         };
-        let (committed, changes, _) = runs_of(plan, 200, 3_000);
-        assert!(committed > 1_000, "{committed} entries show little");
-        assert!(changes > 100, "{changes} changes show little");
+        let (committed, changes, _) = runs_of(plan);
+        assert!(
+            committed >= at_least(1_001),
+            "{committed} entries show little"
+        );
+        assert!(changes >= at_least(101), "{changes} changes show little");
     }
 }
 
@@ -513,9 +536,15 @@ fn logs_that_lose_what_they_acknowledged_lose_nothing_for_the_group() {
             losses: true,
             ..Plan::steady(voters)
         };
-        let (committed, _, losses) = runs_of(plan, 200, 3_000);
-        assert!(committed > 1_000, "{committed} entries show little");
-        assert!(losses > 300, "{losses} losses show little");
+        let (committed, _, losses) = runs_of(plan);
+        assert!(
+            committed >= at_least(1_001),
+            "{committed} entries show little"
+        );
+        assert!(
+            losses as usize >= at_least(301),
+            "{losses} losses show little"
+        );
     }
 }
 
@@ -526,10 +555,16 @@ fn logs_that_lose_while_members_change_lose_nothing_for_the_group() {
         losses: true,
         ..Plan::steady(3)
     };
-    let (committed, changes, losses) = runs_of(plan, 200, 3_000);
-    assert!(committed > 1_000, "{committed} entries show little");
-    assert!(changes > 100, "{changes} changes show little");
-    assert!(losses > 300, "{losses} losses show little");
+    let (committed, changes, losses) = runs_of(plan);
+    assert!(
+        committed >= at_least(1_001),
+        "{committed} entries show little"
+    );
+    assert!(changes >= at_least(101), "{changes} changes show little");
+    assert!(
+        losses as usize >= at_least(301),
+        "{losses} losses show little"
+    );
 }
 
 /// The tests above would notice: without guard and incarnation one of the first seeds loses an entry.
@@ -541,5 +576,7 @@ fn losses_without_a_guard_are_noticed() {
         guards: false,
         ..Plan::steady(3)
     };
-    runs_of(plan, 200, 3_000);
+    for seed in 1..=SEEDS {
+        Cluster::new(seed, plan).run(STEPS);
+    }
 }

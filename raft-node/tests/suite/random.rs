@@ -1,11 +1,12 @@
 //! Random runs of a few members under message loss, reordering, crashes and slow disks, while leadership is handed over, and
 //! either members come and go or a disk loses a part of its log, from printed seeds. What is checked: one leader per term, no committed entry is ever lost or
-//! changed, and what was applied agrees. `SEED=n` runs one seed, `SEEDS=n` the first n.
+//! changed, and what was applied agrees. `FLOTILLA_SEED=n` or `SEED=n` runs one seed, `SEEDS=n` the first n.
 
 #![expect(clippy::print_stdout, reason = "a failing run must name its seed")]
 
 use std::collections::BTreeMap;
 
+use flotilla_effort::{number, pick, seed};
 use raft_node::core::{
     Change, ChangeStep, Config, Input, Membership, Role, SnapshotReport, SnapshotVerdict,
 };
@@ -338,19 +339,16 @@ fn settle(cluster: &mut Cluster, checker: &mut Checker, rng: &mut Rng, token: u6
     );
 }
 
-fn runs(voters: u64, seeds: std::ops::Range<u64>, lease: bool) {
-    let only = std::env::var("SEED")
-        .ok()
-        .and_then(|seed| seed.parse().ok());
+/// The long tier runs `full` seeds.
+fn runs(voters: u64, full: u64, lease: bool) {
+    let count = number("SEEDS").unwrap_or(pick(2, full / 3, full));
+    let seeds = seed("SEED").map_or(0..count, |seed| seed..seed + 1);
+    let is_many = seeds.end - seeds.start >= 10;
     let mut all = Outcome::default();
-    let seeds = match std::env::var("SEEDS").map(|count| count.parse::<u64>()) {
-        Ok(Ok(count)) => 0..count,
-        _ => seeds,
-    };
-    for seed in only.map_or(seeds, |seed: u64| seed..seed + 1) {
+    for seed in seeds {
         let leases = if lease { "leases" } else { "keep" };
         println!(
-            "SEED={seed} cargo test -p raft-node --test suite random::voters_{voters}_{leases}"
+            "reproduce: FLOTILLA_SEED={seed} cargo test --workspace --test suite random::voters_{voters}_{leases}"
         );
         let outcome = run(seed, voters, lease);
         all.committed += outcome.committed;
@@ -360,9 +358,12 @@ fn runs(voters: u64, seeds: std::ops::Range<u64>, lease: bool) {
     }
     assert!(all.committed > 0, "the runs committed nothing");
     assert!(all.reads > 0, "no read ended in any run");
-    assert!(all.changes > 0, "no change was committed in any run");
     assert!(
-        all.restarts > 0 || voters == 1 || only.is_some(),
+        all.changes > 0 || !is_many,
+        "no change was committed in any run"
+    );
+    assert!(
+        all.restarts > 0 || voters == 1 || !is_many,
         "no log began anew in any run"
     );
     println!(
@@ -373,25 +374,25 @@ fn runs(voters: u64, seeds: std::ops::Range<u64>, lease: bool) {
 
 #[test]
 fn voters_1_keep_what_is_committed() {
-    runs(1, 0..40, false);
+    runs(1, 40, false);
 }
 
 #[test]
 fn voters_3_keep_what_is_committed() {
-    runs(3, 0..200, false);
+    runs(3, 200, false);
 }
 
 #[test]
 fn voters_5_keep_what_is_committed() {
-    runs(5, 0..100, false);
+    runs(5, 100, false);
 }
 
 #[test]
 fn voters_3_leases_read_nothing_stale() {
-    runs(3, 0..300, true);
+    runs(3, 300, true);
 }
 
 #[test]
 fn voters_5_leases_read_nothing_stale() {
-    runs(5, 0..100, true);
+    runs(5, 100, true);
 }

@@ -1,10 +1,15 @@
 //! How often a simulation runs, from which seeds, and how a failing run is run again.
 //!
-//! - `FLOTILLA_SIM_SEED`: only this seed;
+//! - `FLOTILLA_EFFORT`: the test tier, from which each test picks its number of seeds;
+//! - `FLOTILLA_SEED`, or `FLOTILLA_SIM_SEED`: only this seed;
 //! - `FLOTILLA_SIM_POINT`: only this crash point, where a test walks through all of them;
-//! - `FLOTILLA_SIM_RUNS`: so many times the default number of seeds.
+//! - `FLOTILLA_SIM_RUNS`: so many times the tier's number of seeds.
 
-use std::env;
+use std::sync::Mutex;
+
+use flotilla_effort::{Effort, effort, number, pick, seed};
+
+use super::solo::Coverage;
 
 const SEED: &str = "FLOTILLA_SIM_SEED";
 const POINT: &str = "FLOTILLA_SIM_POINT";
@@ -21,12 +26,6 @@ impl Drop for Reproduce {
     }
 }
 
-fn number(name: &str) -> Option<u64> {
-    let text = env::var(name).ok()?;
-    let parsed = text.parse();
-    Some(parsed.unwrap_or_else(|_| panic!("{name} must be a number, not {text:?}")))
-}
-
 /// The test program and the test of a closure in it, from the closure's type, `program::test::{{closure}}`.
 fn names<F>() -> (&'static str, String) {
     let full = std::any::type_name::<F>();
@@ -40,13 +39,15 @@ fn names<F>() -> (&'static str, String) {
 fn guard<F>(seed: u64, point: Option<u64>) -> Reproduce {
     let (program, test) = names::<F>();
     let point = point.map_or(String::new(), |point| format!(" {POINT}={point}"));
+    // The tier can decide how long a run is.
+    let effort = pick("quick", "ci", "long");
     Reproduce(format!(
-        "{SEED}={seed}{point} cargo test -p flotilla-tests --test {program} -- --exact {test}"
+        "FLOTILLA_EFFORT={effort} FLOTILLA_SEED={seed}{point} cargo test --workspace --test {program} -- --exact {test}"
     ))
 }
 
 fn seeds(first: u64, count: u64) -> impl Iterator<Item = u64> {
-    let one = number(SEED);
+    let one = seed(SEED);
     let count = count * number(RUNS).unwrap_or(1);
     let all = if one.is_some() {
         0..0
@@ -59,7 +60,13 @@ fn seeds(first: u64, count: u64) -> impl Iterator<Item = u64> {
 /// True when the run was narrowed to one seed: then nothing can be said about what all runs together reached.
 #[must_use]
 pub fn is_narrowed() -> bool {
-    number(SEED).is_some() || number(POINT).is_some()
+    seed(SEED).is_some() || number(POINT).is_some()
+}
+
+/// True when all seeds of the long tier run. Only then can a test expect that the runs together reach every rare case.
+#[must_use]
+pub fn is_complete() -> bool {
+    effort() == Effort::Long && !is_narrowed()
 }
 
 /// Runs a closure of a test for `count` seeds from `first` on. The closure must stand in the test function itself.
@@ -70,12 +77,41 @@ pub fn each_seed<F: FnMut(u64)>(first: u64, count: u64, mut run: F) {
     }
 }
 
+/// As [`each_seed`], but on one thread for each core. Returns the sum of what the runs covered.
+pub fn total_of_seeds<F: Fn(u64) -> Coverage + Sync>(first: u64, count: u64, run: F) -> Coverage {
+    let (queue, total) = (Mutex::new(seeds(first, count)), Mutex::new(Coverage::new()));
+    let next = || queue.lock().expect("no run holds the lock").next();
+    let work = || {
+        while let Some(seed) = next() {
+            let _reproduce = guard::<F>(seed, None);
+            let coverage = run(seed);
+            let mut total = total.lock().expect("no run holds the lock");
+            for (what, count) in coverage {
+                *total.entry(what).or_default() += count;
+            }
+        }
+    };
+    std::thread::scope(|scope| {
+        for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
+            scope.spawn(work);
+        }
+    });
+    total.into_inner().expect("no run holds the lock")
+}
+
+/// The distance between the crash points that a test tries.
+#[must_use]
+pub fn point_stride() -> usize {
+    pick(23, 1, 1)
+}
+
 /// For each seed, runs with a crash after 0, 1, 2, ... operations of the disk until the closure says that the run
-/// ended before the crash. Returns the number of runs.
+/// ended before the crash. The quick tier skips points: see [`point_stride`]. Returns the number of runs.
 pub fn each_point<F: FnMut(u64, u64) -> bool>(first: u64, count: u64, mut run: F) -> u64 {
     let mut runs = 0;
     for seed in seeds(first, count) {
-        for point in number(POINT).map_or(0..u64::MAX, |point| point..point + 1) {
+        let points = number(POINT).map_or(0..u64::MAX, |point| point..point + 1);
+        for point in points.step_by(point_stride()) {
             let _reproduce = guard::<F>(seed, Some(point));
             runs += 1;
             if run(seed, point) {

@@ -8,9 +8,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
+use flotilla_effort::pick;
 use flotilla_tests::sim::cluster::Cluster;
 use flotilla_tests::sim::node::{GROUP, Node};
-use flotilla_tests::sim::run::{each_point, each_seed, is_narrowed};
+use flotilla_tests::sim::run::{each_point, each_seed, is_complete};
 use flotilla_tests::sim::sinks::Observed;
 use flotilla_tests::sim::solo::Coverage;
 use kv_server::ApiError;
@@ -23,7 +24,7 @@ use raft_log::vfs::sim::CrashKind;
 
 #[test]
 fn three_members_elect_replicate_and_agree() {
-    each_seed(1, 4, |seed| {
+    each_seed(1, pick(1, 2, 4), |seed| {
         let mut cluster = Cluster::new(seed, 0, 3);
         cluster.ticks(60);
         assert!(cluster.leader().is_some(), "nobody leads after 60 ticks");
@@ -35,7 +36,7 @@ fn three_members_elect_replicate_and_agree() {
 
 #[test]
 fn bad_network_and_slow_disks_lose_nothing_acknowledged() {
-    each_seed(1_000, 30, |seed| {
+    each_seed(1_000, pick(1, 10, 30), |seed| {
         let mut cluster = Cluster::new(seed, 0, 3);
         {
             let mut network = cluster.network.get();
@@ -55,7 +56,7 @@ fn bad_network_and_slow_disks_lose_nothing_acknowledged() {
 #[test]
 fn crashes_of_any_member_lose_nothing_acknowledged() {
     let mut total = Coverage::new();
-    each_seed(2_000, 36, |seed| {
+    each_seed(2_000, pick(1, 12, 36), |seed| {
         let mut cluster = Cluster::new(seed, 0, 3);
         {
             let mut network = cluster.network.get();
@@ -71,13 +72,13 @@ fn crashes_of_any_member_lose_nothing_acknowledged() {
     });
     eprintln!("{total:?}");
     for what in ["crashes", "partitions", "power losses of all"] {
-        assert!(is_narrowed() || total.contains_key(what), "never: {what}");
+        assert!(!is_complete() || total.contains_key(what), "never: {what}");
     }
 }
 
 #[test]
 fn crash_of_one_member_at_every_operation_loses_nothing_acknowledged() {
-    let runs = each_point(3_000, 9, |seed, point| {
+    let runs = each_point(3_000, pick(1, 3, 9), |seed, point| {
         let mut cluster = Cluster::new(seed, point, 3);
         let at = (seed % 3) as usize;
         cluster.slow_disk_percent = 20;
@@ -87,12 +88,15 @@ fn crash_of_one_member_at_every_operation_loses_nothing_acknowledged() {
         cluster.agree();
         finished
     });
-    assert!(is_narrowed() || runs > 100, "the run has many crash points");
+    assert!(
+        !is_complete() || runs > 100,
+        "the run has many crash points"
+    );
 }
 
 #[test]
 fn same_seed_gives_the_same_run() {
-    each_seed(4_000, 2, |seed| {
+    each_seed(4_000, pick(1, 1, 2), |seed| {
         let run = || {
             let mut cluster = Cluster::new(seed, 0, 3);
             cluster.network.get().loss_percent = 5;

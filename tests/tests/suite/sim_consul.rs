@@ -1,23 +1,20 @@
 //! Clusters whose keyspace is of Consul's kind, under mixed faults: see `flotilla_tests::sim::consul`.
 
-use std::collections::BTreeMap;
-
-use flotilla_tests::sim::run::{each_seed, is_narrowed};
+use flotilla_effort::pick;
+use flotilla_tests::sim::run::{is_complete, total_of_seeds};
 use flotilla_tests::sim::world::Plan;
 use flotilla_tests::sim::world::run::run;
 
 #[test]
 fn locks_indexes_and_waits_keep_their_rules_under_mixed_faults() {
-    let mut total: BTreeMap<&str, u64> = BTreeMap::new();
-    each_seed(1, 4, |seed| {
+    let total = total_of_seeds(1, pick(2, 2, 4), |seed| {
         let nodes = if seed % 4 == 0 { 5 } else { 3 };
-        let plan = Plan::new(seed, nodes, 60).of_consul();
+        let plan = Plan::new(seed, nodes, pick(15, 60, 60)).of_consul();
         let report = run(&plan, false).unwrap_or_else(|failure| panic!("{failure}"));
-        for (what, count) in report.coverage {
-            *total.entry(what).or_default() += count;
-        }
+        report.coverage
     });
     eprintln!("{total:?}");
+    assert!(total["locks taken"] > 0);
     for what in [
         "archives restored",
         "crashes",
@@ -33,6 +30,6 @@ fn locks_indexes_and_waits_keep_their_rules_under_mixed_faults() {
         "waits answered",
     ] {
         let count = total.get(what).copied().unwrap_or(0);
-        assert!(is_narrowed() || count > 0, "never: {what}");
+        assert!(!is_complete() || count > 0, "never: {what}");
     }
 }

@@ -1,8 +1,7 @@
 //! Whole clusters under mixed faults, from one seed each: see `flotilla_tests::sim::world`.
 
-use std::collections::BTreeMap;
-
-use flotilla_tests::sim::run::{each_seed, is_narrowed};
+use flotilla_effort::pick;
+use flotilla_tests::sim::run::{each_seed, is_complete, total_of_seeds};
 use flotilla_tests::sim::world::Plan;
 use flotilla_tests::sim::world::run::run;
 
@@ -13,14 +12,12 @@ fn must_run(seed: u64, nodes: usize, seconds: u64) -> flotilla_tests::sim::world
 
 #[test]
 fn mixed_faults_break_no_property_and_peace_brings_agreement() {
-    let mut total: BTreeMap<&str, u64> = BTreeMap::new();
-    each_seed(1, 54, |seed| {
-        let report = must_run(seed, if seed % 4 == 0 { 5 } else { 3 }, 120);
-        for (what, count) in report.coverage {
-            *total.entry(what).or_default() += count;
-        }
+    let seconds = pick(30, 120, 120);
+    let total = total_of_seeds(1, pick(2, 18, 54), |seed| {
+        must_run(seed, if seed % 4 == 0 { 5 } else { 3 }, seconds).coverage
     });
     eprintln!("{total:?}");
+    assert!(total["commands acknowledged"] > 0);
     for what in [
         "bad networks",
         "changes made",
@@ -62,7 +59,7 @@ fn mixed_faults_break_no_property_and_peace_brings_agreement() {
         "transfers",
     ] {
         let count = total.get(what).copied().unwrap_or(0);
-        assert!(is_narrowed() || count > 0, "never: {what}");
+        assert!(!is_complete() || count > 0, "never: {what}");
     }
     assert!(
         !total.contains_key("histories too hard to check"),
@@ -72,9 +69,10 @@ fn mixed_faults_break_no_property_and_peace_brings_agreement() {
 
 #[test]
 fn same_seed_gives_the_same_trace() {
-    each_seed(500, 3, |seed| {
-        let first = must_run(seed, 3, 30);
-        let second = must_run(seed, 3, 30);
+    let seconds = pick(10, 30, 30);
+    each_seed(500, pick(1, 1, 3), |seed| {
+        let first = must_run(seed, 3, seconds);
+        let second = must_run(seed, 3, seconds);
         assert_eq!(first, second);
     });
 }

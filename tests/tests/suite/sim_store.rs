@@ -4,7 +4,8 @@
 //! and the compaction floor are the model's at the recovered index. Each revision is published once, with the same changes as ever, and
 //! the state hash is that of a fresh replica that replays the same entries. A read behind the barrier sees what was acknowledged before.
 
-use flotilla_tests::sim::run::{each_point, each_seed, is_narrowed};
+use flotilla_effort::pick;
+use flotilla_tests::sim::run::{each_point, each_seed, is_complete, point_stride};
 use flotilla_tests::sim::solo::{Coverage, Crash, POWER, PROCESS, PROCESS_THEN_POWER, Solo};
 use raft_log::vfs::sim::CrashKind;
 
@@ -34,9 +35,10 @@ fn add(total: &mut Coverage, run: &Coverage) {
 /// The runs together must have reached what they are for.
 fn reached(total: &Coverage, wanted: &[&str]) {
     eprintln!("{total:?}");
+    assert!(!total.is_empty(), "nothing ran");
     for what in wanted {
         assert!(
-            is_narrowed() || total.get(what).is_some_and(|count| *count > 0),
+            !is_complete() || total.get(what).is_some_and(|count| *count > 0),
             "no run reached: {what}"
         );
     }
@@ -55,7 +57,7 @@ const AFTER_CRASHES: &[&str] = &[
 #[test]
 fn process_crash_at_every_operation_keeps_what_was_acknowledged() {
     let mut total = Coverage::new();
-    each_point(1, 6, |seed, point| {
+    each_point(1, pick(1, 2, 6), |seed, point| {
         crash_after(seed, point, &[PROCESS], &mut total)
     });
     reached(&total, AFTER_CRASHES);
@@ -64,7 +66,7 @@ fn process_crash_at_every_operation_keeps_what_was_acknowledged() {
 #[test]
 fn power_loss_at_every_operation_keeps_what_was_acknowledged() {
     let mut total = Coverage::new();
-    each_point(1_000, 12, |seed, point| {
+    each_point(1_000, pick(2, 4, 12), |seed, point| {
         crash_after(seed, point, &[POWER], &mut total)
     });
     reached(&total, AFTER_CRASHES);
@@ -73,7 +75,7 @@ fn power_loss_at_every_operation_keeps_what_was_acknowledged() {
 #[test]
 fn process_crash_then_power_loss_keeps_what_was_acknowledged() {
     let mut total = Coverage::new();
-    each_point(2_000, 6, |seed, point| {
+    each_point(2_000, pick(1, 2, 6), |seed, point| {
         crash_after(seed, point, &[PROCESS_THEN_POWER], &mut total)
     });
     reached(&total, AFTER_CRASHES);
@@ -82,8 +84,8 @@ fn process_crash_then_power_loss_keeps_what_was_acknowledged() {
 #[test]
 fn crash_at_every_operation_of_a_start_keeps_what_was_acknowledged() {
     let mut total = Coverage::new();
-    each_seed(3_000, 24, |seed| {
-        for start_point in 0.. {
+    each_seed(3_000, pick(2, 8, 24), |seed| {
+        for start_point in (0..).step_by(point_stride()) {
             let mut solo = Solo::new(seed, start_point, ANY);
             solo.node.fs.fail_after(30 + 7 * (seed % 12));
             solo.run(6);
@@ -109,7 +111,7 @@ fn crash_at_every_operation_of_a_start_keeps_what_was_acknowledged() {
 #[test]
 fn crashes_in_a_long_run_keep_what_was_acknowledged() {
     let mut total = Coverage::new();
-    each_seed(10_000, 48, |seed| {
+    each_seed(10_000, pick(1, 16, 48), |seed| {
         let mut solo = Solo::new(seed, 0, ANY);
         solo.arm_crash(300);
         solo.run(30);
@@ -130,7 +132,7 @@ fn crashes_in_a_long_run_keep_what_was_acknowledged() {
 #[test]
 fn failing_disk_stops_the_store_and_keeps_what_was_acknowledged() {
     let mut total = Coverage::new();
-    each_seed(20_000, 160, |seed| {
+    each_seed(20_000, pick(2, 54, 160), |seed| {
         let mut solo = Solo::new(seed, 0, ANY);
         solo.arm_fault();
         solo.run(10);
@@ -151,7 +153,7 @@ fn failing_disk_stops_the_store_and_keeps_what_was_acknowledged() {
 #[test]
 fn full_disk_refuses_and_goes_on_when_it_has_room_again() {
     let mut total = Coverage::new();
-    each_seed(30_000, 72, |seed| {
+    each_seed(30_000, pick(2, 24, 72), |seed| {
         let mut solo = Solo::new(seed, 0, ANY);
         solo.run(6);
         for _ in 0..8 {
@@ -176,7 +178,7 @@ fn full_disk_refuses_and_goes_on_when_it_has_room_again() {
 
 #[test]
 fn read_while_a_long_log_is_replayed_sees_what_was_acknowledged() {
-    each_seed(50_000, 3, |seed| {
+    each_seed(50_000, pick(1, 1, 3), |seed| {
         let mut solo = Solo::new(seed, 0, ANY);
         assert!(solo.run(1));
         // More than two slices of the host.
@@ -194,7 +196,7 @@ fn read_while_a_long_log_is_replayed_sees_what_was_acknowledged() {
 
 #[test]
 fn same_seed_gives_the_same_run() {
-    each_seed(40_000, 4, |seed| {
+    each_seed(40_000, pick(1, 2, 4), |seed| {
         let run = || {
             let mut solo = Solo::new(seed, 1, ANY);
             solo.arm_crash(200);

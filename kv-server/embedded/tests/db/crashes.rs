@@ -8,10 +8,9 @@ use flotilla::{Batch, Db};
 
 use super::{Dice, all, child_dir, run_child};
 
-/// `FLOTILLA_KILL_ROUNDS` asks for more.
-fn rounds() -> usize {
-    let rounds = std::env::var("FLOTILLA_KILL_ROUNDS").ok();
-    rounds.and_then(|rounds| rounds.parse().ok()).unwrap_or(12)
+/// `FLOTILLA_KILL_ROUNDS` overrides the number of kills.
+fn rounds() -> u64 {
+    flotilla_effort::number("FLOTILLA_KILL_ROUNDS").unwrap_or(flotilla_effort::pick(2, 4, 200))
 }
 
 /// Each call writes the next number under keys that go together, and says so once it returned.

@@ -322,11 +322,19 @@ fn run(seed: u64) -> (usize, usize) {
 #[test]
 fn random_world_every_watcher_sees_exactly_its_events() {
     let (mut canceled, mut answered) = (0, 0);
-    for seed in 0..300 {
+    let count = flotilla_effort::pick(6, 100, 300);
+    let only = flotilla_effort::number("FLOTILLA_SEED");
+    for seed in only.map_or(0..count, |seed| seed..seed + 1) {
         let (c, a) = run(seed);
         canceled += c;
         answered += a;
     }
-    assert!(canceled > 100, "{canceled} cancelled by compaction");
-    assert!(answered > 1_000, "{answered} told of progress");
+    if only.is_none() {
+        let (canceled_min, answered_min) = flotilla_effort::pick((0, 0), (15, 150), (100, 1_000));
+        assert!(
+            canceled > canceled_min,
+            "{canceled} cancelled by compaction"
+        );
+        assert!(answered > answered_min, "{answered} told of progress");
+    }
 }

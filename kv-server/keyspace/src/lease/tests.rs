@@ -717,7 +717,7 @@ impl Model {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(2_000))]
+    #![proptest_config(ProptestConfig::with_cases(flotilla_effort::pick(40, 700, 2_000)))]
 
     /// Whatever clients, hosts and elections do, no lease ends before its client had its whole time, and in the end
     /// each one ends.

@@ -697,9 +697,15 @@ fn random_op(rng: &mut StdRng, revision: i64) -> Op {
     }
 }
 
+/// The selected seed, or else this tier's share of `full` seeds.
+fn seeds(full: u64) -> std::ops::Range<u64> {
+    let count = flotilla_effort::pick(2, full / 3, full);
+    flotilla_effort::number("FLOTILLA_SEED").map_or(0..count, |seed| seed..seed + 1)
+}
+
 #[test]
 fn random_commands_in_any_slices_and_after_any_restart_match_one_by_one() {
-    for seed in 0..40 {
+    for seed in seeds(40) {
         let mut rng = StdRng::seed_from_u64(seed);
         let mut plain = Rig::new();
         let (mut ops, mut outputs) = (Vec::new(), Vec::new());

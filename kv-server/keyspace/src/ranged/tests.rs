@@ -128,10 +128,16 @@ fn span(random: &mut StdRng) -> Span {
     }
 }
 
+/// The selected seed, or else this tier's share of `full` seeds.
+fn seeds(full: u64) -> std::ops::Range<u64> {
+    let count = flotilla_effort::pick(full.div_ceil(50), full / 3, full);
+    flotilla_effort::number("FLOTILLA_SEED").map_or(0..count, |seed| seed..seed + 1)
+}
+
 /// Writes come in any order of timestamps, the past is given up, and the state is opened again or comes from another member.
 #[test]
 fn state_is_that_of_maps_that_keep_everything() {
-    for seed in 0..60 {
+    for seed in seeds(60) {
         println!("seed {seed}");
         let mut random = StdRng::seed_from_u64(seed);
         let mut range = Range::open(Arc::new(MemoryEngine::new()));

@@ -17,7 +17,9 @@ mod store;
 mod workload;
 mod world;
 
-/// Runs that a build without optimisation does in some seconds.
+use flotilla_effort::{number, pick};
+
+/// Seeds of the long tier, and of the search for a seeded bug.
 const SEEDS: u64 = 400;
 
 fn run(seed: u64) {
@@ -33,10 +35,14 @@ fn requests_take_effect_once_and_in_one_order_under_any_schedule() {
             let (from, to) = seeds.split_once("..").expect("RANGED_SEEDS=FROM..TO");
             from.parse().unwrap()..to.parse().unwrap()
         }
-        Err(_) => 0..SEEDS,
+        Err(_) => {
+            number("FLOTILLA_SEED").map_or(0..pick(8, SEEDS / 3, SEEDS), |seed| seed..seed + 1)
+        }
     };
     for seed in seeds {
-        println!("RANGED_SEEDS={seed}..{}", seed + 1);
+        println!(
+            "reproduce: FLOTILLA_SEED={seed} cargo test --workspace --test suite ranged::requests_take_effect_once"
+        );
         run(seed);
     }
 }

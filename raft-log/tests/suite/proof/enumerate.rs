@@ -11,6 +11,7 @@ use raft_log::vfs::sim::{CrashKind, Lie, SimFs};
 
 use super::model::{History, State};
 use super::world::{OPS, Op, World, check_crash, check_crash_in_recovery};
+use super::{at_least, stride};
 
 /// What was covered.
 #[derive(Debug, Default)]
@@ -140,10 +141,15 @@ fn moments(
     Ok(())
 }
 
-/// Runs all workloads of up to three steps on as many threads as there are cores.
+/// Runs this tier's share of the workloads of up to three steps, on as many threads as there are cores.
 fn all(test: &str, run: impl Fn(&Numbered, &Counts) -> Result<(), String> + Sync) -> Counts {
     let only = super::number("FLOTILLA_LOG_WORKLOAD");
-    let chosen = move |numbered: &Numbered| only.is_none_or(|only| numbered.0 == only);
+    let stride = stride() as u64;
+    let chosen = move |(number, _): &Numbered| match only {
+        Some(only) => *number == only,
+        // Workloads are numbered in base 17, and the stride is no multiple of that, so each step occurs in each position.
+        None => number.is_multiple_of(stride),
+    };
     let queue = Mutex::new((0..).zip((1..=3).flat_map(workloads)).filter(chosen));
     let counts = Counts::default();
     let work = || {
@@ -156,7 +162,7 @@ fn all(test: &str, run: impl Fn(&Numbered, &Counts) -> Result<(), String> + Sync
                 let (number, ops) = ops;
                 panic!(
                     "{ops:?}: {text}\nreproduce: FLOTILLA_LOG_WORKLOAD={number} FLOTILLA_LOG_RUNS={} \
-                     cargo test -p raft-log --test suite -- --exact proof::enumerate::{test}",
+                     cargo test --workspace --test suite -- --exact proof::enumerate::{test}",
                     super::runs()
                 );
             }
@@ -189,9 +195,10 @@ fn workloads_of_three_steps_cut_short_anywhere_keep_what_was_acknowledged() {
     if super::number("FLOTILLA_LOG_WORKLOAD").is_some() {
         return;
     }
-    assert_eq!(counts.workloads.into_inner(), 17 + 17 * 17 + 17 * 17 * 17);
-    assert!(counts.moments.into_inner() > 20_000);
-    assert!(counts.recovery_crashes.into_inner() > 1_000);
+    let workloads = (17 + 17 * 17 + 17 * 17 * 17_u64).div_ceil(stride() as u64);
+    assert_eq!(counts.workloads.into_inner(), workloads);
+    assert!(counts.moments.into_inner() > at_least(20_000));
+    assert!(counts.recovery_crashes.into_inner() > at_least(1_000));
 }
 
 #[test]
@@ -205,5 +212,5 @@ fn workloads_of_three_steps_written_at_once_and_cut_short_keep_a_prefix() {
     if super::number("FLOTILLA_LOG_WORKLOAD").is_some() {
         return;
     }
-    assert!(counts.moments.into_inner() > 5_000);
+    assert!(counts.moments.into_inner() > at_least(5_000));
 }

@@ -9,6 +9,7 @@ use raft_log::{GroupId, Index, Log, SnapshotStore};
 
 use super::model::{History, State, observe};
 use super::world::{Op, STORE, World, options};
+use super::{at_least, stride};
 
 /// A store with two segments, a vote file and a snapshot, and what it went through. What is not closed may lose its
 /// last batch, which nothing proves to be synced.
@@ -102,24 +103,26 @@ fn one(fs: &SimFs, history: &History, outcomes: &mut Outcomes) -> Result<(), Str
 
 #[test]
 fn flipped_bit_of_a_closed_store_is_refused_or_changes_nothing() {
-    let outcomes = flip_all(true, 1).unwrap();
+    let outcomes = flip_all(true, stride()).unwrap();
     eprintln!("{outcomes:?}");
     assert_eq!(outcomes.cut, 0, "everything is proven to be synced");
     assert!(
-        outcomes.refused > 10_000 && outcomes.same > 10_000,
+        outcomes.refused > at_least(10_000) && outcomes.same > at_least(10_000),
         "{outcomes:?}"
     );
 }
 
 #[test]
 fn flipped_bit_of_a_killed_store_is_refused_or_costs_the_unproven_batch() {
-    let outcomes = flip_all(false, 1).unwrap();
+    let outcomes = flip_all(false, stride()).unwrap();
     eprintln!("{outcomes:?}");
     assert!(
-        outcomes.refused > 10_000 && outcomes.same > 10_000,
+        outcomes.refused > at_least(10_000) && outcomes.same > at_least(10_000),
         "{outcomes:?}"
     );
-    assert!(outcomes.cut < outcomes.refused / 50, "{outcomes:?}");
+    // In a small sample, one byte of the last batch weighs too much for the full sweep's bound.
+    let ratio = flotilla_effort::pick(10, 25, 50);
+    assert!(outcomes.cut < outcomes.refused / ratio, "{outcomes:?}");
 }
 
 #[test]
@@ -135,7 +138,7 @@ fn flipped_bit_under_an_open_log_is_an_error_of_the_read_or_changes_nothing() {
     let (mut refused, mut same) = (0, 0);
     for path in files(&fs) {
         let content = fs.read_file(&path).unwrap();
-        for at in 0..content.len() {
+        for at in (0..content.len()).step_by(stride()) {
             for mask in masks(&content, at) {
                 fs.corrupt(&path, at as u64, mask).unwrap();
                 match log.entries(GroupId(2), range.clone(), usize::MAX) {
@@ -152,7 +155,10 @@ fn flipped_bit_under_an_open_log_is_an_error_of_the_read_or_changes_nothing() {
             }
         }
     }
-    assert!(refused > 1_000 && same > 1_000, "{refused} {same}");
+    assert!(
+        refused > at_least(1_000) && same > at_least(1_000),
+        "{refused} {same}"
+    );
 }
 
 #[test]
@@ -163,8 +169,9 @@ fn flipped_bit_of_a_snapshot_is_an_error_or_changes_nothing() {
     let name = fs.list(Path::new(dir)).unwrap().remove(0);
     let path = format!("{dir}/{name}");
     let len = fs.file_len(&path).unwrap();
-    let mut refused = 0;
-    for at in 0..len {
+    let (mut refused, mut bytes) = (0, 0);
+    for at in (0..len).step_by(stride()) {
+        bytes += 1;
         for bit in 0..8 {
             let fork = fs.fork(1);
             fork.corrupt(&path, at, 1 << bit).unwrap();
@@ -183,7 +190,7 @@ fn flipped_bit_of_a_snapshot_is_an_error_or_changes_nothing() {
             }
         }
     }
-    assert!(refused > len * 7, "{refused} of {}", len * 8);
+    assert!(refused > bytes * 7, "{refused} of {}", bytes * 8);
 }
 
 fn snapshot_of(state: &State) -> (GroupId, raft_log::SnapshotRef) {

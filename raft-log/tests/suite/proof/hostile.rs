@@ -169,12 +169,9 @@ fn names(fs: &SimFs, dir: &str) -> Vec<String> {
 fn mutated_log_is_refused_or_opened_without_a_panic() {
     let fs = store();
     let names = names(&fs, "/data/log");
-    let (mut opened, total) = (0, 4_000 * super::runs());
-    let seeds = match super::number("FLOTILLA_LOG_SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 0..total,
-    };
-    for seed in seeds.clone() {
+    let seeds = super::seeds(4_000);
+    let (mut opened, total) = (0, seeds.end - seeds.start);
+    for seed in seeds {
         let _guard = Reproduce("mutated_log_is_refused_or_opened_without_a_panic", seed);
         let mut rng = Rng::new(seed);
         let fork = fs.fork(seed);
@@ -187,7 +184,7 @@ fn mutated_log_is_refused_or_opened_without_a_panic() {
         fork.write_file(name, &data).unwrap();
         opened += u64::from(open(&fork));
     }
-    if seeds.end - seeds.start > 1 {
+    if total > 1 {
         // Both are reached: what is refused, and what is behind the checksums.
         assert!(opened > total / 20 && opened < total, "{opened} of {total}");
     }
@@ -248,7 +245,7 @@ impl Drop for Reproduce {
             return;
         }
         eprintln!(
-            "reproduce: FLOTILLA_LOG_SEED={} cargo test -p raft-log --test suite -- --exact proof::hostile::{}",
+            "reproduce: FLOTILLA_SEED={} cargo test --workspace --test suite -- --exact proof::hostile::{}",
             self.1, self.0
         );
     }
@@ -258,7 +255,8 @@ impl Drop for Reproduce {
 fn mutated_snapshot_is_refused_or_read_without_a_panic() {
     let fs = store();
     let name = names(&fs, "/data/snap/group-0000000000000001").remove(0);
-    for seed in 0..3_000 * super::runs() {
+    for seed in super::seeds(3_000) {
+        let _guard = Reproduce("mutated_snapshot_is_refused_or_read_without_a_panic", seed);
         let mut rng = Rng::new(seed);
         let fork = fs.fork(seed);
         let before = fork.read_file(&name).unwrap();
@@ -313,7 +311,8 @@ pub(crate) fn files_of_another_length(step: usize) -> Result<(), String> {
 
 #[test]
 fn log_with_a_file_of_another_length_is_refused_or_holds_what_was_synced() {
-    files_of_another_length(if super::runs() > 1 { 1 } else { 5 }).unwrap();
+    let step = if super::runs() > 1 { 1 } else { 5 };
+    files_of_another_length(step * super::stride()).unwrap();
 }
 
 fn payload() -> impl Strategy<Value = Vec<u8>> {
@@ -396,7 +395,7 @@ fn batch(id: GroupId, (first, payloads, ballot, snapshot, membership): Raw) -> W
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 60 * u32::try_from(super::runs()).unwrap_or(1), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: flotilla_effort::pick(8, 20, 60) * u32::try_from(super::runs()).unwrap_or(1), ..ProptestConfig::default() })]
 
     #[test]
     fn whatever_is_written_reads_back_after_a_start(groups in vec(raw(), 1..5)) {

@@ -5,7 +5,7 @@
 //! model, writes to it, cuts the power, and opens it twice more. This shows that a batch that was cut never comes back, that a
 //! start finds what the start before it found, and that a start after a killed process trusts nothing that only the page cache had.
 //!
-//! | module | what it covers | a normal run, about |
+//! | module | what it covers | with `FLOTILLA_EFFORT=long`, about |
 //! |---|---|---|
 //! | `enumerate` | all workloads of up to three steps, each step durable before the next: append, overwrite, truncate, compact, hard state, snapshot and its reference, destroy or create again, each on two groups; another incarnation or the end of its guard, on one; roll; clean close | 5,219 workloads, 33,000 moments, 99,000 crashes, 33,000 more within a start |
 //! | `enumerate` | the same steps queued together and written at once | 18,000 moments, 55,000 crashes, 19,000 more within a start |
@@ -22,8 +22,9 @@
 //! is the end of the process, or a power loss with one outcome for each seed. About every 97th crash is followed by crashes at
 //! each operation of the start.
 //!
-//! `FLOTILLA_LOG_RUNS=20` draws twenty times as many outcomes and seeds, and flips every bit. A failure prints a line that starts
-//! with `reproduce:`; it sets `FLOTILLA_LOG_WORKLOAD` or `FLOTILLA_LOG_SEED`, which repeat one workload or one seed.
+//! The `ci` tier runs a third of these cases, and the quick tier about one in fifty. `FLOTILLA_LOG_RUNS=20` draws twenty times as
+//! many outcomes and seeds, and in the long tier flips every bit. A failure prints a line that starts with `reproduce:`. It sets
+//! `FLOTILLA_LOG_WORKLOAD` or `FLOTILLA_SEED` (also read as `FLOTILLA_LOG_SEED`), which repeat one workload or one seed in any tier.
 //!
 //! Not covered: two threads that are interleaved on purpose (`kill.rs` and the server's tests have more than one thread), and a
 //! crash with thousands of groups. A segment that was cut short is told from a torn write by the length in its header. A segment
@@ -42,12 +43,30 @@ mod salvage;
 mod verify;
 mod world;
 
+use std::ops::Range;
+
+use flotilla_effort::{number, pick, seed};
+
 /// How many times the normal number of random runs to do.
 fn runs() -> u64 {
     number("FLOTILLA_LOG_RUNS").unwrap_or(1)
 }
 
-fn number(name: &str) -> Option<u64> {
-    let text = std::env::var(name).ok()?;
-    Some(text.parse().expect("the variable holds a number"))
+/// The distance between the cases that a sweep runs. It is odd, so that a sweep over bytes meets every offset within a word.
+fn stride() -> usize {
+    pick(53, 3, 1)
+}
+
+/// The lower bound for a count that exceeds `full` in a full sweep. A sample is uneven, so it needs only half of its share.
+fn at_least(full: u64) -> u64 {
+    match stride() as u64 {
+        1 => full,
+        stride => full / stride / 2,
+    }
+}
+
+/// The selected seed, or else this tier's share of `full` seeds.
+fn seeds(full: u64) -> Range<u64> {
+    let count = full.div_ceil(stride() as u64) * runs();
+    seed("FLOTILLA_LOG_SEED").map_or(0..count, |seed| seed..seed + 1)
 }

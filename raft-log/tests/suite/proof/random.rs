@@ -317,15 +317,11 @@ impl Run {
     }
 }
 
-fn seeds(test: &str, trouble: Trouble, normal: u64) {
-    let seeds = match super::number("FLOTILLA_LOG_SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 0..normal * super::runs(),
-    };
-    for seed in seeds {
+fn seeds(test: &str, trouble: Trouble, full: u64) {
+    for seed in super::seeds(full) {
         if let Err(text) = run(seed, trouble, None) {
             panic!(
-                "{text}\nreproduce: FLOTILLA_LOG_SEED={seed} cargo test -p raft-log --test suite -- \
+                "{text}\nreproduce: FLOTILLA_SEED={seed} cargo test --workspace --test suite -- \
                  --exact proof::random::{test}"
             );
         }

@@ -3,6 +3,7 @@
 
 use std::path::Path;
 
+use flotilla_effort::pick;
 use raft_log::log::renewal::{Renewal, renew};
 use raft_log::log::salvage::Covered;
 use raft_log::testing::{Bug, with_bug};
@@ -15,6 +16,7 @@ use raft_log::{
 use super::flips::{files, masks, store};
 use super::model::{History, State, observe};
 use super::world::{Op, STORE, World, options};
+use super::{at_least, stride};
 
 const LOG: &str = "/data/log";
 
@@ -203,7 +205,7 @@ fn check_crash(fs: &SimFs, kind: CrashKind, history: &History) -> Result<SimFs, 
 }
 
 fn crash_everywhere() -> Result<u64, String> {
-    let mut crashes = 0;
+    let (mut crashes, mut moments) = (0, 0_usize);
     for damage in DAMAGE {
         for close in [true, false] {
             let (fs, history) = damaged(close, damage);
@@ -211,6 +213,11 @@ fn crash_everywhere() -> Result<u64, String> {
             fs.keep_images();
             drop(start(&fs).map_err(|error| error.to_string())?);
             for (at, image) in fs.take_images().iter().enumerate() {
+                // Counted over all kinds of damage, so that each kind is cut short at other operations.
+                moments += 1;
+                if !moments.is_multiple_of(stride()) {
+                    continue;
+                }
                 for n in 0..=super::runs() {
                     let kind = if n == 0 {
                         CrashKind::Process
@@ -232,7 +239,8 @@ fn crash_everywhere() -> Result<u64, String> {
                     fs.crash(kind);
                     fs.keep_images();
                     drop(start(&fs).map_err(|error| place(error.to_string()))?);
-                    for (second, image) in fs.take_images().iter().enumerate() {
+                    let images = fs.take_images();
+                    for (second, image) in images.iter().enumerate().step_by(pick(7, 1, 1)) {
                         let kind = [CrashKind::Power, CrashKind::Process][second % 2];
                         check_crash(&image.fork(second as u64), kind, &history).map_err(place)?;
                         crashes += 1;
@@ -248,7 +256,7 @@ fn crash_everywhere() -> Result<u64, String> {
 fn renewal_cut_short_anywhere_and_again_is_done_by_the_next_start() {
     let crashes = crash_everywhere().unwrap();
     eprintln!("{crashes} crashes");
-    assert!(crashes > 1_000, "{crashes}");
+    assert!(crashes > at_least(1_000), "{crashes}");
 }
 
 #[test]
@@ -266,7 +274,8 @@ fn renewal_after_any_flipped_bit_keeps_promises_or_is_refused_for_the_slots() {
         let (fs, history) = store(close).unwrap();
         for path in files(&fs) {
             let content = fs.read_file(&path).unwrap();
-            for at in (0..content.len()).step_by(if super::runs() > 1 { 1 } else { 7 }) {
+            let step = if super::runs() > 1 { 1 } else { 7 };
+            for at in (0..content.len()).step_by(step * stride()) {
                 let mask = masks(&content, at).next().unwrap();
                 let place = |text: String| format!("{path}: byte {at}: {text}");
                 let fork = fs.fork(1);
@@ -291,7 +300,10 @@ fn renewal_after_any_flipped_bit_keeps_promises_or_is_refused_for_the_slots() {
         }
     }
     eprintln!("{anew} begun anew, {refused} refused");
-    assert!(anew > 5_000 && refused > 50, "{anew} {refused}");
+    assert!(
+        anew > at_least(5_000) && refused > at_least(50),
+        "{anew} {refused}"
+    );
 }
 
 #[test]

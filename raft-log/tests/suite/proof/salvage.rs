@@ -9,6 +9,7 @@ use raft_log::{Index, Log, LogError, StoreId};
 use super::flips::{files, store};
 use super::model::{History, State, observe};
 use super::world::{Op, World, options};
+use super::{at_least, stride};
 
 fn copy(fs: &SimFs) -> Result<(Report, State), LogError> {
     let report = salvage(
@@ -74,7 +75,7 @@ fn salvage_of_any_flipped_bit_opens_and_holds_what_was_there() {
         for path in files(&fs) {
             let content = fs.read_file(&path).unwrap();
             let used: Vec<usize> = (0..content.len()).filter(|at| content[*at] != 0).collect();
-            for at in used {
+            for at in used.into_iter().step_by(stride()) {
                 let fork = fs.fork(1);
                 fork.corrupt(&path, at as u64, 1 << (at % 8)).unwrap();
                 let broken = fork.read_file(&path).unwrap();
@@ -96,7 +97,10 @@ fn salvage_of_any_flipped_bit_opens_and_holds_what_was_there() {
         }
     }
     eprintln!("{whole} whole, {less} with less");
-    assert!(whole > 1_000 && less > 500, "{whole} {less}");
+    assert!(
+        whole > at_least(1_000) && less > at_least(500),
+        "{whole} {less}"
+    );
 }
 
 #[test]

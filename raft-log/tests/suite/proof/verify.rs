@@ -11,6 +11,7 @@ use raft_log::{ErrorKind, Log, LogError, LogOptions, RecoveryReport};
 use super::flips::{files, masks, store};
 use super::model::{History, observe};
 use super::world::{OPS, World, options};
+use super::{at_least, stride};
 
 /// Every file of a log's directory with its content.
 fn content(fs: &SimFs) -> BTreeMap<String, Vec<u8>> {
@@ -121,7 +122,11 @@ fn check_of_any_crash_of_a_workload_says_what_the_start_does() {
     let (mut seen, mut torn) = (0, 0);
     // Two steps, of which the second is cut short anywhere; with a start and its crashes between them.
     for (number, first) in OPS.iter().enumerate() {
-        for second in OPS {
+        for (place, second) in OPS.into_iter().enumerate() {
+            // With a stride of 18, each step is the second one once.
+            if !(number * OPS.len() + place).is_multiple_of(stride().min(OPS.len() + 1)) {
+                continue;
+            }
             let fs = start.fork(number as u64);
             let history = History::new(state.clone());
             let mut world = World::open(&fs, None, &history, 100).unwrap();
@@ -145,7 +150,10 @@ fn check_of_any_crash_of_a_workload_says_what_the_start_does() {
         }
     }
     eprintln!("{seen} crashes, {torn} with a torn tail");
-    assert!(seen > 3_000 && torn > 50, "{seen}, {torn}");
+    assert!(
+        seen > at_least(3_000) && torn > at_least(50),
+        "{seen}, {torn}"
+    );
 }
 
 #[test]
@@ -155,7 +163,7 @@ fn check_of_any_flipped_bit_says_what_the_start_does() {
         let (fs, _) = store(close).unwrap();
         for path in files(&fs) {
             let content = fs.read_file(&path).unwrap();
-            for at in 0..content.len() {
+            for at in (0..content.len()).step_by(stride()) {
                 let all: Vec<u8> = masks(&content, at).collect();
                 let one = [all[at % all.len()]];
                 let chosen = if super::runs() > 1 {
@@ -175,7 +183,7 @@ fn check_of_any_flipped_bit_says_what_the_start_does() {
         }
     }
     eprintln!("{verdicts:?}");
-    assert!(verdicts["Damaged"] > 1_000 && verdicts["Fine"] > 10_000);
+    assert!(verdicts["Damaged"] > at_least(1_000) && verdicts["Fine"] > at_least(10_000));
 }
 
 /// Where a byte of the first batch lies that a start must find whole.

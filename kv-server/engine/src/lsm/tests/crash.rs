@@ -114,7 +114,7 @@ fn run(steps: Vec<Step>) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 16, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: flotilla_effort::pick(2, 6, 16), ..ProptestConfig::default() })]
 
     #[test]
     fn random_steps_match_the_model_before_and_after_crashes(steps in steps()) {
@@ -160,7 +160,7 @@ fn killed_process_leaves_the_state_of_one_batch() {
     }
     let setup = with(small());
     let mut reached = 0;
-    for round in 0..8_usize {
+    for round in 0..flotilla_effort::pick(2, 3, 8_usize) {
         let mut process = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", "--nocapture", "--test-threads=1"])
             .arg("lsm::tests::crash::killed_process_leaves_the_state_of_one_batch")
@@ -203,5 +203,8 @@ fn killed_process_leaves_the_state_of_one_batch() {
             "round {round}"
         );
     }
-    assert!(reached > 500, "only {reached} batches");
+    assert!(
+        reached > flotilla_effort::pick(0, 0, 500),
+        "only {reached} batches"
+    );
 }

@@ -405,7 +405,7 @@ fn what_was_removed_does_not_come_back_when_tables_of_its_range_go() {
         (random >> 33) % below
     };
     let mut index = 0;
-    for round in 0..60 {
+    for round in 0..flotilla_effort::pick(6, 20, 60) {
         let keys: Vec<_> = (0..60).map(|_| format!("b{:03}", next(300))).collect();
         for key in &keys {
             index += 1;
@@ -444,7 +444,7 @@ fn keys_are_those_that_were_written_last_whenever_space_is_given_back() {
         (random >> 33) % below
     };
     let mut expected = BTreeMap::new();
-    for round in 1..=400 {
+    for round in 1..=flotilla_effort::pick(40, 130, 400) {
         let from = next(2_000);
         let to = from + next(400);
         let is_removal = next(2) == 0;

@@ -42,7 +42,7 @@ fn by_steps(
 #[test]
 fn lists_key_by_key_and_in_parts_are_the_lists_themselves() {
     let (mut lists, mut refused) = (0, 0);
-    for seed in 0..15 {
+    for seed in seeds(15) {
         let mut rng = StdRng::seed_from_u64(seed);
         let mut rig = Rig::new();
         for _ in 0..80 {
@@ -87,8 +87,13 @@ fn lists_key_by_key_and_in_parts_are_the_lists_themselves() {
             }
         }
     }
+    let (lists_min, refused_min) = if seeds(15).count() == 15 {
+        (40, 100)
+    } else {
+        (0, 0)
+    };
     assert!(
-        lists > 40 && refused > 100,
+        lists > lists_min && refused > refused_min,
         "{lists} key by key, {refused} refused"
     );
 }

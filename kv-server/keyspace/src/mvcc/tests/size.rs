@@ -15,7 +15,7 @@ fn assert_counted(rig: &Rig, what: &str) {
 
 #[test]
 fn bytes_are_counted_whatever_is_done_and_over_restarts() {
-    for seed in 0..60 {
+    for seed in seeds(60) {
         let mut rng = StdRng::seed_from_u64(seed);
         let mut rig = Rig::new();
         for round in 0..60 {

@@ -57,7 +57,7 @@ fn records(rig: &Rig) -> Vec<i64> {
 
 #[test]
 fn exactly_what_may_be_read_is_left_however_the_walk_is_cut() {
-    for seed in 0..60 {
+    for seed in seeds(60) {
         let mut rng = StdRng::seed_from_u64(seed);
         let (mut rig, mut full) = (Rig::new(), BTreeMap::new());
         for round in 0..150 {

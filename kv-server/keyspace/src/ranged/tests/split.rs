@@ -176,7 +176,7 @@ impl World {
 #[test]
 fn halves_keep_their_rows_and_no_others_over_crashes_and_snapshots() {
     const STEPS: u64 = 40;
-    for seed in 0..300 {
+    for seed in seeds(300) {
         println!("seed {seed}");
         let (mut random, mut world) = (StdRng::seed_from_u64(seed), World::default());
         world.commit(FIRST_RANGE, Command::Begin(Span::default()));

@@ -363,7 +363,7 @@ impl Client {
 
 #[test]
 fn any_operations_come_to_what_the_rules_say_on_all_members() {
-    for seed in 0..150 {
+    for seed in seeds(150) {
         let mut rng = StdRng::seed_from_u64(seed);
         let (mut rig, mut other) = (Rig::consul(), Rig::consul());
         let (mut model, mut clients) = (Model::default(), Client::all());

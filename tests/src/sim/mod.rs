@@ -3,17 +3,16 @@
 //!
 //! - [`Node`](node::Node): one member, started, stepped and crashed on command.
 //! - [`Solo`](solo::Solo): a store with one member under random clients, faults and crashes.
-//! - [`Cluster`](cluster::Cluster): several members and a network between them.
+//! - [`World`](world::World): several members and a network between them.
 //! - [`Oracle`](oracle::Oracle) and [`Model`](model::Model): what must be true of them. Whatever is not ends in a panic.
 //! - [`ranged`]: stores with ranged keyspaces, whose ranges split and move.
 //! - [`run`]: seeds, counts, and the line that runs a failing run again.
 //!
-//! Everything random is drawn from the seed; nothing reads a clock or starts a thread.
+//! Everything random is drawn from the seed; a run reads no clock and starts no thread.
 
 pub mod bugs;
 mod check;
 pub mod checkers;
-pub mod cluster;
 pub mod consul;
 pub mod forwarding;
 pub mod model;

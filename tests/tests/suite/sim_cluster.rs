@@ -9,69 +9,120 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use flotilla_effort::pick;
-use flotilla_tests::sim::cluster::Cluster;
 use flotilla_tests::sim::node::{GROUP, Node};
-use flotilla_tests::sim::run::{each_point, each_seed, is_complete};
+use flotilla_tests::sim::run::{each_point, each_seed, is_complete, is_narrowed, total_of_seeds};
 use flotilla_tests::sim::sinks::Observed;
-use flotilla_tests::sim::solo::Coverage;
+use flotilla_tests::sim::world::World;
+use flotilla_tests::sim::world::fault::{CutOff, Fault, Net, SECOND};
 use kv_server::ApiError;
 use kv_server::api::{Api, ApiOptions, EtcdApi, Replica, ScanPool};
 use kv_server::mvcc::CommandOutput;
 use kv_server::node::NodeView;
 use kv_server::pb::etcdserverpb as pb;
 use multiraft::{GroupStatus, HostHandle, Reply};
-use raft_log::vfs::sim::CrashKind;
+use raft_log::vfs::sim::Rng;
+
+const NODES: usize = 3;
+
+/// Cuts a member off from the others.
+fn isolate(world: &mut World, at: usize, ticks: u64) {
+    let cut = CutOff::Alone.links(at, NODES);
+    world.inject(Fault::Partition { cut, ticks });
+}
+
+/// Makes the network lose `loss` percent of the messages, and delay the others by up to `delay` ticks.
+fn degrade_network(world: &mut World, loss: u64, delay: u64, ticks: u64) {
+    let net = Net {
+        loss,
+        delay,
+        ..Net::default()
+    };
+    world.inject(Fault::Network { net, ticks });
+}
+
+fn slow_disks(world: &mut World, sync_ticks: u64, ticks: u64) {
+    for node in 0..NODES {
+        world.inject(Fault::SlowDisk {
+            node,
+            ticks,
+            sync_ticks,
+        });
+    }
+}
+
+/// Runs for `seconds` with partitions, crashes of single members, and power losses of all.
+fn havoc(world: &mut World, seed: u64, seconds: u64) {
+    let mut rng = Rng::new(seed).split();
+    for _ in 0..seconds {
+        let node = rng.below(NODES as u64) as usize;
+        let (keep, down) = (rng.below(17), 1 + rng.below(2 * SECOND));
+        match rng.below(12) {
+            0..3 => isolate(world, node, 1 + rng.below(3 * SECOND)),
+            3..6 => world.inject(Fault::Crash {
+                node,
+                power: rng.chance(2, 3),
+                ops: rng.below(40),
+                keep,
+                down,
+            }),
+            6 => world.inject(Fault::PowerLossOfAll { keep, down }),
+            _ => {}
+        }
+        world.run_for(SECOND);
+    }
+}
 
 #[test]
 fn three_members_elect_replicate_and_agree() {
     each_seed(1, pick(1, 2, 4), |seed| {
-        let mut cluster = Cluster::new(seed, 0, 3);
-        cluster.ticks(60);
-        assert!(cluster.leader().is_some(), "nobody leads after 60 ticks");
-        cluster.ticks(200);
-        cluster.agree();
-        assert!(cluster.oracle.get().acks() > 100, "clients are served");
+        let mut world = World::without_faults(seed, NODES);
+        world.run_for(6 * world.settings().election_ticks);
+        assert!(
+            world.leader().is_some(),
+            "no leader after six election timeouts"
+        );
+        world.run_for(10 * SECOND);
+        world.finish();
+        assert!(world.oracle().get().acks() > 100, "clients are served");
     });
 }
 
 #[test]
 fn bad_network_and_slow_disks_lose_nothing_acknowledged() {
-    each_seed(1_000, pick(1, 10, 30), |seed| {
-        let mut cluster = Cluster::new(seed, 0, 3);
-        {
-            let mut network = cluster.network.get();
-            (network.loss_percent, network.delay_ticks_max) = (seed % 4 * 5, seed % 5);
+    each_seed(1_001, pick(1, 10, 30), |seed| {
+        let mut world = World::without_faults(seed, NODES);
+        let rounds = pick(2, 4, 4);
+        degrade_network(&mut world, seed % 4 * 5, seed % 5, rounds * 7 * SECOND);
+        slow_disks(&mut world, seed % 3 * 2, rounds * 7 * SECOND);
+        for _ in 0..rounds {
+            world.run_for(3 * SECOND);
+            isolate(&mut world, seed as usize % NODES, 4 * SECOND);
+            world.run_for(4 * SECOND);
         }
-        cluster.slow_disk_percent = seed % 3 * 30;
-        for _ in 0..4 {
-            cluster.ticks(80);
-            cluster.isolate(&[(seed % 3) as usize]);
-            cluster.ticks(120);
-            cluster.heal();
-        }
-        cluster.agree();
+        world.finish();
+        assert!(world.oracle().get().acks() > 0, "clients are served");
     });
 }
 
 #[test]
 fn crashes_of_any_member_lose_nothing_acknowledged() {
-    let mut total = Coverage::new();
-    each_seed(2_000, pick(1, 12, 36), |seed| {
-        let mut cluster = Cluster::new(seed, 0, 3);
-        {
-            let mut network = cluster.network.get();
-            (network.loss_percent, network.delay_ticks_max) = (seed % 3 * 2, seed % 3);
-        }
-        cluster.slow_disk_percent = seed % 2 * 30;
-        cluster.havoc(1_500);
-        cluster.agree();
-        assert!(cluster.oracle.get().acks() > 50, "clients are served");
-        for (what, count) in &cluster.coverage {
-            *total.entry(what).or_default() += count;
-        }
+    let seconds = pick(20, 50, 50);
+    let total = total_of_seeds(2_000, pick(1, 12, 36), |seed| {
+        let mut world = World::without_faults(seed, NODES);
+        degrade_network(&mut world, seed % 3 * 2, seed % 3, seconds * SECOND);
+        slow_disks(&mut world, seed % 2 * 2, seconds * SECOND);
+        havoc(&mut world, seed, seconds);
+        world.finish();
+        assert!(world.oracle().get().acks() > 50, "clients are served");
+        world.coverage().clone()
     });
     eprintln!("{total:?}");
-    for what in ["crashes", "partitions", "power losses of all"] {
+    for what in [
+        "crashes",
+        "power losses",
+        "partitions",
+        "power losses of all",
+    ] {
         assert!(!is_complete() || total.contains_key(what), "never: {what}");
     }
 }
@@ -79,30 +130,34 @@ fn crashes_of_any_member_lose_nothing_acknowledged() {
 #[test]
 fn crash_of_one_member_at_every_operation_loses_nothing_acknowledged() {
     let runs = each_point(3_000, pick(1, 3, 9), |seed, point| {
-        let mut cluster = Cluster::new(seed, point, 3);
-        let at = (seed % 3) as usize;
-        cluster.slow_disk_percent = 20;
-        cluster.nodes[at].fs.fail_after(point);
-        cluster.ticks(60);
-        let finished = !cluster.coverage.contains_key("crashes");
-        cluster.agree();
+        let mut world = World::without_faults(seed, NODES);
+        // Long enough for the first start, an election and some writes.
+        let ticks = 2 * world.settings().election_ticks + SECOND;
+        let mut rng = Rng::new(seed ^ point.rotate_left(32));
+        let (power, keep, down) = (rng.chance(2, 3), rng.below(17), 1 + rng.below(SECOND));
+        slow_disks(&mut world, 1, ticks);
+        world.crash_after(seed as usize % NODES, point, power, keep, down);
+        world.run_for(ticks);
+        let finished = !world.coverage().contains_key("stops of cut-off disks");
+        world.finish();
         finished
     });
     assert!(
-        !is_complete() || runs > 100,
+        is_narrowed() || runs > pick(1, 30, 100),
         "the run has many crash points"
     );
 }
 
 #[test]
 fn same_seed_gives_the_same_run() {
+    let seconds = pick(6, 20, 20);
     each_seed(4_000, pick(1, 1, 2), |seed| {
         let run = || {
-            let mut cluster = Cluster::new(seed, 0, 3);
-            cluster.network.get().loss_percent = 5;
-            cluster.havoc(600);
-            let digest = cluster.oracle.get().digest();
-            (digest, cluster.coverage)
+            let mut world = World::without_faults(seed, NODES);
+            degrade_network(&mut world, 5, 0, seconds * SECOND);
+            havoc(&mut world, seed, seconds);
+            let digest = world.oracle().get().digest();
+            (digest, world.trace_hash(), world.coverage().clone())
         };
         assert_eq!(run(), run());
     });
@@ -157,42 +212,43 @@ fn poll<F: Future + ?Sized>(call: std::pin::Pin<&mut F>) -> Poll<F::Output> {
 }
 
 /// Three members with a leader, and what the timeouts of the API need; the runtime is never run, so none of them ends.
-fn led() -> (Cluster, usize, tokio::runtime::Runtime) {
-    let mut cluster = Cluster::new(7, 0, 3);
-    for _ in 0..100 {
-        cluster.tick();
-    }
-    let leader = cluster.leader().expect("somebody leads after 100 ticks");
+/// Its members neither forward reads nor serve them by lease, so each linearizable read needs a quorum at the member that is asked.
+fn led() -> (World, usize, tokio::runtime::Runtime) {
+    let mut worlds = (1..).map(|seed| World::without_faults(seed, NODES));
+    let is_plain =
+        |world: &World| !world.settings().forwards && world.settings().read_lease_ticks == 0;
+    let mut world = worlds
+        .find(is_plain)
+        .expect("some seed draws these settings");
+    world.run_for(4 * SECOND);
+    let leader = world.leader().expect("a member leads after four seconds");
     let timers = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .build()
         .expect("a runtime can be made");
-    (cluster, leader, timers)
+    (world, leader, timers)
 }
 
 #[test]
 fn quorum_lost_serializable_read_answers_and_linearizable_read_does_not() {
-    let (mut cluster, leader, timers) = led();
+    let (mut world, leader, timers) = led();
     let _timers = timers.enter();
-    cluster.ticks(40);
-    cluster.agree();
-    let expected = cluster.nodes[leader].up().store.revision();
-    cluster.restarts = false;
-    let others: Vec<usize> = (0..3).filter(|at| *at != leader).collect();
-    for at in &others {
-        cluster.crash(*at, CrashKind::Power);
+    world.finish();
+    let expected = world.node(leader).up().store.revision();
+    for at in (0..NODES).filter(|at| *at != leader) {
+        world.power_off(at, 4 * SECOND);
     }
-    let api = api(&cluster.nodes[leader]);
+    let api = api(world.node(leader));
     let mut linearizable = pin!(api.range(get(false)));
     // The leader steps down within an election timeout, and says so to who waits.
     let mut ended = None;
-    for _ in 0..300 {
+    for _ in 0..3 * SECOND {
         if ended.is_none()
             && let Poll::Ready(result) = poll(linearizable.as_mut())
         {
             ended = Some(result.expect_err("without a quorum nothing is read"));
         }
-        cluster.tick();
+        world.run_for(1);
     }
     assert_eq!(ended, Some(ApiError::LeaderChanged));
     let mut serializable = pin!(api.range(get(true)));
@@ -201,17 +257,15 @@ fn quorum_lost_serializable_read_answers_and_linearizable_read_does_not() {
     };
     assert_eq!(response.header.unwrap().revision, expected);
 
-    for at in others {
-        cluster.start(at);
-    }
-    cluster.agree();
-    let leader = cluster.leader().expect("somebody leads again");
-    let leading = self::api(&cluster.nodes[leader]);
+    // This waits for the other members to restart.
+    world.finish();
+    let leader = world.leader().expect("somebody leads again");
+    let leading = self::api(world.node(leader));
     let mut again = pin!(leading.range(get(false)));
     let mut answer = poll(again.as_mut());
     for _ in 0..20 {
         if answer.is_pending() {
-            cluster.tick();
+            world.run_for(1);
             answer = poll(again.as_mut());
         }
     }
@@ -223,20 +277,20 @@ fn quorum_lost_serializable_read_answers_and_linearizable_read_does_not() {
 
 #[test]
 fn leader_cut_off_serializable_read_is_stale_and_linearizable_read_fails() {
-    let (mut cluster, old, timers) = led();
+    let (mut world, old, timers) = led();
     let _timers = timers.enter();
-    cluster.ticks(40);
-    cluster.agree();
-    let before = cluster.nodes[old].up().store.revision();
-    cluster.isolate(&[old]);
-    cluster.ticks(200);
-    let new = cluster.leader().expect("the others elect one of them");
+    isolate(&mut world, old, 60 * SECOND);
+    // The old leader applies what it knows to be committed.
+    world.run_for(1);
+    let before = world.node(old).up().store.revision();
+    world.run_for(6 * SECOND);
+    let new = world.leader().expect("the others elect one of them");
     assert_ne!(new, old, "the old leader has an older term");
-    let acked = cluster.oracle.get().acked();
-    let acked = cluster.oracle.get().mark(acked).revision;
+    let acked = world.oracle().get().acked();
+    let acked = world.oracle().get().mark(acked).revision;
     assert!(acked > before, "the others go on");
 
-    let api = api(&cluster.nodes[old]);
+    let api = api(world.node(old));
     let mut serializable = pin!(api.range(get(true)));
     let Poll::Ready(Ok(response)) = poll(serializable.as_mut()) else {
         panic!("a serializable read needs no quorum");
@@ -246,14 +300,14 @@ fn leader_cut_off_serializable_read_is_stale_and_linearizable_read_fails() {
     // It has stepped down by now: a read that needs the leader ends with an error, never with the old value.
     let mut linearizable = pin!(api.range(get(false)));
     let mut ended = None;
-    for _ in 0..200 {
+    for _ in 0..3 * SECOND {
         if ended.is_none()
             && let Poll::Ready(result) = poll(linearizable.as_mut())
         {
             ended = Some(result.expect_err("it may not answer"));
         }
-        cluster.ticks(1);
+        world.run_for(1);
     }
     assert_eq!(ended, Some(ApiError::NoLeader));
-    cluster.agree();
+    world.finish();
 }

@@ -270,7 +270,8 @@ impl World {
     }
 
     /// The member that leads in the newest term.
-    pub(super) fn leader(&self) -> Option<usize> {
+    #[must_use]
+    pub fn leader(&self) -> Option<usize> {
         let up = (0..self.members.len()).filter(|at| self.members[*at].node.is_up());
         let leads = up.filter_map(|at| {
             let status = self.members[at].node.core_status();

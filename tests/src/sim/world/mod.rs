@@ -29,6 +29,7 @@ mod letter;
 pub mod network;
 mod plan;
 pub mod run;
+mod script;
 mod serve;
 mod snapshots;
 pub mod trace;

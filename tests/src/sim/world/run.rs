@@ -82,8 +82,7 @@ fn play(plan: &Plan, tell: bool, film: Option<Shared<Film>>) -> Result<Report, B
     let whole = || {
         let world = stage.insert(World::new(plan.clone(), tell, film));
         world.run_until(plan.ticks);
-        world.peace();
-        world.verdict();
+        world.finish();
         world.film_end();
         let report = Report {
             trace_hash: world.trace_hash(),
@@ -152,6 +151,15 @@ pub fn minimize(failure: Failure) -> Failure {
 }
 
 impl World {
+    /// Stops faults and clients, waits until the members agree, and runs the final checks.
+    ///
+    /// # Panics
+    /// When the members do not agree in time, or a check fails.
+    pub fn finish(&mut self) {
+        self.peace();
+        self.verdict();
+    }
+
     /// Faults stop, clients stop: within a bounded time there is one leader, everybody has everything, and nobody waits.
     fn peace(&mut self) {
         self.clients_stopped = true;

@@ -20,6 +20,7 @@ use criterion::{BatchSize, Criterion};
 use kv_server::engine::lsm::{LsmEngine, LsmOptions};
 use kv_server::engine::memory::MemoryEngine;
 use kv_server::engine::{Change, Engine, EngineBatch, Mark};
+use raft_log::vfs::sim::Rng;
 use raft_log::{GroupId, Index};
 
 #[global_allocator]
@@ -27,22 +28,10 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const VALUE_BYTES: usize = 256;
 
-/// A full-period generator: each number of 0..2^64 once, in an order without pattern.
-struct Random(u64);
-
-impl Random {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        z ^ (z >> 31)
-    }
-
-    fn value(&mut self) -> Bytes {
-        let words = (0..VALUE_BYTES / 8).flat_map(|_| self.next().to_le_bytes());
-        words.collect::<Vec<u8>>().into()
-    }
+fn value(random: &mut Rng) -> Bytes {
+    let mut value = vec![0; VALUE_BYTES];
+    random.fill(&mut value);
+    value.into()
 }
 
 fn key(table: u8, number: u64) -> Bytes {
@@ -55,11 +44,11 @@ fn key(table: u8, number: u64) -> Bytes {
 
 /// What a put of the key-value store writes: the version with its value, a small record of the newest, and one of the
 /// revision.
-fn put(random: &mut Random, number: u64, index: u64) -> EngineBatch {
+fn put(random: &mut Rng, number: u64, index: u64) -> EngineBatch {
     let mut revision = vec![2];
     revision.extend(index.to_be_bytes());
     let changes = BTreeMap::from([
-        (key(1, number), Change::Put(random.value())),
+        (key(1, number), Change::Put(value(random))),
         (revision.into(), Change::Put(Bytes::from(vec![0; 32]))),
         (key(3, number), Change::Put(Bytes::from(vec![0; 24]))),
     ]);
@@ -76,7 +65,7 @@ fn put(random: &mut Random, number: u64, index: u64) -> EngineBatch {
 
 fn compare(criterion: &mut Criterion, name: &str, engine: &dyn Engine) {
     const KEYS: u64 = 100_000;
-    let mut random = Random(1);
+    let mut random = Rng::new(1);
     for number in 0..KEYS {
         engine.write(put(&mut random, number, number + 1)).unwrap();
     }
@@ -89,7 +78,7 @@ fn compare(criterion: &mut Criterion, name: &str, engine: &dyn Engine) {
     group.bench_function("batch", |bencher| {
         let prepare = || {
             index += 1;
-            let number = random.next() % KEYS;
+            let number = random.next_u64() % KEYS;
             put(&mut random, number, index)
         };
         bencher.iter_batched(
@@ -98,15 +87,26 @@ fn compare(criterion: &mut Criterion, name: &str, engine: &dyn Engine) {
             BatchSize::SmallInput,
         );
     });
-    let mut random = Random(2);
+    let mut random = Rng::new(2);
     group.bench_function("get", |bencher| {
-        bencher.iter(|| engine.get(&key(1, random.next() % KEYS)).unwrap().unwrap());
+        bencher.iter(|| {
+            engine
+                .get(&key(1, random.next_u64() % KEYS))
+                .unwrap()
+                .unwrap()
+        });
     });
     group.bench_function("get_missing", |bencher| {
-        bencher.iter(|| black_box(engine.get(&key(1, KEYS + random.next() % KEYS)).unwrap()));
+        bencher.iter(|| {
+            black_box(
+                engine
+                    .get(&key(1, KEYS + random.next_u64() % KEYS))
+                    .unwrap(),
+            )
+        });
     });
     group.bench_function("scan_100", |bencher| {
-        bencher.iter(|| scan(engine, &key(1, random.next() % KEYS), 100));
+        bencher.iter(|| scan(engine, &key(1, random.next_u64() % KEYS), 100));
     });
     group.finish();
 }
@@ -141,21 +141,35 @@ fn rate(name: &str, runs: u64, mut run: impl FnMut(u64)) {
 }
 
 fn reads(engine: &LsmEngine, keys: u64) {
-    let mut random = Random(3);
+    let mut random = Rng::new(3);
     rate("get", 200_000, |_| {
-        black_box(engine.get(&key(1, random.next() % keys)).unwrap().unwrap());
+        black_box(
+            engine
+                .get(&key(1, random.next_u64() % keys))
+                .unwrap()
+                .unwrap(),
+        );
     });
     rate("get of the newest record", 200_000, |_| {
-        black_box(engine.get(&key(3, random.next() % keys)).unwrap().unwrap());
+        black_box(
+            engine
+                .get(&key(3, random.next_u64() % keys))
+                .unwrap()
+                .unwrap(),
+        );
     });
     rate("get of a missing key", 200_000, |_| {
-        black_box(engine.get(&key(3, keys + random.next() % keys)).unwrap());
+        black_box(
+            engine
+                .get(&key(3, keys + random.next_u64() % keys))
+                .unwrap(),
+        );
     });
     rate("scan of 100", 5_000, |_| {
-        scan(engine, &key(1, random.next() % keys), 100);
+        scan(engine, &key(1, random.next_u64() % keys), 100);
     });
     rate("scan of 500", 1_000, |_| {
-        scan(engine, &key(1, random.next() % keys), 500);
+        scan(engine, &key(1, random.next_u64() % keys), 500);
     });
 }
 
@@ -163,7 +177,7 @@ fn fill(dir: &Path, pace: u64, keys: u64) {
     let options = LsmOptions::default();
     let engine = LsmEngine::open(dir, options.clone()).unwrap();
     let mut took = hdrhistogram::Histogram::<u64>::new(3).unwrap();
-    let mut random = Random(4);
+    let mut random = Rng::new(4);
     let mut resident = 0;
     let start = Instant::now();
     for number in 0..keys {

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use criterion::{Criterion, Throughput};
 use raft_log::vfs::RealFs;
+use raft_log::vfs::sim::Rng;
 use raft_log::{
     Base, Entry, EntryKind, GroupId, Index, Log, LogOptions, Record, StoreId, Term, WriteBatch,
 };
@@ -80,11 +81,9 @@ fn cold_reads(criterion: &mut Criterion) {
 /// Something like a cluster's objects in JSON, another text for each number.
 fn text(number: u64, len: usize) -> Bytes {
     let mut out = String::from(r#"{"kind":"Pod","apiVersion":"v1","metadata":{"name":"web-"#);
-    let mut state = number;
+    let mut rng = Rng::new(number);
     while out.len() < len {
-        state = state
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1_442_695_040_888_963_407);
+        let state = rng.next_u64();
         out += &format!(
             r#"{:08x}","namespace":"default","uid":"{state:016x}","labels":{{"app":"web"}},"image":"registry/app:{}","#,
             state >> 32,

@@ -5,8 +5,9 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 
 use flotilla::{Batch, Db};
+use raft_log::vfs::sim::Rng;
 
-use super::{Dice, all, child_dir, run_child};
+use super::{all, child_dir, run_child};
 
 /// `FLOTILLA_KILL_ROUNDS` overrides the number of kills.
 fn rounds() -> u64 {
@@ -21,13 +22,13 @@ fn write(dir: PathBuf) {
     let last = last.map_or(0, |last| {
         std::str::from_utf8(&last).unwrap().parse().unwrap()
     });
-    let mut dice = Dice(last);
+    let mut rng = Rng::new(last);
     let mut out = std::io::stdout();
     for n in last + 1.. {
         let text = n.to_string();
         let mut batch = Batch::new();
         batch.put("last", &text).put("same", &text);
-        match dice.roll(6) {
+        match rng.below(6) {
             0 => {
                 db.write(batch).unwrap();
             }
@@ -84,7 +85,7 @@ fn kill_9_between_any_two_calls_keeps_what_returned() {
         return write(dir);
     }
     let dir = tempfile::tempdir().unwrap();
-    let mut dice = Dice(7);
+    let mut rng = Rng::new(7);
     let number = |value: Option<flotilla::Bytes>| {
         value.map_or(0, |value| {
             std::str::from_utf8(&value).unwrap().parse().unwrap()
@@ -97,7 +98,7 @@ fn kill_9_between_any_two_calls_keeps_what_returned() {
         );
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
         // The harness prints three lines of its own.
-        let told = usize::try_from(dice.roll(200)).unwrap() + 6;
+        let told = usize::try_from(rng.below(200)).unwrap() + 6;
         let mut said: Vec<_> = lines.by_ref().take(told).collect();
         child.kill().unwrap();
         assert_eq!(child.wait().unwrap().signal(), Some(9), "round {round}");

@@ -56,19 +56,6 @@ fn run_limited(limit: &str, test: &str, dir: &Path) -> String {
     output.into_owned()
 }
 
-/// Numbers that look random, the same for each seed.
-struct Dice(u64);
-
-impl Dice {
-    fn roll(&mut self, sides: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (mixed ^ (mixed >> 31)) % sides
-    }
-}
-
 /// All keys with their values, as text.
 fn all(db: &Db) -> Vec<(String, String)> {
     let text = |bytes: &flotilla::Bytes| String::from_utf8(bytes.to_vec()).unwrap();

@@ -3,8 +3,9 @@
 use std::thread;
 
 use flotilla::{Db, Error, ErrorKind, prefix};
+use raft_log::vfs::sim::Rng;
 
-use super::{Dice, all};
+use super::all;
 
 fn open() -> (tempfile::TempDir, Db) {
     let dir = tempfile::tempdir().unwrap();
@@ -29,10 +30,10 @@ fn money_moves_and_is_neither_made_nor_lost() {
         for seed in 0..4 {
             let db = &db;
             scope.spawn(move || {
-                let mut dice = Dice(seed);
+                let mut rng = Rng::new(seed);
                 for _ in 0..50 {
                     let account = |n: u64| format!("account/{n}");
-                    let (from, to) = (account(dice.roll(ACCOUNTS)), account(dice.roll(ACCOUNTS)));
+                    let (from, to) = (account(rng.below(ACCOUNTS)), account(rng.below(ACCOUNTS)));
                     let moved = db.transact(|txn| {
                         let left = number(txn.get(&from)?) - 10;
                         if left < 0 {

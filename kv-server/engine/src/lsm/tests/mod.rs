@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 use std::ops::Bound::Unbounded;
 use std::time::Instant;
 
+use raft_log::vfs::sim::Rng;
+
 use super::super::Change;
 use super::super::conformance::{self, GROUP, Setup, batch, delete, mark, put};
 use super::*;
@@ -397,13 +399,8 @@ fn tables_of_a_range_that_was_removed_go_as_a_whole() {
 fn what_was_removed_does_not_come_back_when_tables_of_its_range_go() {
     let setup = with(small());
     let engine = setup.open();
-    let mut random = 1_u64;
-    let mut next = |below: u64| {
-        random = random
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1);
-        (random >> 33) % below
-    };
+    let mut rng = Rng::new(1);
+    let mut next = |bound| rng.below(bound);
     let mut index = 0;
     for round in 0..flotilla_effort::pick(6, 20, 60) {
         let keys: Vec<_> = (0..60).map(|_| format!("b{:03}", next(300))).collect();
@@ -436,13 +433,8 @@ fn what_was_removed_does_not_come_back_when_tables_of_its_range_go() {
 fn keys_are_those_that_were_written_last_whenever_space_is_given_back() {
     let setup = with(small());
     let mut engine = setup.open();
-    let mut random = 7_u64;
-    let mut next = |below: u64| {
-        random = random
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1);
-        (random >> 33) % below
-    };
+    let mut rng = Rng::new(7);
+    let mut next = |bound| rng.below(bound);
     let mut expected = BTreeMap::new();
     for round in 1..=flotilla_effort::pick(40, 130, 400) {
         let from = next(2_000);

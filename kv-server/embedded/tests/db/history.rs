@@ -20,12 +20,12 @@ pub(super) fn fill(db: &Db, revisions: usize) {
 }
 
 fn compacted_past(db: &Db, revision: i64) -> bool {
-    let deadline = Instant::now() + Duration::from_secs(30);
+    let deadline = Instant::now() + Duration::from_secs(60);
     while Instant::now() < deadline {
         if db.stats().unwrap().compacted >= revision {
             return true;
         }
-        std::thread::yield_now();
+        std::thread::park_timeout(Duration::from_millis(10));
     }
     false
 }

@@ -81,16 +81,15 @@ fn watch_tells_of_what_is_gone() {
 fn leased_keys_end_by_themselves_and_not_while_they_are_renewed() {
     let dir = tempfile::tempdir().unwrap();
     let db = Db::open(dir.path()).unwrap();
-    let (short, renewed) = (
-        db.lease(Duration::from_secs(1)).unwrap(),
-        db.lease(Duration::from_secs(2)).unwrap(),
-    );
+    // Without renewals, the lease that is granted first would also expire first.
+    let renewed = db.lease(Duration::from_secs(3)).unwrap();
+    let short = db.lease(Duration::from_secs(3)).unwrap();
     let mut batch = Batch::new();
     batch
         .put_leased("short", "", &short)
         .put_leased("renewed", "", &renewed);
-    db.write(batch).unwrap();
-    let mut watch = db.watch(..).unwrap();
+    let revision = db.write(batch).unwrap();
+    let mut watch = db.watch_from(.., revision + 1).unwrap();
     let ended = loop {
         renewed.renew().unwrap();
         if let Some(changes) = watch.next_within(Duration::from_millis(100)) {

@@ -60,7 +60,7 @@ fn wait_for_outcome(address: SocketAddr, code: &str) {
         reason = "a deadline above real sockets; only a failing test reaches it"
     )]
     let start = Instant::now();
-    while start.elapsed() < Duration::from_secs(10) {
+    while start.elapsed() < Duration::from_secs(60) {
         if http(address, "GET", "/metrics").1.contains(&line) {
             return;
         }

@@ -84,6 +84,10 @@ fn film_of_a_failing_run_ends_with_what_a_checker_found() {
 
 #[test]
 fn failing_run_shortens_to_one_that_still_fails_and_prints_how_to_repeat_it() {
+    // Minimising repeats the run dozens of times, which takes too long without optimisation.
+    if flotilla_effort::effort() < flotilla_effort::Effort::Ci {
+        return;
+    }
     std::panic::set_hook(Box::new(|_| {}));
     let failure = find("AckBeforeSync", 40).expect("the other test has found it");
     let before = failure.plan.clone();

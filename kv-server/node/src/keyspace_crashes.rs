@@ -376,7 +376,9 @@ fn crash_while_a_keyspace_begins_leaves_none_or_one_that_is_whole() {
                 break;
             }
         }
-        for what in [Found::Nothing, Found::Noted, Found::Begun] {
+        // Few operations lead to `Noted`, and the quick tier skips them.
+        let noted = flotilla_effort::pick(Found::Begun, Found::Noted, Found::Noted);
+        for what in [Found::Nothing, noted, Found::Begun] {
             assert!(
                 found
                     .get(&what)

@@ -132,6 +132,10 @@ fn event_is_told_once_to_one_that_begins_to_follow() {
 /// The other member is a socket that nobody accepts from.
 #[test]
 fn start_without_a_leader_ends_when_it_is_told_to() {
+    // This test waits for timeouts of the product in real time.
+    if flotilla_effort::effort() < flotilla_effort::Effort::Ci {
+        return;
+    }
     let dir = tempfile::tempdir().unwrap();
     let (_silent, other) = listen();
     let members = format!("one=http://127.0.0.1:1,two=http://{other}");

@@ -505,7 +505,8 @@ fn starts_on_a_full_disk_take_compactions_from_the_space_that_nobody_needs() {
         drop(log);
         fs.crash(CrashKind::Process);
         fill_up(&fs);
-        for start in 0..20 {
+        let starts = flotilla_effort::pick(2, 20, 20);
+        for start in 0..starts {
             let (log, _) = Log::open(fs.shared(), options.clone())
                 .unwrap_or_else(|error| panic!("clean {clean}, start {start}: {error}"));
             assert_eq!(log.space(), Space::Full);
@@ -525,7 +526,7 @@ fn starts_on_a_full_disk_take_compactions_from_the_space_that_nobody_needs() {
             }
         }
         let (log, _) = Log::open(fs.shared(), options.clone()).unwrap();
-        assert_eq!(log.group(GROUP).unwrap().hard_state.term, Term(21));
+        assert_eq!(log.group(GROUP).unwrap().hard_state.term, Term(starts + 1));
         log.write(compact(last)).unwrap();
         log.drive().unwrap();
         assert_eq!(log.space(), Space::Available);

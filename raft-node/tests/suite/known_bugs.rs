@@ -525,7 +525,7 @@ fn etcd_13766_each_entry_is_applied_once_from_any_earlier_state() {
 /// acknowledged is there after one; what was not synced is neither acknowledged nor read.
 #[test]
 fn etcd_14140_power_loss_takes_nothing_that_was_acknowledged_or_read() {
-    for seed in 0..20 {
+    for seed in 0..flotilla_effort::pick(2, 7, 20) {
         let mut nodes = nodes(1, &of([1]));
         run(&mut nodes, 2);
         let mut node = nodes.remove(&NodeId(1)).expect("there");

@@ -82,14 +82,19 @@ const SEEDS: &str = include_str!("../../seeds/world.txt");
 
 #[test]
 fn seeds_that_found_something_run() {
-    for line in SEEDS.lines() {
-        let numbers = line.split('#').next().unwrap_or("");
-        let numbers: Vec<u64> = numbers
-            .split_whitespace()
-            .map(|number| number.parse().expect("three numbers"))
-            .collect();
-        if let [seed, nodes, seconds] = numbers[..] {
-            must_run(seed, nodes as usize, seconds);
+    let mut runs = 0;
+    std::thread::scope(|scope| {
+        for line in SEEDS.lines() {
+            let numbers = line.split('#').next().unwrap_or("");
+            let numbers: Vec<u64> = numbers
+                .split_whitespace()
+                .map(|number| number.parse().expect("three numbers"))
+                .collect();
+            if let [seed, nodes, seconds] = numbers[..] {
+                scope.spawn(move || must_run(seed, nodes as usize, seconds));
+                runs += 1;
+            }
         }
-    }
+    });
+    assert!(runs > 0, "the file names no seed");
 }

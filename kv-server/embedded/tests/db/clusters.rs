@@ -43,6 +43,10 @@ fn members(dir: &Path, count: usize) -> Vec<(Db, String)> {
 
 #[test]
 fn all_members_have_the_data_and_two_of_three_go_on() {
+    // This test waits for timeouts of the product in real time.
+    if flotilla_effort::effort() < flotilla_effort::Effort::Ci {
+        return;
+    }
     let dir = tempfile::tempdir().unwrap();
     let mut all_three = members(dir.path(), 3);
     let expected = |value: &str| [("before".to_owned(), value.to_owned())];
@@ -169,6 +173,10 @@ fn member_that_does_not_lead_removes_no_history() {
 
 #[test]
 fn cluster_calls_that_cannot_work_say_what_is_missing() {
+    // This test waits for timeouts of the product in real time.
+    if flotilla_effort::effort() < flotilla_effort::Effort::Ci {
+        return;
+    }
     let dir = tempfile::tempdir().unwrap();
     let db = Db::open(dir.path().join("0")).unwrap();
     let refused = |error: flotilla::Error, expected: &str| {

@@ -110,7 +110,11 @@ fn idle_costs_nothing() {
         );
         println!("{threads} threads, {memory} KiB");
         assert!(threads <= 8, "{threads} threads");
-        assert!(memory <= 12 << 10, "{memory} KiB");
+        // The number includes the pages of code, of which the unoptimised build of the quick tier has more.
+        assert!(
+            memory <= flotilla_effort::pick(24, 12, 12) << 10,
+            "{memory} KiB"
+        );
         return;
     }
     let dir = tempfile::tempdir().unwrap();

@@ -155,7 +155,7 @@ mod tests {
     fn digests_that_tell_sort_as_keys_do() {
         let mut rng = StdRng::seed_from_u64(5);
         let mut told = 0;
-        for _ in 0..300 {
+        for _ in 0..flotilla_effort::pick(20, 100, 300) {
             let mut lesson = Lesson::default();
             for _ in 0..rng.random_range(0..20) {
                 lesson.add(&key(&mut rng));

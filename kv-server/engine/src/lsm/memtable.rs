@@ -520,7 +520,7 @@ mod tests {
     fn batches_of_any_size_are_found_by_readers_of_any_time() {
         let mut rng = StdRng::seed_from_u64(9);
         let mut memtable = Arc::new(Memtable::new());
-        for round in 0..60 {
+        for round in 0..flotilla_effort::pick(3, 21, 60) {
             let mut model = BTreeMap::new();
             let keys = [5, 300, 3_000][round % 3];
             let key = |number: u32| Bytes::from(format!("1_group_1_gen/registry/{number:04}"));

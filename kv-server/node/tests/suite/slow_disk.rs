@@ -12,6 +12,10 @@ use raft_log::vfs::{SlowFs, Slowness};
 
 #[test]
 fn slow_syncs_are_told_of_after_ten_minutes_and_worse_ones_as_critical() {
+    // This test waits for slow syncs in real time.
+    if flotilla_effort::effort() < flotilla_effort::Effort::Ci {
+        return;
+    }
     let dir = tempfile::tempdir().unwrap();
     let observers = Observers {
         sync: Arc::new(|_| ()),

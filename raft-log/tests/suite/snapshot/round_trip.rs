@@ -243,7 +243,7 @@ fn mixed() -> impl Strategy<Value = Vec<u8>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(200))]
+    #![proptest_config(ProptestConfig::with_cases(flotilla_effort::pick(20, 70, 200)))]
 
     #[test]
     fn content_in_any_pieces_and_chunks_reads_back_and_arrives(

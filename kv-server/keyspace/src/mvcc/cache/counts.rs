@@ -433,9 +433,9 @@ mod tests {
         let mut keys: BTreeSet<_> = (0..400_000).map(key).collect();
         let mut counts = built(&keys);
         check(&counts, &keys);
-        for round in 0..6 {
+        for round in 0..flotilla_effort::pick(2, 3, 6) {
             // Grows in one place, shrinks to nearly nothing in another.
-            for _ in 0..30_000 {
+            for _ in 0..flotilla_effort::pick(3_000, 30_000, 30_000) {
                 let number = rng.random_range(0..600_000);
                 let key = match round % 3 {
                     0 => Bytes::from(format!("/registry/05/x{number:09}")),
@@ -451,7 +451,7 @@ mod tests {
             }
             check(&counts, &keys);
             assert_eq!(count(&counts, &keys, b"", None).0, keys.len() as u64);
-            for _ in 0..60 {
+            for _ in 0..flotilla_effort::pick(5, 20, 60) {
                 let mut bound = || key(rng.random_range(0..600_000));
                 let (from, to) = (bound(), bound());
                 let wanted = between_bounds(&keys, &from, Some(&to)).count() as u64;

@@ -407,6 +407,7 @@ pub(crate) fn reopen_finds_the_state_of_one_batch(setup: &impl Setup) {
 pub(crate) fn readers_see_whole_batches_during_writes_and_flushes(setup: &impl Setup) {
     let engine = setup.open();
     let names = ["a", "m", "x"];
+    let last = flotilla_effort::pick(600, 1_000, 3_000);
     let write = |index: u64| {
         let same = names.map(|name| put(name, &index.to_string()));
         let filler = put(&format!("n{:04}", index % 500), &"f".repeat(100));
@@ -445,7 +446,7 @@ pub(crate) fn readers_see_whole_batches_during_writes_and_flushes(setup: &impl S
                 }
             });
         }
-        for index in 2..=3000 {
+        for index in 2..=last {
             write(index);
             if index % 200 == 0 {
                 engine.request_persist().unwrap();
@@ -454,7 +455,7 @@ pub(crate) fn readers_see_whole_batches_during_writes_and_flushes(setup: &impl S
         engine.persist().unwrap();
         done.store(true, Ordering::Release);
     });
-    assert_eq!(read(&engine, "x").as_deref(), Some("3000"));
+    assert_eq!(read(&engine, "x"), Some(last.to_string()));
 }
 
 pub(crate) fn drop_range_and_deletes_empty_only_the_range(setup: &impl Setup) {

@@ -195,7 +195,7 @@ fn workloads_of_three_steps_cut_short_anywhere_keep_what_was_acknowledged() {
     if super::number("FLOTILLA_LOG_WORKLOAD").is_some() {
         return;
     }
-    let workloads = (17 + 17 * 17 + 17 * 17 * 17_u64).div_ceil(stride() as u64);
+    let workloads = u64::div_ceil(17 + 17 * 17 + 17 * 17 * 17, stride() as u64);
     assert_eq!(counts.workloads.into_inner(), workloads);
     assert!(counts.moments.into_inner() > at_least(20_000));
     assert!(counts.recovery_crashes.into_inner() > at_least(1_000));

@@ -56,7 +56,7 @@ fn check(setup: &Lsm, expected: &[(String, String)], change: impl Fn(&mut Vec<u8
     assert!(saved.len() >= 3, "current, a version and a table");
     let mut refused = 0;
     for (path, bytes) in &saved {
-        let step = (bytes.len() / 97).max(1);
+        let step = (bytes.len() / flotilla_effort::pick(7, 31, 97)).max(1);
         for at in (0..bytes.len()).step_by(step) {
             let mut changed = bytes.clone();
             change(&mut changed, at);
@@ -71,7 +71,7 @@ fn check(setup: &Lsm, expected: &[(String, String)], change: impl Fn(&mut Vec<u8
         }
     }
     assert!(
-        refused > saved.len() * 10,
+        refused > saved.len() * flotilla_effort::pick(1, 3, 10),
         "only {refused} changes were noticed"
     );
     assert_eq!(read_all(setup).unwrap(), expected);

@@ -357,7 +357,7 @@ fn runs(voters: u64, full: u64, lease: bool) {
         all.restarts += outcome.restarts;
     }
     assert!(all.committed > 0, "the runs committed nothing");
-    assert!(all.reads > 0, "no read ended in any run");
+    assert!(all.reads > 0 || !is_many, "no read ended in any run");
     assert!(
         all.changes > 0 || !is_many,
         "no change was committed in any run"

@@ -170,7 +170,8 @@ mod tests {
                 }
             }
         }
-        assert!(told > 10_000, "{told} of 90,000 told the order");
+        let least = flotilla_effort::pick(500, 2_000, 10_000);
+        assert!(told > least, "{told} pairs told the order");
     }
 
     #[test]

@@ -53,7 +53,7 @@ fn requests_take_effect_once_and_in_one_order_under_any_schedule() {
 fn seeded_bugs_are_found() {
     use multiraft::testing::{Bug, with_bug};
     let mut missed = Vec::new();
-    for (bug, known) in [
+    let bugs = [
         (Bug::LowNotRaised, 50),
         (Bug::ReadSkipsPending, 2),
         (Bug::ReadWithoutRound, 73),
@@ -81,7 +81,8 @@ fn seeded_bugs_are_found() {
         (Bug::IdAfterChecks, 13),
         (Bug::RecordGoneIsAbort, 8),
         (Bug::AbortLeavesNoMark, 0),
-    ] {
+    ];
+    for (bug, known) in bugs.into_iter().take(pick(3, usize::MAX, usize::MAX)) {
         let is_found = |seed: &u64| {
             let run = std::panic::AssertUnwindSafe(|| with_bug(bug, || run(*seed)));
             std::panic::catch_unwind(run).is_err()

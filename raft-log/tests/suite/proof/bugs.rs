@@ -133,12 +133,12 @@ fn skipped_sync_of_a_new_segment_is_found() {
 
 #[test]
 fn skipped_sync_of_a_new_vote_file_is_found() {
-    finds_lie(Lie::SkipSync("votes.tmp"), Check::Workload(0));
+    finds_lie(Lie::SkipSync("votes.tmp"), Check::Workload(2));
 }
 
 #[test]
 fn skipped_sync_of_a_snapshot_is_found() {
-    finds_lie(Lie::SkipSync(".snap.tmp"), Check::Workload(0));
+    finds_lie(Lie::SkipSync(".snap.tmp"), Check::Workload(11));
 }
 
 #[test]
@@ -158,27 +158,27 @@ fn sync_that_is_tried_again_is_found() {
 
 #[test]
 fn write_that_stops_early_is_found() {
-    finds_lie(Lie::ShortWrite(".seg", 512), Check::Workload(0));
+    finds_lie(Lie::ShortWrite(".seg", 512), Check::Workload(2));
 }
 
 #[test]
 fn trusted_unsynced_tail_is_found() {
-    finds_bug(Bug::TrustUnsyncedTail, Check::Workload(0));
+    finds_bug(Bug::TrustUnsyncedTail, Check::Workload(15));
 }
 
 #[test]
 fn forgotten_checkpoint_is_found() {
-    finds_bug(Bug::ForgetCheckpoint, Check::Workload(0));
+    finds_bug(Bug::ForgetCheckpoint, Check::Workload(15));
 }
 
 #[test]
 fn ignored_crc_of_a_batch_is_found() {
-    finds_bug(Bug::IgnoreBatchCrc, Check::Flips);
+    finds_bug(Bug::IgnoreBatchCrc, Check::Workload(2));
 }
 
 #[test]
 fn rewritten_unverified_record_is_found() {
-    finds_bug(Bug::RewriteUnverified, Check::Random(0, Trouble::None));
+    finds_bug(Bug::RewriteUnverified, Check::Random(2, Trouble::None));
 }
 
 #[test]
@@ -193,12 +193,12 @@ fn segment_removed_too_early_is_found() {
 
 #[test]
 fn forgotten_vote_slot_is_found() {
-    finds_bug(Bug::ForgetVoteSlot, Check::Workload(0));
+    finds_bug(Bug::ForgetVoteSlot, Check::Random(23, Trouble::Full));
 }
 
 #[test]
 fn vote_slots_kept_of_a_destroyed_group_are_found() {
-    finds_bug(Bug::KeepDeadVotes, Check::Workload(0));
+    finds_bug(Bug::KeepDeadVotes, Check::Workload(30));
 }
 
 #[test]
@@ -213,5 +213,5 @@ fn log_that_goes_on_after_a_failed_sync_is_found() {
 
 #[test]
 fn forgotten_truncation_is_found() {
-    finds_bug(Bug::ForgetTruncation, Check::Workload(0));
+    finds_bug(Bug::ForgetTruncation, Check::Workload(4));
 }

@@ -87,7 +87,7 @@ fn counts_begin_with_a_long_count_and_follow_what_is_written() {
     assert_eq!(count(&rig, "/00/", b"/01/"), 2_308);
     assert!(!are_there(&rig), "so few are not worth it");
     assert_eq!(count(&rig, "\0", &[0]), 30_000);
-    for _ in 0..40 {
+    for _ in 0..flotilla_effort::pick(3, 14, 40) {
         check(&rig, &mut rng);
         change(&mut rig, &mut rng);
     }

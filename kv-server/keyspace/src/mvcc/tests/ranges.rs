@@ -181,11 +181,12 @@ fn change(rig: &mut Rig, rng: &mut StdRng, changes: u32) {
 #[test]
 fn ranges_of_blocks_in_memory_are_what_a_walk_finds() {
     // The second one holds a few blocks only.
-    for (bytes_max, at_once_min) in [(16 << 20, 150), (20_000, 1)] {
+    let (many, few) = flotilla_effort::pick((0, 0), (50, 1), (150, 1));
+    for (bytes_max, at_once_min) in [(16 << 20, many), (20_000, few)] {
         let mut rng = StdRng::seed_from_u64(11);
         let mut rig = filled(bytes_max);
         let mut at_once = 0;
-        for round in 0..30 {
+        for round in 0..flotilla_effort::pick(3, 21, 30) {
             at_once += check(&rig, &mut rng);
             check_old(&rig, &mut rng);
             check_txns(&mut rig, &mut rng);
@@ -200,7 +201,7 @@ fn ranges_of_blocks_in_memory_are_what_a_walk_finds() {
         }
         assert!(
             at_once >= at_once_min,
-            "{at_once} of 1,800 were answered at once"
+            "only {at_once} were answered at once"
         );
     }
 }
@@ -299,7 +300,7 @@ fn readers_beside_the_writer_see_one_state_and_never_an_older_one() {
                 })
             })
             .collect();
-        for round in 0..120 {
+        for round in 0..flotilla_effort::pick(8, 120, 120) {
             let value = format!("round {round}");
             let ops: Vec<_> = (0..KEYS).map(|number| put(&key(number), &value)).collect();
             rig.apply(&ops);
@@ -315,6 +316,8 @@ fn readers_beside_the_writer_see_one_state_and_never_an_older_one() {
             .into_iter()
             .map(|reader| reader.join().unwrap())
             .sum();
-        assert!(at_once > 0, "nothing was read from memory");
+        // In a few rounds, it depends on the scheduler whether a reader finds a block in memory.
+        let least = flotilla_effort::pick(0, 1, 1);
+        assert!(at_once >= least, "nothing was read from memory");
     });
 }

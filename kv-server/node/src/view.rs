@@ -118,6 +118,14 @@ impl NodeView {
         }
     }
 
+    /// The id of this member, for the deprecated `kv_server::api::View`.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub fn member_id(&self) -> u64 {
+        self.member
+    }
+
     /// True while nothing can be written to this member's disk.
     fn is_disk_full(&self) -> bool {
         self.engine.out_of_space() || self.log.space() == Space::Full

@@ -12,6 +12,8 @@
 
 use std::fmt;
 
+#[cfg(feature = "deprecated")]
+mod deprecated;
 mod key_value;
 #[warn(missing_docs, unreachable_pub, clippy::all)]
 pub mod txn;

@@ -2,6 +2,7 @@
 
 mod assembly;
 mod compatibility;
+mod deprecated;
 mod fields;
 mod forwarding;
 mod leases;

@@ -22,8 +22,8 @@ const SHARED_KEYS_MIN: u64 = 8_192;
 
 /// A range, or a half of one, that is read from one snapshot by whichever thread.
 pub struct Scan {
-    opened: Arc<Opened>,
-    request: RangeRequest,
+    pub(super) opened: Arc<Opened>,
+    pub(super) request: RangeRequest,
 }
 
 impl fmt::Debug for Scan {

@@ -8,6 +8,7 @@ pub(crate) mod cache;
 pub(crate) mod check;
 pub(crate) mod compact;
 pub(crate) mod compare;
+mod deprecated;
 pub(crate) mod entries;
 pub(crate) mod history;
 pub(crate) mod list;
@@ -40,6 +41,8 @@ pub use cache::range_cache::RangeCache;
 pub use check::{
     KEY_BYTES_MAX, TXN_DEPTH_MAX, check_delete, check_put, check_range, check_txn, may_put,
 };
+#[expect(deprecated, reason = "programs of release `eb54525` import it")]
+pub use deprecated::ListShare;
 pub use entries::{Entries, StoreSnapshot};
 pub use history::History;
 pub use list::Scan;

@@ -6,6 +6,7 @@
 mod book;
 #[cfg(test)]
 pub(crate) mod change_crashes;
+mod deprecated;
 mod directory;
 pub(crate) mod join;
 mod links;

@@ -177,7 +177,6 @@ fn etcds_clients_use_a_database_that_a_program_has_open() {
 #[test]
 fn full_disk_refuses_writes_and_serves_reads() {
     let Some(disk) = SmallDisk::mount(72) else {
-        println!("skipped: this process may not mount a file system");
         return;
     };
     let ballast = disk.path().join("ballast");
@@ -209,7 +208,6 @@ fn full_disk_refuses_writes_and_serves_reads() {
 #[test]
 fn open_without_the_right_to_write_changes_nothing_on_a_read_only_mount() {
     let Some(disk) = SmallDisk::mount(256) else {
-        println!("skipped: this process may not mount a file system");
         return;
     };
     let remount = |how: &str| {

@@ -1,7 +1,7 @@
 //! Data that released versions wrote, opened by the binary of today: all of it is there, and the server goes on with it.
 //!
-//! The directories of three members name fixed ports, so their test runs in a network namespace of its own. Where the machine allows
-//! none, it waits up to a minute for the ports.
+//! The directories of three members name fixed ports, so their test runs in a network namespace of its own. It is skipped if the machine
+//! allows none.
 //!
 //! `tests/data/releases` has a folder for each released format, named after the commit whose binary wrote it: data directories
 //! of a member alone (two keyspaces, leases, a user, compacted history) after `kill -9` and after a stop, those of three members after
@@ -15,13 +15,11 @@
 use std::env;
 use std::ffi::OsStr;
 use std::fs;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
-use std::thread;
-use std::time::{Duration, Instant};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use flotilla_effort::skip;
 use flotilla_tests::cluster::Client;
 use flotilla_tests::process::{PATIENCE, READY, Server, Setup, free_port};
 use kv_server::pb::etcdserverpb as pb;
@@ -37,8 +35,6 @@ pub(crate) const RELEASES: [&str; 1] = ["eb54525"];
 pub(crate) const FLOOR: i64 = 250;
 /// Where the members of `three` reach each other: their directories say so.
 const MEMBERS: [(&str, u16); 3] = [("a", 37_311), ("b", 37_312), ("c", 37_313)];
-/// How long other programs may take to leave those ports.
-const PORT_PATIENCE: Duration = Duration::from_secs(60);
 /// Set for a test that runs in a network namespace of its own.
 const HAS_OWN_NETWORK: &str = "FLOTILLA_TEST_HAS_OWN_NETWORK";
 
@@ -198,11 +194,8 @@ fn backup_is_restored_with_all_that_was_there() {
     }
 }
 
-/// Runs a test of this program in a network namespace of its own. False where the machine allows none, or it is in one.
-fn passed_in_own_network(test: &str) -> bool {
-    if env::var_os(HAS_OWN_NETWORK).is_some() {
-        return false;
-    }
+/// Runs a test of this program again in a new network namespace, or skips it if the machine allows none.
+fn run_in_own_network(test: &str) {
     let within = |program: &OsStr| {
         let mut command = Command::new("unshare");
         let begin = "ip link set lo up && exec \"$@\"";
@@ -211,7 +204,7 @@ fn passed_in_own_network(test: &str) -> bool {
     };
     let allowed = within(OsStr::new("true")).output();
     if !allowed.is_ok_and(|output| output.status.success()) {
-        return false;
+        return skip("this process cannot create a network namespace with unshare and ip");
     }
     let mut command = within(env::current_exe().unwrap().as_os_str());
     command
@@ -219,31 +212,18 @@ fn passed_in_own_network(test: &str) -> bool {
         .env(HAS_OWN_NETWORK, "1");
     let said = String::from_utf8(succeeded(&mut command).stdout).unwrap();
     assert!(said.contains("1 passed"), "{said}");
-    true
-}
-
-fn wait_for_port(port: u16) {
-    let deadline = Instant::now() + PORT_PATIENCE;
-    while let Err(error) = TcpListener::bind(("127.0.0.1", port)) {
-        assert!(
-            Instant::now() < deadline,
-            "port {port} of 127.0.0.1 is not free: {error}"
-        );
-        thread::park_timeout(Duration::from_millis(50));
-    }
 }
 
 #[test]
 fn data_of_three_killed_members_is_all_there() {
-    if passed_in_own_network("releases::data_of_three_killed_members_is_all_there") {
-        return;
+    if env::var_os(HAS_OWN_NETWORK).is_none() {
+        return run_in_own_network("releases::data_of_three_killed_members_is_all_there");
     }
     for release in RELEASES {
         let dir = tempfile::tempdir().unwrap();
         unpack(release, "three.killed.tar.gz", dir.path());
         let all = MEMBERS.map(|(name, port)| format!("{name}=http://127.0.0.1:{port}"));
         let servers = MEMBERS.map(|(name, port)| {
-            wait_for_port(port);
             let mut setup = Setup::new(FLOTILLA, &dir.path().join(name));
             setup.name = name.to_owned();
             setup.peer_port = port;

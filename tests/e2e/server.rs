@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use flotilla_effort::skip;
 use flotilla_tests::file_calls::{self, Library};
 use flotilla_tests::process::{PATIENCE, Server, Setup, SmallDisk, free_port};
 use flotilla_tests::symbols::Symbols;
@@ -523,7 +524,6 @@ async fn put_until(
 #[test]
 fn full_disk_refuses_writes_serves_reads_and_ends_when_space_returns() {
     let Some(disk) = SmallDisk::mount(72) else {
-        println!("skipped: this process may not mount a file system");
         return;
     };
     let ballast = disk.path().join("ballast");
@@ -565,7 +565,6 @@ fn full_disk_refuses_writes_serves_reads_and_ends_when_space_returns() {
 #[test]
 fn compaction_on_a_full_disk_gives_space_back() {
     let Some(disk) = SmallDisk::mount(192) else {
-        println!("skipped: this process may not mount a file system");
         return;
     };
     let setup = Setup::new(FLOTILLA, &disk.path().join("data"));
@@ -606,7 +605,6 @@ fn take_all(path: &Path) {
 #[test]
 fn start_without_a_byte_free_serves_what_is_there_and_goes_on_when_space_returns() {
     let Some(disk) = SmallDisk::mount(48) else {
-        println!("skipped: this process may not mount a file system");
         return;
     };
     let ballast = disk.path().join("ballast");
@@ -660,10 +658,7 @@ fn failed_sync_stops_the_process_and_loses_nothing_acknowledged() {
     let (dir, mut setup) = setup();
     let library = match Library::compile(dir.path()) {
         Ok(library) => library,
-        Err(why) => {
-            println!("skipped: {why}");
-            return;
-        }
+        Err(why) => return skip(why),
     };
     setup.env = library.env(&setup.data_dir);
     let fault = "kind=sync path=log/#.seg nth=50 error=EIO".parse().unwrap();

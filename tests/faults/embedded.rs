@@ -11,6 +11,7 @@ use std::time::Duration;
 use std::{env, fs};
 
 use flotilla::{Batch, Change, Db};
+use flotilla_effort::skip;
 use flotilla_tests::file_calls::{Fault, Library, faults};
 use flotilla_tests::symbols::Symbols;
 use rand::rngs::StdRng;
@@ -235,12 +236,12 @@ fn kill_9_between_any_two_calls_keeps_what_returned_across_power_loss() {
     }
     // A disk gives the number of a removed file to the next one, by which the library keeps apart what was synced.
     let Some(dir) = memory(512 << 20) else {
-        return eprintln!("skipped: no file system in memory has room");
+        return skip("/dev/shm has less than 512 MiB free");
     };
     let compiled = tempfile::tempdir().unwrap();
     let library = match Library::compile(compiled.path()) {
         Ok(library) => library,
-        Err(why) => return eprintln!("skipped: {why}"),
+        Err(why) => return skip(why),
     };
     let seed = number("FLOTILLA_KILL_SEED", 1);
     let rounds = number("FLOTILLA_KILL_ROUNDS", 20);

@@ -25,6 +25,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use flotilla_effort::skip;
 use flotilla_tests::file_calls::Library;
 use flotilla_tests::symbols::Symbols;
 use plan::Places;
@@ -69,10 +70,7 @@ fn member_whose_calls_on_files_fail_keeps_what_it_acknowledged() {
         Library::compile(dir.path()).and_then(|library| Ok((library, Symbols::of(FLOTILLA)?)));
     let (library, symbols) = match tools {
         Ok(tools) => tools,
-        Err(why) => {
-            eprintln!("skipped: {why}");
-            return;
-        }
+        Err(why) => return skip(why),
     };
     let theatre = Theatre {
         library,
@@ -101,7 +99,11 @@ fn member_whose_calls_on_files_fail_keeps_what_it_acknowledged() {
     }
     eprintln!("{} places, {} runs", places.len(), runs.len());
     // A disk gives the number of a removed file to the next one, by which the library keeps apart what was synced.
-    runs.retain(|run| !results.has(run) && (is_in_memory || run.then != Then::Power));
+    if !is_in_memory && runs.iter().any(|run| run.then == Then::Power) {
+        skip("the runs with a power loss need 4 GiB free in /dev/shm");
+        runs.retain(|run| run.then != Then::Power);
+    }
+    runs.retain(|run| !results.has(run));
     let until = begun + if is_whole { WHOLE } else { SHORT };
     let bad = carry_out(&theatre, &runs, &mut results, until, dir.path());
     eprintln!("{}", results.tables());

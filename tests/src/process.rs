@@ -15,6 +15,7 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use flotilla_effort::skip;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
@@ -182,19 +183,25 @@ fn claim(port: u16) -> bool {
 pub struct SmallDisk(TempDir);
 
 impl SmallDisk {
-    /// Mounts one of that size; none where that is not allowed.
+    /// Mounts one of that size. If that fails, reports the test as skipped and returns `None`.
     ///
     /// # Panics
-    /// When there is no directory.
+    /// When there is no directory, or when the mount fails and skipping is forbidden.
     #[must_use]
+    #[track_caller]
     pub fn mount(megabytes: u32) -> Option<Self> {
         let dir = tempfile::tempdir().expect("a directory can be made");
         let mounted = Command::new("mount")
             .args(["-t", "tmpfs", "-o", &format!("size={megabytes}m"), "tmpfs"])
             .arg(dir.path())
             .output();
-        let mounted = mounted.is_ok_and(|output| output.status.success());
-        mounted.then_some(Self(dir))
+        let reason = match mounted {
+            Ok(output) if output.status.success() => return Some(Self(dir)),
+            Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
+            Err(error) => error.to_string(),
+        };
+        skip(format!("this process cannot mount a file system: {reason}"));
+        None
     }
 
     /// Where it is mounted.

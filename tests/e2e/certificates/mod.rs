@@ -15,6 +15,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use flotilla_effort::skip;
 use flotilla_tests::process::{PATIENCE, READY, Server, Setup, free_port};
 use multiraft::tls::{ClientTls, ClientTlsOptions, KeyPairFiles, open};
 
@@ -153,8 +154,7 @@ fn faults(case: &Case, ask: Ask, judge: Option<&str>, documented: &str) -> Vec<S
 #[track_caller]
 fn compare(cases: &[Case], ask: Ask) {
     if !openssl::is_there() {
-        eprintln!("skipped: there is no openssl");
-        return;
+        return skip("OpenSSL 3 is not installed");
     }
     let judge = judge();
     let documented = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/COMPATIBILITY.md");
@@ -195,8 +195,7 @@ fn members_with_one_wildcard_certificate_find_each_other() {
     let probe = with_hosts(&hosts, &["true".to_owned()]);
     let may_mount = Command::new(&probe[0]).args(&probe[1..]).status();
     if !openssl::is_there() || !may_mount.is_ok_and(|status| status.success()) {
-        eprintln!("skipped: there is no openssl, or this process may not mount");
-        return;
+        return skip("OpenSSL 3 is not installed, or this process cannot mount a file");
     }
     let files = Files(dir.path().to_owned());
     let authority = files.self_signed("ca", "authority", "");

@@ -67,7 +67,6 @@ fn is_full(client: &Client) -> bool {
 #[test]
 fn member_whose_disk_is_full_stops_nobody_and_comes_back_with_the_space() {
     let Some(disk) = SmallDisk::mount(DISK_MEGABYTES) else {
-        println!("skipped: this process may not mount a file system");
         return;
     };
     let mut cluster = Cluster::new(FLOTILLA, 3, &QUICK);

@@ -3,18 +3,16 @@
 use std::path::Path;
 use std::process::Command;
 
+use flotilla_effort::skip;
 use flotilla_tests::cluster::{Client, Cluster, Load};
 use flotilla_tests::process::{PATIENCE, READY, Setup};
 
 use super::{CLIENTS, FLOTILLA, QUICK, settle};
 
 /// The program of a release.
-#[expect(clippy::print_stdout, reason = "a test says that it is skipped")]
 fn release() -> Option<String> {
     let Ok(old) = std::env::var("FLOTILLA_OLD") else {
-        println!(
-            "skipped: FLOTILLA_OLD names no program of a release; docs/TESTING.md says how to build one"
-        );
+        skip("FLOTILLA_OLD names no program of a release; docs/TESTING.md says how to build one");
         return None;
     };
     assert!(Path::new(&old).is_file(), "FLOTILLA_OLD: there is no {old}");

@@ -142,7 +142,6 @@ fn fill_and_recover(mut setup: Setup, reason: &str, make_room: impl FnOnce()) {
 #[test]
 fn full_disk_refuses_writes_with_500_and_loses_nothing() {
     let Some(disk) = SmallDisk::mount(72) else {
-        println!("skipped: this process may not mount a file system");
         return;
     };
     let ballast = disk.path().join("ballast");

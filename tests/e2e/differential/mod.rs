@@ -21,6 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
+use flotilla_effort::skip;
 use flotilla_tests::pki::Authority;
 use flotilla_tests::process::Setup;
 use kv_server::pb::etcdserverpb as pb;
@@ -393,8 +394,8 @@ impl Plan {
     /// With a share of all requests; none without an etcd.
     fn of(share: impl Fn(u64) -> u64) -> Option<Self> {
         let Ok(etcd) = std::env::var("FLOTILLA_ETCD") else {
-            eprintln!(
-                "skipped: FLOTILLA_ETCD names no etcd to compare with; tests/interop/differential downloads one"
+            skip(
+                "FLOTILLA_ETCD names no etcd to compare with; tests/interop/differential downloads one",
             );
             return None;
         };

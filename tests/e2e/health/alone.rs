@@ -112,17 +112,14 @@ fn quota_and_disk_that_fill_are_told_of_until_there_is_room() {
     let setup = Setup::new(FLOTILLA, &data);
     let mut watched = Watched::new(start(&setup, QUOTA, |_| Ok(())));
     let client = client(&setup);
-    match &disk {
-        Some(disk) => {
-            watched.begins("disk-near-full", Watched::sample);
-            let grown = Command::new("mount")
-                .args(["-o", "remount,size=3g"])
-                .arg(disk.path())
-                .status();
-            assert!(grown.unwrap().success());
-            watched.ends("disk-near-full", Watched::sample);
-        }
-        None => println!("skipped: this process may not mount a file system"),
+    if let Some(disk) = &disk {
+        watched.begins("disk-near-full", Watched::sample);
+        let grown = Command::new("mount")
+            .args(["-o", "remount,size=3g"])
+            .arg(disk.path())
+            .status();
+        assert!(grown.unwrap().success());
+        watched.ends("disk-near-full", Watched::sample);
     }
 
     let mut numbers = 0..;

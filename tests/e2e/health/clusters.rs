@@ -216,7 +216,6 @@ fn range_without_a_leader_is_told_of_until_it_has_one() {
 #[test]
 fn member_that_cannot_catch_up_is_told_of_until_it_does() {
     let Some(disk) = SmallDisk::mount(48) else {
-        println!("skipped: this process may not mount a file system");
         return;
     };
     let (_dir, cluster, mut watched) = cluster(|cluster| {

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use flotilla_effort::skip;
 use flotilla_tests::file_calls::{Library, SLOW_SYNCS};
 use flotilla_tests::process::Setup;
 use kv_server::pb::etcdserverpb::DefragmentRequest;
@@ -25,7 +26,7 @@ fn slow_disk_is_told_of_until_it_is_quick() {
     let dir = tempfile::tempdir().unwrap();
     let library = match Library::compile(dir.path()) {
         Ok(library) => library,
-        Err(why) => return println!("skipped: {why}"),
+        Err(why) => return skip(why),
     };
     // The library stays on the disk: programs may not be allowed to run from memory.
     let home = memory::tempdir().unwrap();

@@ -143,7 +143,6 @@ fn pages_of_a_scan_are_of_the_moment_that_is_asked_for() {
 #[test]
 fn full_disk_keeps_acknowledged_keys_readable_and_a_drop_makes_room() {
     let Some(disk) = SmallDisk::mount(128) else {
-        println!("skipped: this process may not mount a file system");
         return;
     };
     let ballast = disk.path().join("ballast");

@@ -2,6 +2,7 @@
 
 use std::process::Command;
 
+use flotilla_effort::skip;
 use flotilla_tests::cluster::Cluster;
 use flotilla_tests::process::{Server, Setup};
 
@@ -31,11 +32,9 @@ fn commands_of_the_manual_print_what_it_says_on_three_members() {
     follow(cluster.server((cluster.leader() + 1) % 3));
 }
 
-#[expect(clippy::print_stdout, reason = "a test says that it is skipped")]
 fn follow(server: &Server) {
     if Command::new("curl").arg("--version").output().is_err() {
-        println!("skipped: there is no curl");
-        return;
+        return skip("curl is not installed");
     }
     let dir = tempfile::tempdir().unwrap();
     let commands = commands().replace(URL, server.url());

@@ -1,4 +1,4 @@
-//! `kill -9` of a real server under load, round after round on the same data: 20 rounds, and about 50,000 writes.
+//! `kill -9` of a real server under load, round after round on the same data. A round has about 2,000 writes.
 //!
 //! Eight clients, each with keys of its own, put, delete, and write two keys in one transaction. When a random number
 //! of answers has come the server is killed; every third time it is killed once more while it recovers. After each
@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use flotilla_effort::{number, pick, seed};
 use flotilla_tests::process::{Server, Setup};
 use kv_server::pb::etcdserverpb as pb;
 use pb::kv_client::KvClient;
@@ -335,14 +336,10 @@ async fn connect(server: &Server) -> Channel {
     endpoint.connect().await.unwrap()
 }
 
-fn from_env(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |text| text.parse().unwrap())
-}
-
 #[test]
 fn kill_9_under_load_loses_nothing_and_applies_nothing_twice() {
-    let rounds = from_env("FLOTILLA_KILL_ROUNDS", 20);
-    let seed = from_env("FLOTILLA_KILL_SEED", 1);
+    let rounds = number("FLOTILLA_KILL_ROUNDS").unwrap_or(pick(6, 10, 200));
+    let seed = seed("FLOTILLA_KILL_SEED").unwrap_or(1);
     println!(
         "reproduce: FLOTILLA_KILL_SEED={seed} FLOTILLA_KILL_ROUNDS={rounds} cargo test --workspace --test e2e kill_9"
     );

@@ -29,3 +29,10 @@ mod releases;
 mod server;
 mod tls;
 mod traps;
+
+/// The seed of a randomised test without a variable of its own: `FLOTILLA_SEED`, or 1. A failing test shows it.
+fn seed() -> u64 {
+    let seed = flotilla_effort::number("FLOTILLA_SEED").unwrap_or(1);
+    eprintln!("reproduce with FLOTILLA_SEED={seed}");
+    seed
+}

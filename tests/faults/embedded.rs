@@ -11,14 +11,14 @@ use std::time::Duration;
 use std::{env, fs};
 
 use flotilla::{Batch, Change, Db};
-use flotilla_effort::skip;
+use flotilla_effort::{number, pick, seed, skip};
 use flotilla_tests::file_calls::{Fault, Library, faults};
 use flotilla_tests::symbols::Symbols;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tempfile::TempDir;
 
-use super::{memory, number, power};
+use super::{memory, power};
 
 const TEST: &str = "embedded::kill_9_between_any_two_calls_keeps_what_returned_across_power_loss";
 /// Names the directory, in the process that is the program.
@@ -243,8 +243,8 @@ fn kill_9_between_any_two_calls_keeps_what_returned_across_power_loss() {
         Ok(library) => library,
         Err(why) => return skip(why),
     };
-    let seed = number("FLOTILLA_KILL_SEED", 1);
-    let rounds = number("FLOTILLA_KILL_ROUNDS", 20);
+    let seed = seed("FLOTILLA_KILL_SEED").unwrap_or(1);
+    let rounds = number("FLOTILLA_KILL_ROUNDS").unwrap_or(pick(20, 20, 200));
     println!(
         "reproduce: FLOTILLA_KILL_SEED={seed} FLOTILLA_KILL_ROUNDS={rounds} cargo test --workspace --test faults embedded"
     );

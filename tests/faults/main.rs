@@ -4,6 +4,15 @@
 //!
 //! `scene` is what goes on meanwhile, `plan` finds the calls and makes the list of runs, `run` has one of them and judges it.
 //! `embedded` has a program with the library in the place of the server. Needs a C compiler and Linux on x86-64.
+//!
+//! The tiers `quick` and `ci` make 40 runs. The tier `long` makes all of them, about 5,000.
+//!
+//! | variable | meaning |
+//! |---|---|
+//! | `FLOTILLA_FAULTS` | `all` makes all runs in any tier; `places` prints the calls that were found |
+//! | `FLOTILLA_FAULTS_FILE` | records the results; a later sweep skips the runs that passed |
+//! | `FLOTILLA_FAULTS_SEED`, `FLOTILLA_SEED` | selects other runs |
+//! | `FLOTILLA_FAULT` | makes only this run, as a failure prints it |
 #![expect(
     clippy::unwrap_used,
     reason = "a failed expectation of a test harness is a failed test"
@@ -23,14 +32,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use flotilla_effort::skip;
+use flotilla_effort::{Effort, effort, seed, skip};
 use flotilla_tests::file_calls::Library;
 use flotilla_tests::symbols::Symbols;
 use plan::Places;
 use results::Results;
-use run::{Run, Theatre, Then};
+use run::{Run, Theatre, Then, Verdict};
 use scene::{Scene, Stage, Templates};
 use tempfile::TempDir;
 
@@ -42,17 +51,8 @@ const LOOK: Duration = Duration::from_millis(10);
 const STAGES: usize = 6;
 /// The room that all of them need.
 const STAGES_BYTES: u64 = 4 << 30;
-/// Runs of the part that runs with all tests: some for each module.
-const SHORT_RUNS: usize = 150;
-/// How long that part takes at most.
-const SHORT: Duration = Duration::from_secs(150);
-/// The same for all of it.
-const WHOLE: Duration = Duration::from_secs(8 * 3600);
-
-fn number(name: &str, default: u64) -> u64 {
-    let given = env::var(name).ok();
-    given.map_or(default, |text| text.parse().unwrap())
-}
+/// Runs in the tiers `quick` and `ci`.
+const SHORT_RUNS: usize = 40;
 
 /// Where a file system in memory has room for so many bytes.
 fn memory(needed: u64) -> Option<TempDir> {
@@ -84,11 +84,11 @@ fn member_whose_calls_on_files_fail_keeps_what_it_acknowledged() {
         assert!(!verdict.is_bad(), "{}", verdict.name());
         return;
     }
-    let is_whole = env::var("FLOTILLA_FAULTS").is_ok_and(|value| value == "all");
-    let seed = number("FLOTILLA_FAULTS_SEED", 1);
+    let is_whole =
+        effort() == Effort::Long || env::var("FLOTILLA_FAULTS").is_ok_and(|value| value == "all");
+    let seed = seed("FLOTILLA_FAULTS_SEED").unwrap_or(1);
     let path = env::var("FLOTILLA_FAULTS_FILE").ok().map(PathBuf::from);
     let mut results = Results::open(path.as_deref());
-    let begun = Instant::now();
     let scenes = if is_whole { Scene::ALL.len() } else { 4 };
     let places = rehearse(&theatre, &Scene::ALL[..scenes], dir.path());
     let mut runs = plan::whole(&places, seed);
@@ -96,6 +96,7 @@ fn member_whose_calls_on_files_fail_keeps_what_it_acknowledged() {
         runs.extend(plan::samples(&places, 400, seed));
     } else {
         runs.truncate(SHORT_RUNS);
+        assert_eq!(runs.len(), SHORT_RUNS, "too few calls were found");
     }
     eprintln!("{} places, {} runs", places.len(), runs.len());
     // A disk gives the number of a removed file to the next one, by which the library keeps apart what was synced.
@@ -103,15 +104,31 @@ fn member_whose_calls_on_files_fail_keeps_what_it_acknowledged() {
         skip("the runs with a power loss need 4 GiB free in /dev/shm");
         runs.retain(|run| run.then != Then::Power);
     }
-    runs.retain(|run| !results.has(run));
-    let until = begun + if is_whole { WHOLE } else { SHORT };
-    let bad = carry_out(&theatre, &runs, &mut results, until, dir.path());
+    let mut pending = runs.clone();
+    pending.retain(|run| results.verdict(run).is_none_or(Verdict::is_bad));
+    let bad = carry_out(&theatre, &pending, &mut results, dir.path());
     eprintln!("{}", results.tables());
     assert!(
         bad.is_empty(),
         "{} runs went wrong:\n{}",
         bad.len(),
         bad.join("\n")
+    );
+    let verdicts: Vec<_> = runs.iter().filter_map(|run| results.verdict(run)).collect();
+    assert_eq!(
+        verdicts.len(),
+        runs.len(),
+        "some planned runs were not made"
+    );
+    // A run whose call never came has tested nothing.
+    let missed = verdicts
+        .iter()
+        .filter(|one| **one == Verdict::Missed)
+        .count();
+    assert!(
+        missed <= runs.len() * 3 / 4,
+        "no call failed in {missed} of {} runs",
+        runs.len()
     );
 }
 
@@ -132,21 +149,12 @@ fn rehearse(theatre: &Theatre, scenes: &[Scene], dir: &Path) -> Places {
 }
 
 /// Carries out runs side by side. Returns those that went wrong.
-fn carry_out(
-    theatre: &Theatre,
-    runs: &[Run],
-    results: &mut Results,
-    until: Instant,
-    dir: &Path,
-) -> Vec<String> {
+fn carry_out(theatre: &Theatre, runs: &[Run], results: &mut Results, dir: &Path) -> Vec<String> {
     let next = AtomicUsize::new(0);
     let shared = Mutex::new((results, Vec::new()));
     let work = |number: usize| {
         let mut stage = Stage::new(&dir.join(format!("stage-{number}")));
-        while Instant::now() < until {
-            let Some(run) = runs.get(next.fetch_add(1, Ordering::SeqCst)) else {
-                return;
-            };
+        while let Some(run) = runs.get(next.fetch_add(1, Ordering::SeqCst)) {
             let (verdict, text) = theatre.play(run, &mut stage);
             let mut shared = shared.lock().unwrap();
             shared.0.add(run, verdict, &text);

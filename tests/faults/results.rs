@@ -31,8 +31,9 @@ impl Results {
         Self { file, all }
     }
 
-    pub(crate) fn has(&self, run: &Run) -> bool {
-        self.all.contains_key(&run.to_string())
+    /// The latest verdict of a run, or `None` if it has not been made.
+    pub(crate) fn verdict(&self, run: &Run) -> Option<Verdict> {
+        self.all.get(&run.to_string()).copied()
     }
 
     pub(crate) fn add(&mut self, run: &Run, verdict: Verdict, text: &str) {

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use flotilla_effort::{number, pick};
 use flotilla_tests::cluster::{Client, Cluster, Load};
 
 use super::{FLOTILLA, settle};
@@ -25,7 +26,7 @@ const RECORDED: usize = 3;
     reason = "the figures are what it is run by hand for"
 )]
 fn fail_overs(flags: &[&str], bound: Duration) {
-    let rounds = std::env::var("FLOTILLA_FAIL_OVERS").map_or(2, |text| text.parse().unwrap());
+    let rounds = number("FLOTILLA_FAIL_OVERS").unwrap_or(pick(2, 2, 100));
     let mut cluster = Cluster::start(FLOTILLA, 3, flags);
     let load = Load::start(&cluster.urls(), RECORDED);
     let mut took = Vec::new();

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use flotilla_effort::pick;
 use flotilla_tests::cluster::{Cluster, Fault, Load};
 use flotilla_tests::process::Server;
 
@@ -14,7 +15,7 @@ fn others(of: usize) -> [usize; 2] {
 #[test]
 fn leader_killed_again_and_again_loses_no_acknowledged_write() {
     let (mut cluster, load) = under_load();
-    for _ in 0..3 {
+    for _ in 0..pick(2, 2, 3) {
         let leader = cluster.leader();
         cluster.kill(leader);
         load.wait_for_writes(50);
@@ -99,7 +100,7 @@ fn links_that_work_in_one_direction_only_do_not_hold_a_cluster_up() {
 #[test]
 fn connections_cut_again_and_again_cost_time_only() {
     let (cluster, load) = under_load();
-    for round in 0..6 {
+    for round in 0..pick(3, 3, 6) {
         let (from, to) = (round % 3, (round + 1) % 3);
         cluster.net.set(from, to, Some(Fault::Cut));
         load.wait_for_writes(30);
@@ -217,7 +218,7 @@ fn member_killed_while_a_snapshot_comes_catches_up_after_all() {
 #[test]
 fn leader_paused_for_longer_than_an_election_serves_nothing_stale_when_it_wakes() {
     let (cluster, load) = under_load();
-    for _ in 0..3 {
+    for _ in 0..pick(2, 2, 3) {
         let leader = cluster.leader();
         cluster.server(leader).pause(true);
         let new = cluster.leader_among(&others(leader));

@@ -1,8 +1,9 @@
 //! The same random requests to etcd 3.5.1 and to this server: every answer and every event of a watch must be the same.
 //!
 //! `FLOTILLA_ETCD` names an etcd; without it the test says that it is skipped. `tests/interop/differential` downloads one.
-//! `FLOTILLA_DIFF_REQUESTS` and `FLOTILLA_DIFF_SEED` say how much, and which; `FLOTILLA_DIFF_SHOW` how many differences
-//! are gathered before the run stops, unless the servers no longer have the same revision.
+//! `FLOTILLA_DIFF_REQUESTS` overrides the tier's number of requests. `FLOTILLA_DIFF_SEED` or `FLOTILLA_SEED` replaces the seed, which
+//! otherwise comes from the clock. `FLOTILLA_DIFF_SHOW` is the number of differences to collect before the run stops. It stops earlier
+//! if the revisions of the servers differ.
 #![expect(
     clippy::unwrap_used,
     reason = "a test stops at the first thing that is not as it must be"
@@ -21,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use flotilla_effort::skip;
+use flotilla_effort::{number, seed, skip};
 use flotilla_tests::pki::Authority;
 use flotilla_tests::process::Setup;
 use kv_server::pb::etcdserverpb as pb;
@@ -34,8 +35,6 @@ use tonic::Code;
 use calls::{Answer, Call, Clients};
 use generate::{Known, one_in, pick};
 use watching::{Compared, Pair, Recorder};
-
-const REQUESTS: u64 = 3_000;
 
 const STREAMS: usize = 3;
 const WATCHERS_MAX: usize = 12;
@@ -368,9 +367,10 @@ impl Run {
     }
 }
 
-fn from_env(name: &str, otherwise: u64) -> u64 {
-    let value = std::env::var(name);
-    value.map_or(otherwise, |value| value.parse().expect(name))
+/// The number of requests that all tests of this module send together.
+fn all_requests() -> u64 {
+    let of_tier = flotilla_effort::pick(3_000, 10_000, 200_000);
+    number("FLOTILLA_DIFF_REQUESTS").unwrap_or(of_tier)
 }
 
 fn of_users(all: u64) -> u64 {
@@ -400,11 +400,11 @@ impl Plan {
             return None;
         };
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
-        let show = from_env("FLOTILLA_DIFF_SHOW", 1).max(1);
+        let show = number("FLOTILLA_DIFF_SHOW").unwrap_or(1).max(1);
         Some(Self {
             etcd,
-            seed: from_env("FLOTILLA_DIFF_SEED", now.as_millis() as u64),
-            requests: share(from_env("FLOTILLA_DIFF_REQUESTS", REQUESTS)),
+            seed: seed("FLOTILLA_DIFF_SEED").unwrap_or(now.as_millis() as u64),
+            requests: share(all_requests()),
             show: show as usize,
             dir: tempfile::tempdir().unwrap(),
         })
@@ -447,7 +447,7 @@ impl Plan {
              cargo test --workspace --test e2e differential -- --nocapture",
             run.differences.join("\n"),
             self.etcd,
-            from_env("FLOTILLA_DIFF_REQUESTS", REQUESTS),
+            all_requests(),
         );
     }
 }

@@ -160,11 +160,12 @@ fn transactions_are_serialisable() {
     let (transaction, put, call) = (Worker::transaction, Worker::put, Worker::call);
     let kinds = [transaction, transaction, transaction, put, call, call];
     let ready = Barrier::new(kinds.len());
+    let seed = crate::seed();
     let work = |number: usize| {
         let worker = Worker {
             db: &db,
             client: Client::new(&url, PATIENCE),
-            rng: StdRng::seed_from_u64(number as u64),
+            rng: StdRng::seed_from_u64(seed.wrapping_add(number as u64)),
             values: &values,
             steps: Vec::new(),
         };

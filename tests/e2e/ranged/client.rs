@@ -70,7 +70,7 @@ async fn pages(txn: &Txn, start: Bytes, end: &[u8], limit: u32) -> Vec<(Bytes, B
 #[tokio::test]
 async fn random_transactions_see_what_a_map_has() {
     let (_dir, _server, client) = start().await;
-    let mut random = StdRng::seed_from_u64(1);
+    let mut random = StdRng::seed_from_u64(crate::seed());
     for keyspace in [KEYSPACE, HASHED] {
         let mut map = BTreeMap::<Bytes, Bytes>::new();
         for round in 0..12 {

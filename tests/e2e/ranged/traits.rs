@@ -53,7 +53,7 @@ async fn write(store: &impl Transactions, pairs: Pairs) -> u64 {
 }
 
 async fn random_transactions_see_what_a_map_has(store: &impl Transactions, keyspace: &str) {
-    let mut random = StdRng::seed_from_u64(1);
+    let mut random = StdRng::seed_from_u64(crate::seed());
     // The zero byte is the first key, and also stands for "no end" in requests.
     let keys: Vec<_> = (b'a'..=b't').chain([0]).map(|byte| vec![byte]).collect();
     let mut map = BTreeMap::<Bytes, Bytes>::new();

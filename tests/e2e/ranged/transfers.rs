@@ -3,14 +3,17 @@
 //!
 //! Each range has three replicas, so it can miss one member. Three members get a learner as a fourth store, for replicas to move to.
 //!
-//! Variables: `FLOTILLA_BANK_SECONDS` (60), `FLOTILLA_BANK_MEMBERS` (3, at least), `FLOTILLA_BANK_CLIENTS` (6), `FLOTILLA_BANK_BINARY`
-//! (the server of this build), and `FLOTILLA_BANK_SEED`, which repeats the choices of a run but not its timing.
+//! A run lasts 15 seconds, or 600 in the tier `long`. On a slow machine it continues until it has its minimum of faults and commits.
+//!
+//! Variables: `FLOTILLA_BANK_SECONDS`, `FLOTILLA_BANK_MEMBERS` (3, at least), `FLOTILLA_BANK_CLIENTS` (6), `FLOTILLA_BANK_BINARY` (the
+//! server of this build), and `FLOTILLA_BANK_SEED` or `FLOTILLA_SEED`, which repeats the choices of a run but not its timing.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use flotilla_client::{Client, ErrorKind, pb};
+use flotilla_effort::{number, pick, seed};
 use flotilla_tests::cluster::{Cluster, Fault};
 use pb::change_request::Change;
 use rand::SeedableRng;
@@ -45,6 +48,15 @@ enum Trouble {
     KillAll,
 }
 
+const TROUBLES: [Trouble; 6] = [
+    Trouble::Kill,
+    Trouble::KillMinority,
+    Trouble::Pause,
+    Trouble::Partition(Fault::Cut),
+    Trouble::Partition(Fault::Hold),
+    Trouble::KillAll,
+];
+
 /// Changes of ranges that were confirmed.
 #[derive(Debug, Default)]
 struct Changes {
@@ -73,7 +85,7 @@ impl Drop for Over<'_> {
 }
 
 fn variable(name: &str, default: u64) -> u64 {
-    std::env::var(format!("FLOTILLA_BANK_{name}")).map_or(default, |text| text.parse().unwrap())
+    number(&format!("FLOTILLA_BANK_{name}")).unwrap_or(default)
 }
 
 fn block_on<T>(future: impl Future<Output = T>) -> T {
@@ -90,6 +102,12 @@ async fn ranges(client: &Client) -> Vec<pb::Range> {
 impl Run {
     fn is_over(&self) -> bool {
         self.is_over.load(Ordering::SeqCst)
+    }
+
+    /// Each kind of fault occurs at least once in every minute of the planned length, rounded up.
+    fn faults_min(&self) -> usize {
+        let minutes = self.length.as_secs().div_ceil(60).max(1);
+        TROUBLES.len() * usize::try_from(minutes).unwrap()
     }
 
     async fn create(&self) {
@@ -233,17 +251,10 @@ impl Run {
     fn make_trouble(&self, cluster: &mut Cluster) -> usize {
         let _over = Over(self);
         let mut random = StdRng::seed_from_u64(self.seed);
-        let mut troubles = [
-            Trouble::Kill,
-            Trouble::KillMinority,
-            Trouble::Pause,
-            Trouble::Partition(Fault::Cut),
-            Trouble::Partition(Fault::Hold),
-            Trouble::KillAll,
-        ];
+        let mut troubles = TROUBLES;
         let mut members: Vec<_> = (0..self.urls.len()).collect();
         let (begun, mut made) = (Instant::now(), 0);
-        while !self.is_over() && (made < troubles.len() || begun.elapsed() < self.length) {
+        while !self.is_over() && (made < self.faults_min() || begun.elapsed() < self.length) {
             if made % troubles.len() == 0 {
                 troubles.shuffle(&mut random);
             }
@@ -326,8 +337,8 @@ fn bank_under_faults_is_strictly_serializable() {
     let mut cluster = start(members);
     let stores = 0..cluster.setups.len();
     let run = &Run {
-        seed: variable("SEED", rand::random()),
-        length: Duration::from_secs(variable("SECONDS", 60)),
+        seed: seed("FLOTILLA_BANK_SEED").unwrap_or_else(rand::random),
+        length: Duration::from_secs(variable("SECONDS", pick(15, 15, 600))),
         urls: cluster.urls(),
         ids: stores.clone().map(|member| cluster.id(member)).collect(),
         counts: Counts::default(),
@@ -354,6 +365,11 @@ fn bank_under_faults_is_strictly_serializable() {
             "{faults} faults, {} transactions, {:?}",
             records.len(),
             run.counts
+        );
+        let commits = run.counts.commits.load(Ordering::SeqCst);
+        assert!(
+            faults >= run.faults_min() && commits >= faults as u64 * COMMITS,
+            "the run was too idle: {faults} faults, {commits} commits"
         );
     });
     let rests =

@@ -1,4 +1,6 @@
 //! Members of a version that was released are replaced by today's, one after the other, while clients write; and the way back.
+//!
+//! `FLOTILLA_OLD` names the binary of a release. If that release reads format 2, the tests also use Consul and ranged keyspaces.
 
 use std::path::Path;
 use std::process::Command;
@@ -8,6 +10,7 @@ use flotilla_tests::cluster::{Client, Cluster, Load};
 use flotilla_tests::process::{PATIENCE, READY, Setup};
 
 use super::{CLIENTS, FLOTILLA, QUICK, settle};
+use crate::{consul, ranged};
 
 /// The program of a release.
 fn release() -> Option<String> {
@@ -19,8 +22,14 @@ fn release() -> Option<String> {
     Some(old)
 }
 
+/// Whether a release reads format 2. The command `ranges` came with that format.
+fn reads_format_2(program: &str) -> bool {
+    let help = Command::new(program).args(["ranges", "--help"]).output();
+    help.unwrap().status.success()
+}
+
 #[test]
-fn release_opens_a_directory_until_it_has_a_ranged_keyspace_and_then_says_why_not() {
+fn release_opens_todays_directory_or_names_the_format_that_it_cannot_read() {
     let Some(old) = release() else { return };
     let dir = tempfile::tempdir().unwrap();
     let mut setup = Setup::new(FLOTILLA, &dir.path().join("data"));
@@ -42,10 +51,18 @@ fn release_opens_a_directory_until_it_has_a_ranged_keyspace_and_then_says_why_no
                 .unwrap()
                 .success()
         );
+        ranged::write_and_read_back(&[url.to_owned()], 0);
     };
     run(FLOTILLA, "today", &|_| ());
     assert_eq!(run(&old, "release", &|_| ()).unwrap(), "today");
     assert_eq!(run(FLOTILLA, "ranges", &create).unwrap(), "release");
+
+    if reads_format_2(&old) {
+        let write = |round| move |url: &str| ranged::write_and_read_back(&[url.to_owned()], round);
+        assert_eq!(run(&old, "release", &write(1)).unwrap(), "ranges");
+        assert_eq!(run(FLOTILLA, "today", &write(2)).unwrap(), "release");
+        return;
+    }
 
     setup.program[0] = old;
     let mut refusing = setup.spawn();
@@ -60,7 +77,28 @@ fn release_opens_a_directory_until_it_has_a_ranged_keyspace_and_then_says_why_no
 #[test]
 fn members_of_a_release_are_upgraded_one_after_the_other_and_nothing_is_lost() {
     let Some(old) = release() else { return };
-    let mut cluster = Cluster::start(&old, 3, &QUICK);
+    let has_all_kinds = reads_format_2(&old);
+    let mut cluster = Cluster::new(&old, 3, &QUICK);
+    let mut consul_ports = Vec::new();
+    if has_all_kinds {
+        for setup in &mut cluster.setups {
+            let (port, flags) = consul::served();
+            setup.flags.extend(flags);
+            consul_ports.push(port);
+        }
+    }
+    cluster.start_all();
+    if has_all_kinds {
+        ranged::create_bank(&cluster.client(0), 4);
+    }
+    let urls = cluster.urls();
+    let use_other_kinds = |round| {
+        if has_all_kinds {
+            consul::write_and_read_back(&consul_ports, round);
+            ranged::write_and_read_back(&urls, round);
+        }
+    };
+    use_other_kinds(0);
     let load = Load::start(&cluster.urls(), CLIENTS);
     load.wait_for_writes(500);
     let lease = cluster.client(0).grant(600).unwrap();
@@ -71,6 +109,7 @@ fn members_of_a_release_are_upgraded_one_after_the_other_and_nothing_is_lost() {
         cluster.setups[member].program[0] = FLOTILLA.to_owned();
         cluster.spawn(member);
         cluster.server(member).wait_for_line(READY);
+        use_other_kinds(member + 1);
         // Each of them answers, forwards, and leads in its turn.
         for each in 0..3 {
             let client = cluster.client(each);

@@ -173,6 +173,25 @@ fn get(port: u16, key: &str) -> Answer {
     ask(port, "GET", &format!("/v1/kv/{key}?raw"), "")
 }
 
+/// Writes one key of this round through each port. Then reads the keys of all rounds so far at each port.
+pub(crate) fn write_and_read_back(ports: &[u16], round: usize) {
+    let path = |round: usize, writer: usize| format!("/v1/kv/{round}/{writer}");
+    for (writer, port) in ports.iter().enumerate() {
+        until("acknowledged write", || {
+            let reply = try_ask(*port, "PUT", &path(round, writer), round.to_string());
+            reply.is_some_and(|reply| reply.text() == "true")
+        });
+    }
+    for port in ports {
+        for round in 0..=round {
+            for writer in 0..ports.len() {
+                let found = read(*port, &format!("{}?raw&consistent", path(round, writer)));
+                assert_eq!(found.text(), round.to_string(), "port {port}");
+            }
+        }
+    }
+}
+
 /// Looks again and again until something is so.
 #[track_caller]
 pub(crate) fn until(what: &str, mut is_so: impl FnMut() -> bool) {
@@ -184,7 +203,7 @@ pub(crate) fn until(what: &str, mut is_so: impl FnMut() -> bool) {
 }
 
 /// The flags that serve a datacenter, and its port.
-fn served() -> (u16, [String; 2]) {
+pub(crate) fn served() -> (u16, [String; 2]) {
     let port = free_port();
     let url = format!("http://127.0.0.1:{port}");
     (port, ["--consul".to_owned(), url])

@@ -22,11 +22,14 @@ mod traits;
 mod transfers;
 
 use flotilla_tests::cluster::Client;
+use flotilla_tests::process::PATIENCE;
 use kv_server::pb_ranged as pb;
 use pb::operation::Op;
 use pb::ranged_client::RangedClient;
 use pb::result::Is as Told;
 use tonic::Status;
+
+use crate::consul::until;
 
 const FLOTILLA: &str = env!("CARGO_BIN_EXE_flotilla");
 const KEYSPACE: &str = "bank";
@@ -38,7 +41,7 @@ fn create(client: &Client, request: pb::CreateRequest) -> Result<pb::RangesRespo
     })
 }
 
-fn create_bank(client: &Client, ranges: u32) {
+pub(crate) fn create_bank(client: &Client, ranges: u32) {
     let name = KEYSPACE.to_owned();
     let request = pb::CreateRequest {
         name,
@@ -99,4 +102,32 @@ fn reason(status: &Status) -> &str {
 /// The number that a get found; 0 for an absent key.
 fn number(found: &pb::Found) -> u64 {
     decimal(found.pairs.first().map(|pair| &pair.value[..]))
+}
+
+/// Writes two keys of this round in one transaction through each member. Then reads the keys of all rounds so far at each member.
+pub(crate) fn write_and_read_back(urls: &[String], round: usize) {
+    let keys =
+        |round: usize, writer: usize| ["a", "z"].map(|key| format!("{key}/{round}/{writer}"));
+    let retry = |client: &Client, operations: [Op; 2]| {
+        let mut response = None;
+        until("committed transaction", || {
+            let result = execute(client, asked(operations.clone()));
+            response = result.inspect_err(|error| eprintln!("{error}")).ok();
+            response.is_some()
+        });
+        response.unwrap()
+    };
+    let clients: Vec<_> = urls.iter().map(|url| Client::new(url, PATIENCE)).collect();
+    for (writer, client) in clients.iter().enumerate() {
+        retry(client, keys(round, writer).map(|key| put(&key, round + 1)));
+    }
+    for (member, client) in clients.iter().enumerate() {
+        for round in 0..=round {
+            for writer in 0..urls.len() {
+                let response = retry(client, keys(round, writer).map(|key| get(&key)));
+                let values: Vec<_> = found(&response).iter().map(number).collect();
+                assert_eq!(values, [round as u64 + 1; 2], "member {member}");
+            }
+        }
+    }
 }

@@ -3,7 +3,8 @@
 //! The directories of three members name fixed ports, so their test runs in a network namespace of its own. It is skipped if the machine
 //! allows none.
 //!
-//! `tests/data/releases` has a folder for each released format, named after the commit whose binary wrote it: data directories
+//! `tests/data/releases` has a folder for each released format, named after the commit whose binary wrote it.
+//! `tests/interop/released/run` checks the folder `1a9c349`. These tests check `eb54525`, which holds data directories
 //! of a member alone (two keyspaces, leases, a user, compacted history) after `kill -9` and after a stop, those of three members after
 //! `kill -9`, a backup, and lists of what clients saw. A list has a line for each key, in order: the key in
 //! base64, create and mod revision, version, length of the value in base64, lease; then the revision and the number of keys.
@@ -29,7 +30,7 @@ use pb::lease_client::LeaseClient;
 use tonic::{Code, Status};
 
 const FLOTILLA: &str = env!("CARGO_BIN_EXE_flotilla");
-/// As docs/FORMAT.md lists them.
+/// The releases whose folders have the files that these tests read.
 pub(crate) const RELEASES: [&str; 1] = ["eb54525"];
 /// History of `one` was compacted there.
 pub(crate) const FLOOR: i64 = 250;

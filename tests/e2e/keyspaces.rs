@@ -6,12 +6,11 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use flotilla_tests::cluster::{Client, Cluster};
+use flotilla_tests::http;
 use flotilla_tests::process::{PATIENCE, READY, Server, Setup, free_port};
 use kv_server::pb::etcdserverpb as pb;
 use pb::auth_client::AuthClient;
@@ -428,11 +427,7 @@ fn fill(client: &Client) -> i64 {
 
 /// A number of the metrics at a keyspace's URL.
 fn metric(one: &Served, name: &str) -> i64 {
-    let mut socket = TcpStream::connect(one.url.strip_prefix("http://").unwrap()).unwrap();
-    let request = "GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
-    socket.write_all(request.as_bytes()).unwrap();
-    let mut page = String::new();
-    socket.read_to_string(&mut page).unwrap();
+    let page = http::metrics(&one.url);
     let number = page.lines().find_map(|line| {
         let rest = line.strip_prefix(name)?;
         rest.strip_prefix(' ')

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use flotilla_effort::{number, pick, seed};
-use flotilla_tests::process::{Server, Setup};
+use flotilla_tests::process::{Server, Setup, block_on};
 use kv_server::pb::etcdserverpb as pb;
 use pb::kv_client::KvClient;
 use pb::lease_client::LeaseClient;
@@ -23,7 +23,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 
 const CLIENTS: u64 = 8;
 const KEYS: u64 = 12;
@@ -331,11 +331,6 @@ impl Answers {
     }
 }
 
-async fn connect(server: &Server) -> Channel {
-    let endpoint = Endpoint::from_shared(server.url().to_owned()).unwrap();
-    endpoint.connect().await.unwrap()
-}
-
 #[test]
 fn kill_9_under_load_loses_nothing_and_applies_nothing_twice() {
     let rounds = number("FLOTILLA_KILL_ROUNDS").unwrap_or(pick(6, 10, 200));
@@ -354,10 +349,6 @@ fn kill_9_under_load_loses_nothing_and_applies_nothing_twice() {
             ..Default::default()
         })
         .collect();
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
     let mut server = setup.start();
     for round in 1..=rounds {
         let answers = Arc::new(Answers {
@@ -365,10 +356,10 @@ fn kill_9_under_load_loses_nothing_and_applies_nothing_twice() {
             enough: Notify::new(),
         });
         let round_seed = rng.random();
-        clients = runtime.block_on(async {
+        clients = block_on(async {
             let mut running = JoinSet::new();
             for client in clients {
-                let channel = connect(&server).await;
+                let channel = server.channel().await;
                 running.spawn(client.run(channel, round_seed, Arc::clone(&answers)));
             }
             answers.enough.notified().await;
@@ -383,8 +374,8 @@ fn kill_9_under_load_loses_nothing_and_applies_nothing_twice() {
         }
         server = setup.start();
         clients.sort_by_key(|client| client.id);
-        runtime.block_on(async {
-            let channel = connect(&server).await;
+        block_on(async {
+            let channel = server.channel().await;
             for client in &mut clients {
                 client.check(&channel, round).await;
                 client.check_history(&channel, &mut rng).await;

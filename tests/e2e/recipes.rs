@@ -8,7 +8,7 @@ use std::future::Future;
 use std::pin::pin;
 use std::task::Poll;
 
-use flotilla_tests::process::{Server, Setup};
+use flotilla_tests::process::{Server, Setup, block_on};
 use kv_server::pb::etcdserverpb as pb;
 use kv_server::pb::mvccpb::KeyValue;
 use kv_server::pb::v3electionpb::election_client::ElectionClient;
@@ -20,37 +20,26 @@ use kv_server::pb::v3lockpb::{LockRequest, UnlockRequest};
 use pb::kv_client::KvClient;
 use pb::lease_client::LeaseClient;
 use tempfile::TempDir;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Code, Status};
-
-/// Each client has a connection of its own, as different processes have.
-async fn channel(server: &Server) -> Channel {
-    let endpoint = Endpoint::from_shared(server.url().to_owned()).unwrap();
-    endpoint.connect().await.unwrap()
-}
 
 fn with_server(run: impl AsyncFnOnce(&Server)) {
     let dir: TempDir = tempfile::tempdir().unwrap();
     let setup = Setup::new(env!("CARGO_BIN_EXE_flotilla"), &dir.path().join("data"));
     let mut server = setup.start();
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
-    runtime.block_on(run(&server));
-    drop(runtime);
+    block_on(run(&server));
     server.terminate();
     assert_eq!(server.wait_exit().code(), Some(0), "{server}");
 }
 
 async fn grant(server: &Server, id: i64) -> i64 {
-    let mut lease = LeaseClient::new(channel(server).await);
+    let mut lease = LeaseClient::new(server.channel().await);
     let grant = pb::LeaseGrantRequest { ttl: 600, id };
     lease.lease_grant(grant).await.unwrap().into_inner().id
 }
 
 async fn keys(server: &Server, prefix: &str) -> Vec<String> {
-    let mut kv = KvClient::new(channel(server).await);
+    let mut kv = KvClient::new(server.channel().await);
     let range = pb::RangeRequest {
         key: format!("{prefix}/").into(),
         range_end: format!("{prefix}0").into(),
@@ -85,7 +74,7 @@ fn locks_of_one_name_are_held_one_after_the_other_in_the_order_of_their_keys() {
         for id in [10, 11, 12] {
             grant(server, id).await;
         }
-        let mut first = LockClient::new(channel(server).await);
+        let mut first = LockClient::new(server.channel().await);
         let held = first.lock(lock_of("m", 10)).await.unwrap().into_inner();
         assert_eq!(held.key, "m/a");
         assert_eq!(held.header.unwrap().revision, 2);
@@ -93,11 +82,11 @@ fn locks_of_one_name_are_held_one_after_the_other_in_the_order_of_their_keys() {
         let again = first.lock(lock_of("m", 10)).await.unwrap().into_inner();
         assert_eq!(again.key, "m/a");
 
-        let mut second = LockClient::new(channel(server).await);
+        let mut second = LockClient::new(server.channel().await);
         let mut waiting = pin!(second.lock(lock_of("m", 11)));
         assert!(waits(&mut waiting).await);
         wait_for_keys(server, "m", 2).await;
-        let mut third = LockClient::new(channel(server).await);
+        let mut third = LockClient::new(server.channel().await);
         let mut last = pin!(third.lock(lock_of("m", 12)));
         assert!(waits(&mut last).await);
         wait_for_keys(server, "m", 3).await;
@@ -106,7 +95,7 @@ fn locks_of_one_name_are_held_one_after_the_other_in_the_order_of_their_keys() {
         assert_eq!(waiting.await.unwrap().into_inner().key, "m/b");
         assert!(waits(&mut last).await);
         // A session that ends gives the lock back.
-        let mut lease = LeaseClient::new(channel(server).await);
+        let mut lease = LeaseClient::new(server.channel().await);
         lease
             .lease_revoke(pb::LeaseRevokeRequest { id: 11 })
             .await
@@ -118,11 +107,11 @@ fn locks_of_one_name_are_held_one_after_the_other_in_the_order_of_their_keys() {
 #[test]
 fn lock_without_a_lease_gets_one_of_a_minute() {
     with_server(async |server| {
-        let mut lock = LockClient::new(channel(server).await);
+        let mut lock = LockClient::new(server.channel().await);
         let held = lock.lock(lock_of("m", 0)).await.unwrap().into_inner();
         let name = String::from_utf8(held.key.to_vec()).unwrap();
         let id = i64::from_str_radix(name.strip_prefix("m/").unwrap(), 16).unwrap();
-        let mut lease = LeaseClient::new(channel(server).await);
+        let mut lease = LeaseClient::new(server.channel().await);
         let left = pb::LeaseTimeToLiveRequest { id, keys: true };
         let left = lease.lease_time_to_live(left).await.unwrap().into_inner();
         assert_eq!((left.granted_ttl, &left.keys[..]), (60, &[held.key][..]));
@@ -135,21 +124,21 @@ fn lock_whose_caller_leaves_or_whose_lease_ends_while_it_waits_leaves_no_key() {
         for id in [10, 11, 12] {
             grant(server, id).await;
         }
-        let mut first = LockClient::new(channel(server).await);
+        let mut first = LockClient::new(server.channel().await);
         first.lock(lock_of("m", 10)).await.unwrap();
         {
-            let mut second = LockClient::new(channel(server).await);
+            let mut second = LockClient::new(server.channel().await);
             let mut waiting = pin!(second.lock(lock_of("m", 11)));
             assert!(waits(&mut waiting).await);
             wait_for_keys(server, "m", 2).await;
         }
         wait_for_keys(server, "m", 1).await;
 
-        let mut third = LockClient::new(channel(server).await);
+        let mut third = LockClient::new(server.channel().await);
         let mut waiting = pin!(third.lock(lock_of("m", 12)));
         assert!(waits(&mut waiting).await);
         wait_for_keys(server, "m", 2).await;
-        let mut lease = LeaseClient::new(channel(server).await);
+        let mut lease = LeaseClient::new(server.channel().await);
         lease
             .lease_revoke(pb::LeaseRevokeRequest { id: 12 })
             .await
@@ -191,12 +180,12 @@ fn election_passes_from_leader_to_leader_and_observers_hear_each_proclamation() 
             grant(server, id).await;
         }
         let name = LeaderRequest { name: "e".into() };
-        let mut one = ElectionClient::new(channel(server).await);
+        let mut one = ElectionClient::new(server.channel().await);
         is_unknown(
             &one.leader(name.clone()).await.unwrap_err(),
             "election: no leader",
         );
-        let mut observer = ElectionClient::new(channel(server).await);
+        let mut observer = ElectionClient::new(server.channel().await);
         let mut seen = observer.observe(name.clone()).await.unwrap().into_inner();
         let mut hear = async || {
             let answer = seen.message().await.unwrap().unwrap();
@@ -221,7 +210,7 @@ fn election_passes_from_leader_to_leader_and_observers_hear_each_proclamation() 
         let now = one.leader(name.clone()).await.unwrap().into_inner();
         assert_eq!(now.kv.unwrap().mod_revision, looked + 1);
 
-        let mut two = ElectionClient::new(channel(server).await);
+        let mut two = ElectionClient::new(server.channel().await);
         let mut waiting = pin!(two.campaign(campaign_of(11, "other")));
         assert!(waits(&mut waiting).await);
         wait_for_keys(server, "e", 2).await;
@@ -258,7 +247,7 @@ fn election_passes_from_leader_to_leader_and_observers_hear_each_proclamation() 
 fn lease_below_zero_names_its_key_with_a_sign() {
     with_server(async |server| {
         grant(server, -26).await;
-        let mut lock = LockClient::new(channel(server).await);
+        let mut lock = LockClient::new(server.channel().await);
         let held = lock.lock(lock_of("m", -26)).await.unwrap().into_inner();
         assert_eq!(held.key, "m/-1a");
     });
@@ -267,7 +256,7 @@ fn lease_below_zero_names_its_key_with_a_sign() {
 #[test]
 fn election_calls_without_a_leader_key_are_refused() {
     with_server(async |server| {
-        let mut election = ElectionClient::new(channel(server).await);
+        let mut election = ElectionClient::new(server.channel().await);
         let text = "\"leader\" field must be provided";
         let resign = ResignRequest { leader: None };
         is_unknown(&election.resign(resign).await.unwrap_err(), text);

@@ -16,12 +16,12 @@ use std::time::{Duration, Instant};
 
 use flotilla_effort::skip;
 use flotilla_tests::file_calls::{self, Library};
-use flotilla_tests::process::{PATIENCE, Server, Setup, SmallDisk, free_port};
+use flotilla_tests::process::{PATIENCE, Server, Setup, SmallDisk, block_on, free_port};
 use flotilla_tests::symbols::Symbols;
 use kv_server::pb::etcdserverpb as pb;
 use pb::kv_client::KvClient;
 use tempfile::TempDir;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 const FLOTILLA: &str = env!("CARGO_BIN_EXE_flotilla");
@@ -32,17 +32,8 @@ fn setup() -> (TempDir, Setup) {
     (dir, setup)
 }
 
-fn block_on<T>(future: impl Future<Output = T>) -> T {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
-    runtime.block_on(future)
-}
-
 async fn kv(server: &Server) -> KvClient<Channel> {
-    let endpoint = Endpoint::from_shared(server.url().to_owned()).unwrap();
-    KvClient::new(endpoint.connect().await.unwrap())
+    KvClient::new(server.channel().await)
 }
 
 fn put_request(key: Vec<u8>, value: Vec<u8>) -> pb::PutRequest {

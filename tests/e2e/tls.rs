@@ -11,8 +11,9 @@ use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
 use flotilla_tests::cluster::Cluster;
+use flotilla_tests::http;
 use flotilla_tests::pki::Authority;
-use flotilla_tests::process::{PATIENCE, Server, Setup, free_port};
+use flotilla_tests::process::{PATIENCE, Server, Setup, block_on, free_port};
 use kv_server::pb::authpb;
 use kv_server::pb::etcdserverpb as pb;
 use multiraft::tls::{ClientTls, ClientTlsOptions, KeyPairFiles, connect, open};
@@ -315,19 +316,15 @@ fn member_alone_with_an_https_url_needs_no_authorities() {
 
 /// When the certificate of the client address ends, as the metrics at `url` say.
 fn told_end(url: &str, authority: &Authority) -> Option<i64> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
     let tls = ClientTls::open(ClientTlsOptions {
         ca: Some(authority.file()),
         ..ClientTlsOptions::default()
     });
-    let page = runtime.block_on(async {
+    let page = block_on(async {
         let uri = url.parse().unwrap();
         let mut stream = open(&uri, Some(&tls.unwrap())).await.unwrap();
-        let request = b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
-        stream.write_all(request).await.unwrap();
+        let request = http::get_request("/metrics");
+        stream.write_all(request.as_bytes()).await.unwrap();
         let mut page = Vec::new();
         stream.read_to_end(&mut page).await.unwrap();
         String::from_utf8(page).unwrap()
@@ -369,17 +366,13 @@ fn call_as<T>(
     (authority, files): (&Authority, &KeyPairFiles),
     call: impl AsyncFnOnce(Channel) -> Result<T, Status>,
 ) -> Result<T, Status> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
     let tls = ClientTls::open(ClientTlsOptions {
         ca: Some(authority.file()),
         identity: Some(files.clone()),
         ..ClientTlsOptions::default()
     });
     let endpoint = Endpoint::from_shared(url.to_owned()).unwrap();
-    runtime.block_on(async {
+    block_on(async {
         let channel = connect(&endpoint, Some(&tls.unwrap())).await.unwrap();
         call(channel).await
     })

@@ -13,7 +13,7 @@
 use std::future::Future;
 use std::time::Duration;
 
-use flotilla_tests::process::{PATIENCE, Server, Setup};
+use flotilla_tests::process::{PATIENCE, Server, Setup, block_on};
 use kv_server::pb::etcdserverpb as pb;
 use kv_server::pb::mvccpb::{Event, KeyValue, event::EventType};
 use pb::cluster_client::ClusterClient;
@@ -28,7 +28,7 @@ use tempfile::TempDir;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::UnboundedReceiverStream;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
 /// A fresh server and clients on it.
@@ -44,13 +44,8 @@ fn run<F: Future<Output = ()>>(test: impl FnOnce(World) -> F) {
     let dir = tempfile::tempdir().unwrap();
     let setup = Setup::new(env!("CARGO_BIN_EXE_flotilla"), &dir.path().join("data"));
     let server = setup.start();
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
-    runtime.block_on(async {
-        let endpoint = Endpoint::from_shared(server.url().to_owned()).unwrap();
-        let channel = endpoint.connect().await.unwrap();
+    block_on(async {
+        let channel = server.channel().await;
         test(World {
             kv: KvClient::new(channel.clone()),
             lease: LeaseClient::new(channel.clone()),

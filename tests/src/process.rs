@@ -18,11 +18,22 @@ use std::time::{Duration, Instant};
 use flotilla_effort::skip;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
+use tonic::transport::{Channel, Endpoint};
 
 /// Part of the line that a server logs when it serves.
 pub const READY: &str = "ready to serve client requests";
 /// How long a start, a stop or a log line may take before a test fails: far more than they need on a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(30);
+
+/// Runs a future on a new single-threaded runtime. Its tasks and connections end when this function returns.
+///
+/// # Panics
+/// If the runtime cannot be created.
+pub fn block_on<T>(future: impl Future<Output = T>) -> T {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    let runtime = builder.enable_all().build();
+    runtime.expect("a runtime can be created").block_on(future)
+}
 
 /// How to start a server; the same setup starts it again on the same data and port.
 #[derive(Clone, Debug)]
@@ -231,6 +242,16 @@ impl Server {
     #[must_use]
     pub fn url(&self) -> &str {
         &self.url
+    }
+
+    /// Opens a new gRPC connection to the server, without TLS.
+    ///
+    /// # Panics
+    /// If the server does not accept it in time.
+    pub async fn channel(&self) -> Channel {
+        let endpoint = Endpoint::from_shared(self.url.clone()).expect("the URL is valid");
+        let channel = endpoint.connect_timeout(PATIENCE).connect().await;
+        channel.unwrap_or_else(|error| panic!("connecting to {}: {error:?}", self.url))
     }
 
     /// Everything it has logged so far.

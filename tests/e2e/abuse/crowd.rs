@@ -7,7 +7,7 @@ use kv_server::pb::etcdserverpb::RangeRequest;
 use kv_server::pb::etcdserverpb::kv_client::KvClient;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use super::{channel, run};
+use super::run;
 use flotilla_tests::frames::{self, DATA, END_HEADERS, HEADERS};
 
 const CONNECTIONS: u64 = 2_000;
@@ -63,7 +63,7 @@ fn thousands_of_connections_and_half_open_streams_leave_room_for_others() {
             }
         }
         // One more is welcome.
-        let mut late = KvClient::new(channel(&world.server).await);
+        let mut late = KvClient::new(world.server.channel().await);
         let get = RangeRequest {
             key: "rules".into(),
             ..Default::default()

@@ -3,10 +3,10 @@
 use std::net::TcpStream;
 
 use flotilla_tests::cluster::Client;
-use flotilla_tests::process::{PATIENCE, Server, Setup};
+use flotilla_tests::process::{PATIENCE, Server, Setup, block_on};
 use kv_server::pb::etcdserverpb::kv_client::KvClient;
 
-use super::{World, channel, put_request};
+use super::{World, put_request};
 
 /// As the program, with a limit of open files.
 fn limited(files: u32, data: &std::path::Path) -> Setup {
@@ -24,12 +24,8 @@ fn limited(files: u32, data: &std::path::Path) -> Setup {
 fn leaked_connections_leave_files_to_the_data_and_their_end_lets_others_in() {
     let dir = tempfile::tempdir().unwrap();
     let server = limited(160, &dir.path().join("data")).start();
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
-    runtime.block_on(async {
-        let kv = KvClient::new(channel(&server).await);
+    block_on(async {
+        let kv = KvClient::new(server.channel().await);
         let mut world = World {
             server,
             kv,
@@ -46,7 +42,7 @@ fn leaked_connections_leave_files_to_the_data_and_their_end_lets_others_in() {
         // Segments of the log and tables of the engine are made meanwhile.
         world.fill(60, 1 << 20, 60).await;
         drop(leaked);
-        let late = channel(&world.server);
+        let late = world.server.channel();
         let mut late = KvClient::new(tokio::time::timeout(PATIENCE, late).await.unwrap());
         late.put(put_request("late", b"welcome".to_vec()))
             .await

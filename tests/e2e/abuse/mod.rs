@@ -14,12 +14,12 @@ mod unread;
 
 use std::fs;
 
-use flotilla_tests::process::{PATIENCE, Server, Setup};
+use flotilla_tests::process::{PATIENCE, Server, Setup, block_on};
 use kv_server::pb::etcdserverpb as pb;
 use pb::kv_client::KvClient;
 use tempfile::TempDir;
 use tokio::time::timeout;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 
 /// The server's highest permitted memory, in MiB: more than all its queues and caches take when they are full at once.
 const RESIDENT_MAX_MIB: u64 = 300;
@@ -41,12 +41,8 @@ fn run_with(flags: &[&str], test: impl AsyncFnOnce(&mut World)) {
     let mut setup = Setup::new(env!("CARGO_BIN_EXE_flotilla"), &dir.path().join("data"));
     setup.flags = flags.iter().map(|&flag| flag.to_owned()).collect();
     let server = setup.start();
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
-    runtime.block_on(async {
-        let kv = KvClient::new(channel(&server).await);
+    block_on(async {
+        let kv = KvClient::new(server.channel().await);
         let mut world = World {
             server,
             kv,
@@ -55,11 +51,6 @@ fn run_with(flags: &[&str], test: impl AsyncFnOnce(&mut World)) {
         test(&mut world).await;
         world.serves().await;
     });
-}
-
-async fn channel(server: &Server) -> Channel {
-    let endpoint = Endpoint::from_shared(server.url().to_owned()).unwrap();
-    endpoint.connect_timeout(PATIENCE).connect().await.unwrap()
 }
 
 fn put_request(key: &str, value: Vec<u8>) -> pb::PutRequest {

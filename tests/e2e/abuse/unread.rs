@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Streaming};
 
-use super::{World, channel, everything, run, run_with};
+use super::{World, everything, run, run_with};
 use flotilla_tests::frames::{
     self, DATA, END_HEADERS, END_STREAM, HEADERS, SETTINGS, WINDOW_UPDATE,
 };
@@ -40,7 +40,7 @@ async fn watch(
     };
     let request_union = Some(RequestUnion::CreateRequest(create));
     sender.send(pb::WatchRequest { request_union }).unwrap();
-    let client = WatchClient::new(channel(&world.server).await);
+    let client = WatchClient::new(world.server.channel().await);
     let mut client = client.max_decoding_message_size(64 << 20);
     let mut answers = client
         .watch(UnboundedReceiverStream::new(requests))
@@ -117,7 +117,7 @@ fn lists_that_are_never_read_cost_their_clients_the_answer_and_nobody_else() {
         }
         // A list that is read gets its turn behind them, each of which loses its answer.
         let mut client =
-            KvClient::new(channel(&world.server).await).max_decoding_message_size(64 << 20);
+            KvClient::new(world.server.channel().await).max_decoding_message_size(64 << 20);
         let deadline = Instant::now() + 2 * PATIENCE;
         let listed = loop {
             match client.range(everything()).await {

@@ -16,7 +16,7 @@ use std::path::Path;
 use std::process::Command;
 
 use flotilla_effort::skip;
-use flotilla_tests::process::{PATIENCE, READY, Server, Setup, free_port};
+use flotilla_tests::process::{PATIENCE, READY, Server, Setup, block_on, free_port};
 use multiraft::tls::{ClientTls, ClientTlsOptions, KeyPairFiles, open};
 
 use cases::{CLIENTS, Case, Made, Ours, SERVERS};
@@ -93,12 +93,8 @@ fn as_server(dir: &Path, judge: Option<&str>, made: &Made) -> Result<(), String>
             ca: Some(made.authorities.clone()),
             ..ClientTlsOptions::default()
         })?;
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .unwrap();
         let url = server.url().parse().unwrap();
-        let opened = runtime.block_on(open(&url, Some(&tls)));
+        let opened = block_on(open(&url, Some(&tls)));
         return opened.map(drop).map_err(|error| error.to_string());
     };
     let address = server.url().strip_prefix("https://").unwrap();

@@ -1,10 +1,9 @@
 //! A cluster without clients: it sleeps, and wakes when there is something to do.
 
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use flotilla_tests::cluster::Cluster;
+use flotilla_tests::http;
 
 use super::FLOTILLA;
 
@@ -19,13 +18,7 @@ const WINDOW: Duration = Duration::from_millis(500);
 
 /// What a member has sent to all others.
 fn sent(cluster: &Cluster, member: usize) -> f64 {
-    let url = cluster.setups[member].url();
-    let host = url.strip_prefix("http://").unwrap();
-    let mut stream = TcpStream::connect(host).unwrap();
-    let request = format!("GET /metrics HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).unwrap();
-    let mut page = String::new();
-    stream.read_to_string(&mut page).unwrap();
+    let page = http::metrics(&cluster.setups[member].url());
     let lines = page.lines();
     let lines = lines.filter(|line| line.starts_with("etcd_network_peer_sent_bytes_total{"));
     lines

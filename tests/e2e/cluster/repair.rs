@@ -2,12 +2,11 @@
 //! before a repair, is refused.
 
 use std::fs;
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use flotilla_tests::cluster::{Cluster, Load};
+use flotilla_tests::http;
 use flotilla_tests::process::READY;
 
 use super::members::{grow, when_healthy};
@@ -74,12 +73,7 @@ fn fill(cluster: &Cluster) {
 
 /// What `/metrics` of a member says of a gauge.
 fn gauge(cluster: &Cluster, member: usize, name: &str) -> Option<String> {
-    let mut stream = TcpStream::connect(("127.0.0.1", cluster.setups[member].port)).ok()?;
-    stream
-        .write_all(b"GET /metrics HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n")
-        .ok()?;
-    let mut page = String::new();
-    stream.read_to_string(&mut page).ok()?;
+    let page = http::get(cluster.setups[member].port, "/metrics").ok()?;
     let line = page.lines().find_map(|line| line.strip_prefix(name))?;
     Some(line.trim().to_owned())
 }

@@ -13,12 +13,12 @@ mod registry;
 mod tokens;
 
 use std::fs;
-use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use flotilla_tests::http::{self, send};
 use flotilla_tests::process::{PATIENCE, Server, Setup, free_port};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -49,40 +49,20 @@ impl Reply {
     }
 }
 
-/// Sends a request on a connection of its own. By HTTP/1.0, whose answers have no chunks.
-fn send(port: u16, request: &str, headers: &str, body: &[u8]) -> Option<TcpStream> {
-    let mut stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
-    let length = body.len();
-    let head = format!("{request} HTTP/1.0\r\n{headers}\r\nContent-Length: {length}\r\n\r\n");
-    stream.write_all(&[head.as_bytes(), body].concat()).ok()?;
-    Some(stream)
-}
-
-fn receive(mut stream: TcpStream) -> Option<Reply> {
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).ok()?;
-    let end = answer.windows(4).position(|four| four == b"\r\n\r\n")?;
-    let body = answer.split_off(end + 4);
-    let head = String::from_utf8(answer).ok()?.to_lowercase();
-    let index = head
-        .lines()
-        .find_map(|line| line.strip_prefix("x-consul-index: "));
+fn receive(stream: TcpStream) -> Option<Reply> {
+    let response = http::receive(stream)?;
+    let index = response.header("x-consul-index");
     Some(Reply {
-        status: head.split(' ').nth(1)?.parse().ok()?,
+        status: response.status,
         index: index.map_or(0, |index| index.parse().unwrap()),
-        body,
+        body: response.body,
     })
 }
 
 /// Asks for something at a port; none if no answer comes.
 fn try_ask(port: u16, method: &str, path: &str, body: impl AsRef<[u8]>) -> Option<Reply> {
-    receive(send(
-        port,
-        &format!("{method} {path}"),
-        HOST,
-        body.as_ref(),
-    )?)
+    let request = format!("{method} {path}");
+    receive(send(port, &request, HOST, body.as_ref()).ok()?)
 }
 
 /// Reads a path, again while there is no leader.

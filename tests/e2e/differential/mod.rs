@@ -24,7 +24,7 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use flotilla_effort::{number, seed, skip};
 use flotilla_tests::pki::Authority;
-use flotilla_tests::process::Setup;
+use flotilla_tests::process::{Setup, block_on};
 use kv_server::pb::etcdserverpb as pb;
 use multiraft::tls::{ClientTls, ClientTlsOptions};
 use rand::rngs::SmallRng;
@@ -428,11 +428,7 @@ impl Plan {
     fn run(&self, what: &str, asking: impl Future<Output = (Run, Result<(), Stop>)>) {
         let Self { seed, requests, .. } = self;
         eprintln!("{what}: seed {seed}, {requests} requests");
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .unwrap();
-        let (run, outcome) = runtime.block_on(asking);
+        let (run, outcome) = block_on(asking);
         for (reason, count) in &run.reasons {
             eprintln!("{what}: {count} times: {reason}");
         }

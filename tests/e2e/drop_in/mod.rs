@@ -9,12 +9,12 @@ mod file;
 mod systemd;
 
 use std::fs;
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
+use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
 use flotilla_tests::cluster::Client;
+use flotilla_tests::http;
 use flotilla_tests::pki::Authority;
 use flotilla_tests::process::{PATIENCE, READY, free_port};
 use tempfile::TempDir;
@@ -221,17 +221,6 @@ fn script(dir: &TempDir) -> PathBuf {
     path
 }
 
-/// The status line and the body of a page.
-fn page(port: u16, path: &str) -> String {
-    let mut socket = TcpStream::connect(("127.0.0.1", port)).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
-    let request = format!("GET {path} HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\n\r\n");
-    socket.write_all(request.as_bytes()).unwrap();
-    let mut answer = String::new();
-    socket.read_to_string(&mut answer).unwrap();
-    answer
-}
-
 #[test]
 fn variables_of_etcd_start_a_server_and_ours_and_flags_win() {
     let dir = tempfile::tempdir().unwrap();
@@ -267,12 +256,16 @@ fn variables_of_etcd_start_a_server_and_ours_and_flags_win() {
     assert_eq!((members.len(), member.name.as_str()), (1, "infra0"));
     assert_eq!(member.client_ur_ls, [client_url]);
     assert_eq!(member.peer_ur_ls, [peer_url]);
-    let health = page(client, "/health");
+    let health = http::get(client, "/health").unwrap();
     assert!(
         health.starts_with("HTTP/1.1 200 ") && health.contains("\"health\":\"true\""),
         "{health}"
     );
-    assert!(page(client, "/version").contains("\"etcdserver\":\"3."));
+    assert!(
+        http::get(client, "/version")
+            .unwrap()
+            .contains("\"etcdserver\":\"3.")
+    );
     assert!(dir.path().join("data").is_dir());
 }
 
@@ -376,7 +369,9 @@ fn all_flags_at_their_defaults_start_a_server_also_as_variables_and_in_a_file() 
             .collect();
         assert!(told.is_empty(), "{way}: {told:?}");
         assert!(
-            page(client, "/health").contains("\"health\":\"true\""),
+            http::get(client, "/health")
+                .unwrap()
+                .contains("\"health\":\"true\""),
             "{way}"
         );
     }
@@ -465,12 +460,12 @@ fn manifest_of_kubeadm_starts_a_server_whose_probes_need_no_certificate() {
         ("/readyz", "ok"),
         ("/metrics", "etcd_server_has_leader 1"),
     ] {
-        let page = page(metrics, path);
+        let page = http::get(metrics, path).unwrap();
         assert!(page.starts_with("HTTP/1.1 200 "), "{path}: {page}");
         assert!(page.contains(part), "{path}: {page}");
     }
     for path in ["/v3/kv/range", "/v3/kv/put", "/"] {
-        let page = page(metrics, path);
+        let page = http::get(metrics, path).unwrap();
         assert!(page.starts_with("HTTP/1.1 404 "), "{path}: {page}");
     }
     let refused = Client::new(&metrics_url, PATIENCE)

@@ -1,13 +1,12 @@
 //! Where the server listens beside one port for everything: files of Unix sockets, and a port for HTTP.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::Command;
 
+use flotilla_tests::http;
 use flotilla_tests::pki::Authority;
-use flotilla_tests::process::{PATIENCE, Setup, free_port};
+use flotilla_tests::process::{PATIENCE, Setup, block_on, free_port};
 use kv_server::pb::etcdserverpb as pb;
 use multiraft::tls::{ClientTls, ClientTlsOptions, connect_url};
 use pb::kv_client::KvClient;
@@ -19,11 +18,7 @@ fn put(url: &str) -> Result<(), Status> {
 }
 
 fn put_over(url: &str, tls: Option<&ClientTls>) -> Result<(), Status> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
-    runtime.block_on(async {
+    block_on(async {
         let channel = connect_url(url, tls, |endpoint| endpoint.timeout(PATIENCE));
         let put = pb::PutRequest {
             key: "key".into(),
@@ -34,15 +29,6 @@ fn put_over(url: &str, tls: Option<&ClientTls>) -> Result<(), Status> {
             .await
             .map(drop)
     })
-}
-
-/// The whole answer for a page.
-fn page(mut socket: impl Read + Write, path: &str) -> String {
-    let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
-    socket.write_all(request.as_bytes()).unwrap();
-    let mut answer = String::new();
-    socket.read_to_string(&mut answer).unwrap();
-    answer
 }
 
 /// A member of a cluster whose members and clients use files in a directory.
@@ -75,7 +61,7 @@ fn members_with_socket_files_form_a_cluster_and_a_dead_ones_file_is_replaced() {
     let url = format!("unix://{}", file.display());
     // Both are needed for it.
     put(&url).unwrap();
-    let health = page(UnixStream::connect(&file).unwrap(), "/health");
+    let health = http::get_over(UnixStream::connect(&file).unwrap(), "/health").unwrap();
     assert!(health.starts_with("HTTP/1.1 200 "), "{health}");
     b.kill_9();
     assert!(file.exists());
@@ -130,7 +116,7 @@ fn http_with_a_port_of_its_own_is_nowhere_else() {
         "{refused}"
     );
     for (port, status) in [(http, 200), (setup.port, 404)] {
-        let page = page(TcpStream::connect(("127.0.0.1", port)).unwrap(), "/health");
+        let page = http::get(port, "/health").unwrap();
         assert!(page.starts_with(&format!("HTTP/1.1 {status} ")), "{page}");
     }
 }

@@ -1,29 +1,23 @@
 //! What users see of it, in real time.
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader};
 use std::net::TcpStream;
 use std::process::Command;
 use std::time::SystemTime;
 
 use flotilla_tests::cluster::Cluster;
-use flotilla_tests::process::PATIENCE;
+use flotilla_tests::http;
 use serde_json::Value;
 
 use super::FLOTILLA;
 
-fn request(port: u16, path: &str) -> BufReader<TcpStream> {
-    let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
-    let request = format!("GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n");
-    stream.write_all(request.as_bytes()).unwrap();
-    BufReader::new(stream)
+fn request(port: u16, path: &str) -> TcpStream {
+    http::send(port, &format!("GET {path}"), "Host: localhost", b"").unwrap()
 }
 
 /// The body of a page.
 fn page(port: u16, path: &str) -> String {
-    let mut answer = String::new();
-    request(port, path).read_to_string(&mut answer).unwrap();
-    answer.split_once("\r\n\r\n").unwrap().1.to_owned()
+    http::receive(request(port, path)).unwrap().text()
 }
 
 fn json(port: u16, path: &str) -> Value {
@@ -83,7 +77,7 @@ pub(super) fn member_is_told_of_everywhere(cluster: &Cluster, gone: usize, kille
 #[test]
 fn followers_get_everything_and_then_what_changes() {
     let cluster = Cluster::start(FLOTILLA, 1, &[]);
-    let mut lines = request(cluster.setups[0].port, "/health?follow")
+    let mut lines = BufReader::new(request(cluster.setups[0].port, "/health?follow"))
         .lines()
         .map(Result::unwrap);
     assert!(lines.next().unwrap().contains("200"));

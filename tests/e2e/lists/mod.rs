@@ -8,11 +8,11 @@
 mod memory;
 mod stream;
 
-use flotilla_tests::process::{Server, Setup};
+use flotilla_tests::process::{Server, Setup, block_on};
 use kv_server::pb::etcdserverpb as pb;
 use pb::kv_client::KvClient;
 use pb::request_op::Request as Op;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 
 const KEYS_PER_TXN: usize = 128;
 
@@ -20,20 +20,14 @@ fn with_server(run: impl AsyncFnOnce(&Server)) {
     let dir = tempfile::tempdir().unwrap();
     let setup = Setup::new(env!("CARGO_BIN_EXE_flotilla"), &dir.path().join("data"));
     let mut server = setup.start();
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
-    runtime.block_on(run(&server));
-    drop(runtime);
+    block_on(run(&server));
     server.terminate();
     assert_eq!(server.wait_exit().code(), Some(0), "{server}");
 }
 
 /// A client with a connection of its own, which takes answers of any length.
 async fn client(server: &Server) -> KvClient<Channel> {
-    let endpoint = Endpoint::from_shared(server.url().to_owned()).unwrap();
-    let client = KvClient::new(endpoint.connect().await.unwrap());
+    let client = KvClient::new(server.channel().await);
     client.max_decoding_message_size(usize::MAX)
 }
 

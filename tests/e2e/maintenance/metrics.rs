@@ -1,21 +1,9 @@
 //! Numbers of a server that works: what etcd's alerts and dashboard read moves.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
-
 use flotilla_tests::cluster::Cluster;
+use flotilla_tests::http;
 
 use super::{FLOTILLA, client_of, setup, stop, wait};
-
-fn page(url: &str) -> String {
-    let address = url.strip_prefix("http://").unwrap();
-    let mut socket = TcpStream::connect(address).unwrap();
-    let request = "GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
-    socket.write_all(request.as_bytes()).unwrap();
-    let mut page = String::new();
-    socket.read_to_string(&mut page).unwrap();
-    page
-}
 
 /// The sum over all labels of a name; none when it is not there.
 fn value(page: &str, name: &str) -> Option<f64> {
@@ -78,7 +66,7 @@ fn numbers_of_one_member_move_with_what_it_does() {
     let (_dir, setup) = setup(&["--snapshot-count", "1"]);
     let server = setup.start();
     let client = client_of(&server);
-    let before = page(server.url());
+    let before = http::metrics(server.url());
     let names = [
         "etcd_server_proposals_committed_total",
         "etcd_server_proposals_applied_total",
@@ -97,11 +85,11 @@ fn numbers_of_one_member_move_with_what_it_does() {
             .put(&format!("key-{number}"), &"x".repeat(10_000))
             .unwrap();
     }
-    let log = || format!("{}\n{server}", page(server.url()));
+    let log = || format!("{}\n{server}", http::metrics(server.url()));
     wait("movement", log, || {
-        moved(&names, &before, &page(server.url()))
+        moved(&names, &before, &http::metrics(server.url()))
     });
-    let after = page(server.url());
+    let after = http::metrics(server.url());
     assert_eq!(value(&after, "etcd_server_has_leader"), Some(1.0));
     assert_eq!(
         value(&after, "etcd_server_leader_changes_seen_total"),
@@ -116,7 +104,7 @@ fn numbers_between_members_move_and_a_new_leader_is_seen() {
     let leader = cluster.leader();
     let left = [(leader + 1) % 3, (leader + 2) % 3];
     let urls = left.map(|member| cluster.setups[member].url());
-    let before = urls.each_ref().map(|url| page(url));
+    let before = urls.each_ref().map(|url| http::metrics(url));
     let names = [
         "etcd_network_peer_sent_bytes_total",
         "etcd_network_peer_received_bytes_total",
@@ -128,7 +116,7 @@ fn numbers_between_members_move_and_a_new_leader_is_seen() {
     cluster.kill(leader);
     cluster.wait("movement", || {
         drop(client.put("key", "value"));
-        let now = urls.each_ref().map(|url| page(url));
+        let now = urls.each_ref().map(|url| http::metrics(url));
         // Only who leads sends anything to the one that is gone.
         let failures = ["etcd_network_peer_sent_failures_total"];
         let failed = (0..2).any(|at| moved(&failures, &before[at], &now[at]));
@@ -156,7 +144,7 @@ fn alerts_of_etcd_are_silent_about_members_that_work() {
     };
     let pages = || {
         let urls = cluster.setups.iter().map(|setup| setup.url());
-        urls.map(|url| page(&url)).collect::<Vec<_>>()
+        urls.map(|url| http::metrics(&url)).collect::<Vec<_>>()
     };
     for client in &clients {
         client.put("key", "value").unwrap();

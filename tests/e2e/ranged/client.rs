@@ -300,7 +300,7 @@ async fn refusals_have_their_kinds() {
     }
 
     let root = || "root".to_owned();
-    let mut auth = AuthClient::connect(server.url().to_owned()).await.unwrap();
+    let mut auth = AuthClient::new(server.channel().await);
     auth.user_add(etcd::AuthUserAddRequest {
         name: root(),
         password: root(),

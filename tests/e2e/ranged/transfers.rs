@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use flotilla_client::{Client, ErrorKind, pb};
 use flotilla_effort::{number, pick, seed};
 use flotilla_tests::cluster::{Cluster, Fault};
+use flotilla_tests::process::block_on;
 use pb::change_request::Change;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -86,11 +87,6 @@ impl Drop for Over<'_> {
 
 fn variable(name: &str, default: u64) -> u64 {
     number(&format!("FLOTILLA_BANK_{name}")).unwrap_or(default)
-}
-
-fn block_on<T>(future: impl Future<Output = T>) -> T {
-    let mut runtime = tokio::runtime::Builder::new_current_thread();
-    runtime.enable_all().build().unwrap().block_on(future)
 }
 
 async fn ranges(client: &Client) -> Vec<pb::Range> {

@@ -4,7 +4,6 @@
 mod serialisable;
 
 use std::fs;
-use std::path::Path;
 use std::process::Command;
 
 use base64::prelude::{BASE64_STANDARD, Engine};

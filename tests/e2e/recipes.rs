@@ -20,7 +20,6 @@ use kv_server::pb::v3lockpb::{LockRequest, UnlockRequest};
 use pb::kv_client::KvClient;
 use pb::lease_client::LeaseClient;
 use tempfile::TempDir;
-use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 fn with_server(run: impl AsyncFnOnce(&Server)) {

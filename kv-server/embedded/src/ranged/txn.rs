@@ -1,13 +1,17 @@
 //! Transactions of a ranged keyspace: reads of one moment, and a commit that checks their digests.
 
 use std::fmt;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use flotilla_proto::txn::{Backend, Draft, Page, Savepoint};
-use flotilla_proto::v1::{self as pb, operation::Op};
+use flotilla_keyspace::ranged::RangedBackend;
+use flotilla_proto::txn::{Commit, Draft, Page, Savepoint};
+use flotilla_proto::v1 as pb;
 use multiraft::ranged::Timestamp;
 
 use super::Ranged;
+use super::layer::Local;
+use crate::traits::RequestId;
 use crate::txn::until_committed;
 use crate::wait::block_on;
 use crate::{Error, ErrorKind, KeyRange, Result};
@@ -30,37 +34,19 @@ impl Ranged {
     /// # Errors
     /// As for [`Db::get`](crate::Db::get).
     pub fn begin(&self) -> Result<RangedTxn> {
-        let at = block_on(self.now())?;
-        let keyspace = self.clone();
-        Ok(RangedTxn(Draft::new(Local { keyspace, at })))
-    }
-}
-
-/// A keyspace of this process, at the moment of one transaction.
-pub struct Local {
-    pub(super) keyspace: Ranged,
-    pub(super) at: Timestamp,
-}
-
-impl Backend for Local {
-    type Error = Error;
-
-    async fn read(&self, reads: Vec<Op>) -> Result<Vec<pb::Found>> {
-        self.keyspace.read(reads, self.at).await
-    }
-
-    async fn is_hashed(&self) -> Result<bool> {
-        self.keyspace.is_hashed().await
+        let source = Local(Arc::clone(&self.shared));
+        let backend = RangedBackend::begin(source, &self.name, Some(self.is_hashed));
+        Ok(RangedTxn(Draft::new(block_on(backend)?)))
     }
 }
 
 /// A transaction: sees a ranged keyspace as it was at its beginning, and its own writes. When it is dropped nothing was written.
-pub struct RangedTxn(Draft<Local>);
+pub struct RangedTxn(Draft<RangedBackend<Local>>);
 
 impl fmt::Debug for RangedTxn {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("RangedTxn")
-            .field("at", &self.0.backend().at)
+            .field("at", &Timestamp(self.0.backend().timestamp()))
             .finish_non_exhaustive()
     }
 }
@@ -134,13 +120,14 @@ impl RangedTxn {
     /// [`ErrorKind::Conflict`] when something has changed; [`ErrorKind::TooLarge`] past 1.5 MiB, 10,000 reads and writes, or 4 KiB in a
     /// key; and as for [`Db::write`](crate::Db::write).
     pub fn commit(self) -> Result<u64> {
-        let Local { keyspace, at } = self.0.backend();
+        let backend = self.0.backend();
+        let at = backend.timestamp();
         if !self.0.has_writes() {
-            return Ok(at.0);
+            return Ok(at);
         }
         // No other transaction has its timestamp, so that serves as the request's id.
-        let id = u128::from(at.0).to_be_bytes();
-        let done = block_on(keyspace.write(self.0.take_operations(), id, *at))?;
+        let id = RequestId(u128::from(at).to_be_bytes());
+        let done = block_on(backend.commit(self.0.take_operations(), id, at))?;
         Ok(done.timestamp)
     }
 }

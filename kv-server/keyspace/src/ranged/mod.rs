@@ -4,6 +4,7 @@
 //! one itself, in group 0, and has the edge of the oracle's reservations as well.
 //!
 //! Front ends reach all ranged keyspaces through [`RangedKeyspaces`]. The protocol is in [`multiraft::ranged`]; it says what may be written.
+//! [`RangedTransactions`] builds interactive transactions on top of [`RangedKeyspaces`].
 
 mod answer;
 mod attempts;
@@ -17,6 +18,7 @@ mod store;
 mod sweep;
 #[cfg(test)]
 mod tests;
+mod transactions;
 mod trim;
 pub mod wire;
 
@@ -30,6 +32,7 @@ pub use keyspaces::*;
 pub use machine::RangeMachine;
 pub use store::{RangeStore, RangeView};
 pub use sweep::{Incoming, Sweep};
+pub use transactions::{RangedBackend, RangedSource, RangedTransactions};
 
 /// The group of the map.
 pub const MAP_GROUP: GroupId = GroupId(0);

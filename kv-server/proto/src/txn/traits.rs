@@ -1,6 +1,7 @@
 //! Transactions for a layer above, such as SQL, that runs alike on a client of a cluster and inside a member.
 //!
-//! `flotilla_client::Client` and `flotilla::Db` implement [`Transactions`]. The futures of the library need no runtime.
+//! `flotilla_client::Client` implements [`Transactions`] over the network. `flotilla_keyspace::ranged::RangedTransactions` implements it
+//! inside a member, and `flotilla::Db` delegates to that. The futures of these two need no runtime.
 //!
 //! A commit is one request: at most 1.5 MiB and 10,000 operations, one for each key written, each key read, and each page scanned.
 

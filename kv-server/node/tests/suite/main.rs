@@ -3,3 +3,4 @@
 mod alerts;
 mod alone;
 mod slow_disk;
+mod transactions;

@@ -230,7 +230,7 @@ fn member_that_lost_its_log_gets_back_what_it_held_of_a_keyspace() {
     }
     served[0].client().put("key-0", "newer").unwrap();
     cluster.spawn(lost);
-    for line in ["it was begun anew", READY] {
+    for line in ["acknowledged and was rebuilt", READY] {
         cluster.server(lost).wait_for_line(line);
     }
     served[lost].wait(cluster.server(lost));
@@ -244,7 +244,7 @@ fn member_that_lost_its_log_gets_back_what_it_held_of_a_keyspace() {
         cluster
             .server(lost)
             .log()
-            .matches("repaired: the log has everything")
+            .matches("repaired: the log is complete")
             .count()
             == 2
     });
@@ -266,10 +266,10 @@ fn keyspace_that_cannot_begin_is_told_of_once_and_begins_later() {
     cluster.setups[0].flags.extend(served.flags());
     cluster.start_all();
     served.wait(cluster.server(0));
-    let told = "a keyspace cannot begin yet";
+    let told = "cannot start a keyspace yet";
     cluster.server(2).wait_for_line(told);
     fs::remove_dir(&in_the_way).unwrap();
-    cluster.server(2).wait_for_line("a keyspace begins");
+    cluster.server(2).wait_for_line("started a keyspace");
     assert_eq!(cluster.server(2).log().matches(told).count(), 1);
 }
 
@@ -279,7 +279,7 @@ fn follows(cluster: &Cluster, step: &str, member: u64) {
     cluster.wait(&step, || {
         let logs = cluster.logs();
         let mut lines = logs.iter().flat_map(|log| log.lines());
-        lines.any(|line| line.contains("the members of a keyspace follow") && line.contains(&step))
+        lines.any(|line| line.contains("updated a keyspace's membership") && line.contains(&step))
     });
 }
 
@@ -366,9 +366,9 @@ fn wrong_keyspace_is_refused_with_what_is_expected() {
     let url = "http://127.0.0.1:1";
     for (given, text) in [
         ("a".to_owned(), "NAME=URL"),
-        (format!("default={url}"), "no name of a keyspace"),
-        (format!("Big={url}"), "no name of a keyspace"),
-        (format!("={url}"), "no name of a keyspace"),
+        (format!("default={url}"), "not a valid keyspace name"),
+        (format!("Big={url}"), "not a valid keyspace name"),
+        (format!("={url}"), "not a valid keyspace name"),
         ("a=127.0.0.1:1".to_owned(), "URLs such as"),
         ("a=http://name:1".to_owned(), "an IP address"),
     ] {
@@ -404,7 +404,7 @@ fn members_are_changed_through_the_default_keyspace_alone() {
     assert_eq!(refused.code(), Code::FailedPrecondition);
     assert_eq!(
         refused.message(),
-        "flotilla: members are changed through the default keyspace"
+        "flotilla: membership changes must be sent to the default keyspace"
     );
 }
 

@@ -354,7 +354,10 @@ fn damaged_engine_is_moved_aside_and_rebuilt_from_the_log() {
     let engine = setup.data_dir.join("engine");
     fs::write(engine.join("current"), b"nonsense").unwrap();
     let server = setup.start();
-    assert!(server.log().contains("rebuilt from the log"), "{server}");
+    assert!(
+        server.log().contains("rebuilding it from the log"),
+        "{server}"
+    );
     block_on(async {
         let request = pb::RangeRequest {
             key: "key-7".into(),

@@ -130,7 +130,7 @@ fn clients_are_let_in_with_a_certificate_that_the_authority_signed() {
 
     let ask = |flags: &[String]| flotilla(&["status", "--endpoints", url], flags);
     fails(&ask(&trusting(&authority, None)), "no endpoint answers");
-    running.wait_for_line("it shows no certificate");
+    running.wait_for_line("it presented no certificate");
     let other = Authority::new(dir.path(), "other");
     fails(&ask(&trusting(&other, Some(&client))), "UnknownIssuer");
 
@@ -145,10 +145,10 @@ fn clients_are_let_in_with_a_certificate_that_the_authority_signed() {
     well(&ask_on(&authority.file()));
     fails(&ask_on(&other.file()), "UnknownIssuer");
     let none = dir.path().join("no authorities");
-    fails(&ask_on(&none), "the system has no authorities");
+    fails(&ask_on(&none), "the system has no usable CA");
     let plain = url.replace("https://", "http://");
     assert_ne!(put(&plain, &[]).status.code(), Some(0));
-    running.wait_for_line("it speaks plain text, and this address takes TLS: use https://");
+    running.wait_for_line("it sent plain text, but this address requires TLS: use https://");
 
     // Who comes again and again does not fill the log.
     for _ in 0..20 {
@@ -160,7 +160,7 @@ fn clients_are_let_in_with_a_certificate_that_the_authority_signed() {
     }
     well(&put(url, &known));
     let log = running.log();
-    assert_eq!(log.matches("it speaks plain text").count(), 1, "{log}");
+    assert_eq!(log.matches("it sent plain text").count(), 1, "{log}");
 
     // New certificates, without a restart.
     let replaced = other.issue("server", 3, &[HOST]);
@@ -191,7 +191,7 @@ fn certificates_are_let_in_by_the_host_names_that_they_are_for() {
     well(&show(3, &["other.example", "app.example"]));
     assert!(!show(4, &["other.example"]).status.success());
     assert!(!show(5, &[]).status.success());
-    running.wait_for_line("for none of the allowed hosts app.example");
+    running.wait_for_line("not valid for any of the allowed hosts app.example");
 }
 
 #[test]
@@ -216,7 +216,7 @@ fn members_know_each_other_by_their_certificates() {
     cluster.client(leader).put("key", "value").unwrap();
     cluster.wait_for_equal_state_among(&[0, 1]);
     // One of a certificate with another name is refused by both, and refuses nobody: it has no leader.
-    let refused = "allowed are member";
+    let refused = "the allowed names are member";
     for member in [0, 1] {
         cluster.server(member).wait_for_line(refused);
     }

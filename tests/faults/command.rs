@@ -74,7 +74,8 @@ impl Order {
         }
         let output = self.give(&[]);
         let told = told(&output);
-        let is_done = self.scene == Scene::Recovers && told.contains("decides alone");
+        let is_done =
+            self.scene == Scene::Recovers && told.contains("the only voter of its cluster");
         if output.status.success() || is_done {
             return Ok(());
         }

@@ -119,7 +119,7 @@ fn disk_that_is_found_full_by_a_sync_is_waited_for_until_a_batch_needs_the_sync(
     let error = log.write(batch(index + 1)).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Io, "{error}");
     assert!(
-        error.to_string().contains("make room, then start again"),
+        error.to_string().contains("free disk space, then restart"),
         "{error}"
     );
     fs.set_capacity(None);
@@ -151,7 +151,7 @@ fn segment_that_finds_no_space_for_its_name_is_waited_for() {
     };
     assert_eq!(error.kind(), ErrorKind::Full, "{error}");
     let shortage = log.shortage().unwrap().to_string();
-    assert!(shortage.contains("cannot name a segment"), "{shortage}");
+    assert!(shortage.contains("cannot rename a segment"), "{shortage}");
     fs.set_full_at_rename(false);
     log.drive().unwrap();
     assert!(log.shortage().is_none());

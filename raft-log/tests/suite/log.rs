@@ -242,7 +242,7 @@ fn open_of_a_segment_of_another_length_is_refused() {
             (ErrorKind::Corruption, Some(len)),
             "{error}"
         );
-        let what = ["was cut", "was appended"][usize::from(len > whole)];
+        let what = ["was truncated", "was appended"][usize::from(len > whole)];
         assert!(error.to_string().contains(what), "{error}");
     }
 }

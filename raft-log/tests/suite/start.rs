@@ -920,7 +920,7 @@ fn damaged_batch_with_good_ones_behind_it_is_told_with_their_number() {
     let path = "/log/0000000000000001.seg";
     let fs = SimFs::new(1);
     let log = written(&fs, 5);
-    let expected = "3 further batches verify behind it, up to sequence 6";
+    let expected = "3 valid batches follow it, up to sequence 6";
     let damaged = fs.fork(1);
     damaged.corrupt(path, offset_of(&fs, 3) + 90, 1).unwrap();
     assert_eq!(refusal(&damaged).kind(), ErrorKind::Corruption);
@@ -948,7 +948,7 @@ fn damaged_batch_with_good_ones_behind_it_is_told_with_their_number() {
         log.enqueue(batch).unwrap();
     }
     log.drive().unwrap();
-    let expected = "2 further batches verify behind it, up to sequence 9";
+    let expected = "2 valid batches follow it, up to sequence 9";
     let at = offset_of(&fs, 7);
     let damaged = fs.fork(1);
     damaged.corrupt(path, at + 90, 1).unwrap();

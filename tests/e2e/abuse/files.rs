@@ -38,7 +38,7 @@ fn leaked_connections_leave_files_to_the_data_and_their_end_lets_others_in() {
             .collect();
         world
             .server
-            .wait_for_line("new connections wait until others end");
+            .wait_for_line("new connections wait until others close");
         // Segments of the log and tables of the engine are made meanwhile.
         world.fill(60, 1 << 20, 60).await;
         drop(leaked);
@@ -55,7 +55,7 @@ fn leaked_connections_leave_files_to_the_data_and_their_end_lets_others_in() {
 fn start_with_few_files_says_what_to_raise_and_is_refused_where_nobody_could_be_served() {
     let dir = tempfile::tempdir().unwrap();
     let told = |server: &Server, files: u32| {
-        let limit = format!("may have {files} files open");
+        let limit = format!("limit of open files is {files},");
         for part in [&limit, "ulimit -n", "LimitNOFILE"] {
             server.wait_for_line(part);
         }

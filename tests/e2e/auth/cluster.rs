@@ -191,7 +191,7 @@ fn what_one_member_is_told_counts_on_all_through_fail_over_restart_and_snapshot(
     cluster.server(led).wait_for_line(READY);
     cluster
         .server(led)
-        .wait_for_line("a snapshot comes from a member");
+        .wait_for_line("receiving a snapshot from a member");
     let back = cluster.client(led);
     cluster.wait("equal state", || {
         let bob = get(&back, "", "b", true);

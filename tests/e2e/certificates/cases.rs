@@ -264,7 +264,7 @@ pub(crate) const CLIENTS: &[Case] = &[
     case(
         "signed by a plain certificate that is trusted",
         false,
-        Refused("may not sign others"),
+        Refused("is not allowed to sign certificates"),
         |files| {
             let _ = files.self_signed("ca", "authority", "");
             let _ = files.signed("plain", P256, "ca", with("basicConstraints=CA:FALSE"));

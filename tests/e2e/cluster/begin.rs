@@ -161,7 +161,7 @@ fn flags_that_do_not_fit_are_refused_while_new_and_not_looked_at_later() {
     exits_with(
         &setup,
         1,
-        &format!("could be asked in 10 s: {}: ", by_url[0]),
+        &format!("any member of the cluster in 10 s: {}: ", by_url[0]),
     );
     assert!(
         !setup.data_dir.join("IDENTITY").exists(),
@@ -212,7 +212,10 @@ fn member_that_lost_its_disk_is_refused_and_the_others_go_on() {
     cluster.kill(wiped);
     fs::remove_dir_all(cluster.data_dir(wiped)).unwrap();
     cluster.spawn(wiped);
-    for line in ["it refuses us", "remove the member and add it again"] {
+    for line in [
+        "it refused this member",
+        "remove the member and add it again",
+    ] {
         cluster.server(wiped).wait_for_line(line);
     }
     cluster.server(wiped).wait_for_line(READY);
@@ -233,7 +236,10 @@ fn member_of_a_cluster_may_not_drop_what_it_acknowledged() {
     cluster.spawn(0);
     let mut server = cluster.take(0);
     assert_eq!(server.wait_exit().code(), Some(2), "{server}");
-    assert!(server.log().contains("is for a member alone"), "{server}");
+    assert!(
+        server.log().contains("is only for a single-node server"),
+        "{server}"
+    );
 }
 
 #[test]
@@ -244,7 +250,7 @@ fn member_without_its_log_does_not_start() {
     cluster.spawn(1);
     let mut server = cluster.take(1);
     assert_eq!(server.wait_exit().code(), Some(3), "{server}");
-    assert!(server.log().contains("but its log is gone"), "{server}");
+    assert!(server.log().contains("but its log is missing"), "{server}");
     // Whoever has the log can put it back.
     assert!(!cluster.data_dir(1).join("log").exists());
 }

@@ -177,8 +177,8 @@ fn one_behind() -> (Cluster, Load, usize) {
     (cluster, load, behind)
 }
 
-const COMES: &str = "a snapshot comes from a member";
-const TAKEN: &str = "a member has taken a snapshot";
+const COMES: &str = "receiving a snapshot from a member";
+const TAKEN: &str = "sent a snapshot to a member";
 
 #[test]
 fn member_that_missed_more_than_the_others_keep_catches_up_while_writes_go_on() {

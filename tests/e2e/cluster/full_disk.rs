@@ -111,7 +111,7 @@ fn move_with_nowhere_to_note_it(cluster: &Cluster, full: usize) {
     client.member_update(moved, &longer).unwrap();
     cluster
         .server(full)
-        .wait_for_line("the members are not noted");
+        .wait_for_line("cannot save the member list");
     client.member_update(moved, &url).unwrap();
 }
 

@@ -53,7 +53,7 @@ fn leader_that_is_told_to_stop_hands_over_first() {
     cluster.client(next).put("key", "value").unwrap();
     assert!(begun.elapsed() < ELECTION, "no election was waited for");
     assert!(server.wait_exit().success());
-    assert!(server.log().contains("handed leadership over"));
+    assert!(server.log().contains("transferred leadership"));
     cluster.start_all();
     cluster.wait_for_equal_state();
 }

@@ -12,7 +12,7 @@ use super::status::status;
 use super::{CLIENTS, FLOTILLA, QUICK};
 
 /// What the leader says when a member that was added as a voter is one.
-pub(super) const VOTES: &str = "a member that was added votes now";
+pub(super) const VOTES: &str = "promoted a new member to voter";
 const UNHEALTHY: &str = "etcdserver: unhealthy cluster";
 const REMOVED: &str = "the member has been permanently removed from the cluster";
 const ADVICE: &str = "remove its data directory, add it again as a new member";
@@ -309,7 +309,7 @@ fn process_that_is_no_member_does_not_join() {
         ..Member::default()
     };
     cluster.joins(stranger, &[members[0].clone(), own]);
-    for text in ["add it first", "names nobody but this member"] {
+    for text in ["add it first", "lists only this member"] {
         cluster.spawn(stranger);
         let mut server = cluster.take(stranger);
         assert_eq!(server.wait_exit().code(), Some(2), "{server}");
@@ -329,7 +329,7 @@ fn member_that_was_added_and_began_a_cluster_of_its_own_is_told_so() {
     let flags = cluster.setups[new].flags.clone();
     cluster.setups[new].flags.truncate(QUICK.len());
     cluster.spawn(new);
-    let forgotten = "started without --initial-cluster-state existing, it began a cluster of its own: stop it, remove its data \
+    let forgotten = "started without --initial-cluster-state existing, it created its own cluster: stop it, remove its data \
                      directory, and start it with --initial-cluster-state existing";
     for server in [0, new] {
         cluster.server(server).wait_for_line(forgotten);

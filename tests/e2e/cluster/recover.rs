@@ -63,7 +63,7 @@ fn last_member_becomes_a_cluster_of_its_own_with_everything_that_it_has() {
 
     let output = recover(&[dir], &FORCE);
     ends(&output, 0, "is the only member of cluster");
-    ends(&recover(&[dir], &FORCE), 1, "decides alone");
+    ends(&recover(&[dir], &FORCE), 1, "the only voter of its cluster");
     let evidence = std::fs::read_dir(dir).unwrap().flatten();
     let evidence =
         evidence.filter(|file| file.file_name().to_string_lossy().starts_with("RECOVERED-"));
@@ -130,9 +130,13 @@ fn member_that_decides_alone_is_not_recovered() {
     cluster.client(0).put("key", "value").unwrap();
     cluster.kill(0);
     let dir = cluster.data_path(0);
-    ends(&recover(&[&dir], &FORCE), 1, "decides alone");
+    ends(
+        &recover(&[&dir], &FORCE),
+        1,
+        "the only voter of its cluster",
+    );
     let nowhere = dir.join("nowhere");
-    ends(&recover(&[&nowhere], &FORCE), 1, "holds no member");
+    ends(&recover(&[&nowhere], &FORCE), 1, "it has no IDENTITY file");
     assert!(!nowhere.exists());
     cluster.start_all();
     let seen = cluster.client(0).get("key", false).unwrap();

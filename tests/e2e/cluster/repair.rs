@@ -12,8 +12,8 @@ use flotilla_tests::process::READY;
 use super::members::{grow, when_healthy};
 use super::{CLIENTS, FLOTILLA, QUICK, settle};
 
-const BEGUN_ANEW: &str = "it was begun anew";
-const REPAIRED: &str = "repaired: the log has everything again";
+const BEGUN_ANEW: &str = "acknowledged and was rebuilt";
+const REPAIRED: &str = "repaired: the log is complete again";
 
 fn segments(data_dir: &Path) -> Vec<PathBuf> {
     let files = fs::read_dir(data_dir.join("log")).unwrap();
@@ -148,11 +148,11 @@ fn member_with_a_damaged_log_and_damaged_votes_refuses_to_start() {
     cluster.kill(member);
     let dir = cluster.data_path(member);
     rot_in_the_tail(&dir);
-    assert!(verify(&dir).contains("its peers give back what is missing"));
+    assert!(verify(&dir).contains("fetches the missing entries from its peers"));
     for block in [0, 4096] {
         flip(&dir.join("log/votes"), block + 44);
     }
-    assert!(verify(&dir).contains("so a start is refused: remove the member and add it again"));
+    assert!(verify(&dir).contains("so it cannot start: remove the member and add it again"));
     cluster.spawn(member);
     let mut server = cluster.take(member);
     assert_eq!(server.wait_exit().code(), Some(3));
@@ -205,14 +205,14 @@ fn data_directory_from_before_a_repair_is_refused_when_it_is_put_back() {
     // Whoever it is linked to has noted which log it has.
     cluster.wait("link to both", || {
         let log = cluster.server(member).log();
-        log.matches("linked to a member").count() >= 2
+        log.matches("connected to a member").count() >= 2
     });
 
     cluster.kill(member);
     fs::remove_dir_all(&dir).unwrap();
     fs::rename(&copy, &dir).unwrap();
     cluster.spawn(member);
-    let older = "comes with incarnation 0 of its log, but had 1: an old copy";
+    let older = "connected with log incarnation 0, but previously had 1: an old copy";
     for server in [member, leader, other] {
         cluster.server(server).wait_for_line(older);
     }
@@ -247,6 +247,6 @@ fn copy_of_a_data_directory_beside_the_original_is_told_of() {
     cluster.spawn(copy);
     cluster
         .server(leader)
-        .wait_for_line("two processes call as one member");
+        .wait_for_line("two processes are connecting as the same member");
     cluster.client(leader).put("key", "value").unwrap();
 }

@@ -34,7 +34,7 @@ fn member_that_lost_its_disk_is_removed_added_and_caught_up_by_a_snapshot() {
     let added = grow(&mut cluster, leader, wiped);
     assert_ne!(added.id, id);
     let log = cluster.server(wiped).log();
-    assert!(log.contains("a snapshot comes from a member"), "{log}");
+    assert!(log.contains("receiving a snapshot from a member"), "{log}");
     load.wait_for_writes(50);
     load.check(&cluster.urls());
     cluster.wait_for_equal_state();

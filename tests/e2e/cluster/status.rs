@@ -85,11 +85,11 @@ fn status_shows_every_member_and_says_what_is_wrong() {
     // What each connection says differs; what it means for clients does not.
     let told = cluster.server(left);
     told.wait_for_line(&format!("lost m{follower}: "));
-    told.wait_for_line("; 2 of 3 voters are left, writes go on");
+    told.wait_for_line("; 2 of 3 voters are left, writes continue");
     cluster.kill(leader);
     let told = cluster.server(left);
-    told.wait_for_line(&format!("lost m{leader}, which led: "));
-    told.wait_for_line("; 1 of 3 voters is left, nothing can be written until more are back");
+    told.wait_for_line(&format!("lost m{leader}, which was the leader: "));
+    told.wait_for_line("; 1 of 3 voters is left, writes are unavailable until a majority is back");
     cluster.wait("member without a leader", || {
         cluster
             .client(left)
@@ -123,7 +123,7 @@ fn endpoints_of_two_clusters_are_told_apart() {
     ends(&status(&both[..1], &[]), 0, &[alone]);
     // Where members are linked, clients are not served.
     let peers = format!("http://127.0.0.1:{}", one.setups[0].peer_port);
-    let not_here = "this is not where clients are served";
+    let not_here = "this address does not serve clients";
     ends(
         &status(std::slice::from_ref(&peers), &[]),
         1,

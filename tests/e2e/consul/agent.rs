@@ -173,7 +173,7 @@ fn name_of_a_keyspace_is_refused_for_a_datacenter() {
     let mut server = setup.spawn();
     assert_eq!(server.wait_exit().code(), Some(1));
     let log = server.log();
-    assert!(log.contains("is a keyspace of etcd's clients"), "{log}");
+    assert!(log.contains("is already an etcd keyspace"), "{log}");
 }
 
 #[test]

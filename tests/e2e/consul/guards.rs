@@ -67,7 +67,7 @@ fn local_scripts_come_from_own_files_and_not_from_requests_or_archives() {
         }
         own(&second)["Output"]
             .to_string()
-            .contains("in no file of this server")
+            .contains("not in any configuration file")
     });
 }
 

@@ -84,7 +84,7 @@ fn datacenter_waits_for_a_member_of_an_older_version_which_is_named() {
     let has_line = |part: &str| cluster.logs().iter().any(|log| log.contains(part));
     let formats = || [0, 1].map(|at| format_of(cluster.data_dir(at)));
     until("warning of a member that is down", || {
-        has_line("was not reached since this member started")
+        has_line("has not been reachable since this member started")
     });
     let older = member(&cluster, 1, 1);
     until("warning of the older version", || {
@@ -96,7 +96,7 @@ fn datacenter_waits_for_a_member_of_an_older_version_which_is_named() {
     // It is asked now, and cannot answer.
     until("other format", || formats() == ["flotilla-identity 2"; 2]);
     until("warning of the silent member", || {
-        has_line("it does not answer")
+        has_line("it does not respond")
     });
     assert!(!has_line(super::SERVED));
     newer.stop();

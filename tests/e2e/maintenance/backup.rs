@@ -241,9 +241,14 @@ fn what_cannot_be_restored_is_refused_and_leaves_nothing() {
     restore(&bad, &[], 3, "expected the SHA-256");
     refused(3, "expected the SHA-256", &["status", &bad]);
     std::fs::write(&bad, &bytes[..bytes.len() / 2]).unwrap();
-    restore(&bad, &["--skip-hash-check"], 3, "ends within a record");
+    restore(
+        &bad,
+        &["--skip-hash-check"],
+        3,
+        "ends in the middle of a record",
+    );
     std::fs::write(&bad, vec![0; 8192]).unwrap();
-    restore(&bad, &[], 3, "a backup of etcd cannot be restored");
+    restore(&bad, &[], 3, "an etcd backup cannot be restored");
     restore("/no/such/file", &[], 1, "No such file");
     restore(
         &file,

@@ -80,7 +80,7 @@ fn member_with_other_data_than_the_majority_takes_the_leaders() {
         number += 1;
         drop(writer.put("other", &number.to_string()));
         let log = cluster.server(wrong).log();
-        log.contains("it serves nobody from now on")
+        log.contains("it refuses client requests from now on")
     });
     // The others go on meanwhile, and the one that is wrong refuses until it is right.
     let client = cluster.client(wrong);
@@ -95,7 +95,10 @@ fn member_with_other_data_than_the_majority_takes_the_leaders() {
         }
     });
     let log = cluster.server(wrong).log();
-    assert!(log.contains("data was taken anew from the leader"), "{log}");
+    assert!(
+        log.contains("data has been replaced with the leader's"),
+        "{log}"
+    );
     cluster.wait("an end of the alarm", || alarms(&writer).is_empty());
     let put = || client.put("other", "served again").is_ok();
     cluster.wait("a write by way of it", put);
@@ -110,7 +113,7 @@ fn member_with_other_data_than_the_majority_takes_the_leaders() {
         client.get("key", false).is_ok_and(is_right)
     });
     assert_eq!(alarms(&client), []);
-    let rebuilt = |line: &&str| line.contains("data was taken anew from the leader");
+    let rebuilt = |line: &&str| line.contains("data has been replaced with the leader's");
     let log = cluster.server(wrong).log();
     assert_eq!(log.lines().filter(rebuilt).count(), 0, "{log}");
 }

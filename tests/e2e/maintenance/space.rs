@@ -107,7 +107,7 @@ fn full_quota_refuses_what_grows_until_there_is_room_again() {
     wait("room", || server.log(), || !full(&client));
     put(&client, "room".to_owned()).unwrap();
     assert_eq!(client.status().unwrap().errors, [""; 0]);
-    server.wait_for_line("cleared the alarm NOSPACE");
+    server.wait_for_line("cleared the NOSPACE alarm");
     stop(server);
 }
 

@@ -68,7 +68,7 @@ fn workloads_run_on_a_ranged_keyspace_and_are_read_back() {
     }
     for (endpoint, flags, text) in [
         (ranged, "watch", "is for etcd's API"),
-        (ranged, "put --puts 41", "at most --key-space"),
+        (ranged, "put --puts 41", "must not exceed --key-space"),
         (
             format!("ranged+{etcd}").as_str(),
             "put",

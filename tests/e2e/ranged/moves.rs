@@ -74,7 +74,7 @@ fn wrong_moves_are_refused(fleet: &Fleet) {
     }
     fleet
         .ranges(0, &format!("move bank {number} {holder:x} 5"))
-        .with(1, "is no member");
+        .with(1, "is not a member");
     fleet
         .ranges(0, &format!("move bank {number} {holder:x} m1"))
         .with(2, "hexadecimal id");
@@ -120,7 +120,7 @@ fn move_outlives(fleet: &mut Fleet, victim: &str) {
             .cluster
             .server(target)
             .log()
-            .matches("a range begins")
+            .matches("started a replica")
             .count()
     };
     let earlier = begun(fleet);

@@ -139,7 +139,7 @@ fn ranges_follow_a_cluster_that_grows_and_leave_a_drained_member() {
     let (id, drain) = (fleet.ids[0], format!("drain {:x}", fleet.ids[0]));
     fill(fleet, 0, "kept");
     fleet.ranges(0, &drain).with(1, "no other member");
-    fleet.ranges(0, "drain 5").with(1, "is no member");
+    fleet.ranges(0, "drain 5").with(1, "is not a member");
     for members in [2, 3] {
         fleet.grow();
         fleet.settled(0, "a replica on each member", |ranges| {
@@ -199,7 +199,10 @@ fn damaged_log_is_repaired_after_ranges_have_left() {
     fleet.cluster.kill(2);
     lose_all_segments(fleet.cluster.data_dir(2));
     fleet.cluster.spawn(2);
-    fleet.cluster.server(2).wait_for_line("it was begun anew");
+    fleet
+        .cluster
+        .server(2)
+        .wait_for_line("acknowledged and was rebuilt");
     fleet.wait_for_files(2, &kept);
     assert_eq!(fleet.get(2, "a"), "1");
 }

@@ -137,7 +137,8 @@ fn splits_that_lose_their_leader_or_all_members_end_with_all_keys_everywhere() {
     });
     for (key, killed) in [("b", 1), ("c", 3), ("d", 1), ("e", 3)] {
         assert_eq!(keys_of(&cluster, 0), "abcde");
-        let begun = |cluster: &Cluster| cluster.server(0).log().matches("a range begins").count();
+        let begun =
+            |cluster: &Cluster| cluster.server(0).log().matches("started a replica").count();
         let (before, client) = (begun(&cluster), cluster.client(0));
         thread::scope(|scope| {
             let asking = scope.spawn(|| split(&client, key));
@@ -191,7 +192,7 @@ fn member_that_missed_a_split_and_the_log_gets_both_halves_by_snapshots() {
     assert_eq!(keys_of(&cluster, 2), "abx");
     let log = cluster.server(2).log();
     assert!(
-        log.matches("a snapshot comes from a member").count() >= 2,
+        log.matches("receiving a snapshot from a member").count() >= 2,
         "{log}"
     );
     cluster.kill(2);

@@ -127,7 +127,7 @@ export async function a_finding_ends_the_film_as_text_and_only_the_key_plays_run
   expectSilence(true);
   await page.goto("about:blank");
   await page.goto(`${origin}/#seed=1&seconds=5`);
-  await page.getByRole("alert").getByText("this needs the key of the page").waitFor();
+  await page.getByRole("alert").getByText("the page key is missing or wrong").waitFor();
   const key = /key=([0-9a-f]+)/.exec(hash)?.[1] ?? "";
   const url = new URL("/film", origin);
   const wanted = JSON.stringify({ seed: "1", nodes: 3, seconds: 1, consul: false, faults: null, bug: null, what_if: [] });

@@ -20,7 +20,10 @@ fn anchors(page: &str) -> BTreeSet<String> {
         let kept = |c: &char| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_');
         String::from_iter(heading.chars().filter(kept)).replace(' ', "-")
     };
-    prose(page).filter(|line| line.starts_with('#')).map(anchor).collect()
+    prose(page)
+        .filter(|line| line.starts_with('#'))
+        .map(anchor)
+        .collect()
 }
 
 /// The targets of the relative links in a page that lead nowhere.
@@ -38,16 +41,27 @@ fn broken(path: &Path) -> Vec<String> {
         target.contains("://") || file.exists() && (anchor.is_empty() || has_anchor())
     };
     let broken = targets.filter(|target| !leads_somewhere(target));
-    broken.map(|target| format!("{}: {target}", path.display())).collect()
+    broken
+        .map(|target| format!("{}: {target}", path.display()))
+        .collect()
 }
 
 #[test]
 fn links_in_the_documents_lead_somewhere() {
-    let folders = [crate::workspace().to_owned(), crate::workspace().join("docs")];
+    let folders = [
+        crate::workspace().to_owned(),
+        crate::workspace().join("docs"),
+    ];
     let files = folders.iter().flat_map(|dir| fs::read_dir(dir).unwrap());
     let files = files.map(|entry| entry.unwrap().path());
-    let pages: Vec<PathBuf> = files.filter(|path| path.extension() == Some("md".as_ref())).collect();
-    assert!(pages.iter().any(|page| page.ends_with("docs/OPERATIONS.md")));
+    let pages: Vec<PathBuf> = files
+        .filter(|path| path.extension() == Some("md".as_ref()))
+        .collect();
+    assert!(
+        pages
+            .iter()
+            .any(|page| page.ends_with("docs/OPERATIONS.md"))
+    );
     let broken: Vec<_> = pages.iter().flat_map(|page| broken(page)).collect();
     assert!(broken.is_empty(), "{broken:#?}");
 }

@@ -154,7 +154,7 @@ fn clients_are_let_in_by_authority_name_host_and_list() {
     let shown = shown.unwrap();
     assert_eq!(shown.common_name, "alice");
     assert_eq!(shown.host_names, ["alice.example.org"]);
-    met(asking.clone(), client_of(&good, None)).refused("it shows no certificate");
+    met(asking.clone(), client_of(&good, None)).refused("it presented no certificate");
     let mallory = other.issue("mallory", 3, &[]);
     met(asking.clone(), client_of(&good, Some(&mallory))).refused("UnknownIssuer");
 
@@ -176,7 +176,7 @@ fn clients_are_let_in_by_authority_name_host_and_list() {
     };
     met(by_host("alice.example.org"), client_of(&good, Some(&alice))).well();
     met(by_host("bob.example.org"), client_of(&good, Some(&alice)))
-        .refused("for none of the allowed hosts");
+        .refused("not valid for any of the allowed hosts");
 
     let listed = |numbers: &[u64]| ServerTlsOptions {
         revoked: Some(good.revoke(numbers)),
@@ -200,7 +200,7 @@ fn clients_are_let_in_by_authority_name_host_and_list() {
         if is_well {
             met.well();
         } else {
-            met.refused("it comes from 127.0.0.1, and its certificate is for 10.1.2.3");
+            met.refused("it connected from 127.0.0.1, but its certificate is for 10.1.2.3");
         }
     }
 }
@@ -299,7 +299,7 @@ fn authority_lets_nobody_in_that_it_may_not_sign() {
                 params.is_ca = IsCa::NoCa;
                 params.key_usages.clear();
             },
-            "may not sign others",
+            "is not allowed to sign certificates",
             true,
         ),
         (
@@ -422,14 +422,14 @@ fn files_and_options_that_cannot_be_used_are_named() {
                 revoked: Some(authority.revoke(&[])),
                 ..good.clone()
             },
-            "need the authority",
+            "require the CA",
         ),
         (
             protocol(Protocol {
                 cipher_suites: vec!["TLS_RSA_WITH_RC4_128_SHA".to_owned()],
                 ..Protocol::default()
             }),
-            "unknown or not safe; there are TLS_",
+            "unknown or insecure; the supported ones are TLS_",
         ),
         (
             protocol(Protocol {
@@ -437,7 +437,7 @@ fn files_and_options_that_cannot_be_used_are_named() {
                 max: Some(Version::V12),
                 ..Protocol::default()
             }),
-            "newer than the newest",
+            "higher than the maximum",
         ),
     ];
     for (options, reason) in cases {
@@ -445,7 +445,7 @@ fn files_and_options_that_cannot_be_used_are_named() {
         assert!(error.contains(reason), "{error}");
     }
     let error = ClientTls::open(ClientTlsOptions::default()).unwrap_err();
-    assert!(error.contains("authority"), "{error}");
+    assert!(error.contains("no CA is configured"), "{error}");
 }
 
 #[test]
@@ -515,7 +515,7 @@ fn plain_text_and_silence_are_told_apart_from_tls() {
             Ok(_) => panic!("it was opened without an authority"),
             Err(error) => error.to_string(),
         };
-        assert!(error.contains("needs the authority"), "{error}");
+        assert!(error.contains("requires the CA"), "{error}");
     });
 }
 

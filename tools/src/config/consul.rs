@@ -117,7 +117,7 @@ mod tests {
         for (args, expected) in [
             (
                 vec!["--consul=DC=http://127.0.0.1:1"],
-                "is no name of a datacenter",
+                "is not a valid datacenter name",
             ),
             (vec!["--consul=127.0.0.1:8500"], "expected URLs such as"),
             (

@@ -104,7 +104,7 @@ fn settings_are_read_in_the_types_that_people_write() {
 #[test]
 fn wrong_value_is_refused_with_its_name_and_without_a_secret() {
     let cases = [
-        ("node_name = [1]", "node_name: a list is not a text"),
+        ("node_name = [1]", "node_name: a list is not a string"),
         (
             "server = \"maybe\"",
             "server: \"maybe\" is not true or false",
@@ -124,7 +124,7 @@ fn wrong_value_is_refused_with_its_name_and_without_a_secret() {
         ),
         (
             "limits { kv_max_value_size = -1 }",
-            "limits.kv_max_value_size: -1 is not a whole number within its bounds",
+            "limits.kv_max_value_size: -1 is not an integer in the allowed range",
         ),
         (
             "acl { default_policy = \"maybe\" }",
@@ -132,23 +132,20 @@ fn wrong_value_is_refused_with_its_name_and_without_a_secret() {
         ),
         (
             "acl { tokens { agent = [\"secret\"] } }",
-            "acl.tokens.agent: a list is not a text",
+            "acl.tokens.agent: a list is not a string",
         ),
         (
             "bind_addr = \"{{ GetPrivateIP }}\"",
             "bind_addr: \"{{ GetPrivateIP }}\" is not an address; templates are not supported",
         ),
-        (
-            "service = \"web\"",
-            "service: a definition has to be a block",
-        ),
+        ("service = \"web\"", "service: a definition must be a block"),
         (
             "service \"web\" { port = 80 }",
-            "service: a definition without a name",
+            "service: the definition has no name",
         ),
         (
             "service { name = \"a\" check = 1 }",
-            "service.check: a definition has to be a block",
+            "service.check: a definition must be a block",
         ),
         ("a = ", "line 1, column 5: expected a value, found the end"),
     ];
@@ -252,10 +249,7 @@ fn files_are_read_as_editors_save_them() {
     }
     let latin = files(&[("a.hcl", b"# a\n# \xe9\n")]);
     let error = read(&[latin.path()]).unwrap_err();
-    assert_eq!(
-        error.why,
-        "line 2: not UTF-8; save the file in that encoding"
-    );
+    assert_eq!(error.why, "line 2: not valid UTF-8; save the file as UTF-8");
     assert_eq!(error.path, latin.path().join("a.hcl"));
 }
 

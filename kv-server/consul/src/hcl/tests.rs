@@ -110,15 +110,15 @@ fn wrong_text_is_refused_with_its_place() {
     let cases = [
         (
             "a = 1\n  b = yes",
-            "line 2, column 7: the text yes needs quotes",
+            "line 2, column 7: the string yes needs quotes",
         ),
         (
             "a = \"é\" b : 1",
-            "line 1, column 11: expected \"=\" or a block behind the name \"b\", found ':'",
+            "line 1, column 11: expected \"=\" or a block after the name \"b\", found ':'",
         ),
         (
             "a \"b\" = 1",
-            "line 1, column 7: expected a block behind the labels of \"a\", found '='",
+            "line 1, column 7: expected a block after the labels of \"a\", found '='",
         ),
         (
             "a {\n b = 1",
@@ -130,24 +130,24 @@ fn wrong_text_is_refused_with_its_place() {
         ),
         (
             "a = \"x\ny\"",
-            "line 1, column 5: the text has no closing quote on its line",
+            "line 1, column 5: the string has no closing quote on its line",
         ),
         (
             "a = \"\\.\"",
-            "line 1, column 5: unknown escape \\. in a text",
+            "line 1, column 5: unknown escape \\. in a string",
         ),
         (
             "a = 08",
-            "line 1, column 5: 08 is no number, or too large for one; one that begins with 0 is octal",
+            "line 1, column 5: 08 is not a number, or is too large; a number that begins with 0 is octal",
         ),
-        ("/* a", "line 1, column 1: the comment has no end"),
+        ("/* a", "line 1, column 1: unterminated comment"),
         (
             "a = <<E\nx\n",
-            "line 1, column 5: no line E ends the text that begins here",
+            "line 1, column 5: the heredoc that begins here has no closing line E",
         ),
         (
             "a = 1\na { b = 1 }",
-            "line 2, column 1: \"a\" is there twice, as different things",
+            "line 2, column 1: \"a\" is defined twice, with different types",
         ),
         ("a = \0", "line 1, column 5: a zero byte"),
         ("{\"a\": 1,\n \"b\" 2}", "line 2, column 6: expected `:`"),

@@ -288,7 +288,7 @@ mod tests {
         tracing::info!(target: "flotilla", "nobody follows");
         let mut plain = follow(1, Level::INFO, false).unwrap();
         let mut json = follow(1, Level::DEBUG, true).unwrap();
-        assert!(next(&mut plain).contains("[INFO]  flotilla: log lines"));
+        assert!(next(&mut plain).contains("[INFO]  flotilla: streaming log lines"));
         assert!(next(&mut json).contains(r#""@level":"info""#));
         tracing::debug!(target: "flotilla", "a");
         tracing::warn!(target: "hyper", "not told");

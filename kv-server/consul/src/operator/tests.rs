@@ -61,7 +61,7 @@ async fn what_is_not_served_says_so_and_lists_are_empty() {
     let mesh = client.get("/v1/connect/ca/configuration").await;
     assert_eq!(
         (mesh.status, mesh.text()),
-        (404, "flotilla: the service mesh is not served")
+        (404, "flotilla: the service mesh is not supported")
     );
     assert_eq!(client.get("/v1/acl/list").await.status, 410);
     let empty = client.get("/v1/health/connect/web").await;

@@ -114,19 +114,19 @@ fn wrong_rules_are_refused_with_their_place() {
     let cases = [
         (
             "kye \"a\" { policy = \"read\" }",
-            "there are no rules of the kind \"kye\"",
+            "unknown kind of rule \"kye\"",
         ),
         (
             "acl_prefix = \"read\"",
-            "there are no rules of the kind \"acl_prefix\"",
+            "unknown kind of rule \"acl_prefix\"",
         ),
         (
             "key \"a\" { policy = \"all\" }",
-            "key \"a\": the policy has to be \"read\", \"write\" or \"deny\", and is \"all\"",
+            "key \"a\": the policy must be \"read\", \"write\" or \"deny\", found \"all\"",
         ),
         (
             "key \"a\" {}",
-            "key \"a\": the policy has to be \"read\", \"write\" or \"deny\", and is null",
+            "key \"a\": the policy must be \"read\", \"write\" or \"deny\", found null",
         ),
         (
             "node \"a\" { policy = \"list\" }",
@@ -134,7 +134,7 @@ fn wrong_rules_are_refused_with_their_place() {
         ),
         (
             "operator = \"list\"",
-            "operator: the policy has to be \"read\", \"write\" or \"deny\", and is \"list\"",
+            "operator: the policy must be \"read\", \"write\" or \"deny\", found \"list\"",
         ),
         (
             "key = \"read\"",

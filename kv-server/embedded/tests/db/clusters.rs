@@ -190,7 +190,7 @@ fn cluster_calls_that_cannot_work_say_what_is_missing() {
     );
     refused(
         cluster.listen("127.0.0.1:0").unwrap_err(),
-        "neither http nor https",
+        "must be http or https",
     );
     refused(
         cluster.listen("https://127.0.0.1:0").unwrap_err(),
@@ -203,18 +203,18 @@ fn cluster_calls_that_cannot_work_say_what_is_missing() {
     let alone = Db::options().join(&at).open(dir.path().join("1"));
     refused(alone.unwrap_err(), "`Options::listen`");
     for text in ["10.0.0.2:2380", "http://10.0.0.2:2380/", "http://10.0.0.2"] {
-        refused(cluster.add(text).unwrap_err(), "is no URL");
+        refused(cluster.add(text).unwrap_err(), "is not a valid peer URL");
     }
     let anywhere = Db::options()
         .listen("http://0.0.0.0:0")
         .open(dir.path().join("2"));
-    refused(anywhere.unwrap_err(), "address of this machine");
+    refused(anywhere.unwrap_err(), "wildcard address");
     // One with data of its own would count a majority by itself.
     Db::open(dir.path().join("3")).unwrap().close().unwrap();
     let own = Db::options().listen(free_url()).join(&at);
     refused(
         own.open(dir.path().join("3")).unwrap_err(),
-        "a database of its own",
+        "a standalone database",
     );
     let taken = Db::options().listen(&at).open(dir.path().join("4"));
     assert_eq!(taken.unwrap_err().kind(), ErrorKind::InUse);

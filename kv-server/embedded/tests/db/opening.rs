@@ -27,7 +27,7 @@ fn open_while_open_says_who() {
     db.put("a", "1").unwrap();
     let refused = Db::open(dir.path()).unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::InUse);
-    assert!(refused.to_string().contains("open already"), "{refused}");
+    assert!(refused.to_string().contains("already open"), "{refused}");
     assert!(!refused.to_string().contains("--"), "{refused}");
     drop(db);
 

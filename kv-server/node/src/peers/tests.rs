@@ -159,7 +159,7 @@ fn book_that_cannot_be_written_stays_as_it_was_and_a_failed_sync_is_told_of() {
     }));
     let comes = || book.admit(NodeId(7), StoreId(70), Some(1));
     fs.set_capacity(Some(0));
-    assert!(comes().unwrap_err().contains("is not noted"));
+    assert!(comes().unwrap_err().contains("cannot record"));
     assert_eq!(book.get(NodeId(7)).unwrap().store, None);
     assert!(told.lock().unwrap().is_empty());
     fs.set_capacity(None);
@@ -290,7 +290,7 @@ fn level_that_all_members_told_is_noted_and_lower_ones_are_refused_for_ever() {
     let again = PeerBook::open(&vfs, Path::new("")).unwrap().unwrap();
     assert!(all_have(&again));
     let refused = again.admit_level(NodeId(8), 0).unwrap_err();
-    assert!(refused.contains("with a newer one"), "{refused}");
+    assert!(refused.contains("or a newer one"), "{refused}");
     again.admit_level(NodeId(8), 1).unwrap();
 }
 
@@ -331,7 +331,10 @@ fn level_that_lacks_a_member_names_it_and_changes_nothing() {
     let book = PeerBook::create(&vfs, Path::new(""), &members).unwrap();
     let settle = |ids: &[u64]| book.settle_level(Level::CONSUL, &roster(ids), NodeId(7));
     let refused = settle(&[7, 8]).unwrap_err();
-    assert_eq!(refused, "m8 was not reached since this member started");
+    assert_eq!(
+        refused,
+        "m8 has not been reachable since this member started"
+    );
     book.admit_level(NodeId(8), Level::TOLD.0).unwrap();
     let refused = settle(&[7, 8]).unwrap_err();
     assert_eq!(refused, "m8 runs an older version: upgrade it");

@@ -127,7 +127,7 @@ fn request_for_space_on_a_full_disk_without_a_reserve_fails_at_once_and_is_done_
         }
         std::thread::yield_now();
     };
-    assert!(error.to_string().contains("no room"), "{error}");
+    assert!(error.to_string().contains("not enough disk"), "{error}");
     engine.shared.faults.lock().unwrap().clear();
     wait_until(&engine, |state| !state.wants_reclaim());
     assert!(!engine.is_reclaiming().unwrap());

@@ -151,13 +151,16 @@ fn keys_that_do_not_fit_are_refused_in_words() {
         (options("HS256", Some(b""), None), "the secret, is missing"),
         (
             options("RS256", Some(b"no key"), None),
-            "priv-key is no PEM",
+            "priv-key is not an unencrypted PEM",
         ),
         (options("RS256", Some(EC.0), Some(RSA.1)), "priv-key"),
-        (options("ES256", None, Some(ED.1)), "pub-key is no PEM"),
+        (
+            options("ES256", None, Some(ED.1)),
+            "pub-key is not an unencrypted PEM",
+        ),
         (
             options("EdDSA", Some(ED.0), Some(EC.1)),
-            "pub-key is no PEM",
+            "pub-key is not an unencrypted PEM",
         ),
     ];
     for (options, expected) in cases {

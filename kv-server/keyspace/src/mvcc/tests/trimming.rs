@@ -134,7 +134,7 @@ fn record_of_another_version_is_refused_at_the_start() {
     };
     let opened = KvStateMachine::open(rig.engine, KvOptions::default(), sinks);
     let error = opened.map(drop).unwrap_err().to_string();
-    assert!(error.contains("another version"), "{error}");
+    assert!(error.contains("different version"), "{error}");
 }
 
 /// The walk was given up, and whoever waited for the compaction waited for ever.

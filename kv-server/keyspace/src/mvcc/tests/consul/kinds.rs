@@ -79,12 +79,12 @@ fn keyspace_does_not_open_as_one_of_another_kind() {
         leases: Arc::new(NoLessor),
     };
     let opened = KvStateMachine::open(rig.engine, KvOptions::default(), sinks());
-    assert!(opened.unwrap_err().to_string().contains("another kind"));
+    assert!(opened.unwrap_err().to_string().contains("different kind"));
     let mut rig = Rig::new();
     rig.one(put("a", "1")).unwrap();
     let (kind, options) = (KeyspaceKind::Consul, KvOptions::default());
     let opened = KvStateMachine::open_of(kind, rig.engine, options, sinks());
-    assert!(opened.unwrap_err().to_string().contains("another kind"));
+    assert!(opened.unwrap_err().to_string().contains("different kind"));
 }
 
 #[test]
@@ -183,7 +183,7 @@ fn installed_snapshot_takes_everything_and_wakes_everybody() {
     let mut content = Vec::new();
     rig.machine.cut().write(&mut content).unwrap();
     let begun = (etcd.machine).begin_install(&snapshot, Box::new(Cursor::new(content)));
-    assert!(format!("{:?}", begun.unwrap_err()).contains("another kind"));
+    assert!(format!("{:?}", begun.unwrap_err()).contains("different kind"));
 }
 
 #[test]

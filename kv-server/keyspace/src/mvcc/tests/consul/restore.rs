@@ -166,7 +166,7 @@ fn rows_that_are_no_state_are_refused() {
     }
     rig.done([step("r", Step::Rows(whole.clone()))]);
     let twice = rig.refused(step("r", Step::Rows(whole.clone())));
-    assert_eq!(twice, Why::Damaged("a key is there twice"));
+    assert_eq!(twice, Why::Damaged("it contains a duplicate key"));
     let beside = rig.run([set("a", "3"), step("r", Step::Finish(true))]);
     assert!(beside.is_err());
     rig.done([step("r", Step::Finish(true))]);

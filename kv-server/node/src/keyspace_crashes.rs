@@ -26,7 +26,7 @@ use super::identity::Identity;
 use super::keyspace::{GroupBootstrap, NodeContext};
 use super::keyspaces::{cluster_of, other_groups};
 use super::levels::Level;
-use super::net::change_crashes::{Sent, config, dir};
+use super::net::change_crashes::{config, dir};
 use super::owner::identify;
 use super::peers::PeerBook;
 use super::quota::SharedDirectory;
@@ -126,7 +126,7 @@ impl Running {
             snapshot_entries: config.snapshot_entries,
             ..HostOptions::default()
         };
-        let (outbox, wake) = (Box::new(Sent::default()), Box::new(|| {}));
+        let (outbox, wake) = (Box::new(()), Box::new(|| {}));
         let (core, handle) = HostCore::new(log, groups, options, outbox, wake);
         Ok(Self {
             identity,

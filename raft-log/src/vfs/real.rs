@@ -499,7 +499,7 @@ mod tests {
         std::thread::scope(|scope| {
             scope.spawn(|| {
                 while !done.load(Ordering::Relaxed) {
-                    Command::new("/bin/true").status().unwrap();
+                    Command::new("sh").arg("-c").arg(":").status().unwrap();
                 }
             });
             let refused = (0..2_000).filter(|_| fs.lock(&path).is_err()).count();

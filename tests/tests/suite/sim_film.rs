@@ -24,7 +24,7 @@ fn story(film: &Film, before: u64) -> String {
 
 #[test]
 fn run_is_the_same_with_and_without_a_film_and_each_film_of_it() {
-    each_seed(1, 4, |seed| {
+    each_seed(1, flotilla_effort::pick(1, 3, 4), |seed| {
         let plan = Plan::new(seed, if seed % 3 == 0 { 5 } else { 3 }, SECONDS);
         let report = run(&plan, false).unwrap_or_else(|failure| panic!("{failure}"));
         let (first, second) = (film(&plan), film(&plan));
@@ -52,7 +52,7 @@ fn run_is_the_same_with_and_without_a_film_and_each_film_of_it() {
 
 #[test]
 fn change_of_a_run_leaves_everything_before_it_as_it_was() {
-    each_seed(10, 3, |seed| {
+    each_seed(10, flotilla_effort::pick(1, 1, 3), |seed| {
         let plan = Plan::new(seed, 3, SECONDS);
         let before = film(&plan);
         let at = 7 * SECOND + seed;

@@ -21,7 +21,7 @@ use raft_log::{NodeId, Term};
 /// `EtcdApi::new` accepts a [`NodeView`], but no other implementation of this trait. To serve your own storage, implement
 /// [`LinearKeyspace`](flotilla_keyspace::LinearKeyspace) and call [`EtcdApi::over`](flotilla_etcd::api::EtcdApi::over).
 ///
-/// [`Cluster`](flotilla_keyspace::Cluster) has five methods of the same names, so import only one of the two traits.
+/// [`Cluster`](flotilla_keyspace::Cluster) has five methods of the same names, which `NodeView` also has as inherent methods.
 #[deprecated(note = "use `api::Cluster`, and the `store` and `lessor` of `node::Keyspace`")]
 pub trait View: Send + Sync + 'static {
     /// Validates a range request.

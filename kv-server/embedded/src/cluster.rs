@@ -8,7 +8,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-use flotilla_keyspace::{Cluster as _, Error as Refusal, Keyspace};
+use flotilla_keyspace::{Error as Refusal, Keyspace};
 use flotilla_node::{
     InitialCluster, InitialState, Node, NodeConfig, NodeOptions, refusal as refusal_of,
 };

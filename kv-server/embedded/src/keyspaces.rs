@@ -10,7 +10,7 @@ use bytes::Bytes;
 use flotilla_keyspace::auth::Access;
 use flotilla_keyspace::mvcc::{self, KEYSPACES_MAX, KvStateMachine, Store};
 use flotilla_keyspace::watch::WatchHub;
-use flotilla_keyspace::{Cluster, Keyspace as _, LocalKeyspace, LocalState, ScanPool};
+use flotilla_keyspace::{Keyspace as _, LocalKeyspace, LocalState, ScanPool};
 use flotilla_node::{Front, GroupReplica, Node, NodeView, WantedKeyspace};
 use flotilla_proto::command::{Command, command::Op};
 use flotilla_proto::etcdserverpb::CompactionRequest;

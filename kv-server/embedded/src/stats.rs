@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use flotilla_keyspace::Cluster;
-
 use crate::{Db, Result};
 
 /// Numbers about a database at one moment.

@@ -143,6 +143,31 @@ fn no_reclaim(error: EngineError) -> Error {
     Error::Full(error.to_string())
 }
 
+/// `kv_server::api` has two traits with these methods, `Cluster` and the deprecated `View`. Inherent methods take precedence, so a call is
+/// not ambiguous in a program that imports both.
+#[doc(hidden)]
+impl NodeView {
+    pub fn members(&self) -> Vec<pb::Member> {
+        Cluster::members(self)
+    }
+
+    pub fn alarms(&self) -> Vec<pb::AlarmMember> {
+        Cluster::alarms(self)
+    }
+
+    pub fn data_size(&self) -> DataSize {
+        Cluster::data_size(self)
+    }
+
+    pub fn quota_bytes(&self) -> u64 {
+        Cluster::quota_bytes(self)
+    }
+
+    pub fn check_space(&self, bytes: usize) -> Result<(), Error> {
+        Cluster::check_space(self, bytes)
+    }
+}
+
 impl Cluster for NodeView {
     fn members(&self) -> Vec<pb::Member> {
         let (Some(peers), LocalState { store, members, .. }) = (&self.peers, &self.state) else {

@@ -16,7 +16,6 @@ use crate::keyspace::{Keyspace as Parts, NodeContext};
 use crate::keyspaces::Hosted;
 use crate::peers::PeerBook;
 use crate::roster::Roster;
-use flotilla_keyspace::Cluster as _;
 use flotilla_keyspace::durations::Durations;
 use flotilla_keyspace::mvcc::KvStateMachine;
 use flotilla_keyspace::mvcc::range::{FIRST_RANGE, MAP_GROUP};

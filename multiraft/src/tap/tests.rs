@@ -140,10 +140,14 @@ fn late_messages_arrive_in_their_order() {
         late_ms: 20,
         ..Faults::default()
     });
+    #[expect(clippy::disallowed_methods, reason = "the delay is real time")]
+    let sent = std::time::Instant::now();
     for term in 1..4 {
         let here = message(term, Body::HeartbeatReply { round: 0 });
         inbound.deliver(GroupId(1), B, here);
     }
-    assert_eq!(arrivals.try_iter().count(), 0);
-    assert_eq!([0; 3].map(|_| arrivals.recv().unwrap()), [1, 2, 3]);
+    // A lower bound holds on a machine of any speed.
+    assert_eq!(arrivals.recv().unwrap(), 1);
+    assert!(sent.elapsed().as_millis() >= 20);
+    assert_eq!([0; 2].map(|_| arrivals.recv().unwrap()), [2, 3]);
 }

@@ -91,8 +91,11 @@ fn seeds_that_found_something_run() {
                 .map(|number| number.parse().expect("three numbers"))
                 .collect();
             if let [seed, nodes, seconds] = numbers[..] {
-                scope.spawn(move || must_run(seed, nodes as usize, seconds));
-                runs += 1;
+                // Without optimisation each takes ten seconds.
+                if runs < flotilla_effort::pick(2, usize::MAX, usize::MAX) {
+                    scope.spawn(move || must_run(seed, nodes as usize, seconds));
+                    runs += 1;
+                }
             }
         }
     });

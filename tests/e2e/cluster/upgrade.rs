@@ -15,7 +15,7 @@ use crate::{consul, ranged};
 /// The program of a release.
 fn release() -> Option<String> {
     let Ok(old) = std::env::var("FLOTILLA_OLD") else {
-        skip("FLOTILLA_OLD names no program of a release; docs/TESTING.md says how to build one");
+        skip("FLOTILLA_OLD names no binary of a release; `.ci/long release` builds them");
         return None;
     };
     assert!(Path::new(&old).is_file(), "FLOTILLA_OLD: there is no {old}");

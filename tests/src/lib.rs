@@ -11,6 +11,7 @@ pub mod file_calls;
 #[cfg(feature = "processes")]
 pub mod frames;
 pub mod hot_paths;
+#[cfg(feature = "processes")]
 pub mod http;
 pub mod leader;
 #[cfg(feature = "processes")]

@@ -43,7 +43,8 @@ finished() {
 download() {
     local name
     for name; do
-        [ -e "$DOWNLOADS/$name.done" ] || { .ci/downloads "$DOWNLOADS" "$name" && touch "$DOWNLOADS/$name.done"; }
+        [ -e "$DOWNLOADS/$name.done" ] || .ci/downloads "$DOWNLOADS" "$name" || fail "downloading $name"
+        touch "$DOWNLOADS/$name.done"
     done
 }
 

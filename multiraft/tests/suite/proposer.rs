@@ -129,9 +129,9 @@ fn one_thread_runs_its_own_writes() {
     let rig = Rig::new();
     let proposer = rig.host.proposer();
     // The host's thread takes the seat now and then. On a busy machine it may be preempted there and serve many writes in a
-    // row, so one good round is enough.
+    // row, so one good round is enough below the long tier.
     let round = || (0..200).filter(|_| runs_here(&proposer)).count();
-    let is_good = (0..100).any(|_| round() > 100);
+    let is_good = (0..flotilla_effort::pick(100, 100, 1)).any(|_| round() > 100);
     assert!(is_good, "the caller never ran most of 200 writes");
     let nowhere = proposer.propose(GroupId(9), Bytes::new());
     assert_eq!(nowhere, Err(HostError::NoGroup));

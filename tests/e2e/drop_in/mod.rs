@@ -343,6 +343,12 @@ fn all_flags_at_their_defaults_start_a_server_also_as_variables_and_in_a_file() 
     for (at, way) in ["flags", "variables", "file"].into_iter().enumerate() {
         let (values, client) = defaults(&dir, at);
         let mut command = Command::new(script(&dir));
+        // The server would report the variables of the tests as unknown options.
+        for (name, _) in std::env::vars_os() {
+            if name.as_encoded_bytes().starts_with(b"FLOTILLA_") {
+                command.env_remove(name);
+            }
+        }
         match way {
             "flags" => {
                 let flag = |(name, value)| format!("--{name}={value}");

@@ -1,5 +1,5 @@
-# Alerts of Flotilla for Prometheus, written from the table by which servers judge: docs/ALERTS.md explains each. The servers have waited for the
-# time of each condition already, so that these rules wait no longer.
+# Prometheus alerting rules for Flotilla, generated from the servers' own rule table. docs/ALERTS.md explains each
+# rule. A server reports an alert only after its condition has held long enough, so those rules need no `for` clause.
 groups:
   - name: flotilla
     rules:
@@ -9,179 +9,179 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: No server of Flotilla can be asked for its metrics
+          summary: Prometheus cannot scrape any Flotilla server
       - alert: FlotillaMemberSilent
         expr: max without (instance) (flotilla_alert_active{alert="member-silent", level="warning"}) > 0
         labels:
           severity: warning
         annotations:
-          summary: A member does not answer
-          description: "a member sends no report, or messages do not reach it. `flotilla status` says more, and what to do."
+          summary: A member is unreachable
+          description: "a member sends no health report, or messages do not reach it. Run `flotilla status` for details and advice."
       - alert: FlotillaMajorityLost
         expr: max without (instance) (flotilla_alert_active{alert="majority-lost", level="critical"}) > 0
         labels:
           severity: critical
         annotations:
           summary: The majority is lost
-          description: "fewer than a majority of the voters answer. `flotilla status` says more, and what to do."
+          description: "fewer than a majority of the voters are reachable. Run `flotilla status` for details and advice."
       - alert: FlotillaNoLeader
         expr: max without (instance) (flotilla_alert_active{alert="no-leader", level="critical"}) > 0
         labels:
           severity: critical
         annotations:
           summary: A keyspace has no leader
-          description: "a keyspace or a range has no leader. `flotilla status` says more, and what to do."
+          description: "a keyspace or a range has no leader. Run `flotilla status` for details and advice."
       - alert: FlotillaLeaderChanges
         expr: max without (instance) (flotilla_alert_active{alert="leader-changes", level="warning"}) > 0
         labels:
           severity: warning
         annotations:
           summary: The leader changes often
-          description: "4 changes in 15 minutes. `flotilla status` says more, and what to do."
+          description: "4 leader changes in 15 minutes. Run `flotilla status` for details and advice."
       - alert: FlotillaCallsFailed
         expr: max without (instance) (flotilla_alert_active{alert="calls-failed", level="warning"}) > 0
         labels:
           severity: warning
         annotations:
-          summary: Calls fail
-          description: "more than 1 % of a method's calls fail. `flotilla status` says more, and what to do."
+          summary: Requests are failing
+          description: "more than 1 % of the requests to a method fail. Run `flotilla status` for details and advice."
       - alert: FlotillaCallsFailedCritical
         expr: max without (instance) (flotilla_alert_active{alert="calls-failed", level="critical"}) > 0
         labels:
           severity: critical
         annotations:
-          summary: Calls fail
-          description: "more than 5 % of a method's calls fail. `flotilla status` says more, and what to do."
+          summary: Requests are failing
+          description: "more than 5 % of the requests to a method fail. Run `flotilla status` for details and advice."
       - alert: FlotillaCallsSlow
         expr: max without (instance) (flotilla_alert_active{alert="calls-slow", level="critical"}) > 0
         labels:
           severity: critical
         annotations:
-          summary: Calls are slow
-          description: "1 of 100 calls of a method takes more than 150 ms. `flotilla status` says more, and what to do."
+          summary: Requests are slow
+          description: "the p99 latency of a method is above 150 ms. Run `flotilla status` for details and advice."
       - alert: FlotillaMembersFar
         expr: max without (instance) (flotilla_alert_active{alert="members-far", level="warning"}) > 0
         labels:
           severity: warning
         annotations:
-          summary: Members are far from each other
-          description: "1 of 100 round trips takes more than 150 ms. `flotilla status` says more, and what to do."
+          summary: Network latency between members is high
+          description: "the p99 round-trip time is above 150 ms. Run `flotilla status` for details and advice."
       - alert: FlotillaProposalsFailed
         expr: max without (instance) (flotilla_alert_active{alert="proposals-failed", level="warning"}) > 0
         labels:
           severity: warning
         annotations:
-          summary: Writes get no outcome
-          description: "more than 5 a second over 15 minutes. `flotilla status` says more, and what to do."
+          summary: Write proposals are failing
+          description: "more than 5 proposals per second fail, averaged over 15 minutes. Run `flotilla status` for details and advice."
       - alert: FlotillaSyncSlow
         expr: max without (instance) (flotilla_alert_active{alert="sync-slow", level="warning"}) > 0
         labels:
           severity: warning
         annotations:
-          summary: The disk of the log is slow
-          description: "1 of 100 syncs of the log takes more than 0.5 s. `flotilla status` says more, and what to do."
+          summary: The log disk is slow
+          description: "the p99 of log syncs is above 0.5 s. Run `flotilla status` for details and advice."
       - alert: FlotillaSyncSlowCritical
         expr: max without (instance) (flotilla_alert_active{alert="sync-slow", level="critical"}) > 0
         labels:
           severity: critical
         annotations:
-          summary: The disk of the log is slow
-          description: "1 of 100 syncs of the log takes more than 1 s. `flotilla status` says more, and what to do."
+          summary: The log disk is slow
+          description: "the p99 of log syncs is above 1 s. Run `flotilla status` for details and advice."
       - alert: FlotillaFlushSlow
         expr: max without (instance) (flotilla_alert_active{alert="flush-slow", level="warning"}) > 0
         labels:
           severity: warning
         annotations:
-          summary: The disk of the data is slow
-          description: "1 of 100 flushes of the engine takes more than 0.25 s. `flotilla status` says more, and what to do."
+          summary: The data disk is slow
+          description: "the p99 of engine flushes is above 0.25 s. Run `flotilla status` for details and advice."
       - alert: FlotillaQuotaNear
         expr: max without (instance) (flotilla_alert_active{alert="quota-near", level="critical"}) > 0
         labels:
           severity: critical
         annotations:
           summary: The quota is nearly full
-          description: "a keyspace takes more than 95 % of its quota. `flotilla status` says more, and what to do."
+          description: "a keyspace uses more than 95 % of its quota. Run `flotilla status` for details and advice."
       - alert: FlotillaQuotaSoon
         expr: max without (instance) (flotilla_alert_active{alert="quota-soon", level="warning"}) > 0
         labels:
           severity: warning
         annotations:
           summary: The quota will be full soon
-          description: "as in the last 4 hours, a quota is full within 4 hours. `flotilla status` says more, and what to do."
+          description: "at the growth rate of the last 4 hours, a quota will be full within 4 hours. Run `flotilla status` for details and advice."
       - alert: FlotillaSpaceUnused
         expr: max without (instance) (flotilla_alert_active{alert="space-unused", level="warning"}) > 0
         labels:
           severity: warning
         annotations:
-          summary: Much space is unused
-          description: "less than half is in use, and that is above 100 MB. `flotilla status` says more, and what to do."
+          summary: Much allocated space is unused
+          description: "a keyspace uses less than half of its allocated space, and more than 100 MB. Run `flotilla status` for details and advice."
       - alert: FlotillaAlarm
         expr: max without (instance) (flotilla_alert_active{alert="alarm", level="critical"}) > 0
         labels:
           severity: critical
         annotations:
           summary: An alarm is raised
-          description: "NOSPACE or CORRUPT is raised. `flotilla status` says more, and what to do."
+          description: "NOSPACE or CORRUPT is raised. Run `flotilla status` for details and advice."
       - alert: FlotillaMemberBehind
         expr: max without (instance) (flotilla_alert_active{alert="member-behind", level="warning"}) > 0
         labels:
           severity: warning
         annotations:
           summary: A member is behind
-          description: "a follower lacks 5,000 entries and does not catch up. `flotilla status` says more, and what to do."
+          description: "a follower is 5,000 entries behind and is not catching up. Run `flotilla status` for details and advice."
       - alert: FlotillaSnapshotFails
         expr: max without (instance) (flotilla_alert_active{alert="snapshot-fails", level="critical"}) > 0
         labels:
           severity: critical
         annotations:
-          summary: Snapshots do not get through
-          description: "three snapshots in a row do not get to a member, or the log goes on faster than it takes them. `flotilla status` says more, and what to do."
+          summary: Snapshot transfers are failing
+          description: "three snapshots in a row fail to reach a member, or the log advances faster than the member installs them. Run `flotilla status` for details and advice."
       - alert: FlotillaCertificateEnds
         expr: max without (instance) (flotilla_alert_active{alert="certificate-ends", level="warning"}) > 0
         labels:
           severity: warning
         annotations:
-          summary: A certificate ends
-          description: "a certificate ends in 21 days. `flotilla status` says more, and what to do."
+          summary: A certificate is expiring
+          description: "a certificate expires within 21 days. Run `flotilla status` for details and advice."
       - alert: FlotillaCertificateEndsCritical
         expr: max without (instance) (flotilla_alert_active{alert="certificate-ends", level="critical"}) > 0
         labels:
           severity: critical
         annotations:
-          summary: A certificate ends
-          description: "a certificate ends in 3 days. `flotilla status` says more, and what to do."
+          summary: A certificate is expiring
+          description: "a certificate expires within 3 days. Run `flotilla status` for details and advice."
       - alert: FlotillaBackupOld
         expr: max without (instance) (flotilla_alert_active{alert="backup-old", level="warning"}) > 0
         labels:
           severity: warning
         annotations:
           summary: There is no recent backup
-          description: "no backup was completed for --backup-expected-every. `flotilla status` says more, and what to do."
+          description: "the last backup is older than --backup-expected-every. Run `flotilla status` for details and advice."
       - alert: FlotillaWatcherBehind
         expr: max without (instance) (flotilla_alert_active{alert="watcher-behind", level="warning"}) > 0
         labels:
           severity: warning
         annotations:
           summary: A watcher is behind
-          description: "a watch is 10,000 revisions behind. `flotilla status` says more, and what to do."
+          description: "a watch is 10,000 revisions behind. Run `flotilla status` for details and advice."
       - alert: FlotillaDiskNearFull
         expr: max without (instance) (flotilla_alert_active{alert="disk-near-full", level="critical"}) > 0
         labels:
           severity: critical
         annotations:
           summary: The disk is nearly full
-          description: "less than 10 %, or 1 GiB, is free. `flotilla status` says more, and what to do."
+          description: "less than 10 % or less than 1 GiB is free. Run `flotilla status` for details and advice."
       - alert: FlotillaRepairing
         expr: max without (instance) (flotilla_alert_active{alert="repairing", level="warning"}) > 0
         labels:
           severity: warning
         annotations:
           summary: A member is being repaired
-          description: "a log or a state is being taken from the other members. `flotilla status` says more, and what to do."
+          description: "a member is restoring its log or its state from the other members. Run `flotilla status` for details and advice."
       - alert: FlotillaVersionsDiffer
         expr: max without (instance) (flotilla_alert_active{alert="versions-differ", level="warning"}) > 0
         labels:
           severity: warning
         annotations:
           summary: Members run different versions
-          description: "members run different versions. `flotilla status` says more, and what to do."
+          description: "members run different versions. Run `flotilla status` for details and advice."

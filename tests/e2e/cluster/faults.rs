@@ -6,7 +6,7 @@ use flotilla_effort::pick;
 use flotilla_tests::cluster::{Cluster, Fault, Load};
 use flotilla_tests::process::Server;
 
-use super::{CLIENTS, ELECTION, FLOTILLA, QUICK, settle, under_load};
+use super::{CLIENTS, ELECTION, FLOTILLA, QUICK, outrun_the_log, settle, under_load};
 
 fn others(of: usize) -> [usize; 2] {
     [(of + 1) % 3, (of + 2) % 3]
@@ -172,8 +172,7 @@ fn one_behind() -> (Cluster, Load, usize) {
     let load = Load::start(&cluster.urls(), CLIENTS);
     let [behind, _] = others(cluster.leader());
     cluster.kill(behind);
-    // The margin is 5,000 entries; looking at what can go takes a second.
-    load.wait_for_writes(8_000);
+    outrun_the_log(&cluster, &load, others(behind)[0]);
     (cluster, load, behind)
 }
 

@@ -30,7 +30,11 @@ mod upgrade;
 
 use std::time::Duration;
 
+use flotilla_effort::pick;
 use flotilla_tests::cluster::{Cluster, Load};
+use kv_server::pb::etcdserverpb::PutRequest;
+use kv_server::pb::etcdserverpb::kv_client::KvClient;
+use tokio::task::JoinSet;
 
 const FLOTILLA: &str = env!("CARGO_BIN_EXE_flotilla");
 /// etcd's defaults are 100 and 1,000; tests wait for many elections.
@@ -44,6 +48,40 @@ fn under_load() -> (Cluster, Load) {
     let load = Load::start(&cluster.urls(), CLIENTS);
     load.wait_for_writes(50);
     (cluster, load)
+}
+
+/// Writes through `member` until a member that is down needs a snapshot. The log keeps 5,000 entries, and compaction runs once a
+/// second. The clients of `load` write one key at a time, so below the long tier most of the entries are concurrent puts.
+fn outrun_the_log(cluster: &Cluster, load: &Load, member: usize) {
+    const ENTRIES: u64 = 8_000;
+    let checked = pick(500, 500, ENTRIES);
+    let client = cluster.client(member);
+    let (mut written, mut failures) = (0, 0);
+    while written < ENTRIES - checked {
+        let round = client.run(async |channel| {
+            let mut puts = JoinSet::new();
+            for number in written..written + 100 {
+                let mut kv = KvClient::new(channel.clone());
+                let request = PutRequest {
+                    key: format!("filler-{number}").into(),
+                    value: vec![b'v'; 50].into(),
+                    ..PutRequest::default()
+                };
+                puts.spawn(async move { kv.put(request).await.map(drop) });
+            }
+            puts.join_all().await.into_iter().collect()
+        });
+        match round {
+            Ok(()) => written += 100,
+            // An election fails the puts that are in flight.
+            Err(error) => {
+                failures += 1;
+                assert!(failures < 50, "{error}");
+                load.wait_for_writes(1);
+            }
+        }
+    }
+    load.wait_for_writes(checked);
 }
 
 /// What must hold in the end.

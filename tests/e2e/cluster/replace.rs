@@ -6,7 +6,7 @@ use flotilla_tests::cluster::{Cluster, Load};
 use tonic::Code;
 
 use super::members::{grow, when_healthy};
-use super::{CLIENTS, FLOTILLA, QUICK};
+use super::{CLIENTS, FLOTILLA, QUICK, outrun_the_log};
 
 #[test]
 fn member_that_lost_its_disk_is_removed_added_and_caught_up_by_a_snapshot() {
@@ -18,8 +18,7 @@ fn member_that_lost_its_disk_is_removed_added_and_caught_up_by_a_snapshot() {
     let (id, client) = (cluster.id(wiped), cluster.client(leader));
     cluster.kill(wiped);
     fs::remove_dir_all(cluster.data_dir(wiped)).unwrap();
-    // The margin is 5,000 entries; looking at what can go takes a second.
-    load.wait_for_writes(8_000);
+    outrun_the_log(&cluster, &load, leader);
 
     // It cannot come back as who it was.
     let members = client.members().unwrap();

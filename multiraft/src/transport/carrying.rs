@@ -365,8 +365,8 @@ fn member_that_cannot_be_called_comes_for_its_snapshot() {
 
 #[test]
 fn snapshot_cut_short_goes_on_where_it_ended() {
-    // A chunk in four milliseconds: it is cut somewhere in the middle.
-    let (mut world, at_b) = world(4 << 20);
+    // At this rate the whole transfer would take as long as the test waits for anything.
+    let (mut world, at_b) = world(CHUNKS as u64 * u64::from(CHUNK) / PATIENCE.as_secs());
     let (taker, got) = world.taker();
     let parts = world.dir.path().join(format!("{B}"));
     let b = world.start_b(at_b, taker);
@@ -395,8 +395,10 @@ fn snapshot_cut_short_goes_on_where_it_ended() {
     assert_eq!(world.end(), SnapshotReport::Failed);
     drop(got);
 
+    let ((at_a, a_address), (at_b, b_address)) = (bind(), bind());
+    world.a_address = a_address;
+    world.a = start(A, at_a, (B, b_address), None, SNAPSHOT_BYTES_PER_SECOND);
     let (taker, got) = world.taker();
-    let at_b = TcpListener::bind(world.b_address).unwrap();
     let _b = world.start_b(at_b, taker);
     world.send();
     assert_eq!(world.end(), SnapshotReport::Taken(Index(90)));

@@ -52,8 +52,8 @@ impl Db {
         Ok(backup.revision())
     }
 
-    /// Makes a directory from a backup. It must be missing or empty; a crash leaves none, or a whole one. The database keeps all
-    /// its history, until [`Options::history`](crate::Options::history) says otherwise.
+    /// Makes a directory from a backup. It must not hold a database. After a crash, the directory is missing, complete, or refused as an
+    /// interrupted restore. The database keeps all its history, until [`Options::history`](crate::Options::history) says otherwise.
     ///
     /// ```
     /// # let dir = tempfile::tempdir().unwrap();
@@ -68,13 +68,17 @@ impl Db {
     /// ```
     ///
     /// # Errors
-    /// [`ErrorKind::Damaged`] for a backup that is cut short or not as it was written; [`ErrorKind::Invalid`] when the directory has files.
+    /// [`ErrorKind::Damaged`] for a backup that is cut short or not as it was written; [`ErrorKind::Invalid`] when the directory holds a database.
     pub fn restore(mut backup: impl Read, dir: impl AsRef<Path>) -> Result<()> {
         let vfs: SharedVfs = Arc::new(RealFs::new());
         let dir = vfs.absolute(dir.as_ref());
         let dir = dir.map_err(|error| failed("find the directory", &error))?;
         // It is read twice: to see whether it is whole, and to take it up.
-        let parent = dir.parent().unwrap_or(&dir);
+        let parent = match vfs.list(&dir) {
+            // The parent of a mount point may be read-only.
+            Ok(_) => dir.as_path(),
+            Err(_) => dir.parent().unwrap_or(&dir),
+        };
         let mut kept = || -> io::Result<File> {
             vfs.create_dir_all(parent)?;
             let mut kept = tempfile::tempfile_in(parent)?;

@@ -60,6 +60,7 @@ mod running;
 mod snapshots;
 mod text;
 mod upkeep;
+mod vacancy;
 mod view;
 pub mod words;
 
@@ -191,6 +192,7 @@ impl Node {
         let dir = &config.data_dir.clone();
         vfs.create_dir_all(dir)
             .map_err(|error| NodeError::io("cannot create", dir, error))?;
+        vacancy::refuse_other_programs(&vfs, dir)?;
         let lock_path = dir.join("LOCK");
         let lock = vfs
             .lock(&lock_path)

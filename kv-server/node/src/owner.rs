@@ -12,6 +12,7 @@ use super::identity::{Identity, random_u64};
 use super::initial::{InitialMember, InitialState};
 use super::net;
 use super::peers::PeerBook;
+use super::vacancy;
 
 /// Reads the identity of a directory and the members that it knows, and writes them again; or draws them for a new directory, which is
 /// one until its identity is written. `joins` is a member whose cluster a new one joins.
@@ -23,6 +24,7 @@ pub(super) fn identify(
     let dir = &config.data_dir;
     let (identity, peers) = match Identity::read(vfs.as_ref(), dir)? {
         Some(identity) => {
+            vacancy::finish_restore(vfs, dir)?;
             info!(
                 member = %identity.member,
                 "the data directory already belongs to a member; ignoring the --initial flags"
@@ -47,10 +49,8 @@ pub(super) fn identify(
             }
             (identity, peers)
         }
-        None if has_files(vfs, &dir.join("log"))? => {
-            return Err(NodeError::NoIdentity { dir: dir.clone() });
-        }
         None => {
+            vacancy::check_free(vfs, dir)?;
             if joins.is_some() || config.initial_state == InitialState::Existing {
                 return net::join(vfs, config, joins);
             }

@@ -1,7 +1,10 @@
 //! Makes a data directory from a backup: the first member, or one of several, of a new cluster.
 //!
-//! Everything is written under a temporary name beside the directory, synced, and renamed; so a crash leaves no data
-//! directory, or a whole one. The log begins after the index of the backup and refers to a snapshot of it, from which
+//! A new directory is written under a temporary name, synced, and renamed; so a crash leaves no data directory, or a whole one. An existing
+//! directory may be a mount point, which a rename cannot replace. The restore writes into it, and the file `RESTORING` keeps servers from
+//! starting there until `IDENTITY` is durable.
+//!
+//! The log begins after the index of the backup and refers to a snapshot of it, from which
 //! the first start takes its state, as one does that lost its engine.
 //!
 //! The cluster's id depends on the content of the backup, so that no member of the cluster that made it is taken for one
@@ -11,7 +14,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use raft_log::snapshot::{SnapshotMeta, SnapshotStore};
-use raft_log::vfs::SharedVfs;
+use raft_log::vfs::{OpenMode, SharedVfs};
 use raft_log::{Base, HardState, IoMode, Log, LogOptions, NodeId, Record, StoreId, WriteBatch};
 use raft_node::core::Membership;
 
@@ -21,6 +24,7 @@ use super::identity::{Identity, random_u64};
 use super::initial::InitialCluster;
 use super::owner::has_files;
 use super::peers::PeerBook;
+use super::vacancy::{self, RESTORING};
 use flotilla_keyspace::ids::restored_cluster_id;
 use flotilla_keyspace::mvcc::{BackupInfo, BackupReader, RestoreChange};
 
@@ -30,7 +34,7 @@ const SUFFIX: &str = ".restoring";
 /// What a backup becomes.
 #[derive(Clone, Debug)]
 pub struct RestoreOptions {
-    /// The directory to make; missing or empty.
+    /// The directory to make. If it exists, it must not hold the data of Flotilla, etcd or Consul.
     pub data_dir: PathBuf,
     /// The name of the member.
     pub name: String,
@@ -55,20 +59,15 @@ pub type OpenBackup<'a> = &'a dyn Fn() -> io::Result<Box<dyn Read + Send>>;
 ///
 /// # Errors
 /// [`NodeError::Initial`] for options that do not fit, [`NodeError::Backup`] for a backup that is damaged or none, and
-/// those of writing; then there is no data directory.
+/// those of writing; then no server starts on a part of the backup.
 pub fn restore_backup(
     vfs: &SharedVfs,
     open: OpenBackup<'_>,
     options: &RestoreOptions,
 ) -> Result<(Identity, BackupInfo), NodeError> {
     let dir = &options.data_dir;
-    if has_files(vfs, dir)? {
-        let text = format!(
-            "data-dir {:?} not empty or could not be read",
-            dir.display()
-        );
-        return Err(NodeError::Initial(text));
-    }
+    vacancy::refuse_other_programs(vfs, dir)?;
+    vacancy::refuse_member_files(vfs, dir)?;
     let first = options
         .initial
         .first(&options.name, &options.peer_urls, &options.initial_token)
@@ -83,6 +82,24 @@ pub fn restore_backup(
         name: options.name.clone(),
         boot: 0,
     };
+    let fill = |dir: &Path| -> Result<(), NodeError> {
+        PeerBook::create(vfs, dir, &first.members)?;
+        let voters = first.members.iter().map(|member| member.id);
+        write_state(vfs, open, options, dir, &identity, voters, &info)?;
+        Ok(identity.write(vfs.as_ref(), dir)?)
+    };
+    match vfs.list(dir) {
+        Ok(_) => fill_in_place(vfs, dir, &fill)?,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => fill_beside(vfs, dir, &fill)?,
+        Err(error) => return Err(NodeError::io("cannot list", dir, error)),
+    }
+    Ok((identity, info))
+}
+
+/// Writes the member's files into a directory, `IDENTITY` last.
+type Fill<'a> = &'a dyn Fn(&Path) -> Result<(), NodeError>;
+
+fn fill_beside(vfs: &SharedVfs, dir: &Path, fill: Fill<'_>) -> Result<(), NodeError> {
     let (parent, temporary) = beside(dir)?;
     if has_files(vfs, &temporary)? {
         let text = format!(
@@ -93,20 +110,42 @@ pub fn restore_backup(
     }
     vfs.create_dir_all(&temporary)
         .map_err(|error| NodeError::io("cannot create", &temporary, error))?;
-    PeerBook::create(vfs, &temporary, &first.members)?;
-    let voters = first.members.iter().map(|member| member.id);
-    write_state(vfs, open, options, &temporary, &identity, voters, &info)?;
-    identity.write(vfs.as_ref(), &temporary)?;
-    let io = |what: &'static str, path: &Path| {
-        let path = path.to_owned();
-        move |error| NodeError::io(what, &path, error)
-    };
-    vfs.sync_dir(&temporary)
-        .map_err(io("cannot sync", &temporary))?;
+    fill(&temporary)?;
+    sync_dir(vfs, &temporary)?;
     vfs.rename(&temporary, dir)
-        .map_err(io("cannot rename the restored directory to", dir))?;
-    vfs.sync_dir(&parent).map_err(io("cannot sync", &parent))?;
-    Ok((identity, info))
+        .map_err(|error| NodeError::io("cannot rename the restored directory to", dir, error))?;
+    sync_dir(vfs, &parent)
+}
+
+fn fill_in_place(vfs: &SharedVfs, dir: &Path, fill: Fill<'_>) -> Result<(), NodeError> {
+    let lock = vfs.lock(&dir.join("LOCK"));
+    let _lock = lock.map_err(|error| NodeError::lock(dir, error))?;
+    // A server may have started here while the backup was verified.
+    vacancy::refuse_member_files(vfs, dir)?;
+    vacancy::check_free(vfs, dir)?;
+    let marker = dir.join(RESTORING);
+    vfs.open(&marker, OpenMode::CreateNew)
+        .map_err(|error| NodeError::io("cannot create", &marker, error))?;
+    sync_dir(vfs, dir)?;
+    // A failed first start of the library leaves a limit on history, which would compact the restored data.
+    remove(vfs, &dir.join("HISTORY"))?;
+    fill(dir)?;
+    remove(vfs, &marker)?;
+    sync_dir(vfs, dir)
+}
+
+fn remove(vfs: &SharedVfs, file: &Path) -> Result<(), NodeError> {
+    match vfs.remove(file) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(NodeError::io("cannot remove", file, error))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn sync_dir(vfs: &SharedVfs, dir: &Path) -> Result<(), NodeError> {
+    vfs.sync_dir(dir)
+        .map_err(|error| NodeError::io("cannot sync", dir, error))
 }
 
 fn reader(open: OpenBackup<'_>) -> Result<BackupReader, NodeError> {

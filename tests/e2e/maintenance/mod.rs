@@ -7,6 +7,7 @@
 
 mod backup;
 mod corrupt;
+mod directories;
 mod metrics;
 mod space;
 

@@ -142,7 +142,11 @@ impl Copied {
 /// Never in place, and never over something.
 fn refuse_used(from: &Path, to: &Path) -> Result<(), Failure> {
     let refuse = |why: &str| Err(Failure::Failed(format!("{}: {why}", to.display())));
-    match fs::read_dir(to).map(|mut entries| entries.next().is_some()) {
+    // A new volume has this folder.
+    let is_used = |entry: io::Result<fs::DirEntry>| {
+        !entry.is_ok_and(|entry| entry.file_name() == "lost+found")
+    };
+    match fs::read_dir(to).map(|mut entries| entries.any(is_used)) {
         Ok(true) => return refuse("the new directory must be empty or not exist"),
         Ok(false) => {}
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}

@@ -64,7 +64,7 @@ pub(super) struct StatusArgs {
 pub(super) struct RestoreArgs {
     /// The backup file
     file: PathBuf,
-    /// The data directory to create; it must be empty or not exist
+    /// The data directory to create; if it exists, it must not hold the data of Flotilla, etcd or Consul
     #[arg(long, default_value = "flotilla.data")]
     data_dir: PathBuf,
     /// Name of the member

@@ -156,7 +156,7 @@ groups:
           severity: warning
         annotations:
           summary: There is no recent backup
-          description: "the last backup is older than --backup-expected-every. Run `flotilla status` for details and advice."
+          description: "a keyspace's last backup is older than --backup-expected-every. Run `flotilla status` for details and advice."
       - alert: FlotillaWatcherBehind
         expr: max without (instance) (flotilla_alert_active{alert="watcher-behind", level="warning"}) > 0
         labels:

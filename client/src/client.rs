@@ -1,5 +1,7 @@
 //! The way to the members: which one is asked, and when a request is sent again.
 
+mod backup;
+
 use std::fmt;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};

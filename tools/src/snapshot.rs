@@ -40,8 +40,8 @@ enum What {
     Show(ShowArgs),
     /// Save a backup of one etcd keyspace from a running server
     ///
-    /// The backup holds the keys, history and leases of the keyspace that is served at --endpoint. It does not include other keyspaces.
-    /// Back up ranged keyspaces with `flotilla ranges backup`, and Consul keyspaces with `GET /v1/snapshot`.
+    /// The backup holds the keys, history and leases of the keyspace that is served at --endpoint. A warning names the keyspaces that
+    /// it leaves out. Back up ranged keyspaces with `flotilla ranges backup`, and Consul keyspaces with `GET /v1/snapshot`.
     Save(backup::SaveArgs),
     /// Verify a backup file from `snapshot save` and print a summary
     Status(backup::StatusArgs),

@@ -5,6 +5,7 @@ use std::io::{self, Read, Seek, Write};
 use std::path::Path;
 use std::sync::Arc;
 
+use flotilla_keyspace::Cluster as _;
 use flotilla_node::{InitialCluster, RestoreOptions, restore_backup};
 use raft_log::vfs::{RealFs, SharedVfs};
 
@@ -45,10 +46,8 @@ impl Db {
                 format!("cannot write the backup: {error}"),
             )
         })?;
-        self.shared().with_node(|node| {
-            node.monitor().backup_read();
-            Ok(())
-        })?;
+        self.shared().check()?;
+        self.keyspace_parts().view.backup_read();
         Ok(backup.revision())
     }
 

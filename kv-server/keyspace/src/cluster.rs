@@ -23,8 +23,16 @@ pub trait Cluster: Send + Sync + 'static {
         None
     }
 
-    /// A client has read a backup to its end.
+    /// A client has read a backup of this keyspace to its end.
     fn backup_read(&self) {}
+
+    /// A client has read a backup of a Consul datacenter to its end.
+    fn datacenter_backup_read(&self, _name: &str) {}
+
+    /// The keyspaces that a backup of this one leaves out, as messages name them: `staging`, `dc1 (Consul)`, `bank (ranged)`.
+    fn other_keyspaces(&self) -> Vec<String> {
+        Vec::new()
+    }
 
     /// Refuses a request that adds about so many bytes, when there is no room for them here.
     ///

@@ -231,7 +231,7 @@ impl NodeContext {
             lessor: Arc::clone(&keyspace.lessor),
             events: Arc::clone(&keyspace.hub),
         };
-        NodeView::of(self, state, peers, &keyspace.quota)
+        NodeView::of(self, state, keyspace.group, peers, &keyspace.quota)
     }
 }
 

@@ -380,6 +380,7 @@ impl Node {
         );
         let timing = Timing::new(Duration::from_millis(config.election_ms));
         let ranges = Ranges::start(&handle, disk, executor.clone(), timing, of_ranges);
+        events.backups.list_ranged_by(ranges.names());
         calls.serve(ranges.clone());
         // From here on whatever fails ends what runs.
         let running = Running {

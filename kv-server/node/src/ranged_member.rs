@@ -7,6 +7,7 @@ use raft_node::driver::GroupConfig;
 
 use super::config::{CATCH_UP_ENTRIES, DATA_GROUP, core_config};
 use super::error::NodeError;
+use super::health::backups::ranged_label;
 use super::keyspace::{GroupBootstrap, NodeContext};
 use super::levels::Level;
 use super::peers::PeerBook;
@@ -78,6 +79,10 @@ impl Member for RangedMember {
         left.retain(|group| *group >= FIRST_RANGE && self.context.log.group(*group).is_none());
         let left = left.into_iter().map(|group| (group, None));
         Ok(self.peers.note_groups(left.chain(lines))?)
+    }
+
+    fn backup_read(&self, keyspace: &str) {
+        self.context.events.backup_read(&ranged_label(keyspace));
     }
 
     fn fail(&self, reason: String) {

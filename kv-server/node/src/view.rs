@@ -7,7 +7,7 @@ use bytes::Bytes;
 use multiraft::{GroupStatus, HostHandle, Reply};
 use raft_log::{GroupId, Log, NodeId, Space};
 
-use super::health::Events;
+use super::health::{Events, backups};
 use super::keyspace::NodeContext;
 use super::peers::PeerBook;
 use super::quota::Quota;
@@ -82,7 +82,8 @@ pub struct NodeView {
     peers: Option<Arc<PeerBook>>,
     member: u64,
     quota: Option<Arc<Quota>>,
-    events: Option<Arc<Events>>,
+    /// The events of the member, and the group of this keyspace.
+    events: Option<(Arc<Events>, GroupId)>,
 }
 
 impl NodeView {
@@ -104,6 +105,7 @@ impl NodeView {
     pub(super) fn of(
         context: &NodeContext,
         state: LocalState,
+        group: GroupId,
         peers: &Arc<PeerBook>,
         quota: &Arc<Quota>,
     ) -> Self {
@@ -114,7 +116,7 @@ impl NodeView {
             peers: Some(Arc::clone(peers)),
             member: context.member.0,
             quota: Some(Arc::clone(quota)),
-            events: Some(Arc::clone(&context.events)),
+            events: Some((Arc::clone(&context.events), group)),
         }
     }
 
@@ -214,9 +216,30 @@ impl Cluster for NodeView {
     }
 
     fn backup_read(&self) {
-        if let Some(events) = &self.events {
-            events.backup_read();
+        if let Some((events, group)) = &self.events
+            && let Some(label) = backups::label_of_group(&self.state.members, *group)
+        {
+            events.backup_read(&label);
         }
+    }
+
+    fn datacenter_backup_read(&self, name: &str) {
+        let keyspaces = self.state.members.keyspaces();
+        if let Some((events, _)) = &self.events
+            && let Some(label) = keyspaces.get(name).and_then(backups::label)
+        {
+            events.backup_read(&label);
+        }
+    }
+
+    fn other_keyspaces(&self) -> Vec<String> {
+        let Some((events, group)) = &self.events else {
+            return Vec::new();
+        };
+        let own = backups::label_of_group(&self.state.members, *group);
+        let mut labels = events.backups.labels(&self.state.members);
+        labels.retain(|label| Some(label) != own.as_ref());
+        labels
     }
 
     fn check_space(&self, bytes: usize) -> Result<(), Error> {

@@ -3,6 +3,7 @@
 //!
 //! It opens no socket: the server has it on the port of its other clients.
 
+mod backup;
 mod error;
 mod request;
 mod service;

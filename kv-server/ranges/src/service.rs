@@ -131,6 +131,7 @@ impl<R: RangedKeyspaces> Ranged for RangedService<R> {
         &self,
         request: Request<ListRequest>,
     ) -> Result<Response<RangesResponse>, Status> {
+        let reports_backup = crate::backup::is_report(&request);
         let (_place, access, request) = self.admit(request).await?;
         access.known().map_err(denied)?;
         let keyspaces = self
@@ -138,6 +139,10 @@ impl<R: RangedKeyspaces> Ranged for RangedService<R> {
             .list(&request.keyspace)
             .await
             .map_err(of_error)?;
+        if reports_backup && !request.keyspace.is_empty() {
+            crate::backup::check_access(&access, &request.keyspace).map_err(denied)?;
+            self.keyspaces.backup_read(&request.keyspace);
+        }
         Ok(self.respond(keyspaces))
     }
 

@@ -146,6 +146,8 @@ fn backup_into_a_named_pipe_comes_out_of_it_whole() {
     // Standard output belongs to the backup.
     assert_eq!(said.stdout, b"");
     assert!(said.stderr.starts_with(b"saved revision 2"), "{said:?}");
+    let told = String::from_utf8_lossy(&said.stderr);
+    assert!(!told.contains("warning"), "nothing is left out: {told}");
     let read = dir.path().join("read");
     std::fs::write(&read, reader.join().unwrap()).unwrap();
     let status: Value = serde_json::from_str(&fine(&["status", text(&read), "--json"])).unwrap();

@@ -8,6 +8,7 @@
 mod backup;
 mod corrupt;
 mod directories;
+mod keyspaces;
 mod metrics;
 mod space;
 

@@ -200,6 +200,11 @@ pub(super) fn save(server: &ServerArgs, name: &str, path: &Path) -> Result<(), F
             }
             if page.next.is_empty() {
                 frames.write(&pb::Found::default()).map_err(written)?;
+                if let Err(error) = client.report_backup(name).await {
+                    let text = "the alert backup-old does not count this backup";
+                    // The backup is complete even if standard error is closed.
+                    let _ = writeln!(io::stderr(), "warning: {text}: {error}");
+                }
                 return Ok((keys, at));
             }
             (page, _) = scan(&client, name, at, page.next).await?;

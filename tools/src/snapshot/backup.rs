@@ -18,8 +18,8 @@ use multiraft::tls::{self, ClientTls};
 use raft_log::vfs::{RealFs, SharedVfs};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
-use tonic::Streaming;
 use tonic::transport::Endpoint;
+use tonic::{Response, Streaming};
 
 use crate::failure::{Failure, chain, print};
 use crate::log::table::columns;
@@ -32,6 +32,11 @@ use crate::user::{User, UserArgs, log_in};
 const CONNECT: Duration = Duration::from_secs(5);
 /// How long the server may take for the next part: it reads all of its data before the first.
 const NEXT_PART: Duration = Duration::from_secs(600);
+
+/// The response metadata in which the server lists the keyspaces that the backup leaves out.
+const OMITTED: &str = "flotilla-omitted-keyspaces";
+const OTHER_BACKUPS: &str = "save each etcd keyspace from its own URL, each Consul datacenter with `GET /v1/snapshot`, and each ranged \
+    keyspace with `flotilla ranges backup`";
 
 #[derive(Args, Debug)]
 pub(super) struct SaveArgs {
@@ -102,9 +107,11 @@ pub(super) fn save(args: &SaveArgs) -> Result<(), Failure> {
     // Before the server begins to read all of its data.
     let output = Output::open(&args.file).map_err(written)?;
     let is_stream = output.is_stream();
+    let mut omitted = None;
     let saved = output.file.try_clone().map_err(written).and_then(|to| {
         let incoming = Incoming::begin(&args.endpoint, tls.as_ref(), user.as_ref(), to)?;
         let failure = Arc::clone(&incoming.failure);
+        omitted.clone_from(&incoming.omitted);
         let read = BackupReader::open(Box::new(incoming)).and_then(|reader| reader.inspect(true));
         // The cause of an early end; the reader knows only that something is missing.
         let failure = failure
@@ -134,9 +141,19 @@ pub(super) fn save(args: &SaveArgs) -> Result<(), Failure> {
     if is_stream {
         // The backup may have gone to standard output, so this goes to standard error; a closed one is no failure.
         let _ = io::stderr().write_all(text.as_bytes());
-        return Ok(());
+    } else {
+        print(&text)?;
     }
-    print(&text)
+    let warning = match omitted.as_deref() {
+        Some("") => return Ok(()),
+        Some(names) => format!("not in this backup: {names}"),
+        None => {
+            "this backup holds one keyspace, and the server does not report whether it has others"
+                .to_owned()
+        }
+    };
+    let _ = writeln!(io::stderr(), "warning: {warning}\n{OTHER_BACKUPS}");
+    Ok(())
 }
 
 /// Why a backup ended early.
@@ -149,6 +166,8 @@ enum Broken {
 struct Incoming {
     runtime: Runtime,
     parts: Streaming<SnapshotResponse>,
+    /// The keyspaces that the backup leaves out; none if the server does not report them.
+    omitted: Option<String>,
     /// Of the last part, what was not read yet.
     rest: Bytes,
     to: File,
@@ -166,10 +185,12 @@ impl Incoming {
             .enable_all()
             .build()
             .map_err(|error| Failure::failed("starting the runtime", error))?;
-        let parts = runtime.block_on(ask(endpoint, tls, user))?;
+        let response = runtime.block_on(ask(endpoint, tls, user))?;
+        let omitted = response.metadata().get(OMITTED);
         Ok(Self {
             runtime,
-            parts,
+            omitted: omitted.and_then(|names| Some(names.to_str().ok()?.to_owned())),
+            parts: response.into_inner(),
             rest: Bytes::new(),
             to,
             failure: Arc::default(),
@@ -214,7 +235,7 @@ async fn ask(
     endpoint: &str,
     tls: Option<&ClientTls>,
     user: Option<&User>,
-) -> Result<Streaming<SnapshotResponse>, Failure> {
+) -> Result<Response<Streaming<SnapshotResponse>>, Failure> {
     let failed = |error: &dyn std::error::Error| {
         Failure::failed(format!("fetching a backup from {endpoint}"), chain(error))
     };
@@ -230,13 +251,12 @@ async fn ask(
         .map_err(|status| Failure::failed(format!("logging in at {endpoint}"), status.message()))?;
     let mut client = MaintenanceClient::with_interceptor(channel, token);
     let answer = client.snapshot(SnapshotRequest {}).await;
-    let answer = answer.map_err(|status| {
+    answer.map_err(|status| {
         Failure::failed(
             format!("fetching a backup from {endpoint}"),
             status.message(),
         )
-    })?;
-    Ok(answer.into_inner())
+    })
 }
 
 fn open(file: &Path) -> io::Result<Box<dyn Read + Send>> {

@@ -49,8 +49,16 @@ impl<K: ConsulKeyspace> Read<K> for Saved {
         let (archive, term) = (keyspace.archive()?, keyspace.term());
         let index = archive.index();
         let archives = &asked.server.archives;
+        let cluster = Arc::clone(&asked.server.cluster);
+        let name = asked.datacenter.name.clone();
         let parts = archives
-            .begin(move |parts| file::write(|out| archive.write(out), index, term, parts))
+            .begin(move |parts| {
+                file::write(|out| archive.write(out), index, term, &mut *parts)?;
+                if parts.are_all_taken()? {
+                    cluster.datacenter_backup_read(&name);
+                }
+                Ok(())
+            })
             .await?;
         let stream = Answer::stream("application/x-gzip", parts.boxed_unsync());
         Ok(stream.with_index(index))

@@ -207,6 +207,13 @@ pub(super) struct Parts {
 }
 
 impl Parts {
+    /// Sends the rest, and waits until the client has taken every part. Returns false if it disconnects or stalls first.
+    pub(super) fn are_all_taken(&mut self) -> io::Result<bool> {
+        self.flush()?;
+        let empty = async { timeout(STALLED, self.sender.reserve_many(PARTS_MAX)).await };
+        Ok(matches!(self.runtime.block_on(empty), Ok(Ok(_))))
+    }
+
     fn send(&self, part: Result<Bytes, BoxError>) -> io::Result<()> {
         let sent = async { timeout(STALLED, self.sender.send(part)).await };
         match self.runtime.block_on(sent) {

@@ -82,6 +82,11 @@ macro_rules! unary_calls {
             /// A backup of this member's state, part by part. Whoever does not read for a minute gets no more.
             fn snapshot(&self) -> impl Future<Output = Result<SnapshotParts, ApiError>> + Send;
 
+            /// The keyspaces that such a backup leaves out.
+            fn other_keyspaces(&self) -> Vec<String> {
+                Vec::new()
+            }
+
             /// The alarms, as this member knows them.
             fn alarms(&self) -> Vec<pb::AlarmMember>;
 

@@ -337,7 +337,8 @@ impl<A: Api> pb::maintenance_server::Maintenance for Front<A> {
     ) -> Answer<Self::SnapshotStream> {
         let (api, _) = self.called(request);
         let outcome = Outcome::new(&self.calls, Call::Snapshot);
-        Parts::begin(api.snapshot().await, outcome).map(Response::new)
+        let parts = Parts::begin(api.snapshot().await, outcome)?;
+        Ok(parts.into_response(&api.other_keyspaces()))
     }
 
     async fn move_leader(

@@ -4,12 +4,17 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use tokio_stream::Stream;
-use tonic::{Code, Status};
+use tonic::{Code, Response, Status};
 
 use super::calls::Outcome;
 use crate::ApiError;
 use crate::api::SnapshotParts;
 use crate::pb::etcdserverpb as pb;
+
+/// The response metadata that lists the keyspaces which the backup leaves out. It is empty if there are none.
+const OMITTED: &str = "flotilla-omitted-keyspaces";
+/// The most names in that list, because clients limit the size of headers. A name has less than 80 bytes.
+const OMITTED_MAX: usize = 50;
 
 /// The parts of one backup.
 pub(super) struct Parts {
@@ -33,6 +38,20 @@ impl Parts {
                 Err(error.into())
             }
         }
+    }
+
+    /// The response, with the names of the keyspaces that the backup leaves out.
+    pub(super) fn into_response(self, omitted: &[String]) -> Response<Self> {
+        let mut list = omitted[..omitted.len().min(OMITTED_MAX)].join(", ");
+        if omitted.len() > OMITTED_MAX {
+            list = format!("{list} and {} more", omitted.len() - OMITTED_MAX);
+        }
+        let mut response = Response::new(self);
+        // Names of keyspaces are ASCII. Without the list, the client warns that it does not know what is left out.
+        if let Ok(list) = list.parse() {
+            response.metadata_mut().insert(OMITTED, list);
+        }
+        response
     }
 
     fn end(&mut self, code: Code) {

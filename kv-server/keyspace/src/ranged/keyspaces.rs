@@ -174,6 +174,9 @@ pub trait RangedKeyspaces: Clone + Send + Sync + 'static {
         is_drained: bool,
     ) -> impl Future<Output = Result<(), RangedError>> + Send;
 
+    /// Records that a client has completed a backup of a keyspace.
+    fn backup_read(&self, _name: &str) {}
+
     /// The members that are to hold no ranges, as this member knows them.
     fn drained(&self) -> Vec<NodeId>;
 

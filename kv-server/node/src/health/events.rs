@@ -7,12 +7,12 @@
 use std::collections::VecDeque;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use raft_log::vfs::{OpenMode, SharedVfs, VfsFile};
 
+use super::backups::{self, Backups};
 use crate::clock::today;
 
 /// Events in memory.
@@ -23,7 +23,6 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 const TEXT_MAX: usize = 1_000;
 const FILE: &str = "EVENTS";
 const OLD: &str = "EVENTS.old";
-const BACKUP: &str = "backup";
 
 /// Something that happened.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -103,8 +102,7 @@ pub(crate) struct Events {
     vfs: SharedVfs,
     dir: PathBuf,
     state: Mutex<State>,
-    /// When a backup was read to its end last, or since when none was: seconds since 1970.
-    backup_at: AtomicU64,
+    pub(crate) backups: Backups,
     /// Held while a file is written, so that no other thread has to wait for the disk.
     file: Mutex<Option<(Box<dyn VfsFile>, u64)>>,
 }
@@ -126,13 +124,10 @@ impl Events {
             let text = read(vfs, &dir.join(name)).unwrap_or_default();
             kept.extend(text.lines().filter_map(Event::read));
         }
-        let backup = kept.iter().rev().find(|event| event.kind == BACKUP);
-        let date = |event: &Event| event.at.duration_since(SystemTime::UNIX_EPOCH);
-        let since = backup.or(kept.front()).and_then(|event| date(event).ok());
-        let backup_at = AtomicU64::new(since.unwrap_or_else(today).as_secs());
+        let backups = Backups::of_events(kept.iter());
         kept.drain(..kept.len().saturating_sub(KEPT));
         Self {
-            backup_at,
+            backups,
             vfs: SharedVfs::clone(vfs),
             dir: dir.to_owned(),
             state: Mutex::new(State {
@@ -173,15 +168,9 @@ impl Events {
         young.cloned().collect()
     }
 
-    /// A backup was read to its end.
-    pub(crate) fn backup_read(&self) {
-        self.backup_at.store(today().as_secs(), Ordering::Relaxed);
-        self.note(BACKUP, "a backup was completed");
-    }
-
-    /// When that was last, or since when it was not: time since 1970.
-    pub(crate) fn backup_at(&self) -> Duration {
-        Duration::from_secs(self.backup_at.load(Ordering::Relaxed))
+    /// Records that a client has read a whole backup of the keyspace with this label.
+    pub(crate) fn backup_read(&self, label: &str) {
+        self.note(backups::EVENT, self.backups.complete(label));
     }
 
     /// Those that came after so many, and how many there are now.
@@ -326,8 +315,7 @@ mod tests {
     fn last_backup_is_known_after_a_restart_however_much_happened_since() {
         let (vfs, dir) = disk();
         let events = Events::open(&vfs, &dir);
-        events.backup_read();
-        let read_at = events.backup_at();
+        events.backup_read("dc1 (Consul)");
         (0..2 * KEPT).for_each(|_| events.note("alert", "x"));
         events.write();
         let again = Events::open(&vfs, &dir);
@@ -337,7 +325,8 @@ mod tests {
                 .iter()
                 .all(|event| event.kind == "alert")
         );
-        assert_eq!(again.backup_at(), read_at);
+        assert!(again.backups.of("dc1 (Consul)").at.is_some());
+        assert_eq!(again.backups.of(backups::DEFAULT).at, None);
     }
 
     #[test]

@@ -103,8 +103,8 @@ impl Known {
         }
     }
 
-    /// All that is known at this moment. A backup was read to its end last, or is missing since, at `backup_at`.
-    pub(super) fn sample(&self, backup_at: Duration) -> Sample {
+    /// All that is known at this moment. The monitor adds the backups.
+    pub(super) fn sample(&self) -> Sample {
         let Sources {
             context,
             keyspace,
@@ -173,7 +173,8 @@ impl Known {
             flushes: self.counters.flushes.read(),
             puts: self.counters.puts.read(),
             disk: context.directory.space(),
-            backup_at,
+            backup_at: Duration::ZERO,
+            backups: Vec::new(),
             figures: self
                 .figures
                 .get()

@@ -315,13 +315,10 @@ pub(super) fn certificates(look: &Look<'_>) -> Vec<Measured> {
 }
 
 pub(super) fn backup(look: &Look<'_>) -> Vec<Measured> {
-    let sample = look.sample;
-    let told = sample.members.iter().filter_map(|one| one.heard.as_ref());
-    let told = told.map(|(_, report)| Duration::from_secs(report.backup_at));
-    let last = told.max().unwrap_or_default().max(sample.backup_at);
-    let age = look.now.date.saturating_sub(last);
-    let expected = sample.figures.backup_every;
-    let measured = expected.map(|every| Measured::is("", age > every, spell(age)));
+    let measured = look.sample.figures.backup_every.map(|every| {
+        let overdue = super::backups::overdue(look.sample, look.now.date, every);
+        Measured::is("", overdue.is_some(), overdue.unwrap_or_default())
+    });
     measured.into_iter().collect()
 }
 

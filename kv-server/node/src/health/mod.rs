@@ -12,6 +12,7 @@
 //!
 //! Nothing here is durable or decides anything about data. Whatever fails leaves a gap in what is told, and no more.
 
+pub(crate) mod backups;
 mod events;
 mod gather;
 mod judge;

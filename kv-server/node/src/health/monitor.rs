@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime};
 
+use super::backups;
 use super::gather::{Counters, Known, Sources};
 #[cfg(feature = "net")]
 use super::gather::{Heard, Reach};
@@ -95,9 +96,9 @@ impl Monitor {
         self.events.note(kind, text);
     }
 
-    /// A backup was read to its end.
+    /// A backup of the default keyspace was read to its end.
     pub fn backup_read(&self) {
-        self.events.backup_read();
+        self.events.backup_read(backups::DEFAULT);
     }
 
     /// What happened after a moment, the oldest first.
@@ -153,7 +154,10 @@ impl Monitor {
     /// All that is known at this moment.
     #[must_use]
     pub fn sample(&self) -> Sample {
-        self.known.sample(self.events.backup_at())
+        let (mut sample, backups) = (self.known.sample(), &self.events.backups);
+        let labels = backups.labels(&self.known.sources.keyspace.store);
+        backups.fill(&mut sample, &labels);
+        sample
     }
 
     fn watch_compaction(&self, sample: &Sample) {
@@ -206,6 +210,7 @@ fn own_report(sample: &Sample, memory: &Memory, moment: Moment, judged: &Judged)
         put_p99_us: puts(0.99),
         behind: if leads { behind.collect() } else { Vec::new() },
         backup_at: sample.backup_at.as_secs(),
+        backups: backups::reported(sample, moment.up.as_secs()),
         alerts: judged.told.clone(),
     }
 }

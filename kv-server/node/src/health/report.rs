@@ -41,12 +41,26 @@ pub struct Report {
     /// Members that lack entries of the groups that it leads.
     #[prost(message, repeated, tag = "10")]
     pub behind: Vec<Behind>,
-    /// When a backup was read from it to its end last: seconds since 1970, 0 for never.
+    /// For older versions: [`Sample::backup_at`](super::Sample::backup_at), in seconds.
     #[prost(uint64, tag = "11")]
     pub backup_at: u64,
     /// Alerts that only it can know of.
     #[prost(message, repeated, tag = "12")]
     pub alerts: Vec<ToldAlert>,
+    /// The latest backups of some keyspaces. Empty only in reports of older versions.
+    #[prost(message, repeated, tag = "20")]
+    pub backups: Vec<BackupTime>,
+}
+
+/// The latest backup of a keyspace that the sender knows of.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Message)]
+pub struct BackupTime {
+    /// A hash of the keyspace's name and kind.
+    #[prost(fixed64, tag = "1")]
+    pub keyspace: u64,
+    /// Seconds since 1970; 0 for never.
+    #[prost(uint64, tag = "2")]
+    pub at: u64,
 }
 
 /// A member that lacks entries.

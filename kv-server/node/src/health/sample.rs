@@ -6,6 +6,7 @@ use std::time::Duration;
 use flotilla_keyspace::durations::Spread;
 use raft_log::{GroupId, NodeId};
 
+use super::backups::BackupSample;
 use super::report::Report;
 
 /// A moment on two clocks.
@@ -50,8 +51,10 @@ pub struct Sample {
     pub puts: Spread,
     /// Bytes that the disk has left, and all that it has.
     pub disk: Option<(u64, u64)>,
-    /// When a backup was read to its end last, or since when none was.
+    /// When the latest backup of the default keyspace completed, or since when there was none.
     pub backup_at: Duration,
+    /// The same for every keyspace.
+    pub(super) backups: Vec<BackupSample>,
     /// Numbers of the front ends.
     pub figures: Figures,
 }

@@ -212,6 +212,10 @@ impl RangedKeyspaces for Ranges {
         self.set_drained(member, is_drained).await
     }
 
+    fn backup_read(&self, name: &str) {
+        self.0.disk.member.backup_read(name);
+    }
+
     fn drained(&self) -> Vec<NodeId> {
         let drained = self.0.map().drained.clone().into_iter();
         drained.filter(|id| self.is_member(*id)).collect()

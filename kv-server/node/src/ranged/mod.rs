@@ -26,6 +26,7 @@ mod holding;
 mod keyspaces;
 mod map;
 mod moves;
+mod names;
 mod placement;
 mod seam;
 mod split;

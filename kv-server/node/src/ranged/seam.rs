@@ -110,6 +110,9 @@ pub trait Member: Send + Sync + 'static {
     /// Of the disk.
     fn note(&self, groups: &[(GroupId, Option<&Beginning>)]) -> Result<(), NodeError>;
 
+    /// Records that a client has completed a backup of a ranged keyspace.
+    fn backup_read(&self, _keyspace: &str) {}
+
     /// The member cannot go on.
     fn fail(&self, reason: String);
 }

@@ -385,6 +385,10 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
             .start(move || keyspace.backup(), source, read)
     }
 
+    fn other_keyspaces(&self) -> Vec<String> {
+        self.cluster.other_keyspaces()
+    }
+
     fn alarms(&self) -> Vec<pb::AlarmMember> {
         self.cluster.alarms()
     }

@@ -1,0 +1,107 @@
+//! Backups of a server that has a keyspace of each kind.
+
+use std::fs;
+use std::process::{Command, Output};
+
+use flotilla_tests::http;
+use flotilla_tests::process::{Server, Setup, free_port};
+use tempfile::TempDir;
+
+use super::{FLOTILLA, setup, stop, wait};
+
+/// A server with the keyspaces `default`, `staging`, `dc1` (Consul) and `bank` (ranged). Its first start was long ago.
+pub(super) struct Mixed {
+    pub(super) server: Server,
+    setup: Setup,
+    staging: String,
+    pub(super) consul: u16,
+    pub(super) dns: u16,
+    dir: TempDir,
+}
+
+impl Mixed {
+    pub(super) fn start() -> Self {
+        let staging = format!("http://127.0.0.1:{}", free_port());
+        let (consul, dns) = (free_port(), free_port());
+        let (dir, setup) = setup(&[
+            &format!("--keyspace=staging={staging}"),
+            &format!("--consul=http://127.0.0.1:{consul}"),
+            &format!("--consul-dns=127.0.0.1:{dns}"),
+            "--backup-expected-every=1h",
+        ]);
+        fs::create_dir(&setup.data_dir).unwrap();
+        let first = "{\"at\":1.000,\"kind\":\"start\",\"text\":\"started\"}\n";
+        fs::write(setup.data_dir.join("EVENTS"), first).unwrap();
+        let server = setup.start();
+        server.wait_for_line("serving Consul's DNS");
+        server.wait_for_line("keyspace=\"staging\"");
+        let mixed = Self {
+            server,
+            setup,
+            staging,
+            consul,
+            dns,
+            dir,
+        };
+        mixed.fine(&["ranges", "create", "bank", "--endpoint", mixed.server.url()]);
+        mixed
+    }
+
+    /// Runs a command in the temporary directory.
+    pub(super) fn run(&self, args: &[&str]) -> Output {
+        let mut command = Command::new(FLOTILLA);
+        command.current_dir(self.dir.path()).args(args);
+        command.output().unwrap()
+    }
+
+    /// Runs a command that must succeed, and returns its standard error.
+    pub(super) fn fine(&self, args: &[&str]) -> String {
+        let output = self.run(args);
+        assert!(output.status.success(), "{args:?}: {output:?}");
+        String::from_utf8(output.stderr).unwrap()
+    }
+
+    /// Sends a request to Consul's API.
+    pub(super) fn ask(&self, request: &str, body: &str) -> http::Response {
+        let sent = http::send(self.consul, request, "Host: localhost", body.as_bytes());
+        http::receive(sent.unwrap()).unwrap()
+    }
+}
+
+/// Waits until the alert `backup-old` names exactly these keyspaces.
+fn wait_for_overdue(server: &Server, names: &str) {
+    let port = server.url().rsplit(':').next().unwrap().parse().unwrap();
+    let health = || http::get(port, "/health?detail").unwrap();
+    wait(names, health, || match names {
+        "" => !health().contains("backup-old"),
+        _ => health().contains(&format!("no backup of {names} for")),
+    });
+}
+
+#[test]
+fn backup_of_one_keyspace_names_the_others_and_the_alert_resolves_with_the_last_one() {
+    let mixed = Mixed::start();
+    let url = mixed.server.url();
+    let warning = mixed.fine(&["snapshot", "save", "a", "--endpoint", url]);
+    let omitted = "not in this backup: dc1 (Consul), staging, bank (ranged)\n";
+    assert!(warning.contains(omitted), "{warning}");
+    wait_for_overdue(&mixed.server, "dc1 (Consul), staging and bank (ranged)");
+
+    let warning = mixed.fine(&["snapshot", "save", "b", "--endpoint", &mixed.staging]);
+    let omitted = "not in this backup: default, dc1 (Consul), bank (ranged)\n";
+    assert!(warning.contains(omitted), "{warning}");
+    assert_eq!(mixed.ask("GET /v1/snapshot", "").status, 200);
+    wait_for_overdue(&mixed.server, "bank (ranged)");
+
+    // The times survive a restart.
+    stop(mixed.server);
+    let mixed = Mixed {
+        server: mixed.setup.start(),
+        ..mixed
+    };
+    wait_for_overdue(&mixed.server, "bank (ranged)");
+    let url = mixed.server.url();
+    let warning = mixed.fine(&["ranges", "backup", "bank", "c", "--endpoint", url]);
+    assert_eq!(warning, "");
+    wait_for_overdue(&mixed.server, "");
+}

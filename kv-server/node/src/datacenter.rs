@@ -6,6 +6,8 @@
 //!
 //! Nothing here proposes: the callers do, and ask again until nothing is left to be done.
 
+mod rename;
+
 use std::time::Duration;
 
 use multiraft::GroupStatus;
@@ -27,14 +29,20 @@ const RESTORE_PATIENCE: Duration = Duration::from_secs(300);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NameTaken(pub NodeId);
 
-/// The operations that make a node this member's, and remove the one that it was before; none when that is so. Together they take effect
-/// or none does.
+/// The operations that make a node this member's; none when that is so. Together they take effect or none does.
+///
+/// If the member had another node name, its services and checks move to the new one, and the old node is removed with its sessions. A large
+/// node takes several commands, so call this again until it returns nothing. The catalog must be current: the removal also deletes rows
+/// that it lacks.
 ///
 /// # Errors
 /// Another member has the name. One that leaves the cluster loses it.
 pub fn claim(catalog: &Catalog, node: &str, member: NodeId) -> Result<Vec<Op>, NameTaken> {
-    let former = members(catalog).filter(|(name, id)| *id == member && name != node);
-    let mut ops: Vec<Op> = former.flat_map(|(name, id)| removal(&name, id)).collect();
+    let former = members(catalog).find(|(name, id)| *id == member && name != node);
+    let mut ops = Vec::new();
+    if let Some((former, _)) = former {
+        ops = rename::step(catalog, &former, node, removal(&former, member));
+    }
     match catalog
         .document(Kind::Member, node.as_bytes())
         .and_then(|known| id_in(known))
@@ -339,11 +347,12 @@ mod tests {
     }
 
     #[test]
-    fn name_of_a_node_is_one_members_and_a_new_name_ends_the_old_one() {
+    fn name_of_a_node_is_one_members_and_a_new_name_replaces_the_old_one() {
         let catalog = Catalog::with(row("a", A, PASSING));
         assert_eq!(claim(&catalog, "a", A), Ok(Vec::new()));
         assert_eq!(claim(&catalog, "a", B), Err(NameTaken(A)));
         assert_eq!(claim(&catalog, "b", B).unwrap().len(), 1);
-        assert_eq!(claim(&catalog, "c", A).unwrap().len(), 3);
+        // It removes the old node and its claim, and writes the new node, its check and its claim.
+        assert_eq!(claim(&catalog, "c", A).unwrap().len(), 5);
     }
 }

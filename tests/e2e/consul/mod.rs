@@ -10,6 +10,7 @@ mod guards;
 pub(crate) mod levels;
 mod members;
 mod registry;
+mod rename;
 mod tokens;
 
 use std::fs;

@@ -245,6 +245,7 @@ impl<K: ConsulKeyspace, R: Read<K>> Question<K, R> {
 impl<K: ConsulKeyspace, R: Read<K>> Evaluate for Question<K, R> {
     fn evaluate(self: Arc<Self>) -> Pin<Box<dyn Future<Output = Outcome> + Send>> {
         Box::pin(async move {
+            crate::quarantine::check(&self.server, &self.datacenter)?;
             // Its permissions may have changed while it waited.
             let secret = Arc::clone(&self.caller.secret);
             let caller = self.server.caller(secret, &self.datacenter.name).await?;

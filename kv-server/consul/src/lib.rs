@@ -31,6 +31,7 @@ mod owners;
 mod parameters;
 mod permission;
 mod probe;
+mod quarantine;
 mod query;
 mod quoted;
 mod refusal;

@@ -123,6 +123,11 @@ impl<K: ConsulKeyspace> Front<K> {
             true => self.server.home(),
             false => named,
         });
+        if let Err(failure) = crate::quarantine::check(&self.server, &datacenter)
+            && !crate::quarantine::is_exempt(&method, route.pattern, &parameters)
+        {
+            return Err(failure);
+        }
         let secret = match secret(&parts.headers, &parameters) {
             Some(secret) => secret.into(),
             None => self.server.default_token(),

@@ -546,8 +546,14 @@ impl Db {
         })
     }
 
-    /// Waits until local state holds all that was acknowledged before this call.
+    /// Precedes every read: catches up, and fails if the local state is known to be wrong.
     pub(crate) fn fresh(&self) -> Result<()> {
+        self.catch_up()?;
+        self.keyspace.check_sound()
+    }
+
+    /// Waits until local state holds all that was acknowledged before this call.
+    pub(crate) fn catch_up(&self) -> Result<()> {
         self.shared.check()?;
         if self.keyspace.is_fresh() {
             return Ok(());
@@ -565,6 +571,7 @@ impl Db {
 
     /// A command as the log has it, if it may have so many bytes, and there is room for what it adds.
     fn payload(&self, command: &Command) -> Result<Bytes> {
+        self.keyspace.check_sound()?;
         let payload = self.keyspace.encode(command);
         let (bytes, most) = (payload.len(), self.shared.batch_bytes_max);
         if bytes > most {

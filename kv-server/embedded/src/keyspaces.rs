@@ -109,6 +109,11 @@ impl Keyspace {
         Ok(self.view.check_space(bytes)?)
     }
 
+    /// Fails while the CORRUPT alarm applies to this member.
+    pub(crate) fn check_sound(&self) -> Result<()> {
+        Ok(self.local.check_sound()?)
+    }
+
     /// As the log has it.
     pub(crate) fn encode(&self, command: &Command) -> Bytes {
         match self.root().and_then(|root| root.caller()) {

@@ -35,6 +35,8 @@ const CHUNK_REVISIONS: usize = 1_000;
 /// ```
 pub struct Watch {
     store: Arc<Store>,
+    /// The id of this member, for the CORRUPT alarm.
+    member: u64,
     hub: Arc<WatchHub>,
     signal: Subscription<Signal>,
     keys: Keys,
@@ -88,6 +90,7 @@ impl Db {
         self.fresh()?;
         let hub = Arc::clone(self.hub());
         Ok(Watch {
+            member: self.keyspace_parts().source.member,
             store: Arc::clone(self.store()),
             signal: hub.subscribe(),
             hub,
@@ -131,6 +134,11 @@ enum Look {
 impl Watch {
     /// Takes the next changes, if there are some. What is published after this is seen by the signal.
     fn look(&mut self) -> Result<Look> {
+        if !self.is_over && self.store.is_corrupt(self.member) {
+            self.is_over = true;
+            self.pending.clear();
+            return Err(flotilla_keyspace::Error::Corrupt.into());
+        }
         loop {
             if let Some(changes) = self.pending.pop_front() {
                 return Ok(Look::Found(changes));

@@ -2,6 +2,10 @@
 //!
 //! Single keys are read where [`KeyReaders`] say, short lists that are in memory on the thread that asks, and everything else by the
 //! scan pool. A read is judged before it, and refused if users or roles changed meanwhile.
+//!
+//! Under the CORRUPT alarm, every call that reads or changes clients' data fails, whichever front end makes it. Alarms, users, members and
+//! hashes stay available, because an operator needs them for the repair. The catalog and the archive of a Consul keyspace are not checked
+//! here: their reader calls [`Keyspace::check_sound`].
 
 mod consul;
 mod linear;
@@ -125,6 +129,20 @@ impl<R: Replica> LocalKeyspace<R> {
     }
 }
 
+/// Whether a command changes keys, leases or a catalog.
+fn changes_data(op: &Op) -> bool {
+    matches!(
+        op,
+        Op::Put(_)
+            | Op::DeleteRange(_)
+            | Op::Txn(_)
+            | Op::Compact(_)
+            | Op::LeaseGrant(_)
+            | Op::LeaseRevoke(_)
+            | Op::Consul(_)
+    )
+}
+
 impl<R: Replica> Keyspace for LocalKeyspace<R> {
     fn as_user(&self, access: Access) -> Self {
         let parts = Arc::clone(&self.parts);
@@ -144,6 +162,9 @@ impl<R: Replica> Keyspace for LocalKeyspace<R> {
     }
 
     async fn commit(&self, op: Op) -> Result<CommandResult, Error> {
+        if changes_data(&op) {
+            self.check_sound()?;
+        }
         let command = Command { op: Some(op) };
         if command.encoded_len() > self.parts.command_bytes_max {
             return Err(Error::TooLarge);
@@ -197,7 +218,9 @@ impl<R: Replica> Keyspace for LocalKeyspace<R> {
     }
 
     fn check_sound(&self) -> Result<(), Error> {
-        match self.store().is_corrupt(self.parts.member.0) {
+        let (LocalState { store, members, .. }, member) = (&self.parts.state, self.parts.member.0);
+        // Consul's API has no alarms, so those of the default keyspace apply to a datacenter too.
+        match store.is_corrupt(member) || (store.is_consul() && members.is_corrupt(member)) {
             true => Err(Error::Corrupt),
             false => Ok(()),
         }

@@ -81,6 +81,10 @@ impl Member for RangedMember {
         Ok(self.peers.note_groups(left.chain(lines))?)
     }
 
+    fn is_corrupt(&self) -> bool {
+        self.registry.is_corrupt(self.context.member.0)
+    }
+
     fn backup_read(&self, keyspace: &str) {
         self.context.events.backup_read(&ranged_label(keyspace));
     }

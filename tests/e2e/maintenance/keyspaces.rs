@@ -14,7 +14,7 @@ pub(super) struct Mixed {
     pub(super) server: Server,
     setup: Setup,
     staging: String,
-    pub(super) consul: u16,
+    consul: u16,
     pub(super) dns: u16,
     dir: TempDir,
 }

@@ -10,6 +10,7 @@ mod corrupt;
 mod directories;
 mod keyspaces;
 mod metrics;
+mod quarantine;
 mod space;
 
 use std::thread;

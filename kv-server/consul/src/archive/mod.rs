@@ -51,10 +51,11 @@ impl<K: ConsulKeyspace> Read<K> for Saved {
         let archives = &asked.server.archives;
         let cluster = Arc::clone(&asked.server.cluster);
         let name = asked.datacenter.name.clone();
+        let is_sound = keyspace.check_sound().is_ok();
         let parts = archives
             .begin(move |parts| {
                 file::write(|out| archive.write(out), index, term, &mut *parts)?;
-                if parts.are_all_taken()? {
+                if is_sound && parts.are_all_taken()? {
                     cluster.datacenter_backup_read(&name);
                 }
                 Ok(())

@@ -67,6 +67,8 @@ pub(super) fn answer(
     }
     match refusal(&request) {
         Some(code) => answer.metadata.response_code = code,
+        // Resolvers then try another server.
+        None if resolver.is_corrupt() => answer.metadata.response_code = ResponseCode::ServFail,
         None => {
             let answers_max = match (way, &request.edns) {
                 (Way::Udp { .. }, None) => resolver.options.udp_answer_limit,

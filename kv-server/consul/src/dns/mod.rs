@@ -40,6 +40,11 @@ pub(crate) trait Catalogs: Send + Sync + 'static {
     /// The catalog of a datacenter as last applied here; none if there is no such datacenter.
     fn catalog(&self, datacenter: &str) -> Option<Arc<Catalog>>;
 
+    /// Whether the CORRUPT alarm applies to any datacenter on this member. A response can draw on all of them.
+    fn is_corrupt(&self) -> bool {
+        false
+    }
+
     /// The names of all datacenters, in order.
     fn datacenters(&self) -> Vec<String>;
 
@@ -48,6 +53,11 @@ pub(crate) trait Catalogs: Send + Sync + 'static {
 }
 
 impl<K: ConsulKeyspace> Catalogs for Arc<Consul<K>> {
+    fn is_corrupt(&self) -> bool {
+        let mut datacenters = self.datacenters.iter();
+        datacenters.any(|datacenter| datacenter.keyspace.check_sound().is_err())
+    }
+
     fn catalog(&self, datacenter: &str) -> Option<Arc<Catalog>> {
         let datacenter = self.datacenter(datacenter)?;
         Some(datacenter.keyspace.catalog())

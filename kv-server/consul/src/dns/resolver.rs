@@ -62,6 +62,11 @@ impl Resolver {
         Self::of(options, consul)
     }
 
+    /// Whether the CORRUPT alarm keeps this member from responding.
+    pub(super) fn is_corrupt(&self) -> bool {
+        self.catalogs.is_corrupt()
+    }
+
     pub(super) fn of(options: Options, catalogs: impl Catalogs) -> Self {
         Self {
             options,

@@ -7,7 +7,7 @@ use super::LocalKeyspace;
 use crate::consul::{
     Answer, Archive, Catalog, Changes, ConsulKeyspace, KeyQuery, KeysRead, Operations,
 };
-use crate::{Error, LinearKeyspace, Replica};
+use crate::{Error, Keyspace, LinearKeyspace, Replica};
 
 impl<R: Replica> ConsulKeyspace for LocalKeyspace<R> {
     fn catalog(&self) -> Arc<Catalog> {
@@ -15,6 +15,7 @@ impl<R: Replica> ConsulKeyspace for LocalKeyspace<R> {
     }
 
     async fn keys(&self, query: KeyQuery) -> Result<KeysRead, Error> {
+        self.check_sound()?;
         if let KeyQuery::One(_) = query {
             let read = move |store: &crate::mvcc::Store| store.keys(&query);
             return self.parts.readers.run(self.store(), 1, read).await;
@@ -28,6 +29,7 @@ impl<R: Replica> ConsulKeyspace for LocalKeyspace<R> {
     }
 
     async fn look(&self, operations: Operations) -> Result<Answer, Error> {
+        self.check_sound()?;
         self.read(move |store| store.look(operations)).await
     }
 

@@ -82,6 +82,7 @@ impl<R: Replica> LinearKeyspace for LocalKeyspace<R> {
     }
 
     async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
+        self.check_sound()?;
         (self.access).check(|state, who| check_range(state, who, &request))?;
         let store = self.store();
         let response = if request.range_end.is_empty() {
@@ -101,6 +102,7 @@ impl<R: Replica> LinearKeyspace for LocalKeyspace<R> {
     }
 
     async fn list<S: KeySink>(&self, request: RangeRequest) -> Result<(RangeResponse, S), Error> {
+        self.check_sound()?;
         if request.range_end.is_empty() || request.count_only {
             return Ok((self.range(request).await?, S::default()));
         }
@@ -138,6 +140,7 @@ impl<R: Replica> LinearKeyspace for LocalKeyspace<R> {
         keys_max: usize,
         bytes_max: usize,
     ) -> Result<RangePart, Error> {
+        self.check_sound()?;
         (self.access).check(|state, who| check_range(state, who, &request))?;
         let read = move |store: &Store| store.range_part(&request, keys_max, bytes_max);
         let part = self.read(read).await?;
@@ -145,6 +148,7 @@ impl<R: Replica> LinearKeyspace for LocalKeyspace<R> {
     }
 
     async fn read_txn(&self, request: TxnRequest) -> Result<TxnResponse, Error> {
+        self.check_sound()?;
         (self.access).check(|state, who| check_txn(state, who, &request))?;
         let keys = points(&request);
         let read = move |store: &Store| store.read_txn(&request);
@@ -160,10 +164,12 @@ impl<R: Replica> LinearKeyspace for LocalKeyspace<R> {
     }
 
     async fn history(&self, from: i64, bytes_max: usize) -> Result<History, Error> {
+        self.check_sound()?;
         self.read(move |store| store.history(from, bytes_max)).await
     }
 
     async fn before(&self, keys: Vec<(Bytes, i64)>) -> Result<Vec<Option<KeyValue>>, Error> {
+        self.check_sound()?;
         let is_short = keys.len() <= BEFORE_AT_ONCE;
         let read = move |store: &Store| {
             let keys = keys.iter();
@@ -181,6 +187,7 @@ impl<R: Replica> LinearKeyspace for LocalKeyspace<R> {
     }
 
     async fn leases(&self) -> Result<Vec<i64>, Error> {
+        self.check_sound()?;
         self.access.known()?;
         let leases = self.parts.state.lessor.by_end(self.store().leases());
         let leases: Vec<i64> = leases.into_iter().map(|lease| lease.id).collect();
@@ -201,6 +208,7 @@ impl<R: Replica> LinearKeyspace for LocalKeyspace<R> {
     }
 
     async fn lease_keys(&self, id: i64) -> Result<Vec<Bytes>, Error> {
+        self.check_sound()?;
         let keys = self.read(move |store| store.lease_keys(id)).await?;
         self.access.check(|state, who| {
             let mut keys = keys.iter();
@@ -210,6 +218,7 @@ impl<R: Replica> LinearKeyspace for LocalKeyspace<R> {
     }
 
     async fn lease_left(&self, id: i64) -> Result<Option<i64>, Error> {
+        self.check_sound()?;
         if self.counts_leases() {
             let left = self.parts.state.lessor.time_to_live(id);
             return Ok(left.map(|(_, left)| left));
@@ -235,6 +244,7 @@ impl<R: Replica> LinearKeyspace for LocalKeyspace<R> {
     }
 
     async fn keep_alive(&self, id: i64) -> Result<Option<i64>, Error> {
+        self.check_sound()?;
         let mut settled = 0;
         while self.counts_leases() {
             match self.parts.state.lessor.renew(id, settled) {
@@ -272,6 +282,7 @@ impl<R: Replica> LinearKeyspace for LocalKeyspace<R> {
     }
 
     fn backup(&self) -> Result<Backup, Error> {
+        self.check_sound()?;
         self.store().backup()
     }
 

@@ -224,6 +224,11 @@ impl Store {
         drop(former);
     }
 
+    /// Whether the keyspace is a Consul datacenter.
+    pub(crate) fn is_consul(&self) -> bool {
+        self.kind == KeyspaceKind::Consul
+    }
+
     /// What a keyspace of Consul's kind has in memory.
     pub(crate) fn consul(&self) -> &Published {
         &self.consul

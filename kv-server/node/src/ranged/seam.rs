@@ -110,6 +110,11 @@ pub trait Member: Send + Sync + 'static {
     /// Of the disk.
     fn note(&self, groups: &[(GroupId, Option<&Beginning>)]) -> Result<(), NodeError>;
 
+    /// Whether the CORRUPT alarm of the default keyspace applies to this member. That keyspace has the users of all ranged keyspaces.
+    fn is_corrupt(&self) -> bool {
+        false
+    }
+
     /// Records that a client has completed a backup of a ranged keyspace.
     fn backup_read(&self, _keyspace: &str) {}
 

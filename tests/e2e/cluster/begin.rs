@@ -205,23 +205,18 @@ fn member_of_another_cluster_is_refused_on_both_sides() {
 }
 
 #[test]
-fn member_that_lost_its_disk_is_refused_and_the_others_go_on() {
+fn member_that_lost_its_disk_is_refused_and_exits_and_the_others_go_on() {
     let mut cluster = Cluster::start(FLOTILLA, 3, &QUICK);
     cluster.client(0).put("key", "value").unwrap();
     let wiped = (cluster.leader() + 1) % 3;
     cluster.kill(wiped);
     fs::remove_dir_all(cluster.data_dir(wiped)).unwrap();
     cluster.spawn(wiped);
-    for line in [
-        "it refused this member",
-        "remove the member and add it again",
-    ] {
-        cluster.server(wiped).wait_for_line(line);
-    }
-    cluster.server(wiped).wait_for_line(READY);
-    let client = cluster.client(wiped);
-    assert_eq!(client.status().unwrap().leader, 0);
-    assert_eq!(client.get("key", true).unwrap(), None, "it has nothing");
+    let mut server = cluster.take(wiped);
+    assert_eq!(server.wait_exit().code(), Some(1), "{server}");
+    server.wait_for_line("the other members permanently refuse this member");
+    let log = server.log();
+    assert!(log.contains("remove the member and add it again"), "{log}");
     let others: Vec<_> = (0..3).filter(|member| *member != wiped).collect();
     let leader = cluster.leader_among(&others);
     cluster.client(leader).put("key", "again").unwrap();

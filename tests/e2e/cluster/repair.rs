@@ -196,6 +196,7 @@ fn data_directory_from_before_a_repair_is_refused_when_it_is_put_back() {
     let (mut cluster, load) = with_segments();
     let leader = cluster.leader();
     let [member, other] = [(leader + 1) % 3, (leader + 2) % 3];
+    let id = cluster.id(member);
     cluster.kill(member);
     let dir = cluster.data_path(member);
     let copy = dir.with_extension("copy");
@@ -211,21 +212,24 @@ fn data_directory_from_before_a_repair_is_refused_when_it_is_put_back() {
     cluster.kill(member);
     fs::remove_dir_all(&dir).unwrap();
     fs::rename(&copy, &dir).unwrap();
-    cluster.spawn(member);
     let older = "connected with log incarnation 0, but previously had 1: an old copy";
-    for server in [member, leader, other] {
-        cluster.server(server).wait_for_line(older);
-    }
-    load.wait_for_writes(50);
+    let is_refused = |cluster: &mut Cluster| {
+        cluster.spawn(member);
+        for server in [member, leader, other] {
+            cluster.server(server).wait_for_line(older);
+        }
+        let mut server = cluster.take(member);
+        assert_eq!(server.wait_exit().code(), Some(1), "{server}");
+        cluster.net.is_process(member, None);
+        load.wait_for_writes(50);
+    };
+    is_refused(&mut cluster);
     // It stays so when who has noted it is started again.
     cluster.kill(other);
     cluster.spawn(other);
-    cluster.server(other).wait_for_line(older);
-    load.wait_for_writes(50);
+    is_refused(&mut cluster);
 
     // As it is told.
-    let id = cluster.id(member);
-    cluster.kill(member);
     fs::remove_dir_all(&dir).unwrap();
     let client = cluster.client(other);
     when_healthy(&cluster, || client.member_remove(id)).unwrap();

@@ -26,7 +26,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::home::Home;
 use super::protocol::{Order, Told};
-use super::watcher::Watcher;
+use super::watcher::{REFUSED, Watcher};
 use crate::config::{self, ServerConfig};
 use crate::failure::Failure;
 use crate::listen::SocketFiles;
@@ -126,7 +126,10 @@ pub(crate) fn run(flags: &ArgMatches) -> Result<(), Failure> {
     let options = NodeOptions::default().on_disk(disk).on_network(tap.clone());
     let failed = |error: &str| {
         tracing::error!(error, "this member cannot continue");
-        exit(1);
+        // The demo shows the refusal first, and then stops the member itself.
+        if !error.contains(REFUSED) {
+            exit(1);
+        }
     };
     let node = Node::start_with(&setup.node, options, Box::new(failed), observers);
     let node = node.map_err(server::failure_of)?;

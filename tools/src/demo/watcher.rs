@@ -20,7 +20,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// Entries at the end of the log that are told.
 const TAIL: u64 = 16;
 /// What others say to a member that has lost its disk.
-const REFUSED: &str = "remove the member and add it again";
+pub(super) const REFUSED: &str = "remove the member and add it again";
 const TAIL_BYTES: usize = 1 << 20;
 
 /// See the module.

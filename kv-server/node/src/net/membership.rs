@@ -193,6 +193,7 @@ impl Work {
             self.serve();
             self.promote();
             self.tell();
+            self.check_refused()?;
             match received.recv_timeout(self.rest()) {
                 Ok(Event::Changed) | Err(RecvTimeoutError::Timeout) => {}
                 Ok(Event::Call(call, reply)) => self.take(call, reply),
@@ -245,6 +246,12 @@ impl Work {
             info!("{line}");
             self.parts.events.note(kind, line);
         }
+    }
+
+    /// Fails once the other members refuse this one permanently.
+    fn check_refused(&self) -> Result<(), String> {
+        let status = self.parts.handle.status(DATA_GROUP).unwrap_or_default();
+        super::refused::check(self.parts.me, &status.voters, &self.parts.watcher.status())
     }
 
     fn leads(&self) -> bool {

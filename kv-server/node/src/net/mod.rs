@@ -12,6 +12,7 @@ pub(crate) mod join;
 mod links;
 mod membership;
 mod news;
+mod refused;
 mod reports;
 mod rules;
 

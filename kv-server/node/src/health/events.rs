@@ -30,8 +30,8 @@ const OLD: &str = "EVENTS.old";
 pub struct Event {
     /// When, by the clock of the member that tells.
     pub at: SystemTime,
-    /// What it is about: `leader`, `member`, `link`, `alert`, `alert-end`, `snapshot`, `compaction`, `backup`, `start`, `stop`. There may be
-    /// more some day.
+    /// What it is about: `leader`, `member`, `link`, `alert`, `alert-end`, `snapshot`, `compaction`, `backup`, `pause`, `start`, `stop`.
+    /// There may be more some day.
     pub kind: String,
     /// A sentence.
     pub text: String,

@@ -227,6 +227,7 @@ impl Work {
     /// Says in the log who leads, and who is lost. A member alone has nothing to tell.
     fn tell(&mut self) {
         if self.told.urls.is_empty() {
+            self.news.skip();
             return;
         }
         let name = |id: NodeId| {

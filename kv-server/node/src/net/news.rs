@@ -15,6 +15,8 @@ use crate::words::plain;
 pub(super) const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// A link that is made again within this time was never lost.
 const LOST_AFTER: Duration = Duration::from_millis(300);
+/// A longer gap between two looks means that this process did not run.
+const PAUSED_AFTER: Duration = Duration::from_secs(2);
 
 /// A kind of event, and a sentence.
 pub(super) type Line = (&'static str, String);
@@ -28,6 +30,10 @@ pub(super) struct News {
     leaderless_since: Option<Duration>,
     /// Members whose links were up once.
     links: BTreeMap<NodeId, Link>,
+    /// The time of the previous look.
+    looked: Option<Duration>,
+    /// This process was paused since it last saw a leader, so it cannot tell how long there was none.
+    was_paused: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,9 +59,23 @@ impl News {
     /// Lines for the log and for the list of events.
     pub(super) fn look(&mut self, look: &Look<'_>) -> Vec<Line> {
         let mut lines = Vec::new();
+        let previous = self.looked.replace(look.now).unwrap_or(look.now);
+        let gap = look.now.saturating_sub(previous);
+        if gap >= PAUSED_AFTER {
+            let gap = gap.as_secs_f64();
+            let line = format!("this member was paused or stalled for {gap:.1} s");
+            self.was_paused = true;
+            // The status in this look may be from before the pause.
+            return vec![("pause", line)];
+        }
         self.watch_links(look, &mut lines);
         self.watch_leader(look, &mut lines);
         lines
+    }
+
+    /// Call this instead of [`Self::look`] while the member has no peers, so that the gap does not count as a pause.
+    pub(super) fn skip(&mut self) {
+        self.looked = None;
     }
 
     fn watch_leader(&mut self, look: &Look<'_>, lines: &mut Vec<Line>) {
@@ -68,6 +88,7 @@ impl News {
         if self.led == Some((term, leader)) {
             if leader == node || is_linked(leader) {
                 self.leaderless_since = None;
+                self.was_paused = false;
             } else {
                 self.leaderless_since.get_or_insert(look.now);
             }
@@ -80,7 +101,8 @@ impl News {
             line.push_str(&format!(", with the votes of {}", listed(&names, "and")));
         }
         // At a start nobody was missed.
-        if let (Some(since), Some(_)) = (self.leaderless_since, self.led) {
+        let was_paused = std::mem::take(&mut self.was_paused);
+        if let (Some(since), Some(_), false) = (self.leaderless_since, self.led, was_paused) {
             let gap = look.now.saturating_sub(since).as_secs_f64();
             line.push_str(&format!("; for {gap:.1} s there was no leader"));
         }
@@ -239,17 +261,30 @@ mod tests {
     }
 
     #[test]
+    fn paused_member_reports_its_pause_and_not_a_time_without_a_leader() {
+        let news = &mut News::default();
+        look(news, 0, 1, Some(A), [true, true]);
+        assert_eq!(look(news, 100, 1, None, [true, true]), "");
+        let paused = "this member was paused or stalled for 40.0 s";
+        assert_eq!(look(news, 40_100, 1, None, [true, true]), paused);
+        let told = look(news, 40_200, 2, Some(B), [true, true]);
+        assert_eq!(told, "b leads in term 2");
+        news.skip();
+        assert_eq!(look(news, 90_000, 2, Some(B), [true, true]), "");
+    }
+
+    #[test]
     fn majority_that_is_lost_is_told_and_a_short_break_is_not() {
         let news = &mut News::default();
         look(news, 0, 1, Some(A), [true, true]);
         assert_eq!(look(news, 100, 1, Some(A), [false, true]), "");
         assert_eq!(look(news, 300, 1, Some(A), [true, true]), "");
-        assert_eq!(look(news, 5_000, 1, Some(A), [false, false]), "");
-        let told = look(news, 5_300, 1, Some(A), [false, false]);
+        assert_eq!(look(news, 1_000, 1, Some(A), [false, false]), "");
+        let told = look(news, 1_300, 1, Some(A), [false, false]);
         let lines: Vec<_> = told.lines().collect();
         assert_eq!(lines.len(), 2, "{told}");
         let expected = "lost c: connection refused; 1 of 3 voters is left, writes are unavailable until a majority is back";
         assert_eq!(lines[1], expected);
-        assert_eq!(look(news, 9_000, 1, Some(A), [false, false]), "");
+        assert_eq!(look(news, 2_000, 1, Some(A), [false, false]), "");
     }
 }

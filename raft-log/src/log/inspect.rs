@@ -225,7 +225,7 @@ pub(super) fn batch_at(
 /// Batches behind one that does not verify, which do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Behind {
-    count: u64,
+    pub(super) count: u64,
     last: u64,
 }
 

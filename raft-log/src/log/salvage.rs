@@ -55,6 +55,9 @@ pub struct Report {
     pub groups: Vec<Salvaged>,
     /// What was wrong with the old log. Where batches are missing, groups may have lost more than is known.
     pub damage: Vec<LogError>,
+    /// Batches that were not copied because they are damaged or follow a damaged batch. It is a lower bound. Their entries, and groups
+    /// that they created, may be missing from `groups` without a trace.
+    pub batches_not_copied: u64,
 }
 
 impl Report {
@@ -123,6 +126,7 @@ pub fn salvage(
     let mut report = Report {
         groups: Vec::new(),
         damage,
+        batches_not_copied: runs.iter().map(|run| run.batches_cut).sum(),
     };
     let slots = votes::read(vfs, &from.dir, from.store_id)?;
     report

@@ -34,6 +34,7 @@ fn salvage_of_an_intact_directory_keeps_everything() {
     let (found, new) = salvage(&setup, "new");
     assert_eq!(found.code, 0, "{}", found.stderr);
     assert_eq!(found.value["loss"], false, "{}", found.value);
+    assert_eq!(found.stderr, "");
     verified(&new);
     let server = new.start();
     assert_eq!(count(&server), 20);
@@ -59,6 +60,9 @@ fn salvage_of_a_damaged_segment_keeps_what_was_before_and_a_server_serves_it() {
     assert_eq!(found.value["damage"].as_array().unwrap().len(), 1);
     let notes = found.value["notes"].to_string();
     assert!(notes.contains("damage may have hidden more"), "{notes}");
+    let batches = found.value["batches_not_copied"].as_u64().unwrap();
+    let stated = format!("DATA WAS LOST: at least {batches} batch");
+    assert!(found.stderr.contains(&stated), "{}", found.stderr);
     let kept = found.value["groups"][0]["last_index"].as_u64().unwrap();
     assert!(kept > 20, "{}", found.value);
     verified(&new);

@@ -88,7 +88,33 @@ fn copy(args: &SalvageArgs, vfs: &SharedVfs) -> Result<(), Failure> {
         to_json(args, &report, &owner, &copied)
     } else {
         to_text(args, &report, &owner, &copied)
-    })
+    })?;
+    if let Some(loss) = loss(&report) {
+        // The copy is complete even if standard error is closed.
+        let _ = io::Write::write_all(&mut io::stderr(), format!("warning: {loss}\n").as_bytes());
+    }
+    Ok(())
+}
+
+/// States what the copy lacks, if it may lack anything.
+fn loss(report: &Report) -> Option<String> {
+    let entries = report.groups.iter().map(|told| told.known.0 - told.last.0);
+    let counts = [
+        (entries.sum(), "entry", "entries"),
+        (report.batches_not_copied, "batch", "batches"),
+    ];
+    let lost = counts.into_iter().filter(|(count, ..)| *count > 0);
+    let lost: Vec<_> = lost
+        .map(|(count, one, many)| format!("{count} {}", if count == 1 { one } else { many }))
+        .collect();
+    if lost.is_empty() {
+        let text = "the old directory is damaged, so the copy may lack data; read the notes";
+        return report.is_loss().then(|| text.to_owned());
+    }
+    Some(format!(
+        "DATA WAS LOST: at least {} of the log could not be copied; acknowledged writes, and keyspaces created with them, may be missing",
+        lost.join(" and ")
+    ))
 }
 
 /// The engine's directory, copied when something depends on it.
@@ -304,7 +330,10 @@ fn to_text(args: &SalvageArgs, report: &Report, owner: &Owner, copied: &[PathBuf
             told.last.to_string(),
             format!("{}{or_more}", told.known),
             (told.last.0 - told.base.0).to_string(),
-            format!("{}{or_more}", told.known.0 - told.last.0),
+            match told.known.0 - told.last.0 {
+                0 if report.batches_not_copied > 0 => "unknown".to_owned(),
+                lost => format!("{lost}{or_more}"),
+            },
         ]
     });
     let header = ["GROUP", "BASE", "LAST", "WAS", "KEPT", "LOST"];
@@ -334,6 +363,7 @@ fn to_json(args: &SalvageArgs, report: &Report, owner: &Owner, copied: &[PathBuf
     let damage = report.damage.iter().map(ToString::to_string);
     let value = json!({
         "loss": report.is_loss(),
+        "batches_not_copied": report.batches_not_copied,
         "groups": groups.collect::<Vec<_>>(),
         "damage": damage.collect::<Vec<_>>(),
         "copied": copied,

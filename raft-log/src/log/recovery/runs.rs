@@ -28,6 +28,8 @@ pub(in super::super) struct Run {
     pub(in super::super) files: BTreeMap<u64, Arc<dyn VfsFile>>,
     /// The newest batch in it, and the chain value behind that one.
     pub(in super::super) last_seq: u64,
+    /// The damaged batch that ends it, and the valid ones after that in the same segment.
+    pub(in super::super) batches_cut: u64,
     chain: u32,
 }
 
@@ -115,6 +117,9 @@ impl Run {
         };
         (self.last_seq, self.chain) = (scan.seq, scan.chain);
         let broken = scan.broken.take();
+        if let (Some(_), Some(cut)) = (&broken, &scan.cut) {
+            self.batches_cut = 1 + cut.behind.map_or(0, |behind| behind.count);
+        }
         self.groups = scan.groups;
         match outcome {
             Err(error) => Taken::Not(error),

@@ -13,6 +13,7 @@ use pb::change_request::Change;
 
 use crate::failure::{Failure, print};
 use ask::ServerArgs;
+pub(crate) use backup::summarize_backup;
 
 /// Flags of `flotilla ranges`.
 #[derive(Args, Debug)]

@@ -43,7 +43,7 @@ enum What {
     /// The backup holds the keys, history and leases of the keyspace that is served at --endpoint. A warning names the keyspaces that
     /// it leaves out. Back up ranged keyspaces with `flotilla ranges backup`, and Consul keyspaces with `GET /v1/snapshot`.
     Save(backup::SaveArgs),
-    /// Verify a backup file from `snapshot save` and print a summary
+    /// Verify a backup file from `snapshot save` or `ranges backup`, and print a summary
     Status(backup::StatusArgs),
     /// Restore a backup file from `snapshot save` as a member of a new cluster
     Restore(backup::RestoreArgs),
@@ -90,6 +90,7 @@ impl Snapshots {
     fn of(dir: &Dir) -> Result<Self, Failure> {
         let vfs: SharedVfs = Arc::new(RealFs::new());
         let data_dir = &dir.data_dir;
+        refuse_file(dir).map_err(Failure::Damaged)?;
         let identity =
             Identity::read(&*vfs, data_dir).map_err(|error| Failure::Damaged(error.to_string()))?;
         let Some(identity) = identity else {
@@ -114,6 +115,17 @@ impl Snapshots {
             .map(|path| path.display().to_string())
             .collect())
     }
+}
+
+/// A file is most likely a backup, which another subcommand reads.
+fn refuse_file(dir: &Dir) -> Result<(), String> {
+    if !dir.data_dir.is_file() {
+        return Ok(());
+    }
+    Err(format!(
+        "{} is a file, but this command reads a data directory; check a backup with `flotilla snapshot status`",
+        dir.data_dir.display()
+    ))
 }
 
 /// A store that never had a snapshot has no directory for them.
@@ -213,6 +225,7 @@ fn ls(args: &LookArgs) -> Result<(), Failure> {
 }
 
 fn verify(args: &LookArgs) -> Result<(), Failure> {
+    refuse_file(&args.dir).map_err(Failure::Failed)?;
     // The log first: what it refers to at any later moment is there as well.
     let referred = references(&args.dir)?;
     let snapshots = Snapshots::of(&args.dir)?;

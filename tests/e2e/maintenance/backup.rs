@@ -81,6 +81,10 @@ fn backup_is_what_it_says_and_becomes_a_server_of_another_cluster() {
     assert_eq!(status["keys"], 3);
     assert_eq!(status["leases"], 1);
     assert_eq!(status["bytes"], bytes.len());
+    assert_eq!(status["totalKey"], 3);
+    assert_eq!(status["totalSize"], bytes.len());
+    assert_eq!(status["version"], "3.6.0");
+    assert!(status["hash"].is_u64(), "{status}");
     assert!(fine(&["status", &file]).contains("REVISION"));
 
     let data = dir.path().join("restored");

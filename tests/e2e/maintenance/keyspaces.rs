@@ -105,3 +105,33 @@ fn backup_of_one_keyspace_names_the_others_and_the_alert_resolves_with_the_last_
     assert_eq!(warning, "");
     wait_for_overdue(&mixed.server, "");
 }
+
+#[test]
+fn snapshot_commands_recognise_the_files_and_ports_of_other_keyspaces() {
+    let mixed = Mixed::start();
+    let url = mixed.server.url();
+    mixed.fine(&["txn", "-k", "bank", "put a 1", "--endpoint", url]);
+    mixed.fine(&["ranges", "backup", "bank", "ranged", "--endpoint", url]);
+    let status = mixed.run(&["snapshot", "status", "ranged"]).stdout;
+    let expected = "backup of the ranged keyspace \"bank\" with 1 keys\n";
+    assert_eq!(String::from_utf8_lossy(&status), expected);
+
+    let path = |name| mixed.dir.path().join(name);
+    let whole = fs::read(path("ranged")).unwrap();
+    fs::write(path("cut"), &whole[..whole.len() - 1]).unwrap();
+    fs::write(path("consul"), mixed.ask("GET /v1/snapshot", "").body).unwrap();
+    let consul = format!("--endpoint=http://127.0.0.1:{}", mixed.consul);
+    let cases: [(&[&str], i32, &str); 5] = [
+        (&["status", "cut"], 3, "truncated"),
+        (&["restore", "ranged"], 3, "flotilla ranges restore"),
+        (&["status", "consul"], 3, "PUT /v1/snapshot"),
+        (&["verify", "ranged"], 1, "flotilla snapshot status"),
+        (&["save", "new", &consul], 1, "GET /v1/snapshot"),
+    ];
+    for (args, code, advice) in cases {
+        let output = mixed.run(&[&["snapshot"][..], args].concat());
+        assert_eq!(output.status.code(), Some(code), "{args:?}: {output:?}");
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(error.contains(advice), "{args:?}: {error}");
+    }
+}

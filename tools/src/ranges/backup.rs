@@ -117,6 +117,16 @@ fn verify(file: impl Read) -> io::Result<()> {
     Ok(())
 }
 
+/// Verifies a whole backup. Returns the name of its keyspace and the number of its keys.
+pub(crate) fn summarize_backup(file: impl Read) -> io::Result<(String, usize)> {
+    let (mut frames, settings) = Frames::open(file)?;
+    let mut keys = 0;
+    while let Some(pairs) = frames.page()? {
+        keys += pairs.len();
+    }
+    Ok((settings.name, keys))
+}
+
 async fn execute(
     client: &Client,
     name: &str,

@@ -1,13 +1,14 @@
 //! `flotilla snapshot save|status|restore`: backups of a whole keyspace, and data directories made from them.
 
 use std::fs::File;
-use std::io::{self, BufReader, Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
+use kv_server::api::STORAGE_VERSION;
 use kv_server::mvcc::{BackupInfo, BackupReader};
 use kv_server::node::{InitialCluster, RestoreOptions, restore_backup};
 use kv_server::pb::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -19,7 +20,7 @@ use raft_log::vfs::{RealFs, SharedVfs};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 use tonic::transport::Endpoint;
-use tonic::{Response, Streaming};
+use tonic::{Code, Response, Status, Streaming};
 
 use crate::failure::{Failure, chain, print};
 use crate::log::table::columns;
@@ -203,7 +204,7 @@ impl Incoming {
         let next = self.runtime.block_on(next);
         let next = next
             .map_err(|_| Broken::Endpoint("the server sent no data for ten minutes".to_owned()))?;
-        let next = next.map_err(|status| Broken::Endpoint(status.message().to_owned()))?;
+        let next = next.map_err(|status| Broken::Endpoint(explain(&status)))?;
         let Some(SnapshotResponse { blob, .. }) = next else {
             return Ok(None);
         };
@@ -248,32 +249,88 @@ async fn ask(
     let channel = channel.map_err(|error| failed(&error))?;
     let token = log_in(&channel, user).await;
     let token = token
-        .map_err(|status| Failure::failed(format!("logging in at {endpoint}"), status.message()))?;
+        .map_err(|status| Failure::failed(format!("logging in at {endpoint}"), explain(&status)))?;
     let mut client = MaintenanceClient::with_interceptor(channel, token);
     let answer = client.snapshot(SnapshotRequest {}).await;
     answer.map_err(|status| {
         Failure::failed(
             format!("fetching a backup from {endpoint}"),
-            status.message(),
+            explain(&status),
         )
     })
 }
 
-fn open(file: &Path) -> io::Result<Box<dyn Read + Send>> {
-    let file = File::open(file)?;
-    Ok(Box::new(BufReader::with_capacity(256 << 10, file)))
+/// Explains a failed request. A port that does not speak gRPC, such as Consul's, shows up as a framing error.
+fn explain(status: &Status) -> String {
+    let message = status.message();
+    if status.code() == Code::Unimplemented || message.contains("invalid compression flag") {
+        return "this address does not serve etcd's API: specify a client URL, or save a Consul datacenter with `GET /v1/snapshot`"
+            .to_owned();
+    }
+    message.to_owned()
 }
 
-fn read(file: &Path) -> Result<BackupInfo, Failure> {
-    let info = open(file)
-        .and_then(BackupReader::open)
-        .and_then(|reader| reader.inspect(true));
-    info.map_err(|error| Failure::of_file(file, &error))
+/// What the first bytes of a file say about it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Ranged,
+    Gzip,
+    /// A backup of an etcd keyspace, or a file that its reader refuses.
+    Other,
+}
+
+fn open_any(file: &Path) -> io::Result<(Kind, BufReader<File>)> {
+    let mut file = BufReader::with_capacity(256 << 10, File::open(file)?);
+    let start = loop {
+        match file.fill_buf() {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            start => break start?,
+        }
+    };
+    let kind = match start {
+        _ if start.starts_with(b"FLOTRNG") => Kind::Ranged,
+        [0x1f, 0x8b, ..] => Kind::Gzip,
+        _ => Kind::Other,
+    };
+    Ok((kind, file))
+}
+
+/// Refuses the backups of other kinds of keyspaces, and names the command for them.
+fn of_etcd_keyspace((kind, file): (Kind, BufReader<File>)) -> io::Result<Box<dyn Read + Send>> {
+    let text = match kind {
+        Kind::Other => return Ok(Box::new(file)),
+        Kind::Ranged => {
+            "this is a backup of a ranged keyspace: restore it with `flotilla ranges restore`"
+        }
+        Kind::Gzip => {
+            "this file is compressed with gzip: unpack it, or, if it is a backup of a Consul datacenter, restore it with `PUT /v1/snapshot`"
+        }
+    };
+    Err(io::Error::new(io::ErrorKind::InvalidData, text))
+}
+
+fn open(file: &Path) -> io::Result<Box<dyn Read + Send>> {
+    of_etcd_keyspace(open_any(file)?)
 }
 
 /// Says what a backup is, after reading all of it.
 pub(super) fn status(args: &StatusArgs) -> Result<(), Failure> {
-    let info = read(&args.file)?;
+    let unread = |error: io::Error| Failure::of_file(&args.file, &error);
+    let (kind, file) = open_any(&args.file).map_err(unread)?;
+    if kind == Kind::Ranged {
+        let (name, keys) = crate::ranges::summarize_backup(file).map_err(unread)?;
+        return print(&match args.json {
+            true => format!(
+                "{}\n",
+                json!({"kind": "ranged", "keyspace": name, "keys": keys})
+            ),
+            false => format!("backup of the ranged keyspace {name:?} with {keys} keys\n"),
+        });
+    }
+    let info = of_etcd_keyspace((kind, file))
+        .and_then(BackupReader::open)
+        .and_then(|reader| reader.inspect(true))
+        .map_err(unread)?;
     let text = if args.json {
         format!("{}\n", json_of(&info))
     } else {
@@ -294,7 +351,14 @@ pub(super) fn status(args: &StatusArgs) -> Result<(), Failure> {
 }
 
 fn json_of(info: &BackupInfo) -> Value {
+    let [a, b, c, d, ..] = info.hash;
     json!({
+        "kind": "etcd",
+        // The names of `etcdutl snapshot status`.
+        "hash": u32::from_be_bytes([a, b, c, d]),
+        "totalKey": info.keys,
+        "totalSize": info.file_len,
+        "version": STORAGE_VERSION,
         "sha256": hex(&info.hash),
         "revision": info.revision,
         "compact_revision": info.compact_revision,

@@ -95,6 +95,19 @@ fn numbers_of_one_member_move_with_what_it_does() {
         value(&after, "etcd_server_leader_changes_seen_total"),
         Some(1.0)
     );
+    for line in [
+        "# TYPE process_cpu_seconds_total counter\n",
+        "# TYPE flotilla_disk_wal_fsync_recent_seconds summary\n",
+        "flotilla_disk_wal_fsync_recent_seconds{quantile=\"0.99\"} ",
+    ] {
+        assert!(after.contains(line), "{line}: {after}");
+    }
+    assert_eq!(value(&after, "etcd_network_known_peers"), Some(1.0));
+    let port = server.url().rsplit(':').next().unwrap().parse().unwrap();
+    http::get(port, "/health").unwrap();
+    let last = http::metrics(server.url());
+    assert!(moved(&["etcd_server_health_success"], &after, &last));
+    assert_eq!(value(&last, "etcd_server_health_failures"), Some(0.0));
     stop(server);
 }
 
@@ -121,6 +134,26 @@ fn numbers_between_members_move_and_a_new_leader_is_seen() {
         let failures = ["etcd_network_peer_sent_failures_total"];
         let failed = (0..2).any(|at| moved(&failures, &before[at], &now[at]));
         failed && moved(&names, &before[0], &now[0])
+    });
+}
+
+#[test]
+fn read_without_a_quorum_is_counted_as_a_slow_or_failed_read_index() {
+    let mut cluster = Cluster::start(FLOTILLA, 2, &["--election-timeout", "500"]);
+    let leader = cluster.leader();
+    let url = cluster.setups[leader].url();
+    let unserved = || {
+        let page = http::metrics(&url);
+        assert_eq!(value(&page, "etcd_network_known_peers"), Some(2.0));
+        let count = |name| value(&page, name).unwrap();
+        count("etcd_server_slow_read_indexes_total")
+            + count("etcd_server_read_indexes_failed_total")
+    };
+    let (before, client) = (unserved(), cluster.client(leader));
+    cluster.kill(1 - leader);
+    cluster.wait("failed read", || {
+        drop(client.get("key", false));
+        unserved() > before
     });
 }
 

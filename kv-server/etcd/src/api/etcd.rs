@@ -98,6 +98,8 @@ pub struct Shared<K, C> {
     snapshots: snapshot::Streams,
     pending: AtomicU64,
     failed: AtomicU64,
+    slow_read_indexes: AtomicU64,
+    failed_read_indexes: AtomicU64,
 }
 
 impl<K, C> Deref for EtcdApi<K, C> {
@@ -151,6 +153,8 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
             snapshots: snapshot::Streams::default(),
             pending: AtomicU64::new(0),
             failed: AtomicU64::new(0),
+            slow_read_indexes: AtomicU64::new(0),
+            failed_read_indexes: AtomicU64::new(0),
         };
         Self {
             shared: Arc::new(shared),
@@ -215,7 +219,14 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
     /// Waits until this member has applied all that was acknowledged before this call.
     async fn linearizable(&self) -> Result<(), ApiError> {
         let fresh = timeout(self.options.request_timeout(), self.keyspace().fresh());
-        in_time(fresh.await)
+        let fresh = fresh.await;
+        let counter = match &fresh {
+            Ok(Ok(())) => return Ok(()),
+            Err(_) | Ok(Err(Error::Group(HostError::Timeout))) => &self.slow_read_indexes,
+            Ok(Err(_)) => &self.failed_read_indexes,
+        };
+        counter.fetch_add(1, Ordering::Relaxed);
+        in_time(fresh)
     }
 
     /// Completes a header that carries the revision only.

@@ -211,6 +211,10 @@ pub struct Details {
     pub room_bytes: Option<u64>,
     /// How many operations it has seen.
     pub tally: Tally,
+    /// Linearizable reads that timed out while they waited for a quorum.
+    pub slow_read_indexes: u64,
+    /// Linearizable reads whose wait for a quorum failed for another reason.
+    pub failed_read_indexes: u64,
 }
 
 /// Numbers about the group and the store at one moment.

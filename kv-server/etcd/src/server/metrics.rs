@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use multiraft::tls::ServerTls;
 use multiraft::transport::TransportWatcher;
 use prometheus::{
-    Gauge, GaugeVec, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge,
+    Counter, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge,
     IntGaugeVec, Opts, Registry, TextEncoder, exponential_buckets,
 };
 use rustix::process::{Resource, getrlimit};
@@ -57,7 +57,6 @@ pub struct Metrics {
     started: Instant,
     recent_fsync: Recent,
     pub(super) slow: Arc<SlowCalls>,
-    fsync_quantiles: GaugeVec,
     backend_commit: Histogram,
     flush: Histogram,
     has_leader: IntGauge,
@@ -77,7 +76,7 @@ pub struct Metrics {
     compact_revision: IntGauge,
     guarded: IntGauge,
     resident: IntGauge,
-    cpu: Gauge,
+    cpu: Counter,
     open_fds: IntGauge,
     max_fds: IntGauge,
     certificates: Mutex<Vec<(&'static str, ServerTls)>>,
@@ -231,18 +230,11 @@ impl Metrics {
         let quota = IntGaugeVec::new(quota, &[]).expect(VALID);
         registry.register(Box::new(quota.clone())).expect(VALID);
         let cpu = "Processor time used, in seconds.";
-        let cpu = Gauge::new("process_cpu_seconds_total", cpu).expect(VALID);
-        let recent =
-            "Log sync latency over the last minute, by quantile; absent if there was no sync.";
-        let recent = Opts::new(RECENT_FSYNC, recent);
-        let fsync_quantiles = GaugeVec::new(recent, &["quantile"]).expect(VALID);
+        let cpu = Counter::new("process_cpu_seconds_total", cpu).expect(VALID);
         let build = Opts::new("flotilla_build_info", "1, with the version as a label.");
         let build = IntGaugeVec::new(build, &["version"]).expect(VALID);
         build.with_label_values(&[env!("CARGO_PKG_VERSION")]).set(1);
         registry.register(Box::new(build)).expect(VALID);
-        registry
-            .register(Box::new(fsync_quantiles.clone()))
-            .expect(VALID);
         registry.register(Box::new(handled.clone())).expect(VALID);
         let active_alerts = Opts::new(
             "flotilla_alert_active",
@@ -331,7 +323,6 @@ impl Metrics {
             started: Instant::now(),
             recent_fsync: Recent::new(),
             slow,
-            fsync_quantiles,
             wal_fsync: durations(
                 "etcd_disk_wal_fsync_duration_seconds",
                 "Latency of log syncs.",
@@ -518,7 +509,6 @@ impl Metrics {
         self.db_total.set(now.data_size.bytes.cast_signed());
         self.revision.set(now.revision);
         self.compact_revision.set(now.compact_revision);
-        self.set_recent_fsync();
         self.set_certificates();
         for (alert, level, is_active) in self.health().map_or_else(Vec::new, HealthSource::alerts) {
             let active = self.active_alerts.with_label_values(&[alert, level]);
@@ -528,6 +518,8 @@ impl Metrics {
         self.set_process();
         if let Some(watcher) = self.links.get() {
             self.link_metrics.set(watcher);
+            let peers = watcher.status().into_iter().map(|link| link.id.0);
+            self.series.set_known_peers(details.member, peers);
         }
         let mut families = self.registry.gather();
         let others = self.others.read().unwrap_or_else(PoisonError::into_inner);
@@ -537,6 +529,7 @@ impl Metrics {
         if let Err(error) = TextEncoder::new().encode_utf8(&families, &mut page) {
             tracing::warn!(%error, "cannot render the metrics");
         }
+        page.push_str(&self.recent_fsync_summary());
         page
     }
 
@@ -565,14 +558,22 @@ impl Metrics {
         }
     }
 
-    fn set_recent_fsync(&self) {
-        let Some(told) = self.recent_syncs() else {
-            return self.fsync_quantiles.reset();
-        };
-        for ((_, label), took) in QUANTILES.iter().zip(told) {
-            let quantile = self.fsync_quantiles.with_label_values(&[label]);
-            quantile.set(took.as_secs_f64());
+    /// A summary, for which the metrics library has no collector.
+    fn recent_fsync_summary(&self) -> String {
+        let help = "Log sync latency; the quantiles cover the last minute, and are absent if it had no sync.";
+        let mut lines = vec![
+            format!("# HELP {RECENT_FSYNC} {help}"),
+            format!("# TYPE {RECENT_FSYNC} summary"),
+        ];
+        let recent = self.recent_syncs().into_iter().flatten();
+        for ((_, label), took) in QUANTILES.iter().zip(recent) {
+            let seconds = took.as_secs_f64();
+            lines.push(format!("{RECENT_FSYNC}{{quantile=\"{label}\"}} {seconds}"));
         }
+        let all = &self.wal_fsync;
+        lines.push(format!("{RECENT_FSYNC}_sum {}", all.get_sample_sum()));
+        lines.push(format!("{RECENT_FSYNC}_count {}", all.get_sample_count()));
+        lines.join("\n") + "\n"
     }
 
     fn set_certificates(&self) {
@@ -598,7 +599,8 @@ impl Metrics {
                 .take(2)
                 .filter_map(|field| field.parse::<f64>().ok())
                 .sum();
-            self.cpu.set(ticks / PROC_TICKS_PER_SECOND);
+            let seconds = ticks / PROC_TICKS_PER_SECOND;
+            self.cpu.inc_by((seconds - self.cpu.get()).max(0.0));
         }
         let limit = getrlimit(Resource::Nofile).current;
         let limit = limit.map_or(i64::MAX, |limit| i64::try_from(limit).unwrap_or(i64::MAX));

@@ -133,6 +133,7 @@ async fn health<A: Api>(api: &A, metrics: &Metrics, line: &Line) -> PageResponse
     }
     let serializable = line.values("serializable").any(|value| value == "true");
     let reason = unhealthy(api, line, serializable).await;
+    metrics.series.count_health(reason.is_none());
     let status = if reason.is_none() {
         StatusCode::OK
     } else {

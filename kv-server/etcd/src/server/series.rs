@@ -93,6 +93,11 @@ impl Durations {
 pub(super) struct Series {
     operations: Vec<IntCounter>,
     member: IntGaugeVec,
+    known_peers: IntGaugeVec,
+    /// Requests to `/health` that failed, and those that succeeded.
+    health: [IntCounter; 2],
+    slow_read_indexes: IntCounter,
+    failed_read_indexes: IntCounter,
     pub(super) durations: Durations,
     /// The names that etcd gives to descriptors beside those of Prometheus' own collector.
     open_files: IntGauge,
@@ -101,11 +106,12 @@ pub(super) struct Series {
 
 impl Series {
     pub(super) fn new(registry: &Registry) -> Self {
-        let operations = OPERATIONS.iter().map(|(name, help, _)| {
-            let counter = IntCounter::new(*name, *help).expect(VALID);
+        let counter = |name: &str, help: &str| {
+            let counter = IntCounter::new(name, help).expect(VALID);
             registry.register(Box::new(counter.clone())).expect(VALID);
             counter
-        });
+        };
+        let operations = OPERATIONS.iter().map(|(name, help, _)| counter(name, help));
         let operations = operations.collect();
         let gauge = |name: &str, help: &str| {
             let gauge = IntGauge::new(name, help).expect(VALID);
@@ -141,8 +147,35 @@ impl Series {
         registry
             .register(Box::new(defragmentations.clone()))
             .expect(VALID);
+        let known_peers = Opts::new(
+            "etcd_network_known_peers",
+            "1 for each member of the cluster, including this one.",
+        );
+        let known_peers = IntGaugeVec::new(known_peers, &["Local", "Remote"]).expect(VALID);
+        registry
+            .register(Box::new(known_peers.clone()))
+            .expect(VALID);
         Self {
             operations,
+            known_peers,
+            health: [
+                counter(
+                    "etcd_server_health_failures",
+                    "Requests to /health that failed.",
+                ),
+                counter(
+                    "etcd_server_health_success",
+                    "Requests to /health that succeeded.",
+                ),
+            ],
+            slow_read_indexes: counter(
+                "etcd_server_slow_read_indexes_total",
+                "Linearizable reads that timed out while they waited for a quorum.",
+            ),
+            failed_read_indexes: counter(
+                "etcd_server_read_indexes_failed_total",
+                "Linearizable reads whose wait for a quorum failed for another reason.",
+            ),
             member: labelled(
                 "etcd_server_id",
                 "1, with the member id as a label.",
@@ -164,6 +197,26 @@ impl Series {
         }
         let id = format!("{:x}", details.member);
         self.member.with_label_values(&[&id]).set(1);
+        for (counter, seen) in [
+            (&self.slow_read_indexes, details.slow_read_indexes),
+            (&self.failed_read_indexes, details.failed_read_indexes),
+        ] {
+            counter.inc_by(seen.saturating_sub(counter.get()));
+        }
+    }
+
+    pub(super) fn set_known_peers(&self, member: u64, peers: impl Iterator<Item = u64>) {
+        self.known_peers.reset();
+        for peer in peers.chain([member]) {
+            let labels = [format!("{member:x}"), format!("{peer:x}")];
+            self.known_peers
+                .with_label_values(&[&labels[0], &labels[1]])
+                .set(1);
+        }
+    }
+
+    pub(super) fn count_health(&self, is_healthy: bool) {
+        self.health[usize::from(is_healthy)].inc();
     }
 
     pub(super) fn set_files(&self, open: i64, most: i64) {

@@ -426,6 +426,8 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
             member: self.options.member_id,
             room_bytes: self.cluster.room_bytes(),
             tally: self.keyspace().tally(),
+            slow_read_indexes: self.slow_read_indexes.load(Ordering::Relaxed),
+            failed_read_indexes: self.failed_read_indexes.load(Ordering::Relaxed),
         }
     }
 }

@@ -10,6 +10,20 @@ groups:
           severity: critical
         annotations:
           summary: Prometheus cannot scrape any Flotilla server
+      - alert: FlotillaServerIsDown
+        expr: up == 0 and on (job, instance) max_over_time(flotilla_build_info[7d])
+        for: 3m
+        labels:
+          severity: warning
+        annotations:
+          summary: Prometheus cannot scrape a Flotilla server that it scraped in the last seven days
+      - alert: FlotillaClusterIsDown
+        expr: max without (instance) (up and on (job, instance) max_over_time(flotilla_build_info[7d])) == 0
+        for: 3m
+        labels:
+          severity: critical
+        annotations:
+          summary: Prometheus cannot scrape any Flotilla server with these labels
       - alert: FlotillaMemberSilent
         expr: max without (instance) (flotilla_alert_active{alert="member-silent", level="warning"}) > 0
         labels:

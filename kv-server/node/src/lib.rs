@@ -60,6 +60,7 @@ mod running;
 mod snapshots;
 mod text;
 mod upkeep;
+mod vacancy;
 mod view;
 pub mod words;
 
@@ -191,6 +192,7 @@ impl Node {
         let dir = &config.data_dir.clone();
         vfs.create_dir_all(dir)
             .map_err(|error| NodeError::io("cannot create", dir, error))?;
+        vacancy::refuse_other_programs(&vfs, dir)?;
         let lock_path = dir.join("LOCK");
         let lock = vfs
             .lock(&lock_path)
@@ -378,6 +380,7 @@ impl Node {
         );
         let timing = Timing::new(Duration::from_millis(config.election_ms));
         let ranges = Ranges::start(&handle, disk, executor.clone(), timing, of_ranges);
+        events.backups.list_ranged_by(ranges.names());
         calls.serve(ranges.clone());
         // From here on whatever fails ends what runs.
         let running = Running {

@@ -81,6 +81,10 @@ fn backup_is_what_it_says_and_becomes_a_server_of_another_cluster() {
     assert_eq!(status["keys"], 3);
     assert_eq!(status["leases"], 1);
     assert_eq!(status["bytes"], bytes.len());
+    assert_eq!(status["totalKey"], 3);
+    assert_eq!(status["totalSize"], bytes.len());
+    assert_eq!(status["version"], "3.6.0");
+    assert!(status["hash"].is_u64(), "{status}");
     assert!(fine(&["status", &file]).contains("REVISION"));
 
     let data = dir.path().join("restored");
@@ -146,6 +150,8 @@ fn backup_into_a_named_pipe_comes_out_of_it_whole() {
     // Standard output belongs to the backup.
     assert_eq!(said.stdout, b"");
     assert!(said.stderr.starts_with(b"saved revision 2"), "{said:?}");
+    let told = String::from_utf8_lossy(&said.stderr);
+    assert!(!told.contains("warning"), "nothing is left out: {told}");
     let read = dir.path().join("read");
     std::fs::write(&read, reader.join().unwrap()).unwrap();
     let status: Value = serde_json::from_str(&fine(&["status", text(&read), "--json"])).unwrap();

@@ -7,7 +7,10 @@
 
 mod backup;
 mod corrupt;
+mod directories;
+mod keyspaces;
 mod metrics;
+mod quarantine;
 mod space;
 
 use std::thread;

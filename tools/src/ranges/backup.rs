@@ -117,6 +117,16 @@ fn verify(file: impl Read) -> io::Result<()> {
     Ok(())
 }
 
+/// Verifies a whole backup. Returns the name of its keyspace and the number of its keys.
+pub(crate) fn summarize_backup(file: impl Read) -> io::Result<(String, usize)> {
+    let (mut frames, settings) = Frames::open(file)?;
+    let mut keys = 0;
+    while let Some(pairs) = frames.page()? {
+        keys += pairs.len();
+    }
+    Ok((settings.name, keys))
+}
+
 async fn execute(
     client: &Client,
     name: &str,
@@ -200,6 +210,11 @@ pub(super) fn save(server: &ServerArgs, name: &str, path: &Path) -> Result<(), F
             }
             if page.next.is_empty() {
                 frames.write(&pb::Found::default()).map_err(written)?;
+                if let Err(error) = client.report_backup(name).await {
+                    let text = "the alert backup-old does not count this backup";
+                    // The backup is complete even if standard error is closed.
+                    let _ = writeln!(io::stderr(), "warning: {text}: {error}");
+                }
                 return Ok((keys, at));
             }
             (page, _) = scan(&client, name, at, page.next).await?;

@@ -1,13 +1,14 @@
 //! `flotilla snapshot save|status|restore`: backups of a whole keyspace, and data directories made from them.
 
 use std::fs::File;
-use std::io::{self, BufReader, Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
+use kv_server::api::STORAGE_VERSION;
 use kv_server::mvcc::{BackupInfo, BackupReader};
 use kv_server::node::{InitialCluster, RestoreOptions, restore_backup};
 use kv_server::pb::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -18,8 +19,8 @@ use multiraft::tls::{self, ClientTls};
 use raft_log::vfs::{RealFs, SharedVfs};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
-use tonic::Streaming;
 use tonic::transport::Endpoint;
+use tonic::{Code, Response, Status, Streaming};
 
 use crate::failure::{Failure, chain, print};
 use crate::log::table::columns;
@@ -32,6 +33,11 @@ use crate::user::{User, UserArgs, log_in};
 const CONNECT: Duration = Duration::from_secs(5);
 /// How long the server may take for the next part: it reads all of its data before the first.
 const NEXT_PART: Duration = Duration::from_secs(600);
+
+/// The response metadata in which the server lists the keyspaces that the backup leaves out.
+const OMITTED: &str = "flotilla-omitted-keyspaces";
+const OTHER_BACKUPS: &str = "save each etcd keyspace from its own URL, each Consul datacenter with `GET /v1/snapshot`, and each ranged \
+    keyspace with `flotilla ranges backup`";
 
 #[derive(Args, Debug)]
 pub(super) struct SaveArgs {
@@ -64,7 +70,7 @@ pub(super) struct StatusArgs {
 pub(super) struct RestoreArgs {
     /// The backup file
     file: PathBuf,
-    /// The data directory to create; it must be empty or not exist
+    /// The data directory to create; if it exists, it must not hold the data of Flotilla, etcd or Consul
     #[arg(long, default_value = "flotilla.data")]
     data_dir: PathBuf,
     /// Name of the member
@@ -102,9 +108,11 @@ pub(super) fn save(args: &SaveArgs) -> Result<(), Failure> {
     // Before the server begins to read all of its data.
     let output = Output::open(&args.file).map_err(written)?;
     let is_stream = output.is_stream();
+    let mut omitted = None;
     let saved = output.file.try_clone().map_err(written).and_then(|to| {
         let incoming = Incoming::begin(&args.endpoint, tls.as_ref(), user.as_ref(), to)?;
         let failure = Arc::clone(&incoming.failure);
+        omitted.clone_from(&incoming.omitted);
         let read = BackupReader::open(Box::new(incoming)).and_then(|reader| reader.inspect(true));
         // The cause of an early end; the reader knows only that something is missing.
         let failure = failure
@@ -134,9 +142,19 @@ pub(super) fn save(args: &SaveArgs) -> Result<(), Failure> {
     if is_stream {
         // The backup may have gone to standard output, so this goes to standard error; a closed one is no failure.
         let _ = io::stderr().write_all(text.as_bytes());
-        return Ok(());
+    } else {
+        print(&text)?;
     }
-    print(&text)
+    let warning = match omitted.as_deref() {
+        Some("") => return Ok(()),
+        Some(names) => format!("not in this backup: {names}"),
+        None => {
+            "this backup holds one keyspace, and the server does not report whether it has others"
+                .to_owned()
+        }
+    };
+    let _ = writeln!(io::stderr(), "warning: {warning}\n{OTHER_BACKUPS}");
+    Ok(())
 }
 
 /// Why a backup ended early.
@@ -149,6 +167,8 @@ enum Broken {
 struct Incoming {
     runtime: Runtime,
     parts: Streaming<SnapshotResponse>,
+    /// The keyspaces that the backup leaves out; none if the server does not report them.
+    omitted: Option<String>,
     /// Of the last part, what was not read yet.
     rest: Bytes,
     to: File,
@@ -166,10 +186,12 @@ impl Incoming {
             .enable_all()
             .build()
             .map_err(|error| Failure::failed("starting the runtime", error))?;
-        let parts = runtime.block_on(ask(endpoint, tls, user))?;
+        let response = runtime.block_on(ask(endpoint, tls, user))?;
+        let omitted = response.metadata().get(OMITTED);
         Ok(Self {
             runtime,
-            parts,
+            omitted: omitted.and_then(|names| Some(names.to_str().ok()?.to_owned())),
+            parts: response.into_inner(),
             rest: Bytes::new(),
             to,
             failure: Arc::default(),
@@ -182,7 +204,7 @@ impl Incoming {
         let next = self.runtime.block_on(next);
         let next = next
             .map_err(|_| Broken::Endpoint("the server sent no data for ten minutes".to_owned()))?;
-        let next = next.map_err(|status| Broken::Endpoint(status.message().to_owned()))?;
+        let next = next.map_err(|status| Broken::Endpoint(explain(&status)))?;
         let Some(SnapshotResponse { blob, .. }) = next else {
             return Ok(None);
         };
@@ -214,7 +236,7 @@ async fn ask(
     endpoint: &str,
     tls: Option<&ClientTls>,
     user: Option<&User>,
-) -> Result<Streaming<SnapshotResponse>, Failure> {
+) -> Result<Response<Streaming<SnapshotResponse>>, Failure> {
     let failed = |error: &dyn std::error::Error| {
         Failure::failed(format!("fetching a backup from {endpoint}"), chain(error))
     };
@@ -227,33 +249,88 @@ async fn ask(
     let channel = channel.map_err(|error| failed(&error))?;
     let token = log_in(&channel, user).await;
     let token = token
-        .map_err(|status| Failure::failed(format!("logging in at {endpoint}"), status.message()))?;
+        .map_err(|status| Failure::failed(format!("logging in at {endpoint}"), explain(&status)))?;
     let mut client = MaintenanceClient::with_interceptor(channel, token);
     let answer = client.snapshot(SnapshotRequest {}).await;
-    let answer = answer.map_err(|status| {
+    answer.map_err(|status| {
         Failure::failed(
             format!("fetching a backup from {endpoint}"),
-            status.message(),
+            explain(&status),
         )
-    })?;
-    Ok(answer.into_inner())
+    })
+}
+
+/// Explains a failed request. A port that does not speak gRPC, such as Consul's, shows up as a framing error.
+fn explain(status: &Status) -> String {
+    let message = status.message();
+    if status.code() == Code::Unimplemented || message.contains("invalid compression flag") {
+        return "this address does not serve etcd's API: specify a client URL, or save a Consul datacenter with `GET /v1/snapshot`"
+            .to_owned();
+    }
+    message.to_owned()
+}
+
+/// What the first bytes of a file say about it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Ranged,
+    Gzip,
+    /// A backup of an etcd keyspace, or a file that its reader refuses.
+    Other,
+}
+
+fn open_any(file: &Path) -> io::Result<(Kind, BufReader<File>)> {
+    let mut file = BufReader::with_capacity(256 << 10, File::open(file)?);
+    let start = loop {
+        match file.fill_buf() {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            start => break start?,
+        }
+    };
+    let kind = match start {
+        _ if start.starts_with(b"FLOTRNG") => Kind::Ranged,
+        [0x1f, 0x8b, ..] => Kind::Gzip,
+        _ => Kind::Other,
+    };
+    Ok((kind, file))
+}
+
+/// Refuses the backups of other kinds of keyspaces, and names the command for them.
+fn of_etcd_keyspace((kind, file): (Kind, BufReader<File>)) -> io::Result<Box<dyn Read + Send>> {
+    let text = match kind {
+        Kind::Other => return Ok(Box::new(file)),
+        Kind::Ranged => {
+            "this is a backup of a ranged keyspace: restore it with `flotilla ranges restore`"
+        }
+        Kind::Gzip => {
+            "this file is compressed with gzip: unpack it, or, if it is a backup of a Consul datacenter, restore it with `PUT /v1/snapshot`"
+        }
+    };
+    Err(io::Error::new(io::ErrorKind::InvalidData, text))
 }
 
 fn open(file: &Path) -> io::Result<Box<dyn Read + Send>> {
-    let file = File::open(file)?;
-    Ok(Box::new(BufReader::with_capacity(256 << 10, file)))
-}
-
-fn read(file: &Path) -> Result<BackupInfo, Failure> {
-    let info = open(file)
-        .and_then(BackupReader::open)
-        .and_then(|reader| reader.inspect(true));
-    info.map_err(|error| Failure::of_file(file, &error))
+    of_etcd_keyspace(open_any(file)?)
 }
 
 /// Says what a backup is, after reading all of it.
 pub(super) fn status(args: &StatusArgs) -> Result<(), Failure> {
-    let info = read(&args.file)?;
+    let unread = |error: io::Error| Failure::of_file(&args.file, &error);
+    let (kind, file) = open_any(&args.file).map_err(unread)?;
+    if kind == Kind::Ranged {
+        let (name, keys) = crate::ranges::summarize_backup(file).map_err(unread)?;
+        return print(&match args.json {
+            true => format!(
+                "{}\n",
+                json!({"kind": "ranged", "keyspace": name, "keys": keys})
+            ),
+            false => format!("backup of the ranged keyspace {name:?} with {keys} keys\n"),
+        });
+    }
+    let info = of_etcd_keyspace((kind, file))
+        .and_then(BackupReader::open)
+        .and_then(|reader| reader.inspect(true))
+        .map_err(unread)?;
     let text = if args.json {
         format!("{}\n", json_of(&info))
     } else {
@@ -274,7 +351,14 @@ pub(super) fn status(args: &StatusArgs) -> Result<(), Failure> {
 }
 
 fn json_of(info: &BackupInfo) -> Value {
+    let [a, b, c, d, ..] = info.hash;
     json!({
+        "kind": "etcd",
+        // The names of `etcdutl snapshot status`.
+        "hash": u32::from_be_bytes([a, b, c, d]),
+        "totalKey": info.keys,
+        "totalSize": info.file_len,
+        "version": STORAGE_VERSION,
         "sha256": hex(&info.hash),
         "revision": info.revision,
         "compact_revision": info.compact_revision,

@@ -82,6 +82,11 @@ macro_rules! unary_calls {
             /// A backup of this member's state, part by part. Whoever does not read for a minute gets no more.
             fn snapshot(&self) -> impl Future<Output = Result<SnapshotParts, ApiError>> + Send;
 
+            /// The keyspaces that such a backup leaves out.
+            fn other_keyspaces(&self) -> Vec<String> {
+                Vec::new()
+            }
+
             /// The alarms, as this member knows them.
             fn alarms(&self) -> Vec<pb::AlarmMember>;
 
@@ -206,6 +211,10 @@ pub struct Details {
     pub room_bytes: Option<u64>,
     /// How many operations it has seen.
     pub tally: Tally,
+    /// Linearizable reads that timed out while they waited for a quorum.
+    pub slow_read_indexes: u64,
+    /// Linearizable reads whose wait for a quorum failed for another reason.
+    pub failed_read_indexes: u64,
 }
 
 /// Numbers about the group and the store at one moment.

@@ -193,6 +193,7 @@ impl Work {
             self.serve();
             self.promote();
             self.tell();
+            self.check_refused()?;
             match received.recv_timeout(self.rest()) {
                 Ok(Event::Changed) | Err(RecvTimeoutError::Timeout) => {}
                 Ok(Event::Call(call, reply)) => self.take(call, reply),
@@ -226,6 +227,7 @@ impl Work {
     /// Says in the log who leads, and who is lost. A member alone has nothing to tell.
     fn tell(&mut self) {
         if self.told.urls.is_empty() {
+            self.news.skip();
             return;
         }
         let name = |id: NodeId| {
@@ -245,6 +247,12 @@ impl Work {
             info!("{line}");
             self.parts.events.note(kind, line);
         }
+    }
+
+    /// Fails once the other members refuse this one permanently.
+    fn check_refused(&self) -> Result<(), String> {
+        let status = self.parts.handle.status(DATA_GROUP).unwrap_or_default();
+        super::refused::check(self.parts.me, &status.voters, &self.parts.watcher.status())
     }
 
     fn leads(&self) -> bool {

@@ -407,6 +407,7 @@ impl Node {
             handle: handle.clone(),
             keyspace: keyspace.clone(),
             hosted: running.hosted.clone(),
+            ranges: running.ranges.clone(),
             peers: Arc::clone(&peers),
         };
         Ok(Self {

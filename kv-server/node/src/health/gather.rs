@@ -1,6 +1,6 @@
 //! Gathers what a node knows of itself and of the other members.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -8,17 +8,19 @@ use multiraft::HostHandle;
 use raft_log::{GroupId, NodeId};
 
 use super::monitor::lock;
+use super::redundancy::{Census, Redundancy};
 use super::report::Report;
 use super::{Figures, KeyspaceSample, MemberSample, Sample};
 use crate::clock::now;
-use crate::config::DATA_GROUP;
+use crate::config::{CATCH_UP_ENTRIES, DATA_GROUP};
 use crate::keyspace::{Keyspace as Parts, NodeContext};
 use crate::keyspaces::Hosted;
 use crate::peers::PeerBook;
+use crate::ranged::{KeyspaceQuorums, Ranges};
 use crate::roster::Roster;
 use flotilla_keyspace::durations::Durations;
-use flotilla_keyspace::mvcc::KvStateMachine;
 use flotilla_keyspace::mvcc::range::{FIRST_RANGE, MAP_GROUP};
+use flotilla_keyspace::mvcc::{KvStateMachine, MAP_NAME};
 
 /// What a leader says of others counts for so long.
 const TOLD_FOR: Duration = Duration::from_secs(5);
@@ -76,6 +78,7 @@ pub(crate) struct Sources {
     pub(crate) keyspace: Parts,
     pub(crate) hosted: Hosted,
     pub(crate) peers: Arc<PeerBook>,
+    pub(crate) ranges: Ranges,
 }
 
 type Lacking = Arc<Mutex<BTreeMap<NodeId, u64>>>;
@@ -118,7 +121,7 @@ impl Known {
             let parts = hosted.get(GroupId(row.group));
             keyspaces.extend(parts.map(|parts| self.keyspace(name, &parts)));
         }
-        let (behind, leads) = self.behind();
+        let (behind, lagging, leads) = self.behind();
         let others = self.reach.get().map(|reach| reach.others());
         let others = others.unwrap_or_default();
         let mut heard = lock(&self.heard.0);
@@ -135,6 +138,9 @@ impl Known {
             });
             lags.max()
         };
+        let fresh = heard.values().filter(|(at, _)| at.elapsed() < TOLD_FOR);
+        let reported = fresh.flat_map(|(_, report)| &report.lagging);
+        let reported: BTreeSet<_> = reported.copied().map(NodeId).collect();
         let members = roster.members.iter().map(|member| {
             let other = others.get(&member.id).cloned().unwrap_or_default();
             let report = heard.get(&member.id);
@@ -159,14 +165,22 @@ impl Known {
                 round_trip: other.round_trip,
                 snapshots_taken: other.snapshots_taken,
                 snapshots_failed: other.snapshots_failed,
+                is_catching_up: lagging.contains(&member.id) || reported.contains(&member.id),
             }
         });
         let members: Vec<_> = members.collect();
         drop(heard);
+        let census = Census {
+            me: context.member,
+            members: &members,
+        };
+        let quorums = self.sources.ranges.quorums();
         Sample {
             me: context.member,
             election: Duration::from_millis(context.config.election_ms),
-            leaderless_ranges: self.leaderless_ranges(&members),
+            leaderless_ranges: self.leaderless_ranges(&census, &quorums),
+            redundancy: self.redundancy(&census, &keyspaces, &quorums),
+            lagging: lagging.into_iter().collect(),
             members,
             keyspaces,
             syncs: self.counters.syncs.read(),
@@ -183,8 +197,8 @@ impl Known {
     }
 
     /// The map counts as range 0. A member that is not a voter of a range yet may not have heard of its leader.
-    fn leaderless_ranges(&self, members: &[MemberSample]) -> Vec<GroupId> {
-        let (handle, me) = (&self.sources.handle, self.sources.context.member);
+    fn leaderless_ranges(&self, census: &Census<'_>, quorums: &[KeyspaceQuorums]) -> Vec<GroupId> {
+        let (handle, me, members) = (&self.sources.handle, census.me, census.members);
         let answers = |id| members.iter().any(|one| one.id == id && !one.is_silent(me));
         let groups = handle.groups().into_iter();
         let ranges = groups.filter(|group| *group == MAP_GROUP || *group >= FIRST_RANGE);
@@ -192,7 +206,31 @@ impl Known {
             let status = handle.status(*range).unwrap_or_default();
             status.voters.contains(&me) && !status.leader.is_some_and(answers)
         });
-        leaderless.take(LEADERLESS_MAX).collect()
+        let lost = quorums.iter().flat_map(|keyspace| census.lost(keyspace));
+        let elsewhere = lost.filter(|range| !handle.has(*range));
+        leaderless.chain(elsewhere).take(LEADERLESS_MAX).collect()
+    }
+
+    fn redundancy(
+        &self,
+        census: &Census<'_>,
+        keyspaces: &[KeyspaceSample],
+        quorums: &[KeyspaceQuorums],
+    ) -> Vec<Redundancy> {
+        let Sources {
+            handle, keyspace, ..
+        } = &self.sources;
+        let linear = (keyspaces.iter().skip(1)).map(|one| {
+            census.of_group(&one.name, format!("the keyspace {}", one.name), &one.voters)
+        });
+        let has_directory = keyspace.store.keyspaces().contains_key(MAP_NAME);
+        let directory = has_directory.then(|| {
+            let voters = handle.status(MAP_GROUP).unwrap_or_default().voters;
+            let title = "the range directory";
+            census.of_group(title, title.to_owned(), &voters)
+        });
+        let ranged = quorums.iter().map(|keyspace| census.of_ranges(keyspace));
+        linear.chain(directory).chain(ranged).collect()
     }
 
     fn keyspace(&self, name: &str, parts: &Parts) -> KeyspaceSample {
@@ -227,17 +265,20 @@ impl Known {
         }
     }
 
-    /// The entries that others lack of the groups that are led here, as their leaders knew at the last look, and whether the default one
-    /// is among these. A group that rests is not asked.
-    fn behind(&self) -> (BTreeMap<NodeId, u64>, bool) {
+    /// The entries that others lack of the groups that are led here, as their leaders knew at the last look; the voters that are catching
+    /// up; and whether the default group is led here. A group that rests is not asked.
+    fn behind(&self) -> (BTreeMap<NodeId, u64>, BTreeSet<NodeId>, bool) {
         let handle = &self.sources.handle;
         let mut all = lock(&self.lacking);
         let mut lags = BTreeMap::<NodeId, u64>::new();
-        let mut led = Vec::new();
+        let (mut led, mut lagging) = (Vec::new(), BTreeSet::new());
         for group in handle.groups() {
             let Some(status) = handle.status(group) else {
                 continue;
             };
+            if status.guarded && status.voters.contains(&status.node) {
+                lagging.insert(status.node);
+            }
             if status.leader != Some(status.node) {
                 continue;
             }
@@ -249,6 +290,9 @@ impl Known {
             for (member, lag) in &*lock(lacking) {
                 let known = lags.entry(*member).or_default();
                 *known = (*known).max(*lag);
+                if *lag >= CATCH_UP_ENTRIES && status.voters.contains(member) {
+                    lagging.insert(*member);
+                }
             }
             let is_still = lock(lacking).values().all(|lag| *lag == 0);
             let end = status.last_index.0;
@@ -269,6 +313,6 @@ impl Known {
             );
         }
         all.retain(|group, _| led.contains(group));
-        (lags, led.contains(&DATA_GROUP))
+        (lags, lagging, led.contains(&DATA_GROUP))
     }
 }

@@ -280,6 +280,12 @@ pub(super) fn behind(look: &Look<'_>) -> Vec<Measured> {
         .collect()
 }
 
+pub(super) fn missing_replicas(look: &Look<'_>) -> Vec<Measured> {
+    let all = look.sample.redundancy.iter();
+    all.filter_map(|one| Some(Measured::is(&one.subject, true, one.shortage.as_ref()?)))
+        .collect()
+}
+
 pub(super) fn snapshots(look: &Look<'_>) -> Vec<Measured> {
     let members = look.sample.members.iter();
     members

@@ -17,6 +17,7 @@ mod gather;
 mod judge;
 mod measures;
 mod monitor;
+mod redundancy;
 mod report;
 mod rules;
 mod sample;
@@ -78,7 +79,7 @@ pub struct Health {
     pub verdict: String,
     /// What it would mean if one more member failed; empty where that changes nothing.
     pub effect: String,
-    /// How many voters may fail before nothing can be written.
+    /// How many members may fail before a keyspace, or one of its ranges, accepts no writes.
     pub may_fail: usize,
     /// How many voters there are.
     pub voters: usize,

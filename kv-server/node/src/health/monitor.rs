@@ -207,6 +207,7 @@ fn own_report(sample: &Sample, memory: &Memory, moment: Moment, judged: &Judged)
         behind: if leads { behind.collect() } else { Vec::new() },
         backup_at: sample.backup_at.as_secs(),
         alerts: judged.told.clone(),
+        lagging: sample.lagging.iter().map(|id| id.0).collect(),
     }
 }
 
@@ -288,7 +289,7 @@ fn describe(
         .collect();
     let worst =
         |of: fn(&Report) -> u64| micros(reports.iter().map(|report| of(report)).max().unwrap_or(0));
-    let (voters, here) = sample.voters();
+    let (voters, _) = sample.voters();
     let earlier = memory.recent.ago(moment.up, A_SECOND);
     let earlier = earlier.map(|(age, earlier)| (age, earlier.by_name()));
     let requests = |one: &KeyspaceSample| one.reads + one.writes;
@@ -306,7 +307,7 @@ fn describe(
         overall: judged.verdict.overall,
         verdict: judged.verdict.reason,
         effect: judged.verdict.effect,
-        may_fail: here.saturating_sub(voters / 2 + 1),
+        may_fail: sample.weakest().0,
         voters,
         active_alerts: judged.alerts,
         performance: Performance {

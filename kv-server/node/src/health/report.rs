@@ -47,6 +47,9 @@ pub struct Report {
     /// Alerts that only it can know of.
     #[prost(message, repeated, tag = "12")]
     pub alerts: Vec<ToldAlert>,
+    /// Voters that are catching up: far behind in a group that it leads, or itself while it is being repaired.
+    #[prost(fixed64, repeated, tag = "20")]
+    pub lagging: Vec<u64>,
 }
 
 /// A member that lacks entries.

@@ -370,6 +370,23 @@ pub const RULES: &[Rule] = &[
         ..BASE
     },
     Rule {
+        name: "replicas-missing",
+        title: "Replicas are missing",
+        grades: &[warning(
+            "a keyspace or a range has fewer voting replicas than it should",
+            SO,
+            Hold::minutes(5),
+        )],
+        what: "{detail}",
+        effect: "{spare}",
+        advice: "stop no member until the replicas have been copied; if they make no progress, check the disk and the log of the newest \
+                 member",
+        command: "flotilla ranges list",
+        scope: Scope::All,
+        is_told_early: true,
+        measure: measure::missing_replicas,
+    },
+    Rule {
         name: "snapshot-fails",
         title: "Snapshot transfers are failing",
         grades: &[critical(

@@ -6,6 +6,7 @@ use std::time::Duration;
 use flotilla_keyspace::durations::Spread;
 use raft_log::{GroupId, NodeId};
 
+use super::redundancy::Redundancy;
 use super::report::Report;
 
 /// A moment on two clocks.
@@ -40,8 +41,12 @@ pub struct Sample {
     pub members: Vec<MemberSample>,
     /// The default keyspace first.
     pub keyspaces: Vec<KeyspaceSample>,
-    /// The first few ranges without a leader that answers, of those in which this member votes.
+    /// The first few ranges without a leader that answers, of those in which this member votes or that have lost their majority.
     pub leaderless_ranges: Vec<GroupId>,
+    /// Of all keyspaces but the default one, and of the range directory.
+    pub(super) redundancy: Vec<Redundancy>,
+    /// The voters that this member knows to be catching up in some group, itself included.
+    pub(super) lagging: Vec<NodeId>,
     /// How long syncs of the log took.
     pub syncs: Spread,
     /// How long flushes of the engine took.
@@ -84,6 +89,8 @@ pub struct MemberSample {
     pub snapshots_taken: u64,
     /// Snapshots that did not get to it since.
     pub snapshots_failed: u64,
+    /// It is far behind, or is being repaired, in a group in which it votes.
+    pub(super) is_catching_up: bool,
 }
 
 /// A keyspace on this member.
@@ -175,6 +182,11 @@ impl MemberSample {
         let is_late = |(age, _): &(Duration, Report)| *age > SILENT_AFTER;
         self.id != me && (!self.linked || self.heard.as_ref().is_some_and(is_late))
     }
+
+    /// Whether it can stand in for a member that fails.
+    pub(super) fn is_ready(&self, me: NodeId) -> bool {
+        !self.is_silent(me) && !self.is_catching_up
+    }
 }
 
 impl Sample {
@@ -203,5 +215,15 @@ impl Sample {
         let voters = || self.members.iter().filter(|member| member.votes);
         let answer = voters().filter(|member| !member.is_silent(self.me));
         (voters().count(), answer.count())
+    }
+
+    /// How many members may fail before some group loses its majority, and a name for that group.
+    pub(super) fn weakest(&self) -> (usize, &str) {
+        let voters = || self.members.iter().filter(|member| member.votes);
+        let ready = voters().filter(|member| member.is_ready(self.me)).count();
+        let default = ready.saturating_sub(voters().count() / 2 + 1);
+        let weaker = self.redundancy.iter().filter(|one| one.may_fail < default);
+        let weakest = weaker.min_by_key(|one| one.may_fail);
+        weakest.map_or((default, "the cluster"), |one| (one.may_fail, &one.title))
     }
 }

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
-use raft_log::NodeId;
+use raft_log::{GroupId, NodeId};
 
+use super::redundancy::Census;
 use super::report::{Report, ToldAlert};
 use super::*;
+use crate::ranged::{KeyspaceQuorums, Quorum};
 
 const DATE: Duration = Duration::from_secs(1_766_400_000);
 
@@ -127,6 +129,72 @@ fn election_is_told_by_its_time_and_unavailable_begins_after_three_timeouts() {
     assert_eq!(clock.after(3.0, &sample(&[true, true])).0, Overall::Healthy);
 }
 
+/// A keyspace that wants three replicas, with one range on each of these sets of members.
+fn bank(ranges: &[&[u64]]) -> KeyspaceQuorums {
+    let quorum = |(number, voters): (u64, &&[u64])| Quorum {
+        range: GroupId(number),
+        voters: [(); 2].map(|()| voters.iter().copied().map(NodeId).collect()),
+    };
+    KeyspaceQuorums {
+        name: "bank".to_owned(),
+        wanted: Some(3),
+        ranges: (1..).zip(ranges).map(quorum).collect(),
+    }
+}
+
+fn census(sample: &Sample) -> Census<'_> {
+    Census {
+        me: sample.me,
+        members: &sample.members,
+    }
+}
+
+#[test]
+fn weakest_range_decides_how_many_members_may_fail() {
+    let verdict = |others: &[bool], ranges: &[&[u64]]| {
+        let mut sample = sample(others);
+        sample.redundancy = vec![census(&sample).of_ranges(&bank(ranges))];
+        let (overall, text, _) = Clock::new().after(1.0, &sample);
+        format!("{}: {text}", overall.name())
+    };
+    assert_eq!(
+        verdict(&[true; 4], &[&[1, 2, 3], &[3, 4, 5]]),
+        "healthy: 5 of 5 voters answer, 1 may fail | one more may fail"
+    );
+    // The second range has not been copied to member 3 yet, or still names a member that was removed.
+    for short in [&[1, 2][..], &[1, 2, 9]] {
+        assert_eq!(
+            verdict(&[true; 2], &[&[1, 2, 3], short]),
+            "degraded: 1 of 2 ranges of the keyspace bank lacks a replica; reads and writes go on | if one more member fails, a range \
+             of the keyspace bank may become unavailable"
+        );
+    }
+}
+
+#[test]
+fn range_on_unreachable_members_is_lost_although_the_cluster_has_a_majority() {
+    let sample = sample(&[true, true, false, false]);
+    let lost = census(&sample).lost(&bank(&[&[1, 2, 4], &[3, 4, 5]]));
+    assert_eq!(lost, [GroupId(2)]);
+}
+
+#[test]
+fn voter_that_a_group_lacks_or_that_catches_up_degrades_health() {
+    let mut short = sample(&[true, true]);
+    let (title, voters) = ("the keyspace dc1".to_owned(), [1, 2].map(NodeId));
+    short.redundancy = vec![census(&short).of_group("dc1", title, &voters)];
+    let mut lagging = sample(&[true, true]);
+    lagging.members[2].is_catching_up = true;
+    for (sample, reason) in [
+        (short, "the keyspace dc1 lacks a replica"),
+        (lagging, "db-3 is catching up"),
+    ] {
+        let (overall, text, _) = Clock::new().after(1.0, &sample);
+        assert_eq!((overall, sample.weakest().0), (Overall::Degraded, 0));
+        assert!(text.starts_with(reason), "{text}");
+    }
+}
+
 #[test]
 fn lost_majority_matters_more_than_who_is_lost() {
     let clock = &mut Clock::new();
@@ -179,10 +247,9 @@ fn condition_is_not_taken_to_have_held_while_nobody_looked() {
 #[test]
 fn rules_have_names_of_their_own_and_sentences() {
     let mut names: Vec<_> = RULES.iter().map(|rule| rule.name).collect();
-    assert_eq!(names.len(), 22);
     names.sort_unstable();
     names.dedup();
-    assert_eq!(names.len(), 22);
+    assert_eq!(names.len(), RULES.len());
     for rule in RULES {
         let texts = [rule.title, rule.what, rule.effect, rule.advice];
         assert!(

@@ -22,7 +22,11 @@ pub(super) struct Verdict {
 pub(super) fn spare(sample: &Sample) -> String {
     let (all, here) = sample.voters();
     let quorum = all / 2 + 1;
+    let (may_fail, weakest) = sample.weakest();
     match here.checked_sub(quorum) {
+        Some(1..) if may_fail == 0 => {
+            format!("if one more member fails, {weakest} may become unavailable")
+        }
         None => "nothing can be written until more members are back".to_owned(),
         Some(_) if all <= 1 => "when this member stops, so does the database".to_owned(),
         Some(0) if here <= NAMED_MAX => {
@@ -37,8 +41,8 @@ pub(super) fn spare(sample: &Sample) -> String {
             )
         }
         Some(0) => "if one more fails, nothing can be written".to_owned(),
-        Some(1) => "one more may fail".to_owned(),
-        Some(more) => format!("{more} more may fail"),
+        Some(_) if may_fail == 1 => "one more may fail".to_owned(),
+        Some(_) => format!("{may_fail} more may fail"),
     }
 }
 
@@ -56,13 +60,21 @@ pub(super) fn of(sample: &Sample, alerts: &[Alert], early: &[Alert], spare: Stri
     // The newest matters most: a member that stopped just now more than a certificate that ends next week.
     let waits = early.iter().find(|alert| stops_writes(alert));
     let first = waits.or(early.first()).or(alerts.first());
+    let mut voters = sample.members.iter().filter(|member| member.votes);
+    let lagging = voters.find(|member| member.is_catching_up);
     let (overall, reason) = match first {
         None if all <= 1 => (Overall::Healthy, "a single member".to_owned()),
-        None => {
-            let may_fail = here.saturating_sub(all / 2 + 1);
-            let reason = format!("{here} of {all} voters answer, {may_fail} may fail");
-            (Overall::Healthy, reason)
-        }
+        None => match lagging {
+            Some(member) => {
+                let reason = format!("{} is catching up; reads and writes go on", member.name);
+                (Overall::Degraded, reason)
+            }
+            None => {
+                let (may_fail, _) = sample.weakest();
+                let reason = format!("{here} of {all} voters answer, {may_fail} may fail");
+                (Overall::Healthy, reason)
+            }
+        },
         Some(first) if first.name == "no-leader" => {
             let time = first.what.rsplit("for ").next().unwrap_or_default();
             let reason = format!("electing a leader, for {time}; writes wait for it");

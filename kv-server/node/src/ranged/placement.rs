@@ -91,6 +91,11 @@ impl Places {
         open.map(|(id, store)| (*id, *store))
     }
 
+    /// The number of stores that may hold ranges.
+    pub(super) fn open_count(&self) -> usize {
+        self.open().count()
+    }
+
     /// Whether a store that does not hold a range may hold it, now or once it is back.
     pub(super) fn has_other_for(&self, range: &Range) -> bool {
         (self.open()).any(|(id, _)| holders(range).all(|holder| holder != id))

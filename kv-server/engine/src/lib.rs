@@ -13,7 +13,7 @@ mod trouble;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::ops::Bound;
+use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -147,6 +147,13 @@ pub trait Engine: Send + Sync + 'static {
     /// Bytes on disk, and in memory on their way there.
     fn data_bytes(&self) -> u64 {
         self.disk_bytes()
+    }
+
+    /// The part of [`Engine::data_bytes`] that is known to hold no key whose first byte is in `excluded`. An engine that cannot tell
+    /// returns all of it.
+    fn data_bytes_without(&self, excluded: RangeInclusive<u8>) -> u64 {
+        let _ = excluded;
+        self.data_bytes()
     }
 
     /// Bytes in its cache, and in memory on their way to the disk.

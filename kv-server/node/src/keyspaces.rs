@@ -369,6 +369,7 @@ impl Work {
 
     /// Begins the map of all ranges.
     fn begin_map(&mut self, group: GroupId, beginning: GroupBootstrap) -> Result<(), String> {
+        self.parts.context.directory.share_with_ranges();
         let disk = self.parts.ranges.disk();
         let begun = disk.begin(&[(group, beginning.of_range())]);
         let opened = begun.and_then(|()| disk.open(group));

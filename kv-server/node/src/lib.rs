@@ -310,6 +310,7 @@ impl Node {
         let (mut others, mut of_ranges) = (Vec::new(), Vec::new());
         for (group, beginning) in other_groups(&log, &keyspace.store) {
             if is_range(group) {
+                context.directory.share_with_ranges();
                 disk.begin(beginning.map(|how| (group, how.of_range())).as_slice())?;
                 let (opened, store) = disk.open_at_start(group)?;
                 groups.push(opened);

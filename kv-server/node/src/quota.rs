@@ -2,7 +2,8 @@
 //!
 //! What counts is what its own records take, see `flotilla_keyspace::mvcc`. The directory takes more, since what was removed is given
 //! back later, and nobody can say whose that is; so that quotas bound the disk as well, the directory may take as much as
-//! all quotas together: a keyspace counts an equal share of it, where that is more than its own.
+//! all quotas together: a keyspace counts an equal share of it, where that is more than its own. Ranged keyspaces have no quota, so the
+//! share leaves out every file that may hold their keys.
 //!
 //! The front end asks for each request that grows; the thread that looks after the member raises the alarm, and clears it.
 
@@ -15,7 +16,7 @@ use raft_log::vfs::SharedVfs;
 use flotilla_engine::Engine;
 use flotilla_keyspace::DataSize;
 use flotilla_keyspace::Error;
-use flotilla_keyspace::mvcc::Store;
+use flotilla_keyspace::mvcc::{Store, range};
 
 /// The data directory of a member, and how many keyspaces share it.
 #[derive(Clone)]
@@ -24,6 +25,7 @@ pub(super) struct SharedDirectory {
     vfs: SharedVfs,
     path: PathBuf,
     keyspaces: Arc<AtomicU64>,
+    has_ranges: Arc<AtomicBool>,
 }
 
 impl SharedDirectory {
@@ -33,7 +35,13 @@ impl SharedDirectory {
             vfs: SharedVfs::clone(vfs),
             path: path.to_owned(),
             keyspaces: Arc::default(),
+            has_ranges: Arc::default(),
         }
+    }
+
+    /// Ranged keyspaces may use the directory from now on.
+    pub(super) fn share_with_ranges(&self) {
+        self.has_ranges.store(true, Ordering::Relaxed);
     }
 
     /// What its disk has left, and all that it has; none when it does not say.
@@ -44,7 +52,11 @@ impl SharedDirectory {
 
     /// An equal share of its bytes.
     fn share(&self) -> u64 {
-        self.engine.data_bytes() / self.keyspaces.load(Ordering::Relaxed).max(1)
+        let bytes = match self.has_ranges.load(Ordering::Relaxed) {
+            true => self.engine.data_bytes_without(range::TABLES),
+            false => self.engine.data_bytes(),
+        };
+        bytes / self.keyspaces.load(Ordering::Relaxed).max(1)
     }
 }
 

@@ -15,6 +15,7 @@ mod limits;
 mod manual;
 mod moves;
 mod placement;
+mod quota;
 mod relay;
 mod splits;
 mod teller;

@@ -78,6 +78,7 @@ mod tests;
 mod view;
 mod writeback;
 
+use std::ops::RangeInclusive;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::atomic::Ordering;
@@ -254,6 +255,11 @@ impl Engine for LsmEngine {
     fn data_bytes(&self) -> u64 {
         let state = self.shared.lock();
         state.tables.bytes + state.unpersisted_bytes()
+    }
+
+    /// Leaves out the memtables, and the tables whose key range overlaps the excluded keys.
+    fn data_bytes_without(&self, excluded: RangeInclusive<u8>) -> u64 {
+        self.shared.lock().tables.bytes_without(&excluded)
     }
 
     fn memory_bytes(&self) -> u64 {

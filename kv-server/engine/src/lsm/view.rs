@@ -5,7 +5,8 @@
 //! do meanwhile. The order in which a reader takes its view and its sequence number matters; see [`super::shared`]. A read
 //! of a table that fails in a way that passes is repeated: a table does not change.
 
-use std::ops::{Bound, Range};
+use std::collections::BTreeMap;
+use std::ops::{Bound, Range, RangeInclusive};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -28,6 +29,8 @@ pub(super) struct Tables {
     pub(super) runs: Vec<Run>,
     /// Their size on disk.
     pub(super) bytes: u64,
+    /// The same, by the first bytes of a table's smallest and largest key.
+    bytes_by_span: BTreeMap<(u8, u8), u64>,
     lookup: Lookup,
 }
 
@@ -41,12 +44,27 @@ impl Tables {
             .map(|run| run.iter().cloned().collect())
             .collect();
         let size = |table: &Table| table.path.metadata().map_or(0, |file| file.len());
-        let bytes = runs.iter().flat_map(|run| run.iter()).map(size).sum();
+        let mut bytes_by_span = BTreeMap::<_, u64>::new();
+        for table in runs.iter().flat_map(|run| run.iter()) {
+            let first = |key: &[u8]| key.first().copied().unwrap_or_default();
+            let keys = &table.metadata.key_range;
+            let span = (first(keys.min()), first(keys.max()));
+            *bytes_by_span.entry(span).or_default() += size(table);
+        }
         Self {
             runs,
-            bytes,
+            bytes: bytes_by_span.values().sum(),
+            bytes_by_span,
             lookup: Lookup::new(tree),
         }
+    }
+
+    /// The size of the tables that cannot hold a key whose first byte is in `excluded`.
+    pub(super) fn bytes_without(&self, excluded: &RangeInclusive<u8>) -> u64 {
+        let spans = self.bytes_by_span.iter();
+        let apart =
+            spans.filter(|((low, high), _)| high < excluded.start() || low > excluded.end());
+        apart.map(|(_, bytes)| bytes).sum()
     }
 
     /// Whether a failed read is to be repeated. It may have lacked a file descriptor, and open tables have hundreds: they are closed,

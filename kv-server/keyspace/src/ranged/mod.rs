@@ -22,8 +22,12 @@ mod transactions;
 mod trim;
 pub mod wire;
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 use raft_log::{GroupId, Index, Term};
+
+use crate::state::codec::RANGE_TABLES;
 
 pub use answer::Answer;
 pub(crate) use codec::RangeMeta;
@@ -40,6 +44,10 @@ pub const MAP_GROUP: GroupId = GroupId(0);
 pub const DROPS: Bytes = Bytes::from_static(b"gone");
 /// The group of the first range; linear keyspaces have those below.
 pub const FIRST_RANGE: GroupId = GroupId(1 << 32);
+
+/// The first bytes of the engine keys that belong to ranges.
+#[doc(hidden)]
+pub const TABLES: RangeInclusive<u8> = RANGE_TABLES[0].0..=RANGE_TABLES[RANGE_TABLES.len() - 1].0;
 
 /// The entry at which the state of the right half of a split stands when it is made. No log has that entry.
 pub const AFTER_SPLIT: (Index, Term) = (Index(1), Term(1));

@@ -170,6 +170,19 @@ fn superseded_values_leave_the_disk() {
     assert_eq!(contents(engine.snapshot().as_ref()).len(), 1);
 }
 
+#[test]
+fn size_without_some_keys_counts_only_tables_that_cannot_hold_them() {
+    let setup = with(LsmOptions::default());
+    let engine = setup.open();
+    let written = (0..300).map(|i| put(&format!("k{i:03}"), &"v".repeat(1_000)));
+    engine.write(batch(1, written)).unwrap();
+    assert_eq!(engine.data_bytes_without(b'k'..=b'l'), 0);
+    engine.persist().unwrap();
+    assert!(engine.disk_bytes() > 0);
+    assert_eq!(engine.data_bytes_without(b'k'..=b'l'), 0);
+    assert_eq!(engine.data_bytes_without(b'l'..=b'z'), engine.disk_bytes());
+}
+
 /// With the default sizes nothing would be compacted for a long time: a quota would stay full.
 #[test]
 fn space_of_what_was_removed_is_given_back_on_demand() {

@@ -13,6 +13,7 @@
 //! The links to other members come last: `Node::connect`, with the default feature `net`. It opens no socket itself; the binary
 //! does. Without the feature a node runs a member that is alone, and brings neither tokio nor TLS.
 
+mod ages;
 mod asking;
 mod calls;
 mod checks;
@@ -300,6 +301,7 @@ impl Node {
                 context: Arc::clone(&context),
                 registry: Arc::clone(&keyspace.store),
                 peers: Arc::clone(&peers),
+                vfs: SharedVfs::clone(&vfs),
                 // A node that stops begins nothing more, and cannot fail any more.
                 want_map: Box::new(move || drop(to_map.send(keyspaces::Event::wanted_map()))),
                 fail: Box::new(move |why| drop(to_fail.send(keyspaces::Event::Failed(why)))),

@@ -1,10 +1,15 @@
 //! This member and its cluster, as ranges see them.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use multiraft::ranged::Timestamp;
+use raft_log::vfs::SharedVfs;
 use raft_log::{GroupId, NodeId};
 use raft_node::driver::GroupConfig;
+use tracing::warn;
 
+use super::ages;
 use super::config::{CATCH_UP_ENTRIES, DATA_GROUP, core_config};
 use super::error::NodeError;
 use super::keyspace::{GroupBootstrap, NodeContext};
@@ -21,6 +26,7 @@ pub(super) struct RangedMember {
     /// The default keyspace, which has the members, and in which the map is registered.
     pub(super) registry: Arc<mvcc::Store>,
     pub(super) peers: Arc<PeerBook>,
+    pub(super) vfs: SharedVfs,
     pub(super) want_map: Box<dyn Fn() + Send + Sync>,
     pub(super) fail: Box<dyn Fn(String) + Send + Sync>,
 }
@@ -78,6 +84,19 @@ impl Member for RangedMember {
         left.retain(|group| *group >= FIRST_RANGE && self.context.log.group(*group).is_none());
         let left = left.into_iter().map(|group| (group, None));
         Ok(self.peers.note_groups(left.chain(lines))?)
+    }
+
+    fn save_ages(&self, ages: &[(Duration, Timestamp)]) {
+        if let Err(error) = ages::write(self.vfs.as_ref(), &self.context.config.data_dir, ages) {
+            warn!(%error, "cannot save the age of the ranges' history; after a restart it is kept longer");
+        }
+    }
+
+    fn load_ages(&self) -> Vec<(Duration, Timestamp)> {
+        ages::read(self.vfs.as_ref(), &self.context.config.data_dir).unwrap_or_else(|error| {
+            warn!(%error, "ignoring the saved age of the ranges' history; it is kept longer");
+            Vec::new()
+        })
     }
 
     fn fail(&self, reason: String) {

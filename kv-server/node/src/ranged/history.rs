@@ -1,18 +1,20 @@
-//! How long the past of ranges is kept, and what coordinators left there. All ages go by notes: every ten seconds this store draws a timestamp and notes when it came. So a wrong
-//! clock removes nothing early, and a store that begins to lead keeps things longer.
+//! Expires the history of ranges, and cleans up what coordinators left there.
 //!
-//! It does so while ranges are in use or one that it leads has a past to give up, and rests otherwise. Each round also looks at their growth.
+//! Every ten seconds this store allocates a timestamp and adds it to its [`Notes`], which tell how old versions are. It does so while ranges
+//! are in use or any of its replicas has history to expire, and rests otherwise. Followers take notes too, so that history keeps expiring
+//! when leadership moves. Each round also checks the growth of the ranges.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use multiraft::ranged::{Leader, Timestamp, View as _};
 use raft_log::{GroupId, Index};
 
 use super::ground::RangePlace;
 use super::growth::Growth;
+use super::notes::Notes;
 use super::{Inner, Ranges};
 
 /// The floor moves in steps, so that a range that is written all the time has few entries about it.
@@ -22,7 +24,7 @@ const STEP_NOTES: usize = 6;
 pub(super) const HISTORY_SECONDS: u32 = 600;
 pub(super) const HISTORY_SECONDS_MIN: u32 = 180;
 
-/// A range that is led here is in use.
+/// A range of this store is in use.
 pub(super) fn begin(ranges: &Arc<Inner>) {
     ranges.is_used.store(true, Ordering::Relaxed);
     if !ranges.is_trimming.load(Ordering::Relaxed)
@@ -33,23 +35,21 @@ pub(super) fn begin(ranges: &Arc<Inner>) {
     }
 }
 
-/// Begins the rounds if a range that is led here has records or undecided values: the lead may come to a store that nobody uses. `seen` has the
-/// applied index of each range at its last look, so that idle ranges are not read again.
+/// Begins the rounds if a replica has history to expire: a store that nobody uses may follow or lead a busy range. Transaction records and
+/// write intents count too, because the history cannot expire past them. `seen` has the applied index of each range at its last look, so
+/// that idle ranges are not read again.
 pub(super) fn resume(ranges: &Arc<Inner>, seen: &mut BTreeMap<GroupId, Index>) {
     let before = std::mem::take(seen);
     if ranges.is_trimming.load(Ordering::Relaxed) {
         return;
     }
-    for leader in ranges.all_held() {
-        let place = &leader.ground().place;
-        let status = place.leads().then(|| ranges.handle.status(place.group));
-        let Some(status) = status.flatten() else {
+    for replica in ranges.all_held() {
+        let place = &replica.ground().place;
+        let Some(status) = ranges.handle.status(place.group) else {
             continue;
         };
         seen.insert(place.group, status.applied);
-        if before.get(&place.group) != Some(&status.applied)
-            && let Ok(view) = place.store.view()
-            && (view.standing().undecided > 0 || view.attempts().is_ok_and(|all| !all.is_empty()))
+        if before.get(&place.group) != Some(&status.applied) && past_of(ranges, &replica).is_some()
         {
             return begin(ranges);
         }
@@ -57,56 +57,64 @@ pub(super) fn resume(ranges: &Arc<Inner>, seen: &mut BTreeMap<GroupId, Index>) {
 }
 
 async fn run(ranges: &Arc<Inner>) {
-    let mut notes = VecDeque::new();
-    let mut round = 0;
-    let mut growth = Growth::default();
+    let member = Arc::clone(&ranges.disk.member);
+    let saved = ranges.runtime.run(move || member.load_ages()).await;
+    let mut notes = Notes::resume(saved.unwrap_or_default());
+    let (mut round, mut growth) = (0, Growth::default());
+    let mut aged_at = ranges.runtime.now();
     while ranges.runtime.sleep(ranges.timing.note_every).await {
         round += 1;
-        if let Some(drawn) = ranges.draws.draw().await {
-            notes.push_back((ranges.runtime.now(), drawn));
+        let drawn = ranges.draws.draw().await;
+        let now = ranges.runtime.now();
+        notes.pass(now.saturating_duration_since(std::mem::replace(&mut aged_at, now)));
+        if let Some(drawn) = drawn {
+            notes.add(drawn);
         }
-        let left_since = notes.iter().rev().nth(1).map(|(_, drawn)| *drawn);
         growth.look(&Ranges(Arc::clone(ranges))).await;
-        let mut is_over = !ranges.is_used.swap(false, Ordering::Relaxed);
-        let mut longest = Duration::ZERO;
-        for leader in ranges.all_held() {
-            let Some((history, newest, floor)) = past_of(ranges, &leader) else {
+        let is_used = ranges.is_used.swap(false, Ordering::Relaxed);
+        let mut longest = None;
+        for replica in ranges.all_held() {
+            replica.rest();
+            let Some((history, newest, floor)) = past_of(ranges, &replica) else {
                 continue;
             };
-            is_over = false;
-            longest = longest.max(history);
-            if let Some(before) = left_since {
-                let leader = Arc::clone(&leader);
+            longest = longest.max(Some(history));
+            // Saved notes count only once they have been compared with a new timestamp.
+            if drawn.is_none() || !replica.ground().place.leads() {
+                continue;
+            }
+            if let Some(before) = notes.previous() {
+                let leader = Arc::clone(&replica);
                 (ranges.runtime).spawn(Box::pin(async move { leader.tidy(before).await }));
             }
-            let Some(old) = older_than(&notes, ranges.runtime.now(), history) else {
-                continue;
-            };
-            if old > floor && (old >= newest || round % STEP_NOTES == 0) {
-                leader.trim(old, old).await;
+            if let Some(old) = notes.older_than(history)
+                && old > floor
+                && (old >= newest || round % STEP_NOTES == 0 || round == 1)
+            {
+                replica.trim(old, old).await;
             }
         }
-        let is_needed = |(at, _): &(Instant, _)| ranges.runtime.since(*at) < longest;
-        while notes.len() > 1 && !is_needed(&notes[1]) {
-            notes.pop_front();
-        }
-        if is_over {
-            ranges.is_trimming.store(false, Ordering::Release);
-            return;
+        match longest {
+            Some(longest) => {
+                notes.forget_beyond(longest);
+                // The first rounds are all saved, so that even short runs add up.
+                if round < STEP_NOTES || round % STEP_NOTES == 0 {
+                    let (member, ages) = (Arc::clone(&ranges.disk.member), notes.saved());
+                    ranges.runtime.run(move || member.save_ages(&ages)).await;
+                }
+            }
+            None if is_used => {}
+            None => return ranges.is_trimming.store(false, Ordering::Release),
         }
     }
 }
 
-/// How long a range that is led here keeps its past, the end of that, and its beginning. None when there is nothing to give up.
+/// How long a replica keeps its past, the end of that, and its beginning. None when there is nothing to give up.
 fn past_of(
     ranges: &Inner,
-    leader: &Leader<RangePlace>,
+    replica: &Leader<RangePlace>,
 ) -> Option<(Duration, Timestamp, Timestamp)> {
-    let place = &leader.ground().place;
-    leader.rest();
-    if !place.leads() {
-        return None;
-    }
+    let place = &replica.ground().place;
     let view = place.store.view().ok()?;
     let (newest, floor) = (view.newest(), view.standing().floor);
     if newest <= floor {
@@ -114,15 +122,4 @@ fn past_of(
     }
     let seconds = ranges.history_of(place.group);
     Some((ranges.timing.history_second * seconds, newest, floor))
-}
-
-/// The newest note of at least an age.
-fn older_than(
-    notes: &VecDeque<(Instant, Timestamp)>,
-    now: Instant,
-    age: Duration,
-) -> Option<Timestamp> {
-    let is_old = |(at, _): &&(Instant, _)| now.saturating_duration_since(*at) >= age;
-    let old = notes.iter().rev().find(is_old);
-    old.map(|(_, drawn)| *drawn)
 }

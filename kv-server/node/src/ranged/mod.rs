@@ -26,6 +26,7 @@ mod holding;
 mod keyspaces;
 mod map;
 mod moves;
+mod notes;
 mod placement;
 mod quorums;
 mod seam;
@@ -367,8 +368,13 @@ impl Ranges {
         });
         // The map comes last: its tasks, and its oracle, expect all ranges that the host has.
         opened.sort_by_key(|(group, _)| *group == MAP_GROUP);
+        let has_ranges = !opened.is_empty();
         for (group, store) in opened {
             ranges.add(group, store);
+        }
+        if has_ranges {
+            // Their history has to expire even if no client uses them.
+            history::begin(&ranges);
         }
         Self(ranges)
     }

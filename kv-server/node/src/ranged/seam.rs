@@ -3,6 +3,7 @@
 use std::pin::Pin;
 use std::time::{Duration, Instant};
 
+use multiraft::ranged::Timestamp;
 use multiraft::reply;
 use raft_log::{GroupId, NodeId};
 use raft_node::core::Membership;
@@ -109,6 +110,17 @@ pub trait Member: Send + Sync + 'static {
     /// # Errors
     /// Of the disk.
     fn note(&self, groups: &[(GroupId, Option<&Beginning>)]) -> Result<(), NodeError>;
+
+    /// Saves timestamps with their ages, oldest first, so that history keeps expiring after a restart. It may wait for the disk. A
+    /// member that saves nothing, or fails to, only keeps the history longer.
+    fn save_ages(&self, ages: &[(Duration, Timestamp)]) {
+        let _ = ages;
+    }
+
+    /// Returns the ages that were saved last. It may wait for the disk.
+    fn load_ages(&self) -> Vec<(Duration, Timestamp)> {
+        Vec::new()
+    }
 
     /// The member cannot go on.
     fn fail(&self, reason: String);

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use kv_server::engine::memory::MemoryEngine;
 use kv_server::mvcc::range::MAP_GROUP;
@@ -10,6 +11,7 @@ use kv_server::node::NodeError;
 use kv_server::node::ranged::{self, Beginning, Disk, Member, Ranges};
 use multiraft::forward::{ForwardLimits, Forwarding, Outcomes};
 use multiraft::liveness::{Liveness, LivenessConfig};
+use multiraft::ranged::Timestamp;
 use multiraft::{HostCore, HostHandle, HostOptions, SnapshotSetup, TICK_MS};
 use raft_log::snapshot::{RestorePoint, SnapshotOptions, SnapshotStore};
 use raft_log::vfs::SimFs;
@@ -38,6 +40,8 @@ pub(super) struct Store {
     pub(super) boot: u64,
     /// The next start finds the engine damaged, if log and snapshots can rebuild it.
     pub(super) loses_engine: bool,
+    /// Stands for the file `AGES`.
+    ages: Shared<Vec<(Duration, Timestamp)>>,
     settings: Settings,
     rng: Rng,
 }
@@ -73,6 +77,7 @@ struct Cluster {
     seed: u64,
     settings: Settings,
     failure: Shared<Option<String>>,
+    ages: Shared<Vec<(Duration, Timestamp)>>,
 }
 
 impl Member for Cluster {
@@ -123,6 +128,14 @@ impl Member for Cluster {
         Ok(())
     }
 
+    fn save_ages(&self, ages: &[(Duration, Timestamp)]) {
+        *self.ages.get() = ages.to_vec();
+    }
+
+    fn load_ages(&self) -> Vec<(Duration, Timestamp)> {
+        self.ages.get().clone()
+    }
+
     fn fail(&self, reason: String) {
         self.failure.get().get_or_insert(reason);
     }
@@ -138,6 +151,7 @@ impl Store {
             up: None,
             boot: 0,
             loses_engine: false,
+            ages: Shared::default(),
             settings: settings.clone(),
             rng,
         }
@@ -159,6 +173,7 @@ impl Store {
             seed: self.rng.next_u64(),
             settings: self.settings.clone(),
             failure: failure.clone(),
+            ages: self.ages.clone(),
         });
         let disk = Disk {
             log,

@@ -12,14 +12,15 @@ use tonic::Status;
 use crate::error::{beyond, invalid};
 use crate::pb::ExecuteRequest;
 
-/// Bytes of a request.
+/// Bytes of the operations of a request. Its name and id do not count, so a stored value fits into any request.
 pub(crate) const REQUEST_BYTES_MAX: usize = 3 << 19;
 const KEY_BYTES_MAX: usize = 4 << 10;
 const OPERATIONS_MAX: usize = 10_000;
 
 /// The transaction that a client asks for.
 pub(crate) fn transaction(request: ExecuteRequest) -> Result<Transaction, Status> {
-    if request.encoded_len() > REQUEST_BYTES_MAX {
+    let bytes: usize = request.operations.iter().map(Message::encoded_len).sum();
+    if bytes > REQUEST_BYTES_MAX {
         return Err(beyond(format!(
             "the request has more than {REQUEST_BYTES_MAX} bytes"
         )));
@@ -190,9 +191,15 @@ mod tests {
         assert!(transaction(asked(many(OPERATIONS_MAX))).is_ok());
         let text = "LIMIT flotilla: the request has more than 10000 operations";
         assert_eq!(refused(asked(many(OPERATIONS_MAX + 1))), text);
-        let empty = asked(vec![put("k", vec![0; REQUEST_BYTES_MAX / 2])]).encoded_len();
+        let empty = put("k", vec![0; REQUEST_BYTES_MAX / 2]).encoded_len();
         let room = REQUEST_BYTES_MAX - (empty - REQUEST_BYTES_MAX / 2);
-        assert!(transaction(asked(vec![put("k", vec![0; room])])).is_ok());
+        let largest = ExecuteRequest {
+            keyspace: "k".repeat(63),
+            request_id: vec![1; 16].into(),
+            since: u64::MAX,
+            ..asked(vec![put("k", vec![0; room])])
+        };
+        assert!(transaction(largest).is_ok());
         let text = "LIMIT flotilla: the request has more than 1572864 bytes";
         assert_eq!(refused(asked(vec![put("k", vec![0; room + 1])])), text);
     }

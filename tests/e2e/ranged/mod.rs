@@ -8,6 +8,7 @@ mod alone;
 mod backup;
 mod bench;
 mod client;
+mod fields;
 mod fleet;
 mod levels;
 mod library;

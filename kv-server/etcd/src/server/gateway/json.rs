@@ -2,7 +2,7 @@
 //! numbers as text, bytes in base64, and without fields that have their default value.
 //!
 //! What is read may also have the names in lowerCamelCase, and numbers and enums in either form. A field that is not known
-//! is skipped.
+//! is skipped here; `unknown` refuses some of them.
 
 use std::fmt;
 

@@ -8,6 +8,7 @@
 mod frames;
 mod json;
 mod routes;
+mod unknown;
 
 use std::collections::HashMap;
 use std::future::{Future, poll_fn};
@@ -131,7 +132,11 @@ impl Gateway {
             Body::new(requests)
         } else {
             let json = self.gather(incoming).await?;
-            Body::new(Full::new(json::to_frame(&method.input, &json)?))
+            let frame = json::to_frame(&method.input, &json)?;
+            if method.input.package_name() == OWN_PACKAGE {
+                unknown::check(&method.input, &json)?;
+            }
+            Body::new(Full::new(frame))
         };
         let answer = ask(method.request(&head.headers, body)).await;
         let (head, body) = answer.into_parts();

@@ -10,6 +10,7 @@ mod bench;
 mod client;
 mod fields;
 mod fleet;
+mod frozen;
 mod levels;
 mod library;
 mod limits;

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use clap::Args;
-use flotilla_client::{Client, Error, Options};
+use flotilla_client::{Client, Error, ErrorKind, Options};
 use kv_server::pb_ranged as pb;
 use multiraft::tls;
+use tonic::Code;
 use tonic::transport::Endpoint;
 
 use crate::failure::{Failure, chain};
@@ -40,7 +41,21 @@ pub(super) fn refused(error: Error) -> Failure {
 impl ServerArgs {
     /// Connects, and lets `ask` have an answer.
     fn ask<T>(&self, ask: impl AsyncFnOnce(Client) -> Result<T, Error>) -> Result<T, Failure> {
-        self.connected(async |client: Client| ask(client).await.map_err(refused))
+        self.connected(async |client: Client| {
+            ask(client).await.map_err(|error| self.explain(error))
+        })
+    }
+
+    /// Names the member in an error that is not the member's own response.
+    fn explain(&self, error: Error) -> Failure {
+        let (endpoint, text) = (&self.endpoint, error.to_string());
+        Failure::Failed(match error.kind() {
+            ErrorKind::OutcomeUnknown => format!("{endpoint}: {text}"),
+            ErrorKind::Unavailable if !text.starts_with("flotilla: ") => {
+                format!("{endpoint}: {text}; nothing was done")
+            }
+            _ => text,
+        })
     }
 
     /// The same for work that may fail in other ways too.
@@ -61,13 +76,19 @@ impl ServerArgs {
             let wrong = |error| Failure::Usage(format!("endpoint {url:?}: {error}"));
             let endpoint = Endpoint::from_shared(url.clone()).map_err(wrong)?;
             let timeout = Duration::from_secs(self.timeout);
-            let endpoint = endpoint.timeout(timeout);
+            // Longer than the client's own timeout, whose error says more.
+            let endpoint = endpoint.timeout(timeout + Duration::from_secs(1));
             let opened = self.tls.open([&url])?;
             let channel = tls::connect(&endpoint, opened.as_ref()).await;
             let channel = channel
                 .map_err(|error| Failure::failed(format!("connecting to {url}"), chain(&error)))?;
             let token = log_in(&channel, user.as_ref()).await;
-            let token = token.map_err(|status| Failure::Failed(status.message().to_owned()))?;
+            let token = token.map_err(|status| match status.code() {
+                Code::Cancelled => {
+                    Failure::failed(format!("logging in at {url}"), status.message())
+                }
+                _ => Failure::Failed(status.message().to_owned()),
+            })?;
             let options = Options {
                 timeout,
                 patience: timeout * TIMEOUTS_MAX,

@@ -31,6 +31,8 @@ struct PeerCall {
     settle: u32,
     #[prost(oneof = "range_call::Op", tags = "21, 22, 23, 24, 25, 26, 27, 28")]
     range: Option<range_call::Op>,
+    #[prost(uint64, tag = "30")]
+    measure: u64,
 }
 
 #[cfg_attr(
@@ -98,7 +100,7 @@ impl Calls for NodeCalls {
         if call.settle > 0 {
             return (self.members)(MemberRequest::Settle(Level(call.settle)), reply);
         }
-        if call.range.is_some() {
+        if call.range.is_some() || call.measure != 0 {
             return match self.ranges.get() {
                 Some(ranges) => ranges.call(group, payload, reply),
                 None => reply(None),

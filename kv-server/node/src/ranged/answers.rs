@@ -13,16 +13,19 @@ use super::{Held, Inner, Ranges, history, wire};
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_proto::peer::range_answer::Kind;
 use flotilla_proto::peer::range_call::Op;
-use flotilla_proto::peer::{RangeAnswer, RangeCall, ReplicaReport};
+use flotilla_proto::peer::{MeasureCall, RangeAnswer, RangeCall, ReplicaReport};
 
 impl Calls for Ranges {
     fn call(&self, group: GroupId, payload: Bytes, reply: CallReply) {
         let Ok(RangeCall {
             op: Some(op),
             range,
-        }) = RangeCall::decode(payload)
+        }) = RangeCall::decode(payload.clone())
         else {
-            return reply(None);
+            return match MeasureCall::decode(payload) {
+                Ok(call) if call.range != 0 => self.answer_measure(call, reply),
+                _ => reply(None),
+            };
         };
         let ranges = Arc::clone(&self.0);
         self.0.runtime.spawn(Box::pin(async move {

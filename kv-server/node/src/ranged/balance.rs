@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use raft_log::{GroupId, NodeId};
 use tracing::info;
 
+use super::placement::SMALL_MOVES_MAX;
 use super::{Inner, history};
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_proto::peer::range_call::Op;
@@ -28,6 +29,10 @@ const MOVE_TIME_MAX: Duration = Duration::from_secs(600);
 const SHUNNED_FOR: Duration = Duration::from_secs(3_600);
 /// The time of a move is for so many bytes. Ranges that may grow larger get more.
 const MOVE_BYTES: u64 = 256 << 20;
+/// A range with at most so many bytes of keys and current values is small: several of them are copied at a time.
+const SMALL_BYTES: u64 = 8 << 20;
+/// A range whose size is not known after this time counts as large. Older versions never respond.
+const SIZE_WAIT: Duration = Duration::from_millis(750);
 
 /// The members or the map have changed.
 pub(super) fn wish(ranges: &Arc<Inner>) {
@@ -73,6 +78,8 @@ struct Balance {
     began: BTreeMap<GroupId, (Move, Instant)>,
     /// Since when no move goes to a store, because one took too long.
     shunned: BTreeMap<NodeId, Instant>,
+    /// Whether a range is small, for those that were measured since the replicas were last at rest.
+    small: BTreeMap<GroupId, bool>,
     /// When the stores were asked for their load.
     asked_at: Option<Instant>,
     /// The requests that each leader had served by then.
@@ -97,16 +104,41 @@ impl Balance {
         let slow = ranges.places(&map)?.slow_targets(&map, is_overdue);
         self.shunned.extend(slow.into_iter().map(|id| (id, now)));
         (self.shunned).retain(|_, at| ranges.runtime.since(*at) < SHUNNED_FOR);
-        let decide = || {
+        let decide = |small: &BTreeMap<GroupId, bool>, if_unknown: bool| {
             let mut places = ranges.places(&map)?;
             self.shunned.keys().for_each(|id| places.shun(*id));
-            let moves = places.moves(&map, ranges.timing.dead_after, is_overdue);
+            let unknown = |group| if_unknown && !self.began.contains_key(&group);
+            let is_small = |group| small.get(&group).copied().unwrap_or_else(|| unknown(group));
+            let moves = places.moves(&map, ranges.timing.dead_after, is_overdue, is_small);
             Some(moves).filter(|moves| !moves.is_empty())
         };
-        decide()?;
+        let Some(candidates) = decide(&self.small, true) else {
+            if map.moving.is_empty() {
+                self.small.clear();
+            }
+            return None;
+        };
+        let copies = candidates
+            .iter()
+            .filter(|(_, wish)| wish.to != 0 && !wish.called_off);
+        // The size of a range matters only if its move would run beside another one.
+        if copies.clone().count() + map.moving.len() > 1 {
+            let unknown = copies.map(|(group, _)| *group);
+            let unknown: Vec<_> = unknown
+                .filter(|group| !self.small.contains_key(group))
+                .collect();
+            for group in unknown.into_iter().take(SMALL_MOVES_MAX) {
+                let size = ranges.size_of(group, SMALL_BYTES, SIZE_WAIT).await;
+                self.small
+                    .insert(group, size.is_some_and(|bytes| bytes <= SMALL_BYTES));
+                if size.is_none() {
+                    break;
+                }
+            }
+        }
         // An older list of members lacks those that have come. An older map is refused by the checks of the transaction.
         ranges.catch_up_with_members().await?;
-        let (moves, mut operations) = (decide()?, Vec::new());
+        let (moves, mut operations) = (decide(&self.small, false)?, Vec::new());
         for (group, wish) in &moves {
             operations.extend(map.set_move(*group, *wish)?);
         }

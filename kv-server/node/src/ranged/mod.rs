@@ -30,6 +30,7 @@ mod notes;
 mod placement;
 mod quorums;
 mod seam;
+mod size;
 mod split;
 mod survivor;
 mod sweeping;

@@ -1,6 +1,6 @@
 //! Where replicas and leaders should be: decisions alone, from the map and from what is known of the stores.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use raft_log::{GroupId, NodeId};
@@ -22,6 +22,28 @@ const LOAD_ABOVE_PERCENT: u64 = 20;
 const LOAD_MIN: u64 = 200;
 /// Moves that one look begins at most.
 const MOVES_MAX: usize = 256;
+/// Small ranges that a store sends or receives at a time. Their moves mostly wait for syncs and round trips, which they can share.
+pub(super) const SMALL_MOVES_MAX: usize = 16;
+
+/// How much of each store's capacity the moves in progress use. A small range takes one unit, and any other move takes all of them.
+#[derive(Default)]
+struct Busy(BTreeMap<NodeId, usize>);
+
+impl Busy {
+    fn units(is_small: bool) -> usize {
+        if is_small { 1 } else { SMALL_MOVES_MAX }
+    }
+
+    fn add(&mut self, stores: [NodeId; 2], is_small: bool) {
+        for store in stores {
+            *self.0.entry(store).or_default() += Self::units(is_small);
+        }
+    }
+
+    fn has_room(&self, store: NodeId, is_small: bool) -> bool {
+        self.0.get(&store).copied().unwrap_or(0) + Self::units(is_small) <= SMALL_MOVES_MAX
+    }
+}
 
 #[derive(Clone, Copy, Debug)]
 struct Standing {
@@ -154,14 +176,16 @@ impl Places {
         holders(range).any(|id| id == member) && (is_needed || 2 * heard <= others.count())
     }
 
-    /// The moves to begin or to call off. A store takes part in one at a time, unless it only loses its vote.
+    /// The moves to begin or to call off. A store takes part in one at a time, unless it only loses its vote, or the moves rebuild
+    /// replicas of small ranges.
     pub(super) fn moves(
         mut self,
         map: &Map,
         dead_after: Duration,
         is_overdue: impl Fn(GroupId) -> bool,
+        is_small: impl Fn(GroupId) -> bool,
     ) -> Vec<(GroupId, Move)> {
-        let (mut moves, mut busy, mut at_rest) = (Vec::new(), BTreeSet::new(), Vec::new());
+        let (mut moves, mut busy, mut at_rest) = (Vec::new(), Busy::default(), Vec::new());
         for (wanted, range) in map.placed() {
             let group = GroupId(range.number);
             let Some(wish) = range.r#move else {
@@ -178,7 +202,7 @@ impl Places {
                 let called_off = true;
                 moves.push((group, Move { called_off, ..wish }));
             } else if self.has_majority(range) {
-                busy.extend([wish.from, wish.to].map(NodeId));
+                busy.add([wish.from, wish.to].map(NodeId), is_small(group));
             }
         }
         // The most urgent first: the source that a range has to lose for each reason, or none for one replica more.
@@ -190,11 +214,13 @@ impl Places {
             Reason::Uneven,
         ] {
             at_rest.retain(|(wanted, range)| {
-                let found = self.move_for(reason, (*wanted, range), dead_after, &busy);
+                let is_small = reason != Reason::Uneven && is_small(GroupId(range.number));
+                let has_room = |store| busy.has_room(store, is_small);
+                let found = self.move_for(reason, (*wanted, range), dead_after, &has_room);
                 let Some((from, to)) = found else {
                     return true;
                 };
-                busy.extend([from, to]);
+                busy.add([from, to], is_small);
                 self.count(from, -1);
                 self.count(to, 1);
                 let (from, to, called_off) = (from.0, to.0, false);
@@ -217,9 +243,9 @@ impl Places {
         reason: Reason,
         (wanted, range): (usize, &Range),
         dead_after: Duration,
-        busy: &BTreeSet<NodeId>,
+        has_room: &dyn Fn(NodeId) -> bool,
     ) -> Option<(NodeId, NodeId)> {
-        let is_free = |id: &NodeId| !busy.contains(id) || !self.is_heard(*id);
+        let is_free = |id: &NodeId| has_room(*id) || !self.is_heard(*id);
         let of = |id: &NodeId| self.0.get(id).copied();
         let mut sources = holders(range).filter(is_free);
         let from = match reason {

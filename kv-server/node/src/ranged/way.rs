@@ -30,7 +30,7 @@ const DOUBT_EVERY: Duration = Duration::from_millis(250);
 const REPORT_WAIT: Duration = Duration::from_millis(750);
 
 type Answered = Pin<Box<dyn Future<Output = Option<Answer>> + Send>>;
-type Called = reply::Receiver<Result<Bytes, HostError>>;
+pub(super) type Called = reply::Receiver<Result<Bytes, HostError>>;
 
 /// The leaders of ranges, as their stores told.
 #[derive(Default)]
@@ -160,7 +160,7 @@ impl Inner {
         heard
     }
 
-    fn call_store(&self, to: NodeId, call: Bytes) -> Called {
+    pub(super) fn call_store(&self, to: NodeId, call: Bytes) -> Called {
         let (sender, receiver) = reply::channel();
         let answer = Box::new(move |answer| sender.send(answer));
         self.handle.call_member(MAP_GROUP, to, call, answer);
@@ -169,11 +169,19 @@ impl Inner {
 
     /// None while the call is still under way after a time.
     async fn heard_within(&self, time: Duration, called: &mut Called) -> Option<Option<Heard>> {
+        let answer = self.answer_within(time, called).await?;
+        Some(answer.and_then(wire::hear))
+    }
+
+    /// The same, without decoding the response.
+    pub(super) async fn answer_within(
+        &self,
+        time: Duration,
+        called: &mut Called,
+    ) -> Option<Option<Bytes>> {
         let mut sleep = pin!(self.runtime.sleep(time));
         poll_fn(|context| match Pin::new(&mut *called).poll(context) {
-            Poll::Ready(answer) => {
-                Poll::Ready(Some(answer.ok().and_then(Result::ok).and_then(wire::hear)))
-            }
+            Poll::Ready(answer) => Poll::Ready(Some(answer.ok().and_then(Result::ok))),
             Poll::Pending => sleep
                 .as_mut()
                 .poll(context)

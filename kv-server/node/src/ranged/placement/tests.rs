@@ -1,5 +1,7 @@
 //! The decisions, carried out at once until there are none.
 
+use std::collections::BTreeSet;
+
 use super::*;
 use crate::ranged::map::first_replicas;
 
@@ -43,7 +45,8 @@ impl Cluster {
     }
 
     fn moves(&self) -> Vec<(GroupId, Move)> {
-        self.places().moves(&self.map(), DEAD_AFTER, |_| false)
+        self.places()
+            .moves(&self.map(), DEAD_AFTER, |_| false, |_| false)
     }
 
     /// The replicas of each store at the end, and how many moves it took.
@@ -105,6 +108,26 @@ fn ranges_grow_with_the_voters_and_spread_to_further_members() {
 }
 
 #[test]
+fn new_member_gets_several_small_ranges_at_a_time_and_a_large_one_alone() {
+    let begun = |cluster: &Cluster, is_small: fn(GroupId) -> bool| {
+        (cluster.places()).moves(&cluster.map(), DEAD_AFTER, |_| false, is_small)
+    };
+    let mut cluster = Cluster::new(2, 40);
+    cluster.add(3, true);
+    assert_eq!(begun(&cluster, |_| true).len(), SMALL_MOVES_MAX);
+    assert_eq!(begun(&cluster, |range| range.0 != 0).len(), 1);
+    // The moves in progress count, and the large ranges wait for them.
+    cluster.ranges[0].r#move = Some(begun(&cluster, |_| true)[0].1);
+    assert_eq!(begun(&cluster, |_| true).len(), SMALL_MOVES_MAX - 1);
+    assert_eq!(begun(&cluster, |range| range.0 == 0), []);
+
+    // Evening out is not urgent.
+    let mut cluster = Cluster::new(3, 40);
+    cluster.add(4, true);
+    assert_eq!(begun(&cluster, |_| true).len(), 1);
+}
+
+#[test]
 fn silent_member_is_replaced_only_once_it_counts_as_dead() {
     let mut cluster = Cluster::new(4, 8);
     cluster.silent.insert(2, 299);
@@ -153,7 +176,7 @@ fn shunned_store_is_no_target() {
     cluster.drained.insert(NodeId(1));
     let mut places = cluster.places();
     places.shun(NodeId(4));
-    let moves = places.moves(&cluster.map(), DEAD_AFTER, |_| false);
+    let moves = places.moves(&cluster.map(), DEAD_AFTER, |_| false, |_| false);
     assert_eq!((moves[0].1.from, moves[0].1.to), (1, 5));
 }
 
@@ -189,7 +212,9 @@ fn move_is_called_off_when_its_target_is_silent_or_it_is_overdue() {
     };
     cluster.ranges[0].r#move = Some(wish(false));
     assert_eq!(cluster.moves(), []);
-    let overdue = cluster.places().moves(&cluster.map(), DEAD_AFTER, |_| true);
+    let overdue = cluster
+        .places()
+        .moves(&cluster.map(), DEAD_AFTER, |_| true, |_| false);
     assert_eq!(overdue, [(GroupId(0), wish(true))]);
     cluster.silent.insert(4, 10);
     assert_eq!(cluster.moves(), overdue);

@@ -31,7 +31,7 @@ use crate::server::{
     BrowserRules, Doors, Metrics, PageOptions, ServerHandle, ServerOptions, ServerParts,
     UnaryMethod, WatchOptions, WatchService, access_of, serve_extended, serve_to,
 };
-use flotilla_ranges::{EXECUTE, Identify, RangedServer, RangedService};
+use flotilla_ranges::{AdminServer, EXECUTE, Identify, RangedServer, RangedService};
 
 /// Threads for reads of ranges.
 const SCAN_THREADS: usize = 2;
@@ -111,8 +111,8 @@ pub fn serve_front(
     let is_default = front.is_default;
     let mut parts = serving.parts(front, Arc::new(Metrics::new()), authenticator);
     if is_default {
-        let (ranged, _) = ranged(ranges, &parts.api, &serving.setup.options);
-        parts.services = parts.services.add_service(ranged);
+        let (ranged, admin, _) = ranged(ranges, &parts.api, &serving.setup.options);
+        parts.services = parts.services.add_service(ranged).add_service(admin);
     }
     serve_to(listeners, Vec::new(), parts, serving.setup.browsers).map_err(StartError::io(UNSERVED))
 }
@@ -405,8 +405,8 @@ fn serve(
     let (cluster, member) = (front.cluster, front.member);
     let mut parts = serving.parts(front, Arc::clone(&metrics), authenticator);
     let api = Arc::clone(&parts.api);
-    let (ranged, execute) = ranged(node.ranges().clone(), &api, &serving.setup.options);
-    parts.services = parts.services.add_service(ranged);
+    let (ranged, admin, execute) = ranged(node.ranges().clone(), &api, &serving.setup.options);
+    parts.services = parts.services.add_service(ranged).add_service(admin);
     metrics.show_ranges(node.ranges().counter());
     let backup_every = Arc::<Expected>::default();
     let for_rules = Arc::clone(&api);
@@ -467,12 +467,16 @@ fn serve(
     Ok(Some((handle, live, backup_every, consul)))
 }
 
-/// The service of ranged keyspaces, whose users are those of the default keyspace.
+/// The services of ranged keyspaces, whose users are those of the default keyspace.
 fn ranged(
     ranges: Ranges,
     api: &Arc<EtcdApi<GroupReplica, NodeView>>,
     options: &ServerOptions,
-) -> (RangedServer<RangedService<Ranges>>, UnaryMethod) {
+) -> (
+    RangedServer<RangedService<Ranges>>,
+    AdminServer<RangedService<Ranges>>,
+    UnaryMethod,
+) {
     let api = Arc::clone(api);
     let identify: Identify = Arc::new(move |request| {
         let api = Arc::clone(&api);
@@ -480,11 +484,14 @@ fn ranged(
     });
     let service = Arc::new(RangedService::new(ranges, identify));
     let all = RangedServer::from_arc(Arc::clone(&service));
+    // It keeps tonic's limit of 4 MiB, so that a lower `--max-request-bytes` cannot prevent a restore.
+    let admin = AdminServer::from_arc(Arc::clone(&service));
     let execute = UnaryMethod::new(EXECUTE, async move |request| {
         service.transact(request).await
     });
     (
         all.max_decoding_message_size(options.message_bytes_max()),
+        admin,
         execute,
     )
 }

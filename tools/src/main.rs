@@ -35,7 +35,7 @@ use rustix::process::umask;
 use crate::demo::DemoArgs;
 use crate::failure::{Failure, print};
 use crate::log::LogArgs;
-use crate::ranges::{RangesArgs, TxnArgs};
+use crate::ranges::{RangesArgs, TxnArgs, UpgradeArgs};
 use crate::recover::RecoverArgs;
 use crate::snapshot::SnapshotArgs;
 use crate::status::StatusArgs;
@@ -75,6 +75,10 @@ fn command() -> Command {
         .subcommand(
             RangesArgs::augment_args(Command::new("ranges"))
                 .about("Manage ranged (sharded) keyspaces and their ranges"),
+        )
+        .subcommand(
+            UpgradeArgs::augment_args(Command::new("upgrade"))
+                .about("Finish the rolling upgrade of a cluster"),
         )
         .subcommand(
             RecoverArgs::augment_args(Command::new("recover"))
@@ -155,6 +159,11 @@ fn run(matches: &ArgMatches) -> Result<(), Failure> {
             let args = RangesArgs::from_arg_matches(flags)
                 .map_err(|error| Failure::Usage(error.to_string()))?;
             ranges::run(&args)
+        }
+        Some(("upgrade", flags)) => {
+            let args = UpgradeArgs::from_arg_matches(flags)
+                .map_err(|error| Failure::Usage(error.to_string()))?;
+            ranges::run_upgrade(&args)
         }
         Some(("recover", flags)) => {
             let args = RecoverArgs::from_arg_matches(flags)

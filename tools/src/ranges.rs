@@ -1,5 +1,6 @@
-//! `flotilla ranges` and `flotilla txn`: ranged keyspaces from a shell.
+//! `flotilla ranges` and `flotilla txn`: ranged keyspaces from a shell. `flotilla upgrade` is here too, since it uses the same connection.
 
+mod admin;
 mod ask;
 mod backup;
 mod line;
@@ -48,6 +49,19 @@ enum RangesCommand {
         /// Split a range above this many requests per second, if another member can lead one half [default: 10000]
         #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
         split_requests: Option<u32>,
+        #[command(flatten)]
+        server: ServerArgs,
+    },
+    /// Change the settings of a keyspace
+    Set {
+        /// The keyspace
+        name: String,
+        /// How long old versions stay readable, in seconds (minimum 180)
+        #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..))]
+        history: Option<u32>,
+        /// Replicas per range; the cluster adds or removes them in the background
+        #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..), required_unless_present = "history")]
+        replicas: Option<u32>,
         #[command(flatten)]
         server: ServerArgs,
     },
@@ -118,7 +132,7 @@ enum RangesCommand {
         #[command(flatten)]
         server: ServerArgs,
     },
-    /// Create a keyspace from a backup; do not use the keyspace until this finishes
+    /// Create a keyspace from a backup; it refuses requests until this finishes
     Restore {
         /// The new keyspace
         name: String,
@@ -131,6 +145,9 @@ enum RangesCommand {
     List {
         /// The keyspace
         name: Option<String>,
+        /// Show the size of each range; the members read all keys for this
+        #[arg(long)]
+        sizes: bool,
         #[command(flatten)]
         server: ServerArgs,
     },
@@ -156,6 +173,28 @@ pub(crate) struct TxnArgs {
     operations: Vec<String>,
     #[command(flatten)]
     server: ServerArgs,
+}
+
+/// Flags of `flotilla upgrade`.
+#[derive(Args, Debug)]
+pub(crate) struct UpgradeArgs {
+    #[command(subcommand)]
+    command: UpgradeCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum UpgradeCommand {
+    /// Enable the features of this version once all members run it; a downgrade is impossible afterwards
+    Finish {
+        #[command(flatten)]
+        server: ServerArgs,
+    },
+}
+
+/// Runs `flotilla upgrade`.
+pub(crate) fn run_upgrade(args: &UpgradeArgs) -> Result<(), Failure> {
+    let UpgradeCommand::Finish { server } = &args.command;
+    admin::finish_upgrade(server)
 }
 
 /// Runs `flotilla ranges`.
@@ -232,9 +271,25 @@ pub(crate) fn run(args: &RangesArgs) -> Result<(), Failure> {
         RangesCommand::Restore { name, file, server } => {
             return backup::restore(server, name, file);
         }
-        RangesCommand::List { name, server } => {
-            let keyspace = name.clone().unwrap_or_default();
-            (server.list(pb::ListRequest { keyspace })?, server.json)
+        RangesCommand::Set {
+            name,
+            history,
+            replicas,
+            server,
+        } => {
+            let request = pb::ConfigureRequest {
+                keyspace: name.clone(),
+                history_seconds: history.unwrap_or(0),
+                replicas: replicas.unwrap_or(0),
+            };
+            return admin::configure(server, request);
+        }
+        RangesCommand::List {
+            name,
+            sizes,
+            server,
+        } => {
+            return admin::list(server, name.clone().unwrap_or_default(), *sizes);
         }
     };
     print(&match is_json {

@@ -16,7 +16,7 @@ use super::error::NodeError;
 use super::text;
 
 /// The newest layout of a data directory that this version reads and writes.
-pub const FORMAT_VERSION: u32 = 2;
+pub const FORMAT_VERSION: u32 = 3;
 /// The layout that every version reads.
 const FORMAT_FIRST: u32 = 1;
 
@@ -169,11 +169,11 @@ pub(super) fn read_format(vfs: &dyn Vfs, dir: &Path) -> Result<Option<u32>, Iden
     format.transpose()
 }
 
-/// Gives a data directory the newest format, durably: versions that would misread it refuse it from then on.
-pub(super) fn raise_format(vfs: &dyn Vfs, dir: &Path) -> Result<(), IdentityError> {
+/// Gives a data directory at least this format, durably: versions that would misread it refuse it from then on.
+pub(super) fn raise_format(vfs: &dyn Vfs, dir: &Path, wanted: u32) -> Result<(), IdentityError> {
     match (read_format(vfs, dir)?, Identity::read(vfs, dir)?) {
-        (Some(format), Some(identity)) if format < FORMAT_VERSION => {
-            text::write(vfs, dir, FILE_NAME, &identity.encode(FORMAT_VERSION))
+        (Some(format), Some(identity)) if format < wanted => {
+            text::write(vfs, dir, FILE_NAME, &identity.encode(wanted))
         }
         _ => Ok(()),
     }
@@ -266,7 +266,7 @@ mod tests {
         let text = sample().encode(FORMAT_VERSION + 1);
         let error = Identity::decode(text.as_bytes(), Path::new("IDENTITY")).unwrap_err();
         assert!(
-            matches!(error, IdentityError::Newer { found: 3, .. }),
+            matches!(error, IdentityError::Newer { found: 4, .. }),
             "{error}"
         );
     }
@@ -274,16 +274,17 @@ mod tests {
     #[test]
     fn format_stays_the_first_one_until_it_is_raised_and_never_goes_back() {
         let (fs, dir) = (SimFs::new(1), Path::new(""));
-        raise_format(&fs, dir).unwrap();
+        raise_format(&fs, dir, FORMAT_VERSION).unwrap();
         assert_eq!(read_format(&fs, dir).unwrap(), None, "nobody is there");
-        for format in [FORMAT_FIRST, FORMAT_VERSION] {
+        for format in FORMAT_FIRST..=FORMAT_VERSION {
             sample().write(&fs, dir).unwrap();
             assert_eq!(read_format(&fs, dir).unwrap(), Some(format));
             let content = String::from_utf8(fs.read_file(FILE_NAME).unwrap()).unwrap();
             let first = format!("flotilla-identity {format}\n");
             assert!(content.starts_with(&first), "{content}");
             assert_eq!(Identity::read(&fs, dir).unwrap(), Some(sample()));
-            raise_format(&fs, dir).unwrap();
+            raise_format(&fs, dir, FORMAT_VERSION.min(format + 1)).unwrap();
+            raise_format(&fs, dir, FORMAT_FIRST).unwrap();
         }
     }
 }

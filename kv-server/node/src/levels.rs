@@ -12,7 +12,12 @@
 //!
 //! To add something, take the next number here, and go on reading what was sent and written before.
 
+use bytes::Bytes;
+use multiraft::HostError;
+use prost::Message;
+
 use flotilla_proto::command::KeyspaceKind;
+use flotilla_proto::peer::LevelAnswer;
 
 /// A level. Each includes those below it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,8 +34,10 @@ impl Level {
     pub const RANGED: Self = Self(3);
     /// The member holds only those ranges that the map names for it.
     pub const PLACED: Self = Self(4);
+    /// The member does not serve a ranged keyspace that is being restored, and transfers its leaderships when asked to before its removal.
+    pub const RESTORES: Self = Self(5);
     /// That of this version.
-    pub const NEWEST: Self = Self::PLACED;
+    pub const NEWEST: Self = Self::RESTORES;
 
     /// The one that a keyspace of a kind needs.
     pub(super) fn of(kind: KeyspaceKind) -> Self {
@@ -41,8 +48,25 @@ impl Level {
         }
     }
 
-    /// Whether older versions must not open a data directory once all members have this level.
-    pub(super) fn changes_the_log(self) -> bool {
-        self >= Self::CONSUL
+    /// The format that a data directory needs once all members have this level, so that older versions do not open it.
+    pub(super) fn format(self) -> u32 {
+        match self {
+            level if level >= Self::RESTORES => 3,
+            level if level >= Self::CONSUL => 2,
+            _ => 1,
+        }
+    }
+}
+
+/// Decodes a member's response to a `LevelCall`. The error says why the member has not noted the level.
+pub(super) fn understood(answer: Result<Bytes, HostError>) -> Result<(), String> {
+    let answer = match answer {
+        Err(HostError::Timeout) => return Err("it does not respond".to_owned()),
+        answer => answer.map_err(|error| error.to_string())?,
+    };
+    match LevelAnswer::decode(answer) {
+        Ok(LevelAnswer { refusal }) if refusal.is_empty() => Ok(()),
+        Ok(LevelAnswer { refusal }) => Err(refusal),
+        Err(error) => Err(format!("cannot decode its response: {error}")),
     }
 }

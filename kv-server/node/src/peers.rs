@@ -241,10 +241,6 @@ impl PeerBook {
         written
     }
 
-    #[cfg_attr(
-        not(feature = "net"),
-        expect(dead_code, reason = "only members with others need it")
-    )]
     /// The level that all members have, as noted here.
     pub(super) fn level(&self) -> Level {
         self.lock().level
@@ -311,8 +307,12 @@ impl PeerBook {
 
     /// The format of the directory comes first: `PEERS` says when all is done.
     fn note_level(&self, content: &mut Content, level: Level) -> Result<(), IdentityError> {
-        if level.changes_the_log() {
-            self.observed(identity::raise_format(self.vfs.as_ref(), &self.dir))?;
+        if level >= Level::CONSUL {
+            self.observed(identity::raise_format(
+                self.vfs.as_ref(),
+                &self.dir,
+                level.format(),
+            ))?;
         }
         let changed = Content {
             level,

@@ -60,8 +60,14 @@ impl Member for RangedMember {
     }
 
     fn check_level(&self) -> Result<(), String> {
+        self.note_level(Level::PLACED).map(drop)
+    }
+
+    fn note_level(&self, level: Level) -> Result<bool, String> {
+        let is_new = self.peers.level() < level;
         let roster = Roster::of(&self.registry, &self.peers);
-        self.peers.settle_level(Level::PLACED, &roster, self.id())
+        self.peers.settle_level(level, &roster, self.id())?;
+        Ok(is_new)
     }
 
     fn group_config(&self, group: GroupId) -> Result<GroupConfig, NodeError> {

@@ -3,6 +3,7 @@
 //!
 //! It opens no socket: the server has it on the port of its other clients.
 
+mod admin;
 mod error;
 mod request;
 mod service;
@@ -25,5 +26,6 @@ pub mod pb {
 pub const EXECUTE: &str = "/flotilla.v1.Ranged/Execute";
 
 pub use error::REASON;
+pub use pb::admin_server::AdminServer;
 pub use pb::ranged_server::RangedServer;
 pub use service::{Identify, RangedService};

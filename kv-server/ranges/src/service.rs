@@ -34,7 +34,7 @@ pub type Identify = Arc<
 
 /// `flotilla.v1.Ranged` over the ranged keyspaces of a cluster.
 pub struct RangedService<R> {
-    keyspaces: R,
+    pub(crate) keyspaces: R,
     identify: Identify,
     places: Semaphore,
 }
@@ -49,7 +49,7 @@ impl<R> RangedService<R> {
         }
     }
 
-    async fn admit<T>(
+    pub(crate) async fn admit<T>(
         &self,
         request: Request<T>,
     ) -> Result<(SemaphorePermit<'_>, Access, T), Status> {
@@ -93,13 +93,13 @@ impl<R: RangedKeyspaces> RangedService<R> {
         Ok(Response::new(Answer { head, outcomes }))
     }
 
-    fn respond(&self, keyspaces: Vec<RangedKeyspace>) -> Response<RangesResponse> {
+    pub(crate) fn respond(&self, keyspaces: Vec<RangedKeyspace>) -> Response<RangesResponse> {
         let drained = self.keyspaces.drained().iter().map(|id| id.0).collect();
         Response::new(RangesResponse { keyspaces, drained })
     }
 }
 
-fn denied(error: Error) -> Status {
+pub(crate) fn denied(error: Error) -> Status {
     let code = match error {
         Error::UserEmpty => Code::Unauthenticated,
         _ => Code::PermissionDenied,

@@ -59,9 +59,10 @@ fn backup_beside_a_writer_restores_one_moment_and_a_damaged_one_nothing() {
         });
         assert_eq!(code, 0, "{told}");
         let at = told.split(' ').nth(5).unwrap().parse().unwrap();
-        assert_eq!(
-            run("restore", "copy"),
-            (0, "restored 12 keys to copy\n".to_owned())
+        let (code, told) = run("restore", "copy");
+        assert!(
+            code == 0 && told.starts_with("restored 12 keys to copy\n"),
+            "{told}"
         );
         flotilla("ranges list copy --json --endpoint", url).with(0, r#""replicas":5"#);
         let read = |name: &str, at| {

@@ -9,6 +9,7 @@ use multiraft::tls;
 use tonic::Code;
 use tonic::transport::Endpoint;
 
+use super::admin::Admin;
 use crate::failure::{Failure, chain};
 use crate::tls::TlsArgs;
 use crate::user::{UserArgs, log_in};
@@ -47,7 +48,7 @@ impl ServerArgs {
     }
 
     /// Names the member in an error that is not the member's own response.
-    fn explain(&self, error: Error) -> Failure {
+    pub(super) fn explain(&self, error: Error) -> Failure {
         let (endpoint, text) = (&self.endpoint, error.to_string());
         Failure::Failed(match error.kind() {
             ErrorKind::OutcomeUnknown => format!("{endpoint}: {text}"),
@@ -62,6 +63,14 @@ impl ServerArgs {
     pub(super) fn connected<T>(
         &self,
         work: impl AsyncFnOnce(Client) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        self.connected_to_admin(async |client: Client, _: Admin| work(client).await)
+    }
+
+    /// The same for work that also uses the administration service.
+    pub(super) fn connected_to_admin<T>(
+        &self,
+        work: impl AsyncFnOnce(Client, Admin) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -94,11 +103,12 @@ impl ServerArgs {
                 patience: timeout * TIMEOUTS_MAX,
                 ..Options::default()
             };
-            let client = Client::with_channels([channel], options).map_err(refused)?;
+            let client = Client::with_channels([channel.clone()], options).map_err(refused)?;
             if let Some(token) = token.text() {
                 client.set_token(token).map_err(refused)?;
             }
-            work(client).await
+            let admin = Admin::new(channel, token, url, options.patience);
+            work(client, admin).await
         })
     }
 
@@ -113,10 +123,6 @@ impl ServerArgs {
     ) -> Result<pb::RangesResponse, Failure> {
         let (keyspace, change) = (keyspace.to_owned(), Some(change));
         self.ask(async |client: Client| client.change(pb::ChangeRequest { keyspace, change }).await)
-    }
-
-    pub(super) fn list(&self, request: pb::ListRequest) -> Result<pb::RangesResponse, Failure> {
-        self.ask(async |client: Client| client.list(request).await)
     }
 
     pub(super) fn execute(

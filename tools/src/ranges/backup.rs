@@ -1,6 +1,7 @@
 //! `flotilla ranges backup` and `restore`: the settings and keys of a ranged keyspace as of one moment, in a file.
 //!
-//! Both are ordinary clients. A backup reads page after page at one timestamp, so it has to end within the keyspace's history.
+//! Both are clients. A backup reads page after page at one timestamp, so it has to end within the keyspace's history. A restore uses the
+//! administration service, which keeps the keyspace closed until it is complete.
 //! `docs/FORMAT.md` has the file.
 
 use std::fs::File;
@@ -11,8 +12,11 @@ use bytes::Bytes;
 use flotilla_client::Client;
 use kv_server::pb_ranged as pb;
 use pb::operation::Op;
+use pb::restore_request::Step;
 use prost::Message;
+use tonic::Code;
 
+use super::admin::Admin;
 use super::ask::{ServerArgs, refused};
 use crate::failure::{Failure, print};
 use crate::output::Output;
@@ -233,33 +237,49 @@ pub(super) fn restore(server: &ServerArgs, name: &str, path: &Path) -> Result<()
         .and_then(|()| file.rewind())
         .map_err(unread)?;
     let (mut frames, settings) = Frames::open(file).map_err(unread)?;
-    let keys = server.connected(async |client: Client| {
-        let request = pb::CreateRequest {
-            name: name.to_owned(),
-            ..settings
-        };
-        client.create(request).await.map_err(refused)?;
-        if !scan(&client, name, 0, Bytes::new())
-            .await?
-            .0
-            .pairs
-            .is_empty()
-        {
-            return Err(Failure::Failed(format!(
-                "{name:?} already has keys; restore under another name"
-            )));
-        }
+    let settings = pb::CreateRequest {
+        name: name.to_owned(),
+        ..settings
+    };
+    let keys = server.connected_to_admin(async |client: Client, mut admin: Admin| {
+        let restore = begin_restore(&client, &mut admin, settings).await?;
         let in_part = |failure: Failure| {
-            failure.map(|text| {
-                format!("{text}; {name:?} is only partly restored: restore under another name")
+            failure.map(|text| match restore {
+                Some(_) => {
+                    format!("{text}; {name:?} refuses requests until you run the restore again")
+                }
+                None => {
+                    format!("{text}; {name:?} is only partly restored: restore under another name")
+                }
             })
+        };
+        let keys_of = |restore, puts| pb::RestoreKeys {
+            keyspace: name.to_owned(),
+            restore,
+            puts,
         };
         let mut keys = 0;
         while let Some(pairs) = frames.page().map_err(unread).map_err(in_part)? {
             keys += pairs.len();
             for puts in transactions(pairs) {
-                execute(&client, name, 0, puts).await.map_err(in_part)?;
+                let written = match restore {
+                    Some(restore) => {
+                        let filled = admin.restore(Step::Fill(keys_of(restore, puts))).await;
+                        filled.map(drop).map_err(|status| admin.failed(&status))
+                    }
+                    None => {
+                        let puts = puts.into_iter().map(Op::Put).collect();
+                        execute(&client, name, 0, puts).await.map(drop)
+                    }
+                };
+                written.map_err(in_part)?;
             }
+        }
+        if let Some(restore) = restore {
+            let finished = admin
+                .restore(Step::Finish(keys_of(restore, Vec::new())))
+                .await;
+            finished.map_err(|status| in_part(admin.failed(&status)))?;
         }
         Ok(keys)
     })?;
@@ -269,12 +289,48 @@ pub(super) fn restore(server: &ServerArgs, name: &str, path: &Path) -> Result<()
     })
 }
 
+/// Creates the keyspace, and returns the id of its restore. Returns none if the cluster cannot keep the keyspace closed: the restore then
+/// writes as an ordinary client, because it may be the only way to get the data back.
+async fn begin_restore(
+    client: &Client,
+    admin: &mut Admin,
+    settings: pb::CreateRequest,
+) -> Result<Option<u64>, Failure> {
+    // A closed standard error is no reason to stop a restore.
+    let warn = |text: String| drop(writeln!(io::stderr(), "warning: {text}"));
+    let name = settings.name.clone();
+    let obstacle = match admin.restore(Step::Begin(settings.clone())).await {
+        Ok(begun) if begun.restore != 0 => {
+            if begun.finished_upgrade {
+                warn("the restore enabled the features of this version, as `flotilla upgrade finish` does; a downgrade is no longer possible".to_owned());
+            }
+            return Ok(Some(begun.restore));
+        }
+        Ok(refused) => refused.obstacle,
+        Err(status) if status.code() == Code::Unimplemented => {
+            "the member runs an older version".to_owned()
+        }
+        Err(status) => return Err(admin.failed(&status)),
+    };
+    client.create(settings).await.map_err(refused)?;
+    let (first, _) = scan(client, &name, 0, Bytes::new()).await?;
+    if !first.pairs.is_empty() {
+        return Err(Failure::Failed(format!(
+            "{name:?} already has keys; restore under another name"
+        )));
+    }
+    warn(format!(
+        "{name:?} serves clients while it is being restored, and does not refuse requests from before the backup: {obstacle}"
+    ));
+    Ok(None)
+}
+
 /// The puts of a page, which may be longer than a request.
-fn transactions(pairs: Vec<pb::KeyValue>) -> Vec<Vec<Op>> {
-    let (mut all, mut bytes) = (Vec::<Vec<Op>>::new(), 0);
+fn transactions(pairs: Vec<pb::KeyValue>) -> Vec<Vec<pb::Put>> {
+    let (mut all, mut bytes) = (Vec::<Vec<pb::Put>>::new(), 0);
     for pb::KeyValue { key, value } in pairs {
         let length = key.len() + value.len();
-        let put = Op::Put(pb::Put { key, value });
+        let put = pb::Put { key, value };
         bytes += length;
         match all.last_mut() {
             Some(puts) if bytes <= RESTORED_BYTES => puts.push(put),

@@ -6,6 +6,7 @@
 //! Front ends reach all ranged keyspaces through [`RangedKeyspaces`]. The protocol is in [`multiraft::ranged`]; it says what may be written.
 //! [`RangedTransactions`] builds interactive transactions on top of [`RangedKeyspaces`].
 
+mod admin;
 mod answer;
 mod attempts;
 mod codec;
@@ -29,6 +30,7 @@ use raft_log::{GroupId, Index, Term};
 
 use crate::state::codec::RANGE_TABLES;
 
+pub use admin::RangedAdmin;
 pub use answer::Answer;
 pub(crate) use codec::RangeMeta;
 pub use entry::{encode, encode_reservation};

@@ -21,6 +21,7 @@ use crate::roster::Roster;
 use flotilla_keyspace::durations::Durations;
 use flotilla_keyspace::mvcc::range::{FIRST_RANGE, MAP_GROUP};
 use flotilla_keyspace::mvcc::{KvStateMachine, MAP_NAME};
+use flotilla_keyspace::ranged::RangedAdmin as _;
 
 /// What a leader says of others counts for so long.
 const TOLD_FOR: Duration = Duration::from_secs(5);
@@ -180,6 +181,7 @@ impl Known {
             election: Duration::from_millis(context.config.election_ms),
             leaderless_ranges: self.leaderless_ranges(&census, &quorums),
             redundancy: self.redundancy(&census, &keyspaces, &quorums),
+            restoring: self.sources.ranges.restoring(),
             lagging: lagging.into_iter().collect(),
             members,
             keyspaces,

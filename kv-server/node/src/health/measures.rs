@@ -286,6 +286,11 @@ pub(super) fn missing_replicas(look: &Look<'_>) -> Vec<Measured> {
         .collect()
 }
 
+pub(super) fn restores(look: &Look<'_>) -> Vec<Measured> {
+    let names = look.sample.restoring.iter();
+    names.map(|name| Measured::is(name, true, "")).collect()
+}
+
 pub(super) fn snapshots(look: &Look<'_>) -> Vec<Measured> {
     let members = look.sample.members.iter();
     members

@@ -387,6 +387,22 @@ pub const RULES: &[Rule] = &[
         measure: measure::missing_replicas,
     },
     Rule {
+        name: "restore-unfinished",
+        title: "A restore has not finished",
+        grades: &[warning(
+            "a ranged keyspace is being restored, or its restore was interrupted",
+            SO,
+            Hold::AT_ONCE,
+        )],
+        what: "the restore of the keyspace {subject} has not finished",
+        effect: "this keyspace refuses all requests",
+        advice: "wait for the restore; if it was interrupted, run it again or drop the keyspace",
+        command: "flotilla ranges list",
+        scope: Scope::All,
+        measure: measure::restores,
+        ..BASE
+    },
+    Rule {
         name: "snapshot-fails",
         title: "Snapshot transfers are failing",
         grades: &[critical(

@@ -45,6 +45,8 @@ pub struct Sample {
     pub leaderless_ranges: Vec<GroupId>,
     /// Of all keyspaces but the default one, and of the range directory.
     pub(super) redundancy: Vec<Redundancy>,
+    /// The ranged keyspaces whose restore has not finished.
+    pub(super) restoring: Vec<String>,
     /// The voters that this member knows to be catching up in some group, itself included.
     pub(super) lagging: Vec<NodeId>,
     /// How long syncs of the log took.

@@ -14,10 +14,10 @@ use tracing::{info, warn};
 
 use super::{Event, Task, Work};
 use crate::config::DATA_GROUP;
-use crate::levels::Level;
+use crate::levels::{Level, understood};
 use crate::roster::Roster;
 use flotilla_proto::command::KeyspaceKind;
-use flotilla_proto::peer::{LevelAnswer, LevelCall};
+use flotilla_proto::peer::LevelCall;
 
 /// How far the members are.
 #[derive(Default)]
@@ -151,18 +151,5 @@ impl Work {
             reason, "a keyspace is waiting until all members support it"
         );
         self.settling.told.insert(id, reason);
-    }
-}
-
-/// The answer of a member.
-fn understood(answer: Result<Bytes, HostError>) -> Result<(), String> {
-    let answer = match answer {
-        Err(HostError::Timeout) => return Err("it does not respond".to_owned()),
-        answer => answer.map_err(|error| error.to_string())?,
-    };
-    match LevelAnswer::decode(answer) {
-        Ok(LevelAnswer { refusal }) if refusal.is_empty() => Ok(()),
-        Ok(LevelAnswer { refusal }) => Err(refusal),
-        Err(error) => Err(format!("cannot decode its response: {error}")),
     }
 }

@@ -217,7 +217,7 @@ impl Ranges {
     }
 
     /// False when the map is not as the checks among the operations say.
-    async fn commit(
+    pub(super) async fn commit(
         &self,
         client: &Client,
         operations: Vec<Operation>,

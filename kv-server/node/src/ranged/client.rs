@@ -12,6 +12,7 @@ use raft_log::GroupId;
 
 use super::map::{Map, Row};
 use super::{Inner, wire};
+use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_proto::peer::range_call::Op;
 
 /// The first pause. Each further one is longer by a quarter of the time waited, up to the last: the end of a split or of an election is
@@ -31,6 +32,8 @@ pub(super) struct Client {
     ranges: Arc<Inner>,
     /// The creation of its keyspace, whose name may go to another one meanwhile; none for the map.
     keyspace: Option<u64>,
+    /// It belongs to the restore of its keyspace.
+    is_filling: bool,
     began: Instant,
 }
 
@@ -40,6 +43,7 @@ impl Inner {
         Client {
             ranges: Arc::clone(self),
             keyspace,
+            is_filling: false,
             began: self.runtime.now(),
         }
     }
@@ -52,6 +56,11 @@ impl Inner {
 }
 
 impl Client {
+    /// For a request that may take effect only while its keyspace is being restored.
+    pub(super) fn filling(self, is_filling: bool) -> Self {
+        Self { is_filling, ..self }
+    }
+
     /// A transaction on the map.
     pub(super) async fn change_map(&self, operations: Vec<Operation>) -> Result<Done, Refusal> {
         let request = Request {
@@ -74,10 +83,15 @@ impl Surroundings for Client {
         if self.keyspace.is_none() {
             return Some(drawn);
         }
+        // If the keyspace is still closed after the draw, all clients get later timestamps: a stalled copy cannot overwrite their writes.
+        if self.is_filling {
+            Box::pin(self.ranges.catch_up(MAP_GROUP)).await?;
+        }
         // The ranges of a dropped keyspace serve until their stores hear of it, and must not take what was meant for its successor.
         let map = self.ranges.map();
         let is_current = map.drops >= self.ranges.draws.drops.load(Ordering::Acquire);
-        (is_current && self.row(&map).is_some()).then_some(drawn)
+        let accepts = |row: &Row| row.is_closed() || !self.is_filling;
+        (is_current && self.row(&map).is_some_and(accepts)).then_some(drawn)
     }
 
     fn layout(&self) -> Arc<Layout> {

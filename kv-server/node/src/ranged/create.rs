@@ -4,6 +4,7 @@ use bytes::Bytes;
 use multiraft::ranged::{Refusal, Surroundings as _};
 use raft_log::GroupId;
 
+use super::admin::being_restored;
 use super::client::Client;
 use super::split::KEY_BYTES_MAX;
 use super::{Ranges, hashed, history, map};
@@ -26,19 +27,31 @@ const REPLICAS: u32 = 3;
 const REPLICAS_MAX: u32 = 7;
 
 impl Ranges {
+    /// Returns the keyspace and its creation. For a restore, the keyspace has to be new, and starts closed.
     pub(super) async fn add_keyspace(
         &self,
         request: CreateRequest,
-    ) -> Result<RangedKeyspace, RangedError> {
+        is_restore: bool,
+    ) -> Result<(RangedKeyspace, u64), RangedError> {
         let (starts, settings) = (starts(&request)?, settings(&request)?);
         let name = &request.name;
         let client = self.0.client(None);
         self.begin_map(&client).await?;
         let refused = |refusal| RangedError::Refused(MAP_GROUP, refusal);
+        let mut proposed = None;
         loop {
             let looked = client.change_map(map::look_at_next()).await;
             let (looked, map) = (looked.map_err(refused)?, self.fresh().await?);
             if let Some(row) = map.keyspaces.get(name) {
+                let creation = row.keyspace.creation;
+                if proposed != Some(creation) && row.is_closed() {
+                    return Err(being_restored(name));
+                }
+                if proposed != Some(creation) && is_restore {
+                    return Err(RangedError::Invalid(format!(
+                        "another client created {name:?} just now; restore under another name"
+                    )));
+                }
                 let known = Keyspace {
                     creation: 0,
                     ..row.keyspace
@@ -54,7 +67,7 @@ impl Ranges {
                     self.0.learn_leaders(&map).await;
                     leaderless.retain(|range| self.0.leader(*range).is_none());
                     match leaderless.first() {
-                        None => return Ok(self.describe(name, row)),
+                        None => return Ok((self.describe(name, row), creation)),
                         Some(_) if client.pause().await => {}
                         Some(range) => return Err(RangedError::Refused(*range, Refusal::NoLeader)),
                     }
@@ -74,7 +87,9 @@ impl Ranges {
             };
             let choose = || places.choose(keyspace.replicas as usize);
             let numbers = (self.0.unused_number(), &looked);
-            let added = map::add((name, &keyspace), &starts, numbers, choose);
+            let mut added = map::add((name, &keyspace), &starts, numbers, choose);
+            added.extend(is_restore.then(|| map::close(&keyspace)));
+            proposed = Some(keyspace.creation);
             match client.change_map(added).await {
                 // Another one was added meanwhile, perhaps this one.
                 Ok(_) | Err(Refusal::Conflict(_)) => {}
@@ -104,6 +119,11 @@ impl Ranges {
         }
         Ok(())
     }
+}
+
+/// Refuses a request that no keyspace can be created from.
+pub(super) fn validate(request: &CreateRequest) -> Result<(), RangedError> {
+    starts(request).and(settings(request)).map(drop)
 }
 
 /// Where the ranges of a new keyspace begin.
@@ -142,7 +162,7 @@ fn starts(request: &CreateRequest) -> Result<Vec<Bytes>, RangedError> {
 }
 
 /// Those of a new keyspace, with the defaults filled in.
-fn settings(request: &CreateRequest) -> Result<Keyspace, RangedError> {
+pub(super) fn settings(request: &CreateRequest) -> Result<Keyspace, RangedError> {
     let invalid = |text: String| Err(RangedError::Invalid(text));
     let history_seconds = match request.history_seconds {
         0 => history::HISTORY_SECONDS,

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use multiraft::ranged::{Done, Operation, Refusal, Request, Surroundings as _, execute};
 use raft_log::{GroupId, NodeId};
 
+use super::admin::{being_restored, check_past};
 use super::ahead::Page;
 use super::map::{Map, Row};
 use super::{Inner, Ranges, hashed, history, split};
@@ -113,7 +114,7 @@ impl Ranges {
     }
 
     /// None when the keyspace was dropped, and the transaction has done nothing.
-    async fn execute_in(
+    pub(super) async fn execute_in(
         &self,
         row: &Row,
         transaction: &Transaction,
@@ -137,10 +138,17 @@ impl Ranges {
         let (id, at) = (*id, *at);
         let request = Request { operations, id, at };
         history::begin(&self.0);
-        let client = self.0.client(Some(row.keyspace.creation));
-        let done = match Page::of(row.keyspace.creation, &request) {
-            Some(page) => Box::pin(self.0.scan(page)).await,
-            None => execute(&client, &request).await,
+        let client = self
+            .0
+            .client(Some(row.keyspace.creation))
+            .filling(row.is_closed());
+        let done = match (
+            check_past(row, transaction),
+            Page::of(row.keyspace.creation, &request),
+        ) {
+            (Err(refusal), _) => Err(refusal),
+            (Ok(()), Some(page)) => Box::pin(self.0.scan(page)).await,
+            (Ok(()), None) => execute(&client, &request).await,
         };
         self.0.counts.ended(&done);
         let done = if is_hashed {
@@ -172,8 +180,17 @@ impl RangedKeyspaces for Ranges {
     ) -> Result<(Done, Vec<pb::AffectedRange>), RangedError> {
         // Each further round takes another drop and another keyspace of that name.
         loop {
-            let map = self.map_with(&transaction.keyspace).await?;
-            let row = &map.keyspaces[&transaction.keyspace];
+            let name = &transaction.keyspace;
+            let map = self.map_with(name).await?;
+            let row = &map.keyspaces[name];
+            if row.is_closed() {
+                // Another member may just have finished the restore.
+                let fresh = Box::pin(self.fresh()).await?;
+                match fresh.keyspaces.get(name).is_some_and(Row::is_closed) {
+                    true => return Err(being_restored(name)),
+                    false => continue,
+                }
+            }
             if let Some(done) = self.execute_in(row, &transaction).await? {
                 return Ok(done);
             }
@@ -181,7 +198,7 @@ impl RangedKeyspaces for Ranges {
     }
 
     async fn create(&self, request: CreateRequest) -> Result<RangedKeyspace, RangedError> {
-        self.add_keyspace(request).await
+        Ok(self.add_keyspace(request, false).await?.0)
     }
 
     async fn split(&self, name: &str, key: Bytes) -> Result<(), RangedError> {

@@ -6,6 +6,7 @@
 //! | `r/NAME/FIRST KEY` | a range of it, as an encoded `flotilla.range.Range`; names have no slash |
 //! | `next` | the number of the next range, big-endian |
 //! | `d/MEMBER` | empty: the member, as 8 bytes big-endian, is drained |
+//! | `s/CREATION` | of a restored keyspace: the timestamp at which it opened, or 0 until then; both as 8 bytes big-endian |
 //! | `gone` | how many keyspaces were dropped, big-endian |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,10 +33,40 @@ pub(super) struct Row {
     pub(super) keyspace: Keyspace,
     pub(super) ranges: BTreeMap<Bytes, Range>,
     pub(super) layout: Arc<Layout>,
+    /// When its restore finished: zero until then, and none if it was not restored.
+    pub(super) opened: Option<Timestamp>,
     starts: BTreeMap<GroupId, Bytes>,
 }
 
 impl Row {
+    /// Whether it is being restored.
+    pub(super) fn is_closed(&self) -> bool {
+        self.opened == Some(Timestamp::ZERO)
+    }
+
+    fn still_closed(&self) -> Operation {
+        let key = opened_key(self.keyspace.creation);
+        Operation::Check(
+            Keys::One(key),
+            Expected::Value(opened_value(Timestamp::ZERO)),
+        )
+    }
+
+    /// Ends its restore, unless it has ended or the keyspace is gone.
+    pub(super) fn open(&self, now: Timestamp) -> Vec<Operation> {
+        let key = opened_key(self.keyspace.creation);
+        vec![self.still_closed(), Operation::Put(key, opened_value(now))]
+    }
+
+    /// Replaces its settings, unless they have changed since this map.
+    pub(super) fn configure(&self, name: &str, new: &Keyspace) -> Vec<Operation> {
+        let (key, known) = (keyspace_key(name), self.keyspace.encode_to_vec());
+        vec![
+            Operation::Check(Keys::One(key.clone()), Expected::Value(known.into())),
+            Operation::Put(key, new.encode_to_vec().into()),
+        ]
+    }
+
     /// A range by its number, with its first key.
     pub(super) fn range(&self, number: GroupId) -> Option<(&Bytes, &Range)> {
         self.ranges.get_key_value(self.starts.get(&number)?)
@@ -91,10 +122,24 @@ pub(super) struct Map {
 const KEYSPACES: &str = "k/";
 const RANGES: &str = "r/";
 const DRAINED: &str = "d/";
+const OPENED: &str = "s/";
 const NEXT: Bytes = Bytes::from_static(b"next");
 
 fn keyspace_key(name: &str) -> Bytes {
     format!("{KEYSPACES}{name}").into()
+}
+
+fn opened_key(creation: u64) -> Bytes {
+    [OPENED.as_bytes(), &creation.to_be_bytes()].concat().into()
+}
+
+fn opened_value(at: Timestamp) -> Bytes {
+    Bytes::copy_from_slice(&at.0.to_be_bytes())
+}
+
+/// Marks a keyspace that the same transaction adds as being restored.
+pub(super) fn close(keyspace: &Keyspace) -> Operation {
+    Operation::Put(opened_key(keyspace.creation), opened_value(Timestamp::ZERO))
 }
 
 fn range_key(name: &str, start: &[u8]) -> Bytes {
@@ -120,7 +165,6 @@ impl Map {
 
     fn indexed(mut self) -> Self {
         for (name, row) in &mut self.keyspaces {
-            self.creations.insert(row.keyspace.creation, name.clone());
             let numbers = row.ranges.iter();
             let numbers = numbers.map(|(start, range)| (start.clone(), GroupId(range.number)));
             row.layout = Arc::new(numbers.clone().collect());
@@ -184,6 +228,7 @@ impl Map {
                 keyspace,
                 ..Row::default()
             };
+            self.creations.insert(keyspace.creation, name.clone());
             self.keyspaces.insert(name, row);
         } else if let Some(rest) = key.strip_prefix(RANGES.as_bytes()) {
             let end = rest
@@ -200,6 +245,18 @@ impl Map {
         } else if let Some(member) = key.strip_prefix(DRAINED.as_bytes()) {
             let member = member.try_into().map_err(|_| wrong())?;
             self.drained.insert(NodeId(u64::from_be_bytes(member)));
+        } else if let Some(creation) = key.strip_prefix(OPENED.as_bytes()) {
+            let number = |bytes: &[u8]| {
+                bytes
+                    .try_into()
+                    .map(u64::from_be_bytes)
+                    .map_err(|_| wrong())
+            };
+            let (creation, opened) = (number(creation)?, Timestamp(number(&value)?));
+            let name = self.creations.get(&creation);
+            if let Some(row) = name.and_then(|name| self.keyspaces.get_mut(name)) {
+                row.opened = Some(opened);
+            }
         } else if *key == DROPS {
             self.drops = u64::from_be_bytes(value[..].try_into().map_err(|_| wrong())?);
         }
@@ -278,6 +335,18 @@ impl Map {
             let key = range_key(name, start);
             operations.extend([unchanged(key.clone(), range), Operation::Delete(key)]);
         }
+        operations.extend(
+            row.opened
+                .map(|_| Operation::Delete(opened_key(row.keyspace.creation))),
+        );
+        Some(operations)
+    }
+
+    /// The same for a keyspace that is being restored, unless it has opened since this map. None for any other one.
+    pub(super) fn drop_closed(&self, name: &str) -> Option<Vec<Operation>> {
+        let row = self.keyspaces.get(name).filter(|row| row.is_closed())?;
+        let mut operations = self.drop_keyspace(name)?;
+        operations.push(row.still_closed());
         Some(operations)
     }
 }

@@ -7,6 +7,7 @@
 //! (`moves`), and each store follows the map (`holding`). All of it reaches time and threads through [`Runtime`], and the cluster through
 //! [`Member`], so a simulator runs this very code.
 
+mod admin;
 mod ahead;
 mod answers;
 mod balance;
@@ -34,6 +35,7 @@ mod size;
 mod split;
 mod survivor;
 mod sweeping;
+mod upgrade;
 mod way;
 mod wire;
 

@@ -209,6 +209,7 @@ impl Places {
         for reason in [
             Reason::Removed,
             Reason::Few,
+            Reason::Many,
             Reason::Dead,
             Reason::Closed,
             Reason::Uneven,
@@ -251,6 +252,16 @@ impl Places {
         let from = match reason {
             Reason::Removed => return Some((sources.find(|id| !self.has(*id))?, NodeId::ZERO)),
             Reason::Few => (range.replicas.len() < wanted).then_some(NodeId::ZERO)?,
+            Reason::Many if range.replicas.len() <= wanted => return None,
+            Reason::Many => {
+                let rank = |id: &NodeId| {
+                    let replicas = of(id).map(|one| one.replicas);
+                    (!self.is_heard(*id), !self.is_open(*id), replicas)
+                };
+                let from = holders(range).max_by_key(rank).filter(is_free)?;
+                let is_safe = holders(range).all(|id| id == from || self.is_heard(id));
+                return is_safe.then_some((from, NodeId::ZERO));
+            }
             Reason::Dead => {
                 sources.find(|id| of(id).is_some_and(|one| one.silent >= dead_after))?
             }
@@ -320,6 +331,8 @@ enum Reason {
     Removed,
     /// The range has fewer than its keyspace asks for.
     Few,
+    /// It has more, because the keyspace's setting was lowered.
+    Many,
     /// Its member has been silent for long.
     Dead,
     /// Its member is drained. If all other stores hold the range, it has one replica less.

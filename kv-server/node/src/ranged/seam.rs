@@ -10,6 +10,7 @@ use raft_node::core::Membership;
 use raft_node::driver::GroupConfig;
 
 use crate::error::NodeError;
+use crate::levels::Level;
 use flotilla_proto::range::Replica;
 
 /// Work that waits for answers.
@@ -98,6 +99,15 @@ pub trait Member: Send + Sync + 'static {
     /// # Errors
     /// The members that do not.
     fn check_level(&self) -> Result<(), String>;
+
+    /// Records durably that all members have a level. True if this call recorded it.
+    ///
+    /// # Errors
+    /// The members that are not known to have it.
+    fn note_level(&self, level: Level) -> Result<bool, String> {
+        let _ = level;
+        Ok(false)
+    }
 
     /// The settings of a group.
     ///

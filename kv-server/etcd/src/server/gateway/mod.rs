@@ -321,6 +321,14 @@ mod tests {
             assert!(method.is_some() || path.contains(".Auth/"), "{route}");
         }
         let own = ["execute", "create", "list", "change"].map(|name| format!("/v1/ranged/{name}"));
+        let admin = [
+            "restore",
+            "listrestores",
+            "configure",
+            "measure",
+            "finishupgrade",
+        ];
+        let own = [&own[..], &admin.map(|name| format!("/v1/admin/{name}"))].concat();
         for route in &own {
             assert!(gateway.methods[route].1.is_some(), "{route}");
             assert!(gateway.claims(&route.parse().unwrap()), "{route}");

@@ -128,6 +128,16 @@ fn new_member_gets_several_small_ranges_at_a_time_and_a_large_one_alone() {
 }
 
 #[test]
+fn surplus_replica_is_removed_from_a_silent_member_first() {
+    let mut cluster = Cluster::new(4, 1);
+    cluster.ranges[0]
+        .replicas
+        .extend(first_replicas(&[NodeId(4)]));
+    cluster.silent.insert(2, 60);
+    assert_eq!(cluster.settle(), (vec![1, 0, 1, 1], 1));
+}
+
+#[test]
 fn silent_member_is_replaced_only_once_it_counts_as_dead() {
     let mut cluster = Cluster::new(4, 8);
     cluster.silent.insert(2, 299);

@@ -1,0 +1,183 @@
+//! Restores ranged keyspaces, and changes their settings.
+//!
+//! A restore creates its keyspace *closed*, in one transaction on the range directory, so no member ever sees the keyspace without that
+//! mark. The last step replaces the mark with a new timestamp, from which the keyspace serves. Reads and retried requests from before
+//! that timestamp are refused, because a backup has neither old versions nor request ids. A crash of the client leaves the keyspace
+//! closed, and the next restore replaces it.
+
+use std::time::Duration;
+
+use multiraft::ranged::{Refusal, Surroundings as _, Timestamp};
+use raft_log::GroupId;
+
+use super::map::{Map, Row};
+use super::upgrade::Confirmers;
+use super::{Ranges, create};
+use crate::levels::Level;
+use flotilla_keyspace::mvcc::range::MAP_GROUP;
+use flotilla_keyspace::ranged::{RangedAdmin, RangedError, Transaction};
+use flotilla_proto::range::Keyspace;
+use flotilla_proto::v1::{ConfigureRequest, CreateRequest, RestoreResponse};
+
+/// The wait for the size of a range. The host gives up a call to another member at about the same time.
+const MEASURE_WAIT: Duration = Duration::from_secs(8);
+
+pub(super) fn being_restored(name: &str) -> RangedError {
+    RangedError::NotReady(format!(
+        "the keyspace {name:?} is being restored; if the restore was interrupted, run it again or drop the keyspace"
+    ))
+}
+
+fn superseded(name: &str) -> RangedError {
+    RangedError::Invalid(format!(
+        "this restore of {name:?} has ended: the keyspace was dropped or opened, or another restore replaced it"
+    ))
+}
+
+fn no_leader() -> RangedError {
+    RangedError::Refused(MAP_GROUP, Refusal::NoLeader)
+}
+
+/// The keyspace that a restore created.
+fn row_of<'a>(map: &'a Map, name: &str, restore: u64) -> Result<&'a Row, RangedError> {
+    let row = map.keyspaces.get(name);
+    let row = row.filter(|row| row.keyspace.creation == restore && row.opened.is_some());
+    row.ok_or_else(|| superseded(name))
+}
+
+/// Refuses a request about a time before the keyspace existed, or before its restore finished.
+pub(super) fn check_past(row: &Row, transaction: &Transaction) -> Result<(), Refusal> {
+    let start = row.opened.unwrap_or(Timestamp(row.keyspace.creation));
+    if transaction.at != Timestamp::ZERO && transaction.at <= start {
+        return Err(Refusal::History(start));
+    }
+    match (row.opened, transaction.id) {
+        (Some(opened), Some(id)) if id.since <= opened => Err(Refusal::Expired),
+        _ => Ok(()),
+    }
+}
+
+impl RangedAdmin for Ranges {
+    async fn begin_restore(&self, request: CreateRequest) -> Result<RestoreResponse, RangedError> {
+        create::validate(&request)?;
+        let name = &request.name;
+        let obstructed = |obstacle| RestoreResponse {
+            obstacle,
+            ..RestoreResponse::default()
+        };
+        let is_open = |map: &Map| map.keyspaces.get(name).is_some_and(|row| !row.is_closed());
+        if is_open(&*self.fresh().await?) {
+            return Ok(obstructed("the keyspace exists already".to_owned()));
+        }
+        let settled = self.settle_level(Level::RESTORES, Confirmers::Reachable);
+        let finished_upgrade = match settled.await {
+            Ok(is_new) => is_new,
+            Err(reason) => return Ok(obstructed(reason)),
+        };
+        let client = self.0.client(None);
+        while let Some(operations) = self.fresh().await?.drop_closed(name) {
+            if !self.commit(&client, operations).await? && !client.pause().await {
+                return Err(no_leader());
+            }
+        }
+        let (_, restore) = self.add_keyspace(request, true).await?;
+        Ok(RestoreResponse {
+            restore,
+            finished_upgrade,
+            ..RestoreResponse::default()
+        })
+    }
+
+    async fn fill(&self, restore: u64, transaction: Transaction) -> Result<(), RangedError> {
+        let (name, map) = (&transaction.keyspace, self.fresh().await?);
+        let row = row_of(&map, name, restore)?;
+        if !row.is_closed() {
+            return Err(superseded(name));
+        }
+        let done = self.execute_in(row, &transaction).await?;
+        done.map(drop).ok_or_else(|| superseded(name))
+    }
+
+    async fn finish_restore(&self, name: &str, restore: u64) -> Result<(), RangedError> {
+        let client = self.0.client(None);
+        loop {
+            let map = self.fresh().await?;
+            let row = row_of(&map, name, restore)?;
+            if !row.is_closed() {
+                return Ok(());
+            }
+            let is_opened = match client.draw().await {
+                Some(now) => self.commit(&client, row.open(now)).await?,
+                None => false,
+            };
+            if is_opened {
+                return Ok(());
+            }
+            if !client.pause().await {
+                return Err(no_leader());
+            }
+        }
+    }
+
+    fn restoring(&self) -> Vec<String> {
+        if self.0.held(MAP_GROUP).is_none() {
+            return Vec::new();
+        }
+        let map = self.0.map();
+        let closed = map.keyspaces.iter().filter(|(_, row)| row.is_closed());
+        closed.map(|(name, _)| name.clone()).collect()
+    }
+
+    async fn configure(&self, request: ConfigureRequest) -> Result<(), RangedError> {
+        let name = &request.keyspace;
+        let asked = create::settings(&CreateRequest {
+            history_seconds: request.history_seconds,
+            replicas: request.replicas,
+            ..CreateRequest::default()
+        })?;
+        let client = self.0.client(None);
+        loop {
+            let map = self.fresh().await?;
+            let row = map.keyspaces.get(name);
+            let row = row.ok_or_else(|| RangedError::NoKeyspace(name.clone()))?;
+            let mut changed: Keyspace = row.keyspace;
+            if request.history_seconds != 0 {
+                changed.history_seconds = asked.history_seconds;
+            }
+            if request.replicas != 0 {
+                if changed.replicas == 0 {
+                    return Err(RangedError::Invalid(format!(
+                        "the ranges of {name:?} are replicated on every member; to use fewer replicas, restore a backup of the keyspace"
+                    )));
+                }
+                changed.replicas = asked.replicas;
+            }
+            if self.commit(&client, row.configure(name, &changed)).await? {
+                return Ok(());
+            }
+            if !client.pause().await {
+                return Err(no_leader());
+            }
+        }
+    }
+
+    async fn measure(&self, range: GroupId) -> Result<u64, RangedError> {
+        if self.fresh().await?.of(range).is_none() {
+            return Err(RangedError::Invalid(format!("{} is not a range", range.0)));
+        }
+        let size = self.0.size_of(range, u64::MAX, MEASURE_WAIT).await;
+        size.ok_or_else(|| {
+            RangedError::NotReady(format!(
+                "no replica of range {} reported its size; its member is unreachable, busy, or runs an older version",
+                range.0
+            ))
+        })
+    }
+
+    async fn finish_upgrade(&self) -> Result<u32, RangedError> {
+        let settled = self.settle_level(Level::NEWEST, Confirmers::All).await;
+        settled
+            .map(|_| Level::NEWEST.0)
+            .map_err(|reason| RangedError::NotReady(format!("cannot finish the upgrade: {reason}")))
+    }
+}

@@ -1,0 +1,57 @@
+//! Raises the protocol level of the cluster on request, in the steps that `levels.rs` describes.
+
+use std::collections::BTreeSet;
+
+use multiraft::ranged::Surroundings as _;
+use multiraft::{HostError, reply};
+use prost::Message;
+
+use super::Ranges;
+use crate::levels::{Level, understood};
+use flotilla_proto::peer::LevelCall;
+
+/// The members that have to confirm a level.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Confirmers {
+    All,
+    /// The others have announced the level before. They record it when they return, and are refused if they were downgraded meanwhile.
+    Reachable,
+}
+
+impl Ranges {
+    /// Makes the members record that all of them have a level. True if this member had not recorded it before. The error says what
+    /// prevents it.
+    pub(super) async fn settle_level(&self, level: Level, who: Confirmers) -> Result<bool, String> {
+        let member = &self.0.disk.member;
+        let Some(registry) = member.registry() else {
+            return Ok(false);
+        };
+        let (client, mut asked) = (self.0.client(None), BTreeSet::from([self.0.me]));
+        let mut is_new = false;
+        loop {
+            let is_current = self.0.catch_up(registry).await.is_some();
+            let stores = member.stores();
+            if !is_current || stores.is_empty() {
+                if client.pause().await {
+                    continue;
+                }
+                return Err("the membership is changing, or the cluster has no leader".to_owned());
+            }
+            is_new |= member.note_level(level)?;
+            let ids = stores.iter().map(|store| store.id);
+            let ids = ids.filter(|id| who == Confirmers::All || self.0.is_heard(*id));
+            let missing: Vec<_> = ids.filter(|id| asked.insert(*id)).collect();
+            if missing.is_empty() {
+                return Ok(is_new);
+            }
+            for id in missing {
+                let (sender, answer) = reply::channel();
+                let call = LevelCall { settle: level.0 }.encode_to_vec();
+                let done = Box::new(move |answer| sender.send(answer));
+                self.0.handle.call_member(registry, id, call.into(), done);
+                understood(answer.await.unwrap_or(Err(HostError::Stopped)))
+                    .map_err(|reason| format!("member {:x}: {reason}", id.0))?;
+            }
+        }
+    }
+}

@@ -10,7 +10,7 @@ use std::sync::{OnceLock, PoisonError, RwLock};
 use bytes::Bytes;
 use multiraft::forward::{CallReply, Calls};
 use prost::Message;
-use raft_log::GroupId;
+use raft_log::{GroupId, NodeId};
 
 use super::levels::Level;
 use super::ranged::Ranges;
@@ -33,6 +33,8 @@ struct PeerCall {
     range: Option<range_call::Op>,
     #[prost(uint64, tag = "30")]
     measure: u64,
+    #[prost(uint64, tag = "32")]
+    hand_over: u64,
 }
 
 #[cfg_attr(
@@ -50,20 +52,25 @@ pub(super) enum MemberRequest {
 /// Takes such calls.
 pub(super) type MemberCalls = Box<dyn Fn(MemberRequest, CallReply) + Send + Sync>;
 
+/// Starts to transfer all leaderships of this member to another one.
+pub(super) type HandOver = Box<dyn Fn(NodeId) + Send + Sync>;
+
 /// Answers calls.
 pub(super) struct NodeCalls {
     /// Of each keyspace.
     leases: RwLock<BTreeMap<GroupId, LeaseCalls<GroupReplica>>>,
     members: MemberCalls,
+    hand_over: HandOver,
     /// There once the host runs.
     ranges: OnceLock<Ranges>,
 }
 
 impl NodeCalls {
-    pub(super) fn new(members: MemberCalls) -> Self {
+    pub(super) fn new(members: MemberCalls, hand_over: HandOver) -> Self {
         Self {
             leases: RwLock::default(),
             members,
+            hand_over,
             ranges: OnceLock::new(),
         }
     }
@@ -99,6 +106,10 @@ impl Calls for NodeCalls {
         }
         if call.settle > 0 {
             return (self.members)(MemberRequest::Settle(Level(call.settle)), reply);
+        }
+        if call.hand_over != 0 {
+            (self.hand_over)(NodeId(call.hand_over));
+            return reply(Some(Bytes::new()));
         }
         if call.range.is_some() || call.measure != 0 {
             return match self.ranges.get() {

@@ -151,6 +151,8 @@ pub(super) enum Event {
     Done(Task, Result<(), String>),
     /// The default keyspace's state is as new as a majority's.
     Confirmed(bool),
+    /// This member is about to be removed, and that one stays.
+    HandOver(NodeId),
     /// The ranges of this member cannot go on.
     Failed(String),
     Stop,
@@ -270,6 +272,7 @@ impl Work {
             };
             match next {
                 Ok(Event::Changed) => self.parts.ranges.members_changed(),
+                Ok(Event::HandOver(to)) => self.hand_over(to),
                 Ok(Event::Failed(reason)) => return Err(reason),
                 Ok(Event::Wanted(kind, one)) => {
                     let wanted = (kind, one);
@@ -509,13 +512,23 @@ impl Work {
         if !roster.table.removed.contains_key(&me) {
             return;
         }
+        self.transfer_leads(|voter| roster.get(voter).is_some());
+    }
+
+    /// Transfers all leaderships, that of the default keyspace included.
+    fn hand_over(&self, to: NodeId) {
+        self.parts.handle.transfer(DATA_GROUP, to);
+        self.transfer_leads(|voter| voter == to);
+    }
+
+    /// Transfers each group that is led here, except the default one, to its first voter that `may_lead`.
+    fn transfer_leads(&self, may_lead: impl Fn(NodeId) -> bool) {
         let led: Vec<_> = self.led().collect();
         let hosted = led.iter();
         let hosted = hosted.filter_map(|(group, _)| self.parts.hosted.get(*group));
         rests::record(hosted.map(|keyspace| keyspace.lessor).collect());
         for (group, status) in led {
-            let mut voters = status.voters.iter();
-            if let Some(to) = voters.find(|voter| roster.get(**voter).is_some()) {
+            if let Some(to) = status.voters.iter().find(|voter| may_lead(**voter)) {
                 self.parts.handle.transfer(group, *to);
             }
         }
@@ -570,7 +583,7 @@ impl Work {
 
     /// The next change for each group that is led here and has other members than the default keyspace.
     fn steps(&self) -> Vec<(GroupId, ChangeStep)> {
-        let roster = Roster::of(&self.parts.store, &self.parts.peers);
+        let roster = Roster::staying(&self.parts.store, &self.parts.peers);
         let is_behind = self.parts.peers.is_ahead_of(roster.table.index);
         // While a change is under way nobody knows how it ends.
         if is_behind || !roster.leaving.is_empty() {

@@ -341,7 +341,10 @@ impl Node {
             snapshot_entries: config.snapshot_entries,
             ..HostOptions::default()
         };
-        let calls = Arc::new(NodeCalls::new(network.member_calls()));
+        let to_hand_over = for_others.clone();
+        // A node that stops leads nothing.
+        let hand_over = Box::new(move |to| drop(to_hand_over.send(keyspaces::Event::HandOver(to))));
+        let calls = Arc::new(NodeCalls::new(network.member_calls(), hand_over));
         let pacer = Arc::new(Pacer::new(SNAPSHOT_MADE_BYTES_PER_SECOND));
         let host = Host::start_with(
             log.clone(),

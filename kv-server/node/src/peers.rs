@@ -64,6 +64,8 @@ pub(super) struct Content {
     pub(super) peers: Peers,
     /// The level that all members have, and new ones need.
     pub(super) level: Level,
+    /// The member that this one is removing from the other groups before the default one.
+    pub(super) departing: Option<NodeId>,
     /// The groups of keyspaces beside the default one that were begun here.
     pub(super) groups: BTreeMap<GroupId, GroupBootstrap>,
 }
@@ -138,6 +140,7 @@ impl PeerBook {
         let content = Content {
             // Its log may have what the others understood too, so those that are added have to.
             level: known.level,
+            departing: None,
             groups: known.groups.into_iter().map(alone).collect(),
             joined: Some(Joined { creation, voters }),
             index,
@@ -321,6 +324,11 @@ impl PeerBook {
         self.change(content, changed)
     }
 
+    /// The member whose removal this one has begun and not finished.
+    pub(super) fn departing(&self) -> Option<NodeId> {
+        self.lock().departing
+    }
+
     /// A member, as far as it is known.
     pub(super) fn get(&self, id: NodeId) -> Option<Peer> {
         self.lock().peers.get(&id).cloned()
@@ -364,6 +372,9 @@ fn encode(content: &Content) -> String {
     if content.level > Level::FIRST_RELEASE {
         writeln!(lines, "level {:08x}", content.level.0)
             .expect("writing to a string does not fail");
+    }
+    if let Some(member) = content.departing {
+        writeln!(lines, "departing {:016x}", member.0).expect("writing to a string does not fail");
     }
     if let Some(Joined { creation, voters }) = &content.joined {
         let voters: Vec<_> = voters.iter().map(|id| format!("{:016x}", id.0)).collect();
@@ -432,6 +443,7 @@ fn decode(content: &[u8], path: &Path) -> Result<Content, IdentityError> {
         let understood = match line.split(' ').next() {
             Some("index") => decode_index(line).map(|index| found.index = index),
             Some("level") => decode_level(line).map(|level| found.level = level),
+            Some("departing") => decode_departing(line).map(|id| found.departing = Some(id)),
             Some("joined") => decode_joined(line).map(|joined| found.joined = Some(joined)),
             Some("member") => decode_member(line).map(|(id, peer)| {
                 found.peers.insert(id, peer);
@@ -458,6 +470,12 @@ fn decode_index(line: &str) -> Option<Index> {
 fn decode_level(line: &str) -> Option<Level> {
     let number = line.strip_prefix("level ")?;
     u32::from_str_radix(number, 16).ok().map(Level)
+}
+
+/// `departing ID`.
+fn decode_departing(line: &str) -> Option<NodeId> {
+    let id = line.strip_prefix("departing ")?;
+    u64::from_str_radix(id, 16).ok().map(NodeId)
 }
 
 /// `joined creation CREATION voters ID,ID`.

@@ -41,7 +41,7 @@ impl Member for RangedMember {
     }
 
     fn stores(&self) -> Vec<Store> {
-        let roster = Roster::of(&self.registry, &self.peers);
+        let roster = Roster::staying(&self.registry, &self.peers);
         if self.peers.is_ahead_of(roster.table.index) || !roster.leaving.is_empty() {
             return Vec::new();
         }

@@ -75,6 +75,15 @@ impl Roster {
         Self::from(table, &membership, peers)
     }
 
+    /// The same without a member that is departing: the members that the other groups should have.
+    pub(super) fn staying(store: &Store, peers: &PeerBook) -> Self {
+        let mut roster = Self::of(store, peers);
+        if let Some(departing) = peers.departing() {
+            roster.members.retain(|member| member.id != departing);
+        }
+        roster
+    }
+
     fn from(table: Arc<MemberTable>, membership: &Membership, peers: &PeerBook) -> Self {
         let member = |id: NodeId| {
             let (row, known) = (table.rows.get(&id).cloned(), peers.get(id));

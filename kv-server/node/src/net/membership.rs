@@ -6,6 +6,8 @@
 //! or not at all. Requests may come twice, because a question without an answer is asked again, also of the next leader:
 //! each has a number, which is part of applied state, so that the second copy is told from another request.
 
+mod departure;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::Arc;
@@ -32,6 +34,7 @@ use crate::peers::PeerBook;
 use crate::ranged::Ranges;
 use crate::refusals::refusal;
 use crate::roster::{Member, Roster};
+use departure::Departure;
 use flotilla_keyspace::Error;
 use flotilla_keyspace::mvcc::{KvStateMachine, Store};
 use flotilla_proto::command::{MemberChange, PublishMember};
@@ -152,6 +155,8 @@ struct Work {
     proposed: Option<Proposed>,
     /// Removals that are done, and answered once no group needs the member: its operator may switch it off then.
     removals: Vec<(NodeId, Request)>,
+    /// The member that leaves the other groups before the default one.
+    departure: Option<Departure>,
     /// Nothing is proposed before.
     pause_until: Option<Instant>,
     promote_at: Option<Instant>,
@@ -176,6 +181,7 @@ impl Work {
             waiting: VecDeque::new(),
             proposed: None,
             removals: Vec::new(),
+            departure: None,
             pause_until: None,
             promote_at: None,
             leaving: BTreeMap::new(),
@@ -190,6 +196,7 @@ impl Work {
         loop {
             self.follow()?;
             self.answer_removals();
+            self.drive_departure();
             self.serve();
             self.promote();
             self.tell();
@@ -213,7 +220,7 @@ impl Work {
             .chain(self.note_at)
             .chain(self.stop_at);
         let next = times.min().map(|at| at.saturating_duration_since(now()));
-        let look = if !self.removals.is_empty() {
+        let look = if !self.removals.is_empty() || self.departure.is_some() {
             RETRY
         } else if self.told.urls.is_empty() {
             LONG
@@ -371,6 +378,13 @@ impl Work {
             }
             match self.check(&request.call) {
                 Ok(Some(change)) => {
+                    if let Some(Op::Remove(id)) = request.call.op
+                        && self.waits_for_departure(NodeId(id))
+                    {
+                        self.pause_until = Some(now + RETRY);
+                        self.waiting.push_front(request);
+                        return;
+                    }
                     self.propose(change);
                     self.proposed = Some(Proposed::Asked(request));
                 }
@@ -431,6 +445,14 @@ impl Work {
             me: self.parts.me,
             linked: &linked,
         };
+        let departing = self.parts.peers.departing();
+        let departing = departing.filter(|id| !self.roster.table.removed.contains_key(id));
+        if let Some(id) = departing.filter(|id| call.op != Some(Op::Remove(id.0))) {
+            return Err(Error::Refused(format!(
+                "member {:x} is still being removed; keep it running, and retry",
+                id.0
+            )));
+        }
         let (step, context) = match &call.op {
             Some(Op::Add(add)) => {
                 let id = NodeId(add.id);
@@ -456,9 +478,12 @@ impl Work {
                 if self.roster.table.removed.get(&id) == Some(&call.request) {
                     return Ok(None);
                 }
-                picture.check_remove(id)?;
-                if self.parts.rules.strict {
-                    (self.parts.ranges.check_removal(id)).map_err(Error::Refused)?;
+                // A departing member has passed these checks.
+                if departing.is_none() {
+                    picture.check_remove(id)?;
+                    if self.parts.rules.strict {
+                        (self.parts.ranges.check_removal(id)).map_err(Error::Refused)?;
+                    }
                 }
                 let removed = vec![id.0];
                 let context = MemberChange {
@@ -542,7 +567,7 @@ impl Work {
             return;
         }
         self.promote_at = Some(now + PROMOTE_EVERY);
-        if self.proposed.is_some() || !self.leads() {
+        if self.proposed.is_some() || self.departure.is_some() || !self.leads() {
             return;
         }
         let linked = self.linked();

@@ -113,6 +113,13 @@ pub struct LevelAnswer {
     #[prost(string, tag = "1")]
     pub refusal: ::prost::alloc::string::String,
 }
+/// Asked of a member that is about to be removed: to transfer all of its leaderships. May be done twice. The response is empty.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HandOverCall {
+    /// The member that stays.
+    #[prost(uint64, tag = "32")]
+    pub to: u64,
+}
 /// Asked of the leader of a range. May be done twice. No field has the number of one of the other calls.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RangeCall {
@@ -147,6 +154,21 @@ pub mod range_call {
         #[prost(uint64, tag = "28")]
         Report(u64),
     }
+}
+/// Asks a member for the size of its replica of a range. No field has the number of one of the other calls.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MeasureCall {
+    #[prost(uint64, tag = "30")]
+    pub range: u64,
+    /// The member stops counting above this size.
+    #[prost(uint64, tag = "31")]
+    pub bytes_max: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MeasureAnswer {
+    /// Of the keys and their current values. Absent if the member cannot tell.
+    #[prost(uint64, optional, tag = "1")]
+    pub bytes: ::core::option::Option<u64>,
 }
 /// A range as one member holds it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

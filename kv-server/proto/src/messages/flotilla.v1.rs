@@ -347,3 +347,81 @@ pub struct Lead {
     #[prost(uint64, tag = "2")]
     pub to: u64,
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RestoreRequest {
+    #[prost(oneof = "restore_request::Step", tags = "1, 2, 3")]
+    pub step: ::core::option::Option<restore_request::Step>,
+}
+/// Nested message and enum types in `RestoreRequest`.
+pub mod restore_request {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Step {
+        /// Creates a keyspace that serves no client. It replaces a keyspace of that name whose restore has not finished.
+        #[prost(message, tag = "1")]
+        Begin(super::CreateRequest),
+        #[prost(message, tag = "2")]
+        Fill(super::RestoreKeys),
+        /// Opens the keyspace. It takes no `puts`.
+        #[prost(message, tag = "3")]
+        Finish(super::RestoreKeys),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RestoreKeys {
+    #[prost(string, tag = "1")]
+    pub keyspace: ::prost::alloc::string::String,
+    /// From the response to `begin`.
+    #[prost(uint64, tag = "2")]
+    pub restore: u64,
+    #[prost(message, repeated, tag = "3")]
+    pub puts: ::prost::alloc::vec::Vec<Put>,
+}
+/// Only the response to `begin` has content.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreResponse {
+    /// Identifies the restore. If it is 0, nothing was created.
+    #[prost(uint64, tag = "1")]
+    pub restore: u64,
+    /// Why nothing was created.
+    #[prost(string, tag = "2")]
+    pub obstacle: ::prost::alloc::string::String,
+    /// This call finished an upgrade, as `FinishUpgrade` does.
+    #[prost(bool, tag = "3")]
+    pub finished_upgrade: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListRestoresRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListRestoresResponse {
+    /// The keyspaces whose restore has not finished.
+    #[prost(string, repeated, tag = "1")]
+    pub keyspaces: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// A field that is 0 keeps its value.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConfigureRequest {
+    #[prost(string, tag = "1")]
+    pub keyspace: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub history_seconds: u32,
+    #[prost(uint32, tag = "3")]
+    pub replicas: u32,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MeasureRequest {
+    #[prost(uint64, tag = "1")]
+    pub range: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MeasureResponse {
+    /// Of the keys and their current values.
+    #[prost(uint64, tag = "1")]
+    pub bytes: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FinishUpgradeRequest {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FinishUpgradeResponse {
+    #[prost(uint32, tag = "1")]
+    pub protocol_version: u32,
+}

@@ -6,12 +6,15 @@ use std::time::{Duration, SystemTime};
 
 use flotilla_tests::cluster::{Cluster, Fault};
 use flotilla_tests::process::SmallDisk;
-use kv_server::node::health::{Judge, Overall, Sample};
-use kv_server::pb_ranged::CreateRequest;
+use kv_server::node::health::{Judge, Moment, Overall, Sample};
+use kv_server::pb_ranged::admin_client::AdminClient;
 use kv_server::pb_ranged::ranged_client::RangedClient;
+use kv_server::pb_ranged::restore_request::Step;
+use kv_server::pb_ranged::{ConfigureRequest, CreateRequest, RestoreKeys};
 
 use super::live::member_is_told_of_everywhere;
 use super::{Watched, client, cluster, has_leader, is_well, put_many};
+use crate::ranged::restore::restore_step;
 
 /// One cluster for many rules, because one of its members has to be dead for half a minute by the clock on the wall.
 #[test]
@@ -209,6 +212,60 @@ fn range_without_a_leader_is_told_of_until_it_has_one() {
             has_leader(sample) && sample.leaderless_ranges.is_empty()
         })
     });
+    watched.server.stop().unwrap();
+}
+
+#[test]
+fn unfinished_restore_and_missing_replica_raise_alerts_until_they_end() {
+    let (_dir, mut cluster, mut watched) = cluster(|_| ());
+    let client = client(&cluster.setups[0]);
+    let has = |sample: &Sample, rule: &str| {
+        let (mut judge, start) = (Judge::new(super::VERSION), Moment::default());
+        judge.look(start, sample.clone());
+        let (_, alerts) = judge.look(start.after(super::STEP), sample.clone());
+        alerts.iter().any(|alert| alert.name == rule)
+    };
+    let when = |rule: &'static str, is_so: bool| {
+        move |watched: &Watched| watched.when(rule, |sample| has(sample, rule) == is_so)
+    };
+    let keyspace = "bank".to_owned();
+    let settings = CreateRequest {
+        name: keyspace.clone(),
+        replicas: 2,
+        ..CreateRequest::default()
+    };
+    let mut restore = 0;
+    cluster.wait("the start of a restore", || {
+        let begun = restore_step(&client, Step::Begin(settings.clone()));
+        restore = begun.map_or(0, |begun| begun.restore);
+        restore != 0
+    });
+    watched.begins("restore-unfinished", when("restore-unfinished", true));
+    let keys = RestoreKeys {
+        keyspace: keyspace.clone(),
+        restore,
+        puts: Vec::new(),
+    };
+    restore_step(&client, Step::Finish(keys)).unwrap();
+    watched.ends("restore-unfinished", when("restore-unfinished", false));
+
+    // With a member down, the range cannot get a third replica: it lacks either that member or a majority.
+    cluster.kill(2);
+    watched.when("silent member", |sample| sample.voters() == (3, 2));
+    let request = ConfigureRequest {
+        keyspace,
+        replicas: 3,
+        ..ConfigureRequest::default()
+    };
+    cluster.wait("the new setting", || {
+        let request = request.clone();
+        let call = async |channel| AdminClient::new(channel).configure(request).await;
+        client.run(call).is_ok()
+    });
+    watched.forget();
+    watched.begins("replicas-missing", when("replicas-missing", true));
+    cluster.spawn(2);
+    watched.ends("replicas-missing", when("replicas-missing", false));
     watched.server.stop().unwrap();
 }
 

@@ -19,6 +19,8 @@ mod moves;
 mod placement;
 mod quota;
 mod relay;
+mod removal;
+pub(crate) mod restore;
 mod splits;
 mod teller;
 mod traits;

@@ -7,6 +7,7 @@
 //! - `world`: the queue of events. - `post`, `transfers`: messages and snapshots on the network.
 //! - `workload`: clients. - `operator`: splits, moves and the like. - `faults`: the trouble, and when it comes.
 //! - `history`: the checkers *order*, *bank* and *requests*. - `votes`: one vote and one leader in a term. - `rest`: the state in the end.
+//! - `scenarios`: tests of restores and of the expiry of history, on the same stores.
 //!
 //! A run has some seconds of clients and faults, then peace. A violation ends it in a panic, which [`run`] catches.
 //!
@@ -19,6 +20,8 @@ mod operator;
 mod post;
 mod rest;
 mod runtime;
+#[cfg(test)]
+mod scenarios;
 mod settings;
 mod store;
 mod transfers;

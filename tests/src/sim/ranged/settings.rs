@@ -48,7 +48,7 @@ pub(super) struct Settings {
     /// Of a thousand tasks that are woken, so many go on much later.
     pub(super) stalls: u64,
     /// The length of a second of history.
-    history_ms: u64,
+    pub(super) history_ms: u64,
     balance_ms: u64,
     dead_ms: u64,
 }

@@ -83,7 +83,10 @@ pub(super) struct World {
 impl World {
     pub(super) fn new(seed: u64, tell: bool) -> Self {
         let mut rng = Rng::new(seed);
-        let settings = Settings::draw(&mut rng);
+        Self::with_settings(Settings::draw(&mut rng), rng, tell)
+    }
+
+    pub(super) fn with_settings(settings: Settings, mut rng: Rng, tell: bool) -> Self {
         let store = |place| Store::new(place, &settings, rng.split());
         let stores = (0..settings.stores).map(store).collect();
         let tally = Tally::default();
@@ -164,7 +167,7 @@ impl World {
         }
     }
 
-    fn run_until(&mut self, end: u64) {
+    pub(super) fn run_until(&mut self, end: u64) {
         loop {
             let event = self.events.keys().next().map_or(u64::MAX, |(at, _)| *at);
             let up = self.stores.iter().filter_map(|store| store.up.as_ref());

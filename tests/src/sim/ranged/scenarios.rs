@@ -1,0 +1,178 @@
+//! Scenarios with checks of their own, on the simulated stores.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use flotilla_effort::pick;
+use flotilla_keyspace::ranged::{RangedAdmin as _, RangedError, RangedKeyspaces as _, Transaction};
+use kv_server::node::ranged::Ranges;
+use kv_server::pb_ranged::CreateRequest;
+use multiraft::ranged::{Done, Operation, Outcome, Refusal, Timestamp};
+use raft_log::vfs::sim::{CrashKind, Rng};
+
+use super::SECOND;
+use super::faults::Crash;
+use super::settings::Settings;
+use super::workload::BANK;
+use super::world::{Event, World};
+use crate::sim::oracle::Shared;
+
+const COPY: &str = "copy";
+/// One in each range of `COPY`.
+const KEYS: [&str; 3] = ["a", "m", "x"];
+const OF_CLIENT: &str = "client";
+
+fn started(seed: u64, history_ms: u64) -> World {
+    let mut rng = Rng::new(seed);
+    let mut settings = Settings::draw(&mut rng);
+    settings.history_ms = history_ms;
+    let mut world = World::with_settings(settings, rng, false);
+    (0..world.stores.len()).for_each(|store| world.start(store));
+    world.create_keyspaces();
+    world
+}
+
+impl World {
+    /// Starts a task on any store that runs.
+    fn spawn<F: Future<Output = ()> + Send + 'static>(&mut self, task: impl FnOnce(Ranges) -> F) {
+        if let Some(process) = self.any_process() {
+            process.executor.spawner.run(task(process.ranges.clone()));
+        }
+    }
+
+    /// Executes a transaction on a cluster without faults.
+    fn execute(&mut self, transaction: Transaction) -> Result<Done, RangedError> {
+        let outcome = Shared::default();
+        let for_task: Shared<Option<_>> = outcome.clone();
+        self.spawn(|ranges| async move {
+            let done = ranges.execute(transaction).await;
+            *for_task.get() = Some(done.map(|(done, _)| done));
+        });
+        self.wait_for(|_| outcome.get().take().ok_or("no response".to_owned()))
+    }
+}
+
+fn transaction(keyspace: &str, operations: &[Operation], at: Timestamp) -> Transaction {
+    Transaction {
+        keyspace: keyspace.to_owned(),
+        operations: Arc::from(operations),
+        id: None,
+        at,
+        may_use_all: true,
+    }
+}
+
+#[test]
+fn history_expires_on_idle_stores_that_restart_more_often_than_it_lasts() {
+    // The history lasts 9 s.
+    const RUN_MS: u64 = 3 * SECOND;
+    for seed in 1..=pick(2, 6, 40) {
+        let mut world = started(seed, 50);
+        let put = [Operation::Put("a".into(), "1".into())];
+        let written = world.execute(transaction(BANK, &put, Timestamp::ZERO));
+        let read = transaction(BANK, &[Operation::Get("a".into())], written.unwrap().at);
+        let restart = |world: &mut World, times: u32| {
+            for _ in 0..times {
+                for store in 0..world.stores.len() {
+                    let crash = Crash {
+                        kind: CrashKind::Process,
+                        keep: 16,
+                        loses_engine: false,
+                        down_ms: 10,
+                    };
+                    world.crash(store, crash);
+                }
+                world.run_until(world.now + RUN_MS);
+            }
+        };
+        restart(&mut world, 2);
+        assert!(
+            world.execute(read.clone()).is_ok(),
+            "seed {seed}: it expired early"
+        );
+        restart(&mut world, 5);
+        let late = world.execute(read);
+        let has_expired = matches!(late, Err(RangedError::Refused(_, Refusal::History(_))));
+        assert!(has_expired, "seed {seed}: {late:?}");
+        world.end();
+    }
+}
+
+/// Writes its own number into all keys, one range at a time.
+async fn restore(ranges: Ranges, number: u64) -> Result<(), RangedError> {
+    let settings = CreateRequest {
+        name: COPY.to_owned(),
+        split_keys: KEYS[1..].iter().map(|key| Bytes::from(*key)).collect(),
+        ..CreateRequest::default()
+    };
+    let restore = ranges.begin_restore(settings).await?.restore;
+    if restore == 0 {
+        return Ok(());
+    }
+    for key in KEYS {
+        let put = [Operation::Put(key.into(), number.to_string().into())];
+        let fill = || ranges.fill(restore, transaction(COPY, &put, Timestamp::ZERO));
+        if fill().await.is_err() {
+            fill().await?;
+        }
+    }
+    ranges.finish_restore(COPY, restore).await
+}
+
+/// Reads all keys and overwrites them. `served` counts the responses.
+async fn use_copy(ranges: Ranges, served: Shared<u32>, seed: u64) {
+    let was_overwritten = *served.get() > 0;
+    let reads = KEYS.map(|key| Operation::Get(key.into()));
+    let writes = KEYS.map(|key| Operation::Put(key.into(), OF_CLIENT.into()));
+    let request = transaction(COPY, &[reads, writes].concat(), Timestamp::ZERO);
+    let Ok((done, _)) = ranges.execute(request).await else {
+        return;
+    };
+    let value = |outcome: &Outcome| match outcome {
+        Outcome::Found(found) => Some(found.pairs.first().map(|(_, value)| value.to_vec())),
+        _ => None,
+    };
+    let values: Vec<_> = done.outcomes.iter().filter_map(value).collect();
+    for value in &values {
+        assert!(
+            value.is_some() && *value == values[0],
+            "seed {seed}: {values:?}"
+        );
+        let is_of_client = value.as_deref() == Some(OF_CLIENT.as_bytes());
+        assert!(
+            is_of_client || !was_overwritten,
+            "seed {seed}: a restore undid a write"
+        );
+    }
+    *served.get() += 1;
+}
+
+#[test]
+fn competing_restores_under_faults_never_serve_a_part_of_the_keys() {
+    for seed in 1..=pick(2, 14, 200) {
+        let mut world = started(seed, SECOND);
+        let before = world.execute(transaction(BANK, &[], Timestamp::ZERO));
+        let served = Shared::<u32>::default();
+        world.has_trouble = true;
+        world.at(world.now, Event::Trouble);
+        let mut number = 0;
+        while number < 60 || *served.get() == 0 {
+            assert!(number < 600, "seed {seed}: no restore finishes");
+            if number == 40 {
+                world.make_peace();
+            }
+            // In peace a restore gets the time to finish before the next one replaces it.
+            if (number < 40 && world.rng.chance(1, 3)) || number % 50 == 0 {
+                world.spawn(|ranges| async move { drop(restore(ranges, number).await) });
+            }
+            world.spawn(|ranges| use_copy(ranges, served.clone(), seed));
+            world.run_until(world.now + 100);
+            number += 1;
+        }
+        let read = [Operation::Get("a".into())];
+        let past = world.execute(transaction(COPY, &read, before.unwrap().at));
+        let is_refused = matches!(past, Err(RangedError::Refused(_, Refusal::History(_))));
+        assert!(is_refused, "seed {seed}: {past:?}");
+        world.end();
+    }
+}

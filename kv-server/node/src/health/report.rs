@@ -48,7 +48,7 @@ pub struct Report {
     #[prost(message, repeated, tag = "12")]
     pub alerts: Vec<ToldAlert>,
     /// Voters that are catching up: far behind in a group that it leads, or itself while it is being repaired.
-    #[prost(fixed64, repeated, tag = "20")]
+    #[prost(fixed64, repeated, tag = "24")]
     pub lagging: Vec<u64>,
 }
 

@@ -13,6 +13,7 @@
 //! The links to other members come last: `Node::connect`, with the default feature `net`. It opens no socket itself; the binary
 //! does. Without the feature a node runs a member that is alone, and brings neither tokio nor TLS.
 
+mod ages;
 mod asking;
 mod calls;
 mod checks;
@@ -302,6 +303,7 @@ impl Node {
                 context: Arc::clone(&context),
                 registry: Arc::clone(&keyspace.store),
                 peers: Arc::clone(&peers),
+                vfs: SharedVfs::clone(&vfs),
                 // A node that stops begins nothing more, and cannot fail any more.
                 want_map: Box::new(move || drop(to_map.send(keyspaces::Event::wanted_map()))),
                 fail: Box::new(move |why| drop(to_fail.send(keyspaces::Event::Failed(why)))),
@@ -312,6 +314,7 @@ impl Node {
         let (mut others, mut of_ranges) = (Vec::new(), Vec::new());
         for (group, beginning) in other_groups(&log, &keyspace.store) {
             if is_range(group) {
+                context.directory.share_with_ranges();
                 disk.begin(beginning.map(|how| (group, how.of_range())).as_slice())?;
                 let (opened, store) = disk.open_at_start(group)?;
                 groups.push(opened);
@@ -340,7 +343,10 @@ impl Node {
             snapshot_entries: config.snapshot_entries,
             ..HostOptions::default()
         };
-        let calls = Arc::new(NodeCalls::new(network.member_calls()));
+        let to_hand_over = for_others.clone();
+        // A node that stops leads nothing.
+        let hand_over = Box::new(move |to| drop(to_hand_over.send(keyspaces::Event::HandOver(to))));
+        let calls = Arc::new(NodeCalls::new(network.member_calls(), hand_over));
         let pacer = Arc::new(Pacer::new(SNAPSHOT_MADE_BYTES_PER_SECOND));
         let host = Host::start_with(
             log.clone(),
@@ -410,6 +416,7 @@ impl Node {
             handle: handle.clone(),
             keyspace: keyspace.clone(),
             hosted: running.hosted.clone(),
+            ranges: running.ranges.clone(),
             peers: Arc::clone(&peers),
         };
         Ok(Self {

@@ -1,10 +1,15 @@
 //! This member and its cluster, as ranges see them.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use multiraft::ranged::Timestamp;
+use raft_log::vfs::SharedVfs;
 use raft_log::{GroupId, NodeId};
 use raft_node::driver::GroupConfig;
+use tracing::warn;
 
+use super::ages;
 use super::config::{CATCH_UP_ENTRIES, DATA_GROUP, core_config};
 use super::error::NodeError;
 use super::health::backups::ranged_label;
@@ -22,6 +27,7 @@ pub(super) struct RangedMember {
     /// The default keyspace, which has the members, and in which the map is registered.
     pub(super) registry: Arc<mvcc::Store>,
     pub(super) peers: Arc<PeerBook>,
+    pub(super) vfs: SharedVfs,
     pub(super) want_map: Box<dyn Fn() + Send + Sync>,
     pub(super) fail: Box<dyn Fn(String) + Send + Sync>,
 }
@@ -36,7 +42,7 @@ impl Member for RangedMember {
     }
 
     fn stores(&self) -> Vec<Store> {
-        let roster = Roster::of(&self.registry, &self.peers);
+        let roster = Roster::staying(&self.registry, &self.peers);
         if self.peers.is_ahead_of(roster.table.index) || !roster.leaving.is_empty() {
             return Vec::new();
         }
@@ -55,8 +61,14 @@ impl Member for RangedMember {
     }
 
     fn check_level(&self) -> Result<(), String> {
+        self.note_level(Level::PLACED).map(drop)
+    }
+
+    fn note_level(&self, level: Level) -> Result<bool, String> {
+        let is_new = self.peers.level() < level;
         let roster = Roster::of(&self.registry, &self.peers);
-        self.peers.settle_level(Level::PLACED, &roster, self.id())
+        self.peers.settle_level(level, &roster, self.id())?;
+        Ok(is_new)
     }
 
     fn group_config(&self, group: GroupId) -> Result<GroupConfig, NodeError> {
@@ -87,6 +99,19 @@ impl Member for RangedMember {
 
     fn backup_read(&self, keyspace: &str) {
         self.context.events.backup_read(&ranged_label(keyspace));
+    }
+
+    fn save_ages(&self, ages: &[(Duration, Timestamp)]) {
+        if let Err(error) = ages::write(self.vfs.as_ref(), &self.context.config.data_dir, ages) {
+            warn!(%error, "cannot save the age of the ranges' history; after a restart it is kept longer");
+        }
+    }
+
+    fn load_ages(&self) -> Vec<(Duration, Timestamp)> {
+        ages::read(self.vfs.as_ref(), &self.context.config.data_dir).unwrap_or_else(|error| {
+            warn!(%error, "ignoring the saved age of the ranges' history; it is kept longer");
+            Vec::new()
+        })
     }
 
     fn fail(&self, reason: String) {

@@ -370,6 +370,39 @@ pub const RULES: &[Rule] = &[
         ..BASE
     },
     Rule {
+        name: "replicas-missing",
+        title: "Replicas are missing",
+        grades: &[warning(
+            "a keyspace or a range has fewer voting replicas than it should",
+            SO,
+            Hold::minutes(5),
+        )],
+        what: "{detail}",
+        effect: "{spare}",
+        advice: "stop no member until the replicas have been copied; if they make no progress, check the disk and the log of the newest \
+                 member",
+        command: "flotilla ranges list",
+        scope: Scope::All,
+        is_told_early: true,
+        measure: measure::missing_replicas,
+    },
+    Rule {
+        name: "restore-unfinished",
+        title: "A restore has not finished",
+        grades: &[warning(
+            "a ranged keyspace is being restored, or its restore was interrupted",
+            SO,
+            Hold::AT_ONCE,
+        )],
+        what: "the restore of the keyspace {subject} has not finished",
+        effect: "this keyspace refuses all requests",
+        advice: "wait for the restore; if it was interrupted, run it again or drop the keyspace",
+        command: "flotilla ranges list",
+        scope: Scope::All,
+        measure: measure::restores,
+        ..BASE
+    },
+    Rule {
         name: "snapshot-fails",
         title: "Snapshot transfers are failing",
         grades: &[critical(

@@ -7,6 +7,7 @@
 //! (`moves`), and each store follows the map (`holding`). All of it reaches time and threads through [`Runtime`], and the cluster through
 //! [`Member`], so a simulator runs this very code.
 
+mod admin;
 mod ahead;
 mod answers;
 mod balance;
@@ -27,11 +28,15 @@ mod keyspaces;
 mod map;
 mod moves;
 mod names;
+mod notes;
 mod placement;
+mod quorums;
 mod seam;
+mod size;
 mod split;
 mod survivor;
 mod sweeping;
+mod upgrade;
 mod way;
 mod wire;
 
@@ -57,6 +62,9 @@ use placement::{Places, SILENCE_MAX};
 
 pub use disk::Disk;
 pub(crate) use executor::Executor;
+pub(crate) use quorums::KeyspaceQuorums;
+#[cfg(test)]
+pub(crate) use quorums::Quorum;
 pub use seam::{Beginning, Member, Runtime, Store, Task, Timing};
 pub(crate) use survivor::missing_ranges;
 
@@ -364,8 +372,13 @@ impl Ranges {
         });
         // The map comes last: its tasks, and its oracle, expect all ranges that the host has.
         opened.sort_by_key(|(group, _)| *group == MAP_GROUP);
+        let has_ranges = !opened.is_empty();
         for (group, store) in opened {
             ranges.add(group, store);
+        }
+        if has_ranges {
+            // Their history has to expire even if no client uses them.
+            history::begin(&ranges);
         }
         Self(ranges)
     }

@@ -3,12 +3,14 @@
 use std::pin::Pin;
 use std::time::{Duration, Instant};
 
+use multiraft::ranged::Timestamp;
 use multiraft::reply;
 use raft_log::{GroupId, NodeId};
 use raft_node::core::Membership;
 use raft_node::driver::GroupConfig;
 
 use crate::error::NodeError;
+use crate::levels::Level;
 use flotilla_proto::range::Replica;
 
 /// Work that waits for answers.
@@ -98,6 +100,15 @@ pub trait Member: Send + Sync + 'static {
     /// The members that do not.
     fn check_level(&self) -> Result<(), String>;
 
+    /// Records durably that all members have a level. True if this call recorded it.
+    ///
+    /// # Errors
+    /// The members that are not known to have it.
+    fn note_level(&self, level: Level) -> Result<bool, String> {
+        let _ = level;
+        Ok(false)
+    }
+
     /// The settings of a group.
     ///
     /// # Errors
@@ -117,6 +128,17 @@ pub trait Member: Send + Sync + 'static {
 
     /// Records that a client has completed a backup of a ranged keyspace.
     fn backup_read(&self, _keyspace: &str) {}
+
+    /// Saves timestamps with their ages, oldest first, so that history keeps expiring after a restart. It may wait for the disk. A
+    /// member that saves nothing, or fails to, only keeps the history longer.
+    fn save_ages(&self, ages: &[(Duration, Timestamp)]) {
+        let _ = ages;
+    }
+
+    /// Returns the ages that were saved last. It may wait for the disk.
+    fn load_ages(&self) -> Vec<(Duration, Timestamp)> {
+        Vec::new()
+    }
 
     /// The member cannot go on.
     fn fail(&self, reason: String);

@@ -8,6 +8,7 @@
 mod frames;
 mod json;
 mod routes;
+mod unknown;
 
 use std::collections::HashMap;
 use std::future::{Future, poll_fn};
@@ -131,7 +132,11 @@ impl Gateway {
             Body::new(requests)
         } else {
             let json = self.gather(incoming).await?;
-            Body::new(Full::new(json::to_frame(&method.input, &json)?))
+            let frame = json::to_frame(&method.input, &json)?;
+            if method.input.package_name() == OWN_PACKAGE {
+                unknown::check(&method.input, &json)?;
+            }
+            Body::new(Full::new(frame))
         };
         let answer = ask(method.request(&head.headers, body)).await;
         let (head, body) = answer.into_parts();
@@ -316,6 +321,14 @@ mod tests {
             assert!(method.is_some() || path.contains(".Auth/"), "{route}");
         }
         let own = ["execute", "create", "list", "change"].map(|name| format!("/v1/ranged/{name}"));
+        let admin = [
+            "restore",
+            "listrestores",
+            "configure",
+            "measure",
+            "finishupgrade",
+        ];
+        let own = [&own[..], &admin.map(|name| format!("/v1/admin/{name}"))].concat();
         for route in &own {
             assert!(gateway.methods[route].1.is_some(), "{route}");
             assert!(gateway.claims(&route.parse().unwrap()), "{route}");

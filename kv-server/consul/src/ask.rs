@@ -83,7 +83,9 @@ where
         if view.is_filtered.get() {
             answer = answer.filtered();
         }
-        answer.index = answer.index.or(Some(catalog.index_of(asked.subject)));
+        answer.index = answer
+            .index
+            .or(Some(catalog.index_in_any_case(asked.subject)));
         Ok(answer)
     }
 }

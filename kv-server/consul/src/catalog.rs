@@ -79,7 +79,7 @@ async fn services<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
         }
         let mut found: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
         for (name, _) in names {
-            for instance in selection.instances(view, name) {
+            for instance in selection.instances(view, view.catalog.instances(name).collect()) {
                 if selection.passes(&CatalogService::of(instance, view.datacenter)) {
                     let tags = instance.service.tags.iter().map(String::as_str);
                     found.entry(name).or_default().extend(tags);
@@ -162,7 +162,8 @@ async fn service<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     let name = call.name_or("Missing service name")?.to_owned();
     let selection = Selection::of(&call, &filter::CATALOG_SERVICE)?;
     call.ask(Subject::Service(name.clone()), move |view| {
-        let instances = selection.instances(view, &name).into_iter();
+        let all = view.catalog.instances_in_any_case(&name);
+        let instances = selection.instances(view, all).into_iter();
         let shapes = instances.map(|instance| CatalogService::of(instance, view.datacenter));
         let shapes: Vec<_> = shapes.filter(|shape| selection.passes(shape)).collect();
         Ok(Answer::json(&shapes))
@@ -210,12 +211,19 @@ async fn services_of<K: ConsulKeyspace>(
 ) -> Outcome {
     let name = call.name_or("Missing node name")?.to_owned();
     let selection = Selection::of(&call, &filter::SERVICE)?;
-    call.ask(Subject::Node(name.clone()), move |view| {
-        let node = view.catalog.node(&name);
+    // An id can move from one node to another.
+    let catalog = call.datacenter.keyspace.catalog();
+    let subject = match uuid::is_one(&name) && catalog.node_in_any_case(&name).is_none() {
+        true => Subject::EveryNode,
+        false => Subject::Node(name.clone()),
+    };
+    drop(catalog);
+    call.ask(subject, move |view| {
+        let node = view.catalog.node_by_name_or_id(&name);
         let Some(node) = node.filter(|node| view.shows(Resource::Node, &node.name)) else {
             return Ok(answer(None));
         };
-        let services = view.catalog.services_of(&name);
+        let services = view.catalog.services_of(&node.name);
         let services = services.filter(|service| view.shows(Resource::Service, &service.name));
         let services = services.map(|service| (service.id.as_str(), ServiceShape::of(service)));
         let services = services.filter(|(_, shape)| selection.passes(shape));

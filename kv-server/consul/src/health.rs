@@ -53,7 +53,7 @@ async fn service<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     let selection = Selection::of(&call, &filter::HEALTH_SERVICE)?;
     let only_passing = passing(&call)?;
     call.ask(Subject::Service(name.clone()), move |view| {
-        let instances = selection.instances(view, &name);
+        let instances = selection.instances(view, view.catalog.instances_in_any_case(&name));
         let mut entries = Vec::with_capacity(instances.len());
         with_checks(view, &instances, |instance, checks| {
             let Instance { node, service } = instance;
@@ -88,7 +88,7 @@ async fn checks<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     let name = call.name_or("Missing service name")?.to_owned();
     let selection = Selection::of(&call, &filter::CHECK)?;
     call.ask(Subject::Service(name.clone()), move |view| {
-        let instances = selection.instances(view, &name);
+        let instances = selection.instances(view, view.catalog.instances_in_any_case(&name));
         let mut found = Vec::new();
         with_checks(view, &instances, |instance, checks| {
             let own = checks.of(&instance.service.id);
@@ -105,7 +105,8 @@ async fn node<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     let name = call.name_or("Missing node name")?.to_owned();
     let selection = Selection::of(&call, &filter::CHECK)?;
     call.ask(Subject::Node(name.clone()), move |view| {
-        let checks = view.catalog.checks_of(&name);
+        let node = view.catalog.node_in_any_case(&name).into_iter();
+        let checks = node.flat_map(|node| view.catalog.checks_of(&node.name));
         Ok(Answer::json(&shown(view, &selection, checks)))
     })
     .await

@@ -78,11 +78,15 @@ impl Selection {
         self.tags.iter().all(has)
     }
 
-    /// The instances of a service that the caller may see, by node and id.
-    pub(crate) fn instances<'a>(&self, view: &View<'a>, name: &str) -> Vec<Instance<'a>> {
+    /// Those of some instances that are wanted and that the caller may see.
+    pub(crate) fn instances<'a>(
+        &self,
+        view: &View<'a>,
+        all: Vec<&'a Arc<Service>>,
+    ) -> Vec<Instance<'a>> {
         let catalog = view.catalog;
         let mut found: Vec<Instance<'a>> = Vec::new();
-        for service in catalog.instances(name) {
+        for service in all {
             // Those of one node are in a row.
             let last = found.last().map(|last| last.node);
             let node = last.filter(|last| last.name == service.node);
@@ -94,10 +98,11 @@ impl Selection {
                 found.push(Instance { node, service });
             }
         }
-        if found.is_empty() || !view.shows(Resource::Service, name) {
-            return Vec::new();
-        }
-        found.retain(|instance| view.shows(Resource::Node, &instance.node.name));
+        // ACL rules match the name as it was registered.
+        found.retain(|instance| {
+            view.shows(Resource::Service, &instance.service.name)
+                && view.shows(Resource::Node, &instance.node.name)
+        });
         self.sort(&mut found, |instance| &instance.node.name);
         found
     }
@@ -105,7 +110,7 @@ impl Selection {
     /// Puts what is on the near node first; all else keeps its order.
     pub(crate) fn sort<T>(&self, items: &mut [T], node: impl Fn(&T) -> &str) {
         if let Some(near) = &self.near {
-            items.sort_by_key(|item| node(item) != near);
+            items.sort_by_key(|item| !node(item).eq_ignore_ascii_case(near));
         }
     }
 

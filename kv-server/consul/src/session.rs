@@ -216,9 +216,10 @@ async fn info<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
 async fn of_node<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     let node = call.name_or("Missing node name")?.to_owned();
     call.ask(Subject::Node(node.clone()), move |view| {
-        let may = view.shows(Resource::Session, &node);
-        let sessions = view.catalog.sessions();
-        let shown = sessions.filter(|session| may && session.node == node);
+        let stored = view.catalog.node_in_any_case(&node);
+        let name = stored.map_or(&node, |stored| &stored.name);
+        let may = view.shows(Resource::Session, name);
+        let shown = view.catalog.sessions_of(name).filter(|_| may);
         let shown: Vec<_> = shown.map(|session| SessionShape::of(session)).collect();
         Ok(Answer::json(&shown))
     })

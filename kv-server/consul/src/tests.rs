@@ -7,6 +7,7 @@ mod coordinate;
 mod documentation;
 mod event;
 mod keys;
+mod letter_case;
 mod sessions;
 mod transactions;
 mod waiting;

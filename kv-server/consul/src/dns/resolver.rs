@@ -1,10 +1,10 @@
 //! Finds what a name asks for in the catalogs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
-use flotilla_keyspace::consul::{Catalog, ConsulKeyspace, Subject};
+use flotilla_keyspace::consul::{Catalog, ConsulKeyspace};
 use hickory_proto::op::Query;
 use hickory_proto::rr::rdata::SOA;
 use hickory_proto::rr::{Name, RData, Record, RecordType};
@@ -22,21 +22,11 @@ use crate::server::Consul;
 /// The service that each member registers for itself.
 const SERVERS: &str = "consul";
 
-/// The names of a datacenter's nodes, or services, that have capital letters. There are few.
-struct Spellings {
-    /// Of the list of all names.
-    index: u64,
-    /// By what they are in lower case.
-    names: BTreeMap<String, String>,
-}
-
 /// Answers questions from the catalogs.
 pub struct Resolver {
     pub(super) options: Options,
     catalogs: Box<dyn Catalogs>,
     queries: Cache,
-    /// By datacenter and kind.
-    spellings: Mutex<BTreeMap<(String, &'static str), Spellings>>,
 }
 
 impl std::fmt::Debug for Resolver {
@@ -67,7 +57,6 @@ impl Resolver {
             options,
             catalogs: Box::new(catalogs),
             queries: Cache::default(),
-            spellings: Mutex::default(),
         }
     }
 
@@ -128,11 +117,7 @@ impl Resolver {
                 true
             }
             Thing::Node(name) => {
-                let named = catalog.node(name).cloned();
-                let node = named.or_else(|| {
-                    let name = self.spelling(&records.datacenter, catalog, "node", name)?;
-                    catalog.node(&name).cloned()
-                });
+                let node = catalog.node_by_name_or_id(name);
                 let node = node.filter(|node| {
                     let caller = &records.caller;
                     caller.may(Resource::Node, &node.name, Access::Read)
@@ -140,12 +125,7 @@ impl Resolver {
                 node.inspect(|node| records.node(node)).is_some()
             }
             Thing::Service { name, tag } => {
-                let mut name = name.clone();
-                if catalog.instances(&name).next().is_none() {
-                    let spelling = self.spelling(&records.datacenter, catalog, "service", &name);
-                    name = spelling.unwrap_or(name);
-                }
-                self.service(records, catalog, (&name, tag.as_deref()), random)
+                self.service(records, catalog, (name, tag.as_deref()), random)
             }
             Thing::Query(name) => self.query(records, catalog, name, random),
         }
@@ -166,10 +146,15 @@ impl Resolver {
         let has_tag = |tags: &[String]| {
             tag.is_none_or(|tag| tags.iter().any(|other| other.eq_ignore_ascii_case(tag)))
         };
-        let services = catalog.instances(name);
+        let services = catalog.instances_in_any_case(name).into_iter();
         let mut services: Vec<_> = services.filter(|service| has_tag(&service.tags)).collect();
+        // `service_ttl` may have the name as it was registered.
+        let mut spellings = services.iter().map(|service| service.name.as_str());
+        let registered = spellings
+            .next()
+            .filter(|first| spellings.all(|other| other == *first));
+        records.ttl = self.options.ttl_of(registered.unwrap_or(name));
         services.shuffle(random);
-        records.ttl = self.options.ttl_of(name);
         let instances = services.into_iter();
         let instances = instances.filter_map(|service| Instance::of(catalog, service));
         let mut is_found = false;
@@ -217,44 +202,6 @@ impl Resolver {
             }
         }
         !executed.instances.is_empty()
-    }
-
-    /// A name that differs in capital letters alone.
-    fn spelling(
-        &self,
-        datacenter: &str,
-        catalog: &Catalog,
-        kind: &'static str,
-        lower: &str,
-    ) -> Option<String> {
-        let subject = match kind {
-            "node" => Subject::Nodes,
-            _ => Subject::ServiceNames,
-        };
-        let index = catalog.index_of(&subject);
-        let key = (datacenter.to_owned(), kind);
-        // No call leaves it half changed.
-        let mut all = self
-            .spellings
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        if all.get(&key).is_none_or(|known| known.index != index) {
-            let names: Vec<&str> = match subject {
-                Subject::Nodes => catalog.nodes().map(|node| node.name.as_str()).collect(),
-                _ => catalog
-                    .service_names()
-                    .into_iter()
-                    .map(|(name, _)| name)
-                    .collect(),
-            };
-            let spelled = names.into_iter().filter_map(|name| {
-                let lower = name.to_ascii_lowercase();
-                (lower != name).then(|| (lower, name.to_owned()))
-            });
-            let names = spelled.collect();
-            all.insert(key.clone(), Spellings { index, names });
-        }
-        all[&key].names.get(lower).cloned()
     }
 
     /// Members that serve Consul's clients.

@@ -400,3 +400,13 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn service_in_two_spellings_resolves_to_all_instances() {
+    let mut rows = rows();
+    rows.push(service("n1", "other", "WEB", |service| {
+        service.address = "10.0.0.9".into()
+    }));
+    let (_, records) = shown(&resolver(rows), "Web.service.consul.", RecordType::A);
+    assert_eq!(records.len(), 3, "{records:?}");
+}

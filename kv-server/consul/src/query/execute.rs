@@ -82,7 +82,7 @@ impl Run<'_> {
         if near.is_empty() {
             picked.shuffle(random);
         } else {
-            picked.sort_by_key(|instance| instance.node.name != near);
+            picked.sort_by_key(|instance| !instance.node.name.eq_ignore_ascii_case(near));
         }
         picked
     }
@@ -94,7 +94,7 @@ fn pick(catalog: &Catalog, wanted: &Wanted) -> Vec<Instance> {
     } else {
         Status::Warning
     };
-    let instances = catalog.instances(&wanted.service);
+    let instances = catalog.instances_in_any_case(&wanted.service).into_iter();
     let tagged = instances.filter(|service| has_tags(&service.tags, &wanted.tags));
     let picked = tagged.filter_map(|service| Instance::of(catalog, service));
     let picked = picked.filter(|instance| {

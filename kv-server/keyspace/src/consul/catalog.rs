@@ -14,6 +14,7 @@ use super::{Check, Document, Kind, Node, Service, Session, Subject};
 use flotilla_proto::consul::Family;
 
 type Name = Arc<str>;
+type Spellings = Map<(Name, Name), ()>;
 
 /// Rows as of one index.
 #[derive(Clone, Debug, Default)]
@@ -27,6 +28,10 @@ pub struct Catalog {
     pub(super) nodes: Map<Name, Arc<Node>>,
     /// The names of nodes by their ids, in lower case.
     pub(super) node_ids: Map<Name, Name>,
+    /// The names of nodes, each after its lower-case form.
+    pub(super) node_spellings: Spellings,
+    /// The same for the names of services.
+    pub(super) service_spellings: Spellings,
     /// By node and id.
     pub(super) services: Map<(Name, Name), Arc<Service>>,
     /// By name, node and id.
@@ -90,6 +95,19 @@ fn name(text: &str) -> Name {
     text.into()
 }
 
+/// The key of a name in [`Spellings`].
+pub(super) fn spelling(text: &str) -> (Name, Name) {
+    (text.to_lowercase().into(), name(text))
+}
+
+/// The stored names that equal `text` in any letter case.
+fn spellings<'a>(all: &'a Spellings, text: &str) -> impl Iterator<Item = &'a str> + use<'a> {
+    let lower: Name = text.to_lowercase().into();
+    let names = all.range((Arc::clone(&lower), name(""))..);
+    let names = names.take_while(move |((of, _), ())| *of == lower);
+    names.map(|((_, name), ())| &**name)
+}
+
 impl Catalog {
     /// The index of the newest change in the keyspace, also of keys.
     #[must_use]
@@ -132,6 +150,50 @@ impl Catalog {
     #[must_use]
     pub fn node(&self, name: &str) -> Option<&Arc<Node>> {
         self.nodes.get(name)
+    }
+
+    /// As [`Self::index_of`], for a response that matches the name of a node or service in any letter case.
+    ///
+    /// The removal of one spelling leaves no row, but has to raise the index of the others. So the index also rises when any node, or
+    /// any service name, is removed.
+    #[must_use]
+    pub fn index_in_any_case(&self, subject: &Subject) -> u64 {
+        let (all, text, one, list): (_, _, fn(String) -> Subject, _) = match subject {
+            Subject::Node(text) => (&self.node_spellings, text, Subject::Node, Subject::Nodes),
+            Subject::Service(text) => (
+                &self.service_spellings,
+                text,
+                Subject::Service,
+                Subject::ServiceNames,
+            ),
+            _ => return self.index_of(subject),
+        };
+        let removed = self.list(&list.topic()).gone;
+        let each = spellings(all, text).map(|name| self.index_of(&one(name.to_owned())));
+        each.fold(removed.max(self.floor).max(1), u64::max)
+    }
+
+    /// The node of exactly this name, or else the first one whose name differs only in letter case.
+    #[must_use]
+    pub fn node_in_any_case(&self, name: &str) -> Option<&Arc<Node>> {
+        let other = || self.node(spellings(&self.node_spellings, name).next()?);
+        self.node(name).or_else(other)
+    }
+
+    /// As [`Self::node_in_any_case`], or else the node that has this id.
+    #[must_use]
+    pub fn node_by_name_or_id(&self, name: &str) -> Option<&Arc<Node>> {
+        let by_id = || self.node(self.node_of_id(name)?);
+        self.node_in_any_case(name).or_else(by_id)
+    }
+
+    /// The instances of all services that have this name in any letter case, by node and id.
+    #[must_use]
+    pub fn instances_in_any_case(&self, service: &str) -> Vec<&Arc<Service>> {
+        let names = spellings(&self.service_spellings, service);
+        let mut all: Vec<_> = names.flat_map(|name| self.instances(name)).collect();
+        all.sort_by(|one, other| (&one.node, &one.id).cmp(&(&other.node, &other.id)));
+        all
     }
 
     /// All nodes by name.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes};
 use prost::Message;
 
+use super::catalog::spelling;
 use super::{Catalog, Check, Document, Node, Service, Session};
 #[cfg(any(test, feature = "testing"))]
 use super::{Row, Subject};
@@ -224,6 +225,7 @@ impl Catalog {
                 if !node.id.is_empty() {
                     self.node_ids.insert_mut(folded(&node.id), Arc::clone(&of));
                 }
+                self.node_spellings.insert_mut(spelling(&of), ());
                 self.nodes.insert_mut(of, node);
             }
             Item::Service(service) => {
@@ -231,6 +233,9 @@ impl Catalog {
                 let of = name(&service.name);
                 let mut named = self.names.get(&of).cloned().unwrap_or_default();
                 named.add(&service.tags);
+                if named.instances == 1 {
+                    self.service_spellings.insert_mut(spelling(&of), ());
+                }
                 self.names.insert_mut(Arc::clone(&of), named);
                 let place = (of, Arc::clone(&node), Arc::clone(&id));
                 self.instances.insert_mut(place, Arc::clone(&service));
@@ -272,6 +277,7 @@ impl Catalog {
         match item {
             Item::Node(node) => {
                 self.node_ids.remove_mut(&folded(&node.id));
+                self.node_spellings.remove_mut(&spelling(&node.name));
                 self.nodes.remove_mut(node.name.as_str());
             }
             Item::Service(service) => {
@@ -281,6 +287,7 @@ impl Catalog {
                     named.remove(&service.tags);
                     if named.instances == 0 {
                         self.names.remove_mut(&of);
+                        self.service_spellings.remove_mut(&spelling(&of));
                     } else {
                         self.names.insert_mut(Arc::clone(&of), named);
                     }

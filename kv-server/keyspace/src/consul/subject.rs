@@ -50,7 +50,8 @@ fn topic(list: u8, name: &[u8]) -> Bytes {
 }
 
 impl Subject {
-    /// The name under which a change of it is told. For a subject of many topics, such as a tree, their common prefix.
+    /// Its name in the stored indexes. For a subject of many topics, such as a tree, their common prefix. A change is published under
+    /// the same name, but with the name of a node or service in lower case.
     #[must_use]
     pub fn topic(&self) -> Bytes {
         match self {
@@ -67,10 +68,19 @@ impl Subject {
         }
     }
 
+    /// The topic under which a change is published. It is never stored, so members of different versions need not agree on it.
+    pub(crate) fn published_topic(&self) -> Bytes {
+        match self {
+            Self::Node(name) => topic(NODE, name.to_lowercase().as_bytes()),
+            Self::Service(name) => topic(SERVICE, name.to_lowercase().as_bytes()),
+            _ => self.topic(),
+        }
+    }
+
     /// The topics whose changes end a wait for it.
     #[must_use]
     pub fn topics(&self) -> KeyRange {
-        let first = self.topic();
+        let first = self.published_topic();
         match self {
             Self::Tree(_) | Self::EveryNode | Self::EveryService => {
                 let end = end_of_prefix(&first).map_or(End::Open, End::Before);

@@ -149,7 +149,7 @@ impl<'w> Work<'w> {
     /// Tells of a change: it has the index of the entry.
     pub(super) fn tell(&mut self, subject: &Subject) {
         if let Some(topics) = &mut self.topics {
-            topics.insert(subject.topic());
+            topics.insert(subject.published_topic());
             if topics.len() > TOPICS_MAX {
                 self.topics = None;
             }

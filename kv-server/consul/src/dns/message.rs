@@ -16,8 +16,8 @@ const HEADER: usize = 12;
 const DATAGRAM: u16 = 512;
 /// Bytes in a datagram that passes in one piece on all usual ways, as agreed at the DNS flag day of 2020.
 const DATAGRAM_FAR_MAX: u16 = 1_232;
-/// Bytes in a datagram at most.
-const DATAGRAM_MAX: u16 = 65_507;
+/// Bytes in a datagram at most: this fits the loopback interface without fragmentation, also over IPv6.
+const DATAGRAM_MAX: u16 = 65_487;
 /// The smallest record: a name that points back, and an address.
 const RECORD_MIN: usize = 16;
 

@@ -10,6 +10,7 @@
 //! | `resolver` | finds things in the catalogs |
 //! | `message` | a message for a message: sizes, errors, extensions |
 //! | `server` | sockets |
+//! | `udp` | the source address of UDP responses |
 
 mod message;
 mod question;
@@ -19,6 +20,7 @@ mod server;
 mod settings;
 #[cfg(test)]
 mod tests;
+mod udp;
 
 use std::collections::BTreeMap;
 use std::pin::pin;

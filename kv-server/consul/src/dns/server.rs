@@ -11,7 +11,7 @@ use multiraft::sockets::{Acceptor, Callers, prepare};
 use rand::SeedableRng;
 use rand::rngs::{StdRng, SysRng};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpStream, UdpSocket};
+use tokio::net::TcpStream;
 use tokio::runtime::Builder as RuntimeBuilder;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -19,6 +19,7 @@ use tokio::time::{sleep, timeout};
 
 use super::message::{Way, answer};
 use super::resolver::Resolver;
+use super::udp::{BUFFER_BYTES, Bound};
 
 /// Bytes of a question at most. A name has up to 255, and extensions add little.
 const QUESTION_MAX: usize = 4_096;
@@ -50,7 +51,7 @@ impl Server {
         for address in addresses {
             let (udp, tcp) = bind(*address)?;
             bound.push(udp.local_addr()?);
-            sockets.push((udp, tcp));
+            sockets.push((Bound::new(udp)?, tcp));
         }
         let runtime = RuntimeBuilder::new_current_thread().enable_all().build()?;
         let mut random = StdRng::try_from_rng(&mut SysRng).map_err(io::Error::other)?;
@@ -104,7 +105,6 @@ fn bind(address: SocketAddr) -> io::Result<(StdUdpSocket, TcpListener)> {
         tried += 1;
         match TcpListener::bind(udp.local_addr()?) {
             Ok(tcp) => {
-                udp.set_nonblocking(true)?;
                 prepare(&tcp)?;
                 return Ok((udp, tcp));
             }
@@ -126,14 +126,14 @@ fn reply(resolver: &Resolver, message: &[u8], way: Way, random: &mut StdRng) -> 
     })
 }
 
-async fn datagrams(socket: StdUdpSocket, resolver: Arc<Resolver>, mut random: StdRng) {
-    let socket = match UdpSocket::from_std(socket) {
+async fn datagrams(socket: Bound, resolver: Arc<Resolver>, mut random: StdRng) {
+    let socket = match socket.register() {
         Ok(socket) => socket,
         Err(error) => return tracing::error!(%error, "cannot poll a DNS socket"),
     };
-    let mut question = vec![0; QUESTION_MAX];
+    let mut buffer = vec![0; BUFFER_BYTES];
     loop {
-        let (length, from) = match socket.recv_from(&mut question).await {
+        let (questions, ends) = match socket.receive(&mut buffer).await {
             Ok(received) => received,
             Err(error) => {
                 // Also that an earlier answer did not arrive, which concerns nobody.
@@ -142,17 +142,15 @@ async fn datagrams(socket: StdUdpSocket, resolver: Arc<Resolver>, mut random: St
                 continue;
             }
         };
+        let from = ends.client;
         let is_local = from.ip().to_canonical().is_loopback();
-        let answer = reply(
-            &resolver,
-            &question[..length],
-            Way::Udp { is_local },
-            &mut random,
-        );
-        if let Some(answer) = answer
-            && let Err(error) = socket.send_to(&answer, from).await
-        {
-            tracing::debug!(%error, %from, "cannot send a DNS response");
+        for question in questions {
+            let question = &question[..question.len().min(QUESTION_MAX)];
+            if let Some(answer) = reply(&resolver, question, Way::Udp { is_local }, &mut random)
+                && let Err(error) = socket.send(&answer, ends).await
+            {
+                tracing::debug!(%error, %from, "cannot send a DNS response");
+            }
         }
     }
 }
@@ -296,5 +294,21 @@ mod tests {
             .await
             .unwrap()
             .unwrap();
+    }
+
+    #[test]
+    fn wildcard_socket_responds_from_the_address_that_was_queried() {
+        let server = Server::start(&["0.0.0.0:0".parse().unwrap()], resolver()).unwrap();
+        let port = server.addresses()[0].port();
+        let client = StdUdpSocket::bind("127.0.0.1:0").unwrap();
+        client
+            .set_read_timeout(Some(Duration::from_secs(30)))
+            .unwrap();
+        for host in [1, 5, 9] {
+            let queried = SocketAddr::from(([127, 0, 0, host], port));
+            client.send_to(&[], queried).unwrap();
+            client.send_to(&question(), queried).unwrap();
+            assert_eq!(client.recv_from(&mut [0; 512]).unwrap().1, queried);
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! A message for a message.
 //!
 //! Answers over UDP are no larger than the client takes, and to other machines no larger than what passes everywhere in one piece. The
-//! truncation flag is set whenever something was left out, so that the client asks again over TCP.
+//! truncation flag is set whenever an answer was left out, so that the client asks again over TCP.
 
 use hickory_proto::op::{Edns, Message, Metadata, OpCode, ResponseCode};
 use hickory_proto::rr::{DNSClass, RecordType};
@@ -12,6 +12,11 @@ use super::resolver::{Resolver, Unknown};
 
 /// The size of a header.
 const HEADER: usize = 12;
+/// The offsets of two counts in a header.
+const ANSWER_COUNT: usize = 6;
+const AUTHORITY_COUNT: usize = 8;
+/// The TC flag, in the third byte of a header.
+const TRUNCATED: u8 = 0x02;
 /// Bytes in a datagram for a client that names no size.
 const DATAGRAM: u16 = 512;
 /// Bytes in a datagram that passes in one piece on all usual ways, as agreed at the DNS flag day of 2020.
@@ -60,8 +65,10 @@ pub(super) fn answer(
         }
         (Way::Udp { .. }, Some(edns)) => edns.max_payload().clamp(DATAGRAM, DATAGRAM_FAR_MAX),
     };
-    if request.edns.is_some() {
+    if let Some(asked) = &request.edns {
         let mut edns = Edns::new();
+        // RFC 3225, section 3.
+        edns.set_dnssec_ok(asked.flags().dnssec_ok);
         edns.set_max_payload(DATAGRAM_FAR_MAX);
         answer.edns = Some(edns);
     }
@@ -117,8 +124,13 @@ fn fill(answer: &mut Message, resolver: &Resolver, answers_max: usize, random: &
         }
     }
     // Says how long it may be remembered that there is nothing.
-    if answer.answers.is_empty() && is_ours {
-        answer.authorities.push(resolver.soa());
+    if answer.answers.is_empty() && answer.metadata.authoritative {
+        let mut soa = resolver.soa();
+        if !is_ours {
+            // A reverse name. Resolvers accept only an SOA record of a zone that contains the name.
+            soa.name = question.name().base_name();
+        }
+        answer.authorities.push(soa);
     }
 }
 
@@ -128,5 +140,12 @@ fn encode(answer: &Message, size: u16) -> Option<Vec<u8>> {
     let mut encoder = BinEncoder::new(&mut bytes);
     encoder.set_max_size(size);
     answer.emit(&mut encoder).ok()?;
+    // The encoder also sets the flag for additional records that do not fit, against RFC 2181, section 9.
+    let count = |at: usize| usize::from(u16::from_be_bytes([bytes[at], bytes[at + 1]]));
+    let is_whole = count(ANSWER_COUNT) == answer.answers.len()
+        && count(AUTHORITY_COUNT) == answer.authorities.len();
+    if is_whole && !answer.metadata.truncation {
+        bytes[2] &= !TRUNCATED;
+    }
     Some(bytes)
 }

@@ -16,13 +16,15 @@ use crate::query::{Instance, Status};
 const TEXT_MAX: usize = 255;
 /// Servers that the domain's NS records name at most.
 const SERVERS_MAX: usize = 3;
+/// Names whose addresses the resolver looks up for the additional section at most. Clients query the others themselves.
+const UNRESOLVED_MAX: usize = 16;
 /// Keys of a node's metadata whose value is a text of its own, without the key.
 const WHOLE_TEXT: &str = "rfc1035-";
 
 /// Collects the answer to a question. There are as many records as the client can take; `is_cut` tells whether there would be more.
 pub(super) struct Records<'a> {
     options: &'a Options,
-    question: &'a Query,
+    question: Query,
     answers_max: usize,
     /// Where the things are.
     pub(super) datacenter: String,
@@ -37,12 +39,16 @@ pub(super) struct Records<'a> {
     addresses: BTreeSet<IpAddr>,
     /// Hosts and ports in `answers`.
     places: BTreeSet<(String, u16)>,
+    /// Hosts whose addresses are in `additionals`.
+    hosts: BTreeSet<String>,
+    /// Names in the domain whose addresses the resolver has yet to add to `additionals`.
+    pub(super) unresolved: Vec<Name>,
     /// The host of an address that is a name. It counts if there is nothing else, since there can be one only.
     alias: Option<Name>,
 }
 
 impl<'a> Records<'a> {
-    pub(super) fn new(options: &'a Options, question: &'a Query, answers_max: usize) -> Self {
+    pub(super) fn new(options: &'a Options, question: Query, answers_max: usize) -> Self {
         Self {
             options,
             question,
@@ -55,6 +61,8 @@ impl<'a> Records<'a> {
             is_cut: false,
             addresses: BTreeSet::new(),
             places: BTreeSet::new(),
+            hosts: BTreeSet::new(),
+            unresolved: Vec::new(),
             alias: None,
         }
     }
@@ -89,7 +97,9 @@ impl<'a> Records<'a> {
 
     /// A node: its address and its metadata.
     pub(super) fn node(&mut self, node: &Node) {
-        self.address(&node.address);
+        for address in of_node(node) {
+            self.address(address);
+        }
         if self.wants(RecordType::TXT) {
             for text in node
                 .meta
@@ -106,19 +116,36 @@ impl<'a> Records<'a> {
         if self.question.query_type() == RecordType::SRV {
             self.place(instance);
         } else {
-            self.address(instance.address());
+            for address in self.of_instance(instance) {
+                self.address(address);
+            }
         }
         !self.is_cut
+    }
+
+    /// The addresses of an instance: its own, or those of its node.
+    fn of_instance<'i>(&self, instance: &'i Instance) -> Vec<&'i str> {
+        let service = &instance.service;
+        let is_name = service.address.parse::<IpAddr>().is_err();
+        // A service may advertise its own name in the domain, which would otherwise be an alias of itself.
+        if service.address.is_empty()
+            || is_name && host(&service.address).as_ref() == Some(self.question.name())
+        {
+            return of_node(&instance.node);
+        }
+        with_tagged(&service.address, |tag| {
+            Some(&service.tagged_addresses.get(tag)?.address)
+        })
     }
 
     /// Where an instance listens, with the address of that host beside it.
     fn place(&mut self, instance: &Instance) {
         let (service, node) = (&instance.service, &instance.node);
         let own = (!service.address.is_empty()).then(|| service.address.parse::<IpAddr>());
-        let (target, address) = match own {
-            None => (self.name_of_node(node), node.address.parse().ok()),
-            Some(Ok(ip)) => (self.name_of_address(ip), Some(ip)),
-            Some(Err(_)) => (host(&service.address), None),
+        let (target, addresses) = match own {
+            None => (self.name_of_node(node), of_node(node)),
+            Some(Ok(ip)) => (self.name_of_address(ip), vec![service.address.as_str()]),
+            Some(Err(_)) => (host(&service.address), vec![service.address.as_str()]),
         };
         // Names that the DNS cannot have.
         let Some(target) = target else { return };
@@ -133,23 +160,33 @@ impl<'a> Records<'a> {
         let weight = u16::try_from(weight.max(0)).unwrap_or(u16::MAX);
         self.answer(RData::SRV(SRV::new(1, weight, port, target.clone())));
         if !self.is_cut {
-            self.beside(target, address, &node.address);
+            self.beside(&target, &addresses);
         }
     }
 
     /// Spares the client a question for the address of a name in an answer.
-    fn beside(&mut self, target: Name, address: Option<IpAddr>, host_name: &str) {
-        let data = match address {
-            Some(ip) => ip.into(),
-            None if self.options.domain.zone_of(&target) => match host(host_name) {
-                Some(name) => RData::CNAME(CNAME(name)),
-                None => return,
-            },
-            None => return,
-        };
-        let record = Record::from_rdata(target, self.ttl, data);
-        if !self.additionals.contains(&record) {
-            self.additionals.push(record);
+    fn beside(&mut self, target: &Name, addresses: &[&str]) {
+        if !self.hosts.insert(target.to_ascii()) {
+            return;
+        }
+        let record = |data| Record::from_rdata(target.clone(), self.ttl, data);
+        let ips = addresses
+            .iter()
+            .filter_map(|address| address.parse::<IpAddr>().ok());
+        let records: Vec<_> = ips.map(|ip| record(ip.into())).collect();
+        if !records.is_empty() {
+            self.additionals.extend(records);
+        } else if let Some(name) = addresses.first().copied().and_then(host) {
+            if name != *target {
+                self.additionals
+                    .push(record(RData::CNAME(CNAME(name.clone()))));
+            }
+            if self.options.domain.zone_of(&name)
+                && self.unresolved.len() < UNRESOLVED_MAX
+                && !self.unresolved.contains(&name)
+            {
+                self.unresolved.push(name);
+            }
         }
     }
 
@@ -158,7 +195,7 @@ impl<'a> Records<'a> {
         for server in servers.take(SERVERS_MAX) {
             if let Some(name) = self.name_of_node(&server.node) {
                 self.answer(RData::NS(NS(name.clone())));
-                self.beside(name, server.node.address.parse().ok(), &server.node.address);
+                self.beside(&name, &of_node(&server.node));
             }
         }
     }
@@ -211,6 +248,23 @@ impl<'a> Records<'a> {
         let labels = labels.map(str::as_bytes).chain(self.options.domain.iter());
         Name::from_labels(labels).ok()
     }
+}
+
+fn of_node(node: &Node) -> Vec<&str> {
+    with_tagged(&node.address, |tag| node.tagged_addresses.get(tag))
+}
+
+/// An address with the tagged addresses `lan_ipv4` and `lan_ipv6`. As in Consul, each replaces an address of its own family.
+fn with_tagged<'a>(address: &'a str, tagged: impl Fn(&str) -> Option<&'a String>) -> Vec<&'a str> {
+    let family = |address: &str| address.parse().ok().map(type_of);
+    let mut addresses = vec![address];
+    for (tag, kind) in [("lan_ipv4", RecordType::A), ("lan_ipv6", RecordType::AAAA)] {
+        if let Some(tagged) = tagged(tag).filter(|tagged| family(tagged) == Some(kind)) {
+            addresses.retain(|other| family(other) != Some(kind));
+            addresses.push(tagged);
+        }
+    }
+    addresses
 }
 
 fn type_of(ip: IpAddr) -> RecordType {

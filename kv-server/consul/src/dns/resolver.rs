@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use flotilla_keyspace::consul::{Catalog, ConsulKeyspace};
 use hickory_proto::op::Query;
-use hickory_proto::rr::rdata::SOA;
+use hickory_proto::rr::rdata::{CNAME, SOA};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
@@ -21,6 +21,10 @@ use crate::server::Consul;
 
 /// The service that each member registers for itself.
 const SERVERS: &str = "consul";
+/// CNAME records that the resolver follows for one name at most.
+const ALIASES_MAX: usize = 8;
+/// Addresses of one family that the additional section has for one name at most.
+const ADDITIONAL_MAX: usize = 16;
 
 /// Answers questions from the catalogs.
 pub struct Resolver {
@@ -61,13 +65,69 @@ impl Resolver {
     }
 
     /// The records for a question, as many as are wanted at most; perhaps none of the type that was asked for.
-    pub(super) fn find<'a>(
-        &'a self,
-        question: &'a Query,
+    ///
+    /// Aliases within the domain come with their addresses, because stub resolvers do not follow a CNAME record (RFC 1034, section 4.3.2).
+    pub(super) fn find(
+        &self,
+        question: &Query,
         answers_max: usize,
         random: &mut StdRng,
-    ) -> Result<Records<'a>, Unknown> {
-        let mut records = Records::new(&self.options, question, answers_max);
+    ) -> Result<Records<'_>, Unknown> {
+        let mut records = self.follow(question, answers_max, random)?;
+        let mut added = BTreeSet::new();
+        for name in std::mem::take(&mut records.unresolved) {
+            for kind in [RecordType::A, RecordType::AAAA] {
+                let found = self.follow(&Query::query(name.clone(), kind), ADDITIONAL_MAX, random);
+                // The client would take a part of the addresses for all of them.
+                let found = found.ok().filter(|found| !found.is_cut);
+                let found = found.into_iter().flat_map(|found| found.answers);
+                records
+                    .additionals
+                    .extend(found.filter(|record| added.insert(record.to_string())));
+            }
+        }
+        Ok(records)
+    }
+
+    /// The records of a name. For an address query, also those of the names in the domain that it is an alias of.
+    fn follow(
+        &self,
+        question: &Query,
+        answers_max: usize,
+        random: &mut StdRng,
+    ) -> Result<Records<'_>, Unknown> {
+        let mut records = self.look_up(question, answers_max, random)?;
+        let kind = question.query_type();
+        if ![RecordType::A, RecordType::AAAA].contains(&kind) {
+            return Ok(records);
+        }
+        for _ in 0..ALIASES_MAX {
+            let last = records.answers.last().map(|record| &record.data);
+            let Some(RData::CNAME(CNAME(target))) = last else {
+                break;
+            };
+            let is_loop = records.answers.iter().any(|record| record.name == *target);
+            if is_loop || !self.options.domain.zone_of(target) {
+                break;
+            }
+            let next = self.look_up(&Query::query(target.clone(), kind), answers_max, random);
+            let Some(next) = next.ok().filter(|next| !next.answers.is_empty()) else {
+                break;
+            };
+            records.is_cut = next.is_cut;
+            records.answers.extend(next.answers);
+        }
+        Ok(records)
+    }
+
+    /// The records of one name.
+    fn look_up(
+        &self,
+        question: &Query,
+        answers_max: usize,
+        random: &mut StdRng,
+    ) -> Result<Records<'_>, Unknown> {
+        let mut records = Records::new(&self.options, question.clone(), answers_max);
         // One that nobody knows may read nothing.
         let caller =
             |datacenter: &str| self.catalogs.caller("", datacenter).ok_or(Unknown::Foreign);

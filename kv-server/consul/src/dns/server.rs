@@ -14,8 +14,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::runtime::Builder as RuntimeBuilder;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::message::{Way, answer};
 use super::resolver::Resolver;
@@ -23,7 +23,7 @@ use super::udp::{BUFFER_BYTES, Bound};
 
 /// Bytes of a question at most. A name has up to 255, and extensions add little.
 const QUESTION_MAX: usize = 4_096;
-/// Connections at a time; further ones wait in the socket's backlog.
+/// Connections at a time. A new one beyond that closes the one that has been idle longest (RFC 7766, section 6.2.3).
 const CONNECTIONS_MAX: usize = 256;
 /// How long a connection may wait for a question, and for its client to take an answer.
 const IDLE_MAX: Duration = Duration::from_secs(10);
@@ -161,15 +161,26 @@ async fn connections(socket: TcpListener, resolver: Arc<Resolver>, mut random: S
         Err(error) => return tracing::error!(%error, "cannot poll a DNS listener"),
     };
     let mut connections = JoinSet::new();
+    // Each task, and the time of its last query.
+    let mut open: Vec<(AbortHandle, watch::Receiver<Instant>)> = Vec::new();
     loop {
         tokio::select! {
-            accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
+            // An aborted task counts until it has closed its socket.
+            accepted = listener.accept(), if connections.len() <= CONNECTIONS_MAX => match accepted {
                 Ok((socket, _)) => {
+                    open.retain(|(task, _)| !task.is_finished());
+                    if open.len() >= CONNECTIONS_MAX
+                        && let Some(idlest) = (0..open.len()).min_by_key(|at| *open[*at].1.borrow())
+                    {
+                        open.remove(idlest).0.abort();
+                    }
                     let (resolver, random) = (Arc::clone(&resolver), random.fork());
-                    connections.spawn(async move {
+                    let (queried, last_query) = watch::channel(Instant::now());
+                    let task = connections.spawn(async move {
                         let socket = TcpStream::from_std(socket)?;
-                        connection(socket, &resolver, random, IDLE_MAX).await
+                        connection(socket, &resolver, random, IDLE_MAX, queried).await
                     });
+                    open.push((task, last_query));
                 }
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a DNS connection");
@@ -191,6 +202,7 @@ async fn connection(
     resolver: &Resolver,
     mut random: StdRng,
     idle_max: Duration,
+    queried: watch::Sender<Instant>,
 ) -> io::Result<()> {
     let mut question = Vec::new();
     loop {
@@ -211,6 +223,7 @@ async fn connection(
             Ok(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(()),
             Ok(Err(error)) => return Err(error),
         }
+        queried.send_replace(Instant::now());
         let Some(answer) = reply(resolver, &question, Way::Tcp, &mut random) else {
             return Ok(());
         };
@@ -289,7 +302,14 @@ mod tests {
         let socket = TcpStream::from_std(socket).unwrap();
         let idle_max = Duration::from_millis(20);
         let resolver = resolver();
-        let served = connection(socket, &resolver, StdRng::seed_from_u64(1), idle_max);
+        let queried = watch::Sender::new(Instant::now());
+        let served = connection(
+            socket,
+            &resolver,
+            StdRng::seed_from_u64(1),
+            idle_max,
+            queried,
+        );
         timeout(Duration::from_secs(30), served)
             .await
             .unwrap()
@@ -310,5 +330,35 @@ mod tests {
             client.send_to(&question(), queried).unwrap();
             assert_eq!(client.recv_from(&mut [0; 512]).unwrap().1, queried);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn full_server_closes_the_idlest_connection_for_a_new_one() {
+        let (_, listener) = bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let address = listener.local_addr().unwrap();
+        tokio::spawn(connections(
+            listener,
+            Arc::new(resolver()),
+            StdRng::seed_from_u64(1),
+        ));
+        // The paused clock stands still during a blocking task, so no connection times out.
+        let clients = tokio::task::spawn_blocking(move || {
+            let question = question();
+            let length = u16::try_from(question.len()).unwrap().to_be_bytes();
+            let ask = |_| {
+                let mut client = StdTcpStream::connect(address).unwrap();
+                client
+                    .set_read_timeout(Some(Duration::from_secs(60)))
+                    .unwrap();
+                client
+                    .write_all(&[&length[..], &question].concat())
+                    .unwrap();
+                client.read_exact(&mut [0; 2]).unwrap();
+                client
+            };
+            let mut clients: Vec<_> = (0..=CONNECTIONS_MAX).map(ask).collect();
+            clients[0].read_to_end(&mut Vec::new()).unwrap();
+        });
+        clients.await.unwrap();
     }
 }

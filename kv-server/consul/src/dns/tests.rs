@@ -410,3 +410,118 @@ fn service_in_two_spellings_resolves_to_all_instances() {
     let (_, records) = shown(&resolver(rows), "Web.service.consul.", RecordType::A);
     assert_eq!(records.len(), 3, "{records:?}");
 }
+
+fn alias(name: &str, target: &str) -> Row {
+    let address = format!("{target}.service.consul");
+    service("n1", name, name, |service| {
+        service.address.clone_from(&address)
+    })
+}
+
+#[test]
+fn alias_within_the_domain_comes_with_its_addresses() {
+    use RecordType::{A, AAAA, SRV};
+    let mut rows = rows();
+    let pairs = [
+        ("a", "b"),
+        ("b", "web"),
+        ("own", "own"),
+        ("x", "y"),
+        ("y", "x"),
+        ("lost", "none"),
+    ];
+    rows.extend(pairs.map(|(name, target)| alias(name, target)));
+    rows.extend([
+        node("named", "own.service.consul"),
+        service("named", "on", "on", |_| {}),
+    ]);
+    rows.extend((0..100).map(|n| alias(&format!("c{n}"), &format!("c{}", n + 1))));
+    let resolver = resolver(rows);
+    let short = |name: &str, kind| {
+        let (code, records) = shown(&resolver, &format!("{name}.service.consul."), kind);
+        assert_eq!(code, ResponseCode::NoError, "{name} {kind}");
+        let short = |record: &String| {
+            let record = record.replace(".service.consul.", "");
+            let words: Vec<_> = record.split(' ').collect();
+            format!("{}>{}", words[0], words[words.len() - 1])
+        };
+        records.iter().map(short).collect::<Vec<_>>().join(" ")
+    };
+    for (name, kind, expected) in [
+        ("a", A, "a>b b>web web>10.0.0.1 web>10.0.0.3"),
+        ("a", AAAA, "a>b b>web web>fd00::2"),
+        (
+            "a",
+            SRV,
+            "+b>web +web>10.0.0.1 +web>10.0.0.3 +web>fd00::2 a>b",
+        ),
+        ("own", A, "own>10.0.0.1"),
+        (
+            "on",
+            SRV,
+            "+named.node.dc1.consul.>own +own>10.0.0.1 on>named.node.dc1.consul.",
+        ),
+        ("x", A, "x>y y>x"),
+        ("lost", A, "lost>none"),
+    ] {
+        assert_eq!(short(name, kind), expected, "{name} {kind}");
+    }
+    assert_eq!(short("c0", A).split(' ').count(), 9, "a long chain is cut");
+    // The aliases do not count towards `udp_answer_limit`.
+    let (plain, _) = ask(&resolver, &question("a.service.consul.", A), FAR);
+    assert_eq!((plain.answers.len(), plain.truncation), (4, false));
+}
+
+#[test]
+fn tagged_address_of_the_other_family_is_served() {
+    let mut dual = node("dual", "10.0.0.1");
+    if let Row::Node(node) = &mut dual {
+        let tagged = &mut Arc::get_mut(node).unwrap().tagged_addresses;
+        tagged.insert("lan_ipv6".into(), "fd00::1".into());
+    }
+    let own = service("dual", "own", "own", |service| {
+        service.address = "10.0.0.2".into();
+        let tagged = service.tagged_addresses.entry("lan_ipv6".into());
+        tagged.or_default().address = "fd00::2".into();
+    });
+    let resolver = resolver(vec![dual, own, service("dual", "on", "on", |_| {})]);
+    for (name, host) in [("dual.node", 1), ("on.service", 1), ("own.service", 2)] {
+        for (kind, address) in [(RecordType::A, "10.0.0."), (RecordType::AAAA, "fd00::")] {
+            let (_, records) = shown(&resolver, &format!("{name}.consul."), kind);
+            assert!(
+                records.len() == 1 && records[0].ends_with(&format!("{address}{host}")),
+                "{records:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn response_that_lacks_only_additional_records_is_not_truncated() {
+    let many = (0..20).flat_map(|n| {
+        let name = format!("node-{n}");
+        [
+            node(&name, &format!("10.1.0.{n}")),
+            service(&name, "web", "web", |_| {}),
+        ]
+    });
+    let mut asked = question("web.service.consul.", RecordType::SRV);
+    let mut edns = Edns::new();
+    edns.set_max_payload(1_000).set_dnssec_ok(true);
+    asked.edns = Some(edns);
+    let (message, _) = ask(&resolver(many.collect()), &asked, FAR);
+    assert_eq!((message.answers.len(), message.truncation), (20, false));
+    assert!(message.additionals.len() < 20);
+    assert!(message.edns.as_ref().unwrap().flags().dnssec_ok);
+}
+
+#[test]
+fn unknown_reverse_name_gets_an_soa_record_of_its_zone() {
+    let asked = question("9.9.9.10.in-addr.arpa.", RecordType::PTR);
+    let (message, _) = ask(&resolver(rows()), &asked, FAR);
+    assert_eq!(message.response_code, ResponseCode::NXDomain);
+    assert_eq!(
+        message.authorities[0].name.to_ascii(),
+        "9.9.10.in-addr.arpa."
+    );
+}

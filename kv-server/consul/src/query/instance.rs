@@ -59,13 +59,4 @@ impl Instance {
     pub(crate) fn status(&self) -> Status {
         self.status_but(&[])
     }
-
-    /// The service's own, or that of its node.
-    pub(crate) fn address(&self) -> &str {
-        if self.service.address.is_empty() {
-            &self.node.address
-        } else {
-            &self.service.address
-        }
-    }
 }

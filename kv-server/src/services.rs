@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use flotilla_keyspace::consul::{CRITICAL, Catalog, Check, PASSING, Service, WARNING};
+use flotilla_keyspace::consul::{CRITICAL, Catalog, PASSING, Service, WARNING};
 use flotilla_keyspace::mvcc::Store;
 use serde_json::{Value, json};
 
@@ -86,9 +86,7 @@ fn instance(catalog: &Catalog, service: &Service) -> Value {
         "" => of_node.map_or("", |node| &node.address),
         own => own,
     };
-    let is_about =
-        |check: &&Arc<Check>| check.service_id.is_empty() || check.service_id == service.id;
-    let checks: Vec<_> = catalog.checks_of(&service.node).filter(is_about).collect();
+    let checks: Vec<_> = catalog.health_of(service).collect();
     let is = |status: &str| checks.iter().any(|check| check.status == status);
     let status = [CRITICAL, WARNING].into_iter().find(|status| is(status));
     let checks = checks.iter().map(|check| {

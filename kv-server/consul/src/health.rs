@@ -12,7 +12,7 @@ use crate::permission::Resource;
 use crate::probe::Status;
 use crate::request::Call;
 use crate::route::{Route, get};
-use crate::selection::{Instance, NodeChecks, Selection};
+use crate::selection::{Instance, Selection};
 use crate::shape::{CheckShape, NodeShape, ServiceShape};
 
 pub(crate) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
@@ -33,21 +33,6 @@ struct Entry<'a> {
     checks: Vec<CheckShape<'a>>,
 }
 
-/// Calls a function for each instance, with the checks that decide about it.
-fn with_checks<'a>(
-    view: &View<'a>,
-    instances: &[Instance<'a>],
-    mut each: impl FnMut(&Instance<'a>, &NodeChecks<'a>),
-) {
-    for of_node in instances.chunk_by(|one, other| one.node.name == other.node.name) {
-        let ids = of_node.iter().map(|instance| instance.service.id.as_str());
-        let checks = NodeChecks::read(view.catalog, &of_node[0].node.name, ids);
-        for instance in of_node {
-            each(instance, &checks);
-        }
-    }
-}
-
 async fn service<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     let name = call.name_or("Missing service name")?.to_owned();
     let selection = Selection::of(&call, &filter::HEALTH_SERVICE)?;
@@ -55,21 +40,23 @@ async fn service<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     call.ask(Subject::Service(name.clone()), move |view| {
         let instances = selection.instances(view, view.catalog.instances_in_any_case(&name));
         let mut entries = Vec::with_capacity(instances.len());
-        with_checks(view, &instances, |instance, checks| {
-            let Instance { node, service } = instance;
-            let mut own = checks.of(&service.id);
-            if only_passing && own.any(|check| check.status != PASSING) {
-                return;
+        for Instance { node, service } in instances {
+            let checks: Vec<_> = view.catalog.health_of(service).collect();
+            if only_passing && checks.iter().any(|check| check.status != PASSING) {
+                continue;
             }
             let entry = Entry {
                 node: NodeShape::of(node, view.datacenter),
                 service: ServiceShape::of(service),
-                checks: checks.of(&service.id).map(CheckShape::of).collect(),
+                checks: checks
+                    .into_iter()
+                    .map(|check| CheckShape::of(check))
+                    .collect(),
             };
             if selection.passes(&entry) {
                 entries.push(entry);
             }
-        });
+        }
         Ok(Answer::json(&entries))
     })
     .await
@@ -90,11 +77,10 @@ async fn checks<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     call.ask(Subject::Service(name.clone()), move |view| {
         let instances = selection.instances(view, view.catalog.instances_in_any_case(&name));
         let mut found = Vec::new();
-        with_checks(view, &instances, |instance, checks| {
-            let own = checks.of(&instance.service.id);
-            let own = own.filter(|check| !check.service_id.is_empty());
-            found.extend(own.map(CheckShape::of));
-        });
+        for Instance { node, service } in instances {
+            let own = view.catalog.checks_of_service(&node.name, &service.id);
+            found.extend(own.map(|check| CheckShape::of(check)));
+        }
         found.retain(|shape| selection.passes(shape));
         Ok(Answer::json(&found))
     })

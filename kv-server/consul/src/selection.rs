@@ -1,10 +1,9 @@
 //! Which nodes, instances and checks a client wants, by the parameters that the catalog and the health routes share: so the lists of both
 //! have the same order, and their clients may join them by position.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use flotilla_keyspace::consul::{Catalog, Check, ConsulKeyspace, Node, Service};
+use flotilla_keyspace::consul::{ConsulKeyspace, Node, Service};
 use serde::Serialize;
 
 use crate::answer::Failure;
@@ -119,42 +118,5 @@ impl Selection {
         // Most requests have none, and then no JSON is made for it.
         self.filter.is_empty()
             || serde_json::to_value(item).is_ok_and(|item| self.filter.matches(&item))
-    }
-}
-
-/// The checks that decide about some instances of one node: its own, and those of each instance by its id.
-pub(crate) struct NodeChecks<'a> {
-    of_node: Vec<&'a Arc<Check>>,
-    of_services: BTreeMap<&'a str, Vec<&'a Arc<Check>>>,
-}
-
-impl<'a> NodeChecks<'a> {
-    /// Reads them in one go: a node may have thousands of others.
-    pub(crate) fn read(
-        catalog: &'a Catalog,
-        node: &str,
-        services: impl Iterator<Item = &'a str>,
-    ) -> Self {
-        let mut of_services: BTreeMap<&str, Vec<_>> =
-            services.map(|service| (service, Vec::new())).collect();
-        let mut of_node = Vec::new();
-        for check in catalog.checks_of(node) {
-            if check.service_id.is_empty() {
-                of_node.push(check);
-            } else if let Some(checks) = of_services.get_mut(check.service_id.as_str()) {
-                checks.push(check);
-            }
-        }
-        Self {
-            of_node,
-            of_services,
-        }
-    }
-
-    /// Those of the node, then those of the service.
-    pub(crate) fn of(&self, service: &str) -> impl Iterator<Item = &'a Check> {
-        let own = self.of_services.get(service);
-        let all = self.of_node.iter().chain(own.into_iter().flatten());
-        all.map(|check| &***check)
     }
 }

@@ -11,7 +11,7 @@ use flotilla_keyspace::consul::{
     Verb, Why,
 };
 use tokio::select;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::told::Batch;
 use crate::catalog::{remove_service, set_check, set_node, set_service};
@@ -25,6 +25,11 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// The catalog is looked at so often at most: also keys change it, thousands of times in a second. A registration here does not wait for
 /// it.
 const LOOK_PAUSE: Duration = Duration::from_millis(50);
+/// A look visits all checks of this member. The pause after it is at least this many times as long as the look took, so that looks take
+/// the same small share of a core however many checks there are.
+const LOOK_PAUSE_FACTOR: u32 = 50;
+/// The longest pause. Aliases of other checks lag by as much.
+const LOOK_PAUSE_MAX: Duration = Duration::from_secs(2);
 /// The id and the name of the service that each member has.
 pub(super) const CONSUL: &str = "consul";
 
@@ -106,17 +111,27 @@ pub(super) async fn keep<K: ConsulKeyspace>(datacenter: Arc<Datacenter<K>>, agen
     let (keyspace, local) = (&datacenter.keyspace, &datacenter.local);
     let mut changes = keyspace.changes().follow();
     let mut is_registered = false;
+    let mut next_look = Instant::now();
     loop {
-        local.look(&keyspace.catalog());
+        let now = Instant::now();
+        let is_due = now >= next_look;
+        if is_due {
+            local.look(&keyspace.catalog());
+            next_look = now + (now.elapsed() * LOOK_PAUSE_FACTOR).clamp(LOOK_PAUSE, LOOK_PAUSE_MAX);
+        }
         is_registered = stay(&datacenter, &agent, is_registered).await;
         let is_done = tell(&datacenter).await && is_registered;
         let news = async {
-            sleep(LOOK_PAUSE).await;
-            changes.next().await
+            sleep_until(next_look).await;
+            // A look that was skipped is made up for, also if nothing else changes.
+            match is_due {
+                true => Some(changes.next().await),
+                false => None,
+            }
         };
         select! {
             news = news => {
-                if news == News::Closed {
+                if news == Some(News::Closed) {
                     return;
                 }
             }

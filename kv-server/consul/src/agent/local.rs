@@ -93,7 +93,7 @@ impl Local {
         kind: u8,
     ) -> impl Iterator<Item = (&'a str, &'a Document)> {
         let prefix = self.name(kind, "");
-        let documents = catalog.documents(Kind::Definition);
+        let documents = catalog.documents_with_prefix(Kind::Definition, prefix.clone());
         documents.filter_map(move |document| {
             let id = document.name.strip_prefix(&prefix[..])?;
             Some((std::str::from_utf8(id).ok()?, &**document))
@@ -117,6 +117,16 @@ impl Local {
         let ids = self.ids(catalog, CHECK);
         let rows = ids.filter_map(|(id, _)| catalog.check(&self.node, id));
         rows.map(|row| self.now(row)).collect()
+    }
+
+    /// Those of [`Self::checks`] that determine the health of a service: its own, and the node's.
+    pub(super) fn health_of(&self, catalog: &Catalog, service: &Service) -> Vec<Check> {
+        let rows = catalog.health_of(service);
+        let mut checks: Vec<_> = rows
+            .filter_map(|row| self.check(catalog, &row.id))
+            .collect();
+        checks.sort_by(|one, other| one.id.cmp(&other.id));
+        checks
     }
 
     /// A check, if this agent has registered it.
@@ -313,14 +323,22 @@ fn stand_in(alias: &Alias, own_node: &str, catalog: &Catalog) -> Outcome {
         let output = "the target of the alias is not registered";
         return Outcome::new(Status::Critical, output);
     }
-    let checks = catalog.checks_of(node);
-    let checks = checks.filter(|check| match (check.service_id.as_str(), &*alias.service) {
+    let checks = catalog.checks_of_service(node, &alias.service);
+    let checks: Vec<_> = match alias.service.is_empty() {
         // The alias itself may be among them, and would hold itself.
-        ("", "") => check.r#type != "alias",
-        ("", _) => check.id == SERF_HEALTH,
-        (service, wanted) => service == wanted,
-    });
-    let worst = checks.max_by_key(|check| Status::named(&check.status));
+        true => checks.filter(|check| check.r#type != "alias").collect(),
+        false => {
+            let of_node = catalog.check(node, SERF_HEALTH);
+            of_node
+                .filter(|check| check.service_id.is_empty())
+                .into_iter()
+                .chain(checks)
+                .collect()
+        }
+    };
+    let worst = checks
+        .into_iter()
+        .max_by_key(|check| Status::named(&check.status));
     let failing = worst.filter(|worst| worst.status != Status::Passing.name());
     match failing {
         None => Outcome::new(Status::Passing, "All checks passing."),

@@ -178,12 +178,9 @@ pub(crate) async fn service<K: ConsulKeyspace>(
     let mut operations = missing(agent, &catalog);
     let own = local.own_service(&service.id, origin.is_of_file);
     if origin.replaces_checks {
-        let rows = catalog.checks_of(&agent.node);
-        let gone = rows.filter(|row| {
-            row.service_id == service.id
-                && !row.id.starts_with(SERVICE_MAINTENANCE)
-                && !ids.contains(&row.id)
-        });
+        let rows = catalog.checks_of_service(&agent.node, &service.id);
+        let gone =
+            rows.filter(|row| !row.id.starts_with(SERVICE_MAINTENANCE) && !ids.contains(&row.id));
         operations.extend(gone.map(|row| remove_check(&agent.node, &row.id)));
     }
     operations.extend([set_service(service), own]);

@@ -134,14 +134,12 @@ impl<'a> Health<'a> {
         checks: None,
     };
 
-    /// By the checks of the service, and those of the node that this agent has registered.
+    /// By the checks that determine the service's health.
     fn of(service: &'a Service, checks: &'a [Check], datacenter: &'a str) -> Self {
-        let own = |check: &&Check| check.service_id.is_empty() || check.service_id == service.id;
-        let own: Vec<&Check> = checks.iter().filter(own).collect();
         Self {
-            aggregated_status: aggregated(own.iter().copied()),
+            aggregated_status: aggregated(checks.iter()),
             service: Some(ServiceShape::of(service).of_agent(datacenter)),
-            checks: Some(own.into_iter().map(CheckShape::of).collect()),
+            checks: Some(checks.iter().map(CheckShape::of).collect()),
         }
     }
 }
@@ -180,7 +178,8 @@ async fn health_of_id<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     let id = call.name_or("Missing serviceID")?;
     let catalog = call.datacenter.keyspace.catalog();
     let service = call.datacenter.local.service(&catalog, id);
-    let checks = call.datacenter.local.checks(&catalog);
+    let checks = service.map(|service| call.datacenter.local.health_of(&catalog, service));
+    let checks = checks.unwrap_or_default();
     let (health, code) = match service {
         Some(service) => {
             let access = Access::Read;
@@ -204,10 +203,17 @@ async fn health_of_name<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     let name = call.name_or("Missing service Name")?;
     call.caller.check(Resource::Service, name, Access::Read)?;
     let catalog = call.datacenter.keyspace.catalog();
-    let checks = call.datacenter.local.checks(&catalog);
-    let services = call.datacenter.local.services(&catalog);
-    let services = services.filter(|service| service.name == name);
-    let all = services.map(|service| Health::of(service, &checks, &call.datacenter.name));
+    let local = &call.datacenter.local;
+    let own = catalog
+        .instances(name)
+        .filter(|service| service.node == local.node);
+    let own = own.filter_map(|service| local.service(&catalog, &service.id));
+    let own: Vec<_> = own
+        .map(|service| (service, local.health_of(&catalog, service)))
+        .collect();
+    let all = own
+        .iter()
+        .map(|(service, checks)| Health::of(service, checks, &call.datacenter.name));
     let all: Vec<_> = all.collect();
     // The worst instance counts.
     let order = |status: &&str| (Status::named(status).is_none(), Status::named(status));

@@ -290,20 +290,15 @@ impl Resolver {
         let Some(catalog) = self.catalogs.catalog(&self.options.datacenter) else {
             return false;
         };
-        let is_here = |address: &str| address.parse() == Ok(ip);
         let caller = records.caller.clone();
-        let nodes = catalog.nodes().filter(|node| {
-            is_here(&node.address) && caller.may(Resource::Node, &node.name, Access::Read)
-        });
+        let nodes = catalog
+            .nodes_at(ip)
+            .filter(|node| caller.may(Resource::Node, &node.name, Access::Read));
         nodes.for_each(|node| records.pointer_to_node(node));
         if records.answers.is_empty() {
-            let services = catalog
-                .nodes()
-                .flat_map(|node| catalog.services_of(&node.name));
-            let here = services.filter(|service| {
-                is_here(&service.address)
-                    && caller.may(Resource::Service, &service.name, Access::Read)
-            });
+            let here = catalog
+                .instances_at(ip)
+                .filter(|service| caller.may(Resource::Service, &service.name, Access::Read));
             let names: BTreeSet<&str> = here.map(|service| service.name.as_str()).collect();
             names
                 .into_iter()

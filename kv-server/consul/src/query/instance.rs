@@ -26,13 +26,10 @@ pub(crate) struct Instance {
 impl Instance {
     /// None for a service without a node, of which no catalog has any.
     pub(crate) fn of(catalog: &Catalog, service: &Arc<Service>) -> Option<Self> {
-        let checks = catalog.checks_of(&service.node);
-        let concerns =
-            |check: &&Arc<Check>| check.service_id.is_empty() || check.service_id == service.id;
         Some(Self {
             node: Arc::clone(catalog.node(&service.node)?),
             service: Arc::clone(service),
-            checks: checks.filter(concerns).cloned().collect(),
+            checks: catalog.health_of(service).cloned().collect(),
         })
     }
 

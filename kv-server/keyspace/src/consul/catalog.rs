@@ -4,6 +4,7 @@
 //! changes its own, publishes a copy after each batch, and readers hold up nobody.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -40,6 +41,12 @@ pub struct Catalog {
     pub(super) names: Map<Name, Named>,
     /// By node and id.
     pub(super) checks: Map<(Name, Name), Arc<Check>>,
+    /// By node, service id and id. The service id of a node's own checks is empty.
+    pub(super) service_checks: Map<(Name, Name, Name), Arc<Check>>,
+    /// The nodes whose address is an IP address, by that and their name.
+    pub(super) node_addresses: Map<(IpAddr, Name), Arc<Node>>,
+    /// The same for instances, by address, node and id.
+    pub(super) service_addresses: Map<(IpAddr, Name, Name), Arc<Service>>,
     /// By id.
     pub(super) sessions: Map<Name, Arc<Session>>,
     /// By node and id.
@@ -267,6 +274,44 @@ impl Catalog {
         checks.map(|(_, check)| check)
     }
 
+    /// The checks of one instance by id. An empty `service_id` selects the node's own checks.
+    pub fn checks_of_service<'a>(
+        &'a self,
+        node: &str,
+        service_id: &str,
+    ) -> impl Iterator<Item = &'a Arc<Check>> + use<'a> {
+        let first = (name(node), name(service_id), name(""));
+        let checks = self.service_checks.range(first.clone()..);
+        let checks = checks
+            .take_while(move |((node, service, _), _)| *node == first.0 && *service == first.1);
+        checks.map(|(_, check)| check)
+    }
+
+    /// The checks that determine the health of an instance: those of its node, then its own.
+    pub fn health_of<'a>(
+        &'a self,
+        service: &Service,
+    ) -> impl Iterator<Item = &'a Arc<Check>> + use<'a> {
+        let own = self.checks_of_service(&service.node, &service.id);
+        self.checks_of_service(&service.node, "").chain(own)
+    }
+
+    /// The nodes that have an address, by name.
+    pub fn nodes_at(&self, address: IpAddr) -> impl Iterator<Item = &Arc<Node>> {
+        let nodes = self.node_addresses.range((address, name(""))..);
+        let nodes = nodes.take_while(move |((at, _), _)| *at == address);
+        nodes.map(|(_, node)| node)
+    }
+
+    /// The instances that were registered with an address, by node and id.
+    pub fn instances_at(&self, address: IpAddr) -> impl Iterator<Item = &Arc<Service>> {
+        let instances = self
+            .service_addresses
+            .range((address, name(""), name(""))..);
+        let instances = instances.take_while(move |((at, ..), _)| *at == address);
+        instances.map(|(_, service)| service)
+    }
+
     /// A session.
     #[must_use]
     pub fn session(&self, id: &str) -> Option<&Arc<Session>> {
@@ -345,10 +390,94 @@ impl Catalog {
             .get(&(kind as i32, Bytes::copy_from_slice(name)))
     }
 
+    /// The documents of a kind whose names start with a prefix, by name.
+    pub fn documents_with_prefix(
+        &self,
+        kind: Kind,
+        prefix: Bytes,
+    ) -> impl Iterator<Item = &Arc<Document>> {
+        let kind = kind as i32;
+        let documents = self.documents.range((kind, prefix.clone())..);
+        let documents =
+            documents.take_while(move |((of, name), _)| *of == kind && name.starts_with(&prefix));
+        documents.map(|(_, document)| document)
+    }
+
     /// All documents of a kind by name.
     pub fn documents(&self, kind: Kind) -> impl Iterator<Item = &Arc<Document>> {
         let kind = kind as i32;
         let bounds = (kind, Bytes::new())..(kind + 1, Bytes::new());
         self.documents.range(bounds).map(|(_, document)| document)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::super::Item;
+    use super::*;
+
+    const NAMES: [&str; 3] = ["a", "A", "b"];
+    const ADDRESSES: [&str; 3] = ["10.0.0.1", "10.0.0.2", "host"];
+    const SERVICE_IDS: [&str; 3] = ["", "a", "A"];
+
+    fn row(kind: u8, [node, id, other, address]: [usize; 4]) -> Item {
+        let (node, id) = (NAMES[node].to_owned(), NAMES[id].to_owned());
+        let address = ADDRESSES[address].to_owned();
+        match kind {
+            0 => Item::Node(Arc::new(Node {
+                name: node,
+                address,
+                ..Node::default()
+            })),
+            1 => Item::Service(Arc::new(Service {
+                node,
+                id,
+                name: NAMES[other].to_owned(),
+                address,
+                ..Service::default()
+            })),
+            _ => Item::Check(Arc::new(Check {
+                node,
+                id,
+                service_id: SERVICE_IDS[other].to_owned(),
+                ..Check::default()
+            })),
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn indexes_after_any_writes_and_removals_agree_with_a_scan(
+            steps in proptest::collection::vec((0..3_u8, proptest::array::uniform4(0..3_usize), any::<bool>()), 0..40),
+        ) {
+            let mut catalog = Catalog::default();
+            for (kind, fields, is_removal) in steps {
+                let row = row(kind, fields);
+                match catalog.at(&row).filter(|_| is_removal) {
+                    Some(stored) => catalog.remove(&stored),
+                    None => catalog.put(row),
+                }
+            }
+            for name in NAMES {
+                let named = catalog.services.values().filter(|one| one.name.eq_ignore_ascii_case(name));
+                prop_assert!(named.eq(catalog.instances_in_any_case(name)));
+                let is_there = catalog.nodes().any(|node| node.name.eq_ignore_ascii_case(name));
+                prop_assert_eq!(catalog.node_in_any_case(name).is_some(), is_there);
+                for id in SERVICE_IDS {
+                    let checks = catalog.checks_of(name).filter(|check| check.service_id == id);
+                    prop_assert!(checks.eq(catalog.checks_of_service(name, id)));
+                }
+            }
+            prop_assert_eq!(catalog.service_spellings.size(), catalog.names.size());
+            for address in &ADDRESSES[..2] {
+                let ip = address.parse().unwrap();
+                let nodes = catalog.nodes().filter(|node| node.address == *address);
+                prop_assert!(nodes.eq(catalog.nodes_at(ip)));
+                let instances = catalog.services.values().filter(|one| one.address == *address);
+                prop_assert!(instances.eq(catalog.instances_at(ip)));
+            }
+        }
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! All maps of a [`Catalog`] come from its rows alone. So a member that starts has the same ones as a member that runs.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
@@ -226,6 +227,10 @@ impl Catalog {
                     self.node_ids.insert_mut(folded(&node.id), Arc::clone(&of));
                 }
                 self.node_spellings.insert_mut(spelling(&of), ());
+                if let Ok(address) = node.address.parse() {
+                    self.node_addresses
+                        .insert_mut((address, Arc::clone(&of)), Arc::clone(&node));
+                }
                 self.nodes.insert_mut(of, node);
             }
             Item::Service(service) => {
@@ -239,11 +244,18 @@ impl Catalog {
                 self.names.insert_mut(Arc::clone(&of), named);
                 let place = (of, Arc::clone(&node), Arc::clone(&id));
                 self.instances.insert_mut(place, Arc::clone(&service));
+                if let Ok(address) = service.address.parse() {
+                    let place = (address, Arc::clone(&node), Arc::clone(&id));
+                    self.service_addresses
+                        .insert_mut(place, Arc::clone(&service));
+                }
                 self.services.insert_mut((node, id), service);
             }
             Item::Check(check) => {
-                let place = (name(&check.node), name(&check.id));
-                self.checks.insert_mut(place, check);
+                let (node, id) = (name(&check.node), name(&check.id));
+                let place = (Arc::clone(&node), name(&check.service_id), Arc::clone(&id));
+                self.service_checks.insert_mut(place, Arc::clone(&check));
+                self.checks.insert_mut((node, id), check);
             }
             Item::Session(session) => {
                 let id = name(&session.id);
@@ -278,6 +290,9 @@ impl Catalog {
             Item::Node(node) => {
                 self.node_ids.remove_mut(&folded(&node.id));
                 self.node_spellings.remove_mut(&spelling(&node.name));
+                if let Ok(address) = node.address.parse::<IpAddr>() {
+                    self.node_addresses.remove_mut(&(address, name(&node.name)));
+                }
                 self.nodes.remove_mut(node.name.as_str());
             }
             Item::Service(service) => {
@@ -294,11 +309,17 @@ impl Catalog {
                 }
                 let place = (of, Arc::clone(&node), Arc::clone(&id));
                 self.instances.remove_mut(&place);
+                if let Ok(address) = service.address.parse::<IpAddr>() {
+                    let place = (address, Arc::clone(&node), Arc::clone(&id));
+                    self.service_addresses.remove_mut(&place);
+                }
                 self.services.remove_mut(&(node, id));
             }
             Item::Check(check) => {
                 let place = (name(&check.node), name(&check.id));
                 self.checks.remove_mut(&place);
+                let place = (place.0, name(&check.service_id), place.1);
+                self.service_checks.remove_mut(&place);
             }
             Item::Session(session) => {
                 let id = name(&session.id);

@@ -78,7 +78,6 @@ impl Work<'_> {
         for session in sessions {
             self.end_session(&session)?;
         }
-        // Before their services, each of which would look for its own among all of the node.
         let checks = self.catalog().checks_of(name);
         let checks = checks.filter(|check| !check.service_id.is_empty());
         for check in checks.cloned().collect::<Vec<_>>() {
@@ -170,8 +169,7 @@ impl Work<'_> {
         if (&former.name, &former.tags) == (&service.name, &service.tags) {
             return;
         }
-        let checks = self.catalog().checks_of(&service.node);
-        let checks = checks.filter(|check| check.service_id == service.id);
+        let checks = self.catalog().checks_of_service(&service.node, &service.id);
         for check in checks.cloned().collect::<Vec<_>>() {
             let check = Check {
                 service_name: service.name.clone(),
@@ -186,8 +184,7 @@ impl Work<'_> {
 
     /// Removes a service and its checks.
     fn remove_service(&mut self, service: &Arc<Service>) -> Result<(), EngineError> {
-        let checks = self.catalog().checks_of(&service.node);
-        let checks = checks.filter(|check| check.service_id == service.id);
+        let checks = self.catalog().checks_of_service(&service.node, &service.id);
         for check in checks.cloned().collect::<Vec<_>>() {
             self.remove_check(&check)?;
         }

@@ -14,7 +14,7 @@ use crate::consul::{Behavior, CRITICAL, Entry, Item, NAME_BYTES_MAX, Row, Sessio
 use crate::testing::{Bug, bug};
 use flotilla_proto::consul::LockDelay;
 
-/// Clients who want no lock-delay ask for a millisecond, since zero means the default.
+/// Shorter lock-delays count as none. Some clients cannot send zero, and ask for a millisecond.
 const LOCK_DELAY_MIN: Duration = Duration::from_millis(100);
 /// Clients may ask for as much.
 const LOCK_DELAY_MAX: Duration = Duration::from_secs(60);

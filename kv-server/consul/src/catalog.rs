@@ -22,7 +22,7 @@ use crate::shape::{
     AddressShape, CheckBody, Mesh, NodeBody, NodeShape, ServiceBody, ServiceShape, Weights,
     tagged_addresses,
 };
-use crate::uuid;
+use crate::{tags, uuid};
 
 pub(crate) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
     vec![
@@ -299,6 +299,7 @@ async fn register<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
     }
     let mut owners = Owners::new(&call.caller, &catalog);
     operations.iter().try_for_each(|op| owners.permit(op))?;
+    tags::check_copies(&catalog, &operations)?;
     match call.datacenter.commit(operations).await? {
         Ok(_) => Ok(Answer::yes(true)),
         Err(refusals) => Err(refusal::failure(&refusals)),

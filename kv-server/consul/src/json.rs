@@ -2,9 +2,13 @@
 //! keeps its default, unknown keys ignored.
 //!
 //! Types derive `Deserialize` with `#[serde(rename_all = "PascalCase", default)]`. Keys of maps, such as those of `Meta`, stay as they are.
+//!
+//! As Go's decoder does, it replaces invalid UTF-8 and unpaired surrogates with U+FFFD, and ignores what follows the first value.
 
+use std::borrow::Cow;
 use std::fmt::Display;
 
+use serde::Deserialize;
 use serde::de::value::StrDeserializer;
 use serde::de::{
     DeserializeOwned, DeserializeSeed, Deserializer, IntoDeserializer, MapAccess, SeqAccess,
@@ -15,17 +19,76 @@ use serde_json::{Error, Map, Value};
 
 use crate::answer::Failure;
 
+/// Objects and lists in one body at most. Each takes hundreds of bytes in memory, but only two in the body.
+const CONTAINERS_MAX: usize = 16_384;
+
 /// Reads a body. An empty one is an object without fields.
 ///
 /// # Errors
-/// 400, with the reason.
+/// As [`parse`]; 400 for another shape.
 pub(crate) fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
-    let wrong = |error: &dyn Display| Failure::bad(format!("Request decode failed: {error}"));
-    let value = match body.trim_ascii() {
-        [] => Value::Object(Map::new()),
-        body => serde_json::from_slice(body).map_err(|error| wrong(&error))?,
-    };
+    decode(parse(body)?)
+}
+
+/// The first half of [`read`].
+///
+/// # Errors
+/// 400 with the reason; 413 for too many objects and lists.
+pub(crate) fn parse(body: &[u8]) -> Result<Value, Failure> {
+    let text = String::from_utf8_lossy(body.trim_ascii());
+    if text.is_empty() {
+        return Ok(Value::Object(Map::new()));
+    }
+    let text = prepare(&text)?;
+    Value::deserialize(&mut serde_json::Deserializer::from_str(&text))
+        .map_err(|error| wrong(&error))
+}
+
+/// The second half of [`read`].
+///
+/// # Errors
+/// 400 for another shape.
+pub(crate) fn decode<T: DeserializeOwned>(value: Value) -> Result<T, Failure> {
     from_value(value).map_err(|error| wrong(&error))
+}
+
+fn wrong(error: &dyn Display) -> Failure {
+    Failure::bad(format!("Request decode failed: {error}"))
+}
+
+/// Counts the objects and lists before any of them is allocated, and replaces the escapes of unpaired surrogates.
+fn prepare(text: &str) -> Result<Cow<'_, str>, Failure> {
+    let bytes = text.as_bytes();
+    let code_unit = |at: usize| {
+        let digits = text.get(at..at + 6)?.strip_prefix("\\u")?;
+        u16::from_str_radix(digits, 16).ok()
+    };
+    let mut prepared = Cow::Borrowed(text);
+    let (mut at, mut containers, mut is_in_string) = (0, 0, false);
+    while let Some(byte) = bytes.get(at) {
+        match (byte, is_in_string) {
+            (b'"', _) => is_in_string = !is_in_string,
+            (b'{' | b'[', false) => containers += 1,
+            (b'\\', true) => {
+                match (code_unit(at), code_unit(at + 6)) {
+                    (Some(0xd800..0xdc00), Some(0xdc00..0xe000)) => at += 6,
+                    (Some(0xd800..0xe000), _) => {
+                        prepared.to_mut().replace_range(at + 2..at + 6, "fffd")
+                    }
+                    _ => {}
+                }
+                at += 1;
+            }
+            _ => {}
+        }
+        at += 1;
+    }
+    if containers > CONTAINERS_MAX {
+        return Err(Failure::large(format!(
+            "Request decode failed: the body is too large: it has more than {CONTAINERS_MAX} objects and lists"
+        )));
+    }
+    Ok(prepared)
 }
 
 /// Reads a value that was parsed already.
@@ -266,5 +329,33 @@ mod tests {
                 "{failure}"
             );
         }
+    }
+
+    #[test]
+    fn text_that_go_repairs_is_read_as_go_reads_it() {
+        for (body, expected) in [
+            (&b"{\"ID\": \"caf\xe9\"}"[..], "caf\u{fffd}"),
+            (br#"{"ID": "a\ud83d"}"#, "a\u{fffd}"),
+            (
+                br#"{"ID": "\ude00\ud83d\ud83d\ude00"}"#,
+                "\u{fffd}\u{fffd}\u{1f600}",
+            ),
+            (br#"{"ID": "\\ud83d\"{"}"#, "\\ud83d\"{"),
+            (br#"{"ID": "a"} {"ID": "#, "a"),
+        ] {
+            assert_eq!(read::<Outer>(body).unwrap().id, expected);
+        }
+    }
+
+    #[test]
+    fn body_with_too_many_objects_is_refused_and_brackets_in_strings_do_not_count() {
+        let checks = |count: usize| {
+            let body = format!(r#"{{"Checks": [{}]}}"#, vec!["{}"; count].join(","));
+            read::<Outer>(body.as_bytes())
+        };
+        assert!(checks(CONTAINERS_MAX - 2).is_ok());
+        assert_eq!(checks(CONTAINERS_MAX - 1).unwrap_err().status, 413);
+        let body = format!(r#"{{"ID": "\"{}"}}"#, "{".repeat(2 * CONTAINERS_MAX));
+        assert!(read::<Outer>(body.as_bytes()).is_ok());
     }
 }

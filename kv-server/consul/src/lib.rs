@@ -45,6 +45,7 @@ mod service;
 mod session;
 mod shape;
 mod status;
+mod tags;
 #[cfg(test)]
 mod tests;
 mod txn;

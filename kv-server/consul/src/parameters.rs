@@ -14,7 +14,7 @@ use crate::duration;
 pub(crate) struct Parameters(pub(crate) Uri);
 
 impl Parameters {
-    /// All of them, decoded, in order. One that cannot be decoded is left out.
+    /// All of them, decoded, in order. One with an invalid escape is left out, as in Go.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (Cow<'_, str>, Cow<'_, str>)> {
         let pairs = self.0.query().unwrap_or_default().split('&');
         pairs.filter(|pair| !pair.is_empty()).filter_map(|pair| {
@@ -71,7 +71,8 @@ fn text(encoded: &str) -> Option<Cow<'_, str>> {
         return Some(encoded.into());
     }
     let bytes = unescape(encoded, true)?;
-    String::from_utf8(bytes).ok().map(Cow::Owned)
+    // Leaving out a parameter that is not UTF-8 would drop a condition, such as a tag.
+    Some(String::from_utf8_lossy(&bytes).into_owned().into())
 }
 
 /// Decodes a part of a path, once. None for a wrong escape.

@@ -6,6 +6,7 @@ mod conventions;
 mod coordinate;
 mod documentation;
 mod event;
+mod input;
 mod keys;
 mod letter_case;
 mod sessions;

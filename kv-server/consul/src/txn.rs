@@ -3,7 +3,8 @@
 use std::fmt;
 
 use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use base64::alphabet;
+use base64::engine::general_purpose::{GeneralPurpose, PAD};
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_keyspace::consul::{
     Check, CheckOperation, ConsulKeyspace, KeyOperation, KeyVerb, Node, NodeOperation, Op, Row,
@@ -23,9 +24,15 @@ use crate::request::{Call, Consistency};
 use crate::route::{Route, put};
 use crate::server::list;
 use crate::shape::{CheckBody, CheckShape, NodeBody, NodeShape, ServiceBody, ServiceShape};
+use crate::tags;
 
 /// Operations of one transaction.
 const OPERATIONS_MAX: usize = 128;
+/// As Go's decoder, it ignores the unused bits of the last character.
+const BASE64: GeneralPurpose = GeneralPurpose::new(
+    &alphabet::STANDARD,
+    PAD.with_decode_allow_trailing_bits(true),
+);
 
 pub(crate) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
     vec![put("/v1/txn", txn)]
@@ -91,7 +98,8 @@ impl<'de> Deserialize<'de> for Value {
             }
 
             fn visit_str<E: Error>(self, text: &str) -> Result<Value, E> {
-                let value = STANDARD.decode(text);
+                // Many encoders wrap their lines.
+                let value = BASE64.decode(text.replace(['\r', '\n'], ""));
                 let value = value.map_err(|error| E::custom(format!("Value: {error}")))?;
                 Ok(Value(value.into()))
             }
@@ -221,14 +229,14 @@ async fn txn<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
     let body = call
         .body(limits.txn_max_req_len.max(limits.kv_max_value_size))
         .await?;
-    let parts: Vec<Part> = json::read(&body)?;
-    let many = parts.len();
+    let parts = json::parse(&body)?;
+    let many = parts.as_array().map_or(0, Vec::len);
     if many > OPERATIONS_MAX {
         return Err(Failure::large(format!(
             "Transaction contains too many operations ({many} > {OPERATIONS_MAX})"
         )));
     }
-    let parts = parts
+    let parts = json::decode::<Vec<Part>>(parts)?
         .into_iter()
         .map(|part| part.operation(limits.kv_max_value_size));
     let parts: Vec<_> = parts.collect::<Result<_, _>>()?;
@@ -262,6 +270,7 @@ async fn txn<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
         let look = datacenter.keyspace.look(list(operations.iter().cloned()));
         (look.await?, consistency)
     } else {
+        tags::check_copies(&catalog, &operations)?;
         let done = datacenter.commit(operations.iter().cloned()).await?;
         (done, Consistency::Default)
     };

@@ -288,6 +288,7 @@ pub(super) async fn apply<K: ConsulKeyspace>(
     datacenter: &Datacenter<K>,
     operations: Vec<Op>,
 ) -> Result<(), Failure> {
+    crate::tags::check_copies(&datacenter.keyspace.catalog(), &operations)?;
     let rows = datacenter.commit(operations).await?;
     let rows = rows.map_err(|refusals| refusal::failure(&refusals))?;
     let checks = rows.into_iter().filter_map(|row| match row {

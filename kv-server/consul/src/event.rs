@@ -9,11 +9,12 @@ use base64::engine::general_purpose::STANDARD;
 use flotilla_keyspace::consul::{
     Catalog, ConsulKeyspace, Document, DocumentOperation, Kind, Op, Subject, Verb, Why,
 };
-use regex::{Regex, RegexBuilder};
+use regex::Regex;
 use serde::{Deserialize, Serialize};
 
 use crate::agent::Local;
 use crate::answer::{Answer, Failure, Outcome};
+use crate::pattern::Compiler;
 use crate::permission::{Access, Resource};
 use crate::refusal;
 use crate::request::Call;
@@ -68,9 +69,10 @@ impl Target {
                 "Cannot provide tag filter without service filter",
             ));
         }
-        let pattern = |name: &str, text: &String| {
+        let mut compiler = Compiler::default();
+        let mut pattern = |name: &str, text: &String| {
             let given = Some(text).filter(|text| !text.is_empty());
-            let built = given.map(|text| RegexBuilder::new(text).size_limit(PATTERN_MAX).build());
+            let built = given.map(|text| compiler.compile(text, PATTERN_MAX));
             let wrong = |error| Failure::bad(format!("Invalid {name} filter: {error}"));
             built.transpose().map_err(wrong)
         };

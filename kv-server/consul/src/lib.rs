@@ -29,6 +29,7 @@ mod network;
 mod operator;
 mod owners;
 mod parameters;
+mod pattern;
 mod permission;
 mod probe;
 mod query;

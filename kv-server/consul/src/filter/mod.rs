@@ -11,8 +11,10 @@ mod parse;
 
 use std::fmt;
 
-use regex::{Regex, RegexBuilder};
+use regex::Regex;
 use serde_json::Value;
+
+use crate::pattern::Compiler;
 
 pub use fields::{
     AGENT_CHECK, AGENT_SERVICE, CATALOG_NODE, CATALOG_SERVICE, CHECK, Field, HEALTH_SERVICE,
@@ -85,6 +87,13 @@ enum Literal {
     Flag(bool),
 }
 
+/// The patterns of an expression so far.
+#[derive(Default)]
+struct Patterns {
+    count: usize,
+    compiler: Compiler,
+}
+
 impl Filter {
     /// Compiles an expression for items of such fields. An empty one lets everything through.
     ///
@@ -96,7 +105,7 @@ impl Filter {
             return Ok(Self(None));
         }
         let expression = parse::parse(expression).map_err(Error)?;
-        let mut patterns = 0;
+        let mut patterns = Patterns::default();
         let node = compile(expression, fields, &mut patterns).map_err(Error)?;
         Ok(Self(Some(node)))
     }
@@ -117,7 +126,7 @@ impl Filter {
 fn compile(
     expression: parse::Expression,
     fields: &Field,
-    patterns: &mut usize,
+    patterns: &mut Patterns,
 ) -> Result<Node, String> {
     let mut all = |parts: Vec<parse::Expression>| {
         let parts = parts.into_iter();
@@ -162,7 +171,7 @@ fn find<'a>(selector: &[String], fields: &'a Field) -> Result<(Vec<Step>, &'a Fi
     Ok((steps, field))
 }
 
-fn test(found: &parse::Match, field: &Field, patterns: &mut usize) -> Result<Test, String> {
+fn test(found: &parse::Match, field: &Field, patterns: &mut Patterns) -> Result<Test, String> {
     let value = &found.value;
     Ok(match (found.operator, field) {
         (parse::Operator::Equal, field) if field.is_scalar() => Test::Equal(literal(found, field)?),
@@ -172,13 +181,11 @@ fn test(found: &parse::Match, field: &Field, patterns: &mut usize) -> Result<Tes
             Test::Item(literal(found, items)?)
         }
         (parse::Operator::Matches, Field::Text) => {
-            *patterns += 1;
-            if *patterns > PATTERNS_MAX {
+            patterns.count += 1;
+            if patterns.count > PATTERNS_MAX {
                 return Err(format!("more than {PATTERNS_MAX} regular expressions"));
             }
-            let pattern = RegexBuilder::new(value)
-                .size_limit(PATTERN_BYTES_MAX)
-                .build();
+            let pattern = patterns.compiler.compile(value, PATTERN_BYTES_MAX);
             let wrong = |why| format!("Failed to compile regular expression {value:?}: {why}");
             Test::Pattern(pattern.map_err(wrong)?)
         }

@@ -103,13 +103,14 @@ pub(super) fn parse(text: &str) -> Result<Expression, String> {
 /// Splits off all tokens at once: a filter is short.
 fn scan(text: &str) -> Result<Vec<Token>, String> {
     let mut tokens = Vec::new();
-    let mut rest = text;
+    let (mut rest, mut at) = (text, 1);
     loop {
-        rest = rest.trim_start_matches([' ', '\t', '\r', '\n']);
-        let at = || text[..text.len() - rest.len()].chars().count() + 1;
-        let wrong = |why: &str| format!("character {}: {why}", at());
+        let token = rest.trim_start_matches([' ', '\t', '\r', '\n']);
+        at += rest.len() - token.len();
+        rest = token;
+        let wrong = |why: &str| format!("character {at}: {why}");
         let Some(first) = rest.chars().next() else {
-            let (kind, at) = (Kind::End, at());
+            let kind = Kind::End;
             tokens.push(Token { kind, at });
             return Ok(tokens);
         };
@@ -133,7 +134,8 @@ fn scan(text: &str) -> Result<Vec<Token>, String> {
             let why = format!("unexpected {first:?}; values with such characters need quotes");
             return Err(wrong(&why));
         };
-        tokens.push(Token { kind, at: at() });
+        tokens.push(Token { kind, at });
+        at += rest[..used].chars().count();
         rest = &rest[used..];
     }
 }

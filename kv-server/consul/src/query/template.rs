@@ -2,9 +2,10 @@
 //!
 //! `${name.full}`, `${name.prefix}` and `${name.suffix}` are parts of that name; `${match(1)}` is a group of the template's expression.
 
-use regex::{Captures, Regex, RegexBuilder};
+use regex::{Captures, Regex};
 
 use super::definition::{Definition, Wanted};
+use crate::pattern::Compiler;
 
 const PREFIX_MATCH: &str = "name_prefix_match";
 /// Bytes that an expression may take once it is compiled. It is at each execution.
@@ -46,7 +47,7 @@ fn regexp(text: &str) -> Result<Option<Regex>, String> {
     if text.is_empty() {
         return Ok(None);
     }
-    let regexp = RegexBuilder::new(text).size_limit(REGEXP_BYTES_MAX).build();
+    let regexp = Compiler::default().compile(text, REGEXP_BYTES_MAX);
     regexp
         .map(Some)
         .map_err(|error| format!("Bad Template.Regexp '{text}': {error}"))

@@ -274,6 +274,9 @@ async fn register<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
             body.id
         )));
     }
+    if let Some(service) = &body.service {
+        service.check_address()?;
+    }
     let name = body.node;
     let mut operations = Vec::new();
     let catalog = call.datacenter.keyspace.catalog();

@@ -99,10 +99,11 @@ async fn node<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
 }
 
 /// The status that a state stands for; none for all.
-fn status(state: &str) -> Result<Option<Status>, Failure> {
+fn status(state: &str) -> Result<Option<String>, Failure> {
     match (state, Status::named(state)) {
         ("any", _) => Ok(None),
-        (_, status @ Some(_)) => Ok(status),
+        // Consul still accepts `unknown`, although no check has that status.
+        ("unknown", _) | (_, Some(_)) => Ok(Some(state.to_owned())),
         (other, None) => Err(Failure::bad(format!("Invalid check state: {other:?}"))),
     }
 }
@@ -118,7 +119,7 @@ async fn state<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     call.ask(subject, move |view| {
         let checks = view.catalog.checks();
         let checks =
-            checks.filter(|check| wanted.is_none_or(|wanted| check.status == wanted.name()));
+            checks.filter(|check| wanted.as_ref().is_none_or(|wanted| check.status == *wanted));
         Ok(Answer::json(&shown(view, &selection, checks)))
     })
     .await

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use flotilla_keyspace::consul::{Behavior, ConsulKeyspace, Op, SERF_HEALTH, Session, Subject};
-use serde::{Deserialize, Serialize};
+use serde::de::Error;
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
 use crate::answer::{Answer, Failure, Outcome};
@@ -36,7 +38,8 @@ pub(crate) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 struct Creation {
-    lock_delay: Span,
+    #[serde(deserialize_with = "unless_empty")]
+    lock_delay: Option<Span>,
     node: String,
     name: String,
     /// The old name of `node_checks`.
@@ -94,15 +97,23 @@ impl Creation {
     }
 }
 
+/// An empty string means that the client gave no value. Zero is a value.
+fn unless_empty<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Span>, D::Error> {
+    match Value::deserialize(deserializer)? {
+        Value::String(text) if text.is_empty() => Ok(None),
+        value => Span::deserialize(value).map(Some).map_err(D::Error::custom),
+    }
+}
+
 /// Numbers that are too small for nanoseconds are seconds.
-fn lock_delay(span: Span) -> Duration {
+fn lock_delay(span: Option<Span>) -> Duration {
     let delay = match span {
-        Span { nanos: 0, .. } => LOCK_DELAY,
-        Span {
+        None => LOCK_DELAY,
+        Some(Span {
             nanos,
             is_number: true,
-        } if nanos < 1_000 => Duration::from_secs(nanos),
-        Span { nanos, .. } => Duration::from_nanos(nanos),
+        }) if nanos < 1_000 => Duration::from_secs(nanos),
+        Some(Span { nanos, .. }) => Duration::from_nanos(nanos),
     };
     delay.min(LOCK_DELAY_MAX)
 }
@@ -297,7 +308,10 @@ mod tests {
         };
         let seconds = Duration::from_secs;
         assert_eq!(read("{}"), seconds(15));
-        assert_eq!(read(r#"{"LockDelay": 0}"#), seconds(15));
+        assert_eq!(read(r#"{"LockDelay": null}"#), seconds(15));
+        assert_eq!(read(r#"{"LockDelay": ""}"#), seconds(15));
+        assert_eq!(read(r#"{"LockDelay": 0}"#), seconds(0));
+        assert_eq!(read(r#"{"LockDelay": "0s"}"#), seconds(0));
         assert_eq!(read(r#"{"LockDelay": "15000ms"}"#), seconds(15));
         assert_eq!(read(r#"{"lock_delay": "1ms"}"#), Duration::from_millis(1));
         assert_eq!(read(r#"{"lockdelay": 5}"#), seconds(5));

@@ -1,6 +1,7 @@
 //! The shapes of nodes, services and checks in JSON: as several routes write them, and as they read them.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use flotilla_keyspace::consul::{CRITICAL, Check, Node, Service, ServiceAddress};
 use serde::{Deserialize, Serialize, Serializer};
@@ -335,6 +336,32 @@ pub(crate) struct ServiceBody {
 }
 
 impl ServiceBody {
+    /// Refuses a wildcard address: a program listens on it, but no client can connect to it.
+    ///
+    /// # Errors
+    /// 400.
+    pub(crate) fn check_address(&self) -> Result<(), Failure> {
+        match self.address.trim_matches(['[', ']']).parse::<IpAddr>() {
+            Ok(ip) if ip.is_unspecified() => Err(Failure::bad("Invalid service address")),
+            _ => Ok(()),
+        }
+    }
+
+    /// Adds the tagged addresses that an agent derives from an IP address, such as `lan_ipv4` and `wan_ipv4`, unless they are given.
+    pub(crate) fn tag_address(&mut self) {
+        let tags = match self.address.parse() {
+            Ok(IpAddr::V4(_)) => ["lan_ipv4", "wan_ipv4"],
+            Ok(IpAddr::V6(_)) => ["lan_ipv6", "wan_ipv6"],
+            Err(_) => return,
+        };
+        for tag in tags {
+            let (address, port) = (self.address.clone(), self.port);
+            self.tagged_addresses
+                .entry(tag.to_owned())
+                .or_insert(AddressShape { address, port });
+        }
+    }
+
     /// The service on a node. Its id is its name unless it has one.
     pub(crate) fn on(self, node: &str) -> Service {
         let mesh = Mesh {

@@ -130,7 +130,7 @@ fn rolled_back(errors: &[Wrong]) -> Answer {
 }
 
 impl Part {
-    /// The operation; a text for a verb that does not exist.
+    /// The operation; a text for a verb that does not exist, or an invalid service address.
     fn operation(self, value_max: usize) -> Result<Result<Op, String>, Failure> {
         Ok(match self {
             Self {
@@ -172,9 +172,14 @@ impl Part {
                 node: None,
                 service: Some(part),
                 check: None,
-            } => row_verb("Service", &part.verb).map(|verb| {
+            } => row_verb("Service", &part.verb).and_then(|verb| {
+                if [Verb::Set as i32, Verb::Cas as i32].contains(&verb) {
+                    part.service
+                        .check_address()
+                        .map_err(|failure| failure.text.into_owned())?;
+                }
                 let service = Some(part.service.on(&part.node));
-                Op::Service(ServiceOperation { verb, service })
+                Ok(Op::Service(ServiceOperation { verb, service }))
             }),
             Self {
                 key: None,

@@ -16,7 +16,9 @@ use crate::probe::{
 
 /// Shorter intervals are raised to it.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
+/// The default timeouts, as in Consul.
 const TIMEOUT: Duration = Duration::from_secs(10);
+const SCRIPT_TIMEOUT: Duration = Duration::from_secs(30);
 /// A service whose check is critical stays at least for so long.
 const DEREGISTER_AFTER_MIN: Duration = Duration::from_secs(60);
 /// Headers of an HTTP check at most.
@@ -249,6 +251,7 @@ impl CheckDefinition {
                 probe: Arc::new(probe),
                 interval: span(self.interval).max(INTERVAL_MIN),
                 timeout: match self.timeout.nanos {
+                    0 if !self.args.is_empty() => SCRIPT_TIMEOUT,
                     0 => TIMEOUT,
                     _ => span(self.timeout),
                 },
@@ -364,7 +367,14 @@ mod tests {
         // Python's client has whole numbers, which are far too short.
         let script = read(r#"{"ScriptArgs": ["true"], "interval": 10}"#);
         assert_eq!(script.kind(), Ok("script"));
-        assert!(script.compile(false).is_ok());
+        let kind = script.compile(false).unwrap().kind;
+        assert!(matches!(
+            kind,
+            Kind::Probed {
+                timeout: SCRIPT_TIMEOUT,
+                ..
+            }
+        ));
     }
 
     #[test]

@@ -87,7 +87,7 @@ impl ServiceDefinition {
         if self.weights.passing < 0 || self.weights.warning < 0 {
             return Err(Failure::bad("Invalid Weights: they must not be negative"));
         }
-        let service = ServiceBody {
+        let mut service = ServiceBody {
             kind: self.kind,
             id: self.id,
             service: self.name,
@@ -105,6 +105,8 @@ impl ServiceDefinition {
             locality: self.locality,
             modify_index: 0,
         };
+        service.check_address()?;
+        service.tag_address();
         let service = service.on(node);
         // Clients send an empty one for none.
         let check = self

@@ -71,3 +71,52 @@ async fn product_of_tags_and_checks_is_bounded_on_every_route() {
     );
     assert_eq!(status(agent, json!({"Name": "b", "Tags": tags})).await, 413);
 }
+
+#[tokio::test]
+async fn wildcard_service_address_is_refused_on_every_route() {
+    let client = Client::new().await;
+    for address in ["0.0.0.0", "::", "[::]"] {
+        let service = json!({"Name": "s", "Service": "s", "Address": address});
+        for (path, body, status) in [
+            ("/v1/agent/service/register", service.clone(), 400),
+            (
+                "/v1/catalog/register",
+                json!({"Node": "n", "Address": "10.0.0.1", "Service": service}),
+                400,
+            ),
+            (
+                "/v1/txn",
+                json!([{"Service": {"Verb": "set", "Node": "flotilla", "Service": service}}]),
+                409,
+            ),
+        ] {
+            let reply = client.put(path, body.to_string()).await;
+            assert_eq!(reply.status, status, "{path} {address}");
+            assert!(
+                reply.text().contains("Invalid service address"),
+                "{reply:?}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn agent_service_with_an_ip_address_gets_the_tagged_addresses_that_it_lacks() {
+    let client = Client::new().await;
+    let given = json!({"Address": "fd00::5", "Port": 5});
+    let body = json!({"Name": "s", "Address": "fd00::4", "Port": 4, "TaggedAddresses": {"wan_ipv6": given}});
+    client
+        .put("/v1/agent/service/register", body.to_string())
+        .await;
+    let expected = json!({"lan_ipv6": {"Address": "fd00::4", "Port": 4}, "wan_ipv6": given});
+    assert_eq!(
+        client.get("/v1/agent/service/s").await.json()["TaggedAddresses"],
+        expected
+    );
+}
+
+#[tokio::test]
+async fn health_state_unknown_is_an_empty_list() {
+    let client = Client::new().await;
+    assert_eq!(client.get("/v1/health/state/unknown").await.text(), "[]");
+}

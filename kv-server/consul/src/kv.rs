@@ -2,6 +2,8 @@
 //!
 //! One key is the call that clients make most, so its JSON is written without a tree in between.
 
+mod path;
+
 use std::borrow::Cow;
 
 use base64::Engine;
@@ -68,6 +70,9 @@ async fn read<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     } else {
         (KeyQuery::One(key.clone()), Subject::Key(key))
     };
+    if let Some(redirect) = path::redirect(&call, matches!(subject, Subject::Tree(_))).await? {
+        return Ok(redirect);
+    }
     let is_raw = parameters.has("raw");
     call.ask_with(subject, Keys { query, is_raw }).await
 }

@@ -178,3 +178,28 @@ async fn value_above_the_limit_is_refused_in_the_words_that_clients_look_for() {
     assert!(refused.text().contains("too large"), "{refused:?}");
     assert!(refused.text().contains("Value exceeds"), "{refused:?}");
 }
+
+#[tokio::test]
+async fn read_of_an_unclean_path_is_redirected_unless_that_key_exists() {
+    let client = Client::new().await;
+    client.put("/v1/kv/a/b%20c", "clean").await;
+    for (path, location) in [
+        ("/a/b%20c", "a/b%20c"),
+        ("a//b%20c?raw", "a/b%20c?raw"),
+        ("x/../a/./b%20c", "a/b%20c"),
+        ("/a//?keys", "a/?keys"),
+        ("/?recurse", "?recurse"),
+    ] {
+        let reply = client.get(&format!("/v1/kv/{path}")).await;
+        let expected = format!("/v1/kv/{location}");
+        assert_eq!(
+            (reply.status, reply.header("location")),
+            (307, expected.as_str()),
+            "{path}"
+        );
+    }
+    assert_eq!(client.get("/v1/kv//none").await.status, 404);
+    client.put("/v1/kv//a/b%20c", "own").await;
+    assert_eq!(client.get("/v1/kv//a/b%20c?raw").await.text(), "own");
+    assert_eq!(client.get("/v1/kv/a/b%20c?raw").await.text(), "clean");
+}

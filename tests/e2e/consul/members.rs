@@ -96,3 +96,27 @@ fn members_serve_one_datacenter_and_go_on_without_the_leader() {
     cluster.server(leader).wait_for_line(SERVED);
     assert_eq!(get(ports[leader], "after"), (200, "it".to_owned()));
 }
+
+#[test]
+fn force_leave_removes_only_a_failed_member_and_leave_is_refused() {
+    let (mut cluster, ports) = three();
+    let name = cluster.setups[2].name.clone();
+    let force_leave = format!("/v1/agent/force-leave/{name}");
+    for path in ["/v1/agent/leave", &force_leave] {
+        let (status, text) = ask(ports[0], "PUT", path, "");
+        assert!(
+            status == 500 && text.contains("remove-peer"),
+            "{path}: {text}"
+        );
+    }
+    cluster.kill(2);
+    // The leader would mark the member only after ten seconds.
+    let failed = format!(
+        r#"{{"Node": "{name}", "SkipNodeUpdate": true, "Check": {{"CheckID": "serfHealth", "Status": "critical"}}}}"#
+    );
+    cluster.wait("two members", || {
+        ask(ports[0], "PUT", "/v1/catalog/register", &failed);
+        ask(ports[0], "PUT", &force_leave, "");
+        cluster.client(0).members().is_ok_and(|all| all.len() == 2)
+    });
+}

@@ -9,12 +9,12 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::keeper::{CONSUL, own_rows};
-use crate::answer::{Answer, Failure, Outcome};
+use crate::answer::{Answer, Outcome};
 use crate::coordinate::Coordinate;
 use crate::filter;
 use crate::permission::{Access, Resource};
 use crate::request::Call;
-use crate::route::{Route, get, put};
+use crate::route::{Route, get};
 use crate::selection::Selection;
 use crate::server::{Agent, Consul, Datacenter};
 use crate::status::leader_of;
@@ -29,7 +29,6 @@ pub(super) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
         get("/v1/agent/members", members),
         get("/v1/agent/version", version),
         get("/v1/agent/host", host),
-        put("/v1/agent/force-leave/NODE", force_leave),
     ]
 }
 
@@ -228,16 +227,4 @@ async fn host<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
         "CollectionTime": nanos,
         "Errors": null,
     })))
-}
-
-/// There is no gossip that could hold on to a node: the leader judges members, and removes those that leave the cluster.
-async fn force_leave<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
-    call.caller.check(Resource::Operator, "", Access::Write)?;
-    let name = call.name_or("Missing node name")?;
-    match call.datacenter.keyspace.catalog().node(name) {
-        Some(_) => Ok(Answer::nothing()),
-        None => Err(Failure::internal(format!(
-            "agent: No node found with name '{name}'"
-        ))),
-    }
 }

@@ -2,7 +2,7 @@
 //!
 //! - [`Local`] is what it has registered in one datacenter, as applied state has it: [`register`] writes it, and everybody sees it.
 //! - [`keeper`] has the checks run by it, and brings their results back.
-//! - `service.rs`, `check.rs`, `maintenance.rs` and `member.rs` have the routes.
+//! - `service.rs`, `check.rs`, `maintenance.rs`, `member.rs` and `leave.rs` have the routes.
 //!
 //! What is listed here is this member's own. Others have theirs, and see all of it in the catalog.
 
@@ -11,6 +11,7 @@ pub(crate) mod definition;
 mod files;
 mod hash;
 mod keeper;
+mod leave;
 mod local;
 mod maintenance;
 mod member;
@@ -34,7 +35,8 @@ pub(crate) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
     let own = vec![
         put("/v1/agent/maintenance", maintenance::node),
         put("/v1/agent/reload", files::reload),
-        put("/v1/agent/leave", files::leave),
+        put("/v1/agent/leave", leave::leave),
+        put("/v1/agent/force-leave/NODE", leave::force_leave),
     ];
     let all = [own, check::routes(), member::routes(), service::routes()];
     all.into_iter().flatten().collect()

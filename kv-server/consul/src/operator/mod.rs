@@ -17,6 +17,8 @@ mod usage;
 use flotilla_keyspace::consul::ConsulKeyspace;
 use http::Method;
 
+pub(crate) use raft::remove_member;
+
 use crate::answer::{Failure, Outcome};
 use crate::request::Call;
 use crate::route::{Route, route};

@@ -16,7 +16,7 @@ use crate::answer::{Answer, Failure, Outcome};
 use crate::permission::{Access, Resource};
 use crate::request::{Call, Consistency};
 use crate::route::{Route, get, route};
-use crate::server::{Datacenter, LEADER_WAIT};
+use crate::server::{Consul, Datacenter, LEADER_WAIT};
 
 /// Between two looks at who leads.
 const POLL: Duration = Duration::from_millis(10);
@@ -161,17 +161,22 @@ async fn remove<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
         let name = address.or(id).unwrap_or_default();
         Failure::internal(format!("{name:?} was not found in the Raft configuration"))
     })?;
+    remove_member(&call.server, meant.member).await
+}
+
+/// Asks the leader of the default keyspace to remove a member.
+pub(crate) async fn remove_member<K: ConsulKeyspace>(
+    server: &Consul<K>,
+    member: NodeId,
+) -> Outcome {
     let mut request = [0; 8];
     let drawn = getrandom::fill(&mut request);
     drawn.map_err(|error| Failure::internal(format!("cannot generate a random id: {error}")))?;
     let removal = MemberCall {
         request: u64::from_be_bytes(request).max(1),
-        op: Some(member_call::Op::Remove(meant.member.0)),
+        op: Some(member_call::Op::Remove(member.0)),
     };
-    let asked = call
-        .server
-        .membership
-        .ask_leader(removal.encode_to_vec().into());
+    let asked = server.membership.ask_leader(removal.encode_to_vec().into());
     let answer: Bytes = timeout(LEADER_WAIT, asked).await.map_err(|_| {
         Failure::internal(
             "flotilla: the leader of the default keyspace did not remove the member in time",

@@ -12,6 +12,7 @@ mod archive;
 mod ask;
 mod assembly;
 mod catalog;
+mod catalog_log;
 #[doc(hidden)]
 pub mod compiled;
 pub mod configuration;

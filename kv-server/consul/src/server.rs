@@ -18,6 +18,7 @@ use crate::acl;
 use crate::agent::Local;
 use crate::answer::{Answer, Failure};
 use crate::archive::Archives;
+use crate::catalog_log::Line;
 use crate::network::Network;
 use crate::permission::{Authority, Caller};
 use crate::probe::{Runner, Scripts};
@@ -221,9 +222,23 @@ impl<K: ConsulKeyspace> Datacenter<K> {
         &self,
         operations: impl IntoIterator<Item = Op>,
     ) -> Result<Done, Failure> {
-        let command = Command::Consul(list(operations));
+        let list = list(operations);
+        // Writes of keys are the most frequent, and need no catalog.
+        let rows = list.operations.iter().filter_map(|one| one.op.as_ref());
+        let rows = rows.filter(|op| !matches!(op, Op::Key(_)));
+        let lines: Vec<_> = rows
+            .filter_map(|op| Line::of(&self.keyspace.catalog(), op))
+            .collect();
+        let command = Command::Consul(list);
         match timeout(LEADER_WAIT, self.keyspace.commit(command)).await {
-            Ok(Ok(CommandResult::Consul(done))) => Ok(done),
+            Ok(Ok(CommandResult::Consul(done))) => {
+                if done.is_ok() {
+                    for line in &lines {
+                        line.log(&self.name);
+                    }
+                }
+                Ok(done)
+            }
             Ok(Ok(_)) => {
                 Err(Error::Internal("the result is not that of a Consul command".to_owned()).into())
             }

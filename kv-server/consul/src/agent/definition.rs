@@ -272,7 +272,12 @@ impl CheckDefinition {
 
     fn http(&self, tls: Tls) -> Result<HttpProbe, String> {
         let wrong = |error: &dyn std::fmt::Display| format!("Invalid HTTP check: {error}");
-        let url = Url::parse(&self.http).map_err(|error| wrong(&error))?;
+        // As in Go, `http://:8080/` means this machine.
+        let url = match self.http.split_once("://") {
+            Some((scheme, rest)) if rest.starts_with(':') => format!("{scheme}://localhost{rest}"),
+            _ => self.http.clone(),
+        };
+        let url = Url::parse(&url).map_err(|error| wrong(&error))?;
         if !["http", "https"].contains(&url.scheme()) || url.host_str().is_none() {
             return Err(wrong(&"the URL must begin with http:// or https://"));
         }
@@ -409,5 +414,11 @@ mod tests {
         }
         assert_eq!(address("[::1]:80"), Ok(("::1".to_owned(), 80)));
         assert_eq!(address(":80"), Ok(("localhost".to_owned(), 80)));
+    }
+
+    #[test]
+    fn url_without_a_host_means_localhost() {
+        let probe = read(r#"{"HTTP": "http://:8080/a"}"#).http(Tls::default());
+        assert_eq!(probe.unwrap().url.as_str(), "http://localhost:8080/a");
     }
 }

@@ -15,6 +15,7 @@ use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
+use tokio::time::{Instant, timeout_at};
 use url::{Position, Url};
 
 use super::connect::{Connector, driven};
@@ -24,6 +25,8 @@ use super::{HttpProbe, Outcome, Status, text};
 const REDIRECTS_MAX: usize = 10;
 /// Bytes of an answer's headers at most.
 const HEADERS_BYTES_MAX: usize = 64 << 10;
+/// Headers of a response at most.
+const HEADERS_MAX: usize = 1_024;
 
 const PROTOCOLS: &[&[u8]] = &[b"http/1.1"];
 
@@ -35,9 +38,11 @@ struct Answer {
     body: String,
 }
 
+/// The status of the response decides. The body is only shown, as far as it arrives by `deadline`.
 pub(super) async fn probe(
     probe: &HttpProbe,
     output_max: usize,
+    deadline: Instant,
     connector: &Connector,
 ) -> Result<Outcome, String> {
     let mut url = probe.url.clone();
@@ -45,7 +50,7 @@ pub(super) async fn probe(
     let mut headers = headers(&url, &probe.headers)?;
     for _ in 0..=REDIRECTS_MAX {
         let request = request(&url, &method, &headers, body.clone())?;
-        let answer = ask(probe, &url, request, output_max, connector).await?;
+        let answer = ask(probe, &url, request, output_max, deadline, connector).await?;
         let Some(next) = answer.location.filter(|_| probe.follows_redirects) else {
             return Ok(judge(
                 &probe.method,
@@ -60,7 +65,10 @@ pub(super) async fn probe(
                 headers.remove(secret);
             }
         }
-        headers.insert(HOST, host(&next)?);
+        // The check's own `Host` header stays as long as the server is the same.
+        if host(&next)? != host(&url)? {
+            headers.insert(HOST, host(&next)?);
+        }
         let keeps_body = [
             StatusCode::TEMPORARY_REDIRECT,
             StatusCode::PERMANENT_REDIRECT,
@@ -152,6 +160,7 @@ async fn ask(
     url: &Url,
     request: Request<Full<Bytes>>,
     output_max: usize,
+    deadline: Instant,
     connector: &Connector,
 ) -> Result<Answer, String> {
     let name = url.host_str().ok_or("the URL has no host")?;
@@ -163,6 +172,10 @@ async fn ask(
     let failed = |error: hyper::Error| format!("{}: {error}", shown(url));
     let connection = http1::Builder::new()
         .max_buf_size(HEADERS_BYTES_MAX)
+        .max_headers(HEADERS_MAX)
+        // Go's client accepts both.
+        .allow_obsolete_multiline_headers_in_responses(true)
+        .allow_spaces_after_header_name_in_responses(true)
         .handshake(TokioIo::new(stream))
         .await;
     let (mut sender, connection) = connection.map_err(failed)?;
@@ -170,7 +183,7 @@ async fn ask(
         let response = sender.send_request(request).await?;
         let location = redirect(url, &response);
         let status = response.status();
-        let body = beginning(response.into_body(), output_max).await?;
+        let body = beginning(response.into_body(), output_max, deadline).await;
         Ok(Answer {
             status,
             location,
@@ -189,23 +202,24 @@ fn redirect(url: &Url, response: &Response<Incoming>) -> Option<Url> {
     ["http", "https"].contains(&next.scheme()).then_some(next)
 }
 
-/// Reads only as much of a body as is shown.
-async fn beginning(mut body: Incoming, max: usize) -> Result<String, hyper::Error> {
+/// Reads only as much of a body as is shown. A body may break off or stall: many TLS servers close without `close_notify`.
+async fn beginning(mut body: Incoming, max: usize, deadline: Instant) -> String {
     let mut read = Vec::new();
     while read.len() < max
-        && let Some(frame) = body.frame().await
+        && let Ok(Some(Ok(frame))) = timeout_at(deadline, body.frame()).await
     {
-        if let Ok(data) = frame?.into_data() {
+        if let Ok(data) = frame.into_data() {
             let room = max - read.len();
             read.extend_from_slice(&data[..data.len().min(room)]);
         }
     }
-    Ok(text(&read, max))
+    text(&read, max)
 }
 
 #[cfg(test)]
 mod tests {
     use std::net::{IpAddr, SocketAddr};
+    use std::time::Duration;
 
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
@@ -259,7 +273,11 @@ mod tests {
     }
 
     async fn outcome(of: &HttpProbe) -> Result<Outcome, String> {
-        probe(of, OUTPUT_MAX, &Connector::default()).await
+        probe(of, OUTPUT_MAX, far(), &Connector::default()).await
+    }
+
+    fn far() -> Instant {
+        Instant::now() + Duration::from_secs(600)
     }
 
     #[tokio::test]
@@ -320,7 +338,9 @@ mod tests {
         let endless = format!("HTTP/1.1 200 OK\r\n\r\n{}", "ä".repeat(1 << 20));
         let _server = answer(listener, vec![endless]);
         let probe_of = to(&format!("http://{address}/"));
-        let outcome = probe(&probe_of, 5, &Connector::default()).await.unwrap();
+        let outcome = probe(&probe_of, 5, far(), &Connector::default())
+            .await
+            .unwrap();
         assert!(outcome.output.ends_with("Output: ää"), "{}", outcome.output);
     }
 
@@ -368,7 +388,7 @@ mod tests {
         let connector = Connector::new(refusal);
         let mut of = to(&format!("http://{address}/"));
         of.headers.insert(AUTHORIZATION, "secret".parse().unwrap());
-        let error = probe(&of, OUTPUT_MAX, &connector).await.unwrap_err();
+        let error = probe(&of, OUTPUT_MAX, far(), &connector).await.unwrap_err();
         assert_eq!(error, "refused");
         server.await.unwrap();
 
@@ -390,5 +410,51 @@ mod tests {
             .await
             .unwrap_err();
         assert!(error.contains(&address.to_string()), "{error}");
+    }
+
+    #[tokio::test]
+    async fn unusual_response_with_status_200_passes() {
+        let many: String = (0..120).map(|n| format!("X-{n}: a\r\n")).collect();
+        for rest in [
+            "Content-Length: 100\r\n\r\nok",
+            "Transfer-Encoding: chunked\r\n\r\n2\r\nok\r\n",
+            "X-A: a\r\n b\r\n\r\nok",
+            "X-A : a\r\n\r\nok",
+            &format!("{many}\r\nok"),
+        ] {
+            let (listener, address) = listen("127.0.0.1").await;
+            let _server = answer(listener, vec![format!("HTTP/1.1 200 OK\r\n{rest}")]);
+            let outcome = outcome(&to(&format!("http://{address}/"))).await.unwrap();
+            assert_eq!(outcome.status, Status::Passing, "{rest}");
+        }
+    }
+
+    #[tokio::test]
+    async fn body_that_stalls_past_the_deadline_passes() {
+        let (listener, address) = listen("127.0.0.1").await;
+        let (of, connector) = (to(&format!("http://{address}/")), Connector::default());
+        let server = async {
+            let (mut socket, _) = listener.accept().await.unwrap();
+            socket.read_u8().await.unwrap();
+            socket.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
+            socket
+        };
+        let (outcome, _socket) =
+            tokio::join!(probe(&of, OUTPUT_MAX, Instant::now(), &connector), server);
+        assert_eq!(outcome.unwrap().status, Status::Passing);
+    }
+
+    #[tokio::test]
+    async fn redirect_keeps_the_host_header_only_for_the_same_server() {
+        let (listener, address) = listen("127.0.0.1").await;
+        let (other, elsewhere) = listen("127.0.0.1").await;
+        let away = moved("302 Found", &format!("http://{elsewhere}/"));
+        let first = answer(listener, vec![moved("302 Found", "/next"), away]);
+        let second = answer(other, vec![response("200 OK", "")]);
+        let mut probe = to(&format!("http://{address}/"));
+        probe.headers.insert(HOST, "app.test".parse().unwrap());
+        assert_eq!(outcome(&probe).await.unwrap().status, Status::Passing);
+        assert!(first.await.unwrap()[1].contains("app.test"));
+        assert!(!second.await.unwrap()[0].contains("app.test"));
     }
 }

@@ -12,7 +12,7 @@ use tokio::runtime::Builder;
 use tokio::select;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::{Id, JoinError, JoinSet};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::book::{Book, Job, Key, News};
 use super::connect::Connector;
@@ -282,9 +282,10 @@ fn finish(shared: &Shared, jobs: &mut HashMap<Id, Job>, done: Result<(Id, Outcom
 
 async fn probe(shared: Arc<Shared>, job: Job) -> Outcome {
     let connector = &shared.connector;
+    let deadline = Instant::now() + job.timeout;
     let probe = async {
         match &*job.probe {
-            Probe::Http(of) => http::probe(of, job.output_max, connector).await,
+            Probe::Http(of) => http::probe(of, job.output_max, deadline, connector).await,
             Probe::Tcp(of) => tcp::probe(of, connector).await,
             Probe::Grpc(of) => grpc::probe(of, connector).await,
             Probe::Script(of) => {
@@ -293,7 +294,8 @@ async fn probe(shared: Arc<Shared>, job: Job) -> Outcome {
             }
         }
     };
-    let outcome = timeout(job.timeout, probe).await;
+    // At the deadline the probe is polled first, so an HTTP probe that waits only for the body still reports its status.
+    let outcome = timeout_at(deadline, probe).await;
     let outcome = outcome.unwrap_or_else(|_| Err(format!("no result after {:?}", job.timeout)));
     outcome.unwrap_or_else(|error| Outcome::new(Status::Critical, error))
 }

@@ -150,6 +150,7 @@ async fn copy(reader: &mut Receiver, output: &mut Vec<u8>, max: usize) -> io::Re
 
 #[cfg(test)]
 mod tests {
+    use std::os::fd::AsRawFd;
     use std::time::Duration;
 
     use tokio::time::timeout;
@@ -165,14 +166,17 @@ mod tests {
 
     #[tokio::test]
     async fn exit_code_decides_the_status_and_output_is_shown() {
+        // A background process holds the output open until this test drops the pipe that it reads.
+        let (reader, _writer) = io::pipe().unwrap();
+        let pipe = format!("/proc/{}/fd/{}", std::process::id(), reader.as_raw_fd());
+        let left_behind = format!("exec 3<{pipe}; echo left; read -r line <&3 &");
         for (text, status, output) in [
             ("echo fine", Status::Passing, "fine\n"),
             ("echo so so >&2; exit 1", Status::Warning, "so so\n"),
             ("exit 2", Status::Critical, ""),
             ("kill -9 $$", Status::Critical, ""),
             ("exec >&- 2>&-; exit 1", Status::Warning, ""),
-            // The one that it leaves behind holds the pipe.
-            ("echo left; sleep 5 &", Status::Passing, "left\n"),
+            (left_behind.as_str(), Status::Passing, "left\n"),
         ] {
             let outcome = probe(&script(text), 4_096, Scripts::Always).await;
             assert_eq!(outcome, Ok(Outcome::new(status, output)), "{text}");
@@ -181,7 +185,8 @@ mod tests {
 
     #[tokio::test]
     async fn long_output_is_cut_and_does_not_hold_the_program_up() {
-        let long = script("head -c 1000000 /dev/zero | tr '\\0' a");
+        let long =
+            script("a=aaaaaaaaaaaaaaaa; while [ ${#a} -lt 1000000 ]; do a=$a$a; done; echo $a");
         let outcome = probe(&long, 10, Scripts::Always).await.unwrap();
         assert_eq!(outcome, Outcome::new(Status::Passing, "a".repeat(10)));
     }
@@ -191,13 +196,17 @@ mod tests {
         let (reader, writer) = io::pipe().unwrap();
         // Both programs hold a copy of the writing end, as their error output.
         let mut command = Command::new("/bin/sh");
-        command.args(["-c", "tail -f /dev/null & tail -f /dev/null"]);
+        command.args(["-c", "exec 3<&0; read -r line <&3 & echo >&2; read -r line"]);
+        let (input, _held_open) = io::pipe().unwrap();
+        command.stdin(input);
         command.stderr(writer).process_group(0).kill_on_drop(true);
         let child = command.spawn().unwrap();
         drop(command);
         let id = Pid::from_raw(i32::try_from(child.id().unwrap()).unwrap());
-        drop(Group { child, id });
         let mut reader = Receiver::from_owned_fd(reader.into()).unwrap();
+        // The second program has started.
+        reader.read_u8().await.unwrap();
+        drop(Group { child, id });
         let mut output = Vec::new();
         let end = copy(&mut reader, &mut output, 0);
         timeout(Duration::from_secs(10), end)

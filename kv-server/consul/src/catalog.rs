@@ -384,6 +384,17 @@ async fn deregister<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
             call.caller.check(Resource::Node, &body.node, access)?;
         }
     }
+    // Reads show the node under this name, so a deregistration that finds nothing must not report success.
+    let catalog = datacenter.keyspace.catalog();
+    if let Some(stored) = catalog.node_in_any_case(&body.node)
+        && stored.name != body.node
+        && call.caller.may(Resource::Node, &stored.name, Access::Read)
+    {
+        return Err(Failure::bad(format!(
+            "flotilla: the node is registered as {:?}: writes need its exact spelling",
+            stored.name
+        )));
+    }
     let operation = if !body.service_id.is_empty() {
         remove_service(&body.node, &body.service_id)
     } else if !body.check_id.is_empty() {

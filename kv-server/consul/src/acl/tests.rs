@@ -1,6 +1,7 @@
 //! Access control as clients see it.
 
 mod access;
+mod names;
 mod policies;
 mod tokens;
 

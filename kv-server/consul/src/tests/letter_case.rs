@@ -125,3 +125,16 @@ async fn blocking_query_returns_when_any_spelling_is_added_or_removed() {
         }
     }
 }
+
+#[tokio::test]
+async fn deregistration_in_another_spelling_is_refused_with_the_right_one() {
+    let client = Client::new().await;
+    register(&client, "1", "web").await;
+    let reply = client
+        .put("/v1/catalog/deregister", r#"{"Node": "FAR"}"#)
+        .await;
+    assert!(
+        reply.status == 400 && reply.text().contains("Far"),
+        "{reply:?}"
+    );
+}

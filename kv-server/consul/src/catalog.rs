@@ -22,7 +22,7 @@ use crate::shape::{
     AddressShape, CheckBody, Mesh, NodeBody, NodeShape, ServiceBody, ServiceShape, Weights,
     tagged_addresses,
 };
-use crate::uuid;
+use crate::{tags, uuid};
 
 pub(crate) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
     vec![
@@ -79,7 +79,7 @@ async fn services<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
         }
         let mut found: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
         for (name, _) in names {
-            for instance in selection.instances(view, name) {
+            for instance in selection.instances(view, view.catalog.instances(name).collect()) {
                 if selection.passes(&CatalogService::of(instance, view.datacenter)) {
                     let tags = instance.service.tags.iter().map(String::as_str);
                     found.entry(name).or_default().extend(tags);
@@ -162,7 +162,8 @@ async fn service<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     let name = call.name_or("Missing service name")?.to_owned();
     let selection = Selection::of(&call, &filter::CATALOG_SERVICE)?;
     call.ask(Subject::Service(name.clone()), move |view| {
-        let instances = selection.instances(view, &name).into_iter();
+        let all = view.catalog.instances_in_any_case(&name);
+        let instances = selection.instances(view, all).into_iter();
         let shapes = instances.map(|instance| CatalogService::of(instance, view.datacenter));
         let shapes: Vec<_> = shapes.filter(|shape| selection.passes(shape)).collect();
         Ok(Answer::json(&shapes))
@@ -210,12 +211,19 @@ async fn services_of<K: ConsulKeyspace>(
 ) -> Outcome {
     let name = call.name_or("Missing node name")?.to_owned();
     let selection = Selection::of(&call, &filter::SERVICE)?;
-    call.ask(Subject::Node(name.clone()), move |view| {
-        let node = view.catalog.node(&name);
+    // An id can move from one node to another.
+    let catalog = call.datacenter.keyspace.catalog();
+    let subject = match uuid::is_one(&name) && catalog.node_in_any_case(&name).is_none() {
+        true => Subject::EveryNode,
+        false => Subject::Node(name.clone()),
+    };
+    drop(catalog);
+    call.ask(subject, move |view| {
+        let node = view.catalog.node_by_name_or_id(&name);
         let Some(node) = node.filter(|node| view.shows(Resource::Node, &node.name)) else {
             return Ok(answer(None));
         };
-        let services = view.catalog.services_of(&name);
+        let services = view.catalog.services_of(&node.name);
         let services = services.filter(|service| view.shows(Resource::Service, &service.name));
         let services = services.map(|service| (service.id.as_str(), ServiceShape::of(service)));
         let services = services.filter(|(_, shape)| selection.passes(shape));
@@ -266,6 +274,9 @@ async fn register<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
             body.id
         )));
     }
+    if let Some(service) = &body.service {
+        service.check_address()?;
+    }
     let name = body.node;
     let mut operations = Vec::new();
     let catalog = call.datacenter.keyspace.catalog();
@@ -291,6 +302,7 @@ async fn register<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
     }
     let mut owners = Owners::new(&call.caller, &catalog);
     operations.iter().try_for_each(|op| owners.permit(op))?;
+    tags::check_copies(&catalog, &operations)?;
     match call.datacenter.commit(operations).await? {
         Ok(_) => Ok(Answer::yes(true)),
         Err(refusals) => Err(refusal::failure(&refusals)),
@@ -371,6 +383,17 @@ async fn deregister<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
             let access = Access::Write;
             call.caller.check(Resource::Node, &body.node, access)?;
         }
+    }
+    // Reads show the node under this name, so a deregistration that finds nothing must not report success.
+    let catalog = datacenter.keyspace.catalog();
+    if let Some(stored) = catalog.node_in_any_case(&body.node)
+        && stored.name != body.node
+        && call.caller.may(Resource::Node, &stored.name, Access::Read)
+    {
+        return Err(Failure::bad(format!(
+            "flotilla: the node is registered as {:?}: writes need its exact spelling",
+            stored.name
+        )));
     }
     let operation = if !body.service_id.is_empty() {
         remove_service(&body.node, &body.service_id)

@@ -12,7 +12,7 @@ use crate::permission::Resource;
 use crate::probe::Status;
 use crate::request::Call;
 use crate::route::{Route, get};
-use crate::selection::{Instance, NodeChecks, Selection};
+use crate::selection::{Instance, Selection};
 use crate::shape::{CheckShape, NodeShape, ServiceShape};
 
 pub(crate) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
@@ -33,43 +33,30 @@ struct Entry<'a> {
     checks: Vec<CheckShape<'a>>,
 }
 
-/// Calls a function for each instance, with the checks that decide about it.
-fn with_checks<'a>(
-    view: &View<'a>,
-    instances: &[Instance<'a>],
-    mut each: impl FnMut(&Instance<'a>, &NodeChecks<'a>),
-) {
-    for of_node in instances.chunk_by(|one, other| one.node.name == other.node.name) {
-        let ids = of_node.iter().map(|instance| instance.service.id.as_str());
-        let checks = NodeChecks::read(view.catalog, &of_node[0].node.name, ids);
-        for instance in of_node {
-            each(instance, &checks);
-        }
-    }
-}
-
 async fn service<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     let name = call.name_or("Missing service name")?.to_owned();
     let selection = Selection::of(&call, &filter::HEALTH_SERVICE)?;
     let only_passing = passing(&call)?;
     call.ask(Subject::Service(name.clone()), move |view| {
-        let instances = selection.instances(view, &name);
+        let instances = selection.instances(view, view.catalog.instances_in_any_case(&name));
         let mut entries = Vec::with_capacity(instances.len());
-        with_checks(view, &instances, |instance, checks| {
-            let Instance { node, service } = instance;
-            let mut own = checks.of(&service.id);
-            if only_passing && own.any(|check| check.status != PASSING) {
-                return;
+        for Instance { node, service } in instances {
+            let checks: Vec<_> = view.catalog.health_of(service).collect();
+            if only_passing && checks.iter().any(|check| check.status != PASSING) {
+                continue;
             }
             let entry = Entry {
                 node: NodeShape::of(node, view.datacenter),
                 service: ServiceShape::of(service),
-                checks: checks.of(&service.id).map(CheckShape::of).collect(),
+                checks: checks
+                    .into_iter()
+                    .map(|check| CheckShape::of(check))
+                    .collect(),
             };
             if selection.passes(&entry) {
                 entries.push(entry);
             }
-        });
+        }
         Ok(Answer::json(&entries))
     })
     .await
@@ -88,13 +75,12 @@ async fn checks<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     let name = call.name_or("Missing service name")?.to_owned();
     let selection = Selection::of(&call, &filter::CHECK)?;
     call.ask(Subject::Service(name.clone()), move |view| {
-        let instances = selection.instances(view, &name);
+        let instances = selection.instances(view, view.catalog.instances_in_any_case(&name));
         let mut found = Vec::new();
-        with_checks(view, &instances, |instance, checks| {
-            let own = checks.of(&instance.service.id);
-            let own = own.filter(|check| !check.service_id.is_empty());
-            found.extend(own.map(CheckShape::of));
-        });
+        for Instance { node, service } in instances {
+            let own = view.catalog.checks_of_service(&node.name, &service.id);
+            found.extend(own.map(|check| CheckShape::of(check)));
+        }
         found.retain(|shape| selection.passes(shape));
         Ok(Answer::json(&found))
     })
@@ -105,17 +91,19 @@ async fn node<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     let name = call.name_or("Missing node name")?.to_owned();
     let selection = Selection::of(&call, &filter::CHECK)?;
     call.ask(Subject::Node(name.clone()), move |view| {
-        let checks = view.catalog.checks_of(&name);
+        let node = view.catalog.node_in_any_case(&name).into_iter();
+        let checks = node.flat_map(|node| view.catalog.checks_of(&node.name));
         Ok(Answer::json(&shown(view, &selection, checks)))
     })
     .await
 }
 
 /// The status that a state stands for; none for all.
-fn status(state: &str) -> Result<Option<Status>, Failure> {
+fn status(state: &str) -> Result<Option<String>, Failure> {
     match (state, Status::named(state)) {
         ("any", _) => Ok(None),
-        (_, status @ Some(_)) => Ok(status),
+        // Consul still accepts `unknown`, although no check has that status.
+        ("unknown", _) | (_, Some(_)) => Ok(Some(state.to_owned())),
         (other, None) => Err(Failure::bad(format!("Invalid check state: {other:?}"))),
     }
 }
@@ -131,7 +119,7 @@ async fn state<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     call.ask(subject, move |view| {
         let checks = view.catalog.checks();
         let checks =
-            checks.filter(|check| wanted.is_none_or(|wanted| check.status == wanted.name()));
+            checks.filter(|check| wanted.as_ref().is_none_or(|wanted| check.status == *wanted));
         Ok(Answer::json(&shown(view, &selection, checks)))
     })
     .await

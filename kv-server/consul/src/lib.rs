@@ -12,6 +12,7 @@ mod archive;
 mod ask;
 mod assembly;
 mod catalog;
+mod catalog_log;
 #[doc(hidden)]
 pub mod compiled;
 pub mod configuration;
@@ -29,6 +30,7 @@ mod network;
 mod operator;
 mod owners;
 mod parameters;
+mod pattern;
 mod permission;
 mod probe;
 mod quarantine;
@@ -46,6 +48,7 @@ mod service;
 mod session;
 mod shape;
 mod status;
+mod tags;
 #[cfg(test)]
 mod tests;
 mod txn;

@@ -1,10 +1,9 @@
 //! Which nodes, instances and checks a client wants, by the parameters that the catalog and the health routes share: so the lists of both
 //! have the same order, and their clients may join them by position.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use flotilla_keyspace::consul::{Catalog, Check, ConsulKeyspace, Node, Service};
+use flotilla_keyspace::consul::{ConsulKeyspace, Node, Service};
 use serde::Serialize;
 
 use crate::answer::Failure;
@@ -78,11 +77,15 @@ impl Selection {
         self.tags.iter().all(has)
     }
 
-    /// The instances of a service that the caller may see, by node and id.
-    pub(crate) fn instances<'a>(&self, view: &View<'a>, name: &str) -> Vec<Instance<'a>> {
+    /// Those of some instances that are wanted and that the caller may see.
+    pub(crate) fn instances<'a>(
+        &self,
+        view: &View<'a>,
+        all: Vec<&'a Arc<Service>>,
+    ) -> Vec<Instance<'a>> {
         let catalog = view.catalog;
         let mut found: Vec<Instance<'a>> = Vec::new();
-        for service in catalog.instances(name) {
+        for service in all {
             // Those of one node are in a row.
             let last = found.last().map(|last| last.node);
             let node = last.filter(|last| last.name == service.node);
@@ -94,10 +97,11 @@ impl Selection {
                 found.push(Instance { node, service });
             }
         }
-        if found.is_empty() || !view.shows(Resource::Service, name) {
-            return Vec::new();
-        }
-        found.retain(|instance| view.shows(Resource::Node, &instance.node.name));
+        // ACL rules match the name as it was registered.
+        found.retain(|instance| {
+            view.shows(Resource::Service, &instance.service.name)
+                && view.shows(Resource::Node, &instance.node.name)
+        });
         self.sort(&mut found, |instance| &instance.node.name);
         found
     }
@@ -105,7 +109,7 @@ impl Selection {
     /// Puts what is on the near node first; all else keeps its order.
     pub(crate) fn sort<T>(&self, items: &mut [T], node: impl Fn(&T) -> &str) {
         if let Some(near) = &self.near {
-            items.sort_by_key(|item| node(item) != near);
+            items.sort_by_key(|item| !node(item).eq_ignore_ascii_case(near));
         }
     }
 
@@ -114,42 +118,5 @@ impl Selection {
         // Most requests have none, and then no JSON is made for it.
         self.filter.is_empty()
             || serde_json::to_value(item).is_ok_and(|item| self.filter.matches(&item))
-    }
-}
-
-/// The checks that decide about some instances of one node: its own, and those of each instance by its id.
-pub(crate) struct NodeChecks<'a> {
-    of_node: Vec<&'a Arc<Check>>,
-    of_services: BTreeMap<&'a str, Vec<&'a Arc<Check>>>,
-}
-
-impl<'a> NodeChecks<'a> {
-    /// Reads them in one go: a node may have thousands of others.
-    pub(crate) fn read(
-        catalog: &'a Catalog,
-        node: &str,
-        services: impl Iterator<Item = &'a str>,
-    ) -> Self {
-        let mut of_services: BTreeMap<&str, Vec<_>> =
-            services.map(|service| (service, Vec::new())).collect();
-        let mut of_node = Vec::new();
-        for check in catalog.checks_of(node) {
-            if check.service_id.is_empty() {
-                of_node.push(check);
-            } else if let Some(checks) = of_services.get_mut(check.service_id.as_str()) {
-                checks.push(check);
-            }
-        }
-        Self {
-            of_node,
-            of_services,
-        }
-    }
-
-    /// Those of the node, then those of the service.
-    pub(crate) fn of(&self, service: &str) -> impl Iterator<Item = &'a Check> {
-        let own = self.of_services.get(service);
-        let all = self.of_node.iter().chain(own.into_iter().flatten());
-        all.map(|check| &***check)
     }
 }

@@ -16,7 +16,9 @@ use crate::probe::{
 
 /// Shorter intervals are raised to it.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
+/// The default timeouts, as in Consul.
 const TIMEOUT: Duration = Duration::from_secs(10);
+const SCRIPT_TIMEOUT: Duration = Duration::from_secs(30);
 /// A service whose check is critical stays at least for so long.
 const DEREGISTER_AFTER_MIN: Duration = Duration::from_secs(60);
 /// Headers of an HTTP check at most.
@@ -249,6 +251,7 @@ impl CheckDefinition {
                 probe: Arc::new(probe),
                 interval: span(self.interval).max(INTERVAL_MIN),
                 timeout: match self.timeout.nanos {
+                    0 if !self.args.is_empty() => SCRIPT_TIMEOUT,
                     0 => TIMEOUT,
                     _ => span(self.timeout),
                 },
@@ -269,7 +272,12 @@ impl CheckDefinition {
 
     fn http(&self, tls: Tls) -> Result<HttpProbe, String> {
         let wrong = |error: &dyn std::fmt::Display| format!("Invalid HTTP check: {error}");
-        let url = Url::parse(&self.http).map_err(|error| wrong(&error))?;
+        // As in Go, `http://:8080/` means this machine.
+        let url = match self.http.split_once("://") {
+            Some((scheme, rest)) if rest.starts_with(':') => format!("{scheme}://localhost{rest}"),
+            _ => self.http.clone(),
+        };
+        let url = Url::parse(&url).map_err(|error| wrong(&error))?;
         if !["http", "https"].contains(&url.scheme()) || url.host_str().is_none() {
             return Err(wrong(&"the URL must begin with http:// or https://"));
         }
@@ -364,7 +372,14 @@ mod tests {
         // Python's client has whole numbers, which are far too short.
         let script = read(r#"{"ScriptArgs": ["true"], "interval": 10}"#);
         assert_eq!(script.kind(), Ok("script"));
-        assert!(script.compile(false).is_ok());
+        let kind = script.compile(false).unwrap().kind;
+        assert!(matches!(
+            kind,
+            Kind::Probed {
+                timeout: SCRIPT_TIMEOUT,
+                ..
+            }
+        ));
     }
 
     #[test]
@@ -399,5 +414,11 @@ mod tests {
         }
         assert_eq!(address("[::1]:80"), Ok(("::1".to_owned(), 80)));
         assert_eq!(address(":80"), Ok(("localhost".to_owned(), 80)));
+    }
+
+    #[test]
+    fn url_without_a_host_means_localhost() {
+        let probe = read(r#"{"HTTP": "http://:8080/a"}"#).http(Tls::default());
+        assert_eq!(probe.unwrap().url.as_str(), "http://localhost:8080/a");
     }
 }

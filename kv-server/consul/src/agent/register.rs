@@ -87,7 +87,7 @@ impl ServiceDefinition {
         if self.weights.passing < 0 || self.weights.warning < 0 {
             return Err(Failure::bad("Invalid Weights: they must not be negative"));
         }
-        let service = ServiceBody {
+        let mut service = ServiceBody {
             kind: self.kind,
             id: self.id,
             service: self.name,
@@ -105,6 +105,8 @@ impl ServiceDefinition {
             locality: self.locality,
             modify_index: 0,
         };
+        service.check_address()?;
+        service.tag_address();
         let service = service.on(node);
         // Clients send an empty one for none.
         let check = self
@@ -178,12 +180,9 @@ pub(crate) async fn service<K: ConsulKeyspace>(
     let mut operations = missing(agent, &catalog);
     let own = local.own_service(&service.id, origin.is_of_file);
     if origin.replaces_checks {
-        let rows = catalog.checks_of(&agent.node);
-        let gone = rows.filter(|row| {
-            row.service_id == service.id
-                && !row.id.starts_with(SERVICE_MAINTENANCE)
-                && !ids.contains(&row.id)
-        });
+        let rows = catalog.checks_of_service(&agent.node, &service.id);
+        let gone =
+            rows.filter(|row| !row.id.starts_with(SERVICE_MAINTENANCE) && !ids.contains(&row.id));
         operations.extend(gone.map(|row| remove_check(&agent.node, &row.id)));
     }
     operations.extend([set_service(service), own]);
@@ -291,6 +290,7 @@ pub(super) async fn apply<K: ConsulKeyspace>(
     datacenter: &Datacenter<K>,
     operations: Vec<Op>,
 ) -> Result<(), Failure> {
+    crate::tags::check_copies(&datacenter.keyspace.catalog(), &operations)?;
     let rows = datacenter.commit(operations).await?;
     let rows = rows.map_err(|refusals| refusal::failure(&refusals))?;
     let checks = rows.into_iter().filter_map(|row| match row {

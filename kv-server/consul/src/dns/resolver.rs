@@ -1,12 +1,12 @@
 //! Finds what a name asks for in the catalogs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
-use flotilla_keyspace::consul::{Catalog, ConsulKeyspace, Subject};
+use flotilla_keyspace::consul::{Catalog, ConsulKeyspace};
 use hickory_proto::op::Query;
-use hickory_proto::rr::rdata::SOA;
+use hickory_proto::rr::rdata::{CNAME, SOA};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
@@ -21,22 +21,16 @@ use crate::server::Consul;
 
 /// The service that each member registers for itself.
 const SERVERS: &str = "consul";
-
-/// The names of a datacenter's nodes, or services, that have capital letters. There are few.
-struct Spellings {
-    /// Of the list of all names.
-    index: u64,
-    /// By what they are in lower case.
-    names: BTreeMap<String, String>,
-}
+/// CNAME records that the resolver follows for one name at most.
+const ALIASES_MAX: usize = 8;
+/// Addresses of one family that the additional section has for one name at most.
+const ADDITIONAL_MAX: usize = 16;
 
 /// Answers questions from the catalogs.
 pub struct Resolver {
     pub(super) options: Options,
     catalogs: Box<dyn Catalogs>,
     queries: Cache,
-    /// By datacenter and kind.
-    spellings: Mutex<BTreeMap<(String, &'static str), Spellings>>,
 }
 
 impl std::fmt::Debug for Resolver {
@@ -72,18 +66,73 @@ impl Resolver {
             options,
             catalogs: Box::new(catalogs),
             queries: Cache::default(),
-            spellings: Mutex::default(),
         }
     }
 
     /// The records for a question, as many as are wanted at most; perhaps none of the type that was asked for.
-    pub(super) fn find<'a>(
-        &'a self,
-        question: &'a Query,
+    ///
+    /// Aliases within the domain come with their addresses, because stub resolvers do not follow a CNAME record (RFC 1034, section 4.3.2).
+    pub(super) fn find(
+        &self,
+        question: &Query,
         answers_max: usize,
         random: &mut StdRng,
-    ) -> Result<Records<'a>, Unknown> {
-        let mut records = Records::new(&self.options, question, answers_max);
+    ) -> Result<Records<'_>, Unknown> {
+        let mut records = self.follow(question, answers_max, random)?;
+        let mut added = BTreeSet::new();
+        for name in std::mem::take(&mut records.unresolved) {
+            for kind in [RecordType::A, RecordType::AAAA] {
+                let found = self.follow(&Query::query(name.clone(), kind), ADDITIONAL_MAX, random);
+                // The client would take a part of the addresses for all of them.
+                let found = found.ok().filter(|found| !found.is_cut);
+                let found = found.into_iter().flat_map(|found| found.answers);
+                records
+                    .additionals
+                    .extend(found.filter(|record| added.insert(record.to_string())));
+            }
+        }
+        Ok(records)
+    }
+
+    /// The records of a name. For an address query, also those of the names in the domain that it is an alias of.
+    fn follow(
+        &self,
+        question: &Query,
+        answers_max: usize,
+        random: &mut StdRng,
+    ) -> Result<Records<'_>, Unknown> {
+        let mut records = self.look_up(question, answers_max, random)?;
+        let kind = question.query_type();
+        if ![RecordType::A, RecordType::AAAA].contains(&kind) {
+            return Ok(records);
+        }
+        for _ in 0..ALIASES_MAX {
+            let last = records.answers.last().map(|record| &record.data);
+            let Some(RData::CNAME(CNAME(target))) = last else {
+                break;
+            };
+            let is_loop = records.answers.iter().any(|record| record.name == *target);
+            if is_loop || !self.options.domain.zone_of(target) {
+                break;
+            }
+            let next = self.look_up(&Query::query(target.clone(), kind), answers_max, random);
+            let Some(next) = next.ok().filter(|next| !next.answers.is_empty()) else {
+                break;
+            };
+            records.is_cut = next.is_cut;
+            records.answers.extend(next.answers);
+        }
+        Ok(records)
+    }
+
+    /// The records of one name.
+    fn look_up(
+        &self,
+        question: &Query,
+        answers_max: usize,
+        random: &mut StdRng,
+    ) -> Result<Records<'_>, Unknown> {
+        let mut records = Records::new(&self.options, question.clone(), answers_max);
         // One that nobody knows may read nothing.
         let caller =
             |datacenter: &str| self.catalogs.caller("", datacenter).ok_or(Unknown::Foreign);
@@ -133,11 +182,7 @@ impl Resolver {
                 true
             }
             Thing::Node(name) => {
-                let named = catalog.node(name).cloned();
-                let node = named.or_else(|| {
-                    let name = self.spelling(&records.datacenter, catalog, "node", name)?;
-                    catalog.node(&name).cloned()
-                });
+                let node = catalog.node_by_name_or_id(name);
                 let node = node.filter(|node| {
                     let caller = &records.caller;
                     caller.may(Resource::Node, &node.name, Access::Read)
@@ -145,12 +190,7 @@ impl Resolver {
                 node.inspect(|node| records.node(node)).is_some()
             }
             Thing::Service { name, tag } => {
-                let mut name = name.clone();
-                if catalog.instances(&name).next().is_none() {
-                    let spelling = self.spelling(&records.datacenter, catalog, "service", &name);
-                    name = spelling.unwrap_or(name);
-                }
-                self.service(records, catalog, (&name, tag.as_deref()), random)
+                self.service(records, catalog, (name, tag.as_deref()), random)
             }
             Thing::Query(name) => self.query(records, catalog, name, random),
         }
@@ -171,10 +211,15 @@ impl Resolver {
         let has_tag = |tags: &[String]| {
             tag.is_none_or(|tag| tags.iter().any(|other| other.eq_ignore_ascii_case(tag)))
         };
-        let services = catalog.instances(name);
+        let services = catalog.instances_in_any_case(name).into_iter();
         let mut services: Vec<_> = services.filter(|service| has_tag(&service.tags)).collect();
+        // `service_ttl` may have the name as it was registered.
+        let mut spellings = services.iter().map(|service| service.name.as_str());
+        let registered = spellings
+            .next()
+            .filter(|first| spellings.all(|other| other == *first));
+        records.ttl = self.options.ttl_of(registered.unwrap_or(name));
         services.shuffle(random);
-        records.ttl = self.options.ttl_of(name);
         let instances = services.into_iter();
         let instances = instances.filter_map(|service| Instance::of(catalog, service));
         let mut is_found = false;
@@ -224,44 +269,6 @@ impl Resolver {
         !executed.instances.is_empty()
     }
 
-    /// A name that differs in capital letters alone.
-    fn spelling(
-        &self,
-        datacenter: &str,
-        catalog: &Catalog,
-        kind: &'static str,
-        lower: &str,
-    ) -> Option<String> {
-        let subject = match kind {
-            "node" => Subject::Nodes,
-            _ => Subject::ServiceNames,
-        };
-        let index = catalog.index_of(&subject);
-        let key = (datacenter.to_owned(), kind);
-        // No call leaves it half changed.
-        let mut all = self
-            .spellings
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        if all.get(&key).is_none_or(|known| known.index != index) {
-            let names: Vec<&str> = match subject {
-                Subject::Nodes => catalog.nodes().map(|node| node.name.as_str()).collect(),
-                _ => catalog
-                    .service_names()
-                    .into_iter()
-                    .map(|(name, _)| name)
-                    .collect(),
-            };
-            let spelled = names.into_iter().filter_map(|name| {
-                let lower = name.to_ascii_lowercase();
-                (lower != name).then(|| (lower, name.to_owned()))
-            });
-            let names = spelled.collect();
-            all.insert(key.clone(), Spellings { index, names });
-        }
-        all[&key].names.get(lower).cloned()
-    }
-
     /// Members that serve Consul's clients.
     fn servers(&self) -> Vec<Instance> {
         let Some(catalog) = self.catalogs.catalog(&self.options.datacenter) else {
@@ -288,20 +295,15 @@ impl Resolver {
         let Some(catalog) = self.catalogs.catalog(&self.options.datacenter) else {
             return false;
         };
-        let is_here = |address: &str| address.parse() == Ok(ip);
         let caller = records.caller.clone();
-        let nodes = catalog.nodes().filter(|node| {
-            is_here(&node.address) && caller.may(Resource::Node, &node.name, Access::Read)
-        });
+        let nodes = catalog
+            .nodes_at(ip)
+            .filter(|node| caller.may(Resource::Node, &node.name, Access::Read));
         nodes.for_each(|node| records.pointer_to_node(node));
         if records.answers.is_empty() {
-            let services = catalog
-                .nodes()
-                .flat_map(|node| catalog.services_of(&node.name));
-            let here = services.filter(|service| {
-                is_here(&service.address)
-                    && caller.may(Resource::Service, &service.name, Access::Read)
-            });
+            let here = catalog
+                .instances_at(ip)
+                .filter(|service| caller.may(Resource::Service, &service.name, Access::Read));
             let names: BTreeSet<&str> = here.map(|service| service.name.as_str()).collect();
             names
                 .into_iter()

@@ -11,18 +11,19 @@ use multiraft::sockets::{Acceptor, Callers, prepare};
 use rand::SeedableRng;
 use rand::rngs::{StdRng, SysRng};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpStream, UdpSocket};
+use tokio::net::TcpStream;
 use tokio::runtime::Builder as RuntimeBuilder;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::message::{Way, answer};
 use super::resolver::Resolver;
+use super::udp::{BUFFER_BYTES, Bound};
 
 /// Bytes of a question at most. A name has up to 255, and extensions add little.
 const QUESTION_MAX: usize = 4_096;
-/// Connections at a time; further ones wait in the socket's backlog.
+/// Connections at a time. A new one beyond that closes the one that has been idle longest (RFC 7766, section 6.2.3).
 const CONNECTIONS_MAX: usize = 256;
 /// How long a connection may wait for a question, and for its client to take an answer.
 const IDLE_MAX: Duration = Duration::from_secs(10);
@@ -50,7 +51,7 @@ impl Server {
         for address in addresses {
             let (udp, tcp) = bind(*address)?;
             bound.push(udp.local_addr()?);
-            sockets.push((udp, tcp));
+            sockets.push((Bound::new(udp)?, tcp));
         }
         let runtime = RuntimeBuilder::new_current_thread().enable_all().build()?;
         let mut random = StdRng::try_from_rng(&mut SysRng).map_err(io::Error::other)?;
@@ -104,7 +105,6 @@ fn bind(address: SocketAddr) -> io::Result<(StdUdpSocket, TcpListener)> {
         tried += 1;
         match TcpListener::bind(udp.local_addr()?) {
             Ok(tcp) => {
-                udp.set_nonblocking(true)?;
                 prepare(&tcp)?;
                 return Ok((udp, tcp));
             }
@@ -126,14 +126,14 @@ fn reply(resolver: &Resolver, message: &[u8], way: Way, random: &mut StdRng) -> 
     })
 }
 
-async fn datagrams(socket: StdUdpSocket, resolver: Arc<Resolver>, mut random: StdRng) {
-    let socket = match UdpSocket::from_std(socket) {
+async fn datagrams(socket: Bound, resolver: Arc<Resolver>, mut random: StdRng) {
+    let socket = match socket.register() {
         Ok(socket) => socket,
         Err(error) => return tracing::error!(%error, "cannot poll a DNS socket"),
     };
-    let mut question = vec![0; QUESTION_MAX];
+    let mut buffer = vec![0; BUFFER_BYTES];
     loop {
-        let (length, from) = match socket.recv_from(&mut question).await {
+        let (questions, ends) = match socket.receive(&mut buffer).await {
             Ok(received) => received,
             Err(error) => {
                 // Also that an earlier answer did not arrive, which concerns nobody.
@@ -142,17 +142,15 @@ async fn datagrams(socket: StdUdpSocket, resolver: Arc<Resolver>, mut random: St
                 continue;
             }
         };
+        let from = ends.client;
         let is_local = from.ip().to_canonical().is_loopback();
-        let answer = reply(
-            &resolver,
-            &question[..length],
-            Way::Udp { is_local },
-            &mut random,
-        );
-        if let Some(answer) = answer
-            && let Err(error) = socket.send_to(&answer, from).await
-        {
-            tracing::debug!(%error, %from, "cannot send a DNS response");
+        for question in questions {
+            let question = &question[..question.len().min(QUESTION_MAX)];
+            if let Some(answer) = reply(&resolver, question, Way::Udp { is_local }, &mut random)
+                && let Err(error) = socket.send(&answer, ends).await
+            {
+                tracing::debug!(%error, %from, "cannot send a DNS response");
+            }
         }
     }
 }
@@ -163,15 +161,26 @@ async fn connections(socket: TcpListener, resolver: Arc<Resolver>, mut random: S
         Err(error) => return tracing::error!(%error, "cannot poll a DNS listener"),
     };
     let mut connections = JoinSet::new();
+    // Each task, and the time of its last query.
+    let mut open: Vec<(AbortHandle, watch::Receiver<Instant>)> = Vec::new();
     loop {
         tokio::select! {
-            accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
+            // An aborted task counts until it has closed its socket.
+            accepted = listener.accept(), if connections.len() <= CONNECTIONS_MAX => match accepted {
                 Ok((socket, _)) => {
+                    open.retain(|(task, _)| !task.is_finished());
+                    if open.len() >= CONNECTIONS_MAX
+                        && let Some(idlest) = (0..open.len()).min_by_key(|at| *open[*at].1.borrow())
+                    {
+                        open.remove(idlest).0.abort();
+                    }
                     let (resolver, random) = (Arc::clone(&resolver), random.fork());
-                    connections.spawn(async move {
+                    let (queried, last_query) = watch::channel(Instant::now());
+                    let task = connections.spawn(async move {
                         let socket = TcpStream::from_std(socket)?;
-                        connection(socket, &resolver, random, IDLE_MAX).await
+                        connection(socket, &resolver, random, IDLE_MAX, queried).await
                     });
+                    open.push((task, last_query));
                 }
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a DNS connection");
@@ -193,6 +202,7 @@ async fn connection(
     resolver: &Resolver,
     mut random: StdRng,
     idle_max: Duration,
+    queried: watch::Sender<Instant>,
 ) -> io::Result<()> {
     let mut question = Vec::new();
     loop {
@@ -213,6 +223,7 @@ async fn connection(
             Ok(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(()),
             Ok(Err(error)) => return Err(error),
         }
+        queried.send_replace(Instant::now());
         let Some(answer) = reply(resolver, &question, Way::Tcp, &mut random) else {
             return Ok(());
         };
@@ -291,10 +302,63 @@ mod tests {
         let socket = TcpStream::from_std(socket).unwrap();
         let idle_max = Duration::from_millis(20);
         let resolver = resolver();
-        let served = connection(socket, &resolver, StdRng::seed_from_u64(1), idle_max);
+        let queried = watch::Sender::new(Instant::now());
+        let served = connection(
+            socket,
+            &resolver,
+            StdRng::seed_from_u64(1),
+            idle_max,
+            queried,
+        );
         timeout(Duration::from_secs(30), served)
             .await
             .unwrap()
             .unwrap();
+    }
+
+    #[test]
+    fn wildcard_socket_responds_from_the_address_that_was_queried() {
+        let server = Server::start(&["0.0.0.0:0".parse().unwrap()], resolver()).unwrap();
+        let port = server.addresses()[0].port();
+        let client = StdUdpSocket::bind("127.0.0.1:0").unwrap();
+        client
+            .set_read_timeout(Some(Duration::from_secs(30)))
+            .unwrap();
+        for host in [1, 5, 9] {
+            let queried = SocketAddr::from(([127, 0, 0, host], port));
+            client.send_to(&[], queried).unwrap();
+            client.send_to(&question(), queried).unwrap();
+            assert_eq!(client.recv_from(&mut [0; 512]).unwrap().1, queried);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn full_server_closes_the_idlest_connection_for_a_new_one() {
+        let (_, listener) = bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let address = listener.local_addr().unwrap();
+        tokio::spawn(connections(
+            listener,
+            Arc::new(resolver()),
+            StdRng::seed_from_u64(1),
+        ));
+        // The paused clock stands still during a blocking task, so no connection times out.
+        let clients = tokio::task::spawn_blocking(move || {
+            let question = question();
+            let length = u16::try_from(question.len()).unwrap().to_be_bytes();
+            let ask = |_| {
+                let mut client = StdTcpStream::connect(address).unwrap();
+                client
+                    .set_read_timeout(Some(Duration::from_secs(60)))
+                    .unwrap();
+                client
+                    .write_all(&[&length[..], &question].concat())
+                    .unwrap();
+                client.read_exact(&mut [0; 2]).unwrap();
+                client
+            };
+            let mut clients: Vec<_> = (0..=CONNECTIONS_MAX).map(ask).collect();
+            clients[0].read_to_end(&mut Vec::new()).unwrap();
+        });
+        clients.await.unwrap();
     }
 }

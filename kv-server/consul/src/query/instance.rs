@@ -26,13 +26,10 @@ pub(crate) struct Instance {
 impl Instance {
     /// None for a service without a node, of which no catalog has any.
     pub(crate) fn of(catalog: &Catalog, service: &Arc<Service>) -> Option<Self> {
-        let checks = catalog.checks_of(&service.node);
-        let concerns =
-            |check: &&Arc<Check>| check.service_id.is_empty() || check.service_id == service.id;
         Some(Self {
             node: Arc::clone(catalog.node(&service.node)?),
             service: Arc::clone(service),
-            checks: checks.filter(concerns).cloned().collect(),
+            checks: catalog.health_of(service).cloned().collect(),
         })
     }
 
@@ -58,14 +55,5 @@ impl Instance {
 
     pub(crate) fn status(&self) -> Status {
         self.status_but(&[])
-    }
-
-    /// The service's own, or that of its node.
-    pub(crate) fn address(&self) -> &str {
-        if self.service.address.is_empty() {
-            &self.node.address
-        } else {
-            &self.service.address
-        }
     }
 }

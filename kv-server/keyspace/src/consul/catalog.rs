@@ -4,6 +4,7 @@
 //! changes its own, publishes a copy after each batch, and readers hold up nobody.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -14,6 +15,7 @@ use super::{Check, Document, Kind, Node, Service, Session, Subject};
 use flotilla_proto::consul::Family;
 
 type Name = Arc<str>;
+type Spellings = Map<(Name, Name), ()>;
 
 /// Rows as of one index.
 #[derive(Clone, Debug, Default)]
@@ -27,6 +29,10 @@ pub struct Catalog {
     pub(super) nodes: Map<Name, Arc<Node>>,
     /// The names of nodes by their ids, in lower case.
     pub(super) node_ids: Map<Name, Name>,
+    /// The names of nodes, each after its lower-case form.
+    pub(super) node_spellings: Spellings,
+    /// The same for the names of services.
+    pub(super) service_spellings: Spellings,
     /// By node and id.
     pub(super) services: Map<(Name, Name), Arc<Service>>,
     /// By name, node and id.
@@ -35,6 +41,12 @@ pub struct Catalog {
     pub(super) names: Map<Name, Named>,
     /// By node and id.
     pub(super) checks: Map<(Name, Name), Arc<Check>>,
+    /// By node, service id and id. The service id of a node's own checks is empty.
+    pub(super) service_checks: Map<(Name, Name, Name), Arc<Check>>,
+    /// The nodes whose address is an IP address, by that and their name.
+    pub(super) node_addresses: Map<(IpAddr, Name), Arc<Node>>,
+    /// The same for instances, by address, node and id.
+    pub(super) service_addresses: Map<(IpAddr, Name, Name), Arc<Service>>,
     /// By id.
     pub(super) sessions: Map<Name, Arc<Session>>,
     /// By node and id.
@@ -90,6 +102,19 @@ fn name(text: &str) -> Name {
     text.into()
 }
 
+/// The key of a name in [`Spellings`].
+pub(super) fn spelling(text: &str) -> (Name, Name) {
+    (text.to_lowercase().into(), name(text))
+}
+
+/// The stored names that equal `text` in any letter case.
+fn spellings<'a>(all: &'a Spellings, text: &str) -> impl Iterator<Item = &'a str> + use<'a> {
+    let lower: Name = text.to_lowercase().into();
+    let names = all.range((Arc::clone(&lower), name(""))..);
+    let names = names.take_while(move |((of, _), ())| *of == lower);
+    names.map(|((_, name), ())| &**name)
+}
+
 impl Catalog {
     /// The index of the newest change in the keyspace, also of keys.
     #[must_use]
@@ -132,6 +157,50 @@ impl Catalog {
     #[must_use]
     pub fn node(&self, name: &str) -> Option<&Arc<Node>> {
         self.nodes.get(name)
+    }
+
+    /// As [`Self::index_of`], for a response that matches the name of a node or service in any letter case.
+    ///
+    /// The removal of one spelling leaves no row, but has to raise the index of the others. So the index also rises when any node, or
+    /// any service name, is removed.
+    #[must_use]
+    pub fn index_in_any_case(&self, subject: &Subject) -> u64 {
+        let (all, text, one, list): (_, _, fn(String) -> Subject, _) = match subject {
+            Subject::Node(text) => (&self.node_spellings, text, Subject::Node, Subject::Nodes),
+            Subject::Service(text) => (
+                &self.service_spellings,
+                text,
+                Subject::Service,
+                Subject::ServiceNames,
+            ),
+            _ => return self.index_of(subject),
+        };
+        let removed = self.list(&list.topic()).gone;
+        let each = spellings(all, text).map(|name| self.index_of(&one(name.to_owned())));
+        each.fold(removed.max(self.floor).max(1), u64::max)
+    }
+
+    /// The node of exactly this name, or else the first one whose name differs only in letter case.
+    #[must_use]
+    pub fn node_in_any_case(&self, name: &str) -> Option<&Arc<Node>> {
+        let other = || self.node(spellings(&self.node_spellings, name).next()?);
+        self.node(name).or_else(other)
+    }
+
+    /// As [`Self::node_in_any_case`], or else the node that has this id.
+    #[must_use]
+    pub fn node_by_name_or_id(&self, name: &str) -> Option<&Arc<Node>> {
+        let by_id = || self.node(self.node_of_id(name)?);
+        self.node_in_any_case(name).or_else(by_id)
+    }
+
+    /// The instances of all services that have this name in any letter case, by node and id.
+    #[must_use]
+    pub fn instances_in_any_case(&self, service: &str) -> Vec<&Arc<Service>> {
+        let names = spellings(&self.service_spellings, service);
+        let mut all: Vec<_> = names.flat_map(|name| self.instances(name)).collect();
+        all.sort_by(|one, other| (&one.node, &one.id).cmp(&(&other.node, &other.id)));
+        all
     }
 
     /// All nodes by name.
@@ -203,6 +272,44 @@ impl Catalog {
         let checks = self.checks.range((first, Bound::Unbounded));
         let checks = checks.take_while(move |((of, _), _)| *of == node);
         checks.map(|(_, check)| check)
+    }
+
+    /// The checks of one instance by id. An empty `service_id` selects the node's own checks.
+    pub fn checks_of_service<'a>(
+        &'a self,
+        node: &str,
+        service_id: &str,
+    ) -> impl Iterator<Item = &'a Arc<Check>> + use<'a> {
+        let first = (name(node), name(service_id), name(""));
+        let checks = self.service_checks.range(first.clone()..);
+        let checks = checks
+            .take_while(move |((node, service, _), _)| *node == first.0 && *service == first.1);
+        checks.map(|(_, check)| check)
+    }
+
+    /// The checks that determine the health of an instance: those of its node, then its own.
+    pub fn health_of<'a>(
+        &'a self,
+        service: &Service,
+    ) -> impl Iterator<Item = &'a Arc<Check>> + use<'a> {
+        let own = self.checks_of_service(&service.node, &service.id);
+        self.checks_of_service(&service.node, "").chain(own)
+    }
+
+    /// The nodes that have an address, by name.
+    pub fn nodes_at(&self, address: IpAddr) -> impl Iterator<Item = &Arc<Node>> {
+        let nodes = self.node_addresses.range((address, name(""))..);
+        let nodes = nodes.take_while(move |((at, _), _)| *at == address);
+        nodes.map(|(_, node)| node)
+    }
+
+    /// The instances that were registered with an address, by node and id.
+    pub fn instances_at(&self, address: IpAddr) -> impl Iterator<Item = &Arc<Service>> {
+        let instances = self
+            .service_addresses
+            .range((address, name(""), name(""))..);
+        let instances = instances.take_while(move |((at, ..), _)| *at == address);
+        instances.map(|(_, service)| service)
     }
 
     /// A session.
@@ -283,10 +390,94 @@ impl Catalog {
             .get(&(kind as i32, Bytes::copy_from_slice(name)))
     }
 
+    /// The documents of a kind whose names start with a prefix, by name.
+    pub fn documents_with_prefix(
+        &self,
+        kind: Kind,
+        prefix: Bytes,
+    ) -> impl Iterator<Item = &Arc<Document>> {
+        let kind = kind as i32;
+        let documents = self.documents.range((kind, prefix.clone())..);
+        let documents =
+            documents.take_while(move |((of, name), _)| *of == kind && name.starts_with(&prefix));
+        documents.map(|(_, document)| document)
+    }
+
     /// All documents of a kind by name.
     pub fn documents(&self, kind: Kind) -> impl Iterator<Item = &Arc<Document>> {
         let kind = kind as i32;
         let bounds = (kind, Bytes::new())..(kind + 1, Bytes::new());
         self.documents.range(bounds).map(|(_, document)| document)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::super::Item;
+    use super::*;
+
+    const NAMES: [&str; 3] = ["a", "A", "b"];
+    const ADDRESSES: [&str; 3] = ["10.0.0.1", "10.0.0.2", "host"];
+    const SERVICE_IDS: [&str; 3] = ["", "a", "A"];
+
+    fn row(kind: u8, [node, id, other, address]: [usize; 4]) -> Item {
+        let (node, id) = (NAMES[node].to_owned(), NAMES[id].to_owned());
+        let address = ADDRESSES[address].to_owned();
+        match kind {
+            0 => Item::Node(Arc::new(Node {
+                name: node,
+                address,
+                ..Node::default()
+            })),
+            1 => Item::Service(Arc::new(Service {
+                node,
+                id,
+                name: NAMES[other].to_owned(),
+                address,
+                ..Service::default()
+            })),
+            _ => Item::Check(Arc::new(Check {
+                node,
+                id,
+                service_id: SERVICE_IDS[other].to_owned(),
+                ..Check::default()
+            })),
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn indexes_after_any_writes_and_removals_agree_with_a_scan(
+            steps in proptest::collection::vec((0..3_u8, proptest::array::uniform4(0..3_usize), any::<bool>()), 0..40),
+        ) {
+            let mut catalog = Catalog::default();
+            for (kind, fields, is_removal) in steps {
+                let row = row(kind, fields);
+                match catalog.at(&row).filter(|_| is_removal) {
+                    Some(stored) => catalog.remove(&stored),
+                    None => catalog.put(row),
+                }
+            }
+            for name in NAMES {
+                let named = catalog.services.values().filter(|one| one.name.eq_ignore_ascii_case(name));
+                prop_assert!(named.eq(catalog.instances_in_any_case(name)));
+                let is_there = catalog.nodes().any(|node| node.name.eq_ignore_ascii_case(name));
+                prop_assert_eq!(catalog.node_in_any_case(name).is_some(), is_there);
+                for id in SERVICE_IDS {
+                    let checks = catalog.checks_of(name).filter(|check| check.service_id == id);
+                    prop_assert!(checks.eq(catalog.checks_of_service(name, id)));
+                }
+            }
+            prop_assert_eq!(catalog.service_spellings.size(), catalog.names.size());
+            for address in &ADDRESSES[..2] {
+                let ip = address.parse().unwrap();
+                let nodes = catalog.nodes().filter(|node| node.address == *address);
+                prop_assert!(nodes.eq(catalog.nodes_at(ip)));
+                let instances = catalog.services.values().filter(|one| one.address == *address);
+                prop_assert!(instances.eq(catalog.instances_at(ip)));
+            }
+        }
     }
 }

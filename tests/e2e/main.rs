@@ -17,6 +17,7 @@ mod embedded;
 mod gateway;
 mod health;
 mod history;
+mod incomplete;
 mod inspection;
 mod keyspaces;
 mod kill_9;

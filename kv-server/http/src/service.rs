@@ -9,7 +9,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use h2::{Reason, RecvStream};
+use h2::RecvStream;
 use http::request::Parts;
 use http::{HeaderMap, Request, Response, StatusCode};
 use http_body_util::BodyExt;
@@ -119,6 +119,8 @@ impl<B: Body<Data = Bytes, Error: Into<BoxError>> + Unpin> Body for Content<B> {
 }
 
 /// The body of a request, as it comes. A service may answer before it has read all.
+///
+/// A body that breaks off yields an error, never a regular end.
 pub struct Received {
     /// A piece that was looked at before.
     first: Option<Bytes>,
@@ -236,12 +238,7 @@ impl Body for Received {
         };
         match ready!(poll_data(stream, context)) {
             Some(Ok(data)) => Poll::Ready(Some(Ok(Frame::data(data)))),
-            // A client that needs no answer any more has said all that it says.
-            Some(Err(error))
-                if matches!(error.reason(), Some(Reason::NO_ERROR | Reason::CANCEL)) =>
-            {
-                Poll::Ready(None)
-            }
+            // Only END_STREAM ends a body (RFC 9113, 8.1). A reset is an error whatever its code, even NO_ERROR.
             Some(Err(error)) => Poll::Ready(Some(Err(error.into()))),
             None => {
                 let trailers = ready!(stream.poll_trailers(context)).transpose();

@@ -275,7 +275,10 @@ impl Dispatch {
             Ok(deadline) => deadline,
             Err(status) => return status.into_http(),
         };
-        let request = request.map(|body| Body::new(Limited::new(body, self.message_bytes_max)));
+        let call = Call::of(request.uri().path());
+        let is_stream = matches!(call, Some(Call::Watch | Call::LeaseKeepAlive));
+        let limited = |body| Limited::new(body, self.message_bytes_max).streaming(is_stream);
+        let request = request.map(|body| Body::new(limited(body)));
         let answer = async {
             let Ok(answer) = self.rest.clone().call(request).await;
             Ok(finished(answer.map(Body::new)))

@@ -1,14 +1,16 @@
 //! Bounds the messages that a client sends: one that says it is too long is refused by its head, before the rest comes.
 //!
 //! tonic has such a bound as well, but calls it out of range; etcd's clients know an exhausted resource, in the words of Go.
+//!
+//! It also keeps tonic from executing a request that was cancelled before its end: tonic takes `Cancelled` for the end of a body.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
-use tonic::Status;
 use tonic::body::Body;
+use tonic::{Code, Status};
 
 use crate::codec::HEAD_BYTES;
 
@@ -17,6 +19,8 @@ pub(super) struct Limited {
     body: Body,
     bytes_max: usize,
     heads: Heads,
+    /// Each message is a request of its own, so cancelling is a regular way to end the body.
+    is_stream: bool,
 }
 
 /// Finds the heads of messages in pieces of any size.
@@ -58,7 +62,13 @@ impl Limited {
             body,
             bytes_max,
             heads: Heads::default(),
+            is_stream: false,
         }
+    }
+
+    /// Marks the body as that of a client-streaming RPC, or not.
+    pub(super) fn streaming(self, is_stream: bool) -> Self {
+        Self { is_stream, ..self }
     }
 }
 
@@ -79,6 +89,13 @@ impl HttpBody for Limited {
                 let text = format!("grpc: received message larger than max ({found} vs. {limit})");
                 return Poll::Ready(Some(Err(Status::resource_exhausted(text))));
             }
+        }
+        if let Some(Err(status)) = &frame
+            && status.code() == Code::Cancelled
+            && !self.is_stream
+        {
+            let text = "flotilla: the request was cancelled before its end";
+            return Poll::Ready(Some(Err(Status::aborted(text))));
         }
         Poll::Ready(frame)
     }

@@ -22,6 +22,7 @@ mod inspection;
 mod keyspaces;
 mod kill_9;
 mod lists;
+mod logging;
 mod maintenance;
 mod memory;
 mod ranged;

@@ -204,10 +204,12 @@ fn main() -> ExitCode {
             None => with_one_suggestion(error).exit(),
         },
     };
-    match run(&matches) {
+    let code = match run(&matches) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => failure.report(),
-    }
+        Err(failure) => logging::report(&failure),
+    };
+    logging::flush();
+    code
 }
 
 /// Suggests a command for a data directory that was given in the place of a subcommand.

@@ -64,6 +64,12 @@ impl Failure {
 
     /// Says on standard error what happened, and gives the exit code.
     pub fn report(&self) -> ExitCode {
+        self.report_to(&mut std::io::stderr())
+    }
+
+    /// As [`Self::report`], to another output.
+    #[doc(hidden)]
+    pub fn report_to(&self, output: &mut dyn Write) -> ExitCode {
         let code = match self {
             Self::Failed(_) | Self::Told => 1,
             Self::Usage(_) => 2,
@@ -71,7 +77,7 @@ impl Failure {
         };
         if !matches!(self, Self::Told) {
             // A closed standard error leaves nobody to tell; the exit code still does.
-            let _ = writeln!(std::io::stderr(), "error: {}", self.text());
+            let _ = writeln!(output, "error: {}", self.text());
         }
         ExitCode::from(code)
     }

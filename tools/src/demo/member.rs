@@ -174,6 +174,7 @@ impl Ears {
                 Err(error) => tracing::warn!(%error, line, "ignoring an invalid command"),
             }
         }
+        logging::flush();
         self.home.leave_with_all();
         exit(0);
     }

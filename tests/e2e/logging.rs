@@ -1,0 +1,55 @@
+//! The server's log, as the program that reads it sees it.
+
+use std::io::{ErrorKind, Write};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::process::{Child, Command};
+
+use flotilla_tests::http::{receive, send};
+use flotilla_tests::process::free_port;
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::consul::until;
+
+const FLOTILLA: &str = env!("CARGO_BIN_EXE_flotilla");
+
+/// Kills the process when a test fails.
+struct Running(Child);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        drop(self.0.kill());
+        drop(self.0.wait());
+    }
+}
+
+#[test]
+fn server_whose_log_reader_stalls_serves_and_stops() {
+    // A socket, like the one of systemd's journal, whose buffer is full from the start.
+    let (mut output, _reader) = UnixStream::pair().unwrap();
+    output.set_nonblocking(true).unwrap();
+    let full = std::iter::repeat_with(|| output.write(b"\n")).find_map(Result::err);
+    assert_eq!(full.unwrap().kind(), ErrorKind::WouldBlock);
+    output.set_nonblocking(false).unwrap();
+    let (dir, port) = (tempfile::tempdir().unwrap(), free_port());
+    let child = Command::new(FLOTILLA)
+        .args(["server", "--log-level=debug"])
+        .arg(format!("--listen-client-urls=http://127.0.0.1:{port}"))
+        .arg(format!(
+            "--listen-peer-urls=http://127.0.0.1:{}",
+            free_port()
+        ))
+        .current_dir(dir.path())
+        .stderr(OwnedFd::from(output))
+        .spawn();
+    let mut server = Running(child.unwrap());
+    until("acknowledged write", || {
+        let put = br#"{"key": "YQ==", "value": "Yg=="}"#;
+        let sent = send(port, "POST /v3/kv/put", "Host: localhost", put);
+        let response = sent.ok().and_then(receive);
+        response.is_some_and(|response| response.status == 200)
+    });
+    kill_process(Pid::from_child(&server.0), Signal::TERM).unwrap();
+    until("exit", || server.0.try_wait().unwrap().is_some());
+    assert_eq!(server.0.wait().unwrap().code(), Some(0));
+}

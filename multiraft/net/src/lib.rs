@@ -2,6 +2,7 @@
 //!
 //! `multiraft` re-exports these modules with its feature `net`.
 
+mod resolver;
 pub mod sockets;
 pub mod tls;
 pub mod urls;

@@ -19,6 +19,9 @@ use socket2::{Domain, SockAddr, SockRef, Socket as Socket2, TcpKeepalive, Type};
 use tokio::net::{TcpListener, TcpStream, UnixListener};
 use tokio::time::{Instant, sleep};
 
+#[doc(hidden)]
+pub use crate::resolver::Resolver;
+
 /// The smallest limit of open files with which a server can do its work.
 pub const FILES_MIN: u64 = 128;
 /// Descriptors that connections leave to files: a quarter of the limit, within these bounds.

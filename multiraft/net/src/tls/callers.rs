@@ -5,18 +5,17 @@
 //! Kubernetes one for each service. So this asks as Go does, and with it etcd: the hosts file first, then the name servers.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use rustls::crypto::ring::default_provider;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
-use tokio::sync::Semaphore;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::files::read;
+use crate::resolver::Resolver;
 
 /// How long one name server may take; the next one is asked then.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -29,32 +28,15 @@ const POINTER: u16 = 12;
 /// In the third byte of an answer: it did not fit into the packet, and records are missing.
 const IS_CUT: u8 = 2;
 
-/// Look-ups by the system at a time. One that was given up goes on all the same, for up to half a minute when no name server
-/// answers, on a thread that snapshots may wait for.
-static LOOK_UPS: Semaphore = Semaphore::const_new(2);
+/// Looks up the hosts in callers' certificates.
+static RESOLVER: Resolver = Resolver::system();
 
 /// Whether a host has an address.
 pub(super) async fn has(host: &str, address: IpAddr) -> bool {
-    let host = host.to_owned();
-    let look_up = move || {
-        let found = (host.as_str(), 0).to_socket_addrs();
-        found.is_ok_and(|mut found| found.any(|found| found.ip().to_canonical() == address))
-    };
-    run(&LOOK_UPS, look_up).await.unwrap_or(false)
-}
-
-/// Runs work that blocks once it has a permit, and keeps the permit until the work is done, also when nobody waits for it any
-/// more. None if it panicked.
-async fn run<T: Send + 'static>(
-    permits: &'static Semaphore,
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Option<T> {
-    let permit = permits.acquire().await.ok()?;
-    let work = move || {
-        let _permit = permit;
-        work()
-    };
-    spawn_blocking(work).await.ok()
+    let found = RESOLVER.resolve(host, 0).await.unwrap_or_default();
+    found
+        .iter()
+        .any(|found| found.ip().to_canonical() == address)
 }
 
 /// Where names are looked up.
@@ -360,24 +342,6 @@ mod tests {
             () = served => unreachable!("it serves until the names are there"),
         };
         assert_eq!(found, vec!["b"; 2_000]);
-    }
-
-    #[tokio::test]
-    async fn look_up_that_was_given_up_counts_until_it_ends() {
-        static PERMITS: Semaphore = Semaphore::const_new(1);
-        let (end, ended) = std::sync::mpsc::channel::<()>();
-        let (begin, begun) = tokio::sync::oneshot::channel();
-        let first = run(&PERMITS, move || {
-            begin.send(()).unwrap();
-            ended.recv().unwrap_err();
-        });
-        tokio::select! {
-            _ = first => panic!("it ended"),
-            begun = begun => begun.unwrap(),
-        }
-        assert_eq!(PERMITS.available_permits(), 0);
-        drop(end);
-        assert_eq!(run(&PERMITS, || 7).await, Some(7));
     }
 
     #[test]

@@ -20,6 +20,10 @@ use super::reload::Reloaded;
 use super::revoked::Revoked;
 use super::verifier::Verifier;
 use super::{Connection, KeyPairFiles, Protocol};
+use crate::resolver::Resolver;
+
+/// Looks up the hosts of outgoing connections.
+static RESOLVER: Resolver = Resolver::system();
 use crate::sockets::{connect_to, file_of};
 
 /// What [`ClientTls`] is made from.
@@ -122,7 +126,8 @@ pub async fn open(uri: &Uri, tls: Option<&ClientTls>) -> io::Result<Box<dyn Conn
     let protects = uri.scheme_str() == Some("https");
     let port = uri.port_u16().unwrap_or(if protects { 443 } else { 80 });
     let tls = protection(protects, tls)?;
-    let socket = TcpStream::connect((host, port)).await?;
+    let addresses = RESOLVER.resolve(host, port).await?;
+    let socket = TcpStream::connect(&addresses[..]).await?;
     socket.set_nodelay(true)?;
     begin(socket, host, tls).await
 }

@@ -126,6 +126,14 @@ impl NodeView {
         self.member
     }
 
+    /// The number of completed syncs, while the log is waiting for another one and the disk has free space.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn awaited_sync(&self) -> Option<u64> {
+        let stats = self.log.stats();
+        (stats.queued > 0 && !self.is_disk_full()).then_some(stats.syncs)
+    }
+
     /// True while nothing can be written to this member's disk.
     fn is_disk_full(&self) -> bool {
         self.engine.out_of_space() || self.log.space() == Space::Full

@@ -14,6 +14,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::json::{self, Fields};
 use super::plots::Plots;
+use super::watchdog::Watchdog;
 use crate::node::health::{Health, Monitor, RULES};
 use crate::server::{HealthSource, Lines};
 
@@ -40,6 +41,7 @@ struct State {
 /// The source of the pages. The metrics hold it, which the monitor asks: the node alone holds that.
 pub(crate) struct Live {
     monitor: Weak<Monitor>,
+    watchdog: Watchdog,
     state: Mutex<State>,
 }
 
@@ -50,9 +52,10 @@ fn line(fields: Fields) -> Bytes {
 }
 
 impl Live {
-    pub(crate) fn new(monitor: &Arc<Monitor>) -> Self {
+    pub(super) fn new(monitor: &Arc<Monitor>, watchdog: Watchdog) -> Self {
         Self {
             monitor: Arc::downgrade(monitor),
+            watchdog,
             state: Mutex::default(),
         }
     }
@@ -63,6 +66,8 @@ impl Live {
 
     /// Tells what a look has found.
     pub(super) fn tell(&self, health: &Health) {
+        // So that the first request for `/livez` already finds a stall.
+        self.watchdog.poll();
         let mut state = self.state();
         let (point, minute) = state.plots.note(health);
         state.first = None;
@@ -104,6 +109,10 @@ impl Live {
 }
 
 impl HealthSource for Live {
+    fn stall(&self) -> Option<String> {
+        self.watchdog.poll()
+    }
+
     fn detail(&self) -> Bytes {
         let fields = self
             .monitor

@@ -1,10 +1,12 @@
 //! The health of a server's node, for its pages and metrics: numbers of the front ends go in, and JSON comes out.
 //!
 //! `json` says what the fields are, `plots` keeps the past of some numbers, and `live` tells all that follow, encoded once.
+//! `watchdog` detects a member that has stopped working.
 
 mod json;
 mod live;
 mod plots;
+mod watchdog;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,6 +16,7 @@ use crate::node::health::{CallFigures, Figures};
 use crate::server::Metrics;
 
 pub(crate) use live::Live;
+use watchdog::{Response, Watchdog};
 
 /// The metrics of all keyspaces that are served, the default one's first.
 pub(crate) type AllMetrics = Arc<Mutex<Vec<Arc<Metrics>>>>;
@@ -28,11 +31,22 @@ pub(crate) fn join(
 ) -> Arc<Live> {
     let monitor = node.monitor();
     monitor.take_figures_from(move || figures(&all, &expected, failed()));
-    let live = Arc::new(Live::new(monitor));
+    let live = Arc::new(Live::new(monitor, watchdog(node)));
     let told = Arc::clone(&live);
     monitor.on_look(move |health| told.tell(health));
     metrics.show_health(Arc::<Live>::clone(&live));
     live
+}
+
+fn watchdog(node: &Node) -> Watchdog {
+    let front = node.front();
+    let (host, view) = (front.replica.handle, front.view);
+    Watchdog::new(Box::new(move |response: Response| {
+        let view = view.clone();
+        host.between_applies(Box::new(move || {
+            response.get_or_init(|| view.awaited_sync());
+        }));
+    }))
 }
 
 /// How often a backup is expected, in seconds; 0 for never.

@@ -28,6 +28,11 @@ pub trait HealthSource: Send + Sync + 'static {
 
     /// Each alert that there can be with its level, and whether it is active.
     fn alerts(&self) -> Vec<(&'static str, &'static str, bool)>;
+
+    /// The reason, if the member has stopped working. `/livez` fails then.
+    fn stall(&self) -> Option<String> {
+        None
+    }
 }
 
 const LINES: &str = "application/x-ndjson";

@@ -79,7 +79,16 @@ pub(super) async fn answer<A: Api>(api: &A, metrics: &Metrics, line: &Line) -> P
             metrics.render(&api.gauges(), &api.details()),
         )
             .into_response(),
-        "livez" => checks(api, &["serializable_read"], check, line).await,
+        "livez" => {
+            checks(
+                api,
+                metrics,
+                &["serializable_read", "progress"],
+                check,
+                line,
+            )
+            .await
+        }
         _ => {
             let all = [
                 "data_corruption",
@@ -87,7 +96,7 @@ pub(super) async fn answer<A: Api>(api: &A, metrics: &Metrics, line: &Line) -> P
                 "linearizable_read",
                 "non_learner",
             ];
-            checks(api, &all, check, line).await
+            checks(api, metrics, &all, check, line).await
         }
     }
 }
@@ -179,8 +188,12 @@ async fn read<A: Api>(api: &A, serializable: bool) -> Result<(), String> {
     }
 }
 
-async fn check<A: Api>(api: &A, name: &str) -> Result<(), String> {
+async fn check<A: Api>(api: &A, metrics: &Metrics, name: &str) -> Result<(), String> {
     match name {
+        "progress" => {
+            let stall = metrics.health().and_then(|source| source.stall());
+            stall.map_or(Ok(()), Err)
+        }
         "serializable_read" => read(api, true).await,
         "linearizable_read" => read(api, false).await,
         "non_learner" => {
@@ -200,14 +213,20 @@ async fn check<A: Api>(api: &A, name: &str) -> Result<(), String> {
     }
 }
 
-async fn checks<A: Api>(api: &A, all: &[&str], only: &str, line: &Line) -> PageResponse {
+async fn checks<A: Api>(
+    api: &A,
+    metrics: &Metrics,
+    all: &[&str],
+    only: &str,
+    line: &Line,
+) -> PageResponse {
     if !only.is_empty() && !all.contains(&only) {
         return (StatusCode::NOT_FOUND, "404 page not found\n").into_response();
     }
     let wanted = all.iter().filter(|name| only.is_empty() || **name == only);
     let (mut report, mut failed) = (String::new(), false);
     for name in wanted.filter(|name| !line.excludes(name)) {
-        let line = match check(api, name).await {
+        let line = match check(api, metrics, name).await {
             Ok(()) => format!("[+]{name} ok"),
             Err(reason) => {
                 failed = true;

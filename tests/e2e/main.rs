@@ -29,6 +29,7 @@ mod ranged;
 mod recipes;
 mod releases;
 mod server;
+mod text;
 mod tls;
 mod traps;
 

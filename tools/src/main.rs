@@ -27,7 +27,7 @@ use std::process::ExitCode;
 use clap::Arg;
 use clap::error::{ContextKind, ContextValue};
 use clap::{ArgMatches, Args, Command, FromArgMatches};
-use flotilla_cli_common::{failure, files, output, tls, user, version};
+use flotilla_cli_common::{failure, files, output, text, tls, user, version};
 use flotilla_load::{self as bench, BenchArgs};
 use rustix::fs::Mode;
 use rustix::process::umask;

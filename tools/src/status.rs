@@ -15,7 +15,7 @@ use clap::Args;
 use kv_server::pb::etcdserverpb as pb;
 use tokio::task::JoinSet;
 
-use crate::failure::{Failure, REFUSED, print};
+use crate::failure::{Failure, REFUSED, print, print_verbatim};
 use crate::tls::TlsArgs;
 use crate::user::{User, UserArgs};
 use ask::{Access, Answer, ask, ask_first};
@@ -102,12 +102,10 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
             |failure| format!("{}\n", failure.text()),
             |report| show(args, &report),
         );
-        let clear = if stdout().is_terminal() && !args.json {
-            CLEAR
-        } else {
-            ""
-        };
-        print(&format!("{clear}{text}"))?;
+        if stdout().is_terminal() && !args.json {
+            print_verbatim(CLEAR)?;
+        }
+        print(&text)?;
         runtime.block_on(tokio::time::sleep(FOLLOW_PAUSE));
     };
     print(&show(args, &report))?;

@@ -10,6 +10,8 @@ use std::process::ExitCode;
 
 use kv_server::words::plain;
 
+use crate::text::harmless;
+
 /// Why a subcommand did not succeed.
 #[derive(Debug)]
 pub enum Failure {
@@ -77,7 +79,7 @@ impl Failure {
         };
         if !matches!(self, Self::Told) {
             // A closed standard error leaves nobody to tell; the exit code still does.
-            let _ = writeln!(output, "error: {}", self.text());
+            let _ = writeln!(output, "error: {}", harmless(self.text()));
         }
         ExitCode::from(code)
     }
@@ -104,8 +106,13 @@ pub fn chain(error: &dyn Error) -> String {
     texts.join(": ")
 }
 
-/// Writes to standard output. A reader that has gone away (`| head`) is not an error.
+/// Writes to standard output. A reader that has gone away (`| head`) is not an error. Characters that would act on a terminal are escaped.
 pub fn print(text: &str) -> Result<(), Failure> {
+    print_verbatim(&harmless(text))
+}
+
+/// As [`print()`], for the program's own escape sequences.
+pub fn print_verbatim(text: &str) -> Result<(), Failure> {
     let mut out = std::io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => {

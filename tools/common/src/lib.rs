@@ -3,6 +3,7 @@
 pub mod failure;
 pub mod files;
 pub mod output;
+pub mod text;
 pub mod tls;
 pub mod user;
 pub mod version;

@@ -3,9 +3,13 @@
 use std::fmt::Write;
 
 use super::INTO_STRING;
+use crate::text::one_line;
 
 /// Left-aligned columns, as wide as their longest cell.
-pub(crate) fn columns(out: &mut String, header: &[&str], rows: Vec<Vec<String>>) {
+pub(crate) fn columns(out: &mut String, header: &[&str], mut rows: Vec<Vec<String>>) {
+    for cell in rows.iter_mut().flatten() {
+        *cell = one_line(cell).into_owned();
+    }
     let header = header
         .iter()
         .map(|name| (*name).to_owned())

@@ -2,12 +2,16 @@
 
 use std::fmt::Write as _;
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use kv_server::pb_ranged as pb;
 use pb::check::Is;
 use pb::operation::Op;
 use pb::result::Is as Told;
 use serde_json::{Value, json};
+
+use crate::text::escaped;
 
 pub(super) const HELP: &str = "\
 Operations:
@@ -21,20 +25,28 @@ Operations:
   check KEY absent        write nothing if the key exists
 
 All reads and checks see the state before the writes.
-A key cannot contain spaces: quotes inside an operation are ordinary characters.
+A key cannot contain spaces or tabs: quotes inside an operation are ordinary characters.
+The output escapes backslashes, control characters and invalid UTF-8; --json adds base64.
 These keys are not visible through etcd's API, so etcdctl does not show them.
 
   flotilla txn -k bank 'check a = 5' 'put a 4' 'put b 6' 'get c'";
 
+fn is_blank(character: char) -> bool {
+    character.is_ascii_whitespace()
+}
+
+/// The first word, and everything after the blank that ends it.
+fn first_word(text: &str) -> (&str, &str) {
+    let text = text.trim_start_matches(is_blank);
+    text.split_once(is_blank).unwrap_or((text, ""))
+}
+
 /// Reads an operation.
 pub(super) fn operation(text: &str) -> Result<pb::Operation, String> {
     let wrong = || format!("{text:?} is not a valid operation; see `flotilla txn --help`");
-    let (name, rest) = text
-        .trim_start()
-        .split_once(' ')
-        .unwrap_or((text.trim(), ""));
+    let (name, rest) = first_word(text);
     let bytes = |text: &str| Bytes::copy_from_slice(text.as_bytes());
-    let words: Vec<&str> = rest.split_whitespace().collect();
+    let words: Vec<&str> = rest.split_ascii_whitespace().collect();
     let op = match (name, &words[..]) {
         ("get", [key]) => Op::Get(pb::Get { key: bytes(key) }),
         ("scan", [] | [_] | [_, _]) => {
@@ -45,7 +57,7 @@ pub(super) fn operation(text: &str) -> Result<pb::Operation, String> {
         }
         ("put", [_, ..]) => {
             // A value may have blanks, and may be empty.
-            let (key, value) = rest.split_once(' ').unwrap_or((rest, ""));
+            let (key, value) = first_word(rest);
             let (key, value) = (bytes(key), bytes(value));
             Op::Put(pb::Put { key, value })
         }
@@ -59,8 +71,8 @@ pub(super) fn operation(text: &str) -> Result<pb::Operation, String> {
                 "present" if words.len() == 2 => Is::Present(true),
                 "absent" if words.len() == 2 => Is::Present(false),
                 "=" => {
-                    let (_, value) = rest.split_once(" =").ok_or_else(wrong)?;
-                    Is::Value(bytes(value.strip_prefix(' ').unwrap_or(value)))
+                    let (_, after_key) = first_word(rest);
+                    Is::Value(bytes(first_word(after_key).1))
                 }
                 _ => return Err(wrong()),
             };
@@ -72,7 +84,7 @@ pub(super) fn operation(text: &str) -> Result<pb::Operation, String> {
     Ok(pb::Operation { op: Some(op) })
 }
 
-/// Keys and values as text that does nothing to a terminal.
+/// The text fields of the JSON output. They are ambiguous, so each has a field in base64 beside it.
 fn plain(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
         Ok(text) if !text.chars().any(char::is_control) => text.to_owned(),
@@ -86,16 +98,16 @@ pub(super) fn answer(request: &pb::ExecuteRequest, answer: &pb::ExecuteResponse)
         match &result.is {
             Some(Told::Found(found)) => {
                 for pair in &found.pairs {
-                    let (key, value) = (plain(&pair.key), plain(&pair.value));
+                    let (key, value) = (escaped(&pair.key), escaped(&pair.value));
                     writeln!(text, "{key} = {value}").expect("a string takes all");
                 }
                 if found.pairs.is_empty()
                     && let Some(Op::Get(get)) = &operation.op
                 {
-                    writeln!(text, "{} is absent", plain(&get.key)).expect("a string takes all");
+                    writeln!(text, "{} is absent", escaped(&get.key)).expect("a string takes all");
                 }
                 if !found.next.is_empty() {
-                    let next = plain(&found.next);
+                    let next = escaped(&found.next);
                     writeln!(text, "more from {next} on").expect("a string takes all");
                 }
             }
@@ -104,7 +116,7 @@ pub(super) fn answer(request: &pb::ExecuteRequest, answer: &pb::ExecuteResponse)
             }
             Some(Told::Holds(false)) => {
                 if let Some(Op::Check(check)) = &operation.op {
-                    let key = plain(&check.key);
+                    let key = escaped(&check.key);
                     writeln!(text, "the check of {key} does not hold").expect("a string takes all");
                 }
             }
@@ -127,7 +139,16 @@ pub(super) fn answer_as_json(answer: &pb::ExecuteResponse) -> String {
         Some(Told::Found(found)) => {
             let pair = |pair: &pb::KeyValue| json!([plain(&pair.key), plain(&pair.value)]);
             let pairs: Vec<Value> = found.pairs.iter().map(pair).collect();
-            json!({"pairs": pairs, "next": plain(&found.next)})
+            let entry = |pair: &pb::KeyValue| {
+                let (key, value) = (STANDARD.encode(&pair.key), STANDARD.encode(&pair.value));
+                json!({"key_base64": key, "value_base64": value})
+            };
+            json!({
+                "pairs": pairs,
+                "entries": found.pairs.iter().map(entry).collect::<Vec<_>>(),
+                "next": plain(&found.next),
+                "next_base64": STANDARD.encode(&found.next),
+            })
         }
         Some(Told::Deleted(count)) => json!({"deleted": count}),
         Some(Told::Holds(holds)) => json!({"holds": holds}),
@@ -138,6 +159,8 @@ pub(super) fn answer_as_json(answer: &pb::ExecuteResponse) -> String {
             "range": range.range,
             "start": plain(&range.start),
             "end": plain(&range.end),
+            "start_base64": STANDARD.encode(&range.start),
+            "end_base64": STANDARD.encode(&range.end),
             "epoch": range.epoch,
             "leader": format!("{:x}", range.leader),
             "reads": range.reads,
@@ -161,11 +184,11 @@ pub(super) fn keyspaces(answer: &pb::RangesResponse) -> String {
         for range in &keyspace.ranges {
             let end = match range.end.is_empty() {
                 true => "the end".to_owned(),
-                false => plain(&range.end),
+                false => escaped(&range.end),
             };
             let start = match range.start.is_empty() {
                 true => "the beginning".to_owned(),
-                false => plain(&range.start),
+                false => escaped(&range.start),
             };
             let leader = match range.leader {
                 0 => "no leader".to_owned(),
@@ -204,6 +227,8 @@ pub(super) fn keyspaces_as_json(answer: &pb::RangesResponse) -> String {
             "range": range.number,
             "start": plain(&range.start),
             "end": plain(&range.end),
+            "start_base64": STANDARD.encode(&range.start),
+            "end_base64": STANDARD.encode(&range.end),
             "epoch": range.epoch,
             "leader": format!("{:x}", range.leader),
             "replicas": ids(&range.replicas),
@@ -239,11 +264,15 @@ mod tests {
         };
         assert_eq!(op("put a  two words "), put("a", " two words "));
         assert_eq!(op("put a"), put("a", ""));
+        assert_eq!(op("put a\t5"), put("a", "5"));
+        assert_eq!(op("put\t a 5"), put("a", "5"));
+        assert_eq!(op("put a\u{a0}b 5"), put("a\u{a0}b", "5"));
         let check = |is| {
             let (key, end, is) = ("a".into(), Bytes::new(), Some(is));
             Op::Check(pb::Check { key, end, is })
         };
         assert_eq!(op("check a = 5"), check(Is::Value("5".into())));
+        assert_eq!(op("check a\t=\t5 = 6"), check(Is::Value("5 = 6".into())));
         assert_eq!(op("check a = b = c"), check(Is::Value("b = c".into())));
         assert_eq!(op("check a ="), check(Is::Value(Bytes::new())));
         assert_eq!(op("check a absent"), check(Is::Present(false)));

@@ -9,6 +9,7 @@ use super::ask::{Alert, Answer, Health};
 use super::{Report, Row};
 use crate::log::INTO_STRING;
 use crate::log::table::columns;
+use crate::text::one_line;
 
 const HEALTHY: &str = "healthy";
 const UNAVAILABLE: &str = "unavailable";
@@ -120,14 +121,14 @@ pub(super) fn to_text(report: &Report) -> String {
         "VERSION",
         "ENDPOINT",
     ];
-    let mut out = format!("{}\n\n", verdict(report));
+    let mut out = format!("{}\n\n", one_line(&verdict(report)));
     let rows = report.rows.iter().map(|row| cells(report, row)).collect();
     columns(&mut out, &header, rows);
     if !report.problems.is_empty() {
         out.push('\n');
     }
     for problem in &report.problems {
-        writeln!(out, "problem: {problem}").expect(INTO_STRING);
+        writeln!(out, "problem: {}", one_line(problem)).expect(INTO_STRING);
     }
     for advice in advices(report) {
         write!(out, "\n{advice}\n").expect(INTO_STRING);
@@ -238,7 +239,7 @@ pub(super) fn events(lines: &str) -> String {
     let events = lines.lines().filter_map(|line| {
         let event: Value = serde_json::from_str(line).ok()?;
         let at = date(event["at"].as_f64()? as u64);
-        Some(format!("{at}  {}\n", event["text"].as_str()?))
+        Some(format!("{at}  {}\n", one_line(event["text"].as_str()?)))
     });
     events.collect()
 }

@@ -427,7 +427,7 @@ impl Db {
                 return Ok(None);
             };
             check(&op)?;
-            self.payload(&Command { op: Some(op) }).map(Some)
+            self.payload(&Command { op: Some(op) }, false).map(Some)
         };
         match prepare() {
             Ok(Some(payload)) => {
@@ -563,8 +563,9 @@ impl Db {
         }
     }
 
-    /// A command as the log has it, if it may have so many bytes, and there is room for what it adds.
-    fn payload(&self, command: &Command) -> Result<Bytes> {
+    /// A command as the log has it, if it may have so many bytes, and there is room for what it adds. With `may_block` it waits while
+    /// room is being made.
+    fn payload(&self, command: &Command, may_block: bool) -> Result<Bytes> {
         let payload = self.keyspace.encode(command);
         let (bytes, most) = (payload.len(), self.shared.batch_bytes_max);
         if bytes > most {
@@ -579,7 +580,13 @@ impl Db {
             _ => true,
         };
         if adds {
-            self.keyspace.check(bytes + OPERATION_BYTES)?;
+            let bytes = bytes + OPERATION_BYTES;
+            self.keyspace.prepare_room(bytes);
+            if may_block {
+                self.keyspace
+                    .wait_for_room(bytes, &|| self.shared.check())?;
+            }
+            self.keyspace.check(bytes)?;
         }
         Ok(payload)
     }
@@ -589,13 +596,16 @@ impl Db {
         self.shared.check()?;
         let keyspace = &self.keyspace;
         let command = Command { op: Some(op) };
+        let mut may_retry_for_room = keyspace.makes_room();
         for _ in 0..ROLE_CHANGES_MAX {
-            let payload = self.payload(&command)?;
+            let payload = self.payload(&command, true)?;
             let (output, took) = timed(|| keyspace.proposer.propose(keyspace.group, payload));
             self.shared.puts.observe(took);
             match output.map_err(|error| self.shared.explain(error))? {
                 // Authentication was enabled, or users were changed, between the look at them and the command. Nothing was done.
                 Err(Refusal::AuthOldRevision | Refusal::UserEmpty) => {}
+                // The NOSPACE alarm was raised after the check of the quota. Nothing was done.
+                Err(Refusal::NoSpace) if may_retry_for_room => may_retry_for_room = false,
                 output => {
                     keyspace.trim();
                     return Ok(output?);

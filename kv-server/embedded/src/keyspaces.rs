@@ -18,6 +18,7 @@ use multiraft::{HostHandle, Proposer};
 use prost::Message;
 use raft_log::{GroupId, NodeId};
 
+use crate::room::Room;
 use crate::{Error, ErrorKind, Result};
 
 /// The name of the database that [`crate::Db::open`] gives.
@@ -49,8 +50,9 @@ pub(crate) struct Keyspace {
     #[cfg(feature = "serve")]
     pub(crate) front: Front,
     /// Revisions that stay readable; 0 for all.
-    keep: i64,
+    pub(crate) keep: i64,
     is_trimming: Arc<AtomicBool>,
+    pub(crate) room: Room,
 }
 
 impl Keyspace {
@@ -82,6 +84,7 @@ impl Keyspace {
             },
             keep,
             is_trimming: Arc::default(),
+            room: Room::default(),
             #[cfg(feature = "serve")]
             front: served,
         }
@@ -130,10 +133,20 @@ impl Keyspace {
         );
         let slack = self.keep.max(TRIM_REVISIONS_MIN);
         let is_due = revision - asked > self.keep.saturating_add(slack) && done >= asked;
-        let leads = || matches!(self.handle.leader(self.group), Some((_, true)));
-        if !is_due || !leads() || self.is_trimming.swap(true, Ordering::AcqRel) {
+        if !is_due || !self.leads() || self.is_trimming.swap(true, Ordering::AcqRel) {
             return;
         }
+        let is_trimming = Arc::clone(&self.is_trimming);
+        let done = move || is_trimming.store(false, Ordering::Release);
+        self.compact_history(revision, Box::new(done));
+    }
+
+    pub(crate) fn leads(&self) -> bool {
+        matches!(self.handle.leader(self.group), Some((_, true)))
+    }
+
+    /// Proposes to compact the history that need not be kept as of `revision`. Calls `done` with any outcome.
+    pub(crate) fn compact_history(&self, revision: i64, done: Box<dyn FnOnce() + Send>) {
         let request = CompactionRequest {
             revision: revision - self.keep,
             physical: false,
@@ -141,8 +154,7 @@ impl Keyspace {
         let command = Command {
             op: Some(Op::Compact(request)),
         };
-        let is_trimming = Arc::clone(&self.is_trimming);
-        let done = move |_| is_trimming.store(false, Ordering::Release);
+        let done = move |_| done();
         self.handle
             .propose_here(self.group, command.encode_to_vec().into(), Box::new(done));
     }

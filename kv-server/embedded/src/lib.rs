@@ -48,6 +48,7 @@ mod lease;
 mod options;
 mod pending;
 mod ranged;
+mod room;
 #[cfg(feature = "serve")]
 mod serve;
 mod shared;

@@ -101,6 +101,9 @@ impl Options {
 
     /// Bytes that the data may take on disk; writes that would add more are refused with [`ErrorKind::NoSpace`](crate::ErrorKind).
     /// Default 0: no limit but the disk's.
+    ///
+    /// Before it refuses a write, the database compacts the history that [`Options::history`] does not ask for. [`Db::submit`] does not
+    /// wait for that, so retry a write that it refuses.
     pub fn quota(mut self, bytes: u64) -> Self {
         self.quota = bytes;
         self

@@ -1,8 +1,8 @@
 //! Calls at the edge of what is allowed: they are refused or do as they say, and the database goes on.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use flotilla::{Batch, Db, ErrorKind};
+use flotilla::{Batch, Db, ErrorKind, Keep};
 
 use super::{child_dir, run_limited};
 
@@ -74,6 +74,41 @@ fn full_quota_takes_deletes_however_they_are_written() {
     })
     .unwrap();
     assert_eq!(db.count(..).unwrap(), written - 5);
+}
+
+#[test]
+fn one_value_rewritten_under_a_quota_is_never_refused_and_keeps_its_revisions() {
+    let dir = tempfile::tempdir().unwrap();
+    let open = |keep| Db::options().history(keep).quota(2 << 20).open(dir.path());
+    let value = vec![7; 100_000];
+    let db = open(Keep::Revisions(1_000)).unwrap();
+    let refused = (0..30).find_map(|_| db.put("state", &value).err());
+    assert_eq!(refused.unwrap().kind(), ErrorKind::NoSpace);
+    assert!(db.at(2).unwrap().get("state").unwrap().is_some());
+    db.close().unwrap();
+
+    let db = open(Keep::Revisions(5)).unwrap();
+    for _ in 0..100 {
+        let revision = db.put("state", &value).unwrap();
+        assert!(db.at(revision - 4).unwrap().get("state").unwrap().is_some());
+    }
+}
+
+#[test]
+fn submit_under_a_quota_makes_room_for_its_retry() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = Db::options().history(Keep::Revisions(1)).quota(2 << 20);
+    let db = options.open(dir.path()).unwrap();
+    let mut batch = Batch::new();
+    batch.put("state", vec![7; 100_000]);
+    for _ in 0..60 {
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while let Err(error) = db.submit(batch.clone()).wait() {
+            assert_eq!(error.kind(), ErrorKind::NoSpace, "{error}");
+            assert!(Instant::now() < deadline, "{error}");
+            std::thread::park_timeout(Duration::from_millis(5));
+        }
+    }
 }
 
 #[test]

@@ -29,7 +29,7 @@ use crate::keys::KeyRange;
 use crate::keyspaces::{Keyspace, Keyspaces};
 use crate::options::{Keep, Options};
 use crate::pending::Pending;
-use crate::shared::{Failing, Shared, Syncs};
+use crate::shared::{Failing, Shared, Syncs, is_any_closing};
 use crate::snapshot::{Entries, Snapshot};
 use crate::wait::block_on;
 use crate::{Error, ErrorKind, Result};
@@ -39,6 +39,8 @@ const HISTORY: i64 = 10_000;
 /// The first pause between two tries to lock the directory, and the longest.
 const LOCK_PAUSE: Duration = Duration::from_millis(10);
 const LOCK_PAUSE_MAX: Duration = Duration::from_millis(500);
+/// The longest wait for a directory that this process is still closing.
+const CLOSE_WAIT: Duration = Duration::from_secs(30);
 /// Bytes that an operation takes on disk beside its command.
 const OPERATION_BYTES: usize = 64;
 /// How often a command is made again because users or roles were changed meanwhile.
@@ -675,6 +677,10 @@ fn while_in_use<T>(at_most: Duration, mut open: impl FnMut() -> Result<T>) -> Re
     let begun = Instant::now();
     let mut pause = LOCK_PAUSE;
     loop {
+        let at_most = match is_any_closing() {
+            true => at_most.max(CLOSE_WAIT),
+            false => at_most,
+        };
         match open() {
             Err(error) if error.kind() == ErrorKind::InUse && begun.elapsed() < at_most => {
                 std::thread::park_timeout(pause);

@@ -1,7 +1,7 @@
 //! The node that all handles of an open directory share, and why it stopped.
 
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread;
 use std::time::Duration;
@@ -177,16 +177,46 @@ fn end(node: Node) -> Result<()> {
     node.stop().map_err(Error::from)
 }
 
+/// Directories of this process that are being closed in the background.
+static CLOSING: AtomicUsize = AtomicUsize::new(0);
+
+/// Whether a directory or a port that is in use may be about to be released.
+pub(crate) fn is_any_closing() -> bool {
+    CLOSING.load(Ordering::Acquire) > 0
+}
+
+/// Counts in [`CLOSING`] until it is dropped.
+struct Closing;
+
+impl Closing {
+    fn begin() -> Self {
+        CLOSING.fetch_add(1, Ordering::AcqRel);
+        Self
+    }
+}
+
+impl Drop for Closing {
+    fn drop(&mut self) {
+        CLOSING.fetch_sub(1, Ordering::AcqRel);
+    }
+}
+
 impl Drop for Shared {
     fn drop(&mut self) {
         let node = self.lock().take();
         let Some(node) = node else { return };
         // Failures are logged by the node; all that was acknowledged is in its log.
         let end = move || drop(end(node));
-        // A waker may drop the last handle, on a thread of the node that cannot wait for its own end.
+        // A waker may drop the last handle, on a thread of the node that cannot wait for its own end. A program's thread may have such a
+        // name too, so the next `open` waits for the close.
         let own = thread::current();
         if own.name().is_some_and(|name| name.starts_with("flotilla-")) {
             let builder = thread::Builder::new().name("flotilla-close".to_owned());
+            let closing = Closing::begin();
+            let end = move || {
+                end();
+                drop(closing);
+            };
             if let Err(error) = builder.spawn(end) {
                 tracing::error!(%error, "the directory stays open: no thread could be started to close it");
             }

@@ -236,3 +236,17 @@ fn wrong_calls_say_what_to_change() {
     assert_eq!(db.write(batch).unwrap_err().kind(), ErrorKind::Invalid);
     assert_eq!(db.count(..).unwrap(), 0);
 }
+
+#[test]
+fn directory_dropped_on_a_thread_named_like_ours_opens_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let reopen = move || {
+        for round in 0..3 {
+            let db = Db::open(dir.path()).unwrap();
+            db.put("round", [round]).unwrap();
+        }
+        Db::open(dir.path()).unwrap().close().unwrap();
+    };
+    let thread = std::thread::Builder::new().name("flotilla-worker".to_owned());
+    thread.spawn(reopen).unwrap().join().unwrap();
+}

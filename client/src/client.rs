@@ -23,6 +23,17 @@ const CREATE: &str = "/flotilla.v1.Ranged/Create";
 const LIST: &str = "/flotilla.v1.Ranged/List";
 const CHANGE: &str = "/flotilla.v1.Ranged/Change";
 
+/// The client pings a member that has sent nothing for this long while a request is in flight. By default a member allows a ping every 5 s.
+const PING_INTERVAL: Duration = Duration::from_secs(6);
+/// The shortest wait for the response to a ping.
+const PING_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+/// Idle time before the first TCP keepalive probe.
+const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
+/// A member's deadline is this much later than the client's, so that the client reports the time-out.
+const DEADLINE_MARGIN: Duration = Duration::from_secs(1);
+/// A longer deadline is not sent.
+const DEADLINE_MAX: Duration = Duration::from_secs(86_400);
+
 /// The bounds of a client's waits and tries.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
@@ -88,7 +99,15 @@ impl Client {
         let channel = |url: &str| match Endpoint::from_shared(url.to_owned()) {
             Ok(endpoint) if endpoint.uri().scheme_str() == Some("http") => {
                 // Shorter than a call, so that a request that never left is known as such.
-                Ok(endpoint.connect_timeout(options.timeout / 2).connect_lazy())
+                let endpoint = endpoint.connect_timeout(options.timeout / 2);
+                // Without these, every retry would go into a connection that has died silently.
+                let endpoint = endpoint
+                    .tcp_keepalive(Some(TCP_KEEPALIVE))
+                    .http2_keep_alive_interval(PING_INTERVAL)
+                    .keep_alive_timeout(
+                        (options.timeout / 2).clamp(PING_TIMEOUT_MIN, DEADLINE_MAX),
+                    );
+                Ok(endpoint.connect_lazy())
             }
             _ => Err(Error::new(
                 ErrorKind::Invalid,
@@ -101,7 +120,8 @@ impl Client {
         Self::with_channels(channels.collect::<Result<Vec<_>>>()?, options)
     }
 
-    /// A client that uses the caller's channels, one for each member: with TLS, for example.
+    /// A client that uses the caller's channels, one for each member: with TLS, for example. Enable HTTP/2 keepalive on them, with an
+    /// interval above 5 s, so that a dead connection is replaced.
     ///
     /// # Errors
     /// [`ErrorKind::Invalid`] without a channel.
@@ -261,6 +281,9 @@ impl Client {
         A: Message + Default + 'static,
     {
         let mut request = Request::new(message);
+        if self.options.timeout <= DEADLINE_MAX {
+            request.set_timeout(self.options.timeout + DEADLINE_MARGIN);
+        }
         if let Some(token) = &*self
             .members
             .token

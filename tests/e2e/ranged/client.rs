@@ -327,3 +327,25 @@ async fn refusals_have_their_kinds() {
     }
     client.run(KEYSPACE, increment).await.unwrap();
 }
+
+#[tokio::test]
+async fn connection_that_dies_silently_is_replaced() {
+    let (_dir, server, _) = start().await;
+    let member = server.url().trim_start_matches("http://").to_owned();
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    tokio::spawn(async move {
+        // The first connection stays open and gets no response.
+        let _dead = listener.accept().await.unwrap();
+        while let Ok((mut client, _)) = listener.accept().await {
+            let mut member = tokio::net::TcpStream::connect(&member).await.unwrap();
+            drop(tokio::io::copy_bidirectional(&mut client, &mut member).await);
+        }
+    });
+    let options = Options {
+        timeout: Duration::from_secs(2),
+        ..OPTIONS
+    };
+    let client = Client::new([url], options).unwrap();
+    client.list(pb::ListRequest::default()).await.unwrap();
+}

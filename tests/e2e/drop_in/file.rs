@@ -15,7 +15,7 @@ const OF_ETCD: &str = "\
 name: 'infra0'
 data-dir: DATA
 wal-dir:
-snapshot-count: 5000
+snapshot-count: 5e3
 heartbeat-interval: 50
 election-timeout: 500
 quota-backend-bytes: 0
@@ -67,6 +67,8 @@ cipher-suites: [
 tls-min-version: 'TLS1.2'
 tls-max-version: 'TLS1.3'
 
+debug: false
+enable-v2: true
 log-level: debug
 logger: zap
 log-outputs: [stderr]
@@ -96,6 +98,7 @@ fn configuration_file_of_etcd_starts_a_server_also_as_windows_saves_it() {
         let mut etcd = Etcd::spawn(command);
         let log = etcd.ready();
         assert!(log.contains("option=\"enable-pprof\""), "{log}");
+        assert!(log.contains("option=\"enable-v2\""), "{log}");
         let url = format!("http://127.0.0.1:{client}");
         let members = Client::new(&url, PATIENCE).members().unwrap();
         assert_eq!(members[0].name, "infra0");

@@ -18,8 +18,41 @@ pub(super) struct Entry {
     pub(super) line: usize,
 }
 
-/// The options that a file sets, by name.
-pub(super) fn read(path: &Path) -> Result<BTreeMap<&'static str, Setting>, String> {
+/// What is wrong in a line.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Mistake {
+    pub(super) line: usize,
+    pub(super) text: String,
+}
+
+impl Mistake {
+    pub(super) fn new(line: usize, text: &str) -> Self {
+        let text = text.to_owned();
+        Self { line, text }
+    }
+}
+
+/// Keys that have no effect, each with the reason.
+pub(super) type Ignored = Vec<(&'static str, &'static str)>;
+
+/// The keys of a file, in either language.
+#[derive(Debug, Default)]
+pub(super) struct Found {
+    pub(super) entries: Vec<Entry>,
+    pub(super) ignored: Ignored,
+    pub(super) mistakes: Vec<Mistake>,
+}
+
+/// What a file says.
+#[derive(Debug, Default)]
+pub(super) struct Contents {
+    /// By the name of the option.
+    pub(super) settings: BTreeMap<&'static str, Setting>,
+    pub(super) ignored: Ignored,
+}
+
+/// Reads a file. The error has a line for each bad key.
+pub(super) fn read(path: &Path) -> Result<Contents, String> {
     let wrong = |error: String| format!("configuration file {}: {error}", path.display());
     let bytes = fs::read(path).map_err(|error| wrong(error.to_string()))?;
     parse(path, text(&bytes).map_err(wrong)?)
@@ -41,30 +74,53 @@ fn line_at(text: &[u8], offset: usize) -> usize {
     text[..offset].iter().filter(|byte| **byte == b'\n').count() + 1
 }
 
-fn parse(path: &Path, text: &str) -> Result<BTreeMap<&'static str, Setting>, String> {
-    let entries = if is_yaml(text) {
-        yaml::read(text).map_err(|error| format!("{}:{error}", path.display()))?
-    } else {
-        toml_entries(path, text)?
+fn parse(path: &Path, text: &str) -> Result<Contents, String> {
+    let Found {
+        entries,
+        ignored,
+        mut mistakes,
+    } = match is_yaml(text) {
+        true => yaml::read(text),
+        false => toml_entries(path, text)?,
     };
     let mut settings: BTreeMap<_, Setting> = BTreeMap::new();
+    let mut unsupported = Vec::new();
     for Entry { key, value, line } in entries {
-        let at = format!("{}:{line}", path.display());
-        let opt = find(&key).ok_or_else(|| match closest(&key) {
-            Some(near) => format!("{at}: unknown key {key:?}; did you mean {near:?}"),
-            None => format!("{at}: unknown key {key:?}; `flotilla server --help` lists the keys"),
-        })?;
+        let Some(opt) = find(&key) else {
+            let text = match closest(&key) {
+                Some(near) => format!("unknown key {key:?}; did you mean {near:?}"),
+                None => format!("unknown key {key:?}; `flotilla server --help` lists the keys"),
+            };
+            mistakes.push(Mistake { line, text });
+            continue;
+        };
         // An option may stand there under an older name as well, for the sake of an older program.
         if settings
             .get(opt.name)
             .is_some_and(|other| other.value != value)
         {
-            return Err(format!("{at}: {key} is set twice, with different values"));
+            let text = format!("{key} is set twice, with different values");
+            mistakes.push(Mistake { line, text });
+            continue;
+        }
+        if let Some(why) = opt.refusal(&value) {
+            let text = format!("{key}: {why}");
+            unsupported.push(Mistake { line, text });
         }
         let origin = Origin::File(path.to_owned(), line);
         settings.insert(opt.name, Setting { value, origin });
     }
-    Ok(settings)
+    // Unsupported values alone are refused later, because a flag may override them.
+    if mistakes.is_empty() {
+        return Ok(Contents { settings, ignored });
+    }
+    mistakes.append(&mut unsupported);
+    let mut lines = BTreeMap::<usize, Vec<String>>::new();
+    for Mistake { line, text } in mistakes {
+        let text = format!("{}:{line}: {text}", path.display());
+        lines.entry(line).or_default().push(text);
+    }
+    Err(Vec::from_iter(lines.into_values().flatten()).join("\n"))
 }
 
 /// Whether a file is in YAML, as the first line that says something tells: no key of ours has a colon or an equals sign. One that
@@ -82,20 +138,23 @@ fn is_yaml(text: &str) -> bool {
             .is_some_and(|at| first[at..].starts_with(':'))
 }
 
-fn toml_entries(path: &Path, text: &str) -> Result<Vec<Entry>, String> {
+fn toml_entries(path: &Path, text: &str) -> Result<Found, String> {
     let table: BTreeMap<String, Spanned<Value>> = toml::from_str(text)
         .map_err(|error| format!("configuration file {}: {error}", path.display()))?;
-    let entry = |(key, value): (String, Spanned<Value>)| {
+    let mut found = Found::default();
+    for (key, value) in table {
         let line = line_at(text.as_bytes(), value.span().start);
-        let value = toml_value(value.into_inner()).map_err(|found| {
-            format!(
-                "{}:{line}: {key}: expected text, a number, true, false or a list of text, found {found}",
-                path.display()
-            )
-        })?;
-        Ok(Entry { key, value, line })
-    };
-    table.into_iter().map(entry).collect()
+        match toml_value(value.into_inner()) {
+            Ok(value) => found.entries.push(Entry { key, value, line }),
+            Err(kind) => {
+                let text = format!(
+                    "{key}: expected text, a number, true, false or a list of text, found {kind}"
+                );
+                found.mistakes.push(Mistake { line, text });
+            }
+        }
+    }
+    Ok(found)
 }
 
 /// A value as a flag would have it; a list is joined by commas.
@@ -155,9 +214,27 @@ mod tests {
     }
 
     #[test]
+    fn parse_file_with_many_bad_keys_reports_all_in_order() {
+        let text = "wal-dir: a\nclient-cert-aut: true\ndebug: false\nname: {a: b}\n\
+                    peer-transport-security:\n  trusted-ca: a\nforce-new-cluster: False\n";
+        let error = parse(Path::new("f"), text).unwrap_err();
+        let places: Vec<_> = error.lines().map(|line| &line[..4]).collect();
+        assert_eq!(places, ["f:1:", "f:2:", "f:4:", "f:6:"], "{error}");
+    }
+
+    #[test]
+    fn parse_file_names_keys_of_older_etcd_that_ask_for_something() {
+        let text = "debug: false\nlog-package-levels:\nenable-v2: true\nlog-output: default\n";
+        let contents = parse(Path::new("f"), text).unwrap();
+        let ignored: Vec<_> = contents.ignored.iter().map(|(key, _)| *key).collect();
+        assert_eq!(ignored, ["enable-v2", "log-output"]);
+        assert!(contents.settings.is_empty());
+    }
+
+    #[test]
     fn parse_file_list_is_joined_and_table_is_refused() {
         let text = "listen-client-urls = [\"http://a:1\", \"http://b:2\"]";
-        let settings = parse(Path::new("f"), text).unwrap();
+        let settings = parse(Path::new("f"), text).unwrap().settings;
         assert_eq!(
             settings["listen-client-urls"].value,
             "http://a:1,http://b:2"
@@ -169,7 +246,7 @@ mod tests {
     fn parse_option_under_both_names_is_taken_if_they_agree() {
         let read = |new: u8| {
             let text = format!("max-learners = {new}\nexperimental-max-learners = 2\n");
-            parse(Path::new("f"), &text).map(|found| found["max-learners"].value.clone())
+            parse(Path::new("f"), &text).map(|found| found.settings["max-learners"].value.clone())
         };
         assert_eq!(read(2), Ok("2".to_owned()));
         assert!(read(3).unwrap_err().contains("different values"));
@@ -177,7 +254,7 @@ mod tests {
 
     #[test]
     fn parse_first_key_tells_the_language() {
-        let read = |text: &str| parse(Path::new("f"), text).map(|found| found.len());
+        let read = |text: &str| parse(Path::new("f"), text).map(|found| found.settings.len());
         for text in [
             "name = 'a:b'\n",
             "# a: comment\n\n  name='http://x:1'\n",

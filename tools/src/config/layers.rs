@@ -43,12 +43,16 @@ pub(crate) struct Setting {
 
 /// The value of every option, by name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Settings(BTreeMap<&'static str, Setting>);
+pub(crate) struct Settings {
+    values: BTreeMap<&'static str, Setting>,
+    /// Keys of the file that set no option.
+    pub(super) ignored: file::Ignored,
+}
 
 impl Settings {
     /// The setting of an option of the table.
     pub(crate) fn get(&self, name: &str) -> &Setting {
-        self.0
+        self.values
             .get(name)
             .expect("each option of the table has a value")
     }
@@ -150,7 +154,7 @@ pub(crate) fn gather(
             Some(found) => found,
             None => match from_env()? {
                 Some(found) => found,
-                None => match file.get(opt.name) {
+                None => match file.settings.get(opt.name) {
                     Some(setting) => (setting.value.clone(), setting.origin.clone()),
                     None => (opt.default.to_owned(), Origin::Default),
                 },
@@ -162,7 +166,10 @@ pub(crate) fn gather(
         };
         settings.insert(opt.name, Setting { value, origin });
     }
-    Ok(Settings(settings))
+    Ok(Settings {
+        values: settings,
+        ignored: file.ignored,
+    })
 }
 
 #[cfg(test)]

@@ -32,7 +32,7 @@ pub(crate) use consul::ConsulConfig;
 pub(crate) use dashes::with_two_dashes;
 use layers::{CONFIG_FILES, Origin, Setting};
 pub(crate) use layers::{Settings, add_flags, gather};
-use options::{Opt, Support, options};
+use options::{Support, options};
 use reader::Reader;
 use tls::Urls;
 pub(crate) use tls::{Protection, TlsConfig};
@@ -159,9 +159,7 @@ pub(crate) struct KeyspaceConfig {
 impl ServerConfig {
     /// Validates all settings; the error names the option, its origin, and what was expected.
     pub(crate) fn new(settings: &Settings) -> Result<Self, String> {
-        for opt in options() {
-            refuse_missing_feature(opt, settings.get(opt.name))?;
-        }
+        refuse_missing_features(settings)?;
         let read = Reader { settings };
         read.idle_options()?;
         let name = read.nonempty("name")?;
@@ -246,16 +244,20 @@ impl ServerConfig {
     }
 }
 
-/// The value stays out of the text, which may go to a log: it may be a secret.
-fn refuse_missing_feature(opt: &Opt, setting: &Setting) -> Result<(), String> {
-    match opt.support {
-        Support::Only(accepted, what) if !accepted.contains(&setting.value.as_str()) => {
-            Err(format!(
-                "--{} ({}): {what} is not supported; {}",
-                opt.name, setting.origin, opt.help
-            ))
-        }
-        _ => Ok(()),
+/// The error has a line for each option that asks for a feature that does not exist.
+fn refuse_missing_features(settings: &Settings) -> Result<(), String> {
+    let refusals = options().filter_map(|opt| {
+        let Setting { value, origin } = settings.get(opt.name);
+        Some(format!(
+            "--{} ({origin}): {}",
+            opt.name,
+            opt.refusal(value)?
+        ))
+    });
+    let refusals: Vec<String> = refusals.collect();
+    match refusals.is_empty() {
+        true => Ok(()),
+        false => Err(refusals.join("\n")),
     }
 }
 
@@ -266,7 +268,7 @@ pub(crate) fn load(flags: &ArgMatches) -> Result<Settings, String> {
 
 /// Options that were given and change nothing, each with the reason. Their values stay out of the log: one may be a password.
 pub(crate) fn without_effect(settings: &Settings) -> Vec<(&'static str, &'static str)> {
-    let mut found = Vec::new();
+    let mut found = settings.ignored.clone();
     for opt in options() {
         if let Support::Idle(_, why) = opt.support
             && settings.get(opt.name).value != opt.default

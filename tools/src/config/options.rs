@@ -1,7 +1,7 @@
 //! Every option of `flotilla server`, once: from this table come the flags, the names in the environment, the keys of
 //! the configuration file, and the help. Names and meanings are etcd's, where etcd has the option.
 
-use super::forms::Form;
+use super::forms::{Form, as_bool};
 use super::of_etcd::{ALIASES, OF_ETCD};
 
 /// What a value looks like.
@@ -42,6 +42,19 @@ pub(crate) struct Opt {
 }
 
 impl Opt {
+    /// The reason, if a value asks for a feature that does not exist. The value stays out of the text: it may be a secret.
+    pub(super) fn refusal(&self, value: &str) -> Option<String> {
+        let Support::Only(accepted, what) = self.support else {
+            return None;
+        };
+        let value = match self.kind {
+            Kind::Bool => as_bool(value.to_owned()),
+            _ => value.to_owned(),
+        };
+        let is_refused = !accepted.contains(&value.as_str());
+        is_refused.then(|| format!("{what} is not supported; {}", self.help))
+    }
+
     /// The variables of the environment that set it, the one that wins first: ours, then those of etcd, whose names the
     /// options have.
     pub(crate) fn env_names(&self) -> Vec<String> {

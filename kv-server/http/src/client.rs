@@ -1,13 +1,9 @@
 //! The service behind a connection, as the client at its other end gets to it: requests that it may not make end here.
 
-use std::convert::Infallible;
-use std::future::Future;
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::Arc;
 
-use http::{HeaderValue, Method, Request, Response, StatusCode, Version};
-use hyper::body::Incoming;
+use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, Version};
 
 use super::browsers::{BrowserRules, Named, Visit};
 use super::service::{ClientAddress, ConnectionInfo, Content, Received, Refusal, Service};
@@ -48,6 +44,11 @@ impl<S: Service> Client<S> {
         Self { address, ..self }
     }
 
+    /// See [`Service::waits`].
+    pub(super) fn waits(&self, target: &Uri) -> bool {
+        self.service.waits(target)
+    }
+
     /// Answers a request, or refuses it.
     pub(super) async fn call(&self, mut request: Request<Received>) -> Response<Content<S::Body>> {
         let visit = match self.judge(&request) {
@@ -85,21 +86,5 @@ impl<S: Service> Client<S> {
             _ => self.named,
         };
         self.browsers.judge(request, named)
-    }
-}
-
-type Answering<B> = Pin<Box<dyn Future<Output = Result<Response<Content<B>>, Infallible>> + Send>>;
-
-/// For connections of HTTP/1.
-pub(super) struct Http1<S>(pub(super) Arc<Client<S>>);
-
-impl<S: Service> hyper::service::Service<Request<Incoming>> for Http1<S> {
-    type Response = Response<Content<S::Body>>;
-    type Error = Infallible;
-    type Future = Answering<S::Body>;
-
-    fn call(&self, request: Request<Incoming>) -> Answering<S::Body> {
-        let client = Arc::clone(&self.0);
-        Box::pin(async move { Ok(client.call(request.map(Received::from)).await) })
     }
 }

@@ -36,6 +36,7 @@ mod client;
 pub mod duration;
 mod frames;
 mod gathered;
+mod http1;
 mod http2;
 mod pings;
 mod service;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use h2::RecvStream;
 use http::request::Parts;
-use http::{HeaderMap, Request, Response, StatusCode};
+use http::{HeaderMap, Request, Response, StatusCode, Uri};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use tokio::runtime::Handle;
@@ -34,6 +34,13 @@ pub trait Service: Send + Sync + 'static {
         &self,
         request: Request<Received>,
     ) -> impl Future<Output = Response<Content<Self::Body>>> + Send;
+
+    /// Whether a request may wait for other clients, as one for a lock does. Over HTTP/1 it is dropped as soon as its client closes the
+    /// sending side. Other requests still get their response then.
+    fn waits(&self, target: &Uri) -> bool {
+        let _ = target;
+        false
+    }
 
     /// Answers a request that was refused, in a way that its client understands. Usually that is a page for people.
     fn refuse(&self, request: &Parts, refusal: Refusal) -> Response<Content<Self::Body>> {

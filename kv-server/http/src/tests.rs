@@ -1,7 +1,7 @@
 //! A small front end, as its clients meet it.
 
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,16 +16,28 @@ struct Echo;
 impl Service for Echo {
     type Body = Full<Bytes>;
 
+    fn waits(&self, target: &http::Uri) -> bool {
+        target.path() == "/wait"
+    }
+
     async fn call(&self, request: Request<Received>) -> Response<Content<Full<Bytes>>> {
         let path = request.uri().path().to_owned();
         if path == "/early" {
             return Response::new(Content::Whole(path.into(), None));
+        }
+        if path == "/target" {
+            return Response::new(Content::Whole(request.uri().to_string().into(), None));
+        }
+        if path == "/wait" {
+            std::future::pending::<()>().await;
         }
         let mut body = request.into_body();
         let asked = match body.whole().await {
             Some(whole) => whole,
             None => body.collect().await.unwrap().to_bytes(),
         };
+        // The connection reads on meanwhile.
+        tokio::time::sleep(Duration::from_millis(1)).await;
         let text = Bytes::from([path.as_bytes(), b" ", &asked].concat());
         Response::new(match &*path {
             "/nothing" => Content::default(),
@@ -69,6 +81,54 @@ fn answers_of_each_kind_come_over_http1() {
     }
     assert!(http1(address, "/trailers", "localhost").contains("/trailers abc"));
     assert!(http1(address, "/nothing", "localhost").ends_with("\r\n\r\n"));
+    server.shutdown();
+}
+
+/// Sends requests, closes the sending side, and reads until the server closes.
+fn half_closed(address: SocketAddr, requests: &str) -> String {
+    let mut socket = TcpStream::connect(address).unwrap();
+    // Less than the time for which the server holds a half-close back.
+    socket
+        .set_read_timeout(Some(Duration::from_secs(25)))
+        .unwrap();
+    socket.write_all(requests.as_bytes()).unwrap();
+    socket.shutdown(Shutdown::Write).unwrap();
+    std::io::read_to_string(socket).unwrap()
+}
+
+#[test]
+fn half_closed_client_gets_its_whole_response_unless_the_request_waits() {
+    let (server, address) = start();
+    for body in [String::new(), "x".repeat(8 << 20)] {
+        let length = body.len();
+        let request = format!("PUT /stream HTTP/1.1\r\nContent-Length: {length}\r\n\r\n{body}");
+        let response = half_closed(address, &request);
+        assert!(
+            response.ends_with(&format!("\r\n\r\n/stream {body}")),
+            "{length}"
+        );
+    }
+    let chunked = "PUT /whole HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n0\r\n\r\n";
+    let responses = half_closed(address, &chunked.repeat(2));
+    assert_eq!(responses.matches("/whole a").count(), 2, "{responses}");
+    assert_eq!(half_closed(address, "GET /wait HTTP/1.1\r\n\r\n"), "");
+    server.shutdown();
+}
+
+#[test]
+fn odd_target_and_many_headers_are_accepted_and_bodies_stay_as_they_are() {
+    let (server, address) = start();
+    let (body, headers) = ("GET /?\"<> HTTP/1.1\r\n\r\n", "A: b\r\n".repeat(500));
+    let length = body.len();
+    let requests = format!(
+        "PUT /whole HTTP/1.1\r\nContent-Length: {length}\r\n\r\n{body}GET /target?a==\"<b>\" HTTP/1.1\r\n{headers}\r\n"
+    );
+    let responses = half_closed(address, &requests);
+    assert!(responses.contains(&format!("/whole {body}")), "{responses}");
+    assert!(
+        responses.ends_with("/target?a==%22%3Cb%3E%22"),
+        "{responses}"
+    );
     server.shutdown();
 }
 

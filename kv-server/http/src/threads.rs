@@ -26,7 +26,8 @@ use tokio::time::{Instant, interval, sleep, timeout};
 
 use super::authority::AuthorityFilter;
 use super::browsers::BrowserRules;
-use super::client::{Client, Http1};
+use super::client::Client;
+use super::http1::adapt;
 use super::http2::{self, ConnectionOptions};
 use super::service::{ClientAddress, ConnectionInfo, Service};
 use super::traffic::{Counted, Traffic};
@@ -41,6 +42,8 @@ const TIMER_STEP: Duration = Duration::from_secs(1);
 /// How long a connection may wait for its next HTTP/1 request, or for its first byte. Pools of clients close theirs within five
 /// minutes; those that are forgotten would hold file descriptors that new callers need.
 const IDLE_MAX: Duration = Duration::from_secs(600);
+/// Headers of one HTTP/1 request. hyper allows 100 by default, which a chain of proxies can exceed.
+const HEADERS_MAX: usize = 1_024;
 /// Long work that services do beside an RPC thread, at a time for each: etcd's gateway translates long answers there. More waits.
 const BESIDE_MAX: usize = 1;
 
@@ -417,7 +420,8 @@ async fn serve_http1<S: Service>(
     builder
         .timer(TokioTimer::new())
         .header_read_timeout(idle_max);
-    let service = Http1(Arc::new(client));
+    builder.max_headers(HEADERS_MAX);
+    let (socket, service) = adapt(socket, client);
     let mut serving = pin!(builder.serve_connection(TokioIo::new(socket), service));
     let served = tokio::select! {
         served = serving.as_mut() => served,

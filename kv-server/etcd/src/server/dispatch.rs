@@ -13,7 +13,7 @@ use axum::extract::Request as PageRequest;
 use axum::response::IntoResponse;
 use http::header::CONTENT_TYPE;
 use http::request::Parts;
-use http::{HeaderMap, Request, Response, StatusCode};
+use http::{HeaderMap, Request, Response, StatusCode, Uri};
 use tonic::Status;
 use tonic::body::Body;
 use tower::Service as _;
@@ -320,6 +320,15 @@ impl Service for Dispatch {
         };
         self.metrics.meter.end(timed);
         answer
+    }
+
+    fn waits(&self, target: &Uri) -> bool {
+        let path = target.path();
+        let route = gateway::ROUTES.iter().find(|(route, _)| *route == path);
+        matches!(
+            Call::of(route.map_or(path, |(_, method)| method)),
+            Some(Call::Lock | Call::Campaign | Call::Observe | Call::Watch)
+        )
     }
 
     fn refuse(&self, request: &Parts, refusal: Refusal) -> Response<Content<Body>> {

@@ -1,7 +1,7 @@
 //! The sockets that the server listens on: those with a port, and those with a file.
 
 use std::fmt;
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 
@@ -35,6 +35,15 @@ impl fmt::Display for Place {
 }
 
 impl Place {
+    /// Whether two sockets cannot listen at both.
+    fn overlaps(&self, other: &Self) -> bool {
+        let (Self::Port(one), Self::Port(other)) = (self, other) else {
+            return self == other;
+        };
+        let is_any = one.ip().is_unspecified() || other.ip().is_unspecified();
+        one.port() == other.port() && (is_any || one.ip() == other.ip())
+    }
+
     /// The path of a Unix socket, for people.
     pub(crate) fn file(&self) -> Option<String> {
         match self {
@@ -46,11 +55,15 @@ impl Place {
 
 /// The files of the sockets that this process listens on. They go with it.
 #[derive(Debug, Default)]
-pub(crate) struct SocketFiles(Vec<PathBuf>);
+pub(crate) struct SocketFiles {
+    files: Vec<PathBuf>,
+    /// All addresses so far, each with its option.
+    bound: Vec<(ListenAddress, String)>,
+}
 
 impl Drop for SocketFiles {
     fn drop(&mut self) {
-        for path in &self.0 {
+        for path in &self.files {
             // One that stays is replaced at the next start.
             let _ = std::fs::remove_file(path);
         }
@@ -70,22 +83,63 @@ impl SocketFiles {
                 Place::File(path) => {
                     let bound = listen_at(path);
                     if bound.is_ok() {
-                        self.0.push(path.clone());
+                        self.files.push(path.clone());
                     }
                     bound
                 }
             };
             let bound = bound.and_then(|socket| prepare(&socket).map(|()| socket));
-            bound.map_err(|error| {
-                let hint = match error.kind() {
-                    ErrorKind::AddrInUse => {
-                        format!("; stop the process that listens there, or choose another address with {option}")
-                    }
-                    _ => format!("; see {option}"),
-                };
-                Failure::Failed(format!("cannot listen on {}: {error}{hint}", address.place))
-            })
+            let socket = bound.map_err(|error| self.explain(address, option, &error))?;
+            self.bound.push((address.clone(), option.to_owned()));
+            Ok(socket)
         };
         addresses.iter().map(bind).collect()
+    }
+
+    fn explain(&self, address: &ListenAddress, option: &str, error: &io::Error) -> Failure {
+        let mut bound = self.bound.iter();
+        let own = bound.find(|(own, _)| own.place.overlaps(&address.place));
+        let hint = match (error.kind(), own) {
+            (ErrorKind::AddrInUse, Some((own, of))) => {
+                let why = match own.is_protected == address.is_protected {
+                    true => "",
+                    false => ", and one port cannot serve both http and https",
+                };
+                format!(
+                    "this server already listens on {} for {of}{why}; give each URL of {option} its own address",
+                    own.place
+                )
+            }
+            (ErrorKind::AddrInUse, None) => {
+                format!(
+                    "stop the process that listens there, or choose another address with {option}"
+                )
+            }
+            _ => format!("see {option}"),
+        };
+        Failure::Failed(format!(
+            "cannot listen on {}: {error}; {hint}",
+            address.place
+        ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flotilla_tests::process::free_port;
+
+    use super::*;
+
+    #[test]
+    fn port_given_twice_is_not_blamed_on_another_process() {
+        let place = Place::Port(([127, 0, 0, 1], free_port()).into());
+        let both = [false, true].map(|is_protected| ListenAddress {
+            place: place.clone(),
+            is_protected,
+        });
+        let mut files = SocketFiles::default();
+        let refused = files.bind(&both, "--listen-client-urls").unwrap_err();
+        let text = refused.text();
+        assert!(text.contains("cannot serve both http and https"), "{text}");
     }
 }

@@ -6,8 +6,9 @@ use std::os::unix::net::UnixStream;
 use std::process::{Child, Command};
 
 use flotilla_tests::http::{receive, send};
-use flotilla_tests::process::free_port;
+use flotilla_tests::process::{READY, Setup, free_port};
 use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
 
 use crate::consul::until;
 
@@ -52,4 +53,25 @@ fn server_whose_log_reader_stalls_serves_and_stops() {
     kill_process(Pid::from_child(&server.0), Signal::TERM).unwrap();
     until("exit", || server.0.try_wait().unwrap().is_some());
     assert_eq!(server.0.wait().unwrap().code(), Some(0));
+}
+
+#[test]
+fn log_in_etcds_format_has_its_keys_up_to_the_last_line() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut setup = Setup::new(FLOTILLA, &dir.path().join("data"));
+    setup.flags = vec!["--log-format=etcd".to_owned()];
+    let mut server = setup.start();
+    server.terminate();
+    assert_eq!(server.wait_exit().code(), Some(0));
+    let mut messages = Vec::new();
+    for line in server.log().lines() {
+        let fields: Value = serde_json::from_str(line).unwrap();
+        let text = |key: &str| fields[key].as_str().unwrap();
+        assert!(["info", "warn"].contains(&text("level")), "{line}");
+        assert!(text("ts").ends_with('Z'), "{line}");
+        assert!(text("caller").contains(".rs:"), "{line}");
+        messages.push(text("msg").to_owned());
+    }
+    assert!(messages.iter().any(|message| message.contains(READY)));
+    assert_eq!(messages.last().unwrap(), "stopped");
 }

@@ -3,6 +3,7 @@
 //! Threads that log never write to the output themselves, because its reader may stall. They hand their lines to a [`Queue`]. So do
 //! panics and the error that ends the process.
 
+mod etcd;
 mod queue;
 
 use std::backtrace::{Backtrace, BacktraceStatus};
@@ -78,6 +79,7 @@ pub(crate) fn init(config: &ServerConfig) {
     let lines = match config.log_format {
         LogFormat::Text => lines.boxed(),
         LogFormat::Json => lines.json().flatten_event(true).boxed(),
+        LogFormat::Etcd => lines.event_format(etcd::EtcdFormat).boxed(),
     };
     tracing_subscriber::registry()
         .with(lines.with_filter(filter))

@@ -48,6 +48,8 @@ pub(crate) enum LogFormat {
     Text,
     /// One JSON object per line.
     Json,
+    /// The same with the keys of etcd's log.
+    Etcd,
 }
 
 /// Where log lines go.

@@ -261,7 +261,7 @@ const WORKING: &[Opt] = &[
     text(
         "log-format",
         "text",
-        "Log format: text (or console), or json",
+        "Log format: text (or console), json, or etcd (JSON with the keys of etcd's log)",
     ),
     text(
         "log-outputs",

@@ -154,7 +154,8 @@ impl Reader<'_> {
         match self.settings.get(name).value.as_str() {
             "text" | "console" => Ok(LogFormat::Text),
             "json" => Ok(LogFormat::Json),
-            _ => Err(self.wrong(name, "text, console or json")),
+            "etcd" => Ok(LogFormat::Etcd),
+            _ => Err(self.wrong(name, "text, console, json or etcd")),
         }
     }
 

@@ -372,12 +372,16 @@ type Served = (ServerHandle, Arc<Live>, Arc<Expected>, Option<Datacenters>);
 /// Links the node, waits until it has caught up with its log or has no leader, and serves it.
 fn serve(
     node: &mut Node,
-    (setup, consul): (ServerSetup, Option<Listening>),
+    (mut setup, consul): (ServerSetup, Option<Listening>),
     listeners: Listeners,
     metrics: Arc<Metrics>,
     is_told: &mut dyn FnMut() -> bool,
     on_failure: Box<dyn OnFailure>,
 ) -> Result<Option<Served>, StartError> {
+    if let Some((consul, _)) = &consul {
+        let domain = consul.configuration.domain.as_deref().unwrap_or("consul");
+        setup.front.browsers.accept_domain(domain);
+    }
     node.connect(listeners.peers, on_failure.clone())?;
     let Some(has_leader) = node.wait_until_serving_unless(is_told)? else {
         return Ok(None);

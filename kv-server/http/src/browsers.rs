@@ -27,6 +27,8 @@ pub struct BrowserRules {
     hosts: Allowed,
     /// The server's names, which need not be listed.
     own: BTreeSet<String>,
+    /// The domain of the server's own DNS, with a dot before it.
+    domain: Option<String>,
 }
 
 impl Default for BrowserRules {
@@ -107,7 +109,15 @@ impl BrowserRules {
             origins: Allowed::new(origins),
             hosts: Allowed::new(hosts),
             own,
+            domain: None,
         }
+    }
+
+    /// Accepts all names below the domain for which the server itself answers DNS queries. No web site controls those.
+    #[doc(hidden)]
+    pub fn accept_domain(&mut self, domain: &str) {
+        let domain = domain.trim_matches('.').to_ascii_lowercase();
+        self.domain = (!domain.is_empty()).then(|| format!(".{domain}"));
     }
 
     /// The requests whose name matters on a connection in plain text that came in `at` this address. A protected one has shown a
@@ -181,7 +191,12 @@ impl BrowserRules {
     fn is_own(&self, host: &str) -> bool {
         let is_address = host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
         let host = host.trim_end_matches('.').to_ascii_lowercase();
-        is_address || host == "localhost" || self.own.contains(&host) || self.hosts.has(&host)
+        let is_in_domain = (self.domain.as_deref()).is_some_and(|domain| host.ends_with(domain));
+        is_address
+            || is_in_domain
+            || host == "localhost"
+            || self.own.contains(&host)
+            || self.hosts.has(&host)
     }
 }
 

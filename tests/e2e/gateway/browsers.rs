@@ -64,3 +64,22 @@ fn site_that_is_allowed_is_told_so_before_and_with_the_answer() {
         assert_eq!(ask_with(server, "GET", "/health", &other, "").0, 403);
     });
 }
+
+#[test]
+fn names_in_consuls_domain_are_the_servers_own() {
+    use flotilla_tests::http::{receive, send};
+
+    let (port, [flag, url]) = crate::consul::served();
+    with_server(&[&flag, &url], |server| {
+        server.wait_for_line("ready to serve Consul's clients");
+        for (host, status) in [
+            ("consul.service.consul:8500", 200),
+            ("Web.Service.CONSUL.", 200),
+            ("notconsul", 403),
+            ("consul.site.example", 403),
+        ] {
+            let sent = send(port, "GET /v1/status/peers", &format!("Host: {host}"), b"");
+            assert_eq!(receive(sent.unwrap()).unwrap().status, status, "{host}");
+        }
+    });
+}

@@ -27,7 +27,7 @@ use std::process::ExitCode;
 use clap::Arg;
 use clap::error::{ContextKind, ContextValue};
 use clap::{ArgMatches, Args, Command, FromArgMatches};
-use flotilla_cli_common::{failure, files, output, tls, user, version};
+use flotilla_cli_common::{failure, files, output, text, tls, user, version};
 use flotilla_load::{self as bench, BenchArgs};
 use rustix::fs::Mode;
 use rustix::process::umask;
@@ -213,10 +213,12 @@ fn main() -> ExitCode {
             None => with_one_suggestion(error).exit(),
         },
     };
-    match run(&matches) {
+    let code = match run(&matches) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => failure.report(),
-    }
+        Err(failure) => logging::report(&failure),
+    };
+    logging::flush();
+    code
 }
 
 /// Suggests a command for a data directory that was given in the place of a subcommand.

@@ -29,7 +29,7 @@ use crate::keys::KeyRange;
 use crate::keyspaces::{Keyspace, Keyspaces};
 use crate::options::{Keep, Options};
 use crate::pending::Pending;
-use crate::shared::{Failing, Shared, Syncs};
+use crate::shared::{Failing, Shared, Syncs, is_any_closing};
 use crate::snapshot::{Entries, Snapshot};
 use crate::wait::block_on;
 use crate::{Error, ErrorKind, Result};
@@ -39,6 +39,8 @@ const HISTORY: i64 = 10_000;
 /// The first pause between two tries to lock the directory, and the longest.
 const LOCK_PAUSE: Duration = Duration::from_millis(10);
 const LOCK_PAUSE_MAX: Duration = Duration::from_millis(500);
+/// The longest wait for a directory that this process is still closing.
+const CLOSE_WAIT: Duration = Duration::from_secs(30);
 /// Bytes that an operation takes on disk beside its command.
 const OPERATION_BYTES: usize = 64;
 /// How often a command is made again because users or roles were changed meanwhile.
@@ -427,7 +429,7 @@ impl Db {
                 return Ok(None);
             };
             check(&op)?;
-            self.payload(&Command { op: Some(op) }).map(Some)
+            self.payload(&Command { op: Some(op) }, false).map(Some)
         };
         match prepare() {
             Ok(Some(payload)) => {
@@ -569,8 +571,9 @@ impl Db {
         }
     }
 
-    /// A command as the log has it, if it may have so many bytes, and there is room for what it adds.
-    fn payload(&self, command: &Command) -> Result<Bytes> {
+    /// A command as the log has it, if it may have so many bytes, and there is room for what it adds. With `may_block` it waits while
+    /// room is being made.
+    fn payload(&self, command: &Command, may_block: bool) -> Result<Bytes> {
         self.keyspace.check_sound()?;
         let payload = self.keyspace.encode(command);
         let (bytes, most) = (payload.len(), self.shared.batch_bytes_max);
@@ -586,7 +589,13 @@ impl Db {
             _ => true,
         };
         if adds {
-            self.keyspace.check(bytes + OPERATION_BYTES)?;
+            let bytes = bytes + OPERATION_BYTES;
+            self.keyspace.prepare_room(bytes);
+            if may_block {
+                self.keyspace
+                    .wait_for_room(bytes, &|| self.shared.check())?;
+            }
+            self.keyspace.check(bytes)?;
         }
         Ok(payload)
     }
@@ -596,13 +605,16 @@ impl Db {
         self.shared.check()?;
         let keyspace = &self.keyspace;
         let command = Command { op: Some(op) };
+        let mut may_retry_for_room = keyspace.makes_room();
         for _ in 0..ROLE_CHANGES_MAX {
-            let payload = self.payload(&command)?;
+            let payload = self.payload(&command, true)?;
             let (output, took) = timed(|| keyspace.proposer.propose(keyspace.group, payload));
             self.shared.puts.observe(took);
             match output.map_err(|error| self.shared.explain(error))? {
                 // Authentication was enabled, or users were changed, between the look at them and the command. Nothing was done.
                 Err(Refusal::AuthOldRevision | Refusal::UserEmpty) => {}
+                // The NOSPACE alarm was raised after the check of the quota. Nothing was done.
+                Err(Refusal::NoSpace) if may_retry_for_room => may_retry_for_room = false,
                 output => {
                     keyspace.trim();
                     return Ok(output?);
@@ -672,6 +684,10 @@ fn while_in_use<T>(at_most: Duration, mut open: impl FnMut() -> Result<T>) -> Re
     let begun = Instant::now();
     let mut pause = LOCK_PAUSE;
     loop {
+        let at_most = match is_any_closing() {
+            true => at_most.max(CLOSE_WAIT),
+            false => at_most,
+        };
         match open() {
             Err(error) if error.kind() == ErrorKind::InUse && begun.elapsed() < at_most => {
                 std::thread::park_timeout(pause);

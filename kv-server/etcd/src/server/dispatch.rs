@@ -13,7 +13,7 @@ use axum::extract::Request as PageRequest;
 use axum::response::IntoResponse;
 use http::header::CONTENT_TYPE;
 use http::request::Parts;
-use http::{HeaderMap, Request, Response, StatusCode};
+use http::{HeaderMap, Request, Response, StatusCode, Uri};
 use tonic::Status;
 use tonic::body::Body;
 use tower::Service as _;
@@ -275,7 +275,10 @@ impl Dispatch {
             Ok(deadline) => deadline,
             Err(status) => return status.into_http(),
         };
-        let request = request.map(|body| Body::new(Limited::new(body, self.message_bytes_max)));
+        let call = Call::of(request.uri().path());
+        let is_stream = matches!(call, Some(Call::Watch | Call::LeaseKeepAlive));
+        let limited = |body| Limited::new(body, self.message_bytes_max).streaming(is_stream);
+        let request = request.map(|body| Body::new(limited(body)));
         let answer = async {
             let Ok(answer) = self.rest.clone().call(request).await;
             Ok(finished(answer.map(Body::new)))
@@ -317,6 +320,15 @@ impl Service for Dispatch {
         };
         self.metrics.meter.end(timed);
         answer
+    }
+
+    fn waits(&self, target: &Uri) -> bool {
+        let path = target.path();
+        let route = gateway::ROUTES.iter().find(|(route, _)| *route == path);
+        matches!(
+            Call::of(route.map_or(path, |(_, method)| method)),
+            Some(Call::Lock | Call::Campaign | Call::Observe | Call::Watch)
+        )
     }
 
     fn refuse(&self, request: &Parts, refusal: Refusal) -> Response<Content<Body>> {

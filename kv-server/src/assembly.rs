@@ -19,7 +19,9 @@ use tracing::{info, warn};
 
 use crate::api::{Api as _, ApiOptions, EtcdApi, ScanPool};
 use crate::auth::{Authenticator, COST_DEFAULT, TTL_DEFAULT, Tokens};
-use crate::consul::{Beside, Configuration, ConsulSetup, Datacenters, Entrance, Listening};
+use crate::consul::{
+    Beside, Configuration, ConsulSetup, Datacenters, Entrance, Listening, PreparedConsul,
+};
 use crate::health::{self, AllMetrics, Expected, Live};
 use crate::node::health::Monitor;
 use crate::node::{
@@ -256,11 +258,27 @@ impl Server {
         is_told: &mut dyn FnMut() -> bool,
         on_failure: impl Fn(&str) + Clone + Send + 'static,
     ) -> Result<Option<Self>, StartError> {
+        let consul = consul.map(prepare).transpose()?;
+        Self::start_prepared(setup, consul, listeners, is_told, on_failure)
+    }
+
+    /// As [`Self::start_with`], with all settings of Consul's configuration files.
+    ///
+    /// # Errors
+    /// Nothing runs then.
+    pub fn start_prepared(
+        setup: ServerSetup,
+        consul: Option<PreparedConsul>,
+        listeners: impl FnOnce(&Metrics) -> Result<(Listeners, Vec<Vec<Listener>>), StartError>,
+        is_told: &mut dyn FnMut() -> bool,
+        on_failure: impl Fn(&str) + Clone + Send + 'static,
+    ) -> Result<Option<Self>, StartError> {
         let metrics = Arc::new(Metrics::new());
         let failed = Box::new(on_failure.clone());
         let node = Node::start(&setup.node, failed, observers(&metrics))?;
-        let node = (node, metrics);
-        Self::around(node, setup, consul, listeners, is_told, on_failure)
+        let listeners = listeners(&metrics);
+        let (node, on_failure) = ((node, metrics), Box::new(on_failure));
+        Self::serve_node(node, setup, Ok(consul), listeners, is_told, on_failure)
     }
 
     /// As [`Self::start_with`], around a node that was started with the setup's configuration and with [`observers`] of these metrics. So a
@@ -280,7 +298,7 @@ impl Server {
         Self::serve_node(
             node,
             setup,
-            consul,
+            consul.map(prepare).transpose(),
             listeners,
             is_told,
             Box::new(on_failure),
@@ -291,13 +309,13 @@ impl Server {
     fn serve_node(
         (mut node, metrics): (Node, Arc<Metrics>),
         setup: ServerSetup,
-        consul: Option<ConsulSetup>,
+        consul: Result<Option<PreparedConsul>, StartError>,
         listeners: Result<(Listeners, Vec<Vec<Listener>>), StartError>,
         is_told: &mut dyn FnMut() -> bool,
         on_failure: Box<dyn OnFailure>,
     ) -> Result<Option<Self>, StartError> {
         let served = listeners.and_then(|(listeners, of_datacenters)| {
-            let consul = consul.map(|consul| (consul, of_datacenters));
+            let consul = consul?.map(|consul| (consul, of_datacenters));
             let setup = (setup, consul);
             serve(&mut node, setup, listeners, metrics, is_told, on_failure)
         });
@@ -349,6 +367,21 @@ impl Server {
         }
     }
 
+    /// Reads Consul's configuration files again, as `PUT /v1/agent/reload` does. The log has the outcome.
+    pub fn reload_consul(&self) {
+        if let Some(consul) = &self.consul {
+            consul.reload();
+        }
+    }
+
+    /// Waits until the definitions of Consul's files are registered and its clients are served, or until `is_told` returns true. If the
+    /// datacenters are not available within 30 seconds, it logs a warning and returns.
+    pub fn wait_for_consul(&self, is_told: &mut dyn FnMut() -> bool) {
+        if let Some(consul) = &self.consul {
+            consul.wait(is_told);
+        }
+    }
+
     /// Hands leadership over, ends watches and calls, and closes the data directory.
     ///
     /// # Errors
@@ -364,6 +397,13 @@ impl Server {
         self.handle.shutdown();
         self.node.stop()
     }
+}
+
+fn prepare(consul: ConsulSetup) -> Result<PreparedConsul, StartError> {
+    PreparedConsul::of(consul).map_err(|cause| StartError::Failed {
+        doing: "starting Consul's datacenters",
+        cause,
+    })
 }
 
 /// The front end, those that follow the health of the member, and how often a backup is expected.
@@ -430,6 +470,20 @@ fn serve(
     for address in opened.map_err(StartError::io(UNSERVED))? {
         info!(%address, "serving health and metrics");
     }
+    let consul = consul.map(|consul| {
+        let beside = Beside {
+            endpoints: handle.endpoints().clone(),
+            scans: Arc::clone(&serving.scans),
+            options: serving.setup.options,
+            peer_urls: setup.node.peer_urls,
+            data_dir: setup.node.data_dir,
+        };
+        Datacenters::start(node, consul, beside, on_failure.clone())
+    });
+    let consul = (consul.transpose()).map_err(StartError::io("starting Consul's datacenters"))?;
+    if let Some(consul) = &consul {
+        live.show_warnings(consul.warnings());
+    }
     let files = listeners.files.into_iter().chain(std::iter::repeat(None));
     for (address, file) in handle.local_addrs().iter().zip(files) {
         info!(
@@ -440,16 +494,6 @@ fn serve(
             "ready to serve client requests"
         );
     }
-    let consul = consul.map(|consul| {
-        let beside = Beside {
-            endpoints: handle.endpoints().clone(),
-            scans: Arc::clone(&serving.scans),
-            options: serving.setup.options,
-            peer_urls: setup.node.peer_urls,
-        };
-        Datacenters::start(node, consul, beside, on_failure.clone())
-    });
-    let consul = (consul.transpose()).map_err(StartError::io("starting Consul's datacenters"))?;
     let served = consul.as_ref().map(Datacenters::entrance);
     if let Some(shown) = consul.as_ref().map(Datacenters::shown) {
         of_page.show_services(move || shown.tell());

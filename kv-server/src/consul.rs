@@ -2,18 +2,24 @@
 //!
 //! All of them make one front end, since its clients may ask each one for every other. So it begins when the last one is there, and when this
 //! member has the name of its node in each. The thread `flotilla-consul` waits for that, and sees to it that the name stays this member's.
+//!
+//! The sockets are bound before the start, and served after the definitions of the files are registered. A client that connects earlier
+//! waits in the backlog. Without a leader they are served all the same, and the definitions follow.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
+use std::path::PathBuf;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 pub use flotilla_consul::configuration::{self, Configuration};
 pub use flotilla_consul::{Agent, Limits, Ports, Scripts, log_layer};
 
-use flotilla_consul::compiled::{self, Local};
+use flotilla_consul::compiled::{self, Local, Process, Warnings};
+use flotilla_consul::configuration::Checked;
 use flotilla_consul::{Consul, dns};
 use flotilla_http::{Endpoint, Endpoints};
 use flotilla_keyspace::consul::{ConsulKeyspace as _, Operation, Operations};
@@ -39,6 +45,12 @@ use crate::services::Services;
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// A claim that fails at once is tried again sooner: most often there is no leader yet.
 const TRY_AGAIN: Duration = Duration::from_millis(50);
+/// How often a caller that waits for the start is asked whether to continue.
+const POLL_EVERY: Duration = Duration::from_millis(20);
+/// How long it waits for the datacenters. A new one needs all members.
+const DATACENTERS_WAIT: Duration = Duration::from_secs(30);
+/// How long a caller waits for a reload, which then continues in the background.
+const RELOAD_WAIT: Duration = Duration::from_secs(10);
 
 /// What Consul's clients are served.
 pub struct ConsulSetup {
@@ -53,8 +65,50 @@ pub struct ConsulSetup {
     pub configuration: Configuration,
 }
 
+/// A [`ConsulSetup`] with its validated files, and with the sockets of its DNS server bound.
+pub struct PreparedConsul {
+    setup: ConsulSetup,
+    files: Checked,
+    dns: Option<(dns::Sockets, dns::Options)>,
+}
+
+impl PreparedConsul {
+    /// Binds the sockets of the DNS server. The server obeys `files` in place of [`ConsulSetup::configuration`], and reloads their sources.
+    ///
+    /// # Errors
+    /// A socket cannot be bound, or the domain is not a name.
+    pub fn new(setup: ConsulSetup, files: Checked) -> Result<Self, String> {
+        let mut dns = None;
+        if !setup.dns.is_empty() {
+            let own = own_datacenter(&setup.datacenters, &files.configuration);
+            let options = dns::Options::of(&files.configuration, &own, &setup.agent.node)?;
+            let sockets = dns::Sockets::bind(&setup.dns);
+            let sockets =
+                sockets.map_err(|error| format!("cannot serve Consul's DNS at {error}"))?;
+            dns = Some((sockets, options));
+        }
+        Ok(Self { setup, files, dns })
+    }
+
+    /// For a program that has only a [`Configuration`].
+    pub(crate) fn of(setup: ConsulSetup) -> Result<Self, String> {
+        let files = Checked::of(setup.configuration.clone(), &setup.agent.files);
+        files.log();
+        Self::new(setup, files)
+    }
+}
+
+/// The datacenter of what the files define, and of DNS names without one.
+fn own_datacenter(served: &[WantedKeyspace], files: &Configuration) -> String {
+    let named = served
+        .iter()
+        .find(|one| Some(&one.name) == files.datacenter.as_ref());
+    let own = named.or(served.first());
+    own.map(|one| one.name.clone()).unwrap_or_default()
+}
+
 /// The same with the listeners of each datacenter.
-pub(crate) type Listening = (ConsulSetup, Vec<Vec<Listener>>);
+pub(crate) type Listening = (PreparedConsul, Vec<Vec<Listener>>);
 
 /// The parts of the server that serve them.
 pub(crate) struct Beside {
@@ -62,6 +116,7 @@ pub(crate) struct Beside {
     pub(crate) scans: Arc<ScanPool>,
     pub(crate) options: ServerOptions,
     pub(crate) peer_urls: Vec<String>,
+    pub(crate) data_dir: PathBuf,
 }
 
 /// Datacenters by name, each with its group.
@@ -70,8 +125,10 @@ type Fronts = BTreeMap<String, (GroupId, Local)>;
 enum Event {
     /// A datacenter is there.
     Here(String, Box<Front>),
-    /// The files were read again.
+    /// A program has replaced the definitions.
     Load(Box<Configuration>),
+    /// The files are to be read again. The sender is dropped when that is done.
+    Reload(SyncSender<()>),
 }
 
 /// The thread, and what it serves.
@@ -80,6 +137,9 @@ pub(crate) struct Datacenters {
     events: UnboundedSender<Event>,
     /// What the page for browsers shows.
     shown: Arc<Services>,
+    warnings: Warnings,
+    /// Receives a message when the definitions are being registered, and is disconnected when the start is over.
+    starting: Mutex<Receiver<()>>,
     stop: oneshot::Sender<()>,
     thread: JoinHandle<()>,
 }
@@ -105,7 +165,7 @@ impl Datacenters {
     /// Starts the thread. `listeners` are those of each datacenter. `on_failure` is called when they cannot be served.
     pub(crate) fn start(
         node: &Node,
-        (setup, listeners): Listening,
+        (prepared, listeners): Listening,
         beside: Beside,
         on_failure: impl Fn(&str) + Send + 'static,
     ) -> io::Result<Self> {
@@ -113,8 +173,8 @@ impl Datacenters {
             datacenters,
             mut agent,
             dns,
-            configuration,
-        } = setup;
+            ..
+        } = prepared.setup;
         let identity = &node.identity;
         if agent.id.is_empty() {
             agent.id = node_id(identity.cluster, identity.member);
@@ -144,9 +204,23 @@ impl Datacenters {
             warn!("{warning}");
         }
         let names = datacenters.iter().map(|one| one.name.clone());
-        let named = configuration.datacenter.as_ref();
-        let own = names.clone().find(|name| Some(name) == named);
-        let own = own.or_else(|| names.clone().next()).unwrap_or_default();
+        let files = prepared.files;
+        let own = own_datacenter(&datacenters, &files.configuration);
+        let acl = &files.configuration.acl;
+        let has_token = acl.dns.is_some() || !agent.default_token.is_empty();
+        if is_protected(&agent) && !dns.is_empty() && !has_token {
+            warn!(
+                "DNS queries use the anonymous token, and find only what it may read: set acl.tokens.dns"
+            );
+        }
+        let warnings = Warnings::default();
+        warnings.set(files.problems());
+        let process = Process {
+            data_dir: Some(beside.data_dir.clone()),
+            dns,
+            warnings: warnings.clone(),
+        };
+        let (started, starting) = sync_channel(1);
         let shown = Arc::new(Services::new(agent.acl.is_some()));
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let work = Work {
@@ -155,10 +229,12 @@ impl Datacenters {
             members: node.view(),
             default: node.front(),
             agent,
-            dns,
+            dns: prepared.dns,
             own,
-            settings: configuration.clone(),
-            to_load: Some(configuration),
+            files,
+            process,
+            to_load: None,
+            must_reload: false,
             beside,
         };
         // Each datacenter comes once, and the files when somebody asks for them.
@@ -167,11 +243,13 @@ impl Datacenters {
         let thread = std::thread::Builder::new()
             .name("flotilla-consul".to_owned())
             .spawn(move || {
+                // It outlives `on_failure`, so that a failed start is not taken for a finished one.
+                let mut started = Some(started);
                 let ended = runtime.block_on(async {
                     tokio::select! {
                         biased;
                         _ = stopped => Ok(()),
-                        ended = work.run(received) => ended,
+                        ended = work.run(received, &mut started) => ended,
                     }
                 });
                 if let Err(reason) = ended {
@@ -182,6 +260,8 @@ impl Datacenters {
             wanted: datacenters,
             events,
             shown,
+            warnings,
+            starting: Mutex::new(starting),
             stop,
             thread,
         })
@@ -213,6 +293,36 @@ impl Datacenters {
         let _ = self.events.send(Event::Load(Box::new(configuration)));
     }
 
+    /// Reads the files again, and waits for a limited time until their definitions are registered.
+    pub(crate) fn reload(&self) {
+        let (done, finished) = sync_channel(0);
+        // A server that stops reloads nothing more.
+        let _ = self.events.send(Event::Reload(done));
+        let _ = finished.recv_timeout(RELOAD_WAIT);
+    }
+
+    /// What the operator should correct in the files.
+    pub(crate) fn warnings(&self) -> Warnings {
+        self.warnings.clone()
+    }
+
+    /// See [`Server::wait_for_consul`](crate::assembly::Server::wait_for_consul).
+    pub(crate) fn wait(&self, is_told: &mut dyn FnMut() -> bool) {
+        let starting = self.starting.lock().unwrap_or_else(PoisonError::into_inner);
+        let (mut waited, mut is_loading) = (Duration::ZERO, false);
+        while is_loading || waited < DATACENTERS_WAIT {
+            let received = starting.recv_timeout(POLL_EVERY);
+            if is_told() || received == Err(RecvTimeoutError::Disconnected) {
+                return;
+            }
+            is_loading |= received.is_ok();
+            waited += POLL_EVERY;
+        }
+        warn!(
+            "Consul's datacenters are not available yet; their clients are served as soon as they are"
+        );
+    }
+
     /// Ends the thread. Requests end with the threads that serve them.
     pub(crate) fn stop(self) {
         // A thread that has ended hears nothing.
@@ -231,24 +341,25 @@ struct Work {
     /// The default keyspace, which has the members.
     default: Front,
     agent: Agent,
-    dns: Vec<SocketAddr>,
+    dns: Option<(dns::Sockets, dns::Options)>,
     /// The datacenter of what the files define, and of names without one.
     own: String,
-    /// As at the start.
-    settings: Configuration,
-    /// The definitions that are not registered yet.
+    /// As at the start. The front end takes them.
+    files: Checked,
+    process: Process,
+    /// Definitions that the front end has not received yet.
     to_load: Option<Configuration>,
+    must_reload: bool,
     beside: Beside,
 }
 
-/// The front end, and its DNS where there is one. Their threads end with it.
-struct Serving {
-    consul: Arc<Consul<Local>>,
-    _dns: Option<dns::Server>,
-}
-
 impl Work {
-    async fn run(mut self, mut events: UnboundedReceiver<Event>) -> Result<(), String> {
+    /// Drops `started` when the start is over: clients are served, or the operator has to act first.
+    async fn run(
+        mut self,
+        mut events: UnboundedReceiver<Event>,
+        started: &mut Option<SyncSender<()>>,
+    ) -> Result<(), String> {
         let mut fronts = BTreeMap::new();
         while fronts.len() < self.listeners.len() {
             match events.recv().await {
@@ -257,20 +368,36 @@ impl Work {
                     fronts.insert(name, (front.keyspace.group, keyspace));
                 }
                 Some(Event::Load(files)) => self.to_load = Some(*files),
+                Some(Event::Reload(_)) => self.must_reload = true,
                 None => return Ok(()),
             }
         }
-        let mut served = None;
+        // The threads of the front end and of its DNS server end with these.
+        let mut consul = None;
+        let mut _dns = None;
         let mut told = None;
         let mut wrong = None;
+        let mut reloading = None;
         loop {
-            let pause = match self.claim(&fronts).await {
+            let claimed = self.claim(&fronts).await;
+            let is_new = claimed.is_ok() && consul.is_none();
+            if is_new {
+                consul = Some(self.start(&fronts)?);
+                // The channel has room for this one message.
+                let _ = started.as_ref().map(|started| started.try_send(()));
+            }
+            if let Some(consul) = &consul {
+                if std::mem::take(&mut self.must_reload) {
+                    compiled::reload(consul);
+                }
+                if let Some(files) = self.to_load.take() {
+                    compiled::define(consul, &files);
+                }
+            }
+            let pause = match claimed {
                 Ok(()) => {
-                    let serving = match served.take() {
-                        Some(serving) => serving,
-                        None => self.serve(&fronts)?,
-                    };
-                    let loaded = self.load(&serving.consul).await.err();
+                    let consul = consul.as_ref().expect("the first claim has started it");
+                    let loaded = compiled::register(consul).await.err();
                     if loaded.is_some() && wrong != loaded {
                         let reason = loaded.as_deref();
                         warn!(
@@ -278,7 +405,11 @@ impl Work {
                             "cannot register the services and checks from Consul's configuration files; retrying"
                         );
                     }
-                    (wrong, served) = (loaded, Some(serving));
+                    wrong = loaded;
+                    if is_new {
+                        _dns = self.serve(consul)?;
+                        *started = None;
+                    }
                     LOOK_EVERY
                 }
                 Err(Unclaimed::Taken(text)) => {
@@ -286,6 +417,7 @@ impl Work {
                         error!("{text}");
                     }
                     told = Some(text);
+                    *started = None;
                     LOOK_EVERY
                 }
                 Err(Unclaimed::Failed(reason)) => {
@@ -299,9 +431,11 @@ impl Work {
                     TRY_AGAIN
                 }
             };
+            drop(reloading.take());
             match timeout(pause, events.recv()).await {
                 Err(_) | Ok(Some(Event::Here(..))) => {}
                 Ok(Some(Event::Load(files))) => self.to_load = Some(*files),
+                Ok(Some(Event::Reload(done))) => (self.must_reload, reloading) = (true, Some(done)),
                 Ok(None) => return Ok(()),
             }
         }
@@ -337,16 +471,8 @@ impl Work {
         Ok(())
     }
 
-    /// Registers the services and checks of files, if that is still to be done.
-    async fn load(&mut self, consul: &Consul<Local>) -> Result<(), String> {
-        if let Some(files) = &self.to_load {
-            compiled::load(consul, &self.own, files).await?;
-            self.to_load = None;
-        }
-        Ok(())
-    }
-
-    fn serve(&mut self, fronts: &Fronts) -> Result<Serving, String> {
+    /// Starts the front end, which serves no listener yet.
+    fn start(&mut self, fronts: &Fronts) -> Result<Arc<Consul<Local>>, String> {
         // The first one that was registered has the tokens of all.
         let mut fronts: Vec<_> = fronts.iter().collect();
         fronts.sort_by_key(|(_, (group, _))| *group);
@@ -361,6 +487,19 @@ impl Work {
         );
         let consul =
             started.map_err(|error| format!("starting the thread of Consul's agent: {error}"))?;
+        let files = std::mem::take(&mut self.files);
+        compiled::configure(&consul, &self.own, files, self.process.clone());
+        Ok(consul)
+    }
+
+    /// Serves all sockets, and then logs that they are ready.
+    fn serve(&mut self, consul: &Arc<Consul<Local>>) -> Result<Option<dns::Server>, String> {
+        let dns = self.dns.take().map(|(sockets, options)| {
+            let resolver = compiled::resolver(options, Arc::clone(consul));
+            dns::Server::serve(sockets, resolver)
+        });
+        let dns = (dns.transpose()).map_err(|error| format!("serving Consul's DNS: {error}"))?;
+        let mut addresses = Vec::new();
         for (name, listeners) in std::mem::take(&mut self.listeners) {
             let front = consul.front(&name).expect("each datacenter has a front");
             let endpoint = Endpoint {
@@ -370,27 +509,16 @@ impl Work {
             };
             let opened: io::Result<Vec<SocketAddr>> =
                 self.beside.endpoints.open(listeners, endpoint);
-            for address in opened.map_err(|error| format!("the datacenter {name}: {error}"))? {
-                info!(%address, datacenter = name, node = self.agent.node, "ready to serve Consul's clients");
-            }
+            let opened = opened.map_err(|error| format!("the datacenter {name}: {error}"))?;
+            addresses.extend(opened.into_iter().map(|address| (name.clone(), address)));
         }
-        let dns = self.serve_names(&consul)?;
-        Ok(Serving { consul, _dns: dns })
-    }
-
-    fn serve_names(&self, consul: &Arc<Consul<Local>>) -> Result<Option<dns::Server>, String> {
-        if self.dns.is_empty() {
-            return Ok(None);
+        for (name, address) in addresses {
+            info!(%address, datacenter = name, node = self.agent.node, "ready to serve Consul's clients");
         }
-        let options = dns::Options::of(&self.settings, &self.own, &self.agent.node)?;
-        let resolver = compiled::resolver(options, Arc::clone(consul));
-        let server = dns::Server::start(&self.dns, resolver);
-        let server =
-            server.map_err(|error| format!("serving Consul's DNS at {:?}: {error}", self.dns))?;
-        for address in server.addresses() {
+        for address in dns.iter().flat_map(dns::Server::addresses) {
             info!(%address, "serving Consul's DNS");
         }
-        Ok(Some(server))
+        Ok(dns)
     }
 
     /// A keyspace for the front end.
@@ -416,12 +544,17 @@ enum Unclaimed {
     Failed(String),
 }
 
+/// Whether a request without a token is denied by default.
+fn is_protected(agent: &Agent) -> bool {
+    agent.acl.as_ref().is_some_and(|acl| !acl.allows_by_default)
+}
+
 /// Judges the addresses of the API at a start. Gives a warning if other hosts can use it without a token.
 ///
 /// # Errors
 /// They could run programs here.
 fn exposure(agent: &Agent, addresses: &[SocketAddr]) -> Result<Option<String>, String> {
-    let is_protected = agent.acl.as_ref().is_some_and(|acl| !acl.allows_by_default);
+    let is_protected = is_protected(agent);
     agent.scripts.check_exposure(is_protected, addresses)?;
     let open = addresses.iter().find(|address| !address.ip().is_loopback());
     Ok(open.filter(|_| !is_protected).map(|address| {

@@ -3,6 +3,7 @@
 
 mod agent;
 mod flags;
+mod protection;
 mod settings;
 
 use std::ffi::OsString;
@@ -14,7 +15,8 @@ use serde_json::json;
 
 use crate::failure::{Failure, print};
 
-pub(crate) use settings::{read, setup};
+pub(crate) use protection::restrict_sockets;
+pub(crate) use settings::{host_names, read, setup};
 
 /// The name of Consul's program: under it this one does what `flotilla consul` does.
 pub(crate) const NAME: &str = "consul";

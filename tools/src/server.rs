@@ -12,7 +12,7 @@ use clap::ArgMatches;
 use kv_server::api::VERSION;
 use kv_server::assembly::{FrontSetup, Listeners, Server, ServerSetup, StartError};
 use kv_server::auth::{Jwt, JwtOptions, Tokens};
-use kv_server::consul::Configuration;
+use kv_server::consul::configuration::Checked;
 use kv_server::node::{ChangeRules, NodeConfig, NodeError, UpkeepConfig, WantedKeyspace};
 use kv_server::server::{BrowserRules, Metrics, PageOptions, ServerOptions};
 use kv_server::urls::host_of;
@@ -64,15 +64,25 @@ pub(crate) fn run(flags: &ArgMatches) -> Result<(), Failure> {
     }
     let settings = config::load(flags).map_err(Failure::Usage)?;
     let config = ServerConfig::new(&settings).map_err(Failure::Usage)?;
-    let configuration = consul::read(&config.consul.files)?;
-    serve(&config, &settings, &configuration)
+    let configuration = consul::read(&config, &settings)?;
+    serve(&config, &settings, configuration, Hangup::Terminates)
+}
+
+/// What SIGHUP does outside a service manager. Under one it always reloads.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Hangup {
+    /// As in etcd.
+    Terminates,
+    /// As in Consul.
+    Reloads,
 }
 
 /// Serves until told to stop. `configuration` is for Consul's clients.
 pub(crate) fn serve(
     config: &ServerConfig,
     settings: &Settings,
-    configuration: &Configuration,
+    configuration: Checked,
+    hangup: Hangup,
 ) -> Result<(), Failure> {
     logging::init(config);
     for name in config::unknown_variables(std::env::vars_os().map(|(name, _)| name)) {
@@ -84,6 +94,7 @@ pub(crate) fn serve(
     for (option, why) in config::without_effect(settings) {
         warn!(option, why, "an option has no effect");
     }
+    configuration.log();
     raise_file_limit()?;
     refuse_huge_pages();
     info!(version = crate::version::VERSION, data_dir = %config.data_dir.display(), "starting");
@@ -93,7 +104,7 @@ pub(crate) fn serve(
     // Before anything can take long: a signal that comes during the start is not lost, and not deadly.
     let manager = Manager::from_env();
     manager.starting();
-    let mut signals = Signals::new(&manager)?;
+    let mut signals = Signals::new(manager.is_there() || hangup == Hangup::Reloads)?;
     let mut files = SocketFiles::default();
     let listeners = files.bind(&config.listen_client, "--listen-client-urls")?;
     let http = files.bind(&config.listen_http, "--listen-client-http-urls")?;
@@ -103,6 +114,9 @@ pub(crate) fn serve(
     let datacenters = config.consul.datacenters.iter();
     let datacenters = datacenters.map(|one| files.bind(&one.listen, "--consul"));
     let datacenters = datacenters.collect::<Result<Vec<_>, _>>()?;
+    consul::restrict_sockets(config, &configuration)?;
+    let consul_names = consul::host_names(config, &configuration.configuration);
+    let consul = consul::setup(config, configuration)?;
     let pages = files.bind(&config.listen_metrics, "--listen-metrics-urls")?;
     let peer_listeners = files.bind(&config.listen_peer, "--listen-peer-urls")?;
     let (failed, mut failure) = mpsc::channel(4);
@@ -121,7 +135,12 @@ pub(crate) fn serve(
         })?;
         let Protected { client, peer } = protected.insert(made);
         let peers = listeners_of(peer_listeners, &config.listen_peer, peer);
-        let calls = listeners_of(listeners, &config.listen_client, client);
+        // Consul's listeners may be the only ones that the certificates are for.
+        let mut of_consul = config.consul.datacenters.iter().flat_map(|one| &one.listen);
+        let calls = match of_consul.any(|listen| listen.is_protected) {
+            true => protect(listeners, &config.listen_client, client),
+            false => listeners_of(listeners, &config.listen_client, client),
+        };
         let pages = protect(pages, &config.listen_metrics, client);
         for (address, listeners) in [("client", &calls), ("peer", &peers)] {
             if let Some(tls) = listeners.iter().find_map(|listener| listener.tls.clone()) {
@@ -157,22 +176,22 @@ pub(crate) fn serve(
         settings: Arc::new(config::for_page(settings)),
         data_dir: Some(config.data_dir.clone()),
     };
-    let setup = setup(config, peer_tls, tokens, page);
-    let consul = consul::setup(config, configuration);
-    match Server::start_with(setup, consul, protect_all, &mut is_told, on_failure) {
+    let mut setup = setup(config, peer_tls, tokens, page);
+    setup.front.browsers = browser_rules(config, &consul_names);
+    match Server::start_prepared(setup, consul, protect_all, &mut is_told, on_failure) {
         Ok(Some(server)) => {
             server.expect_backups(config.backup_every);
-            manager.ready();
-            let outcome = signals.wait(&mut failure, || {
-                manager.reloading();
-                protected.iter().for_each(Protected::look);
-                match consul::read(&config.consul.files) {
-                    Ok(configuration) => server.load_definitions(configuration),
-                    Err(failure) => {
-                        warn!("cannot reload Consul's configuration; keeping the current services and checks: {}", failure.text())
-                    }
-                }
+            if manager.is_there() {
+                server.wait_for_consul(&mut is_told);
+            }
+            let outcome = told.unwrap_or_else(|| {
                 manager.ready();
+                signals.wait(&mut failure, || {
+                    manager.reloading();
+                    protected.iter().for_each(Protected::look);
+                    server.reload_consul();
+                    manager.ready();
+                })
             });
             manager.stopping();
             match (outcome, server.stop().map_err(failure_of)) {
@@ -323,7 +342,7 @@ pub(crate) fn setup(
                 connections: config.connections,
                 ..ServerOptions::default()
             },
-            browsers: browser_rules(config),
+            browsers: browser_rules(config, &[]),
             page,
         },
     }
@@ -354,20 +373,20 @@ fn node_config(config: &ServerConfig, peer_tls: Option<ClientTls>) -> NodeConfig
     }
 }
 
-/// The names in all URLs that clients are told are the server's.
-fn browser_rules(config: &ServerConfig) -> BrowserRules {
+/// The names in all URLs that clients are told are the server's, and so are `more`.
+fn browser_rules(config: &ServerConfig, more: &[String]) -> BrowserRules {
     let keyspaces = config.keyspaces.iter().chain(&config.consul.datacenters);
     let of_keyspaces = keyspaces.flat_map(|one| &one.urls);
     let own = config.advertise_client_urls.iter().chain(of_keyspaces);
     BrowserRules::new(
         config.cors.iter().map(String::as_str),
         config.hosts.iter().map(String::as_str),
-        own.filter_map(|url| host_of(url)),
+        own.filter_map(|url| host_of(url))
+            .chain(more.iter().map(String::as_str)),
     )
 }
 
-/// SIGTERM and SIGINT, caught from its creation on; under a service manager SIGHUP too. Elsewhere that one says that the
-/// terminal is gone, and does what the shell wants it to do.
+/// SIGTERM and SIGINT, caught from its creation on; SIGHUP too, where it reloads.
 struct Signals {
     runtime: Runtime,
     term: Signal,
@@ -376,7 +395,7 @@ struct Signals {
 }
 
 impl Signals {
-    fn new(manager: &Manager) -> Result<Self, Failure> {
+    fn new(reloads: bool) -> Result<Self, Failure> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
@@ -391,7 +410,7 @@ impl Signals {
             catch(SignalKind::terminate())?,
             catch(SignalKind::interrupt())?,
         );
-        let hup = manager.is_there().then(|| catch(SignalKind::hangup()));
+        let hup = reloads.then(|| catch(SignalKind::hangup()));
         let hup = hup.transpose()?;
         Ok(Self {
             runtime,

@@ -6,6 +6,7 @@
 
 mod ask;
 mod page;
+mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{IsTerminal, stdout};

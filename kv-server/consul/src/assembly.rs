@@ -13,6 +13,7 @@ use crate::acl::Tokens;
 use crate::agent::Local;
 use crate::archive::Archives;
 use crate::configuration::Configuration;
+use crate::live::Live;
 use crate::network;
 use crate::permission::Authority;
 use crate::probe::Runner;
@@ -37,6 +38,7 @@ impl<K: ConsulKeyspace> Consul<K> {
                 keyspace,
                 relays: Relays::default(),
                 local: Local::new(&agent.node, &runner),
+                node_meta: RwLock::default(),
             })
         });
         let datacenters: Vec<_> = datacenters.collect();
@@ -56,6 +58,7 @@ impl<K: ConsulKeyspace> Consul<K> {
             runner,
             table: crate::service::table(),
             authority,
+            live: Live::default(),
             waiting: AtomicUsize::new(0),
             archives: Archives::default(),
             is_stopping: AtomicBool::new(false),
@@ -77,12 +80,13 @@ impl<K: ConsulKeyspace> Consul<K> {
     /// called after each time that the files are read; it needs a leader.
     ///
     /// # Errors
-    /// The first definition that is wrong, with its file, or what else went wrong.
+    /// Each definition that is wrong, with its file, or what else went wrong. The other definitions are registered.
     pub async fn load(&self, datacenter: &str, files: &Configuration) -> Result<(), String> {
         let named = self.datacenter(datacenter);
         let datacenter = named.ok_or_else(|| format!("there is no datacenter {datacenter}"))?;
         self.of_files.get_or_init(|| Arc::clone(datacenter));
-        crate::agent::load(&self.agent, datacenter, files).await
+        self.define(files);
+        crate::agent::load_all(self).await
     }
 
     /// The service for listeners of a datacenter: requests that name no other are for it. None if there is no such datacenter.

@@ -9,8 +9,9 @@ use std::sync::Arc;
 
 use flotilla_keyspace::{Cluster, LocalKeyspace, Replica};
 
-use crate::configuration::Configuration;
+use crate::configuration::{Checked, Configuration};
 use crate::dns::{Options, Resolver};
+pub use crate::live::{Process, Warnings};
 use crate::server::{Agent, Consul};
 
 /// A local keyspace over any replica.
@@ -44,4 +45,28 @@ pub fn load<'a>(
 #[must_use]
 pub fn resolver(options: Options, consul: Arc<Consul<Local>>) -> Resolver {
     Resolver::new(options, consul)
+}
+
+/// Sets the configuration that a server starts with, before it serves. The definitions belong to `datacenter`.
+pub fn configure(consul: &Consul<Local>, datacenter: &str, files: Checked, process: Process) {
+    consul.configure(datacenter, files, process);
+}
+
+/// Replaces the definitions of a running server.
+pub fn define(consul: &Consul<Local>, files: &Configuration) {
+    consul.define(files);
+}
+
+/// Reads the files again. The log and the [`Warnings`] name the reasons if they are refused.
+pub fn reload(consul: &Consul<Local>) {
+    let _reported = consul.read_files();
+}
+
+/// Registers this member's node, and the definitions that are still pending. Cheap if there are none.
+///
+/// The future fails if it has to be called again, for example because there is no leader.
+pub fn register(
+    consul: &Consul<Local>,
+) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send + '_>> {
+    Box::pin(crate::agent::load(consul))
 }

@@ -24,6 +24,7 @@ pub mod hcl;
 mod health;
 mod json;
 mod kv;
+mod live;
 mod metrics;
 mod network;
 mod operator;

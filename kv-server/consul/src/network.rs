@@ -32,7 +32,7 @@ impl FromStr for Network {
 
 impl Network {
     /// Whether an address is in it. An IPv4 address is the same in its IPv6 form.
-    fn has(self, address: IpAddr) -> bool {
+    pub(crate) fn has(self, address: IpAddr) -> bool {
         let (difference, length): (u128, u32) = match (self.address, address.to_canonical()) {
             (IpAddr::V4(own), IpAddr::V4(other)) => ((own.to_bits() ^ other.to_bits()).into(), 32),
             (IpAddr::V6(own), IpAddr::V6(other)) => (own.to_bits() ^ other.to_bits(), 128),

@@ -150,6 +150,8 @@ pub(crate) struct Datacenter<K> {
     pub(crate) relays: Relays,
     /// What this member has registered there.
     pub(crate) local: Local,
+    /// The metadata of this member's node, once a reload has changed it.
+    pub(crate) node_meta: RwLock<Option<BTreeMap<String, String>>>,
 }
 
 /// What a member knows of its leader.
@@ -259,6 +261,7 @@ pub struct Consul<K: ConsulKeyspace> {
     pub(crate) authority: Option<Box<dyn Authority>>,
     /// In place of the one that the agent began with.
     pub(crate) default_token: RwLock<Arc<str>>,
+    pub(crate) live: crate::live::Live,
     pub(crate) waiting: AtomicUsize,
     pub(crate) archives: Archives,
     /// Connections are to end with their next answer.

@@ -106,6 +106,7 @@ impl<K: ConsulKeyspace> Front<K> {
         let from = parts.extensions.get::<ClientAddress>();
         let from = from.map(|ClientAddress(from)| *from);
         network::check(&self.server.networks, &parts.method, from)?;
+        self.server.live.check_endpoint(parts.uri.path())?;
         let Some((path, name)) = self.server.table.find(parts.uri.path()) else {
             return Err(Failure::missing("flotilla: Consul's API has no such path"));
         };

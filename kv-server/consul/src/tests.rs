@@ -2,6 +2,7 @@
 
 mod agent;
 mod catalog;
+mod configuration;
 mod conventions;
 mod coordinate;
 mod documentation;

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::SystemTime;
 
 use bytes::Bytes;
+use flotilla_consul::compiled::Warnings;
 use serde_json::{Map, Value};
 use tokio::sync::mpsc::{Sender, channel};
 use tokio_stream::wrappers::ReceiverStream;
@@ -31,6 +32,8 @@ struct State {
     fields: Fields,
     /// Events that were told.
     events: u64,
+    /// About Consul's configuration files, if the member serves Consul's clients.
+    warnings: Option<Warnings>,
     /// The first line for those that come before the next look.
     first: Option<Bytes>,
     followers: Vec<Sender<Bytes>>,
@@ -95,6 +98,11 @@ impl Live {
             .retain(|follower| follower.try_send(line.clone()).is_ok());
     }
 
+    /// Adds the warnings about this member's configuration to `/health?detail`.
+    pub(crate) fn show_warnings(&self, warnings: Warnings) {
+        self.state().warnings = Some(warnings);
+    }
+
     /// Lets all followers go, and takes no more.
     pub(crate) fn close(&self) {
         let mut state = self.state();
@@ -109,7 +117,11 @@ impl HealthSource for Live {
             .monitor
             .upgrade()
             .map(|monitor| json::fields(&monitor.health()));
-        Value::Object(fields.unwrap_or_default()).to_string().into()
+        let mut fields = fields.unwrap_or_default();
+        if let Some(warnings) = &self.state().warnings {
+            fields.insert("configuration_warnings".to_owned(), warnings.get().into());
+        }
+        Value::Object(fields).to_string().into()
     }
 
     fn events(&self) -> Bytes {

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::{FLOTILLA, SERVED, ask, format_of, get, put, served};
 
 /// A process that is killed when the test ends.
-struct Agent(Child);
+pub(super) struct Agent(pub(super) Child);
 
 impl Drop for Agent {
     fn drop(&mut self) {
@@ -25,7 +25,7 @@ impl Drop for Agent {
 
 impl Agent {
     /// Starts `consul agent`, and waits until it serves.
-    fn start(dir: &Path, args: &[&str]) -> Self {
+    pub(super) fn start(dir: &Path, args: &[&str]) -> Self {
         let mut child = Command::new(FLOTILLA)
             .args(["consul", "agent"])
             .args(args)
@@ -49,7 +49,7 @@ impl Agent {
     }
 
     /// Ctrl-C, and the exit code.
-    fn interrupt(mut self) -> Option<i32> {
+    pub(super) fn interrupt(mut self) -> Option<i32> {
         kill_process(Pid::from_child(&self.0), Signal::INT).unwrap();
         self.0.wait().unwrap().code()
     }
@@ -187,6 +187,12 @@ fn wrong_flags_are_refused_with_what_to_do() {
         (&["-dev", "-http-port=x"], "expected a number"),
         (&["-dev", "-config-file", "/nowhere.json"], "/nowhere.json"),
         (&["-dev", "-gossip"], "--gossip"),
+        (&["-dev", "-datacenter=a.b"], "-datacenter: datacenter"),
+        (&["-dev", "-hcl=verify_incoming=true"], "ca_file"),
+        (
+            &["-dev", "-hcl=acl{enable=true}"],
+            "did you mean acl.enabled",
+        ),
     ] {
         let output = agent(args);
         let error = String::from_utf8(output.stderr).unwrap();

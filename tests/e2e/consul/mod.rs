@@ -5,6 +5,7 @@
 )]
 
 mod agent;
+mod configuration;
 mod faults;
 mod guards;
 pub(crate) mod levels;

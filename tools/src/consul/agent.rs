@@ -6,11 +6,14 @@ use std::path::{Path, PathBuf};
 
 use clap::ArgMatches;
 use kv_server::consul::Configuration;
+use kv_server::consul::configuration::{Checked, address_to_advertise};
 
-use super::settings::{host_name, read};
+use super::flags::{self, Order};
+use super::protection::{self, Interface};
+use super::settings::host_name;
 use crate::config::{ServerConfig, gather, server_command};
 use crate::failure::Failure;
-use crate::server;
+use crate::server::{self, Hangup};
 
 const HTTP_PORT: i32 = 8500;
 const DNS_PORT: i32 = 8600;
@@ -22,16 +25,26 @@ const CLUSTER: &str =
 
 /// Runs until it is told to stop.
 pub(super) fn run(flags: &ArgMatches) -> Result<(), Failure> {
-    let paths = |name: &str| flags.get_many::<String>(name).into_iter().flatten();
-    let files = paths("config-file").chain(paths("config-dir"));
-    let files: Vec<_> = files.map(PathBuf::from).collect();
-    let mut configuration = read(&files)?;
-    take_flags(&mut configuration, flags)?;
+    let mut files = read(flags).map_err(Failure::Usage)?;
     let is_dev = flags.get_one("dev") == Some(&true);
     if is_dev {
-        configuration.disable_hostname.get_or_insert(true);
+        files.configuration.disable_hostname.get_or_insert(true);
     }
-    check(&configuration, is_dev).map_err(Failure::Usage)?;
+    check(&files.configuration, is_dev).map_err(Failure::Usage)?;
+    choose_address(&mut files);
+    let tls = Tls {
+        https: Interface::Https.has_tls(&files),
+        peers: Interface::Rpc.has_tls(&files),
+    };
+    if !tls.https && files.configuration.ports.https > Some(0) {
+        files.warn(
+            "ports.https",
+            "nothing listens there, because cert_file and key_file are not both set",
+        );
+    } else if !tls.https {
+        files.ignore("addresses.https", "ports.https is not set");
+    }
+    let configuration = &mut files.configuration;
     // It is removed when this returns.
     let temporary = (is_dev && configuration.data_dir.is_none())
         .then(|| tempfile::Builder::new().prefix("flotilla-dev-").tempdir())
@@ -40,55 +53,96 @@ pub(super) fn run(flags: &ArgMatches) -> Result<(), Failure> {
     if let Some(dir) = &temporary {
         configuration.data_dir = Some(dir.path().join("data"));
     }
-    let args = options(&configuration, &files).map_err(Failure::Usage)?;
+    let mut args = options(configuration, tls).map_err(Failure::Usage)?;
+    args.extend(protection::options(&files));
+    let hosts = flags.get_one::<String>("host-whitelist");
+    args.extend(hosts.map(|hosts| format!("--host-whitelist={hosts}")));
     let flags = server_command().try_get_matches_from(args);
     let flags = flags.map_err(|error| Failure::Usage(error.to_string()))?;
-    // Variables that are meant for `flotilla server` are not for this.
-    let settings = gather(&flags, |_| None).map_err(Failure::Usage)?;
-    let config = ServerConfig::new(&settings).map_err(Failure::Usage)?;
-    let _pid = (configuration.pid_file.clone())
+    // The other variables are meant for `flotilla server`.
+    let variable =
+        |name: &str| std::env::var_os(name).filter(|_| name == "FLOTILLA_HOST_WHITELIST");
+    let settings = gather(&flags, variable).map_err(Failure::Usage)?;
+    let config = ServerConfig::new(&settings);
+    let config = config.map_err(|error| Failure::Usage(with_key(&error, &files)))?;
+    protection::check(&config, &settings, &mut files, true).map_err(Failure::Usage)?;
+    let _pid = (files.configuration.pid_file.clone())
         .map(PidFile::write)
         .transpose()?;
-    server::serve(&config, &settings, &configuration)
+    server::serve(&config, &settings, files, Hangup::Reloads)
 }
 
-/// Flags win over files.
-fn take_flags(configuration: &mut Configuration, flags: &ArgMatches) -> Result<(), Failure> {
-    let text = |name: &str| flags.get_one::<String>(name).cloned();
-    for (present, name) in [
-        (&mut configuration.node_name, "node"),
-        (&mut configuration.datacenter, "datacenter"),
-        (&mut configuration.bind_address, "bind"),
-        (&mut configuration.advertise_address, "advertise"),
-        (&mut configuration.client_address, "client"),
-        (&mut configuration.log_level, "log-level"),
-    ] {
-        *present = text(name).or(present.take());
+/// Reads the files in the order of the command line, and then the flags.
+///
+/// Released versions read directories after files. A server must not move to another data directory, datacenter or port because of an
+/// upgrade, so a directory still wins for these settings.
+fn read(flags: &ArgMatches) -> Result<Checked, String> {
+    let sources = flags::sources(flags, Order::AsGiven)?;
+    let files_first = flags::sources(flags, Order::FilesFirst)?;
+    if sources == files_first {
+        return Checked::read(sources);
     }
-    for (present, name) in [
-        (&mut configuration.data_dir, "data-dir"),
-        (&mut configuration.pid_file, "pid-file"),
+    let (mut files, former) = (Checked::read(sources)?, Checked::read(files_first)?);
+    for name in [
+        "data_dir",
+        "datacenter",
+        "ports.http",
+        "ports.dns",
+        "ports.server",
     ] {
-        *present = text(name).map(PathBuf::from).or(present.take());
+        if let (Some(given), Some(kept)) = (files.setting(name), former.setting(name))
+            && given.value != kept.value
+        {
+            let text = format!(
+                "ignored, because a -config-dir wins for this setting; remove it from {}, or use a flag",
+                kept.place()
+            );
+            files.warn(name, &text);
+        }
     }
-    let number = |name: &str| {
-        let number = text(name).map(|text| {
-            let wrong = |_| Failure::Usage(format!("-{name}: expected a number, found {text:?}"));
-            text.parse::<i32>().map_err(wrong)
-        });
-        number.transpose()
+    let (given, kept) = (&mut files.configuration, former.configuration);
+    (given.data_dir, given.datacenter) = (kept.data_dir, kept.datacenter);
+    let ports = &mut given.ports;
+    (ports.http, ports.dns, ports.server) = (kept.ports.http, kept.ports.dns, kept.ports.server);
+    Ok(files)
+}
+
+/// Advertises an address that other hosts can reach, if the server listens on all addresses and none is configured.
+fn choose_address(files: &mut Checked) {
+    let given = &files.configuration;
+    let bind = given
+        .bind_address
+        .as_ref()
+        .and_then(|text| text.parse().ok());
+    let bind = bind.filter(|bind: &IpAddr| bind.is_unspecified());
+    let Some(bind) = bind.filter(|_| given.advertise_address.is_none()) else {
+        return;
     };
-    let ports = &mut configuration.ports;
-    ports.http = number("http-port")?.or(ports.http);
-    ports.dns = number("dns-port")?.or(ports.dns);
-    let expected = number("bootstrap-expect")?.map(|number| u64::try_from(number).unwrap_or(0));
-    configuration.bootstrap_expect = expected.or(configuration.bootstrap_expect);
-    configuration.server = (flags.get_one("server").copied()).or(configuration.server);
-    let join = flags.get_many::<String>("retry-join");
-    configuration
-        .join
-        .extend(join.into_iter().flatten().cloned());
-    Ok(())
+    match address_to_advertise(bind) {
+        // Without one, only this machine can connect, and the loopback address is right.
+        Ok(address) => files.configuration.advertise_address = address.map(|ip| ip.to_string()),
+        Err(error) => {
+            let text = format!(
+                "advertising {LOOPBACK}, because the network interfaces cannot be listed ({error}); set advertise_addr"
+            );
+            files.warn("bind_addr", &text);
+        }
+    }
+}
+
+/// Names the key and its place in an error about an option that was derived from it.
+fn with_key(error: &str, files: &Checked) -> String {
+    let derived = [
+        ("--name (flag)", "node_name"),
+        ("--consul (flag)", "datacenter"),
+        ("--log-level (flag)", "log_level"),
+        ("--initial-advertise-peer-urls (flag)", "advertise_addr"),
+    ];
+    let renamed = derived.iter().find_map(|(option, name)| {
+        let (rest, setting) = (error.strip_prefix(option)?, files.setting(name)?);
+        Some(format!("{}: {name}{rest}", setting.place()))
+    });
+    renamed.unwrap_or_else(|| error.to_owned())
 }
 
 /// Refuses what there is not here, with the way to do it.
@@ -121,24 +175,44 @@ fn check(configuration: &Configuration, is_dev: bool) -> Result<(), String> {
     }
 }
 
-/// The same as options of `flotilla server`, which reads the files again when it is told to.
-fn options(configuration: &Configuration, files: &[PathBuf]) -> Result<Vec<String>, String> {
+/// Which listeners use TLS.
+#[derive(Clone, Copy, Default)]
+struct Tls {
+    https: bool,
+    peers: bool,
+}
+
+/// The same as options of `flotilla server`.
+fn options(configuration: &Configuration, tls: Tls) -> Result<Vec<String>, String> {
     let client = configuration.client_address.as_deref().unwrap_or(LOOPBACK);
     let (addresses, ports) = (&configuration.addresses, &configuration.ports);
     let http = addresses.http.as_deref().unwrap_or(client);
-    let http = urls("http", http, ports.http.unwrap_or(HTTP_PORT))?;
+    let mut http = urls("http", http, ports.http.unwrap_or(HTTP_PORT))?;
+    // If the API has no plain listener, the port for etcd's clients must not be one either.
+    let etcd_scheme = if http.is_empty() { "https" } else { "http" };
+    let peer_scheme = if tls.peers { "https" } else { "http" };
+    if let Some(port) = ports.https.filter(|_| tls.https) {
+        let https = addresses.https.as_deref().unwrap_or(client);
+        let https = urls("https", https, port)?.into_iter();
+        // A socket file serves one scheme only.
+        let https = https.filter(|url| !http.contains(&url.replacen("unixs:", "unix:", 1)));
+        let https: Vec<_> = https.collect();
+        http.extend(https);
+    }
     if http.is_empty() {
-        return Err("ports.http: expected a port; the HTTP API cannot be disabled".to_owned());
+        return Err(
+            "ports.http: expected a port, or ports.https with cert_file and key_file".to_owned(),
+        );
     }
     let dns = addresses.dns.as_deref().unwrap_or(client);
     let dns = sockets("dns", dns, ports.dns.unwrap_or(DNS_PORT))?;
     let bind = configuration.bind_address.as_deref().unwrap_or(LOOPBACK);
     let port = ports.server.filter(|port| *port > 0);
-    let peer = sockets("server", bind, port.unwrap_or(SERVER_PORT))?;
+    let peer = sockets("server", bind, port.unwrap_or(SERVER_PORT));
+    let peer = peer.map_err(|error| error.replace("addresses.server", "bind_addr"))?;
     let peer = peer.first().ok_or("bind_addr: expected an address")?;
     let advertised = match &configuration.advertise_address {
         Some(address) => authority(address, peer.port()),
-        // For programs on other hosts there has to be one that they reach.
         None if peer.ip().is_unspecified() => authority(LOOPBACK, peer.port()),
         None => peer.to_string(),
     };
@@ -152,20 +226,14 @@ fn options(configuration: &Configuration, files: &[PathBuf]) -> Result<Vec<Strin
         format!("--name={name}"),
         format!("--data-dir={data_dir}"),
         // Etcd's clients are served as well, at a port that the system chooses: the log has it.
-        format!("--listen-client-urls=http://{LOOPBACK}:0"),
-        format!("--listen-peer-urls=http://{peer}"),
-        format!("--initial-advertise-peer-urls=http://{advertised}"),
+        format!("--listen-client-urls={etcd_scheme}://{LOOPBACK}:0"),
+        format!("--listen-peer-urls={peer_scheme}://{peer}"),
+        format!("--initial-advertise-peer-urls={peer_scheme}://{advertised}"),
     ];
     let http = http.iter();
     options.extend(http.map(|url| format!("--consul={datacenter}={url}")));
     let dns: Vec<_> = dns.iter().map(SocketAddr::to_string).collect();
     options.push(format!("--consul-dns={}", dns.join(",")));
-    for file in files {
-        let file = file
-            .to_str()
-            .ok_or("config-file: expected a path in UTF-8")?;
-        options.push(format!("--consul-config={file}"));
-    }
     if let Some(level) = &configuration.log_level {
         let level = level.to_ascii_lowercase();
         let level = if level == "err" { "error" } else { &level };
@@ -184,18 +252,18 @@ fn authority(host: &str, port: u16) -> String {
     }
 }
 
-/// The URLs of addresses, some of which may be those of Unix sockets.
-fn urls(name: &str, addresses: &str, port: i32) -> Result<Vec<String>, String> {
+/// The URLs of addresses, some of which may be those of Unix sockets. `scheme` is `http` or `https`.
+fn urls(scheme: &str, addresses: &str, port: i32) -> Result<Vec<String>, String> {
     let (files, addresses): (Vec<_>, Vec<_>) = addresses
         .split_whitespace()
         .partition(|address| address.starts_with("unix://"));
-    let sockets = sockets(name, &addresses.join(" "), port)?;
-    let sockets = sockets.iter().map(|address| format!("http://{address}"));
-    Ok(files
-        .into_iter()
-        .map(str::to_owned)
-        .chain(sockets)
-        .collect())
+    let sockets = sockets(scheme, &addresses.join(" "), port)?;
+    let sockets = sockets
+        .iter()
+        .map(|address| format!("{scheme}://{address}"));
+    let of_files = if scheme == "https" { "unixs" } else { "unix" };
+    let files = files.iter().map(|url| url.replacen("unix", of_files, 1));
+    Ok(files.chain(sockets).collect())
 }
 
 /// Addresses with spaces between them, at one port; none for a negative port.
@@ -256,7 +324,7 @@ mod tests {
             "--consul=dc1=http://127.0.0.1:8500",
             "--consul-dns=127.0.0.1:8600",
         ];
-        assert_eq!(options(&configuration, &[]).unwrap(), expected);
+        assert_eq!(options(&configuration, Tls::default()).unwrap(), expected);
     }
 
     #[test]
@@ -269,7 +337,7 @@ mod tests {
             ..Configuration::default()
         };
         configuration.ports.dns = Some(-1);
-        let found = options(&configuration, &[]).unwrap();
+        let found = options(&configuration, Tls::default()).unwrap();
         for expected in [
             "--consul=dc1=http://[::1]:8500",
             "--consul-dns=",
@@ -278,7 +346,7 @@ mod tests {
             assert!(found.iter().any(|option| option == expected), "{found:?}");
         }
         configuration.addresses.http = Some("unix:///run/c.sock 127.0.0.2".to_owned());
-        let found = options(&configuration, &[]).unwrap();
+        let found = options(&configuration, Tls::default()).unwrap();
         for expected in [
             "--consul=dc1=unix:///run/c.sock",
             "--consul=dc1=http://127.0.0.2:8500",
@@ -289,7 +357,7 @@ mod tests {
         for wrong in [-1, 70_000] {
             configuration.ports.http = Some(wrong);
             assert!(
-                options(&configuration, &[])
+                options(&configuration, Tls::default())
                     .unwrap_err()
                     .contains("ports.http")
             );

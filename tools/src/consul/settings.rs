@@ -2,49 +2,111 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 
-use kv_server::consul::{Agent, Configuration, ConsulSetup, Limits, Ports, Scripts, configuration};
+use kv_server::consul::configuration::{Checked, Source};
+use kv_server::consul::{
+    Agent, Configuration, ConsulSetup, Limits, Ports, PreparedConsul, Scripts,
+};
 use kv_server::node::WantedKeyspace;
 use rustix::system::uname;
-use tracing::warn;
 
-use crate::config::ServerConfig;
+use super::protection;
+use crate::config::{ServerConfig, Settings};
 use crate::failure::Failure;
 
-/// Reads Consul's own configuration files.
-pub(crate) fn read(files: &[PathBuf]) -> Result<Configuration, Failure> {
-    configuration::read(files).map_err(|error| Failure::Usage(error.to_string()))
+/// The keys that only `flotilla consul agent` obeys, by the option of `flotilla server` that replaces them.
+const OF_THE_AGENT: [(&str, &str); 8] = [
+    ("--data-dir", "data_dir"),
+    (
+        "--consul",
+        "client_addr addresses.http addresses.https ports.http ports.https",
+    ),
+    ("--consul-dns", "addresses.dns ports.dns"),
+    ("--listen-peer-urls", "bind_addr ports.server"),
+    (
+        "--initial-cluster",
+        "server bootstrap bootstrap_expect retry_join start_join",
+    ),
+    ("--log-level", "log_level"),
+    ("--log-format", "log_json"),
+    ("no process id file", "pid_file"),
+];
+
+/// Reads and validates the files of `--consul-config`.
+pub(crate) fn read(config: &ServerConfig, options: &Settings) -> Result<Checked, Failure> {
+    let paths = config.consul.files.iter().cloned();
+    let mut files = Checked::read(paths.map(Source::Path).collect()).map_err(Failure::Usage)?;
+    protection::check(config, options, &mut files, false).map_err(Failure::Usage)?;
+    for (option, names) in OF_THE_AGENT {
+        for name in names.split(' ') {
+            files.ignore(name, &format!("`flotilla server` uses {option}"));
+        }
+    }
+    let served = &config.consul.datacenters;
+    let named = files.configuration.datacenter.as_ref();
+    if let Some(first) = served.first()
+        && served.iter().all(|one| Some(&one.name) != named)
+    {
+        let text = format!(
+            "ignored, because `--consul NAME=URL` names the datacenters; services and checks are registered in {}",
+            first.name
+        );
+        files.warn("datacenter", &text);
+    }
+    Ok(files)
 }
 
-/// The datacenters to serve, and this member as a node of them; none without any.
-pub(crate) fn setup(config: &ServerConfig, configuration: &Configuration) -> Option<ConsulSetup> {
+/// The datacenters to serve, and this member as a node of them; none without any. Binds the sockets of the DNS server.
+pub(crate) fn setup(
+    config: &ServerConfig,
+    files: Checked,
+) -> Result<Option<PreparedConsul>, Failure> {
     if config.consul.datacenters.is_empty() {
-        return None;
-    }
-    for name in &configuration.unknown {
-        warn!(name, "a setting in Consul's configuration has no effect");
+        return Ok(None);
     }
     let datacenters = config.consul.datacenters.iter();
     let datacenters = datacenters.map(|one| WantedKeyspace {
         name: one.name.clone(),
         client_urls: one.urls.clone(),
     });
-    Some(ConsulSetup {
+    let setup = ConsulSetup {
         datacenters: datacenters.collect(),
-        agent: node(config, configuration.clone()),
+        agent: node(config, files.configuration.clone()),
         dns: config.consul.dns.clone(),
-        configuration: configuration.clone(),
-    })
+        configuration: Configuration::default(),
+    };
+    let prepared = PreparedConsul::new(setup, files);
+    prepared.map(Some).map_err(Failure::Failed)
+}
+
+/// The names under which Consul's DNS lists this server.
+pub(crate) fn host_names(config: &ServerConfig, files: &Configuration) -> Vec<String> {
+    let domain = files.domain.as_deref().unwrap_or("consul");
+    let domain = domain.trim_matches('.');
+    let node = node_name(config, files);
+    let datacenters = config.consul.datacenters.iter();
+    let zones = datacenters.flat_map(|one| [domain.to_owned(), format!("{}.{domain}", one.name)]);
+    let names = |zone| {
+        [
+            format!("consul.service.{zone}"),
+            format!("{node}.node.{zone}"),
+        ]
+    };
+    zones.flat_map(names).collect()
+}
+
+fn node_name(config: &ServerConfig, files: &Configuration) -> String {
+    match (&files.node_name, config.name.as_str()) {
+        (Some(name), _) => name.clone(),
+        // Every member that has no other name is called so.
+        (None, "default") => host_name(),
+        (None, name) => name.to_owned(),
+    }
 }
 
 /// This member as a node.
 fn node(config: &ServerConfig, given: Configuration) -> Agent {
-    // Every member that has no other name is called so.
-    let own_name = || match config.name.as_str() {
-        "default" => host_name(),
-        name => name.to_owned(),
-    };
+    let node = node_name(config, &given);
     let usual = Agent::default();
     let version = given.version.unwrap_or(usual.version);
     // Clients that were written for Consul's own servers look for these.
@@ -68,7 +130,7 @@ fn node(config: &ServerConfig, given: Configuration) -> Agent {
     };
     let acl = given.acl.options();
     Agent {
-        node: given.node_name.unwrap_or_else(own_name),
+        node,
         id: given.node_id.unwrap_or_default(),
         address: given.advertise_address.unwrap_or_default(),
         tagged_addresses: BTreeMap::new(),

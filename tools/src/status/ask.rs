@@ -44,6 +44,8 @@ pub(super) struct Health {
     pub(super) effect: String,
     pub(super) may_fail: usize,
     pub(super) voters: usize,
+    /// About the configuration files of this member alone.
+    pub(super) configuration_warnings: Vec<String>,
     pub(super) active_alerts: Vec<Alert>,
     pub(super) members: Vec<Seen>,
 }

@@ -123,6 +123,7 @@ pub(super) fn to_text(report: &Report) -> String {
     let mut out = format!("{}\n\n", verdict(report));
     let rows = report.rows.iter().map(|row| cells(report, row)).collect();
     columns(&mut out, &header, rows);
+    out += &super::warnings::to_text(&report.rows);
     if !report.problems.is_empty() {
         out.push('\n');
     }
@@ -316,6 +317,7 @@ fn row_json(rows: &[Row], row: &Row) -> Value {
                 "fsync_p50_seconds": figures.fsync_p50,
                 "fsync_p99_seconds": figures.fsync_p99,
                 "errors": status.errors,
+                "configuration_warnings": super::warnings::of(row),
                 "version": figures.version,
                 "etcd_version": status.version,
             })

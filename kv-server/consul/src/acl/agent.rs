@@ -27,13 +27,13 @@ pub(super) async fn set_token<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
                 authority.set_agent_recovery(&token);
             }
         }
+        "dns" => call.server.live.set_dns_token(&token),
         // A member needs none for its own work: it writes to the state that it has itself.
         "agent"
         | "acl_agent_token"
         | "replication"
         | "acl_replication_token"
-        | "config_file_service_registration"
-        | "dns" => {}
+        | "config_file_service_registration" => {}
         _ => return Err(Failure::missing(format!("Token {name:?} is unknown"))),
     }
     Ok(Answer::nothing())

@@ -76,7 +76,7 @@ pub(super) fn missing(agent: &Agent, catalog: &Catalog) -> Vec<Op> {
 }
 
 /// What is another one than the last time that this member ran, or missing.
-fn outdated(agent: &Agent, catalog: &Catalog) -> Vec<Op> {
+pub(super) fn outdated(agent: &Agent, catalog: &Catalog) -> Vec<Op> {
     let (node, _, service) = own_rows(agent);
     let mut operations = missing(agent, catalog);
     let name = &agent.node;
@@ -137,6 +137,7 @@ async fn stay<K: ConsulKeyspace>(
         return false;
     }
     let catalog = datacenter.keyspace.catalog();
+    let agent = &datacenter.current(agent);
     let own = if is_registered {
         missing(agent, &catalog)
     } else {

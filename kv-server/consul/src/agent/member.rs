@@ -145,7 +145,7 @@ async fn own<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
             "BuildDate": "1970-01-01T00:00:00Z",
             "SessionTTLMin": shortest,
         },
-        "DebugConfig": {
+        "DebugConfig": server.debug_config(json!({
             "Datacenter": datacenter.name,
             "NodeName": agent.node,
             "NodeID": agent.id,
@@ -157,11 +157,11 @@ async fn own<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
             "AdvertiseAddrLAN": agent.address,
             "SerfAdvertiseAddrLAN": format!("tcp://{}:{}", agent.address, agent.ports.server),
             "SessionTTLMin": format!("{shortest}ns"),
-        },
+        })),
         "Coord": Coordinate::default(),
         "Member": member,
         "Stats": stats(server, datacenter),
-        "Meta": agent.meta,
+        "Meta": datacenter.current(agent).meta,
         "xDS": { "SupportedProxies": {}, "Port": -1, "Ports": { "Plaintext": -1, "TLS": -1 } },
     })))
 }

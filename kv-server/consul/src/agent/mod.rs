@@ -24,7 +24,7 @@ use std::sync::Arc;
 
 use flotilla_keyspace::consul::ConsulKeyspace;
 
-pub(crate) use files::load;
+pub(crate) use files::{load, load_all};
 pub(crate) use local::Local;
 
 use crate::route::{Route, put};

@@ -56,14 +56,6 @@ pub(crate) struct Origin {
 }
 
 impl ServiceDefinition {
-    /// The id that it gets.
-    pub(super) fn id(&self) -> &str {
-        match self.id.is_empty() {
-            true => &self.name,
-            false => &self.id,
-        }
-    }
-
     fn has_sidecar(&self) -> bool {
         let fields = self.connect.as_object().into_iter().flatten();
         let mut names = fields.filter(|(_, value)| !value.is_null());

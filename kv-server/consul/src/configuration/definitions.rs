@@ -1,11 +1,16 @@
 //! Services and checks of configuration files, in one form: that of the bodies by which clients register them.
 
+use std::collections::BTreeMap;
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use serde_json::{Map, Value};
 
-use super::section::Section;
+use super::Configuration;
+use super::checked::{Checked, Note, Severity, place};
+use super::fields::{self, CHECK, SERVICE};
+use super::reader::File;
+use super::values::{Named, text};
 
 /// A service or a check as a file defines it.
 #[derive(Clone, PartialEq, Eq)]
@@ -25,27 +30,136 @@ impl fmt::Debug for Definition {
     }
 }
 
+/// What a definition defines.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Subject {
+    Service,
+    Check,
+}
+
+impl Subject {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Service => "service",
+            Self::Check => "check",
+        }
+    }
+}
+
+/// A definition whose fields were validated.
+#[derive(Clone)]
+pub(crate) struct Registration {
+    pub(crate) subject: Subject,
+    pub(crate) id: String,
+    /// The body of the request that registers it; `None` if it is skipped.
+    pub(crate) body: Option<Value>,
+    /// What is wrong with its fields.
+    pub(crate) notes: Vec<Note>,
+    place: String,
+}
+
+impl Registration {
+    /// `line_of` finds the line of a key of the definition, or of the definition itself for `None`.
+    fn new(
+        subject: Subject,
+        definition: &Definition,
+        line_of: &dyn Fn(Option<&str>) -> Option<usize>,
+    ) -> Self {
+        let (name, value) = (subject.name(), &definition.body);
+        let fields = match subject {
+            Subject::Service => SERVICE,
+            Subject::Check => CHECK,
+        };
+        let mut findings = Vec::new();
+        let body = fields::convert(Named { name, value }, fields, &mut findings);
+        let mut ids = ["id", "check_id", "name"]
+            .iter()
+            .filter_map(|key| text(&body[*key]));
+        let id = ids.find(|id| !id.is_empty()).unwrap_or_default();
+        let is_usable = !findings.iter().any(|finding| finding.is_fatal);
+        let notes = findings.iter().map(|finding| {
+            let line = line_of(Some(&finding.key)).or_else(|| line_of(None));
+            let text = match finding.is_fatal {
+                true => format!("{}; skipped the {name} {id:?}", finding.text),
+                false => finding.text.clone(),
+            };
+            Note::new(Severity::Problem, &place(&definition.path, line), &text)
+        });
+        Self {
+            notes: notes.collect(),
+            place: place(&definition.path, line_of(None)),
+            body: is_usable.then_some(body),
+            subject,
+            id,
+        }
+    }
+
+    /// The note for a definition that the agent did not register. `outcome` is a verb, such as "skipped".
+    pub(crate) fn failed(&self, why: &str, outcome: &str) -> Note {
+        let text = format!("{why}; {outcome} the {} {:?}", self.subject.name(), self.id);
+        Note::new(Severity::Problem, &self.place, &text)
+    }
+}
+
+/// Adds the definitions under the key `name`. Returns the line and the reason for each one that is not a block with a name.
 pub(super) fn take(
-    all: &mut Section,
-    path: &Path,
-    services: &mut Vec<Definition>,
-    checks: &mut Vec<Definition>,
-) -> Result<(), String> {
-    let define = |body: Map<String, Value>| Definition {
-        path: path.to_owned(),
-        body: body.into(),
+    file: File<'_>,
+    name: &str,
+    value: &Value,
+    checked: &mut Checked,
+) -> Vec<(Option<usize>, String)> {
+    let bodies = match blocks(Some(value.clone()), name) {
+        Ok(bodies) => bodies,
+        Err(why) => return vec![(file.lines.of_key(name), why)],
     };
-    for name in ["service", "services"] {
-        for body in blocks(all.take(name), name)? {
-            services.push(define(service(body, name)?));
+    let mut mistakes = Vec::new();
+    for (n, body) in bodies.into_iter().enumerate() {
+        let line = file.lines.of_block(name, n);
+        let all = &mut checked.configuration;
+        let (subject, list, body) = match name.starts_with("service") {
+            true => (Subject::Service, &mut all.services, service(body, name)),
+            false => (Subject::Check, &mut all.checks, named(body, name)),
+        };
+        let body = match body {
+            Ok(body) => body.into(),
+            Err(why) => {
+                mistakes.push((line, why));
+                continue;
+            }
+        };
+        let path = file.path.to_owned();
+        let definition = Definition { path, body };
+        let line_of = |key: Option<&str>| match key {
+            Some(key) => file.lines.below(name, key, line?),
+            None => line,
+        };
+        let registration = Registration::new(subject, &definition, &line_of);
+        checked.registrations.push(registration);
+        list.push(definition);
+    }
+    mistakes
+}
+
+/// Replaces all registrations by those of a configuration that a program has built.
+pub(super) fn replace(checked: &mut Checked, by: &Configuration) {
+    let services = by.services.iter().map(|one| (Subject::Service, one));
+    let all = services.chain(by.checks.iter().map(|one| (Subject::Check, one)));
+    let all = all.map(|(subject, one)| Registration::new(subject, one, &|_| None));
+    checked.registrations = all.collect();
+}
+
+/// Notes each definition that replaces an earlier one with the same id.
+pub(super) fn note_duplicates(checked: &mut Checked) {
+    let mut places = BTreeMap::new();
+    let usable = checked.registrations.iter_mut();
+    for one in usable.filter(|one| one.body.is_some()) {
+        if let Some(earlier) = places.insert((one.subject, one.id.clone()), one.place.clone()) {
+            let (name, id) = (one.subject.name(), &one.id);
+            let text = format!("the {name} {id:?} replaces the one with the same id at {earlier}");
+            one.notes
+                .push(Note::new(Severity::Problem, &one.place, &text));
         }
     }
-    for name in ["check", "checks"] {
-        for body in blocks(all.take(name), name)? {
-            checks.push(define(named(body, name)?));
-        }
-    }
-    Ok(())
 }
 
 /// The blocks of a name. One alone may stand without a list around it.

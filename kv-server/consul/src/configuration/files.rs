@@ -4,10 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use serde_json::{Map, Value};
-
 use super::Error;
-use crate::hcl;
 
 /// Bytes of a file. Real ones have a few thousand.
 const BYTES_MAX: u64 = 16 << 20;
@@ -19,8 +16,9 @@ fn wrong(path: &Path, why: impl ToString) -> Error {
     }
 }
 
-/// The files that a path stands for. Directories in a directory are left out, as Consul does.
-pub(super) fn files(path: &Path) -> Result<Vec<PathBuf>, Error> {
+/// The files that a path stands for. Directories in a directory are left out, as Consul does. `takes_all` selects
+/// the files of a directory whatever their extension is.
+pub(super) fn files(path: &Path, takes_all: bool) -> Result<Vec<PathBuf>, Error> {
     if !path.is_dir() {
         return Ok(vec![path.to_owned()]);
     }
@@ -34,15 +32,15 @@ pub(super) fn files(path: &Path) -> Result<Vec<PathBuf>, Error> {
     let mut paths = paths.map_err(|error| wrong(path, error))?;
     let is_one = |path: &PathBuf| {
         let extension = path.extension().unwrap_or_default();
-        (extension == "json" || extension == "hcl") && !path.is_dir()
+        (takes_all || extension == "json" || extension == "hcl") && !path.is_dir()
     };
     paths.retain(is_one);
     paths.sort();
     Ok(paths)
 }
 
-/// What a file says. One that is empty says nothing.
-pub(super) fn entries(path: &Path) -> Result<Map<String, Value>, Error> {
+/// The text of a file.
+pub(super) fn content(path: &Path) -> Result<String, Error> {
     #[expect(
         clippy::disallowed_methods,
         reason = "users' own files, not those of the log"
@@ -54,11 +52,10 @@ pub(super) fn entries(path: &Path) -> Result<Map<String, Value>, Error> {
     if bytes.len() as u64 > BYTES_MAX {
         return Err(wrong(path, format!("larger than {BYTES_MAX} bytes")));
     }
-    let text = text(bytes).map_err(|why| wrong(path, why))?;
-    hcl::parse(&text).map_err(|error| wrong(path, error))
+    text(bytes).map_err(|why| wrong(path, why))
 }
 
-/// The text of a file. Some editors write UTF-16, and say so in its first two bytes.
+/// Decodes a file. Some editors write UTF-16, and say so in its first two bytes.
 fn text(bytes: Vec<u8>) -> Result<String, String> {
     let read: Option<fn([u8; 2]) -> u16> = match bytes.get(..2) {
         Some([0xff, 0xfe]) => Some(u16::from_le_bytes),

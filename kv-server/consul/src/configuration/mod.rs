@@ -3,24 +3,39 @@
 //! Files are read in order, and a later one wins: values replace each other, maps are joined, lists and definitions add up. A directory
 //! stands for its files that end in `.json` or `.hcl`, by name. Either language may stand in any file.
 //!
-//! [`read`] interprets what it knows and lists the names of everything else, so that its caller can say once what has no effect here.
-//! It sets nothing and has no defaults: a value that is not there is `None`.
+//! [`Checked::read`] validates all files before anything is applied. Each key is obeyed, named as ignored, or refused; a setting that
+//! protects the server is never ignored. The reader has no defaults: a value that is not there is `None`.
+//!
+//! | module | its part |
+//! |---|---|
+//! | `table`, `fields` | what is done with each key of a file, and with each field of a definition |
+//! | `reader`, `definitions` | read a source by these tables |
+//! | `checked` | the result, with its notes; what a reload may change |
+//! | `values`, `spelling` | the types of values; misspelt keys |
+//! | `template`, `interfaces` | address templates, and the addresses of this machine |
 
+mod checked;
 mod definitions;
+mod fields;
 mod files;
-mod section;
+mod interfaces;
+mod reader;
+mod spelling;
+mod table;
+mod template;
+mod values;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use serde_json::{Map, Value};
-
+pub use checked::{Checked, Setting, Source};
 pub use definitions::Definition;
-use section::Section;
+pub(crate) use definitions::{Registration, Subject};
+pub use interfaces::address_to_advertise;
 
-use crate::{acl, hcl};
+use crate::acl;
 
 /// A file that cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -102,7 +117,7 @@ pub struct Configuration {
     pub services: Vec<Definition>,
     /// `check` and `checks`, in order: those that belong to no service of a file.
     pub checks: Vec<Definition>,
-    /// Names of settings that have no effect here, such as `ports.serf_lan`.
+    /// Names of settings that this struct has no field for, such as `ports.serf_lan` or `http_config.block_endpoints`.
     pub unknown: BTreeSet<String>,
 }
 
@@ -191,38 +206,30 @@ impl fmt::Debug for Acl {
     }
 }
 
-/// Settings that change nothing here that anybody could miss, so that nobody is told about them.
-const WITHOUT_EFFECT: [&str; 10] = [
-    "performance",
-    "disable_update_check",
-    "skip_leave_on_interrupt",
-    "leave_on_terminate",
-    "rejoin_after_leave",
-    "disable_remote_exec",
-    "disable_host_node_id",
-    "primary_datacenter",
-    "autopilot",
-    "segments",
-];
-
-/// Reads files and directories in this order.
+/// Reads files and directories in this order. A server that is started from the result alone does not obey the settings in
+/// [`Configuration::unknown`]; use [`Checked::read`] for those.
 ///
 /// # Errors
 ///
-/// For a file that cannot be read, is in neither language, or has a value of the wrong type.
+/// As [`Checked::read`]. The path is that of the first error, and the reason has a line for each further one.
 pub fn read(paths: &[impl AsRef<Path>]) -> Result<Configuration, Error> {
-    let mut configuration = Configuration::default();
-    for path in paths {
-        for path in files::files(path.as_ref())? {
-            let wrong = |why| Error {
-                path: path.clone(),
-                why,
-            };
-            let entries = files::entries(&path)?;
-            configuration.take(entries, &path).map_err(wrong)?;
-        }
-    }
-    Ok(configuration)
+    let sources = paths.iter().map(|path| path.as_ref().to_owned());
+    let mistakes = match reader::read(sources.map(Source::Path).collect()) {
+        Ok(checked) => return Ok(checked.configuration),
+        Err(mistakes) => mistakes,
+    };
+    let errors = mistakes.into_iter().map(|mistake| Error {
+        path: mistake.path,
+        why: match mistake.line {
+            Some(line) => format!("line {line}: {}", mistake.why),
+            None => mistake.why,
+        },
+    });
+    let all = errors.reduce(|first, next| Error {
+        why: format!("{}\n{next}", first.why),
+        path: first.path,
+    });
+    Err(all.expect("a refusal has a reason"))
 }
 
 /// Interprets a text as if it stood in a file without a name.
@@ -231,99 +238,13 @@ pub fn read(paths: &[impl AsRef<Path>]) -> Result<Configuration, Error> {
 ///
 /// As [`read`].
 pub fn parse(text: &str) -> Result<Configuration, String> {
-    let entries = hcl::parse(text).map_err(|error| error.to_string())?;
-    let mut configuration = Configuration::default();
-    configuration.take(entries, Path::new(""))?;
-    Ok(configuration)
-}
-
-/// Takes a later value, if there is one.
-fn set<T>(present: &mut Option<T>, later: Option<T>) {
-    if later.is_some() {
-        *present = later;
-    }
-}
-
-impl Configuration {
-    /// Takes what a further file says.
-    fn take(&mut self, entries: Map<String, Value>, path: &Path) -> Result<(), String> {
-        let mut all = Section::of(entries);
-        definitions::take(&mut all, path, &mut self.services, &mut self.checks)?;
-
-        set(&mut self.node_name, all.text("node_name")?);
-        set(&mut self.node_id, all.text("node_id")?);
-        self.node_meta.extend(all.texts("node_meta")?);
-        set(&mut self.datacenter, all.text("datacenter")?);
-        set(&mut self.data_dir, all.text("data_dir")?.map(Into::into));
-        set(&mut self.server, all.flag("server")?);
-        set(&mut self.bootstrap, all.flag("bootstrap")?);
-        set(&mut self.bootstrap_expect, all.number("bootstrap_expect")?);
-        self.join.extend(all.list("retry_join")?);
-        self.join.extend(all.list("start_join")?);
-        set(&mut self.pid_file, all.text("pid_file")?.map(Into::into));
-        set(&mut self.log_level, all.text("log_level")?);
-        set(&mut self.log_json, all.flag("log_json")?);
-        set(&mut self.version, all.text("version")?);
-        set(&mut self.bind_address, all.address("bind_addr")?);
-        set(&mut self.client_address, all.address("client_addr")?);
-        set(&mut self.advertise_address, all.address("advertise_addr")?);
-        set(&mut self.domain, all.text("domain")?);
-        set(&mut self.session_ttl_min, all.duration("session_ttl_min")?);
-        let scripts = all.flag("enable_script_checks")?;
-        set(&mut self.enable_script_checks, scripts);
-        let scripts = all.flag("enable_local_script_checks")?;
-        set(&mut self.enable_local_script_checks, scripts);
-
-        let mut part = all.section("addresses")?;
-        set(&mut self.addresses.http, part.address("http")?);
-        set(&mut self.addresses.https, part.address("https")?);
-        set(&mut self.addresses.dns, part.address("dns")?);
-        all.leave(part);
-        let mut part = all.section("ports")?;
-        set(&mut self.ports.http, part.port("http")?);
-        set(&mut self.ports.https, part.port("https")?);
-        set(&mut self.ports.dns, part.port("dns")?);
-        set(&mut self.ports.server, part.port("server")?);
-        all.leave(part);
-        let mut part = all.section("limits")?;
-        set(
-            &mut self.kv_max_value_size,
-            part.number("kv_max_value_size")?,
-        );
-        set(&mut self.txn_max_req_len, part.number("txn_max_req_len")?);
-        all.leave(part);
-        let mut part = all.section("http_config")?;
-        let networks = part.list("allow_write_http_from")?;
-        self.allow_write_http_from.extend(networks);
-        all.leave(part);
-        let mut part = all.section("telemetry")?;
-        set(&mut self.disable_hostname, part.flag("disable_hostname")?);
-        all.leave(part);
-        let part = all.section("dns_config")?;
-        all.leave(self.dns.take(part)?);
-        let part = all.section("acl")?;
-        all.leave(self.acl.take(part)?);
-
-        let unknown = all.into_names();
-        let is_missed = |name: &String| !WITHOUT_EFFECT.contains(&name.as_str());
-        self.unknown.extend(unknown.into_iter().filter(is_missed));
-        Ok(())
-    }
-}
-
-impl Dns {
-    fn take(&mut self, mut all: Section) -> Result<Section, String> {
-        set(&mut self.node_ttl, all.duration("node_ttl")?);
-        self.service_ttl.extend(all.durations("service_ttl")?);
-        set(&mut self.only_passing, all.flag("only_passing")?);
-        set(&mut self.udp_answer_limit, all.number("udp_answer_limit")?);
-        let mut soa = all.section("soa")?;
-        set(&mut self.soa_refresh, soa.number("refresh")?);
-        set(&mut self.soa_retry, soa.number("retry")?);
-        set(&mut self.soa_expire, soa.number("expire")?);
-        set(&mut self.soa_min_ttl, soa.number("min_ttl")?);
-        all.leave(soa);
-        Ok(all)
+    let (name, text) = (String::new(), text.to_owned());
+    match reader::read(vec![Source::Text { name, text }]) {
+        Ok(checked) => Ok(checked.configuration),
+        Err(mistakes) => {
+            let reasons: Vec<_> = mistakes.into_iter().map(|mistake| mistake.why).collect();
+            Err(reasons.join("\n"))
+        }
     }
 }
 
@@ -338,34 +259,6 @@ impl Acl {
             initial_management: text(&self.initial_management),
             agent_recovery: text(&self.agent_recovery),
         })
-    }
-
-    fn take(&mut self, mut all: Section) -> Result<Section, String> {
-        set(&mut self.enabled, all.flag("enabled")?);
-        let policy = all.text("default_policy")?;
-        let policy = policy.map(|policy| match policy.as_str() {
-            "allow" => Ok(true),
-            "deny" => Ok(false),
-            _ => Err(format!(
-                "acl.default_policy: {policy:?} is neither \"allow\" nor \"deny\""
-            )),
-        });
-        set(&mut self.allows_by_default, policy.transpose()?);
-        let list = all.flag("enable_key_list_policy")?;
-        set(&mut self.enable_key_list_policy, list);
-        let mut tokens = all.section("tokens")?;
-        set(&mut self.initial_management, tokens.text("master")?);
-        let management = tokens.text("initial_management")?;
-        set(&mut self.initial_management, management);
-        set(&mut self.agent, tokens.text("agent")?);
-        set(&mut self.agent_recovery, tokens.text("agent_master")?);
-        set(&mut self.agent_recovery, tokens.text("agent_recovery")?);
-        set(&mut self.default, tokens.text("default")?);
-        let registration = tokens.text("config_file_service_registration")?;
-        set(&mut self.registration, registration);
-        set(&mut self.dns, tokens.text("dns")?);
-        all.leave(tokens);
-        Ok(all)
     }
 }
 

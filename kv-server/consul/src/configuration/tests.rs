@@ -1,9 +1,10 @@
 use std::fs;
 
 use proptest::prelude::*;
-use serde_json::json;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use super::table::Use;
 use super::*;
 
 /// Writes files in a directory of their own.
@@ -135,8 +136,8 @@ fn wrong_value_is_refused_with_its_name_and_without_a_secret() {
             "acl.tokens.agent: a list is not a string",
         ),
         (
-            "bind_addr = \"{{ GetPrivateIP }}\"",
-            "bind_addr: \"{{ GetPrivateIP }}\" is not an address; templates are not supported",
+            "bind_addr = \"{{ GetIP }}\"",
+            "bind_addr: \"{{ GetIP }}\": the template function `GetIP` is not supported",
         ),
         ("service = \"web\"", "service: a definition must be a block"),
         (
@@ -251,6 +252,225 @@ fn files_are_read_as_editors_save_them() {
     let error = read(&[latin.path()]).unwrap_err();
     assert_eq!(error.why, "line 2: not valid UTF-8; save the file as UTF-8");
     assert_eq!(error.path, latin.path().join("a.hcl"));
+}
+
+fn checked(text: &str) -> Result<Checked, String> {
+    let (name, text) = ("f".to_owned(), format!("{text}\n"));
+    Checked::read(vec![Source::Text { name, text }])
+}
+
+/// A file that sets one key.
+fn with_key(name: &str, value: &Value) -> Result<Checked, String> {
+    let nest = |value, key: &str| json!({ key: value });
+    let settings = match name {
+        "telemetry.disable_compat_1.9" => json!({"telemetry": {"disable_compat_1.9": value}}),
+        _ => name.rsplit('.').fold(value.clone(), nest),
+    };
+    checked(&settings.to_string())
+}
+
+#[test]
+fn every_key_of_the_table_is_obeyed_or_named_or_refused() {
+    let page = include_str!("../../../../docs/CONSUL.md");
+    let texts = ["deny", "1s", "10.0.0.0/8", "TLSv1_3"].map(Value::from);
+    let others = [json!(true), json!(7), json!({"name": "1s"})];
+    let mut seen = BTreeSet::new();
+    for (name, usage) in table::keys() {
+        assert!(seen.insert(name) && !table::is_section(name), "{name}");
+        let mut samples = texts.iter().chain(&others);
+        let mut read = samples.find_map(|value| with_key(name, value).ok());
+        if let Use::Refused(value) = usage {
+            let refusal = with_key(name, &value.into()).unwrap_err();
+            assert!(refusal.starts_with(&format!("f:1: {name}: ")), "{refusal}");
+            read = with_key(name, &false.into()).ok();
+        }
+        let mut read = read.unwrap_or_else(|| panic!("{name} takes no value"));
+        let start = format!("f:1: {name}: ignored, because ");
+        let is_named = read.notes.iter().any(|note| note.text.starts_with(&start));
+        let is_obeyed = matches!(usage, Use::Reloaded | Use::AtStart | Use::Guard);
+        assert_ne!(is_named, is_obeyed, "{name}");
+        let last = name.rsplit('.').next().unwrap();
+        let is_documented = page.contains(&format!("{last}`"));
+        assert!(
+            is_documented || matches!(usage, Use::Ignored(_) | Use::Unneeded),
+            "{name}"
+        );
+        // The program that opens the listeners looks these up.
+        let of_listeners = ["verify_", "tls_", "_file", "unix_sockets"];
+        let is_of_listeners = of_listeners.iter().any(|part| name.contains(part));
+        read.configuration.unknown.clear();
+        let has_effect = read.configuration != Configuration::default()
+            || !read.blocked_endpoints.is_empty()
+            || (is_of_listeners && read.setting(name).is_some());
+        assert!(has_effect || !is_obeyed, "{name}");
+    }
+}
+
+#[test]
+fn every_misspelling_of_a_protective_key_is_refused() {
+    let guards =
+        table::keys().filter(|(name, usage)| *usage == Use::Guard && !name.contains("script"));
+    let others = [
+        "http_config.block_endpoints",
+        "acl.tokens.initial_management",
+    ];
+    for name in guards.map(|(name, _)| name).chain(others) {
+        for at in name.match_indices(char::is_alphabetic).map(|(at, _)| at) {
+            let (before, after) = (&name[..at], &name[at + 1..]);
+            let upper = name[at..=at].to_uppercase();
+            for wrong in [
+                format!("{before}{after}"),
+                format!("{before}{upper}{after}"),
+            ] {
+                let refusal = with_key(&wrong, &json!("deny")).map(drop);
+                assert!(
+                    refusal.is_err_and(|why| why.contains("unknown key")),
+                    "{wrong}"
+                );
+            }
+        }
+    }
+    for misplaced in [
+        "default_policy = \"deny\"",
+        "acl.enabled = true",
+        "acl { policy = \"deny\" }",
+        "ports { acl { enabled = true } }",
+        "security { verify_incoming = true }",
+        "ports { htp = -1 }",
+    ] {
+        assert!(checked(misplaced).is_err(), "{misplaced}");
+    }
+}
+
+#[test]
+fn unknown_key_that_protects_nothing_is_skipped_with_its_place() {
+    for (text, expected) in [
+        (
+            "\n\nnode_nme = 1",
+            "f:3: node_nme: skipped an unknown key (did you mean node_name?)",
+        ),
+        (
+            "{\"ports\": {\n\"dsn\": 1}}",
+            "f:2: ports.dsn: skipped an unknown key (did you mean ports.dns?)",
+        ),
+        (
+            "acl { tokens { agnet = 1 } }",
+            "f:1: acl.tokens.agnet: skipped an unknown key (did you mean acl.tokens.agent?)",
+        ),
+        (
+            "\"\\u001bfoo\" { a = 1 }",
+            "f:1: \\u{1b}foo: skipped an unknown key",
+        ),
+    ] {
+        assert_eq!(checked(text).unwrap().problems(), [expected]);
+    }
+    for harmless in [
+        "verify_incomming = false",
+        "acl { _comment = \"a\" }",
+        "http_confg { use_cache = true }",
+    ] {
+        assert!(checked(harmless).is_ok(), "{harmless}");
+    }
+}
+
+#[test]
+fn all_mistakes_of_all_files_are_reported_at_once() {
+    let directory = files(&[
+        (
+            "a.hcl",
+            b"server = 7\nacl {\n  defualt_policy = \"deny\"\n}",
+        ),
+        ("b.json", b"{"),
+        (
+            "c.json",
+            b"# c\r{\r\"ports\": {\"http\": \"x\"},\r\"services\": [{\"name\": \"a\"},\r{}]}\r",
+        ),
+    ]);
+    let refusal = Checked::read(vec![Source::Path(directory.path().to_owned())]).unwrap_err();
+    let start = format!("{}/", directory.path().display());
+    let lines = refusal
+        .lines()
+        .map(|line| line.strip_prefix(&start).unwrap());
+    let places: Vec<_> = lines.map(|line| line.split(": ").next().unwrap()).collect();
+    assert_eq!(
+        places,
+        ["a.hcl:3", "a.hcl:1", "b.json", "c.json:5", "c.json:3"],
+        "{refusal}"
+    );
+}
+
+#[test]
+fn old_names_and_repeated_blocks_keep_access_control_on() {
+    for text in [
+        r#"acl_datacenter = "dc1" acl_default_policy = "deny" acl_master_token = "root""#,
+        r#"acl { enabled = true default_policy = "deny" tokens { master = "root" } } acl { tokens { agent = "a" } }"#,
+        r#"acl { default_policy = "deny" } acl_default_policy = "allow" acl_datacenter = "dc1" acl_master_token = "root""#,
+    ] {
+        let options = parse(text).unwrap().acl.options().unwrap();
+        assert!(
+            !options.allows_by_default && options.initial_management == "root",
+            "{text}"
+        );
+    }
+    let without_effect = checked("acl { default_policy = \"deny\" }").unwrap();
+    assert!(without_effect.problems()[0].contains("acl.enabled"));
+}
+
+#[test]
+fn wrong_field_skips_its_definition_and_is_named_with_its_line() {
+    for (field, expected, is_skipped) in [
+        (
+            "prot = 80",
+            "service.prot: unknown key (did you mean port?)",
+            true,
+        ),
+        (
+            "port = \"http\"",
+            "service.port: \"http\" is not an integer",
+            true,
+        ),
+        (
+            "health_check { ttl = \"1s\" }",
+            "service.health_check: unknown key, which",
+            true,
+        ),
+        (
+            "check { ttl = 30 }",
+            "service.checks.ttl: 30 is not a duration",
+            true,
+        ),
+        (
+            "check { interval = \"10\" }",
+            "service.checks.interval: \"10\" is not a duration",
+            true,
+        ),
+        (
+            "weights { pasing = 1 }",
+            "service.weights.pasing: unknown key",
+            true,
+        ),
+        (
+            "owner = \"shop\"",
+            "service.owner: skipped an unknown key",
+            false,
+        ),
+        ("namespace = \"shop\"", "service.namespace: ignored", false),
+        (
+            "} service { name = \"a\"",
+            "the service \"a\" replaces the one",
+            false,
+        ),
+    ] {
+        let text =
+            format!("service {{ name = \"b\" port = 1 }}\nservice {{ name = \"a\"\n{field} }}");
+        let read = checked(&text).unwrap();
+        let problems = read.problems();
+        assert!(
+            problems.len() == 1 && problems[0].starts_with(&format!("f:3: {expected}")),
+            "{problems:?}"
+        );
+        assert_eq!(read.registrations[1].body.is_none(), is_skipped, "{field}");
+    }
 }
 
 proptest! {

@@ -33,7 +33,7 @@ use crate::permission::Caller;
 use crate::server::Consul;
 
 pub use resolver::Resolver;
-pub use server::Server;
+pub use server::{Server, Sockets};
 
 /// Where answers come from.
 pub(crate) trait Catalogs: Send + Sync + 'static {
@@ -43,7 +43,7 @@ pub(crate) trait Catalogs: Send + Sync + 'static {
     /// The names of all datacenters, in order.
     fn datacenters(&self) -> Vec<String>;
 
-    /// The rules of a token in a datacenter, as far as this member knows; an empty one is the default token. None for an unknown one.
+    /// The rules of a token in a datacenter, as far as this member knows; an empty one is the DNS token. None for an unknown one.
     fn caller(&self, secret: &str, datacenter: &str) -> Option<Caller>;
 }
 
@@ -60,7 +60,7 @@ impl<K: ConsulKeyspace> Catalogs for Arc<Consul<K>> {
 
     fn caller(&self, secret: &str, datacenter: &str) -> Option<Caller> {
         let secret = match secret {
-            "" => self.default_token(),
+            "" => self.dns_token(),
             secret => secret.into(),
         };
         // Only for a token that is not known here somebody else is asked. The DNS does not wait for that.

@@ -39,16 +39,42 @@ pub struct Server {
     thread: Option<JoinHandle<()>>,
 }
 
+/// Sockets that are bound and not served yet. Queries wait in their buffers.
+#[derive(Debug)]
+pub struct Sockets(Vec<(StdUdpSocket, TcpListener)>);
+
+impl Sockets {
+    /// Binds each address for UDP and TCP.
+    ///
+    /// # Errors
+    /// The system's, with the address.
+    pub fn bind(addresses: &[SocketAddr]) -> io::Result<Self> {
+        let bound = addresses.iter().map(|address| {
+            let named =
+                |error: io::Error| io::Error::new(error.kind(), format!("{address}: {error}"));
+            bind(*address).map_err(named)
+        });
+        Ok(Self(bound.collect::<io::Result<_>>()?))
+    }
+}
+
 impl Server {
     /// Answers at these addresses, each over UDP and TCP. With port 0 the system chooses one that is the same for both.
     ///
     /// # Errors
     /// Of the sockets, and of starting a thread.
     pub fn start(addresses: &[SocketAddr], resolver: Resolver) -> io::Result<Self> {
+        Self::serve(Sockets::bind(addresses)?, resolver)
+    }
+
+    /// As [`Self::start`], on sockets that are bound already.
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub fn serve(listening: Sockets, resolver: Resolver) -> io::Result<Self> {
         let mut sockets = Vec::new();
         let mut bound = Vec::new();
-        for address in addresses {
-            let (udp, tcp) = bind(*address)?;
+        for (udp, tcp) in listening.0 {
             bound.push(udp.local_addr()?);
             sockets.push((udp, tcp));
         }

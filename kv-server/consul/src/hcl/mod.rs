@@ -4,14 +4,19 @@
 //! an object, its labels are objects around it, and a name that comes again makes a list: `key "a" {…} key "b" {…}` is
 //! `{"key": [{"a": {…}}, {"b": {…}}]}`. In JSON it does the same, so that nothing is dropped silently.
 //!
-//! Some mistakes are taken that have one meaning only: commas too many, and a last heredoc without a newline.
+//! Some mistakes are taken that have one meaning only: commas too many, a last heredoc without a newline, comments in front of
+//! JSON, and CR alone as the line end.
 
+mod lines;
 mod read;
 
+use std::borrow::Cow;
 use std::fmt;
 
 use serde::de::{Deserialize, Deserializer, Error as _, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
+
+pub(crate) use lines::Lines;
 
 /// How deep objects, lists and labels may stand in each other. For JSON, 128 levels are its library's bound.
 const DEPTH_MAX: usize = 64;
@@ -39,19 +44,41 @@ impl fmt::Display for Error {
 
 impl std::error::Error for Error {}
 
-/// Reads a whole text. It is JSON if it begins with a brace.
+/// Reads a whole text. It is JSON if it begins with a brace, after any comments.
 ///
 /// # Errors
 ///
 /// For a text that is neither, and for names that stand for a value and for a block.
 pub fn parse(text: &str) -> Result<Map<String, Value>, Error> {
+    parse_into(text, None)
+}
+
+/// As [`parse`], with the line of each key.
+pub(crate) fn parse_with_lines(text: &str) -> Result<(Map<String, Value>, Lines), Error> {
+    let mut lines = Lines::default();
+    let entries = parse_into(text, Some(&mut lines))?;
+    Ok((entries, lines))
+}
+
+fn parse_into(text: &str, lines: Option<&mut Lines>) -> Result<Map<String, Value>, Error> {
     // Some editors begin a file so.
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    if text.trim_start().starts_with('{') {
-        json(text)
-    } else {
-        read::read(text)
+    let text = match text.trim_end().contains('\n') {
+        true => Cow::Borrowed(text),
+        false => Cow::Owned(text.replace("\r\n", "\n").replace('\r', "\n")),
+    };
+    let (comments, rest) = text.split_at(read::start(&text)?);
+    if !rest.trim_start().starts_with('{') {
+        return read::read(&text, lines);
     }
+    // Blanks keep the lines and columns of errors.
+    let blank = |next| if next == '\n' { next } else { ' ' };
+    let text = comments.chars().map(blank).collect::<String>() + rest;
+    let entries = json(&text)?;
+    if let Some(lines) = lines {
+        lines.scan_json(&text);
+    }
+    Ok(entries)
 }
 
 /// Adds a value, which may be another one of the same name.

@@ -2,11 +2,22 @@
 
 use serde_json::{Map, Value};
 
-use super::{DEPTH_MAX, Error, add, number};
+use super::{DEPTH_MAX, Error, Lines, add, number};
 use crate::quoted;
 
-pub(super) fn read(text: &str) -> Result<Map<String, Value>, Error> {
-    let mut reader = Reader { text, at: 0 };
+/// The offset of the first character that is neither white space nor in a comment.
+pub(super) fn start(text: &str) -> Result<usize, Error> {
+    let lines = None;
+    let mut reader = Reader { text, at: 0, lines };
+    reader.skip()?;
+    Ok(reader.at)
+}
+
+pub(super) fn read<'a>(
+    text: &'a str,
+    lines: Option<&'a mut Lines>,
+) -> Result<Map<String, Value>, Error> {
+    let mut reader = Reader { text, at: 0, lines };
     if let Some(at) = text.find('\0') {
         reader.at = at;
         return Err(reader.wrong("a zero byte"));
@@ -17,6 +28,7 @@ pub(super) fn read(text: &str) -> Result<Map<String, Value>, Error> {
 struct Reader<'a> {
     text: &'a str,
     at: usize,
+    lines: Option<&'a mut Lines>,
 }
 
 impl<'a> Reader<'a> {
@@ -68,7 +80,7 @@ impl<'a> Reader<'a> {
         loop {
             self.while_are(|next| matches!(next, ' ' | '\t' | '\r' | '\n'));
             if self.rest().starts_with('#') || self.rest().starts_with("//") {
-                self.while_are(|next| next != '\n');
+                self.while_are(|next| !matches!(next, '\n' | '\r'));
             } else if self.rest().starts_with("/*") {
                 let end = self.rest()[2..].find("*/");
                 let end = end.ok_or_else(|| self.wrong("unterminated comment"))?;
@@ -82,6 +94,8 @@ impl<'a> Reader<'a> {
     /// The entries up to a closing brace, or to the end of the text.
     fn entries(&mut self, depth: usize, end: Option<char>) -> Result<Map<String, Value>, Error> {
         let mut entries = Map::new();
+        self.record_block();
+        let outer = self.lines.as_ref().map_or(0, |lines| lines.depth());
         loop {
             self.skip()?;
             if self.next() == end {
@@ -90,6 +104,9 @@ impl<'a> Reader<'a> {
             }
             let start = self.at;
             let (name, value) = self.entry(depth)?;
+            if let Some(lines) = &mut self.lines {
+                lines.return_to(outer);
+            }
             add(&mut entries, name, value).map_err(|why| {
                 self.at = start;
                 self.wrong(why)
@@ -99,9 +116,24 @@ impl<'a> Reader<'a> {
         }
     }
 
+    fn record_block(&mut self) {
+        if let Some(lines) = &mut self.lines {
+            lines.open(&self.text[..self.at]);
+        }
+    }
+
+    /// Reads a name or a label, and records its line.
+    fn key(&mut self) -> Result<String, Error> {
+        let name = self.name()?;
+        if let Some(lines) = &mut self.lines {
+            lines.enter(&name, &self.text[..self.at]);
+        }
+        Ok(name)
+    }
+
     /// `name = value`, or `name "label" {…}` with any number of labels.
     fn entry(&mut self, depth: usize) -> Result<(String, Value), Error> {
-        let name = self.name()?;
+        let name = self.key()?;
         let mut labels = Vec::new();
         loop {
             self.skip()?;
@@ -126,7 +158,8 @@ impl<'a> Reader<'a> {
                 };
                 return Err(self.unexpected(&expected));
             }
-            labels.push(self.name()?);
+            self.record_block();
+            labels.push(self.key()?);
         }
     }
 

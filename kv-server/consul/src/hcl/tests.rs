@@ -106,6 +106,19 @@ fn values_are_read_as_the_library_of_hashicorp_does() {
 }
 
 #[test]
+fn comments_hide_nothing_behind_their_line() {
+    for text in [
+        "# a\ra = <<E\rx\rE\r",
+        "# a\ra = \"x\\n\"\n\n# b\n",
+        "// a\n/* b */ {\"a\": \"x\\n\"}",
+        "# a\r{\"a\": \"x\\n\"}\r",
+    ] {
+        assert_eq!(read(text), json!({"a": "x\n"}), "{text:?}");
+    }
+    assert!(refused("# é\n{\n:").starts_with("line 3, column 1"));
+}
+
+#[test]
 fn wrong_text_is_refused_with_its_place() {
     let cases = [
         (

@@ -101,7 +101,9 @@ impl Rules {
         let entries = hcl::parse(text).map_err(|error| Error(error.to_string()))?;
         let mut rules = Self::default();
         for (name, value) in entries {
-            rules.take(&name, value).map_err(Error)?;
+            rules
+                .take(&name.to_ascii_lowercase(), value)
+                .map_err(Error)?;
         }
         Ok(rules)
     }
@@ -109,6 +111,10 @@ impl Rules {
     fn take(&mut self, name: &str, value: Value) -> Result<(), String> {
         let plain = PLAIN.iter().find(|(kind, _)| *kind == name);
         if let Some((_, resource)) = plain {
+            // Tools that generate policies write an empty string for no rule.
+            if value == "" {
+                return Ok(());
+            }
             let level = level(name, &value)?;
             if let Some(resource) = resource {
                 raise(&mut self.plain, *resource, level);
@@ -250,17 +256,20 @@ fn blocks(place: &str, value: Value) -> Result<Vec<Map<String, Value>>, String> 
 
 fn rule_level(place: &str, rule: &Map<String, Value>) -> Result<Level, String> {
     // Intentions are those of the service mesh. Any other field might forbid more than the policy does.
-    let other = rule
-        .keys()
-        .find(|name| !matches!(name.as_str(), "policy" | "intentions"));
-    if let Some(other) = other {
+    let is = |name: &str, field: &str| name.eq_ignore_ascii_case(field);
+    let mut names = rule.keys();
+    if let Some(other) = names.find(|name| !is(name, "policy") && !is(name, "intentions")) {
         return Err(format!("{place}: a rule has no field {other:?}"));
     }
-    level(place, rule.get("policy").unwrap_or(&Value::Null))
+    let mut policies = rule.iter().filter(|(name, _)| is(name, "policy"));
+    match (policies.next(), policies.next()) {
+        (first, None) => level(place, first.map_or(&Value::Null, |(_, value)| value)),
+        _ => Err(format!("{place}: the rule has two policies")),
+    }
 }
 
 fn level(place: &str, value: &Value) -> Result<Level, String> {
-    match value.as_str() {
+    match value.as_str().map(str::to_ascii_lowercase).as_deref() {
         Some("read") => Ok(Level::Read),
         Some("list") if !PLAIN.iter().any(|(kind, _)| *kind == place) => Ok(Level::List),
         Some("write") => Ok(Level::Write),

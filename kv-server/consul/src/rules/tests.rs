@@ -40,6 +40,15 @@ fn exact_rule_beats_prefixes_and_a_longer_prefix_a_shorter_one() {
 }
 
 #[test]
+fn policy_is_read_in_any_letter_case_and_with_any_line_end() {
+    let rules = rules("# a\rKey \"A\" { Policy = \"Read\" }\roperator = \"\"\r");
+    assert!(rules.may(Resource::Key, "A", Access::Read, DENY));
+    assert!(!rules.may(Resource::Key, "a", Access::Read, DENY));
+    assert!(!rules.may(Resource::Operator, "", Access::Read, DENY));
+    assert!(Rules::parse(r#"key "a" { policy = "deny" Policy = "read" }"#).is_err());
+}
+
+#[test]
 fn strictest_of_equal_rules_counts() {
     let mut joined =
         rules(r#"key "a" { policy = "write" } key "b" { policy = "deny" } operator = "read""#);

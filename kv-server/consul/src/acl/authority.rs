@@ -153,23 +153,25 @@ impl<K: ConsulKeyspace> Tokens<K> {
         let recovery = self.agent_recovery.read();
         let is_recovery =
             !secret.is_empty() && *recovery.unwrap_or_else(PoisonError::into_inner) == secret;
+        let mut rules = Rules::default();
         if is_recovery {
             let node = &self.node;
-            let rules = format!(
+            rules = parse(&format!(
                 "agent {node:?} {{ policy = \"write\" }}\nnode_prefix \"\" {{ policy = \"read\" }}"
-            );
-            return Ok(Some(Permissions {
+            ))?;
+        }
+        // A secret that is also a stored token keeps the permissions of that token.
+        let token = store.by_secret(secret)?;
+        let Some(token) = token.filter(|token| !token.record.is_over(time::now())) else {
+            // The caller creates the initial management token.
+            let is_known = is_recovery && secret != self.options.initial_management;
+            return Ok(is_known.then(|| Permissions {
                 accessor: RECOVERY.to_owned(),
-                rules: parse(&rules)?,
+                rules,
                 defaults,
                 token: Token::default(),
             }));
-        }
-        let token = store.by_secret(secret)?;
-        let Some(token) = token.filter(|token| !token.record.is_over(time::now())) else {
-            return Ok(None);
         };
-        let mut rules = Rules::default();
         join(&mut rules, store, &token.record.grants, datacenter)?;
         for link in &token.record.roles {
             if let Some(role) = store.named::<Role>(&link.id)? {

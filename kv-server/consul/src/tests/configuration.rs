@@ -187,3 +187,12 @@ async fn reload_that_cannot_be_obeyed_changes_nothing() {
         "{warnings:?}"
     );
 }
+
+#[tokio::test]
+async fn secret_of_both_management_and_recovery_manages_everything() {
+    let server = Started::with(&format!(
+        r#"{DENY} acl {{ tokens {{ agent_master = "root" }} }}"#
+    ))
+    .await;
+    assert_eq!(server.write_status("root").await, 200);
+}

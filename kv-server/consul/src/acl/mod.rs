@@ -11,6 +11,7 @@ mod named;
 mod options;
 mod policies;
 mod record;
+mod reset;
 mod roles;
 mod store;
 mod templates;
@@ -37,6 +38,7 @@ use crate::uuid;
 pub(crate) use authority::Tokens;
 pub use options::Options;
 use record::Token;
+use reset::Reset;
 use store::{Store, Stored};
 
 pub(crate) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
@@ -219,17 +221,29 @@ async fn bootstrap<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
     let authority = call.server.authority.as_ref();
     let is_configured =
         authority.is_some_and(|authority| !authority.options().initial_management.is_empty());
+    let index = marker.map_or(0, |marker| marker.modify_index);
+    let mut reset = None;
     if marker.is_some() || is_configured {
-        let index = marker.map_or(0, |marker| marker.modify_index);
-        return Err(Failure::forbidden(format!(
-            "Permission denied: ACL bootstrap no longer allowed (reset index: {index})"
-        )));
+        let process = call.server.live.process();
+        let data_dir = process.and_then(|process| process.data_dir.as_deref());
+        reset = data_dir.and_then(|data_dir| Reset::find(data_dir, index));
+        if reset.is_none() {
+            return Err(Failure::forbidden(format!(
+                "Permission denied: ACL bootstrap no longer allowed (reset index: {index})"
+            )));
+        }
     }
     let token = management_token(&secret, "Bootstrap Token (Global Management)")?;
-    let operations = first_token(&catalog, &token);
+    let mut operations = store::set_token(&token);
+    // Of two concurrent requests, only one finds the marker at this index.
+    let name = store::BOOTSTRAP.as_bytes();
+    operations.push(store::set(Kind::Setting, name, token.id.as_bytes(), index));
     let late = Failure::forbidden("Permission denied: ACL bootstrap no longer allowed");
     let late = vec![late; operations.len()];
     let rows = write(&call, operations, &late).await?;
+    if let Some(reset) = reset {
+        reset.finish();
+    }
     tokens::answer(
         Store(&call.datacenter.keyspace.catalog()),
         &written(token, &rows),

@@ -196,3 +196,30 @@ async fn secret_of_both_management_and_recovery_manages_everything() {
     .await;
     assert_eq!(server.write_status("root").await, 200);
 }
+
+#[tokio::test]
+async fn bootstrap_is_reset_once_by_a_file_with_its_index() {
+    let server = Started::with(r#"acl { enabled = true default_policy = "deny" }"#).await;
+    let bootstrap = || server.client.put("/v1/acl/bootstrap", "");
+    let first = bootstrap().await.json();
+    let refusal = bootstrap().await;
+    let (_, index) = refusal.text().rsplit_once(' ').unwrap();
+    let index = index.trim_end_matches(')');
+    let file = server.dir.path().join("acl-bootstrap-reset");
+    fs::write(&file, format!("{index}0")).unwrap();
+    assert_eq!(bootstrap().await.status, 403);
+    fs::write(&file, format!("{index}\n")).unwrap();
+    let second = bootstrap().await.json();
+    assert!(!file.exists());
+    for token in [first, second] {
+        assert_eq!(
+            server
+                .write_status(token["SecretID"].as_str().unwrap())
+                .await,
+            200
+        );
+    }
+    // As if the server had crashed before it removed the file.
+    fs::write(&file, index).unwrap();
+    assert_eq!(bootstrap().await.status, 403);
+}

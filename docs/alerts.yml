@@ -143,6 +143,20 @@ groups:
         annotations:
           summary: A member is behind
           description: "a follower is 5,000 entries behind and is not catching up. Run `flotilla status` for details and advice."
+      - alert: FlotillaReplicasMissing
+        expr: max without (instance) (flotilla_alert_active{alert="replicas-missing", level="warning"}) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: Replicas are missing
+          description: "a keyspace or a range has fewer voting replicas than it should. Run `flotilla status` for details and advice."
+      - alert: FlotillaRestoreUnfinished
+        expr: max without (instance) (flotilla_alert_active{alert="restore-unfinished", level="warning"}) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: A restore has not finished
+          description: "a ranged keyspace is being restored, or its restore was interrupted. Run `flotilla status` for details and advice."
       - alert: FlotillaSnapshotFails
         expr: max without (instance) (flotilla_alert_active{alert="snapshot-fails", level="critical"}) > 0
         labels:

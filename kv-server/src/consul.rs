@@ -451,21 +451,34 @@ impl Work {
                      serve Consul's clients: set a different node_name in a --consul-config file"
                 ))
             };
-            let ops = claim(&keyspace.catalog(), node, self.member).map_err(taken)?;
-            if ops.is_empty() {
-                continue;
-            }
-            let operations = ops.into_iter().map(|op| Operation { op: Some(op) });
-            let operations = operations.collect();
-            let command = Op::Consul(Operations { operations });
-            match keyspace.commit(command).await {
-                Ok(CommandResult::Consul(Ok(_))) => {}
-                // Another member came first: the next look says so.
-                Ok(_) => {
-                    let reason = "the node was changed by another member";
-                    return Err(Unclaimed::Failed(reason.to_owned()));
+            let next = || claim(&keyspace.catalog(), node, self.member).map_err(taken);
+            // Each command moves some services from a former node name, so the loop ends.
+            while !next()?.is_empty() {
+                // The log may not be replayed yet, and a service that the catalog lacks would be deleted with the former node.
+                let fresh = keyspace.fresh().await;
+                fresh.map_err(|error| Unclaimed::Failed(error.to_string()))?;
+                let ops = next()?;
+                if ops.is_empty() {
+                    break;
                 }
-                Err(error) => return Err(Unclaimed::Failed(error.to_string())),
+                let former = removed_node(&ops);
+                let operations = ops.into_iter().map(|op| Operation { op: Some(op) });
+                let operations = operations.collect();
+                let command = Op::Consul(Operations { operations });
+                match keyspace.commit(command).await {
+                    Ok(CommandResult::Consul(Ok(_))) => {}
+                    // Another member may have taken the name: the next attempt reports that.
+                    Ok(refused) => return Err(Unclaimed::Failed(format!("{refused:?}"))),
+                    Err(error) => return Err(Unclaimed::Failed(error.to_string())),
+                }
+                if let Some(former) = former {
+                    warn!(
+                        datacenter,
+                        former,
+                        node,
+                        "the node name has changed: its services and checks were moved, and its sessions were invalidated"
+                    );
+                }
             }
         }
         Ok(())
@@ -534,6 +547,15 @@ impl Work {
         local.read_keys_with(Arc::clone(&front.keyspace.readers));
         local
     }
+}
+
+/// The name of the node that these operations remove.
+fn removed_node(ops: &[flotilla_keyspace::consul::Op]) -> Option<String> {
+    use flotilla_keyspace::consul::{Op, Verb};
+    ops.iter().find_map(|op| match op {
+        Op::Node(op) if op.verb() == Verb::Delete => Some(op.node.as_ref()?.name.clone()),
+        _ => None,
+    })
 }
 
 /// Why this member does not have the name of its node.

@@ -42,6 +42,9 @@ pub(crate) struct StatusArgs {
     /// Print JSON, one object per line for each member
     #[arg(long)]
     json: bool,
+    /// Exit with 1 unless the health status is "healthy"
+    #[arg(long, conflicts_with_all = ["follow", "events"])]
+    strict: bool,
     /// Seconds to wait for each member
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=60))]
     timeout: u64,
@@ -110,7 +113,7 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
         runtime.block_on(tokio::time::sleep(FOLLOW_PAUSE));
     };
     print(&show(args, &report))?;
-    if report.problems.is_empty() {
+    if report.problems.is_empty() && (!args.strict || page::is_healthy(&report)) {
         Ok(())
     } else {
         Err(Failure::Told)

@@ -193,7 +193,12 @@ fn index(parameters: &Parameters) -> Result<Option<u64>, Failure> {
 
 fn conflict(parameters: &Parameters) -> Failure {
     let query = parameters.0.query().unwrap_or_default();
-    Failure::bad(format!("Conflicting flags: {query}"))
+    let is_flag = |pair: &&str| {
+        let name = pair.split_once('=').map_or(*pair, |(name, _)| name);
+        ["cas", "acquire", "release", "recurse"].contains(&name)
+    };
+    let flags: Vec<_> = query.split('&').filter(is_flag).collect();
+    Failure::bad(format!("Conflicting flags: {}", flags.join("&")))
 }
 
 async fn write<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {

@@ -19,7 +19,7 @@ const EMPTY: [&str; 4] = [
 ];
 
 /// The service mesh, and what only it needs.
-const MESH: [&str; 17] = [
+const MESH: [&str; 11] = [
     "/v1/connect/PATH",
     "/v1/config",
     "/v1/config/PATH",
@@ -30,13 +30,16 @@ const MESH: [&str; 17] = [
     "/v1/internal/PATH",
     "/v1/exported-services",
     "/v1/imported-services",
+    "/v1/agent/connect/ca/leaf/SERVICE",
+];
+
+const AUTH_METHODS: [&str; 6] = [
     "/v1/acl/auth-method",
     "/v1/acl/auth-method/NAME",
     "/v1/acl/auth-methods",
     "/v1/acl/binding-rule",
     "/v1/acl/binding-rule/ID",
     "/v1/acl/binding-rules",
-    "/v1/agent/connect/ca/leaf/SERVICE",
 ];
 
 /// Calls that Consul removed in 1.11.
@@ -58,6 +61,7 @@ pub(crate) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
     routes.extend(EMPTY.map(|path| get(path, empty)));
     for method in METHODS {
         routes.extend(MESH.map(|path| route(method.clone(), path, mesh)));
+        routes.extend(AUTH_METHODS.map(|path| route(method.clone(), path, auth_method)));
         routes.extend(REMOVED.map(|path| route(method.clone(), path, removed)));
     }
     routes
@@ -73,6 +77,12 @@ async fn empty<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
 async fn mesh<K: ConsulKeyspace>(_: Call<K>) -> Outcome {
     Err(Failure::missing(
         "flotilla: the service mesh is not supported",
+    ))
+}
+
+async fn auth_method<K: ConsulKeyspace>(_: Call<K>) -> Outcome {
+    Err(Failure::missing(
+        "flotilla: auth methods and binding rules are not supported; create tokens with /v1/acl/token",
     ))
 }
 

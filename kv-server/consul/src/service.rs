@@ -73,6 +73,12 @@ impl<K: ConsulKeyspace> fmt::Debug for Front<K> {
 impl<K: ConsulKeyspace> Service for Front<K> {
     type Body = Stream;
 
+    /// Blocking queries do.
+    fn waits(&self, target: &http::Uri) -> bool {
+        let parameters = Parameters(target.clone());
+        parameters.has("index") || parameters.has("hash")
+    }
+
     async fn call(&self, request: Request<Received>) -> Response<Content<Stream>> {
         let version = request.version();
         let parameters = Parameters(request.uri().clone());

@@ -106,9 +106,7 @@ impl Keyspace {
 
     /// Refuses what has no room, and everything while the data is known to be damaged.
     pub(crate) fn check(&self, bytes: usize) -> Result<()> {
-        if self.store.is_corrupt(self.source.member) {
-            return Err(flotilla_keyspace::Error::Corrupt.into());
-        }
+        self.check_sound()?;
         Ok(self.view.check_space(bytes)?)
     }
 

@@ -66,7 +66,8 @@ impl Db {
     }
 
     fn serve_on(&self, socket: TcpListener) -> Result<Server> {
-        self.fresh()?;
+        // Also under the CORRUPT alarm, which an operator clears through this server.
+        self.catch_up()?;
         let front = self.keyspace_parts().front.clone();
         let shared = self.with_ranges()?;
         let served = serve_front(

@@ -165,6 +165,11 @@ fn advices(report: &Report) -> Vec<String> {
     told.chain(gone).collect()
 }
 
+/// Whether the verdict is "healthy".
+pub(super) fn is_healthy(report: &Report) -> bool {
+    verdict(report).starts_with(HEALTHY)
+}
+
 /// Whether the cluster is well, and what its clients notice: what the members say, unless more than that is seen from here.
 pub(super) fn verdict(report: &Report) -> String {
     let rows = &report.rows;
@@ -179,6 +184,8 @@ pub(super) fn verdict(report: &Report) -> String {
             "unavailable: {here} of {all} voters {answer}, fewer than a majority; nothing can be written"
         );
     };
+    // Only the members know the other keyspaces and the ranges, which may survive fewer failures.
+    let spare = health(report).map_or(spare, |health| spare.min(health.may_fail));
     let told = health(report).filter(|health| health.overall != HEALTHY);
     if told.is_none_or(|told| told.overall != UNAVAILABLE)
         && let Some(why) = no_leader(rows)
@@ -207,6 +214,9 @@ pub(super) fn verdict(report: &Report) -> String {
             format!("degraded: {name} does not answer; reads and writes go on{spare_text}")
         }
         (Some(problem), None) => format!("degraded: {problem}"),
+        (None, _) if health(report).is_some_and(|health| health.voters < all) => {
+            format!("degraded: a new member does not vote yet; reads and writes go on{spare_text}")
+        }
         (None, _) if all == 1 => {
             "healthy; a single member: when it stops, so does the database".to_owned()
         }

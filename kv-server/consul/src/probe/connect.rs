@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 use std::task::Poll;
 
 use multiraft::tls::{ClientTls, ClientTlsOptions, Connection};
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 
 use super::{Tls, guard};
 
@@ -100,9 +100,9 @@ async fn resolve(host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
         let known = known.into_iter();
         return Ok(known.map(|address| (address, port).into()).collect());
     }
-    let found = lookup_host((host, port)).await;
-    let found = found.map_err(|error| format!("cannot look up {host}: {error}"))?;
-    Ok(found.collect())
+    static RESOLVER: multiraft::sockets::Resolver = multiraft::sockets::Resolver::system();
+    let found = RESOLVER.resolve(host, port).await;
+    found.map_err(|error| format!("cannot look up {host}: {error}"))
 }
 
 /// Does an exchange over a connection that has to be driven meanwhile, without a task for it.

@@ -20,7 +20,7 @@ use super::{Definition, Kind, Outcome, Probe, Results, Scripts, Status, grpc, ht
 
 /// Probes at once. More that are due wait for one to end.
 const PROBES_MAX: usize = 256;
-/// Threads that look up names, or wait for the system in other ways.
+/// Threads that wait for the system. Name lookups have their own.
 const LOOKUPS_MAX: usize = 8;
 /// Probes that are due within it begin together: the thread wakes less often.
 const STEP: Duration = Duration::from_millis(20);

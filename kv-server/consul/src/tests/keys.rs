@@ -139,7 +139,7 @@ async fn cas_writes_and_removes_at_its_index_only() {
 #[tokio::test]
 async fn conflicting_parameters_are_refused() {
     let client = Client::new().await;
-    let reply = client.put("/v1/kv/a?cas=1&acquire=s", "1").await;
+    let reply = client.put("/v1/kv/a?cas=1&token=t&acquire=s", "1").await;
     assert_eq!(reply.status, 400);
     assert_eq!(reply.text(), "Conflicting flags: cas=1&acquire=s");
     assert_eq!(

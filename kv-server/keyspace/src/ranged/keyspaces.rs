@@ -113,7 +113,8 @@ impl fmt::Display for RangedError {
         match self {
             Self::NoKeyspace(name) => write!(
                 f,
-                "no ranged keyspace {name:?}; create it with \"flotilla ranges create {name}\""
+                "no ranged keyspace {name:?}; create it with \"flotilla ranges create {}\"",
+                name.escape_debug()
             ),
             Self::Exists(name) => {
                 write!(

@@ -180,7 +180,8 @@ fn size_without_some_keys_counts_only_tables_that_cannot_hold_them() {
     engine.persist().unwrap();
     assert!(engine.disk_bytes() > 0);
     assert_eq!(engine.data_bytes_without(b'k'..=b'l'), 0);
-    assert_eq!(engine.data_bytes_without(b'l'..=b'z'), engine.disk_bytes());
+    // The batch also writes a key that starts with `~`.
+    assert_eq!(engine.data_bytes_without(0x80..=0xff), engine.disk_bytes());
 }
 
 /// With the default sizes nothing would be compacted for a long time: a quota would stay full.

@@ -419,8 +419,7 @@ fn serve(
     on_failure: Box<dyn OnFailure>,
 ) -> Result<Option<Served>, StartError> {
     if let Some((consul, _)) = &consul {
-        let domain = consul.configuration.domain.as_deref().unwrap_or("consul");
-        setup.front.browsers.accept_domain(domain);
+        setup.front.browsers.accept_domain(consul.domain());
     }
     node.connect(listeners.peers, on_failure.clone())?;
     let Some(has_leader) = node.wait_until_serving_unless(is_told)? else {

@@ -90,6 +90,12 @@ impl PreparedConsul {
         Ok(Self { setup, files, dns })
     }
 
+    /// The domain of Consul's DNS names.
+    pub(crate) fn domain(&self) -> &str {
+        let configured = self.files.configuration.domain.as_deref();
+        configured.unwrap_or("consul")
+    }
+
     /// For a program that has only a [`Configuration`].
     pub(crate) fn of(setup: ConsulSetup) -> Result<Self, String> {
         let files = Checked::of(setup.configuration.clone(), &setup.agent.files);

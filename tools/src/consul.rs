@@ -16,7 +16,7 @@ use serde_json::json;
 use crate::failure::{Failure, print};
 
 pub(crate) use protection::restrict_sockets;
-pub(crate) use settings::{host_names, read, setup};
+pub(crate) use settings::{read, setup};
 
 /// The name of Consul's program: under it this one does what `flotilla consul` does.
 pub(crate) const NAME: &str = "consul";

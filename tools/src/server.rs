@@ -115,7 +115,6 @@ pub(crate) fn serve(
     let datacenters = datacenters.map(|one| files.bind(&one.listen, "--consul"));
     let datacenters = datacenters.collect::<Result<Vec<_>, _>>()?;
     consul::restrict_sockets(config, &configuration)?;
-    let consul_names = consul::host_names(config, &configuration.configuration);
     let consul = consul::setup(config, configuration)?;
     let pages = files.bind(&config.listen_metrics, "--listen-metrics-urls")?;
     let peer_listeners = files.bind(&config.listen_peer, "--listen-peer-urls")?;
@@ -176,8 +175,7 @@ pub(crate) fn serve(
         settings: Arc::new(config::for_page(settings)),
         data_dir: Some(config.data_dir.clone()),
     };
-    let mut setup = setup(config, peer_tls, tokens, page);
-    setup.front.browsers = browser_rules(config, &consul_names);
+    let setup = setup(config, peer_tls, tokens, page);
     match Server::start_prepared(setup, consul, protect_all, &mut is_told, on_failure) {
         Ok(Some(server)) => {
             server.expect_backups(config.backup_every);
@@ -342,7 +340,7 @@ pub(crate) fn setup(
                 connections: config.connections,
                 ..ServerOptions::default()
             },
-            browsers: browser_rules(config, &[]),
+            browsers: browser_rules(config),
             page,
         },
     }
@@ -373,16 +371,15 @@ fn node_config(config: &ServerConfig, peer_tls: Option<ClientTls>) -> NodeConfig
     }
 }
 
-/// The names in all URLs that clients are told are the server's, and so are `more`.
-fn browser_rules(config: &ServerConfig, more: &[String]) -> BrowserRules {
+/// The names in all URLs that clients are told are the server's.
+fn browser_rules(config: &ServerConfig) -> BrowserRules {
     let keyspaces = config.keyspaces.iter().chain(&config.consul.datacenters);
     let of_keyspaces = keyspaces.flat_map(|one| &one.urls);
     let own = config.advertise_client_urls.iter().chain(of_keyspaces);
     BrowserRules::new(
         config.cors.iter().map(String::as_str),
         config.hosts.iter().map(String::as_str),
-        own.filter_map(|url| host_of(url))
-            .chain(more.iter().map(String::as_str)),
+        own.filter_map(|url| host_of(url)),
     )
 }
 

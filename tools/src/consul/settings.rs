@@ -79,22 +79,6 @@ pub(crate) fn setup(
     prepared.map(Some).map_err(Failure::Failed)
 }
 
-/// The names under which Consul's DNS lists this server.
-pub(crate) fn host_names(config: &ServerConfig, files: &Configuration) -> Vec<String> {
-    let domain = files.domain.as_deref().unwrap_or("consul");
-    let domain = domain.trim_matches('.');
-    let node = node_name(config, files);
-    let datacenters = config.consul.datacenters.iter();
-    let zones = datacenters.flat_map(|one| [domain.to_owned(), format!("{}.{domain}", one.name)]);
-    let names = |zone| {
-        [
-            format!("consul.service.{zone}"),
-            format!("{node}.node.{zone}"),
-        ]
-    };
-    zones.flat_map(names).collect()
-}
-
 fn node_name(config: &ServerConfig, files: &Configuration) -> String {
     match (&files.node_name, config.name.as_str()) {
         (Some(name), _) => name.clone(),

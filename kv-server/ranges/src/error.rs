@@ -35,6 +35,10 @@ pub(crate) fn of_error(error: RangedError) -> Status {
         RangedError::Invalid(_) => invalid(error),
         RangedError::Beyond(_) => beyond(error),
         RangedError::Denied(_) => status("DENIED", Code::PermissionDenied, error),
+        // This is the reason for which clients try another member.
+        RangedError::NotReady(ref text) if text == RangedError::CORRUPT => {
+            status("NO_LEADER", Code::Unavailable, error)
+        }
         RangedError::NotReady(_) => status("NOT_READY", Code::FailedPrecondition, error),
         RangedError::Refused(range, refusal) => of_refusal(range, refusal),
     }

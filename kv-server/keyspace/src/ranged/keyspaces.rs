@@ -108,6 +108,12 @@ pub enum RangedError {
     Refused(GroupId, Refusal),
 }
 
+impl RangedError {
+    /// The text of [`Self::NotReady`] from a member under the CORRUPT alarm.
+    #[doc(hidden)]
+    pub const CORRUPT: &str = "the CORRUPT alarm is raised for this member; use another member";
+}
+
 impl fmt::Display for RangedError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -179,8 +179,7 @@ impl RangedKeyspaces for Ranges {
         transaction: Transaction,
     ) -> Result<(Done, Vec<pb::AffectedRange>), RangedError> {
         if self.0.disk.member.is_corrupt() {
-            let text = "the CORRUPT alarm is raised for this member; use another member";
-            return Err(RangedError::NotReady(text.to_owned()));
+            return Err(RangedError::NotReady(RangedError::CORRUPT.to_owned()));
         }
         // Each further round takes another drop and another keyspace of that name.
         loop {

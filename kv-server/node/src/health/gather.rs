@@ -25,6 +25,8 @@ use flotilla_keyspace::ranged::RangedAdmin as _;
 
 /// What a leader says of others counts for so long.
 const TOLD_FOR: Duration = Duration::from_secs(5);
+/// A voter that is far behind for a shorter time has only had a slow sync, or has a new leader.
+const LAGGING_AFTER: Duration = Duration::from_secs(2);
 /// Ranges without a leader that get an alert each: thousands can lose theirs together.
 const LEADERLESS_MAX: usize = 4;
 
@@ -83,6 +85,8 @@ pub(crate) struct Sources {
 }
 
 type Lacking = Arc<Mutex<BTreeMap<NodeId, u64>>>;
+/// Since when each voter has been far behind.
+type FarSince = BTreeMap<NodeId, Instant>;
 
 /// Everything that a sample is made of.
 pub(super) struct Known {
@@ -92,7 +96,7 @@ pub(super) struct Known {
     pub(super) reach: OnceLock<Box<dyn Reach>>,
     pub(super) figures: OnceLock<Box<dyn Fn() -> Figures + Send + Sync>>,
     /// What the members of the groups that are led here lack, by group, and the end of the log when that was asked last.
-    lacking: Mutex<BTreeMap<GroupId, (u64, Lacking)>>,
+    lacking: Mutex<BTreeMap<GroupId, (u64, Lacking, FarSince)>>,
 }
 
 impl Known {
@@ -289,11 +293,13 @@ impl Known {
             if status.voters.len() + status.learners.len() < 2 {
                 continue;
             }
-            let (asked, lacking) = all.entry(group).or_default();
+            let (asked, lacking, far_since) = all.entry(group).or_default();
             for (member, lag) in &*lock(lacking) {
                 let known = lags.entry(*member).or_default();
                 *known = (*known).max(*lag);
-                if *lag >= CATCH_UP_ENTRIES && status.voters.contains(member) {
+                if *lag < CATCH_UP_ENTRIES || !status.voters.contains(member) {
+                    far_since.remove(member);
+                } else if *far_since.entry(*member).or_insert_with(now) + LAGGING_AFTER <= now() {
                     lagging.insert(*member);
                 }
             }

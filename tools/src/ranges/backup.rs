@@ -214,6 +214,9 @@ pub(super) fn save(server: &ServerArgs, name: &str, path: &Path) -> Result<(), F
             }
             if page.next.is_empty() {
                 frames.write(&pb::Found::default()).map_err(written)?;
+                if !output.is_stream() {
+                    output.file.sync_all().map_err(written)?;
+                }
                 if let Err(error) = client.report_backup(name).await {
                     let text = "the alert backup-old does not count this backup";
                     // The backup is complete even if standard error is closed.

@@ -49,8 +49,12 @@ impl Ranges {
                 let call = LevelCall { settle: level.0 }.encode_to_vec();
                 let done = Box::new(move |answer| sender.send(answer));
                 self.0.handle.call_member(registry, id, call.into(), done);
-                understood(answer.await.unwrap_or(Err(HostError::Stopped)))
-                    .map_err(|reason| format!("member {:x}: {reason}", id.0))?;
+                if let Err(reason) = understood(answer.await.unwrap_or(Err(HostError::Stopped))) {
+                    return Err(format!(
+                        "member {:x}: {reason}; member {:x} has recorded the new protocol version, and cannot be downgraded",
+                        id.0, self.0.me.0
+                    ));
+                }
             }
         }
     }

@@ -56,6 +56,7 @@ impl<'a> Owners<'a> {
                 caller.check(Resource::Service, former.unwrap_or(&service.name), access)?;
                 if sets(*verb) {
                     caller.check(Resource::Service, &service.name, access)?;
+                    caller.check_spellings(self.catalog, &service.name)?;
                     let id = (service.node.clone(), service.id.clone());
                     self.written.insert(id, service.name.clone());
                 }

@@ -7,6 +7,8 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 
+use flotilla_keyspace::consul::Catalog;
+
 use crate::acl;
 use crate::answer::Failure;
 
@@ -97,6 +99,19 @@ impl Caller {
     pub(crate) fn may(&self, resource: Resource, name: &str, access: Access) -> bool {
         let rules = self.rules.as_ref();
         rules.is_none_or(|rules| rules.may(resource, name, access))
+    }
+
+    /// Refuses a new spelling of a service's name unless the caller may write the stored spellings. Reads ignore letter case, so the new
+    /// instance would appear among theirs.
+    ///
+    /// # Errors
+    /// 403, with the permission that is missing.
+    pub(crate) fn check_spellings(&self, catalog: &Catalog, name: &str) -> Result<(), Failure> {
+        if self.rules.is_none() || catalog.instances(name).next().is_some() {
+            return Ok(());
+        }
+        let mut others = catalog.instances_in_any_case(name).into_iter();
+        others.try_for_each(|other| self.check(Resource::Service, &other.name, Access::Write))
     }
 
     /// Refuses a call that the caller may not make.

@@ -165,6 +165,7 @@ pub(crate) async fn service<K: ConsulKeyspace>(
     may(&service)?;
     let local = &datacenter.local;
     let catalog = datacenter.keyspace.catalog();
+    caller.check_spellings(&catalog, &service.name)?;
     // One that had the id until now is somebody's too.
     if let Some(former) = catalog.service(&agent.node, &service.id) {
         may(former)?;

@@ -31,22 +31,33 @@ pub(crate) fn join(
 ) -> Arc<Live> {
     let monitor = node.monitor();
     monitor.take_figures_from(move || figures(&all, &expected, failed()));
-    let live = Arc::new(Live::new(monitor, watchdog(node)));
+    // The monitor owns the probe. If `Live` did, the log would own itself through the metrics, and never be freed.
+    let probe = Arc::new(probe(node));
+    let weak = Arc::downgrade(&probe);
+    let watchdog = Watchdog::new(Box::new(move |response| {
+        if let Some(probe) = weak.upgrade() {
+            probe(response);
+        }
+    }));
+    let live = Arc::new(Live::new(monitor, watchdog));
     let told = Arc::clone(&live);
-    monitor.on_look(move |health| told.tell(health));
+    monitor.on_look(move |health| {
+        let _owned = &probe;
+        told.tell(health);
+    });
     metrics.show_health(Arc::<Live>::clone(&live));
     live
 }
 
-fn watchdog(node: &Node) -> Watchdog {
+fn probe(node: &Node) -> impl Fn(Response) + Send + Sync + use<> {
     let front = node.front();
     let (host, view) = (front.replica.handle, front.view);
-    Watchdog::new(Box::new(move |response: Response| {
+    move |response: Response| {
         let view = view.clone();
         host.between_applies(Box::new(move || {
             response.get_or_init(|| view.awaited_sync());
         }));
-    }))
+    }
 }
 
 /// How often a backup is expected, in seconds; 0 for never.

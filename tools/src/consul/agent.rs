@@ -100,6 +100,41 @@ fn read(flags: &ArgMatches) -> Result<Checked, String> {
             files.warn(name, &text);
         }
     }
+    for name in [
+        "acl.enabled",
+        "acl.default_policy",
+        "acl.enable_key_list_policy",
+        "acl.tokens.default",
+        "enable_script_checks",
+        "client_addr",
+        "addresses.http",
+        "addresses.dns",
+        "bind_addr",
+    ] {
+        if let (Some(given), Some(other)) = (files.setting(name), former.setting(name))
+            && given.value != other.value
+        {
+            let text = format!(
+                "overrides {}, which earlier versions obeyed; remove one of the two",
+                other.place()
+            );
+            files.warn(name, &text);
+        }
+    }
+    if check(&files.configuration, false).is_err() && check(&former.configuration, false).is_ok() {
+        let (given, kept) = (&mut files.configuration, &former.configuration);
+        (given.server, given.bootstrap_expect) = (kept.server, kept.bootstrap_expect);
+        for name in ["server", "bootstrap_expect"] {
+            if files.setting(name).map(|one| &one.value)
+                != former.setting(name).map(|one| &one.value)
+            {
+                files.warn(
+                    name,
+                    "ignored, because only the value of the -config-dir can be obeyed",
+                );
+            }
+        }
+    }
     let (given, kept) = (&mut files.configuration, former.configuration);
     (given.data_dir, given.datacenter) = (kept.data_dir, kept.datacenter);
     let ports = &mut given.ports;

@@ -220,6 +220,10 @@ pub(super) fn is_protective(prefix: &str, key: &str, value: &Value) -> bool {
     if is_comment(key) || is_off(value) {
         return false;
     }
+    // A known key that is written with dots instead of blocks.
+    if find(&format!("{prefix}{key}")).is_some_and(|known| protects(known, value)) {
+        return true;
+    }
     let contains = |prefix: &str| {
         let mut entries = blocks(value).into_iter().flatten().flatten();
         entries.any(|(key, value)| is_protective(prefix, key, value))

@@ -337,6 +337,8 @@ fn every_misspelling_of_a_protective_key_is_refused() {
         "ports { acl { enabled = true } }",
         "security { verify_incoming = true }",
         "ports { htp = -1 }",
+        "ports.http = -1",
+        "addresses.http = \"127.0.0.1\"",
     ] {
         assert!(checked(misplaced).is_err(), "{misplaced}");
     }

@@ -37,3 +37,25 @@ async fn redirect_of_an_unclean_path_reveals_no_key_that_the_token_cannot_read()
         assert_eq!(reply.status, status, "{path}");
     }
 }
+
+#[tokio::test]
+async fn new_spelling_of_a_service_needs_the_permission_for_the_stored_one() {
+    let client = managed().await;
+    let catalog =
+        |name| json!({"Node": "far", "Address": "10.0.0.1", "Service": {"Service": name}});
+    put(&client, "/v1/catalog/register", catalog("vault")).await;
+    let rules = r#"
+        node_prefix "" { policy = "write" }
+        service_prefix "" { policy = "write" }
+        service "vault" { policy = "read" }"#;
+    let token = token_with(&client, "others", rules).await;
+    for (name, status) in [("Vault", 403), ("Web", 200), ("web", 200)] {
+        for (path, body) in [
+            ("/v1/catalog/register", catalog(name)),
+            ("/v1/agent/service/register", json!({"Name": name})),
+        ] {
+            let reply = send(&client, &token, "PUT", path, &body).await;
+            assert_eq!(reply.status, status, "{path} {name}: {}", reply.text());
+        }
+    }
+}

@@ -96,12 +96,12 @@ mod table {
     /// The bugs of [ranges on stores](crate::sim::ranged), each with a seed that finds it. `sim_ranged` prints today's with `-- --nocapture`.
     const OF_RANGES: &[(kv::Bug, u64)] = &[
         (kv::Bug::OtherTermApplies, 152),
-        (kv::Bug::RangeBeginsBeforePersist, 1),
-        (kv::Bug::SnapshotOverOpenSplit, 37),
+        (kv::Bug::RangeBeginsBeforePersist, 170),
+        (kv::Bug::SnapshotOverOpenSplit, 16),
         (kv::Bug::ReturnedForgetsTerm, 1),
-        (kv::Bug::ReturnedUnguarded, 1),
+        (kv::Bug::ReturnedUnguarded, 131),
         (kv::Bug::SweepTakesSibling, 1),
-        (kv::Bug::BeginsByStaleMap, 5),
+        (kv::Bug::BeginsByStaleMap, 44),
     ];
 
     pub(super) fn of_ranges() -> Vec<(String, u64)> {

@@ -1,8 +1,4 @@
 //! Users' text in the output of commands: it does not act on a terminal, and programs get every byte back.
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test stops at the first thing that is not as it must be"
-)]
 
 use std::process::Command;
 

@@ -74,17 +74,20 @@ fn local_scripts_come_from_own_files_and_not_from_requests_or_archives() {
 #[test]
 fn checks_past_their_bounds_are_refused() {
     let server = Alone::start(json!({}));
-    let headers: Map<_, _> = (0..40_000)
-        .map(|n| (format!("h{n}"), json!(["1"])))
-        .collect();
+    let headers = |count| -> Map<_, _> {
+        (0..count)
+            .map(|n| (format!("h{n}"), json!(["1"])))
+            .collect()
+    };
     let url = format!("http://127.0.0.1:{}/", server.port);
-    for (check, reason) in [
-        (
-            json!({"Name": "a", "HTTP": url, "Interval": "1h", "Header": headers}),
-            "more than 256 headers",
-        ),
+    let http =
+        |count| json!({"Name": "a", "HTTP": url, "Interval": "1h", "Header": headers(count)});
+    for (check, expected, reason) in [
+        (http(257), 400, "more than 256 headers"),
+        (http(40_000), 413, "16384"),
         (
             json!({"Name": "serfHealth", "TTL": "1h"}),
+            400,
             "choose another id",
         ),
     ] {
@@ -94,7 +97,10 @@ fn checks_past_their_bounds_are_refused() {
             "/v1/agent/check/register",
             &check.to_string(),
         );
-        assert!(status == 400 && text.contains(reason), "{status} {text}");
+        assert!(
+            status == expected && text.contains(reason),
+            "{status} {text}"
+        );
     }
 }
 

@@ -95,7 +95,7 @@ mod table {
 
     /// The bugs of [ranges on stores](crate::sim::ranged), each with a seed that finds it. `sim_ranged` prints today's with `-- --nocapture`.
     const OF_RANGES: &[(kv::Bug, u64)] = &[
-        (kv::Bug::OtherTermApplies, 152),
+        (kv::Bug::OtherTermApplies, 241),
         (kv::Bug::RangeBeginsBeforePersist, 170),
         (kv::Bug::SnapshotOverOpenSplit, 16),
         (kv::Bug::ReturnedForgetsTerm, 1),

@@ -61,7 +61,11 @@ pub(crate) async fn load_all<K: ConsulKeyspace>(server: &Consul<K>) -> Result<()
         .filter(|one| one.body.is_none())
         .flat_map(|one| &one.notes);
     let mut reasons: Vec<&str> = notes.map(|note| note.text.as_str()).collect();
-    reasons.extend(progress.skipped.iter().map(String::as_str));
+    let misspelt = progress
+        .of
+        .iter()
+        .flat_map(|files| &files.misspelt_definitions);
+    reasons.extend(misspelt.chain(&progress.skipped).map(String::as_str));
     if reasons.is_empty() {
         return Ok(());
     }
@@ -154,7 +158,9 @@ async fn advance<K: ConsulKeyspace>(
             datacenter.fresh().await?;
         }
     }
-    remove_undefined(datacenter, files, progress).await?;
+    if files.misspelt_definitions.is_empty() {
+        remove_undefined(datacenter, files, progress).await?;
+    }
     first_failure.map_or(Ok(()), Err)
 }
 

@@ -106,6 +106,8 @@ pub struct Checked {
     /// `http_config.block_endpoints`.
     pub(crate) blocked_endpoints: Vec<String>,
     pub(crate) registrations: Vec<Registration>,
+    /// The notes about keys such as `servce`. Nobody knows what they define, so nothing that earlier files defined is removed.
+    pub(crate) misspelt_definitions: Vec<String>,
     pub(crate) notes: Vec<Note>,
     /// The notes of the program that starts the server. They outlast a reload, like the settings that they are about.
     start_notes: Vec<Note>,

@@ -11,6 +11,9 @@ use super::{Acl, Error, Source, definitions, files, spelling};
 use crate::hcl::{self, Lines};
 use crate::network::Network;
 
+/// The keys that define services and checks.
+const DEFINITIONS: [&str; 4] = ["service", "services", "check", "checks"];
+
 /// Something for which a configuration is refused.
 #[derive(Debug)]
 pub(super) struct Mistake {
@@ -124,6 +127,7 @@ impl Reader {
         let name = format!("{prefix}{key}");
         let line = file.lines.of_key(&name);
         let meant = table::meant(prefix, key);
+        let is_definition = (meant.as_deref()).is_some_and(|name| DEFINITIONS.contains(&name));
         let hint = meant.map_or(String::new(), |meant| format!(" (did you mean {meant}?)"));
         if table::is_protective(prefix, key, value) {
             let why = format!(
@@ -134,6 +138,9 @@ impl Reader {
         if !spelling::is_comment(key) {
             let text = format!("{name}: skipped an unknown key{hint}");
             let note = Note::new(Severity::Problem, &place(file.path, line), &text);
+            if is_definition {
+                self.checked.misspelt_definitions.push(note.text.clone());
+            }
             self.checked.notes.push(note);
         }
         self.checked.configuration.unknown.insert(name);
@@ -142,7 +149,7 @@ impl Reader {
     fn key(&mut self, file: File<'_>, key: Key, value: &Value) {
         let Key { name, usage, .. } = key;
         let line = file.lines.of_key(name);
-        if ["service", "services", "check", "checks"].contains(&name) {
+        if DEFINITIONS.contains(&name) {
             for (line, why) in definitions::take(file, name, value, &mut self.checked) {
                 self.refuse(file.path, line, why);
             }

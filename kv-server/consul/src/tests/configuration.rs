@@ -113,6 +113,12 @@ async fn definition_that_turns_wrong_keeps_its_registration_and_its_checks() {
         assert_eq!(server.ids("services").await, ["new", "web"]);
         assert_eq!(server.ids("checks").await, ["service:web"]);
     }
+    let reply = server.reload(r#"servce { name = "web" }"#).await;
+    assert!(
+        reply.status == 500 && reply.text().contains("servce"),
+        "{reply:?}"
+    );
+    assert_eq!(server.ids("services").await, ["new", "web"]);
     assert_eq!(server.reload("").await.status, 200);
     assert!(server.ids("services").await.is_empty() && server.warnings.get().is_empty());
 }

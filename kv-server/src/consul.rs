@@ -497,6 +497,12 @@ impl Work {
         fronts.sort_by_key(|(_, (group, _))| *group);
         let datacenters = fronts.into_iter();
         let datacenters = datacenters.map(|(name, (_, keyspace))| (name.clone(), keyspace.clone()));
+        let default: &LocalState = self.default.view.as_ref();
+        if self.agent.acl.is_some() && !default.store.auth_enabled() {
+            warn!(
+                "Consul's ACLs do not protect the etcd port, whose clients can add a member and so copy all data; enable etcd's authentication"
+            );
+        }
         let members = Arc::new(self.members.clone());
         let started = compiled::start(
             self.agent.clone(),

@@ -45,6 +45,7 @@ mod owner;
 mod pacer;
 mod peers;
 mod publish;
+mod quorum;
 mod quota;
 pub mod ranged;
 mod ranged_member;

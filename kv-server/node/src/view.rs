@@ -7,6 +7,7 @@ use bytes::Bytes;
 use multiraft::{GroupStatus, HostHandle, Reply};
 use raft_log::{GroupId, Log, NodeId, Space};
 
+use super::config::DATA_GROUP;
 use super::health::{Events, backups};
 use super::keyspace::NodeContext;
 use super::peers::PeerBook;
@@ -225,7 +226,7 @@ impl Cluster for NodeView {
 
     fn backup_read(&self) {
         if let Some((events, group)) = &self.events
-            && let Some(label) = backups::label_of_group(&self.state.members, *group)
+            && let Some(label) = label_of_group(&self.state.members, *group)
         {
             events.backup_read(&label);
         }
@@ -244,7 +245,7 @@ impl Cluster for NodeView {
         let Some((events, group)) = &self.events else {
             return Vec::new();
         };
-        let own = backups::label_of_group(&self.state.members, *group);
+        let own = label_of_group(&self.state.members, *group);
         let mut labels = events.backups.labels(&self.state.members);
         labels.retain(|label| Some(label) != own.as_ref());
         labels
@@ -266,4 +267,15 @@ impl Cluster for NodeView {
     fn is_reclaiming(&self) -> Result<bool, Error> {
         self.engine.is_reclaiming().map_err(no_reclaim)
     }
+}
+
+/// The label of the keyspace that a group holds.
+fn label_of_group(registry: &Store, group: GroupId) -> Option<String> {
+    if group == DATA_GROUP {
+        return Some(backups::DEFAULT.to_owned());
+    }
+    let keyspaces = registry.keyspaces();
+    let mut rows = keyspaces.values();
+    rows.find(|row| row.group == group.0)
+        .and_then(backups::label)
 }

@@ -46,7 +46,7 @@ pub(crate) struct Setting {
 pub(crate) struct Settings {
     values: BTreeMap<&'static str, Setting>,
     /// Keys of the file that set no option.
-    pub(super) ignored: file::Ignored,
+    pub(super) ignored: super::found::Ignored,
 }
 
 impl Settings {

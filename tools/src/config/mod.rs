@@ -9,6 +9,7 @@ mod consul;
 mod dashes;
 mod file;
 mod forms;
+mod found;
 mod layers;
 mod of_etcd;
 mod options;

@@ -6,7 +6,7 @@
 
 mod tree;
 
-use super::file::{Entry, Found, Mistake};
+use super::found::{Entry, Found, Mistake};
 use super::options::{Kind, Opt, find};
 use tree::{Node, Pair};
 

@@ -4,21 +4,18 @@
 //! from the file `EVENTS`, and learns the rest from the others again.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, OnceLock};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use flotilla_keyspace::mvcc::Store;
 use flotilla_keyspace::sha256::Sha256;
 use flotilla_proto::command::{Keyspace, KeyspaceKind};
-use raft_log::GroupId;
 
 use super::events::Event;
-use super::monitor::lock;
 use super::report::BackupTime;
 use super::sample::Sample;
 use super::sentences::{listed, spell};
 use crate::clock::today;
-use crate::config::DATA_GROUP;
 
 /// The kind of the event that records a backup.
 pub(super) const EVENT: &str = "backup";
@@ -53,6 +50,10 @@ pub(super) struct BackupSample {
 }
 
 impl Backups {
+    fn times(&self) -> MutexGuard<'_, BTreeMap<u64, u64>> {
+        self.times.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Reads the times from the events of earlier runs, oldest first.
     pub(super) fn of_events<'a>(events: impl Iterator<Item = &'a Event> + Clone) -> Self {
         let date = |event: &Event| event.at.duration_since(SystemTime::UNIX_EPOCH).ok();
@@ -94,7 +95,7 @@ impl Backups {
     }
 
     fn raise(&self, keyspace: u64, at: u64) {
-        let mut times = lock(&self.times);
+        let mut times = self.times();
         let known = times.entry(keyspace).or_default();
         *known = at.max(*known);
         if times.len() > TIMES_MAX {
@@ -107,7 +108,7 @@ impl Backups {
 
     /// The latest backup of one keyspace.
     pub(super) fn of(&self, label: &str) -> BackupSample {
-        let at = lock(&self.times).get(&hash(label)).copied();
+        let at = self.times().get(&hash(label)).copied();
         BackupSample {
             label: label.to_owned(),
             at,
@@ -137,16 +138,6 @@ pub(crate) fn label(keyspace: &Keyspace) -> Option<String> {
         KeyspaceKind::Consul => Some(format!("{} (Consul)", keyspace.name)),
         KeyspaceKind::Etcd => Some(keyspace.name.clone()),
     }
-}
-
-/// The label of the keyspace that a group holds.
-pub(crate) fn label_of_group(registry: &Store, group: GroupId) -> Option<String> {
-    if group == DATA_GROUP {
-        return Some(DEFAULT.to_owned());
-    }
-    let keyspaces = registry.keyspaces();
-    let mut rows = keyspaces.values();
-    rows.find(|row| row.group == group.0).and_then(label)
 }
 
 /// The label of a ranged keyspace.

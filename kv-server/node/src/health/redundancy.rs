@@ -6,7 +6,7 @@
 use raft_log::{GroupId, NodeId};
 
 use super::sample::MemberSample;
-use crate::ranged::KeyspaceQuorums;
+use crate::quorum::KeyspaceQuorums;
 
 /// The state of the groups of one keyspace, or of the range directory.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -62,9 +62,6 @@ use placement::{Places, SILENCE_MAX};
 
 pub use disk::Disk;
 pub(crate) use executor::Executor;
-pub(crate) use quorums::KeyspaceQuorums;
-#[cfg(test)]
-pub(crate) use quorums::Quorum;
 pub use seam::{Beginning, Member, Runtime, Store, Task, Timing};
 pub(crate) use survivor::missing_ranges;
 

@@ -5,23 +5,9 @@
 use raft_log::{GroupId, NodeId};
 
 use super::Ranges;
+use crate::quorum::{KeyspaceQuorums, Quorum};
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_proto::range::Range;
-
-/// A set of members of which a range needs a majority.
-pub(crate) struct Quorum {
-    pub(crate) range: GroupId,
-    /// Before and after the move in progress. The directory does not say which of the two is in force.
-    pub(crate) voters: [Vec<NodeId>; 2],
-}
-
-/// The ranges of one keyspace.
-pub(crate) struct KeyspaceQuorums {
-    pub(crate) name: String,
-    /// The voters that each range should have, given the available stores. None if every voter of the cluster holds every range.
-    pub(crate) wanted: Option<usize>,
-    pub(crate) ranges: Vec<Quorum>,
-}
 
 fn voters_of(range: &Range) -> [Vec<NodeId>; 2] {
     let wish = range.r#move.unwrap_or_default();

@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use saphyr_parser::{Event, Parser, ScalarStyle, Span, StrInput};
 
-use super::super::file::Mistake;
+use super::super::found::Mistake;
 
 /// Levels of nesting. A configuration has three.
 const DEPTH_MAX: usize = 16;

@@ -1,0 +1,18 @@
+//! The voters of ranges, as the runtime of ranges describes them to the health rules.
+
+use raft_log::{GroupId, NodeId};
+
+/// A set of members of which a range needs a majority.
+pub(crate) struct Quorum {
+    pub(crate) range: GroupId,
+    /// Before and after the move in progress. The directory does not say which of the two is in force.
+    pub(crate) voters: [Vec<NodeId>; 2],
+}
+
+/// The ranges of one keyspace.
+pub(crate) struct KeyspaceQuorums {
+    pub(crate) name: String,
+    /// The voters that each range should have, given the available stores. None if every voter of the cluster holds every range.
+    pub(crate) wanted: Option<usize>,
+    pub(crate) ranges: Vec<Quorum>,
+}

@@ -244,7 +244,13 @@ fn copy_of_a_data_directory_beside_the_original_is_told_of() {
     let leader = cluster.leader();
     let original = (leader + 1) % 3;
     cluster.stop(original);
-    let copy = cluster.add_setup(FLOTILLA, &QUICK);
+    // With another name or URL the copy would append an entry. The process that missed it could then stop before the leader sees both.
+    let (name, url) = (
+        cluster.setups[original].name.clone(),
+        cluster.setups[original].url(),
+    );
+    let same = ["--name", &name, "--advertise-client-urls", &url];
+    let copy = cluster.add_setup(FLOTILLA, &[&QUICK[..], &same].concat());
     copy_all(cluster.data_dir(original), cluster.data_dir(copy));
     // Nobody knows which of them hears of the leader, so one may never serve.
     cluster.spawn(original);

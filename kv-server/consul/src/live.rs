@@ -20,7 +20,7 @@ use crate::server::{Agent, Consul, Datacenter};
 /// Warnings that `flotilla status` shows. The log has all of them.
 const WARNINGS_MAX: usize = 100;
 
-/// What the operator should correct in the configuration.
+/// Mistakes in the configuration that the operator should correct.
 #[derive(Clone, Debug, Default)]
 pub struct Warnings(Arc<Mutex<Vec<String>>>);
 

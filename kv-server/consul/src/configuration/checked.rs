@@ -193,7 +193,7 @@ impl Checked {
         skipped.for_each(Note::log);
     }
 
-    /// What the operator should correct, each with its place.
+    /// Mistakes that the operator should correct, each with its place.
     #[must_use]
     pub fn problems(&self) -> Vec<String> {
         let of_definitions = self.registrations.iter().flat_map(|one| &one.notes);

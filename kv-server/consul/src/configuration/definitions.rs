@@ -30,7 +30,7 @@ impl fmt::Debug for Definition {
     }
 }
 
-/// What a definition defines.
+/// The kind of a definition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Subject {
     Service,
@@ -53,7 +53,7 @@ pub(crate) struct Registration {
     pub(crate) id: String,
     /// The body of the request that registers it; `None` if it is skipped.
     pub(crate) body: Option<Value>,
-    /// What is wrong with its fields.
+    /// The mistakes in its fields.
     pub(crate) notes: Vec<Note>,
     place: String,
 }

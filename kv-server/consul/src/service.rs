@@ -75,6 +75,9 @@ impl<K: ConsulKeyspace> Service for Front<K> {
 
     /// Blocking queries do.
     fn waits(&self, target: &http::Uri) -> bool {
+        if target.query().is_none() {
+            return false;
+        }
         let parameters = Parameters(target.clone());
         parameters.has("index") || parameters.has("hash")
     }

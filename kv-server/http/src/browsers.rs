@@ -189,14 +189,12 @@ impl BrowserRules {
     }
 
     fn is_own(&self, host: &str) -> bool {
-        let is_address = host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
+        if host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok() {
+            return true;
+        }
         let host = host.trim_end_matches('.').to_ascii_lowercase();
         let is_in_domain = (self.domain.as_deref()).is_some_and(|domain| host.ends_with(domain));
-        is_address
-            || is_in_domain
-            || host == "localhost"
-            || self.own.contains(&host)
-            || self.hosts.has(&host)
+        is_in_domain || host == "localhost" || self.own.contains(&host) || self.hosts.has(&host)
     }
 }
 

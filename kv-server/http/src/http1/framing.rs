@@ -3,6 +3,8 @@
 //! hyper validates the requests, and closes the connection after a malformed one. For anything unusual this stops following, so that it
 //! never takes bytes of a body for a request line.
 
+use memchr::memchr;
+
 /// The beginning of a line that is kept; enough for the headers that frame a body.
 const LINE_BYTES_MAX: usize = 64;
 
@@ -24,6 +26,10 @@ enum State {
     LastLine,
     /// The rest of the connection is not followed.
     Lost,
+}
+
+fn is_refused(byte: u8) -> bool {
+    (byte == b'"') | (byte == b'<') | (byte == b'>') | (byte == b'`')
 }
 
 /// See the module.
@@ -52,15 +58,15 @@ impl Framing {
                 (State::Idle, b'\r' | b'\n') => State::Idle,
                 (State::Method, b' ') => State::Target,
                 (State::Idle | State::Method, _) => State::Method,
-                (State::Target, b'\n') => {
-                    (self.length, self.is_chunked) = (0, false);
-                    State::Headers
-                }
                 (State::Target, _) => {
-                    if matches!(byte, b'"' | b'<' | b'>' | b'`') {
-                        refused.push(at);
+                    let end = memchr(b'\n', rest);
+                    taken = end.map_or(rest.len(), |end| end + 1);
+                    // Without an early exit the compiler checks many bytes at once.
+                    if (rest[..taken].iter()).fold(false, |any, byte| any | is_refused(*byte)) {
+                        refused.extend((at..at + taken).filter(|at| is_refused(bytes[*at])));
                     }
-                    State::Target
+                    (self.length, self.is_chunked) = (0, false);
+                    end.map_or(State::Target, |_| State::Headers)
                 }
                 (State::Body(left) | State::Chunk(left), _) => {
                     taken = rest.len().min(usize::try_from(left).unwrap_or(usize::MAX));
@@ -71,16 +77,17 @@ impl Framing {
                         (_, left) => State::Chunk(left),
                     }
                 }
-                (State::Headers | State::ChunkSize | State::LastLine, b'\n') => {
-                    let next = self.after_line().unwrap_or(State::Lost);
-                    self.line.clear();
-                    next
-                }
-                (state, _) => {
-                    taken = rest.iter().take_while(|byte| **byte != b'\n').count();
-                    let kept = taken.min(LINE_BYTES_MAX - self.line.len());
-                    self.line.extend_from_slice(&rest[..kept]);
-                    state
+                (State::Headers | State::ChunkSize | State::LastLine, _) => {
+                    match memchr(b'\n', rest) {
+                        Some(end) => {
+                            taken = end + 1;
+                            self.end_line(&rest[..end]).unwrap_or(State::Lost)
+                        }
+                        None => {
+                            self.keep(rest);
+                            break;
+                        }
+                    }
                 }
             };
             at += taken;
@@ -88,10 +95,25 @@ impl Framing {
         refused
     }
 
-    /// The state after a complete line; none if the line is unusual.
-    fn after_line(&mut self) -> Option<State> {
-        let is_whole = self.line.len() < LINE_BYTES_MAX;
-        let line = self.line.strip_suffix(b"\r").unwrap_or(&self.line);
+    /// Stores a part of a line that continues in the next read.
+    fn keep(&mut self, part: &[u8]) {
+        let kept = part.len().min(LINE_BYTES_MAX - self.line.len());
+        self.line.extend_from_slice(&part[..kept]);
+    }
+
+    /// The state after the line that ends with this part; none if the line is unusual.
+    fn end_line(&mut self, part: &[u8]) -> Option<State> {
+        if self.line.is_empty() {
+            return self.after_line(part);
+        }
+        self.keep(part);
+        let line = std::mem::take(&mut self.line);
+        self.after_line(&line)
+    }
+
+    fn after_line(&mut self, raw: &[u8]) -> Option<State> {
+        let is_whole = raw.len() < LINE_BYTES_MAX;
+        let line = raw.strip_suffix(b"\r").unwrap_or(raw);
         let number = |text: &[u8], radix| {
             let text = str::from_utf8(text.trim_ascii())
                 .ok()
@@ -107,7 +129,7 @@ impl Framing {
                 0 => Some(State::LastLine),
                 size => size.checked_add(2).map(State::Chunk),
             },
-            State::LastLine => (self.line == b"\r").then_some(State::Idle),
+            State::LastLine => (raw == b"\r").then_some(State::Idle),
             _ if line.is_empty() => Some(match (self.is_chunked, self.length) {
                 (true, _) => State::ChunkSize,
                 (false, 0) => State::Idle,

@@ -94,6 +94,14 @@ pub(crate) fn serve(
     for (option, why) in config::without_effect(settings) {
         warn!(option, why, "an option has no effect");
     }
+    for dir in config::default_directories_of_etcd(settings, Path::new(".")) {
+        warn!(
+            "{} is a data directory of etcd, which Flotilla cannot read: this member uses {} and has none of etcd's keys or users; \
+             see \"Move from etcd\" in docs/OPERATIONS.md, and set --data-dir to turn this warning off",
+            dir.display(),
+            config.data_dir.display()
+        );
+    }
     configuration.log();
     raise_file_limit()?;
     refuse_huge_pages();

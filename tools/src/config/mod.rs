@@ -18,7 +18,7 @@ mod tls;
 mod yaml;
 
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{ArgMatches, Command};
@@ -280,6 +280,21 @@ pub(crate) fn without_effect(settings: &Settings) -> Vec<(&'static str, &'static
         }
     }
     found
+}
+
+/// The default data directories of etcd that exist in `working_dir`, if no data directory was configured. etcd would serve one of them
+/// with the same command line.
+pub(crate) fn default_directories_of_etcd(settings: &Settings, working_dir: &Path) -> Vec<PathBuf> {
+    if settings.get("data-dir").origin != Origin::Default {
+        return Vec::new();
+    }
+    let mut names = vec![settings.get("name").value.as_str(), "default"];
+    names.dedup();
+    names
+        .into_iter()
+        .map(|name| working_dir.join(format!("{name}.etcd")))
+        .filter(|dir| dir.join("member").is_dir())
+        .collect()
 }
 
 /// Variables that look like options but are none. They are told, not refused: an orchestrator may set variables such

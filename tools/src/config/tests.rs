@@ -511,3 +511,22 @@ fn new_refused_option_is_named_without_its_value() {
     assert!(error.starts_with("--discovery-token (flag): "), "{error}");
     assert!(!error.contains("SECRET"), "{error}");
 }
+
+#[test]
+fn default_directory_of_etcd_is_reported_unless_a_data_directory_is_set() {
+    let dir = tempfile::tempdir().unwrap();
+    for folder in ["default.etcd/member", "a.etcd/member", "empty.etcd"] {
+        std::fs::create_dir_all(dir.path().join(folder)).unwrap();
+    }
+    let cases: [(&[&str], &[&str]); 4] = [
+        (&[], &["default.etcd"]),
+        (&["--name=a"], &["a.etcd", "default.etcd"]),
+        (&["--name=empty"], &["default.etcd"]),
+        (&["--name=a", "--data-dir=flotilla.data"], &[]),
+    ];
+    for (args, expected) in cases {
+        let found = default_directories_of_etcd(&settings(args).unwrap(), dir.path());
+        let expected: Vec<PathBuf> = expected.iter().map(|name| dir.path().join(name)).collect();
+        assert_eq!(found, expected, "{args:?}");
+    }
+}

@@ -22,6 +22,7 @@ use crate::key_readers::KeyReaders;
 use crate::lease::Lessor;
 use crate::mvcc::{self, CommandResult, Store};
 use crate::reply;
+use crate::state::tables::alarms::changes_data;
 use crate::watch::WatchHub;
 use crate::{Error, Keyspace, Replica, ScanPool};
 use flotilla_proto::command::{Command, command::Op};
@@ -127,20 +128,6 @@ impl<R: Replica> LocalKeyspace<R> {
             None => command.encode_to_vec().into(),
         }
     }
-}
-
-/// Whether a command changes keys, leases or a catalog.
-fn changes_data(op: &Op) -> bool {
-    matches!(
-        op,
-        Op::Put(_)
-            | Op::DeleteRange(_)
-            | Op::Txn(_)
-            | Op::Compact(_)
-            | Op::LeaseGrant(_)
-            | Op::LeaseRevoke(_)
-            | Op::Consul(_)
-    )
 }
 
 impl<R: Replica> Keyspace for LocalKeyspace<R> {

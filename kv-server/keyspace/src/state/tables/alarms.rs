@@ -80,17 +80,14 @@ impl Alarms {
         if self.rows.is_empty() {
             return Ok(());
         }
-        let (grows, of_client) = match op {
-            Op::Put(_) | Op::LeaseGrant(_) => (true, true),
-            Op::Txn(txn) => (crate::mvcc::check::may_put(txn), true),
-            // What grows is refused as it is applied, since that depends on what there is.
-            Op::Consul(_) | Op::DeleteRange(_) | Op::Compact(_) | Op::LeaseRevoke(_) => {
-                (false, true)
-            }
-            _ => (false, false),
+        let grows = match op {
+            Op::Put(_) | Op::LeaseGrant(_) => true,
+            Op::Txn(txn) => crate::mvcc::check::may_put(txn),
+            // Consul's operations are refused as they are applied, because their growth depends on the state.
+            _ => false,
         };
         let corrupt = (AlarmType::Corrupt.into(), NodeId(0));
-        if of_client && self.rows.contains_key(&corrupt) {
+        if changes_data(op) && self.rows.contains_key(&corrupt) {
             return Err(Error::Corrupt);
         }
         if grows && self.is_full() {
@@ -142,6 +139,29 @@ impl Table for Alarms {
         if std::mem::take(&mut self.changed) {
             audience.store.publish_alarms(self.list());
         }
+    }
+}
+
+/// Whether a command is a client's change of keys, leases or a catalog. The CORRUPT alarm refuses these, both before they are proposed and
+/// when they are applied. The second use makes the result part of the protocol, so it must not change for an existing operation.
+pub(crate) fn changes_data(op: &Op) -> bool {
+    match op {
+        Op::Put(_)
+        | Op::DeleteRange(_)
+        | Op::Txn(_)
+        | Op::Compact(_)
+        | Op::LeaseGrant(_)
+        | Op::LeaseRevoke(_)
+        | Op::Consul(_) => true,
+        // The server proposes these itself, or an operator needs them for the repair.
+        Op::LeaseExpire(_)
+        | Op::LeaseCheckpoint(_)
+        | Op::PublishMember(_)
+        | Op::UpdateMember(_)
+        | Op::SetAlarm(_)
+        | Op::CheckState(_)
+        | Op::Auth(_)
+        | Op::RegisterKeyspace(_) => false,
     }
 }
 

@@ -21,6 +21,9 @@ use crate::clock::today;
 pub(super) const EVENT: &str = "backup";
 /// The label of the default keyspace.
 pub(crate) const DEFAULT: &str = "default";
+/// The suffixes of the labels of datacenters and of ranged keyspaces.
+const CONSUL: &str = " (Consul)";
+const RANGED: &str = " (ranged)";
 /// The most times that a member remembers, including those of dropped keyspaces. It forgets the oldest first.
 const TIMES_MAX: usize = 8_192;
 /// The most times in one report. Consecutive reports cover all keyspaces.
@@ -135,14 +138,24 @@ impl Backups {
 pub(crate) fn label(keyspace: &Keyspace) -> Option<String> {
     match keyspace.kind() {
         KeyspaceKind::Map => None,
-        KeyspaceKind::Consul => Some(format!("{} (Consul)", keyspace.name)),
+        KeyspaceKind::Consul => Some(format!("{}{CONSUL}", keyspace.name)),
         KeyspaceKind::Etcd => Some(keyspace.name.clone()),
     }
 }
 
 /// The label of a ranged keyspace.
 pub(crate) fn ranged_label(name: &str) -> String {
-    format!("{name} (ranged)")
+    format!("{name}{RANGED}")
+}
+
+/// The command that backs up the keyspace with this label. The operator replaces the words in capitals.
+fn command(label: &str) -> &'static str {
+    match label {
+        DEFAULT => "flotilla snapshot save backup.db",
+        _ if label.ends_with(CONSUL) => "curl -f -o backup.snap 'CONSUL_URL/v1/snapshot?dc=NAME'",
+        _ if label.ends_with(RANGED) => "flotilla ranges backup NAME backup.ranged",
+        _ => "flotilla snapshot save backup.db --endpoint KEYSPACE_URL",
+    }
 }
 
 /// Identifies a keyspace in reports, so it must be the same in all versions.
@@ -165,8 +178,13 @@ pub(super) fn reported(sample: &Sample, second: u64) -> Vec<BackupTime> {
     part.unwrap_or_default().iter().map(time).collect()
 }
 
-/// Describes the keyspaces whose latest backup is older than `every`. None if there are none.
-pub(super) fn overdue(sample: &Sample, now: Duration, every: Duration) -> Option<String> {
+/// Describes the keyspaces whose latest backup is older than `every`, and returns the command that backs up the first one. None if there
+/// are none.
+pub(super) fn overdue(
+    sample: &Sample,
+    now: Duration,
+    every: Duration,
+) -> Option<(String, &'static str)> {
     // An older version reports one time for all keyspaces. It counts for the default one.
     let reports = sample.members.iter().filter_map(|one| one.heard.as_ref());
     let of_older = reports.filter(|(_, report)| report.backups.is_empty());
@@ -186,13 +204,15 @@ pub(super) fn overdue(sample: &Sample, now: Duration, every: Duration) -> Option
         names.push(format!("{} more", late.len() - NAMED_MAX));
     }
     let age = spell(now.saturating_sub(newest));
-    Some(format!("{} for {age}", listed(&names, "and")))
+    let text = format!("{} for {age}", listed(&names, "and"));
+    Some((text, command(late.first()?.0)))
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::judge::Judge;
     use super::super::report::Report;
-    use super::super::sample::MemberSample;
+    use super::super::sample::{MemberSample, Moment};
     use super::*;
 
     const HOUR: Duration = Duration::from_secs(3_600);
@@ -242,12 +262,37 @@ mod tests {
         let of_there = sample(&there, &labels, None);
         let after = |second| {
             let sample = sample(&here, &labels, report(&of_there, second));
-            overdue(&sample, today(), HOUR)
+            overdue(&sample, today(), HOUR).map(|(text, _)| text)
         };
         let expected = "k16, k17, k18, k19, k20 and 19 more for 5 hours";
         assert_eq!(after(0).as_deref(), Some(expected));
         assert!(after(1).is_some());
         assert_eq!(after(2), None);
+    }
+
+    #[test]
+    fn overdue_keyspace_of_each_kind_gets_its_own_command_in_the_alert() {
+        let cases = [
+            (DEFAULT, "snapshot save backup.db"),
+            ("staging", "--endpoint KEYSPACE_URL"),
+            ("dc1 (Consul)", "/v1/snapshot?dc=NAME'"),
+            ("bank (ranged)", "ranges backup NAME backup.ranged"),
+        ];
+        let labels = cases.map(|(label, _)| label.to_owned());
+        let (backups, mut judge) = (old_member(), Judge::new("1"));
+        for (label, end) in cases {
+            let mut sample = sample(&backups, &labels, None);
+            sample.figures.backup_every = Some(HOUR);
+            let now = Moment {
+                up: HOUR,
+                date: today(),
+            };
+            let (_, alerts) = judge.look(now, sample);
+            let alert = alerts.iter().find(|alert| alert.name == "backup-old");
+            let command = alert.unwrap().command;
+            assert!(command.ends_with(end), "{label}: {command}");
+            backups.complete(label);
+        }
     }
 
     #[test]
@@ -273,7 +318,7 @@ mod tests {
             sample(&Backups::of_events(events.iter()), &labels, None),
             sample(&old_member(), &labels, Some(older)),
         ] {
-            let late = overdue(&sample, today(), HOUR);
+            let late = overdue(&sample, today(), HOUR).map(|(text, _)| text);
             assert_eq!(late.as_deref(), Some("bank (ranged) for 5 hours"));
         }
     }

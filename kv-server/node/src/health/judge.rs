@@ -114,6 +114,7 @@ struct Case {
     /// Since when the condition held first.
     begun: Moment,
     detail: String,
+    command: &'static str,
     was: Option<Severity>,
 }
 
@@ -204,6 +205,7 @@ impl Judge {
                 ),
                 &spare,
             );
+            alert.command = case.command;
             if let Some(over) = over {
                 let ago = spell(now.up - over);
                 alert.what.push_str(&format!(", until {ago} ago"));
@@ -289,10 +291,12 @@ fn follow(
             held: vec![Held::default(); rule.grades.len()],
             begun: now,
             detail: String::new(),
+            command: rule.command,
             was: None,
         });
         if holds {
             case.detail = one.detail;
+            case.command = one.command.unwrap_or(rule.command);
         }
         for (held, grade) in case.held.iter_mut().zip(rule.grades) {
             held.look(now, one.value > grade.above, grade.hold.time(election));

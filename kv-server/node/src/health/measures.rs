@@ -37,6 +37,8 @@ pub(super) struct Measured {
     pub(super) subject: String,
     pub(super) value: f64,
     pub(super) detail: String,
+    /// Replaces the command of the rule.
+    pub(super) command: Option<&'static str>,
 }
 
 impl Measured {
@@ -45,6 +47,7 @@ impl Measured {
             subject: subject.into(),
             value,
             detail: detail.into(),
+            command: None,
         }
     }
 
@@ -328,7 +331,11 @@ pub(super) fn certificates(look: &Look<'_>) -> Vec<Measured> {
 pub(super) fn backup(look: &Look<'_>) -> Vec<Measured> {
     let measured = look.sample.figures.backup_every.map(|every| {
         let overdue = super::backups::overdue(look.sample, look.now.date, every);
-        Measured::is("", overdue.is_some(), overdue.unwrap_or_default())
+        let (detail, command) = overdue.unzip();
+        Measured {
+            command,
+            ..Measured::is("", detail.is_some(), detail.unwrap_or_default())
+        }
     });
     measured.into_iter().collect()
 }

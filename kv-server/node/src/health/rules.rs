@@ -439,7 +439,8 @@ pub const RULES: &[Rule] = &[
         )],
         what: "there has been no backup of {detail}",
         effect: "if a majority of the disks is lost at once, all writes since the last backup are lost",
-        advice: "check why the backup job fails, or back up each of these keyspaces now, as docs/OPERATIONS.md describes for its kind",
+        advice: "check why the backup job fails, or back up each of these keyspaces now with the command that docs/OPERATIONS.md lists \
+                 for its kind, for example",
         command: "flotilla snapshot save backup.db",
         scope: Scope::All,
         measure: measure::backup,

@@ -70,7 +70,7 @@ async fn read<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     } else {
         (KeyQuery::One(key.clone()), Subject::Key(key))
     };
-    if let Some(redirect) = path::redirect(&call, matches!(subject, Subject::Tree(_))).await? {
+    if let Some(redirect) = path::redirect(&call, &query).await? {
         return Ok(redirect);
     }
     let is_raw = parameters.has("raw");

@@ -27,15 +27,13 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
 /// Those of a read.
 pub(super) async fn redirect<K: ConsulKeyspace>(
     call: &Call<K>,
-    is_prefix: bool,
+    query: &KeyQuery,
 ) -> Result<Option<Answer>, Failure> {
     let Some(clean) = cleaned(&call.name) else {
         return Ok(None);
     };
     call.datacenter.settle(call.consistency()?).await?;
-    if is_readable(call, &call.name, is_prefix).await?
-        || !is_readable(call, &clean, is_prefix).await?
-    {
+    if is_readable(call, &call.name, query).await? || !is_readable(call, &clean, query).await? {
         return Ok(None);
     }
     let query = call.parameters.0.query();
@@ -48,24 +46,24 @@ pub(super) async fn redirect<K: ConsulKeyspace>(
     Ok(Some(answer.with(LOCATION, location)))
 }
 
-/// Whether a read would return a key to this caller.
+/// Whether a read like `asked`, but of `key`, would return a key to this caller.
 async fn is_readable<K: ConsulKeyspace>(
     call: &Call<K>,
     key: &Bytes,
-    is_prefix: bool,
+    asked: &KeyQuery,
 ) -> Result<bool, Failure> {
-    let query = match is_prefix {
-        false => KeyQuery::One(key.clone()),
-        true if call
-            .caller
-            .may(Resource::KeyPrefix, &name(key), Access::List) =>
-        {
-            KeyQuery::Names {
-                prefix: key.clone(),
-                separator: Bytes::new(),
-            }
-        }
-        true => return Ok(false),
+    let caller = &call.caller;
+    let query = match asked {
+        KeyQuery::One(_) => KeyQuery::One(key.clone()),
+        _ if !caller.may(Resource::KeyPrefix, &name(key), Access::List) => return Ok(false),
+        KeyQuery::Tree(_) => KeyQuery::Names {
+            prefix: key.clone(),
+            separator: Bytes::new(),
+        },
+        KeyQuery::Names { separator, .. } => KeyQuery::Names {
+            prefix: key.clone(),
+            separator: separator.clone(),
+        },
     };
     let found = call.datacenter.keyspace.keys(query).await?;
     let may = |key: &[u8]| call.caller.may(Resource::Key, &name(key), Access::Read);

@@ -27,6 +27,27 @@ async fn parked(client: &Client, many: usize) {
 }
 
 #[tokio::test(start_paused = true)]
+async fn list_of_a_large_folder_waits_for_a_change_of_any_key_in_it() {
+    let client = Arc::new(Client::new().await);
+    for n in 0..40 {
+        client.put(&format!("/v1/kv/a/big/{n:02}"), "1").await;
+    }
+    let path = "/v1/kv/a/?keys&separator=/";
+    let index = client.get(path).await.index();
+    client.put("/v1/kv/b", "1").await;
+    let names = ask(&client, format!("{path}&index={index}"));
+    parked(&client, 1).await;
+    client.put("/v1/kv/b", "2").await;
+    parked(&client, 1).await;
+    client.put("/v1/kv/a/big/39", "2").await;
+    let begun = Instant::now();
+    let names = names.await.unwrap();
+    assert_eq!(begun.elapsed(), Duration::ZERO);
+    assert_eq!(names.text(), r#"["a/big/"]"#);
+    assert_eq!(names.index(), client.get("/v1/kv/a/big/39").await.index());
+}
+
+#[tokio::test(start_paused = true)]
 async fn query_waits_for_a_change_of_its_own_subject() {
     let client = Arc::new(Client::new().await);
     client.put("/v1/kv/a/1", "1").await;

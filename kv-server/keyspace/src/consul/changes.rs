@@ -180,9 +180,20 @@ impl Changes {
             End::Open => Bound::Unbounded,
         };
         let bounds = (Bound::Included(first), end);
-        let topics = ring.topics.range::<Bytes, _>(bounds);
-        let mut looked_at = topics.take(LOOKED_AT_MAX).enumerate();
-        Some(looked_at.any(|(at, (_, changed))| *changed > index || at + 1 == LOOKED_AT_MAX))
+        let mut topics = ring.topics.range::<Bytes, _>(bounds);
+        let mut first_ones = topics.by_ref().take(LOOKED_AT_MAX);
+        if first_ones.any(|(_, changed)| *changed > index) {
+            return Some(true);
+        }
+        if topics.next().is_none() {
+            return Some(false);
+        }
+        // A large tree may have the index of the whole keyspace. Without this search, every write elsewhere would end a wait for it.
+        let newest_first = ring.changes.iter().rev();
+        let newer = newest_first.take_while(|change| change.index > index);
+        let newer = newer.flat_map(|change| change.topics.iter().flatten());
+        let mut newer = newer.enumerate();
+        Some(newer.any(|(at, topic)| at >= LOOKED_AT_MAX || range.contains(topic)))
     }
 
     /// Follows the changes that come after this call.
@@ -336,5 +347,23 @@ mod tests {
         assert_eq!(changes.changed_since(&tree, many + 2), Some(true));
         assert_eq!(changes.changed_since(&key(many + 1), many + 2), Some(true));
         assert_eq!(changes.changed_since(&key(many), many + 2), Some(false));
+    }
+
+    #[test]
+    fn large_tree_is_unchanged_by_a_bounded_number_of_writes_elsewhere() {
+        let changes = Arc::new(Changes::default());
+        changes.begin(1);
+        let many = LOOKED_AT_MAX as u64;
+        let last = 2 * many;
+        changes.publish((2..=last).map(|index| Change {
+            index,
+            topics: Some(vec![Subject::Key(format!("t/{index:06}").into()).topic()]),
+        }));
+        changes.publish((1..=many).map(|n| change(last + n, "u")));
+        let tree = Subject::Tree("t/".into());
+        assert_eq!(changes.changed_since(&tree, last), Some(false));
+        assert_eq!(changes.changed_since(&tree, last - 1), Some(true));
+        changes.publish([change(last + many + 1, "t/z")]);
+        assert_eq!(changes.changed_since(&tree, last + many), Some(true));
     }
 }

@@ -1,4 +1,7 @@
 //! Reads of keys, for any thread. Their index comes from the same view as the keys: a removal raises it as well, though it leaves no row.
+//!
+//! The index of a list is that of its newest key, but no row has that index for a folder. So a list of names that skips a large folder
+//! has the index of the whole keyspace. That index never falls, because a folder shrinks only by a removal, which raises every list's index.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -25,6 +28,8 @@ use flotilla_engine::EngineError;
 /// A list that is read at once has fewer keys, and about so many bytes.
 const AT_ONCE_KEYS: usize = 64;
 const AT_ONCE_BYTES: usize = 64 << 10;
+/// The keys of a folder that a list of names reads before it seeks past the rest.
+const FOLDER_KEYS_MAX: usize = 32;
 /// How often it is tried to see keys and catalog of one moment, while somebody writes.
 const LOOKS_MAX: usize = 1_000;
 
@@ -166,11 +171,13 @@ fn read(
         index: meta.gone.max(least),
     };
     let (from, to) = keys.tree(meta.epoch, prefix);
-    let mut bytes = 0;
-    for (seen, pair) in opened.snapshot.scan(&from, &to).enumerate() {
+    let (mut seen, mut bytes, mut in_folder) = (0_usize, 0, 0);
+    let mut pairs = opened.snapshot.scan(&from, &to);
+    while let Some(pair) = pairs.next() {
         let (key, record) = pair?;
+        seen += 1;
         bytes += key.len() + record.len();
-        if seen >= keys_max || bytes > bytes_max {
+        if seen > keys_max || bytes > bytes_max {
             return Ok(None);
         }
         let key = key.slice(PREFIX + EPOCH..);
@@ -183,6 +190,13 @@ fn read(
         let name = cut(key, prefix.len(), separator);
         if answer.entries.last().is_none_or(|(last, _)| *last != name) {
             answer.entries.push((name, Entry::default()));
+            in_folder = 1;
+        } else if in_folder < FOLDER_KEYS_MAX {
+            in_folder += 1;
+        } else {
+            answer.index = answer.index.max(opened.meta.revision.unsigned_abs());
+            let (_, next) = keys.tree(meta.epoch, &name);
+            pairs = opened.snapshot.scan(&next, &to);
         }
     }
     Ok(Some(answer))

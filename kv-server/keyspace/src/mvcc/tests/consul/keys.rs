@@ -101,6 +101,40 @@ fn tree_is_read_and_deleted_by_the_bytes_of_its_prefix() {
     assert_eq!(rows.len(), 1 + 4, "an operation sees those before it");
 }
 
+#[test]
+fn names_skip_large_folders_and_their_index_rises_with_each_change_below_them() {
+    let mut rig = Rig::consul();
+    rig.done((0..200).map(|n| set(&format!("t/big/{n:03}"), "1")));
+    rig.done(["t/a/1", "t/a/2", "t/big", "t/big0"].map(|key| set(key, "1")));
+    rig.done([set("u", "1")]);
+    // A short list reads at most 64 keys.
+    let names = |rig: &Rig, prefix: &str, separator: &str| {
+        let query = KeyQuery::Names {
+            prefix: bytes(prefix),
+            separator: bytes(separator),
+        };
+        let read = rig.store.few_keys(&query).unwrap().unwrap();
+        let names = read.entries.into_iter().map(|(name, _)| name);
+        (names.collect::<Vec<_>>(), read.index)
+    };
+    let (found, mut index) = names(&rig, "t/", "/");
+    assert_eq!(found, ["t/a/", "t/big", "t/big/", "t/big0"]);
+    assert_eq!(names(&rig, "", "/").0, ["t/", "u"]);
+    assert_eq!(names(&rig, "t/b", "g/").0, ["t/big", "t/big/", "t/big0"]);
+    assert_eq!(names(&rig, "t/a", "/").1, rig.tree("t/a").index);
+    for change in [
+        set("t/big/199", "2"),
+        set("t/big/200", "1"),
+        key(KeyVerb::DeleteTree, "t/big/1"),
+        key(KeyVerb::DeleteTree, "t/big/0"),
+    ] {
+        rig.done([change]);
+        let (now, next) = names(&rig, "t/", "/");
+        assert!(now == found && next > index, "{now:?} at {next}");
+        index = next;
+    }
+}
+
 /// A removal leaves no row: without an index of its own a client that waits would see the index fall, or no change at all.
 #[test]
 fn removal_raises_the_index_of_absent_keys_and_trees() {

@@ -56,7 +56,7 @@ pub(crate) fn read_trace(places: &mut Places, trace: &Path, scene: Scene, symbol
         // Where a stack comes into a module says enough of it, and leaves room for those further out.
         functions.dedup_by(|next, last| next.module == last.module);
         let Some(innermost) = functions.first() else {
-            continue;
+            panic!("no known crate makes this call, so no run would fail it: {line}");
         };
         let names = functions.iter().map(|found| found.name.clone());
         let mut within: Vec<String> = names.take(DEPTH).collect();

@@ -4,15 +4,8 @@
 
 use std::process::Command;
 
-/// Crates whose functions name a place; others are on the way.
-const CRATES: [&str; 6] = [
-    "flotilla::",
-    "kv_server::",
-    "lsm_tree::",
-    "multiraft::",
-    "raft_log::",
-    "raft_node::",
-];
+/// Prefixes of the crates whose functions name a place; others are on the way.
+const CRATES: [&str; 5] = ["flotilla", "kv_server", "lsm_tree", "multiraft", "raft_"];
 /// Every file of the log passes through here, which tells nothing about the place.
 const PASSAGE: &str = "raft_log::vfs::";
 
@@ -132,8 +125,8 @@ mod tests {
         let found = |symbol| place(symbol).unwrap();
         let both = |name: &str, module: &str| (name.to_owned(), module.to_owned());
         assert_eq!(
-            found("<kv_server::engine::lsm::LsmEngine as kv_server::engine::Engine>::close"),
-            both("LsmEngine::close", "kv_server::engine::lsm")
+            found("<flotilla_engine::lsm::LsmEngine as flotilla_engine::Engine>::close"),
+            both("LsmEngine::close", "flotilla_engine::lsm")
         );
         assert_eq!(
             found("lsm_tree::file::rewrite_atomic::{{closure}}"),

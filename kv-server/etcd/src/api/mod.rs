@@ -87,6 +87,12 @@ macro_rules! unary_calls {
                 Vec::new()
             }
 
+            /// The limit on the operations in one list of a transaction. Without an implementation there is none.
+            #[doc(hidden)]
+            fn txn_ops_max(&self) -> usize {
+                usize::MAX
+            }
+
             /// The alarms, as this member knows them.
             fn alarms(&self) -> Vec<pb::AlarmMember>;
 

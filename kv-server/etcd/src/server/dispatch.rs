@@ -23,6 +23,7 @@ use super::deadline::Deadline;
 use super::extension::UnaryMethod;
 use super::gateway::{self, Gateway};
 use super::grpc::{Front, HealthService};
+use super::items;
 use super::large;
 use super::limit::Limited;
 use super::methods::Call;
@@ -116,6 +117,7 @@ pub(super) struct Dispatch {
     page: Option<Arc<dyn Page>>,
     metrics: Arc<Metrics>,
     message_bytes_max: usize,
+    items_max: usize,
 }
 
 impl Dispatch {
@@ -142,7 +144,9 @@ impl Dispatch {
 
     pub(super) fn new<A: Api>(parts: ServerParts<A>) -> Self {
         let limit = parts.options.message_bytes_max();
-        let gateway = parts.options.json_gateway.then(|| Gateway::new(limit));
+        let items_max = items::limit(parts.api.txn_ops_max());
+        let has_gateway = parts.options.json_gateway;
+        let gateway = has_gateway.then(|| Gateway::new(limit, items_max));
         let calls = Arc::new(Calls::new(&parts.metrics));
         let front = || Front::new(Arc::clone(&parts.api), Arc::clone(&calls));
         let unary = Services {
@@ -166,6 +170,7 @@ impl Dispatch {
             page: Some(Arc::new(page)),
             metrics: parts.metrics,
             message_bytes_max: limit,
+            items_max,
         }
     }
 
@@ -186,6 +191,7 @@ impl Dispatch {
             page: Some(Arc::new(page)),
             metrics,
             message_bytes_max: 0,
+            items_max: 0,
         }
     }
 
@@ -212,6 +218,7 @@ impl Dispatch {
                     head,
                     message: message.await,
                     bytes_max: self.message_bytes_max,
+                    items_max: self.items_max,
                 };
                 let answer = match way {
                     Way::Etcd(call) => unary.call(call, asked),

@@ -11,6 +11,7 @@ mod gateway;
 mod grpc;
 mod handle;
 mod health;
+mod items;
 mod large;
 mod lease;
 mod limit;

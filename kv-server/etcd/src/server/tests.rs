@@ -114,6 +114,31 @@ fn sizes_above_limits_are_refused_by_api_then_by_transport() {
 }
 
 #[test]
+fn request_with_too_many_list_items_is_refused_before_it_is_decoded() {
+    let (server, _) = start();
+    let (address, count) = (server.local_addrs()[0], items::ITEMS_MIN + 1);
+    let expected = "more than 32768 list items";
+    with_channel(address, async |channel| {
+        let request = pb::MemberAddRequest {
+            peer_ur_ls: vec![String::new(); count],
+            ..Default::default()
+        };
+        let refused = ClusterClient::new(channel).member_add(request).await;
+        assert!(refused.unwrap_err().message().contains(expected));
+    });
+    // The decoder would refuse the first item.
+    let body = format!(r#"{{"peerURLs": [{}]}}"#, vec!["[]"; count].join(","));
+    let head = "POST /v3/cluster/member/add HTTP/1.1\r\nHost: localhost\r\nConnection: close";
+    let request = format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+    let mut socket = TcpStream::connect(address).unwrap();
+    socket.write_all(request.as_bytes()).unwrap();
+    let mut response = String::new();
+    socket.read_to_string(&mut response).unwrap();
+    assert!(response.contains(expected), "{response}");
+    server.shutdown();
+}
+
+#[test]
 fn health_pages_follow_leader_and_alarms() {
     let (server, state) = start();
     let at = server.local_addrs()[0];

@@ -20,6 +20,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::calls;
 use super::deadline::Deadline;
 use super::grpc::Front;
+use super::items;
 use super::limit::Limited;
 use super::methods::Call;
 use super::recipes::Recipes;
@@ -148,6 +149,8 @@ pub(super) struct Asked {
     pub(super) message: Given,
     /// The longest message that is taken.
     pub(super) bytes_max: usize,
+    /// The limit on the items of all its lists.
+    pub(super) items_max: usize,
 }
 
 /// The message of a request.
@@ -187,6 +190,7 @@ impl Asked {
     }
 
     fn decode<Q: Message + Default>(self, message: Bytes) -> Result<Request<Q>, Status> {
+        items::check_message(self.head.uri.path(), &message, self.items_max)?;
         let message = Q::decode(message).map_err(|error| Status::internal(error.to_string()))?;
         let metadata = MetadataMap::from_headers(self.head.headers);
         Ok(Request::from_parts(metadata, self.head.extensions, message))

@@ -389,6 +389,10 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
         self.cluster.other_keyspaces()
     }
 
+    fn txn_ops_max(&self) -> usize {
+        self.options.max_txn_ops
+    }
+
     fn alarms(&self) -> Vec<pb::AlarmMember> {
         self.cluster.alarms()
     }

@@ -13,6 +13,7 @@ use tonic::{Code, Status};
 
 use super::json;
 use crate::codec::HEAD_BYTES;
+use crate::server::items::{self, ITEMS_MIN};
 
 /// Cuts JSON objects from a body that comes in pieces. Whether one is well-formed is for its reader to say.
 ///
@@ -103,6 +104,8 @@ impl Requests {
     fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
         loop {
             if let Some(object) = self.objects.next()? {
+                // No stream carries transactions, so neither its method nor their limit matters.
+                items::check_json("", &object, ITEMS_MIN)?;
                 return Poll::Ready(json::to_frame(&self.input, &object).map(Some));
             }
             let frame = ready!(Pin::new(&mut self.incoming).poll_frame(context));

@@ -28,6 +28,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::deadline::{self, GRPC_TIMEOUT};
+use super::items;
 use crate::pb::DESCRIPTORS;
 use frames::{Answers, Requests, too_long};
 
@@ -60,11 +61,12 @@ pub(super) struct Gateway {
     methods: HashMap<String, (String, Option<Method>)>,
     prefixes: Vec<String>,
     json_bytes_max: usize,
+    items_max: usize,
 }
 
 impl Gateway {
-    /// For services that take messages of at most so many bytes.
-    pub(super) fn new(message_bytes_max: usize) -> Self {
+    /// For services that take messages of at most so many bytes and list items.
+    pub(super) fn new(message_bytes_max: usize, items_max: usize) -> Self {
         let pool = DescriptorPool::decode(DESCRIPTORS).expect("the .proto files were compiled");
         let owned = |(route, path): &(&str, &str)| ((*route).to_owned(), (*path).to_owned());
         let mut routes: Vec<_> = routes::ROUTES.iter().map(owned).collect();
@@ -86,6 +88,7 @@ impl Gateway {
             methods,
             prefixes,
             json_bytes_max: 2 * message_bytes_max + JSON_OVERHEAD_BYTES,
+            items_max,
         }
     }
 
@@ -132,6 +135,7 @@ impl Gateway {
             Body::new(requests)
         } else {
             let json = self.gather(incoming).await?;
+            items::check_json(path, &json, self.items_max)?;
             let frame = json::to_frame(&method.input, &json)?;
             if method.input.package_name() == OWN_PACKAGE {
                 unknown::check(&method.input, &json)?;
@@ -314,7 +318,7 @@ mod tests {
 
     #[test]
     fn every_route_leads_to_a_method_or_to_users_and_roles() {
-        let gateway = Gateway::new(1 << 20);
+        let gateway = Gateway::new(1 << 20, items::ITEMS_MIN);
         for (route, path) in ROUTES {
             let (found, method) = &gateway.methods[*route];
             assert_eq!(found, path);

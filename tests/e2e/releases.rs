@@ -8,6 +8,10 @@
 //! of a member alone (two keyspaces, leases, a user, compacted history) after `kill -9` and after a stop, those of three members after
 //! `kill -9`, a backup, and lists of what clients saw. A list has a line for each key, in order: the key in
 //! base64, create and mod revision, version, length of the value in base64, lease; then the revision and the number of keys.
+//!
+//! The folder `format-3` holds a single-node server after `kill -9` and after a stop, at protocol version 5 and with the file `AGES`. It
+//! has three ranged keyspaces: `bank`, `copy` and `stalled`. `copy` was restored from `bank.backup` and then changed, and the restore of
+//! `stalled` has not finished.
 #![expect(
     clippy::unwrap_used,
     reason = "a test stops at the first thing that is not as it must be"
@@ -28,6 +32,8 @@ use pb::auth_client::AuthClient;
 use pb::kv_client::KvClient;
 use pb::lease_client::LeaseClient;
 use tonic::{Code, Status};
+
+use crate::consul::{format_of, until};
 
 const FLOTILLA: &str = env!("CARGO_BIN_EXE_flotilla");
 /// The releases whose folders have the files that these tests read.
@@ -242,5 +248,55 @@ fn data_of_three_killed_members_is_all_there() {
         let client = Client::new(servers[0].url(), PATIENCE);
         client.put("new", "1").unwrap();
         servers.into_iter().for_each(stop);
+    }
+}
+
+/// The timestamp of `bank.backup` in `format-3`, which precedes the restore of `copy`.
+const BEFORE_RESTORE: u64 = 471_418_030_797_094_912;
+/// The timestamp of the only write to `copy` after its restore.
+const AFTER_RESTORE: u64 = 471_418_030_848_999_425;
+
+/// Scans a ranged keyspace until the command exits with `code` and prints `expected`. The ranges first have to elect their leaders.
+fn wait_for_scan(server: &Server, options: &str, code: i32, expected: &str) {
+    until(&format!("{expected:?} from {options}"), || {
+        let mut command = Command::new(FLOTILLA);
+        command.args(["txn", "scan", "--endpoint", server.url()]);
+        let output = command.args(options.split(' ')).output().unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        eprint!("{text}");
+        output.status.code() == Some(code) && text.contains(expected)
+    });
+}
+
+#[test]
+fn data_of_format_3_keeps_finished_and_unfinished_restores() {
+    let saved = "alice = 5\nzoe = 7\ncommitted";
+    let changed = "alice = 5\nzoe = 8\ncommitted";
+    for archive in ["one.killed.tar.gz", "one.stopped.tar.gz"] {
+        let dir = tempfile::tempdir().unwrap();
+        unpack("format-3", archive, dir.path());
+        let mut setup = Setup::new(FLOTILLA, &dir.path().join("one"));
+        setup.name = "one".to_owned();
+        assert_eq!(format_of(&setup.data_dir), "flotilla-identity 3");
+        let server = setup.start();
+        let client = Client::new(server.url(), PATIENCE);
+        assert_eq!(client.get("plain", false).unwrap().as_deref(), Some("kept"));
+        wait_for_scan(&server, &format!("-k bank --at {BEFORE_RESTORE}"), 0, saved);
+        wait_for_scan(&server, "-k copy", 0, changed);
+        wait_for_scan(&server, &format!("-k copy --at {AFTER_RESTORE}"), 0, saved);
+        let too_old = format!("-k copy --at {BEFORE_RESTORE}");
+        wait_for_scan(&server, &too_old, 1, "oldest readable");
+        wait_for_scan(&server, "-k stalled", 1, "is being restored");
+
+        // The unfinished restore wrote the key `stray`, which must not survive a new restore.
+        let mut restore = Command::new(FLOTILLA);
+        restore.args(["ranges", "restore", "--endpoint", server.url(), "stalled"]);
+        succeeded(restore.arg(kept("format-3", "bank.backup")));
+        assert!(!server.log().contains("ignoring the saved age"), "{server}");
+        stop(server);
+        let server = setup.start();
+        wait_for_scan(&server, "-k stalled", 0, saved);
+        wait_for_scan(&server, "-k copy", 0, changed);
+        stop(server);
     }
 }

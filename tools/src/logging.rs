@@ -127,3 +127,48 @@ pub(crate) fn report(failure: &Failure) -> ExitCode {
     outputs.errors.push(&message);
     code
 }
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+    use crate::config::{gather, server_command};
+
+    /// Names the log output in the child process. The subscriber and the panic hook are global, so the test needs a process of its own.
+    const CHILD: &str = "FLOTILLA_TEST_LOG_OUTPUT";
+    const LINES: usize = 1_000;
+
+    /// Exits right after the panic, without a flush, as a process does that aborts.
+    fn log_and_panic(output: &str) -> ! {
+        let flags = server_command().get_matches_from(["server", "--log-outputs", output]);
+        let settings = gather(&flags, |_| None).unwrap();
+        init(&ServerConfig::new(&settings).unwrap());
+        for number in 0..LINES {
+            tracing::info!("queued line {number:1000}");
+        }
+        let outcome: std::thread::Result<()> = panic::catch_unwind(|| panic!("on purpose"));
+        std::process::exit(i32::from(outcome.is_ok()))
+    }
+
+    #[test]
+    fn panic_flushes_queued_lines_and_its_message() {
+        if let Ok(output) = std::env::var(CHILD) {
+            log_and_panic(&output);
+        }
+        let test = "logging::tests::panic_flushes_queued_lines_and_its_message";
+        for output in ["stderr", "stdout"] {
+            let mut child = Command::new(std::env::current_exe().unwrap());
+            let child = child.args(["--exact", test]).env(CHILD, output);
+            let ended = child.output().unwrap();
+            assert!(ended.status.success(), "{output}: {}", ended.status);
+            let errors = String::from_utf8_lossy(&ended.stderr);
+            let log = match output {
+                "stdout" => String::from_utf8_lossy(&ended.stdout),
+                _ => errors.clone(),
+            };
+            assert_eq!(log.matches("queued line").count(), LINES, "{output}");
+            assert!(errors.contains("on purpose"), "{output}");
+        }
+    }
+}

@@ -1,5 +1,7 @@
 //! The cluster around a keyspace as front ends see it: its members, and the disk of this one.
 
+use std::pin::Pin;
+
 use flotilla_proto::etcdserverpb::{AlarmMember, Member};
 
 use crate::Error;
@@ -11,6 +13,19 @@ pub trait Cluster: Send + Sync + 'static {
 
     /// The alarms that are raised, and this member's own about its disk.
     fn alarms(&self) -> Vec<AlarmMember>;
+
+    /// Whether a Consul datacenter is under the CORRUPT alarm of the whole cluster. Consul's API has no alarms, so the default keyspace
+    /// lists and clears that alarm. For other keyspaces the result is false.
+    #[doc(hidden)]
+    fn has_corrupt_datacenter(&self) -> bool {
+        false
+    }
+
+    /// Clears the alarms that [`Self::has_corrupt_datacenter`] reports, and returns whether there were any. After an error some may remain.
+    #[doc(hidden)]
+    fn disarm_datacenters(&self) -> Pin<Box<dyn Future<Output = Result<bool, Error>> + Send>> {
+        Box::pin(std::future::ready(Ok(false)))
+    }
 
     /// The bytes of the keyspace on this member.
     fn data_size(&self) -> DataSize;

@@ -96,6 +96,17 @@ impl Hosted {
         self.lock().get(&group).cloned()
     }
 
+    /// The state and the group of each Consul datacenter.
+    pub(super) fn datacenters(
+        &self,
+        handle: &HostHandle<KvStateMachine>,
+    ) -> Vec<(Arc<Store>, GroupReplica)> {
+        let all = self.lock();
+        let datacenters = all.values().filter(|one| one.kind == KeyspaceKind::Consul);
+        let parts = |one: &Keyspace| (Arc::clone(&one.store), one.replica(handle));
+        datacenters.map(parts).collect()
+    }
+
     /// Watches end.
     pub(super) fn close(&self) {
         self.lock().values().for_each(Keyspace::close_watches);

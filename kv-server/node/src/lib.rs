@@ -443,13 +443,15 @@ impl Node {
     /// The default keyspace, for who answers requests.
     #[must_use]
     pub fn front(&self) -> Front {
+        let (hosted, handle) = (self.running.hosted.clone(), self.handle.clone());
+        let datacenters = Arc::new(move || hosted.datacenters(&handle));
         Front {
             is_default: true,
             cluster: self.identity.cluster,
             member: self.identity.member.0,
             keyspace: self.keyspace.clone(),
             replica: self.keyspace.replica(&self.handle),
-            view: self.view(),
+            view: self.view().with_datacenters(datacenters),
         }
     }
 

@@ -403,7 +403,12 @@ impl Rounds {
                     }
                 }
                 Finding::NoMajority(index) => {
-                    error!(%index, "the states of members differ, and none has a majority");
+                    let group = self.parts.replica.group;
+                    error!(
+                        %index,
+                        %group,
+                        "the states of members differ, and none has a majority; see \"When members differ\" in docs/OPERATIONS.md"
+                    );
                     self.set_corrupt(NodeId(0), AlarmAction::Activate);
                 }
             }

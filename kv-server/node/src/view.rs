@@ -1,10 +1,12 @@
 //! The parts of a node for front ends: the group's handle as a [`Replica`], and the cluster around a keyspace as a [`Cluster`].
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use multiraft::{GroupStatus, HostHandle, Reply};
+use multiraft::{GroupStatus, HostError, HostHandle, Reply, reply};
+use prost::Message;
 use raft_log::{GroupId, Log, NodeId, Space};
 
 use super::config::DATA_GROUP;
@@ -17,6 +19,7 @@ use flotilla_engine::{Engine, EngineError};
 use flotilla_keyspace::lease::Lessor;
 use flotilla_keyspace::mvcc::{CommandOutput, KvStateMachine, Store};
 use flotilla_keyspace::{Cluster, DataSize, Error, LocalState, Replica};
+use flotilla_proto::command::{Command, SetAlarm, command::Op};
 use flotilla_proto::etcdserverpb as pb;
 
 /// One group of a host.
@@ -73,6 +76,15 @@ impl Replica for GroupReplica {
     }
 }
 
+/// Lists the state and the group of each Consul datacenter on this member.
+pub(super) type Datacenters = Arc<dyn Fn() -> Vec<(Arc<Store>, GroupReplica)> + Send + Sync>;
+
+/// The CORRUPT alarm of the whole cluster.
+const ALL_CORRUPT: pb::AlarmMember = pb::AlarmMember {
+    member_id: 0,
+    alarm: pb::AlarmType::Corrupt as i32,
+};
+
 /// A keyspace on this member, and the members and the disk around it. Cheap to clone.
 #[derive(Clone)]
 pub struct NodeView {
@@ -85,6 +97,8 @@ pub struct NodeView {
     quota: Option<Arc<Quota>>,
     /// The events of the member, and the group of this keyspace.
     events: Option<(Arc<Events>, GroupId)>,
+    /// Set only for the front end of the default keyspace.
+    datacenters: Option<Datacenters>,
 }
 
 impl NodeView {
@@ -99,6 +113,7 @@ impl NodeView {
             member: 0,
             quota: None,
             events: None,
+            datacenters: None,
         }
     }
 
@@ -118,7 +133,21 @@ impl NodeView {
             member: context.member.0,
             quota: Some(Arc::clone(quota)),
             events: Some((Arc::clone(&context.events), group)),
+            datacenters: None,
         }
+    }
+
+    /// The same view, which also manages the CORRUPT alarms of datacenters.
+    pub(super) fn with_datacenters(mut self, datacenters: Datacenters) -> Self {
+        self.datacenters = Some(datacenters);
+        self
+    }
+
+    /// The groups of the datacenters that are under [`ALL_CORRUPT`].
+    fn corrupt_datacenters(&self) -> Vec<GroupReplica> {
+        let all = self.datacenters.iter().flat_map(|list| list());
+        let corrupt = all.filter(|(store, _)| store.alarm(ALL_CORRUPT).is_some());
+        corrupt.map(|(_, replica)| replica).collect()
     }
 
     /// The id of this member, for the deprecated `kv_server::api::View`.
@@ -207,6 +236,37 @@ impl Cluster for NodeView {
             alarms.push(own);
         }
         alarms
+    }
+
+    fn has_corrupt_datacenter(&self) -> bool {
+        !self.corrupt_datacenters().is_empty()
+    }
+
+    fn disarm_datacenters(&self) -> Pin<Box<dyn Future<Output = Result<bool, Error>> + Send>> {
+        let request = pb::AlarmRequest {
+            action: pb::alarm_request::AlarmAction::Deactivate.into(),
+            member_id: ALL_CORRUPT.member_id,
+            alarm: ALL_CORRUPT.alarm,
+        };
+        let op = Some(Op::SetAlarm(SetAlarm {
+            request: Some(request),
+            automatic: false,
+        }));
+        let payload = Bytes::from(Command { op }.encode_to_vec());
+        // All proposals come first, so that a datacenter without a leader does not hold up the others.
+        let mut outcomes = Vec::new();
+        for replica in self.corrupt_datacenters() {
+            let (sender, receiver) = reply::channel::<Result<CommandOutput, HostError>>();
+            replica.propose(payload.clone(), Box::new(move |output| sender.send(output)));
+            outcomes.push(receiver);
+        }
+        Box::pin(async move {
+            let was_raised = !outcomes.is_empty();
+            for outcome in outcomes {
+                outcome.await.unwrap_or(Err(HostError::OutcomeUnknown))??;
+            }
+            Ok::<bool, Error>(was_raised)
+        })
     }
 
     fn data_size(&self) -> DataSize {

@@ -348,7 +348,8 @@ pub const RULES: &[Rule] = &[
         what: "the alarm {subject} is raised",
         effect: "{detail}",
         advice: "for NOSPACE, delete keys and compact, or free disk space; a CORRUPT member is repaired automatically if other members \
-                 have its data",
+                 have its data; for CORRUPT of the cluster, choose the correct data as docs/OPERATIONS.md describes, and clear the \
+                 alarm with `etcdctl alarm disarm`; for a Consul datacenter, run etcdctl against the default keyspace",
         command: "etcdctl alarm list",
         scope: Scope::All,
         measure: measure::alarms,

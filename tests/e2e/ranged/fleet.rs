@@ -1,7 +1,9 @@
 //! A cluster as its operator sees it: members by number, the commands of `flotilla`, and where the ranges lie.
 
 use std::process::Command;
+use std::time::Duration;
 
+use flotilla_client::{Client, Options};
 use flotilla_tests::cluster::Cluster;
 use kv_server::pb_ranged as pb;
 use pb::ranged_client::RangedClient;
@@ -138,6 +140,31 @@ impl Fleet {
         until(&self.cluster, "a put", || {
             execute(&client, asked([put(key, value)]))
         });
+    }
+
+    /// Writes a key of the bank with one call of `flotilla-client`, whose first endpoint is the member `first`. Then reads it back through the
+    /// next member.
+    pub(super) fn put_through_client(
+        &self,
+        first: usize,
+        timeout: Duration,
+        key: &str,
+        value: &str,
+    ) {
+        let mut urls = self.cluster.urls();
+        urls.rotate_left(first);
+        let options = Options {
+            timeout,
+            ..Options::default()
+        };
+        let next = (first + 1) % urls.len();
+        // The other client only lends its runtime and its deadline.
+        let written = self.cluster.client(next).run(async |_| {
+            let client = Client::new(&urls, options).unwrap();
+            Ok(client.execute(asked([put(key, value)])).await)
+        });
+        written.unwrap().unwrap();
+        assert_eq!(self.get(next, key), value);
     }
 
     /// Reads a key of the bank through a member; empty if it is absent.

@@ -8,6 +8,7 @@ mod alone;
 mod backup;
 mod bench;
 mod client;
+mod corrupt;
 mod fields;
 mod fleet;
 mod frozen;

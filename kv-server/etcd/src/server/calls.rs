@@ -21,7 +21,7 @@ pub(super) type Answer<T> = Result<Response<T>, Status>;
 pub(super) struct Calls {
     handled: IntCounterVec,
     ok: Vec<IntCounter>,
-    tallies: Arc<Tallies>,
+    pub(super) tallies: Arc<Tallies>,
     pub(super) large: Arc<LargeAnswers>,
     pub(super) durations: Durations,
     pub(super) slow: Arc<SlowCalls>,
@@ -86,6 +86,16 @@ impl Outcome {
             call,
             code: Code::Cancelled,
         }
+    }
+
+    /// Counts a request of the stream.
+    pub(super) fn received(&self) {
+        self.calls.tallies.received(self.call);
+    }
+
+    /// Counts a response of the stream.
+    pub(super) fn sent(&self) {
+        self.calls.tallies.sent(self.call);
     }
 }
 

@@ -130,12 +130,16 @@ impl<A: Api> Stream for KeepAlives<A> {
                 let answered = ready!(answer.as_mut().poll(context));
                 stream.answer = None;
                 return Poll::Ready(match answered {
-                    Ok(response) => Some(Ok(response)),
+                    Ok(response) => {
+                        stream.outcome.iter().for_each(Outcome::sent);
+                        Some(Ok(response))
+                    }
                     Err(error) => stream.end(Some(error.into())),
                 });
             }
             match ready!(Pin::new(&mut stream.inbound).poll_next(context)) {
                 Some(Ok(request)) => {
+                    stream.outcome.iter().for_each(Outcome::received);
                     let api = Arc::clone(&stream.api);
                     let answer = async move { api.lease_keep_alive(request).await };
                     stream.answer = Some(Box::pin(answer));

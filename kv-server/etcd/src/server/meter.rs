@@ -32,6 +32,8 @@ struct Method {
 pub(super) struct Meter {
     /// In the order of [`Call::ALL`].
     methods: Vec<Method>,
+    /// Messages that were received, and messages that were sent. A scrape updates them.
+    messages: [IntCounterVec; 2],
     clients: Clients,
     tallies: Arc<Tallies>,
     all_slow: Arc<SlowCalls>,
@@ -59,6 +61,15 @@ impl Meter {
         );
         let slow = slow.expect(VALID);
         registry.register(Box::new(slow.clone())).expect(VALID);
+        let messages = [
+            ("grpc_server_msg_received_total", "RPC messages received."),
+            ("grpc_server_msg_sent_total", "RPC messages sent."),
+        ];
+        let messages = messages.map(|(name, help)| {
+            let counter = IntCounterVec::new(Opts::new(name, help), &labels).expect(VALID);
+            registry.register(Box::new(counter.clone())).expect(VALID);
+            counter
+        });
         let method_of = |call: &Call| {
             let labels = call.labels();
             let is_timed = call.is_unary() && !WAITING.contains(call);
@@ -70,9 +81,21 @@ impl Meter {
         };
         Self {
             methods: Call::ALL.iter().map(method_of).collect(),
+            messages,
             clients: Clients::new(registry),
             tallies: Arc::clone(tallies),
             all_slow: Arc::clone(all_slow),
+        }
+    }
+
+    /// Updates the counters of messages. Only one thread may do so at a time.
+    pub(super) fn set_messages(&self) {
+        for (call, method) in Call::ALL.iter().zip(&self.methods) {
+            let counts = self.tallies.messages(*call, method.started.get());
+            for (counters, count) in self.messages.iter().zip(counts) {
+                let counter = counters.with_label_values(&call.labels());
+                counter.inc_by(count.saturating_sub(counter.get()));
+            }
         }
     }
 

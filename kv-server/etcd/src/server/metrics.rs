@@ -48,6 +48,7 @@ pub struct Metrics {
     registry: Registry,
     pub(super) handled: IntCounterVec,
     pub(super) watch: WatchGauges,
+    slow_watchers: IntGauge,
     pub(super) meter: Meter,
     pub(super) series: Series,
     traffic: Traffic,
@@ -309,6 +310,10 @@ impl Metrics {
                 ),
                 tallies: Arc::clone(&tallies),
             },
+            slow_watchers: gauge(
+                "etcd_debugging_mvcc_slow_watcher_total",
+                "Watchers that are catching up, or whose next event is no longer in memory.",
+            ),
             health: OnceLock::new(),
             services: OnceLock::new(),
             others: RwLock::default(),
@@ -491,6 +496,9 @@ impl Metrics {
         self.db_in_use.set(now.data_size.in_use.cast_signed());
         self.set_quota(now, details);
         self.series.set(details);
+        self.meter.set_messages();
+        let slow_watchers = i64::try_from(self.tallies.watchers.slow());
+        self.slow_watchers.set(slow_watchers.unwrap_or(i64::MAX));
         self.zeros.call_once(|| self.begin_at_zero());
         for (kind, raised) in [
             (AlarmType::Nospace, now.no_space),

@@ -77,6 +77,7 @@ impl<A: Api> Stream for Chunks<A> {
                     let next = async move { api.range_next(cursor).await };
                     Box::pin(next) as Pin<Box<dyn Future<Output = Next> + Send>>
                 });
+                self.outcome.iter().for_each(Outcome::sent);
                 let range_response = Some(response);
                 Some(Ok(pb::RangeStreamResponse { range_response }))
             }

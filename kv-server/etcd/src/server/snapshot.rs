@@ -69,7 +69,10 @@ impl Stream for Parts {
             return Poll::Ready(None);
         }
         Poll::Ready(match ready!(self.parts.poll_recv(context)) {
-            Some(Ok(part)) => Some(Ok(part)),
+            Some(Ok(part)) => {
+                self.outcome.iter().for_each(Outcome::sent);
+                Some(Ok(part))
+            }
             Some(Err(error)) => {
                 self.end(error.code());
                 Some(Err(error.into()))

@@ -1,7 +1,7 @@
 //! Counts for the rules of health, beside the metrics: what failed, what was slow, and how far watchers are.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use tonic::Code;
 
 use super::methods::Call;
 use flotilla_keyspace::durations::{Durations, Spread};
-use flotilla_keyspace::watch::WatchHub;
+use flotilla_keyspace::watch::{Tail, WatchHub};
 
 /// Calls that take longer are slow.
 const SLOW: Duration = Duration::from_millis(150);
@@ -33,6 +33,9 @@ struct Method {
     refused: AtomicU64,
     failed: AtomicU64,
     slow: AtomicU64,
+    /// The messages of streams. Those of unary RPCs follow from other counts.
+    received: AtomicU64,
+    sent: AtomicU64,
 }
 
 pub(super) struct Tallies {
@@ -88,6 +91,29 @@ impl Tallies {
         }
     }
 
+    /// Counts a request on a bidirectional stream.
+    pub(super) fn received(&self, call: Call) {
+        let method = &self.methods[call as usize];
+        method.received.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Counts a response on a stream.
+    pub(super) fn sent(&self, call: Call) {
+        let method = &self.methods[call as usize];
+        method.sent.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// The messages that a method has received and sent, if it has `started` this many RPCs.
+    pub(super) fn messages(&self, call: Call, started: u64) -> [u64; 2] {
+        let method = &self.methods[call as usize];
+        let sent = method.sent.load(Ordering::Relaxed);
+        match call.labels()[0] {
+            "unary" => [started, self.ok[call as usize].get()],
+            "server_stream" => [started, sent],
+            _ => [method.received.load(Ordering::Relaxed), sent],
+        }
+    }
+
     pub(super) fn counts(&self) -> Vec<MethodCounts> {
         let all = Call::ALL.iter().zip(&self.ok).zip(&self.methods);
         let counts = all.map(|((call, ok), method)| MethodCounts {
@@ -111,6 +137,17 @@ pub(super) struct Positions(Mutex<(u64, BTreeMap<u64, Position>)>);
 struct Position {
     hub: Arc<WatchHub>,
     next: Arc<AtomicI64>,
+    cohorts: Arc<Cohorts>,
+}
+
+/// The watchers of a stream.
+#[derive(Default)]
+struct Cohorts {
+    /// Watchers that started at an old revision and have not caught up yet.
+    catching_up: AtomicUsize,
+    /// The other watchers, and their next revision.
+    following: AtomicUsize,
+    cursor: AtomicI64,
 }
 
 /// The place of one stream, until it is dropped.
@@ -118,12 +155,21 @@ pub(super) struct Place {
     positions: Arc<Tallies>,
     number: u64,
     next: Arc<AtomicI64>,
+    cohorts: Arc<Cohorts>,
 }
 
 impl Place {
     /// The first revision that a watcher has not got yet; none without watchers.
     pub(super) fn set(&self, next: Option<i64>) {
         self.next.store(next.unwrap_or(i64::MAX), Ordering::Relaxed);
+    }
+
+    /// Records how many watchers are catching up, how many others there are, and the next revision of those others.
+    pub(super) fn set_cohorts(&self, catching_up: usize, following: usize, cursor: i64) {
+        let cohorts = &self.cohorts;
+        cohorts.cursor.store(cursor, Ordering::Relaxed);
+        cohorts.catching_up.store(catching_up, Ordering::Relaxed);
+        cohorts.following.store(following, Ordering::Relaxed);
     }
 }
 
@@ -141,11 +187,13 @@ impl Positions {
     /// A stream begins.
     pub(super) fn begin(tallies: &Arc<Tallies>, hub: &Arc<WatchHub>) -> Place {
         let next = Arc::new(AtomicI64::new(i64::MAX));
+        let cohorts = Arc::<Cohorts>::default();
         let mut all = tallies.watchers.lock();
         all.0 += 1;
         let position = Position {
             hub: Arc::clone(hub),
             next: Arc::clone(&next),
+            cohorts: Arc::clone(&cohorts),
         };
         let number = all.0;
         all.1.insert(number, position);
@@ -153,7 +201,23 @@ impl Positions {
             positions: Arc::clone(tallies),
             number,
             next,
+            cohorts,
         }
+    }
+
+    /// Counts the watchers that are catching up, or whose next revision is no longer in memory. It is computed on demand, because nobody
+    /// polls a stream whose client has stopped reading.
+    pub(super) fn slow(&self) -> usize {
+        let all = self.lock();
+        let slow = all.1.values().map(|Position { hub, cohorts, .. }| {
+            let cursor = cohorts.cursor.load(Ordering::Relaxed);
+            let fallen_behind = match hub.read(cursor, 1, 1) {
+                Tail::History => cohorts.following.load(Ordering::Relaxed),
+                Tail::Ring(_) | Tail::Nothing => 0,
+            };
+            cohorts.catching_up.load(Ordering::Relaxed) + fallen_behind
+        });
+        slow.sum()
     }
 
     /// Revisions that the slowest watcher has not got yet.
@@ -164,5 +228,27 @@ impl Positions {
             position.hub.newest().saturating_sub(next).saturating_add(1)
         });
         u64::try_from(behind.max().unwrap_or(0)).unwrap_or(0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn watchers_that_catch_up_or_need_history_count_as_slow() {
+        let (tallies, hub) = (
+            Arc::new(Tallies::new(Vec::new())),
+            Arc::new(WatchHub::new()),
+        );
+        hub.start(10);
+        let place = Positions::begin(&tallies, &hub);
+        assert_eq!(tallies.watchers.slow(), 0);
+        place.set_cohorts(2, 3, 11);
+        assert_eq!(tallies.watchers.slow(), 2);
+        place.set_cohorts(2, 3, 5);
+        assert_eq!(tallies.watchers.slow(), 5);
+        drop(place);
+        assert_eq!(tallies.watchers.slow(), 0);
     }
 }

@@ -318,6 +318,9 @@ fn metrics_have_the_names_of_etcds_alerts_and_dashboard() {
         ),
         (format!("grpc_server_started_total{{{put}}}"), 2.0),
         (format!("grpc_server_started_total{{{watch}}}"), 0.0),
+        (format!("grpc_server_msg_received_total{{{put}}}"), 2.0),
+        (format!("grpc_server_msg_sent_total{{{put}}}"), 1.0),
+        ("etcd_debugging_mvcc_slow_watcher_total".to_owned(), 0.0),
         (format!("grpc_server_handling_seconds_count{{{put}}}"), 2.0),
         (
             format!("grpc_server_handled_total{{grpc_code=\"OK\",{put}}}"),

@@ -353,6 +353,7 @@ impl<K: LinearKeyspace> Answers<K> {
                 Poll::Ready(None) => self.requests = None,
                 Poll::Ready(Some(Err(status))) => return Err(status),
                 Poll::Ready(Some(Ok(request))) => {
+                    self.shared.gauges.tallies.received(Call::Watch);
                     let revisions = self.shared.keyspace().revisions();
                     let store = StoreState {
                         revision: revisions.newest,
@@ -471,6 +472,7 @@ impl<K: LinearKeyspace> Answers<K> {
             .gauges
             .events
             .inc_by(response.events.len() as u64);
+        self.shared.gauges.tallies.sent(Call::Watch);
         response
     }
 
@@ -497,6 +499,8 @@ impl<K: LinearKeyspace> Stream for Answers<K> {
         };
         self.count_watchers();
         self.place.set(self.feed.position());
+        let (catching_up, following, cursor) = self.feed.cohorts();
+        self.place.set_cohorts(catching_up, following, cursor);
         match next {
             Ok(poll) => poll.map(|response| Some(Ok(self.complete(response)))),
             Err(status) => {

@@ -126,6 +126,19 @@ fn watch_from_now_over_a_socket_has_complete_headers() {
 }
 
 #[test]
+fn messages_of_a_watch_stream_are_counted() {
+    let rig = start();
+    run(&rig, async |channel| {
+        let mut stream = Stream::open(&channel).await;
+        stream.create(on("a", "", 0)).await;
+        rig.member.keyspace.put("a", "1");
+        stream.next().await;
+        let messages = rig.metrics.tallies.messages(super::methods::Call::Watch, 0);
+        assert_eq!(messages, [1, 2]);
+    });
+}
+
+#[test]
 fn watch_is_admitted_as_the_calls_of_the_api_are() {
     let rig = start();
     run(&rig, async |channel| {

@@ -176,6 +176,14 @@ impl Feed {
         waiting.chain(main).chain(catching).min()
     }
 
+    /// The number of watchers that are catching up, the number of the others, and the next revision of those others.
+    pub(crate) fn cohorts(&self) -> (usize, usize, i64) {
+        let catching = self.catching.as_ref().map_or(0, |(_, tokens)| tokens.len());
+        let catching_up = catching + self.waiting.len();
+        let following = self.ids.len().saturating_sub(catching_up);
+        (catching_up, following, self.main.cursor)
+    }
+
     /// False while answers pile up because the client does not take them: then no request is to be read.
     #[must_use]
     pub fn accepts(&self) -> bool {

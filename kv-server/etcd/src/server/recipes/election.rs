@@ -266,6 +266,10 @@ impl<A: Api> Observer<A> {
             header,
             kv: Some(kv),
         };
-        self.sender.send(Ok(answer)).await.map_err(|_| None)
+        if self.sender.send(Ok(answer)).await.is_err() {
+            return Err(None);
+        }
+        self.front.calls.tallies.sent(Call::Observe);
+        Ok(())
     }
 }

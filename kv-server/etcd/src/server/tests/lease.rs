@@ -92,6 +92,12 @@ fn keepalive_of_a_dead_lease_is_ttl_zero_and_the_stream_goes_on() {
         assert!(stream.answers.message().await.unwrap().is_none());
     });
     wait_for_outcome(server.local_addrs()[0], "OK");
+    let (_, page) = http(server.local_addrs()[0], "GET", "/metrics");
+    for way in ["received", "sent"] {
+        let series = format!("grpc_server_msg_{way}_total{{grpc_method=\"LeaseKeepAlive\"");
+        let line = page.lines().find(|line| line.starts_with(&series));
+        assert!(line.is_some_and(|line| line.ends_with(" 7")), "{page}");
+    }
 }
 
 #[test]

@@ -45,6 +45,12 @@ pub(super) trait Named:
 
     /// As lists have it.
     fn brief(&self) -> Self;
+
+    /// Converts it to the form that is stored.
+    fn encode(&mut self) {}
+
+    /// Reverses [`Self::encode`].
+    fn decode(&mut self) {}
 }
 
 /// The routes by the paths of one without its id, by its id, by its name, and of all.

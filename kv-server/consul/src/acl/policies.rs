@@ -11,7 +11,7 @@ use crate::json;
 use crate::permission::Access;
 use crate::request::Call;
 use crate::route::Route;
-use crate::rules::Rules;
+use crate::rules::{Rules, portable};
 use crate::uuid;
 
 pub(super) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
@@ -61,6 +61,18 @@ impl Named for Policy {
         Self {
             rules: None,
             ..self.clone()
+        }
+    }
+
+    fn encode(&mut self) {
+        if let Some(stored) = self.rules.as_deref().and_then(portable::to_stored) {
+            self.rules = Some(stored);
+        }
+    }
+
+    fn decode(&mut self) {
+        if let Some(submitted) = self.rules.as_deref().and_then(portable::to_submitted) {
+            self.rules = Some(submitted);
         }
     }
 }

@@ -76,6 +76,11 @@ fn is_record(document: &Document) -> bool {
     first.is_some_and(u8::is_ascii_hexdigit)
 }
 
+fn decoded<T: Named>(mut stored: Stored<T>) -> Stored<T> {
+    stored.record.decode();
+    stored
+}
+
 impl Store<'_> {
     fn one<T: DeserializeOwned>(self, kind: Kind, id: &str) -> Result<Option<Stored<T>>, Failure> {
         let document = self.0.document(kind, id.as_bytes());
@@ -121,13 +126,13 @@ impl Store<'_> {
     /// A policy or a role by its id.
     pub(super) fn named<T: Named>(self, id: &str) -> Result<Option<Stored<T>>, Failure> {
         let built_in = T::built_in().into_iter().find(|own| own.id == id);
-        Ok(self.one(T::KIND, id)?.or(built_in))
+        Ok(self.one::<T>(T::KIND, id)?.map(decoded).or(built_in))
     }
 
     /// All of them by id.
     pub(super) fn all_named<T: Named>(self) -> Result<Vec<Stored<T>>, Failure> {
-        let mut all = self.all(T::KIND)?;
-        all.extend(T::built_in());
+        let stored = self.all::<T>(T::KIND)?.into_iter().map(decoded);
+        let mut all: Vec<_> = stored.chain(T::built_in()).collect();
         all.sort_by(|a, b| a.id.cmp(&b.id));
         Ok(all)
     }
@@ -299,7 +304,9 @@ fn set_record<T: Serialize>(kind: Kind, stored: &Stored<T>) -> Op {
 /// Writes a policy or a role, which had another name before, or none. The first operation fails if the record was changed meanwhile, the
 /// second if the name is taken.
 pub(super) fn set_named<T: Named>(stored: &Stored<T>, before: Option<&str>) -> Vec<Op> {
-    let mut operations = vec![set_record(T::KIND, stored)];
+    let mut encoded = stored.clone();
+    encoded.record.encode();
+    let mut operations = vec![set_record(T::KIND, &encoded)];
     let name = stored.record.name();
     if before != Some(name) {
         operations.push(set(T::KIND, &name_row(name), stored.id.as_bytes(), 0));

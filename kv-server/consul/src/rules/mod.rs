@@ -7,6 +7,8 @@
 //!
 //! Policies are written in HCL or JSON. Nothing here knows tokens: `acl` does.
 
+pub(crate) mod portable;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Bound;

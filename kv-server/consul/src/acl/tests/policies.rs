@@ -64,6 +64,25 @@ async fn roles_and_identities_give_what_they_stand_for() {
 }
 
 #[tokio::test]
+async fn policy_in_capitals_is_stored_in_lower_case_and_shown_as_submitted() {
+    let client = managed().await;
+    let rules = r#"Key "A" { Policy = "Write" }"#;
+    let secret = token_with(&client, "a", rules).await;
+    for (path, status) in [("/v1/kv/A", 200), ("/v1/kv/a", 403)] {
+        let reply = send(&client, &secret, "PUT", path, &Value::Null).await;
+        assert_eq!(reply.status, status, "{path}");
+    }
+    let shown = get(&client, ROOT, "/v1/acl/policy/name/a").await.json();
+    assert_eq!(shown["Rules"], rules);
+    let catalog = client.server.home().keyspace.catalog();
+    let id = shown["ID"].as_str().unwrap();
+    let document = catalog.document(Kind::Policy, id.as_bytes()).unwrap();
+    let stored: Value = serde_json::from_slice(&document.body).unwrap();
+    let (_comment, stored) = stored["Rules"].as_str().unwrap().split_once('\n').unwrap();
+    assert_eq!(stored, "key \"A\" { policy = \"write\" }\n");
+}
+
+#[tokio::test]
 async fn policies_are_checked_and_built_in_ones_stay() {
     let client = managed().await;
     let wrong = send(

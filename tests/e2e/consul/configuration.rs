@@ -58,6 +58,9 @@ fn server_is_ready_once_all_usable_definitions_are_registered() {
     let services = read(port, "/v1/agent/services").json();
     assert_eq!(services.as_object().unwrap().len(), 20);
     assert_eq!(ask(port, "PUT", "/v1/session/create", "").0, 200);
+    until("ready line", || server.log().contains(super::SERVED));
+    let log = server.log();
+    assert_eq!(log.matches("registered a node").count(), 1, "{log}");
 }
 
 #[test]

@@ -120,6 +120,7 @@ async fn advance<K: ConsulKeyspace>(
     for one in &server.datacenters {
         // Rows of an earlier start may not have been applied here yet.
         one.fresh().await?;
+        let _registering = one.local.registering.lock().await;
         let rows = outdated(&one.current(&server.agent), &one.keyspace.catalog());
         if !rows.is_empty() {
             first_failure = first_failure.or(register::apply(one, rows).await.err());

@@ -151,6 +151,7 @@ async fn stay<K: ConsulKeyspace>(
     if !is_registered && datacenter.fresh().await.is_err() {
         return false;
     }
+    let _registering = datacenter.local.registering.lock().await;
     let catalog = datacenter.keyspace.catalog();
     let agent = &datacenter.current(agent);
     let own = if is_registered {
@@ -158,7 +159,11 @@ async fn stay<K: ConsulKeyspace>(
     } else {
         outdated(agent, &catalog)
     };
-    own.is_empty() || matches!(datacenter.commit(own).await, Ok(Ok(_)))
+    if own.is_empty() {
+        return true;
+    }
+    let is_written = matches!(datacenter.commit(own).await, Ok(Ok(_)));
+    is_written && datacenter.fresh().await.is_ok()
 }
 
 /// Brings all results to the catalog. False if some have to be tried again.

@@ -41,6 +41,8 @@ pub(crate) struct Local {
     pub(crate) node: String,
     pub(super) checks: Checks,
     pub(super) told: Arc<Told>,
+    /// Held from finding the node's own rows outdated until their write is applied here, so that only one task writes them.
+    pub(super) registering: tokio::sync::Mutex<()>,
     known: Mutex<Known>,
 }
 
@@ -71,6 +73,7 @@ impl Local {
             node: node.to_owned(),
             checks: runner.join(Arc::clone(&told) as _),
             told,
+            registering: tokio::sync::Mutex::new(()),
             known: Mutex::default(),
         }
     }

@@ -186,12 +186,16 @@ async fn reload_that_cannot_be_obeyed_changes_nothing() {
             "{wrong}"
         );
     }
-    assert_eq!(server.reload("domain = \"other\"").await.status, 200);
-    let warnings = server.warnings.get();
-    assert!(
-        warnings.len() == 1 && warnings[0].contains("needs a restart"),
-        "{warnings:?}"
-    );
+    for (name, value) in [("domain", "other"), ("log_level", "debug")] {
+        let reply = server.reload(&format!("{name} = {value:?}")).await;
+        assert_eq!(reply.status, 200);
+        let warnings = server.warnings.get();
+        let expected = format!("{name}: changed since the start, which needs a restart");
+        assert!(
+            warnings.len() == 1 && warnings[0].contains(&expected),
+            "{warnings:?}"
+        );
+    }
 }
 
 #[tokio::test]

@@ -128,12 +128,13 @@ impl<'a> Records<'a> {
         let service = &instance.service;
         let is_name = service.address.parse::<IpAddr>().is_err();
         // A service may advertise its own name in the domain, which would otherwise be an alias of itself.
-        if service.address.is_empty()
-            || is_name && host(&service.address).as_ref() == Some(self.question.name())
-        {
-            return of_node(&instance.node);
-        }
-        with_tagged(&service.address, |tag| {
+        let uses_node = service.address.is_empty()
+            || is_name && host(&service.address).as_ref() == Some(self.question.name());
+        let addresses = match uses_node {
+            true => of_node(&instance.node),
+            false => vec![service.address.as_str()],
+        };
+        with_tagged(addresses, |tag| {
             Some(&service.tagged_addresses.get(tag)?.address)
         })
     }
@@ -251,13 +252,17 @@ impl<'a> Records<'a> {
 }
 
 fn of_node(node: &Node) -> Vec<&str> {
-    with_tagged(&node.address, |tag| node.tagged_addresses.get(tag))
+    with_tagged(vec![node.address.as_str()], |tag| {
+        node.tagged_addresses.get(tag)
+    })
 }
 
-/// An address with the tagged addresses `lan_ipv4` and `lan_ipv6`. As in Consul, each replaces an address of its own family.
-fn with_tagged<'a>(address: &'a str, tagged: impl Fn(&str) -> Option<&'a String>) -> Vec<&'a str> {
+/// Addresses with the tagged addresses `lan_ipv4` and `lan_ipv6`. As in Consul, each replaces an address of its own family.
+fn with_tagged<'a>(
+    mut addresses: Vec<&'a str>,
+    tagged: impl Fn(&str) -> Option<&'a String>,
+) -> Vec<&'a str> {
     let family = |address: &str| address.parse().ok().map(type_of);
-    let mut addresses = vec![address];
     for (tag, kind) in [("lan_ipv4", RecordType::A), ("lan_ipv6", RecordType::AAAA)] {
         if let Some(tagged) = tagged(tag).filter(|tagged| family(tagged) == Some(kind)) {
             addresses.retain(|other| family(other) != Some(kind));

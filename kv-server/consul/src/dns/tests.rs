@@ -497,6 +497,22 @@ fn tagged_address_of_the_other_family_is_served() {
 }
 
 #[test]
+fn service_without_an_address_is_served_with_its_tagged_one_and_that_of_its_node() {
+    let web = service("n", "web", "web", |service| {
+        let tagged = service.tagged_addresses.entry("lan_ipv6".into());
+        tagged.or_default().address = "fd00::2".into();
+    });
+    let resolver = resolver(vec![node("n", "10.0.0.1"), web]);
+    for (kind, address) in [(RecordType::A, "10.0.0.1"), (RecordType::AAAA, "fd00::2")] {
+        let (_, records) = shown(&resolver, "web.service.consul.", kind);
+        assert!(
+            records.len() == 1 && records[0].ends_with(address),
+            "{records:?}"
+        );
+    }
+}
+
+#[test]
 fn response_that_lacks_only_additional_records_is_not_truncated() {
     let many = (0..20).flat_map(|n| {
         let name = format!("node-{n}");

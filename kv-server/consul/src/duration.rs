@@ -6,6 +6,9 @@ use std::time::Duration;
 pub(crate) use flotilla_http::duration::parse;
 use serde::de::{Deserialize, Deserializer, Error, Visitor};
 
+/// A number as a duration means nanoseconds. Below this, its author meant another unit.
+pub(crate) const NANOS_MIN: u64 = 1_000_000;
+
 /// A span in a request's body. Never negative: no field of the API has a use for that.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Span {
@@ -60,7 +63,12 @@ impl<'de> Deserialize<'de> for Span {
             }
 
             fn visit_str<E: Error>(self, text: &str) -> Result<Span, E> {
-                let number = text.parse().ok();
+                let number = text.parse::<u64>().ok();
+                if matches!(number, Some(1..NANOS_MIN)) {
+                    return Err(E::custom(format!(
+                        "time: missing unit in duration {text:?}"
+                    )));
+                }
                 let nanos = number
                     .or_else(|| u64::try_from(parse(text)?.as_nanos()).ok())
                     .or(text.is_empty().then_some(0));

@@ -7,9 +7,7 @@ use serde_json::{Map, Value};
 
 use super::spelling::{is_comment, letters, nearest};
 use super::values::{Named, SPAN, blocks};
-
-/// A number as a duration means nanoseconds. Below this, its author meant another unit.
-const NANOS_MIN: u64 = 1_000_000;
+use crate::duration::NANOS_MIN;
 
 #[derive(Clone, Copy)]
 pub(super) enum Type {

@@ -272,6 +272,7 @@ async fn wrong_registrations_are_refused_and_leave_nothing() {
             json!({"Name": "a", "Check": {"TTL": "x"}}),
             "invalid duration",
         ),
+        (json!({"Name": "a", "Check": {"TTL": "30"}}), "missing unit"),
         (json!({"Name": "a", "Check": {"Interval": "10s"}}), "type"),
         (
             json!({"Name": "a", "Check": {"TTL": "1s", "Status": "fine"}}),

@@ -215,6 +215,10 @@ impl<'de> SeqAccess<'de> for Items {
 struct Fields {
     fields: std::vec::IntoIter<(String, Value)>,
     value: Option<Value>,
+    /// Empty for a map.
+    names: &'static [&'static str],
+    /// The field that `value` belongs to.
+    name: Option<&'static str>,
 }
 
 impl Fields {
@@ -236,6 +240,8 @@ impl Fields {
         Self {
             fields: fields.into_iter(),
             value: None,
+            names,
+            name: None,
         }
     }
 }
@@ -251,12 +257,28 @@ impl<'de> MapAccess<'de> for Fields {
             return Ok(None);
         };
         self.value = Some(value);
+        self.name = self
+            .names
+            .iter()
+            .copied()
+            .find(|name| *name == key.as_str());
         seed.deserialize(Lenient(Value::String(key))).map(Some)
     }
 
     fn next_value_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<T::Value, Error> {
         let value = self.value.take().expect("a key comes before its value");
+        let name = self.name;
         seed.deserialize(Lenient(value))
+            .map_err(|error| in_field(name, error))
+    }
+}
+
+/// Adds the name of the innermost field to an error about a type or a range. Other errors have Consul's text.
+fn in_field(name: Option<&str>, error: Error) -> Error {
+    let text = error.to_string();
+    match name.filter(|_| text.starts_with("invalid ") || text.starts_with("expected ")) {
+        Some(name) => serde::de::Error::custom(format!("field {name}: {text}")),
+        None => error,
     }
 }
 
@@ -328,6 +350,23 @@ mod tests {
                 failure.to_string().starts_with("Request decode failed: "),
                 "{failure}"
             );
+        }
+    }
+
+    #[test]
+    fn value_of_a_wrong_type_is_refused_with_the_name_of_its_field() {
+        for (body, name) in [
+            (r#"{"port": "8080"}"#, "Port"),
+            (r#"{"Port": 8080.0}"#, "Port"),
+            (r#"{"Meta": {"a": 1}}"#, "Meta"),
+            (
+                r#"{"Checks": [{"enable_tag_override": 1}]}"#,
+                "EnableTagOverride",
+            ),
+        ] {
+            let text = read::<Outer>(body.as_bytes()).unwrap_err().to_string();
+            let expected = format!("Request decode failed: field {name}: invalid type");
+            assert!(text.starts_with(&expected), "{text}");
         }
     }
 

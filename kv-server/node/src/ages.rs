@@ -47,6 +47,7 @@ pub(super) fn read(vfs: &dyn Vfs, dir: &Path) -> Result<Vec<(Duration, Timestamp
 #[cfg(test)]
 mod tests {
     use raft_log::vfs::SimFs;
+    use raft_log::vfs::sim::{CrashKind, Fault};
 
     use super::*;
 
@@ -62,5 +63,27 @@ mod tests {
         assert_eq!(read(&fs, dir).unwrap(), ages);
         text::write(&fs, dir, FILE_NAME, &text::seal(KIND, "7\n")).unwrap();
         assert!(read(&fs, dir).is_err());
+    }
+
+    #[test]
+    fn failed_write_is_reported_and_leaves_the_old_ages_or_the_new_ones() {
+        let old = [(Duration::from_secs(1), Timestamp(7))];
+        let new = [(Duration::from_secs(11), Timestamp(7))];
+        for fault in [Fault::Write, Fault::Sync, Fault::SyncDir] {
+            let (fs, dir) = (SimFs::new(1), Path::new(""));
+            write(&fs, dir, &old).unwrap();
+            fs.fail_next(fault);
+            let error = write(&fs, dir, &new).unwrap_err();
+            assert!(error.to_string().contains(FILE_NAME), "{error}");
+            for kind in [CrashKind::Process, CrashKind::Power] {
+                let crashed = fs.fork(1);
+                crashed.crash(kind);
+                let found = read(&crashed, dir).unwrap();
+                assert!(found == old || found == new, "{fault:?}: {found:?}");
+            }
+            // The member keeps running, and saves again in a later round.
+            write(&fs, dir, &new).unwrap();
+            assert_eq!(read(&fs, dir).unwrap(), new);
+        }
     }
 }

@@ -223,3 +223,108 @@ fn write_state(
     log.close()?;
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use std::io::Cursor;
+    use std::sync::Arc;
+
+    use flotilla_keyspace::mvcc::BackupSource;
+    use flotilla_proto::command::{Command, command::Op};
+    use flotilla_proto::etcdserverpb::PutRequest;
+    use prost::Message;
+    use raft_log::vfs::SimFs;
+    use raft_log::vfs::sim::{CrashKind, Fault};
+
+    use super::*;
+    use crate::config::{NodeConfig, Observers};
+    use crate::{Node, NodeOptions};
+
+    fn backup() -> Vec<u8> {
+        let dir = tempfile::tempdir().unwrap();
+        let observers = Observers {
+            sync: Arc::new(|_| ()),
+            flush: Arc::new(|_| ()),
+        };
+        let failed = Box::new(|error: &str| panic!("{error}"));
+        let (config, options) = (NodeConfig::alone(dir.path()), NodeOptions::default());
+        let node = Node::start_with(&config, options.alone(), failed, observers).unwrap();
+        assert!(node.wait_until_serving().unwrap());
+        let op = Some(Op::Put(PutRequest {
+            key: "a".into(),
+            ..PutRequest::default()
+        }));
+        let command = Command { op }.encode_to_vec();
+        assert!(node.proposer().propose(DATA_GROUP, command.into()).is_ok());
+        let backup = node.keyspace.store.backup().unwrap();
+        let source = BackupSource {
+            cluster: node.identity.cluster,
+            member: node.identity.member.0,
+        };
+        let mut bytes = Vec::new();
+        let len = backup.content_len().unwrap();
+        backup.write(source, len, &mut bytes).unwrap();
+        bytes
+    }
+
+    /// Whether a server would start on the restored data. Panics if it could start on a part of it.
+    fn is_restored(vfs: &SharedVfs, dir: &Path) -> bool {
+        let Some(identity) = Identity::read(vfs.as_ref(), dir).unwrap() else {
+            let names = vfs.list(dir).unwrap();
+            if names.iter().any(|name| name != "LOCK") {
+                let refusal = vacancy::check_free(vfs, dir).unwrap_err().to_string();
+                assert!(refusal.contains("interrupted restore"), "{refusal}");
+            }
+            return false;
+        };
+        assert!(PeerBook::open(vfs, dir).unwrap().is_some());
+        let mut options = LogOptions::new(dir.join("log"), identity.store);
+        options.io = IoMode::Inline;
+        let (log, _) = Log::open(SharedVfs::clone(vfs), options).unwrap();
+        let snapshot = log.group(DATA_GROUP).unwrap().snapshot.unwrap();
+        let snapshots =
+            SnapshotStore::open(SharedVfs::clone(vfs), dir.join("snap"), identity.store);
+        snapshots.unwrap().verify(DATA_GROUP, &snapshot).unwrap();
+        true
+    }
+
+    #[test]
+    fn restore_in_place_with_any_failed_write_or_sync_is_complete_or_reported_and_refused() {
+        let backup = backup();
+        let open =
+            || -> io::Result<Box<dyn Read + Send>> { Ok(Box::new(Cursor::new(backup.clone()))) };
+        let config = NodeConfig::alone("data");
+        let options = RestoreOptions {
+            data_dir: config.data_dir,
+            name: config.name,
+            initial: config.initial,
+            initial_token: config.initial_token,
+            peer_urls: config.peer_urls,
+            check_hash: true,
+            bump_revision: 0,
+            mark_compacted: false,
+        };
+        for fault in [Fault::Write, Fault::Sync, Fault::SyncDir] {
+            let mut failures = 0;
+            for pass in 0.. {
+                let fs = SimFs::new(pass);
+                let vfs = fs.shared();
+                vfs.create_dir_all(&options.data_dir).unwrap();
+                fs.fail_nth(fault, pass);
+                let result = restore_backup(&vfs, &open, &options);
+                if fs.planned(fault) > 0 {
+                    result.unwrap();
+                    break;
+                }
+                failures += usize::from(result.is_err());
+                for kind in [CrashKind::Process, CrashKind::Power] {
+                    let crashed = fs.fork(pass);
+                    crashed.crash(kind);
+                    let is_restored = is_restored(&crashed.shared(), &options.data_dir);
+                    assert!(is_restored || result.is_err(), "{fault:?} {pass} {kind:?}");
+                }
+            }
+            assert!(failures > 0, "{fault:?}");
+        }
+    }
+}

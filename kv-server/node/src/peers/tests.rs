@@ -173,6 +173,39 @@ fn book_that_cannot_be_written_stays_as_it_was_and_a_failed_sync_is_told_of() {
 }
 
 #[test]
+fn failed_record_of_a_departure_is_reported_and_leaves_the_old_book_or_the_new_one() {
+    let (dir, departing) = (Path::new(""), Some(NodeId(8)));
+    let members = [member(7, "a", &[]), member(8, "b", &[])];
+    for (old, new) in [(None, departing), (departing, None)] {
+        for fault in [Fault::Write, Fault::Sync, Fault::SyncDir] {
+            let fs = SimFs::new(1);
+            let book = PeerBook::create(&fs.shared(), dir, &members).unwrap();
+            book.note_departing(old).unwrap();
+            let stops = Arc::new(Mutex::new(0));
+            let observer = Arc::clone(&stops);
+            book.on_failed_sync(Box::new(move |_| *observer.lock().unwrap() += 1));
+
+            fs.fail_next(fault);
+            let error = book.note_departing(new).unwrap_err();
+            assert!(error.to_string().contains("PEERS"), "{error}");
+            assert_eq!(book.departing(), old);
+            // After a failed sync the content of the disk is unknown, so the member stops.
+            assert_eq!(*stops.lock().unwrap(), i32::from(fault != Fault::Write));
+            for kind in [CrashKind::Process, CrashKind::Power] {
+                let crashed = fs.fork(1);
+                crashed.crash(kind);
+                let found = PeerBook::open(&crashed.shared(), dir).unwrap().unwrap();
+                assert_eq!(found.ids(), [NodeId(7), NodeId(8)]);
+                // Only the sync of the directory comes after the rename.
+                assert!(found.departing() == old || fault == Fault::SyncDir);
+            }
+            book.note_departing(new).unwrap();
+            assert_eq!(book.departing(), new);
+        }
+    }
+}
+
+#[test]
 fn book_of_a_member_that_joined_knows_with_what_its_group_begins_and_follows_the_members() {
     let dir = tempfile::tempdir().unwrap();
     let vfs: SharedVfs = Arc::new(RealFs::default());

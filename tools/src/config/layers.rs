@@ -56,6 +56,19 @@ impl Settings {
             .get(name)
             .expect("each option of the table has a value")
     }
+
+    /// Gives an option its default. Returns false if there is no such option, or if it was not set.
+    pub(super) fn reset(&mut self, name: &str) -> bool {
+        let Some(opt) = options().find(|opt| opt.name == name) else {
+            return false;
+        };
+        let default = Setting {
+            value: opt.default.to_owned(),
+            origin: Origin::Default,
+        };
+        let before = self.values.insert(opt.name, default);
+        before.is_some_and(|before| before.origin != Origin::Default)
+    }
 }
 
 /// Adds the flag of every option to a subcommand.

@@ -160,8 +160,13 @@ pub(crate) struct KeyspaceConfig {
 }
 
 impl ServerConfig {
-    /// Validates all settings; the error names the option, its origin, and what was expected.
+    /// Validates all settings. The error has a line for each bad option, with its origin and what was expected.
     pub(crate) fn new(settings: &Settings) -> Result<Self, String> {
+        Self::validate(settings).map_err(|first| with_other_errors(first, settings))
+    }
+
+    /// Stops at the first bad option.
+    fn validate(settings: &Settings) -> Result<Self, String> {
         refuse_missing_features(settings)?;
         let read = Reader { settings };
         read.idle_options()?;
@@ -245,6 +250,33 @@ impl ServerConfig {
             name,
         })
     }
+}
+
+/// Appends the errors that follow the first one. It finds them by resetting each bad option to its default and validating again.
+fn with_other_errors(first: String, settings: &Settings) -> String {
+    let (mut all, mut last, mut settings) = (first.clone(), first, settings.clone());
+    // Each round resets at least one option.
+    for _ in options() {
+        let mut has_changed = false;
+        for line in last.lines() {
+            let name = line
+                .strip_prefix("--")
+                .and_then(|line| line.split_once(" ("));
+            has_changed |= name.is_some_and(|(name, _)| settings.reset(name));
+        }
+        if !has_changed {
+            break;
+        }
+        let Err(error) = ServerConfig::validate(&settings) else {
+            break;
+        };
+        // An error that names a second option may be a result of the reset.
+        if error.starts_with("--") && !error.contains(" --") {
+            all = format!("{all}\n{error}");
+        }
+        last = error;
+    }
+    all
 }
 
 /// The error has a line for each option that asks for a feature that does not exist.

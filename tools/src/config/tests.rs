@@ -530,3 +530,21 @@ fn default_directory_of_etcd_is_reported_unless_a_data_directory_is_set() {
         assert_eq!(found, expected, "{args:?}");
     }
 }
+
+#[test]
+fn new_several_bad_values_are_all_reported_without_their_consequences() {
+    let args = [
+        "--heartbeat-interval=x",
+        "--election-timeout=100",
+        "--max-txn-ops=-4",
+        "--log-format=xml",
+    ];
+    let error = config(&args).unwrap_err();
+    let named = error.lines().map(|line| line.split(' ').next().unwrap());
+    let named: Vec<&str> = named.collect();
+    assert_eq!(
+        named,
+        ["--heartbeat-interval", "--max-txn-ops", "--log-format"],
+        "{error}"
+    );
+}

@@ -12,6 +12,7 @@ use serde_json::Value;
 
 use crate::answer::{Answer, Failure, Outcome};
 use crate::filter;
+use crate::json;
 use crate::owners::Owners;
 use crate::permission::{Access, Resource};
 use crate::refusal;
@@ -263,7 +264,9 @@ async fn enter<K: ConsulKeyspace>(call: &mut Call<K>, name: &str) -> Result<(), 
 }
 
 async fn register<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
-    let body: Registration = call.json().await?;
+    let sent = call.json_value().await?;
+    json::refuse_misspelt_checks(&sent)?;
+    let body: Registration = json::decode(sent)?;
     enter(&mut call, &body.datacenter).await?;
     if body.node.is_empty() || body.address.is_empty() && !body.skip_node_update {
         return Err(Failure::bad("Must provide node and address"));
@@ -362,7 +365,14 @@ struct Removal {
 }
 
 async fn deregister<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
-    let body: Removal = call.json().await?;
+    let sent = call.json_value().await?;
+    let is_id = |value: &Value| value.as_str().is_some_and(|id| !id.is_empty());
+    let spelling = json::refuse_misspelt(&sent, &["ServiceID", "CheckID"], is_id);
+    let body: Removal = json::decode(sent)?;
+    // Without an id the request removes the whole node.
+    if body.service_id.is_empty() && body.check_id.is_empty() {
+        spelling?;
+    }
     enter(&mut call, &body.datacenter).await?;
     let datacenter = &call.datacenter;
     if body.node.is_empty() {

@@ -1,5 +1,5 @@
 //! JSON of requests, as leniently as Consul's clients need it: keys in any letter case and in snake_case, `null` for a field that
-//! keeps its default, unknown keys ignored.
+//! keeps its default, unknown keys ignored. Handlers call [`refuse_misspelt`] where an ignored key would do harm.
 //!
 //! Types derive `Deserialize` with `#[serde(rename_all = "PascalCase", default)]`. Keys of maps, such as those of `Meta`, stay as they are.
 //!
@@ -18,6 +18,7 @@ use serde::forward_to_deserialize_any;
 use serde_json::{Error, Map, Value};
 
 use crate::answer::Failure;
+use crate::spelling::nearest;
 
 /// Objects and lists in one body at most. Each takes hundreds of bytes in memory, but only two in the body.
 const CONTAINERS_MAX: usize = 16_384;
@@ -50,6 +51,40 @@ pub(crate) fn parse(body: &[u8]) -> Result<Value, Failure> {
 /// 400 for another shape.
 pub(crate) fn decode<T: DeserializeOwned>(value: Value) -> Result<T, Failure> {
     from_value(value).map_err(|error| wrong(&error))
+}
+
+/// Refuses an unknown key that resembles one of `fields`, if `counts` says that its value would have had an effect there.
+///
+/// # Errors
+/// 400 with both names.
+pub(crate) fn refuse_misspelt(
+    body: &Value,
+    fields: &[&str],
+    counts: fn(&Value) -> bool,
+) -> Result<(), Failure> {
+    for (key, value) in body.as_object().into_iter().flatten() {
+        if counts(value)
+            && !fields.iter().any(|field| is_same(key, field))
+            && let Some(field) = nearest(key, fields.iter().copied())
+        {
+            return Err(wrong(&format!(
+                "json: unknown field {key:?} (did you mean {field}?)"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Refuses a registration that would lose its checks to a misspelt key, and so count as healthy.
+///
+/// # Errors
+/// As [`refuse_misspelt`].
+pub(crate) fn refuse_misspelt_checks(body: &Value) -> Result<(), Failure> {
+    refuse_misspelt(body, &["Check", "Checks"], |value| match value {
+        Value::Object(fields) => !fields.is_empty(),
+        Value::Array(checks) => checks.iter().any(Value::is_object),
+        _ => false,
+    })
 }
 
 fn wrong(error: &dyn Display) -> Failure {

@@ -48,6 +48,7 @@ mod server;
 mod service;
 mod session;
 mod shape;
+mod spelling;
 mod status;
 mod tags;
 #[cfg(test)]

@@ -98,6 +98,15 @@ impl<K: ConsulKeyspace> Call<K> {
         let body = self.body(JSON_MAX).await?;
         json::read(&body)
     }
+
+    /// The body as untyped JSON, for [`json::decode`].
+    ///
+    /// # Errors
+    /// As [`Self::json`].
+    pub(crate) async fn json_value(&mut self) -> Result<serde_json::Value, Failure> {
+        let body = self.body(JSON_MAX).await?;
+        json::parse(&body)
+    }
 }
 
 async fn body(body: &mut Received, bytes_max: usize) -> Result<Bytes, Failure> {

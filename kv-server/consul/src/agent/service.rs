@@ -13,6 +13,7 @@ use crate::answer::{Answer, Failure, Outcome};
 use crate::ask::{Asked, Read};
 use crate::catalog::remove_service;
 use crate::filter;
+use crate::json;
 use crate::permission::{Access, Resource};
 use crate::probe::Status;
 use crate::request::Call;
@@ -40,7 +41,9 @@ pub(super) fn unknown(id: &str) -> Failure {
 }
 
 async fn register<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
-    let definition: ServiceDefinition = call.json().await?;
+    let sent = call.json_value().await?;
+    json::refuse_misspelt_checks(&sent)?;
+    let definition: ServiceDefinition = json::decode(sent)?;
     let replaces = call.parameters.get("replace-existing-checks");
     let origin = Origin {
         is_of_file: false,

@@ -5,9 +5,9 @@
 
 use serde_json::{Map, Value};
 
-use super::spelling::{is_comment, letters, nearest};
 use super::values::{Named, SPAN, blocks};
 use crate::duration::NANOS_MIN;
+use crate::spelling::{is_comment, letters, nearest};
 
 #[derive(Clone, Copy)]
 pub(super) enum Type {

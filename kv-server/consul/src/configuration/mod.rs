@@ -11,7 +11,7 @@
 //! | `table`, `fields` | what is done with each key of a file, and with each field of a definition |
 //! | `reader`, `definitions` | read a source by these tables |
 //! | `checked` | the result, with its notes; what a reload may change |
-//! | `values`, `spelling` | the types of values; misspelt keys |
+//! | `values` | the types of values |
 //! | `template`, `interfaces` | address templates, and the addresses of this machine |
 
 mod checked;
@@ -20,7 +20,6 @@ mod fields;
 mod files;
 mod interfaces;
 mod reader;
-mod spelling;
 mod table;
 mod template;
 mod values;

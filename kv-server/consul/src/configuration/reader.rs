@@ -7,9 +7,10 @@ use serde_json::Value;
 use super::checked::{Checked, Note, Setting, Severity, place};
 use super::table::{self, Key, Use};
 use super::values::{Named, blocks, text};
-use super::{Acl, Error, Source, definitions, files, spelling};
+use super::{Acl, Error, Source, definitions, files};
 use crate::hcl::{self, Lines};
 use crate::network::Network;
+use crate::spelling;
 
 /// The keys that define services and checks.
 const DEFINITIONS: [&str; 4] = ["service", "services", "check", "checks"];

@@ -4,8 +4,8 @@
 
 use serde_json::Value;
 
-use super::spelling::{is_comment, nearest};
 use super::values::blocks;
+use crate::spelling::{is_comment, nearest};
 
 /// What Flotilla does with a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -120,3 +120,36 @@ async fn health_state_unknown_is_an_empty_list() {
     let client = Client::new().await;
     assert_eq!(client.get("/v1/health/state/unknown").await.text(), "[]");
 }
+
+#[tokio::test]
+async fn misspelt_field_is_refused_where_it_would_drop_a_check_or_remove_a_node() {
+    let client = Client::new().await;
+    let check = json!({"Name": "c", "TTL": "1m"});
+    let node = json!({"Node": "n", "Address": "127.0.0.2", "CheckID": "c", "Unknown": check});
+    let reply = client.put("/v1/catalog/register", node.to_string()).await;
+    assert_eq!(reply.status, 200, "{reply:?}");
+    for (path, body) in [
+        (
+            "agent/service/register",
+            json!({"Name": "a", "chek": check}),
+        ),
+        (
+            "catalog/register",
+            json!({"Node": "n", "SkipNodeUpdate": true, "Cheks": [check]}),
+        ),
+        ("catalog/deregister", json!({"Node": "n", "ServceID": "a"})),
+        ("catalog/deregister", json!({"Node": "n", "Check": "c"})),
+    ] {
+        let reply = client.put(&format!("/v1/{path}"), body.to_string()).await;
+        assert!(
+            reply.status == 400 && reply.text().contains("unknown field"),
+            "{body}: {reply:?}"
+        );
+    }
+    // Some clients send their registration again to remove the node.
+    let removal = json!({"Node": "n", "Service": {"Service": "a"}, "Check": check});
+    let reply = client
+        .put("/v1/catalog/deregister", removal.to_string())
+        .await;
+    assert_eq!(reply.status, 200, "{reply:?}");
+}

@@ -4,18 +4,18 @@
 const LENGTH_MAX: usize = 64;
 
 /// The letters of a key, without case and separators.
-pub(super) fn letters(key: &str) -> Vec<u8> {
+pub(crate) fn letters(key: &str) -> Vec<u8> {
     let kept = key.bytes().filter(|byte| !matches!(byte, b'_' | b'-'));
     kept.map(|byte| byte.to_ascii_lowercase()).collect()
 }
 
 /// Whether a key is one of those that people use for comments in JSON.
-pub(super) fn is_comment(key: &str) -> bool {
+pub(crate) fn is_comment(key: &str) -> bool {
     key.starts_with(['#', '/']) || letters(key).starts_with(b"comment")
 }
 
 /// The name that is closest to `key`, if it is at most two edits away; one edit for a short key.
-pub(super) fn nearest<'a>(key: &str, names: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+pub(crate) fn nearest<'a>(key: &str, names: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     if key.len() > LENGTH_MAX {
         return None;
     }

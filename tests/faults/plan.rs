@@ -55,14 +55,14 @@ pub(crate) fn read_trace(places: &mut Places, trace: &Path, scene: Scene, symbol
         let mut functions: Vec<_> = frames.filter_map(|frame| symbols.at(frame)).collect();
         // Where a stack comes into a module says enough of it, and leaves room for those further out.
         functions.dedup_by(|next, last| next.module == last.module);
-        let Some(innermost) = functions.first() else {
-            panic!("no known crate makes this call, so no run would fail it: {line}");
-        };
+        // The compiler may have inlined all our functions on the stack. The thread then stands for the module.
+        let module =
+            (functions.first()).map_or_else(|| general(thread), |found| found.module.clone());
         let names = functions.iter().map(|found| found.name.clone());
         let mut within: Vec<String> = names.take(DEPTH).collect();
         within.dedup();
         let place = Place {
-            module: innermost.module.clone(),
+            module,
             kind: KINDS[kind.parse::<usize>().unwrap()].to_owned(),
             path: general(path),
             thread: general(thread),

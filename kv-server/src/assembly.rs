@@ -196,10 +196,19 @@ impl From<NodeError> for StartError {
 /// Lets the metrics of a server see how long the disk of its node takes.
 #[must_use]
 pub fn observers(metrics: &Arc<Metrics>) -> Observers {
-    let (for_syncs, for_flushes) = (Arc::clone(metrics), Arc::clone(metrics));
+    // The metrics own the log and the engine, through the transport and the watchdog. Strong references would close a cycle.
+    let (for_syncs, for_flushes) = (Arc::downgrade(metrics), Arc::downgrade(metrics));
     Observers {
-        sync: Arc::new(move |took| for_syncs.observe_wal_fsync(took)),
-        flush: Arc::new(move |took| for_flushes.observe_backend_commit(took)),
+        sync: Arc::new(move |took| {
+            if let Some(metrics) = for_syncs.upgrade() {
+                metrics.observe_wal_fsync(took);
+            }
+        }),
+        flush: Arc::new(move |took| {
+            if let Some(metrics) = for_flushes.upgrade() {
+                metrics.observe_backend_commit(took);
+            }
+        }),
     }
 }
 

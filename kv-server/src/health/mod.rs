@@ -31,20 +31,10 @@ pub(crate) fn join(
 ) -> Arc<Live> {
     let monitor = node.monitor();
     monitor.take_figures_from(move || figures(&all, &expected, failed()));
-    // The monitor owns the probe. If `Live` did, the log would own itself through the metrics, and never be freed.
-    let probe = Arc::new(probe(node));
-    let weak = Arc::downgrade(&probe);
-    let watchdog = Watchdog::new(Box::new(move |response| {
-        if let Some(probe) = weak.upgrade() {
-            probe(response);
-        }
-    }));
+    let watchdog = Watchdog::new(Box::new(probe(node)));
     let live = Arc::new(Live::new(monitor, watchdog));
     let told = Arc::clone(&live);
-    monitor.on_look(move |health| {
-        let _owned = &probe;
-        told.tell(health);
-    });
+    monitor.on_look(move |health| told.tell(health));
     metrics.show_health(Arc::<Live>::clone(&live));
     live
 }

@@ -7,12 +7,14 @@
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
-use kv_server::assembly::{FrontSetup, Listeners, Server, ServerSetup, StartError};
+use kv_server::assembly::{FrontSetup, Listeners, Server, ServerSetup, StartError, observers};
 use kv_server::node::{
-    ChangeRules, InitialCluster, InitialState, NodeConfig, UpkeepConfig, WantedKeyspace,
+    ChangeRules, InitialCluster, InitialState, Node, NodeConfig, UpkeepConfig, WantedKeyspace,
 };
+use kv_server::server::Metrics;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -98,6 +100,40 @@ fn start_serves_all_keyspaces_until_stop() {
         server.stop().unwrap();
         assert!(TcpStream::connect(first).is_err());
     }
+}
+
+/// The metrics own the watchdog and the transport. Both own the log, which reports its syncs to the metrics.
+#[test]
+fn stopped_server_frees_its_metrics_and_its_monitor() {
+    let dir = tempfile::tempdir().unwrap();
+    let (calls, address) = listen();
+    let listeners = |_: &_| {
+        let listeners = Listeners {
+            calls: vec![calls.into()],
+            ..Listeners::default()
+        };
+        Ok((listeners, Vec::new()))
+    };
+    let mut setup = setup(dir.path(), "one=http://127.0.0.1:1");
+    setup.keyspaces.clear();
+    let metrics = Arc::new(Metrics::new());
+    let node = Node::start(&setup.node, Box::new(failed), observers(&metrics)).unwrap();
+    let weak_metrics = Arc::downgrade(&metrics);
+    let weak_monitor = Arc::downgrade(node.monitor());
+    let parts = (node, metrics);
+    let server = Server::around(parts, setup, None, listeners, &mut || false, failed);
+    let server = server.unwrap().expect("nobody told it to end");
+    assert!(health(address).contains(r#""health":"true""#));
+    server.stop().unwrap();
+    let owners = || (weak_metrics.strong_count(), weak_monitor.strong_count());
+    // A thread that was not joined may still be exiting.
+    for _ in 0..PATIENCE.as_millis() {
+        if owners() == (0, 0) {
+            break;
+        }
+        std::thread::park_timeout(Duration::from_millis(1));
+    }
+    assert_eq!(owners(), (0, 0));
 }
 
 #[test]

@@ -64,7 +64,10 @@ pub(super) fn run(flags: &ArgMatches) -> Result<(), Failure> {
         |name: &str| std::env::var_os(name).filter(|_| name == "FLOTILLA_HOST_WHITELIST");
     let settings = gather(&flags, variable).map_err(Failure::Usage)?;
     let config = ServerConfig::new(&settings);
-    let config = config.map_err(|error| Failure::Usage(with_key(&error, &files)))?;
+    let config = config.map_err(|error| {
+        let lines: Vec<String> = error.lines().map(|line| with_key(line, &files)).collect();
+        Failure::Usage(lines.join("\n"))
+    })?;
     protection::check(&config, &settings, &mut files, true).map_err(Failure::Usage)?;
     let _pid = (files.configuration.pid_file.clone())
         .map(PidFile::write)

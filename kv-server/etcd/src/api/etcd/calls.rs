@@ -264,17 +264,36 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
 
     async fn alarm(&self, request: pb::AlarmRequest) -> Result<pb::AlarmResponse, ApiError> {
         let access = self.access().await?;
+        // Consul's API has no alarms, so this one also stands for the same alarm of the datacenters.
+        let of_cluster = pb::AlarmMember {
+            member_id: 0,
+            alarm: pb::AlarmType::Corrupt.into(),
+        };
         if request.action != i32::from(pb::alarm_request::AlarmAction::Get) {
             access.root()?;
             let command = SetAlarm {
                 request: Some(request),
                 automatic: false,
             };
-            return expect_output!(self, self.propose(Op::SetAlarm(command)).await?, Alarm);
+            let output = self.propose(Op::SetAlarm(command)).await?;
+            let mut response: pb::AlarmResponse = expect_output!(self, output, Alarm)?;
+            if request.action() == pb::alarm_request::AlarmAction::Deactivate
+                && (request.member_id, request.alarm) == (of_cluster.member_id, of_cluster.alarm)
+            {
+                let disarmed = self.cluster.disarm_datacenters();
+                let disarmed = tokio::time::timeout(self.options.request_timeout(), disarmed);
+                if super::in_time(disarmed.await)? {
+                    response.alarms = vec![of_cluster];
+                }
+            }
+            return Ok(response);
         }
         access.known()?;
         self.linearizable().await?;
         let mut alarms = self.cluster.alarms();
+        if self.cluster.has_corrupt_datacenter() && !alarms.contains(&of_cluster) {
+            alarms.push(of_cluster);
+        }
         alarms.retain(|raised| [raised.alarm, pb::AlarmType::None.into()].contains(&request.alarm));
         Ok(pb::AlarmResponse {
             header: self.header(),

@@ -15,7 +15,7 @@ use serde_json::json;
 
 use crate::failure::{Failure, print};
 
-pub(crate) use protection::restrict_sockets;
+pub(crate) use protection::SocketAccess;
 pub(crate) use settings::{read, setup};
 
 /// The name of Consul's program: under it this one does what `flotilla consul` does.

@@ -3,9 +3,9 @@
 use std::fmt;
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpListener};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use multiraft::sockets::{listen_at, prepare};
+use multiraft::sockets::{listen_restricted, prepare};
 
 use crate::failure::Failure;
 
@@ -77,11 +77,21 @@ impl SocketFiles {
         addresses: &[ListenAddress],
         option: &str,
     ) -> Result<Vec<TcpListener>, Failure> {
+        self.bind_restricted(addresses, option, &|_| Ok(()))
+    }
+
+    /// As [`Self::bind`], and calls `restrict` with the file of each Unix socket before that socket listens.
+    pub(crate) fn bind_restricted(
+        &mut self,
+        addresses: &[ListenAddress],
+        option: &str,
+        restrict: &dyn Fn(&Path) -> io::Result<()>,
+    ) -> Result<Vec<TcpListener>, Failure> {
         let bind = |address: &ListenAddress| {
             let bound = match &address.place {
                 Place::Port(address) => TcpListener::bind(address),
                 Place::File(path) => {
-                    let bound = listen_at(path);
+                    let bound = listen_restricted(path, restrict);
                     if bound.is_ok() {
                         self.files.push(path.clone());
                     }

@@ -120,9 +120,11 @@ pub(crate) fn serve(
     let keyspaces = keyspaces.map(|one| files.bind(&one.listen, "--keyspace"));
     let keyspaces = keyspaces.collect::<Result<Vec<_>, _>>()?;
     let datacenters = config.consul.datacenters.iter();
-    let datacenters = datacenters.map(|one| files.bind(&one.listen, "--consul"));
+    let access = consul::SocketAccess::of_api(config, &configuration).map_err(Failure::Usage)?;
+    let restrict = |path: &Path| access.apply(path);
+    let datacenters =
+        datacenters.map(|one| files.bind_restricted(&one.listen, "--consul", &restrict));
     let datacenters = datacenters.collect::<Result<Vec<_>, _>>()?;
-    consul::restrict_sockets(config, &configuration)?;
     let consul = consul::setup(config, configuration)?;
     let pages = files.bind(&config.listen_metrics, "--listen-metrics-urls")?;
     let peer_listeners = files.bind(&config.listen_peer, "--listen-peer-urls")?;

@@ -77,11 +77,23 @@ pub fn file_of(url: &str) -> Option<&Path> {
 ///
 /// # Errors
 /// Another process listens there, or the file is something else; and the system's.
+pub fn listen_at(path: &Path) -> io::Result<StdListener> {
+    listen_restricted(path, &|_| Ok(()))
+}
+
+/// As [`listen_at`]. `restrict` may change the owner and the mode of the file before any client can connect.
+///
+/// # Errors
+/// Also those of `restrict`.
+#[doc(hidden)]
 #[expect(
     clippy::disallowed_methods,
     reason = "the file of a socket is a name, and holds no data"
 )]
-pub fn listen_at(path: &Path) -> io::Result<StdListener> {
+pub fn listen_restricted(
+    path: &Path,
+    restrict: &dyn Fn(&Path) -> io::Result<()>,
+) -> io::Result<StdListener> {
     match fs::symlink_metadata(path) {
         Ok(found) if !found.file_type().is_socket() => {
             let text = "a file that is not a socket exists at this path";
@@ -96,6 +108,11 @@ pub fn listen_at(path: &Path) -> io::Result<StdListener> {
     socket.bind(&SockAddr::unix(path)?)?;
     // Before it listens: until then nobody can connect.
     fs::set_permissions(path, Permissions::from_mode(0o660))?;
+    if let Err(error) = restrict(path) {
+        // A file that stays is replaced at the next start.
+        let _ = fs::remove_file(path);
+        return Err(error);
+    }
     socket.listen(i32::MAX)?;
     Ok(OwnedFd::from(socket).into())
 }
@@ -289,6 +306,22 @@ mod tests {
         let mut read = [0; 5];
         stream.read_exact(&mut read).unwrap();
         assert_eq!(&read, b"hello");
+    }
+
+    #[test]
+    fn socket_file_refuses_connections_until_it_is_restricted() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("socket");
+        listen_restricted(&path, &|_| Err(io::Error::other("no such user"))).unwrap_err();
+        assert!(!path.exists());
+        let restrict = |path: &Path| {
+            assert!(!is_served(path).unwrap());
+            fs::set_permissions(path, Permissions::from_mode(0o600))
+        };
+        let _socket = listen_restricted(&path, &restrict).unwrap();
+        assert!(is_served(&path).unwrap());
+        let mode = fs::symlink_metadata(&path).unwrap().permissions().mode();
+        assert_eq!(mode & 0o777, 0o600);
     }
 
     #[tokio::test]

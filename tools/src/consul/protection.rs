@@ -4,15 +4,15 @@
 //! start whose options protect less than the files ask for.
 
 use std::fs::{self, Permissions};
+use std::io;
 use std::net::IpAddr;
 use std::os::unix::fs::{PermissionsExt, chown};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use kv_server::consul::configuration::{Checked, Setting};
 use kv_server::urls::host_of;
 
 use crate::config::{ServerConfig, Settings};
-use crate::failure::Failure;
 use crate::listen::{ListenAddress, Place};
 
 /// A listener of Consul that has TLS settings.
@@ -264,13 +264,34 @@ fn socket_files(config: &ServerConfig) -> impl Iterator<Item = &PathBuf> {
 }
 
 /// `unix_sockets`.
-struct SocketAccess {
+#[derive(Default)]
+pub(crate) struct SocketAccess {
     mode: Option<u32>,
     user: Option<u32>,
     group: Option<u32>,
 }
 
 impl SocketAccess {
+    /// Gives a socket's file this owner and this mode.
+    pub(crate) fn apply(&self, path: &Path) -> io::Result<()> {
+        let failed = |error: io::Error| io::Error::other(format!("applying unix_sockets: {error}"));
+        if let Some(mode) = self.mode {
+            fs::set_permissions(path, Permissions::from_mode(mode)).map_err(failed)?;
+        }
+        if self.user.is_some() || self.group.is_some() {
+            chown(path, self.user, self.group).map_err(failed)?;
+        }
+        Ok(())
+    }
+
+    /// Reads the settings, unless the API has no Unix socket.
+    pub(crate) fn of_api(config: &ServerConfig, files: &Checked) -> Result<Self, String> {
+        match socket_files(config).next() {
+            Some(_) => Self::of(files),
+            None => Ok(Self::default()),
+        }
+    }
+
     fn of(files: &Checked) -> Result<Self, String> {
         let read = |name: &str, expected: &str, read: &dyn Fn(&str) -> Option<u32>| {
             let setting = files.setting(name).filter(|one| !one.value.is_empty());
@@ -310,24 +331,4 @@ fn id_in(file: &str, name: &str) -> Option<u32> {
         let entry = entries.find(|entry| entry.split(':').next() == Some(name))?;
         entry.split(':').nth(2)?.parse().ok()
     })
-}
-
-/// Gives the API's Unix sockets the owner and the mode of `unix_sockets`.
-pub(crate) fn restrict_sockets(config: &ServerConfig, files: &Checked) -> Result<(), Failure> {
-    for path in socket_files(config) {
-        let access = SocketAccess::of(files).map_err(Failure::Usage)?;
-        let failed = |error| {
-            Failure::failed(
-                format!("applying unix_sockets to {}", path.display()),
-                error,
-            )
-        };
-        if let Some(mode) = access.mode {
-            fs::set_permissions(path, Permissions::from_mode(mode)).map_err(failed)?;
-        }
-        if access.user.is_some() || access.group.is_some() {
-            chown(path, access.user, access.group).map_err(failed)?;
-        }
-    }
-    Ok(())
 }

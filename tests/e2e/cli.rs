@@ -7,10 +7,10 @@
 use std::fs;
 use std::process::{Command, Output};
 
-const FLOTILLA: &str = env!("CARGO_BIN_EXE_flotilla");
+use crate::binary;
 
 fn flotilla(args: &[&str]) -> Output {
-    Command::new(FLOTILLA).args(args).output().unwrap()
+    Command::new(binary()).args(args).output().unwrap()
 }
 
 fn stderr(output: &Output) -> String {
@@ -113,7 +113,7 @@ fn server_unknown_key_in_file_exits_2_with_file_and_line() {
 
 #[test]
 fn config_show_origin_says_which_layer_set_a_value() {
-    let output = Command::new(FLOTILLA)
+    let output = Command::new(binary())
         .args(["config", "show", "--origin", "--changed", "--name", "m1"])
         .env("FLOTILLA_MAX_TXN_OPS", "9")
         .output()

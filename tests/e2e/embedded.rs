@@ -12,8 +12,7 @@ use flotilla_tests::cluster::Client;
 use flotilla_tests::process::{PATIENCE, Server, Setup, SmallDisk};
 
 use super::releases::{FLOOR, RELEASES, unpack, unzip};
-
-const FLOTILLA: &str = env!("CARGO_BIN_EXE_flotilla");
+use crate::binary;
 
 fn stop(mut server: Server) {
     server.terminate();
@@ -61,7 +60,7 @@ fn directory_of_a_server_opens() {
             assert_eq!(db.put("new", "1").unwrap(), revision + 1);
             db.close().unwrap();
 
-            let mut setup = Setup::new(FLOTILLA, &data);
+            let mut setup = Setup::new(binary(), &data);
             setup.name = "one".to_owned();
             let server = setup.start();
             let client = Client::new(server.url(), PATIENCE);
@@ -91,7 +90,7 @@ fn history_of_a_server_stays_until_it_is_asked_for() {
     const REVISIONS: i64 = 20_000;
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
-    let server = Setup::new(FLOTILLA, &data).start();
+    let server = Setup::new(binary(), &data).start();
     assert!(Client::new(server.url(), PATIENCE).put("a", "0").is_ok());
     stop(server);
     let write = |db: &Db, count: i64| {
@@ -236,7 +235,7 @@ fn backups_of_either_are_restored_by_the_other() {
     let revision = db
         .backup(fs::File::create(path("backup")).unwrap())
         .unwrap();
-    let mut restore = Command::new(FLOTILLA);
+    let mut restore = Command::new(binary());
     restore.args(["snapshot", "restore"]).arg(path("backup"));
     let restored = restore
         .arg("--data-dir")
@@ -244,7 +243,7 @@ fn backups_of_either_are_restored_by_the_other() {
         .output()
         .unwrap();
     assert!(restored.status.success(), "{restored:?}");
-    let server = Setup::new(FLOTILLA, &path("second")).start();
+    let server = Setup::new(binary(), &path("second")).start();
     let client = Client::new(server.url(), PATIENCE);
     assert_eq!(client.put_at("b", "2").unwrap().1, revision + 1);
     stop(server);

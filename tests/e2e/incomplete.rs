@@ -21,9 +21,9 @@ use kv_server::pb_ranged as ranged;
 use prost::Message;
 use serde_json::Value;
 
+use crate::binary;
 use crate::consul::{served, until};
 
-const FLOTILLA: &str = env!("CARGO_BIN_EXE_flotilla");
 const GRPC: &str = "application/grpc";
 const JSON: &str = "application/json";
 const NO_ERROR: u32 = 0;
@@ -38,7 +38,7 @@ struct World {
 
 impl World {
     fn start(dir: &Path) -> Self {
-        let mut setup = Setup::new(FLOTILLA, &dir.join("data"));
+        let mut setup = Setup::new(binary(), &dir.join("data"));
         let (consul, flags) = served();
         setup.flags = flags.to_vec();
         let world = Self {
@@ -341,7 +341,7 @@ fn backup_cut_at_any_stage_is_refused_by_every_command_that_reads_it() {
     let world = World::start(dir.path());
     let run = |line: &str, input: &[u8]| {
         let line = line.replace("URL", world.server.url());
-        let mut child = Command::new(FLOTILLA)
+        let mut child = Command::new(binary())
             .args(line.split(' '))
             .current_dir(dir.path())
             .stdin(Stdio::piped())

@@ -17,7 +17,8 @@ use pb::auth_client::AuthClient;
 use pb::kv_client::KvClient;
 use tonic::{Code, Status};
 
-const FLOTILLA: &str = env!("CARGO_BIN_EXE_flotilla");
+use crate::binary;
+
 const QUICK: [&str; 4] = ["--heartbeat-interval", "50", "--election-timeout", "400"];
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 
@@ -99,7 +100,7 @@ fn enable_auth(client: &Client) {
 #[test]
 fn hundred_keyspaces_keep_to_themselves_over_kill_9() {
     let dir = tempfile::tempdir().unwrap();
-    let mut setup = Setup::new(FLOTILLA, &dir.path().join("data"));
+    let mut setup = Setup::new(binary(), &dir.path().join("data"));
     let all: Vec<_> = (0..100).map(|n| Served::new(format!("ks-{n}"))).collect();
     setup.flags = all.iter().flat_map(Served::flags).collect();
     setup
@@ -159,7 +160,7 @@ fn hundred_keyspaces_keep_to_themselves_over_kill_9() {
 
 /// Three members, each with its own URL of the keyspace.
 fn three() -> (Cluster, Vec<Served>) {
-    let mut cluster = Cluster::new(FLOTILLA, 3, &QUICK);
+    let mut cluster = Cluster::new(binary(), 3, &QUICK);
     let served: Vec<_> = (0..3).map(|_| Served::new("a")).collect();
     for (setup, one) in cluster.setups.iter_mut().zip(&served) {
         setup.flags.extend(one.flags());
@@ -256,7 +257,7 @@ fn member_that_lost_its_log_gets_back_what_it_held_of_a_keyspace() {
 
 #[test]
 fn keyspace_that_cannot_begin_is_told_of_once_and_begins_later() {
-    let mut cluster = Cluster::new(FLOTILLA, 3, &QUICK);
+    let mut cluster = Cluster::new(binary(), 3, &QUICK);
     cluster.start_all();
     // `PEERS` is written under this name first.
     let in_the_way = cluster.data_dir(2).join("PEERS.tmp");
@@ -285,7 +286,7 @@ fn follows(cluster: &Cluster, step: &str, member: u64) {
 
 #[test]
 fn members_of_a_keyspace_follow_those_of_the_default_one() {
-    let mut cluster = Cluster::new(FLOTILLA, 1, &QUICK);
+    let mut cluster = Cluster::new(binary(), 1, &QUICK);
     let mut served = vec![Served::new("a")];
     cluster.setups[0].flags.extend(served[0].flags());
     cluster.start_all();
@@ -295,7 +296,7 @@ fn members_of_a_keyspace_follow_those_of_the_default_one() {
         let one = Served::new("a");
         let [option, value] = one.flags();
         let flags: Vec<&str> = QUICK.into_iter().chain([&*option, &*value]).collect();
-        assert_eq!(cluster.add_setup(FLOTILLA, &flags), member);
+        assert_eq!(cluster.add_setup(binary(), &flags), member);
         let url = cluster.setups[member].peer_url.clone().unwrap();
         let mut added = None;
         cluster.wait("healthy cluster", || {
@@ -336,7 +337,7 @@ fn members_of_a_keyspace_follow_those_of_the_default_one() {
 #[test]
 fn member_of_two_can_be_killed_once_its_removal_is_answered() {
     for (leaves, is_asked) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
-        let mut cluster = Cluster::new(FLOTILLA, 2, &QUICK);
+        let mut cluster = Cluster::new(binary(), 2, &QUICK);
         let served = [(); 2].map(|()| Served::new("a"));
         for (setup, one) in cluster.setups.iter_mut().zip(&served) {
             setup.flags.extend(one.flags());
@@ -372,7 +373,7 @@ fn wrong_keyspace_is_refused_with_what_is_expected() {
         ("a=127.0.0.1:1".to_owned(), "URLs such as"),
         ("a=http://name:1".to_owned(), "an IP address"),
     ] {
-        let output = Command::new(FLOTILLA)
+        let output = Command::new(binary())
             .args(["server", "--keyspace", &given, "--data-dir"])
             .arg(dir.path().join("data"))
             .stdin(Stdio::null())
@@ -392,7 +393,7 @@ fn wrong_keyspace_is_refused_with_what_is_expected() {
 #[test]
 fn members_are_changed_through_the_default_keyspace_alone() {
     let dir = tempfile::tempdir().unwrap();
-    let mut setup = Setup::new(FLOTILLA, &dir.path().join("data"));
+    let mut setup = Setup::new(binary(), &dir.path().join("data"));
     let one = Served::new("a");
     setup.flags = one.flags().to_vec();
     let server = setup.start();
@@ -443,7 +444,7 @@ fn is_full(client: &Client) -> bool {
 #[test]
 fn full_keyspace_refuses_its_own_writes_alone_until_it_has_room_over_kill_9() {
     let dir = tempfile::tempdir().unwrap();
-    let mut setup = Setup::new(FLOTILLA, &dir.path().join("data"));
+    let mut setup = Setup::new(binary(), &dir.path().join("data"));
     let (full, other) = (Served::new("full"), Served::new("other"));
     setup.flags = [full.flags(), other.flags()].concat();
     let quota = ["--quota-backend-bytes".to_owned(), QUOTA.to_string()];

@@ -25,6 +25,8 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
+use crate::binary;
+
 const CLIENTS: u64 = 8;
 const KEYS: u64 = 12;
 const LEASE_TTL_S: i64 = 100_000;
@@ -339,7 +341,7 @@ fn kill_9_under_load_loses_nothing_and_applies_nothing_twice() {
         "reproduce: FLOTILLA_KILL_SEED={seed} FLOTILLA_KILL_ROUNDS={rounds} cargo test --workspace --test e2e kill_9"
     );
     let dir = tempfile::tempdir().unwrap();
-    let mut setup = Setup::new(env!("CARGO_BIN_EXE_flotilla"), &dir.path().join("data"));
+    let mut setup = Setup::new(binary(), &dir.path().join("data"));
     // So that the engine is made durable and the log purged many times within the test.
     setup.flags = vec!["--snapshot-count".into(), "500".into()];
     let mut rng = StdRng::seed_from_u64(seed);

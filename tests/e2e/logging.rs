@@ -10,9 +10,8 @@ use flotilla_tests::process::{READY, Setup, free_port};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
+use crate::binary;
 use crate::consul::until;
-
-const FLOTILLA: &str = env!("CARGO_BIN_EXE_flotilla");
 
 /// Kills the process when a test fails.
 struct Running(Child);
@@ -33,7 +32,7 @@ fn server_whose_log_reader_stalls_serves_and_stops() {
     assert_eq!(full.unwrap().kind(), ErrorKind::WouldBlock);
     output.set_nonblocking(false).unwrap();
     let (dir, port) = (tempfile::tempdir().unwrap(), free_port());
-    let child = Command::new(FLOTILLA)
+    let child = Command::new(binary())
         .args(["server", "--log-level=debug"])
         .arg(format!("--listen-client-urls=http://127.0.0.1:{port}"))
         .arg(format!(
@@ -58,7 +57,7 @@ fn server_whose_log_reader_stalls_serves_and_stops() {
 #[test]
 fn log_in_etcds_format_has_its_keys_up_to_the_last_line() {
     let dir = tempfile::tempdir().unwrap();
-    let mut setup = Setup::new(FLOTILLA, &dir.path().join("data"));
+    let mut setup = Setup::new(binary(), &dir.path().join("data"));
     setup.flags = vec!["--log-format=etcd".to_owned()];
     let mut server = setup.start();
     server.terminate();

@@ -33,6 +33,20 @@ mod text;
 mod tls;
 mod traps;
 
+use std::sync::LazyLock;
+
+/// The binary under test: the one that `FLOTILLA` names, or else that of this build.
+fn binary() -> &'static str {
+    static PATH: LazyLock<String> = LazyLock::new(|| match std::env::var("FLOTILLA") {
+        Ok(path) if !path.is_empty() => {
+            assert!(path.starts_with('/'), "FLOTILLA must be an absolute path");
+            path
+        }
+        _ => env!("CARGO_BIN_EXE_flotilla").to_owned(),
+    });
+    &PATH
+}
+
 /// The seed of a randomised test without a variable of its own: `FLOTILLA_SEED`, or 1. A failing test shows it.
 fn seed() -> u64 {
     let seed = flotilla_effort::number("FLOTILLA_SEED").unwrap_or(1);

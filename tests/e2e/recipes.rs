@@ -22,9 +22,11 @@ use pb::lease_client::LeaseClient;
 use tempfile::TempDir;
 use tonic::{Code, Status};
 
+use crate::binary;
+
 fn with_server(run: impl AsyncFnOnce(&Server)) {
     let dir: TempDir = tempfile::tempdir().unwrap();
-    let setup = Setup::new(env!("CARGO_BIN_EXE_flotilla"), &dir.path().join("data"));
+    let setup = Setup::new(binary(), &dir.path().join("data"));
     let mut server = setup.start();
     block_on(run(&server));
     server.terminate();

@@ -33,9 +33,9 @@ use pb::kv_client::KvClient;
 use pb::lease_client::LeaseClient;
 use tonic::{Code, Status};
 
+use crate::binary;
 use crate::consul::{format_of, until};
 
-const FLOTILLA: &str = env!("CARGO_BIN_EXE_flotilla");
 /// The releases whose folders have the files that these tests read.
 pub(crate) const RELEASES: [&str; 1] = ["eb54525"];
 /// History of `one` was compacted there.
@@ -147,7 +147,7 @@ fn opens_alone(archive: &str) {
     for release in RELEASES {
         let dir = tempfile::tempdir().unwrap();
         unpack(release, archive, dir.path());
-        let mut setup = Setup::new(FLOTILLA, &dir.path().join("one"));
+        let mut setup = Setup::new(binary(), &dir.path().join("one"));
         let staging = format!("http://127.0.0.1:{}", free_port());
         setup.name = "one".to_owned();
         setup.flags = vec!["--keyspace".to_owned(), format!("staging={staging}")];
@@ -190,10 +190,10 @@ fn backup_is_restored_with_all_that_was_there() {
         let dir = tempfile::tempdir().unwrap();
         let (backup, data) = (dir.path().join("backup"), dir.path().join("data"));
         fs::write(&backup, unzip(release, "one.backup.gz")).unwrap();
-        let mut restore = Command::new(FLOTILLA);
+        let mut restore = Command::new(binary());
         restore.args(["snapshot", "restore"]).arg(&backup);
         succeeded(restore.arg("--data-dir").arg(&data));
-        let server = Setup::new(FLOTILLA, &data).start();
+        let server = Setup::new(binary(), &data).start();
         let client = Client::new(server.url(), PATIENCE);
         has_all(&client, release, "one.default.txt.gz");
         has_user_and_floor(&client);
@@ -231,7 +231,7 @@ fn data_of_three_killed_members_is_all_there() {
         unpack(release, "three.killed.tar.gz", dir.path());
         let all = MEMBERS.map(|(name, port)| format!("{name}=http://127.0.0.1:{port}"));
         let servers = MEMBERS.map(|(name, port)| {
-            let mut setup = Setup::new(FLOTILLA, &dir.path().join(name));
+            let mut setup = Setup::new(binary(), &dir.path().join(name));
             setup.name = name.to_owned();
             setup.peer_port = port;
             setup.initial_cluster = Some(all.join(","));
@@ -259,7 +259,7 @@ const AFTER_RESTORE: u64 = 471_418_030_848_999_425;
 /// Scans a ranged keyspace until the command exits with `code` and prints `expected`. The ranges first have to elect their leaders.
 fn wait_for_scan(server: &Server, options: &str, code: i32, expected: &str) {
     until(&format!("{expected:?} from {options}"), || {
-        let mut command = Command::new(FLOTILLA);
+        let mut command = Command::new(binary());
         command.args(["txn", "scan", "--endpoint", server.url()]);
         let output = command.args(options.split(' ')).output().unwrap();
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
@@ -275,7 +275,7 @@ fn data_of_format_3_keeps_finished_and_unfinished_restores() {
     for archive in ["one.killed.tar.gz", "one.stopped.tar.gz"] {
         let dir = tempfile::tempdir().unwrap();
         unpack("format-3", archive, dir.path());
-        let mut setup = Setup::new(FLOTILLA, &dir.path().join("one"));
+        let mut setup = Setup::new(binary(), &dir.path().join("one"));
         setup.name = "one".to_owned();
         assert_eq!(format_of(&setup.data_dir), "flotilla-identity 3");
         let server = setup.start();
@@ -289,7 +289,7 @@ fn data_of_format_3_keeps_finished_and_unfinished_restores() {
         wait_for_scan(&server, "-k stalled", 1, "is being restored");
 
         // The unfinished restore wrote the key `stray`, which must not survive a new restore.
-        let mut restore = Command::new(FLOTILLA);
+        let mut restore = Command::new(binary());
         restore.args(["ranges", "restore", "--endpoint", server.url(), "stalled"]);
         succeeded(restore.arg(kept("format-3", "bank.backup")));
         assert!(!server.log().contains("ignoring the saved age"), "{server}");

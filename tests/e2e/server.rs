@@ -24,11 +24,11 @@ use tempfile::TempDir;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-const FLOTILLA: &str = env!("CARGO_BIN_EXE_flotilla");
+use crate::binary;
 
 fn setup() -> (TempDir, Setup) {
     let dir = tempfile::tempdir().unwrap();
-    let setup = Setup::new(FLOTILLA, &dir.path().join("data"));
+    let setup = Setup::new(binary(), &dir.path().join("data"));
     (dir, setup)
 }
 
@@ -113,7 +113,7 @@ fn flip(path: &Path, offset: u64) {
 }
 
 fn log_ls(setup: &Setup) -> serde_json::Value {
-    let output = Command::new(FLOTILLA)
+    let output = Command::new(binary())
         .args(["log", "ls", "--json"])
         .arg(&setup.data_dir)
         .output()
@@ -289,7 +289,7 @@ fn damaged_batch_in_the_middle_is_refused_with_file_and_offset() {
     flip(&segment, 5_000);
     let name = segment.file_name().unwrap().to_string_lossy().into_owned();
     refused(&setup, 3, &[&name, "at offset", "do not verify"]);
-    let listed = Command::new(FLOTILLA)
+    let listed = Command::new(binary())
         .args(["log", "ls"])
         .arg(&setup.data_dir)
         .output()
@@ -405,7 +405,7 @@ fn key_above_the_limit_is_refused_and_long_ones_work() {
 }
 
 fn log_text(what: &str, dirs: &[&Path]) -> String {
-    let output = Command::new(FLOTILLA)
+    let output = Command::new(binary())
         .args(["log", what])
         .args(dirs)
         .output()
@@ -458,7 +458,7 @@ fn log_of_a_running_server_can_be_looked_at_in_every_way() {
 fn log_that_is_followed_shows_what_a_server_adds() {
     let (_dir, setup) = setup();
     let server = setup.start();
-    let mut following = Command::new(FLOTILLA)
+    let mut following = Command::new(binary())
         .args(["log", "show", "--follow", "--kind", "entry"])
         .arg(&setup.data_dir)
         .stdout(Stdio::piped())
@@ -485,7 +485,7 @@ fn log_that_is_followed_shows_what_a_server_adds() {
 fn log_of_no_data_directory_is_an_error_that_says_so() {
     let dir = tempfile::tempdir().unwrap();
     for what in ["ls", "show", "stat", "timeline"] {
-        let output = Command::new(FLOTILLA)
+        let output = Command::new(binary())
             .args(["log", what])
             .arg(dir.path())
             .output()
@@ -522,7 +522,7 @@ fn full_disk_refuses_writes_serves_reads_and_ends_when_space_returns() {
     };
     let ballast = disk.path().join("ballast");
     fs::write(&ballast, vec![0; 44 << 20]).unwrap();
-    let setup = Setup::new(FLOTILLA, &disk.path().join("data"));
+    let setup = Setup::new(binary(), &disk.path().join("data"));
     let server = setup.start();
     block_on(async {
         let mut kv = kv(&server).await;
@@ -561,7 +561,7 @@ fn compaction_on_a_full_disk_gives_space_back() {
     let Some(disk) = SmallDisk::mount(192) else {
         return;
     };
-    let setup = Setup::new(FLOTILLA, &disk.path().join("data"));
+    let setup = Setup::new(binary(), &disk.path().join("data"));
     let server = setup.start();
     block_on(async {
         let mut kv = kv(&server).await;
@@ -602,7 +602,7 @@ fn start_without_a_byte_free_serves_what_is_there_and_goes_on_when_space_returns
         return;
     };
     let ballast = disk.path().join("ballast");
-    let setup = Setup::new(FLOTILLA, &disk.path().join("data"));
+    let setup = Setup::new(binary(), &disk.path().join("data"));
     let mut server = setup.start();
     for round in 0..4 {
         let key = format!("key-{round}");

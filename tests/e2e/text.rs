@@ -8,13 +8,13 @@ use flotilla_tests::http::{receive, send};
 use flotilla_tests::process::Setup;
 use serde_json::{Value, json};
 
-const FLOTILLA: &str = env!("CARGO_BIN_EXE_flotilla");
+use crate::binary;
 
 #[test]
 fn odd_names_and_values_are_escaped_in_text_and_exact_in_json() {
     const NAME: &str = "n\x1b[31m\u{9b}\u{202e}";
     let dir = tempfile::tempdir().unwrap();
-    let mut setup = Setup::new(FLOTILLA, &dir.path().join("data"));
+    let mut setup = Setup::new(binary(), &dir.path().join("data"));
     NAME.clone_into(&mut setup.name);
     let server = setup.start();
     let run = |arguments: &[&str]| {
@@ -23,7 +23,7 @@ fn odd_names_and_values_are_escaped_in_text_and_exact_in_json() {
         } else {
             "--endpoint"
         };
-        let mut command = Command::new(FLOTILLA);
+        let mut command = Command::new(binary());
         let output = command
             .args(arguments)
             .args([flag, server.url()])

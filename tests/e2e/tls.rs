@@ -23,12 +23,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
-const FLOTILLA: &str = env!("CARGO_BIN_EXE_flotilla");
+use crate::binary;
+
 const HOST: &str = "127.0.0.1";
 const QUICK: [&str; 4] = ["--heartbeat-interval", "50", "--election-timeout", "400"];
 
 fn flotilla(args: &[&str], more: &[String]) -> Output {
-    Command::new(FLOTILLA)
+    Command::new(binary())
         .args(args)
         .args(more)
         .output()
@@ -98,7 +99,7 @@ fn clients_are_let_in_with_a_certificate_that_the_authority_signed() {
         authority.issue("server", 1, &[HOST]),
         authority.issue("client", 2, &[]),
     );
-    let mut setup = Setup::new(FLOTILLA, &dir.path().join("data"));
+    let mut setup = Setup::new(binary(), &dir.path().join("data"));
     setup.is_https = true;
     setup.flags = pair("", &server);
     setup
@@ -137,7 +138,7 @@ fn clients_are_let_in_with_a_certificate_that_the_authority_signed() {
     // Without a file: whom the system trusts.
     let shown = [flag("--cert", &client.cert), flag("--key", &client.key)].concat();
     let ask_on = |system: &Path| {
-        let mut command = Command::new(FLOTILLA);
+        let mut command = Command::new(binary());
         command.args(["status", "--endpoints", url]).args(&shown);
         command.env_remove("SSL_CERT_DIR");
         command.env("SSL_CERT_FILE", system).output().unwrap()
@@ -177,7 +178,7 @@ fn certificates_are_let_in_by_the_host_names_that_they_are_for() {
     let dir = tempfile::tempdir().unwrap();
     let authority = Authority::new(dir.path(), "authority");
     let server = authority.issue("server", 1, &[HOST]);
-    let mut setup = Setup::new(FLOTILLA, &dir.path().join("data"));
+    let mut setup = Setup::new(binary(), &dir.path().join("data"));
     setup.is_https = true;
     let names = ["--client-cert-allowed-hostname", "app.example"].map(str::to_owned);
     let ca = flag("--trusted-ca-file", &authority.file());
@@ -198,7 +199,7 @@ fn certificates_are_let_in_by_the_host_names_that_they_are_for() {
 fn members_know_each_other_by_their_certificates() {
     let dir = tempfile::tempdir().unwrap();
     let authority = Authority::new(dir.path(), "authority");
-    let mut cluster = Cluster::new(FLOTILLA, 3, &QUICK);
+    let mut cluster = Cluster::new(binary(), 3, &QUICK);
     for (at, setup) in (1..).zip(&mut cluster.setups) {
         let name = if at == 3 { "stranger" } else { "member" };
         let files = authority.issue(name, at, &[HOST]);
@@ -240,7 +241,7 @@ fn members_know_each_other_by_their_certificates() {
 
 #[test]
 fn certificates_of_their_own_making_protect_all_addresses() {
-    let mut cluster = Cluster::new(FLOTILLA, 3, &QUICK);
+    let mut cluster = Cluster::new(binary(), 3, &QUICK);
     for setup in &mut cluster.setups {
         setup
             .flags
@@ -281,7 +282,7 @@ fn certificates_of_their_own_making_protect_all_addresses() {
 #[test]
 fn start_without_what_tls_needs_is_refused_and_touches_nothing() {
     let dir = tempfile::tempdir().unwrap();
-    let mut setup = Setup::new(FLOTILLA, &dir.path().join("data"));
+    let mut setup = Setup::new(binary(), &dir.path().join("data"));
     setup.is_https = true;
     setup.flags = ["--peer-auto-tls"].map(str::to_owned).to_vec();
     let ends = |server: &mut Server, code, text: &str| {
@@ -303,7 +304,7 @@ fn start_without_what_tls_needs_is_refused_and_touches_nothing() {
 fn member_alone_with_an_https_url_needs_no_authorities() {
     let dir = tempfile::tempdir().unwrap();
     let files = Authority::new(dir.path(), "authority").issue("member", 1, &[HOST]);
-    let mut setup = Setup::new(FLOTILLA, &dir.path().join("data"));
+    let mut setup = Setup::new(binary(), &dir.path().join("data"));
     setup.is_peer_https = true;
     setup.flags = pair("peer-", &files);
     let nowhere = dir.path().join("nowhere").display().to_string();
@@ -339,7 +340,7 @@ fn metrics_tell_when_the_certificate_ends_also_of_a_new_one() {
     let dir = tempfile::tempdir().unwrap();
     let authority = Authority::new(dir.path(), "authority");
     let server = authority.issue_until("server", 1, &[HOST], (2040, 1, 1));
-    let mut setup = Setup::new(FLOTILLA, &dir.path().join("data"));
+    let mut setup = Setup::new(binary(), &dir.path().join("data"));
     setup.is_https = true;
     setup.flags = pair("", &server);
     setup.flags.push("--peer-auto-tls".to_owned());
@@ -395,7 +396,7 @@ fn client_is_the_user_that_its_certificate_names_when_it_was_asked_for_that() {
         authority.issue("root", 2, &[]),
         authority.issue("alice", 3, &[]),
     );
-    let mut setup = Setup::new(FLOTILLA, &dir.path().join("data"));
+    let mut setup = Setup::new(binary(), &dir.path().join("data"));
     setup.is_https = true;
     setup.flags = pair("", &server);
     let ca = flag("--trusted-ca-file", &authority.file());

@@ -31,6 +31,8 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
+use crate::binary;
+
 /// A fresh server and clients on it.
 struct World {
     kv: KvClient<Channel>,
@@ -42,7 +44,7 @@ struct World {
 
 fn run<F: Future<Output = ()>>(test: impl FnOnce(World) -> F) {
     let dir = tempfile::tempdir().unwrap();
-    let setup = Setup::new(env!("CARGO_BIN_EXE_flotilla"), &dir.path().join("data"));
+    let setup = Setup::new(binary(), &dir.path().join("data"));
     let server = setup.start();
     block_on(async {
         let channel = server.channel().await;

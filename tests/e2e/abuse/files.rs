@@ -7,10 +7,11 @@ use flotilla_tests::process::{PATIENCE, Server, Setup, block_on};
 use kv_server::pb::etcdserverpb::kv_client::KvClient;
 
 use super::{World, put_request};
+use crate::binary;
 
 /// As the program, with a limit of open files.
 fn limited(files: u32, data: &std::path::Path) -> Setup {
-    let mut setup = Setup::new(env!("CARGO_BIN_EXE_flotilla"), data);
+    let mut setup = Setup::new(binary(), data);
     let script = format!("ulimit -n {files} && exec \"$0\" \"$@\"");
     let program = std::mem::take(&mut setup.program);
     setup.program = ["sh".to_owned(), "-c".to_owned(), script]

@@ -21,6 +21,8 @@ use tempfile::TempDir;
 use tokio::time::timeout;
 use tonic::transport::Channel;
 
+use crate::binary;
+
 /// The server's highest permitted memory, in MiB: more than all its queues and caches take when they are full at once.
 const RESIDENT_MAX_MIB: u64 = 300;
 
@@ -38,7 +40,7 @@ fn run(test: impl AsyncFnOnce(&mut World)) {
 /// With more flags for the server.
 fn run_with(flags: &[&str], test: impl AsyncFnOnce(&mut World)) {
     let dir = tempfile::tempdir().unwrap();
-    let mut setup = Setup::new(env!("CARGO_BIN_EXE_flotilla"), &dir.path().join("data"));
+    let mut setup = Setup::new(binary(), &dir.path().join("data"));
     setup.flags = flags.iter().map(|&flag| flag.to_owned()).collect();
     let server = setup.start();
     block_on(async {

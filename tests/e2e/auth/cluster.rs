@@ -12,7 +12,8 @@ use pb::maintenance_client::MaintenanceClient;
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
 
-use super::{FLOTILLA, by, enable, get, log_in, put, refused};
+use super::{by, enable, get, log_in, put, refused};
+use crate::binary;
 
 /// Logins are cheap, elections quick, and a member that was away for long gets a snapshot.
 const FLAGS: [&str; 8] = [
@@ -99,7 +100,7 @@ fn write_many(client: &Client, token: &str, puts: usize) {
 
 #[test]
 fn what_one_member_is_told_counts_on_all_through_fail_over_restart_and_snapshot() {
-    let mut cluster = Cluster::start(FLOTILLA, 3, &FLAGS);
+    let mut cluster = Cluster::start(binary(), 3, &FLAGS);
     enable(&cluster.client(0));
     let members = [0, 1, 2];
     for member in members {

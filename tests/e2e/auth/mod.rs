@@ -15,8 +15,6 @@ use pb::auth_client::AuthClient;
 use pb::kv_client::KvClient;
 use tonic::{Code, Request, Status};
 
-const FLOTILLA: &str = env!("CARGO_BIN_EXE_flotilla");
-
 /// A message with a token; none without one.
 fn by<T>(token: &str, message: T) -> Request<T> {
     let mut request = Request::new(message);

@@ -7,7 +7,8 @@ use flotilla_tests::cluster::Client;
 use flotilla_tests::process::{PATIENCE, Setup};
 use tonic::Code;
 
-use super::{FLOTILLA, enable, get, log_in, put, refused};
+use super::{enable, get, log_in, put, refused};
+use crate::binary;
 
 fn key(name: &str) -> String {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../kv-server/etcd/testdata/jwt");
@@ -15,7 +16,7 @@ fn key(name: &str) -> String {
 }
 
 fn flotilla(args: &[&str], env: &[(&str, &str)]) -> (Option<i32>, String) {
-    let mut command = Command::new(FLOTILLA);
+    let mut command = Command::new(binary());
     let output = command
         .args(args)
         .envs(env.iter().copied())
@@ -28,7 +29,7 @@ fn flotilla(args: &[&str], env: &[(&str, &str)]) -> (Option<i32>, String) {
 #[test]
 fn signed_token_outlives_a_restart_and_our_clients_log_in() {
     let dir = tempfile::tempdir().unwrap();
-    let mut setup = Setup::new(FLOTILLA, &dir.path().join("data"));
+    let mut setup = Setup::new(binary(), &dir.path().join("data"));
     let jwt = format!("jwt,sign-method=RS256,priv-key={}", key("rsa.pem"));
     setup.flags = ["--bcrypt-cost", "4", "--auth-token", &jwt]
         .map(str::to_owned)

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use super::*;
+use crate::binary;
 
 #[test]
 fn commands_of_the_documentation_run_as_they_are_shown() {
@@ -35,7 +36,7 @@ fn commands_of_the_documentation_run_as_they_are_shown() {
                         _ => arg.to_owned(),
                     })
                     .collect();
-                let output = Command::new(FLOTILLA)
+                let output = Command::new(binary())
                     .args(&args)
                     .current_dir(dir.path())
                     .output()

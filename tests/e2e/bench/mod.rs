@@ -17,7 +17,7 @@ use std::process::{Command, Output};
 use flotilla_tests::process::{Server, Setup, free_port};
 use serde_json::Value;
 
-const FLOTILLA: &str = env!("CARGO_BIN_EXE_flotilla");
+use crate::binary;
 
 fn with_server(run: impl FnOnce(&Server)) {
     with_flags(Vec::new(), run);
@@ -34,7 +34,7 @@ fn with_consul(run: impl FnOnce(&Server, &str)) {
 
 fn with_flags(flags: Vec<String>, run: impl FnOnce(&Server)) {
     let dir = tempfile::tempdir().unwrap();
-    let mut setup = Setup::new(FLOTILLA, &dir.path().join("data"));
+    let mut setup = Setup::new(binary(), &dir.path().join("data"));
     setup.flags = flags;
     let mut server = setup.start();
     run(&server);
@@ -43,7 +43,7 @@ fn with_flags(flags: Vec<String>, run: impl FnOnce(&Server)) {
 }
 
 fn bench(args: &[&str]) -> Output {
-    let mut command = Command::new(FLOTILLA);
+    let mut command = Command::new(binary());
     command.arg("bench").args(args).output().unwrap()
 }
 

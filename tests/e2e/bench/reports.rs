@@ -7,6 +7,7 @@ use std::process::Stdio;
 use flotilla_tests::cluster::Cluster;
 
 use super::*;
+use crate::binary;
 
 #[test]
 fn reports_go_to_files_and_figures_to_standard_output() {
@@ -151,7 +152,7 @@ fn progress_is_told_on_standard_error_and_only_if_asked_for() {
 
 /// Runs it until a line on standard error has `part`, kills a server, and returns what it printed and how it ended.
 fn killed_at(kill: impl FnOnce(), args: &[&str], part: &str) -> (String, Option<i32>) {
-    let mut command = Command::new(FLOTILLA);
+    let mut command = Command::new(binary());
     command.arg("bench").args(args);
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().unwrap();
@@ -167,7 +168,7 @@ fn killed_at(kill: impl FnOnce(), args: &[&str], part: &str) -> (String, Option<
 #[test]
 fn run_whose_server_dies_has_its_reports_all_the_same() {
     let dir = tempfile::tempdir().unwrap();
-    let server = Setup::new(FLOTILLA, &dir.path().join("data")).start();
+    let server = Setup::new(binary(), &dir.path().join("data")).start();
     let url = server.url().to_owned();
     let path = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
     let (json, html) = (path("r.json"), path("r.html"));
@@ -187,7 +188,7 @@ fn run_whose_server_dies_has_its_reports_all_the_same() {
 #[test]
 fn run_whose_first_endpoint_dies_reads_back_from_the_others_and_says_why_requests_failed() {
     let timers = ["--heartbeat-interval", "50", "--election-timeout", "500"];
-    let mut cluster = Cluster::start(FLOTILLA, 3, &timers);
+    let mut cluster = Cluster::start(binary(), 3, &timers);
     let urls = cluster.urls().join(",");
     let flags = ["put", "--endpoint", &urls, "--duration", "3s", "--progress"];
     let (told, code) = killed_at(|| cluster.kill(0), &flags, "errors 0");
@@ -203,7 +204,7 @@ fn run_whose_first_endpoint_dies_reads_back_from_the_others_and_says_why_request
 #[test]
 fn suite_whose_server_dies_prints_what_it_has() {
     let dir = tempfile::tempdir().unwrap();
-    let server = Setup::new(FLOTILLA, &dir.path().join("data")).start();
+    let server = Setup::new(binary(), &dir.path().join("data")).start();
     let url = server.url().to_owned();
     let flags = [
         "suite",

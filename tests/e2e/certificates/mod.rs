@@ -22,7 +22,8 @@ use multiraft::tls::{ClientTls, ClientTlsOptions, KeyPairFiles, open};
 use cases::{CLIENTS, Case, Made, Ours, SERVERS};
 use openssl::{Files, HERE, P256, Signing};
 
-const FLOTILLA: &str = env!("CARGO_BIN_EXE_flotilla");
+use crate::binary;
+
 /// So that a member alone leads at once.
 const QUICK: [&str; 4] = ["--heartbeat-interval", "10", "--election-timeout", "100"];
 
@@ -41,7 +42,7 @@ fn judge() -> Option<String> {
 
 /// `None` is this server.
 fn server(dir: &Path, judge: Option<&str>, shown: &KeyPairFiles, flags: &[String]) -> Server {
-    let mut setup = Setup::new(FLOTILLA, &dir.join(judge.map_or("ours", |_| "etcd")));
+    let mut setup = Setup::new(binary(), &dir.join(judge.map_or("ours", |_| "etcd")));
     if let Some(judge) = judge {
         setup.program = vec![judge.to_owned()];
     }
@@ -205,14 +206,14 @@ fn members_with_one_wildcard_certificate_find_each_other() {
             ..Signing::default()
         },
     );
-    let ours = vec![FLOTILLA.to_owned(), "server".to_owned()];
+    let ours = vec![binary().to_owned(), "server".to_owned()];
     let judge = judge().map(|judge| vec![judge]);
     for (make, program) in [("ours", Some(ours)), ("etcd", judge)] {
         let Some(program) = program else {
             continue;
         };
         let mut setups = ["a", "b"].map(|name| {
-            let mut setup = Setup::new(FLOTILLA, &dir.path().join(format!("{make}-{name}")));
+            let mut setup = Setup::new(binary(), &dir.path().join(format!("{make}-{name}")));
             setup.program = with_hosts(&hosts, &program);
             setup.name = name.to_owned();
             setup.peer_port = free_port();

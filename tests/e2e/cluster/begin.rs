@@ -9,11 +9,12 @@ use kv_server::pb::etcdserverpb as pb;
 use pb::watch_client::WatchClient;
 use pb::watch_request::RequestUnion;
 
-use super::{FLOTILLA, QUICK};
+use super::QUICK;
+use crate::binary;
 
 #[test]
 fn three_members_serve_every_call_at_each_of_them() {
-    let cluster = Cluster::start(FLOTILLA, 3, &QUICK);
+    let cluster = Cluster::start(binary(), 3, &QUICK);
     let clients: Vec<_> = (0..3).map(|member| cluster.client(member)).collect();
     for (member, client) in clients.iter().enumerate() {
         let key = format!("of-{member}");
@@ -97,7 +98,7 @@ fn watch_sees(watching: &Client, writing: &Client, key: &str) {
 
 #[test]
 fn member_that_begins_without_the_others_serves_stale_reads_and_says_why_it_cannot_do_more() {
-    let mut cluster = Cluster::new(FLOTILLA, 3, &QUICK);
+    let mut cluster = Cluster::new(binary(), 3, &QUICK);
     cluster.spawn(0);
     cluster.server(0).wait_for_line("there is no leader yet");
     cluster.server(0).wait_for_line(READY);
@@ -123,7 +124,7 @@ fn member_that_begins_without_the_others_serves_stale_reads_and_says_why_it_cann
 
 #[test]
 fn flags_that_do_not_fit_are_refused_while_new_and_not_looked_at_later() {
-    let mut cluster = Cluster::new(FLOTILLA, 3, &QUICK);
+    let mut cluster = Cluster::new(binary(), 3, &QUICK);
     let good = cluster.setups[0].clone();
     let exits_with = |setup: &Setup, expected: i32, text: &str| {
         let mut server = setup.spawn();
@@ -188,7 +189,7 @@ fn flags_that_do_not_fit_are_refused_while_new_and_not_looked_at_later() {
 
 #[test]
 fn member_of_another_cluster_is_refused_on_both_sides() {
-    let mut cluster = Cluster::new(FLOTILLA, 3, &QUICK);
+    let mut cluster = Cluster::new(binary(), 3, &QUICK);
     cluster.setups[2]
         .flags
         .extend(["--initial-cluster-token", "another"].map(str::to_owned));
@@ -206,7 +207,7 @@ fn member_of_another_cluster_is_refused_on_both_sides() {
 
 #[test]
 fn member_that_lost_its_disk_is_refused_and_exits_and_the_others_go_on() {
-    let mut cluster = Cluster::start(FLOTILLA, 3, &QUICK);
+    let mut cluster = Cluster::start(binary(), 3, &QUICK);
     cluster.client(0).put("key", "value").unwrap();
     let wiped = (cluster.leader() + 1) % 3;
     cluster.kill(wiped);
@@ -224,7 +225,7 @@ fn member_that_lost_its_disk_is_refused_and_exits_and_the_others_go_on() {
 
 #[test]
 fn member_of_a_cluster_may_not_drop_what_it_acknowledged() {
-    let mut cluster = Cluster::new(FLOTILLA, 3, &QUICK);
+    let mut cluster = Cluster::new(binary(), 3, &QUICK);
     cluster.setups[0]
         .flags
         .push("--accept-suspect-tail".to_owned());
@@ -239,7 +240,7 @@ fn member_of_a_cluster_may_not_drop_what_it_acknowledged() {
 
 #[test]
 fn member_without_its_log_does_not_start() {
-    let mut cluster = Cluster::start(FLOTILLA, 3, &QUICK);
+    let mut cluster = Cluster::start(binary(), 3, &QUICK);
     cluster.kill(1);
     fs::remove_dir_all(cluster.data_dir(1).join("log")).unwrap();
     cluster.spawn(1);

@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 use flotilla_effort::{number, pick};
 use flotilla_tests::cluster::{Client, Cluster, Load};
 
-use super::{FLOTILLA, settle};
+use super::settle;
+use crate::binary;
 
 /// What one attempt to write may take: what was on its way to the dead leader is not waited for.
 const ATTEMPT: Duration = Duration::from_millis(150);
@@ -27,7 +28,7 @@ const RECORDED: usize = 3;
 )]
 fn fail_overs(flags: &[&str], bound: Duration) {
     let rounds = number("FLOTILLA_FAIL_OVERS").unwrap_or(pick(2, 2, 100));
-    let mut cluster = Cluster::start(FLOTILLA, 3, flags);
+    let mut cluster = Cluster::start(binary(), 3, flags);
     let load = Load::start(&cluster.urls(), RECORDED);
     let mut took = Vec::new();
     for round in 0..rounds {

@@ -6,7 +6,8 @@ use flotilla_effort::pick;
 use flotilla_tests::cluster::{Cluster, Fault, Load};
 use flotilla_tests::process::Server;
 
-use super::{CLIENTS, ELECTION, FLOTILLA, QUICK, outrun_the_log, settle, under_load};
+use super::{CLIENTS, ELECTION, QUICK, outrun_the_log, settle, under_load};
+use crate::binary;
 
 fn others(of: usize) -> [usize; 2] {
     [(of + 1) % 3, (of + 2) % 3]
@@ -135,7 +136,7 @@ fn slow_network_slows_writes_down_and_deposes_nobody() {
 
 #[test]
 fn write_on_its_way_to_a_leader_that_stops_is_not_called_failed() {
-    let cluster = Cluster::start(FLOTILLA, 3, &QUICK);
+    let cluster = Cluster::start(binary(), 3, &QUICK);
     // On a busy machine the leader may change at any time; then another one is stopped.
     let (leader, client) = (0..10)
         .find_map(|_| {
@@ -168,7 +169,7 @@ fn write_on_its_way_to_a_leader_that_stops_is_not_called_failed() {
 /// Three members, one of which missed more than the others keep and does not run; and clients.
 fn one_behind() -> (Cluster, Load, usize) {
     let flags = [&QUICK[..], &["--snapshot-count", "500"]].concat();
-    let mut cluster = Cluster::start(FLOTILLA, 3, &flags);
+    let mut cluster = Cluster::start(binary(), 3, &flags);
     let load = Load::start(&cluster.urls(), CLIENTS);
     let [behind, _] = others(cluster.leader());
     cluster.kill(behind);

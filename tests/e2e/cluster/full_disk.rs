@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 use flotilla_tests::cluster::{Client, Cluster, Load};
 use flotilla_tests::process::{PATIENCE, SmallDisk};
 
-use super::{CLIENTS, FLOTILLA, QUICK, settle};
+use super::{CLIENTS, QUICK, settle};
+use crate::binary;
 
 const DISK_MEGABYTES: u32 = 96;
 /// What is written until the log finds no room for another segment.
@@ -69,7 +70,7 @@ fn member_whose_disk_is_full_stops_nobody_and_comes_back_with_the_space() {
     let Some(disk) = SmallDisk::mount(DISK_MEGABYTES) else {
         return;
     };
-    let mut cluster = Cluster::new(FLOTILLA, 3, &QUICK);
+    let mut cluster = Cluster::new(binary(), 3, &QUICK);
     let small = 0;
     cluster.setups[small].data_dir = disk.path().join("data");
     cluster.start_all();

@@ -6,7 +6,8 @@ use flotilla_tests::cluster::{Cluster, Fault, Load};
 
 use tonic::Code;
 
-use super::{CLIENTS, FLOTILLA, QUICK, settle};
+use super::{CLIENTS, QUICK, settle};
+use crate::binary;
 
 /// Long enough for nothing but a hand-over to end a leadership early, on a busy machine too.
 const PATIENT: [&str; 4] = ["--heartbeat-interval", "100", "--election-timeout", "4000"];
@@ -19,7 +20,7 @@ fn id(cluster: &Cluster, member: usize) -> u64 {
 
 #[test]
 fn leadership_moves_to_the_voter_that_is_named_while_writes_go_on() {
-    let cluster = Cluster::start(FLOTILLA, 3, &PATIENT);
+    let cluster = Cluster::start(binary(), 3, &PATIENT);
     let load = Load::start(&cluster.urls(), CLIENTS);
     let leader = cluster.leader();
     let [next, other] = [(leader + 1) % 3, (leader + 2) % 3];
@@ -43,7 +44,7 @@ fn leadership_moves_to_the_voter_that_is_named_while_writes_go_on() {
 
 #[test]
 fn leader_that_is_told_to_stop_hands_over_first() {
-    let mut cluster = Cluster::start(FLOTILLA, 3, &PATIENT);
+    let mut cluster = Cluster::start(binary(), 3, &PATIENT);
     let leader = cluster.leader();
     let left = [(leader + 1) % 3, (leader + 2) % 3];
     let mut server = cluster.take(leader);
@@ -61,7 +62,7 @@ fn leader_that_is_told_to_stop_hands_over_first() {
 /// Writes wait while leadership is on its way, so it is on its way once, for an election timeout.
 #[test]
 fn leadership_that_cannot_move_stays_and_who_asked_is_told_in_time() {
-    let cluster = Cluster::start(FLOTILLA, 3, &QUICK);
+    let cluster = Cluster::start(binary(), 3, &QUICK);
     let load = Load::start(&cluster.urls(), CLIENTS);
     load.wait_for_writes(50);
     let leader = cluster.leader();

@@ -9,7 +9,8 @@ use flotilla_tests::process::READY;
 use tempfile::TempDir;
 
 use super::members::{grow, when_healthy};
-use super::{CLIENTS, FLOTILLA, QUICK, settle};
+use super::{CLIENTS, QUICK, settle};
+use crate::binary;
 
 /// An authority, and the certificates that members got from it.
 struct Keys {
@@ -50,7 +51,7 @@ impl Keys {
 
 /// Members that talk https from the beginning, not started yet.
 fn protected(members: usize) -> (Cluster, Keys) {
-    let (mut cluster, mut keys) = (Cluster::new(FLOTILLA, members, &QUICK), Keys::new());
+    let (mut cluster, mut keys) = (Cluster::new(binary(), members, &QUICK), Keys::new());
     for member in 0..members {
         keys.protect(&mut cluster, member);
     }
@@ -65,7 +66,7 @@ fn one_member_over_https_grows_to_three_replaces_a_lost_one_and_is_alone_again()
     let load = Load::start(&cluster.urls(), CLIENTS);
     load.wait_for_writes(50);
     for _ in 0..2 {
-        let new = cluster.add_setup(FLOTILLA, &QUICK);
+        let new = cluster.add_setup(binary(), &QUICK);
         keys.protect(&mut cluster, new);
         grow(&mut cluster, 0, new);
     }
@@ -103,7 +104,7 @@ fn five_members_over_https_get_a_sixth_while_one_is_lost() {
     let id = cluster.id(lost);
     cluster.kill(lost);
     // Its replacement comes before it leaves.
-    let new = cluster.add_setup(FLOTILLA, &QUICK);
+    let new = cluster.add_setup(binary(), &QUICK);
     keys.protect(&mut cluster, new);
     grow(&mut cluster, asked, new);
     let client = cluster.client(asked);
@@ -125,7 +126,7 @@ fn serves(cluster: &Cluster, member: usize, value: &str) {
 
 /// One after the other gets a new URL, and then a certificate and its start. The others have none meanwhile, and cannot call it.
 fn moves_to_https(members: usize) {
-    let (mut cluster, mut keys) = (Cluster::start(FLOTILLA, members, &QUICK), Keys::new());
+    let (mut cluster, mut keys) = (Cluster::start(binary(), members, &QUICK), Keys::new());
     let load = Load::start(&cluster.urls(), CLIENTS);
     load.wait_for_writes(50);
     for member in 0..members {

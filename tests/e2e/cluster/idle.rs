@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use flotilla_tests::cluster::Cluster;
 use flotilla_tests::http;
 
-use super::FLOTILLA;
+use crate::binary;
 
 /// Bytes in a second that one member sends another in beats: ten frames of less than 40, and a report of about 50. With heartbeats it is
 /// four times that at these timers.
@@ -47,7 +47,7 @@ fn wait_until_asleep(cluster: &Cluster, members: &[usize]) {
 
 #[test]
 fn cluster_without_clients_sends_beats_only_and_serves_at_once_when_asked() {
-    let cluster = Cluster::start(FLOTILLA, 3, &FAST_AND_PATIENT);
+    let cluster = Cluster::start(binary(), 3, &FAST_AND_PATIENT);
     cluster.client(0).put("key", "value").unwrap();
     let leader = cluster.leader();
     let term = cluster.client(leader).status().unwrap().raft_term;
@@ -71,7 +71,7 @@ fn cluster_without_clients_sends_beats_only_and_serves_at_once_when_asked() {
 
 #[test]
 fn leader_that_dies_while_its_cluster_sleeps_is_replaced() {
-    let mut cluster = Cluster::start(FLOTILLA, 3, &FAST);
+    let mut cluster = Cluster::start(binary(), 3, &FAST);
     for _ in 0..2 {
         let leader = cluster.leader();
         wait_until_asleep(&cluster, &[0, 1, 2]);

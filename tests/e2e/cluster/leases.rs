@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 
 use flotilla_tests::cluster::{Client, Cluster};
 
-use super::{FLOTILLA, QUICK};
+use super::QUICK;
+use crate::binary;
 
 /// Time passes for the lease meanwhile; the machine may be slow.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -36,7 +37,7 @@ fn id(cluster: &Cluster, member: usize) -> u64 {
 
 #[test]
 fn leadership_that_is_moved_gives_no_lease_its_time_back() {
-    let cluster = Cluster::start(FLOTILLA, 3, &QUICK);
+    let cluster = Cluster::start(binary(), 3, &QUICK);
     let leader = cluster.leader();
     let client = cluster.client(leader);
     let lease = client.grant(60).unwrap();
@@ -51,7 +52,7 @@ fn leadership_that_is_moved_gives_no_lease_its_time_back() {
 #[test]
 fn leader_that_stops_gives_no_lease_its_time_back() {
     for members in [1, 3] {
-        let mut cluster = Cluster::start(FLOTILLA, members, &QUICK);
+        let mut cluster = Cluster::start(binary(), members, &QUICK);
         let leader = cluster.leader();
         let lease = cluster.client(leader).grant(60).unwrap();
         let before = wait_for_left(&cluster.client(leader), lease, |left| left <= 55);
@@ -66,7 +67,7 @@ fn leader_that_stops_gives_no_lease_its_time_back() {
 
 #[test]
 fn leader_that_is_killed_gives_two_fifths_of_a_lease_back_at_most() {
-    let mut cluster = Cluster::start(FLOTILLA, 3, &QUICK);
+    let mut cluster = Cluster::start(binary(), 3, &QUICK);
     let leader = cluster.leader();
     let lease = cluster.client(leader).grant(20).unwrap();
     // A record is made after eight seconds, or nine where it waits for a whole one.

@@ -9,7 +9,8 @@ use kv_server::pb::etcdserverpb::Member;
 use tonic::{Code, Status};
 
 use super::status::status;
-use super::{CLIENTS, FLOTILLA, QUICK};
+use super::{CLIENTS, QUICK};
+use crate::binary;
 
 /// What the leader says when a member that was added as a voter is one.
 pub(super) const VOTES: &str = "promoted a new member to voter";
@@ -70,13 +71,13 @@ fn refused<T: std::fmt::Debug>(answer: Result<T, Status>, code: Code, text: &str
 
 #[test]
 fn one_member_grows_to_three_under_load() {
-    let mut cluster = Cluster::new(FLOTILLA, 1, &QUICK);
+    let mut cluster = Cluster::new(binary(), 1, &QUICK);
     // As without any flag: nobody else is told how to reach it.
     let reachable = peer_url(&cluster, 0);
     let default = "http://127.0.0.1:2380";
     cluster.setups[0].peer_url = Some(default.to_owned());
     cluster.setups[0].initial_cluster = Some(format!("m0={default}"));
-    let [one, two] = [0; 2].map(|_| cluster.add_setup(FLOTILLA, &QUICK));
+    let [one, two] = [0; 2].map(|_| cluster.add_setup(binary(), &QUICK));
     cluster.spawn(0);
     cluster.server(0).wait_for_line(READY);
     let load = Load::start(&cluster.urls(), CLIENTS);
@@ -136,10 +137,10 @@ fn one_member_grows_to_three_under_load() {
 
 #[test]
 fn learner_serves_stale_reads_only_until_it_is_promoted() {
-    let mut cluster = Cluster::start(FLOTILLA, 1, &QUICK);
+    let mut cluster = Cluster::start(binary(), 1, &QUICK);
     let client = cluster.client(0);
     client.put("key", "value").unwrap();
-    let learner = cluster.add_setup(FLOTILLA, &QUICK);
+    let learner = cluster.add_setup(binary(), &QUICK);
     let url = peer_url(&cluster, learner);
     let (added, members) = client.member_add(&url, true).unwrap();
     assert!(added.is_learner);
@@ -222,7 +223,7 @@ fn ends_as_removed(cluster: &mut Cluster, member: usize) {
 
 #[test]
 fn removed_members_stop_and_stay_out_and_the_others_go_on() {
-    let mut cluster = Cluster::start(FLOTILLA, 3, &QUICK);
+    let mut cluster = Cluster::start(binary(), 3, &QUICK);
     let load = Load::start(&cluster.urls(), CLIENTS);
     load.wait_for_writes(50);
     let leader = cluster.leader();
@@ -242,7 +243,7 @@ fn removed_members_stop_and_stay_out_and_the_others_go_on() {
     cluster.spawn(gone);
     ends_as_removed(&mut cluster, gone);
 
-    let new = cluster.add_setup(FLOTILLA, &QUICK);
+    let new = cluster.add_setup(binary(), &QUICK);
     grow(&mut cluster, leader, new);
     load.wait_for_writes(50);
     // Now the one that leads, asked by itself.
@@ -263,7 +264,7 @@ fn removed_members_stop_and_stay_out_and_the_others_go_on() {
 
 #[test]
 fn member_that_was_down_when_it_was_removed_is_told_when_it_comes_back() {
-    let mut cluster = Cluster::start(FLOTILLA, 3, &QUICK);
+    let mut cluster = Cluster::start(binary(), 3, &QUICK);
     let leader = cluster.leader();
     let gone = (leader + 1) % 3;
     let id = cluster.id(gone);
@@ -278,7 +279,7 @@ fn member_that_was_down_when_it_was_removed_is_told_when_it_comes_back() {
 
 #[test]
 fn changes_that_could_cost_the_quorum_are_refused() {
-    let mut cluster = Cluster::start(FLOTILLA, 3, &QUICK);
+    let mut cluster = Cluster::start(binary(), 3, &QUICK);
     let leader = cluster.leader();
     let [down, up] = [(leader + 1) % 3, (leader + 2) % 3];
     cluster.kill(down);
@@ -301,8 +302,8 @@ fn changes_that_could_cost_the_quorum_are_refused() {
 
 #[test]
 fn process_that_is_no_member_does_not_join() {
-    let mut cluster = Cluster::start(FLOTILLA, 1, &QUICK);
-    let stranger = cluster.add_setup(FLOTILLA, &QUICK);
+    let mut cluster = Cluster::start(binary(), 1, &QUICK);
+    let stranger = cluster.add_setup(binary(), &QUICK);
     let members = cluster.client(0).members().unwrap();
     let own = Member {
         peer_ur_ls: vec![peer_url(&cluster, stranger)],
@@ -321,8 +322,8 @@ fn process_that_is_no_member_does_not_join() {
 
 #[test]
 fn member_that_was_added_and_began_a_cluster_of_its_own_is_told_so() {
-    let mut cluster = Cluster::start(FLOTILLA, 1, &QUICK);
-    let new = cluster.add_setup(FLOTILLA, &QUICK);
+    let mut cluster = Cluster::start(binary(), 1, &QUICK);
+    let new = cluster.add_setup(binary(), &QUICK);
     let client = cluster.client(0);
     let (added, members) = client.member_add(&peer_url(&cluster, new), false).unwrap();
     cluster.joins(new, &members);

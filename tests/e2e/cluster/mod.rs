@@ -36,7 +36,8 @@ use kv_server::pb::etcdserverpb::PutRequest;
 use kv_server::pb::etcdserverpb::kv_client::KvClient;
 use tokio::task::JoinSet;
 
-const FLOTILLA: &str = env!("CARGO_BIN_EXE_flotilla");
+use crate::binary;
+
 /// etcd's defaults are 100 and 1,000; tests wait for many elections.
 const QUICK: [&str; 4] = ["--heartbeat-interval", "50", "--election-timeout", "400"];
 const ELECTION: Duration = Duration::from_millis(400);
@@ -44,7 +45,7 @@ const CLIENTS: usize = 6;
 
 /// Three members that serve, and clients of them that have begun.
 fn under_load() -> (Cluster, Load) {
-    let cluster = Cluster::start(FLOTILLA, 3, &QUICK);
+    let cluster = Cluster::start(binary(), 3, &QUICK);
     let load = Load::start(&cluster.urls(), CLIENTS);
     load.wait_for_writes(50);
     (cluster, load)

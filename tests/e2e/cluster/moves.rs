@@ -4,11 +4,12 @@
 use flotilla_tests::cluster::{Cluster, Fault, Load};
 use flotilla_tests::process::READY;
 
-use super::{CLIENTS, FLOTILLA, QUICK, settle};
+use super::{CLIENTS, QUICK, settle};
+use crate::binary;
 
 #[test]
 fn members_that_are_told_to_move_serve_until_they_do_and_then_again() {
-    let mut cluster = Cluster::start(FLOTILLA, 3, &QUICK);
+    let mut cluster = Cluster::start(binary(), 3, &QUICK);
     let load = Load::start(&cluster.urls(), CLIENTS);
     load.wait_for_writes(50);
     for member in 0..3 {
@@ -30,7 +31,7 @@ fn members_that_are_told_to_move_serve_until_they_do_and_then_again() {
 
 #[test]
 fn member_whose_links_break_before_it_moves_calls_the_others_and_serves() {
-    let mut cluster = Cluster::start(FLOTILLA, 3, &QUICK);
+    let mut cluster = Cluster::start(binary(), 3, &QUICK);
     let moving = (cluster.leader() + 1) % 3;
     let (id, client) = (cluster.id(moving), cluster.client(moving));
     let url = cluster.use_another_address_at(moving);

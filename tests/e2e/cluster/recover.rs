@@ -7,10 +7,11 @@ use flotilla_tests::cluster::Cluster;
 use flotilla_tests::process::READY;
 
 use super::members::grow;
-use super::{FLOTILLA, QUICK, settle, under_load};
+use super::{QUICK, settle, under_load};
+use crate::binary;
 
 fn recover(dirs: &[&Path], flags: &[&str]) -> Output {
-    let mut command = Command::new(FLOTILLA);
+    let mut command = Command::new(binary());
     command.arg("recover").args(dirs).args(flags);
     command.output().unwrap()
 }
@@ -108,7 +109,7 @@ fn last_member_becomes_a_cluster_of_its_own_with_everything_that_it_has() {
     // It grows to three, with members that are new.
     let mut all = vec![left];
     for _ in 0..2 {
-        let new = cluster.add_setup(FLOTILLA, &QUICK);
+        let new = cluster.add_setup(binary(), &QUICK);
         grow(&mut cluster, left, new);
         all.push(new);
     }
@@ -126,7 +127,7 @@ fn last_member_becomes_a_cluster_of_its_own_with_everything_that_it_has() {
 
 #[test]
 fn member_that_decides_alone_is_not_recovered() {
-    let mut cluster = Cluster::start(FLOTILLA, 1, &[]);
+    let mut cluster = Cluster::start(binary(), 1, &[]);
     cluster.client(0).put("key", "value").unwrap();
     cluster.kill(0);
     let dir = cluster.data_path(0);

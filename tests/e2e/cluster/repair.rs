@@ -10,7 +10,8 @@ use flotilla_tests::http;
 use flotilla_tests::process::READY;
 
 use super::members::{grow, when_healthy};
-use super::{CLIENTS, FLOTILLA, QUICK, settle};
+use super::{CLIENTS, QUICK, settle};
+use crate::binary;
 
 const BEGUN_ANEW: &str = "acknowledged and was rebuilt";
 const REPAIRED: &str = "repaired: the log is complete again";
@@ -58,7 +59,7 @@ pub(crate) fn lose_all_segments(data_dir: &Path) {
 
 /// Three members, clients, and more than one segment in each log.
 fn with_segments() -> (Cluster, Load) {
-    let cluster = Cluster::start(FLOTILLA, 3, &QUICK);
+    let cluster = Cluster::start(binary(), 3, &QUICK);
     let load = Load::start(&cluster.urls(), CLIENTS);
     fill(&cluster);
     (cluster, load)
@@ -168,7 +169,7 @@ fn member_with_a_damaged_log_and_damaged_votes_refuses_to_start() {
 
 /// What `flotilla log verify` says of a damaged log.
 fn verify(data_dir: &Path) -> String {
-    let verified = Command::new(FLOTILLA)
+    let verified = Command::new(binary())
         .args(["log", "verify"])
         .arg(data_dir)
         .output()
@@ -240,7 +241,7 @@ fn data_directory_from_before_a_repair_is_refused_when_it_is_put_back() {
 /// It votes and acknowledges as the original does, and has forgotten what that did since.
 #[test]
 fn copy_of_a_data_directory_beside_the_original_is_told_of() {
-    let mut cluster = Cluster::start(FLOTILLA, 3, &QUICK);
+    let mut cluster = Cluster::start(binary(), 3, &QUICK);
     let leader = cluster.leader();
     let original = (leader + 1) % 3;
     cluster.stop(original);
@@ -250,7 +251,7 @@ fn copy_of_a_data_directory_beside_the_original_is_told_of() {
         cluster.setups[original].url(),
     );
     let same = ["--name", &name, "--advertise-client-urls", &url];
-    let copy = cluster.add_setup(FLOTILLA, &[&QUICK[..], &same].concat());
+    let copy = cluster.add_setup(binary(), &[&QUICK[..], &same].concat());
     copy_all(cluster.data_dir(original), cluster.data_dir(copy));
     // Nobody knows which of them hears of the leader, so one may never serve.
     cluster.spawn(original);

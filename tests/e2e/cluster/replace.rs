@@ -6,12 +6,13 @@ use flotilla_tests::cluster::{Cluster, Load};
 use tonic::Code;
 
 use super::members::{grow, when_healthy};
-use super::{CLIENTS, FLOTILLA, QUICK, outrun_the_log};
+use super::{CLIENTS, QUICK, outrun_the_log};
+use crate::binary;
 
 #[test]
 fn member_that_lost_its_disk_is_removed_added_and_caught_up_by_a_snapshot() {
     let flags = [&QUICK[..], &["--snapshot-count", "500"]].concat();
-    let mut cluster = Cluster::start(FLOTILLA, 3, &flags);
+    let mut cluster = Cluster::start(binary(), 3, &flags);
     let load = Load::start(&cluster.urls(), CLIENTS);
     let leader = cluster.leader();
     let wiped = (leader + 1) % 3;
@@ -42,7 +43,7 @@ fn member_that_lost_its_disk_is_removed_added_and_caught_up_by_a_snapshot() {
 #[test]
 fn members_replaced_one_after_the_other_while_leaders_die_lose_nothing() {
     let flags = [&QUICK[..], &["--strict-reconfig-check=false"]].concat();
-    let mut cluster = Cluster::start(FLOTILLA, 3, &flags);
+    let mut cluster = Cluster::start(binary(), 3, &flags);
     let load = Load::start(&cluster.urls(), CLIENTS);
     for round in 0..3 {
         load.wait_for_writes(50);

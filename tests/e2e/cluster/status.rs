@@ -5,10 +5,11 @@ use std::process::{Command, Output};
 use flotilla_tests::cluster::Cluster;
 use serde_json::Value;
 
-use super::{FLOTILLA, QUICK};
+use super::QUICK;
+use crate::binary;
 
 pub(super) fn status(endpoints: &[String], flags: &[&str]) -> Output {
-    let mut command = Command::new(FLOTILLA);
+    let mut command = Command::new(binary());
     command
         .args(["status", "--endpoints", &endpoints.join(",")])
         .args(flags);
@@ -38,7 +39,7 @@ fn lines(output: &Output) -> Vec<Value> {
 
 #[test]
 fn status_shows_every_member_and_says_what_is_wrong() {
-    let mut cluster = Cluster::start(FLOTILLA, 3, &QUICK);
+    let mut cluster = Cluster::start(binary(), 3, &QUICK);
     let urls = cluster.urls();
     cluster.client(0).put("key", "value").unwrap();
     cluster.wait_for_equal_state();
@@ -105,7 +106,7 @@ fn status_shows_every_member_and_says_what_is_wrong() {
 
 #[test]
 fn member_alone_is_healthy_as_soon_as_it_is_ready() {
-    let mut cluster = Cluster::new(FLOTILLA, 1, &[]);
+    let mut cluster = Cluster::new(binary(), 1, &[]);
     for _ in 0..5 {
         cluster.start_all();
         ends(&status(&cluster.urls(), &[]), 0, &["healthy; a single"]);
@@ -115,8 +116,8 @@ fn member_alone_is_healthy_as_soon_as_it_is_ready() {
 
 #[test]
 fn endpoints_of_two_clusters_are_told_apart() {
-    let one = Cluster::start(FLOTILLA, 1, &[]);
-    let other = Cluster::start(FLOTILLA, 1, &["--initial-cluster-token", "other"]);
+    let one = Cluster::start(binary(), 1, &[]);
+    let other = Cluster::start(binary(), 1, &["--initial-cluster-token", "other"]);
     let both = [one.urls(), other.urls()].concat();
     ends(&status(&both, &[]), 1, &["belong to different clusters"]);
     let alone = "healthy; a single member: when it stops, so does the database";

@@ -9,7 +9,8 @@ use flotilla_effort::skip;
 use flotilla_tests::cluster::{Client, Cluster, Load};
 use flotilla_tests::process::{PATIENCE, READY, Setup};
 
-use super::{CLIENTS, FLOTILLA, QUICK, settle};
+use super::{CLIENTS, QUICK, settle};
+use crate::binary;
 use crate::{consul, ranged};
 
 /// The program of a release.
@@ -32,7 +33,7 @@ fn reads_format_2(program: &str) -> bool {
 fn release_opens_todays_directory_or_names_the_format_that_it_cannot_read() {
     let Some(old) = release() else { return };
     let dir = tempfile::tempdir().unwrap();
-    let mut setup = Setup::new(FLOTILLA, &dir.path().join("data"));
+    let mut setup = Setup::new(binary(), &dir.path().join("data"));
     let mut run = |program: &str, value: &str, work: &dyn Fn(&str)| {
         setup.program[0] = program.to_owned();
         let mut server = setup.start();
@@ -45,7 +46,7 @@ fn release_opens_todays_directory_or_names_the_format_that_it_cannot_read() {
     let create = |url: &str| {
         let line = ["ranges", "create", "bank", "--endpoint", url];
         assert!(
-            Command::new(FLOTILLA)
+            Command::new(binary())
                 .args(line)
                 .status()
                 .unwrap()
@@ -53,14 +54,14 @@ fn release_opens_todays_directory_or_names_the_format_that_it_cannot_read() {
         );
         ranged::write_and_read_back(&[url.to_owned()], 0);
     };
-    run(FLOTILLA, "today", &|_| ());
+    run(binary(), "today", &|_| ());
     assert_eq!(run(&old, "release", &|_| ()).unwrap(), "today");
-    assert_eq!(run(FLOTILLA, "ranges", &create).unwrap(), "release");
+    assert_eq!(run(binary(), "ranges", &create).unwrap(), "release");
 
     if reads_format_2(&old) {
         let write = |round| move |url: &str| ranged::write_and_read_back(&[url.to_owned()], round);
         assert_eq!(run(&old, "release", &write(1)).unwrap(), "ranges");
-        assert_eq!(run(FLOTILLA, "today", &write(2)).unwrap(), "release");
+        assert_eq!(run(binary(), "today", &write(2)).unwrap(), "release");
         return;
     }
 
@@ -68,7 +69,7 @@ fn release_opens_todays_directory_or_names_the_format_that_it_cannot_read() {
     let mut refusing = setup.spawn();
     refusing.wait_for_line("format version 2, but this version of flotilla reads up to 1");
     assert!(!refusing.wait_exit().success(), "{refusing}");
-    setup.program[0] = FLOTILLA.to_owned();
+    setup.program[0] = binary().to_owned();
     let server = setup.start();
     let before = Client::new(server.url(), PATIENCE).put("by", "today");
     assert_eq!(before.unwrap().unwrap(), "ranges");
@@ -106,7 +107,7 @@ fn members_of_a_release_are_upgraded_one_after_the_other_and_nothing_is_lost() {
         cluster.stop(member);
         // Some of what it missed comes from members of the other version.
         load.wait_for_writes(100);
-        cluster.setups[member].program[0] = FLOTILLA.to_owned();
+        cluster.setups[member].program[0] = binary().to_owned();
         cluster.spawn(member);
         cluster.server(member).wait_for_line(READY);
         use_other_kinds(member + 1);

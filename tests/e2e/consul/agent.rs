@@ -10,7 +10,8 @@ use flotilla_tests::process::{Setup, free_port};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-use super::{FLOTILLA, SERVED, ask, format_of, get, put, served};
+use super::{SERVED, ask, format_of, get, put, served};
+use crate::binary;
 
 /// A process that is killed when the test ends.
 pub(super) struct Agent(pub(super) Child);
@@ -26,7 +27,7 @@ impl Drop for Agent {
 impl Agent {
     /// Starts `consul agent`, and waits until it serves.
     pub(super) fn start(dir: &Path, args: &[&str]) -> Self {
-        let mut child = Command::new(FLOTILLA)
+        let mut child = Command::new(binary())
             .args(["consul", "agent"])
             .args(args)
             .env("TMPDIR", dir)
@@ -88,7 +89,7 @@ fn of_test_server(dir: &Path, http: u16) -> String {
 }
 
 fn output(args: &[&str]) -> Output {
-    Command::new(FLOTILLA).args(args).output().unwrap()
+    Command::new(binary()).args(args).output().unwrap()
 }
 
 #[test]
@@ -133,7 +134,7 @@ fn agent_takes_the_file_of_gos_test_server_and_keeps_its_data() {
 #[test]
 fn acknowledged_keys_are_there_after_kill_9() {
     let dir = tempfile::tempdir().unwrap();
-    let mut setup = Setup::new(FLOTILLA, &dir.path().join("data"));
+    let mut setup = Setup::new(binary(), &dir.path().join("data"));
     let (port, flags) = served();
     setup.flags = flags.to_vec();
     for round in 0..3 {
@@ -151,7 +152,7 @@ fn acknowledged_keys_are_there_after_kill_9() {
 #[test]
 fn directory_without_a_datacenter_keeps_the_way_back() {
     let dir = tempfile::tempdir().unwrap();
-    let mut setup = Setup::new(FLOTILLA, &dir.path().join("data"));
+    let mut setup = Setup::new(binary(), &dir.path().join("data"));
     let keyspace = format!("other=http://127.0.0.1:{}", free_port());
     setup.flags = vec!["--keyspace".to_owned(), keyspace];
     let server = setup.start();
@@ -163,7 +164,7 @@ fn directory_without_a_datacenter_keeps_the_way_back() {
 #[test]
 fn name_of_a_keyspace_is_refused_for_a_datacenter() {
     let dir = tempfile::tempdir().unwrap();
-    let mut setup = Setup::new(FLOTILLA, &dir.path().join("data"));
+    let mut setup = Setup::new(binary(), &dir.path().join("data"));
     let url = format!("http://127.0.0.1:{}", free_port());
     setup.flags = vec!["--keyspace".to_owned(), format!("dc1={url}")];
     let server = setup.start();
@@ -208,7 +209,7 @@ fn wrong_flags_are_refused_with_what_to_do() {
 fn version_is_consuls_also_under_its_name() {
     let dir = tempfile::tempdir().unwrap();
     let consul = dir.path().join("consul");
-    symlink(FLOTILLA, &consul).unwrap();
+    symlink(binary(), &consul).unwrap();
     let output = Command::new(consul)
         .args(["version", "-format=json"])
         .output()

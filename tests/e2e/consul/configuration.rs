@@ -14,7 +14,8 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::agent::Agent;
-use super::{FLOTILLA, ask, read, served, until};
+use super::{ask, read, served, until};
+use crate::binary;
 
 #[test]
 fn server_is_ready_once_all_usable_definitions_are_registered() {
@@ -26,7 +27,7 @@ fn server_is_ready_once_all_usable_definitions_are_registered() {
     fs::write(&file, settings.to_string()).unwrap();
     let manager = UnixDatagram::bind(dir.path().join("notify")).unwrap();
     manager.set_read_timeout(Some(PATIENCE)).unwrap();
-    let mut setup = Setup::new(FLOTILLA, &dir.path().join("data"));
+    let mut setup = Setup::new(binary(), &dir.path().join("data"));
     let ((port, flags), dns) = (served(), free_port());
     setup.flags = flags.to_vec();
     setup.flags.extend([
@@ -49,7 +50,7 @@ fn server_is_ready_once_all_usable_definitions_are_registered() {
     }
     // This request does not wait in the backlog of Consul's port.
     let status = ["status", "--endpoints", server.url()];
-    let status = Command::new(FLOTILLA).args(status).output().unwrap();
+    let status = Command::new(binary()).args(status).output().unwrap();
     let text = String::from_utf8(status.stdout).unwrap();
     for expected in ["a.json:1: Interval", "a.json:1: datacenter: ignored"] {
         assert!(text.contains(expected), "{text}");
@@ -160,7 +161,7 @@ fn agent_with_verify_incoming_serves_only_clients_with_a_certificate() {
 
 /// Runs a server that cannot create its data directory. The exit code is 2 if it refuses its configuration, and otherwise 1.
 fn without_a_directory(args: &[&str]) -> (Option<i32>, String) {
-    let mut command = Command::new(FLOTILLA);
+    let mut command = Command::new(binary());
     let output = command
         .args(args)
         .arg("--data-dir=/dev/null/data")
@@ -259,7 +260,7 @@ fn options_that_protect_less_than_the_files_are_refused() {
 
 #[test]
 fn every_flag_of_the_agent_is_obeyed_or_named_as_ignored() {
-    let help = Command::new(FLOTILLA)
+    let help = Command::new(binary())
         .args(["consul", "agent", "--help"])
         .output();
     let help = String::from_utf8(help.unwrap().stdout).unwrap();

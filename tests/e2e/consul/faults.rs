@@ -6,7 +6,8 @@ use flotilla_tests::process::{Setup, SmallDisk};
 use serde_json::{Value, json};
 
 use super::members::{leader, three};
-use super::{FLOTILLA, ask, park, read, receive, served, try_ask, until, wait_for_node};
+use super::{ask, park, read, receive, served, try_ask, until, wait_for_node};
+use crate::binary;
 
 /// Puts something, again while there is no leader or no room.
 fn insist(port: u16, path: &str, body: &str) -> Value {
@@ -146,7 +147,7 @@ fn full_disk_refuses_writes_with_500_and_loses_nothing() {
     };
     let ballast = disk.path().join("ballast");
     fs::write(&ballast, vec![0; 44 << 20]).unwrap();
-    let setup = Setup::new(FLOTILLA, &disk.path().join("data"));
+    let setup = Setup::new(binary(), &disk.path().join("data"));
     fill_and_recover(setup, "the disk is full", || {
         fs::remove_file(&ballast).unwrap()
     });
@@ -155,7 +156,7 @@ fn full_disk_refuses_writes_with_500_and_loses_nothing() {
 #[test]
 fn full_quota_refuses_writes_with_500_until_keys_are_removed() {
     let dir = tempfile::tempdir().unwrap();
-    let mut setup = Setup::new(FLOTILLA, &dir.path().join("data"));
+    let mut setup = Setup::new(binary(), &dir.path().join("data"));
     setup.flags = vec!["--quota-backend-bytes=2000000".to_owned()];
     fill_and_recover(setup, "no space left", || ());
 }

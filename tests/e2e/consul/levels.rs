@@ -15,7 +15,8 @@ use multiraft::transport::{
 use raft_log::{GroupId, NodeId, StoreId};
 use raft_node::core::Message;
 
-use super::{FLOTILLA, format_of, served, until};
+use super::{format_of, served, until};
+use crate::binary;
 
 struct Deaf;
 
@@ -76,7 +77,7 @@ pub(crate) fn member(cluster: &Cluster, boot: u64, level: u32) -> Transport {
 #[test]
 fn datacenter_waits_for_a_member_of_an_older_version_which_is_named() {
     let flags = ["--heartbeat-interval", "50", "--election-timeout", "400"];
-    let mut cluster = Cluster::new(FLOTILLA, 3, &flags);
+    let mut cluster = Cluster::new(binary(), 3, &flags);
     for setup in &mut cluster.setups {
         setup.flags.extend(served().1);
     }

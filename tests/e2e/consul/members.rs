@@ -2,13 +2,14 @@
 
 use flotilla_tests::cluster::Cluster;
 
-use super::{FLOTILLA, SERVED, ask, get, put, read, served, until, wait_for_node};
+use super::{SERVED, ask, get, put, read, served, until, wait_for_node};
+use crate::binary;
 
 const QUICK: [&str; 4] = ["--heartbeat-interval", "50", "--election-timeout", "400"];
 
 /// Three members that have registered themselves, and the ports of their API.
 pub(super) fn three() -> (Cluster, Vec<u16>) {
-    let mut cluster = Cluster::new(FLOTILLA, 3, &QUICK);
+    let mut cluster = Cluster::new(binary(), 3, &QUICK);
     let mut ports = Vec::new();
     for setup in &mut cluster.setups {
         let (port, flags) = served();

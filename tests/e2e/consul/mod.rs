@@ -25,7 +25,8 @@ use flotilla_tests::process::{PATIENCE, Server, Setup, free_port};
 use serde_json::Value;
 use tempfile::TempDir;
 
-const FLOTILLA: &str = env!("CARGO_BIN_EXE_flotilla");
+use crate::binary;
+
 /// Part of the line that is logged once Consul's clients are served.
 const SERVED: &str = "ready to serve Consul's clients";
 const HOST: &str = "Host: localhost";
@@ -110,7 +111,7 @@ impl Alone {
         let file = dir.path().join("consul.json");
         settings["node_name"] = "node".into();
         fs::write(&file, settings.to_string()).unwrap();
-        let mut setup = Setup::new(FLOTILLA, &dir.path().join("data"));
+        let mut setup = Setup::new(binary(), &dir.path().join("data"));
         let ((port, flags), dns) = (served(), free_port());
         setup.flags = flags.to_vec();
         setup.flags.extend([

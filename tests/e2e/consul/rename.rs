@@ -5,13 +5,14 @@ use std::fs;
 use flotilla_tests::process::Setup;
 use serde_json::json;
 
-use super::{FLOTILLA, SERVED, read, served, write};
+use super::{SERVED, read, served, write};
+use crate::binary;
 
 #[test]
 fn member_with_a_new_node_name_keeps_its_services_and_checks() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("consul.json");
-    let mut setup = Setup::new(FLOTILLA, &dir.path().join("data"));
+    let mut setup = Setup::new(binary(), &dir.path().join("data"));
     let (port, flags) = served();
     setup.flags = flags.to_vec();
     setup

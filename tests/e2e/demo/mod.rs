@@ -16,17 +16,17 @@ use flotilla_tests::process::{PATIENCE, free_port};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
+use crate::binary;
 use crate::gateway::http::ask_at;
 use crate::memory;
 
-const FLOTILLA: &str = env!("CARGO_BIN_EXE_flotilla");
 /// The page's, and two for each of four members.
 const PORTS: usize = 9;
 
 /// A demo whose directory is made in `dir`.
 fn demo(dir: &Path, flags: &[&str]) -> Command {
     let ports = [(); PORTS].map(|()| free_port().to_string());
-    let mut command = Command::new(FLOTILLA);
+    let mut command = Command::new(binary());
     command.args(["demo", "--ports", &ports.join(",")]);
     command.args(flags).env("TMPDIR", dir).stdin(Stdio::null());
     command
@@ -136,7 +136,7 @@ fn port_that_is_taken_and_directory_in_use_are_refused_before_anything_starts() 
         (["--ports", &port], 1, "is taken"),
         (["--keep", keep], 2, "is not empty; specify a new directory"),
     ] {
-        let refused = Command::new(FLOTILLA).arg("demo").args(flags).output();
+        let refused = Command::new(binary()).arg("demo").args(flags).output();
         let refused = refused.unwrap();
         let text = String::from_utf8(refused.stderr).unwrap();
         assert_eq!(refused.status.code(), Some(code), "{text}");
@@ -309,7 +309,7 @@ fn transfer_spans_two_leaders_split_keeps_the_sum_and_wrong_sum_fails_the_demo()
     let url = picture["members"][0]["url"].as_str().unwrap();
     until("another client empties an account", || {
         let flags = ["txn", "--endpoint", url, "-k", "bank", "put hana 0"];
-        Command::new(FLOTILLA)
+        Command::new(binary())
             .args(flags)
             .output()
             .unwrap()

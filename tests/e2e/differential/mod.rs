@@ -36,6 +36,8 @@ use calls::{Answer, Call, Clients};
 use generate::{Known, one_in, pick};
 use watching::{Compared, Pair, Recorder};
 
+use crate::binary;
+
 const STREAMS: usize = 3;
 const WATCHERS_MAX: usize = 12;
 /// What a printed answer may have.
@@ -413,7 +415,7 @@ impl Plan {
     /// Both servers, etcd first, with the same flags.
     fn setups(&self, flags: &[String]) -> [Setup; 2] {
         let dir = self.dir.path();
-        let mut ours = Setup::new(env!("CARGO_BIN_EXE_flotilla"), &dir.join("ours"));
+        let mut ours = Setup::new(binary(), &dir.join("ours"));
         let mut theirs = Setup::new(&self.etcd, &dir.join("etcd"));
         theirs.program = vec![self.etcd.clone()];
         // Nothing is compared that needs its disk.

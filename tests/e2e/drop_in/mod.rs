@@ -19,6 +19,8 @@ use flotilla_tests::pki::Authority;
 use flotilla_tests::process::{PATIENCE, READY, free_port};
 use tempfile::TempDir;
 
+use crate::binary;
+
 /// The flags of etcd 3.6.15 with their defaults, in the order of its help, without those that are there under a newer name as well.
 const FLAGS: &[(&str, &str)] = &[
     // Member.
@@ -213,7 +215,7 @@ fn script(dir: &TempDir) -> PathBuf {
     let path = dir.path().join("etcd");
     let write = r#"printf '#!/bin/sh\nexec %s server "$@"\n' "$0" >"$1" && chmod +x "$1""#;
     let status = Command::new("sh")
-        .args(["-c", write, env!("CARGO_BIN_EXE_flotilla")])
+        .args(["-c", write, binary()])
         .arg(&path)
         .status()
         .unwrap();

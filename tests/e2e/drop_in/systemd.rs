@@ -11,6 +11,7 @@ use flotilla_tests::process::{PATIENCE, free_port};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::Etcd;
+use crate::binary;
 
 /// The settings of the unit that etcd's packages install; the program alone is another one.
 const OF_ETCD: &str = "
@@ -44,7 +45,7 @@ fn start(unit: &str, data_dir: &Path, socket: &str) -> (Etcd, String) {
     let line = values(unit, "ExecStart")[0];
     let mut words = line.split(' ');
     assert!(words.next().unwrap().ends_with("/flotilla"), "{line}");
-    let mut command = Command::new(env!("CARGO_BIN_EXE_flotilla"));
+    let mut command = Command::new(binary());
     command.args(words).env("NOTIFY_SOCKET", socket);
     for variable in values(unit, "Environment") {
         let (name, value) = variable.split_once('=').unwrap();

@@ -12,6 +12,8 @@ use multiraft::tls::{ClientTls, ClientTlsOptions, connect_url};
 use pb::kv_client::KvClient;
 use tonic::{Code, Status};
 
+use crate::binary;
+
 /// Writes a key over gRPC.
 fn put(url: &str) -> Result<(), Status> {
     put_over(url, None)
@@ -33,8 +35,7 @@ fn put_over(url: &str, tls: Option<&ClientTls>) -> Result<(), Status> {
 
 /// A member of a cluster whose members and clients use files in a directory.
 fn of_files(dir: &Path, name: &str, members: &[&str]) -> Setup {
-    let binary = env!("CARGO_BIN_EXE_flotilla");
-    let mut setup = Setup::new(binary, &dir.join(format!("{name}.data")));
+    let mut setup = Setup::new(binary(), &dir.join(format!("{name}.data")));
     let peer = |name: &str| format!("unix://{}/{name}.peer", dir.display());
     name.clone_into(&mut setup.name);
     setup.peer_url = Some(peer(name));
@@ -79,7 +80,7 @@ fn protected_socket_file_serves_who_trusts_its_certificate() {
     let dir = tempfile::tempdir().unwrap();
     let authority = Authority::new(dir.path(), "authority");
     let pair = authority.issue("server", 1, &["localhost"]);
-    let mut setup = Setup::new(env!("CARGO_BIN_EXE_flotilla"), &dir.path().join("data"));
+    let mut setup = Setup::new(binary(), &dir.path().join("data"));
     let url = format!("unixs://{}", dir.path().join("socket").display());
     setup.flags = vec![
         format!("--listen-client-urls={url}"),
@@ -92,7 +93,7 @@ fn protected_socket_file_serves_who_trusts_its_certificate() {
         ..ClientTlsOptions::default()
     };
     put_over(&url, Some(&ClientTls::open(options).unwrap())).unwrap();
-    let saved = Command::new(env!("CARGO_BIN_EXE_flotilla"))
+    let saved = Command::new(binary())
         .args(["snapshot", "save", "--endpoint", &url, "--cacert"])
         .args([authority.file(), dir.path().join("backup")])
         .output()
@@ -103,7 +104,7 @@ fn protected_socket_file_serves_who_trusts_its_certificate() {
 #[test]
 fn http_with_a_port_of_its_own_is_nowhere_else() {
     let dir = tempfile::tempdir().unwrap();
-    let mut setup = Setup::new(env!("CARGO_BIN_EXE_flotilla"), &dir.path().join("data"));
+    let mut setup = Setup::new(binary(), &dir.path().join("data"));
     let http = free_port();
     let url = format!("http://127.0.0.1:{http}");
     setup.flags = vec![format!("--listen-client-http-urls={url}")];

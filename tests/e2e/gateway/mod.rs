@@ -14,9 +14,11 @@ mod streams;
 
 use flotilla_tests::process::{Server, Setup};
 
+use crate::binary;
+
 fn with_server(flags: &[&str], run: impl FnOnce(&Server)) {
     let dir = tempfile::tempdir().unwrap();
-    let mut setup = Setup::new(env!("CARGO_BIN_EXE_flotilla"), &dir.path().join("data"));
+    let mut setup = Setup::new(binary(), &dir.path().join("data"));
     setup.flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
     let mut server = setup.start();
     run(&server);

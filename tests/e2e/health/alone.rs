@@ -16,7 +16,8 @@ use pb::maintenance_client::MaintenanceClient;
 use pb::watch_client::WatchClient;
 use pb::{CompactionRequest, DeleteRangeRequest};
 
-use super::{FLOTILLA, Watched, client, put_many, start};
+use super::{Watched, client, put_many, start};
+use crate::binary;
 use crate::memory;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -29,7 +30,7 @@ fn backup_and_certificate_are_told_of_by_the_clock_of_the_test() {
     let authority = Authority::new(dir.path(), "authority");
     let issue = |year| authority.issue_until("server", 1, &["127.0.0.1"], (year, 1, 1));
     let identity = issue(2090);
-    let setup = Setup::new(FLOTILLA, &dir.path().join("data"));
+    let setup = Setup::new(binary(), &dir.path().join("data"));
     // It has run for a while.
     let begun = SystemTime::UNIX_EPOCH.elapsed().unwrap() - 5 * HOUR;
     let event = format!(
@@ -109,7 +110,7 @@ fn quota_and_disk_that_fill_are_told_of_until_there_is_room() {
         .as_ref()
         .map_or(dir.path(), |disk| disk.path())
         .join("data");
-    let setup = Setup::new(FLOTILLA, &data);
+    let setup = Setup::new(binary(), &data);
     let mut watched = Watched::new(start(&setup, QUOTA, |_| Ok(())));
     let client = client(&setup);
     if let Some(disk) = &disk {
@@ -190,7 +191,7 @@ fn give_back(client: &Client) {
 fn space_of_removed_keys_is_told_of_until_it_is_given_back() {
     const BYTES: usize = 1_100_000;
     let dir = memory::tempdir().unwrap();
-    let setup = Setup::new(FLOTILLA, &dir.path().join("data"));
+    let setup = Setup::new(binary(), &dir.path().join("data"));
     let mut watched = Watched::new(start(&setup, 0, |_| Ok(())));
     let mut client = client(&setup);
     client.patience *= 4;
@@ -222,7 +223,7 @@ fn space_of_removed_keys_is_told_of_until_it_is_given_back() {
 #[test]
 fn watcher_that_does_not_read_is_told_of_until_it_does() {
     let dir = memory::tempdir().unwrap();
-    let setup = Setup::new(FLOTILLA, &dir.path().join("data"));
+    let setup = Setup::new(binary(), &dir.path().join("data"));
     let mut watched = Watched::new(start(&setup, 0, |_| Ok(())));
     let mut client = client(&setup);
     client.patience *= 4;

@@ -9,7 +9,7 @@ use flotilla_tests::cluster::Cluster;
 use flotilla_tests::http;
 use serde_json::Value;
 
-use super::FLOTILLA;
+use crate::binary;
 
 fn request(port: u16, path: &str) -> TcpStream {
     http::send(port, &format!("GET {path}"), "Host: localhost", b"").unwrap()
@@ -25,7 +25,7 @@ fn json(port: u16, path: &str) -> Value {
 }
 
 fn status(url: &str, flags: &[&str]) -> String {
-    let output = Command::new(FLOTILLA)
+    let output = Command::new(binary())
         .args(["status", "--endpoints", url])
         .args(flags)
         .output();
@@ -76,7 +76,7 @@ pub(super) fn member_is_told_of_everywhere(cluster: &Cluster, gone: usize, kille
 
 #[test]
 fn followers_get_everything_and_then_what_changes() {
-    let cluster = Cluster::start(FLOTILLA, 1, &[]);
+    let cluster = Cluster::start(binary(), 1, &[]);
     let mut lines = BufReader::new(request(cluster.setups[0].port, "/health?follow"))
         .lines()
         .map(Result::unwrap);

@@ -30,7 +30,8 @@ use tempfile::TempDir;
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
-const FLOTILLA: &str = env!("CARGO_BIN_EXE_flotilla");
+use crate::binary;
+
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const QUICK: [&str; 4] = ["--heartbeat-interval", "50", "--election-timeout", "400"];
 
@@ -223,7 +224,7 @@ impl Watched {
 
 /// A cluster whose first member runs in this process, and the directory of its data.
 fn cluster(prepare: impl FnOnce(&mut Cluster)) -> (TempDir, Cluster, Watched) {
-    let mut cluster = Cluster::new(FLOTILLA, 3, &QUICK);
+    let mut cluster = Cluster::new(binary(), 3, &QUICK);
     let dir = crate::memory::tempdir().unwrap();
     for setup in &mut cluster.setups {
         setup.data_dir = dir.path().join(&setup.name);

@@ -11,7 +11,8 @@ use flotilla_tests::process::Setup;
 use kv_server::pb::etcdserverpb::DefragmentRequest;
 use kv_server::pb::etcdserverpb::maintenance_client::MaintenanceClient;
 
-use super::{FLOTILLA, Watched, client, put_many, start};
+use super::{Watched, client, put_many, start};
+use crate::binary;
 use crate::memory;
 
 /// More than one each second between two looks.
@@ -44,7 +45,7 @@ fn slow_disk_is_told_of_until_it_is_quick() {
 
 /// `pause` has the milliseconds that each sync takes longer.
 fn is_told_of(pause: &Path) {
-    let setup = Setup::new(FLOTILLA, &pause.with_file_name("data"));
+    let setup = Setup::new(binary(), &pause.with_file_name("data"));
     let mut watched = Watched::new(start(&setup, 0, |_| Ok(())));
     let client = client(&setup);
     let put = |count| {

@@ -12,11 +12,11 @@ use pb::kv_client::KvClient;
 use tempfile::TempDir;
 use tonic::transport::{Channel, Endpoint};
 
-pub(crate) const FLOTILLA: &str = env!("CARGO_BIN_EXE_flotilla");
+use crate::binary;
 
 pub(crate) fn setup() -> (TempDir, Setup) {
     let dir = tempfile::tempdir().unwrap();
-    let setup = Setup::new(FLOTILLA, &dir.path().join("data"));
+    let setup = Setup::new(binary(), &dir.path().join("data"));
     (dir, setup)
 }
 
@@ -161,7 +161,7 @@ pub(crate) struct Found {
 }
 
 pub(crate) fn inspect(args: &[&str]) -> Found {
-    let output = Command::new(FLOTILLA).args(args).output().unwrap();
+    let output = Command::new(binary()).args(args).output().unwrap();
     if args.contains(&"--json") {
         for line in String::from_utf8(output.stdout.clone()).unwrap().lines() {
             assert!(

@@ -4,15 +4,16 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use super::common::{FLOTILLA, flip, segments, setup};
+use super::common::{flip, segments, setup};
 use super::snapshot::with_snapshot;
 use super::verify::copy;
+use crate::binary;
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/INSPECTION.md");
 
 /// What a command prints, errors behind the rest.
 fn output(command: &str, dir: &Path) -> String {
-    let bin = Path::new(FLOTILLA).parent().unwrap();
+    let bin = Path::new(binary()).parent().unwrap();
     let path = std::env::var("PATH").unwrap();
     let output = Command::new("sh")
         .args(["-c", command])

@@ -12,7 +12,8 @@ use raft_log::snapshot::{SnapshotMeta, SnapshotStore};
 use raft_log::vfs::{RealFs, SharedVfs};
 use raft_log::{GroupId, Log, LogOptions};
 
-use super::common::{FLOTILLA, Found, files, flip, inspect, setup, written};
+use super::common::{Found, files, flip, inspect, setup, written};
+use crate::binary;
 
 /// A server's data, stopped, with a snapshot of 600,000 bytes that the log refers to; the snapshot's file.
 pub(crate) fn with_snapshot(setup: &Setup) -> PathBuf {
@@ -70,7 +71,7 @@ fn snapshot_that_is_whole_is_listed_verified_and_shown() {
         .iter()
         .map(|chunk| chunk["content_bytes"].as_u64().unwrap());
     assert_eq!(bytes.collect::<Vec<_>>(), [262_144, 262_144, 75_712]);
-    let output = Command::new(FLOTILLA)
+    let output = Command::new(binary())
         .args(["snapshot", "show", "--number", "1"])
         .arg(&setup.data_dir)
         .output()

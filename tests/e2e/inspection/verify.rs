@@ -6,10 +6,10 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::Command;
 
-use super::common::{
-    FLOTILLA, Found, files, flip, inspect, put_many, segments, setup, stop, used, written,
-};
+use super::common::{Found, files, flip, inspect, put_many, segments, setup, stop, used, written};
 use flotilla_tests::process::Setup;
+
+use crate::binary;
 
 fn verify(setup: &Setup) -> Found {
     let before = files(&setup.data_dir);
@@ -56,7 +56,7 @@ fn show_of_a_group_that_is_not_there_names_those_that_are_and_fails() {
     let data_dir = setup.data_dir.to_str().unwrap();
     let show = |group: &str| {
         let args = ["log", "show", "--group", group, data_dir];
-        Command::new(FLOTILLA).args(args).output().unwrap()
+        Command::new(binary()).args(args).output().unwrap()
     };
     let found = show("44");
     let text = String::from_utf8(found.stderr).unwrap();
@@ -77,7 +77,7 @@ fn verify_of_a_stopped_server_is_fine() {
     assert_eq!(found.value["verdict"], "fine");
     assert_eq!(found.value["segments"].as_array().unwrap().len(), 2);
     assert!(found.value["groups"][0]["last_index"].as_u64().unwrap() > 40);
-    let output = Command::new(FLOTILLA)
+    let output = Command::new(binary())
         .args(["log", "verify"])
         .arg(&setup.data_dir)
         .output()

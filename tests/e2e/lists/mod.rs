@@ -14,11 +14,13 @@ use pb::kv_client::KvClient;
 use pb::request_op::Request as Op;
 use tonic::transport::Channel;
 
+use crate::binary;
+
 const KEYS_PER_TXN: usize = 128;
 
 fn with_server(run: impl AsyncFnOnce(&Server)) {
     let dir = tempfile::tempdir().unwrap();
-    let setup = Setup::new(env!("CARGO_BIN_EXE_flotilla"), &dir.path().join("data"));
+    let setup = Setup::new(binary(), &dir.path().join("data"));
     let mut server = setup.start();
     block_on(run(&server));
     server.terminate();

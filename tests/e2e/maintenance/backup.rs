@@ -11,10 +11,11 @@ use pb::maintenance_client::MaintenanceClient;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::{FLOTILLA, alarms, client_of, compact, range, setup, stop};
+use super::{alarms, client_of, compact, range, setup, stop};
+use crate::binary;
 
 fn flotilla(args: &[&str]) -> Output {
-    let output = Command::new(FLOTILLA).arg("snapshot").args(args).output();
+    let output = Command::new(binary()).arg("snapshot").args(args).output();
     output.unwrap()
 }
 
@@ -64,7 +65,7 @@ fn backed_up() -> (TempDir, String, i64) {
 }
 
 fn restored_setup(data_dir: &Path) -> Setup {
-    Setup::new(FLOTILLA, data_dir)
+    Setup::new(binary(), data_dir)
 }
 
 #[test]
@@ -166,7 +167,7 @@ fn backup_into_a_named_pipe_comes_out_of_it_whole() {
 #[test]
 fn three_members_made_from_one_backup_are_one_cluster() {
     let (_dir, file, _) = backed_up();
-    let mut cluster = Cluster::new(FLOTILLA, 3, &[]);
+    let mut cluster = Cluster::new(binary(), 3, &[]);
     for setup in &cluster.setups {
         let url = setup.peer_url.as_deref().unwrap();
         let members = setup.initial_cluster.as_deref().unwrap();

@@ -12,7 +12,8 @@ use kv_server::pb::etcdserverpb as pb;
 use pb::alarm_request::AlarmAction;
 use tonic::Code;
 
-use super::{FLOTILLA, alarm, alarms};
+use super::{alarm, alarms};
+use crate::binary;
 
 /// Changes the one value that contains `from`, as a bug of the product, or of the machine's memory, could have.
 fn change(engine: &Path, from: &[u8], to: &[u8]) {
@@ -44,7 +45,7 @@ fn cluster_with_a_wrong_value(members: usize) -> (Cluster, usize) {
 
 /// The same, while the member that is wrong does not run; and its id.
 fn stopped_with_a_wrong_value(members: usize, flags: &[&str]) -> (Cluster, usize, u64) {
-    let mut cluster = Cluster::start(FLOTILLA, members, flags);
+    let mut cluster = Cluster::start(binary(), members, flags);
     let leader = cluster.leader();
     let wrong = (leader + 1) % members;
     let id = cluster.id(wrong);
@@ -121,7 +122,7 @@ fn member_with_other_data_than_the_majority_takes_the_leaders() {
 #[test]
 fn member_whose_alarm_was_raised_by_hand_serves_nobody_until_it_is_cleared() {
     let flags = ["--corrupt-check-time", "500ms", "--log-level", "debug"];
-    let cluster = Cluster::start(FLOTILLA, 3, &flags);
+    let cluster = Cluster::start(binary(), 3, &flags);
     let (leader, other) = (cluster.leader(), (cluster.leader() + 1) % 3);
     let (client, writer) = (cluster.client(leader), cluster.client(other));
     client.put("key", "a value").unwrap();

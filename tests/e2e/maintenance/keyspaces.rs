@@ -7,7 +7,8 @@ use flotilla_tests::http;
 use flotilla_tests::process::{Server, Setup, free_port};
 use tempfile::TempDir;
 
-use super::{FLOTILLA, setup, stop, wait};
+use super::{setup, stop, wait};
+use crate::binary;
 
 /// A server with the keyspaces `default`, `staging`, `dc1` (Consul) and `bank` (ranged). Its first start was long ago.
 pub(super) struct Mixed {
@@ -49,7 +50,7 @@ impl Mixed {
 
     /// Runs a command in the temporary directory.
     pub(super) fn run(&self, args: &[&str]) -> Output {
-        let mut command = Command::new(FLOTILLA);
+        let mut command = Command::new(binary());
         command.current_dir(self.dir.path()).args(args);
         command.output().unwrap()
     }

@@ -3,7 +3,8 @@
 use flotilla_tests::cluster::Cluster;
 use flotilla_tests::http;
 
-use super::{FLOTILLA, client_of, setup, stop, wait};
+use super::{client_of, setup, stop, wait};
+use crate::binary;
 
 /// The sum over all labels of a name; none when it is not there.
 fn value(page: &str, name: &str) -> Option<f64> {
@@ -113,7 +114,7 @@ fn numbers_of_one_member_move_with_what_it_does() {
 
 #[test]
 fn numbers_between_members_move_and_a_new_leader_is_seen() {
-    let mut cluster = Cluster::start(FLOTILLA, 3, &["--election-timeout", "500"]);
+    let mut cluster = Cluster::start(binary(), 3, &["--election-timeout", "500"]);
     let leader = cluster.leader();
     let left = [(leader + 1) % 3, (leader + 2) % 3];
     let urls = left.map(|member| cluster.setups[member].url());
@@ -139,7 +140,7 @@ fn numbers_between_members_move_and_a_new_leader_is_seen() {
 
 #[test]
 fn read_without_a_quorum_is_counted_as_a_slow_or_failed_read_index() {
-    let mut cluster = Cluster::start(FLOTILLA, 2, &["--election-timeout", "500"]);
+    let mut cluster = Cluster::start(binary(), 2, &["--election-timeout", "500"]);
     let leader = cluster.leader();
     let url = cluster.setups[leader].url();
     let unserved = || {
@@ -169,7 +170,7 @@ fn alerts_of_etcd_are_silent_about_members_that_work() {
         "DataLoss",
         "DeadlineExceeded",
     ];
-    let cluster = Cluster::start(FLOTILLA, 3, &[]);
+    let cluster = Cluster::start(binary(), 3, &[]);
     let clients: Vec<_> = (0..3).map(|member| cluster.client(member)).collect();
     let has_all = |page: &str| {
         let mut names = READ_BY_ETCDS_MIXIN.iter();

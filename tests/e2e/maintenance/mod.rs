@@ -24,11 +24,11 @@ use pb::maintenance_client::MaintenanceClient;
 use tempfile::TempDir;
 use tonic::Status;
 
-const FLOTILLA: &str = env!("CARGO_BIN_EXE_flotilla");
+use crate::binary;
 
 fn setup(flags: &[&str]) -> (TempDir, Setup) {
     let dir = tempfile::tempdir().unwrap();
-    let mut setup = Setup::new(FLOTILLA, &dir.path().join("data"));
+    let mut setup = Setup::new(binary(), &dir.path().join("data"));
     setup.flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
     (dir, setup)
 }

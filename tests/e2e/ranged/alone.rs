@@ -7,13 +7,14 @@ use kv_server::pb_ranged as pb;
 use pb::operation::Op;
 use tonic::Code;
 
-use super::{FLOTILLA, KEYSPACE, asked, create, create_bank, execute, found, get, put, reason};
+use super::{KEYSPACE, asked, create, create_bank, execute, found, get, put, reason};
+use crate::binary;
 use crate::gateway::http::post;
 
 #[test]
 fn request_that_comes_again_after_kill_9_has_taken_effect_once() {
     let dir = tempfile::tempdir().unwrap();
-    let setup = Setup::new(FLOTILLA, &dir.path().join("data"));
+    let setup = Setup::new(binary(), &dir.path().join("data"));
     let server = setup.start();
     let client = Client::new(server.url(), PATIENCE);
     create_bank(&client, 1);
@@ -52,7 +53,7 @@ fn request_that_comes_again_after_kill_9_has_taken_effect_once() {
 #[test]
 fn refusals_have_a_reason_by_grpc_and_json() {
     let dir = tempfile::tempdir().unwrap();
-    let server = Setup::new(FLOTILLA, &dir.path().join("data")).start();
+    let server = Setup::new(binary(), &dir.path().join("data")).start();
     let client = Client::new(server.url(), PATIENCE);
     let none = execute(&client, asked([get("a")])).unwrap_err();
     let text =
@@ -126,7 +127,7 @@ fn refusals_have_a_reason_by_grpc_and_json() {
 #[test]
 fn transaction_over_several_ranges_is_one() {
     let dir = tempfile::tempdir().unwrap();
-    let server = Setup::new(FLOTILLA, &dir.path().join("data")).start();
+    let server = Setup::new(binary(), &dir.path().join("data")).start();
     let client = Client::new(server.url(), PATIENCE);
     let request = pb::CreateRequest {
         name: KEYSPACE.to_owned(),

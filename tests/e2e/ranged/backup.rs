@@ -7,13 +7,14 @@ use flotilla_tests::cluster::Cluster;
 use kv_server::pb_ranged as pb;
 
 use super::fleet::flotilla;
-use super::{FLOTILLA, KEYSPACE, asked, create, execute, found, get, number, put};
+use super::{KEYSPACE, asked, create, execute, found, get, number, put};
+use crate::binary;
 
 #[test]
 fn backup_beside_a_writer_restores_one_moment_and_a_damaged_one_nothing() {
     for ranges in [1, 4] {
         let (cluster, dir) = (
-            Cluster::start(FLOTILLA, 1, &[]),
+            Cluster::start(binary(), 1, &[]),
             tempfile::tempdir().unwrap(),
         );
         let (client, url, file) = (
@@ -23,7 +24,7 @@ fn backup_beside_a_writer_restores_one_moment_and_a_damaged_one_nothing() {
         );
         let run = |command: &str, name: &str| {
             let arguments = ["ranges", command, "--endpoint", url, name];
-            let output = Command::new(FLOTILLA)
+            let output = Command::new(binary())
                 .args(arguments)
                 .arg(&file)
                 .output()

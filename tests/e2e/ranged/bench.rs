@@ -7,12 +7,13 @@ use flotilla_tests::process::{PATIENCE, Setup};
 use kv_server::pb_ranged as pb;
 use serde_json::Value;
 
-use super::{FLOTILLA, KEYSPACE, create};
+use super::{KEYSPACE, create};
+use crate::binary;
 
 #[test]
 fn workloads_run_on_a_ranged_keyspace_and_are_read_back() {
     let dir = tempfile::tempdir().unwrap();
-    let server = Setup::new(FLOTILLA, &dir.path().join("data")).start();
+    let server = Setup::new(binary(), &dir.path().join("data")).start();
     let request = pb::CreateRequest {
         name: KEYSPACE.to_owned(),
         split_keys: vec!["bench/0000000020".into()],
@@ -27,7 +28,7 @@ fn workloads_run_on_a_ranged_keyspace_and_are_read_back() {
         let line = format!(
             "bench {flags} --endpoint {endpoint} --clients 2 --conns 1 --key-space 40 --timeout 30s --json -"
         );
-        Command::new(FLOTILLA)
+        Command::new(binary())
             .args(line.split(' '))
             .output()
             .unwrap()

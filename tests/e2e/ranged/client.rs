@@ -13,7 +13,8 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::relay::Relay;
-use super::{FLOTILLA, KEYSPACE, asked, decimal, put};
+use super::{KEYSPACE, asked, decimal, put};
+use crate::binary;
 
 pub(super) const HASHED: &str = "hashed";
 const OPTIONS: Options = Options {
@@ -25,7 +26,7 @@ const OPTIONS: Options = Options {
 /// A member with an ordered keyspace and a hashed one, of three ranges each.
 pub(super) async fn start() -> (TempDir, Server, Client) {
     let dir = tempfile::tempdir().unwrap();
-    let server = Setup::new(FLOTILLA, &dir.path().join("data")).start();
+    let server = Setup::new(binary(), &dir.path().join("data")).start();
     let client = Client::new([server.url()], OPTIONS).unwrap();
     for (name, split_keys) in [
         (KEYSPACE, vec!["f".into(), "m".into()]),

@@ -2,12 +2,13 @@
 
 use flotilla_tests::cluster::Cluster;
 
-use super::{FLOTILLA, create_bank};
+use super::create_bank;
+use crate::binary;
 use crate::gateway::http::post;
 
 #[test]
 fn unknown_field_is_refused_only_if_it_could_change_the_result() {
-    let cluster = Cluster::start(FLOTILLA, 1, &[]);
+    let cluster = Cluster::start(binary(), 1, &[]);
     create_bank(&cluster.client(0), 1);
     let send = |method: &str, fields: &str| {
         let name = if method == "create" {

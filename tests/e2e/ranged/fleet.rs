@@ -9,7 +9,8 @@ use kv_server::pb_ranged as pb;
 use pb::ranged_client::RangedClient;
 
 use super::splits::until;
-use super::{FLOTILLA, asked, execute, found, get, put};
+use super::{asked, execute, found, get, put};
+use crate::binary;
 use crate::cluster::members::grow;
 
 const QUICK: [&str; 4] = ["--heartbeat-interval", "50", "--election-timeout", "500"];
@@ -37,7 +38,7 @@ impl Ended {
 
 /// Runs `flotilla` with the words of a line, and one more that may have blanks.
 pub(super) fn flotilla(line: &str, last: impl AsRef<std::ffi::OsStr>) -> Ended {
-    let mut command = Command::new(FLOTILLA);
+    let mut command = Command::new(binary());
     let output = command.args(line.split(' ')).arg(last).output().unwrap();
     let told = String::from_utf8([output.stdout, output.stderr].concat());
     Ended(output.status.code().unwrap(), told.unwrap())
@@ -45,14 +46,14 @@ pub(super) fn flotilla(line: &str, last: impl AsRef<std::ffi::OsStr>) -> Ended {
 
 impl Fleet {
     pub(super) fn start(members: usize) -> Self {
-        let cluster = Cluster::start(FLOTILLA, members, &QUICK);
+        let cluster = Cluster::start(binary(), members, &QUICK);
         let ids = (0..members).map(|member| cluster.id(member)).collect();
         Self { cluster, ids }
     }
 
     /// Adds a voter.
     pub(super) fn grow(&mut self) {
-        let member = self.cluster.add_setup(FLOTILLA, &QUICK);
+        let member = self.cluster.add_setup(binary(), &QUICK);
         self.ids.push(grow(&mut self.cluster, 0, member).id);
     }
 

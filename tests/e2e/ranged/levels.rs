@@ -5,14 +5,15 @@ use kv_server::node::Level;
 use kv_server::pb_ranged as pb;
 use tonic::Code;
 
-use super::{FLOTILLA, KEYSPACE, create, reason};
+use super::{KEYSPACE, create, reason};
+use crate::binary;
 use crate::consul::levels::member;
 use crate::consul::{format_of, until};
 
 #[test]
 fn first_keyspace_waits_for_a_member_of_an_older_version_which_is_named() {
     let flags = ["--heartbeat-interval", "50", "--election-timeout", "400"];
-    let mut cluster = Cluster::new(FLOTILLA, 3, &flags);
+    let mut cluster = Cluster::new(binary(), 3, &flags);
     cluster.start_all_but(2);
     let client = cluster.client(0);
     let refused = || {

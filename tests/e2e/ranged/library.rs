@@ -6,7 +6,8 @@ use flotilla::{Db, ErrorKind, Ranged, Spread, prefix};
 use flotilla_tests::cluster::Client;
 use flotilla_tests::process::{PATIENCE, Setup};
 
-use super::{FLOTILLA, KEYSPACE, asked, create_bank, decimal, execute, found, get, put};
+use super::{KEYSPACE, asked, create_bank, decimal, execute, found, get, put};
+use crate::binary;
 
 fn increment(bank: &Ranged) {
     let done = bank.transact(|txn| {
@@ -35,7 +36,7 @@ fn threads_and_a_server_share_the_keys_of_a_directory() {
     db.close().unwrap();
     assert_eq!(bank.begin().unwrap_err().kind(), ErrorKind::Closed);
 
-    let server = Setup::new(FLOTILLA, &data).start();
+    let server = Setup::new(binary(), &data).start();
     let client = Client::new(server.url(), PATIENCE);
     let read = execute(&client, asked([get("z"), put("b", 7)])).unwrap();
     assert_eq!(found(&read)[0].pairs[0].value, "16");

@@ -10,7 +10,8 @@ use pb::operation::Op;
 use tonic::Status;
 
 use super::fleet::flotilla;
-use super::{FLOTILLA, KEYSPACE, asked, create, execute, found, get, put, reason};
+use super::{KEYSPACE, asked, create, execute, found, get, put, reason};
+use crate::binary;
 use crate::consul::until;
 
 const MIB: usize = 1 << 20;
@@ -84,7 +85,7 @@ fn delete(client: &Client, start: &'static str, end: &'static str) -> Result<u64
 #[test]
 fn answers_and_deleted_intervals_hold_at_their_edges() {
     let dir = tempfile::tempdir().unwrap();
-    let (_server, client) = start(&Setup::new(FLOTILLA, &dir.path().join("data")), &[]);
+    let (_server, client) = start(&Setup::new(binary(), &dir.path().join("data")), &[]);
     // With its key of one byte, `a` leaves one byte of the answer, and `b` none.
     for (key, bytes) in [("a", MIB - 2), ("b", MIB - 1)] {
         execute(&client, asked([put(key, "x".repeat(bytes))])).unwrap();
@@ -113,7 +114,7 @@ fn answers_and_deleted_intervals_hold_at_their_edges() {
 #[test]
 fn pages_of_a_scan_are_of_the_moment_that_is_asked_for() {
     let dir = tempfile::tempdir().unwrap();
-    let setup = Setup::new(FLOTILLA, &dir.path().join("data"));
+    let setup = Setup::new(binary(), &dir.path().join("data"));
     let (_server, client) = start(&setup, &["k20"]);
     let fill = |letter: &str| {
         for tens in 0..5 {
@@ -147,7 +148,7 @@ fn full_disk_keeps_acknowledged_keys_readable_and_a_drop_makes_room() {
     };
     let ballast = disk.path().join("ballast");
     fs::write(&ballast, vec![0; 44 << 20]).unwrap();
-    let setup = Setup::new(FLOTILLA, &disk.path().join("data"));
+    let setup = Setup::new(binary(), &disk.path().join("data"));
     // No request reaches the last range before the disk is full.
     let (server, client) = start(&setup, &["m", "z"]);
     let (value, mut written) = ("x".repeat(200_000), 0);

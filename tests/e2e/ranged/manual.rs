@@ -6,7 +6,7 @@ use flotilla_effort::skip;
 use flotilla_tests::cluster::Cluster;
 use flotilla_tests::process::{Server, Setup};
 
-use super::FLOTILLA;
+use crate::binary;
 
 const PAGE: &str = include_str!("../../../docs/RANGES.md");
 
@@ -23,12 +23,12 @@ fn commands() -> String {
 #[test]
 fn commands_of_the_manual_print_what_it_says_on_one_member() {
     let dir = tempfile::tempdir().unwrap();
-    follow(&Setup::new(FLOTILLA, &dir.path().join("data")).start());
+    follow(&Setup::new(binary(), &dir.path().join("data")).start());
 }
 
 #[test]
 fn commands_of_the_manual_print_what_it_says_on_three_members() {
-    let cluster = Cluster::start(FLOTILLA, 3, &[]);
+    let cluster = Cluster::start(binary(), 3, &[]);
     follow(cluster.server((cluster.leader() + 1) % 3));
 }
 
@@ -46,7 +46,7 @@ fn follow(server: &Server) {
     let output = Command::new("bash")
         .args(["-c", &script])
         .current_dir(dir.path())
-        .env("FLOTILLA", FLOTILLA)
+        .env("FLOTILLA", binary())
         .output()
         .unwrap();
     let (told, errors) = (output.stdout, output.stderr);

@@ -37,7 +37,6 @@ use tonic::Status;
 
 use crate::consul::until;
 
-const FLOTILLA: &str = env!("CARGO_BIN_EXE_flotilla");
 const KEYSPACE: &str = "bank";
 
 fn create(client: &Client, request: pb::CreateRequest) -> Result<pb::RangesResponse, Status> {

@@ -2,13 +2,14 @@
 
 use flotilla_tests::cluster::Cluster;
 
-use super::{FLOTILLA, asked, create_bank, execute, put};
+use super::{asked, create_bank, execute, put};
+use crate::binary;
 
 #[test]
 fn ranged_data_above_the_quota_leaves_other_keyspaces_writable() {
     const QUOTA: i64 = 1_000_000;
     let flags = ["--quota-backend-bytes", &QUOTA.to_string()];
-    let mut cluster = Cluster::start(FLOTILLA, 1, &flags);
+    let mut cluster = Cluster::start(binary(), 1, &flags);
     let client = cluster.client(0);
     create_bank(&client, 1);
     // The engine cannot compress these digits much.

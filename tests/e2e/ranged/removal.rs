@@ -5,13 +5,14 @@ use std::fs;
 use flotilla_tests::cluster::{Client, Cluster};
 use flotilla_tests::process::{PATIENCE, free_port};
 
-use super::{FLOTILLA, create_bank, write_and_read_back};
+use super::{create_bank, write_and_read_back};
+use crate::binary;
 use crate::cluster::members::when_healthy;
 
 /// Two members with a further keyspace and four ranges, and the URLs of that keyspace.
 fn pair() -> (Cluster, Vec<String>) {
     let flags = ["--heartbeat-interval", "50", "--election-timeout", "500"];
-    let mut cluster = Cluster::new(FLOTILLA, 2, &flags);
+    let mut cluster = Cluster::new(binary(), 2, &flags);
     let urls = [(); 2].map(|()| format!("http://127.0.0.1:{}", free_port()));
     for (setup, url) in cluster.setups.iter_mut().zip(&urls) {
         (setup.flags).extend(["--keyspace".to_owned(), format!("staging={url}")]);

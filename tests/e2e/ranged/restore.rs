@@ -8,7 +8,8 @@ use prost::Message;
 use tonic::Status;
 
 use super::fleet::{Fleet, flotilla};
-use super::{FLOTILLA, KEYSPACE, asked, create_bank, execute, found, get, put, reason};
+use super::{KEYSPACE, asked, create_bank, execute, found, get, put, reason};
+use crate::binary;
 use crate::consul::format_of;
 use crate::consul::levels::member;
 
@@ -30,7 +31,7 @@ fn begin(client: &Client) -> pb::RestoreResponse {
 
 #[test]
 fn restored_keyspace_serves_only_when_complete_and_has_no_past() {
-    let mut cluster = Cluster::start(FLOTILLA, 1, &[]);
+    let mut cluster = Cluster::start(binary(), 1, &[]);
     let (url, dir) = (cluster.urls().remove(0), tempfile::tempdir().unwrap());
     let run = |line: &str| flotilla(&format!("{line} --endpoint"), &url);
     let with_file =
@@ -118,7 +119,7 @@ fn restored_keyspace_serves_only_when_complete_and_has_no_past() {
 #[test]
 fn member_of_an_older_version_prevents_the_end_of_the_upgrade() {
     let flags = ["--heartbeat-interval", "50", "--election-timeout", "400"];
-    let mut cluster = Cluster::new(FLOTILLA, 3, &flags);
+    let mut cluster = Cluster::new(binary(), 3, &flags);
     cluster.start_all_but(2);
     let older = member(&cluster, 1, kv_server::node::Level::PLACED.0);
     let finish = || flotilla("upgrade finish --endpoint", &cluster.urls()[0]);

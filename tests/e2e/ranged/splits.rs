@@ -12,9 +12,8 @@ use pb::operation::Op;
 use pb::ranged_client::RangedClient;
 use tonic::Status;
 
-use super::{
-    FLOTILLA, KEYSPACE, asked, create, create_bank, execute, found, get, number, put, reason,
-};
+use super::{KEYSPACE, asked, create, create_bank, execute, found, get, number, put, reason};
+use crate::binary;
 
 const QUICK: [&str; 4] = ["--heartbeat-interval", "50", "--election-timeout", "500"];
 
@@ -64,7 +63,7 @@ fn keys_of(cluster: &Cluster, member: usize) -> String {
 
 #[test]
 fn split_keeps_keys_their_past_and_requests_over_kill_9() {
-    let mut cluster = Cluster::start(FLOTILLA, 1, &[]);
+    let mut cluster = Cluster::start(binary(), 1, &[]);
     let client = cluster.client(0);
     create_bank(&client, 1);
     let first = execute(&client, asked([put("a", 1), put("n", 1), put("x", 1)])).unwrap();
@@ -129,7 +128,7 @@ fn split_keeps_keys_their_past_and_requests_over_kill_9() {
 
 #[test]
 fn splits_that_lose_their_leader_or_all_members_end_with_all_keys_everywhere() {
-    let mut cluster = Cluster::start(FLOTILLA, 3, &QUICK);
+    let mut cluster = Cluster::start(binary(), 3, &QUICK);
     create_bank(&cluster.client(0), 1);
     let all = asked(["a", "b", "c", "d", "e"].map(|key| put(key, 1)));
     until(&cluster, "the keys", || {
@@ -161,7 +160,7 @@ fn splits_that_lose_their_leader_or_all_members_end_with_all_keys_everywhere() {
 #[test]
 fn member_that_missed_a_split_and_the_log_gets_both_halves_by_snapshots() {
     let flags = [&QUICK[..], &["--snapshot-count", "100"]].concat();
-    let mut cluster = Cluster::start(FLOTILLA, 3, &flags);
+    let mut cluster = Cluster::start(binary(), 3, &flags);
     let client = cluster.client(0);
     create_bank(&client, 1);
     until(&cluster, "the keys", || {
@@ -202,7 +201,7 @@ fn member_that_missed_a_split_and_the_log_gets_both_halves_by_snapshots() {
 
 #[test]
 fn range_that_grows_is_split_in_the_middle() {
-    let cluster = Cluster::start(FLOTILLA, 1, &[]);
+    let cluster = Cluster::start(binary(), 1, &[]);
     let client = cluster.client(0);
     let limited = |split_bytes| pb::CreateRequest {
         name: KEYSPACE.to_owned(),
@@ -229,7 +228,7 @@ fn range_that_grows_is_split_in_the_middle() {
 
 #[test]
 fn busy_range_is_split_and_another_member_leads_a_half() {
-    let cluster = Cluster::start(FLOTILLA, 3, &[]);
+    let cluster = Cluster::start(binary(), 3, &[]);
     let client = cluster.client(0);
     let limited = pb::CreateRequest {
         name: KEYSPACE.to_owned(),

@@ -5,8 +5,8 @@
 //!
 //! A run lasts 15 seconds, or 600 in the tier `long`. On a slow machine it continues until it has its minimum of faults and commits.
 //!
-//! Variables: `FLOTILLA_BANK_SECONDS`, `FLOTILLA_BANK_MEMBERS` (3, at least), `FLOTILLA_BANK_CLIENTS` (6), `FLOTILLA_BANK_BINARY` (the
-//! server of this build), and `FLOTILLA_BANK_SEED` or `FLOTILLA_SEED`, which repeats the choices of a run but not its timing.
+//! Variables: `FLOTILLA_BANK_SECONDS`, `FLOTILLA_BANK_MEMBERS` (3, at least), `FLOTILLA_BANK_CLIENTS` (6), and `FLOTILLA_BANK_SEED` or
+//! `FLOTILLA_SEED`, which repeats the choices of a run but not its timing.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -22,8 +22,9 @@ use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom, SliceRandom};
 use tokio::time::sleep;
 
+use super::KEYSPACE;
 use super::teller::{Counts, OPTIONS, SLOTS, Teller, Work};
-use super::{FLOTILLA, KEYSPACE};
+use crate::binary;
 use crate::cluster::members::when_healthy;
 use crate::history::{Record, check_by_adya, check_by_timestamps};
 
@@ -310,11 +311,10 @@ fn set(cluster: &mut Cluster, trouble: Trouble, few: &[usize], most: &[usize], i
 /// A cluster with more stores than a range has replicas.
 fn start(members: usize) -> Cluster {
     assert!(members >= 3, "the bank needs three members or more");
-    let binary = std::env::var("FLOTILLA_BANK_BINARY").unwrap_or_else(|_| FLOTILLA.to_owned());
     let flags = ["--heartbeat-interval", "50", "--election-timeout", "400"];
-    let mut cluster = Cluster::start(&binary, members, &flags);
+    let mut cluster = Cluster::start(binary(), members, &flags);
     if members == 3 {
-        let learner = cluster.add_setup(&binary, &flags);
+        let learner = cluster.add_setup(binary(), &flags);
         let (client, url) = (
             cluster.client(0),
             cluster.setups[learner].peer_url.clone().unwrap(),

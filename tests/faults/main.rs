@@ -5,7 +5,7 @@
 //! `scene` is what goes on meanwhile, `plan` finds the calls and makes the list of runs, `run` has one of them and judges it.
 //! `embedded` has a program with the library in the place of the server. Needs a C compiler and Linux on x86-64.
 //!
-//! The tiers `quick` and `ci` make 40 runs. The tier `long` makes all of them, about 5,000.
+//! The tiers `quick` and `ci` make 40 runs. The tier `long` makes all of them, about 3,600.
 //!
 //! | variable | meaning |
 //! |---|---|

@@ -1,4 +1,7 @@
-/** Runs all checks, or those that are named, and says how long each took. One that fails does not stop the others. */
+/**
+ * Runs all checks, or those that are named, and says how long each took. One that fails does not stop the others.
+ * `--without-layout` leaves out the slow checks of screen sizes and keyboard use.
+ */
 
 import * as cluster from "./cluster.js";
 import * as demo from "./demo.js";
@@ -9,7 +12,8 @@ import * as users from "./users.js";
 import { start } from "./browser.js";
 import { end, logs, stopAll } from "./servers.js";
 
-const wanted = process.argv.slice(2);
+const WITHOUT_LAYOUT = "--without-layout";
+const wanted = process.argv.slice(2).filter((name) => name !== WITHOUT_LAYOUT);
 const all = Object.entries({ ...cluster, ...keys, ...users, ...looks, ...demo, ...replay });
 const unknown = wanted.filter((name) => !all.some(([known]) => known === name));
 if (unknown.length > 0) throw new Error(`there is no check ${unknown}; there are ${all.map(([name]) => name).join(", ")}`);
@@ -18,6 +22,10 @@ const browser = await start();
 try {
   for (const [name, check] of all) {
     if (wanted.length > 0 && !wanted.includes(name)) continue;
+    if (process.argv.includes(WITHOUT_LAYOUT) && /_fits_|_by_keyboard_/.test(name)) {
+      console.log(`left to .ci/long interop: ${name.replaceAll("_", " ")}`);
+      continue;
+    }
     const begun = performance.now();
     try {
       const said = await check(browser);

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 pub(crate) use flotilla_http::duration::parse;
 use serde::de::{Deserialize, Deserializer, Error, Visitor};
+use serde_json::Value;
 
 /// A number as a duration means nanoseconds. Below this, its author meant another unit.
 pub(crate) const NANOS_MIN: u64 = 1_000_000;
@@ -16,6 +17,19 @@ pub(crate) struct Span {
     pub(crate) nanos: u64,
     /// It was a number without a unit.
     pub(crate) is_number: bool,
+}
+
+/// Reads a span that is used as it is given. A string such as `"30"` would mean nanoseconds there, so this refuses it, as Consul does.
+pub(crate) fn with_unit<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Span, D::Error> {
+    let value = Value::deserialize(deserializer)?;
+    if let Some(text) = value.as_str()
+        && matches!(text.parse(), Ok(1..NANOS_MIN))
+    {
+        return Err(D::Error::custom(format!(
+            "time: missing unit in duration {text:?}"
+        )));
+    }
+    Span::deserialize(value).map_err(D::Error::custom)
 }
 
 /// Writes a span as Go does: `1m30s`, `1.5s`, `0s`.
@@ -63,12 +77,7 @@ impl<'de> Deserialize<'de> for Span {
             }
 
             fn visit_str<E: Error>(self, text: &str) -> Result<Span, E> {
-                let number = text.parse::<u64>().ok();
-                if matches!(number, Some(1..NANOS_MIN)) {
-                    return Err(E::custom(format!(
-                        "time: missing unit in duration {text:?}"
-                    )));
-                }
+                let number = text.parse().ok();
                 let nanos = number
                     .or_else(|| u64::try_from(parse(text)?.as_nanos()).ok())
                     .or(text.is_empty().then_some(0));

@@ -18,7 +18,7 @@ use serde::forward_to_deserialize_any;
 use serde_json::{Error, Map, Value};
 
 use crate::answer::Failure;
-use crate::spelling::nearest;
+use crate::spelling::{is_comment, nearest};
 
 /// Objects and lists in one body at most. Each takes hundreds of bytes in memory, but only two in the body.
 const CONTAINERS_MAX: usize = 16_384;
@@ -64,6 +64,7 @@ pub(crate) fn refuse_misspelt(
 ) -> Result<(), Failure> {
     for (key, value) in body.as_object().into_iter().flatten() {
         if counts(value)
+            && !is_comment(key)
             && !fields.iter().any(|field| is_same(key, field))
             && let Some(field) = nearest(key, fields.iter().copied())
         {

@@ -99,16 +99,10 @@ impl Creation {
 
 /// An empty string means that the client gave no value. Zero is a value.
 fn unless_empty<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Span>, D::Error> {
-    let value = match Value::deserialize(deserializer)? {
-        Value::String(text) if text.is_empty() => return Ok(None),
-        // A small number means seconds here, so it needs no unit.
-        Value::String(text) => match text.parse::<u64>() {
-            Ok(number) => Value::from(number),
-            Err(_) => Value::String(text),
-        },
-        value => value,
-    };
-    Span::deserialize(value).map(Some).map_err(D::Error::custom)
+    match Value::deserialize(deserializer)? {
+        Value::String(text) if text.is_empty() => Ok(None),
+        value => Span::deserialize(value).map(Some).map_err(D::Error::custom),
+    }
 }
 
 /// Numbers that are too small for nanoseconds are seconds.

@@ -43,13 +43,18 @@ pub(crate) struct CheckDefinition {
     pub(crate) service_id: String,
     #[serde(
         rename = "TTL",
+        deserialize_with = "crate::duration::with_unit",
         serialize_with = "span",
         skip_serializing_if = "is_zero"
     )]
     ttl: Span,
     #[serde(serialize_with = "span", skip_serializing_if = "is_zero")]
     interval: Span,
-    #[serde(serialize_with = "span", skip_serializing_if = "is_zero")]
+    #[serde(
+        deserialize_with = "crate::duration::with_unit",
+        serialize_with = "span",
+        skip_serializing_if = "is_zero"
+    )]
     timeout: Span,
     #[serde(rename = "HTTP", skip_serializing_if = "String::is_empty")]
     http: String,

@@ -59,6 +59,8 @@ fn is_strict(value: &Value, depth: usize) -> bool {
         Value::Array(blocks) => blocks.iter().all(|block| is_strict(block, depth)),
         Value::Object(entries) => entries
             .iter()
+            // Older members ignore its value.
+            .filter(|(key, _)| depth != 2 || *key != "intentions")
             .all(|(key, inner)| (depth == 1 || is_lower(key)) && is_strict(inner, depth + 1)),
         _ => true,
     }

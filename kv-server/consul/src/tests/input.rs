@@ -146,6 +146,13 @@ async fn misspelt_field_is_refused_where_it_would_drop_a_check_or_remove_a_node(
             "{body}: {reply:?}"
         );
     }
+    // Comments are no misspellings, and intervals that are raised to a minimum need no unit.
+    let check = json!({"TTL": "30s", "DeregisterCriticalServiceAfter": "60"});
+    let body = json!({"Name": "b", "Check": check, "#Check": check, "//checks": [check]});
+    let reply = client
+        .put("/v1/agent/service/register", body.to_string())
+        .await;
+    assert_eq!(reply.status, 200, "{reply:?}");
     // Some clients send their registration again to remove the node.
     let removal = json!({"Node": "n", "Service": {"Service": "a"}, "Check": check});
     let reply = client

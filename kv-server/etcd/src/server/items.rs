@@ -14,6 +14,10 @@ use crate::ApiError;
 pub(super) const ITEMS_MIN: usize = 32_768;
 /// Nested transactions may hold far more operations than one list does.
 const ITEMS_PER_OPERATION: usize = 256;
+/// The smallest valid item of a transaction, in protobuf and in JSON. Nested transactions may hold any number of valid items, so for
+/// them the size of the request raises the limit.
+const TXN_ITEM_BYTES_MIN: usize = 4;
+const TXN_ITEM_JSON_BYTES_MIN: usize = 12;
 /// prost refuses transactions that are nested deeper than this.
 const DEPTH_MAX: usize = 64;
 /// The fields `success` and `failure` of a `TxnRequest`.
@@ -34,14 +38,17 @@ pub(super) fn check_message(path: &str, message: &[u8], items_max: usize) -> Res
         return Ok(());
     }
     // Only transactions have lists below the top level.
-    let depth = match Call::of(path) {
-        Some(Call::Txn) => DEPTH_MAX,
-        _ => 0,
-    };
-    match count_fields(message, depth) > items_max {
+    let nested_max = items_max.max(message.len() / TXN_ITEM_BYTES_MIN);
+    let is_refused = count_fields(message, 0) > items_max
+        || is_txn(path) && count_fields(message, DEPTH_MAX) > nested_max;
+    match is_refused {
         true => Err(refusal(path, items_max)),
         false => Ok(()),
     }
+}
+
+fn is_txn(path: &str) -> bool {
+    Call::of(path) == Some(Call::Txn)
 }
 
 /// Counts the fields of a message, and those of the transactions in it down to `depth` levels.
@@ -83,6 +90,10 @@ pub(super) fn check_json(path: &str, json: &[u8], items_max: usize) -> Result<()
     if json.len() / 2 <= items_max {
         return Ok(());
     }
+    let items_max = match is_txn(path) {
+        true => items_max.max(json.len() / TXN_ITEM_JSON_BYTES_MIN),
+        false => items_max,
+    };
     let (mut items, mut objects) = (0_usize, 0_usize);
     let (mut in_string, mut is_escaped, mut previous) = (false, false, b' ');
     // The brackets that are not closed yet.
@@ -123,7 +134,7 @@ pub(super) fn check_json(path: &str, json: &[u8], items_max: usize) -> Result<()
 }
 
 fn refusal(path: &str, items_max: usize) -> Status {
-    if Call::of(path) == Some(Call::Txn) {
+    if is_txn(path) {
         return ApiError::TooManyOps.into();
     }
     let text = format!("flotilla: the request has more than {items_max} list items");
@@ -169,6 +180,19 @@ mod tests {
     }
 
     #[test]
+    fn nested_transaction_of_the_smallest_valid_items_is_accepted_at_any_count() {
+        let nest = |inner: pb::TxnRequest| {
+            let request = Some(pb::request_op::Request::RequestTxn(inner));
+            txn(vec![pb::RequestOp { request }; 10])
+        };
+        let message = nest(nest(nest(txn(Vec::new())))).encode_to_vec();
+        assert!(check_message(TXN, &message, 99).is_ok());
+        let json = |item: &str| format!(r#"{{"compare":[{}]}}"#, vec![item; 1_000].join(","));
+        assert!(check_json(TXN, json(r#"{"key":"YQ"}"#).as_bytes(), 99).is_ok());
+        assert!(check_json(TXN, json("{}").as_bytes(), 99).is_err());
+    }
+
+    #[test]
     fn json_with_too_many_items_or_objects_is_refused_but_strings_do_not_count() {
         let list = |item: &str, count: usize| format!("[{}]", vec![item; count].join(" , "));
         let cases = [
@@ -184,7 +208,7 @@ mod tests {
         ];
         for (value, is_accepted) in cases {
             let json = format!(r#" {{"field": {value}}}"#);
-            let checked = check_json(TXN, json.as_bytes(), 100);
+            let checked = check_json(OTHER, json.as_bytes(), 100);
             assert_eq!(checked.is_ok(), is_accepted, "{json}");
         }
     }

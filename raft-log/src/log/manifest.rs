@@ -164,17 +164,20 @@ fn read_block(file: &dyn VfsFile, data: &mut [u8], at: u64) -> io::Result<()> {
     }
 }
 
-/// Offsets of the blocks that do not verify; none when there is no file that can be read.
-pub(super) fn damaged(vfs: &SharedVfs, dir: &Path) -> Vec<u64> {
+/// The offsets and faults of blocks that do not verify or cannot be read; none when the file cannot be opened.
+pub(super) fn damaged(vfs: &SharedVfs, dir: &Path) -> Vec<(u64, String)> {
     let Ok(file) = vfs.open(&dir.join("MANIFEST"), OpenMode::Read) else {
         return Vec::new();
     };
-    let mut offsets = vec![0, BLOCK as u64];
-    offsets.retain(|at| {
+    let fault = |at: u64| {
         let mut data = [0; USED];
-        file.read_exact_at(&mut data, *at).is_err() || decode(&data).is_none()
-    });
-    offsets
+        match read_block(&*file, &mut data, at) {
+            Err(error) => Some((at, format!("a block that cannot be read: {error}"))),
+            Ok(()) if decode(&data).is_none() => Some((at, "bytes that do not verify".to_owned())),
+            Ok(()) => None,
+        }
+    };
+    [0, BLOCK as u64].into_iter().filter_map(fault).collect()
 }
 
 impl Manifest {

@@ -198,7 +198,7 @@ fn lost_votes<'a>(
             &from.dir.join("votes"),
             *at,
             "a vote slot or zeros",
-            "bytes that do not verify",
+            slots.fault_at(*at),
             "salvage uses the term and vote from the log, which may be older",
         )
     })

@@ -40,9 +40,19 @@ pub(super) struct Slots {
     pub(super) damaged: Vec<u64>,
     /// Offsets of pairs with a damaged block and none that verifies: they may be anybody's.
     pub(super) orphans: Vec<u64>,
+    /// The damaged blocks that could not be read, by offset.
+    unreadable: Vec<(u64, std::io::Error)>,
 }
 
 impl Slots {
+    /// What is wrong with the damaged block at an offset.
+    pub(super) fn fault_at(&self, at: u64) -> String {
+        match self.unreadable.iter().find(|(offset, _)| *offset == at) {
+            Some((_, error)) => format!("a block that cannot be read: {error}"),
+            None => "bytes that do not verify".to_owned(),
+        }
+    }
+
     /// The slots of a group's present life.
     pub(super) fn of(&self, group: GroupId, creation: u64) -> &[Slot] {
         let key = (group, creation);
@@ -183,7 +193,12 @@ pub(super) fn read(
                     // The file grows by blocks: the second one of a pair may not be there yet.
                     None => continue,
                     Some(_) if whole => true,
-                    Some(block) => file.read_exact_at(block, at + start as u64).is_ok(),
+                    Some(block) => {
+                        let offset = at + start as u64;
+                        let read = file.read_exact_at(block, offset);
+                        read.map_err(|error| out.unreadable.push((offset, error)))
+                            .is_ok()
+                    }
                 };
             }
             let block = |half: usize| {
@@ -392,6 +407,21 @@ mod tests {
         };
         assert_eq!([terms(1), terms(2)], [vec![5, 5], vec![]]);
         assert_eq!([terms(3), terms(4)], [vec![8, 6], vec![7]]);
+    }
+
+    #[test]
+    fn block_that_cannot_be_read_is_reported_with_the_error() {
+        let fs = SimFs::new(1);
+        let (vfs, dir, store) = (fs.shared(), Path::new("/"), StoreId(1));
+        drop(Votes::create(&vfs, dir, store, &[slot(1, 1)]).unwrap());
+        fs.corrupt("/votes", BLOCK as u64, 1).unwrap();
+        // The read of the whole file, then that of its first block.
+        fs.fail_next(crate::vfs::sim::Fault::Read);
+        fs.fail_next(crate::vfs::sim::Fault::Read);
+        let found = read(&vfs, dir, store).unwrap();
+        assert_eq!(found.damaged, [0, BLOCK as u64]);
+        assert!(found.fault_at(0).contains("cannot be read"));
+        assert!(found.fault_at(BLOCK as u64).contains("do not verify"));
     }
 
     /// A failed sync must not be taken for a full disk, which is tried again.

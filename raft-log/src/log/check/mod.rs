@@ -316,7 +316,7 @@ fn read_votes(vfs: &SharedVfs, options: &LogOptions, check: &mut Check) {
             offset: Some(*at),
             difference: Difference {
                 expected: "a vote slot or zeros".into(),
-                found: "bytes that do not verify".into(),
+                found: found.fault_at(*at),
                 advice: "the next successful startup rewrites it".into(),
             },
             meaning: meaning.into(),
@@ -328,15 +328,15 @@ fn read_votes(vfs: &SharedVfs, options: &LogOptions, check: &mut Check) {
 /// Blocks of the manifest that do not verify. When both are, the start said so.
 fn read_manifest(vfs: &SharedVfs, options: &LogOptions, check: &mut Check) {
     let damaged = manifest::damaged(vfs, &options.dir);
-    if let [at] = damaged[..] {
+    if let [(at, fault)] = &damaged[..] {
         check.add(Finding {
             severity: Severity::Note,
             kind: ErrorKind::Corruption,
             path: options.dir.join("MANIFEST"),
-            offset: Some(at),
+            offset: Some(*at),
             difference: Difference {
                 expected: "a block of the manifest".into(),
-                found: "bytes that do not verify".into(),
+                found: fault.clone(),
                 advice: "the next successful startup rewrites it".into(),
             },
             meaning: "nothing is lost, because the other block is valid; a crash can cause this"

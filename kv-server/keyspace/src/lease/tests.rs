@@ -411,6 +411,8 @@ fn left_and_recorded(ttl: i64, ticks: u64) -> (u64, u64) {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(flotilla_effort::pick(32, 256, 256)))]
+
     /// A restart gives back no more than the rule says, and what rounding to whole seconds adds, and never takes.
     #[test]
     fn restart_gives_back_at_most_what_passed_since_the_last_record(

@@ -39,6 +39,16 @@ struct Change {
     cut: Option<usize>,
 }
 
+/// Pads with zeros, or truncates. In a test build `Vec::resize` writes single bytes, which took half of a crash sweep's time.
+fn resize(bytes: &mut Vec<u8>, len: usize) {
+    const ZEROS: &[u8] = &[0; BLOCK];
+    bytes.truncate(len);
+    bytes.reserve(len - bytes.len());
+    while bytes.len() < len {
+        bytes.extend_from_slice(&ZEROS[..BLOCK.min(len - bytes.len())]);
+    }
+}
+
 impl FileImage {
     /// A file whose content is on the disk.
     pub(super) fn durable(content: &[u8]) -> Self {
@@ -96,7 +106,7 @@ impl FileImage {
         }
         let end = offset + buf.len();
         if end > self.volatile.len() {
-            self.volatile.resize(end, 0);
+            resize(&mut self.volatile, end);
         }
         self.volatile[offset..end].copy_from_slice(buf);
         let touched: Vec<usize> = self
@@ -110,7 +120,7 @@ impl FileImage {
         let first = offset / SECTOR;
         let whole = end.next_multiple_of(SECTOR);
         let mut data = self.volatile[first * SECTOR..whole.min(self.volatile.len())].to_vec();
-        data.resize(whole - first * SECTOR, 0);
+        resize(&mut data, whole - first * SECTOR);
         self.pending.push(Change {
             first,
             data,
@@ -121,7 +131,7 @@ impl FileImage {
 
     pub(super) fn set_len(&mut self, len: usize) {
         let cut = (len < self.volatile.len()).then_some(len);
-        self.volatile.resize(len, 0);
+        resize(&mut self.volatile, len);
         self.keep_holes_of_zeros();
         self.pending.push(Change {
             first: 0,
@@ -137,7 +147,7 @@ impl FileImage {
             if let Some(cut) = change.cut {
                 self.durable.truncate(cut);
             }
-            self.durable.resize(change.len, 0);
+            resize(&mut self.durable, change.len);
             let start = change.first * SECTOR;
             let end = (start + change.data.len()).min(change.len);
             if start < end {
@@ -177,7 +187,7 @@ impl FileImage {
         if let Some(cut) = kept_cuts.iter().map(|(_, cut)| *cut).min() {
             image.truncate(cut);
         }
-        image.resize(len, 0);
+        resize(&mut image, len);
         for (sector, mut changes) in versions {
             let start = sector * SECTOR;
             if start >= len {

@@ -3,6 +3,7 @@
 mod page;
 mod reel;
 
+use std::io::{self, Write as _};
 use std::panic;
 use std::time::{Duration, Instant};
 
@@ -207,6 +208,11 @@ pub(crate) fn run(args: &SimArgs) -> Result<(), Failure> {
         print(&format!("{count:>10} {what}\n"))?;
     }
     print(&format!("{ran:>10} seeds\n"))?;
+    if failed == 0 {
+        let text =
+            "All seeds passed. The lines above count simulated faults and events, not failures.";
+        let _ = writeln!(io::stderr(), "{text}");
+    }
     // Said again, since a log may keep its last lines only, and a random seed is lost with them.
     first_failure.map_or(Ok(()), |first| {
         let text = format!("{failed} of {ran} seeds failed, first {first}");

@@ -391,6 +391,7 @@ impl Node {
         calls.serve(ranges.clone());
         // From here on whatever fails ends what runs.
         let running = Running {
+            peers: Arc::clone(&peers),
             host: Some(host),
             log: log.clone(),
             engine: Arc::clone(&engine),

@@ -81,6 +81,8 @@ pub struct PeerBook {
     /// The levels that members told this process. Locked after the content.
     pub(super) told: Mutex<BTreeMap<NodeId, Level>>,
     pub(super) on_failed_sync: OnceLock<FailureObserver>,
+    /// The text of the first failed sync.
+    failed_sync: OnceLock<String>,
 }
 
 impl fmt::Debug for PeerBook {
@@ -171,6 +173,7 @@ impl PeerBook {
             content: Mutex::new(content),
             told: Mutex::default(),
             on_failed_sync: OnceLock::new(),
+            failed_sync: OnceLock::new(),
         })
     }
 
@@ -236,12 +239,23 @@ impl PeerBook {
 
     /// Lets the observer know when a sync failed.
     fn observed(&self, written: Result<(), IdentityError>) -> Result<(), IdentityError> {
-        if let Err(error @ IdentityError::Unsynced { .. }) = &written
-            && let Some(observer) = self.on_failed_sync.get()
-        {
-            observer(error.to_string());
+        if let Err(error @ IdentityError::Unsynced { source, .. }) = &written {
+            self.failed_sync.get_or_init(|| source.to_string());
+            if let Some(observer) = self.on_failed_sync.get() {
+                observer(error.to_string());
+            }
         }
         written
+    }
+
+    /// Fails if a sync of the book has failed. A node that is stopping no longer listens to the observer.
+    pub(super) fn check_synced(&self) -> Result<(), IdentityError> {
+        self.failed_sync.get().map_or(Ok(()), |cause| {
+            Err(IdentityError::Unsynced {
+                file: self.dir.join(FILE_NAME),
+                source: std::io::Error::other(cause.clone()),
+            })
+        })
     }
 
     /// The level that all members have, as noted here.

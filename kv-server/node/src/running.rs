@@ -12,6 +12,7 @@ use super::keyspace::NodeContext;
 use super::keyspaces::{Hosted, KeyspaceReconciler};
 use super::net::Network;
 use super::pacer::Pacer;
+use super::peers::PeerBook;
 use super::publish::Publisher;
 use super::ranged::{Executor, Ranges};
 use flotilla_engine::Engine;
@@ -33,6 +34,7 @@ pub(super) struct Running {
     pub(super) executor: Arc<Executor>,
     pub(super) pacer: Arc<Pacer>,
     pub(super) network: Network,
+    pub(super) peers: Arc<PeerBook>,
     pub(super) publisher: Option<Publisher>,
     pub(super) reconciler: Option<KeyspaceReconciler>,
     pub(super) keeper: Option<Keeper>,
@@ -70,7 +72,8 @@ impl Running {
         self.context.upkeep.join();
         self.context.hasher.join();
         let log = self.log.close().map_err(NodeError::Log);
-        let ended = host.and(engine).and(log);
+        let peers = self.peers.check_synced().map_err(NodeError::Identity);
+        let ended = host.and(engine).and(log).and(peers);
         self.events.note(
             "stop",
             match &ended {

@@ -191,6 +191,7 @@ fn failed_record_of_a_departure_is_reported_and_leaves_the_old_book_or_the_new_o
             assert_eq!(book.departing(), old);
             // After a failed sync the content of the disk is unknown, so the member stops.
             assert_eq!(*stops.lock().unwrap(), i32::from(fault != Fault::Write));
+            assert_eq!(book.check_synced().is_ok(), fault == Fault::Write);
             for kind in [CrashKind::Process, CrashKind::Power] {
                 let crashed = fs.fork(1);
                 crashed.crash(kind);

@@ -157,9 +157,14 @@ impl Vfs for RealFs {
             }
         }
         for dir in missing.into_iter().rev() {
+            // Opened first. A retry would take an existing directory in a parent that it cannot open for somebody else's, and not sync it.
+            let parent = match self.held(parent_of(dir)) {
+                Some(parent) => parent,
+                None => Arc::new(open_dir(parent_of(dir))?),
+            };
             match DirBuilder::new().mode(0o700).create(dir) {
                 Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
-                _ => self.sync_dir(parent_of(dir))?,
+                _ => parent.sync_all()?,
             }
         }
         Ok(())
@@ -483,6 +488,31 @@ mod tests {
         let error = fs.sync_dir(Path::new("/proc")).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::InvalidInput, "{error}");
         fs.create_dir_all(Path::new("/proc/self")).unwrap();
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn directory_in_a_parent_that_cannot_be_read_is_refused_at_every_attempt() {
+        use rustix::thread::{CapabilitySet, capabilities, set_capabilities};
+        use std::os::unix::fs::PermissionsExt;
+        let parent = tempfile::tempdir().unwrap();
+        let set_mode = |mode| fs::set_permissions(parent.path(), fs::Permissions::from_mode(mode));
+        set_mode(0o300).unwrap();
+        let new = parent.path().join("new");
+        let attempts = std::thread::spawn(move || {
+            // Root ignores the mode otherwise.
+            let mut sets = capabilities(None).unwrap();
+            sets.effective = CapabilitySet::empty();
+            set_capabilities(None, sets).unwrap();
+            [(); 2].map(|()| {
+                RealFs::new()
+                    .create_dir_all(&new)
+                    .map_err(|error| error.kind())
+            })
+        });
+        let attempts = attempts.join().unwrap();
+        set_mode(0o700).unwrap();
+        assert_eq!(attempts, [Err(io::ErrorKind::PermissionDenied); 2]);
     }
 
     /// A child process that is being started holds a copy of the lock's descriptor.

@@ -1,6 +1,8 @@
 //! What a handler gives: an [`Answer`], or a [`Failure`] with a text for people.
 //!
 //! Handlers write compact JSON. Whether a client wants it indented or compressed is seen to here, for all of them.
+//!
+//! This crate is optimised for size. What every request for a key runs is `#[inline]`, so that the server compiles it for speed.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -105,6 +107,7 @@ impl Answer {
         Self::of(Body::Stream(content_type, stream))
     }
 
+    #[inline]
     fn of(body: Body) -> Self {
         Self {
             // As many as most answers have.
@@ -130,6 +133,7 @@ impl Answer {
 
     /// With a further header.
     #[must_use]
+    #[inline]
     pub(crate) fn with(mut self, name: HeaderName, value: HeaderValue) -> Self {
         self.headers.insert(name, value);
         self
@@ -142,6 +146,7 @@ impl Answer {
     }
 
     /// Gives the body the form that its client wants. It does nothing the second time.
+    #[inline]
     fn dress(&mut self, style: Style) {
         if std::mem::replace(&mut self.is_dressed, true) {
             return;
@@ -198,6 +203,7 @@ impl Answer {
     }
 
     /// As it is sent.
+    #[inline]
     pub(crate) fn into_response(mut self, style: Style) -> Response<Content<Stream>> {
         self.dress(style);
         let (content_type, content) = match self.body {
@@ -271,6 +277,7 @@ pub(crate) struct Style {
 
 impl Style {
     /// What a request asks for.
+    #[inline]
     pub(crate) fn of(method: &Method, headers: &HeaderMap, parameters: &Parameters) -> Self {
         Self {
             pretty: parameters.has("pretty"),

@@ -30,12 +30,14 @@ impl Parameters {
     }
 
     /// The first value of a parameter.
+    #[inline]
     pub(crate) fn get(&self, name: &str) -> Option<Cow<'_, str>> {
         self.0.query()?;
         self.all(name).next()
     }
 
     /// Whether a parameter is there, with any value or none.
+    #[inline]
     pub(crate) fn has(&self, name: &str) -> bool {
         self.get(name).is_some()
     }

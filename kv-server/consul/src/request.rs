@@ -145,6 +145,7 @@ fn too_large(bytes: usize, bytes_max: usize) -> Failure {
 }
 
 /// The secret that a request shows, wherever it has it.
+#[inline]
 pub(crate) fn secret(headers: &HeaderMap, parameters: &Parameters) -> Option<String> {
     let header = |name: &HeaderName| headers.get(name)?.to_str().ok();
     let bearer = || {

@@ -71,6 +71,7 @@ async fn is_readable<K: ConsulKeyspace>(
 }
 
 /// A name as Go's router cleans it; none if it is clean already. A final slash stays.
+#[inline]
 fn cleaned(key: &[u8]) -> Option<Bytes> {
     let path = key.strip_suffix(b"/").unwrap_or(key);
     let segments = || path.split(|byte| *byte == b'/');

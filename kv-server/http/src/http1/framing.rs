@@ -3,7 +3,7 @@
 //! hyper validates the requests, and closes the connection after a malformed one. For anything unusual this stops following, so that it
 //! never takes bytes of a body for a request line.
 
-use memchr::memchr;
+use memchr::{memchr, memchr2};
 
 /// The beginning of a line that is kept; enough for the headers that frame a body.
 const LINE_BYTES_MAX: usize = 64;
@@ -29,7 +29,7 @@ enum State {
 }
 
 fn is_refused(byte: u8) -> bool {
-    (byte == b'"') | (byte == b'<') | (byte == b'>') | (byte == b'`')
+    matches!(byte, b'"' | b'<' | b'>' | b'`')
 }
 
 /// See the module.
@@ -61,8 +61,8 @@ impl Framing {
                 (State::Target, _) => {
                     let end = memchr(b'\n', rest);
                     taken = end.map_or(rest.len(), |end| end + 1);
-                    // Without an early exit the compiler checks many bytes at once.
-                    if (rest[..taken].iter()).fold(false, |any, byte| any | is_refused(*byte)) {
+                    let line = &rest[..taken];
+                    if (memchr2(b'"', b'`', line).or_else(|| memchr2(b'<', b'>', line))).is_some() {
                         refused.extend((at..at + taken).filter(|at| is_refused(bytes[*at])));
                     }
                     (self.length, self.is_chunked) = (0, false);

@@ -143,7 +143,7 @@ pub(super) fn encode(store: StoreId, slot: &Slot, sequence: u64) -> [u8; BLOCK] 
 pub(super) fn decode(store: StoreId, block: &[u8]) -> Option<Slot> {
     let (end, incarnation) = match &block[..8] {
         magic if magic == MAGIC => (64, 0),
-        magic if magic == MAGIC_INCARNATION => (72, u64_at(block, 64)),
+        magic if magic == MAGIC_INCARNATION && u64_at(block, 64) != 0 => (72, u64_at(block, 64)),
         _ => return None,
     };
     if u64_at(block, 8) != store.0 || u32_at(block, end) != crc32fast::hash(&block[..end]) {
@@ -422,6 +422,18 @@ mod tests {
         assert_eq!(found.damaged, [0, BLOCK as u64]);
         assert!(found.fault_at(0).contains("cannot be read"));
         assert!(found.fault_at(BLOCK as u64).contains("do not verify"));
+    }
+
+    #[test]
+    fn block_of_the_second_kind_without_an_incarnation_does_not_verify() {
+        let mut block = encode(StoreId(1), &slot(1, 1), 1);
+        block[..8].copy_from_slice(MAGIC_INCARNATION);
+        for incarnation in [0_u64, 1] {
+            block[64..72].copy_from_slice(&incarnation.to_le_bytes());
+            let crc = crc32fast::hash(&block[..72]);
+            block[72..76].copy_from_slice(&crc.to_le_bytes());
+            assert_eq!(decode(StoreId(1), &block).is_some(), incarnation != 0);
+        }
     }
 
     /// A failed sync must not be taken for a full disk, which is tried again.

@@ -45,7 +45,7 @@ pub(super) struct Slots {
 }
 
 impl Slots {
-    /// What is wrong with the damaged block at an offset.
+    /// The fault of the damaged block at an offset.
     pub(super) fn fault_at(&self, at: u64) -> String {
         match self.unreadable.iter().find(|(offset, _)| *offset == at) {
             Some((_, error)) => format!("a block that cannot be read: {error}"),

@@ -69,6 +69,8 @@ struct Lease {
     checkpoint_at: Option<u64>,
     /// Its expiry is proposed, and when it is proposed again.
     retry_at: Option<u64>,
+    /// When this leader inherited the lease; none once the client has renewed it here.
+    inherited_at: Option<u64>,
 }
 
 /// What is due when, earliest first. Each lease is in `deadlines` or in `expiring` while this member leads.
@@ -143,6 +145,7 @@ impl Lease {
             deadline: 0,
             checkpoint_at: None,
             retry_at: None,
+            inherited_at: None,
         }
     }
 
@@ -155,12 +158,20 @@ impl Lease {
             self.deadline -= (self.deadline - clock) / 4;
         }
         self.retry_at = None;
+        self.inherited_at = None;
         // At whole seconds, so that leases share an entry.
         let at = match self.info.remaining_ttl {
             None => (clock + first_wait(self.info.ttl)).next_multiple_of(SECOND),
             Some(_) => self.next_checkpoint(clock),
         };
         self.plan_checkpoint(at);
+    }
+
+    /// Moves the first checkpoint of a new leader forward. Otherwise leaders that crash before it would extend the lease forever.
+    fn inherit(&mut self, clock: u64) {
+        self.inherited_at = Some(clock);
+        let early = (clock + FIRST_CHECKPOINT_MIN).next_multiple_of(SECOND);
+        self.plan_checkpoint(self.checkpoint_at.map_or(early, |at| at.min(early)));
     }
 
     /// Ticks until it ends, at most.
@@ -170,7 +181,10 @@ impl Lease {
 
     /// When a lease is recorded that was not renewed when it should have been: after an eighth of what it has left.
     fn next_checkpoint(&self, clock: u64) -> u64 {
-        let wait = (self.rest(clock) / 8).clamp(CHECKPOINT_WAIT_MIN, CHECKPOINT_WAIT_MAX);
+        // For an inherited lease the wait at most doubles, so the records cover half of even a short term.
+        let led = self.inherited_at.map_or(u64::MAX, |at| clock - at);
+        let wait = (self.rest(clock) / 8).min(led);
+        let wait = wait.clamp(CHECKPOINT_WAIT_MIN, CHECKPOINT_WAIT_MAX);
         // As above. The wait takes a second at least, so that this is later than now.
         (clock + wait) / SECOND * SECOND
     }
@@ -339,6 +353,7 @@ impl Deadlines {
             lease.proposed = 0;
             if !bug(Bug::KeepDeadlines) || lease.deadline == 0 {
                 lease.run(self.clock, rest);
+                lease.inherit(self.clock);
             }
         }
         if leading.is_some() {

@@ -28,6 +28,11 @@
 //! waits end after five minutes, and at a whole second, so that leases share entries. A restart gives back what has passed
 //! since the last record, and less than two seconds more, since records are whole seconds, rounded up. A client that renews every third of the TTL causes no record, up to a
 //! TTL of a quarter of an hour; above that its next keepalive, five minutes later or more, costs an entry.
+//!
+//! A new leader records a lease that it inherited after two to three seconds, unless the client has renewed it by then. Each further
+//! wait is at most as long as the term has lasted. So a lease also ends when no leader lasts two fifths of its TTL. The price is
+//! one entry for the next keepalive of each recorded lease.
+//!
 //! Before a planned hand-over, or a stop, all leases are recorded whose record is more than a second old:
 //! [`Lessor::record_rests`].
 //!

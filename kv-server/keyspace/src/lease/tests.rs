@@ -38,7 +38,17 @@ struct Leader {
 }
 
 impl Leader {
+    /// A leader that has granted the leases itself.
     fn new(leases: &[LeaseInfo]) -> Self {
+        let leader = Self::inheriting(&[]);
+        for lease in leases {
+            leader.lessor.granted(*lease);
+        }
+        leader
+    }
+
+    /// A new leader that finds the leases.
+    fn inheriting(leases: &[LeaseInfo]) -> Self {
         let lessor = Lessor::new();
         for lease in leases {
             lessor.granted(*lease);
@@ -194,7 +204,7 @@ fn member_that_does_not_lead_keeps_no_deadlines() {
 fn new_leader_starts_from_the_checkpoint() {
     let mut checkpointed = lease(1, 60);
     checkpointed.remaining_ttl = Some(4);
-    let mut leader = Leader::new(&[checkpointed, lease(2, 60)]);
+    let mut leader = Leader::inheriting(&[checkpointed, lease(2, 60)]);
     assert_eq!((leader.left(1), leader.left(2)), (3, 59));
     assert!(expired(&leader.run(4 * SECOND)).is_empty());
     assert_eq!(expired(&leader.run(MARGIN)), [1]);
@@ -342,11 +352,36 @@ fn lease_granted_again_under_its_id_has_its_own_time() {
 }
 
 #[test]
-fn new_leader_goes_on_recording_a_lease_that_was_not_renewed() {
+fn new_leader_records_inherited_leases_early_unless_they_are_renewed() {
     let mut checkpointed = lease(1, 600);
     checkpointed.remaining_ttl = Some(80);
-    let mut leader = Leader::new(&[checkpointed, lease(2, 600)]);
-    assert_eq!(checkpoints(&leader.run(11 * SECOND)), [(1, 71)]);
+    let mut leader = Leader::inheriting(&[checkpointed, lease(2, 600), lease(3, 600)]);
+    assert!(leader.run(SECOND).is_empty());
+    assert_eq!(leader.renew(3), Renewal::Renewed { ttl: 600 });
+    let recorded = checkpoints(&leader.run(11 * SECOND));
+    let expected = [(1, 78), (2, 598), (1, 75), (2, 595), (1, 69), (2, 589)];
+    assert_eq!(recorded, expected);
+}
+
+#[test]
+fn lease_expires_although_every_leader_crashes_early() {
+    for (ttl, term_seconds) in [(5, 3), (20, 3), (20, 6), (600, 5), (600, 100), (7_200, 200)] {
+        let mut info = lease(1, ttl);
+        let mut led = 0;
+        loop {
+            let ops = Leader::inheriting(&[info]).run(term_seconds * SECOND);
+            led += term_seconds;
+            // The records cover half of a term, less a second of rounding.
+            let terms_max = ttl.unsigned_abs() / (term_seconds / 2 - 1).max(1) + 1;
+            assert!(led <= terms_max * term_seconds, "{info:?}");
+            if !expired(&ops).is_empty() {
+                break;
+            }
+            let last = checkpoints(&ops).pop().map(|(_, rest)| rest);
+            info.remaining_ttl = last.or(info.remaining_ttl);
+        }
+        assert!(led >= ttl.unsigned_abs(), "{info:?} ended after {led} s");
+    }
 }
 
 #[test]

@@ -187,6 +187,15 @@ impl From<NodeError> for Error {
                 }
                 _ => ErrorKind::Failed,
             },
+            // A migration of the engine needs free space.
+            NodeError::Engine(error)
+                if error
+                    .source
+                    .downcast_ref()
+                    .is_some_and(raft_log::vfs::is_out_of_space) =>
+            {
+                ErrorKind::NoSpace
+            }
             error if error.is_damage() => ErrorKind::Damaged,
             NodeError::Initial(_) | NodeError::Config(_) => ErrorKind::Invalid,
             NodeError::NoAnswer(_) => ErrorKind::NoLeader,

@@ -1,19 +1,22 @@
-//! Opens the engine, or rebuilds one that is damaged.
+//! Opens the engine, migrates one of an older format, or rebuilds one that is damaged.
 #![expect(
     clippy::disallowed_methods,
     reason = "the engine directory is the engine's own and is moved aside as a whole"
 )]
 
 use std::fs;
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
 use raft_log::snapshot::{RestorePoint, SnapshotStore};
+use raft_log::vfs::{RealFs, SharedVfs, is_out_of_space};
 use raft_log::{Index, Log};
 use tracing::warn;
 
 use super::config::NodeConfig;
 use super::error::NodeError;
+use super::identity::{FORMAT_ENGINE, IdentityError, raise_format};
 use flotilla_engine::lsm::{LsmEngine, LsmOptions, RESERVE};
 use flotilla_engine::{Engine, EngineError, Trouble};
 use flotilla_keyspace::mvcc::Survey;
@@ -25,14 +28,15 @@ const ASIDE_MAX: u32 = 8;
 /// log, when the log begins with the first entry or follows a snapshot; else nothing is touched. An error that says nothing of the
 /// files ends the start, and leaves them where they are.
 pub(super) fn open(
+    vfs: &SharedVfs,
     config: &NodeConfig,
     log: &Log,
     snapshots: &SnapshotStore,
     options: LsmOptions,
 ) -> Result<Arc<dyn Engine>, NodeError> {
     let dir = config.data_dir.join("engine");
-    let error = match LsmEngine::open(&dir, options.clone()) {
-        Ok(engine) => return Ok(Arc::new(engine)),
+    let error = match open_claimed(vfs, &config.data_dir, options.clone()) {
+        Ok(engine) => return Ok(engine),
         Err(error) => error,
     };
     let mut restorable = true;
@@ -48,10 +52,39 @@ pub(super) fn open(
     let error = rebuildable(error, &dir, restorable)?;
     let aside = move_aside(&config.data_dir, &dir)?;
     warn!(%error, moved_to = %aside, "cannot open the storage engine; rebuilding it from the log, or from a snapshot and the log");
-    Ok(Arc::new(LsmEngine::open(&dir, options)?))
+    Ok(open_claimed(vfs, &config.data_dir, options)?)
 }
 
-/// What an engine's directory holds. Opening an engine cleans up in its directory, so this is for a copy, or for a start.
+/// Opens the engine of a locked data directory, and creates or migrates it if necessary. `IDENTITY` gets the engine's format before
+/// the new files count, so older versions refuse the directory by its format.
+///
+/// Only `IDENTITY` is written through `vfs`. That file system reports its syncs as the log's, and may be slowed down on purpose.
+pub(super) fn open_claimed(
+    vfs: &SharedVfs,
+    data_dir: &Path,
+    options: LsmOptions,
+) -> Result<Arc<dyn Engine>, EngineError> {
+    let mut claim = || raise_format(vfs.as_ref(), data_dir, FORMAT_ENGINE).map_err(claim_failed);
+    let dir = data_dir.join("engine");
+    let engine = LsmEngine::open_in(Arc::new(RealFs::new()), &dir, options, &mut claim)?;
+    // `LsmEngine::open` migrates an engine without a claim.
+    claim()?;
+    Ok(Arc::new(engine))
+}
+
+/// The result is never [`Trouble::Damage`], for which a sound engine would be moved aside.
+fn claim_failed(error: IdentityError) -> EngineError {
+    let kind = match &error {
+        IdentityError::Io { source, .. } if is_out_of_space(source) => io::ErrorKind::StorageFull,
+        _ => io::ErrorKind::Other,
+    };
+    EngineError {
+        context: "record the format of the data directory".to_owned(),
+        source: Box::new(io::Error::new(kind, error)),
+    }
+}
+
+/// What an engine's directory holds. Opening an engine cleans up in its directory and migrates an older format, so call this on a copy.
 ///
 /// # Errors
 /// The engine cannot be opened or read.
@@ -66,8 +99,9 @@ pub fn survey(dir: &Path) -> Result<Survey, EngineError> {
 ///
 /// # Errors
 /// It cannot be read, and may be whole.
-pub(super) fn survey_at_start(dir: &Path) -> Result<Survey, String> {
-    match survey(dir) {
+pub(super) fn survey_at_start(vfs: &SharedVfs, data_dir: &Path) -> Result<Survey, String> {
+    let engine = open_claimed(vfs, data_dir, LsmOptions::default());
+    match engine.and_then(|engine| Survey::of(engine.as_ref())) {
         Ok(survey) => Ok(survey),
         Err(error) if error.trouble() == Trouble::Damage => Ok(Survey::default()),
         Err(error) => Err(error.to_string()),
@@ -103,7 +137,7 @@ fn move_aside(data_dir: &Path, dir: &Path) -> Result<String, NodeError> {
     Err(NodeError::io(
         "there are already eight engine.damaged directories; remove them from",
         data_dir,
-        std::io::ErrorKind::AlreadyExists.into(),
+        io::ErrorKind::AlreadyExists.into(),
     ))
 }
 
@@ -111,12 +145,58 @@ fn move_aside(data_dir: &Path, dir: &Path) -> Result<String, NodeError> {
 mod tests {
     use std::io::{Error, ErrorKind};
 
+    use raft_log::{NodeId, StoreId};
+
     use super::*;
+    use crate::identity::{Identity, read_format};
+
+    /// A data directory of the first format, without an engine.
+    fn directory() -> (tempfile::TempDir, SharedVfs) {
+        let data = tempfile::tempdir().unwrap();
+        let vfs: SharedVfs = Arc::new(RealFs::new());
+        let identity = Identity {
+            store: StoreId(7),
+            cluster: 8,
+            member: NodeId(9),
+            name: "default".to_owned(),
+            boot: 0,
+        };
+        identity.write(vfs.as_ref(), data.path()).unwrap();
+        (data, vfs)
+    }
+
+    #[test]
+    fn new_or_unclaimed_engine_is_opened_and_identity_gets_its_format() {
+        for exists in [false, true] {
+            let (data, vfs) = directory();
+            if exists {
+                survey(&data.path().join("engine")).unwrap();
+            }
+            let format = || read_format(vfs.as_ref(), data.path()).unwrap();
+            assert_eq!(format(), Some(1));
+            survey_at_start(&vfs, data.path()).unwrap();
+            assert_eq!(format(), Some(FORMAT_ENGINE));
+        }
+    }
+
+    #[test]
+    fn unwritable_identity_fails_the_open_and_is_no_damage_of_the_engine() {
+        let (data, vfs) = directory();
+        let obstacle = data.path().join("IDENTITY.tmp");
+        fs::create_dir(&obstacle).unwrap();
+        let open = || open_claimed(&vfs, data.path(), LsmOptions::default()).map(drop);
+        let error = open().unwrap_err();
+        assert_eq!(error.trouble(), Trouble::Final, "{error}");
+        assert!(error.to_string().contains("IDENTITY"), "{error}");
+        assert!(!data.path().join("engine/version").exists());
+        fs::remove_dir(&obstacle).unwrap();
+        open().unwrap();
+    }
 
     fn failed(kind: ErrorKind) -> EngineError {
         EngineError {
             context: "open it".to_owned(),
-            source: Box::new(lsm_tree::Error::Io(Error::from(kind))),
+            source: Box::new(Error::from(kind)),
         }
     }
 
@@ -125,13 +205,13 @@ mod tests {
         let data = tempfile::tempdir().unwrap();
         let dir = data.path().join("engine");
         fs::create_dir(&dir).unwrap();
-        for name in ["current", RESERVE] {
+        for name in ["version", RESERVE] {
             fs::write(dir.join(name), "x").unwrap();
         }
         let aside = move_aside(data.path(), &dir).unwrap();
         let left = fs::read_dir(aside).unwrap();
         let names: Vec<_> = left.map(|file| file.unwrap().file_name()).collect();
-        assert_eq!(names, ["current"]);
+        assert_eq!(names, ["version"]);
     }
 
     /// An engine that could not be read for want of permission was called lost, with the advice to restore a backup.

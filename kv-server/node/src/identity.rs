@@ -2,8 +2,8 @@
 //!
 //! Every start writes it again after verifying it, because what was merely readable may not be on disk.
 //!
-//! Its first line has the format of the whole directory. That stays 1 until something new may come into the log that an older version
-//! would misread: see [`raise_format`].
+//! Its first line has the format of the whole directory. It is raised before the directory holds anything that an older version would
+//! misread: see [`raise_format`].
 
 use std::fmt;
 use std::io;
@@ -16,7 +16,9 @@ use super::error::NodeError;
 use super::text;
 
 /// The newest layout of a data directory that this version reads and writes.
-pub const FORMAT_VERSION: u32 = 3;
+pub const FORMAT_VERSION: u32 = 4;
+/// The first layout with the engine's files in `engine/4`.
+pub(super) const FORMAT_ENGINE: u32 = 4;
 /// The layout that every version reads.
 const FORMAT_FIRST: u32 = 1;
 
@@ -266,7 +268,7 @@ mod tests {
         let text = sample().encode(FORMAT_VERSION + 1);
         let error = Identity::decode(text.as_bytes(), Path::new("IDENTITY")).unwrap_err();
         assert!(
-            matches!(error, IdentityError::Newer { found: 4, .. }),
+            matches!(error, IdentityError::Newer { found: 5, .. }),
             "{error}"
         );
     }

@@ -5,8 +5,8 @@
 //! 2. The log is opened: it is the truth. A member of a cluster whose log is damaged begins it anew, to be repaired from its
 //!    peers.
 //! 3. Snapshots are compared with the log.
-//! 4. The engine is opened: it holds some earlier batch. One that cannot be opened is moved aside and rebuilt when the
-//!    log still has everything, or begins with a snapshot.
+//! 4. The engine is opened: it holds some earlier batch. One of an older format is migrated. One that cannot be opened is moved
+//!    aside and rebuilt when the log still has everything, or begins with a snapshot.
 //! 5. Group 1 is created in the log when it is not there, as are those of other keyspaces that are registered; then log and
 //!    state machines are joined, and the host replays what the engine lacks.
 //!
@@ -242,16 +242,20 @@ impl Node {
         let for_log = log_options(config, identity.store, memory.log);
         let log = repair::open_log(&vfs, (config, &for_log), &identity, &peers)?;
         let snapshots = open_snapshots(&vfs, config, &log, identity.store)?;
+        let check_log = |log: &Log| match identity.boot > 0 && log.group(DATA_GROUP).is_none() {
+            true => Err(NodeError::LogLost { dir: dir.clone() }),
+            false => Ok(()),
+        };
+        // Before the engine is opened, so that a start that is refused does not migrate it.
+        check_log(&log)?;
         let for_engine = LsmOptions {
             observe_flush: FlushObserver(Some(observers.flush)),
             ..memory.engine()
         };
-        let engine = engine::open(config, &log, &snapshots, for_engine)?;
+        let engine = engine::open(&vfs, config, &log, &snapshots, for_engine)?;
         let survey = Survey::of(engine.as_ref())?;
         let log = repair::reach(&vfs, (config, &for_log), &identity, &peers, log, &survey)?;
-        if identity.boot > 0 && log.group(DATA_GROUP).is_none() {
-            return Err(NodeError::LogLost { dir: dir.clone() });
-        }
+        check_log(&log)?;
         let events = Arc::new(Events::open(&vfs, dir));
         let tasks = TaskThread::start()
             .map_err(|error| NodeError::io("cannot start the task thread for", dir, error))?;
@@ -334,7 +338,7 @@ impl Node {
             // A node that stops follows nobody.
             let _ = to_others.send(keyspaces::Event::Changed);
         }));
-        // Nothing can refuse the start for what is on disk any more: a refused one changes nothing.
+        // Nothing can refuse the start for what is on disk any more: a refused one does not count as a run.
         identity.boot = boot;
         identity.write(vfs.as_ref(), dir)?;
         if let Some(wish) = options.history {

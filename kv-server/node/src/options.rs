@@ -54,8 +54,8 @@ impl fmt::Debug for Network {
 }
 
 impl NodeOptions {
-    /// Bytes that caches and memtables take together when they are full, at least 4 MiB; default 144 MiB. Filters and indexes come on
-    /// top, with two to three bytes for each key, and requests that are under way.
+    /// Bytes that caches and memtables take together when they are full, at least 4 MiB; default 144 MiB. Requests in flight come on
+    /// top.
     #[must_use]
     pub fn memory(mut self, bytes: u64) -> Self {
         self.memory = Some(bytes);
@@ -64,8 +64,6 @@ impl NodeOptions {
 
     /// Refuse a data directory whose member belongs to a cluster of several. For programs that never call `Node::connect`: such a
     /// member would wait for the others for ever. Without the feature `net` it is always refused.
-    ///
-    /// Such a program reads in its own process, so the engine is set for gets and short ranges, and writes a sixth more for it.
     #[must_use]
     pub fn alone(mut self) -> Self {
         self.alone = true;
@@ -90,7 +88,7 @@ impl NodeOptions {
         self
     }
 
-    /// Use another file system for all but the tables of the engine, such as one with faults. It tells the observer how long its syncs
+    /// Use another file system for all but the files of the engine, such as one with faults. It tells the observer how long its syncs
     /// take.
     #[doc(hidden)]
     #[must_use]
@@ -116,10 +114,7 @@ impl NodeOptions {
     }
 
     pub(super) fn shares(&self) -> Shares {
-        Shares {
-            reads_first: self.alone,
-            ..Shares::of(self.memory.unwrap_or(144 * MIB))
-        }
+        Shares::of(self.memory.unwrap_or(144 * MIB))
     }
 }
 
@@ -133,8 +128,6 @@ pub(super) struct Shares {
     blocks: u64,
     /// Stretches of keys that are read often.
     ranges: u64,
-    /// No network is between the engine and its readers, so its time is all the time of a read.
-    reads_first: bool,
 }
 
 impl Shares {
@@ -149,7 +142,6 @@ impl Shares {
             log,
             blocks: rest - ranges,
             ranges,
-            reads_first: false,
         }
     }
 
@@ -161,11 +153,7 @@ impl Shares {
     /// The engine's settings. What it takes beyond its share while the disk is full is bounded by what was accepted before that
     /// was seen, whatever the share.
     pub(super) fn engine(self) -> LsmOptions {
-        let mut usual = LsmOptions::default();
-        if self.reads_first {
-            // A get copies and checks two blocks, and a range one of each flushed table. `LsmOptions` has the price of both.
-            (usual.block_bytes, usual.flushed_tables_max) = (4096, 4);
-        }
+        let usual = LsmOptions::default();
         let accepted = usual.full_disk_bytes_max - usual.unpersisted_bytes_max;
         LsmOptions {
             memtable_bytes: self.memtables / 4,
@@ -190,10 +178,8 @@ mod tests {
         assert_eq!(engine.unpersisted_bytes_max, usual.unpersisted_bytes_max);
         assert_eq!(engine.full_disk_bytes_max, usual.full_disk_bytes_max);
         assert_eq!(engine.cache_bytes, usual.cache_bytes);
-        let shape = |engine: &LsmOptions| (engine.block_bytes, engine.flushed_tables_max);
-        assert_eq!(shape(&engine), shape(&usual));
-        let alone = NodeOptions::default().alone().shares().engine();
-        assert_eq!(shape(&alone), (4096, 4));
+        assert_eq!(engine.block_bytes, usual.block_bytes);
+        assert_eq!(NodeOptions::default().alone().shares(), shares);
         assert_eq!((shares.log, shares.ranges), (32 * MIB, 16 * MIB));
         for memory in [0, 4 * MIB, 10 * MIB + 1, 100 * MIB, 8 << 30] {
             let shares = Shares::of(memory);
@@ -202,7 +188,6 @@ mod tests {
                 log,
                 blocks,
                 ranges,
-                ..
             } = shares;
             assert_eq!(memtables + log + blocks + ranges, memory.max(MEMORY_MIN));
             assert!(blocks >= memory / 5 && memtables <= MEMTABLES_MAX);

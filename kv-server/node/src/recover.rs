@@ -34,13 +34,14 @@ use raft_node::core::Membership;
 use raft_node::driver::newest_membership;
 
 use super::config::DATA_GROUP;
+use super::engine::open_claimed;
 use super::error::NodeError;
 use super::identity::{Identity, IdentityError, random_u64};
 use super::initial::InitialMember;
 use super::peers::{self, PeerBook};
 use super::ranged::missing_ranges;
 use super::text;
-use flotilla_engine::lsm::{LsmEngine, LsmOptions};
+use flotilla_engine::lsm::LsmOptions;
 use flotilla_engine::memory::MemoryEngine;
 use flotilla_engine::{Engine, Trouble};
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
@@ -161,11 +162,8 @@ fn plan(
 ) -> Result<Recovery, NodeError> {
     let identity = identity_of(vfs, dir)?;
     let log = open_log(vfs, dir, &identity)?;
-    let missing = lacked_ranges(vfs, dir, &identity, &log)?;
     let mut groups = Vec::new();
-    // A replica that was still being filled would pass for the whole range if it decided alone.
-    let is_whole = |group: &GroupId| missing.iter().all(|(_, range)| range != group);
-    for group in log.groups().into_iter().filter(is_whole) {
+    for group in log.groups() {
         let info = log.group(group).expect("the log names its groups");
         let membership = newest_membership(&log, group)?;
         groups.push(RecoveredGroup {
@@ -178,28 +176,16 @@ fn plan(
             guarded: info.incarnation.guarded,
         });
     }
+    // Checked first, because the search for missing ranges opens the engine, which migrates an older format.
+    let missing = check_recoverable(dir, identity.member, &groups)
+        .and_then(|()| lacked_ranges(vfs, dir, &identity, &log));
     // What was found is durable, and stays as it is from here on.
-    log.close()?;
-    if groups.iter().all(|group| group.last == Index::ZERO) {
-        return Err(refused(
-            dir,
-            "contains no data from its cluster yet: start a new cluster in an empty directory instead",
-        ));
-    }
-    let alone = |group: &RecoveredGroup| group.membership.is_sole_voter(identity.member);
-    if groups.iter().all(alone) {
-        return Err(refused(
-            dir,
-            "belongs to the only voter of its cluster, so there is no lost majority to recover from; start the server",
-        ));
-    }
-    let knows = |group: &RecoveredGroup| group.membership.contains(identity.member);
-    if !groups.iter().any(knows) {
-        return Err(refused(
-            dir,
-            "belongs to a member that was removed or has not joined yet: its cluster continued without it",
-        ));
-    }
+    let closed = log.close();
+    let missing = missing?;
+    closed?;
+    // A replica that was still being filled would pass for the whole range if it decided alone.
+    groups.retain(|one| missing.iter().all(|(_, range)| *range != one.group));
+    check_recoverable(dir, identity.member, &groups)?;
     if !missing.is_empty() && !options.accept_missing_ranges {
         let mut names: Vec<_> = missing.iter().map(|(name, _)| name.as_str()).collect();
         names.dedup();
@@ -220,6 +206,35 @@ fn plan(
     })
 }
 
+/// Refuses a member that has nothing to recover in any of these groups.
+fn check_recoverable(
+    dir: &Path,
+    member: NodeId,
+    groups: &[RecoveredGroup],
+) -> Result<(), NodeError> {
+    if groups.iter().all(|group| group.last == Index::ZERO) {
+        return Err(refused(
+            dir,
+            "contains no data from its cluster yet: start a new cluster in an empty directory instead",
+        ));
+    }
+    let alone = |group: &RecoveredGroup| group.membership.is_sole_voter(member);
+    if groups.iter().all(alone) {
+        return Err(refused(
+            dir,
+            "belongs to the only voter of its cluster, so there is no lost majority to recover from; start the server",
+        ));
+    }
+    let knows = |group: &RecoveredGroup| group.membership.contains(member);
+    if !groups.iter().any(knows) {
+        return Err(refused(
+            dir,
+            "belongs to a member that was removed or has not joined yet: its cluster continued without it",
+        ));
+    }
+    Ok(())
+}
+
 /// The ranges that the member does not hold, with the names of their keyspaces.
 fn lacked_ranges(
     vfs: &SharedVfs,
@@ -231,9 +246,8 @@ fn lacked_ranges(
         return Ok(Vec::new());
     }
     let snapshots = SnapshotStore::open(SharedVfs::clone(vfs), dir.join("snap"), identity.store)?;
-    let engine: Arc<dyn Engine> = match LsmEngine::open(&dir.join("engine"), LsmOptions::default())
-    {
-        Ok(engine) => Arc::new(engine),
+    let engine: Arc<dyn Engine> = match open_claimed(vfs, dir, LsmOptions::default()) {
+        Ok(engine) => engine,
         // The next start rebuilds it from snapshots and the log.
         Err(error) if error.trouble() == Trouble::Damage => Arc::new(MemoryEngine::new()),
         Err(error) => return Err(error.into()),

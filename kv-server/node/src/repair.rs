@@ -37,7 +37,7 @@ pub(super) fn open_log(
     if peers.ids().len() < 2 {
         return open(vfs, (config, options), identity);
     }
-    let survey = || survey_at_start(&config.data_dir.join("engine"));
+    let survey = || survey_at_start(vfs, &config.data_dir);
     let repair = Repair {
         vfs,
         config,

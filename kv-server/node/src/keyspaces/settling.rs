@@ -106,7 +106,7 @@ impl Work {
             self.settling.is_done = true;
             return;
         }
-        // While one of the others does not have the level, nobody loses the way back to an older version.
+        // While one of the others does not have the level, nobody refuses members of an older version.
         if missing.contains(&me) {
             let settled = peers.settle_level(self.settling.level, &roster, me);
             self.under_way.insert(Task::Settle(me));

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
+use kv_server::engine::{EngineError, Trouble};
 use kv_server::mvcc::Survey;
 use kv_server::node::survey;
 use raft_log::log::salvage::{Covered, Report, Salvaged, salvage};
@@ -122,6 +123,8 @@ fn loss(report: &Report) -> Option<String> {
 struct Copied {
     files: Option<Vec<PathBuf>>,
     survey: Survey,
+    /// Why the copy could not be opened, if the cause was a full disk.
+    no_space: Option<EngineError>,
 }
 
 impl Copied {
@@ -133,8 +136,12 @@ impl Copied {
                 return None;
             }
             self.files = Some(copied);
-            // One that cannot be opened covers nothing, and does not keep the log from being copied.
-            self.survey = survey(&to.join("engine")).unwrap_or_default();
+            match survey(&to.join("engine")) {
+                Ok(survey) => self.survey = survey,
+                Err(error) if error.trouble() == Trouble::Full => self.no_space = Some(error),
+                // One that cannot be opened covers nothing, and does not keep the log from being copied.
+                Err(_) => {}
+            }
         }
         let applied = self.survey.applied.get(&group)?;
         let applied = Some(applied).filter(|applied| applied.index > Index::ZERO)?;
@@ -150,17 +157,23 @@ impl Copied {
     /// from the log.
     fn settle(self, from: &Path, to: &Path, needed: bool) -> Result<Vec<PathBuf>, Failure> {
         let name = Path::new("engine");
-        match (self.files, needed) {
-            (Some(files), true) => Ok(files),
-            (None, true) => copy_all(from, to, name),
-            (None, false) => Ok(Vec::new()),
-            (Some(_), false) => {
-                let path = to.join(name);
-                fs::remove_dir_all(&path).map_err(|error| {
-                    Failure::failed(format!("cannot remove {}", path.display()), error)
-                })?;
-                Ok(Vec::new())
+        if let Some(error) = self.no_space {
+            // With more space the engine could cover entries that the copy of the log lacks.
+            return Err(Failure::failed("cannot open the copy of the engine", error));
+        }
+        if let Some(files) = self.files {
+            // The survey migrates a copy of an older format. That one is copied again, so that it matches `IDENTITY`.
+            if needed && files.iter().all(|file| to.join(file).exists()) {
+                return Ok(files);
             }
+            let path = to.join(name);
+            fs::remove_dir_all(&path).map_err(|error| {
+                Failure::failed(format!("cannot remove {}", path.display()), error)
+            })?;
+        }
+        match needed {
+            true => copy_all(from, to, name),
+            false => Ok(Vec::new()),
         }
     }
 }

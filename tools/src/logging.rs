@@ -12,9 +12,8 @@ use std::panic::{self, PanicHookInfo};
 use std::process::ExitCode;
 use std::sync::{Arc, OnceLock};
 
-use tracing::Level;
 use tracing_subscriber::Layer;
-use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
@@ -22,9 +21,6 @@ use tracing_subscriber::util::SubscriberInitExt;
 use crate::config::{LogFormat, LogOutput, ServerConfig};
 use crate::failure::Failure;
 use queue::Queue;
-
-/// Crates whose lines mean nothing to an operator: what fails in them is reported by whoever called them.
-const CHATTY: &[&str] = &["lsm_tree"];
 
 /// The queues of this process.
 struct Outputs {
@@ -56,16 +52,7 @@ fn report_dropped(lines: u64) {
 
 /// Installs the subscriber. Called once, before anything is logged.
 pub(crate) fn init(config: &ServerConfig) {
-    let level = config.log_level;
-    // At debug and trace whoever asked wants all of it.
-    let chatty = if level > Level::INFO {
-        LevelFilter::from_level(level)
-    } else {
-        LevelFilter::OFF
-    };
-    let filter = Targets::new()
-        .with_default(level)
-        .with_targets(CHATTY.iter().map(|name| (*name, chatty)));
+    let filter = LevelFilter::from_level(config.log_level);
     let outputs = Outputs::start(config.log_output);
     let outputs = outputs.map(|outputs| OUTPUTS.get_or_init(|| outputs));
     let writer = match (&outputs, config.log_output) {

@@ -119,7 +119,7 @@ fn command() -> Command {
 }
 
 fn run(matches: &ArgMatches) -> Result<(), Failure> {
-    // The crates below make files too, the engine above all.
+    // Every file that this process creates is private, whichever crate creates it.
     umask(Mode::RWXG | Mode::RWXO);
     match matches.subcommand() {
         Some(("server", flags)) => server::run(flags),

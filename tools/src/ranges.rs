@@ -185,7 +185,7 @@ pub(crate) struct UpgradeArgs {
 
 #[derive(Debug, Subcommand)]
 enum UpgradeCommand {
-    /// Enable the features of this version once all members run it; a downgrade is impossible afterwards
+    /// Enable the features of this version once all members run it; members of older versions are refused afterwards
     Finish {
         #[command(flatten)]
         server: ServerArgs,

@@ -33,8 +33,8 @@ impl Manager {
         self.0.is_some()
     }
 
-    /// The start may take longer than the manager's own limit, which is 90 s by default: a member that rebuilds its engine from the log
-    /// and is killed for that begins anew each time.
+    /// The start may take longer than the manager's own limit, which is 90 s by default: a member that migrates its engine, or
+    /// rebuilds it from the log, would be killed and have to start over each time.
     pub(crate) fn starting(&self) {
         self.tell(&format!("EXTEND_TIMEOUT_USEC={}", START_MAX.as_micros()));
     }

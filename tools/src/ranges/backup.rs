@@ -320,7 +320,7 @@ async fn begin_restore(
     let obstacle = match admin.restore(Step::Begin(settings.clone())).await {
         Ok(begun) if begun.restore != 0 => {
             if begun.finished_upgrade {
-                warn("the restore enabled the features of this version, as `flotilla upgrade finish` does; a downgrade is no longer possible".to_owned());
+                warn("the restore enabled the features of this version, as `flotilla upgrade finish` does; members of older versions are refused from now on".to_owned());
             }
             return Ok(Some(begun.restore));
         }

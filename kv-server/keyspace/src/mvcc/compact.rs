@@ -117,8 +117,8 @@ impl Compactor {
     }
 }
 
-/// Revision records that were removed have a range of the engine's keys to themselves, so that tables of them can go as they are.
-/// Whatever was removed with them is durable by then.
+/// Drops the key range of the revision records before `next`, which frees their space without a merge. The engine may remove any key
+/// in it: the walk has deleted and counted all of them, and later records sort behind it.
 pub(crate) fn drop_tables(engine: Arc<dyn Engine>, keys: Keys, next: i64) -> multiraft::Task {
     Box::new(move || {
         let (from, to) = (keys.first(REVISION), keys.revision(next));

@@ -117,9 +117,9 @@ impl Install {
 enum Stage {
     /// Somebody may still read a generation that was replaced.
     Read,
-    /// The engine drops whole tables; set when it is done.
+    /// The engine drops the other generations; set when it is done.
     Dropping(Arc<AtomicBool>),
-    /// The rest goes key by key.
+    /// What the engine has left goes key by key.
     Deleting,
 }
 
@@ -196,7 +196,7 @@ impl Drop for Flag {
 }
 
 /// The engine persists before it drops, so the batch that replaced the state is durable by then: no crash goes back to
-/// a state whose tables are gone.
+/// a state whose tables are gone. The ranges include all future generations, so an install must write nothing until `done` is set.
 fn drop_tables(engine: Arc<dyn Engine>, keys: Keys, done: Arc<AtomicBool>) -> multiraft::Task {
     let done = Flag(done);
     Box::new(move || {

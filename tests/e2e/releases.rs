@@ -26,7 +26,7 @@ use std::process::{Command, Output};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use flotilla_effort::skip;
 use flotilla_tests::cluster::Client;
-use flotilla_tests::process::{PATIENCE, READY, Server, Setup, free_port};
+use flotilla_tests::process::{PATIENCE, READY, Server, Setup, SmallDisk, free_port};
 use kv_server::pb::etcdserverpb as pb;
 use pb::auth_client::AuthClient;
 use pb::kv_client::KvClient;
@@ -35,6 +35,7 @@ use tonic::{Code, Status};
 
 use crate::binary;
 use crate::consul::{format_of, until};
+use crate::server::{flip, take_all};
 
 /// The releases whose folders have the files that these tests read.
 pub(crate) const RELEASES: [&str; 1] = ["eb54525"];
@@ -142,6 +143,24 @@ fn stop(mut server: Server) {
     assert_eq!(server.wait_exit().code(), Some(0), "{server}");
 }
 
+/// The names in a directory, sorted.
+fn names(dir: &Path) -> Vec<String> {
+    let entries = fs::read_dir(dir).unwrap();
+    let names = entries.map(|entry| entry.unwrap().file_name().display().to_string());
+    let mut names: Vec<String> = names.collect();
+    names.sort();
+    names
+}
+
+/// Checks that the engine was migrated, not rebuilt from the log, and that the old files are gone.
+fn assert_migrated(data_dir: &Path) {
+    assert_eq!(format_of(data_dir), "flotilla-identity 4");
+    let mut engine = names(&data_dir.join("engine"));
+    engine.retain(|name| name != "reserve");
+    assert_eq!(engine, ["4", "version"]);
+    assert!(!data_dir.join("engine.damaged-1").exists());
+}
+
 /// A server alone opens a directory, has all, and what it writes is there after another start.
 fn opens_alone(archive: &str) {
     for release in RELEASES {
@@ -163,6 +182,7 @@ fn opens_alone(archive: &str) {
         );
         assert_eq!(client.put_at("new", "1").unwrap(), (None, revision + 1));
         stop(server);
+        assert_migrated(&setup.data_dir);
         let server = setup.start();
         let client = Client::new(server.url(), PATIENCE);
         assert_eq!(
@@ -198,6 +218,7 @@ fn backup_is_restored_with_all_that_was_there() {
         has_all(&client, release, "one.default.txt.gz");
         has_user_and_floor(&client);
         stop(server);
+        assert_eq!(format_of(&data), "flotilla-identity 4");
     }
 }
 
@@ -248,6 +269,9 @@ fn data_of_three_killed_members_is_all_there() {
         let client = Client::new(servers[0].url(), PATIENCE);
         client.put("new", "1").unwrap();
         servers.into_iter().for_each(stop);
+        for (name, _) in MEMBERS {
+            assert_migrated(&dir.path().join(name));
+        }
     }
 }
 
@@ -298,5 +322,97 @@ fn data_of_format_3_keeps_finished_and_unfinished_restores() {
         wait_for_scan(&server, "-k stalled", 0, saved);
         wait_for_scan(&server, "-k copy", 0, changed);
         stop(server);
+        assert_migrated(&setup.data_dir);
+    }
+}
+
+#[test]
+fn old_engine_is_migrated_on_start_and_its_files_are_removed() {
+    let dir = tempfile::tempdir().unwrap();
+    unpack("format-3", "one.stopped.tar.gz", dir.path());
+    let setup = Setup::new(binary(), &dir.path().join("one"));
+    let engine = setup.data_dir.join("engine");
+    assert_eq!(names(&engine), ["current", "tables", "v1"]);
+    for _ in 0..2 {
+        let server = setup.start();
+        assert_migrated(&setup.data_dir);
+        let client = Client::new(server.url(), PATIENCE);
+        assert_eq!(client.get("plain", false).unwrap().as_deref(), Some("kept"));
+        server.kill_9();
+    }
+}
+
+#[test]
+fn damaged_old_engine_is_moved_aside_and_rebuilt_in_the_new_format() {
+    let dir = tempfile::tempdir().unwrap();
+    unpack("format-3", "one.stopped.tar.gz", dir.path());
+    let setup = Setup::new(binary(), &dir.path().join("one"));
+    fs::write(setup.data_dir.join("engine/current"), b"nonsense").unwrap();
+    let server = setup.start();
+    let client = Client::new(server.url(), PATIENCE);
+    assert_eq!(client.get("plain", false).unwrap().as_deref(), Some("kept"));
+    stop(server);
+    assert!(setup.data_dir.join("engine.damaged-1/tables/1").exists());
+    assert_eq!(format_of(&setup.data_dir), "flotilla-identity 4");
+}
+
+#[test]
+fn full_disk_refuses_the_migration_and_keeps_the_old_format() {
+    let Some(disk) = SmallDisk::mount(384) else {
+        return;
+    };
+    // Its tables are larger than the space that the log releases when it is opened.
+    unpack("eb54525", "one.stopped.tar.gz", disk.path());
+    let setup = Setup::new(binary(), &disk.path().join("one"));
+    let engine = setup.data_dir.join("engine");
+    let old_files = || {
+        let read = |name| fs::read(engine.join(name)).unwrap();
+        (["current", "v15"].map(read), names(&engine.join("tables")))
+    };
+    let (before, ballast) = (old_files(), disk.path().join("ballast"));
+    take_all(&ballast);
+    let mut refusing = setup.spawn();
+    assert_eq!(refusing.wait_exit().code(), Some(1), "{refusing}");
+    assert!(refusing.log().contains("storage engine"), "{refusing}");
+    assert_eq!(format_of(&setup.data_dir), "flotilla-identity 1");
+    assert!(!engine.join("version").exists());
+    assert_eq!(old_files(), before);
+
+    fs::remove_file(&ballast).unwrap();
+    let server = setup.start();
+    has_user_and_floor(&Client::new(server.url(), PATIENCE));
+    stop(server);
+    assert_migrated(&setup.data_dir);
+}
+
+#[test]
+fn refused_recovery_leaves_an_old_engine_unmigrated() {
+    let dir = tempfile::tempdir().unwrap();
+    unpack("format-3", "one.stopped.tar.gz", dir.path());
+    let data = dir.path().join("one");
+    let mut recover = Command::new(binary());
+    recover.args(["recover", "--force-new-cluster"]).arg(&data);
+    let refused = String::from_utf8(recover.output().unwrap().stderr).unwrap();
+    assert!(refused.contains("the only voter"), "{refused}");
+    assert_eq!(format_of(&data), "flotilla-identity 3");
+    assert_eq!(names(&data.join("engine")), ["current", "tables", "v1"]);
+}
+
+#[test]
+fn salvage_reads_an_old_engine_and_leaves_source_and_copy_in_the_old_format() {
+    let dir = tempfile::tempdir().unwrap();
+    unpack("eb54525", "one.stopped.tar.gz", dir.path());
+    let (data, copy) = (dir.path().join("one"), dir.path().join("copy"));
+    // The damaged entry is one that the engine has applied.
+    flip(&data.join("log/0000000000000002.seg"), 1_000_000);
+    let mut salvage = Command::new(binary());
+    salvage.args(["log", "salvage", "--json"]).arg(&data);
+    let report = succeeded(salvage.arg("--to").arg(&copy)).stdout;
+    let report: serde_json::Value = serde_json::from_slice(&report).unwrap();
+    assert_eq!(report["groups"][0]["base_index"], 464, "{report}");
+    assert_eq!(report["groups"][0]["lost"], 0, "{report}");
+    for dir in [&data, &copy] {
+        assert_eq!(format_of(dir), "flotilla-identity 1");
+        assert_eq!(names(&dir.join("engine")), ["current", "tables", "v15"]);
     }
 }

@@ -101,7 +101,7 @@ fn segments(setup: &Setup) -> Vec<PathBuf> {
     paths
 }
 
-fn flip(path: &Path, offset: u64) {
+pub(crate) fn flip(path: &Path, offset: u64) {
     let file = fs::OpenOptions::new()
         .read(true)
         .write(true)
@@ -252,7 +252,7 @@ fn identity_that_is_newer_damaged_or_missing_is_refused() {
     let good = fs::read_to_string(&path).unwrap();
     fs::write(
         &path,
-        good.replacen("flotilla-identity 1", "flotilla-identity 9", 1),
+        good.replacen("flotilla-identity 4", "flotilla-identity 9", 1),
     )
     .unwrap();
     refused(&setup, 1, &["IDENTITY", "format version 9"]);
@@ -352,7 +352,7 @@ fn damaged_engine_is_moved_aside_and_rebuilt_from_the_log() {
     let (_dir, setup) = setup();
     written(&setup);
     let engine = setup.data_dir.join("engine");
-    fs::write(engine.join("current"), b"nonsense").unwrap();
+    fs::write(engine.join("4/ROOT"), b"nonsense").unwrap();
     let server = setup.start();
     assert!(
         server.log().contains("rebuilding it from the log"),
@@ -585,7 +585,7 @@ fn compaction_on_a_full_disk_gives_space_back() {
 }
 
 /// Takes all the space that is left.
-fn take_all(path: &Path) {
+pub(crate) fn take_all(path: &Path) {
     let file = fs::File::create(path).unwrap();
     let (mut at, mut piece) = (0, vec![1; 1 << 20]);
     while !piece.is_empty() {

@@ -1,4 +1,5 @@
-//! Members of a version that was released are replaced by today's, one after the other, while clients write; and the way back.
+//! Members of a version that was released are replaced by today's, one after the other, while clients write. A release
+//! refuses a directory that today's version has used.
 //!
 //! `FLOTILLA_OLD` names the binary of a release. If that release reads format 2, the tests also use Consul and ranged keyspaces.
 
@@ -30,49 +31,38 @@ fn reads_format_2(program: &str) -> bool {
 }
 
 #[test]
-fn release_opens_todays_directory_or_names_the_format_that_it_cannot_read() {
+fn release_refuses_a_new_or_migrated_directory_by_its_format() {
     let Some(old) = release() else { return };
-    let dir = tempfile::tempdir().unwrap();
-    let mut setup = Setup::new(binary(), &dir.path().join("data"));
-    let mut run = |program: &str, value: &str, work: &dyn Fn(&str)| {
-        setup.program[0] = program.to_owned();
-        let mut server = setup.start();
-        let before = Client::new(server.url(), PATIENCE).put("by", value);
-        work(server.url());
-        server.terminate();
-        assert_eq!(server.wait_exit().code(), Some(0), "{server}");
-        before.unwrap()
-    };
-    let create = |url: &str| {
-        let line = ["ranges", "create", "bank", "--endpoint", url];
-        assert!(
-            Command::new(binary())
-                .args(line)
-                .status()
-                .unwrap()
-                .success()
-        );
-        ranged::write_and_read_back(&[url.to_owned()], 0);
-    };
-    run(binary(), "today", &|_| ());
-    assert_eq!(run(&old, "release", &|_| ()).unwrap(), "today");
-    assert_eq!(run(binary(), "ranges", &create).unwrap(), "release");
+    for first in [old.as_str(), binary()] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut setup = Setup::new(first, &dir.path().join("data"));
+        let has_ranges = reads_format_2(first);
+        // Returns the value that the run before has written.
+        let run = |setup: &Setup, round: usize| {
+            let mut server = setup.start();
+            let client = Client::new(server.url(), PATIENCE);
+            let before = client.put("round", &round.to_string()).unwrap();
+            if has_ranges {
+                if round == 0 {
+                    ranged::create_bank(&client, 1);
+                }
+                ranged::write_and_read_back(&[server.url().to_owned()], round);
+            }
+            server.terminate();
+            assert_eq!(server.wait_exit().code(), Some(0), "{server}");
+            before
+        };
+        assert_eq!(run(&setup, 0), None);
+        setup.program[0] = binary().to_owned();
+        assert_eq!(run(&setup, 1).unwrap(), "0");
 
-    if reads_format_2(&old) {
-        let write = |round| move |url: &str| ranged::write_and_read_back(&[url.to_owned()], round);
-        assert_eq!(run(&old, "release", &write(1)).unwrap(), "ranges");
-        assert_eq!(run(binary(), "today", &write(2)).unwrap(), "release");
-        return;
+        setup.program[0].clone_from(&old);
+        let mut refusing = setup.spawn();
+        refusing.wait_for_line("format version 4, but this version of flotilla reads up to");
+        assert!(!refusing.wait_exit().success(), "{refusing}");
+        setup.program[0] = binary().to_owned();
+        assert_eq!(run(&setup, 2).unwrap(), "1");
     }
-
-    setup.program[0] = old;
-    let mut refusing = setup.spawn();
-    refusing.wait_for_line("format version 2, but this version of flotilla reads up to 1");
-    assert!(!refusing.wait_exit().success(), "{refusing}");
-    setup.program[0] = binary().to_owned();
-    let server = setup.start();
-    let before = Client::new(server.url(), PATIENCE).put("by", "today");
-    assert_eq!(before.unwrap().unwrap(), "ranges");
 }
 
 #[test]

@@ -7,10 +7,11 @@ use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 
 use flotilla_tests::process::{Setup, free_port};
+use kv_server::node::Level;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-use super::{SERVED, ask, format_of, get, put, served};
+use super::{SERVED, ask, get, level_of, put, served};
 use crate::binary;
 
 /// A process that is killed when the test ends.
@@ -146,11 +147,11 @@ fn acknowledged_keys_are_there_after_kill_9() {
         put(port, &format!("k{round}"), &round.to_string());
         server.kill_9();
     }
-    assert_eq!(format_of(&setup.data_dir), "flotilla-identity 2");
+    assert_eq!(level_of(&setup.data_dir), Level::CONSUL);
 }
 
 #[test]
-fn directory_without_a_datacenter_keeps_the_way_back() {
+fn directory_without_a_datacenter_still_admits_older_members() {
     let dir = tempfile::tempdir().unwrap();
     let mut setup = Setup::new(binary(), &dir.path().join("data"));
     let keyspace = format!("other=http://127.0.0.1:{}", free_port());
@@ -158,7 +159,7 @@ fn directory_without_a_datacenter_keeps_the_way_back() {
     let server = setup.start();
     server.wait_for_line("keyspace=\"other\"");
     drop(server);
-    assert_eq!(format_of(&setup.data_dir), "flotilla-identity 1");
+    assert!(level_of(&setup.data_dir) < Level::CONSUL);
 }
 
 #[test]

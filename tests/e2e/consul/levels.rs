@@ -1,4 +1,4 @@
-//! A member of an older version keeps the others from having a datacenter, and from a format that it could not read. That member is a
+//! A member of an older version keeps the others from having a datacenter, and from a protocol version that it lacks. That member is a
 //! transport alone, which tells a level and understands nothing.
 
 use std::collections::BTreeMap;
@@ -6,6 +6,7 @@ use std::net::TcpListener;
 use std::sync::Arc;
 
 use flotilla_tests::cluster::Cluster;
+use kv_server::node::Level;
 use multiraft::forward::ForwardMessage;
 use multiraft::liveness::Beat;
 use multiraft::transport::{
@@ -15,7 +16,7 @@ use multiraft::transport::{
 use raft_log::{GroupId, NodeId, StoreId};
 use raft_node::core::Message;
 
-use super::{format_of, served, until};
+use super::{level_of, served, until};
 use crate::binary;
 
 struct Deaf;
@@ -83,7 +84,7 @@ fn datacenter_waits_for_a_member_of_an_older_version_which_is_named() {
     }
     cluster.start_all_but(2);
     let has_line = |part: &str| cluster.logs().iter().any(|log| log.contains(part));
-    let formats = || [0, 1].map(|at| format_of(cluster.data_dir(at)));
+    let levels = || [0, 1].map(|at| level_of(cluster.data_dir(at)));
     until("warning of a member that is down", || {
         has_line("has not been reachable since this member started")
     });
@@ -91,11 +92,11 @@ fn datacenter_waits_for_a_member_of_an_older_version_which_is_named() {
     until("warning of the older version", || {
         has_line("runs an older version: upgrade it")
     });
-    assert_eq!(formats(), ["flotilla-identity 1"; 2]);
+    assert!(levels().iter().all(|level| *level < Level::CONSUL));
     older.stop();
     let newer = member(&cluster, 2, 2);
     // It is asked now, and cannot answer.
-    until("other format", || formats() == ["flotilla-identity 2"; 2]);
+    until("new protocol version", || levels() == [Level::CONSUL; 2]);
     until("warning of the silent member", || {
         has_line("it does not respond")
     });

@@ -22,6 +22,7 @@ use std::time::{Duration, Instant};
 
 use flotilla_tests::http::{self, send};
 use flotilla_tests::process::{PATIENCE, Server, Setup, free_port};
+use kv_server::node::Level;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -196,4 +197,11 @@ pub(crate) fn served() -> (u16, [String; 2]) {
 pub(crate) fn format_of(data_dir: &Path) -> String {
     let identity = fs::read_to_string(data_dir.join("IDENTITY")).unwrap();
     identity.lines().next().unwrap().to_owned()
+}
+
+/// The protocol version that a member has recorded for its cluster.
+pub(crate) fn level_of(data_dir: &Path) -> Level {
+    let peers = fs::read_to_string(data_dir.join("PEERS")).unwrap();
+    let level = peers.lines().find_map(|line| line.strip_prefix("level "));
+    Level(level.map_or(0, |hex| u32::from_str_radix(hex, 16).unwrap()))
 }

@@ -32,6 +32,15 @@ fn a_stream_costs_a_few_parts_and_a_list_itself_once() {
     with_server(async |server| {
         let mut kv = client(server).await;
         fill(&mut kv, KEYS, |_| VALUE_BYTES).await;
+        // The engine's cache also takes the memory that memtables do not use. Short lists fill it before anything is measured.
+        for first in (0..KEYS).step_by(100) {
+            let page = pb::RangeRequest {
+                key: key(first).into(),
+                range_end: key(first + 100).into(),
+                ..Default::default()
+            };
+            kv.range(page).await.unwrap();
+        }
 
         let streamed = peak_above_idle_kib(server, async || {
             let mut stream = kv.range_stream(all()).await.unwrap().into_inner();

@@ -8,7 +8,7 @@ use tonic::Code;
 use super::{KEYSPACE, create, reason};
 use crate::binary;
 use crate::consul::levels::member;
-use crate::consul::{format_of, until};
+use crate::consul::{level_of, until};
 
 #[test]
 fn first_keyspace_waits_for_a_member_of_an_older_version_which_is_named() {
@@ -26,18 +26,18 @@ fn first_keyspace_waits_for_a_member_of_an_older_version_which_is_named() {
         assert_eq!(reason(&refused), "NOT_READY");
     };
     let has_line = |part: &str| cluster.logs().iter().any(|log| log.contains(part));
-    let formats = || [0, 1].map(|at| format_of(cluster.data_dir(at)));
+    let levels = || [0, 1].map(|at| level_of(cluster.data_dir(at)));
     // It knows Consul's keyspaces.
     let older = member(&cluster, 1, 2);
     refused();
     until("warning of the older version", || {
         has_line("runs an older version: upgrade it")
     });
-    assert_eq!(formats(), ["flotilla-identity 1"; 2]);
+    assert!(levels().iter().all(|level| *level < Level::CONSUL));
     older.stop();
     let newer = member(&cluster, 2, Level::NEWEST.0);
     // It is asked now, and cannot answer.
-    until("other format", || formats() == ["flotilla-identity 2"; 2]);
+    until("new protocol version", || levels() == [Level::PLACED; 2]);
     refused();
     newer.stop();
 }

@@ -1,6 +1,7 @@
 //! Restores that are interrupted, what a restored keyspace says about its past, and the other calls of the administration service.
 
 use flotilla_tests::cluster::{Client, Cluster};
+use kv_server::node::Level;
 use kv_server::pb_ranged as pb;
 use pb::admin_client::AdminClient;
 use pb::restore_request::Step;
@@ -10,7 +11,7 @@ use tonic::Status;
 use super::fleet::{Fleet, flotilla};
 use super::{KEYSPACE, asked, create_bank, execute, found, get, put, reason};
 use crate::binary;
-use crate::consul::format_of;
+use crate::consul::level_of;
 use crate::consul::levels::member;
 
 pub(crate) fn restore_step(client: &Client, step: Step) -> Result<pb::RestoreResponse, Status> {
@@ -57,12 +58,12 @@ fn restored_keyspace_serves_only_when_complete_and_has_no_past() {
     execute(&client, asked([put("large", &large)])).unwrap();
     with_file("ranges backup bank").with(0, "saved 2 keys");
     run("ranges drop bank --yes").with(0, "dropped");
-    assert_eq!(format_of(cluster.data_dir(0)), "flotilla-identity 2");
+    assert_eq!(level_of(cluster.data_dir(0)), Level::PLACED);
 
     // The client of a restore stops half way, and the server crashes.
     let stalled = begin(&client);
     assert!(stalled.finished_upgrade, "{stalled:?}");
-    assert_eq!(format_of(cluster.data_dir(0)), "flotilla-identity 3");
+    assert_eq!(level_of(cluster.data_dir(0)), Level::RESTORES);
     let fill = Step::Fill(pb::RestoreKeys {
         keyspace: KEYSPACE.to_owned(),
         restore: stalled.restore,
@@ -121,7 +122,7 @@ fn member_of_an_older_version_prevents_the_end_of_the_upgrade() {
     let flags = ["--heartbeat-interval", "50", "--election-timeout", "400"];
     let mut cluster = Cluster::new(binary(), 3, &flags);
     cluster.start_all_but(2);
-    let older = member(&cluster, 1, kv_server::node::Level::PLACED.0);
+    let older = member(&cluster, 1, Level::PLACED.0);
     let finish = || flotilla("upgrade finish --endpoint", &cluster.urls()[0]);
     let reason = "runs an older version";
     cluster.wait("the older member's hello", || {
@@ -132,7 +133,7 @@ fn member_of_an_older_version_prevents_the_end_of_the_upgrade() {
         begun.restore == 0 && begun.obstacle.contains(reason),
         "{begun:?}"
     );
-    assert_eq!(format_of(cluster.data_dir(0)), "flotilla-identity 1");
+    assert!(level_of(cluster.data_dir(0)) < Level::CONSUL);
     older.stop();
 }
 
@@ -167,9 +168,6 @@ fn operator_changes_settings_reads_sizes_and_finishes_the_upgrade() {
 
     flotilla("upgrade finish --endpoint", url).with(0, "all members use protocol version");
     for member in 0..3 {
-        assert_eq!(
-            format_of(fleet.cluster.data_dir(member)),
-            "flotilla-identity 3"
-        );
+        assert_eq!(level_of(fleet.cluster.data_dir(member)), Level::NEWEST);
     }
 }

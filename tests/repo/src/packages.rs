@@ -4,74 +4,38 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
-/// Those of `lsm-tree`, itself among them; the log needs some of them too.
-const OF_THE_ENGINE: &[&str] = &[
-    "bitflags",
-    "byteorder-lite",
-    "bytes",
-    "byteview",
-    "cfg-if",
-    "compare",
-    "crossbeam-epoch",
-    "crossbeam-skiplist",
-    "crossbeam-utils",
-    "enum_dispatch",
-    "equivalent",
-    "fastrand",
-    "getrandom",
-    "hashbrown",
-    "interval-heap",
-    "libc",
-    "linux-raw-sys",
-    "log",
-    "lsm-tree",
-    "once_cell",
-    "proc-macro2",
-    "quick_cache",
-    "quote",
-    "rustc-hash",
-    "rustix",
-    "self_cell",
-    "sfa",
-    "syn",
-    "tempfile",
-    "unicode-ident",
-    "varint-rs",
-    "xxhash-rust",
-];
-
-/// The rest. A new one needs a reason.
-const OTHERS: &[&str] = &[
+/// The dependencies of the node without the feature `net`, beside those of `multiraft`. A new one needs a reason.
+const OF_THE_NODE: &[&str] = &[
     // Ours.
     "flotilla-engine",
     "flotilla-keyspace",
     "flotilla-node",
     "flotilla-proto",
-    "multiraft",
-    "raft-log",
-    "raft-node",
     // Messages of commands.
     "anyhow",
     "either",
     "itertools",
+    "proc-macro2",
     "prost",
     "prost-derive",
-    // What is in memory before it is flushed; checksums and compression of the log.
+    "quote",
+    "syn",
+    "unicode-ident",
+    // The engine: views that readers load without a lock, memtables, and checksums.
+    "arc-swap",
     "boxcar",
-    "crc32fast",
-    "lz4_flex",
+    "rustversion",
+    "xxhash-rust",
     // Maps of catalogs, whose readers hold up nobody.
     "archery",
     "rpds",
     "smallvec",
     "triomphe",
     // Ids, and checksums of backups.
+    "getrandom",
     "hmac-sha256",
+    "libc",
     "sha1_smol",
-    // Messages for the operator.
-    "pin-project-lite",
-    "tracing",
-    "tracing-core",
 ];
 
 /// The dependencies of `multiraft` without the feature `net`. A new one needs a reason.
@@ -109,7 +73,7 @@ fn names(tree: &str) -> BTreeSet<&str> {
 }
 
 fn of_the_node() -> BTreeSet<&'static str> {
-    OF_THE_ENGINE.iter().chain(OTHERS).copied().collect()
+    OF_MULTIRAFT.iter().chain(OF_THE_NODE).copied().collect()
 }
 
 #[test]
@@ -126,11 +90,11 @@ fn node_without_net_builds_no_network_package() {
 }
 
 #[test]
-fn library_without_features_adds_no_package_to_the_node_and_has_no_build_script() {
+fn library_without_features_adds_only_tempfile_to_the_node_and_has_no_build_script() {
     let tree = tree("flotilla-db");
     assert_eq!(
         names(&tree),
-        &of_the_node() | &BTreeSet::from(["flotilla-db"])
+        &of_the_node() | &BTreeSet::from(["fastrand", "flotilla-db", "tempfile"])
     );
     for (_, ours) in tree.lines().filter_map(|line| line.split_once(" (/")) {
         let dir = ours.trim_end_matches(" (*)").trim_end_matches(')');

@@ -186,6 +186,6 @@ pub(crate) fn run(
         range,
         written: (keys + KILLS as u64 * WRITTEN) * (key(0).len() + VALUE_BYTES) as u64,
         log: bytes_in(&dir.join(NAMES[0]).join("log"))?,
-        tables: bytes_in(&dir.join(NAMES[0]).join("engine/tables"))?,
+        tables: bytes_in(&dir.join(NAMES[0]).join("engine/4"))?,
     })
 }

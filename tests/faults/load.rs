@@ -160,7 +160,7 @@ impl Shared {
         }
     }
 
-    /// What operators do: history is compacted, and backups are taken.
+    /// What operators do: history is compacted, backups are taken, and defragmentation makes the engine flush and merge.
     fn tend(&self, url: &str) {
         let client = Client::new(url, CALL_PATIENCE);
         let mut turn = 0;
@@ -168,8 +168,12 @@ impl Shared {
             turn += 1;
             let revision = self.written.lock().unwrap().revision;
             // Whether they succeed is not what is asked here: the load goes on, or it does not.
-            let _ = match turn % 4 {
-                3 => client.run(async |channel| {
+            let _ = match turn % 8 {
+                5 => client.run(async |channel| {
+                    let mut client = MaintenanceClient::new(channel);
+                    client.defragment(pb::DefragmentRequest {}).await.map(drop)
+                }),
+                3 | 7 => client.run(async |channel| {
                     let mut client = MaintenanceClient::new(channel);
                     let answers = client.snapshot(pb::SnapshotRequest {}).await?;
                     let mut answers = answers.into_inner();

@@ -1,11 +1,10 @@
-//! Every call on files may fail. One does in each run, in a real server, wherever in the code it comes from: in ours, or in the
-//! crate that keeps the tables. Then nothing acknowledged is missing, nothing good is called damaged, no failed sync is passed
-//! over, and whatever passes ends no process.
+//! Every call on files may fail. One does in each run, in a real server, wherever in the code it comes from. Then nothing
+//! acknowledged is missing, nothing good is called damaged, no failed sync is passed over, and whatever passes ends no process.
 //!
 //! `scene` is what goes on meanwhile, `plan` finds the calls and makes the list of runs, `run` has one of them and judges it.
 //! `embedded` has a program with the library in the place of the server. Needs a C compiler and Linux on x86-64.
 //!
-//! The tiers `quick` and `ci` make 40 runs. The tier `long` makes all of them, about 3,600.
+//! The tiers `quick` and `ci` make 40 runs. The tier `long` makes all of them, several thousand.
 //!
 //! | variable | meaning |
 //! |---|---|

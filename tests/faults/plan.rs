@@ -50,6 +50,11 @@ pub(crate) fn read_trace(places: &mut Places, trace: &Path, scene: Scene, symbol
         let [kind, takes_space, thread, path, frames] = parts[..] else {
             panic!("expected five columns: {line}");
         };
+        // The directory also has ranged keyspaces, which are not the subject of that scene.
+        if scene == Scene::Migrates && !path.starts_with("engine") && !path.starts_with("IDENTITY")
+        {
+            continue;
+        }
         let frames = frames.split(' ');
         let frames = frames.filter_map(|frame| u64::from_str_radix(frame, 16).ok());
         let mut functions: Vec<_> = frames.filter_map(|frame| symbols.at(frame)).collect();

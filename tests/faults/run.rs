@@ -14,7 +14,7 @@ use flotilla_tests::process::{READY, Server, Setup};
 use flotilla_tests::symbols::Symbols;
 
 use super::load::{CALL_PATIENCE, Load, Written};
-use super::scene::{Scene, Stage, Templates};
+use super::scene::{OLD_PAIR, Scene, Stage, Templates};
 use super::{LOOK, power};
 
 /// How long a start, a stop or an answer may take, on a machine that is busy with others: less than what a user would wait.
@@ -243,6 +243,13 @@ impl Theatre {
         let mut clients: Vec<Client> = (0..scene.members()).map(|at| stage.client(at)).collect();
         if scene == Scene::Keyspaces {
             clients = vec![Client::new(&stage.urls(scene)[0], CALL_PATIENCE)];
+        }
+        if scene == Scene::Migrates {
+            let (key, value) = OLD_PAIR;
+            let found = clients[0].get(key, false);
+            if !matches!(&found, Ok(Some(found)) if found == value) {
+                return Err(lost(format!("{key}: expected {value}, found {found:?}")));
+            }
         }
         for (member, client) in clients.iter().enumerate() {
             // One that joins has what the others have a while later.

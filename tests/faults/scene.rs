@@ -14,19 +14,23 @@ use flotilla_tests::process::{PATIENCE, READY, Server, Setup, free_port};
 use super::load::{CALL_PATIENCE, Load, Written, clean, fill};
 use super::{FLOTILLA, LOOK};
 
-/// One less than starts a compaction.
-const TABLES: usize = 7;
+/// The engine's runs of similar size in a template: one less than starts a merge.
+const RUNS: usize = 3;
+/// A single-node server of format 3, below the folder of the binary's package.
+const OLD_DATA: &str = "../tests/data/releases/format-3/one.stopped.tar.gz";
+/// A key of that server, and its value.
+pub(crate) const OLD_PAIR: (&str, &str) = ("plain", "kept");
 
 /// One for each way to reach places in the code that others do not reach.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Scene {
     /// The first start, with an empty directory.
     Fresh,
-    /// A start with a log to replay, then flushes, compactions, backups.
+    /// A start with a log to replay, then checkpoints, flushes, merges, backups.
     Tail,
-    /// The same with compactions that last, so that flushes come in between.
+    /// The same with merges that last, so that checkpoints come in between.
     Slow,
-    /// The same with a full quota: history is removed, and all tables are written anew.
+    /// The same with a full quota: history is removed, and its space is reclaimed.
     Quota,
     /// As `Tail`, with a log that no longer begins with the first entry, and goes on to be shortened.
     Trimmed,
@@ -40,6 +44,8 @@ pub(crate) enum Scene {
     Voters,
     /// A member with another keyspace beside the default one.
     Keyspaces,
+    /// A start that migrates the engine of an older format.
+    Migrates,
     /// `flotilla snapshot save`, and its own calls.
     Saves,
     /// `flotilla snapshot restore`.
@@ -51,7 +57,7 @@ pub(crate) enum Scene {
 }
 
 impl Scene {
-    pub(crate) const ALL: [Self; 14] = [
+    pub(crate) const ALL: [Self; 15] = [
         Self::Tail,
         Self::Slow,
         Self::Fresh,
@@ -62,6 +68,7 @@ impl Scene {
         Self::Quota,
         Self::Voters,
         Self::Keyspaces,
+        Self::Migrates,
         Self::Saves,
         Self::Restores,
         Self::Salvages,
@@ -111,7 +118,7 @@ impl Scene {
     /// How long it takes to come by all places.
     pub(crate) fn lasts(self) -> Duration {
         Duration::from_millis(match self {
-            Self::Fresh => 1_500,
+            Self::Fresh | Self::Migrates => 1_500,
             Self::History | Self::Slow => 6_000,
             _ => 4_000,
         })
@@ -158,7 +165,7 @@ impl Stage {
         for (member, setup) in self.setups.iter_mut().enumerate() {
             setup.name = format!("m{member}");
             setup.env.clear();
-            // Durable, and a table, after so few entries.
+            // Durable, and a checkpoint table, after so few entries.
             let flags = "--snapshot-count 12 --corrupt-check-time 0 --election-timeout 400 --heartbeat-interval 50";
             setup.flags = flags.split(' ').map(str::to_owned).collect();
             setup.initial_cluster =
@@ -239,6 +246,7 @@ impl Templates {
             Arc::new(match (scene, tail) {
                 (Scene::Restores, Some(tail)) => make_backup(&tail, &dir),
                 (Scene::Recovers, _) => make_voter(&dir),
+                (Scene::Migrates, _) => unpack_old(&dir),
                 _ => make(scene, &dir),
             })
         };
@@ -246,7 +254,7 @@ impl Templates {
     }
 }
 
-/// The engine gets one flushed table less than starts a compaction, and the log a tail to replay.
+/// The engine gets one run less than starts a merge, and the log a tail to replay.
 fn make(scene: Scene, dir: &Path) -> Template {
     let mut setup = Setup::new(FLOTILLA, dir);
     setup.name = "m0".to_owned();
@@ -263,7 +271,7 @@ fn make(scene: Scene, dir: &Path) -> Template {
         Scene::History => fill(&client, 1_500, 25_000, 10),
         _ => {}
     }
-    let mut written = Written::default();
+    let (mut written, mut runs) = (Written::default(), 0);
     loop {
         let load = Load::start(&[server.url().to_owned()], written, false);
         let begun = Instant::now();
@@ -271,7 +279,7 @@ fn make(scene: Scene, dir: &Path) -> Template {
             assert!(begun.elapsed() < PATIENCE, "{server}");
             thread::sleep(LOOK);
         }
-        if fs::read_dir(dir.join("engine/tables")).unwrap().count() >= TABLES {
+        if runs == RUNS {
             server.kill_9();
             let (written, dir) = (load.finish(), dir.to_owned());
             return Template { dir, written };
@@ -280,8 +288,24 @@ fn make(scene: Scene, dir: &Path) -> Template {
         // A stop flushes what there is.
         server.terminate();
         assert!(server.wait_exit().success(), "{server}");
+        runs += 1;
         server = setup.start();
     }
+}
+
+/// A directory whose engine has an older format.
+fn unpack_old(dir: &Path) -> Template {
+    fs::create_dir_all(dir).unwrap();
+    let unpacked = Command::new("tar")
+        .args(["--strip-components=1", "--no-same-owner", "-xzf"])
+        .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join(OLD_DATA))
+        .arg("-C")
+        .arg(dir)
+        .output()
+        .unwrap();
+    assert!(unpacked.status.success(), "{unpacked:?}");
+    let (written, dir) = (Written::default(), dir.to_owned());
+    Template { dir, written }
 }
 
 /// A directory with the file `backup`, and nothing else.

@@ -289,9 +289,9 @@ mod tests {
 
     #[test]
     fn names_of_a_kind_are_one() {
-        assert_eq!(general("engine/tables/17"), "engine/tables/#");
+        assert_eq!(general("engine/4/17.tab"), "engine/#/#.tab");
         assert_eq!(general("log/00000000000000af.seg"), "log/#.seg");
-        assert_eq!(general("engine/.tmpA1b2C3"), "engine/.tmp@");
+        assert_eq!(general("snap/.tmpA1b2C3"), "snap/.tmp@");
         assert_eq!(general("PEERS.tmp"), "PEERS.tmp");
         assert_eq!(general("log/7 (deleted)"), "log/#_(deleted)");
     }

@@ -5,8 +5,8 @@
 use std::process::Command;
 
 /// Prefixes of the crates whose functions name a place; others are on the way.
-const CRATES: [&str; 5] = ["flotilla", "kv_server", "lsm_tree", "multiraft", "raft_"];
-/// Every file of the log passes through here, which tells nothing about the place.
+const CRATES: [&str; 4] = ["flotilla", "kv_server", "multiraft", "raft_"];
+/// Every file of the log and the engine passes through here, which tells nothing about the place.
 const PASSAGE: &str = "raft_log::vfs::";
 
 /// A function of ours.
@@ -129,18 +129,18 @@ mod tests {
             both("LsmEngine::close", "flotilla_engine::lsm")
         );
         assert_eq!(
-            found("lsm_tree::file::rewrite_atomic::{{closure}}"),
-            both("file::rewrite_atomic", "lsm_tree::file")
+            found("flotilla_node::text::write::{{closure}}"),
+            both("text::write", "flotilla_node::text")
         );
         assert_eq!(
             found("raft_log::log::writer::Writer<F>::run::h0123456789abcdef"),
             both("Writer::run", "raft_log::log::writer")
         );
         assert_eq!(
-            found("lsm_tree::tree::ingest::<impl lsm_tree::tree::Tree>::ingest"),
-            both("ingest::ingest", "lsm_tree::tree::ingest")
+            found("flotilla_node::keeping::<impl flotilla_node::Node>::keep_keyspaces"),
+            both("keeping::keep_keyspaces", "flotilla_node::keeping")
         );
-        assert_eq!(place("core::ptr::drop_in_place<lsm_tree::Tree>"), None);
+        assert_eq!(place("core::ptr::drop_in_place<flotilla_node::Node>"), None);
         assert_eq!(place("raft_log::vfs::real::RealFile::sync"), None);
     }
 }

@@ -43,6 +43,12 @@ pub trait Vfs: fmt::Debug + Send + Sync + 'static {
     /// Removes a file. Durable only after [`Vfs::sync_dir`] of its parent.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
+    /// Removes an empty directory. Without an implementation that is `Unsupported`.
+    fn remove_dir(&self, path: &Path) -> io::Result<()> {
+        let _ = path;
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// Creates a directory and its missing parents, and syncs the parent of each one that it made.
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
 
@@ -102,6 +108,17 @@ pub trait VfsFile: fmt::Debug + Send + Sync {
     fn discard_zeros(&self, from: u64, to: u64) -> io::Result<()> {
         let _ = (from, to);
         Ok(())
+    }
+
+    /// Asks the kernel to start writing a range to the disk, so that a later sync has less to do. Only a hint: it makes nothing durable.
+    fn start_writeback(&self, from: u64, to: u64) {
+        let _ = (from, to);
+    }
+
+    /// Extends the file to `len` bytes and takes their disk space without writing them. Without an implementation that is `Unsupported`.
+    fn allocate(&self, len: u64) -> io::Result<()> {
+        let _ = len;
+        Err(io::ErrorKind::Unsupported.into())
     }
 
     /// Whether the file still has a name, including hard links made by other programs. A file system without hard links may

@@ -133,6 +133,10 @@ impl Vfs for RealFs {
         fs::remove_file(path)
     }
 
+    fn remove_dir(&self, path: &Path) -> io::Result<()> {
+        fs::remove_dir(path)
+    }
+
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
         let mut missing = Vec::new();
         let mut existing = None;
@@ -310,6 +314,20 @@ impl VfsFile for RealFile {
             Err(rustix::io::Errno::OPNOTSUPP) => Ok(()),
             other => Ok(other?),
         }
+    }
+
+    #[cfg(target_os = "linux")]
+    fn start_writeback(&self, from: u64, to: u64) {
+        use rustix::fs::{Advice, fadvise};
+        if let Some(len) = std::num::NonZeroU64::new(to.saturating_sub(from)) {
+            // The kernel starts to write dirty pages, and drops only clean ones. After a failure the sync has more to do.
+            let _ = fadvise(&self.file, from, Some(len), Advice::DontNeed);
+        }
+    }
+
+    fn allocate(&self, len: u64) -> io::Result<()> {
+        use rustix::fs::{FallocateFlags, fallocate};
+        Ok(fallocate(&self.file, FallocateFlags::empty(), 0, len)?)
     }
 
     // A write with `O_DIRECT | O_DSYNC` in place of this and the write before it saves no more than 3 to 7 % of the time.

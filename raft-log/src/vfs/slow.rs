@@ -63,6 +63,10 @@ impl Vfs for SlowFs {
         self.real.remove(path)
     }
 
+    fn remove_dir(&self, path: &Path) -> io::Result<()> {
+        self.real.remove_dir(path)
+    }
+
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
         self.real.create_dir_all(path)
     }
@@ -132,6 +136,14 @@ impl VfsFile for SlowFile {
 
     fn discard_zeros(&self, from: u64, to: u64) -> io::Result<()> {
         self.file.discard_zeros(from, to)
+    }
+
+    fn start_writeback(&self, from: u64, to: u64) {
+        self.file.start_writeback(from, to);
+    }
+
+    fn allocate(&self, len: u64) -> io::Result<()> {
+        self.file.allocate(len)
     }
 
     fn has_name(&self) -> io::Result<bool> {

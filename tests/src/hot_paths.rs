@@ -169,7 +169,9 @@ struct Keyspace {
 
 impl Keyspace {
     fn filled(dir: &Path) -> Self {
-        let engine = LsmEngine::open(&dir.join("engine"), LsmOptions::default()).unwrap();
+        // Without its thread, whose checkpoints and flushes would be counted at random.
+        let (vfs, dir) = (Arc::new(RealFs::new()), dir.join("engine"));
+        let engine = LsmEngine::open_stepped(vfs, &dir, LsmOptions::default()).unwrap();
         let hub = Arc::new(WatchHub::new());
         hub.start(1);
         let sinks = Sinks {

@@ -26,7 +26,7 @@ const CHILD: &str = "FLOTILLA_TEST_CHILD";
 /// The kinds of writes repeat after so many revisions.
 const CYCLE: i64 = 16;
 /// The program is killed at one of its first so many calls that change a file: enough for an open, a cycle and a close.
-const CALLS_MAX: u32 = 150;
+const CALLS_MAX: u32 = 180;
 /// Rounds on one directory, of which the first one creates it.
 const ROUNDS_PER_DIRECTORY: u64 = 10;
 /// Bytes of a long value: several pages.

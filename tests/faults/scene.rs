@@ -14,8 +14,8 @@ use flotilla_tests::process::{PATIENCE, READY, Server, Setup, free_port};
 use super::load::{CALL_PATIENCE, Load, Written, clean, fill};
 use super::{FLOTILLA, LOOK};
 
-/// The engine's runs of similar size in a template: one less than starts a merge.
-const RUNS: usize = 3;
+/// How often the server of a template is stopped. Each stop flushes a run.
+const STOPS: usize = 3;
 /// A single-node server of format 3, below the folder of the binary's package.
 const OLD_DATA: &str = "../tests/data/releases/format-3/one.stopped.tar.gz";
 /// A key of that server, and its value.
@@ -254,7 +254,7 @@ impl Templates {
     }
 }
 
-/// The engine gets one run less than starts a merge, and the log a tail to replay.
+/// The engine gets tables to merge, and the log a tail to replay.
 fn make(scene: Scene, dir: &Path) -> Template {
     let mut setup = Setup::new(FLOTILLA, dir);
     setup.name = "m0".to_owned();
@@ -271,7 +271,7 @@ fn make(scene: Scene, dir: &Path) -> Template {
         Scene::History => fill(&client, 1_500, 25_000, 10),
         _ => {}
     }
-    let (mut written, mut runs) = (Written::default(), 0);
+    let (mut written, mut stops) = (Written::default(), 0);
     loop {
         let load = Load::start(&[server.url().to_owned()], written, false);
         let begun = Instant::now();
@@ -279,7 +279,7 @@ fn make(scene: Scene, dir: &Path) -> Template {
             assert!(begun.elapsed() < PATIENCE, "{server}");
             thread::sleep(LOOK);
         }
-        if runs == RUNS {
+        if stops == STOPS {
             server.kill_9();
             let (written, dir) = (load.finish(), dir.to_owned());
             return Template { dir, written };
@@ -288,7 +288,7 @@ fn make(scene: Scene, dir: &Path) -> Template {
         // A stop flushes what there is.
         server.terminate();
         assert!(server.wait_exit().success(), "{server}");
-        runs += 1;
+        stops += 1;
         server = setup.start();
     }
 }

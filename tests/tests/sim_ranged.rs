@@ -90,7 +90,8 @@ fn find(bug: &str, known: u64) -> Option<Failure> {
     let mut seeds = std::iter::once(known).chain(1..=BUG_SEEDS);
     seeds.find_map(|seed| {
         let bug = Some(bug.to_owned());
-        run(&Plan { seed, bug }, false).err()
+        let lsm = false;
+        run(&Plan { seed, bug, lsm }, false).err()
     })
 }
 

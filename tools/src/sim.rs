@@ -120,6 +120,9 @@ pub(crate) struct SimArgs {
     /// Simulate ranged (sharded) keyspaces whose ranges split and move. The seed picks three to five stores; the duration is fixed.
     #[arg(long, conflicts_with_all = ["nodes", "seconds", "consul", "faults", "what_if", "minimize", "page"])]
     ranged: bool,
+    /// Run the real storage engine, with very small memtables and tables, instead of an in-memory engine.
+    #[arg(long, conflicts_with = "page")]
+    lsm: bool,
     /// Print a trace of the events of one seed.
     #[arg(long)]
     trace: bool,
@@ -229,6 +232,9 @@ fn of_one_group(args: &SimArgs, seed: u64) -> Result<Verdict, Failure> {
     if args.random_for.is_some() && seed.is_multiple_of(CONSUL_EVERY) {
         plan = plan.of_consul();
     }
+    if args.lsm {
+        plan = plan.with_lsm();
+    }
     let failure = match once(&plan, args.trace, seed.is_multiple_of(TWICE_EVERY)) {
         Ok(report) => return Ok(Ok(report)),
         Err(failure) => failure,
@@ -244,8 +250,8 @@ fn of_one_group(args: &SimArgs, seed: u64) -> Result<Verdict, Failure> {
 
 /// The same for stores with ranged keyspaces.
 fn of_ranges(args: &SimArgs, seed: u64) -> Result<Verdict, Failure> {
-    let bug = args.wanted.bug.clone();
-    let plan = ranged::Plan { seed, bug };
+    let (bug, lsm) = (args.wanted.bug.clone(), args.lsm);
+    let plan = ranged::Plan { seed, bug, lsm };
     let differs = |report: &Report| {
         seed.is_multiple_of(TWICE_EVERY) && ranged::run(&plan, false).as_ref() != Ok(report)
     };

@@ -2,6 +2,7 @@
 //! network, on one thread, from one seed.
 //!
 //! - [`Node`](node::Node): one member, started, stepped and crashed on command.
+//! - [`SimEngine`](engine::SimEngine): its storage engine, in memory or the real one.
 //! - [`Solo`](solo::Solo): a store with one member under random clients, faults and crashes.
 //! - [`World`](world::World): several members and a network between them.
 //! - [`Oracle`](oracle::Oracle) and [`Model`](model::Model): what must be true of them. Whatever is not ends in a panic.
@@ -14,6 +15,7 @@ pub mod bugs;
 mod check;
 pub mod checkers;
 pub mod consul;
+pub mod engine;
 pub mod forwarding;
 pub mod model;
 pub mod node;

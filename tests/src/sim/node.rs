@@ -7,11 +7,10 @@ mod start;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kv_server::engine::memory::MemoryEngine;
 use kv_server::mvcc::Store;
 use kv_server::pb::etcdserverpb::RangeRequest;
 use kv_server::watch::WatchHub;
-use multiraft::{HostCore, HostHandle, Outbox};
+use multiraft::{HostCore, HostHandle, Outbox, TICK_MS};
 use raft_log::snapshot::SnapshotStore;
 use raft_log::vfs::{SimFs, Vfs, sim::CrashKind};
 use raft_log::{Entry, GroupId, Index, Log, NodeId, Term};
@@ -19,6 +18,7 @@ use raft_node::StateMachine;
 use raft_node::core::{Membership, Status};
 
 use super::check;
+use super::engine::SimEngine;
 use super::oracle::{Answer, Oracle, ReadAnswer, Shared};
 use super::settings::Settings;
 use super::sinks::{Heard, Hub, Lessor, Observed};
@@ -61,7 +61,7 @@ pub struct Node {
     /// Its disk.
     pub fs: SimFs,
     /// Its engine, which loses batches in a crash.
-    pub engine: MemoryEngine,
+    pub engine: SimEngine,
     settings: Settings,
     oracle: Shared<Oracle>,
     outbox: Box<dyn Fn() -> Box<dyn Outbox>>,
@@ -108,7 +108,7 @@ impl Node {
         Self {
             id,
             fs: SimFs::new(disk_seed),
-            engine: MemoryEngine::new(),
+            engine: SimEngine::memory(),
             settings,
             oracle,
             outbox,
@@ -217,6 +217,7 @@ impl Node {
     /// When something that it did is not what the oracle expects.
     pub fn turn(&mut self, now: u64) -> Result<Step, Stopped> {
         let up = self.up.as_mut().expect("the member runs");
+        self.engine.work(now.saturating_mul(TICK_MS));
         let outcome = up.core.turn(now - up.started);
         self.collect();
         let turn = outcome?;
@@ -309,13 +310,13 @@ impl Node {
         self.collect();
     }
 
-    /// The end of the process, and of the machine for [`CrashKind::Power`]. The engine keeps the oldest `keep` of the
+    /// The end of the process, and of the machine for [`CrashKind::Power`]. An engine in memory keeps the oldest `keep` of the
     /// batches that it has not persisted.
     pub fn crash(&mut self, kind: CrashKind, keep: usize) {
         self.up = None;
         self.oracle.get().process_ended(self.id);
         self.fs.crash(kind);
-        self.engine = self.engine.crash(keep);
+        self.engine = self.engine.crash(kind, keep);
     }
 
     /// What clients were told since the last look.

@@ -4,6 +4,7 @@
 mod sim_cluster;
 mod sim_consul;
 mod sim_film;
+mod sim_lsm;
 mod sim_seeds;
 mod sim_store;
 mod tls;

@@ -1,22 +1,28 @@
-//! An engine in memory whose flushes take time: the world ends each some milliseconds after it was asked for.
+//! An engine whose flushes take time: the world ends each some milliseconds after it was asked for.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use kv_server::engine::memory::MemoryEngine;
 use kv_server::engine::{Engine, EngineBatch, EngineError, Mark, Snapshot};
 use raft_log::{GroupId, Index};
 
+use crate::sim::engine::SimEngine;
+
 pub(super) struct SlowEngine {
-    inner: MemoryEngine,
+    inner: SimEngine,
     is_asked: AtomicBool,
 }
 
 impl SlowEngine {
-    pub(super) fn new(inner: MemoryEngine) -> Self {
+    pub(super) fn new(inner: SimEngine) -> Self {
         let is_asked = AtomicBool::new(false);
         Self { inner, is_asked }
+    }
+
+    /// Does what was asked for.
+    pub(super) fn complete_request(&self) -> Result<(), EngineError> {
+        self.inner.complete_persist()
     }
 
     /// Whether a flush was asked for since the last call.
@@ -65,6 +71,14 @@ impl Engine for SlowEngine {
 
     fn disk_bytes(&self) -> u64 {
         self.inner.disk_bytes()
+    }
+
+    fn request_reclaim(&self) -> Result<(), EngineError> {
+        self.inner.request_reclaim()
+    }
+
+    fn is_reclaiming(&self) -> Result<bool, EngineError> {
+        self.inner.is_reclaiming()
     }
 
     fn out_of_space(&self) -> bool {

@@ -1,6 +1,6 @@
 //! Ranged keyspaces on three to five simulated stores, on one thread and from one seed.
 //!
-//! A store runs the product's own code: the host, log and snapshots on a simulated disk, an engine in memory, and the node's `Ranges`. All stores
+//! A store runs the product's own code: the host, log and snapshots on a simulated disk, a storage engine, and the node's `Ranges`. All stores
 //! hold the map. There is no default keyspace, so the members of the cluster never change. Time is counted in milliseconds.
 //!
 //! - `settings`: the choices of a seed. - `store`, `runtime`, `engine`: one process, its tasks, and its engine.
@@ -47,13 +47,19 @@ pub struct Plan {
     pub seed: u64,
     /// A bug to put into the product: one of [`bugs::of_ranges`].
     pub bug: Option<String>,
+    /// Stores run the real storage engine instead of the one in memory.
+    pub lsm: bool,
 }
 
 impl Plan {
     /// The run of a seed, with the product as it is.
     #[must_use]
     pub fn new(seed: u64) -> Self {
-        Self { seed, bug: None }
+        Self {
+            seed,
+            bug: None,
+            lsm: false,
+        }
     }
 }
 
@@ -73,9 +79,10 @@ impl fmt::Display for Failure {
             Some(bug) => ("seeded-bugs", format!(" --bug {bug}")),
             None => ("sim", String::new()),
         };
+        let lsm = if self.plan.lsm { " --lsm" } else { "" };
         write!(
             f,
-            "seed {seed}: {message}\nreproduce: cargo run --release -p flotilla --features {features} -- sim --ranged --seed {seed}{bug}"
+            "seed {seed}: {message}\nreproduce: cargo run --release -p flotilla --features {features} -- sim --ranged --seed {seed}{lsm}{bug}"
         )
     }
 }
@@ -87,7 +94,7 @@ impl fmt::Display for Failure {
 pub fn run(plan: &Plan, tell: bool) -> Result<Report, Failure> {
     // Outside of the panic: a world that ends while one unwinds would abort the process at a second one.
     let mut stage = None;
-    let mut whole = || stage.insert(World::new(plan.seed, tell)).play();
+    let mut whole = || stage.insert(World::new(plan, tell)).play();
     let outcome = catch_unwind(AssertUnwindSafe(|| match &plan.bug {
         Some(bug) => bugs::with(bug, whole),
         None => whole(),

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use kv_server::engine::memory::MemoryEngine;
 use kv_server::mvcc::range::MAP_GROUP;
 use kv_server::mvcc::{KvStateMachine, stamp};
 use kv_server::node::NodeError;
@@ -24,6 +23,7 @@ use super::engine::SlowEngine;
 use super::post::Wire;
 use super::runtime::{Clock, Executor};
 use super::settings::{ELECTION_TICKS, HEARTBEAT_TICKS, Settings, id_of};
+use crate::sim::engine::SimEngine;
 use crate::sim::node::{LOG_DIR, SNAP_DIR, Stopped};
 use crate::sim::oracle::Shared;
 
@@ -34,7 +34,7 @@ const SNAPSHOT_TICKS_MAX: u64 = 200;
 pub(super) struct Store {
     pub(super) id: NodeId,
     pub(super) fs: SimFs,
-    pub(super) engine: MemoryEngine,
+    pub(super) engine: SimEngine,
     pub(super) up: Option<Process>,
     /// The number of its newest start.
     pub(super) boot: u64,
@@ -147,7 +147,7 @@ impl Store {
         Self {
             id: id_of(place),
             fs: SimFs::new(rng.next_u64()),
-            engine: MemoryEngine::new(),
+            engine: SimEngine::memory(),
             up: None,
             boot: 0,
             loses_engine: false,
@@ -163,7 +163,7 @@ impl Store {
         let (log, snapshots) = self.open_files()?;
         let rebuilds = std::mem::take(&mut self.loses_engine) && can_rebuild(&log, &snapshots)?;
         if rebuilds {
-            self.engine = MemoryEngine::new();
+            self.engine = self.engine.emptied();
         }
         let engine = Arc::new(SlowEngine::new(self.engine.clone()));
         let failure = Shared::default();
@@ -248,11 +248,12 @@ impl Store {
         }
     }
 
-    /// Ends the process. The engine keeps so many sixteenths of the batches that it has not persisted.
+    /// Ends the process. An engine in memory keeps so many sixteenths of the batches that it has not persisted.
     pub(super) fn crash(&mut self, kind: CrashKind, keep: usize) {
         self.up = None;
         self.fs.crash(kind);
-        self.engine = self.engine.crash(self.engine.unpersisted() * keep / 16);
+        let keep = self.engine.unpersisted() * keep / 16;
+        self.engine = self.engine.crash(kind, keep);
     }
 }
 

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use kv_server::engine::Engine as _;
 use raft_log::vfs::sim::{CrashKind, Rng};
 
 use super::faults::{Crash, Fault};
@@ -14,7 +13,8 @@ use super::settings::{Settings, TROUBLE_MS};
 use super::store::{Process, Store};
 use super::transfers::Transfer;
 use super::votes::Votes;
-use super::{Report, SECOND};
+use super::{Plan, Report, SECOND};
+use crate::sim::engine::SimEngine;
 use crate::sim::node::Stopped;
 use crate::sim::oracle::Shared;
 use crate::sim::solo::Coverage;
@@ -81,9 +81,16 @@ pub(super) struct World {
 }
 
 impl World {
-    pub(super) fn new(seed: u64, tell: bool) -> Self {
-        let mut rng = Rng::new(seed);
-        Self::with_settings(Settings::draw(&mut rng), rng, tell)
+    pub(super) fn new(plan: &Plan, tell: bool) -> Self {
+        let mut rng = Rng::new(plan.seed);
+        let mut world = Self::with_settings(Settings::draw(&mut rng), rng, tell);
+        if plan.lsm {
+            let mut seeds = Rng::new(!plan.seed);
+            for store in &mut world.stores {
+                store.engine = SimEngine::lsm(seeds.next_u64());
+            }
+        }
+        world
     }
 
     pub(super) fn with_settings(settings: Settings, mut rng: Rng, tell: bool) -> Self {
@@ -128,6 +135,9 @@ impl World {
         history.get().judge(&effects, &self.tally);
         self.trace
             .event(self.now, &effects, || "the end".to_owned());
+        for (thing, count) in self.stores.iter().flat_map(|store| store.engine.counts()) {
+            self.tally.add(thing, count);
+        }
         Report {
             trace_hash: self.trace.hash(),
             coverage: self.tally.0.get().clone(),
@@ -206,7 +216,8 @@ impl World {
             }
             Event::Flushed(store, boot) => {
                 if let Some(process) = self.process_of(store, boot) {
-                    process.engine.persist().expect("the engine is in use");
+                    let completed = process.engine.complete_request();
+                    completed.expect("the engine is in use");
                 }
             }
             Event::Start(store) => self.start(store),
@@ -242,6 +253,7 @@ impl World {
             if tasks_are_due && (!host_is_due || self.rng.chance(1, 2)) {
                 process.executor.run(now, stalls);
             } else if host_is_due {
+                store.engine.work(now);
                 is_unsynced = process.turn(now)?;
             } else {
                 return Ok(());

@@ -174,7 +174,7 @@ impl World {
             }
             Fault::Persist { node } => {
                 let engine = &self.members[node].node.engine;
-                kv_server::engine::Engine::persist(engine).expect("an engine in memory persists");
+                kv_server::engine::Engine::persist(engine).expect("the engine persists");
                 "engines persisted"
             }
             Fault::Transfer { to } => {

@@ -46,6 +46,7 @@ use raft_log::vfs::sim::{CrashKind, Fault as DiskFault, Rng};
 use raft_log::{GroupId, NodeId};
 use raft_node::core::Message;
 
+use super::engine::SimEngine;
 use super::node::{GROUP, LOG_DIR, Node, Stopped};
 use super::oracle::{Oracle, Shared};
 use super::settings::Settings;
@@ -306,7 +307,10 @@ impl World {
             Box::new(Wire { from: id, sent })
         };
         let (disk, oracle) = (self.disks.next_u64(), self.oracle.clone());
-        let node = Node::new(id, self.settings.clone(), disk, oracle, Box::new(outbox));
+        let mut node = Node::new(id, self.settings.clone(), disk, oracle, Box::new(outbox));
+        if self.plan.lsm {
+            node.engine = SimEngine::lsm(disk);
+        }
         Member {
             node,
             due: u64::MAX,

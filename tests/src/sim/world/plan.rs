@@ -17,6 +17,8 @@ pub struct Plan {
     pub seed: u64,
     /// The keyspace is of Consul's kind, and so are its clients.
     pub consul: bool,
+    /// Members run the real storage engine instead of the one in memory.
+    pub lsm: bool,
     /// Members.
     pub nodes: usize,
     /// Ticks with clients and faults.
@@ -38,6 +40,7 @@ impl Plan {
         let mut plan = Self {
             seed,
             consul: false,
+            lsm: false,
             nodes,
             ticks: seconds * SECOND,
             faults: Vec::new(),
@@ -70,6 +73,12 @@ impl Plan {
         }
     }
 
+    /// The same with the real storage engine.
+    #[must_use]
+    pub fn with_lsm(self) -> Self {
+        Self { lsm: true, ..self }
+    }
+
     /// The same with those faults only, by their numbers in the seed's list.
     #[must_use]
     pub fn only(mut self, numbers: &[usize]) -> Self {
@@ -88,6 +97,9 @@ impl Plan {
         let mut options = format!("--seed {seed} --nodes {nodes} --seconds {}", ticks / SECOND);
         if self.consul {
             options += " --consul";
+        }
+        if self.lsm {
+            options += " --lsm";
         }
         if self.shortened {
             let drawn = self.faults.iter();

@@ -251,6 +251,11 @@ impl World {
             *self.coverage.entry("locks lost").or_default() += lost;
             *self.coverage.entry("waits answered").or_default() += self.seen.answers();
         }
+        for member in &self.members {
+            for (what, count) in member.node.engine.counts() {
+                *self.coverage.entry(what).or_default() += count;
+            }
+        }
         let (terms, hashes) = (self.witness.terms_led(), self.witness.hashes_compared());
         let copies = self.oracle.get().second_copies();
         let (cuts, compared) = self.oracle.get().snapshots();

@@ -438,6 +438,16 @@ impl Disk {
         Ok(())
     }
 
+    pub(super) fn remove_dir(&mut self, path: &Path) -> io::Result<()> {
+        if !self.list(path)?.is_empty() {
+            return Err(io::ErrorKind::DirectoryNotEmpty.into());
+        }
+        let (dir, name) = self.place(path)?;
+        let name = name.to_owned();
+        self.dir_mut(dir).change(DirChange::Remove { name });
+        Ok(())
+    }
+
     pub(super) fn list(&self, path: &Path) -> io::Result<Vec<String>> {
         let dir = self.dir_of(path)?;
         Ok(self.dirs[&dir].volatile.keys().cloned().collect())

@@ -346,6 +346,10 @@ impl Vfs for SimFs {
         self.disk().operate(|disk| disk.remove(path))
     }
 
+    fn remove_dir(&self, path: &Path) -> io::Result<()> {
+        self.disk().operate(|disk| disk.remove_dir(path))
+    }
+
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
         let mut disk = self.disk();
         disk.check_up()?;

@@ -25,6 +25,8 @@ use raft_log::{ErrorKind, LogError};
 
 use crate::failure::Failure;
 
+pub(crate) use self::salvage::lock;
+
 /// Why these writes do not fail.
 pub(crate) const INTO_STRING: &str = "writing to a string does not fail";
 

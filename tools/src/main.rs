@@ -4,6 +4,7 @@
 mod config;
 mod consul;
 mod demo;
+mod engine;
 #[cfg(feature = "sim")]
 mod hot_paths;
 mod listen;
@@ -33,6 +34,7 @@ use rustix::fs::Mode;
 use rustix::process::umask;
 
 use crate::demo::DemoArgs;
+use crate::engine::EngineArgs;
 use crate::failure::{Failure, print};
 use crate::log::LogArgs;
 use crate::ranges::{RangesArgs, TxnArgs, UpgradeArgs};
@@ -59,6 +61,10 @@ fn command() -> Command {
         .subcommand(
             LogArgs::augment_args(Command::new("log"))
                 .about("Inspect, verify or salvage the Raft log of a data directory"),
+        )
+        .subcommand(
+            EngineArgs::augment_args(Command::new("engine"))
+                .about("Inspect or verify the storage engine of a stopped data directory"),
         )
         .subcommand(
             SnapshotArgs::augment_args(Command::new("snapshot"))
@@ -139,6 +145,11 @@ fn run(matches: &ArgMatches) -> Result<(), Failure> {
             let args = LogArgs::from_arg_matches(flags)
                 .map_err(|error| Failure::Usage(error.to_string()))?;
             log::run(&args)
+        }
+        Some(("engine", flags)) => {
+            let args = EngineArgs::from_arg_matches(flags)
+                .map_err(|error| Failure::Usage(error.to_string()))?;
+            engine::run(&args)
         }
         Some(("snapshot", flags)) => {
             let args = SnapshotArgs::from_arg_matches(flags)
@@ -229,10 +240,9 @@ fn instead(error: &clap::Error) -> Option<String> {
     };
     let given = name(ContextKind::InvalidSubcommand)?;
     let usage = error.get(ContextKind::Usage)?.to_string();
-    let command = ["log", "snapshot"]
+    let (command, to_read) = [("log", "show"), ("engine", "stats"), ("snapshot", "ls")]
         .into_iter()
-        .find(|command| usage.contains(&format!("flotilla {command} ")))?;
-    let to_read = if command == "log" { "show" } else { "ls" };
+        .find(|(command, _)| usage.contains(&format!("flotilla {command} ")))?;
     Path::new(given).is_dir().then(|| {
         format!("{given} is not a subcommand; to inspect this directory, run: flotilla {command} {to_read} {given}")
     })

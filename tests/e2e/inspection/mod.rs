@@ -5,6 +5,7 @@
 )]
 
 mod common;
+mod engine;
 mod page;
 mod salvage;
 mod snapshot;

@@ -210,7 +210,7 @@ fn refuse_used(from: &Path, to: &Path) -> Result<(), Failure> {
 
 /// Keeps a server from starting on the directory meanwhile, and fails when one runs on it. What was never locked has no
 /// file for it, and gets none.
-fn lock(vfs: &dyn Vfs, data_dir: &Path) -> Result<Vec<Box<dyn VfsLock>>, Failure> {
+pub(crate) fn lock(vfs: &dyn Vfs, data_dir: &Path) -> Result<Vec<Box<dyn VfsLock>>, Failure> {
     let paths = [data_dir.join("LOCK"), data_dir.join("log/LOCK")];
     let locked = paths.iter().filter(|path| path.exists()).map(|path| {
         vfs.lock(path).map_err(|error| match error.kind() {

@@ -7,6 +7,7 @@
 
 #[cfg(test)]
 mod conformance;
+mod legacy;
 pub mod lsm;
 pub mod memory;
 mod trouble;
@@ -80,12 +81,7 @@ impl EngineError {
 
 impl fmt::Display for EngineError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let source: &dyn fmt::Display = match self.source.downcast_ref() {
-            // The tree prints its errors for programmers.
-            Some(lsm_tree::Error::Io(error)) => error,
-            _ => &self.source,
-        };
-        write!(f, "storage engine: {}: {source}", self.context)
+        write!(f, "storage engine: {}: {}", self.context, self.source)
     }
 }
 
@@ -137,8 +133,9 @@ pub trait Engine: Send + Sync + 'static {
     /// at open counts only after the files that hold it were synced in this run.
     fn durable_index(&self, group: GroupId) -> Index;
 
-    /// Removes keys of a range that no snapshot reads any more: tables that lie within it and hold no removals go as a whole, and
-    /// nothing that was removed comes back. The rest of the range is the caller's to delete. Not part of any batch.
+    /// Removes keys from `from` up to, but not including, `to`, and frees their space. The engine on disk first makes all earlier batches
+    /// durable, and then removes every key that they wrote in the range; later batches and open snapshots are not affected. Another engine may
+    /// remove fewer keys, so the caller deletes what is left. Not part of any batch.
     fn drop_range(&self, from: &[u8], to: &[u8]) -> Result<(), EngineError>;
 
     /// Bytes on disk.
@@ -161,7 +158,7 @@ pub trait Engine: Send + Sync + 'static {
         0
     }
 
-    /// Asks that the space of what was removed is given back, in the background: everything is written anew. An
+    /// Asks that the space of what was removed is given back, in the background: tables with garbage are rewritten. An
     /// engine that gives space back at once has nothing to do.
     fn request_reclaim(&self) -> Result<(), EngineError> {
         Ok(())

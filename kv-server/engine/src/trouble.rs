@@ -12,7 +12,7 @@ use raft_log::vfs::{is_out_of_files, is_out_of_space};
 /// What to make of an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trouble {
-    /// The same call may work in a moment: it was interrupted, gave fewer bytes than there are, found no descriptor or
+    /// The same call may work in a moment: it was interrupted, found no descriptor or
     /// memory free, or lacked a right that somebody took and may give back.
     Passing,
     /// The disk, or a quota on it, is full.
@@ -24,14 +24,10 @@ pub enum Trouble {
 }
 
 impl Trouble {
-    /// What an error of a file, or of the tree, is.
+    /// Classifies an error. One that is not an [`io::Error`] describes damage.
     #[must_use]
     pub fn of(error: &(dyn Error + 'static)) -> Self {
-        let io = error.downcast_ref::<io::Error>();
-        match (io, error.downcast_ref::<lsm_tree::Error>()) {
-            (Some(error), _) | (_, Some(lsm_tree::Error::Io(error))) => Self::of_io(error),
-            _ => Self::Damage,
-        }
+        error.downcast_ref().map_or(Self::Damage, Self::of_io)
     }
 
     fn of_io(error: &io::Error) -> Self {
@@ -46,9 +42,6 @@ impl Trouble {
             | ErrorKind::WouldBlock
             | ErrorKind::OutOfMemory
             | ErrorKind::PermissionDenied => Self::Passing,
-            // The tree reads a block by a single call, and adds a text where that gave too little. The end of a table has a
-            // checksum and is read before all blocks, so it is not the file that is too short.
-            ErrorKind::UnexpectedEof if error.get_ref().is_some() => Self::Passing,
             ErrorKind::NotFound
             | ErrorKind::NotADirectory
             | ErrorKind::InvalidData
@@ -94,15 +87,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn errors_are_told_apart_in_either_wrapping() {
+    fn errors_are_told_apart() {
         let code = |errno: Errno| io::Error::from_raw_os_error(errno.raw_os_error());
-        let short = || io::Error::new(ErrorKind::UnexpectedEof, "read_exact(3) of 9");
         let table = [
             (code(Errno::INTR), Trouble::Passing),
             (code(Errno::MFILE), Trouble::Passing),
             (code(Errno::NFILE), Trouble::Passing),
             (code(Errno::NOMEM), Trouble::Passing),
-            (short(), Trouble::Passing),
             (code(Errno::NOSPC), Trouble::Full),
             (code(Errno::DQUOT), Trouble::Full),
             (code(Errno::NOENT), Trouble::Damage),
@@ -113,13 +104,8 @@ mod tests {
         ];
         for (error, expected) in table {
             assert_eq!(Trouble::of(&error), expected, "{error}");
-            let wrapped = lsm_tree::Error::Io(error);
-            assert_eq!(Trouble::of(&wrapped), expected, "{wrapped}");
         }
-        assert_eq!(
-            Trouble::of(&lsm_tree::Error::Unrecoverable),
-            Trouble::Damage
-        );
+        assert_eq!(Trouble::of(&std::fmt::Error), Trouble::Damage);
     }
 
     #[test]

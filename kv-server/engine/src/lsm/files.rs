@@ -1,271 +1,198 @@
-//! What is checked and synced in the engine's directory before the tree may open it, and afterwards.
-//!
-//! The tree deletes at open what its version file does not name. That is safe only once the version file itself
-//! is sure to survive: a crash right after the rename of `current` may leave the rename in the page cache only. So
-//! this comes first. It also checks the version file against the checksum that `current` holds, which the tree
-//! writes but does not read.
-//!
-//! A file that is not the tree's is named, and ends the open: the tree would call its whole directory damaged, or delete the file.
-#![expect(
-    clippy::disallowed_methods,
-    reason = "the tree does its own file access, so its files are not behind the log's vfs"
-)]
+//! What all tables of an engine share: the directory, the limit on open files, the cache, and a way to wake the worker.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
 
-use lsm_tree::checksum::ChecksummedWriter;
-use lsm_tree::file::rewrite_atomic;
-use lsm_tree::{AbstractTree, SeqNo, Table, Tree};
+use raft_log::vfs::{SharedVfs, Vfs, never_began};
 
-use super::view::Tables;
+use super::cache::Cache;
+use super::options::LsmOptions;
+use super::table::Table;
 use crate::EngineError;
 
-const CURRENT: &str = "current";
-const TABLES: &str = "tables";
-/// Id of the version (u64 LE), its checksum (u128 LE), the kind of checksum.
-const CURRENT_BYTES: usize = 25;
+pub(super) const TABLE_SUFFIX: &str = ".tab";
+pub(super) const MANIFEST_SUFFIX: &str = ".edits";
 
-fn at(what: &str, path: &Path) -> String {
-    format!("{what} {}", path.display())
+/// The engine stops when a thread panics, so a poisoned lock guards nothing that is changed again.
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn sync(path: &Path) -> Result<(), EngineError> {
-    File::open(path)
-        .and_then(|file| file.sync_all())
-        .map_err(|error| EngineError::new(at("sync", path), error))
+/// Wraps the error of an operation on a file.
+pub(super) fn failed(what: &str, path: &Path) -> impl FnOnce(io::Error) -> EngineError {
+    move |error| EngineError::new(format!("{what} {}", path.display()), error)
 }
 
-fn damaged(path: &Path, what: String) -> EngineError {
-    EngineError::new(at("check", path), what)
+/// An error that [`Trouble`](crate::Trouble) classifies as damage.
+pub(super) fn damaged(path: &Path, what: impl Into<String>) -> EngineError {
+    EngineError::new(format!("check {}", path.display()), what.into())
 }
 
-/// What `current` says.
-struct Current {
-    version: u64,
-    checksum: u128,
+/// The id in a file name with this suffix.
+pub(super) fn id_of(name: &str, suffix: &str) -> Option<u64> {
+    let digits = name.strip_suffix(suffix)?;
+    digits
+        .parse()
+        .ok()
+        .filter(|id: &u64| id.to_string() == digits)
 }
 
-impl Current {
-    fn read(dir: &Path) -> Result<Option<Self>, EngineError> {
-        let path = dir.join(CURRENT);
-        let bytes = match fs::read(&path) {
-            Ok(bytes) => bytes,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(EngineError::new(at("read", &path), error)),
-        };
-        if bytes.len() != CURRENT_BYTES || bytes[CURRENT_BYTES - 1] != 0 {
-            let found = bytes.len();
-            return Err(damaged(
-                &path,
-                format!("expected {CURRENT_BYTES} bytes that end in 0, found {found} bytes"),
-            ));
-        }
-        let (version, rest) = bytes.split_at(8);
-        Ok(Some(Self {
-            version: u64::from_le_bytes(version.try_into().expect("split at 8")),
-            checksum: u128::from_le_bytes(rest[..16].try_into().expect("16 of 17 bytes")),
-        }))
-    }
-
-    fn write(&self, dir: &Path) -> Result<(), EngineError> {
-        let mut bytes = Vec::with_capacity(CURRENT_BYTES);
-        bytes.extend(self.version.to_le_bytes());
-        bytes.extend(self.checksum.to_le_bytes());
-        bytes.push(0);
-        let path = dir.join(CURRENT);
-        rewrite_atomic(&path, &bytes).map_err(|error| EngineError::new(at("write", &path), error))
-    }
+/// Syncs a directory. After a failed sync nobody knows which names are durable, so that error is final.
+pub(super) fn sync_dir(vfs: &dyn Vfs, dir: &Path) -> Result<(), EngineError> {
+    vfs.sync_dir(dir)
+        .map_err(|error| match never_began(&error) {
+            true => error,
+            false => io::Error::other(error),
+        })
+        .map_err(failed("sync", dir))
 }
 
-/// Where the tree keeps a version.
-fn version(dir: &Path, id: u64) -> PathBuf {
-    dir.join(format!("v{id}"))
-}
-
-fn checksum(path: &Path) -> Result<u128, EngineError> {
-    let bytes = fs::read(path).map_err(|error| EngineError::new(at("read", path), error))?;
-    let mut hasher = ChecksummedWriter::new(io::sink());
-    hasher
-        .write_all(&bytes)
-        .map_err(|error| EngineError::new(at("check", path), error))?;
-    Ok(hasher.checksum().into_u128())
-}
-
-fn names(dir: &Path) -> Result<Vec<(String, PathBuf)>, EngineError> {
-    let failed = |error| EngineError::new(at("list", dir), error);
-    let mut names = Vec::new();
-    for entry in fs::read_dir(dir).map_err(failed)? {
-        let entry = entry.map_err(failed)?;
-        names.push((
-            entry.file_name().to_string_lossy().into_owned(),
-            entry.path(),
-        ));
-    }
-    names.sort();
-    Ok(names)
-}
-
-fn is_id(name: &str) -> bool {
-    name.parse().is_ok_and(|id: u64| id.to_string() == name)
-}
-
-/// Refuses the directory if it has a file that the tree did not write, and names that file. The files that NFS and FUSE keep while a
-/// removed one is open are removed: nobody has them open after a crash.
-fn refuse_strays(dir: &Path) -> Result<(), EngineError> {
-    let among_versions = names(dir)?.into_iter().filter(|(name, _)| {
-        let version = name.strip_prefix('v');
-        version.is_some_and(|id| !is_id(id)) || name == "blobs"
-    });
-    let among_tables = names(&dir.join(TABLES))?
-        .into_iter()
-        .filter(|(name, path)| {
-            let is_ignored = name == ".DS_Store" || name.starts_with("._");
-            !is_ignored && (!is_id(name) || path.is_dir())
-        });
-    for (name, path) in among_versions.chain(among_tables) {
-        if name.starts_with(".nfs") || name.starts_with(".fuse_hidden") {
-            remove(&path)?;
-            continue;
-        }
-        let text = format!(
-            "{} does not belong to the storage engine: move it away and start again",
-            path.display()
-        );
-        return Err(EngineError::new(at("open", dir), io::Error::other(text)));
-    }
-    Ok(())
-}
-
-/// Makes `dir` ready to be opened by the tree; creates it where it is missing.
-pub(super) fn prepare(dir: &Path) -> Result<(), EngineError> {
-    let tables = dir.join(TABLES);
-    fs::create_dir_all(&tables).map_err(|error| EngineError::new(at("create", &tables), error))?;
-    if let Some(parent) = dir.parent().filter(|parent| !parent.as_os_str().is_empty()) {
-        sync(parent)?;
-    }
-    refuse_strays(dir)?;
-    match Current::read(dir)? {
-        Some(current) => {
-            let path = version(dir, current.version);
-            let found = checksum(&path)?;
-            if found != current.checksum {
-                let expected = current.checksum;
-                let text = format!("expected checksum {expected:032x}, found {found:032x}");
-                return Err(damaged(&path, text));
-            }
-            sync(&path)?;
-            sync(&dir.join(CURRENT))?;
-        }
-        None => {
-            // A crash while the first version was written leaves `v0` at most. Anything else had a `current`.
-            let stray = names(&tables)?
-                .into_iter()
-                .filter(|(name, _)| is_id(name))
-                .chain(
-                    names(dir)?
-                        .into_iter()
-                        .filter(|(name, _)| name.starts_with('v') && name != "v0"),
-                )
-                .next();
-            if let Some((_, stray)) = stray {
-                let missing = dir.join(CURRENT);
-                return Err(damaged(
-                    &missing,
-                    format!("the file is missing, but {} exists", stray.display()),
-                ));
-            }
-        }
-    }
-    sync(&tables)?;
-    sync(dir)?;
-    for (name, path) in names(dir)? {
-        if name.starts_with(".tmp") {
-            remove(&path)?;
-        }
-    }
-    Ok(())
-}
-
-/// Syncs the tables that a freshly opened tree names, so that what was found counts as durable.
-pub(super) fn sync_tables(tables: &Tables) -> Result<(), EngineError> {
-    tables.iter().try_for_each(|table| sync(&table.path))
-}
-
-/// Lets the tree of an engine that stops go of older versions, which it holds after their files could not be removed. They hold replaced
-/// tables, whose files have to go while the directory is still this engine's. The files of the versions are left to the next open.
-pub(super) fn forget_versions(dir: &Path, tree: &Tree) {
-    // No version has a file there.
-    let elsewhere = dir.join(TABLES);
-    let mut versions = tree.get_version_history_lock();
-    if let Err(error) = versions.maintenance(&elsewhere, SeqNo::MAX) {
-        tracing::warn!(%error, dir = %dir.display(), "cannot close replaced tables");
-    }
-}
-
-/// Where the tree keeps a table.
-pub(super) fn table(dir: &Path, id: u64) -> PathBuf {
-    dir.join(TABLES).join(id.to_string())
-}
-
-fn remove(path: &Path) -> Result<(), EngineError> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(EngineError::new(at("remove", path), error))
-        }
+/// Removes a file, unless it is gone already.
+pub(super) fn remove(vfs: &dyn Vfs, path: &Path) -> Result<(), EngineError> {
+    match vfs.remove(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed("remove", path)(error)),
         _ => Ok(()),
     }
 }
 
-/// Makes the directory after a failed change of the tree what it was before, so that the change can be tried anew.
-///
-/// The tree writes its next version into a file, and renames `current` to name it; then come two more syncs. Where one of
-/// the last steps failed, a crash would find the new version, and the next change would write that very file in its place. So
-/// `current` names the version that the tree holds before the other one goes.
-///
-/// # Errors
-/// One that passes, or a full disk: then this is to be called again before the tree changes anything. After a failed sync
-/// (`sync_failed`) the new version has to stay, and the engine has to stop.
-pub(super) fn take_back(dir: &Path, tree: &Tree, sync_failed: bool) -> Result<(), EngineError> {
-    let held = tree.current_version().id();
-    if Current::read(dir)?.is_none_or(|current| current.version != held) {
-        if sync_failed {
-            let text = "the disk was full; free some space and start again";
-            let full = io::Error::other(text);
-            return Err(EngineError::new(at("sync", &dir.join(CURRENT)), full));
-        }
-        let checksum = checksum(&version(dir, held))?;
-        let version = held;
-        Current { version, checksum }.write(dir)?;
-    }
-    // An attempt before this one may have renamed `current` back and failed to sync that.
-    sync(dir)?;
-    remove(&version(dir, held + 1))
+pub(super) struct Files {
+    pub(super) vfs: SharedVfs,
+    /// The directory of tables and manifest.
+    pub(super) dir: PathBuf,
+    pub(super) options: LsmOptions,
+    pub(super) cache: Arc<Cache>,
+    pub(super) signal: Signal,
+    /// Reads have paid for a merge since the planner last looked.
+    pub(super) has_paid: AtomicBool,
+    /// Tables with an open file, in the order in which they were opened.
+    open: Mutex<VecDeque<Weak<Table>>>,
 }
 
-/// Removes the tables of failed attempts: those with ids from `first` up that neither the tree nor `kept` names.
-pub(super) fn remove_tables(
-    dir: &Path,
-    tree: &Tree,
-    first: u64,
-    kept: &[Table],
-) -> Result<(), EngineError> {
-    let held = tree.current_version();
-    for id in first..tree.next_table_id() {
-        if held.iter_tables().chain(kept).all(|one| one.id() != id) {
-            remove(&table(dir, id))?;
+impl Files {
+    pub(super) fn new(vfs: SharedVfs, dir: PathBuf, options: LsmOptions) -> Arc<Self> {
+        let budget = (options.cache_bytes).saturating_add(options.unpersisted_bytes_max);
+        Arc::new(Self {
+            vfs,
+            dir,
+            cache: Arc::new(Cache::new(budget)),
+            options,
+            signal: Signal::default(),
+            has_paid: AtomicBool::new(false),
+            open: Mutex::default(),
+        })
+    }
+
+    pub(super) fn path(&self, id: u64, suffix: &str) -> PathBuf {
+        self.dir.join(format!("{id}{suffix}"))
+    }
+
+    /// A table below this size is merged with its neighbours instead of being kept as it is.
+    pub(super) fn small_bytes(&self) -> u64 {
+        self.options.table_bytes / 8
+    }
+
+    /// Tells the worker that a flush or merge now costs less than reads have lost without it.
+    pub(super) fn report_paid(&self) {
+        self.has_paid.store(true, Ordering::Release);
+        self.signal.notify();
+    }
+
+    /// Counts a table that has opened its file, and closes the oldest one beyond the limit.
+    pub(super) fn opened(&self, table: &Arc<Table>) {
+        let mut open = lock(&self.open);
+        open.push_back(Arc::downgrade(table));
+        if open.len() > self.options.open_files_max {
+            open.retain(|table| table.strong_count() > 0);
+        }
+        if open.len() > self.options.open_files_max {
+            let oldest = open.pop_front().and_then(|table| table.upgrade());
+            drop(open);
+            oldest.inspect(|table| table.close());
         }
     }
-    Ok(())
+
+    /// Closes the files of all tables, because the process has no descriptor left.
+    pub(super) fn close_all(&self) {
+        let open = std::mem::take(&mut *lock(&self.open));
+        let tables = open.iter().filter_map(Weak::upgrade);
+        tables.for_each(|table| table.close());
+    }
+
+    /// Whether the disk is known to have less room. Some file systems report no size.
+    pub(super) fn lacks(&self, bytes: u64) -> bool {
+        self.vfs.available(&self.dir).is_ok_and(|free| free < bytes)
+            && self.vfs.capacity(&self.dir).is_ok_and(|all| all > 0)
+    }
 }
 
-/// Leaves the directory as after a change whose last sync failed: `current` names a version that the tree does not hold.
-#[cfg(test)]
-pub(super) fn name_next_version(dir: &Path, tree: &Tree) {
-    let held = tree.current_version().id();
-    let next = version(dir, held + 1);
-    fs::copy(version(dir, held), &next).expect("the version is there");
-    let (version, checksum) = (held + 1, checksum(&next).expect("it was written"));
-    Current { version, checksum }.write(dir).expect("a disk");
+/// Wakes the worker's thread. A notification is kept until the next wait.
+#[derive(Default)]
+pub(super) struct Signal {
+    is_set: Mutex<bool>,
+    changed: Condvar,
+}
+
+impl Signal {
+    pub(super) fn notify(&self) {
+        if !std::mem::replace(&mut *lock(&self.is_set), true) {
+            self.changed.notify_one();
+        }
+    }
+
+    pub(super) fn wait(&self, timeout: Duration) {
+        let is_set = lock(&self.is_set);
+        let waited = self
+            .changed
+            .wait_timeout_while(is_set, timeout, |is_set| !*is_set);
+        *waited.unwrap_or_else(PoisonError::into_inner).0 = false;
+    }
+}
+
+/// A read buffer from the thread's pool, which saves allocating and zeroing one for each read.
+#[derive(Default)]
+pub(super) struct Buffer(Vec<u8>);
+
+const SPARE_BUFFERS_MAX: usize = 8;
+const SPARE_BYTES_MAX: usize = 64 << 10;
+
+thread_local! {
+    static SPARE: RefCell<Vec<Vec<u8>>> = const { RefCell::new(Vec::new()) };
+}
+
+impl Buffer {
+    /// The first `len` bytes, with arbitrary content.
+    pub(super) fn first(&mut self, len: usize) -> &mut [u8] {
+        if self.0.is_empty() {
+            let spare = SPARE.try_with(|spare| spare.borrow_mut().pop());
+            self.0 = spare.ok().flatten().unwrap_or_default();
+        }
+        if self.0.len() < len {
+            self.0.resize(len, 0);
+        }
+        &mut self.0[..len]
+    }
+
+    #[inline]
+    pub(super) fn bytes(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl Drop for Buffer {
+    fn drop(&mut self) {
+        if (1..=SPARE_BYTES_MAX).contains(&self.0.capacity()) {
+            // The pool is gone while the thread ends; the buffer is then freed.
+            let _ = SPARE.try_with(|spare| {
+                let mut spare = spare.borrow_mut();
+                if spare.len() < SPARE_BUFFERS_MAX {
+                    spare.push(std::mem::take(&mut self.0));
+                }
+            });
+        }
+    }
 }

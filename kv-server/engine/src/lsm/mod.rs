@@ -1,202 +1,306 @@
-//! The engine on disk: one LSM tree for all groups, without a journal of its own.
+//! The engine on disk: one LSM tree for all groups, without a journal of its own. All its IO goes through [`Vfs`](raft_log::vfs::Vfs).
 //!
-//! Batches go into a memtable; a background thread writes whole memtables as tables. The log is the journal: after a
-//! crash the engine is at the end of some earlier memtable, which is a batch boundary, and the log is replayed from
-//! there. The tables, their blocks, filters and indexes, the versions of the tree and the levels are the `lsm-tree`
-//! crate's. The memtables and the readers' view are ours (`shared`, `view`), because the crate keeps its own
-//! behind a lock that it holds over up to six syncs and the removal of files, and every insert and get waits for it.
+//! Batches go into a memtable. A worker flushes full memtables as sorted runs of tables, and merges runs. The log is the journal: after a
+//! crash the engine is at the end of some earlier batch, at or after [`Engine::durable_index`], and the log is replayed from there.
 //!
-//! # What a crash leaves
+//! Under writes the engine keeps several runs, and so rewrites little. Reads count the time that they lose to those runs, and an interval is
+//! merged once they have lost as much as the merge costs.
 //!
-//! A flush writes its tables, syncs each and the directory `tables`; writes the version file `v<n+1>`, syncs it and the
-//! engine's directory; writes a temporary file, syncs it, renames it to `current`, syncs that and the directory. Only
-//! then does [`Engine::durable_index`] move. A compaction, and a range drop, do the same. At open, the version file is
-//! checked against the checksum in `current`; then it, `current` and both directories are synced; only then may the
-//! tree delete what it does not name. The tables are synced next, and what they hold counts as durable.
-//!
-//! | crash | what is found |
+//! | modules | job |
 //! |---|---|
-//! | in a batch, or with batches in memtables | nothing of them: a memtable is never on disk in part |
-//! | while a table is written or synced | `current` names the old version; the file is deleted at open |
-//! | while the version file is written or synced | the same, for `v<n+1>` too |
-//! | before the rename of `current` | the same; the temporary file is deleted at open |
-//! | after the rename, before the sync of the directory | the old or the new version, each whole and at a batch boundary; whichever is found is synced before anything is deleted |
-//! | after that sync | the new version; what it supersedes is deleted at open |
-//! | anywhere in a compaction | the same content, by its inputs or by its outputs |
-//! | anywhere in a range drop | any of the range's tables, and nothing that was removed; all that was written before is durable |
-//! | while the directory is created | no `current`, no table, at most `v0`: created again. Without `current` but with tables, the open is refused |
+//! | `page`, `filter`, `table`, `output` | the format of tables; reading and writing them |
+//! | `tree`, `manifest`, `directory` | runs and extents; their commit; the open and the migration |
+//! | `memtable`, `view`, `cursor`, `cache` | reads |
+//! | `worker`, `planner`, `copy`, `reaper`, `reserve` | background work |
 //!
-//! Memtables are sealed between batches and flushed oldest first, so the newest batch on disk has all older ones with
-//! it. The newest mark of each group that has one there is written by the flush itself, into the same table.
-//!
-//! # What fails for a while
-//!
-//! `Trouble` tells errors apart. A flush, a compaction or a drop of tables that finds no space, or no
-//! free descriptor, loses nothing: what was written of it is removed, the version that `current` names is the one from before, and it
-//! starts again with new files after 100 ms, then later and later up to 5 s. Other jobs go on meanwhile, since they may give space
-//! back; see `retries`. A compaction that lasts is left for the flush meanwhile, and given up when the flush goes on failing. A read is
-//! repeated for a second, with the descriptors of other tables free. A sync is never asked for again over the same pages; one that
-//! fails after a version was named stops the engine, as does every other error of a flush or compaction and a panic of its thread.
-//!
-//! While a flush finds no space, or too many flushed tables wait for a compaction that finds none, [`Engine::out_of_space`] is true,
-//! and the front end refuses proposals. Writes go on into memory, without waiting,
-//! up to [`LsmOptions::full_disk_bytes_max`]; past that they fail. [`Engine::persist`] waits for space, and
-//! [`Engine::close`] leaves the rest to the log. [`Engine::request_reclaim`] then releases what `reserve` kept back, so that removals
-//! can be flushed and tables merged.
+//! `docs/FORMAT.md` describes the files, and `docs/DURABILITY.md` what a crash or a failed call leaves.
 //!
 //! # Who waits for whom
 //!
-//! Readers wait for nothing but the disk. A write waits only when memtables fill faster than they are flushed: for 5 ms
-//! at most while less than [`LsmOptions::unpersisted_bytes_max`] is unpersisted, past that until a flush ends. Flushes
-//! come before compactions, unless so many flushed tables overlap that reads would suffer. A compaction can be left for a
-//! flush, or for the end, at an entry that it keeps: not while it merges removed ones, so `removed` takes long stretches of them away
-//! before everything is merged. What is large to free, and the files of
-//! dropped tables, go on a thread of their own.
+//! Readers wait only for the disk. A write waits when memtables fill faster than they are flushed: for at most 5 ms while they hold less than
+//! [`LsmOptions::unpersisted_bytes_max`], and beyond that until a flush ends.
 //!
-//! # What it deliberately does not do
+//! While a flush finds no space, [`Engine::out_of_space`] is true, and the front ends refuse proposals. Writes go on into memory, without
+//! waiting, up to [`LsmOptions::full_disk_bytes_max`]; beyond that they fail. [`Engine::persist`] waits for space, and [`Engine::close`] leaves
+//! the rest to the log. [`Engine::request_reclaim`] then releases the reserve, so that deletions can be flushed and tables merged.
 //!
-//! It verifies blocks when they are read, not all at open. It does not bound how long a snapshot may be held: one keeps
-//! its memtables in memory and its tables on disk. A snapshot that outlives its engine removes no file, but it opens tables by name: it
-//! must not be read once the directory is opened again.
+//! # What it does not do
+//!
+//! It verifies a page when it reads it, not at the open. It does not bound how long a snapshot is held: one keeps its memtables in memory and
+//! its tables on disk. A snapshot that outlives its engine removes no file, and fails once the next engine has removed its tables.
 
-mod background;
+mod cache;
+mod codec;
+mod copy;
+mod cursor;
 mod digest;
+mod directory;
 mod files;
-mod lookup;
-mod marks;
+mod filter;
+#[cfg(any(test, feature = "fuzzing"))]
+#[doc(hidden)]
+pub mod fuzzing;
+pub mod inspect;
+mod keys;
+mod manifest;
 mod memtable;
-mod merge;
 mod options;
-mod pauses;
+mod output;
+mod page;
+mod planner;
 mod reaper;
-mod removed;
 mod reserve;
 mod retries;
+mod run_cursor;
 mod shared;
+mod table;
 #[cfg(test)]
 mod tests;
+mod tree;
 mod view;
-mod writeback;
+mod worker;
 
 use std::ops::RangeInclusive;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
-use std::sync::atomic::Ordering;
-use std::sync::mpsc::{self, Receiver};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{Builder, JoinHandle};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use lsm_tree::{AbstractTree, AnyTree, SequenceNumberCounter};
+use raft_log::vfs::{RealFs, SharedVfs};
 use raft_log::{GroupId, Index};
 
 pub use self::options::{FlushObserver, LsmOptions};
 pub use self::reserve::RESERVE;
 
-use self::background::Background;
-use self::pauses::Pauses;
-use self::shared::{Phase, Shared};
-use self::view::{LsmSnapshot, View};
-use super::{Engine, EngineBatch, EngineError, Mark, Patience, Snapshot};
+use self::directory::{Claim, FORMAT};
+use self::files::{Files, lock};
+use self::memtable::Encoded;
+use self::shared::{Phase, SEALED_MAX, Shared, State, disk_full};
+use self::tree::{Extent, extents};
+use self::view::LsmSnapshot;
+use self::worker::{Stepped, Worker};
+use super::{Engine, EngineBatch, EngineError, Mark, Patience, Snapshot, Trouble};
+
+/// How long a write is held back at most while the active memtable grows beyond its size.
+const SLOW_WRITE: Duration = Duration::from_millis(5);
+/// A wait without a deadline looks at the state again after this time.
+const LONG_WAIT: Duration = Duration::from_secs(3600);
 
 /// The engine; see the module.
 ///
 /// Dropping it without [`Engine::close`] is a crash: what is not durable is lost, to be replayed from the log.
 pub struct LsmEngine {
     shared: Arc<Shared>,
-    threads: Mutex<Vec<JoinHandle<()>>>,
+    driver: Driver,
+}
+
+/// Who calls [`Worker::step`].
+enum Driver {
+    /// None once the thread has ended.
+    Thread(Mutex<Option<JoinHandle<()>>>),
+    /// The owner does, with the time that it gave last. A call that has to wait for the worker steps it itself.
+    Owner(Box<Mutex<(Worker, Duration)>>),
 }
 
 impl LsmEngine {
-    /// Opens the engine in a directory that this process has locked; creates it where there is none.
+    /// Opens the engine in a directory that this process has locked. It creates the engine where there is none, and migrates the files of
+    /// an earlier release.
     ///
     /// # Errors
     ///
     /// An option out of its bounds, an IO error, and damage to what must be read at open.
     pub fn open(dir: &Path, options: LsmOptions) -> Result<Self, EngineError> {
-        options.validate()?;
+        Self::open_in(Arc::new(RealFs::new()), dir, options, &mut || Ok(()))
+    }
+
+    /// As [`LsmEngine::open`], on any file system. It calls `claim` when a new or migrated engine is complete, just before that engine starts
+    /// to count and older versions can no longer read the directory.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`LsmEngine::open`] and of `claim`.
+    pub fn open_in(
+        vfs: SharedVfs,
+        dir: &Path,
+        options: LsmOptions,
+        claim: &mut dyn FnMut() -> Result<(), EngineError>,
+    ) -> Result<Self, EngineError> {
         let mut patience = Patience::default();
-        let (background, retired) = loop {
-            match load(dir, options.clone()) {
+        let (shared, worker) = loop {
+            match load(Arc::clone(&vfs), dir, options.clone(), claim) {
                 Err(error) if patience.allows(error.trouble()) => (),
                 loaded => break loaded?,
             }
         };
-        let engine = Self {
-            shared: Arc::clone(&background.shared),
-            threads: Mutex::default(),
-        };
-        engine.start("flotilla-engine", move || background.run())?;
-        let shared = Arc::clone(&engine.shared);
-        engine.start("flotilla-reaper", move || reaper::reap(&shared, &retired))?;
-        Ok(engine)
+        let for_thread = Arc::clone(&shared);
+        let thread = Builder::new()
+            .name("flotilla-engine".to_owned())
+            .spawn(move || work(&for_thread, worker))
+            .map_err(|error| EngineError::new("start the engine's thread", error))?;
+        let driver = Driver::Thread(Mutex::new(Some(thread)));
+        Ok(Self { shared, driver })
     }
 
-    fn start(&self, name: &str, body: impl FnOnce() + Send + 'static) -> Result<(), EngineError> {
-        let thread = Builder::new()
-            .name(name.to_owned())
-            .spawn(body)
-            .map_err(|error| EngineError::new(format!("start thread {name}"), error))?;
-        let mut threads = self.threads.lock().unwrap_or_else(PoisonError::into_inner);
-        threads.push(thread);
+    /// Opens the engine without a thread, for simulations: background work happens only in [`LsmEngine::step`] and in calls that wait for
+    /// it. Such a call fails instead of waiting for a full disk.
+    #[doc(hidden)]
+    pub fn open_stepped(
+        vfs: SharedVfs,
+        dir: &Path,
+        options: LsmOptions,
+    ) -> Result<Self, EngineError> {
+        let (shared, worker) = load(vfs, dir, options, &mut || Ok(()))?;
+        let driver = Driver::Owner(Box::new(Mutex::new((worker, Duration::ZERO))));
+        Ok(Self { shared, driver })
+    }
+
+    /// Does one piece of background work, at `now` on a clock that never goes back. Returns false if there was none, or if the engine has a
+    /// thread.
+    #[doc(hidden)]
+    pub fn step(&self, now: Duration) -> Result<bool, EngineError> {
+        let Driver::Owner(driver) = &self.driver else {
+            return Ok(false);
+        };
+        let (worker, last) = &mut *lock(driver);
+        *last = now;
+        Ok(worker.step(&|| now)? == Stepped::Worked)
+    }
+
+    /// Waits until the worker has made progress, or for the time-out.
+    fn wait<'a>(
+        &'a self,
+        state: MutexGuard<'a, State>,
+        timeout: Duration,
+    ) -> Result<MutexGuard<'a, State>, EngineError> {
+        let Driver::Owner(driver) = &self.driver else {
+            let waited = self.shared.progress.wait_timeout(state, timeout);
+            return Ok(waited.unwrap_or_else(PoisonError::into_inner).0);
+        };
+        drop(state);
+        let (worker, now) = &mut *lock(driver);
+        if worker.step(&|| *now)? != Stepped::Worked {
+            // The flush is paused after a failure. One more attempt decides.
+            worker.hurry();
+            let flushed = self.shared.lock().flushed_count;
+            while self.shared.lock().flushed_count == flushed {
+                if worker.step(&|| *now)? != Stepped::Worked {
+                    return Err(disk_full("persist", "the flush keeps failing"));
+                }
+            }
+        }
+        Ok(self.shared.lock())
+    }
+
+    /// Waits until so many memtables are flushed. It gives up if the engine closes while flushes fail.
+    fn wait_for_flushes<'a>(
+        &'a self,
+        mut state: MutexGuard<'a, State>,
+        flushes: u64,
+    ) -> Result<(), EngineError> {
+        while state.flushed_count < flushes {
+            state.check()?;
+            if state.is_closing_soon && state.is_stalled {
+                return Err(disk_full(
+                    "persist",
+                    "the engine is closing, and the flush keeps failing",
+                ));
+            }
+            state = self.wait(state, LONG_WAIT)?;
+        }
         Ok(())
     }
 
-    /// Stops the threads. The one that flushes leaves its work undone.
+    /// Waits until a batch may be added: see [`LsmOptions::unpersisted_bytes_max`].
+    fn admit(&self) -> Result<MutexGuard<'_, State>, EngineError> {
+        let options = &self.shared.files.options;
+        let (mut state, mut has_waited) = (self.shared.lock(), false);
+        loop {
+            state.check()?;
+            if state.phase != Phase::Open {
+                return Err(EngineError::new("write a batch", "the engine is closing"));
+            }
+            if state.active.memtable.bytes < options.memtable_bytes {
+                return Ok(state);
+            }
+            if state.sealed.len() < SEALED_MAX {
+                self.shared.seal(&mut state, None);
+                return Ok(state);
+            }
+            let bytes = state.memtable_bytes();
+            if self.shared.is_out_of_space() && state.is_stalled {
+                if bytes < options.full_disk_bytes_max {
+                    return Ok(state);
+                }
+                let text = format!("the disk is full, and {bytes} bytes wait in memory");
+                return Err(disk_full("write a batch", text));
+            }
+            if bytes >= options.unpersisted_bytes_max {
+                state = self.wait(state, LONG_WAIT)?;
+            } else if std::mem::replace(&mut has_waited, true) {
+                return Ok(state);
+            } else {
+                state = self.wait(state, SLOW_WRITE)?;
+            }
+        }
+    }
+
+    /// Stops the worker, which leaves its work undone.
     fn stop(&self) {
         self.shared.enter(Phase::Stopped);
-        let mut threads = self.threads.lock().unwrap_or_else(PoisonError::into_inner);
-        // The last thread is the reaper: the other one hands views to it until its end.
-        while !threads.is_empty() {
-            if threads.len() == 1 {
-                self.shared.end_reaper();
-            }
-            // A panic was turned into a failure of the engine where it happened.
-            let _ = threads.remove(0).join();
+        if let Driver::Thread(thread) = &self.driver
+            && let Some(thread) = lock(thread).take()
+        {
+            // The thread has turned a panic into a failure of the engine.
+            let _ = thread.join();
         }
     }
 }
 
-/// The views that were replaced, until a `None`.
-type Retired = Receiver<Option<Arc<View>>>;
-
-/// Opens the directory without starting threads. Returns the work of the background thread, and the receiver for the reaper.
-fn load(dir: &Path, options: LsmOptions) -> Result<(Arc<Background>, Retired), EngineError> {
-    files::prepare(dir)?;
-    // Zero is below all batches, so that a reader at sequence one sees nothing.
-    let sequence = SequenceNumberCounter::new(1);
-    let pauses = Pauses::default();
-    let config = options.config(dir, &sequence, Arc::new(pauses.share()));
-    let context = || format!("open {}", dir.display());
-    let tree = match catch_unwind(AssertUnwindSafe(|| config.open())) {
-        Ok(Ok(AnyTree::Standard(tree))) => tree,
-        Ok(Ok(AnyTree::Blob(_))) => {
-            return Err(EngineError::new(
-                context(),
-                "it uses key-value separation, which is not supported",
-            ));
-        }
-        Ok(Err(error)) => return Err(EngineError::new(context(), error)),
-        Err(_) => {
-            let text = "the LSM tree panicked while reading its files";
-            return Err(EngineError::new(context(), text));
-        }
-    };
-    sequence.fetch_max(
-        tree.get_highest_persisted_seqno()
-            .map_or(1, |newest| newest + 1),
+fn load(
+    vfs: SharedVfs,
+    dir: &Path,
+    options: LsmOptions,
+    claim: Claim<'_>,
+) -> Result<(Arc<Shared>, Worker), EngineError> {
+    options.validate()?;
+    // The process may change its working directory while the engine runs.
+    let dir = &vfs.absolute(dir).map_err(files::failed("find", dir))?;
+    let files = Files::new(vfs, dir.join(FORMAT.to_string()), options);
+    let opened = directory::open(&files, dir, claim)?;
+    let shared = Arc::new(Shared::new(&files, &opened.manifest.contents));
+    let worker = Worker::new(
+        &shared,
+        dir,
+        opened.manifest,
+        opened.next_id,
+        opened.leftovers,
     );
+    Ok((shared, worker))
+}
 
-    let (retire, retired) = mpsc::channel();
-    let shared = Shared::new(dir.to_owned(), options, tree, sequence, retire);
-    files::sync_tables(&shared.lock().tables)?;
-    for mark in marks::load(&shared)? {
-        shared.lock().durable.insert(mark.group, mark.index);
-        shared.note(0, mark);
+/// The worker's thread. A panic stops the engine.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "this thread is the driver that gives the worker its time"
+)]
+fn work(shared: &Shared, mut worker: Worker) {
+    let opened = Instant::now();
+    let clock = || opened.elapsed();
+    let run = || {
+        // An error has stopped the engine, and every caller gets it from there.
+        while let Ok(stepped) = worker.step(&clock) {
+            if let Stepped::Idle(until) = stepped {
+                let timeout = until.map_or(LONG_WAIT, |until| until.saturating_sub(clock()));
+                shared.files.signal.wait(timeout);
+            }
+        }
+        worker.clean_up();
+    };
+    if catch_unwind(AssertUnwindSafe(run)).is_err() {
+        shared.fail(&EngineError::new("background work", "the thread panicked"));
     }
-    let background = Background::new(Arc::new(shared));
-    pauses.point_to(&background);
-    Ok((background, retired))
 }
 
 impl Drop for LsmEngine {
@@ -207,34 +311,45 @@ impl Drop for LsmEngine {
 
 impl Engine for LsmEngine {
     fn write(&self, batch: EngineBatch) -> Result<(), EngineError> {
-        self.shared.write(batch)
+        let encoded = Encoded::new(&batch.changes)?;
+        self.shared.add(&mut *self.admit()?, encoded, batch.mark);
+        Ok(())
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        let (view, at) = self.shared.read();
-        view.get(key, at)
+        self.shared.view.load().get(key)
     }
 
     fn snapshot(&self) -> Arc<dyn Snapshot> {
-        let (view, at) = self.shared.read();
-        Arc::new(LsmSnapshot { view, at })
+        Arc::new(LsmSnapshot(self.shared.view.load_full()))
     }
 
     fn snapshot_of(&self, group: GroupId) -> (Arc<dyn Snapshot>, Option<Bytes>) {
-        let (view, at, record) = self.shared.read_of(group);
-        (Arc::new(LsmSnapshot { view, at }), record)
+        let marks = lock(&self.shared.marks);
+        let record = marks.get(&group).map(|mark| mark.record.clone());
+        let view = self.shared.view.load_full();
+        drop(marks);
+        (Arc::new(LsmSnapshot(view)), record)
     }
 
     fn marks(&self) -> Vec<Mark> {
-        self.shared.marks()
+        lock(&self.shared.marks).values().cloned().collect()
     }
 
     fn request_persist(&self) -> Result<(), EngineError> {
-        self.shared.request_persist()
+        let mut state = self.shared.lock();
+        state.check()?;
+        if state.unsaved > 0 && !std::mem::replace(&mut state.wants_checkpoint, true) {
+            self.shared.files.signal.notify();
+        }
+        Ok(())
     }
 
     fn persist(&self) -> Result<(), EngineError> {
-        self.shared.persist()
+        let mut state = self.shared.lock();
+        state.check()?;
+        let flushes = self.shared.request_flush(&mut state);
+        self.wait_for_flushes(state, flushes)
     }
 
     fn durable_index(&self, group: GroupId) -> Index {
@@ -242,53 +357,100 @@ impl Engine for LsmEngine {
         state.durable.get(&group).copied().unwrap_or(Index::ZERO)
     }
 
-    /// Persists, then drops the tables that lie within the range; waits for both, so it is not for the thread that
-    /// applies.
+    /// Waits for a flush, so it is not for the thread that applies. It writes no tombstones.
     fn drop_range(&self, from: &[u8], to: &[u8]) -> Result<(), EngineError> {
-        self.shared.drop_range(from, to)
+        let mut state = self.shared.lock();
+        state.check()?;
+        let is_in_tables =
+            from < to && (state.base.runs.iter()).any(|run| !run.overlapping(from, to).is_empty());
+        if is_in_tables || state.is_dirty() || !state.sealed.is_empty() {
+            // This may exceed `SEALED_MAX`, by one for each waiting caller.
+            let interval = (Bytes::copy_from_slice(from), Bytes::copy_from_slice(to));
+            self.shared
+                .seal(&mut state, (from < to).then_some(interval));
+        }
+        let flushes = state.sealed_count;
+        self.wait_for_flushes(state, flushes)
     }
 
     fn disk_bytes(&self) -> u64 {
-        self.shared.lock().tables.bytes
+        let state = self.shared.lock();
+        state.table_bytes + state.checkpoint_bytes
     }
 
     fn data_bytes(&self) -> u64 {
         let state = self.shared.lock();
-        state.tables.bytes + state.unpersisted_bytes()
+        state.table_bytes + state.memtable_bytes()
     }
 
-    /// Leaves out the memtables, and the tables whose key range overlaps the excluded keys.
+    /// Leaves out the memtables, and the extents whose interval overlaps the excluded keys.
     fn data_bytes_without(&self, excluded: RangeInclusive<u8>) -> u64 {
-        self.shared.lock().tables.bytes_without(&excluded)
+        let is_outside = |extent: &&Arc<Extent>| {
+            extent.to[..] <= [*excluded.start()][..] || extent.from.first() > Some(excluded.end())
+        };
+        let view = self.shared.view.load();
+        let outside = extents(&view.base.runs).filter(is_outside);
+        outside.map(|extent| extent.size.bytes).sum()
     }
 
     fn memory_bytes(&self) -> u64 {
-        self.shared.tree.config.cache.size() + self.shared.lock().unpersisted_bytes()
+        self.shared.files.cache.bytes() + self.shared.lock().memtable_bytes()
     }
 
     fn request_reclaim(&self) -> Result<(), EngineError> {
-        self.shared.request_reclaim()
+        let mut state = self.shared.lock();
+        state.check()?;
+        state.reclaims.after_flushes = self.shared.request_flush(&mut state);
+        state.reclaims.requested += 1;
+        state.reclaims.failure = None;
+        self.shared.files.signal.notify();
+        Ok(())
     }
 
     fn is_reclaiming(&self) -> Result<bool, EngineError> {
-        self.shared.is_reclaiming()
+        let state = self.shared.lock();
+        state.check()?;
+        match state.reclaims.failure {
+            _ if state.reclaims.is_wanted() && state.is_closing_soon => {
+                Err(EngineError::new("reclaim space", "the engine is closing"))
+            }
+            Some(text) => Err(EngineError::new("reclaim space", text)),
+            None => Ok(state.reclaims.is_wanted()),
+        }
     }
 
     fn out_of_space(&self) -> bool {
-        self.shared.out_of_space.load(Ordering::Acquire)
+        self.shared.is_out_of_space()
     }
 
     fn begin_close(&self) {
-        self.shared.begin_close();
+        self.shared.lock().is_closing_soon = true;
+        self.shared.progress.notify_all();
     }
 
     fn close(&self) -> Result<(), EngineError> {
         if !self.shared.enter(Phase::Closing) {
             return Ok(());
         }
-        self.shared.begin_close();
-        let persisted = self.shared.persist_at_close();
+        let persisted = self.persist();
         self.stop();
-        persisted
+        if let Driver::Owner(driver) = &self.driver {
+            lock(driver).0.clean_up();
+        }
+        // The worker may have failed after the flush.
+        if let Some(failure) = self.shared.lock().failure.clone() {
+            return Err(EngineError::new(
+                "the engine stopped after a failure",
+                failure,
+            ));
+        }
+        match persisted {
+            Err(error) if error.trouble() == Trouble::Full => {
+                let dir = self.shared.files.dir.display();
+                tracing::warn!(%dir, "cannot flush, for lack of disk space or another resource: the next start replays the remaining writes from the log");
+                Ok(())
+            }
+            persisted => persisted,
+        }
     }
 }

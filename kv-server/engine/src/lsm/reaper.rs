@@ -1,90 +1,83 @@
-//! The thread that drops what nobody reads any more: memtables, and the files of tables that were replaced.
+//! Removes files that no state names, and frees flushed memtables, once no snapshot reads them.
 //!
-//! A large memtable takes milliseconds to free. A table's file is removed with its last reader, and where free space is
-//! discarded each sync of the log waits for that: measured 4 to 10 ms for a table, one after the other for all that a
-//! compaction replaced. So the file is open while its name goes, and is then shortened bit by bit. A power loss may bring the name
-//! back: no version names the table by then, and the next open removes it unread.
+//! On a file system that discards free space, the removal of a table delays each sync of the log by 4 to 10 ms. So the reaper keeps the file
+//! open while it removes the name, and then shortens it step by step. A power loss may bring the name back; the next start removes it unread.
 
-use std::collections::BTreeSet;
+use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
-use lsm_tree::Table;
-use raft_log::vfs::{OpenMode, RealFs, SHORTEN_PAUSE, Vfs, VfsFile, shorten};
+use raft_log::vfs::{OpenMode, SHORTEN_PAUSE, VfsFile, shorten};
 
-use super::shared::{Phase, Shared};
-use super::view::View;
+use super::files::{Files, remove};
+use super::memtable::Rows;
+use super::table::Table;
 
-/// How often the views that someone still reads are looked at.
-const REAP: Duration = Duration::from_millis(20);
-/// Files that are shortened after one another; those beyond go at once.
-const OPEN_MAX: usize = 128;
+/// How often the reaper looks at what snapshots still hold.
+const LOOK_PERIOD: Duration = Duration::from_millis(50);
+/// How long it waits after a removal has failed.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// Files that wait to be shortened. Further ones are removed in one piece.
+const SHORTENING_MAX: usize = 16;
 
-/// Drops the views that were replaced, once nobody reads them. It holds each from the moment it was replaced, so it is the last
-/// to. Ends at a `None`.
-pub(super) fn reap(shared: &Shared, retired: &Receiver<Option<Arc<View>>>) {
-    let mut held: Vec<Arc<View>> = Vec::new();
-    loop {
-        let next = if held.is_empty() {
-            retired.recv().map_err(|_| RecvTimeoutError::Disconnected)
-        } else {
-            retired.recv_timeout(REAP)
-        };
-        match next {
-            Ok(Some(view)) => held.push(view),
-            Err(RecvTimeoutError::Timeout) => (),
-            Ok(None) | Err(RecvTimeoutError::Disconnected) => break,
+#[derive(Default)]
+pub(super) struct Reaper {
+    pub(super) tables: Vec<Arc<Table>>,
+    /// The reaper drops these last, so that no reader or writer spends milliseconds on it.
+    pub(super) memtables: Vec<Arc<Rows>>,
+    /// Files that nobody reads.
+    pub(super) paths: Vec<PathBuf>,
+    shortening: VecDeque<Box<dyn VfsFile>>,
+    shorten_at: Duration,
+    retry_at: Duration,
+}
+
+impl Reaper {
+    /// Does what is due, and returns when to call again. If the space `is_needed`, it frees all that it can at once.
+    pub(super) fn step(
+        &mut self,
+        files: &Files,
+        now: Duration,
+        is_needed: bool,
+    ) -> Option<Duration> {
+        self.memtables.retain(|rows| Arc::strong_count(rows) > 1);
+        let unread = self
+            .tables
+            .extract_if(.., |table| Arc::strong_count(table) == 1);
+        self.paths.extend(unread.map(|table| table.path()));
+        if now >= self.retry_at {
+            for path in std::mem::take(&mut self.paths) {
+                let has_time = !is_needed && self.shortening.len() < SHORTENING_MAX;
+                let file = has_time.then(|| files.vfs.open(&path, OpenMode::ReadWrite));
+                match remove(&*files.vfs, &path) {
+                    Ok(()) => self.shortening.extend(file.and_then(Result::ok)),
+                    Err(error) => {
+                        if self.paths.is_empty() {
+                            tracing::warn!(%error, "cannot remove an unused file; retrying later");
+                        }
+                        self.paths.push(path);
+                        self.retry_at = now + RETRY_PAUSE;
+                    }
+                }
+            }
         }
-        for view in held.extract_if(.., |view| Arc::strong_count(view) == 1) {
-            discard(shared, view);
+        if is_needed {
+            self.shortening.clear();
         }
-    }
-    held.retain(|view| Arc::strong_count(view) > 1);
-    held.push(shared.read().0);
-    held.iter().for_each(|view| leave_files(view));
-}
-
-/// Leaves the files of a view that outlives the engine to the next open. Its last reader would remove them by name, and by then the
-/// directory may have new tables of those names.
-fn leave_files(view: &View) {
-    for table in view.tables.iter() {
-        table.is_deleted.store(false, Ordering::Release);
-    }
-}
-
-fn discard(shared: &Shared, view: Arc<View>) {
-    let replaced = replaced(shared, &view);
-    drop(view);
-    for (path, file) in replaced {
-        // An engine uses no id of a table again. One that still has its name is read by somebody.
-        while !path.exists() && !is_urgent(shared) && shorten(&*file) {
-            std::thread::park_timeout(SHORTEN_PAUSE);
+        while let Some(file) = self.shortening.front().filter(|_| now >= self.shorten_at) {
+            if shorten(&**file) {
+                self.shorten_at = now + SHORTEN_PAUSE;
+            } else {
+                self.shortening.pop_front();
+            }
         }
+        let is_held = !self.tables.is_empty() || !self.memtables.is_empty();
+        let deadlines = [
+            (!self.shortening.is_empty()).then_some(self.shorten_at),
+            is_held.then_some(now + LOOK_PERIOD),
+            (!self.paths.is_empty()).then_some(self.retry_at),
+        ];
+        deadlines.into_iter().flatten().min()
     }
-}
-
-/// The files of tables that this view alone may hold, as far as they can be opened.
-fn replaced(shared: &Shared, view: &View) -> Vec<(PathBuf, Box<dyn VfsFile>)> {
-    if Arc::strong_count(&view.tables) > 1 {
-        return Vec::new();
-    }
-    let newest = Arc::clone(&shared.lock().tables);
-    let kept: BTreeSet<u64> = newest.iter().map(|table| table.id()).collect();
-    let gone = view
-        .tables
-        .iter()
-        .filter(|table| !kept.contains(&table.id()));
-    let open = |table: &Table| {
-        let file = RealFs::new().open(&table.path, OpenMode::ReadWrite).ok()?;
-        Some((table.path.to_path_buf(), file))
-    };
-    gone.take(OPEN_MAX).filter_map(open).collect()
-}
-
-/// Somebody waits for the space, or for this thread.
-fn is_urgent(shared: &Shared) -> bool {
-    shared.out_of_space.load(Ordering::Acquire) || shared.lock().phase > Phase::Open
 }

@@ -1,21 +1,19 @@
 //! Disk space that is reserved for removals and merges on a full disk.
 //!
 //! A full disk is emptied by removals. These have to be flushed first, behind the memtables that wait already, and merged tables
-//! stand beside the old ones until a version names them. So a file takes an eighth of what the tables take, 24 to 256 MiB. It is
+//! stand beside the old ones until their commit. So a file takes an eighth of what the tables take, 24 to 256 MiB. It is
 //! emptied when the engine is asked to give space back while the disk is full; until there is room for it again no more data should
 //! come. The empty file says so to the next start. A small store, or a file system that cannot allocate without writing, has none.
 //!
 //! A start also takes a disk for full that has no room for a flush. The flush that found none before may not come for long.
-#![expect(
-    clippy::disallowed_methods,
-    reason = "it lies among the tree's files, which are not behind the log's vfs"
-)]
 
-use std::fs::{self, File};
+use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use rustix::fs::{FallocateFlags, fallocate, statvfs};
+use raft_log::vfs::{OpenMode, VfsFile};
 
+use super::files::Files;
 use crate::Trouble;
 
 /// The part of the tables' size that is kept back, and its bounds.
@@ -31,26 +29,29 @@ const STEP_BYTES: u64 = 4 << 20;
 pub const RESERVE: &str = "reserve";
 
 pub(super) struct Reserve {
+    files: Arc<Files>,
     path: PathBuf,
     bytes: u64,
     is_released: bool,
     /// The disk had no room for a flush when the engine was opened, and had none since.
     is_full: bool,
-    /// Disk space that one flush needs.
-    flush_bytes: u64,
     /// The file system cannot.
     is_impossible: bool,
 }
 
 impl Reserve {
-    pub(super) fn of(dir: &Path, flush_bytes: u64) -> Self {
+    pub(super) fn of(dir: &Path, files: &Arc<Files>) -> Self {
         let path = dir.join(RESERVE);
-        let bytes = fs::metadata(&path).ok().map(|file| file.len());
+        let bytes = files
+            .vfs
+            .open(&path, OpenMode::Read)
+            .and_then(|file| file.len())
+            .ok();
         Self {
             bytes: bytes.unwrap_or(0),
             is_released: bytes == Some(0),
-            is_full: lacks(dir, flush_bytes),
-            flush_bytes,
+            is_full: files.lacks(files.options.memtable_bytes),
+            files: Arc::clone(files),
             is_impossible: false,
             path,
         }
@@ -71,8 +72,7 @@ impl Reserve {
         if wanted == 0 && self.is_kept() {
             self.release();
         }
-        let dir = self.path.parent().unwrap_or(Path::new("."));
-        self.is_full = self.is_full && lacks(dir, self.flush_bytes);
+        self.is_full = self.is_full && self.files.lacks(self.files.options.memtable_bytes);
         let missing = wanted.saturating_sub(self.bytes);
         if missing < STEP_BYTES || self.is_impossible {
             if self.is_released {
@@ -80,14 +80,10 @@ impl Reserve {
             }
             return;
         }
-        if lacks(dir, 2 * missing) {
+        if self.files.lacks(2 * missing) {
             return;
         }
-        let file = File::options().append(true).create(true).open(&self.path);
-        let allocated = file.and_then(|file| {
-            fallocate(file, FallocateFlags::empty(), 0, wanted)?;
-            Ok(())
-        });
+        let allocated = self.open().and_then(|file| file.allocate(wanted));
         let Err(error) = allocated else {
             (self.bytes, self.is_released) = (wanted, false);
             return;
@@ -111,11 +107,24 @@ impl Reserve {
         self.is_full = false;
     }
 
+    fn open(&self) -> io::Result<Box<dyn VfsFile>> {
+        match self.files.vfs.open(&self.path, OpenMode::ReadWrite) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                self.files.vfs.open(&self.path, OpenMode::CreateNew)
+            }
+            opened => opened,
+        }
+    }
+
     fn empty(&mut self) {
-        let emptied = File::options().write(true).truncate(true).open(&self.path);
+        let emptied = self
+            .files
+            .vfs
+            .open(&self.path, OpenMode::ReadWrite)
+            .and_then(|file| file.set_len(0));
         if emptied.is_err() {
             // The space matters more than the sign. If the file cannot be removed, the next open finds it.
-            let _ = fs::remove_file(&self.path);
+            let _ = self.files.vfs.remove(&self.path);
         }
         self.bytes = 0;
     }
@@ -124,32 +133,41 @@ impl Reserve {
         self.is_released = false;
         if self.bytes == 0 {
             // Where it stays, the next start looks for room once more.
-            let _ = fs::remove_file(&self.path);
+            let _ = self.files.vfs.remove(&self.path);
         }
     }
 }
 
 /// The bytes that are kept back beside tables of so many.
-pub(super) fn share(tables_bytes: u64) -> u64 {
+fn share(tables_bytes: u64) -> u64 {
     match tables_bytes {
         0..TABLES_MIN => 0,
         _ => (tables_bytes / SHARE).clamp(BYTES_MIN, BYTES_MAX),
     }
 }
 
-/// Whether the disk is known to have less room. Some file systems do not say how much there is.
-pub(super) fn lacks(dir: &Path, bytes: u64) -> bool {
-    statvfs(dir).is_ok_and(|disk| disk.f_blocks > 0 && disk.f_bavail * disk.f_frsize < bytes)
-}
-
 #[cfg(test)]
 mod tests {
+    use raft_log::vfs::RealFs;
+
+    use super::super::LsmOptions;
     use super::*;
+
+    fn open(dir: &Path, memtable_bytes: u64) -> Reserve {
+        let options = LsmOptions {
+            memtable_bytes,
+            ..LsmOptions::default()
+        };
+        Reserve::of(
+            dir,
+            &Files::new(Arc::new(RealFs::new()), dir.to_owned(), options),
+        )
+    }
 
     #[test]
     fn reserve_follows_the_tables_and_is_found_again() {
         let dir = tempfile::tempdir().unwrap();
-        let of = |flush_bytes| Reserve::of(dir.path(), flush_bytes);
+        let of = |flush_bytes| open(dir.path(), flush_bytes);
         let mut reserve = of(1);
         assert!(!reserve.is_awaited());
         reserve.keep(TABLES_MIN - 1);
@@ -176,7 +194,7 @@ mod tests {
     #[test]
     fn start_without_room_for_a_flush_is_one_on_a_full_disk_until_a_flush_works() {
         let dir = tempfile::tempdir().unwrap();
-        let mut reserve = Reserve::of(dir.path(), u64::MAX);
+        let mut reserve = open(dir.path(), u64::MAX);
         reserve.keep(0);
         assert!(reserve.is_awaited());
         reserve.end_full();

@@ -1,162 +1,284 @@
-//! Files that were changed, cut or lost: an error, or what was written; never a panic, never something else.
-#![expect(
-    clippy::disallowed_methods,
-    reason = "the files of the tree are not behind the log's vfs"
-)]
+//! Files that are not as the engine wrote them. Each read gives the right answer, or an error that names the file.
 
-use std::fs;
 use std::path::PathBuf;
+use std::sync::LazyLock;
 
+use raft_log::vfs::sim::CrashKind;
+
+use super::crash::{Runner, Stored, assert_keeps_working, calls, crashed, last_state, sampled};
 use super::*;
-use crate::Trouble;
+use crate::conformance::{GROUP, batch, mark, put};
+use crate::lsm::tree::tables;
 
-fn fill(setup: &Lsm) -> Vec<(String, String)> {
-    let engine = setup.open();
-    for index in 1..=300_u64 {
-        let changes = [put(&format!("k{index:04}"), &"v".repeat(50))];
-        engine.write(batch(index, changes)).unwrap();
-        if index % 100 == 0 {
-            engine.persist().unwrap();
-        }
-    }
-    let expected = contents(engine.snapshot().as_ref());
-    engine.close().unwrap();
-    expected
+/// A disk after the workload and a close.
+fn closed() -> SimFs {
+    static DISK: LazyLock<SimFs> = LazyLock::new(|| {
+        let fs = SimFs::new(1);
+        let mut runner = Runner::open(fs.shared()).unwrap();
+        runner.run_to(calls()).unwrap();
+        runner.engine.close().unwrap();
+        fs
+    });
+    crashed(&DISK, CrashKind::Process, 0)
 }
 
-fn files(setup: &Lsm) -> Vec<PathBuf> {
-    let dir = setup.dir.path();
-    let mut files: Vec<PathBuf> = [dir.to_owned(), dir.join("tables")]
-        .iter()
-        .flat_map(|dir| dir.read_dir().unwrap())
-        .map(|entry| entry.unwrap().path())
-        .filter(|path| path.is_file())
-        .collect();
-    files.sort();
-    files
+pub(super) fn version_path() -> PathBuf {
+    Path::new(DIR).join("version")
 }
 
-/// Opens the engine and reads everything in every way.
-fn read_all(setup: &Lsm) -> Result<Vec<(String, String)>, EngineError> {
-    let engine = LsmEngine::open(setup.dir.path(), setup.options.clone())?;
-    let snapshot = engine.snapshot();
-    let pairs: Result<Vec<_>, _> = snapshot.range(Unbounded, Unbounded).collect();
-    for (key, value) in pairs? {
-        assert_eq!(engine.get(&key)?, Some(value));
-    }
-    Ok(contents(snapshot.as_ref()))
+/// The path of a table, a manifest or `ROOT`.
+pub(super) fn path_of(name: &str) -> PathBuf {
+    Path::new(DIR).join(FORMAT.to_string()).join(name)
 }
 
-/// Applies one change to one file at a time, and puts the file back.
-fn check(setup: &Lsm, expected: &[(String, String)], change: impl Fn(&mut Vec<u8>, usize)) {
-    let saved: Vec<(PathBuf, Vec<u8>)> = files(setup)
+fn all_files(fs: &SimFs) -> Vec<(PathBuf, Vec<u8>)> {
+    let paths = names(fs)
         .into_iter()
-        .map(|path| (path.clone(), fs::read(path).unwrap()))
-        .collect();
-    assert!(saved.len() >= 3, "current, a version and a table");
-    let mut refused = 0;
-    for (path, bytes) in &saved {
-        let step = (bytes.len() / flotilla_effort::pick(7, 31, 97)).max(1);
-        for at in (0..bytes.len()).step_by(step) {
-            let mut changed = bytes.clone();
-            change(&mut changed, at);
-            fs::write(path, &changed).unwrap();
-            match read_all(setup) {
-                Ok(found) => assert_eq!(found, expected, "{} at {at}", path.display()),
-                Err(_) => refused += 1,
-            }
-            for (path, bytes) in &saved {
-                fs::write(path, bytes).unwrap();
-            }
+        .map(|name| path_of(&name))
+        .chain([version_path()]);
+    paths
+        .filter_map(|path| fs.read_file(&path).ok().map(|bytes| (path, bytes)))
+        .collect()
+}
+
+/// Opens the engine and reads everything. Returns whether that gave an error, which must be damage in one of the files.
+fn is_noticed(fs: &SimFs, damaged: &[&PathBuf], case: &str) -> bool {
+    let read = open(fs, small()).and_then(|engine| {
+        for (key, value) in last_state().rows.iter().step_by(5) {
+            assert_eq!(
+                engine.get(key)?.as_ref(),
+                Some(value),
+                "{damaged:?}, {case}"
+            );
+        }
+        assert_eq!(&Stored::of(&engine)?, last_state(), "{damaged:?}, {case}");
+        Ok(())
+    });
+    let Err(error) = read else {
+        return false;
+    };
+    let is_named = damaged
+        .iter()
+        .any(|path| error.to_string().contains(path.to_str().unwrap()));
+    assert!(
+        is_named && error.trouble() == Trouble::Damage,
+        "{damaged:?}, {case}: {error}"
+    );
+    true
+}
+
+#[test]
+fn flipped_byte_gives_an_error_or_the_right_answer() {
+    let mut noticed = 0;
+    for (path, bytes) in all_files(&closed()) {
+        for offset in sampled(bytes.len(), 8, 150) {
+            let fs = closed();
+            // Flips in the low bits could turn `version` into that of a newer format.
+            fs.corrupt(&path, offset as u64, 0x10 << (offset % 4))
+                .unwrap();
+            noticed += usize::from(is_noticed(&fs, &[&path], &format!("offset {offset}")));
         }
     }
+    assert!(noticed > 0);
+}
+
+#[test]
+fn truncated_file_gives_an_error_or_the_right_answer() {
+    for (path, bytes) in all_files(&closed()) {
+        for len in sampled(bytes.len(), 3, 40).chain([bytes.len() - 1]) {
+            let fs = closed();
+            fs.write_file(&path, &bytes[..len]).unwrap();
+            let is_noticed = is_noticed(&fs, &[&path], &format!("length {len}"));
+            // `ROOT` has a second block, and the manifest ends with spare zeros.
+            let has_slack =
+                path.ends_with("ROOT") || path.extension().is_some_and(|suffix| suffix == "edits");
+            assert!(
+                is_noticed || (has_slack && len > 0),
+                "{path:?}, length {len}"
+            );
+        }
+    }
+}
+
+#[test]
+fn missing_file_fails_the_open_which_changes_nothing() {
+    for (path, _) in all_files(&closed()) {
+        let fs = closed();
+        fs.remove(&path).unwrap();
+        let before = all_files(&fs);
+        assert!(open(&fs, small()).is_err(), "{path:?}");
+        assert!(is_noticed(&fs, &[&path], "missing"));
+        assert!(all_files(&fs) == before, "{path:?}");
+    }
+}
+
+/// Pairs of different items.
+fn pairs<T>(items: &[T]) -> impl Iterator<Item = (&T, &T)> {
+    let all: Vec<_> = (0..items.len())
+        .flat_map(|a| (0..a).map(move |b| (a, b)))
+        .collect();
+    sampled(all.len(), 12, 200).map(move |at| (&items[all[at].0], &items[all[at].1]))
+}
+
+#[test]
+fn swapped_files_give_an_error() {
+    for ((a, a_bytes), (b, b_bytes)) in pairs(&all_files(&closed())) {
+        let fs = closed();
+        fs.write_file(a, b_bytes).unwrap();
+        fs.write_file(b, a_bytes).unwrap();
+        assert!(is_noticed(&fs, &[a, b], "swapped"), "{a:?} and {b:?}");
+    }
+}
+
+#[test]
+fn swapped_pages_give_an_error_or_the_right_answer() {
+    let whole = closed();
+    let engine = open(&whole, small()).unwrap();
+    let mut pages = Vec::new();
+    for table in tables(&engine.shared.view.load_full().base.runs).values() {
+        for at in 0..table.directory().unwrap().sections.len() {
+            let section = table.section(at).unwrap();
+            pages.extend(
+                section
+                    .get()
+                    .pages
+                    .iter()
+                    .map(|page| (table.path(), page.block)),
+            );
+        }
+    }
+    let mut noticed = 0;
+    for (a, b) in pairs(&pages) {
+        let (fs, len) = (closed(), a.1.len.min(b.1.len) as usize);
+        for ((from, source), (to, target)) in [(a, b), (b, a)] {
+            let mut bytes = fs.read_file(to).unwrap();
+            bytes[target.offset as usize..][..len]
+                .copy_from_slice(&whole.read_file(from).unwrap()[source.offset as usize..][..len]);
+            fs.write_file(to, &bytes).unwrap();
+        }
+        noticed += usize::from(is_noticed(
+            &fs,
+            &[&a.0, &b.0],
+            &format!("{:?} and {:?}", a.1, b.1),
+        ));
+    }
+    assert!(noticed > 0);
+}
+
+#[test]
+fn merge_that_meets_damage_stops_the_engine_and_copies_none_of_it() {
+    let fs = SimFs::new(1);
+    let engine = open(&fs, small()).unwrap();
+    for index in 1..=2 {
+        engine.write(batch(index, [put("a", "1")])).unwrap();
+        engine.persist().unwrap();
+    }
+    let before = names(&fs);
+    let path = path_of(before.iter().find(|name| name.ends_with(".tab")).unwrap());
+    fs.corrupt(&path, 10, 1).unwrap();
+    let error = (0..100)
+        .find_map(|_| engine.step(Duration::ZERO).err())
+        .unwrap();
     assert!(
-        refused > saved.len() * flotilla_effort::pick(1, 3, 10),
-        "only {refused} changes were noticed"
+        error.to_string().contains(path.to_str().unwrap()),
+        "{error}"
     );
-    assert_eq!(read_all(setup).unwrap(), expected);
+    assert_eq!(error.trouble(), Trouble::Damage);
+    assert!(engine.write(batch(3, [])).is_err() && engine.close().is_err());
+    assert_eq!(names(&fs), before);
 }
 
 #[test]
-fn flipped_bits_are_found_or_harmless() {
-    let setup = with(LsmOptions {
-        block_bytes: 512,
-        ..LsmOptions::default()
-    });
-    let expected = fill(&setup);
-    check(&setup, &expected, |bytes, at| bytes[at] ^= 0x10);
+fn one_bad_root_block_is_healed_and_two_are_damage() {
+    let (fs, path) = (closed(), path_of("ROOT"));
+    let (whole, offsets) = (fs.read_file(&path).unwrap(), [10, 4096 + 10]);
+    for offset in offsets {
+        fs.corrupt(&path, offset, 1).unwrap();
+        assert!(!is_noticed(&fs, &[&path], "one block"));
+        fs.crash(CrashKind::Power);
+        assert!(fs.read_file(&path).unwrap() == whole, "offset {offset}");
+    }
+    for offset in offsets {
+        fs.corrupt(&path, offset, 1).unwrap();
+    }
+    assert!(is_noticed(&fs, &[&path], "both blocks"));
 }
 
 #[test]
-fn files_cut_short_are_refused() {
-    let setup = with(LsmOptions {
-        block_bytes: 512,
-        ..LsmOptions::default()
-    });
-    let expected = fill(&setup);
-    check(&setup, &expected, |bytes, at| bytes.truncate(at));
+fn lost_version_of_an_engine_without_tables_is_damage() {
+    let fs = SimFs::new(1);
+    let engine = open(&fs, small()).unwrap();
+    engine
+        .write(EngineBatch {
+            mark: Some(mark(GROUP, 1)),
+            ..EngineBatch::default()
+        })
+        .unwrap();
+    engine.close().unwrap();
+    fs.remove(&version_path()).unwrap();
+    assert!(is_noticed(&fs, &[&version_path()], "marks only"));
 }
 
 #[test]
-fn lost_files_are_refused() {
-    for lost in ["current", "version", "table"] {
-        let setup = with(LsmOptions::default());
-        fill(&setup);
-        let name = |path: &PathBuf| path.file_name().unwrap().to_string_lossy().into_owned();
-        let path = files(&setup)
-            .into_iter()
-            .find(|path| match lost {
-                "current" => name(path) == "current",
-                "version" => name(path).starts_with('v'),
-                _ => path.parent().unwrap().ends_with("tables"),
-            })
-            .unwrap();
-        fs::remove_file(&path).unwrap();
-        let before = files(&setup);
-        let error = read_all(&setup).unwrap_err().to_string();
-        assert!(
-            error.contains(&setup.dir.path().display().to_string()),
-            "{error}"
-        );
-        assert_eq!(files(&setup), before, "nothing was removed or made up");
+fn newer_format_is_refused_and_is_not_damage() {
+    let (fs, newer) = (closed(), FORMAT + 1);
+    fs.write_file(
+        version_path(),
+        format!("flotilla-engine {newer}\n").as_bytes(),
+    )
+    .unwrap();
+    let before = all_files(&fs);
+    let error = open(&fs, small()).map(drop).unwrap_err();
+    assert!(
+        error.to_string().contains(&format!("format {newer}")),
+        "{error}"
+    );
+    assert_eq!(error.trouble(), Trouble::Final);
+    assert!(all_files(&fs) == before);
+}
+
+#[test]
+fn foreign_files_are_ignored_and_survive() {
+    let inside = [
+        "notes",
+        "007.tab",
+        "+7.tab",
+        "3.tab.bak",
+        ".tab",
+        "x.edits",
+        "ROOT.old",
+    ]
+    .map(path_of);
+    let beside = ["notes", "3.tab", "version.old"].map(|name| Path::new(DIR).join(name));
+    let empty = SimFs::new(1);
+    empty
+        .create_dir_all(path_of("ROOT").parent().unwrap())
+        .unwrap();
+    for (fs, expected) in [(closed(), last_state().clone()), (empty, Stored::default())] {
+        for path in inside.iter().chain(&beside) {
+            fs.write_file(path, b"foreign").unwrap();
+        }
+        let engine = open(&fs, small()).unwrap();
+        engine.request_reclaim().unwrap();
+        settle(&engine, Duration::ZERO);
+        assert_eq!(Stored::of(&engine).unwrap(), expected);
+        engine.close().unwrap();
+        for path in inside.iter().chain(&beside) {
+            assert_eq!(fs.read_file(path).unwrap(), b"foreign", "{path:?}");
+        }
     }
 }
 
 #[test]
-fn leftovers_of_a_crash_are_removed_at_open() {
-    let setup = with(LsmOptions::default());
-    let expected = fill(&setup);
-    let before = files(&setup);
-    for name in ["tables/9999", "v9999", ".tmpAbCdEf"] {
-        fs::write(setup.dir.path().join(name), b"half").unwrap();
+fn leftovers_stay_until_the_first_write() {
+    let fs = closed();
+    for name in ["9000.tab", "9001.edits", "18446744073709551615.tab"] {
+        fs.write_file(path_of(name), b"unfinished").unwrap();
     }
-    assert_eq!(read_all(&setup).unwrap(), expected);
-    assert_eq!(files(&setup), before);
-}
-
-/// The tree calls its whole directory damaged for a file that it does not know, and deletes one that begins like a version.
-#[test]
-fn files_of_others_are_named_and_nothing_is_changed() {
-    let setup = with(LsmOptions::default());
-    let expected = fill(&setup);
-    for name in [
-        "tables/12~",
-        "tables/.12.Xy3Zab",
-        "tables/012",
-        "v1.bak",
-        "version",
-    ] {
-        let stray = setup.dir.path().join(name);
-        fs::write(&stray, b"somebody's").unwrap();
-        let before = files(&setup);
-        let error = read_all(&setup).unwrap_err();
-        assert_eq!(error.trouble(), Trouble::Final, "{error}");
-        assert!(error.to_string().contains(name), "{error}");
-        assert_eq!(files(&setup), before);
-        fs::remove_file(&stray).unwrap();
-    }
-    let removed = setup.dir.path().join("tables/.nfs000000000012ab34");
-    fs::write(&removed, b"a table that was open when it was removed").unwrap();
-    assert_eq!(read_all(&setup).unwrap(), expected);
-    assert!(!removed.exists());
+    let before = all_files(&fs);
+    let engine = open(&fs, small()).unwrap();
+    settle(&engine, Duration::from_secs(60));
+    engine.close().unwrap();
+    assert!(all_files(&fs) == before);
+    assert_keeps_working(&fs, last_state().clone(), "leftovers");
 }

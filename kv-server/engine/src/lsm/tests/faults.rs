@@ -1,489 +1,591 @@
-//! A disk that is full for a while, a disk that fails, and a thread that panics. Where an order of steps matters, the test takes
-//! them itself, without the thread.
-#![expect(
-    clippy::disallowed_methods,
-    reason = "the files of the tree are not behind the log's vfs"
-)]
+//! Calls that fail, a disk that is full for a while, a lack of file descriptors, and a thread that panics.
 
-use std::io::ErrorKind;
-use std::time::Duration;
+use std::io;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
+use flotilla_effort::pick;
+use raft_log::vfs::sim::{CrashKind, Fault};
+use raft_log::vfs::{OpenMode, VfsFile, VfsLock};
+use rustix::io::Errno;
+
+use super::crash::{
+    KINDS, Promise, Runner, Stored, assert_no_leftovers, calls, crashed, last_state, placement,
+    sampled,
+};
 use super::*;
-use crate::Trouble;
-use crate::lsm::background::{FLUSHED_RUNS_LIMIT, Flush, Rewrite};
-use crate::lsm::shared::{Fault, Step};
-use crate::lsm::view::Walk;
+use crate::conformance::{GROUP, batch, delete, put};
 
-fn next_flushes(engine: &LsmEngine, faults: impl IntoIterator<Item = Fault>) {
-    let faults = faults.into_iter().map(|fault| (Step::Flush, fault));
-    engine.shared.faults.lock().unwrap().extend(faults);
+pub(super) const FAULTS: [Fault; 4] = [Fault::Read, Fault::Write, Fault::Sync, Fault::SyncDir];
+/// A final error, a full disk, and a temporary error.
+pub(super) const ERRORS: [Errno; 3] = [Errno::IO, Errno::NOSPC, Errno::INTR];
+/// Work resumes within this time after its obstacle is gone.
+const RESUME: Duration = Duration::from_secs(2);
+
+/// Leaves so many free bytes on a disk that reports a lack of space at the write. Returns the bytes in use.
+pub(super) fn leave_room(fs: &SimFs, bytes: u64) -> u64 {
+    fs.set_capacity(Some(u64::MAX));
+    let used = u64::MAX - fs.available(Path::new(DIR)).unwrap();
+    fs.set_capacity(Some(used + bytes));
+    used
 }
 
-/// An engine without threads.
-fn still(setup: &Lsm) -> Arc<Background> {
-    load(setup.dir.path(), setup.options.clone()).unwrap().0
+fn fresh() -> (SimFs, LsmEngine) {
+    let fs = SimFs::new(1);
+    let engine = open(&fs, small()).unwrap();
+    (fs, engine)
 }
 
-/// The same; its next attempt at a step fails.
-fn failing(setup: &Lsm, step: Step, kind: ErrorKind) -> Arc<Background> {
-    let background = still(setup);
-    let fault = (step, Fault::Error(kind));
-    background.shared.faults.lock().unwrap().push_back(fault);
-    background
+fn write(engine: &LsmEngine, index: u64) -> Result<(), EngineError> {
+    engine.write(batch(index, [put("a", &"x".repeat(500))]))
 }
 
-/// Writes a batch and seals it.
-fn seal(background: &Background, index: u64) {
-    let shared = &background.shared;
-    let changes = [put(&format!("k{index:03}"), "v"), put("z", "v")];
-    shared.write(batch(index, changes)).unwrap();
-    shared.request_persist().unwrap();
+fn write_rows(engine: &LsmEngine, index: u64, count: usize) {
+    let rows = (0..count).map(|n| put(&format!("k{n:03}"), &format!("{index:040}")));
+    engine.write(batch(index, rows)).unwrap();
+    engine.persist().unwrap();
 }
 
-fn full_disk() -> lsm_tree::Error {
-    lsm_tree::Error::Io(ErrorKind::StorageFull.into())
+/// Four runs with the same keys, whose merge is due and takes several steps.
+fn unmerged() -> (SimFs, LsmEngine) {
+    let (fs, engine) = fresh();
+    (1..=4).for_each(|index| write_rows(&engine, index, 60));
+    assert_eq!(runs(&engine), 4);
+    (fs, engine)
 }
 
-fn full() -> Fault {
-    Fault::Error(ErrorKind::StorageFull)
+fn runs(engine: &LsmEngine) -> usize {
+    engine.shared.lock().base.runs.len()
+}
+
+fn step(engine: &LsmEngine, times: usize) {
+    (0..times).for_each(|_| assert!(engine.step(Duration::ZERO).unwrap()));
+}
+
+/// Does the background work of half a minute, so that the pauses after failures reach their limit. Returns the time.
+fn keep_failing(engine: &LsmEngine) -> Duration {
+    (0..=30).for_each(|seconds| settle(engine, Duration::from_secs(seconds)));
+    Duration::from_secs(30)
+}
+
+fn after_power_loss(fs: &SimFs) -> LsmEngine {
+    open(&crashed(fs, CrashKind::Power, 1), small()).unwrap()
+}
+
+fn assert_stopped(engine: &LsmEngine) {
+    assert!(write(engine, 1000).is_err());
+    assert!(engine.request_persist().is_err());
+    assert!(engine.persist().is_err());
+    assert!(engine.drop_range(b"a", b"b").is_err());
+    assert!(engine.request_reclaim().is_err());
+    assert!(engine.close().is_err());
+}
+
+fn assert_completed(fs: &SimFs, engine: &LsmEngine, case: &str) {
+    settle(engine, Duration::from_secs(60));
+    assert!(!engine.out_of_space(), "{case}");
+    assert_eq!(&Stored::of(engine).expect(case), last_state(), "{case}");
+    assert_no_leftovers(fs, engine, case);
+    assert_eq!(
+        &Stored::of(&after_power_loss(fs)).expect(case),
+        last_state(),
+        "{case}"
+    );
+}
+
+/// Runs the workload with one failing call. Returns false if it has fewer calls of that kind.
+fn fail_once(fault: Fault, errno: Errno, nth: u64) -> bool {
+    let (fs, case) = (
+        SimFs::new(nth),
+        format!("{fault:?} {nth} fails with {errno:?}"),
+    );
+    fs.fail_with(errno.raw_os_error());
+    fs.fail_nth(fault, nth);
+    let mut runner = match Runner::open(fs.shared()) {
+        Ok(runner) => runner,
+        Err(error) => {
+            assert_ne!(error.trouble(), Trouble::Damage, "{case}: {error}");
+            Promise::default().check(&fs, CrashKind::Power, nth, &case);
+            // No later sync saves a new directory whose name a failed sync has dropped.
+            if fault != Fault::SyncDir {
+                Promise::default().check(&fs, CrashKind::Process, nth, &case);
+            }
+            return true;
+        }
+    };
+    let result = runner.run_to(calls());
+    if fs.take_struck().is_empty() {
+        result.expect(&case);
+        return false;
+    }
+    if errno == Errno::IO || fault == Fault::SyncDir {
+        let error = result.expect_err(&case);
+        assert_eq!(error.trouble(), Trouble::Final, "{case}: {error}");
+        assert_stopped(&runner.engine);
+        for kind in KINDS {
+            runner.promise().check(&fs, kind, nth, &case);
+        }
+    } else {
+        result.expect(&case);
+        assert_completed(&fs, &runner.engine, &case);
+    }
+    true
 }
 
 #[test]
-fn flush_on_a_full_disk_is_repeated_until_it_works() {
-    let setup = with(LsmOptions::default());
-    let engine = setup.open();
-    let passing = Fault::Error(ErrorKind::Interrupted);
-    next_flushes(
-        &engine,
-        [full(), Fault::Error(ErrorKind::QuotaExceeded), passing],
+fn call_that_fails_once_stops_the_engine_or_is_repeated_and_loses_nothing() {
+    let stride: u64 = pick(149, 11, 1);
+    for fault in FAULTS {
+        for (errno, first) in ERRORS.into_iter().zip([9_u64, 13, 16]) {
+            let numbers = (first % stride..).step_by(stride as usize);
+            let failed = numbers
+                .take_while(|nth: &u64| fail_once(fault, errno, *nth))
+                .count();
+            assert!(failed > 0, "{fault:?}");
+        }
+    }
+}
+
+#[test]
+fn disk_that_fills_at_any_moment_loses_nothing_and_the_engine_goes_on() {
+    // The room decides which write of a step is the first to fail.
+    let rooms: &[u64] = pick(
+        &[0, 1500][..],
+        &[0, 1500, 6000][..],
+        &[0, 300, 1500, 2500, 4000, 6000, 12_000, 22_000][..],
     );
-    engine.write(batch(1, [put("a", "1")])).unwrap();
-    engine.request_persist().unwrap();
-    wait_until(&engine, |_| engine.out_of_space());
-    assert_eq!(engine.durable_index(GROUP), Index(0));
-    assert_eq!(engine.get(b"a").unwrap().as_deref(), Some(&b"1"[..]));
-    engine.write(batch(2, [put("a", "2")])).unwrap();
-    engine.persist().unwrap();
-    assert!(!engine.out_of_space());
-    assert_eq!(engine.durable_index(GROUP), Index(2));
-    let on_disk = setup.dir.path().join("tables").read_dir().unwrap().count();
-    let named = engine.shared.lock().tables.iter().count();
-    assert_eq!(on_disk, named, "the failed attempts left nothing");
-    let engine = setup.reopen(engine);
-    assert_eq!(engine.get(b"a").unwrap().as_deref(), Some(&b"2"[..]));
+    for at in sampled(calls(), 2, 16) {
+        for (room, is_late) in rooms
+            .iter()
+            .flat_map(|room| [(*room, false), (*room, true)])
+        {
+            let case = format!("{room} bytes left at call {at}, reported at the sync: {is_late}");
+            let fs = SimFs::new(1);
+            let mut runner = Runner::open(fs.shared()).unwrap();
+            runner.run_to(at).unwrap();
+            leave_room(&fs, room);
+            fs.set_full_at_sync(is_late);
+            if let Err(error) = runner.run_to(at + 40) {
+                assert_eq!(error.trouble(), Trouble::Full, "{case}: {error}");
+            }
+            runner
+                .promise()
+                .recover(&crashed(&fs, CrashKind::Power, at as u64))
+                .expect(&case);
+            fs.set_capacity(None);
+            runner.run_to(calls()).expect(&case);
+            assert_completed(&fs, &runner.engine, &case);
+        }
+    }
+}
+
+#[test]
+fn flush_without_space_or_descriptors_resumes_within_two_seconds() {
+    let obstacles: [fn(&SimFs, bool); 2] = [
+        |fs, is_on| fs.set_capacity(is_on.then_some(0)),
+        SimFs::set_out_of_files,
+    ];
+    for obstruct in obstacles {
+        let (fs, engine) = fresh();
+        obstruct(&fs, true);
+        write(&engine, 1).unwrap();
+        engine.request_persist().unwrap();
+        let now = keep_failing(&engine);
+        assert!(engine.out_of_space());
+        assert_eq!(engine.durable_index(GROUP), Index(0));
+        assert!(engine.get(b"a").unwrap().is_some());
+        obstruct(&fs, false);
+        settle(&engine, now + RESUME);
+        assert!(!engine.out_of_space());
+        assert_eq!(engine.durable_index(GROUP), Index(1));
+        assert_no_leftovers(&fs, &engine, "after the failed attempts");
+        assert_eq!(after_power_loss(&fs).durable_index(GROUP), Index(1));
+    }
 }
 
 #[test]
 fn writes_on_a_full_disk_go_on_up_to_the_bound_without_waiting() {
-    let setup = with(small());
-    let engine = setup.open();
-    next_flushes(&engine, (0..1000).map(|_| full()));
-    let write = |index: u64| engine.write(batch(index, [put("a", &"x".repeat(500))]));
-    write(1).unwrap();
-    engine.request_persist().unwrap();
-    wait_until(&engine, |_| engine.out_of_space());
-    let accepted = (2..1000).take_while(|index| write(*index).is_ok()).count();
-    let bytes = accepted as u64 * 500;
-    assert!(
-        bytes > setup.options.unpersisted_bytes_max,
-        "{accepted} batches"
-    );
-    assert!(
-        bytes < setup.options.full_disk_bytes_max,
-        "{accepted} batches"
-    );
-    // The bound is not a failure: with space, all goes on.
-    engine.shared.faults.lock().unwrap().clear();
+    let (fs, engine) = fresh();
+    leave_room(&fs, 0);
+    write(&engine, 1).unwrap();
+    assert_eq!(engine.persist().unwrap_err().trouble(), Trouble::Full);
+    assert!(engine.out_of_space());
+    let accepted = (2..1000)
+        .take_while(|index| write(&engine, *index).is_ok())
+        .count() as u64;
+    let bounds = small().unpersisted_bytes_max..small().full_disk_bytes_max;
+    assert!(bounds.contains(&(accepted * 500)), "{accepted} batches");
+    assert_eq!(write(&engine, 1000).unwrap_err().trouble(), Trouble::Full);
+    fs.set_capacity(None);
     engine.persist().unwrap();
-    write(1000).unwrap();
-    assert_eq!(engine.durable_index(GROUP), Index(accepted as u64 + 1));
+    write(&engine, 1000).unwrap();
+    assert_eq!(engine.durable_index(GROUP), Index(accepted + 1));
 }
 
 #[test]
 fn close_on_a_full_disk_leaves_the_rest_to_the_log() {
-    let setup = with(small());
-    let engine = setup.open();
-    next_flushes(&engine, (0..1000).map(|_| full()));
-    engine.write(batch(1, [put("a", "1")])).unwrap();
+    let (fs, engine) = fresh();
+    leave_room(&fs, 0);
+    write(&engine, 1).unwrap();
     engine.close().unwrap();
-    let engine = setup.reopen(engine);
-    assert_eq!(engine.durable_index(GROUP), Index(0));
-    assert!(contents(engine.snapshot().as_ref()).is_empty());
+    assert_no_leftovers(&fs, &engine, "after the close");
+    assert_eq!(
+        Stored::of(&open(&fs, small()).unwrap()).unwrap(),
+        Stored::default()
+    );
 }
 
-/// The answer was that it is still being done, for as long as the disk was full.
 #[test]
-fn request_for_space_on_a_full_disk_without_a_reserve_fails_at_once_and_is_done_later() {
-    let setup = with(LsmOptions::default());
-    let engine = setup.open();
-    next_flushes(&engine, (0..1000).map(|_| full()));
-    engine.write(batch(1, [put("a", "1")])).unwrap();
+fn persist_that_waits_for_space_ends_when_the_close_begins() {
+    let fs = SimFs::new(1);
+    let engine = LsmEngine::open_in(fs.shared(), Path::new(DIR), small(), &mut || Ok(())).unwrap();
+    leave_room(&fs, 0);
+    write(&engine, 1).unwrap();
+    std::thread::scope(|scope| {
+        let waiting = scope.spawn(|| engine.persist());
+        engine.begin_close();
+        assert_eq!(
+            waiting.join().unwrap().unwrap_err().trouble(),
+            Trouble::Full
+        );
+    });
+    engine.close().unwrap();
+}
+
+#[test]
+fn reclaim_on_a_full_disk_without_a_reserve_fails_at_once_and_is_done_later() {
+    let (fs, engine) = fresh();
+    leave_room(&fs, 0);
+    write(&engine, 1).unwrap();
     engine.request_reclaim().unwrap();
-    let begun = Instant::now();
-    let error = loop {
-        match engine.is_reclaiming() {
-            Ok(_) => assert!(begun.elapsed() < Duration::from_secs(60), "no answer"),
-            Err(error) => break error,
-        }
-        std::thread::yield_now();
-    };
+    settle(&engine, Duration::ZERO);
+    let error = engine.is_reclaiming().unwrap_err();
     assert!(error.to_string().contains("not enough disk"), "{error}");
-    engine.shared.faults.lock().unwrap().clear();
-    wait_until(&engine, |state| !state.wants_reclaim());
+    fs.set_capacity(None);
+    settle(&engine, RESUME);
     assert!(!engine.is_reclaiming().unwrap());
 }
 
-/// It said that there was room, until the first flush failed.
 #[test]
-fn start_on_a_disk_that_is_still_full_says_so() {
-    let setup = with(LsmOptions {
-        memtable_bytes: 1 << 61,
-        unpersisted_bytes_max: 1 << 63,
-        full_disk_bytes_max: 1 << 63,
-        ..LsmOptions::default()
-    });
-    let mut engine = setup.open();
-    for index in 1..=2 {
-        assert!(engine.out_of_space());
-        engine.write(batch(index, [put("a", "1")])).unwrap();
-        engine.persist().unwrap();
-        assert!(!engine.out_of_space(), "there was room after all");
-        engine = setup.reopen(engine);
-    }
+fn reclaim_on_a_full_disk_releases_the_reserve() {
+    let (fs, _) = fresh();
+    let reserve = Path::new(DIR).join(RESERVE);
+    fs.write_file(&reserve, &vec![0; 64 << 10]).unwrap();
+    let engine = open(&fs, small()).unwrap();
+    leave_room(&fs, 0);
+    write(&engine, 1).unwrap();
+    assert!(engine.persist().is_err());
+    assert_eq!(
+        fs.file_len(&reserve).unwrap(),
+        64 << 10,
+        "a flush alone does not get it"
+    );
+    engine.request_reclaim().unwrap();
+    settle(&engine, Duration::ZERO);
+    assert!(!engine.is_reclaiming().unwrap() && !engine.out_of_space());
+    assert_eq!(engine.durable_index(GROUP), Index(1));
+}
+
+#[test]
+fn start_on_a_full_disk_reports_it_until_a_flush_works_or_there_is_room() {
+    let (fs, _) = fresh();
+    leave_room(&fs, 2000);
+    let engine = open(&fs, small()).unwrap();
+    settle(&engine, Duration::ZERO);
+    assert!(engine.out_of_space());
+    write(&engine, 1).unwrap();
+    engine.persist().unwrap();
+    assert!(!engine.out_of_space());
     drop(engine);
-    let has_room = with(LsmOptions::default()).open();
-    assert!(!has_room.out_of_space());
+    let engine = open(&fs, small()).unwrap();
+    let now = keep_failing(&engine);
+    assert!(engine.out_of_space());
+    fs.set_capacity(None);
+    settle(&engine, now + RESUME);
+    assert!(!engine.out_of_space());
 }
 
 #[test]
 fn start_after_a_release_looks_for_room_again() {
-    let setup = with(LsmOptions::default());
-    let reserve = setup.dir.path().join("reserve");
-    std::fs::write(&reserve, "").unwrap();
-    let engine = setup.open();
+    let (fs, _) = fresh();
+    let reserve = Path::new(DIR).join(RESERVE);
+    fs.write_file(&reserve, b"").unwrap();
+    let engine = open(&fs, small()).unwrap();
+    settle(&engine, Duration::ZERO);
     assert!(!engine.out_of_space());
-    assert!(!reserve.exists());
+    assert!(fs.file_len(&reserve).is_err());
 }
 
 #[test]
-fn request_without_room_for_a_memtable_is_made_up_for() {
-    let setup = with(LsmOptions::default());
-    let engine = setup.open();
-    next_flushes(&engine, [full()]);
+fn request_to_persist_that_finds_no_room_is_served_later() {
+    let (fs, engine) = fresh();
+    fs.fail_with(Errno::DQUOT.raw_os_error());
+    fs.fail_next(Fault::Write);
     for index in 1..=4 {
-        engine.write(batch(index, [put("a", "1")])).unwrap();
+        write(&engine, index).unwrap();
         engine.request_persist().unwrap();
+        settle(&engine, Duration::ZERO);
     }
-    wait_until(&engine, |state| {
-        state.durable.get(&GROUP) == Some(&Index(4))
-    });
+    settle(&engine, RESUME);
+    assert_eq!(engine.durable_index(GROUP), Index(4));
     assert!(!engine.out_of_space());
 }
 
 #[test]
-fn flush_that_fails_stops_the_engine() {
-    for fault in [Fault::Error(ErrorKind::Other), Fault::Panic] {
-        let setup = with(small());
-        let engine = setup.open();
-        engine.write(batch(1, [put("a", "1")])).unwrap();
-        engine.persist().unwrap();
-        next_flushes(&engine, [fault]);
-        engine.write(batch(2, [put("a", "2")])).unwrap();
-        assert!(engine.persist().is_err());
-        assert!(engine.write(batch(3, [put("a", "3")])).is_err());
-        assert!(engine.request_persist().is_err());
-        assert!(engine.drop_range(b"a", b"b").is_err());
-        assert!(engine.close().is_err());
-        assert_eq!(engine.durable_index(GROUP), Index(1));
-        let engine = setup.reopen(engine);
-        assert_eq!(engine.get(b"a").unwrap().as_deref(), Some(&b"1"[..]));
-        assert_eq!(engine.durable_index(GROUP), Index(1));
+fn checkpoint_that_fails_before_a_merge_commits_is_still_repeated() {
+    let (fs, engine) = unmerged();
+    fs.fail_with(Errno::NOSPC.raw_os_error());
+    fs.fail_next(Fault::Write);
+    write(&engine, 5).unwrap();
+    engine.request_persist().unwrap();
+    settle(&engine, Duration::ZERO);
+    settle(&engine, RESUME);
+    assert_eq!(engine.durable_index(GROUP), Index(5));
+}
+
+#[test]
+fn drop_range_on_a_full_disk_works_and_frees_space() {
+    // One of these finds the manifest due for a rewrite.
+    for flushes in 1..=9 {
+        let (fs, engine) = fresh();
+        (1..=flushes).for_each(|index| write_rows(&engine, index, 5));
+        let used = leave_room(&fs, 0);
+        engine.drop_range(b"a", b"\xff").unwrap();
+        settle(&engine, Duration::ZERO);
+        assert!(leave_room(&fs, 0) < used, "{flushes} flushes");
+        let found = Stored::of(&after_power_loss(&fs)).unwrap();
+        assert!(found.rows.is_empty());
+        assert_eq!(found.marks[0].index, Index(flushes));
     }
 }
 
-/// The compaction took the flushed tables, which no version named yet, for leftovers of its own. All data was lost.
 #[test]
-fn flush_put_off_within_a_compaction_that_fails_keeps_its_tables() {
-    let setup = with(small());
-    let background = failing(&setup, Step::Register, ErrorKind::StorageFull);
-    seal(&background, 1);
-    let compaction = background.rewrite(|_| {
-        assert_eq!(background.flush_oldest().unwrap(), Flush::PutOff);
-        Err(full_disk())
-    });
-    assert_eq!(compaction.unwrap(), Rewrite::Full);
-    assert_eq!(background.flush_oldest().unwrap(), Flush::Done);
-    drop(background);
-    let engine = setup.open();
-    assert_eq!(engine.durable_index(GROUP), Index(1));
-    assert_eq!(engine.get(b"k001").unwrap().as_deref(), Some(&b"v"[..]));
-}
-
-/// `current` named the new version already, and a second attempt wrote that very file anew. A crash meanwhile lost all data.
-#[test]
-fn version_that_was_named_in_vain_is_taken_back_before_it_is_written_again() {
-    let setup = with(small());
-    let background = failing(&setup, Step::Name, ErrorKind::Interrupted);
-    seal(&background, 1);
-    assert_eq!(background.flush_oldest().unwrap(), Flush::PutOff);
-    let next = background.shared.tree.current_version().id() + 1;
-    let next = setup.dir.path().join(format!("v{next}"));
-    assert!(!next.exists());
-    drop(background);
-    std::fs::write(next, b"half of it").unwrap();
-    let background = still(&setup);
-    seal(&background, 1);
-    assert_eq!(background.flush_oldest().unwrap(), Flush::Done);
-    drop(background);
-    assert_eq!(setup.open().durable_index(GROUP), Index(1));
+fn merge_on_an_almost_full_disk_waits_and_refuses_no_write() {
+    let (fs, engine) = unmerged();
+    leave_room(&fs, 500);
+    let now = keep_failing(&engine);
+    assert_eq!(runs(&engine), 4);
+    assert!(!engine.out_of_space());
+    assert_eq!(fs.available(Path::new(DIR)).unwrap(), 500);
+    fs.set_capacity(None);
+    settle(&engine, now + RESUME);
+    assert_eq!(runs(&engine), 1);
 }
 
 #[test]
-fn sync_that_fails_after_a_version_was_named_stops_the_engine() {
-    let setup = with(small());
-    let background = failing(&setup, Step::Name, ErrorKind::QuotaExceeded);
-    seal(&background, 1);
-    let error = background.flush_oldest().unwrap_err();
-    assert!(error.context.starts_with("sync "), "{error}");
-    assert_eq!(error.trouble(), Trouble::Final, "no file is damaged");
-    drop(background);
-    setup.open();
+fn merge_in_progress_gives_its_space_to_a_flush_that_finds_none() {
+    let (fs, engine) = unmerged();
+    let tables = names(&fs);
+    step(&engine, 2);
+    assert_ne!(names(&fs), tables, "the merge has an output");
+    leave_room(&fs, 0);
+    write(&engine, 5).unwrap();
+    engine.request_persist().unwrap();
+    step(&engine, 1);
+    assert!(!engine.step(Duration::ZERO).unwrap(), "the merge pauses");
+    assert_eq!(names(&fs), tables);
 }
 
 #[test]
-fn drop_of_tables_on_a_full_disk_is_repeated_until_it_works() {
-    let setup = with(LsmOptions::default());
-    let engine = setup.open();
-    for (index, key) in ["a", "b"].into_iter().enumerate() {
-        engine
-            .write(batch(index as u64 + 1, [put(key, "v")]))
-            .unwrap();
-        engine.persist().unwrap();
-    }
-    let faults = (0..2).map(|_| (Step::Drop, full()));
-    engine.shared.faults.lock().unwrap().extend(faults);
-    engine.drop_range(b"a", b"c").unwrap();
-    assert!(engine.shared.faults.lock().unwrap().is_empty());
-    engine.write(batch(3, [put("c", "v")])).unwrap();
+fn reclaim_in_progress_lets_flushes_pass_and_ends_at_the_close() {
+    let (fs, engine) = unmerged();
+    engine.request_reclaim().unwrap();
+    step(&engine, 3);
+    write(&engine, 5).unwrap();
     engine.persist().unwrap();
+    assert!(engine.is_reclaiming().unwrap());
+    engine.begin_close();
+    assert!(engine.is_reclaiming().is_err());
+    engine.close().unwrap();
+    assert_eq!(runs(&engine), 5);
+    assert_no_leftovers(&fs, &engine, "after the close");
 }
 
-/// Each flush found space and no compaction did, until the tree could not count its tables any more and the engine stopped.
 #[test]
-fn flushes_without_compactions_wait_before_the_tree_cannot_count_their_runs() {
-    let setup = with(small());
-    let background = still(&setup);
-    let shared = &background.shared;
-    for index in 1..=FLUSHED_RUNS_LIMIT as u64 {
-        seal(&background, index);
-        assert_eq!(background.flush_oldest().unwrap(), Flush::Done);
-    }
-    seal(&background, 100);
-    assert_eq!(background.flush_oldest().unwrap(), Flush::PutOff);
-    assert!(shared.out_of_space.load(Ordering::Acquire));
-    let merged = background.rewrite(|tree| tree.major_compact(1 << 20, u64::MAX));
-    assert_eq!(merged.unwrap(), Rewrite::Changed);
-    assert_eq!(background.flush_oldest().unwrap(), Flush::Done);
-    assert!(!shared.out_of_space.load(Ordering::Acquire));
-}
-
-/// All writes were refused until the compaction ended, which can take minutes.
-#[test]
-fn flush_that_found_no_space_is_repeated_within_the_same_compaction() {
-    let setup = with(small());
-    let background = failing(&setup, Step::Register, ErrorKind::StorageFull);
-    seal(&background, 1);
-    assert!(background.pause_compaction(true).unwrap().is_some());
-    assert!(background.shared.out_of_space.load(Ordering::Acquire));
-    let begun = Instant::now();
-    while background.pause_compaction(true).unwrap().is_some() {
-        assert!(
-            begun.elapsed() < Duration::from_secs(60),
-            "it is not tried again"
-        );
-        std::thread::yield_now();
-    }
-    assert!(!background.shared.out_of_space.load(Ordering::Acquire));
-}
-
-/// A defrag took all room that the disk had, also from the log.
-#[test]
-fn merge_that_has_to_leave_room_ends_before_the_disk_is_full() {
-    let setup = with(small());
-    let background = still(&setup);
-    for index in 1..=3 {
-        seal(&background, index);
-        assert_eq!(background.flush_oldest().unwrap(), Flush::Done);
-    }
-    let merge = |leaves| {
-        background.shared.lock().merge_leaves = leaves;
-        background.rewrite(|tree| tree.major_compact(1 << 20, u64::MAX))
+fn thread_that_panics_stops_the_engine() {
+    let options = LsmOptions {
+        observe_flush: FlushObserver(Some(Arc::new(|_: Duration| {
+            panic!("the observer panics on purpose")
+        }))),
+        ..small()
     };
-    assert_eq!(merge(u64::MAX).unwrap(), Rewrite::Full);
-    assert_eq!(merge(1).unwrap(), Rewrite::Changed);
-}
-
-/// What the compaction has written by then may be what the flush has no space for.
-#[test]
-fn compaction_gives_way_to_a_flush_that_goes_on_finding_no_space() {
-    let setup = with(small());
-    let background = failing(&setup, Step::Flush, ErrorKind::StorageFull);
-    let more = (0..1000).map(|_| (Step::Flush, full()));
-    background.shared.faults.lock().unwrap().extend(more);
-    seal(&background, 1);
-    let compaction = background.rewrite(|_| {
-        let begun = Instant::now();
-        while begun.elapsed() < Duration::from_secs(60) {
-            background.pause_compaction(true)?;
-            std::thread::yield_now();
-        }
-        Ok(())
-    });
-    assert_eq!(compaction.unwrap(), Rewrite::PutOff);
+    let fs = SimFs::new(1);
+    let engine = LsmEngine::open_in(fs.shared(), Path::new(DIR), options, &mut || Ok(())).unwrap();
+    // The observer hears of a flush after its commit, so only the second batch is sure to fail.
+    let persist = |index| write(&engine, index).and_then(|()| engine.persist());
+    let error = persist(1).and_then(|()| persist(2)).unwrap_err();
+    assert!(error.to_string().contains("panicked"), "{error}");
+    assert_stopped(&engine);
+    assert_eq!(engine.durable_index(GROUP), Index(1));
+    assert_eq!(after_power_loss(&fs).durable_index(GROUP), Index(1));
 }
 
 #[test]
-fn range_goes_on_where_a_read_was_interrupted() {
-    let setup = with(small());
-    let background = still(&setup);
-    let keys = (0..50).map(|i| put(&format!("k{i:02}"), "v"));
-    background.shared.write(batch(1, keys)).unwrap();
-    background.shared.request_persist().unwrap();
-    background.flush_oldest().unwrap();
-    let tables = Arc::clone(&background.shared.lock().tables);
-    let run = &tables.runs[0];
-    let kinds = [(ErrorKind::Interrupted, true), (ErrorKind::Other, false)];
-    for ((kind, patient), front) in kinds
-        .into_iter()
-        .flat_map(|kind| [0, 25, 50].map(|n| (kind, n)))
-    {
-        let failures = &std::cell::Cell::new(0);
-        let open = move |table: &lsm_tree::Table| {
-            let mut read = 0;
-            table.iter().map(move |item| {
-                read += 1;
-                if read == 21 && failures.get() < 3 {
-                    failures.set(failures.get() + 1);
-                    return Err(lsm_tree::Error::Io(kind.into()));
-                }
-                item
-            })
-        };
-        let mut walk = Walk::new(Arc::clone(&tables), 0, 0..run.len(), open);
-        let mut found: Vec<_> = walk.by_ref().take(front).collect();
-        let behind = found.len();
-        found.extend(walk.rev());
-        found[behind..].reverse();
-        let found: Result<Vec<_>, _> = found.into_iter().collect();
-        let whole: Result<Vec<_>, _> = run.iter().flat_map(|table| table.iter()).collect();
-        let keys = |items: Vec<lsm_tree::InternalValue>| -> Vec<_> {
-            items.into_iter().map(|item| item.key.user_key).collect()
-        };
-        assert_eq!(found.is_ok(), patient);
-        if let Ok(found) = found {
-            assert_eq!(keys(found), keys(whole.unwrap()));
+fn scan_repeats_an_interrupted_read_and_reports_a_failed_one() {
+    let (fs, engine) = unmerged();
+    let expected = contents(&*engine.snapshot()).unwrap();
+    for nth in sampled(12, 3, 12) {
+        for (errno, is_backward) in [
+            (Errno::INTR, false),
+            (Errno::INTR, true),
+            (Errno::IO, false),
+            (Errno::IO, true),
+        ] {
+            let fs = crashed(&fs, CrashKind::Process, 0);
+            let engine = open(&fs, small()).unwrap();
+            fs.fail_with(errno.raw_os_error());
+            fs.fail_nth(Fault::Read, nth as u64);
+            let pairs = engine.snapshot().range(Bound::Unbounded, Bound::Unbounded);
+            let found: Result<BTreeMap<_, _>, _> = if is_backward {
+                pairs.rev().collect()
+            } else {
+                pairs.collect()
+            };
+            assert_eq!(fs.take_struck(), [Fault::Read]);
+            assert_eq!(
+                found.ok().as_ref(),
+                (errno == Errno::INTR).then_some(&expected)
+            );
+            assert_eq!(contents(&*engine.snapshot()).unwrap(), expected);
         }
     }
 }
 
-/// The host thread reads too: it slept for up to a second while other threads held all descriptors.
-#[test]
-fn read_without_a_free_descriptor_closes_other_tables_and_goes_on_at_once() {
-    let setup = with(small());
-    let background = still(&setup);
-    for index in 1..=3 {
-        seal(&background, index);
-        background.flush_oldest().unwrap();
+/// A file system with a limit on open files.
+#[derive(Debug)]
+struct LimitedFs {
+    inner: SimFs,
+    files_max: usize,
+    /// Each open file holds a reference.
+    open: Arc<()>,
+    refusals: AtomicUsize,
+}
+
+#[derive(Debug)]
+struct CountedFile {
+    inner: Box<dyn VfsFile>,
+    _open: Arc<()>,
+}
+
+impl Vfs for LimitedFs {
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn VfsFile>> {
+        if Arc::strong_count(&self.open) > self.files_max {
+            self.refusals.fetch_add(1, Ordering::Relaxed);
+            return Err(Errno::MFILE.into());
+        }
+        Ok(Box::new(CountedFile {
+            inner: self.inner.open(path, mode)?,
+            _open: Arc::clone(&self.open),
+        }))
     }
-    let tables = Arc::clone(&background.shared.lock().tables);
-    let (view, at) = background.shared.read();
-    assert_eq!(view.range(Unbounded, Unbounded, at).count(), 6);
-    let tree = &background.shared.tree;
-    let files = tree.config.descriptor_table.clone().unwrap();
-    let ids: Vec<_> = tables.iter().map(|table| (tree.id, table.id())).collect();
-    let is_any_open = || {
-        let mut ids = ids.iter();
-        ids.any(|id| files.access_for_table(&(*id).into()).is_some())
-    };
-    assert!(is_any_open());
-    let failures = std::cell::Cell::new(0);
-    let open = |table: &lsm_tree::Table| {
-        let none_free = is_any_open().then(|| {
-            failures.set(failures.get() + 1);
-            let none_free = rustix::io::Errno::MFILE.raw_os_error();
-            Err(lsm_tree::Error::Io(std::io::Error::from_raw_os_error(
-                none_free,
-            )))
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.inner.rename(from, to)
+    }
+
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        self.inner.remove(path)
+    }
+
+    fn create_dir_all(&self, path: &Path) -> io::Result<()> {
+        self.inner.create_dir_all(path)
+    }
+
+    fn list(&self, path: &Path) -> io::Result<Vec<String>> {
+        self.inner.list(path)
+    }
+
+    fn sync_dir(&self, path: &Path) -> io::Result<()> {
+        self.inner.sync_dir(path)
+    }
+
+    fn available(&self, path: &Path) -> io::Result<u64> {
+        self.inner.available(path)
+    }
+
+    fn lock(&self, path: &Path) -> io::Result<Box<dyn VfsLock>> {
+        self.inner.lock(path)
+    }
+}
+
+impl VfsFile for CountedFile {
+    fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.inner.read_at(buf, offset)
+    }
+
+    fn write_all_at(&self, buf: &[u8], offset: u64) -> io::Result<()> {
+        self.inner.write_all_at(buf, offset)
+    }
+
+    fn len(&self) -> io::Result<u64> {
+        self.inner.len()
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.inner.set_len(len)
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.inner.sync_data()
+    }
+}
+
+#[test]
+fn reads_of_many_tables_keep_the_limit_on_open_files_and_close_tables_when_none_is_left() {
+    let (fs, engine) = fresh();
+    write_rows(&engine, 1, 600);
+    let (expected, tables) = (Stored::of(&engine).unwrap(), placement(&engine).len());
+    assert!(tables > 9, "{tables} tables");
+    // `ROOT` and the manifest stay open, and a table opens before the oldest one closes.
+    for (files_max, refusals) in [(2 + 8 + 1, 0..=0), (2 + 3, 1..=tables / 3)] {
+        let vfs = Arc::new(LimitedFs {
+            inner: crashed(&fs, CrashKind::Process, 0),
+            files_max,
+            open: Arc::new(()),
+            refusals: AtomicUsize::new(0),
         });
-        none_free.into_iter().chain(table.iter())
-    };
-    let walk = Walk::new(Arc::clone(&tables), 0, 0..1, open);
-    assert!(walk.count() > 0);
-    assert_eq!(failures.get(), 1);
-}
-
-/// All keys were removed, and there is no other: a merge of them cannot be left.
-fn removed_keys(setup: &Lsm) -> Arc<Background> {
-    let background = still(setup);
-    let shared = &background.shared;
-    let flush = |changes| {
-        let mark = None;
-        shared.write(EngineBatch { changes, mark }).unwrap();
-        shared.request_persist().unwrap();
-        assert_eq!(background.flush_oldest().unwrap(), Flush::Done);
-    };
-    let keys = || (0..4000).map(|i| format!("k{i:04}"));
-    flush(keys().map(|key| put(&key, &"v".repeat(100))).collect());
-    let merged = background.rewrite(|tree| tree.major_compact(2048, u64::MAX));
-    assert_eq!(merged.unwrap(), Rewrite::Changed);
-    flush(keys().map(|key| delete(&key)).collect());
-    assert!(shared.lock().tables.iter().count() > 10);
-    let (changes, mark) = ([put("k2000", "new")].into(), None);
-    shared.write(EngineBatch { changes, mark }).unwrap();
-    shared.request_persist().unwrap();
-    background
+        let options = LsmOptions {
+            open_files_max: 8,
+            ..small()
+        };
+        let engine = LsmEngine::open_stepped(vfs.clone(), Path::new(DIR), options).unwrap();
+        assert_eq!(Stored::of(&engine).unwrap(), expected);
+        let refused = vfs.refusals.load(Ordering::Relaxed);
+        assert!(
+            refusals.contains(&refused),
+            "{refused} refusals with {files_max} descriptors"
+        );
+    }
 }
 
 #[test]
-fn flushes_go_on_while_the_space_of_removed_keys_is_given_back() {
-    let setup = with(LsmOptions::default());
-    let background = removed_keys(&setup);
-    let shared = &background.shared;
-    background.reclaim().unwrap();
-    assert!(shared.lock().sealed.is_empty(), "it was flushed meanwhile");
-    assert_eq!(shared.lock().tables.iter().count(), 1);
-    drop(background);
-    let left = contents(setup.open().snapshot().as_ref());
-    assert_eq!(left, [("k2000".to_owned(), "new".to_owned())]);
+fn flush_without_room_for_its_whole_memtable_keeps_the_checkpoints() {
+    let fs = SimFs::new(1);
+    let engine = open(&fs, LsmOptions::default()).unwrap();
+    let rows = (0..100).map(|n| put(&format!("k{n:03}"), &"x".repeat(500)));
+    engine.write(batch(1, rows)).unwrap();
+    engine.request_persist().unwrap();
+    settle(&engine, Duration::ZERO);
+    leave_room(&fs, 10_000);
+    engine
+        .write(batch(2, [delete("k000"), put("k001", "y")]))
+        .unwrap();
+    let expected = contents(&*engine.snapshot()).unwrap();
+    keep_failing(&engine);
+    assert!(!engine.out_of_space());
+    for engine in [&engine, &after_power_loss(&fs)] {
+        assert_eq!(engine.durable_index(GROUP), Index(2));
+        assert_eq!(contents(&*engine.snapshot()).unwrap(), expected);
+    }
 }
 
 #[test]
-fn close_ends_the_merge_of_removed_keys() {
-    let running = Arc::new(std::sync::OnceLock::<Arc<Shared>>::new());
-    let flushed = Arc::clone(&running);
-    let stop = move |_| {
-        if let Some(shared) = flushed.get() {
-            shared.enter(Phase::Stopped);
-        }
-    };
-    let setup = with(LsmOptions {
-        observe_flush: FlushObserver(Some(Arc::new(stop))),
-        ..LsmOptions::default()
-    });
-    let background = removed_keys(&setup);
-    assert!(running.set(Arc::clone(&background.shared)).is_ok());
-    let before = background
-        .shared
-        .tree
-        .current_version()
-        .iter_tables()
-        .count();
-    background.reclaim().unwrap();
-    let after = background
-        .shared
-        .tree
-        .current_version()
-        .iter_tables()
-        .count();
-    assert_eq!(after, before + 1, "the flush that came before the stop");
+fn merge_without_room_writes_nothing_until_there_is_room() {
+    let (fs, engine) = unmerged();
+    leave_room(&fs, 3_000);
+    let before = fs.op_count();
+    let now = keep_failing(&engine);
+    assert_eq!((fs.op_count(), runs(&engine)), (before, 4));
+    fs.set_capacity(None);
+    settle(&engine, now + RESUME);
+    assert_eq!(runs(&engine), 1);
 }

@@ -1,0 +1,191 @@
+//! The cache of pages and sections.
+//!
+//! It has no hash table: a page hangs in its entry of the section's index, and a section in its entry of the table's directory. The cache
+//! only counts their bytes, and evicts with two CLOCK rings. It shares one budget with the memtables, which have priority.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, Weak};
+
+use super::files::lock;
+use super::table::{Section, Table};
+
+/// Once the cache is full, a page enters at this miss. A scan or a uniform load then evicts little.
+const MISSES: u8 = 8;
+/// What a cached page costs beside its bytes: its reference counts, and its entry in the ring.
+const PAGE_OVERHEAD: u64 = 48;
+
+/// The place of one page in the cache.
+pub(super) struct PageSlot {
+    /// Counts misses while the page is not cached. While it is, 1 means that it was read since the clock's hand passed.
+    uses: AtomicU8,
+    page: RwLock<Option<Arc<[u8]>>>,
+}
+
+impl PageSlot {
+    /// Slots start with different counts, so that a repeated scan does not admit all of its pages at once.
+    pub(super) fn new(checksum: u64) -> Self {
+        Self {
+            uses: AtomicU8::new(checksum as u8 % MISSES),
+            page: RwLock::new(None),
+        }
+    }
+
+    /// The page if it is cached. That counts as a use.
+    #[inline]
+    pub(super) fn read(&self) -> RwLockReadGuard<'_, Option<Arc<[u8]>>> {
+        let page = self.page.read().unwrap_or_else(PoisonError::into_inner);
+        if page.is_some() {
+            self.uses.store(1, Relaxed);
+        }
+        page
+    }
+
+    /// Returns the bytes of the page that was there.
+    pub(super) fn replace(&self, new: Option<Arc<[u8]>>) -> u64 {
+        self.uses.store(0, Relaxed);
+        let mut page = self.page.write().unwrap_or_else(PoisonError::into_inner);
+        std::mem::replace(&mut *page, new).map_or(0, |old| old.len() as u64 + PAGE_OVERHEAD)
+    }
+}
+
+/// Owners of cached items, each with the item's position.
+struct Ring<T> {
+    entries: VecDeque<(Weak<T>, usize)>,
+    /// The length at which entries of dropped owners are removed.
+    sweep_at: usize,
+}
+
+impl<T> Ring<T> {
+    fn new() -> Self {
+        Self {
+            entries: VecDeque::new(),
+            sweep_at: 0,
+        }
+    }
+
+    fn push(&mut self, owner: &Arc<T>, at: usize) {
+        if self.entries.len() >= self.sweep_at {
+            self.entries.retain(|(owner, _)| owner.strong_count() > 0);
+            self.sweep_at = 2 * self.entries.len() + 256;
+        }
+        self.entries.push_back((Arc::downgrade(owner), at));
+    }
+
+    /// Advances the hand by one entry, which stays if `keeps` says so. False if the ring is empty.
+    fn advance(&mut self, keeps: impl FnOnce(&T, usize) -> bool) -> bool {
+        let Some((owner, at)) = self.entries.pop_front() else {
+            return false;
+        };
+        if owner.upgrade().is_some_and(|owner| keeps(&owner, at)) {
+            self.entries.push_back((owner, at));
+        }
+        true
+    }
+}
+
+pub(super) struct Cache {
+    /// For the cache and the memtables together.
+    budget: u64,
+    memtable_bytes: AtomicU64,
+    page_bytes: AtomicU64,
+    section_bytes: AtomicU64,
+    rings: Mutex<(Ring<Section>, Ring<Table>)>,
+}
+
+impl Cache {
+    pub(super) fn new(budget: u64) -> Self {
+        Self {
+            budget,
+            memtable_bytes: AtomicU64::new(0),
+            page_bytes: AtomicU64::new(0),
+            section_bytes: AtomicU64::new(0),
+            rings: Mutex::new((Ring::new(), Ring::new())),
+        }
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.page_bytes.load(Relaxed) + self.section_bytes.load(Relaxed)
+    }
+
+    fn limit(&self) -> u64 {
+        self.budget
+            .saturating_sub(self.memtable_bytes.load(Relaxed))
+    }
+
+    /// Whether another section fits without evicting one.
+    pub(super) fn has_room_for_sections(&self) -> bool {
+        self.section_bytes.load(Relaxed) < self.limit() / 4 * 3
+    }
+
+    /// Evicts what the memtables have displaced.
+    pub(super) fn set_memtable_bytes(&self, bytes: u64) {
+        self.memtable_bytes.store(bytes, Relaxed);
+        if self.bytes() > self.limit() {
+            self.evict(&mut lock(&self.rings));
+        }
+    }
+
+    /// Offers a verified page that a reader has missed.
+    pub(super) fn offer_page(&self, section: &Arc<Section>, at: usize, page: &[u8]) {
+        let slot = &section.pages[at].slot;
+        let (bytes, limit) = (page.len() as u64 + PAGE_OVERHEAD, self.limit());
+        let is_full = self.bytes() + bytes > limit;
+        if bytes > limit / 16 || (is_full && slot.uses.fetch_add(1, Relaxed) < MISSES - 1) {
+            return;
+        }
+        self.page_bytes.fetch_add(bytes, Relaxed);
+        let replaced = slot.replace(Some(page.into()));
+        if replaced > 0 {
+            // Another reader was faster.
+            self.page_bytes.fetch_sub(replaced, Relaxed);
+            return;
+        }
+        let mut rings = lock(&self.rings);
+        rings.0.push(section, at);
+        self.evict(&mut rings);
+    }
+
+    /// Counts a decoded section until [`Cache::forget`].
+    pub(super) fn count_section(&self, bytes: u64) {
+        self.section_bytes.fetch_add(bytes, Relaxed);
+    }
+
+    /// Makes a section that a table has cached evictable.
+    pub(super) fn add_section(&self, table: &Arc<Table>, at: usize) {
+        let mut rings = lock(&self.rings);
+        rings.1.push(table, at);
+        self.evict(&mut rings);
+    }
+
+    /// Subtracts a section that is dropped, and its pages.
+    pub(super) fn forget(&self, section_bytes: u64, page_bytes: u64) {
+        self.section_bytes.fetch_sub(section_bytes, Relaxed);
+        self.page_bytes.fetch_sub(page_bytes, Relaxed);
+    }
+
+    /// Evicts pages first. Sections go only when they take seven eighths of the cache.
+    fn evict(&self, (pages, sections): &mut (Ring<Section>, Ring<Table>)) {
+        let keeps_page = |section: &Section, at: usize| {
+            let slot = &section.pages[at].slot;
+            let is_used = slot.uses.swap(0, Relaxed) == 1;
+            if !is_used {
+                self.page_bytes.fetch_sub(slot.replace(None), Relaxed);
+            }
+            is_used
+        };
+        // Readers may mark entries as fast as the hand clears them, so it makes at most two rounds.
+        for _ in 0..2 * (pages.entries.len() + sections.entries.len()) {
+            let limit = self.limit();
+            if self.bytes() <= limit {
+                return;
+            }
+            let are_sections_large = self.section_bytes.load(Relaxed) > limit / 8 * 7;
+            let has_advanced = (are_sections_large && sections.advance(Table::keeps_section))
+                || pages.advance(keeps_page);
+            if !has_advanced {
+                return;
+            }
+        }
+    }
+}

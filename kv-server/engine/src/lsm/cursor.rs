@@ -1,0 +1,284 @@
+//! Merges memtables and runs into one sequence with the newest row of each key, and charges them for the time that this costs.
+
+use std::cmp::Ordering;
+use std::ops::Range;
+use std::sync::Arc;
+
+use super::keys::compare;
+use super::memtable::{List, Memtable, Rows, Slot};
+use super::run_cursor::{RunCursor, Scope};
+use super::tree::Runs;
+use crate::EngineError;
+
+/// What a scan loses to a further run, to a memtable's list and to a dead row, in bytes that a merge handles in the same time.
+const RUN_COST: u64 = 2048;
+const LIST_COST: u64 = 256;
+const DEAD_ROW_COST: u64 = 64;
+/// Dead rows are charged when they have cost so much together. One in a table also costs the bytes of its value.
+const DEAD_COST_CHARGED: u64 = 1024;
+
+enum Origin {
+    List {
+        rows: Arc<Rows>,
+        list: List,
+        left: Range<usize>,
+        current: Slot,
+    },
+    Run(RunCursor),
+}
+
+struct Source {
+    key: Vec<u8>,
+    origin: Origin,
+}
+
+impl Source {
+    #[inline]
+    fn is_parked(&self) -> bool {
+        matches!(&self.origin, Origin::Run(run) if run.is_parked())
+    }
+
+    #[inline]
+    fn value(&self) -> Option<&[u8]> {
+        match &self.origin {
+            Origin::List { rows, current, .. } => rows.row(*current).1,
+            Origin::Run(run) => run.value(),
+        }
+    }
+
+    /// False at the end.
+    #[inline]
+    fn advance(&mut self, scope: &Scope) -> Result<bool, EngineError> {
+        match &mut self.origin {
+            Origin::List {
+                rows,
+                list,
+                left,
+                current,
+            } => {
+                let Some(at) = scope.next(left) else {
+                    return Ok(false);
+                };
+                *current = list[at];
+                self.key.clear();
+                self.key.extend_from_slice(rows.row(*current).0);
+                Ok(true)
+            }
+            Origin::Run(run) => run.advance(scope, &mut self.key),
+        }
+    }
+}
+
+/// A key, and its value unless the row is a tombstone.
+pub(super) type Row<'a> = (&'a [u8], Option<&'a [u8]>);
+
+/// After an error a cursor must not be used again.
+pub(super) struct Cursor {
+    scope: Scope,
+    /// The newest first.
+    sources: Vec<Source>,
+    /// The sources that have rows left, in the order of their keys, then by age.
+    order: Vec<usize>,
+    /// The first source in `order` is at the row that was returned last.
+    is_started: bool,
+    dead_cost: u64,
+}
+
+impl Cursor {
+    /// Memtables and runs come newest first. This reads no file.
+    pub(super) fn new<'a>(
+        memtables: impl Iterator<Item = &'a Memtable>,
+        runs: &Runs,
+        scope: Scope,
+    ) -> Self {
+        let mut sources = Vec::new();
+        let (from, to) = (&scope.from[..], scope.to.as_deref());
+        if to.is_none_or(|to| from < to) {
+            sources.reserve(runs.len() + 2);
+            for memtable in memtables {
+                let before = sources.len();
+                memtable.parts(from, to, |list, mut left| {
+                    let current = list[scope.next(&mut left).expect("a part has rows")];
+                    let (rows, list) = (Arc::clone(&memtable.rows), Arc::clone(list));
+                    sources.push(Source {
+                        key: rows.row(current).0.to_vec(),
+                        origin: Origin::List {
+                            rows,
+                            list,
+                            left,
+                            current,
+                        },
+                    });
+                });
+                if sources.len() > before && !scope.is_background {
+                    (memtable.rows).charge(LIST_COST * (sources.len() - before) as u64);
+                }
+            }
+            for run in runs {
+                let mut key = Vec::new();
+                if let Some(run) = RunCursor::new(run, &scope, &mut key) {
+                    let origin = Origin::Run(run);
+                    sources.push(Source { key, origin });
+                }
+            }
+        }
+        let mut cursor = Self {
+            scope,
+            order: (0..sources.len()).collect(),
+            sources,
+            is_started: false,
+            dead_cost: 0,
+        };
+        (0..cursor.order.len()).rev().for_each(|at| cursor.sort(at));
+        cursor
+    }
+
+    /// A cursor of the worker over an interval.
+    pub(super) fn background(
+        memtable: Option<&Memtable>,
+        runs: &Runs,
+        from: &[u8],
+        to: Option<&[u8]>,
+    ) -> Self {
+        let scope = Scope {
+            from: from.to_vec(),
+            to: to.map(<[u8]>::to_vec),
+            is_backward: false,
+            is_background: true,
+        };
+        Self::new(memtable.into_iter(), runs, scope)
+    }
+
+    /// Moves the source at this position of `order` back to where its key belongs.
+    #[inline]
+    fn sort(&mut self, mut at: usize) {
+        let moved = self.order[at];
+        let key = &self.sources[moved].key;
+        while let Some(&next) = self.order.get(at + 1) {
+            let order = compare(key, &self.sources[next].key);
+            let order = if self.scope.is_backward {
+                order.reverse()
+            } else {
+                order
+            };
+            if order.then(moved.cmp(&next)) == Ordering::Less {
+                break;
+            }
+            self.order[at] = next;
+            at += 1;
+        }
+        self.order[at] = moved;
+    }
+
+    #[inline]
+    fn advance(&mut self, at: usize) -> Result<(), EngineError> {
+        if self.sources[self.order[at]].advance(&self.scope)? {
+            self.sort(at);
+        } else {
+            self.order.remove(at);
+        }
+        Ok(())
+    }
+
+    /// Starts to read the extent before which a source is parked. Its first extent is charged for the newer runs that the scan has read.
+    #[inline(never)]
+    fn unpark(&mut self, at: usize) -> Result<(), EngineError> {
+        let (newer, rest) = self.sources.split_at(self.order[at]);
+        if let Origin::Run(run) = &rest[0].origin
+            && !run.has_read
+            && !self.scope.is_background
+        {
+            let has_read =
+                |source: &&Source| matches!(&source.origin, Origin::Run(run) if run.has_read);
+            let newer = newer.iter().filter(has_read).count() as u64;
+            if newer > 0 {
+                run.extent().charge(RUN_COST * newer);
+            }
+        }
+        self.advance(at)
+    }
+
+    /// Counts a tombstone or a hidden row. For one in a table the oldest open extent is charged, since only a merge down to that one removes
+    /// tombstones.
+    #[inline(never)]
+    fn count_dead(&mut self, source: usize) {
+        let dead = &self.sources[source];
+        self.dead_cost += DEAD_ROW_COST;
+        if let Origin::Run(run) = &dead.origin {
+            self.dead_cost += run.value().map_or(0, |value| value.len() as u64);
+        }
+        if self.scope.is_background || self.dead_cost < DEAD_COST_CHARGED {
+            return;
+        }
+        let cost = self.take_dead_cost();
+        if let Origin::List { rows, .. } = &self.sources[source].origin {
+            return rows.charge(cost);
+        }
+        let oldest = self.sources.iter().rfind(|source| !source.is_parked());
+        if let Some(Origin::Run(run)) = oldest.map(|source| &source.origin) {
+            run.extent().charge(cost);
+        }
+    }
+
+    /// Moves to the next key, and returns the source with its newest row.
+    #[inline]
+    fn step(&mut self) -> Result<Option<usize>, EngineError> {
+        if std::mem::replace(&mut self.is_started, true) && !self.order.is_empty() {
+            self.advance(0)?;
+        }
+        while let Some(&first) = self.order.first() {
+            let source = &self.sources[first];
+            if source.is_parked() {
+                self.unpark(0)?;
+                continue;
+            }
+            match self.order.get(1) {
+                Some(&second) if compare(&self.sources[second].key, &source.key).is_eq() => {
+                    if self.sources[second].is_parked() {
+                        self.unpark(1)?;
+                    } else {
+                        self.count_dead(second);
+                        self.advance(1)?;
+                    }
+                }
+                _ => return Ok(Some(first)),
+            }
+        }
+        Ok(None)
+    }
+
+    /// The newest row of the next key.
+    #[inline]
+    pub(super) fn next_row(&mut self) -> Result<Option<Row<'_>>, EngineError> {
+        let source = self.step()?.map(|source| &self.sources[source]);
+        Ok(source.map(|source| (&source.key[..], source.value())))
+    }
+
+    /// Shows the following keys that have a value to `see`, until it returns false. Returns whether it did.
+    #[inline]
+    pub(super) fn visit(
+        &mut self,
+        mut see: impl FnMut(&[u8], &[u8]) -> bool,
+    ) -> Result<bool, EngineError> {
+        while let Some(at) = self.step()? {
+            let source = &self.sources[at];
+            match source.value() {
+                Some(value) if see(&source.key, value) => {}
+                Some(_) => return Ok(true),
+                None => self.count_dead(at),
+            }
+        }
+        Ok(false)
+    }
+
+    /// What the dead rows have cost that were skipped since the last call.
+    pub(super) fn take_dead_cost(&mut self) -> u64 {
+        std::mem::take(&mut self.dead_cost)
+    }
+
+    /// The key that the last call has returned or shown.
+    pub(super) fn last_key(&self) -> Option<&[u8]> {
+        let first = self.order.first().filter(|_| self.is_started)?;
+        Some(&self.sources[*first].key)
+    }
+}

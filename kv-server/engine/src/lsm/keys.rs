@@ -1,0 +1,165 @@
+//! Comparison of keys, and binary search among sorted keys.
+
+use std::cmp::Ordering;
+
+use bytes::Bytes;
+
+/// Compares eight bytes at a time. Keys are short, so a call of `memcmp` would cost more than the comparison.
+#[inline]
+pub(super) fn compare(a: &[u8], b: &[u8]) -> Ordering {
+    let shared = a.len().min(b.len());
+    let ((a_words, a_tail), (b_words, b_tail)) =
+        (a[..shared].as_chunks::<8>(), b[..shared].as_chunks::<8>());
+    for (a, b) in a_words.iter().zip(b_words) {
+        if a != b {
+            return u64::from_be_bytes(*a).cmp(&u64::from_be_bytes(*b));
+        }
+    }
+    for (a, b) in a_tail.iter().zip(b_tail) {
+        if a != b {
+            return a.cmp(b);
+        }
+    }
+    a.len().cmp(&b.len())
+}
+
+/// The length of the common prefix.
+#[inline]
+pub(super) fn common(a: &[u8], b: &[u8]) -> usize {
+    let words = a.as_chunks::<8>().0.iter().zip(b.as_chunks::<8>().0);
+    let whole = 8 * words.take_while(|(a, b)| a == b).count();
+    let rest = a[whole..].iter().zip(&b[whole..]);
+    whole + rest.take_while(|(a, b)| a == b).count()
+}
+
+/// The rest of a key that starts with `prefix`. Otherwise, how the key compares with all keys that do.
+#[inline]
+pub(super) fn strip<'a>(key: &'a [u8], prefix: &[u8]) -> Result<&'a [u8], Ordering> {
+    let (start, rest) = key.split_at(prefix.len().min(key.len()));
+    match compare(start, prefix) {
+        Ordering::Equal => Ok(rest),
+        order => Err(order),
+    }
+}
+
+/// The first eight bytes, padded with zeros. A smaller head means a smaller key.
+#[inline]
+pub(super) fn head(key: &[u8]) -> u64 {
+    match key.first_chunk() {
+        Some(word) => u64::from_be_bytes(*word),
+        None => (key.iter().zip((0..8).rev())).fold(0, |word, (byte, place)| {
+            word | u64::from(*byte) << (8 * place)
+        }),
+    }
+}
+
+/// The smallest key that is greater than `key`.
+pub(super) fn successor(key: &[u8]) -> Bytes {
+    [key, &[0]].concat().into()
+}
+
+/// The number of sorted heads at or below `wanted`.
+///
+/// The heads of a section are seldom in the processor's cache, and a binary search would wait for one cache line after another. So this
+/// counts one head of each line, with loads that do not depend on each other, and then the heads of one line.
+#[inline]
+fn count_up_to(heads: &[u64], wanted: u64) -> usize {
+    if heads.len() > 128 {
+        return heads.partition_point(|head| *head <= wanted);
+    }
+    let lines = heads.as_chunks::<8>().0.iter();
+    let start = 8 * lines.filter(|line| line[7] <= wanted).count();
+    let line = heads[start..].iter().take(8);
+    start + line.filter(|head| **head <= wanted).count()
+}
+
+/// Sorted keys that divide the key space into intervals. They are stored without their common prefix.
+#[derive(Default)]
+pub(super) struct Fences {
+    prefix: Box<[u8]>,
+    heads: Box<[u64]>,
+    /// Where each key starts in `rests`, and where the last one ends.
+    starts: Box<[usize]>,
+    rests: Box<[u8]>,
+}
+
+impl Fences {
+    pub(super) fn new(keys: &[&[u8]]) -> Self {
+        let Some(first) = keys.first() else {
+            return Self::default();
+        };
+        let prefix = keys
+            .iter()
+            .fold(*first, |all, key| &all[..common(all, key)]);
+        let (mut rests, mut starts) = (Vec::new(), vec![0]);
+        for key in keys {
+            rests.extend_from_slice(&key[prefix.len()..]);
+            starts.push(rests.len());
+        }
+        Self {
+            prefix: prefix.into(),
+            heads: keys.iter().map(|key| head(&key[prefix.len()..])).collect(),
+            starts: starts.into(),
+            rests: rests.into(),
+        }
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.prefix.len() + 16 * self.heads.len() + self.rests.len()
+    }
+
+    /// The interval of a key: the number of fences at or below it.
+    #[inline]
+    pub(super) fn interval(&self, key: &[u8]) -> usize {
+        let rest = match strip(key, &self.prefix) {
+            Ok(rest) => rest,
+            Err(Ordering::Less) => return 0,
+            Err(_) => return self.heads.len(),
+        };
+        let wanted = head(rest);
+        let mut high = count_up_to(&self.heads, wanted);
+        if high == 0 || self.heads[high - 1] != wanted {
+            return high;
+        }
+        let mut low = self.heads[..high].partition_point(|head| *head < wanted);
+        while low < high {
+            let middle = low.midpoint(high);
+            let fence = &self.rests[self.starts[middle]..self.starts[middle + 1]];
+            if compare(fence, rest).is_le() {
+                low = middle + 1;
+            } else {
+                high = middle;
+            }
+        }
+        low
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn key() -> impl Strategy<Value = Vec<u8>> {
+        let tail = prop::collection::vec(prop::sample::select(vec![0, 1, 255]), 0..12);
+        (0..3_usize, tail).prop_map(|(words, tail)| [vec![1; 7 * words], tail].concat())
+    }
+
+    proptest! {
+        #[test]
+        fn fences_and_comparisons_agree_with_the_order_of_slices(
+            fences in prop::collection::btree_set(key(), 0..40),
+            key in key(),
+        ) {
+            let fences: Vec<&[u8]> = fences.iter().map(Vec::as_slice).collect();
+            let below = fences.iter().filter(|fence| **fence <= &key[..]).count();
+            prop_assert_eq!(Fences::new(&fences).interval(&key), below);
+            for fence in fences {
+                prop_assert_eq!(compare(fence, &key), fence.cmp(&key));
+                let same = fence.iter().zip(&key).take_while(|(a, b)| a == b);
+                prop_assert_eq!(common(fence, &key), same.count());
+            }
+        }
+    }
+}

@@ -1,0 +1,266 @@
+//! Writes sorted rows into new tables; `table` has the format.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use raft_log::vfs::{OpenMode, VfsFile};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::codec::{put_bytes, put_checksum, put_number};
+use super::files::{Files, TABLE_SUFFIX, failed, sync_dir};
+use super::filter::Filter;
+use super::keys::{common, successor};
+use super::page::{PAGE_BYTES_MAX, PageBuilder};
+use super::table::{Block, MAGIC, Table};
+use super::tree::{Extent, Size};
+use crate::EngineError;
+
+/// A section ends with this many pages, or with the bytes of twice as many.
+const SECTION_PAGES: usize = if cfg!(test) { 4 } else { 128 };
+/// The unit of the kernel's cache. A page that ends just before a boundary is padded, so that the next page lies in one unit.
+const ALIGNMENT: u64 = 4096;
+const PADDING_MAX: u64 = 256;
+/// What the disk gets at once. A whole table at its sync would delay each sync of the log by 15 ms.
+const WRITE_BYTES: usize = 256 << 10;
+
+/// The blocks of an index or a directory, and the fences between them.
+#[derive(Default)]
+struct BlockList {
+    blocks: Vec<Block>,
+    fences: Vec<u8>,
+}
+
+impl BlockList {
+    /// Appends the list, and empties it. The first offset counts from `start`.
+    fn encode(&mut self, mut start: u64, out: &mut Vec<u8>) {
+        put_number(out, self.blocks.len() as u64);
+        for block in self.blocks.drain(..) {
+            put_number(out, block.offset - start);
+            put_number(out, block.len.into());
+            put_checksum(out, block.checksum);
+            start = block.end();
+        }
+        out.append(&mut self.fences);
+    }
+}
+
+/// One table that is being written.
+struct TableWriter {
+    id: u64,
+    path: PathBuf,
+    file: Box<dyn VfsFile>,
+    /// Bytes in the file; `buffer` follows them.
+    written: u64,
+    buffer: Vec<u8>,
+    page_bytes: usize,
+    page: PageBuilder,
+    pages: BlockList,
+    hashes: Vec<u64>,
+    sections: BlockList,
+    first: Bytes,
+    size: Size,
+}
+
+impl TableWriter {
+    fn create(files: &Files, id: u64, first: &[u8]) -> Result<Self, EngineError> {
+        let path = files.path(id, TABLE_SUFFIX);
+        let file = files.vfs.open(&path, OpenMode::CreateNew);
+        Ok(Self {
+            id,
+            file: file.map_err(failed("create", &path))?,
+            path,
+            written: 0,
+            buffer: Vec::new(),
+            page_bytes: PAGE_BYTES_MAX.min(files.options.block_bytes as usize),
+            page: PageBuilder::default(),
+            pages: BlockList::default(),
+            hashes: Vec::new(),
+            sections: BlockList::default(),
+            first: Bytes::copy_from_slice(first),
+            size: Size::default(),
+        })
+    }
+
+    /// The bytes of all finished pages and sections.
+    fn len(&self) -> u64 {
+        self.written + self.buffer.len() as u64
+    }
+
+    #[inline]
+    fn push(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), EngineError> {
+        if !self.page.push(key, value, self.page_bytes) {
+            self.start_page(key)?;
+            self.page.push(key, value, self.page_bytes);
+        }
+        self.hashes.push(xxh3_64(key));
+        self.size.rows += 1;
+        self.size.tombstones += u64::from(value.is_none());
+        Ok(())
+    }
+
+    /// Finishes the page, and perhaps the section, before the row with this key.
+    fn start_page(&mut self, key: &[u8]) -> Result<(), EngineError> {
+        let last = self.page.last_key().expect("an empty page takes any row");
+        assert!(last < key, "rows come in order");
+        let fence = &key[..=common(last, key)];
+        self.finish_page();
+        let section_bytes = self.len() - self.pages.blocks[0].offset;
+        if self.pages.blocks.len() < SECTION_PAGES
+            && section_bytes < (2 * SECTION_PAGES * self.page_bytes) as u64
+        {
+            put_bytes(&mut self.pages.fences, fence);
+            self.pad(PADDING_MAX);
+        } else {
+            self.finish_section();
+            put_bytes(&mut self.sections.fences, fence);
+            self.pad(section_bytes / 64);
+        }
+        if self.buffer.len() >= WRITE_BYTES {
+            let from = self.written;
+            self.write()?;
+            // Whole units only: the kernel would write the last one twice.
+            (self.file).start_writeback(
+                from - from % ALIGNMENT,
+                self.written - self.written % ALIGNMENT,
+            );
+        }
+        Ok(())
+    }
+
+    fn pad(&mut self, bytes_max: u64) {
+        let missing = self.len().next_multiple_of(ALIGNMENT) - self.len();
+        if missing <= bytes_max {
+            self.buffer.resize(self.buffer.len() + missing as usize, 0);
+        }
+    }
+
+    /// The block from a position in the buffer to its end.
+    fn block_from(&self, start: usize) -> Block {
+        let bytes = &self.buffer[start..];
+        Block {
+            offset: self.written + start as u64,
+            len: bytes.len().try_into().expect("a batch limits its values"),
+            checksum: xxh3_64(bytes),
+        }
+    }
+
+    fn finish_page(&mut self) {
+        let start = self.buffer.len();
+        self.page.finish(&mut self.buffer);
+        self.pages.blocks.push(self.block_from(start));
+    }
+
+    fn finish_section(&mut self) {
+        let (start, first_page) = (self.buffer.len(), self.pages.blocks[0].offset);
+        put_number(&mut self.buffer, first_page);
+        self.pages.encode(first_page, &mut self.buffer);
+        Filter::encode(&self.hashes, &mut self.buffer);
+        self.hashes.clear();
+        self.sections.blocks.push(self.block_from(start));
+    }
+
+    fn write(&mut self) -> Result<(), EngineError> {
+        let written = self.file.write_all_at(&self.buffer, self.written);
+        written.map_err(failed("write", &self.path))?;
+        self.written = self.len();
+        self.buffer.clear();
+        Ok(())
+    }
+
+    /// Completes and syncs the file.
+    fn finish(mut self, files: &Arc<Files>) -> Result<Arc<Extent>, EngineError> {
+        let to = successor(self.page.last_key().expect("a table starts with a row"));
+        self.finish_page();
+        self.finish_section();
+        let start = self.buffer.len();
+        self.buffer.extend_from_slice(MAGIC);
+        put_number(&mut self.buffer, self.id);
+        self.sections.encode(0, &mut self.buffer);
+        let table = Table::new(files, self.id, self.block_from(start));
+        self.write()?;
+        self.file.sync_data().map_err(failed("sync", &self.path))?;
+        self.size.bytes = self.written;
+        Ok(Extent::new(table, self.first, to, self.size))
+    }
+}
+
+/// The tables of one flush or merge step. After an error it must be dropped, and the files in [`Output::created`] removed.
+pub(super) struct Output {
+    files: Arc<Files>,
+    table: Option<TableWriter>,
+    finished: Vec<Arc<Extent>>,
+    finished_bytes: u64,
+    pub(super) created: Vec<u64>,
+}
+
+impl Output {
+    pub(super) fn new(files: &Arc<Files>) -> Self {
+        Self {
+            files: Arc::clone(files),
+            table: None,
+            finished: Vec::new(),
+            finished_bytes: 0,
+            created: Vec::new(),
+        }
+    }
+
+    /// Bytes in finished tables.
+    pub(super) fn finished_bytes(&self) -> u64 {
+        self.finished_bytes
+    }
+
+    /// Finishes the current table if the row with this key belongs in a new one.
+    ///
+    /// The first byte of a key names a table of the state machine, and those grow differently. Files that do not span two of them overlap
+    /// less, so merges can move them without rewriting them.
+    #[inline]
+    pub(super) fn split_before(&mut self, key: &[u8]) -> Result<(), EngineError> {
+        let is_due = self.table.as_ref().is_some_and(|table| {
+            let bytes = table.len();
+            bytes >= self.files.small_bytes()
+                && (bytes >= self.files.options.table_bytes
+                    || table.page.last_key().map(<[u8]>::first) != Some(key.first()))
+        });
+        if is_due { self.finish_table() } else { Ok(()) }
+    }
+
+    /// Adds a row after [`Output::split_before`]. A new table takes its id from `next_id`.
+    #[inline]
+    pub(super) fn push(
+        &mut self,
+        key: &[u8],
+        value: Option<&[u8]>,
+        next_id: &mut u64,
+    ) -> Result<(), EngineError> {
+        let table = match &mut self.table {
+            Some(table) => table,
+            None => {
+                let id = *next_id;
+                *next_id += 1;
+                self.created.push(id);
+                self.table
+                    .insert(TableWriter::create(&self.files, id, key)?)
+            }
+        };
+        table.push(key, value)
+    }
+
+    fn finish_table(&mut self) -> Result<(), EngineError> {
+        if let Some(table) = self.table.take() {
+            let extent = table.finish(&self.files)?;
+            self.finished_bytes += extent.size.bytes;
+            self.finished.push(extent);
+        }
+        Ok(())
+    }
+
+    /// Makes all tables and their names durable, and returns them in order.
+    pub(super) fn finish(&mut self) -> Result<Vec<Arc<Extent>>, EngineError> {
+        self.finish_table()?;
+        if !self.finished.is_empty() {
+            sync_dir(&*self.files.vfs, &self.files.dir)?;
+        }
+        Ok(std::mem::take(&mut self.finished))
+    }
+}

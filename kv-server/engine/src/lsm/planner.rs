@@ -1,0 +1,360 @@
+//! Decides which runs to merge, and divides a merge into steps.
+//!
+//! A *merge* moves the rows of neighbouring runs into the oldest of them, interval by interval. Each step commits by itself, so a merge needs
+//! room for a few tables only, several merges can take turns, and a crash loses one step at most.
+//!
+//! | cause | what is merged |
+//! |---|---|
+//! | four runs of similar size | those runs |
+//! | the newer runs have half the bytes of the oldest, or tombstones for a quarter of its rows | all runs |
+//! | reads or deletions have paid for an extent | the newer runs into that extent |
+//! | half of a table is unused, or is tombstones that hide nothing | its extents, each by itself |
+//! | a request to reclaim space | all runs, and every extent with garbage |
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+
+use super::cursor::Cursor;
+use super::files::Files;
+use super::tree::{Extent, Run, Runs, Size, extents};
+use crate::EngineError;
+
+/// So many runs of similar size are merged.
+const FAN_IN: usize = 4;
+/// With so many runs, the smallest neighbours are merged although their sizes differ.
+const RUNS_UNEVEN: usize = 12;
+
+/// A merge in progress.
+pub(super) struct Merge {
+    /// The ids of the oldest and the newest run. Other merges may remove runs in between.
+    oldest: u64,
+    newest: u64,
+    /// The keys that are left.
+    from: Bytes,
+    to: Bytes,
+    /// It also rewrites extents with garbage that no newer row touches.
+    cleans: bool,
+}
+
+/// What one step does.
+pub(super) struct Step {
+    /// The runs of the merge. The last one is the target.
+    pub(super) runs: Vec<Arc<Run>>,
+    /// The step removes the other runs' extents from here to its end. They have no row before `from`.
+    pub(super) trim_from: Bytes,
+    /// The interval that the step replaces in the target.
+    pub(super) from: Bytes,
+    pub(super) to: Bytes,
+    pub(super) action: Action,
+}
+
+pub(super) enum Action {
+    Rewrite,
+    /// The extent overlaps nothing, and goes into the target as it is.
+    Move(Arc<Extent>),
+    /// The other runs have extents without rows left, and the target does not change.
+    Trim,
+}
+
+impl Merge {
+    fn of(runs: &Runs, cleans: bool) -> Option<Self> {
+        let ends = runs.iter().filter_map(|run| run.extents.last());
+        Some(Self {
+            oldest: runs.last()?.id,
+            newest: runs.first()?.id,
+            from: Bytes::new(),
+            to: ends.map(|extent| extent.to.clone()).max()?,
+            cleans,
+        })
+    }
+
+    /// Merges `runs` into an extent of the last one.
+    fn into_extent(runs: &Runs, extent: &Extent) -> Option<Self> {
+        Some(Self {
+            from: extent.from.clone(),
+            to: extent.to.clone(),
+            ..Self::of(runs, true)?
+        })
+    }
+
+    /// Plans the next step; none when the merge is complete. It reads one page of each newer run.
+    fn step(&self, all: &Runs, files: &Files) -> Result<Option<Step>, EngineError> {
+        let is_input = |run: &&Arc<Run>| (self.oldest..=self.newest).contains(&run.id);
+        let runs: Vec<_> = all.iter().filter(is_input).cloned().collect();
+        let Some((target, newer)) = runs.split_last().filter(|_| self.from < self.to) else {
+            return Ok(None);
+        };
+        let mut firsts = Vec::new();
+        for run in newer {
+            let mut cursor =
+                Cursor::background(None, std::slice::from_ref(run), &self.from, Some(&self.to));
+            firsts.extend(
+                cursor
+                    .next_row()?
+                    .map(|(key, _)| (Bytes::copy_from_slice(key), run)),
+            );
+        }
+        firsts.sort_by(|a, b| a.0.cmp(&b.0));
+        let targets = target.overlapping(&self.from, &self.to);
+        let garbage = targets
+            .iter()
+            .find(|extent| self.cleans && extent.has_garbage());
+        let starts = [
+            firsts.first().map(|(key, _)| key),
+            garbage.map(|extent| (&extent.from).max(&self.from)),
+        ];
+        let (from, to, action) = match starts.into_iter().flatten().min() {
+            None if newer
+                .iter()
+                .all(|run| run.overlapping(&self.from, &self.to).is_empty()) =>
+            {
+                return Ok(None);
+            }
+            None => (self.from.clone(), self.to.clone(), Action::Trim),
+            Some(start) => match self.movable(start, &firsts, target, files) {
+                Some(extent) => (extent.from.clone(), extent.to.clone(), Action::Move(extent)),
+                None => {
+                    let (from, to) = self.interval_at(start, target, files);
+                    // Otherwise the step could stop inside such an extent, and leave a rest that is too small to move.
+                    let later = newer.iter().flat_map(|run| run.overlapping(start, &to));
+                    let movable = later.filter(|extent| {
+                        let overlaps =
+                            |run: &&Arc<Run>| !run.overlapping(&extent.from, &extent.to).is_empty();
+                        extent.from > start
+                            && self.is_worth_moving(extent, files)
+                            && runs.iter().filter(overlaps).count() == 1
+                    });
+                    let to = movable
+                        .map(|extent| &extent.from)
+                        .min()
+                        .unwrap_or(&to)
+                        .clone();
+                    (from, to, Action::Rewrite)
+                }
+            },
+        };
+        Ok(Some(Step {
+            trim_from: (&from).min(&self.from).clone(),
+            from,
+            to,
+            action,
+            runs,
+        }))
+    }
+
+    /// The extent of a newer run that has the key `start`, if it is worth keeping and overlaps no other row.
+    fn movable(
+        &self,
+        start: &Bytes,
+        firsts: &[(Bytes, &Arc<Run>)],
+        target: &Run,
+        files: &Files,
+    ) -> Option<Arc<Extent>> {
+        let (_, run) = firsts.first().filter(|(key, _)| key == start)?;
+        let extent = run.find(start)?;
+        let limit = firsts.get(1).map_or(&self.to, |(key, _)| key);
+        let is_alone = extent.from >= self.from
+            && extent.to <= limit
+            && target.overlapping(&extent.from, &extent.to).is_empty();
+        (is_alone && self.is_worth_moving(extent, files)).then(|| Arc::clone(extent))
+    }
+
+    fn is_worth_moving(&self, extent: &Extent, files: &Files) -> bool {
+        let has_garbage = extent.size.tombstones > 0 || (self.cleans && extent.has_garbage());
+        !has_garbage && extent.size.bytes >= files.small_bytes()
+    }
+
+    /// The interval to rewrite for the key `start`: the target's extent or gap there, with small neighbours.
+    fn interval_at(&self, start: &Bytes, target: &Run, files: &Files) -> (Bytes, Bytes) {
+        let is_small = |extent: &Extent| extent.size.bytes < files.small_bytes();
+        let span = target.span(start, Some(&self.to));
+        let (before, after) = (&target.extents[..span.start], &target.extents[span]);
+        let from = match (before.last(), after.first()) {
+            (_, Some(holder)) if holder.from <= start => &holder.from,
+            (Some(before), _) if is_small(before) => &before.from,
+            _ => start,
+        };
+        let mut bytes = 0;
+        let next = after.iter().find(|extent| {
+            let is_full = bytes >= files.options.table_bytes;
+            bytes += extent.size.bytes;
+            extent.from > start && (is_full || !is_small(extent))
+        });
+        (
+            from.clone(),
+            next.map_or(&self.to, |next| &next.from).clone(),
+        )
+    }
+}
+
+/// Identifies a merge while one of its steps runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Turn {
+    Tier(usize),
+    Extent,
+    Reclaim,
+}
+
+#[derive(Default)]
+pub(super) struct Planner {
+    /// Merges of whole runs. Each has newer runs than the one before it.
+    tiers: Vec<Merge>,
+    /// A merge into one extent.
+    extent: Option<Merge>,
+    reclaim: Option<Merge>,
+    turns: usize,
+    /// Nothing was to do at the last look, and the runs have not changed since.
+    is_settled: bool,
+}
+
+impl Planner {
+    pub(super) fn runs_changed(&mut self) {
+        self.is_settled = false;
+    }
+
+    /// Starts a merge that frees all space that can be freed. No step may be running.
+    pub(super) fn start_reclaim(&mut self, runs: &Runs) {
+        *self = Self {
+            reclaim: Merge::of(runs, true),
+            ..Self::default()
+        };
+    }
+
+    pub(super) fn is_reclaiming(&self) -> bool {
+        self.reclaim.is_some()
+    }
+
+    /// The runs that the largest merge does not cover. Its own runs stay until its last step, so a flush must not wait for them.
+    pub(super) fn backlog(&self, runs: &Runs) -> usize {
+        let largest = self.reclaim.as_ref().or(self.tiers.first());
+        runs.partition_point(|run| largest.is_none_or(|merge| run.id > merge.newest))
+    }
+
+    fn merge(&mut self, turn: Turn) -> Option<&mut Merge> {
+        match turn {
+            Turn::Tier(at) => self.tiers.get_mut(at),
+            Turn::Extent => self.extent.as_mut(),
+            Turn::Reclaim => self.reclaim.as_mut(),
+        }
+    }
+
+    /// Continues a merge at this key.
+    pub(super) fn advance(&mut self, turn: Turn, to: Bytes) {
+        self.merge(turn).expect("its step was running").from = to;
+    }
+
+    /// The next step of any merge. The smallest merge gets every second turn, and the largest is never starved.
+    pub(super) fn next(
+        &mut self,
+        runs: &Runs,
+        files: &Files,
+        is_flushing: bool,
+    ) -> Result<Option<(Turn, Step)>, EngineError> {
+        self.is_settled &= !files.has_paid.swap(false, Ordering::AcqRel);
+        while !self.is_settled {
+            self.start_merges(runs, files);
+            // A flush pays with tombstones that no merge can see before its commit.
+            if self.extent.is_none() && self.reclaim.is_none() && !is_flushing {
+                // A merge of whole runs leaves partly used tables behind it until it is complete.
+                let is_quiet = self.tiers.is_empty();
+                self.extent = paid(runs).or_else(|| is_quiet.then(|| wasteful(runs, files))?);
+            }
+            let smallest = Turn::Tier(self.tiers.len().saturating_sub(1));
+            let turns = [
+                smallest,
+                Turn::Reclaim,
+                smallest,
+                Turn::Extent,
+                smallest,
+                Turn::Tier(0),
+            ];
+            let turn = (0..turns.len()).find_map(|_| {
+                self.turns += 1;
+                let turn = turns[self.turns % turns.len()];
+                self.merge(turn).map(|_| turn)
+            });
+            let Some(turn) = turn else {
+                self.is_settled = true;
+                break;
+            };
+            if let Some(step) = self.merge(turn).expect("just found").step(runs, files)? {
+                return Ok(Some((turn, step)));
+            }
+            match turn {
+                Turn::Tier(at) => drop(self.tiers.remove(at)),
+                Turn::Extent => self.extent = None,
+                Turn::Reclaim => self.reclaim = None,
+            }
+        }
+        Ok(None)
+    }
+
+    fn start_merges(&mut self, runs: &Runs, files: &Files) {
+        let Some((oldest, newer)) = runs.split_last() else {
+            return;
+        };
+        let newer = Size::sum(newer.iter().map(|run| run.size));
+        let is_due = runs.len() > 1
+            && (newer.bytes >= oldest.size.bytes / 2 || newer.tombstones > oldest.size.rows / 4);
+        let largest = self.reclaim.as_ref().or(self.tiers.first());
+        if is_due && largest.is_none_or(|merge| merge.oldest > oldest.id) {
+            self.tiers = Vec::from_iter(Merge::of(runs, false));
+        }
+        let busy = self.tiers.last().or(self.reclaim.as_ref());
+        let free = runs.partition_point(|run| busy.is_none_or(|merge| run.id > merge.newest));
+        let tier = similar(&runs[..free], files.small_bytes());
+        self.tiers
+            .extend(tier.and_then(|runs| Merge::of(runs, false)));
+    }
+}
+
+/// The newest neighbouring runs that should become one. Runs below `floor` bytes count as equal.
+fn similar(runs: &Runs, floor: u64) -> Option<&Runs> {
+    let bytes = |run: &Arc<Run>| run.size.bytes.max(floor);
+    for start in 0..runs.len() {
+        let mut largest = bytes(&runs[start]);
+        let fits = |run: &&Arc<Run>| {
+            let fits = bytes(run) / 2 < largest;
+            largest = largest.max(bytes(run));
+            fits
+        };
+        let count = runs[start..].iter().take_while(fits).count();
+        if count >= FAN_IN {
+            return Some(&runs[start..start + count]);
+        }
+    }
+    let cost = |runs: &&Runs| Size::sum(runs.iter().map(|run| run.size)).bytes;
+    (runs.len() >= RUNS_UNEVEN).then(|| runs.windows(FAN_IN).min_by_key(cost))?
+}
+
+/// A merge into an extent that reads or deletions have paid for, the oldest run first.
+fn paid(runs: &Runs) -> Option<Merge> {
+    (0..runs.len()).rev().find_map(|at| {
+        let extent = runs[at].extents.iter().find(|extent| extent.take_paid())?;
+        Merge::into_extent(&runs[..=at], extent)
+    })
+}
+
+/// A rewrite of an extent whose table is mostly garbage.
+fn wasteful(runs: &Runs, files: &Files) -> Option<Merge> {
+    let mut used = BTreeMap::<u64, u64>::new();
+    for extent in extents(runs) {
+        let used = used.entry(extent.table.id).or_default();
+        *used = used.saturating_add(extent.size.bytes);
+    }
+    (0..runs.len()).find_map(|at| {
+        let extent = runs[at].extents.iter().find(|extent| {
+            let (all, used) = (extent.table.file_bytes(), used[&extent.table.id]);
+            let is_unused = all.saturating_sub(used) > used.max(files.small_bytes() / 2);
+            let hides_nothing = || {
+                let mut older = runs[at + 1..].iter();
+                older.all(|run| run.overlapping(&extent.from, &extent.to).is_empty())
+            };
+            is_unused || (extent.size.tombstones > extent.size.rows / 2 && hides_nothing())
+        })?;
+        Merge::into_extent(&runs[at..=at], extent)
+    })
+}

@@ -1,0 +1,260 @@
+//! Iterates over the rows of one run, in one direction.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use super::files::Buffer;
+use super::page::Page;
+use super::table::{Section, Table};
+use super::tree::{Extent, Run};
+use crate::EngineError;
+
+/// The most that one call reads ahead.
+const READ_AHEAD_BYTES_MAX: u64 = 256 << 10;
+
+/// What a scan covers, and how it reads.
+pub(super) struct Scope {
+    /// Inclusive.
+    pub(super) from: Vec<u8>,
+    /// Exclusive.
+    pub(super) to: Option<Vec<u8>>,
+    pub(super) is_backward: bool,
+    /// A scan of the worker fills no cache and pays for no merge.
+    pub(super) is_background: bool,
+}
+
+impl Scope {
+    /// Takes the next number of a range, from the end at which the scan starts.
+    #[inline]
+    pub(super) fn next(&self, range: &mut Range<usize>) -> Option<usize> {
+        match self.is_backward {
+            true => range.next_back(),
+            false => range.next(),
+        }
+    }
+
+    /// The numbers below `len` that the scan reaches after `at`.
+    fn after(&self, at: usize, len: usize) -> Range<usize> {
+        match self.is_backward {
+            true => 0..at,
+            false => at + 1..len,
+        }
+    }
+
+    /// The part of an extent's interval that the scan covers.
+    #[inline]
+    fn clip<'a>(&'a self, extent: &'a Extent) -> (&'a [u8], &'a [u8]) {
+        let to = self
+            .to
+            .as_deref()
+            .map_or(&extent.to[..], |to| to.min(&extent.to));
+        (self.from.as_slice().max(&extent.from), to)
+    }
+}
+
+/// Neighbouring pages that were read with one call, because they are not cached.
+#[derive(Default)]
+struct Window {
+    buffer: Buffer,
+    /// The bytes of the current table that the buffer holds.
+    range: Range<u64>,
+    /// How far the next read goes beyond its page. It grows with each read, since a scan that has gone far is likely to go on.
+    ahead: u64,
+}
+
+impl Window {
+    /// Where a verified page lies in the buffer.
+    fn page(
+        &mut self,
+        table: &Arc<Table>,
+        section: &Section,
+        at: usize,
+        scope: &Scope,
+    ) -> Result<Range<usize>, EngineError> {
+        let block = section.pages[at].block;
+        if block.offset < self.range.start || block.end() > self.range.end {
+            let mut range = block.offset..block.end();
+            let limit = u64::from(block.len) + self.ahead;
+            let mut neighbours = scope.after(at, section.pages.len());
+            while let Some(next) = scope.next(&mut neighbours) {
+                let next = section.pages[next].block;
+                let wider = range.start.min(next.offset)..range.end.max(next.end());
+                if wider.end - wider.start > limit {
+                    break;
+                }
+                range = wider;
+            }
+            self.range = 0..0;
+            let buffer = self.buffer.first((range.end - range.start) as usize);
+            table.read(buffer, range.start)?;
+            self.range = range;
+            self.ahead = READ_AHEAD_BYTES_MAX.min(2 * self.ahead + (13 << 10));
+        }
+        let start = (block.offset - self.range.start) as usize;
+        let place = start..start + block.len as usize;
+        table.verify_page(block, &self.buffer.bytes()[place.clone()])?;
+        Ok(place)
+    }
+}
+
+/// A cursor is *parked* before each extent: it has read nothing of it, and its key is only a bound. So a scan that ends before an extent
+/// does not pay for it.
+pub(super) struct RunCursor {
+    run: Arc<Run>,
+    /// The current extent. This and the ranges below hold what is left to visit.
+    extent: usize,
+    extents: Range<usize>,
+    sections: Range<usize>,
+    pages: Range<usize>,
+    rows: Range<usize>,
+    /// None while parked.
+    section: Option<Arc<Section>>,
+    /// The current page: cached, or at `place` in the window.
+    cached: Option<Arc<[u8]>>,
+    place: Range<usize>,
+    window: Window,
+    /// Where the current value lies in the page.
+    value: Option<Range<usize>>,
+    pub(super) has_read: bool,
+}
+
+impl RunCursor {
+    /// A parked cursor, with its bound in `key`; none if no extent overlaps the scope.
+    pub(super) fn new(run: &Arc<Run>, scope: &Scope, key: &mut Vec<u8>) -> Option<Self> {
+        let extents = run.span(&scope.from, scope.to.as_deref());
+        if extents.is_empty() {
+            return None;
+        }
+        let mut cursor = Self {
+            run: Arc::clone(run),
+            extent: 0,
+            extents,
+            sections: 0..0,
+            pages: 0..0,
+            rows: 0..0,
+            section: None,
+            cached: None,
+            place: 0..0,
+            window: Window::default(),
+            value: None,
+            has_read: false,
+        };
+        cursor.park(scope, key);
+        Some(cursor)
+    }
+
+    #[inline]
+    pub(super) fn is_parked(&self) -> bool {
+        self.section.is_none()
+    }
+
+    pub(super) fn extent(&self) -> &Extent {
+        &self.run.extents[self.extent]
+    }
+
+    #[inline]
+    fn page(&self) -> &[u8] {
+        match &self.cached {
+            Some(page) => page,
+            None => &self.window.buffer.bytes()[self.place.clone()],
+        }
+    }
+
+    #[inline]
+    pub(super) fn value(&self) -> Option<&[u8]> {
+        Some(&self.page()[self.value.clone()?])
+    }
+
+    /// Moves to the next row or extent, and updates `key`. False at the end.
+    #[inline]
+    pub(super) fn advance(
+        &mut self,
+        scope: &Scope,
+        key: &mut Vec<u8>,
+    ) -> Result<bool, EngineError> {
+        match scope.next(&mut self.rows) {
+            Some(row) => {
+                self.show(row, key);
+                Ok(true)
+            }
+            None => self.turn_page(scope, key),
+        }
+    }
+
+    /// `key` starts with the page's prefix.
+    #[inline]
+    fn show(&mut self, row: usize, key: &mut Vec<u8>) {
+        let page = Page::new(self.page());
+        let (suffix, value) = page.row(row);
+        key.truncate(page.prefix().len());
+        key.extend_from_slice(suffix);
+        self.value = value;
+    }
+
+    /// Parks before the next extent; false if there is none.
+    fn park(&mut self, scope: &Scope, key: &mut Vec<u8>) -> bool {
+        (self.section, self.window.range) = (None, 0..0);
+        let Some(extent) = scope.next(&mut self.extents) else {
+            return false;
+        };
+        self.extent = extent;
+        let (from, to) = scope.clip(self.extent());
+        key.clear();
+        key.extend_from_slice(if scope.is_backward { to } else { from });
+        true
+    }
+
+    #[inline(never)]
+    fn turn_page(&mut self, scope: &Scope, key: &mut Vec<u8>) -> Result<bool, EngineError> {
+        loop {
+            let extent = &self.run.extents[self.extent];
+            let (table, (from, to)) = (&extent.table, scope.clip(extent));
+            let at = if self.section.is_none() {
+                self.has_read = true;
+                let (directory, start) = (table.directory()?, &key[..]);
+                let at = directory.fences.interval(start);
+                self.sections = scope.after(at, directory.sections.len());
+                let section = self.section.insert(Arc::clone(table.section(at)?.get()));
+                let at = section.fences.interval(start);
+                self.pages = scope.after(at, section.pages.len());
+                at
+            } else if let Some(at) = scope.next(&mut self.pages) {
+                at
+            } else if let Some(at) = scope.next(&mut self.sections) {
+                let section = self.section.insert(Arc::clone(table.section(at)?.get()));
+                self.pages = 0..section.pages.len();
+                continue;
+            } else {
+                return Ok(self.park(scope, key));
+            };
+            let section = self.section.as_ref().expect("set above");
+            self.cached = match scope.is_background {
+                true => None,
+                false => section.pages[at].slot.read().clone(),
+            };
+            if self.cached.is_none() {
+                self.place = self.window.page(table, section, at, scope)?;
+                if !scope.is_background {
+                    table.files.cache.offer_page(section, at, self.page());
+                }
+            }
+            let page = Page::new(self.page());
+            let mut rows = page.rows_below(from)..page.rows_below(to);
+            let is_last = match scope.is_backward {
+                true => rows.start > 0,
+                false => rows.end < page.rows,
+            };
+            let row = scope.next(&mut rows);
+            key.clear();
+            key.extend_from_slice(page.prefix());
+            self.rows = rows;
+            if is_last {
+                (self.pages, self.sections) = (0..0, 0..0);
+            }
+            if let Some(row) = row {
+                self.show(row, key);
+                return Ok(true);
+            }
+        }
+    }
+}

@@ -1,0 +1,360 @@
+//! Reads a table: an immutable file of sorted rows.
+//!
+//! ```text
+//! table:     section ... | directory
+//! section:   page ... | index
+//! index:     start | page count | (gap, length, checksum) x pages | fence x (pages - 1) | filter
+//! directory: magic | table id | section count | (offset, length, checksum) x sections | fence x (sections - 1)
+//! ```
+//!
+//! A fence is a short key above all rows before it, and at or below all rows after it. Each checksum is stored in the parent: a page's in the
+//! index, an index's in the directory, the directory's in the manifest. A lost or misdirected write therefore fails like a flipped bit.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
+
+use arc_swap::{ArcSwapOption, Guard};
+use raft_log::vfs::{OpenMode, VfsFile, is_out_of_files};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::cache::{Cache, PageSlot};
+use super::codec::Reader;
+use super::files::{Buffer, Files, TABLE_SUFFIX, damaged};
+use super::filter::Filter;
+use super::keys::Fences;
+use super::page::Page;
+use crate::{EngineError, Patience, Trouble};
+
+pub(super) const MAGIC: &[u8; 8] = b"FLOTTAB4";
+
+/// A range of a file, and its checksum.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Block {
+    pub(super) offset: u64,
+    pub(super) len: u32,
+    pub(super) checksum: u64,
+}
+
+impl Block {
+    pub(super) fn end(self) -> u64 {
+        self.offset + u64::from(self.len)
+    }
+
+    /// Reads a block that must lie between `start` and `limit`. Its offset counts from `start`.
+    pub(super) fn decode(reader: &mut Reader<'_>, start: u64, limit: u64) -> Option<Self> {
+        let block = Self {
+            offset: start.checked_add(reader.number()?)?,
+            len: reader.number()?.try_into().ok()?,
+            checksum: reader.fixed()?,
+        };
+        (block.offset.checked_add(block.len.into())? <= limit).then_some(block)
+    }
+}
+
+/// Reads `count` blocks in ascending order, of which there is at least one, and the fences between them.
+fn decode_blocks(
+    reader: &mut Reader<'_>,
+    mut start: u64,
+    limit: u64,
+) -> Option<(Vec<Block>, Fences)> {
+    let count = reader.count()?;
+    let mut blocks = Vec::with_capacity(count);
+    for _ in 0..count {
+        let block = Block::decode(reader, start, limit)?;
+        start = block.end();
+        blocks.push(block);
+    }
+    let fences: Option<Vec<_>> = (0..count.checked_sub(1)?).map(|_| reader.bytes()).collect();
+    Some((blocks, Fences::new(&fences?)))
+}
+
+pub(super) struct PageEntry {
+    pub(super) block: Block,
+    pub(super) slot: PageSlot,
+}
+
+/// The decoded index of a section.
+pub(super) struct Section {
+    pub(super) fences: Fences,
+    pub(super) pages: Box<[PageEntry]>,
+    pub(super) filter: Filter,
+    is_used: AtomicBool,
+    cache: Arc<Cache>,
+}
+
+impl Section {
+    /// `limit` is the offset of the index.
+    pub(super) fn decode(bytes: &[u8], limit: u64, cache: &Arc<Cache>) -> Option<Self> {
+        let mut reader = Reader(bytes);
+        let start = reader.number()?;
+        let (blocks, fences) = decode_blocks(&mut reader, start, limit)?;
+        let entry = |block: Block| PageEntry {
+            block,
+            slot: PageSlot::new(block.checksum),
+        };
+        let section = Self {
+            filter: Filter::decode(reader.0)?,
+            fences,
+            pages: blocks.into_iter().map(entry).collect(),
+            is_used: AtomicBool::new(true),
+            cache: Arc::clone(cache),
+        };
+        cache.count_section(section.memory_bytes());
+        Some(section)
+    }
+
+    fn memory_bytes(&self) -> u64 {
+        let parts = self.fences.memory_bytes() + self.filter.memory_bytes();
+        (size_of::<Self>() + size_of_val(&*self.pages) + parts) as u64
+    }
+}
+
+impl Drop for Section {
+    fn drop(&mut self) {
+        let pages = self.pages.iter().map(|page| page.slot.replace(None));
+        self.cache.forget(self.memory_bytes(), pages.sum());
+    }
+}
+
+/// The decoded directory of a table. It has 16 entries for 8 MiB, and is never evicted.
+pub(super) struct Directory {
+    pub(super) fences: Fences,
+    pub(super) sections: Box<[(Block, ArcSwapOption<Section>)]>,
+}
+
+impl Directory {
+    /// `limit` is the offset of the directory.
+    pub(super) fn decode(bytes: &[u8], id: u64, limit: u64) -> Option<Self> {
+        let mut reader = Reader(bytes.strip_prefix(MAGIC)?);
+        reader.number().filter(|found| *found == id)?;
+        let (blocks, fences) = decode_blocks(&mut reader, 0, limit)?;
+        reader.end()?;
+        let entry = |block| (block, ArcSwapOption::empty());
+        let sections = blocks.into_iter().map(entry).collect();
+        Some(Self { fences, sections })
+    }
+}
+
+/// A section that a reader has borrowed from the cache.
+pub(super) struct SectionGuard(Guard<Option<Arc<Section>>>);
+
+impl SectionGuard {
+    #[inline]
+    pub(super) fn get(&self) -> &Arc<Section> {
+        self.0.as_ref().expect("made from a loaded section")
+    }
+}
+
+/// A table. It reads nothing until it is first used.
+pub(super) struct Table {
+    pub(super) id: u64,
+    /// The last block of the file.
+    pub(super) directory_block: Block,
+    pub(super) files: Arc<Files>,
+    directory: OnceLock<Directory>,
+    file: ArcSwapOption<Box<dyn VfsFile>>,
+}
+
+impl Table {
+    pub(super) fn new(files: &Arc<Files>, id: u64, directory_block: Block) -> Arc<Self> {
+        Arc::new(Self {
+            id,
+            directory_block,
+            files: Arc::clone(files),
+            directory: OnceLock::new(),
+            file: ArcSwapOption::empty(),
+        })
+    }
+
+    pub(super) fn file_bytes(&self) -> u64 {
+        self.directory_block.end()
+    }
+
+    pub(super) fn path(&self) -> PathBuf {
+        self.files.path(self.id, TABLE_SUFFIX)
+    }
+
+    /// Closes the file; the next read opens it again.
+    pub(super) fn close(&self) {
+        self.file.store(None);
+    }
+
+    fn try_read(self: &Arc<Self>, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        if let Some(file) = &*self.file.load() {
+            return file.read_exact_at(buffer, offset);
+        }
+        let file = Arc::new(self.files.vfs.open(&self.path(), OpenMode::Read)?);
+        if self.file.swap(Some(Arc::clone(&file))).is_none() {
+            self.files.opened(self);
+        }
+        file.read_exact_at(buffer, offset)
+    }
+
+    /// Fills the buffer. A temporary error is retried for up to a second.
+    pub(super) fn read(
+        self: &Arc<Self>,
+        buffer: &mut [u8],
+        offset: u64,
+    ) -> Result<(), EngineError> {
+        let mut patience = Patience::default();
+        while let Err(error) = self.try_read(buffer, offset) {
+            if is_out_of_files(&error) {
+                self.files.close_all();
+            }
+            if !patience.allows(Trouble::of(&error)) {
+                let context = format!("read {} at offset {offset}", self.path().display());
+                return Err(EngineError::new(context, error));
+            }
+        }
+        Ok(())
+    }
+
+    #[cold]
+    fn malformed(&self, what: &str, block: Block) -> EngineError {
+        let text = format!("the {what} at offset {} is malformed", block.offset);
+        damaged(&self.path(), text)
+    }
+
+    #[inline]
+    fn verify(&self, what: &str, block: Block, bytes: &[u8]) -> Result<(), EngineError> {
+        let (expected, found) = (block.checksum, xxh3_64(bytes));
+        if found == expected {
+            return Ok(());
+        }
+        let offset = block.offset;
+        let text = format!(
+            "the {what} at offset {offset} is damaged: expected checksum {expected:016x}, found {found:016x}"
+        );
+        Err(damaged(&self.path(), text))
+    }
+
+    pub(super) fn verify_page(&self, block: Block, bytes: &[u8]) -> Result<(), EngineError> {
+        self.verify("page", block, bytes)?;
+        match Page::is_valid(bytes) {
+            true => Ok(()),
+            false => Err(self.malformed("page", block)),
+        }
+    }
+
+    fn read_block<T>(
+        self: &Arc<Self>,
+        what: &str,
+        block: Block,
+        decode: impl FnOnce(&[u8]) -> Option<T>,
+    ) -> Result<T, EngineError> {
+        let mut buffer = Buffer::default();
+        let bytes = buffer.first(block.len as usize);
+        self.read(bytes, block.offset)?;
+        self.verify(what, block, bytes)?;
+        decode(bytes).ok_or_else(|| self.malformed(what, block))
+    }
+
+    #[inline]
+    pub(super) fn directory(self: &Arc<Self>) -> Result<&Directory, EngineError> {
+        match self.directory.get() {
+            Some(directory) => Ok(directory),
+            None => self.load_directory(),
+        }
+    }
+
+    #[cold]
+    fn load_directory(self: &Arc<Self>) -> Result<&Directory, EngineError> {
+        let block = self.directory_block;
+        let decode = |bytes: &[u8]| Directory::decode(bytes, self.id, block.offset);
+        let directory = self.read_block("directory", block, decode)?;
+        Ok(self.directory.get_or_init(|| directory))
+    }
+
+    #[inline]
+    pub(super) fn section(self: &Arc<Self>, at: usize) -> Result<SectionGuard, EngineError> {
+        let cached = self.directory()?.sections[at].1.load();
+        let Some(section) = &*cached else {
+            return self.load_section(at);
+        };
+        // A store at every read would move the cache line between the readers' cores.
+        if !section.is_used.load(Relaxed) {
+            section.is_used.store(true, Relaxed);
+        }
+        Ok(SectionGuard(cached))
+    }
+
+    #[inline(never)]
+    fn load_section(self: &Arc<Self>, at: usize) -> Result<SectionGuard, EngineError> {
+        let (block, slot) = &self.directory()?.sections[at];
+        let cache = &self.files.cache;
+        let decode = |bytes: &[u8]| Section::decode(bytes, block.offset, cache);
+        let section = Some(Arc::new(self.read_block("index", *block, decode)?));
+        if slot.swap(section.clone()).is_none() {
+            cache.add_section(self, at);
+        }
+        Ok(SectionGuard(Guard::from_inner(section)))
+    }
+
+    /// For the cache's clock: evicts a section unless it was used since the last call.
+    pub(super) fn keeps_section(&self, at: usize) -> bool {
+        let Some(directory) = self.directory.get() else {
+            return false;
+        };
+        let slot = &directory.sections[at].1;
+        let is_used = (slot.load().as_ref()).is_some_and(|one| one.is_used.swap(false, Relaxed));
+        if !is_used {
+            slot.store(None);
+        }
+        is_used
+    }
+
+    /// Looks up a key, and shows its value to `see`. The result is `None` if the table has no row for the key, and `Some(false)` for a
+    /// tombstone.
+    #[inline]
+    pub(super) fn get(
+        self: &Arc<Self>,
+        key: &[u8],
+        hash: u64,
+        see: &mut dyn FnMut(&[u8]),
+    ) -> Result<Option<bool>, EngineError> {
+        let section = self.section(self.directory()?.fences.interval(key))?;
+        let section = section.get();
+        if !section.filter.may_contain(hash) {
+            return Ok(None);
+        }
+        let at = section.fences.interval(key);
+        let PageEntry { block, slot } = &section.pages[at];
+        let mut find = |bytes: &[u8]| {
+            let page = Page::new(bytes);
+            let (_, value) = page.row(page.search(key).ok()?);
+            Some(value.map(|value| see(&bytes[value])).is_some())
+        };
+        if let Some(bytes) = &*slot.read() {
+            return Ok(find(bytes));
+        }
+        let mut buffer = Buffer::default();
+        let bytes = buffer.first(block.len as usize);
+        self.read(bytes, block.offset)?;
+        self.verify_page(*block, bytes)?;
+        self.files.cache.offer_page(section, at, bytes);
+        Ok(find(bytes))
+    }
+
+    /// False if the filter excludes the key. It does not evict a section to find out.
+    pub(super) fn may_contain(
+        self: &Arc<Self>,
+        key: &[u8],
+        hash: u64,
+    ) -> Result<bool, EngineError> {
+        let directory = self.directory()?;
+        let at = directory.fences.interval(key);
+        if directory.sections[at].1.load().is_none() && !self.files.cache.has_room_for_sections() {
+            return Ok(true);
+        }
+        Ok(self.section(at)?.get().filter.may_contain(hash))
+    }
+
+    /// The page in which a key is, or would be.
+    pub(super) fn page_of(self: &Arc<Self>, key: &[u8]) -> Result<Block, EngineError> {
+        let section = self.section(self.directory()?.fences.interval(key))?;
+        let section = section.get();
+        Ok(section.pages[section.fences.interval(key)].block)
+    }
+}

@@ -1,0 +1,199 @@
+//! The tables as readers see them. A tree is a list of runs, the newest first. A run is a sorted list of extents that do not overlap. An
+//! extent is a key interval of one table. All three are immutable, so a reader that holds a tree holds a snapshot.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use bytes::Bytes;
+
+use super::keys::{Fences, compare};
+use super::table::Table;
+use crate::EngineError;
+
+/// What an extent or a run holds. For a part of a table these are estimates, but `tombstones` is zero only if there are none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Size {
+    pub(super) bytes: u64,
+    pub(super) rows: u64,
+    pub(super) tombstones: u64,
+}
+
+impl Size {
+    pub(super) fn sum(sizes: impl Iterator<Item = Self>) -> Self {
+        sizes.fold(Self::default(), |sum, size| Self {
+            bytes: sum.bytes.saturating_add(size.bytes),
+            rows: sum.rows.saturating_add(size.rows),
+            tombstones: sum.tombstones.saturating_add(size.tombstones),
+        })
+    }
+}
+
+/// The rows of a table from `from` up to, but not including, `to`.
+pub(super) struct Extent {
+    pub(super) table: Arc<Table>,
+    pub(super) from: Bytes,
+    pub(super) to: Bytes,
+    pub(super) size: Size,
+    /// What reads have lost here to newer runs and dead rows, in bytes that a merge handles in the same time.
+    debt: AtomicU64,
+}
+
+impl Extent {
+    pub(super) fn new(table: Arc<Table>, from: Bytes, to: Bytes, size: Size) -> Arc<Self> {
+        Arc::new(Self {
+            table,
+            from,
+            to,
+            size,
+            debt: AtomicU64::new(0),
+        })
+    }
+
+    /// The cost of merging the newer runs into this extent: its rows, as many newer ones, and a commit.
+    fn price(&self) -> u64 {
+        let commit = self.table.files.small_bytes();
+        self.size.bytes.saturating_mul(2).saturating_add(commit)
+    }
+
+    pub(super) fn charge(&self, cost: u64) {
+        let (before, price) = (self.debt.fetch_add(cost, Relaxed), self.price());
+        if before < price && before.saturating_add(cost) >= price {
+            self.table.files.report_paid();
+        }
+    }
+
+    /// Whether reads have paid for a merge. If so, the debt starts again at zero.
+    pub(super) fn take_paid(&self) -> bool {
+        let is_paid = self.debt.load(Relaxed) >= self.price();
+        if is_paid {
+            self.debt.store(0, Relaxed);
+        }
+        is_paid
+    }
+
+    /// Whether rewriting it may free space.
+    pub(super) fn has_garbage(&self) -> bool {
+        self.size.tombstones > 0 || self.size.bytes < self.table.file_bytes()
+    }
+
+    fn part(&self, from: &Bytes, to: &Bytes) -> Result<Arc<Self>, EngineError> {
+        let (first, last) = (self.table.page_of(from)?, self.table.page_of(to)?);
+        let bytes = last.end().saturating_sub(first.offset).min(self.size.bytes);
+        let share = |all: u64| {
+            let scaled = u128::from(all) * u128::from(bytes.max(1));
+            scaled.div_ceil(self.size.bytes.max(1).into()) as u64
+        };
+        let size = Size {
+            bytes,
+            rows: share(self.size.rows),
+            tombstones: share(self.size.tombstones),
+        };
+        let table = Arc::clone(&self.table);
+        Ok(Self::new(table, from.clone(), to.clone(), size))
+    }
+}
+
+pub(super) struct Run {
+    /// A newer run has a greater id.
+    pub(super) id: u64,
+    /// At least one.
+    pub(super) extents: Vec<Arc<Extent>>,
+    pub(super) size: Size,
+    /// The `from` of each extent.
+    fences: Fences,
+}
+
+impl Run {
+    /// None if there are no extents.
+    pub(super) fn new(id: u64, extents: Vec<Arc<Extent>>) -> Option<Arc<Self>> {
+        assert!(
+            extents.is_sorted_by(|a, b| a.to <= b.from),
+            "the extents of a run do not overlap"
+        );
+        let starts: Vec<&[u8]> = extents.iter().map(|extent| &extent.from[..]).collect();
+        let fences = Fences::new(&starts);
+        let size = Size::sum(extents.iter().map(|extent| extent.size));
+        (!extents.is_empty()).then(|| {
+            Arc::new(Self {
+                id,
+                extents,
+                size,
+                fences,
+            })
+        })
+    }
+
+    /// The position of the first extent that ends after the key.
+    #[inline]
+    fn first_after(&self, key: &[u8]) -> usize {
+        let started = self.fences.interval(key);
+        match started.checked_sub(1) {
+            Some(last) if compare(key, &self.extents[last].to).is_lt() => last,
+            _ => started,
+        }
+    }
+
+    /// The extent whose interval contains the key.
+    #[inline]
+    pub(super) fn find(&self, key: &[u8]) -> Option<&Arc<Extent>> {
+        let extent = &self.extents[self.fences.interval(key).checked_sub(1)?];
+        compare(key, &extent.to).is_lt().then_some(extent)
+    }
+
+    /// The positions of the extents that overlap an interval, which must not be empty. Without `to` it has no end.
+    #[inline]
+    pub(super) fn span(&self, from: &[u8], to: Option<&[u8]>) -> std::ops::Range<usize> {
+        let end = to.map_or(self.extents.len(), |to| {
+            let started = self.fences.interval(to);
+            started - usize::from(started > 0 && self.extents[started - 1].from == to)
+        });
+        self.first_after(from).min(end)..end
+    }
+
+    pub(super) fn overlapping(&self, from: &[u8], to: &[u8]) -> &[Arc<Extent>] {
+        &self.extents[self.span(from, Some(to))]
+    }
+
+    /// This run with `new` in place of everything in an interval; none if nothing is left.
+    pub(super) fn replace(
+        self: &Arc<Self>,
+        (from, to): (&Bytes, &Bytes),
+        new: &[Arc<Extent>],
+    ) -> Result<Option<Arc<Self>>, EngineError> {
+        let span = self.span(from, Some(to));
+        let old = &self.extents[span.clone()];
+        if old.is_empty() && new.is_empty() {
+            return Ok(Some(Arc::clone(self)));
+        }
+        let mut extents = self.extents[..span.start].to_vec();
+        if let Some(first) = old.first().filter(|first| first.from < from) {
+            extents.push(first.part(&first.from, from)?);
+        }
+        extents.extend_from_slice(new);
+        if let Some(last) = old.last().filter(|last| last.to > to) {
+            extents.push(last.part(to, &last.to)?);
+        }
+        extents.extend_from_slice(&self.extents[span.end..]);
+        Ok(Self::new(self.id, extents))
+    }
+}
+
+/// The newest run comes first.
+pub(super) type Runs = [Arc<Run>];
+
+pub(super) fn extents(runs: &Runs) -> impl Iterator<Item = &Arc<Extent>> {
+    runs.iter().flat_map(|run| &run.extents)
+}
+
+/// The tables of these runs, by id.
+pub(super) fn tables(runs: &Runs) -> BTreeMap<u64, Arc<Table>> {
+    let tables = extents(runs).map(|extent| (extent.table.id, Arc::clone(&extent.table)));
+    tables.collect()
+}
+
+/// The size of the files of these runs.
+pub(super) fn file_bytes(runs: &Runs) -> u64 {
+    let tables = tables(runs).into_values();
+    tables.fold(0, |sum, table| sum.saturating_add(table.file_bytes()))
+}

@@ -1,0 +1,202 @@
+//! Executes the planner's merge steps, and the requests to reclaim space.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::{Clock, Worker};
+use crate::lsm::copy::{Copier, Progress, Tombstones};
+use crate::lsm::cursor::Cursor;
+use crate::lsm::options::LsmOptions;
+use crate::lsm::planner::{Action, Planner, Step, Turn};
+use crate::lsm::shared::disk_full;
+use crate::lsm::tree::{Extent, Run, Size};
+use crate::{EngineError, Trouble};
+
+/// A merge step in progress.
+pub(super) struct Merging {
+    copier: Copier,
+    pub(super) turn: Turn,
+    step: Step,
+}
+
+/// One pass over all runs for a request to reclaim space.
+pub(super) struct Reclaim {
+    requests: u64,
+    bytes_before: u64,
+    /// A step found no room, and the pass went on after it.
+    has_skipped: bool,
+}
+
+impl Worker {
+    /// Does a part of a merge; false if there is none to do.
+    pub(super) fn step_merge(&mut self, clock: Clock<'_>) -> Result<bool, EngineError> {
+        let Some(merging) = &mut self.merging else {
+            return self.start_merge_step(clock);
+        };
+        match merging.copier.step(&mut self.next_id)? {
+            Progress::Unfinished => return Ok(true),
+            Progress::StoppedAt(key) => merging.step.to = key,
+            Progress::Done => {}
+        }
+        let new = merging.copier.output.finish()?;
+        let runs = merged(&self.runs, &merging.step, &new)?;
+        let (turn, to) = (merging.turn, merging.step.to.clone());
+        self.commit_merge_step(runs, turn, to, clock)
+    }
+
+    fn start_merge_step(&mut self, clock: Clock<'_>) -> Result<bool, EngineError> {
+        if self.manage_reclaim() {
+            return Ok(true);
+        }
+        let Some((turn, step)) = self
+            .planner
+            .next(&self.runs, &self.files, self.save.is_some())?
+        else {
+            // The next step completes the reclaim.
+            return Ok(self.reclaim.is_some());
+        };
+        let runs = match &step.action {
+            Action::Trim => merged(&self.runs, &step, &[])?,
+            Action::Move(extent) => merged(&self.runs, &step, std::slice::from_ref(extent))?,
+            Action::Rewrite => {
+                let target = step.runs.last().expect("a step has a target").id;
+                let older = self.runs.iter().filter(|run| run.id < target);
+                let tombstones = Tombstones::Filter(older.cloned().collect());
+                let cursor = Cursor::background(None, &step.runs, &step.from, Some(&step.to));
+                let limit = self.files.options.table_bytes.saturating_mul(2);
+                let copier = Copier::new(&self.files, cursor, tombstones, limit);
+                let lacks_room = self
+                    .files
+                    .lacks(room_needed(&step, turn, &self.files.options));
+                self.merging = Some(Merging { copier, turn, step });
+                if lacks_room {
+                    return Err(disk_full("merge tables", "the disk is almost full"));
+                }
+                return Ok(true);
+            }
+        };
+        self.commit_merge_step(runs, turn, step.to, clock)
+    }
+
+    fn commit_merge_step(
+        &mut self,
+        runs: Vec<Arc<Run>>,
+        turn: Turn,
+        to: Bytes,
+        clock: Clock<'_>,
+    ) -> Result<bool, EngineError> {
+        let marks = self.manifest.contents.marks.clone();
+        self.stage(self.checkpoints.clone(), runs, marks, None)?;
+        self.merging = None;
+        self.planner.advance(turn, to);
+        self.merge_retry.succeed();
+        self.publish(clock).map(|()| true)
+    }
+
+    /// Starts, repeats or completes a pass that reclaims space. Returns whether it did. No merge step is running.
+    fn manage_reclaim(&mut self) -> bool {
+        if self.planner.is_reclaiming() {
+            return false;
+        }
+        let mut state = self.shared.lock();
+        let (bytes, is_flushed) = (
+            state.table_bytes,
+            state.flushed_count >= state.reclaims.after_flushes,
+        );
+        let reclaims = &mut state.reclaims;
+        let requests = match self.reclaim.take() {
+            // What the pass has freed may be enough for the steps that it skipped.
+            Some(pass) if pass.has_skipped && bytes < pass.bytes_before => pass.requests,
+            Some(pass) => {
+                reclaims.completed = pass.requests;
+                if !reclaims.is_wanted() {
+                    reclaims.failure = pass
+                        .has_skipped
+                        .then_some("not enough disk space to rewrite the tables");
+                }
+                drop(state);
+                self.hurry();
+                self.keep_reserve();
+                return true;
+            }
+            None if reclaims.is_wanted() && is_flushed => reclaims.requested,
+            None => return false,
+        };
+        drop(state);
+        self.planner.start_reclaim(&self.runs);
+        self.reclaim = Some(Reclaim {
+            requests,
+            bytes_before: bytes,
+            has_skipped: false,
+        });
+        true
+    }
+
+    pub(super) fn discard_merging(&mut self) {
+        let copier = self.merging.take().map(|merging| merging.copier);
+        self.discard(copier);
+    }
+
+    pub(super) fn merge_failed(
+        &mut self,
+        error: EngineError,
+        now: Duration,
+    ) -> Result<(), EngineError> {
+        let step = (self.merging.as_ref()).map(|merging| (merging.turn, merging.step.to.clone()));
+        self.discard_merging();
+        let trouble = self.retryable(error, &self.merge_retry)?;
+        match (&mut self.reclaim, step) {
+            (Some(pass), Some((Turn::Reclaim, to))) if trouble == Trouble::Full => {
+                pass.has_skipped = true;
+                self.planner.advance(Turn::Reclaim, to);
+            }
+            (Some(pass), None) if trouble == Trouble::Full => {
+                // Not even the manifest has room, so the pass ends.
+                pass.has_skipped = true;
+                self.planner = Planner::default();
+            }
+            _ => self.merge_retry.fail(now),
+        }
+        Ok(())
+    }
+}
+
+/// The free space without which a merge step does not start. A step that fills the disk wastes its writes, and stops the log meanwhile.
+fn room_needed(step: &Step, turn: Turn, options: &LsmOptions) -> u64 {
+    let size = |runs: &[Arc<Run>]| {
+        let extents = runs
+            .iter()
+            .flat_map(|run| run.overlapping(&step.from, &step.to));
+        Size::sum(extents.map(|extent| extent.size))
+    };
+    let (inputs, output_max) = (size(&step.runs), options.table_bytes.saturating_mul(2));
+    match turn {
+        // A reclaim may be the only way out of a full disk, so it tries whatever may succeed.
+        Turn::Reclaim if inputs.tombstones > 0 => 0,
+        Turn::Reclaim => output_max.min(size(&step.runs[step.runs.len() - 1..]).bytes) / 2,
+        _ => output_max.min(inputs.bytes) + options.memtable_bytes / 4,
+    }
+}
+
+/// The runs after a merge step that has produced `new`.
+fn merged(
+    runs: &[Arc<Run>],
+    step: &Step,
+    new: &[Arc<Extent>],
+) -> Result<Vec<Arc<Run>>, EngineError> {
+    let (target, newer) = step.runs.split_last().expect("a step has a target");
+    let edit = |run: &Arc<Run>| {
+        if newer.iter().any(|newer| newer.id == run.id) {
+            run.replace((&step.trim_from, &step.to), &[])
+        } else if run.id == target.id && !matches!(step.action, Action::Trim) {
+            run.replace((&step.from, &step.to), new)
+        } else {
+            Ok(Some(Arc::clone(run)))
+        }
+    };
+    runs.iter()
+        .filter_map(|run| edit(run).transpose())
+        .collect()
+}

@@ -1,0 +1,392 @@
+//! The background work: flushes, checkpoints, merges and their commits.
+//!
+//! The worker has no thread and no clock. Each [`Worker::step`] copies at most 256 KiB or commits one change, so a flush never waits long for
+//! a merge. At most one flush or checkpoint and one merge step are in progress.
+//!
+//! Work that fails for lack of space or for a temporary reason is discarded and starts again with new files, so no sync is repeated over
+//! the same pages. Every other error stops the engine.
+
+mod merge;
+mod save;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use self::merge::{Merging, Reclaim};
+use self::save::{Save, Saved};
+use super::copy::Copier;
+use super::files::{Files, MANIFEST_SUFFIX, TABLE_SUFFIX};
+use super::manifest::{Contents, Manifest, Marks};
+use super::planner::{Planner, Turn};
+use super::reaper::Reaper;
+use super::reserve::Reserve;
+use super::retries::Retry;
+use super::shared::Shared;
+use super::tree::{Run, file_bytes, tables};
+use crate::{EngineError, Trouble};
+
+/// With a backlog of so many runs, a flush gets only every fourth step; with twice as many it waits for merges. That slows the writer down.
+pub(super) const RUNS_CROWDED: usize = 16;
+
+/// The time since the open.
+pub(super) type Clock<'a> = &'a dyn Fn() -> Duration;
+
+/// What a step has done.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Stepped {
+    Worked,
+    /// Nothing is to do before this time, unless the signal is notified.
+    Idle(Option<Duration>),
+}
+
+/// A change that the manifest has staged.
+struct Commit {
+    /// How many of the staged runs are checkpoints.
+    checkpoints: usize,
+    /// With the time at which it began.
+    saved: Option<(Saved, Duration)>,
+    /// The manifest file before the change.
+    manifest: u64,
+}
+
+pub(super) struct Worker {
+    shared: Arc<Shared>,
+    files: Arc<Files>,
+    manifest: Manifest,
+    /// The committed runs: the checkpoints, and those that readers see.
+    checkpoints: Vec<Arc<Run>>,
+    runs: Vec<Arc<Run>>,
+    /// The batches of the oldest unflushed memtable that the checkpoints hold.
+    saved_batches: u32,
+    saved_at: Duration,
+    /// The number of the active memtable, and when the worker first saw something in it.
+    dirty_since: Option<(u64, Duration)>,
+    /// For files and runs.
+    next_id: u64,
+    save: Option<Save>,
+    merging: Option<Merging>,
+    commit: Option<Commit>,
+    reclaim: Option<Reclaim>,
+    /// The number of reclaim requests that have ended a pause.
+    hurried: u64,
+    planner: Planner,
+    reaper: Reaper,
+    reserve: Reserve,
+    /// Files that the open found and no state names. They stay until the first write: by then the caller has checked its log against the marks.
+    leftovers: Vec<PathBuf>,
+    /// Merges wait for the first write too, or for reads that pay for one. So a store that is only opened stays as it is.
+    may_merge: bool,
+    save_retry: Retry,
+    merge_retry: Retry,
+    reserve_retry: Retry,
+    /// The last flush or commit failed for lack of space, or has kept failing.
+    is_blocked: bool,
+    steps: u64,
+}
+
+impl Worker {
+    /// `dir` is the engine's directory, which has the reserve.
+    pub(super) fn new(
+        shared: &Arc<Shared>,
+        dir: &Path,
+        manifest: Manifest,
+        next_id: u64,
+        leftovers: Vec<PathBuf>,
+    ) -> Self {
+        let worker = Self {
+            shared: Arc::clone(shared),
+            files: Arc::clone(&shared.files),
+            checkpoints: Vec::new(),
+            runs: manifest.contents.runs.clone(),
+            manifest,
+            saved_batches: 0,
+            saved_at: Duration::ZERO,
+            dirty_since: None,
+            next_id,
+            save: None,
+            merging: None,
+            commit: None,
+            reclaim: None,
+            hurried: 0,
+            planner: Planner::default(),
+            reaper: Reaper::default(),
+            reserve: Reserve::of(dir, &shared.files),
+            leftovers,
+            may_merge: false,
+            save_retry: Retry::default(),
+            merge_retry: Retry::default(),
+            reserve_retry: Retry::default(),
+            is_blocked: false,
+            steps: 0,
+        };
+        worker.report_space();
+        worker
+    }
+
+    /// Does the most urgent piece of work.
+    ///
+    /// # Errors
+    /// The engine has stopped, now or earlier.
+    pub(super) fn step(&mut self, clock: Clock<'_>) -> Result<Stepped, EngineError> {
+        self.shared.lock().check()?;
+        self.try_step(clock)
+            .inspect_err(|error| self.shared.fail(error))
+    }
+
+    /// Ends all pauses after failures.
+    pub(super) fn hurry(&mut self) {
+        self.save_retry.hurry();
+        self.merge_retry.hurry();
+        self.reserve_retry.hurry();
+    }
+
+    /// Removes the files of unfinished work, and those that no snapshot holds. The next start removes the rest.
+    pub(super) fn clean_up(&mut self) {
+        self.discard_save();
+        self.discard_merging();
+        self.reaper.step(&self.files, Duration::MAX / 2, true);
+    }
+
+    fn try_step(&mut self, clock: Clock<'_>) -> Result<Stepped, EngineError> {
+        let now = clock();
+        self.steps += 1;
+        let space_at = self.manage_space(now);
+        let mut save_at = self.save_retry.pause_end(now);
+        if self.commit.is_some() {
+            if save_at.is_none() {
+                self.publish(clock)?;
+                return Ok(Stepped::Worked);
+            }
+            return Ok(Stepped::Idle(earliest([save_at, space_at])));
+        }
+        if self.save.is_none() && save_at.is_none() {
+            save_at = self.start_save(now);
+        }
+        let save_yields = match self.planner.backlog(&self.runs) / RUNS_CROWDED {
+            0 => false,
+            1 if self.steps.is_multiple_of(4) => false,
+            _ => !self.shared.lock().is_closing_soon,
+        };
+        let merge_at = self.merge_retry.pause_end(now);
+        self.may_merge |= self.files.has_paid.load(Ordering::Acquire);
+        if self.may_merge && merge_at.is_none() && (self.save.is_none() || save_yields) {
+            match self.step_merge(clock) {
+                Ok(false) => {}
+                Ok(true) => return Ok(Stepped::Worked),
+                Err(error) => return self.merge_failed(error, now).map(|()| Stepped::Worked),
+            }
+        }
+        if self.save.is_some() {
+            if let Err(error) = self.step_save(clock) {
+                if let Some(Saved::Checkpoint(..)) = self.save.as_ref().map(|save| &save.what) {
+                    // A failed checkpoint becomes a flush, which is retried until it succeeds.
+                    self.shared.request_flush(&mut self.shared.lock());
+                }
+                self.discard_save();
+                self.save_failed(error, now)?;
+            }
+            return Ok(Stepped::Worked);
+        }
+        Ok(Stepped::Idle(earliest([save_at, merge_at, space_at])))
+    }
+
+    /// Removes unused files, and releases or restores the reserve. Returns when to look again.
+    fn manage_space(&mut self, now: Duration) -> Option<Duration> {
+        let (is_used, is_reclaim_wanted, requests) = {
+            let state = self.shared.lock();
+            let is_used = state.is_dirty() || state.sealed_count > 0;
+            (
+                is_used,
+                state.reclaims.is_wanted(),
+                state.reclaims.requested,
+            )
+        };
+        let is_full = self.shared.is_out_of_space();
+        self.may_merge |= is_used || is_reclaim_wanted;
+        // The space that leftovers take may be what prevents the first write.
+        if is_used || is_reclaim_wanted || is_full {
+            self.reaper.paths.append(&mut self.leftovers);
+        }
+        if std::mem::replace(&mut self.hurried, requests) < requests {
+            self.hurry();
+        }
+        let reaper_at = self
+            .reaper
+            .step(&self.files, now, is_full || is_reclaim_wanted);
+        if is_full && is_reclaim_wanted && self.reserve.is_kept() {
+            tracing::warn!(dir = %self.files.dir.display(), "the disk is full: releasing the reserved space so that deletions can proceed");
+            self.reserve.release();
+            self.hurry();
+        }
+        if !self.reserve.is_awaited() || is_reclaim_wanted {
+            return reaper_at;
+        }
+        if self.reserve_retry.pause_end(now).is_none() {
+            self.keep_reserve();
+            self.reserve_retry.fail(now);
+        }
+        earliest([reaper_at, self.reserve_retry.pause_end(now)])
+    }
+
+    /// Reserves disk space, unless a reclaim needs it now.
+    fn keep_reserve(&mut self) {
+        let (is_needed, bytes) = {
+            let state = self.shared.lock();
+            (state.reclaims.is_wanted(), state.table_bytes)
+        };
+        if !is_needed {
+            self.reserve.keep(bytes);
+        }
+        self.report_space();
+    }
+
+    /// Until there is room for a released reserve, the disk counts as full: more data would take the space that the next deletions need.
+    fn report_space(&self) {
+        let is_full = self.is_blocked || self.reserve.is_awaited();
+        let mut state = self.shared.lock();
+        self.shared.out_of_space.store(is_full, Ordering::Release);
+        state.is_stalled = self.save_retry.has_failed();
+        self.shared.progress.notify_all();
+    }
+
+    fn stage(
+        &mut self,
+        checkpoints: Vec<Arc<Run>>,
+        runs: Vec<Arc<Run>>,
+        marks: Marks,
+        saved: Option<(Saved, Duration)>,
+    ) -> Result<(), EngineError> {
+        let commit = Commit {
+            checkpoints: checkpoints.len(),
+            saved,
+            manifest: self.manifest.id(),
+        };
+        let runs = [checkpoints, runs].concat();
+        self.manifest
+            .stage(Contents { runs, marks }, &mut self.next_id)?;
+        self.commit = Some(commit);
+        Ok(())
+    }
+
+    /// Completes the staged commit, and shows it to readers. After a temporary failure the commit stays staged.
+    fn publish(&mut self, clock: Clock<'_>) -> Result<(), EngineError> {
+        if let Err(error) = self.manifest.publish() {
+            return self.save_failed(error, clock());
+        }
+        let commit = self.commit.take().expect("the caller has staged one");
+        let contents = &self.manifest.contents;
+        let (mut replaced, kept) = (tables(&self.checkpoints), tables(&contents.runs));
+        replaced.append(&mut tables(&self.runs));
+        replaced.retain(|id, _| !kept.contains_key(id));
+        if commit.manifest != self.manifest.id() {
+            self.reaper
+                .paths
+                .push(self.files.path(commit.manifest, MANIFEST_SUFFIX));
+        }
+        let (checkpoints, runs) = contents.runs.split_at(commit.checkpoints);
+        (self.checkpoints, self.runs) = (checkpoints.to_vec(), runs.to_vec());
+        let bytes = (file_bytes(runs), file_bytes(checkpoints));
+
+        let mut state = self.shared.lock();
+        (state.table_bytes, state.checkpoint_bytes) = bytes;
+        let marks = match &commit.saved {
+            Some((Saved::Flush { sealed, .. }, _)) => {
+                state.sealed.pop_front();
+                state.flushed_count += 1;
+                self.saved_batches = 0;
+                self.reaper
+                    .memtables
+                    .push(Arc::clone(&sealed.memtable.rows));
+                Some(&sealed.marks)
+            }
+            Some((Saved::Checkpoint(batches, marks), _)) => {
+                self.saved_batches = *batches;
+                Some(marks)
+            }
+            None => None,
+        };
+        let marks = marks.into_iter().flat_map(Marks::values);
+        state
+            .durable
+            .extend(marks.map(|mark| (mark.group, mark.index)));
+        let old = Arc::clone(&state.base);
+        self.shared.rebase(&mut state, self.runs.clone());
+        if state.wants_seal {
+            self.shared.request_flush(&mut state);
+        }
+        let is_waiting = !state.sealed.is_empty();
+        drop((state, old));
+
+        if !replaced.is_empty() {
+            self.hurry();
+        }
+        self.reaper.tables.extend(replaced.into_values());
+        self.planner.runs_changed();
+        // The commit of a merge step says nothing about a flush that has found no room.
+        if commit.saved.is_some() || !is_waiting {
+            self.save_retry.succeed();
+            self.is_blocked = false;
+        }
+        if let Some((_, begun)) = commit.saved {
+            self.saved_at = clock();
+            self.reserve.end_full();
+            if let Some(observe) = &self.files.options.observe_flush.0 {
+                observe(self.saved_at.saturating_sub(begun));
+            }
+        }
+        self.keep_reserve();
+        Ok(())
+    }
+
+    fn discard(&mut self, copier: Option<Copier>) {
+        let created = copier.into_iter().flat_map(|copier| copier.output.created);
+        let paths = created.map(|id| self.files.path(id, TABLE_SUFFIX));
+        self.reaper.paths.extend(paths);
+    }
+
+    /// Returns the error unless a retry may succeed.
+    fn retryable(&self, error: EngineError, retry: &Retry) -> Result<Trouble, EngineError> {
+        let trouble = error.trouble();
+        match trouble {
+            Trouble::Damage | Trouble::Final => return Err(error),
+            // Open tables may hold the descriptors that are missing.
+            Trouble::Passing => self.files.close_all(),
+            Trouble::Full => {}
+        }
+        if !retry.has_failed() {
+            tracing::warn!(%error, "rolled back the operation; retrying later");
+        }
+        Ok(trouble)
+    }
+
+    /// Schedules the retry of a flush, a checkpoint or a staged commit. An error that lasts counts as a full disk, so proposals are refused.
+    fn save_failed(&mut self, error: EngineError, now: Duration) -> Result<(), EngineError> {
+        let trouble = self.retryable(error, &self.save_retry)?;
+        self.save_retry.fail(now);
+        self.is_blocked |= trouble == Trouble::Full || self.save_retry.is_lasting();
+        // A merge step in progress may hold the space, but it may also be about to free some. Only a reclaim is known to.
+        if self
+            .merging
+            .as_ref()
+            .is_some_and(|merging| merging.turn != Turn::Reclaim)
+        {
+            self.discard_merging();
+            self.merge_retry.fail(now);
+        }
+        let mut state = self.shared.lock();
+        let is_held =
+            state.reclaims.is_wanted() && state.flushed_count < state.reclaims.after_flushes;
+        if is_held && self.is_blocked && !self.reserve.is_kept() {
+            state.reclaims.failure = Some("not enough disk space to record the deletions");
+        }
+        drop(state);
+        self.report_space();
+        Ok(())
+    }
+}
+
+fn earliest<const N: usize>(times: [Option<Duration>; N]) -> Option<Duration> {
+    times.into_iter().flatten().min()
+}

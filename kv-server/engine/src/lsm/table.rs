@@ -155,6 +155,7 @@ pub(super) struct Table {
     pub(super) files: Arc<Files>,
     directory: OnceLock<Directory>,
     file: ArcSwapOption<Box<dyn VfsFile>>,
+    is_damaged: AtomicBool,
 }
 
 impl Table {
@@ -165,6 +166,7 @@ impl Table {
             files: Arc::clone(files),
             directory: OnceLock::new(),
             file: ArcSwapOption::empty(),
+            is_damaged: AtomicBool::new(false),
         })
     }
 
@@ -211,10 +213,20 @@ impl Table {
         Ok(())
     }
 
+    /// Logs the first damage of each table, since only a client may see the error of a read.
+    #[cold]
+    fn damaged(&self, text: String) -> EngineError {
+        let error = damaged(&self.path(), text);
+        if !self.is_damaged.swap(true, Relaxed) {
+            tracing::error!(%error, "a table is damaged: stop the member and run `flotilla engine verify`");
+        }
+        error
+    }
+
     #[cold]
     fn malformed(&self, what: &str, block: Block) -> EngineError {
         let text = format!("the {what} at offset {} is malformed", block.offset);
-        damaged(&self.path(), text)
+        self.damaged(text)
     }
 
     #[inline]
@@ -227,7 +239,7 @@ impl Table {
         let text = format!(
             "the {what} at offset {offset} is damaged: expected checksum {expected:016x}, found {found:016x}"
         );
-        Err(damaged(&self.path(), text))
+        Err(self.damaged(text))
     }
 
     pub(super) fn verify_page(&self, block: Block, bytes: &[u8]) -> Result<(), EngineError> {

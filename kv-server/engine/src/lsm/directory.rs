@@ -176,7 +176,8 @@ fn create(files: &Arc<Files>, dir: &Path, claim: Claim<'_>) -> Result<(), Engine
     if error.trouble() != Trouble::Full {
         return Err(error);
     }
-    let needed = bytes + bytes / 8 + (2 << 20);
+    // The log takes a few MiB at the start, before the migration.
+    let needed = bytes + bytes / 8 + (8 << 20);
     Err(disk_full(
         &format!("migrate {} to format {FORMAT}", dir.display()),
         format!(
@@ -198,7 +199,7 @@ pub(super) fn refuse_used(files: &Files, dir: &Path, has_source: bool) -> Result
     }
     if is_used {
         let text = format!(
-            "the file is missing, but {} holds data",
+            "the file is missing, but {} holds data; if nothing else is lost, create it with the line \"{VERSION_PREFIX}{FORMAT}\"",
             files.dir.display()
         );
         return Err(damaged(&dir.join(VERSION), text));

@@ -347,9 +347,9 @@ pub const RULES: &[Rule] = &[
         grades: &[critical("NOSPACE or CORRUPT is raised", SO, Hold::AT_ONCE)],
         what: "the alarm {subject} is raised",
         effect: "{detail}",
-        advice: "for NOSPACE, delete keys and compact, or free disk space; a CORRUPT member is repaired automatically if other members \
-                 have its data; for CORRUPT of the cluster, choose the correct data as docs/OPERATIONS.md describes, and clear the \
-                 alarm with `etcdctl alarm disarm`; for a Consul datacenter, run etcdctl against the default keyspace",
+        advice: "for NOSPACE, free disk space, or compact and then delete keys. A CORRUPT member is repaired automatically if other \
+                 members have its data. For CORRUPT of the cluster, choose the correct data as docs/OPERATIONS.md describes. Then run \
+                 `etcdctl alarm disarm`, against the default keyspace if the alarm is a Consul datacenter's. To see the alarms",
         command: "etcdctl alarm list",
         scope: Scope::All,
         measure: measure::alarms,

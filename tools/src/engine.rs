@@ -97,7 +97,8 @@ fn outcome(report: &Report, dir: &Path) -> Result<(), Failure> {
     match (damaged.first(), report.findings.first()) {
         (Some(first), _) => Err(Failure::Damaged(format!(
             "damaged files: {}; the first error is: {}; to rebuild the engine from the log and its snapshots, move {} elsewhere and \
-             start the server; if they do not reach back far enough, replace the member or restore a backup",
+             start the server; if they do not reach back far enough, the start fails: put the directory back in place of the \
+             new, empty one, and replace the member or restore a backup",
             damaged.len(),
             message(first),
             dir.display()

@@ -120,18 +120,18 @@ impl Fleet {
         ranges
     }
 
-    /// Waits until each range has three replicas, and no member has more than one replica above or below the mean.
+    /// Waits until each range has three replicas, and the members' shares differ by one at most. Only then does the balancer stop.
     pub(super) fn even(&self, at: usize) -> Vec<pb::Range> {
         self.settled(at, "even shares", |ranges| {
-            let mean = 3 * ranges.len() / self.ids.len();
             let share = |id| {
                 ranges
                     .iter()
                     .filter(|range| range.replicas.contains(id))
                     .count()
             };
+            let fewest = self.ids.iter().map(share).min().unwrap();
             ranges.iter().all(|range| range.replicas.len() == 3)
-                && self.ids.iter().all(|id| share(id).abs_diff(mean) <= 1)
+                && self.ids.iter().all(|id| share(id) <= fewest + 1)
         })
     }
 

@@ -97,6 +97,36 @@ pub type Pair = (Bytes, Bytes);
 /// Pairs in key order, from either end.
 pub type PairIter<'a> = Box<dyn DoubleEndedIterator<Item = Result<Pair, EngineError>> + Send + 'a>;
 
+/// Lends the pairs of an interval in one direction, without copying them. It holds what it reads, and outlives its snapshot.
+pub trait Cursor: Send {
+    /// Shows the following pairs to `see` until it returns false, and returns whether it did. The next call continues after the pair that
+    /// was shown last. After an error the cursor must not be used again.
+    fn visit(&mut self, see: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<bool, EngineError>;
+}
+
+/// A cursor over copies, for engines that cannot lend.
+struct PairCursor {
+    pairs: PairIter<'static>,
+    is_backward: bool,
+}
+
+impl Cursor for PairCursor {
+    fn visit(&mut self, see: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<bool, EngineError> {
+        loop {
+            let next = match self.is_backward {
+                true => self.pairs.next_back(),
+                false => self.pairs.next(),
+            };
+            let Some((key, value)) = next.transpose()? else {
+                return Ok(false);
+            };
+            if !see(&key, &value) {
+                return Ok(true);
+            }
+        }
+    }
+}
+
 /// A consistent view. Holding one keeps superseded values from being reclaimed: let it go soon.
 pub trait Snapshot: Send + Sync {
     /// The value of a key.
@@ -104,6 +134,18 @@ pub trait Snapshot: Send + Sync {
 
     /// The pairs between two bounds. The iterator holds what it reads, and outlives the snapshot.
     fn range(&self, from: Bound<&[u8]>, to: Bound<&[u8]>) -> PairIter<'static>;
+
+    /// Shows the value of a key to `see` without copying it; false if there is none. `see` may run under a lock of the cache, so it must
+    /// not call the engine or block.
+    fn get_with(&self, key: &[u8], see: &mut dyn FnMut(&[u8])) -> Result<bool, EngineError> {
+        Ok(self.get(key)?.map(|value| see(&value)).is_some())
+    }
+
+    /// A cursor over the keys from `from` up to, but not including, `to`.
+    fn cursor(&self, from: &[u8], to: &[u8], is_backward: bool) -> Box<dyn Cursor> {
+        let pairs = self.range(Bound::Included(from), Bound::Excluded(to));
+        Box::new(PairCursor { pairs, is_backward })
+    }
 }
 
 /// An ordered key space with atomic batches.
@@ -113,6 +155,11 @@ pub trait Engine: Send + Sync + 'static {
 
     /// The value of a key in the newest batch; the same as `snapshot().get(key)`, without its cost.
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
+
+    /// As [`Snapshot::get_with`], in the newest batch.
+    fn get_with(&self, key: &[u8], see: &mut dyn FnMut(&[u8])) -> Result<bool, EngineError> {
+        Ok(self.get(key)?.map(|value| see(&value)).is_some())
+    }
 
     /// A view of the newest batch.
     fn snapshot(&self) -> Arc<dyn Snapshot>;

@@ -320,6 +320,10 @@ impl Engine for LsmEngine {
         self.shared.view.load().get(key)
     }
 
+    fn get_with(&self, key: &[u8], see: &mut dyn FnMut(&[u8])) -> Result<bool, EngineError> {
+        self.shared.view.load().get_with(key, see)
+    }
+
     fn snapshot(&self) -> Arc<dyn Snapshot> {
         Arc::new(LsmSnapshot(self.shared.view.load_full()))
     }

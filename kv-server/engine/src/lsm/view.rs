@@ -119,6 +119,23 @@ impl Snapshot for LsmSnapshot {
             is_over: false,
         })
     }
+
+    fn get_with(&self, key: &[u8], see: &mut dyn FnMut(&[u8])) -> Result<bool, EngineError> {
+        self.0.get_with(key, see)
+    }
+
+    fn cursor(&self, from: &[u8], to: &[u8], is_backward: bool) -> Box<dyn crate::Cursor> {
+        Box::new(
+            self.0
+                .cursor((from.to_vec(), Some(to.to_vec())), is_backward),
+        )
+    }
+}
+
+impl crate::Cursor for Cursor {
+    fn visit(&mut self, see: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<bool, EngineError> {
+        Self::visit(self, see)
+    }
 }
 
 /// Copies the pairs of an interval out of a view, from either end. It ends after an error.

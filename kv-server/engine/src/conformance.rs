@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use raft_log::{GroupId, Index};
 
-use super::{Change, Engine, EngineBatch, Mark, Pair, Snapshot};
+use super::{Change, Cursor, Engine, EngineBatch, EngineError, Mark, Pair, Snapshot};
 
 /// The group of all batches here.
 pub(crate) const GROUP: GroupId = GroupId(1);
@@ -72,7 +72,31 @@ fn read(engine: &impl Engine, key: &str) -> Option<String> {
         text(engine.snapshot().get(key.as_bytes()).unwrap()),
         "get and snapshot differ"
     );
+    let key = key.as_bytes();
+    assert_eq!(now, text(lent(|see| engine.get_with(key, see))));
+    assert_eq!(now, text(lent(|see| engine.snapshot().get_with(key, see))));
     now
+}
+
+/// The value that a call of `get_with` shows. It must show one exactly if it returns true.
+pub(crate) fn lent(
+    get_with: impl FnOnce(&mut dyn FnMut(&[u8])) -> Result<bool, EngineError>,
+) -> Option<Bytes> {
+    let mut shown = Vec::new();
+    let is_found = get_with(&mut |value| shown.push(Bytes::copy_from_slice(value))).unwrap();
+    assert_eq!(shown.len(), usize::from(is_found));
+    shown.pop()
+}
+
+/// The next pairs of a cursor, up to a count above zero, from one call.
+pub(crate) fn visit(cursor: &mut dyn Cursor, count: usize) -> Vec<Pair> {
+    let mut pairs = Vec::new();
+    let visited = cursor.visit(&mut |key, value| {
+        pairs.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+        pairs.len() < count
+    });
+    assert_eq!(visited.unwrap(), pairs.len() == count);
+    pairs
 }
 
 fn applied(engine: &impl Engine) -> u64 {
@@ -228,6 +252,51 @@ pub(crate) fn range_honours_all_bounds(setup: &impl Setup) {
                     );
                 }
             }
+        }
+    }
+}
+
+pub(crate) fn cursor_resumes_in_both_directions_and_outlives_its_snapshot(setup: &impl Setup) {
+    let engine = setup.open();
+    let key = |n: u64| format!("k{n:02}");
+    let puts =
+        |step: usize, value: &'static str| (0..60).step_by(step).map(move |n| put(&key(n), value));
+    engine
+        .write(batch(1, puts(1, "a value in a table")))
+        .unwrap();
+    engine.persist().unwrap();
+    let deletes = (20..45).map(|n| delete(&key(n)));
+    engine.write(batch(2, puts(7, "").chain(deletes))).unwrap();
+    let snapshot = engine.snapshot();
+    let all = snapshot.range(Bound::Unbounded, Bound::Unbounded);
+    let all: Vec<Pair> = all.map(Result::unwrap).collect();
+    assert_eq!(all.len(), 36);
+    let ends = ["", "k07", "k071", "k20", "k44", "k59", "l"];
+    let mut cursors = Vec::new();
+    for (from, to) in ends.iter().flat_map(|from| ends.map(|to| (*from, to))) {
+        for (is_backward, count) in [
+            (false, 1),
+            (true, 1),
+            (false, 4),
+            (true, 4),
+            (false, 99),
+            (true, 99),
+        ] {
+            let mut expected = all.clone();
+            expected.retain(|(key, _)| *key >= from && *key < to);
+            if is_backward {
+                expected.reverse();
+            }
+            let cursor = snapshot.cursor(from.as_bytes(), to.as_bytes(), is_backward);
+            cursors.push((cursor, count, expected));
+        }
+    }
+    drop(snapshot);
+    engine.write(batch(3, puts(2, "later"))).unwrap();
+    engine.drop_range(b"k", b"k30").unwrap();
+    for (mut cursor, count, expected) in cursors {
+        for chunk in expected.chunks(count).chain([&[][..]; 2]) {
+            assert_eq!(visit(&mut *cursor, count), chunk);
         }
     }
 }
@@ -521,6 +590,7 @@ macro_rules! suite {
             batch_becomes_visible_as_a_whole,
             snapshot_is_isolated_from_writes_deletes_and_flushes,
             range_honours_all_bounds,
+            cursor_resumes_in_both_directions_and_outlives_its_snapshot,
             delete_hides_older_values_wherever_they_are,
             persist_makes_the_applied_index_durable,
             mark_is_that_of_its_batch,

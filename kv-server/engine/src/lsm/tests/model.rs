@@ -8,10 +8,10 @@ use raft_log::vfs::SimFs;
 use raft_log::vfs::sim::Rng;
 
 use super::*;
-use crate::conformance::{GROUP, mark};
+use crate::conformance::{GROUP, lent, mark, visit};
 use crate::lsm::manifest::{self, ROOT};
 use crate::lsm::tree::tables;
-use crate::{Change, Pair, PairIter};
+use crate::{Change, Cursor, Pair, PairIter};
 
 type Model = BTreeMap<Bytes, Bytes>;
 
@@ -101,6 +101,42 @@ impl Scan {
     }
 }
 
+/// A cursor, and the pairs that it has yet to show.
+struct Visit {
+    cursor: Box<dyn Cursor>,
+    expected: VecDeque<Pair>,
+}
+
+impl Visit {
+    fn new(
+        snapshot: &dyn Snapshot,
+        model: &Model,
+        [from, to]: &[Bytes; 2],
+        is_backward: bool,
+    ) -> Self {
+        let inside = model.range(from.clone()..).take_while(|(key, _)| *key < to);
+        let inside = inside.map(|(key, value)| (key.clone(), value.clone()));
+        let mut expected: VecDeque<_> = inside.collect();
+        if is_backward {
+            expected.make_contiguous().reverse();
+        }
+        let cursor = snapshot.cursor(from, to, is_backward);
+        Self { cursor, expected }
+    }
+
+    fn read(&mut self, count: usize) {
+        let expected = self.expected.drain(..count.min(self.expected.len()));
+        assert_eq!(visit(&mut *self.cursor, count), Vec::from_iter(expected));
+    }
+
+    fn finish(mut self, rng: &mut Rng) {
+        while !self.expected.is_empty() {
+            self.read(choose(rng, &[1, 2, 7, 100]));
+        }
+        self.read(1);
+    }
+}
+
 struct Simulation<'a> {
     rng: Rng,
     fs: SimFs,
@@ -115,6 +151,7 @@ struct Simulation<'a> {
     sequence: u64,
     snapshots: VecDeque<(Arc<dyn Snapshot>, Model)>,
     scans: VecDeque<Scan>,
+    visits: VecDeque<Visit>,
     /// The run in which each table was last seen.
     homes: BTreeMap<u64, u64>,
     coverage: &'a mut Coverage,
@@ -136,6 +173,7 @@ impl<'a> Simulation<'a> {
             sequence: 0,
             snapshots: VecDeque::new(),
             scans: VecDeque::new(),
+            visits: VecDeque::new(),
             homes: BTreeMap::new(),
             coverage,
         }
@@ -299,6 +337,8 @@ impl<'a> Simulation<'a> {
                 self.engine.get(&key).unwrap().as_ref(),
                 self.model.get(&key)
             );
+            let value = lent(|see| self.engine.get_with(&key, see));
+            assert_eq!(value.as_ref(), self.model.get(&key));
             // A get drops no table, so only an eviction makes the cache smaller.
             self.coverage.evictions |= self.engine.shared.files.cache.bytes() < cached;
         }
@@ -320,8 +360,13 @@ impl<'a> Simulation<'a> {
             for _ in 0..8 {
                 let key = self.key();
                 assert_eq!(snapshot.get(&key).unwrap().as_ref(), model.get(&key));
+                let value = lent(|see| snapshot.get_with(&key, see));
+                assert_eq!(value.as_ref(), model.get(&key));
             }
             Scan::new(&*snapshot, &model, (Unbounded, Unbounded)).finish(&mut self.rng);
+        }
+        while self.visits.len() > kept {
+            self.visits.pop_front().unwrap().finish(&mut self.rng);
         }
         while self.scans.len() > kept {
             self.scans.pop_front().unwrap().finish(&mut self.rng);
@@ -418,6 +463,14 @@ impl<'a> Simulation<'a> {
                 self.release(HELD_MAX);
             }
             83..=89 => self.scan().finish(&mut self.rng),
+            90..=94 => {
+                let (ends, is_backward) = ([self.key(), self.key()], self.rng.chance(1, 2));
+                let mut visit =
+                    Visit::new(&*self.engine.snapshot(), &self.model, &ends, is_backward);
+                visit.read(1 + self.rng.below(20) as usize);
+                self.visits.push_back(visit);
+                self.release(HELD_MAX);
+            }
             _ => self.check_gets(),
         }
     }

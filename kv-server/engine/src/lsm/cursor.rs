@@ -4,8 +4,9 @@ use std::cmp::Ordering;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::keys::compare;
+use super::keys::{compare, successor};
 use super::memtable::{List, Memtable, Rows, Slot};
+use super::notes::{DEAD_ROWS_NOTED, Note};
 use super::run_cursor::{RunCursor, Scope};
 use super::tree::Runs;
 use crate::EngineError;
@@ -75,30 +76,63 @@ pub(super) type Row<'a> = (&'a [u8], Option<&'a [u8]>);
 /// After an error a cursor must not be used again.
 pub(super) struct Cursor {
     scope: Scope,
-    /// The newest first.
+    /// The oldest first.
     sources: Vec<Source>,
-    /// The sources that have rows left, in the order of their keys, then by age.
+    /// The sources that have rows left, in the order of their keys, then the newest first.
     order: Vec<usize>,
     /// The first source in `order` is at the row that was returned last.
     is_started: bool,
+    /// [`Cursor::visit`] has reached neither a pair nor the end.
+    is_leading: bool,
+    /// The tombstones and hidden rows that it has passed.
+    pub(super) dead_rows: u64,
     dead_cost: u64,
 }
 
 impl Cursor {
-    /// Memtables and runs come newest first. This reads no file.
+    /// Memtables come oldest first, and runs newest first. This reads no file.
     pub(super) fn new<'a>(
         memtables: impl Iterator<Item = &'a Memtable>,
         runs: &Runs,
         scope: Scope,
+        note: Option<&Note>,
     ) -> Self {
         let mut sources = Vec::new();
-        let (from, to) = (&scope.from[..], scope.to.as_deref());
+        let (from, to) = (scope.from(), scope.to());
+        // A source skips only what all older ones skip. Otherwise a skipped tombstone would uncover the row that it hides.
+        let mut written = 0;
+        let mut skip = |own: u64| {
+            written = own.max(written);
+            note?.skip(written, scope.view?)
+        };
         if to.is_none_or(|to| from < to) {
             sources.reserve(runs.len() + 2);
+            for run in runs.iter().rev() {
+                let start = note.and_then(|note| {
+                    let (from, to) = note.interval();
+                    let tables = run.overlapping(from, to).iter().map(|extent| &extent.table);
+                    skip(tables.map(|table| table.written).max().unwrap_or(0))
+                });
+                let mut key = Vec::new();
+                if let Some(run) = RunCursor::new(run, &scope, start, &mut key) {
+                    let origin = Origin::Run(run);
+                    sources.push(Source { key, origin });
+                }
+            }
             for memtable in memtables {
                 let before = sources.len();
-                memtable.parts(from, to, |list, mut left| {
-                    let current = list[scope.next(&mut left).expect("a part has rows")];
+                memtable.parts(from, to, |list, mut left, written| {
+                    if let Some(start) = skip(written) {
+                        let at = left.start + memtable.below(&list[left.clone()], start);
+                        left = if scope.is_backward {
+                            left.start..at
+                        } else {
+                            at..left.end
+                        };
+                    }
+                    let Some(current) = scope.next(&mut left).map(|at| list[at]) else {
+                        return;
+                    };
                     let (rows, list) = (Arc::clone(&memtable.rows), Arc::clone(list));
                     sources.push(Source {
                         key: rows.row(current).0.to_vec(),
@@ -110,15 +144,8 @@ impl Cursor {
                         },
                     });
                 });
-                if sources.len() > before && !scope.is_background {
+                if sources.len() > before && !scope.is_background() {
                     (memtable.rows).charge(LIST_COST * (sources.len() - before) as u64);
-                }
-            }
-            for run in runs {
-                let mut key = Vec::new();
-                if let Some(run) = RunCursor::new(run, &scope, &mut key) {
-                    let origin = Origin::Run(run);
-                    sources.push(Source { key, origin });
                 }
             }
         }
@@ -127,6 +154,8 @@ impl Cursor {
             order: (0..sources.len()).collect(),
             sources,
             is_started: false,
+            is_leading: true,
+            dead_rows: 0,
             dead_cost: 0,
         };
         (0..cursor.order.len()).rev().for_each(|at| cursor.sort(at));
@@ -140,13 +169,8 @@ impl Cursor {
         from: &[u8],
         to: Option<&[u8]>,
     ) -> Self {
-        let scope = Scope {
-            from: from.to_vec(),
-            to: to.map(<[u8]>::to_vec),
-            is_backward: false,
-            is_background: true,
-        };
-        Self::new(memtable.into_iter(), runs, scope)
+        let scope = Scope::new(from, to, false, None);
+        Self::new(memtable.into_iter(), runs, scope, None)
     }
 
     /// Moves the source at this position of `order` back to where its key belongs.
@@ -161,7 +185,7 @@ impl Cursor {
             } else {
                 order
             };
-            if order.then(moved.cmp(&next)) == Ordering::Less {
+            if order.then(next.cmp(&moved)) == Ordering::Less {
                 break;
             }
             self.order[at] = next;
@@ -183,10 +207,10 @@ impl Cursor {
     /// Starts to read the extent before which a source is parked. Its first extent is charged for the newer runs that the scan has read.
     #[inline(never)]
     fn unpark(&mut self, at: usize) -> Result<(), EngineError> {
-        let (newer, rest) = self.sources.split_at(self.order[at]);
-        if let Origin::Run(run) = &rest[0].origin
+        if let [source, newer @ ..] = &self.sources[self.order[at]..]
+            && let Origin::Run(run) = &source.origin
             && !run.has_read
-            && !self.scope.is_background
+            && !self.scope.is_background()
         {
             let has_read =
                 |source: &&Source| matches!(&source.origin, Origin::Run(run) if run.has_read);
@@ -203,18 +227,19 @@ impl Cursor {
     #[inline(never)]
     fn count_dead(&mut self, source: usize) {
         let dead = &self.sources[source];
+        self.dead_rows += 1;
         self.dead_cost += DEAD_ROW_COST;
         if let Origin::Run(run) = &dead.origin {
             self.dead_cost += run.value().map_or(0, |value| value.len() as u64);
         }
-        if self.scope.is_background || self.dead_cost < DEAD_COST_CHARGED {
+        if self.scope.is_background() || self.dead_cost < DEAD_COST_CHARGED {
             return;
         }
         let cost = self.take_dead_cost();
         if let Origin::List { rows, .. } = &self.sources[source].origin {
             return rows.charge(cost);
         }
-        let oldest = self.sources.iter().rfind(|source| !source.is_parked());
+        let oldest = self.sources.iter().find(|source| !source.is_parked());
         if let Some(Origin::Run(run)) = oldest.map(|source| &source.origin) {
             run.extent().charge(cost);
         }
@@ -262,13 +287,36 @@ impl Cursor {
     ) -> Result<bool, EngineError> {
         while let Some(at) = self.step()? {
             let source = &self.sources[at];
-            match source.value() {
-                Some(value) if see(&source.key, value) => {}
-                Some(_) => return Ok(true),
-                None => self.count_dead(at),
+            let Some(value) = source.value() else {
+                self.count_dead(at);
+                continue;
+            };
+            if std::mem::take(&mut self.is_leading) && self.dead_rows >= DEAD_ROWS_NOTED {
+                match self.scope.is_backward {
+                    true => self.note(Some(&successor(&source.key))),
+                    false => self.note(Some(&source.key)),
+                }
+            }
+            if !see(&source.key, value) {
+                return Ok(true);
             }
         }
+        if std::mem::take(&mut self.is_leading) && self.dead_rows >= DEAD_ROWS_NOTED {
+            self.note(self.scope.end());
+        }
         Ok(false)
+    }
+
+    /// Notes that the view has no key between the start of the scan and `end`. The scan has passed dead rows, so it has a source.
+    #[cold]
+    fn note(&self, end: Option<&[u8]>) {
+        let files = match &self.sources[0].origin {
+            Origin::List { rows, .. } => &rows.files,
+            Origin::Run(run) => &run.extent().table.files,
+        };
+        if let (Some(start), Some(end), Some(view)) = (self.scope.start(), end, self.scope.view) {
+            files.notes.add(start, end, self.scope.is_backward, view);
+        }
     }
 
     /// What the dead rows have cost that were skipped since the last call.

@@ -1,16 +1,17 @@
-//! What all tables of an engine share: the directory, the limit on open files, the cache, and a way to wake the worker.
+//! What all tables of an engine share: the directory, the limit on open files, the cache, the notes, and a way to wake the worker.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use raft_log::vfs::{SharedVfs, Vfs, never_began};
 
 use super::cache::Cache;
+use super::notes::Notes;
 use super::options::LsmOptions;
 use super::table::Table;
 use crate::EngineError;
@@ -66,6 +67,9 @@ pub(super) struct Files {
     pub(super) dir: PathBuf,
     pub(super) options: LsmOptions,
     pub(super) cache: Arc<Cache>,
+    pub(super) notes: Notes,
+    /// The number of the newest view when the last flush or checkpoint began. No table has a row of a later view.
+    pub(super) saved_view: AtomicU64,
     pub(super) signal: Signal,
     /// Reads have paid for a merge since the planner last looked.
     pub(super) has_paid: AtomicBool,
@@ -81,6 +85,8 @@ impl Files {
             dir,
             cache: Arc::new(Cache::new(budget)),
             options,
+            notes: Notes::new(),
+            saved_view: AtomicU64::new(0),
             signal: Signal::default(),
             has_paid: AtomicBool::new(false),
             open: Mutex::default(),

@@ -112,7 +112,7 @@ pub(super) struct Rows {
     filter: GrowingFilter,
     /// What scans have lost here, as in an extent.
     debt: AtomicU64,
-    files: Arc<Files>,
+    pub(super) files: Arc<Files>,
 }
 
 impl Rows {
@@ -138,6 +138,10 @@ impl Rows {
         (slot.digest.order(digest)).unwrap_or_else(|| compare(self.row(slot).0, key))
     }
 
+    fn below(&self, slots: &[Slot], (digest, key): (Digest, &[u8])) -> usize {
+        slots.partition_point(|slot| self.order(*slot, digest, key).is_lt())
+    }
+
     /// Of two rows with the same key, the newer one stays.
     fn merge(&self, older: &[Slot], newer: &[Slot]) -> Vec<Slot> {
         let mut merged = Vec::with_capacity(older.len() + newer.len());
@@ -161,8 +165,8 @@ pub(super) struct Memtable {
     pub(super) rows: Arc<Rows>,
     /// What the digests in the lists were made with.
     spaces: Arc<Spaces>,
-    /// The oldest first. None is empty.
-    lists: Vec<List>,
+    /// The oldest first. None is empty. Each has the number of the first view that showed it.
+    lists: Vec<(List, u64)>,
     /// The number of batches with rows.
     pub(super) batches: u32,
     /// About how much memory it takes.
@@ -182,45 +186,47 @@ impl Memtable {
             return None;
         }
         let digest = self.spaces.digest(key);
-        self.lists.iter().rev().find_map(|list| {
+        self.lists.iter().rev().find_map(|(list, _)| {
             let at = list.binary_search_by(|slot| self.rows.order(*slot, digest, key));
             Some(self.rows.row(list[at.ok()?]).1)
         })
     }
 
-    /// Calls `found` with the part of each list that lies in an interval, the newest first.
+    /// Calls `found` with the part of each list that lies in an interval, and with the number of the list's first view. The oldest is first.
     pub(super) fn parts(
         &self,
         from: &[u8],
         to: Option<&[u8]>,
-        mut found: impl FnMut(&List, Range<usize>),
+        mut found: impl FnMut(&List, Range<usize>, u64),
     ) {
         if self.lists.is_empty() {
             return;
         }
         let from = (self.spaces.digest(from), from);
         let to = to.map(|to| (self.spaces.digest(to), to));
-        let below = |slots: &[Slot], (digest, key): (Digest, &[u8])| {
-            slots.partition_point(|slot| self.rows.order(*slot, digest, key).is_lt())
-        };
-        for list in self.lists.iter().rev() {
-            let start = below(list, from);
-            let end = to.map_or(list.len(), |to| start + below(&list[start..], to));
+        for (list, written) in &self.lists {
+            let start = self.rows.below(list, from);
+            let end = to.map_or(list.len(), |to| start + self.rows.below(&list[start..], to));
             if start < end {
-                found(list, start..end);
+                found(list, start..end, *written);
             }
         }
+    }
+
+    /// The number of slots with smaller keys.
+    pub(super) fn below(&self, slots: &[Slot], key: &[u8]) -> usize {
+        self.rows.below(slots, (self.spaces.digest(key), key))
     }
 
     /// The rows that batches from this number on wrote, in one list. Tombstones are among them.
     pub(super) fn since(&self, batch: u32) -> Self {
         let mut all = Vec::new();
-        for list in self.lists.iter().rev() {
+        for (list, _) in self.lists.iter().rev() {
             let recent = list.iter().filter(|slot| slot.batch >= batch);
             all = self.rows.merge(&recent.copied().collect::<Vec<_>>(), &all);
         }
         Self {
-            lists: Vec::from_iter((!all.is_empty()).then(|| Arc::new(all))),
+            lists: Vec::from_iter((!all.is_empty()).then(|| (Arc::new(all), u64::MAX))),
             ..self.clone()
         }
     }
@@ -272,7 +278,8 @@ impl Active {
         std::mem::replace(self, next).memtable
     }
 
-    pub(super) fn add(&mut self, batch: Encoded) {
+    /// `view` is the number of the view that will show the batch.
+    pub(super) fn add(&mut self, batch: Encoded, view: u64) {
         if batch.rows == 0 {
             return;
         }
@@ -302,8 +309,8 @@ impl Active {
         // The threshold doubles each time, so a row gets a new digest about twice.
         let relearns =
             self.undigested >= SHORT_LIST.max(self.rows / 2) && self.rows >= 2 * self.relearned_at;
-        while let Some(older) = (memtable.lists)
-            .pop_if(|older| relearns || older.len() < SHORT_LIST.max(LIST_RATIO * list.len()))
+        while let Some((older, _)) = (memtable.lists)
+            .pop_if(|(older, _)| relearns || older.len() < SHORT_LIST.max(LIST_RATIO * list.len()))
         {
             list = memtable.rows.merge(&older, &list);
         }
@@ -318,6 +325,6 @@ impl Active {
                 .count();
             self.relearned_at = self.rows;
         }
-        memtable.lists.push(Arc::new(list));
+        memtable.lists.push((Arc::new(list), view));
     }
 }

@@ -4,13 +4,13 @@
 //! crash the engine is at the end of some earlier batch, at or after [`Engine::durable_index`], and the log is replayed from there.
 //!
 //! Under writes the engine keeps several runs, and so rewrites little. Reads count the time that they lose to those runs, and an interval is
-//! merged once they have lost as much as the merge costs.
+//! merged once they have lost as much as the merge costs. Until then, scans note the dead rows at their start, and later scans skip them.
 //!
 //! | modules | job |
 //! |---|---|
 //! | `page`, `filter`, `table`, `output` | the format of tables; reading and writing them |
 //! | `tree`, `manifest`, `directory` | runs and extents; their commit; the open and the migration |
-//! | `memtable`, `view`, `cursor`, `cache` | reads |
+//! | `memtable`, `view`, `cursor`, `notes`, `cache` | reads |
 //! | `worker`, `planner`, `copy`, `reaper`, `reserve` | background work |
 //!
 //! `docs/FORMAT.md` describes the files, and `docs/DURABILITY.md` what a crash or a failed call leaves.
@@ -44,6 +44,7 @@ pub mod inspect;
 mod keys;
 mod manifest;
 mod memtable;
+mod notes;
 mod options;
 mod output;
 mod page;

@@ -14,16 +14,67 @@ const READ_AHEAD_BYTES_MAX: u64 = 256 << 10;
 
 /// What a scan covers, and how it reads.
 pub(super) struct Scope {
-    /// Inclusive.
-    pub(super) from: Vec<u8>,
-    /// Exclusive.
-    pub(super) to: Option<Vec<u8>>,
+    /// Both bounds, in one allocation.
+    bounds: Box<[u8]>,
+    from_len: usize,
+    is_bounded: bool,
     pub(super) is_backward: bool,
-    /// A scan of the worker fills no cache and pays for no merge.
-    pub(super) is_background: bool,
+    /// The number of the reader's view; none for the worker.
+    pub(super) view: Option<u64>,
 }
 
 impl Scope {
+    pub(super) fn new(
+        from: &[u8],
+        to: Option<&[u8]>,
+        is_backward: bool,
+        view: Option<u64>,
+    ) -> Self {
+        Self {
+            bounds: [from, to.unwrap_or_default()].concat().into(),
+            from_len: from.len(),
+            is_bounded: to.is_some(),
+            is_backward,
+            view,
+        }
+    }
+
+    /// Inclusive.
+    #[inline]
+    pub(super) fn from(&self) -> &[u8] {
+        &self.bounds[..self.from_len]
+    }
+
+    /// Exclusive.
+    #[inline]
+    pub(super) fn to(&self) -> Option<&[u8]> {
+        self.is_bounded.then(|| &self.bounds[self.from_len..])
+    }
+
+    /// The bound at which the scan starts.
+    pub(super) fn start(&self) -> Option<&[u8]> {
+        if self.is_backward {
+            self.to()
+        } else {
+            Some(self.from())
+        }
+    }
+
+    /// The bound at which the scan ends.
+    pub(super) fn end(&self) -> Option<&[u8]> {
+        if self.is_backward {
+            Some(self.from())
+        } else {
+            self.to()
+        }
+    }
+
+    /// A scan of the worker fills no cache and pays for no merge.
+    #[inline]
+    pub(super) fn is_background(&self) -> bool {
+        self.view.is_none()
+    }
+
     /// Takes the next number of a range, from the end at which the scan starts.
     #[inline]
     pub(super) fn next(&self, range: &mut Range<usize>) -> Option<usize> {
@@ -44,11 +95,8 @@ impl Scope {
     /// The part of an extent's interval that the scan covers.
     #[inline]
     fn clip<'a>(&'a self, extent: &'a Extent) -> (&'a [u8], &'a [u8]) {
-        let to = self
-            .to
-            .as_deref()
-            .map_or(&extent.to[..], |to| to.min(&extent.to));
-        (self.from.as_slice().max(&extent.from), to)
+        let to = self.to().map_or(&extent.to[..], |to| to.min(&extent.to));
+        (self.from().max(&extent.from), to)
     }
 }
 
@@ -119,9 +167,21 @@ pub(super) struct RunCursor {
 }
 
 impl RunCursor {
-    /// A parked cursor, with its bound in `key`; none if no extent overlaps the scope.
-    pub(super) fn new(run: &Arc<Run>, scope: &Scope, key: &mut Vec<u8>) -> Option<Self> {
-        let extents = run.span(&scope.from, scope.to.as_deref());
+    /// A parked cursor, with its bound in `key`; none if no extent overlaps the scope. With `start`, it skips the scope up to that bound.
+    pub(super) fn new(
+        run: &Arc<Run>,
+        scope: &Scope,
+        start: Option<&[u8]>,
+        key: &mut Vec<u8>,
+    ) -> Option<Self> {
+        let (from, to) = match scope.is_backward {
+            true => (scope.from(), start.or(scope.to())),
+            false => (start.unwrap_or(scope.from()), scope.to()),
+        };
+        if start.is_some() && to.is_some_and(|to| from >= to) {
+            return None;
+        }
+        let extents = run.span(from, to);
         if extents.is_empty() {
             return None;
         }
@@ -140,6 +200,10 @@ impl RunCursor {
             has_read: false,
         };
         cursor.park(scope, key);
+        if let Some(start) = start.filter(|start| (*start < &key[..]) == scope.is_backward) {
+            key.clear();
+            key.extend_from_slice(start);
+        }
         Some(cursor)
     }
 
@@ -209,7 +273,8 @@ impl RunCursor {
         loop {
             let extent = &self.run.extents[self.extent];
             let (table, (from, to)) = (&extent.table, scope.clip(extent));
-            let at = if self.section.is_none() {
+            let is_first = self.is_parked();
+            let at = if is_first {
                 self.has_read = true;
                 let (directory, start) = (table.directory()?, &key[..]);
                 let at = directory.fences.interval(start);
@@ -228,18 +293,23 @@ impl RunCursor {
                 return Ok(self.park(scope, key));
             };
             let section = self.section.as_ref().expect("set above");
-            self.cached = match scope.is_background {
+            self.cached = match scope.is_background() {
                 true => None,
                 false => section.pages[at].slot.read().clone(),
             };
             if self.cached.is_none() {
                 self.place = self.window.page(table, section, at, scope)?;
-                if !scope.is_background {
+                if !scope.is_background() {
                     table.files.cache.offer_page(section, at, self.page());
                 }
             }
             let page = Page::new(self.page());
-            let mut rows = page.rows_below(from)..page.rows_below(to);
+            // Only the first page has rows before the bound at which the cursor was parked.
+            let start = is_first.then(|| page.rows_below(key));
+            let mut rows = match scope.is_backward {
+                true => page.rows_below(from)..start.unwrap_or(page.rows),
+                false => start.unwrap_or(0)..page.rows_below(to),
+            };
             let is_last = match scope.is_backward {
                 true => rows.start > 0,
                 false => rows.end < page.rows,

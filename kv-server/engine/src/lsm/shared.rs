@@ -64,6 +64,8 @@ pub(super) struct State {
     /// The oldest first.
     pub(super) sealed: VecDeque<Arc<Sealed>>,
     pub(super) base: Arc<Base>,
+    /// The number of the newest view.
+    pub(super) view_number: u64,
     /// Memtables that were sealed, and flushed, since the open.
     pub(super) sealed_count: u64,
     pub(super) flushed_count: u64,
@@ -134,6 +136,7 @@ impl Shared {
             runs: contents.runs.clone(),
         });
         let view = View {
+            number: 0,
             active: active.memtable.clone(),
             base: Arc::clone(&base),
         };
@@ -143,6 +146,7 @@ impl Shared {
             marks: Marks::new(),
             sealed: VecDeque::new(),
             base,
+            view_number: 0,
             sealed_count: 0,
             flushed_count: 0,
             unsaved: 0,
@@ -176,8 +180,10 @@ impl Shared {
     }
 
     /// Shows readers what the state holds, together with a new mark.
-    fn publish(&self, state: &State, mark: Option<Mark>) {
+    fn publish(&self, state: &mut State, mark: Option<Mark>) {
+        state.view_number += 1;
         let view = Arc::new(View {
+            number: state.view_number,
             active: state.active.memtable.clone(),
             base: Arc::clone(&state.base),
         });
@@ -207,7 +213,7 @@ impl Shared {
     pub(super) fn add(&self, state: &mut State, batch: Encoded, mark: Option<Mark>) {
         let (was_dirty, unsaved) = (state.is_dirty(), state.unsaved);
         state.unsaved += batch.rows().max(usize::from(mark.is_some()));
-        state.active.add(batch);
+        state.active.add(batch, state.view_number + 1);
         state
             .marks
             .extend(mark.clone().map(|mark| (mark.group, mark)));

@@ -153,6 +153,8 @@ pub(super) struct Table {
     /// The last block of the file.
     pub(super) directory_block: Block,
     pub(super) files: Arc<Files>,
+    /// All of its rows were written by the view with this number.
+    pub(super) written: u64,
     directory: OnceLock<Directory>,
     file: ArcSwapOption<Box<dyn VfsFile>>,
     is_damaged: AtomicBool,
@@ -164,6 +166,7 @@ impl Table {
             id,
             directory_block,
             files: Arc::clone(files),
+            written: files.saved_view.load(Relaxed),
             directory: OnceLock::new(),
             file: ArcSwapOption::empty(),
             is_damaged: AtomicBool::new(false),

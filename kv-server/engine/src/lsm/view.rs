@@ -8,6 +8,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::cursor::Cursor;
 use super::memtable::Memtable;
+use super::notes::NoteGuard;
 use super::run_cursor::Scope;
 use super::tree::{Extent, Run};
 use crate::{EngineError, Pair, PairIter, Snapshot};
@@ -21,6 +22,8 @@ const PIECE_BYTES: (usize, usize) = (512, 4096);
 
 /// Immutable. Every batch makes a new one.
 pub(super) struct View {
+    /// A later view has a greater number, also if only its runs differ. The first one after the open has zero.
+    pub(super) number: u64,
     pub(super) active: Memtable,
     pub(super) base: Arc<Base>,
 }
@@ -34,7 +37,7 @@ pub(super) struct Base {
 }
 
 impl View {
-    fn memtables(&self) -> impl Iterator<Item = &Memtable> {
+    fn memtables(&self) -> impl DoubleEndedIterator<Item = &Memtable> {
         std::iter::once(&self.active).chain(&self.base.sealed)
     }
 
@@ -73,14 +76,12 @@ impl View {
         Ok(found)
     }
 
-    fn cursor(&self, (from, to): Interval, is_backward: bool) -> Cursor {
-        let scope = Scope {
-            from,
-            to,
-            is_backward,
-            is_background: false,
-        };
-        Cursor::new(self.memtables(), &self.base.runs, scope)
+    pub(super) fn cursor(&self, from: &[u8], to: Option<&[u8]>, is_backward: bool) -> Cursor {
+        let scope = Scope::new(from, to, is_backward, Some(self.number));
+        let note =
+            (scope.start()).and_then(|start| self.active.rows.files.notes.find(start, is_backward));
+        let note = note.as_ref().map(NoteGuard::get);
+        Cursor::new(self.memtables().rev(), &self.base.runs, scope, note)
     }
 }
 
@@ -125,10 +126,7 @@ impl Snapshot for LsmSnapshot {
     }
 
     fn cursor(&self, from: &[u8], to: &[u8], is_backward: bool) -> Box<dyn crate::Cursor> {
-        Box::new(
-            self.0
-                .cursor((from.to_vec(), Some(to.to_vec())), is_backward),
-        )
+        Box::new(self.0.cursor(from, Some(to), is_backward))
     }
 }
 
@@ -160,7 +158,8 @@ impl Pairs {
         } else {
             (front, back)
         };
-        let own = own.get_or_insert_with(|| self.view.cursor(self.interval.clone(), is_backward));
+        let (from, to) = &self.interval;
+        let own = own.get_or_insert_with(|| self.view.cursor(from, to.as_deref(), is_backward));
         let met_at = other.as_ref().and_then(Cursor::last_key);
         let mut pair = None;
         let visited = own.visit(|key, value| {

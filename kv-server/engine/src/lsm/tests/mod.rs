@@ -6,6 +6,7 @@ mod damage;
 mod faults;
 mod migration;
 mod model;
+mod queues;
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

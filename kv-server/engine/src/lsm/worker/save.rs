@@ -4,6 +4,7 @@
 //! manifest names but readers do not see. The memtable's flush replaces its checkpoints; after a crash they are ordinary runs.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use super::{Clock, Worker, earliest};
@@ -95,6 +96,7 @@ impl Worker {
             }
             None => return None,
         };
+        self.files.saved_view.store(state.view_number, Relaxed);
         drop(state);
         let cursor = Cursor::background(Some(&memtable.since(since)), &[], &[], None);
         self.save = Some(Save {

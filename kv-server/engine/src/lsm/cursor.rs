@@ -297,7 +297,7 @@ impl Cursor {
                     false => self.note(Some(&source.key)),
                 }
             }
-            if !see(&source.key, value) {
+            if !see(&source.key, value) || self.visit_page(at, &mut see) {
                 return Ok(true);
             }
         }
@@ -305,6 +305,23 @@ impl Cursor {
             self.note(self.scope.end());
         }
         Ok(false)
+    }
+
+    /// Shows the following pairs of the first source's page while no other source interferes. Returns whether `see` has returned false.
+    #[inline]
+    fn visit_page(&mut self, first: usize, see: &mut impl FnMut(&[u8], &[u8]) -> bool) -> bool {
+        let (source, rival) = match self.order.get(1) {
+            Some(&second) => {
+                let both = self.sources.get_disjoint_mut([first, second]);
+                let [source, rival] = both.expect("the order names each source once");
+                (source, Some(&rival.key[..]))
+            }
+            None => (&mut self.sources[first], None),
+        };
+        match &mut source.origin {
+            Origin::Run(run) => run.visit_page(&self.scope, &mut source.key, rival, see),
+            Origin::List { .. } => false,
+        }
     }
 
     /// Notes that the view has no key between the start of the scan and `end`. The scan has passed dead rows, so it has a source.

@@ -89,6 +89,22 @@ impl Spaces {
         let space = key.first_chunk().and_then(|space| self.0.get(space));
         space.map_or(Digest::NONE, |common| common.digest(key))
     }
+
+    /// A digest that is above those of all smaller keys, and above no other. The bounds of scans seldom have a digest of their own.
+    pub(super) fn bound(&self, key: &[u8]) -> Digest {
+        let mut space = [0; SPACE_BYTES];
+        let known = key.len().min(SPACE_BYTES);
+        space[..known].copy_from_slice(&key[..known]);
+        for common in self.0.range(space..).map(|(_, common)| common) {
+            if key.starts_with(&common.bytes) {
+                return common.digest(key);
+            }
+            if key < &common.bytes[..] {
+                return common.digest(&common.bytes);
+            }
+        }
+        Digest([u64::MAX; 3])
+    }
 }
 
 /// Learns what the keys of a memtable begin with.
@@ -167,6 +183,9 @@ mod tests {
                 if let Some(order) = left.order(right) {
                     assert_eq!(order, a.cmp(&b), "{a:?} {b:?} {spaces:?}");
                     told += 1;
+                }
+                if let Some(order) = left.order(spaces.bound(&b)) {
+                    assert_eq!(order.is_lt(), a < b, "{a:?} {b:?} {spaces:?}");
                 }
             }
         }

@@ -53,7 +53,8 @@ impl Filter {
     #[inline]
     pub(super) fn may_contain(&self, hash: u64) -> bool {
         let line = &self.0[place(hash, self.0.len())].0;
-        bits(hash).all(|(byte, mask)| line[byte] & mask != 0)
+        // An early exit would be a branch that the processor cannot predict.
+        bits(hash).fold(0, |missing, (byte, mask)| missing | (!line[byte] & mask)) == 0
     }
 }
 

@@ -8,19 +8,19 @@ use bytes::Bytes;
 #[inline]
 pub(super) fn compare(a: &[u8], b: &[u8]) -> Ordering {
     let shared = a.len().min(b.len());
-    let ((a_words, a_tail), (b_words, b_tail)) =
-        (a[..shared].as_chunks::<8>(), b[..shared].as_chunks::<8>());
-    for (a, b) in a_words.iter().zip(b_words) {
+    let lengths = a.len().cmp(&b.len());
+    let (a, b) = (&a[..shared], &b[..shared]);
+    let (Some(a_last), Some(b_last)) = (a.last_chunk(), b.last_chunk()) else {
+        let differing = a.iter().zip(b).find(|(a, b)| a != b);
+        return differing.map_or(lengths, |(a, b)| a.cmp(b));
+    };
+    for (a, b) in a.as_chunks().0.iter().zip(b.as_chunks().0) {
         if a != b {
             return u64::from_be_bytes(*a).cmp(&u64::from_be_bytes(*b));
         }
     }
-    for (a, b) in a_tail.iter().zip(b_tail) {
-        if a != b {
-            return a.cmp(b);
-        }
-    }
-    a.len().cmp(&b.len())
+    // The last word may overlap those before it, which are equal.
+    (u64::from_be_bytes(*a_last).cmp(&u64::from_be_bytes(*b_last))).then(lengths)
 }
 
 /// The length of the common prefix.
@@ -69,8 +69,13 @@ fn count_up_to(heads: &[u64], wanted: u64) -> usize {
     }
     let lines = heads.as_chunks::<8>().0.iter();
     let start = 8 * lines.filter(|line| line[7] <= wanted).count();
-    let line = heads[start..].iter().take(8);
-    start + line.filter(|head| **head <= wanted).count()
+    // A window of fixed length needs no loop. The heads that it has before `start` are all counted.
+    let start = start.min(heads.len().saturating_sub(8));
+    let count = |heads: &[u64]| heads.iter().filter(|head| **head <= wanted).count();
+    match heads[start..].first_chunk::<8>() {
+        Some(line) => start + count(line),
+        None => count(heads),
+    }
 }
 
 /// Sorted keys that divide the key space into intervals. They are stored without their common prefix.

@@ -202,8 +202,8 @@ impl Memtable {
         if self.lists.is_empty() {
             return;
         }
-        let from = (self.spaces.digest(from), from);
-        let to = to.map(|to| (self.spaces.digest(to), to));
+        let from = (self.spaces.bound(from), from);
+        let to = to.map(|to| (self.spaces.bound(to), to));
         for (list, written) in &self.lists {
             let start = self.rows.below(list, from);
             let end = to.map_or(list.len(), |to| start + self.rows.below(&list[start..], to));
@@ -215,7 +215,7 @@ impl Memtable {
 
     /// The number of slots with smaller keys.
     pub(super) fn below(&self, slots: &[Slot], key: &[u8]) -> usize {
-        self.rows.below(slots, (self.spaces.digest(key), key))
+        self.rows.below(slots, (self.spaces.bound(key), key))
     }
 
     /// The rows that batches from this number on wrote, in one list. Tombstones are among them.

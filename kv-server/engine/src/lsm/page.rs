@@ -19,6 +19,8 @@ const TOMBSTONE: usize = 1 << 15;
 const HEADER_BYTES: usize = 4;
 /// Head, start, and the flags with the length.
 const ROW_BYTES: usize = 8;
+/// The bytes before the first row, in a page of 4 KiB with rows of about 100 bytes.
+const TYPICAL_INDEX_BYTES: usize = 320;
 
 #[inline]
 fn u16_at(bytes: &[u8], at: usize) -> usize {
@@ -31,6 +33,13 @@ fn short_head(suffix: &[u8]) -> u32 {
         Some(four) => u32::from_be_bytes(*four),
         None => (head(suffix) >> 32) as u32,
     }
+}
+
+/// Reads a byte of each cache line. The loads do not depend on each other, so the processor waits for memory once instead of for each row.
+#[inline]
+pub(super) fn prefetch(bytes: &[u8]) {
+    let lines = bytes.as_chunks::<64>().0.iter();
+    std::hint::black_box(lines.fold(0, |all, line| all | line[0]));
 }
 
 /// A page that has passed [`Page::is_valid`].
@@ -50,6 +59,15 @@ impl<'a> Page<'a> {
             rows: u16_at(bytes, 0),
             heads: HEADER_BYTES + u16_at(bytes, 2),
         }
+    }
+
+    /// As [`Page::new`], for a search in a page that is unlikely to be in the processor's cache.
+    #[inline]
+    pub(super) fn prefetched(bytes: &'a [u8]) -> Self {
+        if let Some(start) = bytes.first_chunk::<TYPICAL_INDEX_BYTES>() {
+            prefetch(start);
+        }
+        Self::new(bytes)
     }
 
     /// Whether all lengths and offsets stay within the page, so that no method panics.
@@ -84,7 +102,7 @@ impl<'a> Page<'a> {
     }
 
     /// The suffix of a row's key, and where its value lies in the page. A tombstone has no value.
-    #[inline]
+    #[inline(always)]
     pub(super) fn row(self, row: usize) -> (&'a [u8], Option<Range<usize>>) {
         let (at, data) = (
             self.heads + 4 * self.rows + 2 * row,

@@ -4,13 +4,16 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::files::Buffer;
-use super::page::Page;
+use super::keys::{compare, strip};
+use super::page::{PAGE_BYTES_MAX, Page, prefetch};
 use super::table::{Section, Table};
 use super::tree::{Extent, Run};
 use crate::EngineError;
 
 /// The most that one call reads ahead.
 const READ_AHEAD_BYTES_MAX: u64 = 256 << 10;
+/// A buffer for keys starts with this size, so that it seldom grows.
+const TYPICAL_KEY_BYTES: usize = 64;
 
 /// What a scan covers, and how it reads.
 pub(super) struct Scope {
@@ -81,6 +84,17 @@ impl Scope {
         match self.is_backward {
             true => range.next_back(),
             false => range.next(),
+        }
+    }
+
+    /// Whether the scan reaches `key` before `other`.
+    #[inline]
+    pub(super) fn is_before(&self, key: &[u8], other: &[u8]) -> bool {
+        let order = compare(key, other);
+        if self.is_backward {
+            order.is_gt()
+        } else {
+            order.is_lt()
         }
     }
 
@@ -245,6 +259,42 @@ impl RunCursor {
         }
     }
 
+    /// Shows the following pairs of the page to `see`, and stops before a tombstone or `rival`. The current key must come before `rival`.
+    /// Returns whether `see` has returned false.
+    #[inline]
+    pub(super) fn visit_page(
+        &mut self,
+        scope: &Scope,
+        key: &mut Vec<u8>,
+        rival: Option<&[u8]>,
+        see: &mut impl FnMut(&[u8], &[u8]) -> bool,
+    ) -> bool {
+        let bytes = match &self.cached {
+            Some(page) => page,
+            None => &self.window.buffer.bytes()[self.place.clone()],
+        };
+        let page = Page::new(bytes);
+        let prefix = page.prefix();
+        // A rival without the prefix lies beyond the page.
+        let rival = rival.and_then(|rival| strip(rival, prefix).ok());
+        let mut rows = self.rows.clone();
+        while let Some(row) = scope.next(&mut rows) {
+            let (suffix, Some(value)) = page.row(row) else {
+                break;
+            };
+            if rival.is_some_and(|rival| !scope.is_before(suffix, rival)) {
+                break;
+            }
+            key.truncate(prefix.len());
+            key.extend_from_slice(suffix);
+            (self.rows, self.value) = (rows.clone(), Some(value.clone()));
+            if !see(key, &bytes[value]) {
+                return true;
+            }
+        }
+        false
+    }
+
     /// `key` starts with the page's prefix.
     #[inline]
     fn show(&mut self, row: usize, key: &mut Vec<u8>) {
@@ -264,6 +314,7 @@ impl RunCursor {
         self.extent = extent;
         let (from, to) = scope.clip(self.extent());
         key.clear();
+        key.reserve(TYPICAL_KEY_BYTES);
         key.extend_from_slice(if scope.is_backward { to } else { from });
         true
     }
@@ -297,13 +348,18 @@ impl RunCursor {
                 true => None,
                 false => section.pages[at].slot.read().clone(),
             };
-            if self.cached.is_none() {
+            if let Some(page) = &self.cached {
+                // A scan that has left its first page is likely to read all of this one.
+                if !is_first {
+                    prefetch(&page[..page.len().min(PAGE_BYTES_MAX)]);
+                }
+            } else {
                 self.place = self.window.page(table, section, at, scope)?;
                 if !scope.is_background() {
                     table.files.cache.offer_page(section, at, self.page());
                 }
             }
-            let page = Page::new(self.page());
+            let page = Page::prefetched(self.page());
             // Only the first page has rows before the bound at which the cursor was parked.
             let start = is_first.then(|| page.rows_below(key));
             let mut rows = match scope.is_backward {

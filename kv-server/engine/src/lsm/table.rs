@@ -337,7 +337,7 @@ impl Table {
         let at = section.fences.interval(key);
         let PageEntry { block, slot } = &section.pages[at];
         let mut find = |bytes: &[u8]| {
-            let page = Page::new(bytes);
+            let page = Page::prefetched(bytes);
             let (_, value) = page.row(page.search(key).ok()?);
             Some(value.map(|value| see(&bytes[value])).is_some())
         };

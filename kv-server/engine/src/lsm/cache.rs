@@ -2,50 +2,103 @@
 //!
 //! It has no hash table: a page hangs in its entry of the section's index, and a section in its entry of the table's directory. The cache
 //! only counts their bytes, and evicts with two CLOCK rings. It shares one budget with the memtables, which have priority.
+//!
+//! A get that hits writes to no memory that other readers use, so gets scale with the cores. For that reason a slot has no lock and is
+//! never emptied. The hand evicts all unused pages of a section at once, by replacing the section's slots.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, Weak};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
+
+use arc_swap::{ArcSwap, Guard};
 
 use super::files::lock;
-use super::table::{Section, Table};
+use super::table::{Block, Section, Table};
 
 /// Once the cache is full, a page enters at this miss. A scan or a uniform load then evicts little.
 const MISSES: u8 = 8;
-/// What a cached page costs beside its bytes: its reference counts, and its entry in the ring.
+/// What a cached page costs beside its bytes: its reference counts, and what the allocator adds.
 const PAGE_OVERHEAD: u64 = 48;
 
 /// The place of one page in the cache.
 pub(super) struct PageSlot {
     /// Counts misses while the page is not cached. While it is, 1 means that it was read since the clock's hand passed.
     uses: AtomicU8,
-    page: RwLock<Option<Arc<[u8]>>>,
+    page: OnceLock<Arc<[u8]>>,
 }
 
 impl PageSlot {
-    /// Slots start with different counts, so that a repeated scan does not admit all of its pages at once.
-    pub(super) fn new(checksum: u64) -> Self {
+    fn new(uses: u8, page: Option<&Arc<[u8]>>) -> Self {
         Self {
-            uses: AtomicU8::new(checksum as u8 % MISSES),
-            page: RwLock::new(None),
+            uses: AtomicU8::new(uses),
+            page: page.cloned().map_or_else(OnceLock::new, OnceLock::from),
         }
     }
 
     /// The page if it is cached. That counts as a use.
     #[inline]
-    pub(super) fn read(&self) -> RwLockReadGuard<'_, Option<Arc<[u8]>>> {
-        let page = self.page.read().unwrap_or_else(PoisonError::into_inner);
-        if page.is_some() {
+    pub(super) fn read(&self) -> Option<&Arc<[u8]>> {
+        let page = self.page.get()?;
+        if self.uses.load(Relaxed) != 1 {
             self.uses.store(1, Relaxed);
         }
-        page
+        Some(page)
     }
 
-    /// Returns the bytes of the page that was there.
-    pub(super) fn replace(&self, new: Option<Arc<[u8]>>) -> u64 {
-        self.uses.store(0, Relaxed);
-        let mut page = self.page.write().unwrap_or_else(PoisonError::into_inner);
-        std::mem::replace(&mut *page, new).map_or(0, |old| old.len() as u64 + PAGE_OVERHEAD)
+    fn bytes(&self) -> u64 {
+        (self.page.get()).map_or(0, |page| page.len() as u64 + PAGE_OVERHEAD)
+    }
+}
+
+/// The slots of a section's pages. They are filled and replaced only under the lock on the rings.
+pub(super) struct PageSlots {
+    slots: ArcSwap<Box<[PageSlot]>>,
+    /// The section is in the ring of pages.
+    is_listed: AtomicBool,
+}
+
+impl PageSlots {
+    /// Slots start with different counts, so that a repeated scan does not admit all of its pages at once.
+    pub(super) fn new(pages: &[Block]) -> Self {
+        let slot = |page: &Block| PageSlot::new(page.checksum as u8 % MISSES, None);
+        Self {
+            slots: ArcSwap::from_pointee(pages.iter().map(slot).collect()),
+            is_listed: AtomicBool::new(false),
+        }
+    }
+
+    #[inline]
+    pub(super) fn load(&self) -> Guard<Arc<Box<[PageSlot]>>> {
+        self.slots.load()
+    }
+
+    /// The bytes of the cached pages.
+    pub(super) fn bytes(&self) -> u64 {
+        self.load().iter().map(PageSlot::bytes).sum()
+    }
+
+    /// Evicts the pages that nobody has read since the last sweep. Returns their bytes, and whether a page is left.
+    fn sweep(&self) -> (u64, bool) {
+        let slots = self.slots.load_full();
+        let is_unused =
+            |slot: &PageSlot| slot.page.get().is_some() && slot.uses.swap(0, Relaxed) == 0;
+        let unused: Vec<bool> = slots.iter().map(is_unused).collect();
+        let (mut freed, mut is_listed) = (0, false);
+        for (slot, is_unused) in slots.iter().zip(&unused) {
+            freed += if *is_unused { slot.bytes() } else { 0 };
+            is_listed |= !is_unused && slot.page.get().is_some();
+        }
+        if freed > 0 {
+            let kept = slots.iter().zip(unused).map(|(slot, is_unused)| {
+                PageSlot::new(
+                    slot.uses.load(Relaxed),
+                    slot.page.get().filter(|_| !is_unused),
+                )
+            });
+            self.slots.store(Arc::new(kept.collect()));
+        }
+        self.is_listed.store(is_listed, Relaxed);
+        (freed, is_listed)
     }
 }
 
@@ -128,21 +181,26 @@ impl Cache {
 
     /// Offers a verified page that a reader has missed.
     pub(super) fn offer_page(&self, section: &Arc<Section>, at: usize, page: &[u8]) {
-        let slot = &section.pages[at].slot;
+        let slots = &section.slots;
         let (bytes, limit) = (page.len() as u64 + PAGE_OVERHEAD, self.limit());
         let is_full = self.bytes() + bytes > limit;
-        if bytes > limit / 16 || (is_full && slot.uses.fetch_add(1, Relaxed) < MISSES - 1) {
+        if bytes > limit / 16
+            || (is_full && slots.load()[at].uses.fetch_add(1, Relaxed) < MISSES - 1)
+        {
             return;
         }
-        self.page_bytes.fetch_add(bytes, Relaxed);
-        let replaced = slot.replace(Some(page.into()));
-        if replaced > 0 {
-            // Another reader was faster.
-            self.page_bytes.fetch_sub(replaced, Relaxed);
-            return;
-        }
+        let page = page.into();
         let mut rings = lock(&self.rings);
-        rings.0.push(section, at);
+        if slots.load()[at].page.set(page).is_err() {
+            // Another reader was faster.
+            return;
+        }
+        // The hand may be just before this section, and the page needs time for its first hit.
+        slots.load()[at].uses.store(1, Relaxed);
+        self.page_bytes.fetch_add(bytes, Relaxed);
+        if !slots.is_listed.swap(true, Relaxed) {
+            rings.0.push(section, 0);
+        }
         self.evict(&mut rings);
     }
 
@@ -166,13 +224,10 @@ impl Cache {
 
     /// Evicts pages first. Sections go only when they take seven eighths of the cache.
     fn evict(&self, (pages, sections): &mut (Ring<Section>, Ring<Table>)) {
-        let keeps_page = |section: &Section, at: usize| {
-            let slot = &section.pages[at].slot;
-            let is_used = slot.uses.swap(0, Relaxed) == 1;
-            if !is_used {
-                self.page_bytes.fetch_sub(slot.replace(None), Relaxed);
-            }
-            is_used
+        let keeps_pages = |section: &Section, _| {
+            let (freed, is_listed) = section.slots.sweep();
+            self.page_bytes.fetch_sub(freed, Relaxed);
+            is_listed
         };
         // Readers may mark entries as fast as the hand clears them, so it makes at most two rounds.
         for _ in 0..2 * (pages.entries.len() + sections.entries.len()) {
@@ -182,7 +237,7 @@ impl Cache {
             }
             let are_sections_large = self.section_bytes.load(Relaxed) > limit / 8 * 7;
             let has_advanced = (are_sections_large && sections.advance(Table::keeps_section))
-                || pages.advance(keeps_page);
+                || pages.advance(keeps_pages);
             if !has_advanced {
                 return;
             }

@@ -79,13 +79,9 @@ fn index(data: &[u8], files: &Files) -> bool {
     let Some(section) = Section::decode(data, LIMIT, &files.cache) else {
         return false;
     };
-    assert!(
-        section
-            .pages
-            .is_sorted_by(|a, b| a.block.end() <= b.block.offset)
-    );
+    assert!(section.pages.is_sorted_by(|a, b| a.end() <= b.offset));
     for key in probes(data) {
-        assert!(section.pages[section.fences.interval(key)].block.end() <= LIMIT);
+        assert!(section.pages[section.fences.interval(key)].end() <= LIMIT);
         std::hint::black_box(section.filter.may_contain(xxh3_64(key)));
     }
     drop(section);

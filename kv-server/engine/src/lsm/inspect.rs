@@ -207,11 +207,11 @@ fn verify_table(table: &Arc<Table>, offset: &mut u64) -> Result<(), EngineError>
     for (section_at, (index, _)) in directory.sections.iter().enumerate() {
         *offset = index.offset;
         let section = Arc::clone(table.section(section_at)?.get());
-        for (page_at, entry) in section.pages.iter().enumerate() {
-            *offset = entry.block.offset;
-            bytes.resize(entry.block.len as usize, 0);
-            table.read(&mut bytes, entry.block.offset)?;
-            table.verify_page(entry.block, &bytes)?;
+        for (page_at, block) in section.pages.iter().enumerate() {
+            *offset = block.offset;
+            bytes.resize(block.len as usize, 0);
+            table.read(&mut bytes, block.offset)?;
+            table.verify_page(*block, &bytes)?;
             let page = Page::new(&bytes);
             for row in 0..page.rows {
                 let key = [page.prefix(), page.row(row).0].concat();

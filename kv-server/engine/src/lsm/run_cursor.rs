@@ -133,13 +133,13 @@ impl Window {
         at: usize,
         scope: &Scope,
     ) -> Result<Range<usize>, EngineError> {
-        let block = section.pages[at].block;
+        let block = section.pages[at];
         if block.offset < self.range.start || block.end() > self.range.end {
             let mut range = block.offset..block.end();
             let limit = u64::from(block.len) + self.ahead;
             let mut neighbours = scope.after(at, section.pages.len());
             while let Some(next) = scope.next(&mut neighbours) {
-                let next = section.pages[next].block;
+                let next = section.pages[next];
                 let wider = range.start.min(next.offset)..range.end.max(next.end());
                 if wider.end - wider.start > limit {
                     break;
@@ -346,7 +346,7 @@ impl RunCursor {
             let section = self.section.as_ref().expect("set above");
             self.cached = match scope.is_background() {
                 true => None,
-                false => section.pages[at].slot.read().clone(),
+                false => section.slots.load()[at].read().cloned(),
             };
             if let Some(page) = &self.cached {
                 // A scan that has left its first page is likely to read all of this one.

@@ -19,7 +19,7 @@ use arc_swap::{ArcSwapOption, Guard};
 use raft_log::vfs::{OpenMode, VfsFile, is_out_of_files};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::cache::{Cache, PageSlot};
+use super::cache::{Cache, PageSlot, PageSlots};
 use super::codec::Reader;
 use super::files::{Buffer, Files, TABLE_SUFFIX, damaged};
 use super::filter::Filter;
@@ -70,15 +70,11 @@ fn decode_blocks(
     Some((blocks, Fences::new(&fences?)))
 }
 
-pub(super) struct PageEntry {
-    pub(super) block: Block,
-    pub(super) slot: PageSlot,
-}
-
 /// The decoded index of a section.
 pub(super) struct Section {
     pub(super) fences: Fences,
-    pub(super) pages: Box<[PageEntry]>,
+    pub(super) pages: Box<[Block]>,
+    pub(super) slots: PageSlots,
     pub(super) filter: Filter,
     is_used: AtomicBool,
     cache: Arc<Cache>,
@@ -90,14 +86,11 @@ impl Section {
         let mut reader = Reader(bytes);
         let start = reader.number()?;
         let (blocks, fences) = decode_blocks(&mut reader, start, limit)?;
-        let entry = |block: Block| PageEntry {
-            block,
-            slot: PageSlot::new(block.checksum),
-        };
         let section = Self {
             filter: Filter::decode(reader.0)?,
             fences,
-            pages: blocks.into_iter().map(entry).collect(),
+            slots: PageSlots::new(&blocks),
+            pages: blocks.into(),
             is_used: AtomicBool::new(true),
             cache: Arc::clone(cache),
         };
@@ -107,14 +100,14 @@ impl Section {
 
     fn memory_bytes(&self) -> u64 {
         let parts = self.fences.memory_bytes() + self.filter.memory_bytes();
-        (size_of::<Self>() + size_of_val(&*self.pages) + parts) as u64
+        let pages = self.pages.len() * (size_of::<Block>() + size_of::<PageSlot>());
+        (size_of::<Self>() + pages + parts) as u64
     }
 }
 
 impl Drop for Section {
     fn drop(&mut self) {
-        let pages = self.pages.iter().map(|page| page.slot.replace(None));
-        self.cache.forget(self.memory_bytes(), pages.sum());
+        self.cache.forget(self.memory_bytes(), self.slots.bytes());
     }
 }
 
@@ -335,19 +328,19 @@ impl Table {
             return Ok(None);
         }
         let at = section.fences.interval(key);
-        let PageEntry { block, slot } = &section.pages[at];
         let mut find = |bytes: &[u8]| {
             let page = Page::prefetched(bytes);
             let (_, value) = page.row(page.search(key).ok()?);
             Some(value.map(|value| see(&bytes[value])).is_some())
         };
-        if let Some(bytes) = &*slot.read() {
+        if let Some(bytes) = section.slots.load()[at].read() {
             return Ok(find(bytes));
         }
+        let block = section.pages[at];
         let mut buffer = Buffer::default();
         let bytes = buffer.first(block.len as usize);
         self.read(bytes, block.offset)?;
-        self.verify_page(*block, bytes)?;
+        self.verify_page(block, bytes)?;
         self.files.cache.offer_page(section, at, bytes);
         Ok(find(bytes))
     }
@@ -370,6 +363,6 @@ impl Table {
     pub(super) fn page_of(self: &Arc<Self>, key: &[u8]) -> Result<Block, EngineError> {
         let section = self.section(self.directory()?.fences.interval(key))?;
         let section = section.get();
-        Ok(section.pages[section.fences.interval(key)].block)
+        Ok(section.pages[section.fences.interval(key)])
     }
 }

@@ -36,8 +36,12 @@ pub(super) struct Extent {
     pub(super) to: Bytes,
     pub(super) size: Size,
     /// What reads have lost here to newer runs and dead rows, in bytes that a merge handles in the same time.
-    debt: AtomicU64,
+    debt: Debt,
 }
+
+/// Readers write to it, so it has a cache line of its own.
+#[repr(align(64))]
+struct Debt(AtomicU64);
 
 impl Extent {
     pub(super) fn new(table: Arc<Table>, from: Bytes, to: Bytes, size: Size) -> Arc<Self> {
@@ -46,7 +50,7 @@ impl Extent {
             from,
             to,
             size,
-            debt: AtomicU64::new(0),
+            debt: Debt(AtomicU64::new(0)),
         })
     }
 
@@ -57,7 +61,7 @@ impl Extent {
     }
 
     pub(super) fn charge(&self, cost: u64) {
-        let (before, price) = (self.debt.fetch_add(cost, Relaxed), self.price());
+        let (before, price) = (self.debt.0.fetch_add(cost, Relaxed), self.price());
         if before < price && before.saturating_add(cost) >= price {
             self.table.files.report_paid();
         }
@@ -65,9 +69,9 @@ impl Extent {
 
     /// Whether reads have paid for a merge. If so, the debt starts again at zero.
     pub(super) fn take_paid(&self) -> bool {
-        let is_paid = self.debt.load(Relaxed) >= self.price();
+        let is_paid = self.debt.0.load(Relaxed) >= self.price();
         if is_paid {
-            self.debt.store(0, Relaxed);
+            self.debt.0.store(0, Relaxed);
         }
         is_paid
     }

@@ -138,13 +138,7 @@ fn swapped_pages_give_an_error_or_the_right_answer() {
     for table in tables(&engine.shared.view.load_full().base.runs).values() {
         for at in 0..table.directory().unwrap().sections.len() {
             let section = table.section(at).unwrap();
-            pages.extend(
-                section
-                    .get()
-                    .pages
-                    .iter()
-                    .map(|page| (table.path(), page.block)),
-            );
+            pages.extend(section.get().pages.iter().map(|page| (table.path(), *page)));
         }
     }
     let mut noticed = 0;

@@ -1,6 +1,7 @@
 //! An open database.
 
 use std::fmt;
+use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
@@ -198,7 +199,8 @@ impl Db {
     /// # Errors
     /// Of the disk; and when the database is closed.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>> {
-        Ok(self.entry(key)?.map(|entry| entry.value))
+        self.fresh()?;
+        Ok(self.store().value(key.as_ref())?)
     }
 
     /// A key with its value, and where both come from.
@@ -236,6 +238,34 @@ impl Db {
             Ok(snapshot) => snapshot.range(keys),
             Err(error) => Entries::failed(error),
         }
+    }
+
+    /// Shows the keys of a range and their values to `see`, in order, until it breaks. It copies nothing, so it is faster than
+    /// [`Db::range`]. `see` may use the database; the scan does not see what it writes.
+    ///
+    /// ```
+    /// # let dir = tempfile::tempdir().unwrap();
+    /// # let db = flotilla::Db::open(dir.path())?;
+    /// use std::ops::ControlFlow;
+    /// db.put("log/1", "started")?;
+    /// db.put("log/2", "done")?;
+    /// let mut bytes = 0;
+    /// db.scan(flotilla::prefix("log/"), |_key, value| {
+    ///     bytes += value.len();
+    ///     ControlFlow::Continue(())
+    /// })?;
+    /// assert_eq!(bytes, 11);
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// As for [`Db::get`].
+    pub fn scan(
+        &self,
+        keys: impl KeyRange,
+        see: impl FnMut(&[u8], &[u8]) -> ControlFlow<()>,
+    ) -> Result<()> {
+        self.snapshot()?.scan(keys, see)
     }
 
     /// How many keys a range has.

@@ -1,6 +1,7 @@
 //! All keys as of one moment.
 
 use std::fmt;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -80,6 +81,23 @@ impl Snapshot {
             found: (!keys.is_empty()).then(|| self.view.range(&keys.from, keys.to.as_deref())),
             hold: Some(Arc::clone(&self.hold)),
         }
+    }
+
+    /// As [`Db::scan`](crate::Db::scan).
+    ///
+    /// # Errors
+    /// As for [`Snapshot::get`].
+    pub fn scan(
+        &self,
+        keys: impl KeyRange,
+        see: impl FnMut(&[u8], &[u8]) -> ControlFlow<()>,
+    ) -> Result<()> {
+        self.hold.shared.check()?;
+        let keys = keys.keys();
+        if keys.is_empty() {
+            return Ok(());
+        }
+        Ok(self.view.scan(&keys.from, keys.to.as_deref(), see)?)
     }
 
     /// How many keys a range has.

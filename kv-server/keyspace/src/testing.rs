@@ -25,9 +25,9 @@ pub enum Bug {
     SkipCompacted,
     /// A snapshot leaves the table of duplicates as it was.
     InstallKeepsDuplicates,
-    /// A snapshot leaves the cache of keys as it was.
+    /// Has no effect: the state machine has no cache of keys.
     InstallKeepsCache,
-    /// What ranges find in memory stays when it changes.
+    /// The counts of keys in memory stay when keys come or go.
     RangesKeepStale,
     /// With a new leader keys can be taken whose lock-delay is not over.
     LeaderForgetsDelays,

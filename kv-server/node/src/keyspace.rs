@@ -26,7 +26,7 @@ use flotilla_keyspace::auth::TokenTable;
 use flotilla_keyspace::key_readers::KeyReaders;
 use flotilla_keyspace::lease::{LeaseCalls, Lessor, StateReports};
 use flotilla_keyspace::mvcc::{
-    CommandOutput, KvOptions, KvStateMachine, RangeCache, Sinks, Store, first_members,
+    CommandOutput, KvOptions, KvStateMachine, Sinks, Store, first_members,
 };
 use flotilla_keyspace::upkeep::StateChecks;
 use flotilla_keyspace::watch::WatchHub;
@@ -93,8 +93,6 @@ pub(super) struct NodeContext {
     pub(super) snapshots: SnapshotStore,
     pub(super) tasks: Arc<dyn Tasks>,
     pub(super) outcomes: Arc<Outcomes<CommandOutput>>,
-    /// Keys of all keyspaces that ranges find in memory.
-    pub(super) ranges: Arc<RangeCache>,
     /// The threads that read keys for clients.
     pub(super) gets: Arc<KeyReaders>,
     /// The threads that read them for the state machines.
@@ -128,7 +126,6 @@ impl NodeContext {
         };
         let options = KvOptions {
             group,
-            ranges: Arc::clone(&self.ranges),
             ..KvOptions::default()
         };
         let (mut machine, store) =

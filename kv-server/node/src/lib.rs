@@ -85,7 +85,7 @@ use flotilla_engine::Engine;
 use flotilla_engine::lsm::{FlushObserver, LsmOptions};
 use flotilla_keyspace::key_readers::KeyReaders;
 use flotilla_keyspace::mvcc::range::is_range;
-use flotilla_keyspace::mvcc::{self, KvStateMachine, RangeCache, Survey};
+use flotilla_keyspace::mvcc::{self, KvStateMachine, Survey};
 use flotilla_keyspace::upkeep::AutoCompaction;
 use health::{Counters, Events, Health, Monitor, Sources};
 use keyspace::{GroupBootstrap, NodeContext, Opened};
@@ -275,7 +275,6 @@ impl Node {
             snapshots: snapshots.clone(),
             tasks: Arc::clone(&tasks),
             outcomes: Arc::clone(&outcomes),
-            ranges: Arc::new(RangeCache::new(memory.ranges_bytes())),
             gets: Arc::new(KeyReaders::start("flotilla-get").map_err(no_thread)?),
             ahead: Arc::new(KeyReaders::start("flotilla-ahead").map_err(no_thread)?),
             upkeep: Arc::new(Upkeep::start().map_err(no_thread)?),
@@ -467,12 +466,10 @@ impl Node {
         host.expect("it runs until the node ends").proposer()
     }
 
-    /// Bytes in the caches of the log, the engine and the keyspaces, and in memory on their way to the engine's tables.
+    /// Bytes in the caches of the log and the engine, and in memory on their way to the engine's tables.
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
-        let ranges = &self.context.ranges;
-        let of_keyspaces = (ranges.bytes() + ranges.key_bytes()) as u64;
-        self.log.stats().cache_bytes + self.engine.memory_bytes() + of_keyspaces
+        self.log.stats().cache_bytes + self.engine.memory_bytes()
     }
 
     /// The revisions that stay readable at least, as [`NodeOptions::history`] asked; 0 for all.

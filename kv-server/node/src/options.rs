@@ -126,8 +126,6 @@ pub(super) struct Shares {
     pub(super) log: u64,
     /// Blocks of the engine's tables.
     blocks: u64,
-    /// Stretches of keys that are read often.
-    ranges: u64,
 }
 
 impl Shares {
@@ -135,19 +133,11 @@ impl Shares {
         let bytes = bytes.max(MEMORY_MIN);
         let memtables = (bytes / 9 * 4).min(MEMTABLES_MAX);
         let log = (bytes / 9 * 2).min(LOG_CACHE_MAX);
-        let rest = bytes - memtables - log;
-        let ranges = rest / 3;
         Self {
             memtables,
             log,
-            blocks: rest - ranges,
-            ranges,
+            blocks: bytes - memtables - log,
         }
-    }
-
-    /// Bytes of the cache of ranges.
-    pub(super) fn ranges_bytes(self) -> usize {
-        usize::try_from(self.ranges).unwrap_or(usize::MAX)
     }
 
     /// The engine's settings. What it takes beyond its share while the disk is full is bounded by what was accepted before that
@@ -177,19 +167,17 @@ mod tests {
         assert_eq!(engine.memtable_bytes, usual.memtable_bytes);
         assert_eq!(engine.unpersisted_bytes_max, usual.unpersisted_bytes_max);
         assert_eq!(engine.full_disk_bytes_max, usual.full_disk_bytes_max);
-        assert_eq!(engine.cache_bytes, usual.cache_bytes);
         assert_eq!(engine.block_bytes, usual.block_bytes);
         assert_eq!(NodeOptions::default().alone().shares(), shares);
-        assert_eq!((shares.log, shares.ranges), (32 * MIB, 16 * MIB));
+        assert_eq!((shares.log, engine.cache_bytes), (32 * MIB, 48 * MIB));
         for memory in [0, 4 * MIB, 10 * MIB + 1, 100 * MIB, 8 << 30] {
             let shares = Shares::of(memory);
             let Shares {
                 memtables,
                 log,
                 blocks,
-                ranges,
             } = shares;
-            assert_eq!(memtables + log + blocks + ranges, memory.max(MEMORY_MIN));
+            assert_eq!(memtables + log + blocks, memory.max(MEMORY_MIN));
             assert!(blocks >= memory / 5 && memtables <= MEMTABLES_MAX);
         }
     }

@@ -84,7 +84,6 @@ mod table {
         (Bug::Kv(kv::Bug::RenewOverCheckpoint), 200, 64),
         (Bug::Kv(kv::Bug::SkipCompacted), 40, 4),
         (Bug::Kv(kv::Bug::InstallKeepsDuplicates), 40, 3),
-        (Bug::Kv(kv::Bug::InstallKeepsCache), 40, 6),
         (Bug::Kv(kv::Bug::RangesKeepStale), 40, 5),
         (Bug::Kv(kv::Bug::LeaderForgetsDelays), 40, 1),
         (Bug::Kv(kv::Bug::RestoreLowersIndex), 40, 1),

@@ -30,7 +30,7 @@ impl ListShare {
 }
 
 impl Store {
-    /// Like [`Store::range`], but returns `None` unless the response is short and can be built from memory.
+    /// Like [`Store::range`], but returns `None` unless the response is short.
     #[deprecated(note = "use `Store::scan` and `Scan::at_once`")]
     #[inline]
     #[must_use]

@@ -2,17 +2,19 @@
 //! all keys as of one revision.
 
 use std::fmt;
-use std::ops::Bound;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::read::{Fail, STEPS_MAX, View, check_revision, key_value};
+use super::read::{Fail, View, check_revision, live_bounds, with_value};
+use super::walk::{Owned, Walk};
 use crate::Error;
-use crate::state::codec::{self, Keys, VERSION, Version};
+use crate::state::codec::PREFIX;
+use crate::state::live::{self, Live};
 use crate::state::opened::Opened;
 use crate::state::store::Store;
-use flotilla_engine::{EngineError, Pair, PairIter};
+use flotilla_engine::EngineError;
 use flotilla_proto::etcdserverpb::RangeRequest;
 use flotilla_proto::mvccpb::KeyValue;
 
@@ -22,25 +24,42 @@ impl Store {
     /// # Errors
     /// An internal error when the engine fails.
     pub fn get(&self, key: &[u8]) -> Result<Option<KeyValue>, Error> {
-        // Held, so that its tables stay.
-        let generation = self.generation();
-        let keys = self.keys_of(&generation);
-        let (latest, held) = (keys.latest(key), &self.ranges().keys);
-        if let Some(found) = held.get(&latest) {
-            return Ok(Some(found));
+        let copy = || Bytes::copy_from_slice(key);
+        let found = self.read_newest(|keys| {
+            let record = keys.with_live(key, |at| self.engine().get(at))?;
+            match record.map(Live::decode).transpose()? {
+                None => Ok(None),
+                Some(Live {
+                    latest,
+                    inline: Some((_, value)),
+                }) => Ok(Some(with_value(copy(), latest, value))),
+                // Row and value must come from one snapshot, or a compaction could remove the value in between.
+                Some(_) => {
+                    let (read, blocks) = (&self.engine().snapshot(), None);
+                    View { read, keys, blocks }.get(key)
+                }
+            }
+        });
+        Ok(found.map_err(Fail::Engine)?)
+    }
+
+    /// As [`Store::get`], for the value alone.
+    #[doc(hidden)]
+    pub fn value(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+        let found = self.read_newest(|keys| {
+            let mut value = None;
+            let mut copy = |record: &[u8]| {
+                let inline = live::inline_value(record).ok().flatten();
+                value = inline.map(Bytes::copy_from_slice);
+            };
+            let is_found = keys.with_live(key, |at| self.engine().get_with(at, &mut copy));
+            is_found.map(|is_found| is_found.then_some(value))
+        });
+        match found.map_err(Fail::Engine)? {
+            None => Ok(None),
+            Some(None) => Ok(self.get(key)?.map(|kv| kv.value)),
+            Some(value) => Ok(value),
         }
-        let noted = self.writes().note();
-        let snapshot = self.engine().snapshot();
-        let view = View {
-            read: &snapshot,
-            keys,
-            blocks: None,
-        };
-        let found = view.get(key).map_err(Fail::Engine)?;
-        if let Some(found) = &found {
-            held.insert(&latest, found, self.writes(), noted);
-        }
-        Ok(found)
     }
 
     /// A key as of a revision, or `None` when there was no such key.
@@ -130,43 +149,74 @@ impl StoreSnapshot {
     /// is gone.
     #[must_use]
     pub fn range(&self, from: &[u8], to: Option<&[u8]>) -> Entries {
-        let keys = self.opened.keys;
-        let from = keys.version(from, i64::MAX);
-        let to = to.map_or_else(|| keys.end(VERSION), |to| keys.version(to, i64::MAX));
         Entries {
-            pairs: pairs(&self.opened, &from, &to),
             snapshot: self.clone(),
-            from,
-            to,
-            front: None,
-            back: None,
-            kept: None,
+            from: from.to_vec(),
+            to: to.map(<[u8]>::to_vec),
+            ends: [None, None],
+            last: Default::default(),
+            is_over: false,
         }
+    }
+
+    /// Shows the keys of the same range with their values to `see`, in order, until it breaks.
+    #[doc(hidden)]
+    pub fn scan(
+        &self,
+        from: &[u8],
+        to: Option<&[u8]>,
+        mut see: impl FnMut(&[u8], &[u8]) -> ControlFlow<()>,
+    ) -> Result<(), Error> {
+        if self.old_revision().is_some() {
+            for kv in self.range(from, to) {
+                let kv = kv?;
+                if see(&kv.key, &kv.value).is_break() {
+                    break;
+                }
+            }
+            return Ok(());
+        }
+        let (from, to) = live_bounds(self.opened.keys, from, to);
+        let mut failure = None;
+        let mut cursor = self.opened.snapshot.cursor(&from, &to, false);
+        let visited = cursor.visit(&mut |at, record| {
+            let key = &at[PREFIX..];
+            if let Ok(Some(value)) = live::inline_value(record) {
+                return see(key, value).is_continue();
+            }
+            let apart = self
+                .value_apart(key, record)
+                .map_err(|error| failure = Some(error));
+            apart.is_ok_and(|value| see(key, &value).is_continue())
+        });
+        Ok(visited
+            .and(failure.map_or(Ok(()), Err))
+            .map_err(Fail::Engine)?)
+    }
+
+    fn value_apart(&self, key: &[u8], record: &[u8]) -> Result<Bytes, EngineError> {
+        let (key, modified) = (
+            Bytes::copy_from_slice(key),
+            live::numbers(record)?.0.modified,
+        );
+        Ok(self.opened.view().stored_version(key, modified)?.value)
+    }
+
+    /// None if it is of the newest revision.
+    fn old_revision(&self) -> Option<i64> {
+        (self.revision < self.opened.meta.revision).then_some(self.revision)
     }
 }
 
-fn pairs(opened: &Opened, from: &Bytes, to: &Bytes) -> PairIter<'static> {
-    opened
-        .snapshot
-        .range(Bound::Included(from), Bound::Excluded(to))
-}
-
 /// The keys of a range as of one revision, in order. It ends with the first error.
-///
-/// The versions are walked over, which is the shortest way while keys have few of them. Past some versions of one key that are not
-/// wanted the walk begins anew behind them.
 pub struct Entries {
     snapshot: StoreSnapshot,
-    /// Versions between the two bounds that are left.
-    pairs: PairIter<'static>,
-    from: Bytes,
-    to: Bytes,
-    /// The key that was passed last at the front. Older versions of it may be left.
-    front: Option<Bytes>,
-    /// The key that was given out last at the back. No version of it is left.
-    back: Option<Bytes>,
-    /// A pair of the next key at the back, which ended the walk over the versions of the last one.
-    kept: Option<Pair>,
+    from: Vec<u8>,
+    to: Option<Vec<u8>>,
+    /// The walks from the front and from the back, each from its first use, and the key that each returned last.
+    ends: [Option<Walk<Owned>>; 2],
+    last: [Vec<u8>; 2],
+    is_over: bool,
 }
 
 impl fmt::Debug for Entries {
@@ -178,105 +228,34 @@ impl fmt::Debug for Entries {
 }
 
 impl Entries {
-    fn keys(&self) -> Keys {
-        self.snapshot.opened.keys
-    }
-
-    /// Begins anew between the two bounds.
-    fn seek(&mut self) {
-        self.kept = None;
-        self.pairs = pairs(&self.snapshot.opened, &self.from, &self.to);
-    }
-
-    fn step(&mut self) -> Result<Option<KeyValue>, EngineError> {
-        let revision = self.snapshot.revision;
-        let mut steps = 0;
-        loop {
-            let next = self.pairs.next().transpose()?;
-            let Some((at, record)) = next.or_else(|| self.kept.take()) else {
-                return Ok(None);
-            };
-            let (key, modified) = codec::split_version(&at)?;
-            let is_passed = self.front.as_ref() == Some(&key);
-            if !is_passed && modified <= revision {
-                steps = 0;
-                self.front = Some(key.clone());
-                let found = key_value(key, modified, Version::decode(record)?);
-                if found.is_some() {
-                    return Ok(found);
-                }
-                continue;
-            }
-            steps += 1;
-            if steps > STEPS_MAX {
-                steps = 0;
-                self.from = match is_passed {
-                    true => self.keys().version_end(&key),
-                    false => self.keys().version(&key, revision),
-                };
-                if let Some(back) = &self.back {
-                    self.to = self.keys().version(back, i64::MAX);
-                }
-                self.seek();
-            }
+    fn step(&mut self, is_backward: bool) -> Option<Result<KeyValue, Error>> {
+        if self.is_over {
+            return None;
         }
-    }
-
-    fn step_back(&mut self) -> Result<Option<KeyValue>, EngineError> {
-        let revision = self.snapshot.revision;
-        // A key, and what it was at the revision as far as its versions were seen: the oldest come first.
-        let mut last: Option<(Bytes, Option<KeyValue>)> = None;
-        let mut steps = 0;
-        loop {
-            let next = match self.kept.take() {
-                Some(kept) => Some(kept),
-                None => self.pairs.next_back().transpose()?,
+        let own = usize::from(is_backward);
+        let walk = self.ends[own].get_or_insert_with(|| {
+            let (opened, revision) = (&self.snapshot.opened, self.snapshot.old_revision());
+            let source = Owned {
+                snapshot: Arc::clone(&opened.snapshot),
+                is_backward,
             };
-            let Some(pair) = next else { break };
-            let (key, modified) = codec::split_version(&pair.0)?;
-            if self.front.as_ref() == Some(&key) {
-                break;
+            Walk::new(
+                source,
+                opened.keys,
+                (&self.from, self.to.as_deref()),
+                revision,
+            )
+        });
+        match walk.next() {
+            // No key is empty.
+            Ok(Some(kv)) if kv.key != self.last[1 - own] => {
+                self.last[own].clear();
+                self.last[own].extend_from_slice(&kv.key);
+                Some(Ok(kv))
             }
-            if last.as_ref().is_some_and(|(last, _)| *last != key) {
-                steps = 0;
-                if let Some((_, Some(found))) = last.take() {
-                    self.kept = Some(pair);
-                    return Ok(Some(found));
-                }
-            }
-            steps += 1;
-            if steps > STEPS_MAX {
-                self.to = self.keys().version(&key, i64::MAX);
-                if let Some(front) = &self.front {
-                    self.from = self.keys().version_end(front);
-                }
-                self.seek();
-                let found = self.snapshot.opened.view().at(&key, revision)?;
-                if found.is_some() {
-                    return Ok(found);
-                }
-                (last, steps) = (None, 0);
-                continue;
-            }
-            let (_, found) = last.get_or_insert_with(|| (key.clone(), None));
-            if modified <= revision {
-                *found = key_value(key, modified, Version::decode(pair.1)?);
-            }
-        }
-        Ok(last.and_then(|(_, found)| found))
-    }
-
-    #[inline(always)]
-    fn given(
-        &mut self,
-        step: Result<Option<KeyValue>, EngineError>,
-    ) -> Option<Result<KeyValue, Error>> {
-        match step {
-            Ok(found) => found.map(Ok),
-            Err(error) => {
-                self.pairs = Box::new(std::iter::empty());
-                self.kept = None;
-                Some(Err(Fail::Engine(error).into()))
+            ended => {
+                self.is_over = true;
+                ended.err().map(|error| Err(Fail::Engine(error).into()))
             }
         }
     }
@@ -286,17 +265,12 @@ impl Iterator for Entries {
     type Item = Result<KeyValue, Error>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let step = self.step();
-        self.given(step)
+        self.step(false)
     }
 }
 
 impl DoubleEndedIterator for Entries {
     fn next_back(&mut self) -> Option<Self::Item> {
-        let step = self.step_back();
-        if let Ok(Some(found)) = &step {
-            self.back = Some(found.key.clone());
-        }
-        self.given(step)
+        self.step(true)
     }
 }

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::read::{Fail, Read, key_value};
+use super::read::{Fail, Read};
 use crate::Error;
-use crate::state::codec::{self, REVISION, RevisionChange, Version, damaged};
+use crate::state::codec::{self, REVISION, RevisionChange};
 use crate::state::opened::Opened;
 use crate::state::store::Store;
 use crate::state::types::{Event, EventKind, RevisionEvents};
@@ -98,10 +98,11 @@ fn events(
                 ..KeyValue::default()
             },
             EventKind::Put => {
-                let record = Read::get(&opened.snapshot, &opened.keys.version(&key, revision))?;
-                let record = record.ok_or_else(|| damaged("a revision has no version"))?;
-                key_value(key, revision, Version::decode(record)?)
-                    .ok_or_else(|| damaged("a put left a tombstone"))?
+                let view = opened.view();
+                match view.live(&key)? {
+                    Some(live) if live.latest.modified == revision => view.current(key, live)?,
+                    _ => view.stored_version(key, revision)?,
+                }
             }
         };
         *bytes += kv.key.len() + kv.value.len() + 64;

@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 
 use super::compare::matches;
 use super::order::Plan;
+use super::walk::Walk;
 use crate::Error;
-use crate::mvcc::cache::cached::{Blocks, is_behind};
-use crate::mvcc::cache::range_cache::{CONTENT_BYTES_MAX, Content};
-use crate::state::codec::{self, Keys, LATEST, Latest, REVISION, VERSION, Version, damaged};
+use crate::mvcc::cache::blocks::Blocks;
+use crate::state::codec::{self, Keys, LIVE, Latest, PREFIX, REVISION, Version, damaged};
+use crate::state::live::{self, Live};
 use crate::state::types::EventKind;
 use flotilla_engine::{EngineError, Pair, Snapshot};
 use flotilla_proto::etcdserverpb::compare::CompareTarget;
@@ -19,17 +20,12 @@ use flotilla_proto::etcdserverpb::range_request::SortTarget;
 use flotilla_proto::etcdserverpb::{Compare, RangeRequest, RangeResponse, ResponseHeader};
 use flotilla_proto::mvccpb::KeyValue;
 
-/// Superseded versions of one key that a scan steps over before it seeks past them.
-pub(crate) const STEPS_MAX: usize = 8;
-/// The same where the newest state is read, which has another way to the rest: a get for each key costs as much as these.
-const NEWEST_STEPS_MAX: usize = 4;
-
 /// Changes since an older revision that are looked at, instead of all keys, to count what there was.
 const CHANGES_MAX: usize = 10_000;
 /// Bytes of keys and values of a list that is answered at once.
 const AT_ONCE_BYTES_MAX: usize = 128 << 10;
-/// Blocks that one range reads as a whole.
-const FILLS_MAX: usize = 16;
+/// Keys of such a list, and keys that are counted behind it.
+const AT_ONCE_KEYS_MAX: usize = 512;
 
 /// Why a read or a command failed: the caller's fault, or the engine's.
 #[derive(Debug)]
@@ -61,10 +57,24 @@ impl From<Fail> for Error {
 
 pub(crate) type Pairs<'a> = Box<dyn Iterator<Item = Result<Pair, EngineError>> + 'a>;
 
+/// Is shown a key and its record.
+pub(crate) type Visitor<'a> = dyn FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>, EngineError> + 'a;
+
 /// What reads need of an engine.
 pub(crate) trait Read {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
     fn scan(&self, from: &[u8], to: &[u8]) -> Pairs<'_>;
+
+    /// As [`Read::scan`], without copies where the engine lends its rows.
+    fn visit(&self, from: &[u8], to: &[u8], see: &mut Visitor<'_>) -> Result<(), EngineError> {
+        for pair in self.scan(from, to) {
+            let (key, record) = pair?;
+            if see(&key, &record)?.is_break() {
+                break;
+            }
+        }
+        Ok(())
+    }
 }
 
 impl Read for Arc<dyn Snapshot> {
@@ -80,6 +90,18 @@ impl Read for Arc<dyn Snapshot> {
             self.as_ref()
                 .range(Bound::Included(from), Bound::Excluded(to)),
         )
+    }
+
+    fn visit(&self, from: &[u8], to: &[u8], see: &mut Visitor<'_>) -> Result<(), EngineError> {
+        if from >= to {
+            return Ok(());
+        }
+        let mut failure = None;
+        self.cursor(from, to, false).visit(&mut |key, record| {
+            let flow = see(key, record).map_err(|error| failure = Some(error));
+            flow == Ok(ControlFlow::Continue(()))
+        })?;
+        failure.map_or(Ok(()), Err)
     }
 }
 
@@ -127,31 +149,61 @@ pub(crate) struct View<'a> {
     pub(crate) blocks: Option<Blocks<'a>>,
 }
 
-impl View<'_> {
+impl<'a> View<'a> {
+    /// The row of a key in the newest state.
+    pub(crate) fn live(&self, key: &[u8]) -> Result<Option<Live>, EngineError> {
+        let record = self.keys.with_live(key, |at| self.read.get(at))?;
+        record.map(Live::decode).transpose()
+    }
+
     pub(crate) fn latest(&self, key: &[u8]) -> Result<Option<Latest>, EngineError> {
-        self.read
-            .get(&self.keys.latest(key))?
-            .map(Latest::decode)
-            .transpose()
+        Ok(self.live(key)?.map(|live| live.latest))
     }
 
     /// A live key in full.
-    pub(crate) fn current(&self, key: &Bytes, latest: Latest) -> Result<KeyValue, EngineError> {
-        let record = self.read.get(&self.keys.version(key, latest.modified))?;
-        let record = record.ok_or_else(|| damaged("a live key has no version record"))?;
-        key_value(key.clone(), latest.modified, Version::decode(record)?)
-            .ok_or_else(|| damaged("a live key ends in a tombstone"))
+    #[inline]
+    pub(crate) fn current(&self, key: Bytes, live: Live) -> Result<KeyValue, EngineError> {
+        match live.inline {
+            Some((_, value)) => Ok(with_value(key, live.latest, value)),
+            None => self.stored_version(key, live.latest.modified),
+        }
+    }
+
+    /// What a put wrote, from the version table.
+    pub(crate) fn stored_version(
+        &self,
+        key: Bytes,
+        modified: i64,
+    ) -> Result<KeyValue, EngineError> {
+        let record = self.read.get(&self.keys.version(&key, modified))?;
+        let record = record.ok_or_else(|| damaged("a put has no version record"))?;
+        key_value(key, modified, Version::decode(record)?)
+            .ok_or_else(|| damaged("a put left a tombstone"))
     }
 
     /// The key in the newest state.
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<KeyValue>, EngineError> {
-        let latest = self.latest(key)?;
-        let found = latest.map(|latest| self.current(&Bytes::copy_from_slice(key), latest));
+        let live = self.live(key)?;
+        let found = live.map(|live| self.current(Bytes::copy_from_slice(key), live));
         found.transpose()
     }
 
     /// The key as of a revision.
     pub(crate) fn at(&self, key: &Bytes, revision: i64) -> Result<Option<KeyValue>, EngineError> {
+        match self.live(key)? {
+            Some(live) if live.latest.modified <= revision => {
+                self.current(key.clone(), live).map(Some)
+            }
+            _ => self.stored_at(key, revision),
+        }
+    }
+
+    /// The same by the version table alone.
+    pub(crate) fn stored_at(
+        &self,
+        key: &Bytes,
+        revision: i64,
+    ) -> Result<Option<KeyValue>, EngineError> {
         let (from, to) = (self.keys.version(key, revision), self.keys.version_end(key));
         let Some(found) = self.read.scan(&from, &to).next() else {
             return Ok(None);
@@ -161,195 +213,75 @@ impl View<'_> {
         Ok(key_value(key.clone(), modified, Version::decode(record)?))
     }
 
-    fn bounds(&self, table: u8, key: &[u8], end: &[u8]) -> (Bytes, Bytes) {
-        let place = |key: &[u8]| match table {
-            VERSION => self.keys.version(key, i64::MAX),
-            _ => self.keys.latest(key),
-        };
-        let to = if end == [0] {
-            self.keys.end(table)
-        } else {
-            place(end)
-        };
-        (place(key), to)
-    }
-
-    /// The live keys of a range, newest state. An empty `end` means the one key.
-    pub(crate) fn live(
+    /// The rows of a range in the newest state. An empty `end` means the one key.
+    pub(crate) fn live_rows(
         &self,
         key: &Bytes,
         end: &[u8],
-        mut visit: impl FnMut(Bytes, Latest) -> Result<ControlFlow<()>, EngineError>,
+    ) -> impl Iterator<Item = Result<(Bytes, Live), EngineError>> + use<'a> {
+        let (one, many) = if end.is_empty() {
+            let found = self.live(key).transpose();
+            (found.map(|live| Ok((key.clone(), live?))), None)
+        } else {
+            let (from, to) = live_bounds(self.keys, key, bound(end));
+            (None, Some(self.read.scan(&from, &to)))
+        };
+        let many = many.into_iter().flatten();
+        one.into_iter().chain(many.map(|pair| live_pair(pair?)))
+    }
+
+    /// The metadata of the keys of a range in the newest state. An empty `end` means the one key.
+    fn metadata(
+        &self,
+        key: &[u8],
+        end: &[u8],
+        mut visit: impl FnMut(&[u8], Latest) -> ControlFlow<()>,
     ) -> Result<(), EngineError> {
         if end.is_empty() {
-            if let Some(latest) = self.latest(key)? {
-                let _ = visit(key.clone(), latest)?;
-            }
+            let _ = self.latest(key)?.map(|latest| visit(key, latest));
             return Ok(());
         }
-        let (from, to) = self.bounds(LATEST, key, end);
-        for pair in self.read.scan(&from, &to) {
-            let (at, record) = pair?;
-            if visit(at.slice(codec::PREFIX..), Latest::decode(record)?)?.is_break() {
-                break;
-            }
-        }
-        Ok(())
+        let (from, to) = live_bounds(self.keys, key, bound(end));
+        self.read.visit(&from, &to, &mut |at, record| {
+            Ok(visit(&at[PREFIX..], live::numbers(record)?.0))
+        })
     }
 
     /// How many live keys a range has, newest state.
     fn count(&self, key: &Bytes, end: &[u8]) -> Result<i64, EngineError> {
-        let end = (end != [0]).then_some(end);
-        let Some(blocks) = &self.blocks else {
-            return self.count_each(key, end);
-        };
-        // What has to be looked at may be in memory.
-        blocks.sum(key, end, |from, to| match blocks.count(from.clone(), to) {
-            (count, None) => Ok(count),
-            (count, Some(rest)) => Ok(count + self.count_each(&rest, to)?),
-        })
+        let count = |from: &Bytes, to: Option<&[u8]>| self.count_each(from, to, i64::MAX);
+        match &self.blocks {
+            Some(blocks) => blocks.sum(key, bound(end), count),
+            None => count(key, bound(end)),
+        }
     }
 
-    /// Each live key has one record, which need not be understood.
-    fn count_each(&self, from: &[u8], to: Option<&[u8]>) -> Result<i64, EngineError> {
-        let (from, to) = self.bounds(LATEST, from, to.unwrap_or(&[0]));
+    /// Counts row by row, up to `most`.
+    fn count_each(&self, from: &[u8], to: Option<&[u8]>, most: i64) -> Result<i64, EngineError> {
+        let (from, to) = live_bounds(self.keys, from, to);
         let mut count = 0;
-        for pair in self.read.scan(&from, &to) {
-            pair?;
+        self.read.visit(&from, &to, &mut |_, _| {
             count += 1;
-        }
+            Ok(continue_if(count < most))
+        })?;
         Ok(count)
     }
 
-    /// The live keys of a range in full, newest state: from memory where they are there, from the engine otherwise.
-    fn newest(
-        &self,
-        key: &Bytes,
-        end: &[u8],
-        wanted: usize,
-        mut visit: impl FnMut(KeyValue) -> ControlFlow<()>,
-    ) -> Result<(), EngineError> {
-        let Some(blocks) = &self.blocks else {
-            return self.walk_newest(key, end, visit);
-        };
-        let bound = (end != [0]).then_some(end);
-        let mut fills = match blocks.are_for(key, bound, wanted) {
-            true => FILLS_MAX,
-            false => 0,
-        };
-        let mut from = key.clone();
-        loop {
-            let Some(next) = blocks.visit(from, bound, &mut visit) else {
-                return Ok(());
-            };
-            from = next;
-            if fills == 0 || is_behind(&from, bound) || !self.fill(blocks, &from)? {
-                return self.walk_newest(&from, end, visit);
-            }
-            fills -= 1;
-        }
-    }
-
-    /// Reads the block of a key into memory, if that is worth it.
-    fn fill(&self, blocks: &Blocks<'_>, key: &[u8]) -> Result<bool, EngineError> {
-        let block = blocks.counts.covering(key);
-        if !block.slot.miss(blocks.index) {
-            return Ok(false);
-        }
-        let (mut kvs, mut bytes) = (Vec::new(), 0);
-        let end = block.next.map_or(&[0][..], |next| &next[..]);
-        self.walk_newest(block.first, end, |kv| {
-            bytes += kv.key.len() + kv.value.len();
-            if bytes > CONTENT_BYTES_MAX {
-                return ControlFlow::Break(());
-            }
-            kvs.push(kv);
-            ControlFlow::Continue(())
-        })?;
-        if bytes > CONTENT_BYTES_MAX {
-            block.slot.give_up();
-            return Ok(false);
-        }
-        let content = Content::new(kvs, blocks.index);
-        blocks.cache.insert(block.slot, content);
-        Ok(true)
-    }
-
-    /// The live keys of a range in full, newest state, out of the engine. The versions are walked over, which is the shortest way
-    /// while keys have few of them; from the first key on that has many, each is looked up.
-    fn walk_newest(
-        &self,
-        key: &Bytes,
-        end: &[u8],
-        mut visit: impl FnMut(KeyValue) -> ControlFlow<()>,
-    ) -> Result<(), EngineError> {
-        let (from, to) = self.bounds(VERSION, key, end);
-        // No key is empty.
-        let (mut done, mut steps) = (Bytes::new(), 0);
-        let mut pairs = self.read.scan(&from, &to);
-        loop {
-            let Some(pair) = pairs.next() else {
-                return Ok(());
-            };
-            let (at, record) = pair?;
-            let (user, modified) = codec::split_version(&at)?;
-            if user == done {
-                steps += 1;
-                if steps > NEWEST_STEPS_MAX {
-                    break;
-                }
-                continue;
-            }
-            (done, steps) = (user.clone(), 0);
-            if let Some(kv) = key_value(user, modified, Version::decode(record)?)
-                && visit(kv).is_break()
-            {
-                return Ok(());
-            }
-        }
-        drop(pairs);
-        self.live(&behind(&done), end, |key, latest| {
-            Ok(visit(self.current(&key, latest)?))
-        })
-    }
-
-    /// The newest version at or below `revision` of each key of a range, live ones only.
-    fn versions(
+    /// The keys of a range in full, as of a revision or else in the newest state.
+    fn each(
         &self,
         key: &[u8],
         end: &[u8],
-        revision: i64,
-        mut visit: impl FnMut(Bytes, i64, Bytes) -> Result<ControlFlow<()>, EngineError>,
+        revision: Option<i64>,
+        mut visit: impl FnMut(KeyValue) -> ControlFlow<()>,
     ) -> Result<(), EngineError> {
-        let (mut from, to) = self.bounds(VERSION, key, end);
-        let mut done: Option<Bytes> = None;
-        'seek: loop {
-            let mut steps = 0;
-            for pair in self.read.scan(&from, &to) {
-                let (at, record) = pair?;
-                let (user, modified) = codec::split_version(&at)?;
-                let superseded = done.as_ref() == Some(&user);
-                if superseded || modified > revision {
-                    steps += 1;
-                    if steps > STEPS_MAX {
-                        from = match superseded {
-                            true => self.keys.version_end(&user),
-                            false => self.keys.version(&user, revision),
-                        };
-                        continue 'seek;
-                    }
-                    continue;
-                }
-                steps = 0;
-                if !codec::is_tombstone(&record)?
-                    && visit(user.clone(), modified, record)?.is_break()
-                {
-                    return Ok(());
-                }
-                done = Some(user);
+        let mut walk = Walk::new(self.read, self.keys, (key, bound(end)), revision);
+        while let Some(kv) = walk.next()? {
+            if visit(kv).is_break() {
+                break;
             }
-            return Ok(());
         }
+        Ok(())
     }
 
     /// Answers a range. `newest` is the revision that a request without one reads at, pending changes included.
@@ -411,30 +343,32 @@ impl View<'_> {
             return Ok(());
         }
         let small = request.count_only || (request.keys_only && !by_value);
-        if small || request.range_end.is_empty() {
-            return self.live(&request.key, &request.range_end, |key, latest| {
-                response.count += 1;
-                if !request.count_only && response.kvs.len() < keep {
-                    response.kvs.push(match small {
-                        true => without_value(key, latest),
-                        false => self.current(&key, latest)?,
-                    });
-                }
-                Ok(ControlFlow::Continue(()))
-            });
-        }
-        self.newest(&request.key, &request.range_end, keep, |kv| {
-            response.kvs.push(kv);
-            match response.kvs.len() < keep {
-                true => ControlFlow::Continue(()),
-                false => ControlFlow::Break(()),
+        let (key, end) = (&request.key, &request.range_end);
+        if end.is_empty() {
+            let found = self.live(key)?;
+            response.count = i64::from(found.is_some());
+            if let Some(live) = found.filter(|_| !request.count_only) {
+                response.kvs.push(match small {
+                    true => without_value(key.clone(), live.latest),
+                    false => self.current(key.clone(), live)?,
+                });
             }
-        })?;
+            return Ok(());
+        }
+        let mut add = |kv| {
+            response.kvs.push(kv);
+            continue_if(response.kvs.len() < keep)
+        };
+        match small {
+            true => self.metadata(key, end, |key, latest| {
+                add(without_value(Bytes::copy_from_slice(key), latest))
+            })?,
+            false => self.each(key, end, None, add)?,
+        }
         response.count = i64::try_from(response.kvs.len()).unwrap_or(i64::MAX);
         if response.kvs.len() < keep {
             return Ok(());
         }
-        // The rest only counts: the small records do for that.
         let Some(last) = response.kvs.last() else {
             return Ok(());
         };
@@ -458,15 +392,9 @@ impl View<'_> {
         }
         let (mut rest, end) = (request.key.clone(), &request.range_end);
         if !request.count_only && keep > 0 {
-            let mut add = |kv: Option<KeyValue>| {
-                response.kvs.extend(kv);
-                match response.kvs.len() < keep {
-                    true => ControlFlow::Continue(()),
-                    false => ControlFlow::Break(()),
-                }
-            };
-            self.versions(&rest, end, at, |key, modified, record| {
-                Ok(add(key_value(key, modified, Version::decode(record)?)))
+            self.each(&rest, end, Some(at), |kv| {
+                response.kvs.push(kv);
+                continue_if(response.kvs.len() < keep)
             })?;
             response.count = i64::try_from(response.kvs.len()).unwrap_or(i64::MAX);
             match response.kvs.last().filter(|_| response.kvs.len() >= keep) {
@@ -486,9 +414,9 @@ impl View<'_> {
             return Ok(self.count(key, end)? - came);
         }
         let mut count = 0;
-        self.versions(key, end, at, |_, _, _| {
+        self.each(key, end, Some(at), |_| {
             count += 1;
-            Ok(ControlFlow::Continue(()))
+            ControlFlow::Continue(())
         })?;
         Ok(count)
     }
@@ -527,12 +455,11 @@ impl View<'_> {
         ))
     }
 
-    /// Visits the live keys of a range as of a revision, in their order, of which about `wanted` will be taken.
+    /// Visits the live keys of a range as of a revision, in their order.
     fn visit(
         &self,
         request: &RangeRequest,
         newest: i64,
-        wanted: usize,
         mut visit: impl FnMut(KeyValue) -> ControlFlow<()>,
     ) -> Result<(), EngineError> {
         let at = match request.revision {
@@ -541,20 +468,16 @@ impl View<'_> {
         };
         let (key, end) = (&request.key, &request.range_end);
         if request.keys_only && at >= newest {
-            self.live(key, end, |key, latest| {
-                Ok(visit(without_value(key, latest)))
-            })
-        } else if at >= newest {
-            self.newest(key, end, wanted, visit)
-        } else {
-            self.versions(key, end, at, |key, modified, record| {
-                let mut version = Version::decode(record)?;
-                if request.keys_only {
-                    version.value = Bytes::new();
-                }
-                Ok(key_value(key, modified, version).map_or(ControlFlow::Continue(()), &mut visit))
-            })
+            return self.metadata(key, end, |key, latest| {
+                visit(without_value(Bytes::copy_from_slice(key), latest))
+            });
         }
+        self.each(key, end, (at < newest).then_some(at), |mut kv| {
+            if request.keys_only {
+                kv.value = Bytes::new();
+            }
+            visit(kv)
+        })
     }
 
     /// The first live keys of a range as of a revision, at most so many, and no more once there are so many bytes of
@@ -567,7 +490,7 @@ impl View<'_> {
         bytes_max: usize,
     ) -> Result<(Vec<KeyValue>, bool), EngineError> {
         let (mut kvs, mut bytes, mut more) = (Vec::new(), 0, false);
-        self.visit(request, newest, keys_max, |kv| {
+        self.visit(request, newest, |kv| {
             more = kvs.len() >= keys_max || bytes >= bytes_max;
             if more {
                 return ControlFlow::Break(());
@@ -579,43 +502,51 @@ impl View<'_> {
         Ok((kvs, more))
     }
 
-    /// As [`Self::range`], if all that the answer needs is in memory and it is short: whoever asks need not wait for the
-    /// engine.
+    /// As [`Self::range`], if that takes a bounded number of rows and bytes.
     pub(crate) fn range_at_once(
         &self,
         request: &RangeRequest,
         newest: i64,
-    ) -> Option<RangeResponse> {
-        let blocks = self.blocks.as_ref()?;
+    ) -> Result<Option<RangeResponse>, EngineError> {
         if !is_newest_list(request, newest) {
-            return None;
+            return Ok(None);
         }
         let limit = usize::try_from(request.limit).ok();
         let limit = limit.filter(|limit| *limit > 0).unwrap_or(usize::MAX);
-        let end = (request.range_end != [0][..]).then_some(&request.range_end[..]);
-        let mut response = RangeResponse {
-            header: header(newest),
-            ..RangeResponse::default()
+        let (key, end) = (&request.key, &request.range_end);
+        let is_long = |blocks: Blocks<'_>| {
+            let inner = blocks.inner(key, bound(end));
+            inner.is_some_and(|inner| inner.keys > AT_ONCE_KEYS_MAX as u64)
         };
-        let mut bytes = 0;
-        let rest = blocks.visit(request.key.clone(), end, &mut |kv| {
-            bytes += kv.key.len() + kv.value.len();
-            response.kvs.push(kv);
-            match response.kvs.len() < limit && bytes <= AT_ONCE_BYTES_MAX {
-                true => ControlFlow::Continue(()),
-                false => ControlFlow::Break(()),
+        if limit > AT_ONCE_KEYS_MAX && self.blocks.is_some_and(is_long) {
+            return Ok(None);
+        }
+        let (mut kvs, mut bytes) = (Vec::with_capacity(limit.min(16)), 0);
+        for found in self.live_rows(key, end).take(limit) {
+            let (key, live) = found?;
+            bytes += key.len() + live.latest.bytes as usize;
+            if bytes > AT_ONCE_BYTES_MAX || kvs.len() == AT_ONCE_KEYS_MAX {
+                return Ok(None);
             }
-        });
-        if rest.is_some() || bytes > AT_ONCE_BYTES_MAX {
-            return None;
+            kvs.push(self.current(key, live)?);
         }
-        response.count = i64::try_from(response.kvs.len()).unwrap_or(i64::MAX);
-        if response.kvs.len() >= limit {
-            let next = behind(&response.kvs.last()?.key);
-            let behind = blocks.count_at_once(&next, end)?;
-            (response.count, response.more) = (response.count + behind, behind > 0);
-        }
-        Some(response)
+        let rest = match kvs.last().filter(|_| kvs.len() == limit) {
+            None => 0,
+            Some(last) if self.blocks.is_some() => self.count(&behind(&last.key), end)?,
+            Some(last) => {
+                let most = AT_ONCE_KEYS_MAX as i64;
+                match self.count_each(&behind(&last.key), bound(end), most)? {
+                    rest if rest < most => rest,
+                    _ => return Ok(None),
+                }
+            }
+        };
+        Ok(Some(RangeResponse {
+            header: header(newest),
+            count: kvs.len() as i64 + rest,
+            more: rest > 0,
+            kvs,
+        }))
     }
 
     /// A key in the middle of a list of at least so many keys.
@@ -628,9 +559,8 @@ impl View<'_> {
         if !is_newest_list(request, newest) {
             return None;
         }
-        let end = (request.range_end != [0][..]).then_some(&request.range_end[..]);
-        let blocks = self.blocks.as_ref()?;
-        blocks.counts.middle(&request.key, end, keys_min)
+        let counts = self.blocks?.counts;
+        counts.middle(&request.key, bound(&request.range_end), keys_min)
     }
 
     /// As [`Self::range`], but the keys go to `write` one by one, and are not in the answer. A request that has to see all
@@ -647,7 +577,7 @@ impl View<'_> {
         let limit = usize::try_from(request.limit).ok();
         let limit = limit.filter(|limit| *limit > 0).unwrap_or(usize::MAX);
         let (mut written, mut next) = (0, None);
-        self.visit(request, newest, limit, |kv| {
+        self.visit(request, newest, |kv| {
             if written == limit {
                 next = Some(kv.key);
                 return ControlFlow::Break(());
@@ -676,26 +606,44 @@ impl View<'_> {
     /// Evaluates one compare. A missing key compares as zeros; its value compares as false.
     pub(crate) fn holds(&self, compare: &Compare) -> Result<bool, EngineError> {
         let by_value = compare.target == CompareTarget::Value as i32;
-        let (mut found, mut all) = (false, true);
-        self.live(&compare.key, &compare.range_end, |key, latest| {
-            found = true;
-            let kv = if by_value {
-                self.current(&key, latest)?
-            } else {
-                without_value(key, latest)
+        let mut found = false;
+        for row in self.live_rows(&compare.key, &compare.range_end) {
+            let (key, live) = row?;
+            let kv = match by_value {
+                true => self.current(key, live)?,
+                false => without_value(key, live.latest),
             };
-            all = matches(compare, &kv);
-            Ok(if all {
-                ControlFlow::Continue(())
-            } else {
-                ControlFlow::Break(())
-            })
-        })?;
-        Ok(match found {
-            true => all,
-            false => !by_value && matches(compare, &KeyValue::default()),
-        })
+            if !matches(compare, &kv) {
+                return Ok(false);
+            }
+            found = true;
+        }
+        Ok(found || (!by_value && matches(compare, &KeyValue::default())))
     }
+}
+
+fn continue_if(goes_on: bool) -> ControlFlow<()> {
+    match goes_on {
+        true => ControlFlow::Continue(()),
+        false => ControlFlow::Break(()),
+    }
+}
+
+/// The end of a request's range; none for the byte 0, which means all further keys.
+fn bound(end: &[u8]) -> Option<&[u8]> {
+    (end != [0]).then_some(end)
+}
+
+/// The engine keys around the live rows of a range.
+pub(super) fn live_bounds(keys: Keys, from: &[u8], to: Option<&[u8]>) -> (Bytes, Bytes) {
+    let to = to.map_or_else(|| keys.end(LIVE), |to| keys.live(to));
+    (keys.live(from), to)
+}
+
+#[inline]
+pub(super) fn live_pair((mut key, record): Pair) -> Result<(Bytes, Live), EngineError> {
+    key.advance(PREFIX);
+    Ok((key, Live::decode(record)?))
 }
 
 /// Whether a request asks for keys with their values, as they lie in the newest state.
@@ -706,17 +654,22 @@ fn is_newest_list(request: &RangeRequest, newest: i64) -> bool {
 }
 
 /// The least key above another one.
-fn behind(key: &[u8]) -> Bytes {
+pub(super) fn behind(key: &[u8]) -> Bytes {
     [key, &[0]].concat().into()
 }
 
 fn without_value(key: Bytes, latest: Latest) -> KeyValue {
+    with_value(key, latest, Bytes::new())
+}
+
+#[inline]
+pub(super) fn with_value(key: Bytes, latest: Latest, value: Bytes) -> KeyValue {
     KeyValue {
         key,
         create_revision: latest.created,
         mod_revision: latest.modified,
         version: latest.version,
-        value: Bytes::new(),
+        value,
         lease: latest.lease,
     }
 }

@@ -10,6 +10,7 @@ mod lists;
 mod maintenance;
 mod numbers;
 mod ranges;
+mod rows;
 mod size;
 mod trimming;
 
@@ -225,7 +226,6 @@ impl Rig {
             leases: Arc::new(NoLessor),
         };
         let options = KvOptions {
-            cache_entries: 4,
             compaction_step: 2,
             ..options
         };
@@ -673,7 +673,7 @@ fn random_op(rng: &mut StdRng, revision: i64) -> Op {
     let key = KEYS[rng.random_range(0..KEYS.len())];
     let lease = rng.random_range(1..4);
     match rng.random_range(0..12) {
-        0..5 => put(key, &rng.random_range(0..100).to_string()),
+        0..5 => put(key, &rng.random_range(0..200).to_string()),
         5 => leased(key, lease),
         6 => delete(key, ""),
         7 => delete(key, "c"),

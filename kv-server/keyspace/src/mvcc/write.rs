@@ -2,23 +2,21 @@
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use raft_log::Index;
 
-use super::cache::Cache;
 use super::check::check_txn;
-use super::read::{Fail, View, check_txn_revision, header, lease_keys};
+use super::read::{Fail, Read, View, behind, check_txn_revision, header, lease_keys};
 use crate::Error;
 use crate::auth::check_op;
-use crate::mvcc::cache::cached::Blocks;
+use crate::mvcc::cache::blocks::Blocks;
 use crate::mvcc::cache::counting::{Counting, Found};
 use crate::mvcc::cache::counts::{Counts, Note};
-use crate::mvcc::cache::range_cache::RangeCache;
 use crate::state::batch::Batch;
-use crate::state::codec::{self, Latest, Meta, Superseded};
+use crate::state::codec::{self, Latest, Meta, PREFIX, Superseded};
+use crate::state::live::{self, INLINE_BYTES_MAX, Live};
 use crate::state::store::Store;
 use crate::state::tables::Tables;
 use crate::state::tally::{Counters, Seen};
@@ -31,6 +29,9 @@ use flotilla_proto::etcdserverpb::{
     TxnRequest, TxnResponse, request_op::Request, response_op::Response,
 };
 use flotilla_proto::mvccpb::KeyValue;
+
+/// Keys that the deletion of a range reads at a time.
+const DELETED_AT_ONCE: usize = if cfg!(test) { 3 } else { 1_024 };
 
 /// A batch that is ready for the engine, and what it did to keys.
 pub(crate) struct Written {
@@ -49,7 +50,6 @@ pub(crate) struct Written {
 pub(crate) struct Writer<'a> {
     pub(crate) batch: Batch<'a>,
     pub(crate) tables: &'a mut Tables,
-    cache: &'a mut Cache,
     /// Where keys and records of the changes are, which the engine copies.
     room: BytesMut,
     notes: Vec<Note>,
@@ -61,7 +61,6 @@ pub(crate) struct Writer<'a> {
     compacted: Option<i64>,
     counters: &'a Counters,
     counting: &'a Counting,
-    ranges: &'a RangeCache,
     /// The index before the batch.
     applied: Index,
     /// How many keys there were before the batch, if somebody asked and it is known.
@@ -73,7 +72,6 @@ impl<'a> Writer<'a> {
     pub(crate) fn new(
         batch: Batch<'a>,
         tables: &'a mut Tables,
-        cache: &'a mut Cache,
         store: &'a Store,
         room: usize,
     ) -> Self {
@@ -81,7 +79,6 @@ impl<'a> Writer<'a> {
             applied: batch.meta.index,
             batch,
             tables,
-            cache,
             room: BytesMut::with_capacity(room),
             notes: Vec::new(),
             events: Vec::new(),
@@ -90,7 +87,6 @@ impl<'a> Writer<'a> {
             compacted: None,
             counters: store.counters(),
             counting: store.counting(),
-            ranges: store.ranges(),
             counts: OnceCell::new(),
         }
     }
@@ -134,8 +130,6 @@ impl Writer<'_> {
         });
         let blocks = counts.as_deref().map(|counts| Blocks {
             counts,
-            index: self.applied,
-            cache: self.ranges,
             pending: Some(&self.notes),
         });
         View {
@@ -224,16 +218,9 @@ impl Writer<'_> {
         result
     }
 
-    fn latest(&mut self, key: &[u8]) -> Result<Option<Latest>, EngineError> {
-        if let Some(latest) = self.cache.get(key) {
-            return Ok(Some(latest));
-        }
-        self.view().latest(key)
-    }
-
-    fn check_previous(&mut self, request: &PutRequest) -> Result<(), Fail> {
+    fn check_previous(&self, request: &PutRequest) -> Result<(), Fail> {
         let needed = request.ignore_value || request.ignore_lease;
-        if needed && self.latest(&request.key)?.is_none() {
+        if needed && self.view().latest(&request.key)?.is_none() {
             return Err(Error::KeyNotFound.into());
         }
         Ok(())
@@ -261,11 +248,15 @@ impl Writer<'_> {
             ignore_lease,
         } = request;
         let keys = self.batch.rows.keys;
-        let before = self.latest(&key)?;
+        let live_key = keys.live_in(&mut self.room, &key);
+        let former = self.batch.get(&live_key)?.map(Live::decode).transpose()?;
+        let before = former.as_ref().map(|former| former.latest);
         let mut previous: Option<KeyValue> = None;
-        if let Some(before) = before {
+        if let Some(former) = former {
+            let before = former.latest;
+            self.batch.retire(&key, &former)?;
             if prev_kv || ignore_value {
-                previous = Some(self.view().current(&key, before)?);
+                previous = Some(self.view().current(key.clone(), former)?);
             }
             if ignore_lease {
                 lease = before.lease;
@@ -286,20 +277,20 @@ impl Writer<'_> {
             bytes: codec::version_bytes(&value),
         };
         let (sub, room) = (self.sub(), &mut self.room);
-        let version_key = keys.version_in(room, &key, modified);
-        let version = codec::encode_version(room, latest, sub, &value);
-        let latest_key = keys.latest_in(room, &key);
-        let record = latest.encode(room);
-        self.batch.add(version_key, version);
-        if before.is_some() {
-            self.batch.rows.put(latest_key, record);
-        } else {
-            self.batch.add(latest_key, record);
+        let inline = (value.len() <= INLINE_BYTES_MAX).then_some((sub, &value[..]));
+        if inline.is_none() {
+            let at = keys.version_in(room, &key, modified);
+            let record = codec::encode_version(room, latest, sub, &value);
+            self.batch.rows.put(at, record);
         }
+        let record = live::encode(room, latest, inline);
+        self.batch.rows.put(live_key, record);
+        // The quota counts the canonical rows.
+        let added = before.map_or(PREFIX + key.len() + Latest::BYTES, |_| 0);
+        (self.batch.meta).grow(codec::version_key_bytes(&key) + latest.bytes as usize + added);
         if lease != 0 && before.is_none_or(|before| before.lease != lease) {
             self.batch.add(keys.lease_key(lease, &key), Bytes::new());
         }
-        self.cache.insert(&key, latest);
         if before.is_none() {
             self.note(&key, true);
         }
@@ -319,19 +310,20 @@ impl Writer<'_> {
         })
     }
 
-    fn delete(&mut self, key: Bytes, latest: Latest) {
+    fn delete(&mut self, key: Bytes, former: &Live) -> Result<(), EngineError> {
+        self.batch.retire(&key, former)?;
+        let latest = former.latest;
         let modified = self.next();
         let (keys, sub) = (self.batch.rows.keys, self.sub());
         let room = &mut self.room;
         let version_key = keys.version_in(room, &key, modified);
         let tombstone = codec::encode_tombstone(room, sub);
-        let latest_key = keys.latest_in(room, &key);
+        let live_key = keys.live_in(room, &key);
         self.batch.add(version_key, tombstone);
-        self.batch.remove(latest_key, Latest::BYTES);
+        self.batch.remove(live_key, Latest::BYTES);
         if latest.lease != 0 {
             self.batch.remove(keys.lease_key(latest.lease, &key), 0);
         }
-        self.cache.remove(&key);
         self.note(&key, false);
         let kv = KeyValue {
             key,
@@ -340,23 +332,28 @@ impl Writer<'_> {
         };
         self.superseded.push(Some(latest.superseded()));
         self.event(EventKind::Delete, kv);
+        Ok(())
     }
 
     fn delete_range(&mut self, request: &DeleteRangeRequest) -> Result<DeleteRangeResponse, Fail> {
         super::check::check_delete(request)?;
         self.counters.add(Seen::Delete, 1);
-        let (mut doomed, mut prev_kvs) = (Vec::new(), Vec::new());
-        let view = self.view();
-        view.live(&request.key, &request.range_end, |key, latest| {
-            if request.prev_kv {
-                prev_kvs.push(view.current(&key, latest)?);
+        let (mut from, mut deleted, mut prev_kvs) = (request.key.clone(), 0, Vec::new());
+        loop {
+            let rows = self.view().live_rows(&from, &request.range_end);
+            let rows = rows.take(DELETED_AT_ONCE).collect::<Result<Vec<_>, _>>()?;
+            let next = rows.get(DELETED_AT_ONCE - 1).map(|(key, _)| behind(key));
+            for (key, former) in rows {
+                // The event must not keep the buffer with the value alive.
+                let key = Bytes::copy_from_slice(&key);
+                self.delete(key.clone(), &former)?;
+                deleted += 1;
+                if request.prev_kv {
+                    prev_kvs.push(self.view().current(key, former)?);
+                }
             }
-            doomed.push((key, latest));
-            Ok(ControlFlow::Continue(()))
-        })?;
-        let deleted = i64::try_from(doomed.len()).unwrap_or(i64::MAX);
-        for (key, latest) in doomed {
-            self.delete(key, latest);
+            let Some(next) = next else { break };
+            from = next;
         }
         Ok(DeleteRangeResponse {
             header: header(self.newest()),
@@ -476,9 +473,9 @@ impl Writer<'_> {
     /// Ends a lease: its keys go in order, in one revision.
     fn revoke(&mut self, id: i64) -> Result<(), EngineError> {
         for key in lease_keys(&self.batch, self.batch.rows.keys, id)? {
-            if let Some(latest) = self.latest(&key)? {
+            if let Some(former) = self.view().live(&key)? {
                 self.counters.add(Seen::Delete, 1);
-                self.delete(key, latest);
+                self.delete(key, &former)?;
             }
         }
         self.end_revision();

@@ -185,12 +185,6 @@ pub(super) fn read_version(row: &[u8]) -> Result<(Cow<'_, [u8]>, Timestamp), Eng
     Ok((key, Timestamp(!number)))
 }
 
-/// Whether two rows are versions of the same key.
-pub(super) fn are_of_one_key(row: &[u8], other: &[u8]) -> bool {
-    let key_bytes = row.len().saturating_sub(size_of::<u64>());
-    row.len() == other.len() && row[..key_bytes] == other[..key_bytes]
-}
-
 pub(super) fn written(keys: Keys, key: &[u8], at: Timestamp) -> Bytes {
     numbered(keys, RANGE_WRITTEN, key, at.0)
 }

@@ -20,6 +20,7 @@ use super::store::RangeStore;
 use super::sweep::Sweep;
 use super::trim::Trimming;
 use super::{AFTER_SPLIT, MAP_GROUP};
+use crate::mvcc::read::Read as _;
 use crate::state::codec::{damaged, record};
 use crate::state::install::PAIR_OVERHEAD_BYTES;
 use crate::state::linear::{INSTALL_STEP_BYTES, UPKEEP_PAUSE};
@@ -81,7 +82,8 @@ impl Cut for RangeCut {
             ..self.meta.clone()
         };
         let pairs = Pairs::begin_with(&meta.encode(), out)?;
-        pairs.add_all(&self.snapshot, &self.meta.rows().of_all_tables())
+        let intervals = self.meta.rows().of_all_tables().into_iter();
+        pairs.add_all(&mut intervals.flat_map(|(from, to)| self.snapshot.scan(&from, &to)))
     }
 }
 

@@ -16,7 +16,7 @@ use super::attempts::Parts;
 use super::codec::RangeMeta;
 use super::{attempts, codec};
 use crate::mvcc::read::Read as _;
-use crate::state::codec::{Fields, Keys, RANGE_VERSION};
+use crate::state::codec::{Fields, Keys, RANGE_VERSION, are_of_one_key};
 use flotilla_engine::{Engine, EngineError, Snapshot};
 
 /// Versions of one key that a scan passes one by one before it looks for the next key.
@@ -178,7 +178,7 @@ impl RangeView {
             for pair in self.snapshot.scan(&from, &end) {
                 let (row, record) = pair?;
                 let (key, at) = codec::read_version(&row)?;
-                let is_seen = codec::are_of_one_key(&row, &seen);
+                let is_seen = are_of_one_key(&row, &seen);
                 if is_seen || at >= below {
                     passed += 1;
                     if passed > PASSED_MAX {

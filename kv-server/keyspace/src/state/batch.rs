@@ -8,12 +8,16 @@ use std::collections::{BTreeMap, btree_map};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
-use super::codec::{Keys, Meta};
+use super::codec::{Keys, Meta, version_key_bytes};
+use super::live::Live;
 use crate::key_readers::KeyReaders;
 use crate::mvcc::read::{Pairs, Read};
-use flotilla_engine::{Change, Engine, EngineError, Pair, Snapshot};
+use flotilla_engine::{Change, Engine, EngineBatch, EngineError, Pair, Snapshot};
+
+/// Bytes of superseded versions that a batch holds before it writes them ahead.
+pub(crate) const RETIRED_BYTES_MAX: usize = if cfg!(test) { 200 } else { 4 << 20 };
 
 /// Rows to be written together.
 pub(crate) struct Rows {
@@ -48,6 +52,12 @@ pub(crate) struct Batch<'a> {
     pub(crate) meta: Meta,
     /// The last command asked for a cut of the state: nothing may follow it in this batch.
     pub(crate) is_cut: bool,
+    /// The revision before the batch.
+    base: i64,
+    /// The keys in `rows` of superseded versions from before the batch, their bytes, and the buffer for both.
+    retired: Vec<Bytes>,
+    retired_bytes: usize,
+    room: BytesMut,
 }
 
 impl<'a> Batch<'a> {
@@ -63,8 +73,12 @@ impl<'a> Batch<'a> {
             readers,
             snapshot: OnceCell::new(),
             rows: Rows::new(keys),
+            base: meta.revision,
             meta,
             is_cut: false,
+            retired: Vec::new(),
+            retired_bytes: 0,
+            room: BytesMut::new(),
         }
     }
 
@@ -72,6 +86,36 @@ impl<'a> Batch<'a> {
     pub(crate) fn add(&mut self, key: Bytes, record: Bytes) {
         self.meta.grow(key.len() + record.len());
         self.rows.put(key, record);
+    }
+
+    /// Moves the version of a live row into the version table. The quota has counted it as a row of that table from the start.
+    ///
+    /// One command may delete more values than fit into memory, so versions from before the batch may reach the engine ahead of it. Such a
+    /// copy changes no read and no hash while its live row exists.
+    pub(crate) fn retire(&mut self, key: &[u8], former: &Live) -> Result<(), EngineError> {
+        if former.inline.is_none() {
+            return Ok(());
+        }
+        let (modified, bytes) = (
+            former.latest.modified,
+            version_key_bytes(key) + former.latest.bytes as usize,
+        );
+        self.room.reserve(bytes);
+        let at = self.rows.keys.version_in(&mut self.room, key, modified);
+        if modified <= self.base {
+            self.retired.push(at.clone());
+            self.retired_bytes += bytes;
+        }
+        let record = former.version_record(&mut self.room);
+        self.rows.put(at, record.expect("its value is inline"));
+        if self.retired_bytes < RETIRED_BYTES_MAX {
+            return Ok(());
+        }
+        let retired = self.retired.drain(..);
+        let changes = retired.filter_map(|at| self.rows.changes.remove_entry(&at));
+        let (changes, mark) = (changes.collect(), None);
+        (self.retired_bytes, self.snapshot) = (0, OnceCell::new());
+        self.engine.write(EngineBatch { changes, mark })
     }
 
     /// Removes a row that counts towards the quota, with so many bytes of a record.

@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | 1 version | escaped user key, inverted mod revision BE | create, version, lease, sub, and the value, or a tombstone |
 //! | 2 revision | the last revision of one engine batch BE | the batch's revisions, each with its changes: flags, key, and what it supersedes |
-//! | 3 latest | user key, live keys only | mod, create, version, lease, length of the version's record |
+//! | 3 latest | user key, live keys only; in snapshots and backups, see `canonical.rs` | mod, create, version, lease, length of the version's record |
 //! | 4 lease keys | lease BE, user key | empty |
 //! | 5 leases | lease BE | granted TTL, checkpoint, index of the grant |
 //! | 7 duplicates | member BE | boot id, mark, bits of the sequences applied from the mark on |
@@ -26,6 +26,7 @@
 //! | 24 keys | epoch u32 BE, key | a key of Consul's kind, as an encoded `flotilla.consul.Entry` |
 //! | 25 held keys | epoch u32 BE, session, key | empty |
 //! | 26 catalog | epoch u32 BE, kind u8, name | a row of Consul's kind, see `consul/item.rs` |
+//! | 27 live | user key, live keys only | the newest version, see `live.rs` |
 //!
 //! Where the keyspace stands, a [`Meta`], is the record of the group's mark in the engine. Table 6 had it before.
 
@@ -57,6 +58,8 @@ pub(crate) const KEYSPACE: u8 = 14;
 pub(crate) const ENTRY: u8 = 24;
 pub(crate) const HELD: u8 = 25;
 pub(crate) const CATALOG: u8 = 26;
+/// Only in the engine: it is not one of the canonical [`TABLES`].
+pub(crate) const LIVE: u8 = 27;
 
 /// Versions of keys of a range, the requests that it knows, what was written in the past that can be read, which of it has no decision, and
 /// attempts that write in other ranges as well.
@@ -157,9 +160,15 @@ impl Keys {
     }
 
     pub(crate) fn put_prefix(self, out: &mut BytesMut, table: u8, generation: u32) {
-        out.put_u8(table);
-        out.put_u64(self.group.0);
-        out.put_u32(generation);
+        out.extend_from_slice(&self.prefix(table, generation));
+    }
+
+    #[inline]
+    fn prefix(self, table: u8, generation: u32) -> [u8; PREFIX] {
+        let mut prefix = [table; PREFIX];
+        prefix[1..9].copy_from_slice(&self.group.0.to_be_bytes());
+        prefix[9..].copy_from_slice(&generation.to_be_bytes());
+        prefix
     }
 
     /// The first key of a table.
@@ -234,16 +243,35 @@ impl Keys {
         out.freeze()
     }
 
-    pub(crate) fn latest(self, key: &[u8]) -> Bytes {
-        let mut out = self.start(LATEST, self.generation, key.len());
-        out.put_slice(key);
-        out.freeze()
+    pub(crate) fn live(self, key: &[u8]) -> Bytes {
+        self.with_rest(LIVE, key)
     }
 
-    /// As [`Keys::latest`], in a piece of `room`.
+    /// Calls `read` with [`Keys::live`]. It allocates only for a long key.
+    #[inline]
+    pub(crate) fn with_live<T>(self, key: &[u8], read: impl FnOnce(&[u8]) -> T) -> T {
+        let mut buffer = [0; 128];
+        let Some(row) = buffer.get_mut(..PREFIX + key.len()) else {
+            return read(&self.live(key));
+        };
+        row[..PREFIX].copy_from_slice(&self.prefix(LIVE, self.generation));
+        row[PREFIX..].copy_from_slice(key);
+        read(row)
+    }
+
+    /// As [`Keys::live`], in a piece of `room`.
+    pub(crate) fn live_in(self, room: &mut BytesMut, key: &[u8]) -> Bytes {
+        self.plain_in(room, LIVE, key)
+    }
+
+    /// The key of the canonical table 3, in a piece of `room`.
     pub(crate) fn latest_in(self, room: &mut BytesMut, key: &[u8]) -> Bytes {
+        self.plain_in(room, LATEST, key)
+    }
+
+    fn plain_in(self, room: &mut BytesMut, table: u8, key: &[u8]) -> Bytes {
         room.reserve(PREFIX + key.len());
-        self.put_prefix(room, LATEST, self.generation);
+        self.put_prefix(room, table, self.generation);
         room.put_slice(key);
         room.split().freeze()
     }
@@ -300,6 +328,17 @@ pub(crate) fn escape(key: &[u8], out: &mut BytesMut) {
         }
     }
     out.put_slice(&[0, 0]);
+}
+
+/// The length of [`Keys::version`].
+pub(crate) fn version_key_bytes(key: &[u8]) -> usize {
+    PREFIX + key.len() + key.iter().filter(|byte| **byte == 0).count() + VERSION_KEY_BYTES
+}
+
+/// Whether two engine keys differ only in the number at their end.
+pub(crate) fn are_of_one_key(one: &[u8], other: &[u8]) -> bool {
+    let key = ..one.len().saturating_sub(8);
+    one.len() == other.len() && one[key] == other[key]
 }
 
 /// Splits a key of the alarm table into alarm and member.
@@ -503,6 +542,8 @@ pub(crate) struct Version {
     pub(crate) created: i64,
     pub(crate) version: i64,
     pub(crate) lease: i64,
+    /// Its place among the changes of its revision.
+    pub(crate) sub: u32,
     pub(crate) value: Bytes,
 }
 
@@ -548,12 +589,12 @@ impl Version {
         let mut fields = Fields::of(record)?;
         let tombstone = fields.u8()? == TOMBSTONE;
         let (created, version, lease) = (fields.i64()?, fields.i64()?, fields.i64()?);
-        fields.u32()?;
         Ok(Self {
             tombstone,
             created,
             version,
             lease,
+            sub: fields.u32()?,
             value: fields.data,
         })
     }

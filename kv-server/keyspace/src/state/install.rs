@@ -13,14 +13,15 @@ use bytes::Bytes;
 use multiraft::Tasks;
 use raft_log::SnapshotRef;
 
-use super::codec::{CATALOG, Keys, Meta, TABLES, damaged};
+use super::canonical::Installer;
+use super::codec::{CATALOG, Keys, LIVE, Meta, TABLES, damaged};
 use super::size;
 use super::snapshot::{Content, Generation};
 use crate::consul::Catalog;
 use crate::consul::apply::add_row;
 use crate::mvcc::read::Read;
 use crate::testing::{Bug, bug};
-use flotilla_engine::{Change, Engine, EngineBatch, EngineError};
+use flotilla_engine::{Engine, EngineBatch, EngineError};
 
 /// What a pair costs beside its bytes.
 pub(crate) const PAIR_OVERHEAD_BYTES: usize = 64;
@@ -28,6 +29,7 @@ pub(crate) const PAIR_OVERHEAD_BYTES: usize = 64;
 /// A snapshot that is being written beside the state.
 pub(crate) struct Install {
     content: Content<Box<dyn std::io::Read + Send>>,
+    rows: Installer,
     /// Under the new generation.
     pub(crate) keys: Keys,
     pub(crate) meta: Meta,
@@ -74,6 +76,7 @@ impl Install {
         let keys = Keys { generation, ..keys };
         Ok(Self {
             content,
+            rows: Installer::default(),
             keys,
             meta,
             catalog: Catalog::default(),
@@ -92,6 +95,7 @@ impl Install {
                 break false;
             }
             let Some((table, rest, record)) = self.content.next()? else {
+                self.rows.finish()?;
                 break true;
             };
             bytes += rest.len() + record.len() + PAIR_OVERHEAD_BYTES;
@@ -102,9 +106,7 @@ impl Install {
             {
                 add_row(&mut self.catalog, &key, &record)?;
             }
-            if changes.insert(key, Change::Put(record)).is_some() {
-                return Err(damaged("a snapshot contains a duplicate key"));
-            }
+            self.rows.add(self.keys, (key, record), &mut changes)?;
         };
         if !changes.is_empty() {
             let mark = None;
@@ -213,7 +215,8 @@ fn drop_tables(engine: Arc<dyn Engine>, keys: Keys, done: Arc<AtomicBool>) -> mu
 
 /// The ranges of all generations but the one that is the state.
 fn other_generations(keys: Keys) -> impl Iterator<Item = (Bytes, Bytes)> {
-    TABLES.into_iter().flat_map(move |(table, _)| {
+    let tables = TABLES.map(|(table, _)| table).into_iter().chain([LIVE]);
+    tables.flat_map(move |table| {
         let at = |generation| Keys { generation, ..keys }.first(table);
         [(at(0), keys.first(table)), (keys.end(table), at(u32::MAX))]
     })

@@ -12,6 +12,7 @@ use raft_node::core::Membership;
 use raft_node::{Applied, ApplyError, Entry, Index, StateMachine, TickContext};
 
 use super::batch::Batch;
+use super::canonical;
 use super::codec::{Keys, Meta, damaged};
 use super::install::{Install, Sweep};
 use super::log_entry::{Content, Decoded, Proposed};
@@ -24,7 +25,6 @@ use super::tables::Tables;
 use super::types::{CommandOutput, CommandResult, Sinks};
 use crate::auth::TokenSink;
 use crate::key_readers::KeyReaders;
-use crate::mvcc::cache::Cache;
 use crate::mvcc::cache::ahead::read_ahead;
 use crate::mvcc::compact::{self, Compactor};
 use crate::mvcc::read::Fail;
@@ -53,7 +53,6 @@ pub struct LinearMachine {
     keys: Keys,
     audience: Audience,
     meta: Meta,
-    cache: Cache,
     tables: Tables,
     outcomes: Option<Arc<Outcomes<CommandOutput>>>,
     checks: Option<Arc<dyn CheckSink>>,
@@ -109,13 +108,15 @@ impl LinearMachine {
             group: options.group,
             generation: 0,
         };
-        let (snapshot, record) = engine.snapshot_of(options.group);
+        let (_, record) = engine.snapshot_of(options.group);
         let meta = record.map(Meta::decode).transpose()?;
         let mut meta = meta.unwrap_or_else(|| Meta::new(kind));
         keys.generation = meta.generation;
         if meta.kind() != kind {
             return Err(damaged("the keyspace is of a different kind"));
         }
+        canonical::convert(engine.as_ref(), keys)?;
+        let snapshot = engine.snapshot();
         if meta.bytes.is_none() {
             meta.bytes = Some(size::walk(&snapshot, keys)?);
         }
@@ -130,7 +131,6 @@ impl LinearMachine {
         };
         tables.publish(&audience, meta.index);
         let mut machine = Self {
-            cache: Cache::new(options.cache_entries),
             engine,
             options,
             keys,
@@ -201,9 +201,7 @@ impl LinearMachine {
 
     fn write(&mut self, changes: BTreeMap<Bytes, Change>) -> Result<(), EngineError> {
         let mark = Some(self.meta.mark(self.options.group));
-        self.audience
-            .store
-            .write(self.keys, EngineBatch { changes, mark })
+        self.engine.write(EngineBatch { changes, mark })
     }
 
     /// One bounded step of history compaction. One that fails has removed nothing, and can be repeated.
@@ -299,9 +297,6 @@ impl LinearMachine {
         let former = store.replace(&meta, || engine.write(batch))?;
         self.replaced.push(former);
         self.tables.publish(&self.audience, meta.index);
-        if !bug(Bug::InstallKeepsCache) {
-            self.cache = Cache::new(self.options.cache_entries);
-        }
         self.keys = keys;
         let former_floor = self.meta.compact;
         self.meta = meta;
@@ -329,7 +324,7 @@ impl LinearMachine {
         let batch = Batch::new(engine, &self.readers, self.keys, meta);
         let (tables, store) = (&mut self.tables, &self.audience.store);
         let room = room_bytes(entries.as_slice());
-        let mut writer = Writer::new(batch, tables, &mut self.cache, store, room);
+        let mut writer = Writer::new(batch, tables, store, room);
         let mut forwarded = Vec::new();
         for entry in entries {
             assert_eq!(
@@ -378,7 +373,7 @@ impl LinearMachine {
         let index = self.meta.index;
         store
             .counting()
-            .applied(index, &revisions, notes, self.keys, || engine.snapshot());
+            .applied(index, notes, self.keys, || engine.snapshot());
         if let Some(outcomes) = &self.outcomes {
             for (origin, output) in forwarded {
                 outcomes.applied(self.options.group, origin, &outputs[*output]);
@@ -490,7 +485,6 @@ impl StateMachine for LinearMachine {
             &self.engine,
             self.keys,
             self.meta.consul,
-            &mut self.cache,
         );
         let mut rest = decoded.into_iter();
         while !rest.as_slice().is_empty() {

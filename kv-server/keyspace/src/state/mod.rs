@@ -6,10 +6,12 @@
 
 pub(crate) mod backup;
 pub(crate) mod batch;
+pub(crate) mod canonical;
 pub(crate) mod codec;
 pub(crate) mod full_disk;
 pub(crate) mod install;
 pub(crate) mod linear;
+pub(crate) mod live;
 pub(crate) mod log_entry;
 pub(crate) mod machine;
 pub(crate) mod opened;

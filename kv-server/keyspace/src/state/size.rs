@@ -1,4 +1,4 @@
-//! How many bytes a keyspace takes: its keys with their history, and its leases, as keys and records of the engine.
+//! How many bytes a keyspace takes: its keys with their history, and its leases, as keys and records of its canonical rows.
 //!
 //! The writer counts as it goes, and the figure is part of the meta record, so it is right after every crash and costs no
 //! look at anything. A member's own figure: it falls as compaction removes what it may. What a member's administrator
@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 
+use super::canonical;
 use super::codec::{Keys, TABLES, TableKind};
 use crate::mvcc::read::Read;
 use flotilla_engine::EngineError;
@@ -23,7 +24,7 @@ pub(crate) fn counted(table: u8, key: &[u8], record: &Bytes) -> usize {
 pub(crate) fn walk(read: &dyn Read, keys: Keys) -> Result<u64, EngineError> {
     let mut bytes = 0;
     for (table, _) in TABLES.into_iter().filter(|(_, kind)| kind.is_counted()) {
-        for pair in read.scan(&keys.first(table), &keys.end(table)) {
+        for pair in canonical::rows(read, keys, table) {
             let (key, record) = pair?;
             bytes += counted(table, &key, &record) as u64;
         }

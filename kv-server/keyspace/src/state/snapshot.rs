@@ -14,9 +14,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use multiraft::Cut;
 
+use super::canonical;
 use super::codec::{Keys, Meta, PREFIX, TABLES, TableKind, damaged};
-use crate::mvcc::read::Read as _;
-use flotilla_engine::{EngineError, Snapshot};
+use flotilla_engine::{EngineError, Pair, Snapshot};
 
 const HEADER: &[u8; 8] = b"FLOTKVS\x01";
 /// A meta record is shorter than this, or it is none.
@@ -36,8 +36,8 @@ pub(crate) struct KvCut {
 impl Cut for KvCut {
     fn write(&self, out: &mut dyn io::Write) -> io::Result<()> {
         let pairs = Pairs::begin(&self.meta, out)?;
-        let tables = TABLES.map(|(table, _)| (self.keys.first(table), self.keys.end(table)));
-        pairs.add_all(&self.snapshot, &tables)
+        let rows = |(table, _)| canonical::rows(&self.snapshot, self.keys, table);
+        pairs.add_all(&mut TABLES.into_iter().flat_map(rows))
     }
 }
 
@@ -66,17 +66,14 @@ impl<'a> Pairs<'a> {
         Ok(Self { out, pairs: 0 })
     }
 
-    /// Writes all pairs of some intervals of the engine, and the end.
+    /// Writes rows with their engine keys, and the end.
     pub(crate) fn add_all(
         mut self,
-        snapshot: &Arc<dyn Snapshot>,
-        intervals: &[(Bytes, Bytes)],
+        rows: &mut dyn Iterator<Item = Result<Pair, EngineError>>,
     ) -> io::Result<()> {
-        for (from, to) in intervals {
-            for pair in snapshot.scan(from, to) {
-                let (key, record) = pair.map_err(io::Error::other)?;
-                self.add(key[0], &key[PREFIX..], &record)?;
-            }
+        for pair in rows {
+            let (key, record) = pair.map_err(io::Error::other)?;
+            self.add(key[0], &key[PREFIX..], &record)?;
         }
         self.end()
     }

@@ -7,11 +7,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use raft_log::Index;
 
+use super::canonical;
 use super::codec::{self, Meta, PREFIX, TABLES, TableKind, VERSION};
 use super::opened::Opened;
 use super::store::Store;
 use crate::Error;
-use crate::mvcc::read::{Fail, Read, check_revision, header};
+use crate::mvcc::read::{Fail, check_revision, header};
 use flotilla_engine::EngineError;
 use flotilla_proto::etcdserverpb::HashKvResponse;
 
@@ -76,7 +77,7 @@ impl StateCut {
             .iter()
             .filter(|(_, kind)| *kind != TableKind::History);
         for (table, _) in compared {
-            for pair in snapshot.scan(&keys.first(*table), &keys.end(*table)) {
+            for pair in canonical::rows(snapshot, *keys, *table) {
                 let (key, record) = pair?;
                 hash.add(&[*table]);
                 hash.add(&key[PREFIX..]);
@@ -144,9 +145,8 @@ fn for_each_version(
     floor: i64,
     mut see: impl FnMut(&[u8], &Bytes) -> bool,
 ) -> Result<(), EngineError> {
-    let keys = opened.keys;
-    let (mut covered, from) = (None, keys.first(VERSION));
-    for pair in opened.snapshot.scan(&from, &keys.end(VERSION)) {
+    let mut covered = None;
+    for pair in canonical::rows(&opened.snapshot, opened.keys, VERSION) {
         let (at, record) = pair?;
         let (key, modified) = codec::split_version(&at)?;
         if modified > revision {

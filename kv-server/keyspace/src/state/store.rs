@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use bytes::Bytes;
@@ -12,7 +12,7 @@ use multiraft::Tasks;
 use raft_log::{GroupId, NodeId};
 
 use super::backup::Backup;
-use super::codec::{Keys, LATEST, Meta};
+use super::codec::{Keys, Meta};
 use super::opened::Opened;
 use super::options::KvOptions;
 use super::size;
@@ -24,10 +24,8 @@ use crate::auth::AuthState;
 use crate::consul::apply::Restores;
 use crate::consul::{Catalog, Changes};
 use crate::mvcc::cache::counting::{Counting, Found};
-use crate::mvcc::cache::key_cache::Writes;
-use crate::mvcc::cache::range_cache::RangeCache;
 use crate::mvcc::read::{Fail, lease_keys};
-use flotilla_engine::{Engine, EngineBatch, EngineError};
+use flotilla_engine::{Engine, EngineError};
 use flotilla_proto::command::{KeyspaceKind, PublishMember};
 use flotilla_proto::etcdserverpb::{AlarmMember, AlarmType};
 
@@ -41,9 +39,9 @@ pub struct Store {
     kind: KeyspaceKind,
     /// Held while the state is replaced, so that whoever opens a snapshot holds the generation that it reads.
     generation: RwLock<Generation>,
+    /// Its number, for readers that take no lock.
+    generation_number: AtomicU32,
     counting: Counting,
-    ranges: Arc<RangeCache>,
-    writes: Writes,
     revision: AtomicI64,
     compact: AtomicI64,
     compact_finished: AtomicI64,
@@ -97,12 +95,11 @@ impl Store {
     ) -> Self {
         Self {
             engine,
-            ranges: Arc::clone(&options.ranges),
             group: keys.group,
             kind: meta.kind(),
             generation: RwLock::new(Arc::new(keys.generation)),
             counting: Counting::new(options.count_worth_keys),
-            writes: Writes::default(),
+            generation_number: AtomicU32::new(keys.generation),
             revision: AtomicI64::new(meta.revision),
             compact: AtomicI64::new(meta.compact),
             compact_finished: AtomicI64::new(meta.compact_finished),
@@ -130,24 +127,6 @@ impl Store {
     #[must_use]
     pub fn tally(&self) -> Tally {
         self.counters.read()
-    }
-
-    /// Called by the writer with each batch that changes what is read.
-    pub(crate) fn write(&self, keys: Keys, batch: EngineBatch) -> Result<(), EngineError> {
-        if self.writes.begin() {
-            let newest = keys.first(LATEST)..keys.end(LATEST);
-            for (key, _) in batch.changes.range(newest) {
-                self.ranges.keys.remove(key);
-            }
-        }
-        self.engine.write(batch)?;
-        self.writes.end();
-        Ok(())
-    }
-
-    /// Batches that were written, for those that read single keys.
-    pub(crate) fn writes(&self) -> &Writes {
-        &self.writes
     }
 
     /// Called by the writer once a batch is visible.
@@ -352,6 +331,7 @@ impl Store {
         write()?;
         self.counting.forget();
         let former = std::mem::replace(&mut *generation, Arc::new(meta.generation));
+        (self.generation_number).store(meta.generation, Ordering::Release);
         self.publish(meta);
         Ok(former)
     }
@@ -368,6 +348,18 @@ impl Store {
 
     pub(crate) fn engine(&self) -> &dyn Engine {
         self.engine.as_ref()
+    }
+
+    /// Runs `read` without a lock, and again if a snapshot has replaced the state meanwhile: the rows that it read may have been dropped.
+    #[inline]
+    pub(crate) fn read_newest<T>(&self, mut read: impl FnMut(Keys) -> T) -> T {
+        loop {
+            let (group, generation) = (self.group, self.generation_number.load(Ordering::Acquire));
+            let found = read(Keys { group, generation });
+            if self.generation_number.load(Ordering::Acquire) == generation {
+                return found;
+            }
+        }
     }
 
     /// Builds engine keys of a generation.
@@ -400,7 +392,6 @@ impl Store {
             meta,
             _generation: generation,
             counts: None,
-            ranges: Arc::clone(&self.ranges),
         })
     }
 
@@ -424,11 +415,6 @@ impl Store {
     /// How many keys there are, for who writes.
     pub(crate) fn counting(&self) -> &Counting {
         &self.counting
-    }
-
-    /// What is held in memory of ranges.
-    pub(crate) fn ranges(&self) -> &RangeCache {
-        &self.ranges
     }
 
     /// Names the threads that make counts of keys; there are none unless this is called. Only the first call counts.

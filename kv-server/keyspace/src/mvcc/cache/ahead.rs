@@ -1,16 +1,16 @@
 //! What the commands of a batch will ask of single keys, read together before they are applied.
 //!
-//! One by one, reads that wait for the disk would hold up everybody. These only bring into memory what is about to be needed: into
-//! the cache of metadata and, behind it, into the engine's blocks. Whatever is not there is read when it is needed.
+//! One by one, reads that wait for the disk would hold up everybody. These only bring what is about to be needed into the caches
+//! of the engine and the kernel. Whatever is not there is read when it is needed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::Cache;
 use crate::key_readers::KeyReaders;
-use crate::state::codec::{ConsulMeta, ENTRY, Keys, Latest};
+use crate::state::codec::{ConsulMeta, ENTRY, Keys};
+use crate::state::live::Live;
 use crate::state::log_entry::{Content, Decoded};
 use flotilla_engine::Engine;
 use flotilla_proto::command::command::Op;
@@ -25,7 +25,6 @@ pub(crate) fn read_ahead(
     engine: &Arc<dyn Engine>,
     keys: Keys,
     consul: Option<ConsulMeta>,
-    cache: &mut Cache,
 ) {
     if !readers.are_slow() {
         return;
@@ -36,9 +35,9 @@ pub(crate) fn read_ahead(
             continue;
         };
         match &command.op {
-            Op::Put(put) => wanted.put(put, cache),
+            Op::Put(put) => wanted.put(put),
             Op::DeleteRange(delete) => wanted.delete(delete),
-            Op::Txn(txn) => wanted.txn(txn, cache),
+            Op::Txn(txn) => wanted.txn(txn),
             Op::Consul(list) => wanted.consul(list),
             _ => {}
         }
@@ -55,17 +54,13 @@ pub(crate) fn read_ahead(
         readers.read_all(rows.collect(), move |row: Bytes| drop(engine.get(&row)));
         return;
     }
-    let found = readers.read_all(wanted.0.into_iter().collect(), move |(key, value)| {
-        let record = engine.get(&keys.latest(&key)).ok()??;
-        let latest = Latest::decode(record).ok()?;
-        if value {
-            drop(engine.get(&keys.version(&key, latest.modified)));
+    readers.read_all(wanted.0.into_iter().collect(), move |(key, value)| {
+        let live = Live::decode(engine.get(&keys.live(&key)).ok()??).ok()?;
+        if value && live.inline.is_none() {
+            drop(engine.get(&keys.version(&key, live.latest.modified)));
         }
-        Some((key, latest))
+        Some(())
     });
-    for (key, latest) in found.into_iter().flatten() {
-        cache.insert(&key, latest);
-    }
 }
 
 /// Keys that commands name, and whether they need more of them than metadata.
@@ -77,11 +72,8 @@ impl Wanted {
         *self.0.entry(key.clone()).or_default() |= value;
     }
 
-    fn put(&mut self, put: &PutRequest, cache: &mut Cache) {
-        let value = put.prev_kv || put.ignore_value;
-        if value || cache.get(&put.key).is_none() {
-            self.add(&put.key, value);
-        }
+    fn put(&mut self, put: &PutRequest) {
+        self.add(&put.key, put.prev_kv || put.ignore_value);
     }
 
     /// The keys of Consul's kind, whose records have their values.
@@ -102,7 +94,7 @@ impl Wanted {
     }
 
     /// Of both branches: which one it takes is not known yet.
-    fn txn(&mut self, txn: &TxnRequest, cache: &mut Cache) {
+    fn txn(&mut self, txn: &TxnRequest) {
         for compare in &txn.compare {
             if compare.range_end.is_empty() {
                 self.add(&compare.key, compare.target == CompareTarget::Value as i32);
@@ -111,9 +103,9 @@ impl Wanted {
         let ops = txn.success.iter().chain(&txn.failure);
         for op in ops.filter_map(|op| op.request.as_ref()) {
             match op {
-                Request::RequestPut(put) => self.put(put, cache),
+                Request::RequestPut(put) => self.put(put),
                 Request::RequestDeleteRange(delete) => self.delete(delete),
-                Request::RequestTxn(txn) => self.txn(txn, cache),
+                Request::RequestTxn(txn) => self.txn(txn),
                 Request::RequestRange(range) if range.range_end.is_empty() => {
                     self.add(&range.key, !range.keys_only && !range.count_only);
                 }

@@ -14,9 +14,8 @@ use raft_log::Index;
 
 use super::counts::{Builder, Counts, Large, Note, SPLIT_KEYS};
 use crate::mvcc::read::Read;
-use crate::state::codec::{Keys, LATEST, PREFIX};
+use crate::state::codec::{Keys, LIVE, PREFIX};
 use crate::state::opened::Opened;
-use crate::state::types::RevisionEvents;
 use crate::testing::{Bug, bug};
 use flotilla_engine::{EngineError, Snapshot};
 
@@ -171,12 +170,11 @@ impl Counting {
         }
     }
 
-    /// Called by the writer, once a batch that brought the state to `index` is visible, with its revisions, and all keys
+    /// Called by the writer, once a batch that brought the state to `index` is visible, with all keys
     /// that came or went in it; `snapshot` is of that batch.
     pub(crate) fn applied(
         &self,
         index: Index,
-        revisions: &[Arc<RevisionEvents>],
         batch: Vec<Note>,
         keys: Keys,
         snapshot: impl FnOnce() -> Arc<dyn Snapshot>,
@@ -207,11 +205,7 @@ impl Counting {
                     return;
                 }
                 *at = index;
-                let events = revisions.iter().flat_map(|revision| &revision.events);
-                for event in events.filter(|_| !bug(Bug::RangesKeepStale)) {
-                    counts.touch(&event.kv.key, index);
-                }
-                if batch.is_empty() {
+                if batch.is_empty() || bug(Bug::RangesKeepStale) {
                     return;
                 }
                 let counts = Arc::make_mut(counts);
@@ -248,7 +242,7 @@ impl Counting {
     fn build(&self, number: u64, opened: &Opened) -> Result<Option<Counts>, EngineError> {
         let keys = opened.keys;
         let mut builder = Builder::new();
-        let pairs = opened.snapshot.scan(&keys.first(LATEST), &keys.end(LATEST));
+        let pairs = opened.snapshot.scan(&keys.first(LIVE), &keys.end(LIVE));
         for (at, pair) in pairs.enumerate() {
             if at % LOOK_EVERY == 0 && !self.is_walking(number) {
                 return Ok(None);
@@ -309,8 +303,8 @@ fn split(
 ) -> Result<(), EngineError> {
     for Large { from } in large {
         while let Some(to) = counts.large(&from) {
-            let bound = to.map_or_else(|| keys.end(LATEST), |to| keys.latest(&to));
-            let mut pairs = snapshot.scan(&keys.latest(&from), &bound);
+            let bound = to.map_or_else(|| keys.end(LIVE), |to| keys.live(&to));
+            let mut pairs = snapshot.scan(&keys.live(&from), &bound);
             let mut key = |nth| -> Result<Option<Bytes>, EngineError> {
                 let pair = pairs.nth(nth).transpose()?;
                 Ok(pair.map(|(at, _)| at.slice(PREFIX..)))

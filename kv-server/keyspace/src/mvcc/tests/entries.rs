@@ -1,5 +1,6 @@
 //! Reads without requests: they find what requests found when the snapshot was taken, from both ends, whatever happened since.
 
+use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::*;
@@ -63,7 +64,7 @@ impl Plain {
             };
             match rng.random_range(0..4) {
                 0 => delete(&key(number), ""),
-                _ => put(&key(number), &format!("{at}")),
+                _ => put(&key(number), &format!("{}", 5 * at)),
             }
         });
         self.apply(ops.collect());
@@ -95,6 +96,16 @@ fn check(snapshot: &StoreSnapshot, all: &[KeyValue], rng: &mut StdRng) {
         let is_inside = |kv: &&KeyValue| *kv.key >= *from && to.is_none_or(|to| *kv.key < *to);
         let wanted: Vec<_> = all.iter().filter(is_inside).cloned().collect();
         assert_eq!(snapshot.count(from, to).unwrap(), wanted.len() as u64);
+        let (most, mut lent) = (rng.random_range(1..KEYS as usize), Vec::new());
+        let scanned = snapshot.scan(from, to, |key, value| {
+            lent.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+            match lent.len() < most {
+                true => ControlFlow::Continue(()),
+                false => ControlFlow::Break(()),
+            }
+        });
+        let pairs = wanted.iter().map(|kv| (kv.key.clone(), kv.value.clone()));
+        assert_eq!((scanned, lent), (Ok(()), pairs.take(most).collect()));
         let (mut front, mut back) = (Vec::new(), Vec::new());
         let mut walk = snapshot.range(from, to).map(Result::unwrap);
         let share = [0.0, 0.5, 0.9, 1.0][rng.random_range(0..4)];
@@ -139,6 +150,8 @@ fn compare(engine: Arc<dyn Engine>, seed: u64) {
         for name in (0..KEYS).step_by(7).map(key) {
             let find = |all: &[KeyValue]| all.iter().find(|kv| kv.key == name).cloned();
             assert_eq!(plain.store.get(name.as_bytes()).unwrap(), find(&now));
+            let value = plain.store.value(name.as_bytes()).unwrap();
+            assert_eq!(value, find(&now).map(|kv| kv.value));
             let found = plain.store.get_at(name.as_bytes(), revision).unwrap();
             assert_eq!(found, find(&then));
         }

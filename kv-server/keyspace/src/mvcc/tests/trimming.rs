@@ -19,7 +19,7 @@ type Versions = BTreeMap<(Bytes, Reverse<i64>), bool>;
 /// Those that are there.
 fn versions(rig: &Rig) -> Versions {
     let snapshot = rig.engine.snapshot();
-    let pairs = snapshot.scan(&KEYS.first(VERSION), &KEYS.end(VERSION));
+    let pairs = crate::state::canonical::rows(&snapshot, KEYS, VERSION);
     pairs
         .map(|pair| {
             let (at, record) = pair.unwrap();

@@ -1,0 +1,136 @@
+//! The row of a live key: the numbers of its newest version, and the value unless that is long.
+//!
+//! A get is one lookup, and a range passes live keys only. A change moves the version that it supersedes into the version table. A long value
+//! is stored there from the start, so that overwrites do not copy it and counts do not read it.
+//!
+//! ```text
+//! length of the numbers, plus 128 if the value is apart | varints | value
+//! varints: mod revision, its distance from the create revision, version, lease, and the place in the revision or the length of a value apart
+//! ```
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use prost::encoding::{decode_varint, encode_varint};
+
+use super::codec::{self, Latest, VERSION_BYTES, damaged};
+use flotilla_engine::EngineError;
+
+/// A longer value is stored apart. Readers accept both forms at any length.
+pub(crate) const INLINE_BYTES_MAX: usize = if cfg!(test) { 2 } else { 1 << 10 };
+const APART: u8 = 128;
+const HEADER_BYTES_MAX: usize = 1 + 5 * 10;
+
+/// The newest version of a live key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Live {
+    pub(crate) latest: Latest,
+    /// Its place among the changes of its revision, and its value. None if both are in the version table.
+    pub(crate) inline: Option<(u32, Bytes)>,
+}
+
+fn malformed() -> EngineError {
+    damaged("the row of a live key is malformed")
+}
+
+/// The numbers of a record, and its value unless that is apart.
+#[inline]
+fn split(record: &[u8]) -> Option<(&[u8], Option<&[u8]>)> {
+    let (first, rest) = record.split_first()?;
+    let (numbers, value) = rest.split_at_checked(usize::from(first & !APART))?;
+    Some((numbers, (first & APART == 0).then_some(value)))
+}
+
+/// The value in a record; none if it is apart.
+#[inline]
+pub(crate) fn inline_value(record: &[u8]) -> Result<Option<&[u8]>, EngineError> {
+    Ok(split(record).ok_or_else(malformed)?.1)
+}
+
+/// The metadata in a record, and the place in the revision unless the value is apart.
+#[inline]
+pub(crate) fn numbers(record: &[u8]) -> Result<(Latest, Option<u32>), EngineError> {
+    let decode = || {
+        let (mut numbers, value) = split(record)?;
+        let mut next = || decode_varint(&mut numbers).ok().map(u64::cast_signed);
+        let (modified, age, version, lease) = (next()?, next()?, next()?, next()?);
+        let last = u32::try_from(next()?).ok()?;
+        let bytes = value.map_or(last as usize, <[u8]>::len);
+        let latest = Latest {
+            modified,
+            created: modified.wrapping_sub(age),
+            version,
+            lease,
+            bytes: u32::try_from(VERSION_BYTES + bytes).ok()?,
+        };
+        numbers.is_empty().then_some((latest, value.map(|_| last)))
+    };
+    decode().ok_or_else(malformed)
+}
+
+/// The record of a version, in a piece of `room`. Without `inline` the caller stores the version in the version table.
+pub(crate) fn encode(room: &mut BytesMut, latest: Latest, inline: Option<(u32, &[u8])>) -> Bytes {
+    let apart = (latest.bytes.saturating_sub(VERSION_BYTES as u32), &[][..]);
+    let (last, value) = inline.unwrap_or(apart);
+    let mut header = [0; HEADER_BYTES_MAX];
+    let mut rest = &mut header[1..];
+    let age = latest.modified.wrapping_sub(latest.created);
+    for number in [
+        latest.modified,
+        age,
+        latest.version,
+        latest.lease,
+        last.into(),
+    ] {
+        encode_varint(number.cast_unsigned(), &mut rest);
+    }
+    let len = HEADER_BYTES_MAX - rest.len();
+    header[0] = (len - 1) as u8 | if inline.is_some() { 0 } else { APART };
+    room.reserve(len + value.len());
+    room.put_slice(&header[..len]);
+    room.put_slice(value);
+    room.split().freeze()
+}
+
+impl Live {
+    #[inline]
+    pub(crate) fn decode(mut record: Bytes) -> Result<Self, EngineError> {
+        let (latest, sub) = numbers(&record)?;
+        let inline = sub.map(|sub| {
+            record.advance(record.len() - (latest.bytes as usize - VERSION_BYTES));
+            (sub, record)
+        });
+        Ok(Self { latest, inline })
+    }
+
+    /// Its record for the version table, in a piece of `room`; none if it is there already.
+    pub(crate) fn version_record(&self, room: &mut BytesMut) -> Option<Bytes> {
+        let (sub, value) = self.inline.as_ref()?;
+        Some(codec::encode_version(room, self.latest, *sub, value))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn record_with_extreme_numbers_decodes_to_itself_and_a_cut_header_is_an_error() {
+        let value = Bytes::from_static(b"value");
+        for number in [0, 1, 127, 128, i64::MAX, -1, i64::MIN] {
+            for inline in [None, Some((u32::MAX, value.clone()))] {
+                let latest = Latest {
+                    modified: number,
+                    created: 2,
+                    version: number,
+                    lease: number,
+                    bytes: codec::version_bytes(&value),
+                };
+                let borrowed = inline.as_ref().map(|(sub, value)| (*sub, &value[..]));
+                let record = encode(&mut BytesMut::new(), latest, borrowed);
+                assert_eq!(inline_value(&record).unwrap(), borrowed.map(|one| one.1));
+                let header = record.len() - borrowed.map_or(0, |one| one.1.len());
+                assert!((0..header).all(|len| Live::decode(record.slice(..len)).is_err()));
+                assert_eq!(Live::decode(record).unwrap(), Live { latest, inline });
+            }
+        }
+    }
+}

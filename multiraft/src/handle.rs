@@ -230,6 +230,14 @@ impl<S: StateMachine> HostHandle<S> {
         self.groups.with(group, Published::read_now) == Some(true)
     }
 
+    /// [`Self::read_now`] for one group, without the lock that concurrent readers would contend for. It stays false once the group has
+    /// left the host, or if it is not there now.
+    #[doc(hidden)]
+    pub fn read_now_of(&self, group: GroupId) -> Box<dyn Fn() -> bool + Send + Sync> {
+        let published = self.groups.get(&group);
+        Box::new(move || published.as_deref().is_some_and(Published::read_now))
+    }
+
     /// Hands over a message of a peer. It may be lost, as on a network.
     pub fn deliver(&self, group: GroupId, from: NodeId, message: Message) {
         // A stopped host loses it, as a network would.

@@ -44,6 +44,7 @@ pub(crate) struct Keyspace {
     pub(crate) handle: HostHandle<KvStateMachine>,
     pub(crate) proposer: Proposer<KvStateMachine>,
     pub(crate) group: GroupId,
+    read_now: Box<dyn Fn() -> bool + Send + Sync>,
     /// The member that a backup names.
     pub(crate) source: mvcc::BackupSource,
     /// For who serves it.
@@ -75,6 +76,7 @@ impl Keyspace {
             hub,
             local,
             view: front.view,
+            read_now: front.replica.handle.read_now_of(front.keyspace.group),
             handle: front.replica.handle,
             proposer,
             group: front.keyspace.group,
@@ -164,7 +166,7 @@ impl Keyspace {
 
     /// True when local state holds all that was acknowledged, whoever acknowledged it.
     pub(crate) fn is_fresh(&self) -> bool {
-        self.handle.read_now(self.group)
+        (self.read_now)()
     }
 }
 

@@ -87,6 +87,7 @@ pub(super) struct NodeContext {
     pub(super) member: NodeId,
     /// The number of this run.
     pub(super) boot: u64,
+    pub(super) memory: crate::options::Shares,
     pub(super) engine: Arc<dyn Engine>,
     pub(super) directory: SharedDirectory,
     pub(super) log: Log,
@@ -118,7 +119,7 @@ impl NodeContext {
         kind: KeyspaceKind,
         beginning: Option<GroupBootstrap>,
     ) -> Result<Opened, NodeError> {
-        let hub = Arc::new(WatchHub::new());
+        let hub = Arc::new(self.memory.hub());
         let lessor = Arc::new(Lessor::new());
         let sinks = Sinks {
             events: hub.clone(),

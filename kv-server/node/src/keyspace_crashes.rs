@@ -97,7 +97,7 @@ impl Running {
             snapshots,
             tasks: Arc::new(InlineTasks),
             outcomes: Arc::new(Outcomes::new(identity.member, boot)),
-            ranges: Arc::default(),
+            memory: crate::NodeOptions::default().shares(),
             gets: Arc::default(),
             ahead: Arc::new(KeyReaders::always_slow()),
             // Neither is given anything to do.

@@ -266,6 +266,7 @@ impl Node {
         let boot = identity.boot + 1;
         let outcomes = Arc::new(Outcomes::new(identity.member, boot));
         let context = Arc::new(NodeContext {
+            memory,
             config: config.clone(),
             member: identity.member,
             boot,

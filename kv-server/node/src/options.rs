@@ -10,6 +10,7 @@ use raft_log::vfs::real::SyncObserver;
 
 use super::history::Wish;
 use flotilla_engine::lsm::LsmOptions;
+use flotilla_keyspace::watch::WatchHub;
 
 const MIB: u64 = 1 << 20;
 /// With less the engine flushes all the time.
@@ -17,6 +18,7 @@ const MEMORY_MIN: u64 = 4 * MIB;
 /// Memtables take no more than this, since a restart replays them, and the log's cache no more than members that lag read.
 const MEMTABLES_MAX: u64 = 64 * MIB;
 const LOG_CACHE_MAX: u64 = 32 * MIB;
+const EVENTS_MAX: u64 = 16 * MIB;
 
 /// Settings of [`Node::start_with`](super::Node::start_with).
 #[derive(Clone, Debug, Default)]
@@ -114,7 +116,7 @@ impl NodeOptions {
     }
 
     pub(super) fn shares(&self) -> Shares {
-        Shares::of(self.memory.unwrap_or(144 * MIB))
+        Shares::of(self.memory.unwrap_or(144 * MIB), self.alone)
     }
 }
 
@@ -126,17 +128,33 @@ pub(super) struct Shares {
     pub(super) log: u64,
     /// Blocks of the engine's tables.
     blocks: u64,
+    /// Recent events of each keyspace, for watches. None for the default size, which is outside of the budget.
+    events: Option<u64>,
 }
 
 impl Shares {
-    fn of(bytes: u64) -> Self {
+    /// A member that stays alone sends no entries, so its log needs little cache.
+    fn of(bytes: u64, is_alone: bool) -> Self {
         let bytes = bytes.max(MEMORY_MIN);
         let memtables = (bytes / 9 * 4).min(MEMTABLES_MAX);
-        let log = (bytes / 9 * 2).min(LOG_CACHE_MAX);
+        let (log, events) = match is_alone {
+            true => (bytes / 32, Some((bytes / 32).min(EVENTS_MAX))),
+            false => (bytes / 9 * 2, None),
+        };
+        let log = log.min(LOG_CACHE_MAX);
         Self {
             memtables,
             log,
-            blocks: bytes - memtables - log,
+            blocks: bytes - memtables - log - events.unwrap_or(0),
+            events,
+        }
+    }
+
+    /// The log of a keyspace's recent events.
+    pub(super) fn hub(self) -> WatchHub {
+        match self.events {
+            Some(bytes) => WatchHub::with_bounds(bytes as usize, usize::MAX),
+            None => WatchHub::new(),
         }
     }
 
@@ -168,17 +186,22 @@ mod tests {
         assert_eq!(engine.unpersisted_bytes_max, usual.unpersisted_bytes_max);
         assert_eq!(engine.full_disk_bytes_max, usual.full_disk_bytes_max);
         assert_eq!(engine.block_bytes, usual.block_bytes);
-        assert_eq!(NodeOptions::default().alone().shares(), shares);
         assert_eq!((shares.log, engine.cache_bytes), (32 * MIB, 48 * MIB));
         for memory in [0, 4 * MIB, 10 * MIB + 1, 100 * MIB, 8 << 30] {
-            let shares = Shares::of(memory);
-            let Shares {
-                memtables,
-                log,
-                blocks,
-            } = shares;
-            assert_eq!(memtables + log + blocks, memory.max(MEMORY_MIN));
-            assert!(blocks >= memory / 5 && memtables <= MEMTABLES_MAX);
+            for is_alone in [false, true] {
+                let shares = Shares::of(memory, is_alone);
+                let Shares {
+                    memtables,
+                    log,
+                    blocks,
+                    events,
+                } = shares;
+                assert_eq!(
+                    memtables + log + blocks + events.unwrap_or(0),
+                    memory.max(MEMORY_MIN)
+                );
+                assert!(blocks >= memory / 5 && memtables <= MEMTABLES_MAX);
+            }
         }
     }
 }

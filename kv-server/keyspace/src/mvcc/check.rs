@@ -78,9 +78,25 @@ pub const TXN_DEPTH_MAX: usize = 32;
 /// Those of its parts, too many operations, a key that one path would change twice.
 pub fn check_txn(request: &TxnRequest, max_txn_ops: usize) -> Result<(), Error> {
     check_shape(request, max_txn_ops, TXN_DEPTH_MAX)?;
-    changes(&request.success)?;
-    changes(&request.failure)?;
+    for branch in [&request.success, &request.failure] {
+        if !has_ascending_keys(branch) {
+            changes(branch)?;
+        }
+    }
     Ok(())
+}
+
+/// Whether a branch only changes single keys, each above the one before, as large batches often do. It then changes no key twice.
+fn has_ascending_keys(ops: &[RequestOp]) -> bool {
+    let mut last: &[u8] = &[];
+    ops.iter().all(|op| {
+        let key = match &op.request {
+            Some(Request::RequestPut(put)) => &put.key[..],
+            Some(Request::RequestDeleteRange(one)) if one.range_end.is_empty() => &one.key,
+            _ => return false,
+        };
+        std::mem::replace(&mut last, key) < key
+    })
 }
 
 fn check_shape(request: &TxnRequest, budget: usize, depth: usize) -> Result<(), Error> {

@@ -91,7 +91,8 @@ impl Crew {
     }
 }
 
-fn processor_time() -> f64 {
+/// The processor time of all threads of this process so far, in nanoseconds.
+pub fn processor_time() -> f64 {
     let time = clock_gettime(ClockId::ProcessCPUTime);
     time.tv_sec as f64 * 1e9 + time.tv_nsec as f64
 }

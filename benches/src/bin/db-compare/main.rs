@@ -1,9 +1,8 @@
-//! The library against redb, fjall, SQLite and sled, alternating on one machine.
+//! Compares the library with redb, fjall, SQLite, sled, LMDB and RocksDB on one machine, with equal memory.
 //!
-//! Each database in turn works for a short slice; the rounds repeat, and a figure is the median over the rounds. All have their own
-//! defaults, and every put is synced before the next; SQLite is in WAL mode with `synchronous=FULL`. `write and sync` is no database: one
-//! write of as many bytes as ours writes for a put, and one fdatasync. Nor is `shared sync`: threads that have their keys and values
-//! written together. The files of all databases are read once before each kind of read, so that all find them in the page cache.
+//! For puts and reads, each database in turn works for a short slice. The rounds repeat, and a figure is the median over the rounds.
+//! `write and sync` is a baseline: one write of as many bytes as Flotilla writes for a put, and one fdatasync. `shared sync` is the
+//! baseline for many threads, whose keys and values it writes together. The module `stores` has the configuration of each database.
 #![expect(
     clippy::print_stdout,
     clippy::print_stderr,
@@ -11,110 +10,109 @@
 )]
 
 mod bare;
+mod batches;
+mod children;
+mod data;
+mod deletes;
+mod options;
+mod published;
 mod puts;
 mod reads;
 mod report;
 mod stores;
+mod system;
 
-use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use benches::compare::{Failure, mix, write_table};
+use benches::compare::{Failure, write_table};
+
+use crate::batches::Dataset;
+use crate::data::Shape;
+use crate::options::Options;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Threads and bytes of a value.
-const PUTS: [(u64, usize); 4] = [(1, 100), (1, 1024), (16, 100), (16, 1024)];
-
-const USAGE: &str = "\
-usage: db-compare [--only puts|reads] [--keys N] [--rounds N] [--slice-ms N] [--dir DIR] [--write FILE]
-
-  --only PART     measure one part                                            [default: both]
-  --keys N        keys of the databases that are read                         [default: 1000000]
-  --rounds N      slices of each database and workload                        [default: 9]
-  --slice-ms N    length of a slice in milliseconds                           [default: 500]
-  --dir DIR       an existing directory on the disk to measure                [default: target]
-  --write FILE    where the table goes, between its markers                   [default: docs/BENCHMARKS.md;
-                  an empty name, and a run of one part, write none]";
-
-struct Options {
-    only: Option<String>,
-    keys: u64,
-    rounds: usize,
-    slice: Duration,
-    dir: PathBuf,
-    write: PathBuf,
+fn dataset(shape: Shape, options: &Options) -> Result<Dataset, Failure> {
+    Ok(Dataset {
+        engines: options.engines.clone(),
+        shape,
+        keys: options.keys,
+        root: tempfile::tempdir_in(&options.dir)?,
+    })
 }
 
-fn options() -> Result<Options, Failure> {
-    let mut found = Options {
-        only: None,
-        keys: 1_000_000,
-        rounds: 9,
-        slice: Duration::from_millis(500),
-        dir: "target".into(),
-        write: "docs/BENCHMARKS.md".into(),
-    };
-    let mut args = std::env::args().skip(1);
-    while let Some(name) = args.next() {
-        let mut value = || args.next().ok_or(format!("{name} needs a value\n{USAGE}"));
-        match name.as_str() {
-            "--only" => found.only = Some(value()?),
-            "--keys" => found.keys = value()?.parse::<u64>()?.max(100_000),
-            "--rounds" => found.rounds = value()?.parse::<usize>()?.max(1),
-            "--slice-ms" => found.slice = Duration::from_millis(value()?.parse()?),
-            "--dir" => found.dir = value()?.into(),
-            "--write" => found.write = value()?.into(),
-            "--help" => {
-                println!("{USAGE}");
-                std::process::exit(0);
-            }
-            _ => return Err(format!("unknown argument {name}\n{USAGE}").into()),
-        }
+/// Runs the parts that share one fill with short keys. The parts that write come last.
+fn short_keys(options: &Options, report: &mut String) -> Result<(), Failure> {
+    let set = dataset(Shape::Short, options)?;
+    if options.wants("fill") {
+        batches::fill(&set, options.rounds.div_ceil(2), options.limit)?.publish(report);
+    } else {
+        batches::fill(&set, 1, Duration::ZERO)?;
     }
-    Ok(found)
-}
-
-/// Keys in an order without a pattern.
-fn key(number: u64) -> Vec<u8> {
-    format!("{:016x}", mix(number + 1)).into_bytes()
+    if options.wants("reads") {
+        reads::run(&set, options)?.publish(report);
+    }
+    if options.wants("memory") {
+        children::memory(&set)?.publish(report);
+    }
+    if options.wants("open") {
+        children::open(&set, options)?.publish(report);
+    }
+    if options.wants("overwrites") {
+        batches::overwrite(&set, options)?.publish(report);
+    }
+    Ok(())
 }
 
 fn run() -> Result<(), Failure> {
-    let args: Vec<_> = std::env::args().collect();
-    if let [_, child, name, dir, first, count] = &args[..]
-        && child == "--child"
-    {
-        return reads::child(name, Path::new(dir), first.parse()?, count.parse()?);
+    let args: Vec<String> = std::env::args().collect();
+    if args.get(1).is_some_and(|first| first == children::FLAG) {
+        return children::child(&args[2..]);
     }
-    let options = options()?;
-    let began = Instant::now();
-    let wanted = |part: &str| options.only.as_ref().is_none_or(|only| only == part);
-    let mut table = String::new();
-    if wanted("puts") {
-        let mut points = Vec::new();
-        for (threads, bytes) in PUTS {
-            eprintln!("puts of {bytes} B by {threads}: {} rounds", options.rounds);
-            let dir = tempfile::tempdir_in(&options.dir)?;
-            let point = puts::run((threads, bytes), dir.path(), options.rounds, options.slice)?;
-            points.push((threads, bytes, point));
-        }
-        table += &report::puts(&points);
+    let options = &Options::parse()?;
+    let start = Instant::now();
+    let mut report = "A figure in brackets is Flotilla's speed divided by that database's. Above 1, Flotilla is faster.\n".to_owned();
+    if !options.left_out.is_empty() {
+        let names = options.left_out.join(" and ");
+        report += &format!(
+            "This run leaves out {names}: it was built without the feature `compare-system`.\n"
+        );
     }
-    if wanted("reads") {
-        eprintln!("{} keys", options.keys);
-        let dir = tempfile::tempdir_in(&options.dir)?;
-        let found = reads::run(options.keys, dir.path(), options.rounds, options.slice)?;
-        table += &report::reads(&found);
+    println!("{report}");
+    report.push('\n');
+    if options.wants("puts") {
+        puts::run(options)?.publish(&mut report);
     }
-    println!("{table}");
-    if options.only.is_none() && !options.write.as_os_str().is_empty() {
-        write_table(&options.write, "db-compare", &table)?;
-        eprintln!("wrote the table into {}", options.write.display());
+    if options.wants("merges") {
+        puts::during_merges(options)?.publish(&mut report);
     }
-    eprintln!("took {:.0} s", began.elapsed().as_secs_f64());
+    let need_fill = ["fill", "reads", "memory", "open", "overwrites"];
+    if need_fill.into_iter().any(|part| options.wants(part)) {
+        short_keys(options, &mut report)?;
+    }
+    if options.wants("paths") {
+        let mut set = dataset(Shape::Paths, options)?;
+        set.engines
+            .retain(|name| !matches!(*name, "SQLite" | "sled"));
+        batches::fill(&set, 1, options.limit)?.publish(&mut report);
+        reads::run(&set, options)?.publish(&mut report);
+    }
+    if options.wants("queue") {
+        deletes::queue(options)?.publish(&mut report);
+    }
+    if options.wants("space") {
+        deletes::space(options)?.publish(&mut report);
+    }
+    if options.wants("redb") {
+        published::run(options)?.publish(&mut report);
+    }
+    if let Some(path) = &options.write {
+        write_table(path, "db-compare", &report)?;
+        eprintln!("wrote the tables into {}", path.display());
+    }
+    eprintln!("took {:.0} s", start.elapsed().as_secs_f64());
     Ok(())
 }
 

@@ -1,191 +1,143 @@
-//! A database with many keys: how long it takes to open after its process was killed, how fast it reads, and what it takes on disk.
+//! Gets and ranges at random keys, in alternating slices.
+//!
+//! The figures describe a settled database. fjall and RocksDB are compacted by command first. Flotilla merges tables when reads pay for
+//! it, so it serves reads for three seconds instead. Then a scan of all keys and a slice of gets fill each cache.
 
-use std::io::{BufRead, BufReader};
-use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use benches::compare::{Failure, Series, Values, Work, mix, take_turns};
+use benches::compare::{Failure, Series, Work, median, mix, ratio, take_turns, thousands};
 
-use crate::key;
-use crate::stores::{self, NAMES, RANGE, Store};
+use crate::batches::Dataset;
+use crate::data::{Read, Shape, scan_all};
+use crate::options::Options;
+use crate::report::{Table, latencies};
+use crate::stores::{self, ALL_CACHED, MEMORY, OURS, Store};
+use crate::system::wait_until_idle;
 
-const VALUE_BYTES: usize = 100;
-/// Keys that are written together.
-const BATCH: u64 = 100;
-/// Keys that are read again and again.
-const HOT: u64 = 10_000;
-/// How often each is killed and opened again.
-const KILLS: usize = 3;
-/// Keys that are written before each of these kills.
-const WRITTEN: u64 = 10_000;
+/// Keys of one range.
+const RANGE: usize = 100;
+/// One of this many reads is timed. Reading the clock for each would lower the rate of the fastest databases.
+const SAMPLE: u32 = 32;
 
-/// The figures of opening one database.
-pub(crate) struct Opened {
-    pub(crate) name: &'static str,
-    /// Seconds, after each kill.
-    pub(crate) open: Vec<f64>,
-    /// Bytes on disk after it was closed.
-    pub(crate) disk: u64,
-}
-
-/// All that was found.
-pub(crate) struct Found {
-    pub(crate) keys: u64,
-    pub(crate) opened: Vec<Opened>,
-    pub(crate) hot: Vec<Series>,
-    pub(crate) any: Vec<Series>,
-    pub(crate) range: Vec<Series>,
-    /// Bytes of all keys and values.
-    pub(crate) written: u64,
-    /// Of our bytes on disk, those of the log and those of the engine's tables.
-    pub(crate) log: u64,
-    pub(crate) tables: u64,
-}
-
-/// The part of a process that is killed: opens a database, says how long that took, writes keys, and waits for its end.
-pub(crate) fn child(name: &str, dir: &Path, first: u64, count: u64) -> Result<(), Failure> {
-    let start = Instant::now();
-    let store = stores::open(name, dir)?;
-    if first > 0 && store.get(&key(1))?.is_none() {
-        return Err(format!("{name} has lost a key").into());
-    }
-    println!("{}", start.elapsed().as_secs_f64());
-    let mut values = Values::new(first, VALUE_BYTES);
-    for begin in (first..first + count).step_by(BATCH as usize) {
-        let keys = (begin..begin + BATCH).map(key);
-        store.fill(&keys.zip(&mut values).collect::<Vec<_>>())?;
-    }
-    println!("written");
-    loop {
-        std::thread::park();
-    }
-}
-
-/// Runs [`child`], and kills it once it has written. Gives the seconds that it took to open.
-fn killed(name: &str, dir: &Path, first: u64, count: u64) -> Result<f64, Failure> {
-    let mut child: Child = Command::new(std::env::current_exe()?)
-        .args(["--child", name])
-        .arg(dir)
-        .args([first.to_string(), count.to_string()])
-        .stdout(Stdio::piped())
-        .spawn()?;
-    let lines = child.stdout.take().ok_or("no output")?;
-    let lines: Vec<_> = BufReader::new(lines).lines().take(2).collect();
-    child.kill()?;
-    child.wait()?;
-    match &lines[..] {
-        [Ok(took), Ok(_)] => Ok(took.parse()?),
-        _ => Err(format!("{name} ended before it had written").into()),
-    }
-}
-
-fn bytes_in(dir: &Path) -> Result<u64, Failure> {
-    let mut sum = 0;
-    for entry in std::fs::read_dir(dir)? {
-        let entry = entry?;
-        sum += match entry.file_type()?.is_dir() {
-            true => bytes_in(&entry.path())?,
-            // Blocks on disk: a sparse file is longer than the room it takes.
-            false => std::os::unix::fs::MetadataExt::blocks(&entry.metadata()?) * 512,
-        };
-    }
-    Ok(sum)
-}
-
-/// Reads all files. A kernel that drops idle pages would leave the database that was filled first to read from the disk.
-fn warm(dir: &Path) -> Result<(), Failure> {
-    for entry in std::fs::read_dir(dir)? {
-        let path = entry?.path();
-        if path.is_dir() {
-            warm(&path)?;
-            continue;
-        }
-        // A compaction may have removed it meanwhile.
-        if let Ok(mut file) = std::fs::File::open(path) {
-            std::io::copy(&mut file, &mut std::io::sink())?;
-        }
-    }
-    Ok(())
-}
-
-/// Keys without a pattern, out of the first `of`.
-fn read<'a>(
-    store: &'a dyn Store,
-    of: u64,
-    look: fn(&dyn Store, &[u8]) -> Result<(), Failure>,
-) -> Work<'a> {
-    let mut drawn = 0;
-    Box::new(move || {
+/// One thread's reads of the first `keys` keys. A call does [`SAMPLE`] reads, and times the last.
+pub(crate) fn reader(store: &dyn Store, shape: Shape, keys: u64, read: Read) -> Work<'_> {
+    // Each reader has its own sequence, so that none finds its keys cached by an earlier one.
+    static READERS: AtomicU64 = AtomicU64::new(0);
+    let mut drawn = READERS.fetch_add(1, Ordering::Relaxed) << 40;
+    let mut key = Vec::new();
+    let mut one = move || {
         drawn += 1;
-        let key = key(mix(drawn) % of);
+        read.run(store, shape, mix(drawn) % keys, &mut key)
+    };
+    Box::new(move || {
+        for _ in 1..SAMPLE {
+            one()?;
+        }
         let start = Instant::now();
-        look(store, &key)?;
+        one()?;
         Ok(start.elapsed())
     })
 }
 
-fn get(store: &dyn Store, key: &[u8]) -> Result<(), Failure> {
-    match store.get(key)? {
-        Some(VALUE_BYTES) => Ok(()),
-        other => Err(format!("a value has {other:?} bytes").into()),
-    }
+/// Reads per second of a series of [`reader`]s.
+pub(crate) fn rate(series: &Series) -> f64 {
+    median(series.rates.clone()) * f64::from(SAMPLE)
 }
 
-/// Near the end there may be fewer.
-fn range(store: &dyn Store, key: &[u8]) -> Result<(), Failure> {
-    match store.range(key)? {
-        1..=RANGE => Ok(()),
-        other => Err(format!("a range has {other} keys").into()),
-    }
+/// Runs `work` for a while without measuring it.
+pub(crate) fn exercise(work: Work<'_>, length: Duration) -> Result<(), Failure> {
+    take_turns(vec![("", vec![work])], 0, length).map(drop)
 }
 
-pub(crate) fn run(
-    keys: u64,
-    dir: &Path,
-    rounds: usize,
-    length: Duration,
-) -> Result<Found, Failure> {
-    let mut opened = Vec::new();
-    for name in NAMES {
-        eprintln!("  filling {name}");
-        let dir = dir.join(name);
-        killed(name, &dir, 0, keys)?;
-        let mut open = Vec::new();
-        for kill in 0..KILLS as u64 {
-            open.push(killed(name, &dir, keys + kill * WRITTEN, WRITTEN)?);
+pub(crate) fn run(set: &Dataset, options: &Options) -> Result<Table, Failure> {
+    let caption = format!(
+        "Gets and ranges of {RANGE} at random keys: {}. Scans use each database's cheapest call. The last column divides the rate of \
+         `Db::range`, which returns owned entries, by that of the row's scans. LMDB always uses the whole page cache.",
+        set.describe(),
+    );
+    let header = "memory | database | gets/s | p50, p99, us | 2 threads ÷ 1 | scans/s | p50, p99, us | `Db::range` ÷ this";
+    let mut table = Table::new(&caption, header);
+    for (label, memory) in [("64 MiB", MEMORY), ("all cached", ALL_CACHED)] {
+        eprintln!("  reading with {label}");
+        let (gets, scans) = measure(set, memory, options)?;
+        let owned = &scans[set.engines.len()];
+        let speed = |series: &Series, ours: &Series| {
+            format!(
+                "{} ({:.2})",
+                thousands(rate(series)),
+                ratio(&ours.rates, &series.rates)
+            )
+        };
+        for (at, &name) in set.engines.iter().enumerate() {
+            let (one, two, scan) = (&gets[2 * at], &gets[2 * at + 1], &scans[at]);
+            let mut range = format!("{:.2}", ratio(&owned.rates, &scan.rates));
+            if name == OURS {
+                range += &format!("; {} us", latencies(owned));
+            }
+            table.row(&[
+                label.to_owned(),
+                name.to_owned(),
+                speed(one, &gets[0]),
+                latencies(one),
+                format!("{:.2}", ratio(&two.rates, &one.rates)),
+                speed(scan, &scans[0]),
+                latencies(scan),
+                range,
+            ]);
         }
-        opened.push(Opened {
-            name,
-            open,
-            disk: 0,
-        });
     }
-    let open = |name: &'static str| Ok((name, stores::open(name, &dir.join(name))?));
-    let all = NAMES
-        .into_iter()
-        .map(open)
-        .collect::<Result<Vec<_>, Failure>>()?;
-    let in_turn = |of, look| {
-        warm(dir)?;
-        let engines = all.iter();
-        let engines = engines.map(|(name, store)| (*name, vec![read(&**store, of, look)]));
-        take_turns(engines.collect(), rounds, length)
-    };
-    let (hot, any) = (in_turn(HOT, get)?, in_turn(keys, get)?);
-    let range = in_turn(keys, range)?;
-    drop(all);
-    for one in &mut opened {
-        one.disk = bytes_in(&dir.join(one.name))?;
+    Ok(table)
+}
+
+/// Returns each database's gets on one and on two threads, and each database's scans followed by our owned ranges.
+fn measure(
+    set: &Dataset,
+    memory: u64,
+    options: &Options,
+) -> Result<(Vec<Series>, Vec<Series>), Failure> {
+    let (shape, keys, len) = (set.shape, set.keys, RANGE);
+    let mut all = Vec::new();
+    let mut end = 0;
+    for &name in &set.engines {
+        let store = stores::open(name, &set.dir(name), memory)?;
+        store.compact()?;
+        if name == OURS {
+            end = scan_all(&*store, keys)?;
+            for read in [Read::Scan { len, end }, Read::Get] {
+                exercise(
+                    reader(&*store, shape, keys, read),
+                    Duration::from_millis(1500),
+                )?;
+            }
+            wait_until_idle();
+        }
+        let second = store.second_reader()?;
+        for handle in std::iter::once(&store).chain(&second) {
+            if scan_all(&**handle, keys)? != end {
+                return Err(format!("{name} and {OURS} differ in their last key").into());
+            }
+            exercise(reader(&**handle, shape, keys, Read::Get), 2 * options.slice)?;
+        }
+        all.push((name, store, second));
     }
-    Ok(Found {
-        keys,
-        opened,
-        hot,
-        any,
-        range,
-        written: (keys + KILLS as u64 * WRITTEN) * (key(0).len() + VALUE_BYTES) as u64,
-        log: bytes_in(&dir.join(NAMES[0]).join("log"))?,
-        tables: bytes_in(&dir.join(NAMES[0]).join("engine/4"))?,
-    })
+    wait_until_idle();
+    let (mut gets, mut scans) = (Vec::new(), Vec::new());
+    for (name, store, second) in &all {
+        let (first, second) = (&**store, &**second.as_ref().unwrap_or(store));
+        let get = |store| reader(store, shape, keys, Read::Get);
+        gets.push((*name, vec![get(first)]));
+        gets.push((*name, vec![get(first), get(second)]));
+        scans.push((
+            *name,
+            vec![reader(first, shape, keys, Read::Scan { len, end })],
+        ));
+    }
+    scans.push((
+        OURS,
+        vec![reader(&*all[0].1, shape, keys, Read::Range { len, end })],
+    ));
+    let gets = take_turns(gets, options.rounds, options.slice)?;
+    let scans = take_turns(scans, options.rounds, options.slice)?;
+    Ok((gets, scans))
 }

@@ -1,0 +1,127 @@
+//! The command line.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use benches::compare::Failure;
+
+use crate::stores::{NAMES, OURS, is_built};
+
+const PARTS: [&str; 11] = [
+    "puts",
+    "merges",
+    "fill",
+    "reads",
+    "memory",
+    "open",
+    "overwrites",
+    "paths",
+    "queue",
+    "space",
+    "redb",
+];
+
+const USAGE: &str = "\
+usage: db-compare [OPTION]...
+
+  --only PART,...     the parts to run                                  [default: all but redb]
+      puts            durable puts by 1 and 16 threads
+      merges          puts while tables are merged
+      fill            a fill in durable batches
+      reads           gets and ranges, with 64 MiB and with all data cached
+      memory          resident memory and gets, in a process of its own
+      open            the time to open after kill -9
+      overwrites      overwrites in durable batches
+      paths           fill and reads with paths as keys, without SQLite and sled
+      queue           taking the first key of a queue
+      space           the time until Flotilla frees the space of deleted keys
+      redb            the workload of redb's README
+  --engines NAME,...  the databases beside flotilla: redb, fjall, sqlite, sled, lmdb, rocksdb
+                      [default: all; the last two need the feature compare-system]
+  --keys N            keys of a database, and jobs of a queue           [default: 1000000]
+  --redb-keys N       keys of the part redb                             [default: 5000000]
+  --rounds N          slices of each database and workload              [default: 5]
+  --slice-ms N        length of a slice in milliseconds                 [default: 100]
+  --limit-s N         seconds after which slow peers stop a workload    [default: 2]
+  --dir DIR           an existing directory on the disk to measure      [default: target]
+  --write FILE        a file that gets the tables between its markers
+                      [default: docs/BENCHMARKS.md if all databases run the default parts; '' for none]";
+
+pub(crate) struct Options {
+    parts: Vec<&'static str>,
+    /// The databases to measure, ours first.
+    pub(crate) engines: Vec<&'static str>,
+    /// The selected databases that this build does not include.
+    pub(crate) left_out: Vec<&'static str>,
+    pub(crate) keys: u64,
+    pub(crate) redb_keys: u64,
+    pub(crate) rounds: usize,
+    pub(crate) slice: Duration,
+    pub(crate) limit: Duration,
+    pub(crate) dir: PathBuf,
+    pub(crate) write: Option<PathBuf>,
+}
+
+/// Looks up each name of a comma-separated list.
+fn select(list: &str, known: &[&'static str]) -> Result<Vec<&'static str>, Failure> {
+    let mut selected = Vec::new();
+    for name in list.split(',') {
+        let found = known.iter().find(|one| one.eq_ignore_ascii_case(name));
+        selected.push(*found.ok_or(format!("{name} is not one of {}", known.join(", ")))?);
+    }
+    Ok(selected)
+}
+
+impl Options {
+    pub(crate) fn parse() -> Result<Self, Failure> {
+        let usual: Vec<_> = PARTS.into_iter().filter(|part| *part != "redb").collect();
+        let mut found = Self {
+            parts: usual.clone(),
+            engines: Vec::new(),
+            left_out: Vec::new(),
+            keys: 1_000_000,
+            redb_keys: 5_000_000,
+            rounds: 5,
+            slice: Duration::from_millis(100),
+            limit: Duration::from_secs(2),
+            dir: "target".into(),
+            write: None,
+        };
+        let mut engines = NAMES.to_vec();
+        let mut args = std::env::args().skip(1);
+        while let Some(name) = args.next() {
+            let mut value = || args.next().ok_or(format!("{name} needs a value\n{USAGE}"));
+            match name.as_str() {
+                "--only" => found.parts = select(&value()?, &PARTS)?,
+                "--engines" => engines = select(&value()?, &NAMES)?,
+                "--keys" => found.keys = value()?.parse::<u64>()?.max(10_000),
+                "--redb-keys" => found.redb_keys = value()?.parse::<u64>()?.max(10_000),
+                "--rounds" => found.rounds = value()?.parse::<usize>()?.max(1),
+                "--slice-ms" => {
+                    found.slice = Duration::from_millis(value()?.parse::<u64>()?.max(1))
+                }
+                "--limit-s" => found.limit = Duration::from_secs(value()?.parse()?),
+                "--dir" => found.dir = value()?.into(),
+                "--write" => found.write = Some(value()?.into()),
+                "--help" => {
+                    println!("{USAGE}");
+                    std::process::exit(0);
+                }
+                _ => return Err(format!("unknown argument {name}\n{USAGE}").into()),
+            }
+        }
+        let selected = NAMES
+            .into_iter()
+            .filter(|name| *name == OURS || engines.contains(name));
+        (found.engines, found.left_out) = selected.partition(|name| is_built(name));
+        if found.write.is_none() && found.parts == usual && found.engines == NAMES {
+            found.write = Some("docs/BENCHMARKS.md".into());
+        }
+        found.write.take_if(|path| path.as_os_str().is_empty());
+        Ok(found)
+    }
+
+    pub(crate) fn wants(&self, part: &str) -> bool {
+        self.parts.contains(&part)
+    }
+}

@@ -1,0 +1,140 @@
+//! The databases behind one interface.
+//!
+//! Every write is synced, nothing is compressed, and every read is a transaction of its own. Flotilla's memory budget covers its cache
+//! and its write buffers. The others get the whole budget as their cache, and fjall and RocksDB get their write buffers in addition.
+//! LMDB has no budget: it reads from the kernel's page cache.
+
+mod crates;
+#[cfg(feature = "compare-system")]
+#[expect(unsafe_code, reason = "calls the C interface of the system's LMDB")]
+mod lmdb;
+mod ours;
+#[cfg(feature = "compare-system")]
+#[expect(unsafe_code, reason = "calls the C interface of the system's RocksDB")]
+mod rocksdb;
+mod sqlite;
+
+use std::hint::black_box;
+use std::path::Path;
+
+use benches::compare::Failure;
+
+pub(crate) const OURS: &str = "flotilla";
+/// All databases, ours first.
+pub(crate) const NAMES: [&str; 7] = [OURS, "redb", "fjall", "SQLite", "sled", "LMDB", "RocksDB"];
+
+/// The memory budget, unless a table names another.
+pub(crate) const MEMORY: u64 = 64 << 20;
+/// A budget that holds all data. It is the cache size of redb's benchmark.
+pub(crate) const ALL_CACHED: u64 = 4 << 30;
+
+/// The directory of Flotilla's tables, inside the database's directory.
+pub(crate) const TABLES: &str = "engine/4";
+
+/// A key with its new value, or with none to delete it.
+pub(crate) type Change = (Vec<u8>, Option<Vec<u8>>);
+
+/// An open database.
+pub(crate) trait Store: Send + Sync {
+    /// Applies the changes atomically. They are on disk when this returns.
+    fn write(&self, changes: &[Change]) -> Result<(), Failure>;
+
+    /// Writes one key, given as a change so that no database pays for an additional copy.
+    fn put(&self, change: &Change) -> Result<(), Failure> {
+        self.write(std::slice::from_ref(change))
+    }
+
+    /// Returns the [`digest`] of a key's value.
+    fn get(&self, key: &[u8]) -> Result<Option<u64>, Failure>;
+
+    /// Passes the entries from a key on to `tally` until that has enough. Uses the cheapest call that the database has.
+    fn scan(&self, from: &[u8], tally: &mut Tally) -> Result<(), Failure>;
+
+    /// Like [`Store::scan`], with Flotilla's iterator of owned entries. The others have only one kind of range.
+    fn range(&self, from: &[u8], tally: &mut Tally) -> Result<(), Failure> {
+        self.scan(from, tally)
+    }
+
+    /// Merges all tables of an LSM tree that has a command for it, so that its reads are as fast as they can be.
+    fn compact(&self) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    /// Opens a connection for a second reader, if threads cannot read through one handle concurrently.
+    fn second_reader(&self) -> Result<Option<Box<dyn Store>>, Failure> {
+        Ok(None)
+    }
+}
+
+/// Reads both ends of a value, and combines its first eight bytes with its length.
+pub(crate) fn digest(value: &[u8]) -> u64 {
+    black_box(value.last().copied());
+    let head = value.first_chunk::<8>().copied().unwrap_or_default();
+    digest_of(u64::from_le_bytes(head), value.len())
+}
+
+/// The digest of a value of `len` bytes that starts with `head`.
+pub(crate) fn digest_of(head: u64, len: usize) -> u64 {
+    head ^ ((len as u64) << 48)
+}
+
+/// The result of a scan: the number of entries, and the digests of the first and last values.
+#[derive(Debug, Default)]
+pub(crate) struct Tally {
+    limit: usize,
+    pub(crate) count: usize,
+    pub(crate) first: u64,
+    pub(crate) last: u64,
+}
+
+impl Tally {
+    pub(crate) fn up_to(limit: usize) -> Self {
+        Self {
+            limit,
+            ..Self::default()
+        }
+    }
+
+    /// Reads one entry. Returns whether the scan must continue.
+    fn add(&mut self, key: &[u8], value: &[u8]) -> bool {
+        black_box(key.last().copied());
+        self.last = digest(value);
+        if self.count == 0 {
+            self.first = self.last;
+        }
+        self.count += 1;
+        self.count < self.limit
+    }
+}
+
+/// Whether this build includes the database.
+pub(crate) fn is_built(name: &str) -> bool {
+    cfg!(feature = "compare-system") || !matches!(name, "LMDB" | "RocksDB")
+}
+
+/// Whether the database is an LSM tree. The others take many times as long for batches of random keys.
+pub(crate) fn is_lsm(name: &str) -> bool {
+    matches!(name, OURS | "fjall" | "RocksDB")
+}
+
+/// A quarter of the budget, and at most the default of fjall and RocksDB.
+fn write_buffer_bytes(memory: u64) -> u64 {
+    (memory / 4).min(64 << 20)
+}
+
+/// Opens or creates one of [`NAMES`] with a budget of `memory` bytes.
+pub(crate) fn open(name: &str, dir: &Path, memory: u64) -> Result<Box<dyn Store>, Failure> {
+    std::fs::create_dir_all(dir)?;
+    Ok(match name {
+        OURS => Box::new(flotilla::Db::options().memory(memory).open(dir)?),
+        "redb" => Box::new(crates::Redb::open(dir, memory)?),
+        "fjall" => Box::new(crates::Fjall::open(dir, memory)?),
+        "SQLite" => Box::new(sqlite::Sqlite::open(dir, memory)?),
+        "sled" => Box::new(crates::Sled::open(dir, memory)?),
+        #[cfg(feature = "compare-system")]
+        "LMDB" => Box::new(lmdb::Lmdb::open(dir)?),
+        #[cfg(feature = "compare-system")]
+        "RocksDB" => Box::new(rocksdb::RocksDb::open(dir, memory)?),
+        _ => return Err(format!("this build has no database {name}").into()),
+    })
+}

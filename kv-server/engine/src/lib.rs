@@ -135,8 +135,7 @@ pub trait Snapshot: Send + Sync {
     /// The pairs between two bounds. The iterator holds what it reads, and outlives the snapshot.
     fn range(&self, from: Bound<&[u8]>, to: Bound<&[u8]>) -> PairIter<'static>;
 
-    /// Shows the value of a key to `see` without copying it; false if there is none. `see` may run under a lock of the cache, so it must
-    /// not call the engine or block.
+    /// Shows the value of a key to `see` without copying it; false if there is none.
     fn get_with(&self, key: &[u8], see: &mut dyn FnMut(&[u8])) -> Result<bool, EngineError> {
         Ok(self.get(key)?.map(|value| see(&value)).is_some())
     }

@@ -340,10 +340,4 @@ impl Cursor {
     pub(super) fn take_dead_cost(&mut self) -> u64 {
         std::mem::take(&mut self.dead_cost)
     }
-
-    /// The key that the last call has returned or shown.
-    pub(super) fn last_key(&self) -> Option<&[u8]> {
-        let first = self.order.first().filter(|_| self.is_started)?;
-        Some(&self.sources[*first].key)
-    }
 }

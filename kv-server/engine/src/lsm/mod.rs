@@ -48,6 +48,7 @@ mod notes;
 mod options;
 mod output;
 mod page;
+mod pairs;
 mod planner;
 mod reaper;
 mod reserve;

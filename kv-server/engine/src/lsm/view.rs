@@ -3,22 +3,21 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::cursor::Cursor;
 use super::memtable::Memtable;
 use super::notes::NoteGuard;
+use super::pairs::Pairs;
 use super::run_cursor::Scope;
 use super::tree::{Extent, Run};
-use crate::{EngineError, Pair, PairIter, Snapshot};
+use crate::{EngineError, PairIter, Snapshot};
 
 /// What a get loses to the filter of a newer run, in bytes that a merge handles in the same time.
 const PROBE_COST: u64 = 128;
 /// One key in so many is charged, for all of them.
 const PROBE_SAMPLE: u64 = 16;
-/// An iterator copies short pairs into shared buffers, of this size at first and at most. A pair keeps its buffer alive.
-const PIECE_BYTES: (usize, usize) = (512, 4096);
 
 /// Immutable. Every batch makes a new one.
 pub(super) struct View {
@@ -85,24 +84,6 @@ impl View {
     }
 }
 
-/// An inclusive start and an exclusive end.
-type Interval = (Vec<u8>, Option<Vec<u8>>);
-
-fn interval(from: Bound<&[u8]>, to: Bound<&[u8]>) -> Interval {
-    let after = |key: &[u8]| [key, &[0]].concat();
-    let from = match from {
-        Bound::Included(key) => key.to_vec(),
-        Bound::Excluded(key) => after(key),
-        Bound::Unbounded => Vec::new(),
-    };
-    let to = match to {
-        Bound::Included(key) => Some(after(key)),
-        Bound::Excluded(key) => Some(key.to_vec()),
-        Bound::Unbounded => None,
-    };
-    (from, to)
-}
-
 pub(super) struct LsmSnapshot(pub(super) Arc<View>);
 
 impl Snapshot for LsmSnapshot {
@@ -111,14 +92,7 @@ impl Snapshot for LsmSnapshot {
     }
 
     fn range(&self, from: Bound<&[u8]>, to: Bound<&[u8]>) -> PairIter<'static> {
-        Box::new(Pairs {
-            view: Arc::clone(&self.0),
-            interval: interval(from, to),
-            ends: [None, None],
-            piece: BytesMut::new(),
-            piece_bytes: PIECE_BYTES.0,
-            is_over: false,
-        })
+        Box::new(Pairs::new(Arc::clone(&self.0), from, to))
     }
 
     fn get_with(&self, key: &[u8], see: &mut dyn FnMut(&[u8])) -> Result<bool, EngineError> {
@@ -133,69 +107,5 @@ impl Snapshot for LsmSnapshot {
 impl crate::Cursor for Cursor {
     fn visit(&mut self, see: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<bool, EngineError> {
         Self::visit(self, see)
-    }
-}
-
-/// Copies the pairs of an interval out of a view, from either end. It ends after an error.
-struct Pairs {
-    view: Arc<View>,
-    interval: Interval,
-    /// The cursors from the front and from the back, each from its first use.
-    ends: [Option<Cursor>; 2],
-    piece: BytesMut,
-    piece_bytes: usize,
-    is_over: bool,
-}
-
-impl Pairs {
-    fn next_from(&mut self, is_backward: bool) -> Option<Result<Pair, EngineError>> {
-        if self.is_over {
-            return None;
-        }
-        let [front, back] = &mut self.ends;
-        let (own, other) = if is_backward {
-            (back, front)
-        } else {
-            (front, back)
-        };
-        let (from, to) = &self.interval;
-        let own = own.get_or_insert_with(|| self.view.cursor(from, to.as_deref(), is_backward));
-        let met_at = other.as_ref().and_then(Cursor::last_key);
-        let mut pair = None;
-        let visited = own.visit(|key, value| {
-            if met_at == Some(key) {
-                return false;
-            }
-            let bytes = key.len() + value.len();
-            if bytes > PIECE_BYTES.1 / 4 {
-                pair = Some((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
-                return false;
-            }
-            if self.piece.capacity() < bytes {
-                self.piece = BytesMut::with_capacity(self.piece_bytes.max(bytes));
-                self.piece_bytes = PIECE_BYTES.1;
-            }
-            self.piece.extend_from_slice(key);
-            let key = self.piece.split().freeze();
-            self.piece.extend_from_slice(value);
-            pair = Some((key, self.piece.split().freeze()));
-            false
-        });
-        self.is_over = pair.is_none();
-        visited.map(|_| pair).transpose()
-    }
-}
-
-impl Iterator for Pairs {
-    type Item = Result<Pair, EngineError>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        self.next_from(false)
-    }
-}
-
-impl DoubleEndedIterator for Pairs {
-    fn next_back(&mut self) -> Option<Self::Item> {
-        self.next_from(true)
     }
 }

@@ -228,6 +228,7 @@ impl fmt::Debug for Entries {
 }
 
 impl Entries {
+    #[inline(always)]
     fn step(&mut self, is_backward: bool) -> Option<Result<KeyValue, Error>> {
         if self.is_over {
             return None;

@@ -640,7 +640,7 @@ pub(super) fn live_bounds(keys: Keys, from: &[u8], to: Option<&[u8]>) -> (Bytes,
     (keys.live(from), to)
 }
 
-#[inline]
+#[inline(always)]
 pub(super) fn live_pair((mut key, record): Pair) -> Result<(Bytes, Live), EngineError> {
     key.advance(PREFIX);
     Ok((key, Live::decode(record)?))

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::read::{Pairs, Read, View, key_value, live_bounds, live_pair};
+use super::read::{Pairs, Read, View, key_value, live_bounds, live_pair, with_value};
 use crate::state::codec::{self, Keys, VERSION, Version};
 use crate::state::live::Live;
 use flotilla_engine::{EngineError, Pair, PairIter, Snapshot};
@@ -134,7 +134,7 @@ impl<S: Source> Walk<S> {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn next(&mut self) -> Result<Option<KeyValue>, EngineError> {
         if self.past.is_some() {
             return self.next_old();
@@ -143,6 +143,9 @@ impl<S: Source> Walk<S> {
             return Ok(None);
         };
         let (key, live) = live_pair(pair?)?;
+        if let Some((_, value)) = live.inline {
+            return Ok(Some(with_value(key, live.latest, value)));
+        }
         view(self.source.read(), self.keys)
             .current(key, live)
             .map(Some)

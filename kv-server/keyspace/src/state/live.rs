@@ -9,7 +9,7 @@
 //! ```
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use prost::encoding::{decode_varint, encode_varint};
+use prost::encoding::encode_varint;
 
 use super::codec::{self, Latest, VERSION_BYTES, damaged};
 use flotilla_engine::EngineError;
@@ -39,6 +39,20 @@ fn split(record: &[u8]) -> Option<(&[u8], Option<&[u8]>)> {
     Some((numbers, (first & APART == 0).then_some(value)))
 }
 
+/// Faster than prost's decoder, which takes its slow path near the end of a slice.
+#[inline(always)]
+fn varint(bytes: &mut &[u8]) -> Option<u64> {
+    let mut number = 0;
+    for shift in (0..64).step_by(7) {
+        let byte = *bytes.split_off_first()?;
+        number |= u64::from(byte & 127) << shift;
+        if byte < 128 {
+            return Some(number);
+        }
+    }
+    None
+}
+
 /// The value in a record; none if it is apart.
 #[inline]
 pub(crate) fn inline_value(record: &[u8]) -> Result<Option<&[u8]>, EngineError> {
@@ -46,11 +60,11 @@ pub(crate) fn inline_value(record: &[u8]) -> Result<Option<&[u8]>, EngineError> 
 }
 
 /// The metadata in a record, and the place in the revision unless the value is apart.
-#[inline]
+#[inline(always)]
 pub(crate) fn numbers(record: &[u8]) -> Result<(Latest, Option<u32>), EngineError> {
     let decode = || {
         let (mut numbers, value) = split(record)?;
-        let mut next = || decode_varint(&mut numbers).ok().map(u64::cast_signed);
+        let mut next = || varint(&mut numbers).map(u64::cast_signed);
         let (modified, age, version, lease) = (next()?, next()?, next()?, next()?);
         let last = u32::try_from(next()?).ok()?;
         let bytes = value.map_or(last as usize, <[u8]>::len);
@@ -91,7 +105,7 @@ pub(crate) fn encode(room: &mut BytesMut, latest: Latest, inline: Option<(u32, &
 }
 
 impl Live {
-    #[inline]
+    #[inline(always)]
     pub(crate) fn decode(mut record: Bytes) -> Result<Self, EngineError> {
         let (latest, sub) = numbers(&record)?;
         let inline = sub.map(|sub| {

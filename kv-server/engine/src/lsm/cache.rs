@@ -16,7 +16,7 @@ use super::files::lock;
 use super::table::{Block, Section, Table};
 
 /// Once the cache is full, a page enters at this miss. A scan or a uniform load then evicts little.
-const MISSES: u8 = 8;
+const MISSES: u8 = 32;
 /// What a cached page costs beside its bytes: its reference counts, and what the allocator adds.
 const PAGE_OVERHEAD: u64 = 48;
 

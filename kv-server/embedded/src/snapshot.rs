@@ -138,6 +138,7 @@ impl Entries {
         }
     }
 
+    #[inline(always)]
     fn step(
         &mut self,
         take: impl FnOnce(
@@ -164,6 +165,7 @@ impl Entries {
 impl Iterator for Entries {
     type Item = Result<Entry>;
 
+    #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         self.step(Iterator::next)
     }

@@ -45,6 +45,7 @@ struct End {
 }
 
 impl End {
+    #[inline(never)]
     fn fill(&mut self) {
         let (mut buffer, mut count, mut long) = (Vec::new(), 0, None);
         let (wanted, ends) = (self.wanted, &mut self.ends);
@@ -72,7 +73,7 @@ impl End {
         self.behind = visited.map(|_| long).transpose();
     }
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<Result<Pair, EngineError>> {
         if self.left.is_empty() && self.behind.is_none() && self.wanted > 0 {
             self.fill();

@@ -202,6 +202,15 @@ impl StoreSnapshot {
         Ok(self.opened.view().stored_version(key, modified)?.value)
     }
 
+    #[inline(never)]
+    fn walk(&self, bounds: (&[u8], Option<&[u8]>), is_backward: bool) -> Walk<Owned> {
+        let source = Owned {
+            snapshot: Arc::clone(&self.opened.snapshot),
+            is_backward,
+        };
+        Walk::new(source, self.opened.keys, bounds, self.old_revision())
+    }
+
     /// None if it is of the newest revision.
     fn old_revision(&self) -> Option<i64> {
         (self.revision < self.opened.meta.revision).then_some(self.revision)
@@ -234,19 +243,13 @@ impl Entries {
             return None;
         }
         let own = usize::from(is_backward);
-        let walk = self.ends[own].get_or_insert_with(|| {
-            let (opened, revision) = (&self.snapshot.opened, self.snapshot.old_revision());
-            let source = Owned {
-                snapshot: Arc::clone(&opened.snapshot),
-                is_backward,
-            };
-            Walk::new(
-                source,
-                opened.keys,
-                (&self.from, self.to.as_deref()),
-                revision,
-            )
-        });
+        let walk = match &mut self.ends[own] {
+            Some(walk) => walk,
+            end => end.insert(
+                self.snapshot
+                    .walk((&self.from, self.to.as_deref()), is_backward),
+            ),
+        };
         match walk.next() {
             // No key is empty.
             Ok(Some(kv)) if kv.key != self.last[1 - own] => {

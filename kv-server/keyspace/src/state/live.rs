@@ -62,22 +62,27 @@ pub(crate) fn inline_value(record: &[u8]) -> Result<Option<&[u8]>, EngineError> 
 /// The metadata in a record, and the place in the revision unless the value is apart.
 #[inline(always)]
 pub(crate) fn numbers(record: &[u8]) -> Result<(Latest, Option<u32>), EngineError> {
-    let decode = || {
-        let (mut numbers, value) = split(record)?;
-        let mut next = || varint(&mut numbers).map(u64::cast_signed);
-        let (modified, age, version, lease) = (next()?, next()?, next()?, next()?);
-        let last = u32::try_from(next()?).ok()?;
-        let bytes = value.map_or(last as usize, <[u8]>::len);
-        let latest = Latest {
-            modified,
-            created: modified.wrapping_sub(age),
-            version,
-            lease,
-            bytes: u32::try_from(VERSION_BYTES + bytes).ok()?,
-        };
-        numbers.is_empty().then_some((latest, value.map(|_| last)))
+    try_numbers(record).ok_or_else(malformed)
+}
+
+#[inline(always)]
+fn try_numbers(record: &[u8]) -> Option<(Latest, Option<u32>)> {
+    let (mut numbers, value) = split(record)?;
+    let mut all = [0; 5];
+    for number in &mut all {
+        *number = varint(&mut numbers)?.cast_signed();
+    }
+    let [modified, age, version, lease, last] = all;
+    let last = u32::try_from(last).ok()?;
+    let bytes = value.map_or(last as usize, <[u8]>::len);
+    let latest = Latest {
+        modified,
+        created: modified.wrapping_sub(age),
+        version,
+        lease,
+        bytes: u32::try_from(VERSION_BYTES + bytes).ok()?,
     };
-    decode().ok_or_else(malformed)
+    numbers.is_empty().then_some((latest, value.map(|_| last)))
 }
 
 /// The record of a version, in a piece of `room`. Without `inline` the caller stores the version in the version table.
@@ -108,10 +113,12 @@ impl Live {
     #[inline(always)]
     pub(crate) fn decode(mut record: Bytes) -> Result<Self, EngineError> {
         let (latest, sub) = numbers(&record)?;
-        let inline = sub.map(|sub| {
-            record.advance(record.len() - (latest.bytes as usize - VERSION_BYTES));
-            (sub, record)
-        });
+        let Some(sub) = sub else {
+            let inline = None;
+            return Ok(Self { latest, inline });
+        };
+        record.advance(record.len() - (latest.bytes as usize - VERSION_BYTES));
+        let inline = Some((sub, record));
         Ok(Self { latest, inline })
     }
 

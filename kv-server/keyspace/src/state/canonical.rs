@@ -171,6 +171,10 @@ pub(crate) fn convert(engine: &dyn Engine, keys: Keys) -> Result<(), EngineError
             })
         })?;
         if changes.is_empty() {
+            if batch > 0 {
+                // The replaced rows would count towards the quota until a merge happens to remove them.
+                engine.request_reclaim()?;
+            }
             break;
         }
         if batch % PROGRESS_BATCHES == 0 {

@@ -14,14 +14,14 @@ use multiraft::Tasks;
 use raft_log::SnapshotRef;
 
 use super::canonical::Installer;
-use super::codec::{CATALOG, Keys, LIVE, Meta, TABLES, damaged};
+use super::codec::{CATALOG, Keys, LATEST, LIVE, Meta, TABLES, damaged};
 use super::size;
 use super::snapshot::{Content, Generation};
 use crate::consul::Catalog;
 use crate::consul::apply::add_row;
 use crate::mvcc::read::Read;
 use crate::testing::{Bug, bug};
-use flotilla_engine::{Engine, EngineBatch, EngineError};
+use flotilla_engine::{Change, Engine, EngineBatch, EngineError};
 
 /// What a pair costs beside its bytes.
 pub(crate) const PAIR_OVERHEAD_BYTES: usize = 64;
@@ -30,6 +30,8 @@ pub(crate) const PAIR_OVERHEAD_BYTES: usize = 64;
 pub(crate) struct Install {
     content: Content<Box<dyn std::io::Read + Send>>,
     rows: Installer,
+    /// The generation may have rows of table 3 from this key on.
+    stale_from: Option<Bytes>,
     /// Under the new generation.
     pub(crate) keys: Keys,
     pub(crate) meta: Meta,
@@ -77,10 +79,34 @@ impl Install {
         Ok(Self {
             content,
             rows: Installer::default(),
+            stale_from: Some(keys.first(LATEST)),
             keys,
             meta,
             catalog: Catalog::default(),
         })
+    }
+
+    /// Removes some rows of table 3 that an earlier release wrote before it was stopped in this install. False if there are none. The next
+    /// open would convert them, and so overwrite newer versions.
+    fn remove_stale(
+        &mut self,
+        engine: &dyn Engine,
+        step_bytes: usize,
+    ) -> Result<bool, EngineError> {
+        let Some(from) = &self.stale_from else {
+            return Ok(false);
+        };
+        let snapshot = engine.snapshot();
+        let stale = snapshot.scan(from, &self.keys.end(LATEST));
+        let stale = stale.take(1 + step_bytes / (2 * PAIR_OVERHEAD_BYTES));
+        let deletes = stale.map(|pair| Ok((pair?.0, Change::Delete)));
+        let changes: BTreeMap<_, _> = deletes.collect::<Result<_, EngineError>>()?;
+        self.stale_from = changes.keys().next_back().cloned();
+        if self.stale_from.is_some() {
+            let mark = None;
+            engine.write(EngineBatch { changes, mark })?;
+        }
+        Ok(self.stale_from.is_some())
     }
 
     /// Writes the next pairs, about so many bytes. True when there are no more.
@@ -89,6 +115,9 @@ impl Install {
         engine: &dyn Engine,
         step_bytes: usize,
     ) -> Result<bool, EngineError> {
+        if self.remove_stale(engine, step_bytes)? {
+            return Ok(false);
+        }
         let (mut changes, mut bytes) = (BTreeMap::new(), 0);
         let is_over = loop {
             if bytes >= step_bytes.max(1) {

@@ -52,7 +52,11 @@ fn canonical_rows(rig: &Rig) -> Tree {
 }
 
 fn install(from: &Rig, content: Vec<u8>) -> Result<Rig, String> {
-    let (applied, mut rig) = (from.machine.applied(), Rig::new());
+    install_in(Rig::new(), from, content)
+}
+
+fn install_in(mut rig: Rig, from: &Rig, content: Vec<u8>) -> Result<Rig, String> {
+    let applied = from.machine.applied();
     let snapshot = SnapshotRef {
         index: applied.index,
         term: applied.term,
@@ -90,6 +94,24 @@ fn snapshot_installed_in_steps_gives_the_same_state_and_the_same_snapshot() {
         assert_eq!(counted, walked, "seed {seed}");
         assert_same(&install(&rig, content(&rig)).unwrap(), &rig);
     }
+}
+
+#[test]
+fn install_that_an_earlier_release_began_leaves_nothing_for_a_later_conversion() {
+    let mut rig = random(3);
+    let begun = Keys {
+        generation: 1,
+        ..KEYS
+    };
+    let moved = |(at, record): Pair| (begun.with_rest(at[0], &at[codec::PREFIX..]), record);
+    let written = canonical_rows(&rig).into_iter().map(moved).collect();
+    let other = Rig::on(engine_with(written, None));
+    let mut other = install_in(other, &rig, content(&rig)).unwrap();
+    assert_same(&other, &rig);
+    for rig in [&mut rig, &mut other] {
+        rig.apply(&[put("k1", "x"), put("k4", "x"), delete("k2", "")]);
+    }
+    assert_same(&Rig::on(other.engine), &rig);
 }
 
 #[test]

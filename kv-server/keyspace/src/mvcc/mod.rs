@@ -1,7 +1,8 @@
 //! The MVCC store: revisions, ranges, transactions, leases' keys and compaction of history, over an ordered engine.
 //!
 //! [`KvStateMachine`] applies commands on the host thread and is the only writer. [`Store`] is the read side, for any
-//! thread: each read takes one engine snapshot and learns its revision from the meta record in that same snapshot.
+//! thread: a request reads one engine snapshot, and learns its revision from the meta record in it. [`Store::get`] usually needs one
+//! lookup and no snapshot.
 //!
 //! It deliberately knows nothing of sockets, of deadlines (the lessor's) and of watchers (the hub's).
 pub(crate) mod cache;

@@ -3,6 +3,7 @@
 //! The newest state needs only the live rows. At an older revision a live row counts if it is not newer. For all other keys the version table
 //! has the version that counts.
 
+use std::cmp::Ordering;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -82,6 +83,27 @@ fn view(read: &dyn Read, keys: Keys) -> View<'_> {
     View { read, keys, blocks }
 }
 
+/// A row of the version table.
+struct Stored {
+    at: Bytes,
+    key: Bytes,
+    modified: i64,
+    record: Bytes,
+}
+
+impl Stored {
+    fn of(pair: Result<Pair, EngineError>) -> Result<Self, EngineError> {
+        let (at, record) = pair?;
+        let (key, modified) = codec::split_version(&at)?;
+        Ok(Self {
+            at,
+            key,
+            modified,
+            record,
+        })
+    }
+}
+
 /// After an error a walk must not be used again.
 pub(super) struct Walk<S: Source> {
     source: S,
@@ -97,11 +119,9 @@ struct Past<S: Source> {
     rows: S::Rows,
     from: Bytes,
     to: Bytes,
-    /// The row that ended the versions of the previous key.
-    kept: Option<Pair>,
-    /// The next key of each table, once it was read.
+    /// The next row of each table, once it was read.
     live: Option<(Bytes, Live)>,
-    stored: Option<KeyValue>,
+    stored: Option<Stored>,
 }
 
 impl<S: Source> Walk<S> {
@@ -120,7 +140,6 @@ impl<S: Source> Walk<S> {
                 rows: source.rows(&from, &to),
                 from,
                 to,
-                kept: None,
                 live: None,
                 stored: None,
             })
@@ -155,78 +174,85 @@ impl<S: Source> Walk<S> {
     fn next_old(&mut self) -> Result<Option<KeyValue>, EngineError> {
         let (source, keys) = (&self.source, self.keys);
         let past = self.past.as_mut().expect("the caller checked");
-        if past.stored.is_none() {
-            past.stored = past.next_stored(source, keys)?;
-        }
         loop {
             if past.live.is_none() {
                 past.live =
                     (source.next(&mut self.live).map(|pair| live_pair(pair?))).transpose()?;
             }
-            let stored = past.stored.as_ref().map(|stored| &stored.key);
-            let is_first = |(key, _): &mut (Bytes, Live)| {
-                stored.is_none_or(|stored| match source.is_backward() {
-                    true => *key >= *stored,
-                    false => *key <= *stored,
-                })
-            };
-            let Some((key, live)) = past.live.take_if(is_first) else {
-                return Ok(past.stored.take());
-            };
-            if live.latest.modified > past.revision {
-                continue;
+            if past.stored.is_none() {
+                past.stored = source.next(&mut past.rows).map(Stored::of).transpose()?;
             }
-            let same = past.stored.take_if(|stored| stored.key == key);
-            return match same.filter(|stored| stored.mod_revision == live.latest.modified) {
-                Some(apart) => Ok(Some(apart)),
-                None => view(source.read(), keys).current(key, live).map(Some),
+            let order = match (&past.live, &past.stored) {
+                (None, None) => return Ok(None),
+                (Some(_), None) => Ordering::Less,
+                (None, Some(_)) => Ordering::Greater,
+                (Some((key, _)), Some(stored)) if source.is_backward() => stored.key.cmp(key),
+                (Some((key, _)), Some(stored)) => key.cmp(&stored.key),
             };
+            let stored = match past.stored.take_if(|_| order.is_ge()) {
+                Some(first) => past.pass_key(first, source, keys)?,
+                None => None,
+            };
+            let live = past.live.take_if(|_| order.is_le());
+            // The version table has the live version too if its value is stored apart.
+            let covered = stored.as_ref().map_or(0, |stored| stored.mod_revision);
+            match live
+                .filter(|(_, live)| (covered + 1..=past.revision).contains(&live.latest.modified))
+            {
+                Some((key, live)) => return view(source.read(), keys).current(key, live).map(Some),
+                None if stored.is_some() => return Ok(stored),
+                None => {}
+            }
         }
     }
 }
 
 impl<S: Source> Past<S> {
-    /// The next key whose newest version in the version table, up to the revision, is not a deletion.
-    fn next_stored(&mut self, source: &S, keys: Keys) -> Result<Option<KeyValue>, EngineError> {
-        loop {
-            let first = self.kept.take().map(Ok);
-            let Some((at, record)) = first.or_else(|| source.next(&mut self.rows)).transpose()?
+    /// Passes the rows of one key. Returns the newest of them up to the revision, unless that is a deletion.
+    fn pass_key(
+        &mut self,
+        first: Stored,
+        source: &S,
+        keys: Keys,
+    ) -> Result<Option<KeyValue>, EngineError> {
+        let Stored {
+            at,
+            key,
+            modified,
+            record,
+        } = first;
+        let mut best = (modified <= self.revision).then_some((modified, record));
+        let mut steps = 0;
+        while steps < STEPS_MAX {
+            self.stored = source.next(&mut self.rows).map(Stored::of).transpose()?;
+            let same = self
+                .stored
+                .take_if(|next| codec::are_of_one_key(&at, &next.at));
+            let Some(Stored {
+                modified, record, ..
+            }) = same
             else {
-                return Ok(None);
+                break;
             };
-            let (key, modified) = codec::split_version(&at)?;
-            let mut best = (modified <= self.revision).then_some((modified, record));
-            let mut steps = 0;
-            while steps < STEPS_MAX {
-                let next = source.next(&mut self.rows).transpose()?;
-                let Some((other, record)) = next else { break };
-                if !codec::are_of_one_key(&at, &other) {
-                    self.kept = Some((other, record));
-                    break;
-                }
-                let (_, modified) = codec::split_version(&other)?;
-                if modified <= self.revision && best.as_ref().is_none_or(|best| best.0 < modified) {
-                    best = Some((modified, record));
-                }
-                steps += 1;
+            if modified <= self.revision && best.as_ref().is_none_or(|best| best.0 < modified) {
+                best = Some((modified, record));
             }
-            if steps == STEPS_MAX {
-                match source.is_backward() {
-                    true => self.to = keys.version(&key, i64::MAX),
-                    false => self.from = keys.version_end(&key),
-                }
-                self.rows = source.rows(&self.from, &self.to);
+            steps += 1;
+        }
+        if steps == STEPS_MAX {
+            match source.is_backward() {
+                true => self.to = keys.version(&key, i64::MAX),
+                false => self.from = keys.version_end(&key),
             }
+            self.rows = source.rows(&self.from, &self.to);
             // Forward, the newest version comes first.
-            let is_known = steps < STEPS_MAX || (best.is_some() && !source.is_backward());
-            let found = match best {
-                _ if !is_known => view(source.read(), keys).stored_at(&key, self.revision)?,
-                Some((modified, record)) => key_value(key, modified, Version::decode(record)?),
-                None => None,
-            };
-            if found.is_some() {
-                return Ok(found);
+            if best.is_none() || source.is_backward() {
+                return view(source.read(), keys).stored_at(&key, self.revision);
             }
         }
+        let Some((modified, record)) = best else {
+            return Ok(None);
+        };
+        Ok(key_value(key, modified, Version::decode(record)?))
     }
 }

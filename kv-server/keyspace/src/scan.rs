@@ -1,4 +1,4 @@
-//! Threads for reads that may take long. An RPC thread reads only single keys and short lists itself.
+//! Threads for reads that may take long, so that an RPC thread never waits for the engine to walk a range.
 //!
 //! The queue has a bound; a read that finds it full is refused, and the client may try again, or it runs on the thread that asks.
 //! Threads start when there is work for them, and end when there was none for a while.

@@ -27,7 +27,7 @@ pub enum Bug {
     InstallKeepsDuplicates,
     /// Has no effect: the state machine has no cache of keys.
     InstallKeepsCache,
-    /// The counts of keys in memory stay when keys come or go.
+    /// What ranges find in memory stays when it changes.
     RangesKeepStale,
     /// With a new leader keys can be taken whose lock-delay is not over.
     LeaderForgetsDelays,

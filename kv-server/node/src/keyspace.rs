@@ -26,7 +26,7 @@ use flotilla_keyspace::auth::TokenTable;
 use flotilla_keyspace::key_readers::KeyReaders;
 use flotilla_keyspace::lease::{LeaseCalls, Lessor, StateReports};
 use flotilla_keyspace::mvcc::{
-    CommandOutput, KvOptions, KvStateMachine, Sinks, Store, first_members,
+    CommandOutput, KvOptions, KvStateMachine, RangeCache, Sinks, Store, first_members,
 };
 use flotilla_keyspace::upkeep::StateChecks;
 use flotilla_keyspace::watch::WatchHub;
@@ -88,6 +88,8 @@ pub(super) struct NodeContext {
     /// The number of this run.
     pub(super) boot: u64,
     pub(super) memory: crate::options::Shares,
+    /// Keys of all keyspaces that ranges find in memory.
+    pub(super) ranges: Arc<RangeCache>,
     pub(super) engine: Arc<dyn Engine>,
     pub(super) directory: SharedDirectory,
     pub(super) log: Log,
@@ -127,6 +129,7 @@ impl NodeContext {
         };
         let options = KvOptions {
             group,
+            ranges: Arc::clone(&self.ranges),
             ..KvOptions::default()
         };
         let (mut machine, store) =

@@ -98,6 +98,7 @@ impl Running {
             tasks: Arc::new(InlineTasks),
             outcomes: Arc::new(Outcomes::new(identity.member, boot)),
             memory: crate::NodeOptions::default().shares(),
+            ranges: Arc::default(),
             gets: Arc::default(),
             ahead: Arc::new(KeyReaders::always_slow()),
             // Neither is given anything to do.

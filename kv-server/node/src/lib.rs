@@ -85,7 +85,7 @@ use flotilla_engine::Engine;
 use flotilla_engine::lsm::{FlushObserver, LsmOptions};
 use flotilla_keyspace::key_readers::KeyReaders;
 use flotilla_keyspace::mvcc::range::is_range;
-use flotilla_keyspace::mvcc::{self, KvStateMachine, Survey};
+use flotilla_keyspace::mvcc::{self, KvStateMachine, RangeCache, Survey};
 use flotilla_keyspace::upkeep::AutoCompaction;
 use health::{Counters, Events, Health, Monitor, Sources};
 use keyspace::{GroupBootstrap, NodeContext, Opened};
@@ -267,6 +267,7 @@ impl Node {
         let outcomes = Arc::new(Outcomes::new(identity.member, boot));
         let context = Arc::new(NodeContext {
             memory,
+            ranges: Arc::new(RangeCache::new(memory.ranges as usize)),
             config: config.clone(),
             member: identity.member,
             boot,
@@ -467,10 +468,12 @@ impl Node {
         host.expect("it runs until the node ends").proposer()
     }
 
-    /// Bytes in the caches of the log and the engine, and in memory on their way to the engine's tables.
+    /// Bytes in the caches of the log, the engine and the keyspaces, and in memory on their way to the engine's tables.
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
-        self.log.stats().cache_bytes + self.engine.memory_bytes()
+        self.log.stats().cache_bytes
+            + self.engine.memory_bytes()
+            + self.context.ranges.bytes() as u64
     }
 
     /// The revisions that stay readable at least, as [`NodeOptions::history`] asked; 0 for all.

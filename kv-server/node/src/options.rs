@@ -128,6 +128,8 @@ pub(super) struct Shares {
     pub(super) log: u64,
     /// Blocks of the engine's tables.
     blocks: u64,
+    /// Stretches of keys that requests list often. The library's own reads do not use them.
+    pub(super) ranges: u64,
     /// Recent events of each keyspace, for watches. None for the default size, which is outside of the budget.
     events: Option<u64>,
 }
@@ -142,10 +144,13 @@ impl Shares {
             false => (bytes / 9 * 2, None),
         };
         let log = log.min(LOG_CACHE_MAX);
+        let rest = bytes - memtables - log - events.unwrap_or(0);
+        let ranges = rest / if is_alone { 16 } else { 3 };
         Self {
             memtables,
             log,
-            blocks: bytes - memtables - log - events.unwrap_or(0),
+            blocks: rest - ranges,
+            ranges,
             events,
         }
     }
@@ -186,7 +191,8 @@ mod tests {
         assert_eq!(engine.unpersisted_bytes_max, usual.unpersisted_bytes_max);
         assert_eq!(engine.full_disk_bytes_max, usual.full_disk_bytes_max);
         assert_eq!(engine.block_bytes, usual.block_bytes);
-        assert_eq!((shares.log, engine.cache_bytes), (32 * MIB, 48 * MIB));
+        assert_eq!(engine.cache_bytes, usual.cache_bytes);
+        assert_eq!((shares.log, shares.ranges), (32 * MIB, 16 * MIB));
         for memory in [0, 4 * MIB, 10 * MIB + 1, 100 * MIB, 8 << 30] {
             for is_alone in [false, true] {
                 let shares = Shares::of(memory, is_alone);
@@ -194,10 +200,11 @@ mod tests {
                     memtables,
                     log,
                     blocks,
+                    ranges,
                     events,
                 } = shares;
                 assert_eq!(
-                    memtables + log + blocks + events.unwrap_or(0),
+                    memtables + log + blocks + ranges + events.unwrap_or(0),
                     memory.max(MEMORY_MIN)
                 );
                 assert!(blocks >= memory / 5 && memtables <= MEMTABLES_MAX);

@@ -39,15 +39,6 @@ impl<R: Replica> LocalKeyspace<R> {
         self.parts.scans.run(move || read(&store)).await
     }
 
-    /// Reads a short list as a single key is read: on this thread, unless reads wait for the disk.
-    async fn at_once(&self, scan: &Scan) -> Result<Option<RangeResponse>, Error> {
-        // It takes about as long as so many gets.
-        const READS: usize = 8;
-        let scan = scan.clone();
-        let read = move |_: &Store| Ok(scan.at_once());
-        self.parts.readers.run(self.store(), READS, read).await
-    }
-
     /// Whether the deadlines of this member count. It may still believe that it leads, so the terms are compared.
     fn counts_leases(&self) -> bool {
         let lessor = &self.parts.state.lessor;
@@ -102,7 +93,7 @@ impl<R: Replica> LinearKeyspace for LocalKeyspace<R> {
             self.read(move |store| store.range(&request)).await?
         } else {
             let scan = store.scan(request)?;
-            match self.at_once(&scan).await? {
+            match scan.at_once() {
                 Some(response) => response,
                 None => self.read(move |store| scan.range(store)).await?,
             }
@@ -117,7 +108,7 @@ impl<R: Replica> LinearKeyspace for LocalKeyspace<R> {
         }
         (self.access).check(|state, who| check_range(state, who, &request))?;
         let scan = self.store().scan(request)?;
-        if let Some(response) = self.at_once(&scan).await? {
+        if let Some(response) = scan.at_once() {
             return self.still((response, S::default()));
         }
         let read = |scan: Scan| {

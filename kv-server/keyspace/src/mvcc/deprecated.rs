@@ -30,7 +30,7 @@ impl ListShare {
 }
 
 impl Store {
-    /// Like [`Store::range`], but returns `None` unless the response is short.
+    /// Like [`Store::range`], but returns `None` unless the response is short and can be built from memory.
     #[deprecated(note = "use `Store::scan` and `Scan::at_once`")]
     #[inline]
     #[must_use]

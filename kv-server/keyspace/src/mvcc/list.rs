@@ -21,7 +21,6 @@ use flotilla_proto::mvccpb::KeyValue;
 const SHARED_KEYS_MIN: u64 = 8_192;
 
 /// A range, or a half of one, that is read from one snapshot by whichever thread.
-#[derive(Clone)]
 pub struct Scan {
     pub(super) opened: Arc<Opened>,
     pub(super) request: RangeRequest,
@@ -36,15 +35,11 @@ impl fmt::Debug for Scan {
 }
 
 impl Scan {
-    /// The response, if it is so short that a hand-off to another thread would cost more. None after an error too, which [`Scan::range`]
-    /// then returns.
+    /// The answer, if it is short and all that it needs is in memory: the caller need not wait for the engine.
     #[must_use]
     pub fn at_once(&self) -> Option<RangeResponse> {
         let revision = self.opened.meta.revision;
-        self.opened
-            .view()
-            .range_at_once(&self.request, revision)
-            .ok()?
+        self.opened.view().range_at_once(&self.request, revision)
     }
 
     /// Two halves, if it is a list that is so long that two threads had better read it. The answer to the list has the keys of both, and

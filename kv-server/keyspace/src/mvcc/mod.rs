@@ -26,7 +26,7 @@ pub use crate::state::full_disk::gives_space;
 pub use crate::state::linear::LinearMachine;
 pub use crate::state::log_entry::{call, stamp};
 pub use crate::state::machine::KvStateMachine;
-pub use crate::state::options::{KvOptions, RangeCache};
+pub use crate::state::options::KvOptions;
 pub use crate::state::state_check::{CheckSink, StateCut};
 pub use crate::state::store::Store;
 pub use crate::state::survey::Survey;
@@ -39,6 +39,7 @@ pub use crate::state::types::{
     CommandOutput, CommandResult, Event, EventKind, EventSink, KeyspaceTable, LeaseInfo, LeaseSink,
     MemberTable, RangePart, RevisionEvents, Sinks,
 };
+pub use cache::range_cache::RangeCache;
 pub use check::{
     KEY_BYTES_MAX, TXN_DEPTH_MAX, check_delete, check_put, check_range, check_txn, may_put,
 };

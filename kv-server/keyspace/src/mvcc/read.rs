@@ -10,7 +10,8 @@ use super::compare::matches;
 use super::order::Plan;
 use super::walk::Walk;
 use crate::Error;
-use crate::mvcc::cache::blocks::Blocks;
+use crate::mvcc::cache::cached::{Blocks, is_behind};
+use crate::mvcc::cache::range_cache::{CONTENT_BYTES_MAX, Content};
 use crate::state::codec::{self, Keys, LIVE, Latest, PREFIX, REVISION, Version, damaged};
 use crate::state::live::{self, Live};
 use crate::state::types::EventKind;
@@ -24,8 +25,8 @@ use flotilla_proto::mvccpb::KeyValue;
 const CHANGES_MAX: usize = 10_000;
 /// Bytes of keys and values of a list that is answered at once.
 const AT_ONCE_BYTES_MAX: usize = 128 << 10;
-/// Keys of such a list, and keys that are counted behind it.
-const AT_ONCE_KEYS_MAX: usize = 512;
+/// Blocks that one range reads as a whole.
+const FILLS_MAX: usize = 16;
 
 /// Why a read or a command failed: the caller's fault, or the engine's.
 #[derive(Debug)]
@@ -249,22 +250,80 @@ impl<'a> View<'a> {
 
     /// How many live keys a range has, newest state.
     fn count(&self, key: &Bytes, end: &[u8]) -> Result<i64, EngineError> {
-        let count = |from: &Bytes, to: Option<&[u8]>| self.count_each(from, to, i64::MAX);
-        match &self.blocks {
-            Some(blocks) => blocks.sum(key, bound(end), count),
-            None => count(key, bound(end)),
-        }
+        let end = (end != [0]).then_some(end);
+        let Some(blocks) = &self.blocks else {
+            return self.count_each(key, end);
+        };
+        // What has to be looked at may be in memory.
+        blocks.sum(key, end, |from, to| match blocks.count(from.clone(), to) {
+            (count, None) => Ok(count),
+            (count, Some(rest)) => Ok(count + self.count_each(&rest, to)?),
+        })
     }
 
-    /// Counts row by row, up to `most`.
-    fn count_each(&self, from: &[u8], to: Option<&[u8]>, most: i64) -> Result<i64, EngineError> {
+    /// Counts row by row.
+    fn count_each(&self, from: &[u8], to: Option<&[u8]>) -> Result<i64, EngineError> {
         let (from, to) = live_bounds(self.keys, from, to);
         let mut count = 0;
         self.read.visit(&from, &to, &mut |_, _| {
             count += 1;
-            Ok(continue_if(count < most))
+            Ok(ControlFlow::Continue(()))
         })?;
         Ok(count)
+    }
+
+    /// The live keys of a range in full, newest state: from memory where they are there, from the engine otherwise.
+    fn newest(
+        &self,
+        key: &Bytes,
+        end: &[u8],
+        wanted: usize,
+        mut visit: impl FnMut(KeyValue) -> ControlFlow<()>,
+    ) -> Result<(), EngineError> {
+        let Some(blocks) = &self.blocks else {
+            return self.each(key, end, None, visit);
+        };
+        let bound = (end != [0]).then_some(end);
+        let mut fills = match blocks.are_for(key, bound, wanted) {
+            true => FILLS_MAX,
+            false => 0,
+        };
+        let mut from = key.clone();
+        loop {
+            let Some(next) = blocks.visit(from, bound, &mut visit) else {
+                return Ok(());
+            };
+            from = next;
+            if fills == 0 || is_behind(&from, bound) || !self.fill(blocks, &from)? {
+                return self.each(&from, end, None, visit);
+            }
+            fills -= 1;
+        }
+    }
+
+    /// Reads the block of a key into memory, if that is worth it.
+    fn fill(&self, blocks: &Blocks<'_>, key: &[u8]) -> Result<bool, EngineError> {
+        let block = blocks.counts.covering(key);
+        if !block.slot.miss(blocks.index) {
+            return Ok(false);
+        }
+        let (mut kvs, mut bytes) = (Vec::new(), 0);
+        let end = block.next.map_or(&[0][..], |next| &next[..]);
+        self.each(block.first, end, None, |kv| {
+            bytes += kv.key.len() + kv.value.len();
+            if bytes > CONTENT_BYTES_MAX {
+                return ControlFlow::Break(());
+            }
+            kvs.push(kv);
+            ControlFlow::Continue(())
+        })?;
+        if bytes > CONTENT_BYTES_MAX {
+            block.slot.give_up();
+            return Ok(false);
+        }
+        let content = Content::new(kvs, blocks.index);
+        blocks.cache.insert(block.slot, content);
+        Ok(true)
     }
 
     /// The keys of a range in full, as of a revision or else in the newest state.
@@ -363,7 +422,7 @@ impl<'a> View<'a> {
             true => self.metadata(key, end, |key, latest| {
                 add(without_value(Bytes::copy_from_slice(key), latest))
             })?,
-            false => self.each(key, end, None, add)?,
+            false => self.newest(key, end, keep, add)?,
         }
         response.count = i64::try_from(response.kvs.len()).unwrap_or(i64::MAX);
         if response.kvs.len() < keep {
@@ -455,11 +514,12 @@ impl<'a> View<'a> {
         ))
     }
 
-    /// Visits the live keys of a range as of a revision, in their order.
+    /// Visits the live keys of a range as of a revision, in their order, of which about `wanted` will be taken.
     fn visit(
         &self,
         request: &RangeRequest,
         newest: i64,
+        wanted: usize,
         mut visit: impl FnMut(KeyValue) -> ControlFlow<()>,
     ) -> Result<(), EngineError> {
         let at = match request.revision {
@@ -472,7 +532,10 @@ impl<'a> View<'a> {
                 visit(without_value(Bytes::copy_from_slice(key), latest))
             });
         }
-        self.each(key, end, (at < newest).then_some(at), |mut kv| {
+        if at >= newest {
+            return self.newest(key, end, wanted, visit);
+        }
+        self.each(key, end, Some(at), |mut kv| {
             if request.keys_only {
                 kv.value = Bytes::new();
             }
@@ -490,7 +553,7 @@ impl<'a> View<'a> {
         bytes_max: usize,
     ) -> Result<(Vec<KeyValue>, bool), EngineError> {
         let (mut kvs, mut bytes, mut more) = (Vec::new(), 0, false);
-        self.visit(request, newest, |kv| {
+        self.visit(request, newest, keys_max, |kv| {
             more = kvs.len() >= keys_max || bytes >= bytes_max;
             if more {
                 return ControlFlow::Break(());
@@ -502,51 +565,43 @@ impl<'a> View<'a> {
         Ok((kvs, more))
     }
 
-    /// As [`Self::range`], if that takes a bounded number of rows and bytes.
+    /// As [`Self::range`], if all that the answer needs is in memory and it is short: whoever asks need not wait for the
+    /// engine.
     pub(crate) fn range_at_once(
         &self,
         request: &RangeRequest,
         newest: i64,
-    ) -> Result<Option<RangeResponse>, EngineError> {
+    ) -> Option<RangeResponse> {
+        let blocks = self.blocks.as_ref()?;
         if !is_newest_list(request, newest) {
-            return Ok(None);
+            return None;
         }
         let limit = usize::try_from(request.limit).ok();
         let limit = limit.filter(|limit| *limit > 0).unwrap_or(usize::MAX);
-        let (key, end) = (&request.key, &request.range_end);
-        let is_long = |blocks: Blocks<'_>| {
-            let inner = blocks.inner(key, bound(end));
-            inner.is_some_and(|inner| inner.keys > AT_ONCE_KEYS_MAX as u64)
-        };
-        if limit > AT_ONCE_KEYS_MAX && self.blocks.is_some_and(is_long) {
-            return Ok(None);
-        }
-        let (mut kvs, mut bytes) = (Vec::with_capacity(limit.min(16)), 0);
-        for found in self.live_rows(key, end).take(limit) {
-            let (key, live) = found?;
-            bytes += key.len() + live.latest.bytes as usize;
-            if bytes > AT_ONCE_BYTES_MAX || kvs.len() == AT_ONCE_KEYS_MAX {
-                return Ok(None);
-            }
-            kvs.push(self.current(key, live)?);
-        }
-        let rest = match kvs.last().filter(|_| kvs.len() == limit) {
-            None => 0,
-            Some(last) if self.blocks.is_some() => self.count(&behind(&last.key), end)?,
-            Some(last) => {
-                let most = AT_ONCE_KEYS_MAX as i64;
-                match self.count_each(&behind(&last.key), bound(end), most)? {
-                    rest if rest < most => rest,
-                    _ => return Ok(None),
-                }
-            }
-        };
-        Ok(Some(RangeResponse {
+        let end = (request.range_end != [0][..]).then_some(&request.range_end[..]);
+        let mut response = RangeResponse {
             header: header(newest),
-            count: kvs.len() as i64 + rest,
-            more: rest > 0,
-            kvs,
-        }))
+            ..RangeResponse::default()
+        };
+        let mut bytes = 0;
+        let rest = blocks.visit(request.key.clone(), end, &mut |kv| {
+            bytes += kv.key.len() + kv.value.len();
+            response.kvs.push(kv);
+            match response.kvs.len() < limit && bytes <= AT_ONCE_BYTES_MAX {
+                true => ControlFlow::Continue(()),
+                false => ControlFlow::Break(()),
+            }
+        });
+        if rest.is_some() || bytes > AT_ONCE_BYTES_MAX {
+            return None;
+        }
+        response.count = i64::try_from(response.kvs.len()).unwrap_or(i64::MAX);
+        if response.kvs.len() >= limit {
+            let next = behind(&response.kvs.last()?.key);
+            let behind = blocks.count_at_once(&next, end)?;
+            (response.count, response.more) = (response.count + behind, behind > 0);
+        }
+        Some(response)
     }
 
     /// A key in the middle of a list of at least so many keys.
@@ -577,7 +632,7 @@ impl<'a> View<'a> {
         let limit = usize::try_from(request.limit).ok();
         let limit = limit.filter(|limit| *limit > 0).unwrap_or(usize::MAX);
         let (mut written, mut next) = (0, None);
-        self.visit(request, newest, |kv| {
+        self.visit(request, newest, limit, |kv| {
             if written == limit {
                 next = Some(kv.key);
                 return ControlFlow::Break(());

@@ -11,9 +11,10 @@ use super::check::check_txn;
 use super::read::{Fail, Read, View, behind, check_txn_revision, header, lease_keys};
 use crate::Error;
 use crate::auth::check_op;
-use crate::mvcc::cache::blocks::Blocks;
+use crate::mvcc::cache::cached::Blocks;
 use crate::mvcc::cache::counting::{Counting, Found};
 use crate::mvcc::cache::counts::{Counts, Note};
+use crate::mvcc::cache::range_cache::RangeCache;
 use crate::state::batch::Batch;
 use crate::state::codec::{self, Latest, Meta, PREFIX, Superseded};
 use crate::state::live::{self, INLINE_BYTES_MAX, Live};
@@ -61,6 +62,7 @@ pub(crate) struct Writer<'a> {
     compacted: Option<i64>,
     counters: &'a Counters,
     counting: &'a Counting,
+    ranges: &'a RangeCache,
     /// The index before the batch.
     applied: Index,
     /// How many keys there were before the batch, if somebody asked and it is known.
@@ -87,6 +89,7 @@ impl<'a> Writer<'a> {
             compacted: None,
             counters: store.counters(),
             counting: store.counting(),
+            ranges: store.ranges(),
             counts: OnceCell::new(),
         }
     }
@@ -130,6 +133,8 @@ impl Writer<'_> {
         });
         let blocks = counts.as_deref().map(|counts| Blocks {
             counts,
+            index: self.applied,
+            cache: self.ranges,
             pending: Some(&self.notes),
         });
         View {

@@ -373,7 +373,7 @@ impl LinearMachine {
         let index = self.meta.index;
         store
             .counting()
-            .applied(index, notes, self.keys, || engine.snapshot());
+            .applied(index, &revisions, notes, self.keys, || engine.snapshot());
         if let Some(outcomes) = &self.outcomes {
             for (origin, output) in forwarded {
                 outcomes.applied(self.options.group, origin, &outputs[*output]);

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use super::codec::{Keys, Meta};
 use super::snapshot::Generation;
-use crate::mvcc::cache::blocks::Blocks;
+use crate::mvcc::cache::cached::Blocks;
 use crate::mvcc::cache::counts::Counts;
+use crate::mvcc::cache::range_cache::RangeCache;
 use crate::mvcc::read::View;
 use flotilla_engine::Snapshot;
 
@@ -18,12 +19,15 @@ pub(crate) struct Opened {
     pub(crate) _generation: Generation,
     /// Of the same applied index, if somebody asked for them and there are some.
     pub(crate) counts: Option<Arc<Counts>>,
+    pub(crate) ranges: Arc<RangeCache>,
 }
 
 impl Opened {
     pub(crate) fn view(&self) -> View<'_> {
         let blocks = self.counts.as_deref().map(|counts| Blocks {
             counts,
+            index: self.meta.index,
+            cache: &self.ranges,
             pending: None,
         });
         View {

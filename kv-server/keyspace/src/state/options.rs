@@ -4,29 +4,7 @@ use std::sync::Arc;
 
 use raft_log::GroupId;
 
-/// Holds nothing: the engine's cache serves ranges and keys. Programs of earlier releases name it in [`KvOptions`].
-#[derive(Debug, Default)]
-pub struct RangeCache(());
-
-impl RangeCache {
-    /// Ignores the size.
-    #[must_use]
-    pub fn new(_bytes_max: usize) -> Self {
-        Self(())
-    }
-
-    /// Always zero.
-    #[must_use]
-    pub fn bytes(&self) -> usize {
-        0
-    }
-
-    /// Always zero.
-    #[must_use]
-    pub fn key_bytes(&self) -> usize {
-        0
-    }
-}
+use crate::mvcc::cache::range_cache::RangeCache;
 
 /// How a keyspace is kept.
 #[derive(Clone, Debug)]
@@ -38,9 +16,10 @@ pub struct KvOptions {
     /// Engine keys that one tick's step of history compaction removes, about, and up to four times as many where many are left; at
     /// least 1. Default 256: about a millisecond.
     pub compaction_step: usize,
-    /// Keys that ranges found one by one until all are counted, so that from then on ranges are counted in blocks. Default 20,000.
+    /// Keys that ranges found one by one until all are counted, so that from then on ranges are counted in blocks, and those that
+    /// are read often are kept in memory. Default 20,000.
     pub count_worth_keys: u64,
-    /// Has no effect.
+    /// Where the latter are kept: one for all keyspaces of a node. Default one of its own.
     pub ranges: Arc<RangeCache>,
 }
 

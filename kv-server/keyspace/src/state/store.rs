@@ -24,6 +24,7 @@ use crate::auth::AuthState;
 use crate::consul::apply::Restores;
 use crate::consul::{Catalog, Changes};
 use crate::mvcc::cache::counting::{Counting, Found};
+use crate::mvcc::cache::range_cache::RangeCache;
 use crate::mvcc::read::{Fail, lease_keys};
 use flotilla_engine::{Engine, EngineError};
 use flotilla_proto::command::{KeyspaceKind, PublishMember};
@@ -42,6 +43,7 @@ pub struct Store {
     /// Its number, for readers that take no lock.
     generation_number: AtomicU32,
     counting: Counting,
+    ranges: Arc<RangeCache>,
     revision: AtomicI64,
     compact: AtomicI64,
     compact_finished: AtomicI64,
@@ -95,6 +97,7 @@ impl Store {
     ) -> Self {
         Self {
             engine,
+            ranges: Arc::clone(&options.ranges),
             group: keys.group,
             kind: meta.kind(),
             generation: RwLock::new(Arc::new(keys.generation)),
@@ -392,6 +395,7 @@ impl Store {
             meta,
             _generation: generation,
             counts: None,
+            ranges: Arc::clone(&self.ranges),
         })
     }
 
@@ -415,6 +419,11 @@ impl Store {
     /// How many keys there are, for who writes.
     pub(crate) fn counting(&self) -> &Counting {
         &self.counting
+    }
+
+    /// What is held in memory of ranges.
+    pub(crate) fn ranges(&self) -> &RangeCache {
+        &self.ranges
     }
 
     /// Names the threads that make counts of keys; there are none unless this is called. Only the first call counts.

@@ -16,6 +16,7 @@ use super::counts::{Builder, Counts, Large, Note, SPLIT_KEYS};
 use crate::mvcc::read::Read;
 use crate::state::codec::{Keys, LIVE, PREFIX};
 use crate::state::opened::Opened;
+use crate::state::types::RevisionEvents;
 use crate::testing::{Bug, bug};
 use flotilla_engine::{EngineError, Snapshot};
 
@@ -170,11 +171,12 @@ impl Counting {
         }
     }
 
-    /// Called by the writer, once a batch that brought the state to `index` is visible, with all keys
+    /// Called by the writer, once a batch that brought the state to `index` is visible, with its revisions, and all keys
     /// that came or went in it; `snapshot` is of that batch.
     pub(crate) fn applied(
         &self,
         index: Index,
+        revisions: &[Arc<RevisionEvents>],
         batch: Vec<Note>,
         keys: Keys,
         snapshot: impl FnOnce() -> Arc<dyn Snapshot>,
@@ -205,7 +207,11 @@ impl Counting {
                     return;
                 }
                 *at = index;
-                if batch.is_empty() || bug(Bug::RangesKeepStale) {
+                let events = revisions.iter().flat_map(|revision| &revision.events);
+                for event in events.filter(|_| !bug(Bug::RangesKeepStale)) {
+                    counts.touch(&event.kv.key, index);
+                }
+                if batch.is_empty() {
                     return;
                 }
                 let counts = Arc::make_mut(counts);

@@ -12,6 +12,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use raft_log::Index;
+
+use super::range_cache::Slot;
 
 /// Keys of a block when it is made.
 const BLOCK_KEYS: u64 = 128;
@@ -38,11 +41,14 @@ pub(crate) struct Note {
 struct Block {
     first: Bytes,
     keys: u64,
+    /// One for each stretch: whoever moves a bound makes a new one.
+    slot: Arc<Slot>,
 }
 
 impl Block {
     fn new(first: Bytes, keys: u64) -> Self {
-        Self { first, keys }
+        let slot = Slot::new();
+        Self { first, keys, slot }
     }
 }
 
@@ -79,6 +85,14 @@ pub(crate) struct Inner {
     pub(crate) from: Bytes,
     /// Where the last one ends, unless the range has no end; what lies behind it is to be looked at.
     pub(crate) to: Option<Bytes>,
+}
+
+/// A block, for who reads it as a whole.
+pub(crate) struct Covering<'a> {
+    pub(crate) first: &'a Bytes,
+    /// Where the next one begins, if there is one.
+    pub(crate) next: Option<&'a Bytes>,
+    pub(crate) slot: &'a Arc<Slot>,
 }
 
 /// Where a block begins that has too many keys.
@@ -168,6 +182,22 @@ impl Counts {
 
     fn block(&self, at: At) -> &Block {
         &self.pages[at.page].blocks[at.block]
+    }
+
+    /// The block that a key is in.
+    pub(crate) fn covering(&self, key: &[u8]) -> Covering<'_> {
+        let at = self.place(key);
+        let block = self.block(at);
+        Covering {
+            first: &block.first,
+            next: self.next(at).map(|next| &self.block(next).first),
+            slot: &block.slot,
+        }
+    }
+
+    /// A batch changed a key.
+    pub(crate) fn touch(&self, key: &[u8], index: Index) {
+        self.block(self.place(key)).slot.touch(index);
     }
 
     /// What of the keys from `from` on, and before `to` if there is one, is in whole blocks; none when no block is.
@@ -273,6 +303,7 @@ impl Counts {
             let before = &mut page.blocks[at.block - 1];
             if before.keys + keys <= BLOCK_KEYS_MIN {
                 before.keys += keys;
+                before.slot = Slot::new();
                 page.blocks.remove(at.block);
             }
         } else if keys == 0 && at.page > 0 {
@@ -281,6 +312,13 @@ impl Counts {
             if page.blocks.is_empty() {
                 self.pages.remove(at.page);
             }
+            let before = Arc::make_mut(&mut self.pages[at.page - 1]);
+            before
+                .blocks
+                .iter_mut()
+                .next_back()
+                .expect("a page has a block")
+                .slot = Slot::new();
         }
     }
 

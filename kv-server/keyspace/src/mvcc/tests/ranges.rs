@@ -1,4 +1,4 @@
-//! Ranges that are counted by blocks, or read at once: they have the answers of a walk over the engine, whatever is written meanwhile.
+//! Ranges that find their keys in memory: they have the answers of a walk over the engine, whatever is written meanwhile.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -15,9 +15,10 @@ fn key(number: u32) -> String {
 }
 
 /// Where all keys are counted at once, and so are in blocks.
-fn filled() -> Rig {
+fn filled(bytes_max: usize) -> Rig {
     let options = KvOptions {
         count_worth_keys: 1,
+        ranges: Arc::new(RangeCache::new(bytes_max)),
         ..KvOptions::default()
     };
     let mut rig = Rig::with(Arc::default(), options);
@@ -178,31 +179,36 @@ fn change(rig: &mut Rig, rng: &mut StdRng, changes: u32) {
 }
 
 #[test]
-fn ranges_counted_by_blocks_are_what_a_walk_finds() {
-    let mut rng = StdRng::seed_from_u64(11);
-    let mut rig = filled();
-    let mut at_once = 0;
-    for round in 0..flotilla_effort::pick(3, 21, 30) {
-        at_once += check(&rig, &mut rng);
-        check_old(&rig, &mut rng);
-        check_txns(&mut rig, &mut rng);
-        if round % 20 == 19 {
-            let floor = rig.store.revision() - 300;
-            rig.one(compact(floor)).unwrap();
-            rig.tick_until_compacted();
+fn ranges_of_blocks_in_memory_are_what_a_walk_finds() {
+    // The second one holds a few blocks only.
+    let (many, few) = flotilla_effort::pick((0, 0), (50, 1), (150, 1));
+    for (bytes_max, at_once_min) in [(16 << 20, many), (20_000, few)] {
+        let mut rng = StdRng::seed_from_u64(11);
+        let mut rig = filled(bytes_max);
+        let mut at_once = 0;
+        for round in 0..flotilla_effort::pick(3, 21, 30) {
+            at_once += check(&rig, &mut rng);
+            check_old(&rig, &mut rng);
+            check_txns(&mut rig, &mut rng);
+            if round % 20 == 19 {
+                let floor = rig.store.revision() - 300;
+                rig.one(compact(floor)).unwrap();
+                rig.tick_until_compacted();
+            }
+            assert!(rig.store.ranges().bytes() <= bytes_max);
+            let changes = [1, 20, 300][round % 3];
+            change(&mut rig, &mut rng, changes);
         }
-        let changes = [1, 20, 300][round % 3];
-        change(&mut rig, &mut rng, changes);
+        assert!(
+            at_once >= at_once_min,
+            "only {at_once} were answered at once"
+        );
     }
-    assert!(
-        at_once >= flotilla_effort::pick(50, 150, 150),
-        "only {at_once} were answered at once"
-    );
 }
 
 #[test]
 fn halves_of_a_long_list_are_the_list() {
-    let mut rig = filled();
+    let mut rig = filled(16 << 20);
     let halves = |rig: &Rig, request: &RangeRequest| {
         let scan = rig.store.scan(request.clone()).unwrap();
         scan.halves()
@@ -239,29 +245,35 @@ fn halves_of_a_long_list_are_the_list() {
 }
 
 #[test]
-fn page_of_a_long_list_without_counts_is_not_read_at_once() {
-    let rig = filled();
+fn replaced_state_is_not_answered_from_memory() {
+    let rig = filled(16 << 20);
     let request = list("\0", &[0], 100);
+    for _ in 0..3 {
+        rig.store.range(&request).unwrap();
+    }
     assert!(rig.store.scan(request.clone()).unwrap().at_once().is_some());
     rig.store.counting().forget();
     assert!(rig.store.scan(request.clone()).unwrap().at_once().is_none());
 }
 
 #[test]
-fn list_of_large_values_is_not_read_at_once() {
-    let mut rig = filled();
+fn block_of_large_values_is_not_held() {
+    let mut rig = filled(16 << 20);
     let large = "x".repeat(8 << 10);
     let ops: Vec<_> = (0..KEYS).map(|number| put(&key(number), &large)).collect();
     rig.apply(&ops);
     let request = list("\0", &[0], 50);
-    assert_eq!(rig.store.range(&request).unwrap().kvs.len(), 50);
+    for _ in 0..5 {
+        assert_eq!(rig.store.range(&request).unwrap().kvs.len(), 50);
+    }
     assert!(rig.store.scan(request.clone()).unwrap().at_once().is_none());
+    assert_eq!(rig.store.ranges().bytes(), 0);
 }
 
 /// Each batch writes all keys, so a range that does not have one value in all of them has read two states.
 #[test]
 fn readers_beside_the_writer_see_one_state_and_never_an_older_one() {
-    let mut rig = filled();
+    let mut rig = filled(16 << 20);
     let store = Arc::clone(&rig.store);
     let over = AtomicBool::new(false);
     thread::scope(|scope| {
@@ -292,14 +304,20 @@ fn readers_beside_the_writer_see_one_state_and_never_an_older_one() {
             let value = format!("round {round}");
             let ops: Vec<_> = (0..KEYS).map(|number| put(&key(number), &value)).collect();
             rig.apply(&ops);
+            if round % 30 == 0 {
+                // So that there is something to be found in memory.
+                for _ in 0..20 {
+                    drop(store.range(&list("\0", &[0], 300)));
+                }
+            }
         }
         over.store(true, Ordering::Release);
         let at_once: usize = readers
             .into_iter()
             .map(|reader| reader.join().unwrap())
             .sum();
-        // In a few rounds, it depends on the scheduler whether a reader finds the counts of its state.
+        // In a few rounds, it depends on the scheduler whether a reader finds a block in memory.
         let least = flotilla_effort::pick(0, 1, 1);
-        assert!(at_once >= least, "nothing was read at once");
+        assert!(at_once >= least, "nothing was read from memory");
     });
 }

@@ -12,6 +12,9 @@
 //! The folder `format-3` holds a single-node server after `kill -9` and after a stop, at protocol version 5 and with the file `AGES`. It
 //! has three ranged keyspaces: `bank`, `copy` and `stalled`. `copy` was restored from `bank.backup` and then changed, and the restore of
 //! `stalled` has not finished.
+//!
+//! The folder `format-4` holds a single-node server in both states, and its list. It has values inline and stored apart, deletions, a lease
+//! and compacted history. Each value repeats its key.
 #![expect(
     clippy::unwrap_used,
     reason = "a test stops at the first thing that is not as it must be"
@@ -414,5 +417,28 @@ fn salvage_reads_an_old_engine_and_leaves_source_and_copy_in_the_old_format() {
     for dir in [&data, &copy] {
         assert_eq!(format_of(dir), "flotilla-identity 1");
         assert_eq!(names(&dir.join("engine")), ["current", "tables", "v15"]);
+    }
+}
+
+#[test]
+fn data_of_format_4_keeps_short_and_long_values_with_their_history() {
+    for archive in ["one.killed.tar.gz", "one.stopped.tar.gz"] {
+        let dir = tempfile::tempdir().unwrap();
+        unpack("format-4", archive, dir.path());
+        let mut setup = Setup::new(binary(), &dir.path().join("one"));
+        setup.name = "one".to_owned();
+        assert_eq!(format_of(&setup.data_dir), "flotilla-identity 4");
+        let server = setup.start();
+        let client = Client::new(server.url(), PATIENCE);
+        has_all(&client, "format-4", "one.txt.gz");
+        assert_eq!(range(&client, FLOOR).unwrap().count, 1_979);
+        for revision in [0, FLOOR] {
+            for kv in range(&client, revision).unwrap().kvs {
+                let repeated = kv.key.iter().cycle().take(kv.value.len());
+                assert!(repeated.eq(&kv.value), "{kv:?}");
+            }
+        }
+        stop(server);
+        assert!(!setup.data_dir.join("engine.damaged-1").exists());
     }
 }

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_server::engine::lsm::{LsmEngine, LsmOptions};
+use kv_server::engine::{Change, Engine, EngineBatch};
 use kv_server::lease::Lessor;
 use kv_server::mvcc::{KvOptions, KvStateMachine, Sinks, Store};
 use kv_server::pb::command::{Command, command::Op};
@@ -35,13 +36,35 @@ const BATCH: u64 = 64;
 /// Does something so many times, in a directory of its own.
 type Run = fn(&Path, u64);
 
-const PATHS: [(&str, Run); 10] = [
+const PATHS: [(&str, Run); 13] = [
     // A proposal from `step` to its application, on the leader of three voters: alone, or one of 64.
     ("core-proposal-alone", |_, count| propose(1, count)),
     ("core-proposal-of-64", |_, count| propose(BATCH, count)),
     // An entry to the file, in a batch of its own or one of 64. The kernel's part is not counted.
     ("log-entry-alone", |dir, count| append(dir, 1, count)),
     ("log-entry-of-64", |dir, count| append(dir, BATCH, count)),
+    // The engine alone: a row in a batch of 64, and lending reads from a cached table.
+    ("engine-put", |dir, count| write_rows(&engine(dir), count)),
+    ("engine-get", |dir, count| {
+        let engine = flushed_engine(dir);
+        for number in 0..KEYS + count {
+            let mut see = |value: &[u8]| _ = black_box(value);
+            assert!(engine.get_with(&row_key(number), &mut see).unwrap());
+        }
+    }),
+    ("engine-scan-100", |dir, count| {
+        let engine = flushed_engine(dir);
+        for number in 0..count {
+            let (mut cursor, mut rows) =
+                (engine.snapshot().cursor(&row_key(number), &[255], false), 0);
+            let visited = cursor.visit(&mut |key, value| {
+                black_box((key, value));
+                rows += 1;
+                rows < 100
+            });
+            visited.unwrap();
+        }
+    }),
     // A put on the engine on disk, one of 64 that are applied together.
     ("apply-put", |dir, count| {
         Keyspace::filled(dir).apply(count, |n| Op::Put(put(n)));
@@ -94,6 +117,38 @@ fn append(dir: &Path, together: u64, count: u64) {
         let mut batch = WriteBatch::new();
         batch.push(GroupId(1), entries);
         log.write(batch).unwrap();
+    }
+}
+
+/// Without its thread, whose checkpoints and flushes would be counted at random.
+fn engine(dir: &Path) -> LsmEngine {
+    let vfs = Arc::new(RealFs::new());
+    LsmEngine::open_stepped(vfs, &dir.join("engine"), LsmOptions::default()).unwrap()
+}
+
+fn flushed_engine(dir: &Path) -> LsmEngine {
+    let engine = engine(dir);
+    write_rows(&engine, KEYS);
+    engine.persist().unwrap();
+    engine
+}
+
+fn row_key(number: u64) -> [u8; 8] {
+    (number % KEYS)
+        .wrapping_mul(0x9E37_79B9_7F4A_7C15)
+        .to_be_bytes()
+}
+
+fn write_rows(engine: &LsmEngine, count: u64) {
+    for first in (0..count).step_by(BATCH as usize) {
+        let row = |number| {
+            (
+                Bytes::copy_from_slice(&row_key(number)),
+                Change::Put(value(number)),
+            )
+        };
+        let (changes, mark) = ((first..first + BATCH).map(row).collect(), None);
+        engine.write(EngineBatch { changes, mark }).unwrap();
     }
 }
 
@@ -169,9 +224,7 @@ struct Keyspace {
 
 impl Keyspace {
     fn filled(dir: &Path) -> Self {
-        // Without its thread, whose checkpoints and flushes would be counted at random.
-        let (vfs, dir) = (Arc::new(RealFs::new()), dir.join("engine"));
-        let engine = LsmEngine::open_stepped(vfs, &dir, LsmOptions::default()).unwrap();
+        let engine = engine(dir);
         let hub = Arc::new(WatchHub::new());
         hub.start(1);
         let sinks = Sinks {

@@ -437,6 +437,10 @@ impl Core {
         leader.changing = false;
         let membership = &self.membership;
         leader.progress.retain(|id, _| membership.contains(*id));
+        if membership.is_sole_voter(self.config.id) {
+            // No response may come any more that would end the rounds in flight.
+            return self.end_rounds(out);
+        }
         if membership.is_voter(self.config.id) {
             return;
         }

@@ -308,9 +308,14 @@ mod tests {
         assert_eq!(&read, b"hello");
     }
 
+    /// The path of a socket has at most 107 bytes, which `TMPDIR` may exceed.
+    fn short_dir() -> tempfile::TempDir {
+        tempfile::tempdir_in("/tmp").unwrap()
+    }
+
     #[test]
     fn socket_file_refuses_connections_until_it_is_restricted() {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = short_dir();
         let path = dir.path().join("socket");
         listen_restricted(&path, &|_| Err(io::Error::other("no such user"))).unwrap_err();
         assert!(!path.exists());
@@ -326,7 +331,7 @@ mod tests {
 
     #[tokio::test]
     async fn socket_file_is_served_and_replaced_once_nobody_listens() {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = short_dir();
         let path = dir.path().join("socket");
         for _ in 0..2 {
             let socket = listen_at(&path).unwrap();
@@ -358,7 +363,7 @@ mod tests {
 
     #[test]
     fn socket_file_of_a_process_that_does_not_answer_stays() {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = short_dir();
         let datagrams = dir.path().join("datagrams");
         let _log = UnixDatagram::bind(&datagrams).unwrap();
         listen_at(&datagrams).unwrap_err();

@@ -24,7 +24,7 @@ use super::udp::{BUFFER_BYTES, Bound};
 /// Bytes of a question at most. A name has up to 255, and extensions add little.
 const QUESTION_MAX: usize = 4_096;
 /// Connections at a time. A new one beyond that closes the one that has been idle longest (RFC 7766, section 6.2.3).
-const CONNECTIONS_MAX: usize = 256;
+const CONNECTIONS_MAX: usize = if cfg!(test) { 16 } else { 256 };
 /// How long a connection may wait for a question, and for its client to take an answer.
 const IDLE_MAX: Duration = Duration::from_secs(10);
 /// The pause after a call of a socket that failed.

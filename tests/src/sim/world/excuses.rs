@@ -62,7 +62,14 @@ impl Member {
         if error.contains(EIO) {
             return (!self.struck.is_empty()).then_some(Excuse::DiskError);
         }
-        if self.rotten.iter().any(|path| error.contains(path)) {
+        // A partial snapshot keeps its damage when it is complete, and gets a name with another number.
+        let is_renamed = |path: &str| {
+            let stem = path
+                .strip_suffix(".snap.part")
+                .and_then(|stem| stem.rsplit_once('-'));
+            stem.is_some_and(|(stem, _)| error.contains(stem) && error.contains("is damaged"))
+        };
+        if (self.rotten.iter()).any(|path| error.contains(path) || is_renamed(path)) {
             return Some(Excuse::Damage);
         }
         let says_so = NO_SPACE.iter().any(|text| error.contains(text));

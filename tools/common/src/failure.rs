@@ -106,6 +106,12 @@ pub fn chain(error: &dyn Error) -> String {
     texts.join(": ")
 }
 
+/// Writes a warning to standard error.
+pub fn warn(text: &str) {
+    // A closed standard error leaves nobody to warn.
+    let _ = writeln!(std::io::stderr(), "warning: {}", harmless(text));
+}
+
 /// Writes to standard output. A reader that has gone away (`| head`) is not an error. Characters that would act on a terminal are escaped.
 pub fn print(text: &str) -> Result<(), Failure> {
     print_verbatim(&harmless(text))

@@ -1,7 +1,10 @@
 //! What the commands of the `flotilla` binary share. This package is internal to the binary and has no stable interface.
 
+pub mod connect;
+pub mod endpoints;
 pub mod failure;
 pub mod files;
+pub mod members;
 pub mod output;
 pub mod text;
 pub mod tls;

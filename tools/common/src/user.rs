@@ -16,8 +16,12 @@ use tonic::{Code, Request, Status};
 
 use crate::failure::Failure;
 
-/// The variables of the environment that these flags can come from.
-pub const VARIABLES: [&str; 2] = ["FLOTILLA_USER", "FLOTILLA_PASSWORD"];
+/// The environment variables of client commands. The server does not report them as unknown.
+pub const VARIABLES: [&str; 3] = [
+    "FLOTILLA_USER",
+    "FLOTILLA_PASSWORD",
+    crate::endpoints::VARIABLE,
+];
 
 /// Text that is not shown.
 #[derive(Clone)]

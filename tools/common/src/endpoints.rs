@@ -1,0 +1,107 @@
+//! The endpoints of a client command: those of `--endpoints`, else of `FLOTILLA_ENDPOINTS`, else the local default.
+//!
+//! `ETCDCTL_ENDPOINTS` never selects a server: a script that exports it for etcdctl may mean another cluster.
+
+use std::env::{self, VarError};
+
+use crate::failure::{Failure, REFUSED, warn};
+
+/// The environment variable that stands in for `--endpoints`.
+pub const VARIABLE: &str = "FLOTILLA_ENDPOINTS";
+const ETCDCTL_VARIABLE: &str = "ETCDCTL_ENDPOINTS";
+const DEFAULT: &str = "http://127.0.0.1:2379";
+
+/// The URL of an endpoint: `http://` unless it has a scheme, and no final slash.
+pub fn with_scheme(endpoint: &str) -> String {
+    let endpoint = endpoint.trim().trim_end_matches('/');
+    match endpoint.contains("://") {
+        true => endpoint.to_owned(),
+        false => format!("http://{endpoint}"),
+    }
+}
+
+/// The URLs in a comma-separated list, in order and each once.
+fn split(list: &str) -> Vec<String> {
+    let mut urls = Vec::new();
+    for endpoint in list.split(',').filter(|one| !one.trim().is_empty()) {
+        let url = with_scheme(endpoint);
+        if !urls.contains(&url) {
+            urls.push(url);
+        }
+    }
+    urls
+}
+
+/// The URLs to use, given the values of `--endpoints`; at least one. Warns if `ETCDCTL_ENDPOINTS` names other servers.
+pub fn choose(flag: &[String]) -> Result<Vec<String>, Failure> {
+    let (origin, list) = match env::var(VARIABLE) {
+        _ if !flag.is_empty() => ("--endpoints", flag.join(",")),
+        Ok(list) if !list.is_empty() => (VARIABLE, list),
+        Err(VarError::NotUnicode(_)) => (VARIABLE, String::new()),
+        _ => ("the default", DEFAULT.to_owned()),
+    };
+    let urls = split(&list);
+    if urls.is_empty() {
+        return Err(Failure::Usage(format!(
+            "{origin} names no server; expected URLs such as {DEFAULT}"
+        )));
+    }
+    let of_etcdctl = env::var(ETCDCTL_VARIABLE).unwrap_or_default();
+    if differs(&urls, &of_etcdctl) {
+        warn(&format!(
+            "flotilla does not read {ETCDCTL_VARIABLE} ({of_etcdctl}); it uses {}, from {origin}. To change that, use --endpoints or {VARIABLE}",
+            urls.join(",")
+        ));
+    }
+    Ok(urls)
+}
+
+/// Whether etcdctl's list is set and lacks one of the URLs.
+fn differs(urls: &[String], of_etcdctl: &str) -> bool {
+    let address = |url: &String| {
+        let address = url.split_once("://").map_or(url.as_str(), |(_, rest)| rest);
+        address.replacen("localhost:", "127.0.0.1:", 1)
+    };
+    let theirs: Vec<String> = split(of_etcdctl).iter().map(address).collect();
+    !theirs.is_empty() && urls.iter().any(|url| !theirs.contains(&address(url)))
+}
+
+/// The failure of a command that reached no endpoint. Each error has the form `URL: REASON`.
+pub fn nobody_answers(errors: &[String]) -> Failure {
+    let suffix = format!(": {REFUSED}");
+    let refused = errors.iter().map(|error| error.strip_suffix(&suffix));
+    Failure::Failed(match refused.collect::<Option<Vec<_>>>() {
+        Some(urls) => format!(
+            "nobody answers at {}; start a server with: flotilla server",
+            urls.join(", ")
+        ),
+        None => format!("no endpoint answers: {}", errors.join("; ")),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn list_with_blanks_and_repeats_gives_each_url_once_in_order() {
+        let urls = split(" b:2, https://a:1/ ,,http://b:2,[::1]:3,unix:///run/s,");
+        let expected = [
+            "http://b:2",
+            "https://a:1",
+            "http://[::1]:3",
+            "unix:///run/s",
+        ];
+        assert_eq!(urls, expected);
+        assert!(split(" , ").is_empty());
+    }
+
+    #[test]
+    fn variable_of_etcdctl_differs_only_if_it_lacks_an_endpoint() {
+        let urls = split("https://127.0.0.1:1");
+        for same in ["", "127.0.0.1:1", "b:2,https://localhost:1/"] {
+            assert!(!differs(&urls, same), "{same}");
+        }
+        assert!(differs(&urls, "127.0.0.1:11"));
+    }
+}

@@ -24,6 +24,7 @@ mod kill_9;
 mod lists;
 mod logging;
 mod maintenance;
+mod manual;
 mod memory;
 mod ranged;
 mod recipes;

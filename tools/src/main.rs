@@ -10,6 +10,7 @@ mod hot_paths;
 mod listen;
 mod log;
 mod logging;
+mod manual;
 mod page;
 mod ranges;
 mod recover;
@@ -99,6 +100,8 @@ fn command() -> Command {
                 .about("Run a local three-member cluster and inject faults into it"),
         )
         .subcommand(demo::member_command())
+        .subcommand(manual::man_command())
+        .subcommand(manual::completions_command())
         .subcommand(Command::new("version").about("Print the version"));
     #[cfg(not(feature = "sim"))]
     let command = command.subcommand(
@@ -209,6 +212,8 @@ fn run(matches: &ArgMatches) -> Result<(), Failure> {
                 .map_err(|error| Failure::Usage(error.to_string()))?;
             hot_paths::run(&args)
         }
+        Some(("man", flags)) => manual::man(command(), flags),
+        Some(("completions", flags)) => manual::completions(&command(), flags),
         Some(("version", _)) => print(&format!("flotilla {VERSION}\n")),
         _ => unreachable!("clap requires one of the subcommands"),
     }

@@ -40,7 +40,7 @@ enum What {
     Show(ShowArgs),
     /// Save a backup of one etcd keyspace from a running server
     ///
-    /// The backup holds the keys, history and leases of the keyspace that is served at --endpoint. A warning names the keyspaces that
+    /// The backup holds the keys, history and leases of the keyspace that is served at --endpoints. A warning names the keyspaces that
     /// it leaves out. Back up ranged keyspaces with `flotilla ranges backup`, and Consul keyspaces with `GET /v1/snapshot`.
     Save(backup::SaveArgs),
     /// Verify a backup file from `snapshot save` or `ranges backup`, and print a summary

@@ -13,13 +13,13 @@ use std::io::{IsTerminal, stdout};
 use std::time::Duration;
 
 use clap::Args;
+use flotilla_cli_common::connect::{ConnectArgs, Connector, runtime};
+use flotilla_cli_common::endpoints::{nobody_answers, with_scheme};
 use kv_server::pb::etcdserverpb as pb;
 use tokio::task::JoinSet;
 
-use crate::failure::{Failure, REFUSED, print, print_verbatim};
-use crate::tls::TlsArgs;
-use crate::user::{User, UserArgs};
-use ask::{Access, Answer, ask, ask_first};
+use crate::failure::{Failure, print, print_verbatim};
+use ask::{Answer, ask, ask_first};
 
 /// Between two looks of `--follow`.
 const FOLLOW_PAUSE: Duration = Duration::from_secs(1);
@@ -29,16 +29,8 @@ const CLEAR: &str = "\x1b[H\x1b[2J";
 /// Flags of `flotilla status`.
 #[derive(Args, Debug)]
 pub(crate) struct StatusArgs {
-    /// Client URLs of members; one reachable member is enough to find the others
-    #[arg(
-        long,
-        visible_alias = "endpoint",
-        value_delimiter = ',',
-        default_value = "http://127.0.0.1:2379"
-    )]
-    endpoints: Vec<String>,
     #[command(flatten)]
-    tls: TlsArgs,
+    server: ConnectArgs,
     /// Print JSON, one object per line for each member
     #[arg(long)]
     json: bool,
@@ -54,8 +46,6 @@ pub(crate) struct StatusArgs {
     /// List the events recorded by the first reachable endpoint: leaders, members, alerts, backups
     #[arg(long)]
     events: bool,
-    #[command(flatten)]
-    user: UserArgs,
 }
 
 /// One member, as others have it and as it says itself.
@@ -88,16 +78,13 @@ struct Report {
 
 /// Runs the subcommand.
 pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(|error| Failure::failed("starting the async runtime", error))?;
-    let user = args.user.user()?;
+    let runtime = runtime()?;
+    let access = args.server.open(Duration::from_secs(args.timeout))?;
     if args.events {
-        return print(&runtime.block_on(events(args))?);
+        return print(&runtime.block_on(events(args, &access))?);
     }
     let report = loop {
-        let report = runtime.block_on(look(args, user.clone()));
+        let report = runtime.block_on(look(&access));
         if !args.follow {
             break report?;
         }
@@ -128,22 +115,10 @@ fn show(args: &StatusArgs, report: &Report) -> String {
     }
 }
 
-/// The endpoints, and how they are asked.
-fn access(args: &StatusArgs, user: Option<User>) -> Result<(BTreeSet<String>, Access), Failure> {
-    let endpoints: BTreeSet<String> = args.endpoints.iter().map(|url| with_scheme(url)).collect();
-    let access = Access {
-        tls: args.tls.open(&endpoints)?,
-        user,
-        patience: Duration::from_secs(args.timeout),
-    };
-    Ok((endpoints, access))
-}
-
 /// What happened, as the first endpoint that answers has it.
-async fn events(args: &StatusArgs) -> Result<String, Failure> {
-    let (endpoints, access) = access(args, None)?;
-    for url in &endpoints {
-        let lines = ask::events(url, &access).await;
+async fn events(args: &StatusArgs, access: &Connector) -> Result<String, Failure> {
+    for url in &access.urls {
+        let lines = ask::events(url, access).await;
         // A server without events shows the page of its health.
         if let Some(lines) = lines.filter(|lines| !lines.starts_with("{\"health\"")) {
             return Ok(if args.json {
@@ -153,16 +128,17 @@ async fn events(args: &StatusArgs) -> Result<String, Failure> {
             });
         }
     }
-    let urls: Vec<_> = endpoints.iter().map(String::as_str).collect();
-    let text = format!("no endpoint returned its events: {}", urls.join(", "));
+    let text = format!(
+        "no endpoint returned its events: {}",
+        access.urls.join(", ")
+    );
     Err(Failure::Failed(text))
 }
 
-async fn look(args: &StatusArgs, user: Option<User>) -> Result<Report, Failure> {
-    let (endpoints, access) = access(args, user)?;
+async fn look(access: &Connector) -> Result<Report, Failure> {
     let mut asked = JoinSet::new();
-    for url in endpoints {
-        let access = access.clone();
+    for url in &access.urls {
+        let (url, access) = (url.clone(), access.clone());
         asked.spawn(async move {
             let answer = ask(&url, &access).await;
             (url, answer)
@@ -177,7 +153,8 @@ async fn look(args: &StatusArgs, user: Option<User>) -> Result<Report, Failure> 
         }
     }
     if answered.is_empty() {
-        return Err(Failure::Failed(nobody(&failed)));
+        let errors: Vec<String> = failed.into_values().collect();
+        return Err(nobody_answers(&errors));
     }
 
     let mut members: BTreeMap<u64, (u64, pb::Member)> = BTreeMap::new();
@@ -233,27 +210,6 @@ async fn look(args: &StatusArgs, user: Option<User>) -> Result<Report, Failure> 
     let mut problems: Vec<String> = failed.into_values().collect();
     problems.extend(wrong_with(&rows));
     Ok(Report { rows, problems })
-}
-
-/// Says that no endpoint answers, and what to do where no server runs.
-fn nobody(failed: &BTreeMap<String, String>) -> String {
-    let is_refused = |(url, error): (&String, &String)| *error == format!("{url}: {REFUSED}");
-    if failed.iter().all(is_refused) {
-        let urls: Vec<_> = failed.keys().map(String::as_str).collect();
-        let urls = urls.join(", ");
-        return format!("nobody answers at {urls}; start a server with: flotilla server");
-    }
-    let errors: Vec<_> = failed.values().map(String::as_str).collect();
-    format!("no endpoint answers: {}", errors.join("; "))
-}
-
-fn with_scheme(url: &str) -> String {
-    let url = url.trim().trim_end_matches('/');
-    if url.contains("://") {
-        url.to_owned()
-    } else {
-        format!("http://{url}")
-    }
 }
 
 /// What keeps the members from being a healthy cluster.

@@ -62,13 +62,11 @@ pub(super) struct LoadArgs {
     #[arg(skip = Kind::Put)]
     pub(super) kind: Kind,
     /// Comma-separated server URLs; connections are spread across them. Use consul+URL for Consul's API (put, get, mixed and watch), or
-    /// ranged+URL/NAME for a ranged keyspace (put, get, mixed, range and txn)
-    #[arg(
-        long,
-        visible_alias = "endpoints",
-        default_value = "http://127.0.0.1:2379",
-        value_name = "URLS"
-    )]
+    /// ranged+URL/NAME for a ranged keyspace (put, get, mixed, range and txn) [default: $FLOTILLA_ENDPOINTS, or 127.0.0.1:2379]
+    #[arg(long, visible_alias = "endpoint", value_name = "URLS")]
+    pub(super) endpoints: Vec<String>,
+    // The list that is used: that of the flag, the environment or the default.
+    #[arg(skip)]
     pub(super) endpoint: String,
     /// A second server to compare with; rounds alternate, and ratios are the second divided by the first
     #[arg(long, value_name = "URLS")]

@@ -36,7 +36,12 @@ const ANSWER: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: clos
 #[derive(Args, Clone, Debug)]
 pub(super) struct ChecksArgs {
     /// URL of Consul's API; the server must run on this machine
-    #[arg(long, default_value = "http://127.0.0.1:8500", value_name = "URL")]
+    #[arg(
+        long = "endpoints",
+        visible_alias = "endpoint",
+        default_value = "http://127.0.0.1:8500",
+        value_name = "URL"
+    )]
     endpoint: String,
     /// Local process ids of the server
     #[arg(long, value_name = "PID", value_delimiter = ',', required = true)]

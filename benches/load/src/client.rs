@@ -16,7 +16,8 @@ use multiraft::tls::{self, ClientTls};
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
-use flotilla_cli_common::failure::{Failure, chain};
+use flotilla_cli_common::endpoints::nobody_answers;
+use flotilla_cli_common::failure::{Failure, REFUSED, chain};
 use flotilla_cli_common::user::Token;
 
 /// How much a server may send before it must wait for us.
@@ -87,6 +88,9 @@ pub(super) fn framed(message: &impl prost::Message) -> Bytes {
 
 /// Says that a server cannot be reached.
 pub(super) fn unreachable(url: &str, text: &str) -> Failure {
+    if text == REFUSED {
+        return nobody_answers(&[format!("{url}: {text}")]);
+    }
     Failure::Failed(format!("cannot connect to {url}: {text}"))
 }
 

@@ -9,6 +9,7 @@ use tonic::Status;
 
 use super::http1::{self, Connection, Page};
 use super::target::CONSUL;
+use flotilla_cli_common::endpoints::with_scheme;
 use flotilla_cli_common::failure::Failure;
 
 /// Queries that wait.
@@ -36,7 +37,7 @@ pub(super) struct Consul {
 impl Consul {
     /// Connects to an endpoint, whether it begins as those of other workloads or not.
     pub(super) async fn open(endpoint: &str) -> Result<Self, Failure> {
-        let url = endpoint.strip_prefix(CONSUL).unwrap_or(endpoint).to_owned();
+        let url = with_scheme(endpoint.strip_prefix(CONSUL).unwrap_or(endpoint));
         let connection = Connection::open(&url).await?;
         Ok(Self { url, connection })
     }

@@ -41,6 +41,7 @@ use clap::{Args, Subcommand};
 
 use args::{Kind, LoadArgs};
 use checks::ChecksArgs;
+use flotilla_cli_common::endpoints::choose_list;
 use flotilla_cli_common::failure::Failure;
 use suite::SuiteArgs;
 use waiters::WaitersArgs;
@@ -92,6 +93,7 @@ pub fn run(args: &BenchArgs) -> Result<(), Failure> {
     };
     run::run(&LoadArgs {
         kind,
+        endpoint: choose_list(&load.endpoints)?,
         ..(**load).clone()
     })
 }

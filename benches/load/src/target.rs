@@ -11,6 +11,7 @@ use tonic::transport::{Channel, Endpoint};
 use super::args::LoadArgs;
 use super::client::{self, Answer, CONNECT_TIMEOUT, Method, unreachable};
 use super::{http1, ranged};
+use flotilla_cli_common::endpoints::with_scheme;
 use flotilla_cli_common::failure::{Failure, chain};
 use flotilla_cli_common::user::{Token, User, log_in};
 
@@ -44,12 +45,7 @@ fn parse(endpoint: &str) -> Result<(Api, String), Failure> {
     } else {
         (Api::Etcd, endpoint)
     };
-    let scheme = if address.contains("://") {
-        ""
-    } else {
-        "http://"
-    };
-    Ok((api, format!("{scheme}{address}")))
+    Ok((api, with_scheme(address)))
 }
 
 /// A server: one endpoint, or several members of a cluster.

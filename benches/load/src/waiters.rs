@@ -25,7 +25,12 @@ const PATIENCE: Duration = Duration::from_secs(60);
 #[derive(Args, Clone, Debug)]
 pub(super) struct WaitersArgs {
     /// URL of Consul's API
-    #[arg(long, default_value = "http://127.0.0.1:8500", value_name = "URL")]
+    #[arg(
+        long = "endpoints",
+        visible_alias = "endpoint",
+        default_value = "http://127.0.0.1:8500",
+        value_name = "URL"
+    )]
     endpoint: String,
     /// Local process ids of the server
     #[arg(long, value_name = "PID", value_delimiter = ',', required = true)]

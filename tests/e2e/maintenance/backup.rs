@@ -291,7 +291,7 @@ fn what_cannot_be_restored_is_refused_and_leaves_nothing() {
     stop(restored_setup(Path::new(data)).start());
     refused(
         1,
-        "a backup from",
+        "nobody answers at http://127.0.0.1:9",
         &["save", &bad, "--endpoint", "http://127.0.0.1:9"],
     );
     refused(2, "--endpoint", &["save", &bad, "--endpoint", "not a url"]);

@@ -18,12 +18,15 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
 use crate::endpoints::{self, nobody_answers};
-use crate::failure::{Failure, chain};
+use crate::failure::{Failure, chain, warn};
 use crate::tls::TlsArgs;
 use crate::user::{Caller, Token, User, UserArgs, log_in};
 
 /// How long an endpoint may stay silent before the next one is tried as well.
 const HEAD_START: Duration = Duration::from_secs(1);
+
+/// The explanation for an address that answers, but not with etcd's API.
+pub const OTHER_SERVICE: &str = "this address does not serve clients of etcd's API (it may be a peer URL or Consul's port); specify a client URL";
 
 /// The connection flags. They take the argument ids `endpoints`, `cacert`, `cert`, `key`, `user` and `password`.
 #[derive(Args, Clone, Debug)]
@@ -53,8 +56,15 @@ impl ConnectArgs {
     /// Chooses the endpoints, reads the TLS files, and prompts for a missing password. `timeout` limits each attempt to connect.
     pub fn open(&self, timeout: Duration) -> Result<Connector, Failure> {
         let urls = endpoints::choose(&self.endpoints)?;
+        let tls = self.tls.open(&urls)?;
+        let plain = urls.iter().find(|url| !tls::is_protected(url));
+        if let (Some(url), true) = (plain, tls.is_some()) {
+            warn(&format!(
+                "the connection to {url} is not encrypted; TLS applies only to endpoints that begin with https://"
+            ));
+        }
         Ok(Connector {
-            tls: self.tls.open(&urls)?,
+            tls,
             user: self.user.user()?,
             urls,
             timeout,
@@ -113,8 +123,9 @@ impl Connector {
     /// Connects to the first endpoint that answers, and logs in. Uses a learner or a member without a leader only if no other answers.
     pub async fn connect(&self) -> Result<Connection, Failure> {
         for url in self.urls.iter().filter(|url| file_of(url).is_none()) {
-            Endpoint::from_shared(url.clone())
-                .map_err(|error| Failure::Usage(format!("endpoint {url:?}: {}", chain(&error))))?;
+            Endpoint::from_shared(url.clone()).map_err(|error| {
+                Failure::Usage(format!("--endpoints {url:?}: {}", chain(&error)))
+            })?;
         }
         let (url, channel) = self.select().await?;
         let token = timeout(self.timeout, log_in(&channel, self.user.as_ref())).await;
@@ -189,8 +200,7 @@ fn is_other_service(status: &Status) -> bool {
 /// Explains a failed request to etcd's API. The result is never empty.
 pub fn explain(status: &Status) -> String {
     if is_other_service(status) {
-        return "this address does not serve clients of etcd's API (it may be a peer URL or Consul's port); specify a client URL"
-            .to_owned();
+        return OTHER_SERVICE.to_owned();
     }
     match (status.source(), status.message()) {
         (Some(source), _) => chain(source),

@@ -20,10 +20,14 @@ pub fn with_scheme(endpoint: &str) -> String {
     }
 }
 
+fn items(list: &str) -> impl Iterator<Item = &str> {
+    list.split(',').map(str::trim).filter(|one| !one.is_empty())
+}
+
 /// The URLs in a comma-separated list, in order and each once.
 fn split(list: &str) -> Vec<String> {
     let mut urls = Vec::new();
-    for endpoint in list.split(',').filter(|one| !one.trim().is_empty()) {
+    for endpoint in items(list) {
         let url = with_scheme(endpoint);
         if !urls.contains(&url) {
             urls.push(url);
@@ -34,26 +38,31 @@ fn split(list: &str) -> Vec<String> {
 
 /// The URLs to use, given the values of `--endpoints`; at least one. Warns if `ETCDCTL_ENDPOINTS` names other servers.
 pub fn choose(flag: &[String]) -> Result<Vec<String>, Failure> {
+    Ok(split(&choose_list(flag)?))
+}
+
+/// As [`choose`], but returns the comma-separated list in the user's spelling.
+pub fn choose_list(flag: &[String]) -> Result<String, Failure> {
     let (origin, list) = match env::var(VARIABLE) {
         _ if !flag.is_empty() => ("--endpoints", flag.join(",")),
         Ok(list) if !list.is_empty() => (VARIABLE, list),
         Err(VarError::NotUnicode(_)) => (VARIABLE, String::new()),
         _ => ("the default", DEFAULT.to_owned()),
     };
-    let urls = split(&list);
-    if urls.is_empty() {
+    let endpoints: Vec<&str> = items(&list).collect();
+    let list = endpoints.join(",");
+    if list.is_empty() {
         return Err(Failure::Usage(format!(
             "{origin} names no server; expected URLs such as {DEFAULT}"
         )));
     }
     let of_etcdctl = env::var(ETCDCTL_VARIABLE).unwrap_or_default();
-    if differs(&urls, &of_etcdctl) {
+    if differs(&split(&list), &of_etcdctl) {
         warn(&format!(
-            "flotilla does not read {ETCDCTL_VARIABLE} ({of_etcdctl}); it uses {}, from {origin}. To change that, use --endpoints or {VARIABLE}",
-            urls.join(",")
+            "using {list} ({origin}); {ETCDCTL_VARIABLE} is {of_etcdctl}, but flotilla reads only --endpoints and {VARIABLE}"
         ));
     }
-    Ok(urls)
+    Ok(list)
 }
 
 /// Whether etcdctl's list is set and lacks one of the URLs.

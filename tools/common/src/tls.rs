@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use multiraft::tls::{ClientTls, ClientTlsOptions, KeyPairFiles};
+use multiraft::tls::{ClientTls, ClientTlsOptions, KeyPairFiles, is_protected};
 
 use crate::failure::Failure;
 
@@ -32,8 +32,7 @@ impl TlsArgs {
     ) -> Result<Option<ClientTls>, Failure> {
         let is_given =
             self.cacert.is_some() || self.cert.is_some() || self.insecure_skip_tls_verify;
-        let mut endpoints = endpoints.into_iter();
-        if !is_given && !endpoints.any(|url| url.starts_with("https://")) {
+        if !is_given && !endpoints.into_iter().any(|url| is_protected(url)) {
             return Ok(None);
         }
         let identity = self.cert.clone().zip(self.key.clone());

@@ -8,29 +8,25 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
+use flotilla_cli_common::connect::{ConnectArgs, Connector, OTHER_SERVICE, explain, runtime};
 use kv_server::api::STORAGE_VERSION;
 use kv_server::mvcc::{BackupInfo, BackupReader};
 use kv_server::node::{InitialCluster, RestoreOptions, restore_backup};
 use kv_server::pb::etcdserverpb::maintenance_client::MaintenanceClient;
 use kv_server::pb::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use kv_server::urls::is_url;
-use multiraft::sockets::file_of;
-use multiraft::tls::{self, ClientTls};
 use raft_log::vfs::{RealFs, SharedVfs};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
-use tonic::transport::Endpoint;
-use tonic::{Code, Response, Status, Streaming};
+use tonic::Streaming;
 
-use crate::failure::{Failure, chain, print};
+use crate::failure::{Failure, print};
 use crate::log::table::columns;
 use crate::output::Output;
 use crate::server::failure_of;
-use crate::tls::TlsArgs;
-use crate::user::{User, UserArgs, log_in};
 
-/// How long a connection may take.
-const CONNECT: Duration = Duration::from_secs(5);
+/// How long connecting may take, and then logging in.
+const CONNECT: Duration = Duration::from_secs(10);
 /// How long the server may take for the next part: it reads all of its data before the first.
 const NEXT_PART: Duration = Duration::from_secs(600);
 
@@ -44,17 +40,8 @@ pub(super) struct SaveArgs {
     /// The file to write, with mode 0600. An existing file is replaced only when the backup is complete. A pipe or device receives the
     /// backup as a stream
     file: PathBuf,
-    /// Client URL of one member, including the scheme
-    #[arg(
-        long,
-        visible_alias = "endpoints",
-        default_value = "http://127.0.0.1:2379"
-    )]
-    endpoint: String,
     #[command(flatten)]
-    tls: TlsArgs,
-    #[command(flatten)]
-    user: UserArgs,
+    server: ConnectArgs,
 }
 
 #[derive(Args, Debug)]
@@ -102,15 +89,16 @@ pub(super) fn save(args: &SaveArgs) -> Result<(), Failure> {
     if args.file.file_name().is_none() {
         return Err(Failure::Usage(format!("{name:?} is not a valid file name")));
     }
-    let tls = args.tls.open([&args.endpoint])?;
-    let user = args.user.user()?;
+    let mut connector = args.server.open(CONNECT)?;
+    connector.call_timeout = None;
     let written = |error: io::Error| Failure::failed(format!("writing {name}"), error);
     // Before the server begins to read all of its data.
     let output = Output::open(&args.file).map_err(written)?;
     let is_stream = output.is_stream();
     let mut omitted = None;
     let saved = output.file.try_clone().map_err(written).and_then(|to| {
-        let incoming = Incoming::begin(&args.endpoint, tls.as_ref(), user.as_ref(), to)?;
+        let incoming = Incoming::begin(&connector, to)?;
+        let url = incoming.url.clone();
         let failure = Arc::clone(&incoming.failure);
         omitted.clone_from(&incoming.omitted);
         let read = BackupReader::open(Box::new(incoming)).and_then(|reader| reader.inspect(true));
@@ -121,7 +109,7 @@ pub(super) fn save(args: &SaveArgs) -> Result<(), Failure> {
             .take();
         match failure {
             Some(Broken::Endpoint(error)) => Err(Failure::failed(
-                format!("fetching a backup from {}", args.endpoint),
+                format!("fetching a backup from {url}"),
                 error,
             )),
             Some(Broken::Output(error)) => Err(written(error)),
@@ -166,6 +154,7 @@ enum Broken {
 /// A backup as it comes from a server: what is read of it was written to a file before.
 struct Incoming {
     runtime: Runtime,
+    url: String,
     parts: Streaming<SnapshotResponse>,
     /// The keyspaces that the backup leaves out; none if the server does not report them.
     omitted: Option<String>,
@@ -176,20 +165,20 @@ struct Incoming {
 }
 
 impl Incoming {
-    fn begin(
-        endpoint: &str,
-        tls: Option<&ClientTls>,
-        user: Option<&User>,
-        to: File,
-    ) -> Result<Self, Failure> {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .map_err(|error| Failure::failed("starting the runtime", error))?;
-        let response = runtime.block_on(ask(endpoint, tls, user))?;
+    fn begin(connector: &Connector, to: File) -> Result<Self, Failure> {
+        let runtime = runtime()?;
+        let connection = runtime.block_on(connector.connect());
+        let connection = connection.map_err(|failure| failure.map(with_advice))?;
+        let mut client = MaintenanceClient::new(connection.caller());
+        let url = connection.url;
+        let response = runtime.block_on(client.snapshot(SnapshotRequest {}));
+        let response = response.map_err(|status| {
+            Failure::failed(format!("fetching a backup from {url}"), explain(&status))
+        })?;
         let omitted = response.metadata().get(OMITTED);
         Ok(Self {
             runtime,
+            url,
             omitted: omitted.and_then(|names| Some(names.to_str().ok()?.to_owned())),
             parts: response.into_inner(),
             rest: Bytes::new(),
@@ -232,42 +221,12 @@ impl Read for Incoming {
     }
 }
 
-async fn ask(
-    endpoint: &str,
-    tls: Option<&ClientTls>,
-    user: Option<&User>,
-) -> Result<Response<Streaming<SnapshotResponse>>, Failure> {
-    let failed = |error: &dyn std::error::Error| {
-        Failure::failed(format!("fetching a backup from {endpoint}"), chain(error))
-    };
-    if file_of(endpoint).is_none() {
-        Endpoint::from_shared(endpoint.to_owned()).map_err(|error| {
-            Failure::Usage(format!("--endpoint {endpoint:?}: {}", chain(&error)))
-        })?;
+/// Adds the way to back up a Consul datacenter to an error that may come from Consul's port.
+fn with_advice(error: String) -> String {
+    match error.ends_with(OTHER_SERVICE) {
+        true => format!("{error}, or save a Consul datacenter with `GET /v1/snapshot`"),
+        false => error,
     }
-    let channel = tls::connect_url(endpoint, tls, |channel| channel.connect_timeout(CONNECT)).await;
-    let channel = channel.map_err(|error| failed(&error))?;
-    let token = log_in(&channel, user).await;
-    let token = token
-        .map_err(|status| Failure::failed(format!("logging in at {endpoint}"), explain(&status)))?;
-    let mut client = MaintenanceClient::with_interceptor(channel, token);
-    let answer = client.snapshot(SnapshotRequest {}).await;
-    answer.map_err(|status| {
-        Failure::failed(
-            format!("fetching a backup from {endpoint}"),
-            explain(&status),
-        )
-    })
-}
-
-/// Explains a failed request. A port that does not speak gRPC, such as Consul's, shows up as a framing error.
-fn explain(status: &Status) -> String {
-    let message = status.message();
-    if status.code() == Code::Unimplemented || message.contains("invalid compression flag") {
-        return "this address does not serve etcd's API: specify a client URL, or save a Consul datacenter with `GET /v1/snapshot`"
-            .to_owned();
-    }
-    message.to_owned()
 }
 
 /// What the first bytes of a file say about it.
@@ -316,6 +275,12 @@ fn open(file: &Path) -> io::Result<Box<dyn Read + Send>> {
 /// Says what a backup is, after reading all of it.
 pub(super) fn status(args: &StatusArgs) -> Result<(), Failure> {
     let unread = |error: io::Error| Failure::of_file(&args.file, &error);
+    if args.file.is_dir() {
+        return Err(Failure::Failed(format!(
+            "{} is a directory, but this command reads a backup file; check a data directory with `flotilla snapshot verify`",
+            args.file.display()
+        )));
+    }
     let (kind, file) = open_any(&args.file).map_err(unread)?;
     if kind == Kind::Ranged {
         let (name, keys) = crate::ranges::summarize_backup(file).map_err(unread)?;

@@ -1,8 +1,7 @@
 //! One member's own view: two calls, and its pages of metrics and health.
 
-use std::time::Duration;
-
 use bytes::Bytes;
+use flotilla_cli_common::connect::{Connector, explain};
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper::Request;
 use hyper::client::conn::http1::handshake;
@@ -14,10 +13,9 @@ use pb::cluster_client::ClusterClient;
 use pb::maintenance_client::MaintenanceClient;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
-use tonic::{Code, Status};
 
 use crate::failure::chain;
-use crate::user::{User, log_in};
+use crate::user::log_in;
 
 /// A page of metrics is some tens of kilobytes.
 const PAGE_BYTES_MAX: usize = 4 << 20;
@@ -93,18 +91,9 @@ impl Answer {
     }
 }
 
-/// How members are asked.
-#[derive(Clone)]
-pub(super) struct Access {
-    pub(super) tls: Option<ClientTls>,
-    pub(super) user: Option<User>,
-    /// For one answer.
-    pub(super) patience: Duration,
-}
-
 /// Asks who serves at a URL.
-pub(super) async fn ask(url: &str, access: &Access) -> Result<Answer, String> {
-    let patience = access.patience;
+pub(super) async fn ask(url: &str, access: &Connector) -> Result<Answer, String> {
+    let patience = access.timeout;
     let answer = timeout(patience, call(url, access)).await;
     answer
         .unwrap_or_else(|_| Err(format!("no answer in {} s", patience.as_secs())))
@@ -115,7 +104,7 @@ pub(super) async fn ask(url: &str, access: &Access) -> Result<Answer, String> {
 pub(super) async fn ask_first(
     id: u64,
     urls: Vec<String>,
-    access: &Access,
+    access: &Connector,
 ) -> Result<(String, Answer), String> {
     let mut errors = Vec::new();
     for url in urls {
@@ -131,16 +120,16 @@ pub(super) async fn ask_first(
     Err(errors.join("; "))
 }
 
-async fn call(url: &str, access: &Access) -> Result<Answer, String> {
+async fn call(url: &str, access: &Connector) -> Result<Answer, String> {
     let tls = access.tls.as_ref();
     let channel = tls::connect_url(url, tls, |endpoint| endpoint).await;
     let channel = channel.map_err(|error| chain(&error))?;
     let token = log_in(&channel, access.user.as_ref()).await;
-    let token = token.map_err(|status| status.message().to_owned())?;
+    let token = token.map_err(|status| explain(&status))?;
     let status = MaintenanceClient::with_interceptor(channel.clone(), token.clone())
         .status(pb::StatusRequest {})
         .await
-        .map_err(|status| why(&status))?
+        .map_err(|status| explain(&status))?
         .into_inner();
     // Also without a leader.
     let request = pb::MemberListRequest {
@@ -153,7 +142,7 @@ async fn call(url: &str, access: &Access) -> Result<Answer, String> {
         Ok(list) => list.into_inner().members,
         // Learners do not say who the others are; whoever votes does.
         Err(_) if status.is_learner => Vec::new(),
-        Err(status) => return Err(why(&status)),
+        Err(status) => return Err(explain(&status)),
     };
     let figures = page(url, "/metrics", tls).await.as_deref().map(figures);
     let health = page(url, HEALTH, tls).await;
@@ -168,21 +157,9 @@ async fn call(url: &str, access: &Access) -> Result<Answer, String> {
 }
 
 /// What happened, as a member has it: a line of JSON for each event.
-pub(super) async fn events(url: &str, access: &Access) -> Option<String> {
+pub(super) async fn events(url: &str, access: &Connector) -> Option<String> {
     let asked = page(url, "/health?events", access.tls.as_ref());
-    timeout(access.patience, asked).await.ok()?
-}
-
-/// What a member says instead of an answer; what is none says nothing.
-fn why(status: &Status) -> String {
-    if status.code() == Code::Unimplemented {
-        return "this address does not serve clients (it may be a peer URL); specify a client URL"
-            .to_owned();
-    }
-    match status.message() {
-        "" => format!("the request failed with {:?} and no message", status.code()),
-        text => text.to_owned(),
-    }
+    timeout(access.timeout, asked).await.ok()?
 }
 
 /// A page. A server without it is healthy all the same.

@@ -13,6 +13,7 @@ use super::args::{Kind, LoadArgs, parse_duration};
 use super::machine::Machine;
 use super::procs;
 use super::run::{Servers, write};
+use flotilla_cli_common::endpoints::choose_list;
 use flotilla_cli_common::failure::{Failure, print};
 use flotilla_cli_common::tls::TlsArgs;
 use flotilla_cli_common::user::UserArgs;
@@ -48,8 +49,11 @@ pub(super) enum Row {
 /// Flags of `flotilla bench suite`.
 #[derive(Args, Clone, Debug)]
 pub(super) struct SuiteArgs {
-    /// Comma-separated URLs of the server under test; connections are spread across them
-    #[arg(long, default_value = "http://127.0.0.1:2379", value_name = "URLS")]
+    /// Comma-separated URLs of the server under test; connections are spread across them [default: $FLOTILLA_ENDPOINTS, or 127.0.0.1:2379]
+    #[arg(long, visible_alias = "endpoint", value_name = "URLS")]
+    endpoints: Vec<String>,
+    // The list that is used: that of the flag, the environment or the default.
+    #[arg(skip)]
     endpoint: String,
     /// URLs of the server to compare with (the peer)
     #[arg(long, value_name = "URLS")]
@@ -153,6 +157,10 @@ impl SuiteArgs {
 
 /// Measures all rows, and prints the table.
 pub(super) fn run(args: &SuiteArgs) -> Result<(), Failure> {
+    let args = &SuiteArgs {
+        endpoint: choose_list(&args.endpoints)?,
+        ..args.clone()
+    };
     let load = args.load(Kind::Put);
     load.check()?;
     let user = args.user.user()?;

@@ -29,7 +29,7 @@ use std::process::ExitCode;
 use clap::Arg;
 use clap::error::{ContextKind, ContextValue};
 use clap::{ArgMatches, Args, Command, FromArgMatches};
-use flotilla_cli_common::{failure, files, output, text, tls, user, version};
+use flotilla_cli_common::{failure, files, output, text, user, version};
 use flotilla_load::{self as bench, BenchArgs};
 use rustix::fs::Mode;
 use rustix::process::umask;
@@ -237,14 +237,18 @@ fn main() -> ExitCode {
     code
 }
 
-/// Suggests a command for a data directory that was given in the place of a subcommand.
+/// Advice for `server --port`, and for a data directory that was given in the place of a subcommand.
 fn instead(error: &clap::Error) -> Option<String> {
     let name = |kind| match error.get(kind) {
         Some(ContextValue::String(name)) => Some(name.as_str()),
         _ => None,
     };
-    let given = name(ContextKind::InvalidSubcommand)?;
     let usage = error.get(ContextKind::Usage)?.to_string();
+    if name(ContextKind::InvalidArg) == Some("--port") && usage.contains("flotilla server") {
+        let advice = "there is no --port; use --listen-client-urls http://127.0.0.1:PORT, or --dev for a temporary server";
+        return Some(advice.to_owned());
+    }
+    let given = name(ContextKind::InvalidSubcommand)?;
     let (command, to_read) = [("log", "show"), ("engine", "stats"), ("snapshot", "ls")]
         .into_iter()
         .find(|(command, _)| usage.contains(&format!("flotilla {command} ")))?;

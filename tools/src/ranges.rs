@@ -4,7 +4,9 @@ mod admin;
 mod ask;
 mod backup;
 mod line;
+mod names;
 mod placement;
+mod quoted;
 
 use std::path::PathBuf;
 
@@ -12,7 +14,8 @@ use clap::{Args, Subcommand};
 use kv_server::pb_ranged as pb;
 use pb::change_request::Change;
 
-use crate::failure::{Failure, print};
+use crate::failure::{Failure, print, warn};
+use crate::text::escaped;
 use ask::ServerArgs;
 pub(crate) use backup::summarize_backup;
 
@@ -82,9 +85,8 @@ enum RangesCommand {
         name: String,
         /// Range number, from `ranges list`
         range: u64,
-        /// Hexadecimal id of the member, not its name; `etcdctl member list` shows both
-        #[arg(value_parser = member_id)]
-        member: u64,
+        /// Name or hexadecimal id of the member
+        member: String,
         #[command(flatten)]
         server: ServerArgs,
     },
@@ -94,20 +96,17 @@ enum RangesCommand {
         name: String,
         /// Range number, from `ranges list`
         range: u64,
-        /// Hexadecimal id (not the name) of a member that has a replica of the range
-        #[arg(value_parser = member_id)]
-        from: u64,
-        /// Hexadecimal id (not the name) of the destination member, which must not have one
-        #[arg(value_parser = member_id)]
-        to: u64,
+        /// Name or hexadecimal id of a member that has a replica of the range
+        from: String,
+        /// Name or hexadecimal id of the destination member, which must not have one
+        to: String,
         #[command(flatten)]
         server: ServerArgs,
     },
     /// Move all replicas off a member, and wait until it has none
     Drain {
-        /// Hexadecimal id of the member, not its name; `etcdctl member list` shows both
-        #[arg(value_parser = member_id)]
-        member: u64,
+        /// Name or hexadecimal id of the member
+        member: String,
         /// Cancel the drain, so that the member can receive replicas again
         #[arg(long)]
         undo: bool,
@@ -154,11 +153,6 @@ enum RangesCommand {
     },
 }
 
-fn member_id(text: &str) -> Result<u64, &'static str> {
-    let id = u64::from_str_radix(text, 16).ok().filter(|id| *id != 0);
-    id.ok_or("expected the hexadecimal id of a member, as `flotilla ranges list` prints it")
-}
-
 /// Flags of `flotilla txn`.
 #[derive(Args, Debug)]
 #[command(after_help = line::HELP)]
@@ -169,6 +163,9 @@ pub(crate) struct TxnArgs {
     /// Read the state just before this timestamp, taken from an earlier response
     #[arg(long, default_value_t = 0, hide_default_value = true)]
     at: u64,
+    /// Interpret quotes in operations, so that keys and values can contain any bytes
+    #[arg(long)]
+    quoted: bool,
     /// Operations, one per argument; they are applied atomically
     #[arg(required = true, value_name = "OPERATION")]
     operations: Vec<String>,
@@ -200,7 +197,7 @@ pub(crate) fn run_upgrade(args: &UpgradeArgs) -> Result<(), Failure> {
 
 /// Runs `flotilla ranges`.
 pub(crate) fn run(args: &RangesArgs) -> Result<(), Failure> {
-    let (answer, is_json) = match &args.command {
+    let (answer, server) = match &args.command {
         RangesCommand::Create {
             name,
             history,
@@ -222,7 +219,7 @@ pub(crate) fn run(args: &RangesArgs) -> Result<(), Failure> {
                 split_requests: split_requests.unwrap_or(0),
                 replicas: replicas.unwrap_or(0),
             };
-            (server.create(request)?, server.json)
+            (server.create(request)?, server)
         }
         RangesCommand::Split {
             name,
@@ -230,7 +227,7 @@ pub(crate) fn run(args: &RangesArgs) -> Result<(), Failure> {
             server,
         } => (
             server.change(name, Change::Split(first.clone().into()))?,
-            server.json,
+            server,
         ),
         RangesCommand::Lead {
             name,
@@ -238,10 +235,10 @@ pub(crate) fn run(args: &RangesArgs) -> Result<(), Failure> {
             member,
             server,
         } => {
-            let (range, to) = (*range, *member);
+            let (range, to) = (*range, server.names()?.id(member)?);
             (
                 server.change(name, Change::Lead(pb::Lead { range, to }))?,
-                server.json,
+                server,
             )
         }
         RangesCommand::Move {
@@ -251,18 +248,22 @@ pub(crate) fn run(args: &RangesArgs) -> Result<(), Failure> {
             to,
             server,
         } => {
-            let (range, from, to) = (*range, *from, *to);
+            let names = server.names()?;
+            let (range, from, to) = (*range, names.id(from)?, names.id(to)?);
             let replica = pb::MoveReplica { range, from, to };
-            (placement::move_replica(server, name, replica)?, server.json)
+            (placement::move_replica(server, name, replica)?, server)
         }
         RangesCommand::Drain {
             member,
             undo,
             server,
         } => {
+            let names = server.names()?;
+            let member = names.id(member)?;
+            let label = names.label(member);
             return match undo {
-                true => placement::undrain(server, *member),
-                false => placement::drain(server, *member),
+                true => placement::undrain(server, member, &label),
+                false => placement::drain(server, member, &label),
             };
         }
         RangesCommand::Drop { name, yes, server } => {
@@ -293,20 +294,33 @@ pub(crate) fn run(args: &RangesArgs) -> Result<(), Failure> {
             return admin::list(server, name.clone().unwrap_or_default(), *sizes);
         }
     };
-    print(&match is_json {
+    print(&match server.json {
         true => line::keyspaces_as_json(&answer),
-        false => line::keyspaces(&answer),
+        false => line::keyspaces(&answer, &server.names()?),
     })
 }
 
 /// Runs `flotilla txn`. A check that does not hold ends it with an error, after what was found.
 pub(crate) fn run_txn(args: &TxnArgs) -> Result<(), Failure> {
-    let operations = args.operations.iter().map(|text| line::operation(text));
-    let operations = operations.collect::<Result<Vec<_>, _>>();
+    let mut operations = Vec::new();
+    for text in &args.operations {
+        let operation = match args.quoted {
+            true => line::quoted_operation(text),
+            false => line::operation(text),
+        };
+        let operation = operation.map_err(Failure::Usage)?;
+        if let Some(key) = line::key_with_quote(&operation).filter(|_| !args.quoted) {
+            warn(&format!(
+                "the quote is part of the key {}; add --quoted to have quotes interpreted",
+                escaped(key)
+            ));
+        }
+        operations.push(operation);
+    }
     let request = pb::ExecuteRequest {
         keyspace: args.keyspace.clone(),
         at: args.at,
-        operations: operations.map_err(Failure::Usage)?,
+        operations,
         ..pb::ExecuteRequest::default()
     };
     let answer = args.server.execute(request.clone())?;

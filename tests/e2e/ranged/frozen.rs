@@ -25,6 +25,6 @@ fn frozen_leader_is_replaced_and_clients_fail_over_or_name_it() {
 
     let url = &fleet.cluster.urls()[frozen];
     let line = format!("txn -k bank --timeout 1 --endpoint {url}");
-    let expected = format!("{url}: no response within 1s; nothing was done");
+    let expected = format!("{url}: no answer in 1 s");
     flotilla(&line, "put a 2").with(1, &expected);
 }

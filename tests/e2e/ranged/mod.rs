@@ -9,6 +9,7 @@ mod backup;
 mod bench;
 mod client;
 mod corrupt;
+mod endpoints;
 mod fields;
 mod fleet;
 mod frozen;

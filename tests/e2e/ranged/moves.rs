@@ -76,7 +76,7 @@ fn wrong_moves_are_refused(fleet: &Fleet) {
         .ranges(0, &format!("move bank {number} {holder:x} 5"))
         .with(1, "is not a member");
     fleet
-        .ranges(0, &format!("move bank {number} {holder:x} m1"))
+        .ranges(0, &format!("move bank {number} {holder:x} nobody"))
         .with(2, "hexadecimal id");
     fleet
         .ranges(0, &format!("move other {number} {holder:x} {other:x}"))
@@ -93,7 +93,7 @@ fn leader_gives_its_replica_away_and_gets_it_back(fleet: &Fleet) {
             .ranges(from, &fleet.move_line(&before, from, to))
             .with(0, "bank: range");
         let (_, replicas) = told.split_once(", on ").unwrap();
-        let is_named = |member: usize| replicas.contains(&format!("{:x}", fleet.ids[member]));
+        let is_named = |member: usize| replicas.contains(&format!("m{member}"));
         assert!(is_named(to) && !is_named(from), "{told}");
         check_keys_of(fleet, to, latest);
         fleet.wait_for_files(from, &[]);

@@ -157,9 +157,7 @@ fn ranges_follow_a_cluster_that_grows_and_leave_a_drained_member() {
     assert!(refused.message().contains("drain"), "{refused}");
     let told = fleet.ranges(1, &drain).with(0, "holds no ranges");
     assert!(told.starts_with("ranges left on member"), "{told}");
-    fleet
-        .ranges(2, "list")
-        .with(0, &format!("member {id:x} is drained"));
+    fleet.ranges(2, "list").with(0, "member m0 is drained");
     fleet.wait_for_files(0, &[]);
     check_keys(fleet, 0, "kept");
     fleet

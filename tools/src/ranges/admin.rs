@@ -3,19 +3,20 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use flotilla_cli_common::connect::Connection;
 use flotilla_client::Client;
 use kv_server::pb_ranged as pb;
 use pb::admin_client::AdminClient;
 use pb::restore_request::Step;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
-use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::ask::ServerArgs;
 use super::line;
+use super::names::Names;
 use crate::failure::{Failure, print};
-use crate::user::{Caller, Token};
+use crate::user::Caller;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
@@ -28,10 +29,10 @@ pub(super) struct Admin {
 }
 
 impl Admin {
-    pub(super) fn new(channel: Channel, token: Token, url: String, patience: Duration) -> Self {
+    pub(super) fn new(connection: &Connection, patience: Duration) -> Self {
         Self {
-            client: AdminClient::with_interceptor(channel, token),
-            url,
+            client: AdminClient::new(connection.caller()),
+            url: connection.url.clone(),
             patience,
         }
     }
@@ -135,7 +136,7 @@ pub(super) fn list(server: &ServerArgs, keyspace: String, with_sizes: bool) -> R
     restoring.retain(|name| listed.keyspaces.iter().any(|one| one.name == *name));
     print(&match server.json {
         true => list_as_json(&listed, &restoring, &sizes),
-        false => list_as_text(&listed, &restoring, &sizes),
+        false => list_as_text(&listed, &restoring, &sizes, &server.names()?),
     })
 }
 
@@ -148,6 +149,7 @@ fn list_as_text(
     listed: &pb::RangesResponse,
     restoring: &[String],
     sizes: &BTreeMap<u64, u64>,
+    names: &Names,
 ) -> String {
     // The first lines are those of the ranges, in their order.
     let mut sizes = ranges(listed).map(|range| sizes.get(&range));
@@ -157,7 +159,7 @@ fn list_as_text(
     };
     let closed =
         (restoring.iter()).map(|name| format!("{name} is being restored, and refuses requests\n"));
-    line::keyspaces(listed)
+    line::keyspaces(listed, names)
         .lines()
         .map(with_size)
         .chain(closed)

@@ -1,38 +1,49 @@
 //! Calls to the server. One that writes has a request id, so that it can be sent again after silence.
 
+use std::cell::OnceCell;
+use std::fmt;
 use std::time::Duration;
 
 use clap::Args;
+use flotilla_cli_common::connect::{ConnectArgs, Connection, runtime};
+use flotilla_cli_common::members;
 use flotilla_client::{Client, Error, ErrorKind, Options};
 use kv_server::pb_ranged as pb;
-use multiraft::tls;
-use tonic::Code;
-use tonic::transport::Endpoint;
+use tokio::runtime::Runtime;
 
 use super::admin::Admin;
-use crate::failure::{Failure, chain};
-use crate::tls::TlsArgs;
-use crate::user::{UserArgs, log_in};
+use super::names::Names;
+use crate::failure::Failure;
 
 /// A request is sent again for so many times `--timeout`.
 const TIMEOUTS_MAX: u32 = 2;
+const OTHER_KINDS: &str = "for an etcd or Consul keyspace, use `flotilla put` and `flotilla get`";
 
 /// The server, and how it is asked.
-#[derive(Args, Clone, Debug)]
+#[derive(Args, Debug)]
 pub(super) struct ServerArgs {
-    /// Client URL of any one member
-    #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:2379")]
-    endpoint: String,
     #[command(flatten)]
-    tls: TlsArgs,
+    connect: ConnectArgs,
     /// Print JSON
     #[arg(long)]
     pub(super) json: bool,
     /// Seconds to wait for a response
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=600))]
     timeout: u64,
-    #[command(flatten)]
-    user: UserArgs,
+    #[arg(skip)]
+    session: OnceCell<Session>,
+}
+
+/// The one connection of a command, so that all its requests reach the same member after one login.
+struct Session {
+    connection: Connection,
+    runtime: Runtime,
+}
+
+impl fmt::Debug for Session {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.connection.url)
+    }
 }
 
 pub(super) fn refused(error: Error) -> Failure {
@@ -40,6 +51,27 @@ pub(super) fn refused(error: Error) -> Failure {
 }
 
 impl ServerArgs {
+    /// Connects on the first call.
+    fn session(&self) -> Result<&Session, Failure> {
+        if let Some(session) = self.session.get() {
+            return Ok(session);
+        }
+        let runtime = runtime()?;
+        let connector = self.connect.open(Duration::from_secs(self.timeout))?;
+        let connection = runtime.block_on(connector.connect())?;
+        Ok(self.session.get_or_init(|| Session {
+            connection,
+            runtime,
+        }))
+    }
+
+    /// Requests the names of the members.
+    pub(super) fn names(&self) -> Result<Names, Failure> {
+        let session = self.session()?;
+        let listed = members::list(&session.connection);
+        Ok(Names(session.runtime.block_on(listed)))
+    }
+
     /// Connects, and lets `ask` have an answer.
     fn ask<T>(&self, ask: impl AsyncFnOnce(Client) -> Result<T, Error>) -> Result<T, Failure> {
         self.connected(async |client: Client| {
@@ -49,7 +81,9 @@ impl ServerArgs {
 
     /// Names the member in an error that is not the member's own response.
     pub(super) fn explain(&self, error: Error) -> Failure {
-        let (endpoint, text) = (&self.endpoint, error.to_string());
+        let session = self.session.get();
+        let endpoint = session.map_or("", |session| session.connection.url.as_str());
+        let text = error.to_string();
         Failure::Failed(match error.kind() {
             ErrorKind::OutcomeUnknown => format!("{endpoint}: {text}"),
             ErrorKind::Unavailable if !text.starts_with("flotilla: ") => {
@@ -72,44 +106,23 @@ impl ServerArgs {
         &self,
         work: impl AsyncFnOnce(Client, Admin) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .map_err(|error| Failure::failed("starting the client runtime", error))?;
-        let user = self.user.user()?;
-        runtime.block_on(async {
-            let url = match self.endpoint.contains("://") {
-                true => self.endpoint.clone(),
-                false => format!("http://{}", self.endpoint),
-            };
-            let wrong = |error| Failure::Usage(format!("endpoint {url:?}: {error}"));
-            let endpoint = Endpoint::from_shared(url.clone()).map_err(wrong)?;
-            let timeout = Duration::from_secs(self.timeout);
-            // Longer than the client's own timeout, whose error says more.
-            let endpoint = endpoint.timeout(timeout + Duration::from_secs(1));
-            let opened = self.tls.open([&url])?;
-            let channel = tls::connect(&endpoint, opened.as_ref()).await;
-            let channel = channel
-                .map_err(|error| Failure::failed(format!("connecting to {url}"), chain(&error)))?;
-            let token = log_in(&channel, user.as_ref()).await;
-            let token = token.map_err(|status| match status.code() {
-                Code::Cancelled => {
-                    Failure::failed(format!("logging in at {url}"), status.message())
-                }
-                _ => Failure::Failed(status.message().to_owned()),
-            })?;
-            let options = Options {
-                timeout,
-                patience: timeout * TIMEOUTS_MAX,
-                ..Options::default()
-            };
-            let client = Client::with_channels([channel.clone()], options).map_err(refused)?;
-            if let Some(token) = token.text() {
-                client.set_token(token).map_err(refused)?;
-            }
-            let admin = Admin::new(channel, token, url, options.patience);
-            work(client, admin).await
-        })
+        let Session {
+            connection,
+            runtime,
+        } = self.session()?;
+        let timeout = Duration::from_secs(self.timeout);
+        let options = Options {
+            timeout,
+            patience: timeout * TIMEOUTS_MAX,
+            ..Options::default()
+        };
+        let client =
+            Client::with_channels([connection.channel.clone()], options).map_err(refused)?;
+        if let Some(token) = connection.token.text() {
+            client.set_token(token).map_err(refused)?;
+        }
+        let admin = Admin::new(connection, options.patience);
+        runtime.block_on(work(client, admin))
     }
 
     pub(super) fn create(&self, request: pb::CreateRequest) -> Result<pb::RangesResponse, Failure> {
@@ -129,6 +142,15 @@ impl ServerArgs {
         &self,
         request: pb::ExecuteRequest,
     ) -> Result<pb::ExecuteResponse, Failure> {
-        self.ask(async |client: Client| client.execute(request).await)
+        let is_default = request.keyspace == "default";
+        let failed = |error: Error| match error.kind() {
+            // The server's advice, to create the keyspace, fails for a name that another kind of keyspace has.
+            ErrorKind::NoKeyspace if is_default => Failure::Failed(format!(
+                "\"default\" is an etcd keyspace, and txn needs a ranged one; {OTHER_KINDS}"
+            )),
+            ErrorKind::NoKeyspace => Failure::Failed(format!("{error}; {OTHER_KINDS}")),
+            _ => self.explain(error),
+        };
+        self.connected(async |client: Client| client.execute(request).await.map_err(failed))
     }
 }

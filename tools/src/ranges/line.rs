@@ -11,6 +11,8 @@ use pb::operation::Op;
 use pb::result::Is as Told;
 use serde_json::{Value, json};
 
+use super::names::Names;
+use super::quoted::{self, QUOTES};
 use crate::text::escaped;
 
 pub(super) const HELP: &str = "\
@@ -25,11 +27,16 @@ Operations:
   check KEY absent        write nothing if the key exists
 
 All reads and checks see the state before the writes.
-A key cannot contain spaces or tabs: quotes inside an operation are ordinary characters.
+Without --quoted, quotes inside an operation are ordinary characters, and a key cannot contain blanks.
+With --quoted, each key and value is one word, or is enclosed in single or double quotes.
+Double quotes allow the escapes \\\", \\\\, \\n, \\r, \\t and \\xNN.
 The output escapes backslashes, control characters and invalid UTF-8; --json adds base64.
 These keys are not visible through etcd's API, so etcdctl does not show them.
 
-  flotilla txn -k bank 'check a = 5' 'put a 4' 'put b 6' 'get c'";
+  flotilla txn -k bank 'check a = 5' 'put a 4' 'put b 6' 'get c'
+  flotilla txn -k bank --quoted 'put \"my key\" \"hello world\"'";
+
+const SEE_HELP: &str = "see `flotilla txn --help`";
 
 fn is_blank(character: char) -> bool {
     character.is_ascii_whitespace()
@@ -41,47 +48,84 @@ fn first_word(text: &str) -> (&str, &str) {
     text.split_once(is_blank).unwrap_or((text, ""))
 }
 
-/// Reads an operation.
+/// Reads an operation in which quotes are ordinary characters. A value is the rest of the text, and may have blanks.
 pub(super) fn operation(text: &str) -> Result<pb::Operation, String> {
-    let wrong = || format!("{text:?} is not a valid operation; see `flotilla txn --help`");
-    let (name, rest) = first_word(text);
-    let bytes = |text: &str| Bytes::copy_from_slice(text.as_bytes());
-    let words: Vec<&str> = rest.split_ascii_whitespace().collect();
-    let op = match (name, &words[..]) {
-        ("get", [key]) => Op::Get(pb::Get { key: bytes(key) }),
-        ("scan", [] | [_] | [_, _]) => {
-            let word = |at: usize| words.get(at).map_or_else(Bytes::new, |word| bytes(word));
-            let (start, end) = (word(0), word(1));
-            let limit = 0;
+    let mut words: Vec<&str> = text.split_ascii_whitespace().collect();
+    let before_value = match words[..] {
+        ["put", _, ..] => Some(2),
+        ["check", _, "=", ..] => Some(3),
+        _ => None,
+    };
+    if let Some(count) = before_value {
+        words.truncate(count);
+        words.push((0..count).fold(text, |rest, _| first_word(rest).1));
+    }
+    let bytes = |word: &str| Bytes::copy_from_slice(word.as_bytes());
+    let words: Vec<Bytes> = words.into_iter().map(bytes).collect();
+    of_words(&words).ok_or_else(|| match text.contains(['"', '\'']) {
+        true => invalid(text, "quotes are ordinary characters without --quoted"),
+        false => invalid(text, SEE_HELP),
+    })
+}
+
+/// Reads an operation in which quotes enclose keys and values.
+pub(super) fn quoted_operation(text: &str) -> Result<pb::Operation, String> {
+    let words = quoted::words(text).map_err(|why| invalid(text, why))?;
+    of_words(&words).ok_or_else(|| invalid(text, SEE_HELP))
+}
+
+fn invalid(text: &str, advice: &str) -> String {
+    format!("{text:?} is not a valid operation; {advice}")
+}
+
+fn of_words(words: &[Bytes]) -> Option<pb::Operation> {
+    let (name, rest) = words.split_first()?;
+    let word = |at: usize| rest.get(at).cloned().unwrap_or_default();
+    let op = match (&name[..], rest.len()) {
+        (b"get", 1) => Op::Get(pb::Get { key: word(0) }),
+        (b"scan", 0..=2) => {
+            let (start, end, limit) = (word(0), word(1), 0);
             Op::Scan(pb::Scan { start, end, limit })
         }
-        ("put", [_, ..]) => {
-            // A value may have blanks, and may be empty.
-            let (key, value) = first_word(rest);
-            let (key, value) = (bytes(key), bytes(value));
+        (b"put", 1 | 2) => {
+            let (key, value) = (word(0), word(1));
             Op::Put(pb::Put { key, value })
         }
-        ("delete", [key]) => Op::Delete(pb::Delete { key: bytes(key) }),
-        ("delete-span", [start, end]) => {
-            let (start, end) = (bytes(start), bytes(end));
+        (b"delete", 1) => Op::Delete(pb::Delete { key: word(0) }),
+        // An empty bound, such as that of an unset shell variable, would delete keys without limit.
+        (b"delete-span", 2) if !rest.iter().any(Bytes::is_empty) => {
+            let (start, end) = (word(0), word(1));
             Op::DeleteSpan(pb::DeleteSpan { start, end })
         }
-        ("check", [key, is, ..]) => {
-            let is = match *is {
-                "present" if words.len() == 2 => Is::Present(true),
-                "absent" if words.len() == 2 => Is::Present(false),
-                "=" => {
-                    let (_, after_key) = first_word(rest);
-                    Is::Value(bytes(first_word(after_key).1))
-                }
-                _ => return Err(wrong()),
+        (b"check", count @ (2 | 3)) => {
+            let is = match (&rest[1][..], count) {
+                (b"present", 2) => Is::Present(true),
+                (b"absent", 2) => Is::Present(false),
+                (b"=", _) => Is::Value(word(2)),
+                _ => return None,
             };
-            let (key, end, is) = (bytes(key), Bytes::new(), Some(is));
+            let (key, end, is) = (word(0), Bytes::new(), Some(is));
             Op::Check(pb::Check { key, end, is })
         }
-        _ => return Err(wrong()),
+        _ => return None,
     };
-    Ok(pb::Operation { op: Some(op) })
+    Some(pb::Operation { op: Some(op) })
+}
+
+/// The first key or bound of an operation that begins with a quote.
+pub(super) fn key_with_quote(operation: &pb::Operation) -> Option<&Bytes> {
+    let keys = match operation.op.as_ref()? {
+        Op::Get(pb::Get { key })
+        | Op::Put(pb::Put { key, .. })
+        | Op::Delete(pb::Delete { key })
+        | Op::Check(pb::Check { key, .. }) => [key, key],
+        Op::Scan(pb::Scan { start, end, .. }) | Op::DeleteSpan(pb::DeleteSpan { start, end }) => {
+            [start, end]
+        }
+        Op::Digest(_) => return None,
+    };
+    keys.into_iter()
+        .find(|key| key.first().is_some_and(|first| QUOTES.contains(first)))
 }
 
 /// The text fields of the JSON output. They are ambiguous, so each has a field in base64 beside it.
@@ -178,29 +222,33 @@ pub(super) fn answer_as_json(answer: &pb::ExecuteResponse) -> String {
     format!("{whole}\n")
 }
 
-pub(super) fn keyspaces(answer: &pb::RangesResponse) -> String {
+pub(super) fn keyspaces(answer: &pb::RangesResponse, names: &Names) -> String {
+    let label = |id: u64| names.label(id);
     let mut text = String::new();
     for keyspace in &answer.keyspaces {
+        let bound = |bytes: &[u8], open: &str| match bytes {
+            [] => open.to_owned(),
+            _ if keyspace.hashed => {
+                let digits: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+                format!("hash 0x{digits}")
+            }
+            _ => escaped(bytes),
+        };
         for range in &keyspace.ranges {
-            let end = match range.end.is_empty() {
-                true => "the end".to_owned(),
-                false => escaped(&range.end),
-            };
-            let start = match range.start.is_empty() {
-                true => "the beginning".to_owned(),
-                false => escaped(&range.start),
-            };
+            let start = bound(&range.start, "the beginning");
+            let end = bound(&range.end, "the end");
             let leader = match range.leader {
                 0 => "no leader".to_owned(),
-                leader => format!("led by {leader:x}"),
+                leader => format!("led by {}", label(leader)),
             };
             let (name, number) = (&keyspace.name, range.number);
-            let replicas = ids(&range.replicas).join(" ");
+            let replicas: Vec<String> = range.replicas.iter().copied().map(label).collect();
+            let replicas = replicas.join(" ");
             let moving = match (range.moving_from, range.moving_to) {
                 (0, 0) => String::new(),
-                (0, to) => format!(", being copied to {to:x}"),
-                (from, 0) => format!(", leaving {from:x}"),
-                (from, to) => format!(", moving from {from:x} to {to:x}"),
+                (0, to) => format!(", being copied to {}", label(to)),
+                (from, 0) => format!(", leaving {}", label(from)),
+                (from, to) => format!(", moving from {} to {}", label(from), label(to)),
             };
             writeln!(
                 text,
@@ -210,7 +258,7 @@ pub(super) fn keyspaces(answer: &pb::RangesResponse) -> String {
         }
     }
     for member in &answer.drained {
-        writeln!(text, "member {member:x} is drained").expect("a string takes all");
+        writeln!(text, "member {} is drained", label(*member)).expect("a string takes all");
     }
     text
 }
@@ -291,6 +339,24 @@ mod tests {
     }
 
     #[test]
+    fn quoted_operation_takes_one_word_for_each_key_and_value() {
+        for (quoted, plain) in [
+            ("put 'a' \"b c\"", "put a b c"),
+            ("put a ''", "put a"),
+            ("check \"a\" = 'b c'", "check a = b c"),
+            ("delete-span 'a' 'b'", "delete-span a b"),
+        ] {
+            assert_eq!(quoted_operation(quoted), operation(plain));
+        }
+        for wrong in ["put a b c", "check a = b c", "delete-span a ''"] {
+            assert!(quoted_operation(wrong).is_err(), "{wrong}");
+        }
+        let warns = |text: &str| key_with_quote(&operation(text).unwrap()).is_some();
+        assert!(warns("put 'a b' c") && warns("scan a \"b\""));
+        assert!(!warns("put a \"b\"") && !warns("get it's"));
+    }
+
+    #[test]
     fn list_shows_replicas_moves_and_drained_members() {
         let range = |(moving_from, moving_to)| pb::Range {
             number: 7,
@@ -312,7 +378,7 @@ mod tests {
         let text = format!(
             "{same}\n{same}, moving from b to c\n{same}, being copied to c\n{same}, leaving b\nmember b is drained\n"
         );
-        assert_eq!(keyspaces(&answer), text);
+        assert_eq!(keyspaces(&answer, &Names(Ok(Vec::new()))), text);
         let line: Value = serde_json::from_str(&keyspaces_as_json(&answer)).unwrap();
         assert_eq!(line["drained"], json!(["b"]));
         let moving = |at: usize| &line["ranges"][at]["moving_to"];

@@ -70,7 +70,7 @@ pub(super) fn move_replica(
 }
 
 /// Marks a member as drained, and waits until it holds no range.
-pub(super) fn drain(server: &ServerArgs, member: u64) -> Result<(), Failure> {
+pub(super) fn drain(server: &ServerArgs, member: u64, label: &str) -> Result<(), Failure> {
     let holds = |range: &&pb::Range| {
         range.replicas.contains(&member) || [range.moving_from, range.moving_to].contains(&member)
     };
@@ -90,7 +90,7 @@ pub(super) fn drain(server: &ServerArgs, member: u64) -> Result<(), Failure> {
             }
             if !listed.drained.contains(&member) {
                 return Err(Failure::Failed(format!(
-                    "the drain of member {member:x} was cancelled; ranges left on it: {held}"
+                    "the drain of member {label} was cancelled; ranges left on it: {held}"
                 )));
             }
             if held != told || told_at.elapsed() >= STALL {
@@ -98,7 +98,7 @@ pub(super) fn drain(server: &ServerArgs, member: u64) -> Result<(), Failure> {
                     true => "; a move needs a majority of the range's replicas, and another member that runs",
                     false => "",
                 };
-                tell(format!("ranges left on member {member:x}: {held}{hint}\n"))?;
+                tell(format!("ranges left on member {label}: {held}{hint}\n"))?;
                 (told, told_at) = (held, Instant::now());
             }
             sleep(LOOK_EVERY).await;
@@ -110,19 +110,19 @@ pub(super) fn drain(server: &ServerArgs, member: u64) -> Result<(), Failure> {
             "{}\n",
             json!({"member": format!("{member:x}"), "drained": true})
         ),
-        false => format!("member {member:x} holds no ranges, and can be removed\n"),
+        false => format!("member {label} holds no ranges, and can be removed\n"),
     })
 }
 
 /// Takes the mark of a drain back.
-pub(super) fn undrain(server: &ServerArgs, member: u64) -> Result<(), Failure> {
+pub(super) fn undrain(server: &ServerArgs, member: u64, label: &str) -> Result<(), Failure> {
     server.change("", Change::Undrain(member))?;
     print(&match server.json {
         true => format!(
             "{}\n",
             json!({"member": format!("{member:x}"), "drained": false})
         ),
-        false => format!("member {member:x} may hold ranges again\n"),
+        false => format!("member {label} may hold ranges again\n"),
     })
 }
 

@@ -41,7 +41,7 @@ fn silent(member: NodeId) -> RangedError {
 
 fn no_member<T>(member: NodeId) -> Result<T, RangedError> {
     invalid(format!(
-        "{:x} is not a member, or has never started; \"etcdctl member list\" lists the members",
+        "{:x} is not a member, or has never started; \"flotilla member list\" lists the members",
         member.0
     ))
 }

@@ -26,12 +26,8 @@ RestartSec=10s
 LimitNOFILE=40000
 ";
 
-/// The unit of docs/OPERATIONS.md.
-fn of_ours() -> &'static str {
-    let page = include_str!("../../../docs/OPERATIONS.md");
-    let (_, unit) = page.split_once("```ini\n").unwrap();
-    unit.split_once("```").unwrap().0
-}
+/// The unit that Flotilla's packages install.
+const OF_OURS: &str = include_str!("../../../tools/dist/flotilla.service");
 
 /// All values of a key of a unit.
 fn values<'a>(unit: &'a str, key: &str) -> Vec<&'a str> {
@@ -72,7 +68,7 @@ fn unit_of_type_notify_hears_when_the_server_serves_reloads_and_stops() {
     let by_name = UnixDatagram::bind_addr(&by_name).unwrap();
     for (unit, manager, socket) in [
         (OF_ETCD, by_path, path),
-        (of_ours(), by_name, format!("@{name}")),
+        (OF_OURS, by_name, format!("@{name}")),
     ] {
         manager.set_read_timeout(Some(PATIENCE)).unwrap();
         let heard = || {

@@ -13,6 +13,10 @@ pub(crate) struct PeerOptions(());
 pub(crate) struct Bound;
 
 impl PeerOptions {
+    pub(crate) fn has_peers(&self) -> bool {
+        false
+    }
+
     pub(crate) fn bind(&self) -> Result<Bound> {
         Ok(Bound)
     }

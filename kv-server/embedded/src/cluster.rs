@@ -172,6 +172,10 @@ pub(crate) struct Bound {
 }
 
 impl PeerOptions {
+    pub(crate) fn has_peers(&self) -> bool {
+        self.listen.is_some() || self.join.is_some()
+    }
+
     /// Binds the socket for other members, if there is to be one.
     pub(crate) fn bind(&self) -> Result<Bound> {
         let certificates = self.certificates.as_ref();
@@ -310,6 +314,7 @@ impl Cluster {
     /// # Errors
     /// [`ErrorKind::Invalid`] for an URL that cannot be listened on, and when members are listened to already.
     pub fn listen(&self, peer_url: &str) -> Result<String> {
+        self.db.shared().check_writable()?;
         let options = PeerOptions {
             listen: Some(peer_url.to_owned()),
             ..PeerOptions::default()
@@ -451,6 +456,7 @@ impl Cluster {
 
     /// Asks the leader for a change, again as long as it may become possible. Gives all members as they are then.
     fn change(&self, op: Op) -> Result<Vec<Member>> {
+        self.db.shared().check_writable()?;
         // With one number, so that a change that was made is not made twice.
         let request = flotilla_node::random_id()?.unsigned_abs();
         let op = Some(op);

@@ -13,14 +13,16 @@ use flotilla_keyspace::mvcc::{CommandResult, Store, check_put, may_put};
 use flotilla_keyspace::watch::WatchHub;
 use flotilla_keyspace::{LocalKeyspace, reply};
 use flotilla_node::{
-    GroupReplica, Identity, InitialState, Node, NodeConfig, NodeOptions, Observers,
+    GroupReplica, Identity, InitialState, Node, NodeConfig, NodeError, NodeOptions, Observers,
 };
 use flotilla_proto::command::{Command, command::Op};
 use flotilla_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use flotilla_proto::etcdserverpb::{
     CompactionRequest, Compare, DeleteRangeRequest, PutRequest, ResponseHeader, TxnRequest,
 };
+use raft_log::GroupId;
 use raft_log::vfs::{RealFs, SharedVfs};
+use tempfile::TempDir;
 
 use crate::batch::{Batch, operations};
 use crate::cluster::Bound;
@@ -99,13 +101,36 @@ impl Db {
         Options::default()
     }
 
-    pub(crate) fn open_with(dir: &Path, options: Options) -> Result<Self> {
+    /// Opens an empty database in a new temporary directory, for tests. The directory is removed when the database is closed or its last
+    /// handle is dropped, but not if the process is killed.
+    ///
+    /// ```
+    /// let db = flotilla::Db::temporary()?;
+    /// db.put("a", "1")?;
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// [`ErrorKind::Failed`] when the directory cannot be created, and as for [`Db::open`].
+    pub fn temporary() -> Result<Self> {
+        Self::options().open_temporary()
+    }
+
+    pub(crate) fn open_with(
+        dir: &Path,
+        options: Options,
+        temporary: Option<TempDir>,
+    ) -> Result<Self> {
+        if options.read_only && options.peers.has_peers() {
+            let text = "a read-only database cannot be a member of a cluster: remove `Options::listen` and `Options::join`";
+            return Err(Error::new(ErrorKind::Invalid, text));
+        }
         let vfs: SharedVfs = Arc::new(RealFs::new());
         let dir = vfs.absolute(dir).map_err(|error| {
             let text = format!("cannot find {}: {error}", dir.display());
             Error::new(ErrorKind::Failed, text)
         })?;
-        if !options.create && Identity::read(vfs.as_ref(), &dir)?.is_none() {
+        if (options.read_only || !options.create) && Identity::read(vfs.as_ref(), &dir)?.is_none() {
             let text = format!(
                 "{} contains no database, and the options do not allow creating one",
                 dir.display()
@@ -129,7 +154,7 @@ impl Db {
             return Err(Error::new(ErrorKind::NoLeader, text));
         }
         let keep = node.kept_revisions();
-        let shared = Shared::new(node, dir, options.batch_bytes_max, failing, syncs);
+        let shared = Shared::new(node, dir, temporary, &options, failing, syncs);
         let keyspace = shared.with_node(|node| Ok(keyspaces.begin(node, keep)))?;
         let db = Self {
             shared: Arc::new(shared),
@@ -151,13 +176,16 @@ impl Db {
     /// ```
     ///
     /// # Errors
-    /// [`ErrorKind::Invalid`] for a name that is none: letters `a` to `z`, digits and `-`, at most 63 of them.
+    /// [`ErrorKind::Invalid`] for a name that is none: letters `a` to `z`, digits and `-`, at most 63 of them; and for the name of a
+    /// Consul datacenter. [`ErrorKind::Missing`] when a read-only database has no such keyspace.
     pub fn keyspace(&self, name: &str) -> Result<Self> {
         let keyspaces = self.shared.keyspaces();
         let keyspace = match keyspaces.get(name) {
             Some(keyspace) => keyspace,
             None => {
-                self.shared.with_node(|node| keyspaces.ask(node, name))?;
+                let may_create = !self.shared.is_read_only;
+                self.shared
+                    .with_node(|node| keyspaces.ask(node, name, may_create))?;
                 keyspaces.wait(name, || self.shared.check())?
             }
         };
@@ -559,7 +587,6 @@ impl Db {
     }
 
     /// The same database with its first keyspace, which knows the members.
-    #[cfg(feature = "cluster")]
     pub(crate) fn first(&self) -> Self {
         let shared = Arc::clone(&self.shared);
         let keyspace = shared.keyspaces().first();
@@ -601,9 +628,19 @@ impl Db {
         }
     }
 
+    /// Completes when the local state of a group holds all that was acknowledged before this call.
+    pub(crate) async fn read_barrier(&self, group: GroupId) -> Result<()> {
+        let (sender, answer) = reply::channel();
+        let reply = Box::new(move |done| sender.send(done));
+        self.keyspace.handle.read_barrier(group, reply);
+        let done = answer.await.unwrap_or(Err(multiraft::HostError::Stopped));
+        done.map_err(|error| self.shared.explain(error))
+    }
+
     /// A command as the log has it, if it may have so many bytes, and there is room for what it adds. With `may_block` it waits while
     /// room is being made.
     fn payload(&self, command: &Command, may_block: bool) -> Result<Bytes> {
+        self.shared.check_writable()?;
         self.keyspace.check_sound()?;
         let payload = self.keyspace.encode(command);
         let (bytes, most) = (payload.len(), self.shared.batch_bytes_max);
@@ -738,7 +775,6 @@ fn start(
     syncs: &Arc<Syncs>,
 ) -> Result<Node> {
     let mut config = NodeConfig::alone(dir);
-    config.upkeep.quota_bytes = options.quota;
     let settings = NodeOptions::default().memory(options.memory.unwrap_or(MEMORY));
     let settings = peers.settle(&mut config, settings);
     if let Some(name) = name {
@@ -749,7 +785,12 @@ fn start(
         InitialState::New => HISTORY,
         InitialState::Existing => 0,
     };
-    let settings = settings.history(options.history.map(revisions), of_new);
+    let settings = if options.read_only {
+        settings.read_only()
+    } else {
+        config.upkeep.quota_bytes = options.quota;
+        settings.history(options.history.map(revisions), of_new)
+    };
     let failing = failing.clone();
     let on_failure = move |cause: &str| failing.report(cause);
     let for_syncs = Arc::clone(syncs);
@@ -758,5 +799,14 @@ fn start(
         flush: Arc::new(|_| ()),
     };
     let started = Node::start_with(&config, settings, Box::new(on_failure), observers);
-    Ok(started?)
+    started.map_err(|error| match error {
+        NodeError::NotAlone { dir } if options.read_only => {
+            let text = format!(
+                "{} belongs to a member of a multi-node cluster and may lack acknowledged writes; read through a running member instead",
+                dir.display()
+            );
+            Error::new(ErrorKind::Invalid, text)
+        }
+        error => error.into(),
+    })
 }

@@ -44,12 +44,16 @@ pub enum ErrorKind {
     Closed,
     /// An error of the program's own, from within a transaction.
     Other,
+    /// The database was opened with [`Options::read_only`](crate::Options::read_only), and the call would change it.
+    ReadOnly,
 }
 
 struct Inner {
     kind: ErrorKind,
     message: String,
     source: Option<Box<dyn StdError + Send + Sync>>,
+    /// The call did a part of its work.
+    is_partial: bool,
 }
 
 /// Why a call did not do what was asked.
@@ -61,6 +65,7 @@ impl Error {
             kind,
             message: message.into(),
             source: None,
+            is_partial: false,
         }))
     }
 
@@ -78,6 +83,7 @@ impl Error {
             kind: ErrorKind::Other,
             message: source.to_string(),
             source: Some(source),
+            is_partial: false,
         }))
     }
 
@@ -86,7 +92,15 @@ impl Error {
             kind,
             message: source.to_string(),
             source: Some(Box::new(source)),
+            is_partial: false,
         }))
+    }
+
+    /// Adds what the call had done before it failed.
+    pub(crate) fn after(mut self, done: &str) -> Self {
+        self.0.message = format!("{}; {done}", self.0.message);
+        self.0.is_partial = true;
+        self
     }
 
     /// Its kind.
@@ -99,7 +113,7 @@ impl Error {
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         use ErrorKind::{Busy, Conflict, InUse, NoLeader, NoSpace};
-        matches!(self.kind(), Busy | Conflict | InUse | NoLeader | NoSpace)
+        !self.0.is_partial && matches!(self.kind(), Busy | Conflict | InUse | NoLeader | NoSpace)
     }
 }
 
@@ -195,6 +209,12 @@ impl From<NodeError> for Error {
                     .is_some_and(raft_log::vfs::is_out_of_space) =>
             {
                 ErrorKind::NoSpace
+            }
+            NodeError::Engine(error)
+                if (error.source.downcast_ref::<std::io::Error>())
+                    .is_some_and(|error| error.kind() == std::io::ErrorKind::InvalidData) =>
+            {
+                ErrorKind::Damaged
             }
             error if error.is_damage() => ErrorKind::Damaged,
             NodeError::Initial(_) | NodeError::Config(_) => ErrorKind::Invalid,

@@ -11,7 +11,7 @@ use flotilla_keyspace::auth::Access;
 use flotilla_keyspace::mvcc::{self, KEYSPACES_MAX, KvStateMachine, Store};
 use flotilla_keyspace::watch::WatchHub;
 use flotilla_keyspace::{Keyspace as _, LocalKeyspace, LocalState, ScanPool};
-use flotilla_node::{Front, GroupReplica, Node, NodeView, WantedKeyspace};
+use flotilla_node::{Front, GroupReplica, KeyspaceKind, Node, NodeView, WantedKeyspace};
 use flotilla_proto::command::{Command, command::Op};
 use flotilla_proto::etcdserverpb::CompactionRequest;
 use multiraft::{HostHandle, Proposer};
@@ -22,7 +22,7 @@ use crate::room::Room;
 use crate::{Error, ErrorKind, Result};
 
 /// The name of the database that [`crate::Db::open`] gives.
-const DEFAULT: &str = "default";
+pub(crate) const DEFAULT: &str = "default";
 /// Revisions that are removed at a time, at least: each removal is an entry of the log.
 const TRIM_REVISIONS_MIN: i64 = 1_000;
 /// How often a thread that waits for a new database looks whether there still is somebody to make it.
@@ -170,6 +170,12 @@ impl Keyspace {
     }
 }
 
+/// The error of a read-only database for a keyspace that it does not have.
+pub(crate) fn cannot_create(name: &str) -> Error {
+    let text = format!("there is no keyspace {name:?}, and a read-only database cannot create it");
+    Error::new(ErrorKind::Missing, text)
+}
+
 #[derive(Default)]
 struct Known {
     /// The node looks after keyspaces.
@@ -206,7 +212,6 @@ impl Keyspaces {
     }
 
     /// The default one of an open database.
-    #[cfg(feature = "cluster")]
     pub(crate) fn first(&self) -> Arc<Keyspace> {
         Arc::clone(&self.lock().open[DEFAULT])
     }
@@ -237,13 +242,20 @@ impl Keyspaces {
     }
 
     /// Asks the node for one that is not open.
-    pub(crate) fn ask(&self, node: &mut Node, name: &str) -> Result<()> {
+    pub(crate) fn ask(&self, node: &mut Node, name: &str, may_create: bool) -> Result<()> {
         mvcc::check_keyspace_name(name).map_err(|error| Error::new(ErrorKind::Invalid, error))?;
         let known = self.lock();
         let default = &known.open[DEFAULT];
-        // A refused registration is tried again for ever, which no caller is to wait for.
-        default.check(NAME_BYTES)?;
+        default.check_sound()?;
         let registered = default.store.keyspaces();
+        match registered.get(name) {
+            // The node would stop keeping all keyspaces for a name of another kind.
+            Some(found) => mvcc::check_kind(found, KeyspaceKind::Etcd)
+                .map_err(|error| Error::new(ErrorKind::Invalid, error))?,
+            // A refused registration is tried again for ever, which no caller is to wait for.
+            None if may_create => default.check(NAME_BYTES)?,
+            None => return Err(cannot_create(name)),
+        }
         if registered.len() >= KEYSPACES_MAX && !registered.contains_key(name) {
             let text = format!("the limit of {KEYSPACES_MAX} databases has been reached");
             return Err(Error::new(ErrorKind::Invalid, text));

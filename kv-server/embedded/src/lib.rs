@@ -30,6 +30,7 @@
 //! this program does not have it open.
 mod backup;
 mod batch;
+mod catalog;
 #[cfg(feature = "cluster")]
 mod cluster;
 #[cfg(not(feature = "cluster"))]
@@ -45,6 +46,7 @@ mod json;
 mod keys;
 mod keyspaces;
 mod lease;
+mod load;
 mod options;
 mod pending;
 mod ranged;
@@ -60,6 +62,7 @@ mod watch;
 
 pub use batch::Batch;
 pub use bytes::Bytes;
+pub use catalog::{KeyspaceInfo, KeyspaceKind};
 #[cfg(feature = "cluster")]
 pub use cluster::{Certificates, Cluster, Member};
 pub use db::Db;

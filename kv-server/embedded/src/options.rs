@@ -1,5 +1,7 @@
 //! How a directory is opened.
 
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +9,7 @@ use std::time::Duration;
 use flotilla_keyspace::mvcc::KEY_BYTES_MAX;
 
 use crate::cluster::PeerOptions;
-use crate::{Db, Result};
+use crate::{Db, Error, ErrorKind, Result};
 
 /// Bytes of one write, unless told otherwise.
 const BATCH_BYTES: usize = 16 << 20;
@@ -39,6 +41,7 @@ pub(crate) type OnFailure = Arc<dyn Fn(&str) + Send + Sync>;
 #[must_use = "`open` opens the directory"]
 pub struct Options {
     pub(crate) create: bool,
+    pub(crate) read_only: bool,
     pub(crate) wait_for_lock: Duration,
     pub(crate) history: Option<Keep>,
     pub(crate) memory: Option<u64>,
@@ -52,6 +55,7 @@ impl Default for Options {
     fn default() -> Self {
         Self {
             create: true,
+            read_only: false,
             wait_for_lock: Duration::ZERO,
             history: None,
             memory: None,
@@ -67,6 +71,7 @@ impl std::fmt::Debug for Options {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Options")
             .field("create", &self.create)
+            .field("read_only", &self.read_only)
             .field("history", &self.history)
             .field("memory", &self.memory)
             .finish_non_exhaustive()
@@ -77,6 +82,29 @@ impl Options {
     /// Whether a database is created where there is none. Default yes.
     pub fn create(mut self, create: bool) -> Self {
         self.create = create;
+        self
+    }
+
+    /// Opens an existing database without changing any file, so the directory needs no write permission. Default no.
+    ///
+    /// Reads see every acknowledged write, also after a crash. Writes fail with [`ErrorKind::ReadOnly`], and leases do not expire.
+    /// Any number of readers can share a directory, but not with a writer. [`Options::create`], [`Options::history`] and [`Options::quota`]
+    /// have no effect. The directory of a member of a multi-node cluster is refused, because it may lack acknowledged writes.
+    ///
+    /// Crash recovery and the migration of an older format happen in memory. If they need more than 256 MiB, or [`Options::memory`] if
+    /// that is more, the database fails with a message that says so.
+    ///
+    /// ```
+    /// # let dir = tempfile::tempdir().unwrap();
+    /// use flotilla::{Db, ErrorKind};
+    /// Db::open(dir.path())?.put("a", "1")?;
+    /// let db = Db::options().read_only(true).open(dir.path())?;
+    /// assert_eq!(db.get("a")?, Some("1".into()));
+    /// assert_eq!(db.put("a", "2").unwrap_err().kind(), ErrorKind::ReadOnly);
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    pub fn read_only(mut self, read_only: bool) -> Self {
+        self.read_only = read_only;
         self
     }
 
@@ -99,7 +127,7 @@ impl Options {
         self
     }
 
-    /// Bytes that the data may take on disk; writes that would add more are refused with [`ErrorKind::NoSpace`](crate::ErrorKind).
+    /// Bytes that the data may take on disk; writes that would add more are refused with [`ErrorKind::NoSpace`].
     /// Default 0: no limit but the disk's.
     ///
     /// Before it refuses a write, the database compacts the history that [`Options::history`] does not ask for. [`Db::submit`] does not
@@ -126,6 +154,22 @@ impl Options {
     /// # Errors
     /// As for [`Db::open`].
     pub fn open(self, dir: impl AsRef<Path>) -> Result<Db> {
-        Db::open_with(dir.as_ref(), self)
+        Db::open_with(dir.as_ref(), self, None)
+    }
+
+    /// As [`Db::temporary`], with these options.
+    ///
+    /// # Errors
+    /// As for [`Db::temporary`].
+    pub fn open_temporary(self) -> Result<Db> {
+        let mut builder = tempfile::Builder::new();
+        let private = Permissions::from_mode(0o700);
+        let made = builder.prefix("flotilla-").permissions(private).tempdir();
+        let dir = made.map_err(|error| {
+            let text = format!("cannot create a temporary directory; check TMPDIR: {error}");
+            Error::new(ErrorKind::Failed, text)
+        })?;
+        let path = dir.path().to_owned();
+        Db::open_with(&path, self, Some(dir))
     }
 }

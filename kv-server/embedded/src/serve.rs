@@ -67,6 +67,7 @@ impl Db {
 
     fn serve_on(&self, socket: TcpListener) -> Result<Server> {
         // Also under the CORRUPT alarm, which an operator clears through this server.
+        self.shared().check_writable()?;
         self.catch_up()?;
         let front = self.keyspace_parts().front.clone();
         let shared = self.with_ranges()?;

@@ -9,16 +9,20 @@ use std::time::Duration;
 use flotilla_keyspace::durations::Durations;
 use flotilla_node::Node;
 use multiraft::HostError;
+use tempfile::TempDir;
 
 use crate::held::Held;
 use crate::keyspaces::Keyspaces;
-use crate::options::OnFailure;
+use crate::options::{OnFailure, Options};
 use crate::{Error, ErrorKind, Result};
 
 /// The node ends with the last handle.
 pub(crate) struct Shared {
     node: Mutex<Option<Node>>,
     pub(crate) dir: PathBuf,
+    /// Removes the directory of a temporary database, after the node has ended.
+    temporary: Mutex<Option<TempDir>>,
+    pub(crate) is_read_only: bool,
     pub(crate) batch_bytes_max: usize,
     pub(crate) failing: Failing,
     pub(crate) syncs: Arc<Syncs>,
@@ -84,7 +88,8 @@ impl Shared {
     pub(crate) fn new(
         node: Node,
         dir: PathBuf,
-        batch_bytes_max: usize,
+        temporary: Option<TempDir>,
+        options: &Options,
         failing: Failing,
         syncs: Arc<Syncs>,
     ) -> Self {
@@ -92,7 +97,9 @@ impl Shared {
             puts: node.monitor().puts(),
             node: Mutex::new(Some(node)),
             dir,
-            batch_bytes_max,
+            temporary: Mutex::new(temporary),
+            is_read_only: options.read_only,
+            batch_bytes_max: options.batch_bytes_max,
             failing,
             syncs,
             turns: Turns::default(),
@@ -125,6 +132,23 @@ impl Shared {
             true => Err(self.ended()),
             false => Ok(()),
         }
+    }
+
+    /// Refuses a change to a database that is open read-only.
+    pub(crate) fn check_writable(&self) -> Result<()> {
+        if !self.is_read_only {
+            return Ok(());
+        }
+        let dir = self.dir.display();
+        let text = format!(
+            "{dir} is open read-only; open it without `Options::read_only` to change or serve it"
+        );
+        Err(Error::new(ErrorKind::ReadOnly, text))
+    }
+
+    fn take_temporary(&self) -> Option<TempDir> {
+        let temporary = self.temporary.lock();
+        temporary.unwrap_or_else(PoisonError::into_inner).take()
     }
 
     fn ended(&self) -> Error {
@@ -167,14 +191,18 @@ impl Shared {
         let Some(node) = held.take() else {
             return Ok(());
         };
-        end(node)
+        end(node, self.take_temporary())
     }
 }
 
-fn end(node: Node) -> Result<()> {
+fn end(node: Node, temporary: Option<TempDir>) -> Result<()> {
     node.hand_over();
     node.close_watches();
-    node.stop().map_err(Error::from)
+    node.stop()?;
+    temporary.map_or(Ok(()), TempDir::close).map_err(|error| {
+        let text = format!("cannot remove the temporary directory: {error}");
+        Error::new(ErrorKind::Failed, text)
+    })
 }
 
 /// Directories of this process that are being closed in the background.
@@ -205,8 +233,9 @@ impl Drop for Shared {
     fn drop(&mut self) {
         let node = self.lock().take();
         let Some(node) = node else { return };
+        let temporary = self.take_temporary();
         // Failures are logged by the node; all that was acknowledged is in its log.
-        let end = move || drop(end(node));
+        let end = move || drop(end(node, temporary));
         // A waker may drop the last handle, on a thread of the node that cannot wait for its own end. A program's thread may have such a
         // name too, so the next `open` waits for the close.
         let own = thread::current();

@@ -17,6 +17,7 @@ use tracing::warn;
 use super::config::NodeConfig;
 use super::error::NodeError;
 use super::identity::{FORMAT_ENGINE, IdentityError, raise_format};
+use super::overlay::Overlay;
 use flotilla_engine::lsm::{LsmEngine, LsmOptions, RESERVE};
 use flotilla_engine::{Engine, EngineError, Trouble};
 use flotilla_keyspace::mvcc::Survey;
@@ -53,6 +54,29 @@ pub(super) fn open(
     let aside = move_aside(&config.data_dir, &dir)?;
     warn!(%error, moved_to = %aside, "cannot open the storage engine; rebuilding it from the log, or from a snapshot and the log");
     Ok(open_claimed(vfs, &config.data_dir, options)?)
+}
+
+/// Opens the engine on an overlay of at most `limit` bytes, where it also migrates an older format. A damaged engine is not rebuilt.
+pub(super) fn open_read_only(
+    data_dir: &Path,
+    limit: u64,
+    options: LsmOptions,
+) -> Result<Arc<dyn Engine>, NodeError> {
+    // With this much free space the engine accepts the log's tail, but starts no large merge.
+    let overlay = Arc::new(Overlay::new(limit, options.memtable_bytes));
+    match LsmEngine::open_in(overlay, &data_dir.join("engine"), options, &mut || Ok(())) {
+        Ok(engine) => Ok(Arc::new(engine)),
+        Err(error) if error.trouble() == Trouble::Damage => {
+            let text = format!(
+                "{error}; open the directory, or a copy of it, for writing, which rebuilds the engine if the log allows it"
+            );
+            Err(NodeError::Engine(EngineError {
+                context: "open the engine read-only".to_owned(),
+                source: Box::new(io::Error::new(io::ErrorKind::InvalidData, text)),
+            }))
+        }
+        Err(error) => Err(NodeError::Engine(error)),
+    }
 }
 
 /// Opens the engine of a locked data directory, and creates or migrates it if necessary. `IDENTITY` gets the engine's format before

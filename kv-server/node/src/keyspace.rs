@@ -7,6 +7,7 @@ use multiraft::forward::Outcomes;
 use multiraft::{HostHandle, Tasks, restore};
 use raft_log::snapshot::SnapshotStore;
 use raft_log::{GroupId, Log, NodeId};
+use raft_node::TickContext;
 use raft_node::core::Membership;
 use raft_node::driver::{Group, GroupConfig, bootstrap};
 use tracing::info;
@@ -26,7 +27,8 @@ use flotilla_keyspace::auth::TokenTable;
 use flotilla_keyspace::key_readers::KeyReaders;
 use flotilla_keyspace::lease::{LeaseCalls, Lessor, StateReports};
 use flotilla_keyspace::mvcc::{
-    CommandOutput, KvOptions, KvStateMachine, RangeCache, Sinks, Store, first_members,
+    CommandOutput, KvOptions, KvStateMachine, LeaseInfo, LeaseSink, RangeCache, Sinks, Store,
+    first_members,
 };
 use flotilla_keyspace::upkeep::StateChecks;
 use flotilla_keyspace::watch::WatchHub;
@@ -88,6 +90,7 @@ pub(super) struct NodeContext {
     /// The number of this run.
     pub(super) boot: u64,
     pub(super) memory: crate::options::Shares,
+    pub(super) is_read_only: bool,
     /// Keys of all keyspaces that ranges find in memory.
     pub(super) ranges: Arc<RangeCache>,
     pub(super) engine: Arc<dyn Engine>,
@@ -113,6 +116,23 @@ pub(super) struct Opened {
     pub(super) cuts: Arc<Cuts>,
 }
 
+/// Takes the lessor's place after a read-only start, whose keys must stay as they are on disk.
+struct NoExpiry;
+
+impl LeaseSink for NoExpiry {
+    fn granted(&self, _: LeaseInfo) {}
+
+    fn revoked(&self, _: i64) {}
+
+    fn checkpointed(&self, _: i64, _: Option<i64>) {}
+
+    fn tick(&self, _: TickContext, _: &mut Vec<bytes::Bytes>) {}
+
+    fn next_deadline(&self) -> Option<u64> {
+        None
+    }
+}
+
 impl NodeContext {
     /// Joins log and state machine of a group; one that is not in the log begins there, durably.
     pub(super) fn open(
@@ -125,7 +145,10 @@ impl NodeContext {
         let lessor = Arc::new(Lessor::new());
         let sinks = Sinks {
             events: hub.clone(),
-            leases: lessor.clone(),
+            leases: match self.is_read_only {
+                true => Arc::new(NoExpiry),
+                false => lessor.clone(),
+            },
         };
         let options = KvOptions {
             group,
@@ -207,6 +230,9 @@ impl NodeContext {
             replica: replica.clone(),
             reports: Arc::clone(&keyspace.reports),
         });
+        if self.is_read_only {
+            return;
+        }
         let parts = upkeep::Parts {
             member: self.member,
             kind: keyspace.kind,

@@ -41,6 +41,7 @@ mod net;
 #[path = "alone.rs"]
 mod net;
 mod options;
+mod overlay;
 mod owner;
 mod pacer;
 mod peers;
@@ -91,6 +92,7 @@ use health::{Counters, Events, Health, Monitor, Sources};
 use keyspace::{GroupBootstrap, NodeContext, Opened};
 use keyspaces::{Hosted, other_groups};
 use net::Network;
+use overlay::Overlay;
 use owner::identify;
 use pacer::{Pacer, SNAPSHOT_MADE_BYTES_PER_SECOND};
 use quota::SharedDirectory;
@@ -181,6 +183,7 @@ impl Node {
         let counters = Arc::<Counters>::default();
         let observers = observed(observers, &counters);
         let vfs: SharedVfs = match &options.disk {
+            _ if options.read_only => Arc::new(Overlay::new(options.overlay_bytes(), u64::MAX)),
             Some(disk) => (disk.0)(observers.sync),
             None => Arc::new(RealFs::with_observer(observers.sync)),
         };
@@ -199,7 +202,7 @@ impl Node {
         let lock = vfs
             .lock(&lock_path)
             .map_err(|error| NodeError::lock(dir, error))?;
-        if is_open_to_others(dir).unwrap_or(false) {
+        if !options.read_only && is_open_to_others(dir).unwrap_or(false) {
             warn!(
                 "other users of this machine may be able to read the data: restrict access with `chmod -R go= '{}'`",
                 dir.display()
@@ -252,7 +255,10 @@ impl Node {
             observe_flush: FlushObserver(Some(observers.flush)),
             ..memory.engine()
         };
-        let engine = engine::open(&vfs, config, &log, &snapshots, for_engine)?;
+        let engine = match options.read_only {
+            true => engine::open_read_only(dir, options.overlay_bytes(), for_engine)?,
+            false => engine::open(&vfs, config, &log, &snapshots, for_engine)?,
+        };
         let survey = Survey::of(engine.as_ref())?;
         let log = repair::reach(&vfs, (config, &for_log), &identity, &peers, log, &survey)?;
         check_log(&log)?;
@@ -267,6 +273,7 @@ impl Node {
         let outcomes = Arc::new(Outcomes::new(identity.member, boot));
         let context = Arc::new(NodeContext {
             memory,
+            is_read_only: options.read_only,
             ranges: Arc::new(RangeCache::new(memory.ranges as usize)),
             config: config.clone(),
             member: identity.member,
@@ -520,6 +527,12 @@ impl Node {
                 )
             })
             .is_ok()
+    }
+
+    /// The applied state of a keyspace beside the default one; none until this member has started its group.
+    #[must_use]
+    pub fn store_of(&self, group: raft_log::GroupId) -> Option<Arc<mvcc::Store>> {
+        Some(self.running.hosted.get(group)?.store)
     }
 
     /// All ranged keyspaces of the cluster.

@@ -19,6 +19,8 @@ const MEMORY_MIN: u64 = 4 * MIB;
 const MEMTABLES_MAX: u64 = 64 * MIB;
 const LOG_CACHE_MAX: u64 = 32 * MIB;
 const EVENTS_MAX: u64 = 16 * MIB;
+/// Holds what any crash leaves to replay, with room to spare.
+const OVERLAY_MIN: u64 = 256 * MIB;
 
 /// Settings of [`Node::start_with`](super::Node::start_with).
 #[derive(Clone, Debug, Default)]
@@ -26,6 +28,7 @@ const EVENTS_MAX: u64 = 16 * MIB;
 pub struct NodeOptions {
     memory: Option<u64>,
     alone: bool,
+    pub(super) read_only: bool,
     pub(super) joins: Option<String>,
     pub(super) history: Option<Wish>,
     pub(super) disk: Option<Disk>,
@@ -72,6 +75,14 @@ impl NodeOptions {
         self
     }
 
+    /// Change no file: recovery and migration happen in memory, and other read-only starts may share the directory. Leases do not expire,
+    /// and ranged transactions cannot write. The caller must propose no other writes, because they would be lost. Implies [`Self::alone`].
+    #[must_use]
+    pub fn read_only(mut self) -> Self {
+        self.read_only = true;
+        self.alone()
+    }
+
     /// Join the cluster that a member belongs to, by the URL where others reach it, if the directory is new. The new member was added
     /// to the cluster before, with the peer URLs that [`NodeConfig`](super::NodeConfig) has; its first configuration is not looked at.
     #[cfg(feature = "net")]
@@ -113,6 +124,11 @@ impl NodeOptions {
 
     pub(super) fn is_alone(&self) -> bool {
         self.alone || cfg!(not(feature = "net"))
+    }
+
+    /// The bytes that a read-only start may write to the engine's files, and again to all others.
+    pub(super) fn overlay_bytes(&self) -> u64 {
+        self.memory.unwrap_or(0).max(OVERLAY_MIN)
     }
 
     pub(super) fn shares(&self) -> Shares {

@@ -93,6 +93,10 @@ impl Member for RangedMember {
         Ok(self.peers.note_groups(left.chain(lines))?)
     }
 
+    fn is_read_only(&self) -> bool {
+        self.context.is_read_only
+    }
+
     fn is_corrupt(&self) -> bool {
         self.registry.is_corrupt(self.context.member.0)
     }

@@ -44,7 +44,7 @@ impl RangedSource for Local {
     }
 }
 
-pub(super) fn explain(error: RangedError) -> Error {
+pub(crate) fn explain(error: RangedError) -> Error {
     convert(&TxnError::from(&error), Some(error))
 }
 
@@ -82,7 +82,7 @@ impl From<Error> for TxnError {
             ErrorKind::NoSpace => TxnErrorKind::NoSpace,
             ErrorKind::Missing => TxnErrorKind::NoKeyspace,
             ErrorKind::TooLarge => TxnErrorKind::TooLarge,
-            ErrorKind::Invalid => TxnErrorKind::Invalid,
+            ErrorKind::Invalid | ErrorKind::ReadOnly => TxnErrorKind::Invalid,
             _ => TxnErrorKind::Other,
         };
         Self::new(kind, error.to_string())

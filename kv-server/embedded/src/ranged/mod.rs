@@ -11,11 +11,12 @@ use flotilla_keyspace::ranged::RangedKeyspaces;
 use flotilla_node::Ranges;
 use flotilla_proto::v1 as pb;
 
+use crate::keyspaces::cannot_create;
 use crate::shared::Shared;
 use crate::wait::block_on;
 use crate::{Db, Result};
 pub use flotilla_proto::txn::{Page, Savepoint};
-use layer::explain;
+pub(crate) use layer::explain;
 pub use txn::RangedTxn;
 
 /// The way in which a new keyspace spreads its keys over ranges.
@@ -66,6 +67,7 @@ impl Db {
         let known = block_on(ranges.list("")).map_err(explain)?;
         let keyspace = match known.into_iter().find(|known| known.name == name) {
             Some(keyspace) => keyspace,
+            None if shared.is_read_only => return Err(cannot_create(name)),
             None => {
                 let mut request = pb::CreateRequest {
                     name: name.to_owned(),

@@ -11,6 +11,7 @@ use multiraft::ranged::Timestamp;
 
 use super::Ranged;
 use super::layer::Local;
+use crate::shared::Shared;
 use crate::traits::RequestId;
 use crate::txn::until_committed;
 use crate::wait::block_on;
@@ -36,12 +37,13 @@ impl Ranged {
     pub fn begin(&self) -> Result<RangedTxn> {
         let source = Local(Arc::clone(&self.shared));
         let backend = RangedBackend::begin(source, &self.name, Some(self.is_hashed));
-        Ok(RangedTxn(Draft::new(block_on(backend)?)))
+        let draft = Draft::new(block_on(backend)?);
+        Ok(RangedTxn(draft, Arc::clone(&self.shared)))
     }
 }
 
 /// A transaction: sees a ranged keyspace as it was at its beginning, and its own writes. When it is dropped nothing was written.
-pub struct RangedTxn(Draft<RangedBackend<Local>>);
+pub struct RangedTxn(Draft<RangedBackend<Local>>, Arc<Shared>);
 
 impl fmt::Debug for RangedTxn {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -125,6 +127,7 @@ impl RangedTxn {
         if !self.0.has_writes() {
             return Ok(at);
         }
+        self.1.check_writable()?;
         // No other transaction has its timestamp, so that serves as the request's id.
         let id = RequestId(u128::from(at).to_be_bytes());
         let done = block_on(backend.commit(self.0.take_operations(), id, at))?;

@@ -181,6 +181,11 @@ impl RangedKeyspaces for Ranges {
         if self.0.disk.member.is_corrupt() {
             return Err(RangedError::NotReady(RangedError::CORRUPT.to_owned()));
         }
+        let writes = |operation: &Operation| operation.writes_from().is_some();
+        if self.0.disk.member.is_read_only() && transaction.operations.iter().any(writes) {
+            let text = "the data directory is open read-only; open it for writing";
+            return Err(RangedError::Invalid(text.to_owned()));
+        }
         // Each further round takes another drop and another keyspace of that name.
         loop {
             let name = &transaction.keyspace;

@@ -121,6 +121,11 @@ pub trait Member: Send + Sync + 'static {
     /// Of the disk.
     fn note(&self, groups: &[(GroupId, Option<&Beginning>)]) -> Result<(), NodeError>;
 
+    /// Whether the data directory is open read-only, so that transactions must not write.
+    fn is_read_only(&self) -> bool {
+        false
+    }
+
     /// Whether the CORRUPT alarm of the default keyspace applies to this member. That keyspace has the users of all ranged keyspaces.
     fn is_corrupt(&self) -> bool {
         false

@@ -1,0 +1,163 @@
+//! Lists and drops the keyspaces of a directory.
+//!
+//! No command removes the Raft group of an etcd keyspace. Dropping one removes its keys, leases and history, and the list omits a keyspace in
+//! that state.
+
+use flotilla_keyspace::mvcc::{Store, group_of};
+use flotilla_keyspace::ranged::RangedKeyspaces;
+use flotilla_node::KeyspaceKind as Registered;
+use flotilla_proto::command::command::Op;
+use flotilla_proto::etcdserverpb::LeaseRevokeRequest;
+
+use crate::keyspaces::DEFAULT;
+use crate::ranged::{explain, ranges};
+use crate::wait::block_on;
+use crate::{Db, Error, ErrorKind, Result};
+
+/// The kind of a keyspace, which decides how it is opened.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum KeyspaceKind {
+    /// Keys with revisions, watches and leases. [`Db::keyspace`] opens it.
+    Etcd,
+    /// A Consul datacenter. Only a server reads and writes it.
+    Consul,
+    /// Keys that are sharded over several Raft groups. [`Db::ranged`] opens it.
+    Ranged,
+}
+
+/// An item of [`Db::keyspaces`].
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub struct KeyspaceInfo {
+    /// Its name. The keyspace that [`Db::open`] returns is called `default`.
+    pub name: String,
+    /// Its kind.
+    pub kind: KeyspaceKind,
+}
+
+impl Db {
+    /// Lists the keyspaces of all kinds, sorted by name. It omits a named etcd keyspace that has no keys and whose whole history is
+    /// compacted, as after [`Db::drop_keyspace`].
+    ///
+    /// ```
+    /// let db = flotilla::Db::temporary()?;
+    /// db.keyspace("staging")?;
+    /// let names: Vec<_> = db.keyspaces()?.into_iter().map(|keyspace| keyspace.name).collect();
+    /// assert_eq!(names, ["default", "staging"]);
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// As for [`Db::get`].
+    pub fn keyspaces(&self) -> Result<Vec<KeyspaceInfo>> {
+        let first = self.first();
+        first.fresh()?;
+        let shared = self.with_ranges()?;
+        let mut all = Vec::new();
+        let mut add = |name: &str, kind| {
+            let name = name.to_owned();
+            all.push(KeyspaceInfo { name, kind });
+        };
+        add(DEFAULT, KeyspaceKind::Etcd);
+        for (name, known) in first.store().keyspaces().iter() {
+            match known.kind() {
+                Registered::Etcd => {
+                    let group = group_of(known);
+                    if let Some(store) = shared.with_node(|node| Ok(node.store_of(group)))? {
+                        block_on(self.read_barrier(group))?;
+                        if is_dropped(&store)? {
+                            continue;
+                        }
+                    }
+                    add(name, KeyspaceKind::Etcd);
+                }
+                Registered::Consul => add(name, KeyspaceKind::Consul),
+                Registered::Map => {}
+            }
+        }
+        for known in block_on(ranges(&shared)?.list("")).map_err(explain)? {
+            add(&known.name, KeyspaceKind::Ranged);
+        }
+        all.sort();
+        Ok(all)
+    }
+
+    /// Drops a keyspace of [`Db::keyspace`]: deletes all keys atomically, then revokes its leases and compacts its whole history. Returns
+    /// whether the keyspace existed. After a crash or an error, call it again.
+    ///
+    /// The name stays reserved for an etcd keyspace, and keeps its revision number, users and roles. Handles of the keyspace stay valid, and
+    /// the next write through any of them makes it appear in [`Db::keyspaces`] again.
+    ///
+    /// ```
+    /// let db = flotilla::Db::temporary()?;
+    /// db.keyspace("staging")?.put("a", "1")?;
+    /// assert!(db.drop_keyspace("staging")?);
+    /// assert_eq!(db.keyspaces()?.len(), 1);
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// [`ErrorKind::Invalid`] for `default` and for a keyspace of another kind; and as for [`Db::put`].
+    pub fn drop_keyspace(&self, name: &str) -> Result<bool> {
+        self.shared().check_writable()?;
+        let all = self.keyspaces()?;
+        // The list has an etcd keyspace before a ranged one of the same name.
+        let refusal = match all.iter().find(|one| one.name == name).map(|one| one.kind) {
+            None => return Ok(false),
+            Some(KeyspaceKind::Etcd) if name != DEFAULT => None,
+            Some(KeyspaceKind::Etcd) => Some("the default keyspace; use `delete_range(..)`"),
+            Some(KeyspaceKind::Consul) => Some("a Consul datacenter"),
+            Some(KeyspaceKind::Ranged) => Some("a ranged keyspace; use `drop_ranged`"),
+        };
+        if let Some(what) = refusal {
+            let text = format!("cannot drop {name:?}, which is {what}");
+            return Err(Error::new(ErrorKind::Invalid, text));
+        }
+        let keyspace = self.keyspace(name)?;
+        keyspace.delete_range(..)?;
+        let rest = keyspace.forget_leases_and_history();
+        rest.map_err(|error| error.after("the keys were deleted, but not their history"))?;
+        Ok(true)
+    }
+
+    fn forget_leases_and_history(&self) -> Result<()> {
+        self.catch_up()?;
+        for lease in self.store().leases() {
+            match self.run(Op::LeaseRevoke(LeaseRevokeRequest { id: lease.id })) {
+                Err(error) if error.kind() != ErrorKind::LeaseGone => return Err(error),
+                _ => {}
+            }
+        }
+        self.catch_up()?;
+        match self.compact(self.store().revision()) {
+            Err(error) if error.kind() != ErrorKind::Compacted => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Drops a keyspace of [`Db::ranged`] with all its keys, and frees its name. Returns whether the keyspace existed.
+    ///
+    /// ```
+    /// let db = flotilla::Db::temporary()?;
+    /// db.ranged("jobs", flotilla::Spread::Hashed(1))?;
+    /// assert!(db.drop_ranged("jobs")?);
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// As for [`Db::put`].
+    pub fn drop_ranged(&self, name: &str) -> Result<bool> {
+        self.shared().check_writable()?;
+        let ranges = ranges(&*self.with_ranges()?)?;
+        match block_on(ranges.drop_keyspace(name)).map_err(explain) {
+            Err(error) if error.kind() == ErrorKind::Missing => Ok(false),
+            dropped => dropped.map(|()| true),
+        }
+    }
+}
+
+fn is_dropped(store: &Store) -> Result<bool> {
+    let now = store.snapshot(None)?;
+    Ok(store.compact_revision() >= now.revision() && now.range(&[], None).next().is_none())
+}

@@ -1,0 +1,436 @@
+//! The file system of a read-only start: it reads the disk, and keeps every change in memory.
+//!
+//! A start recovers the log, replays its tail and elects a leader, and each of these writes files. With this overlay the same code runs, and
+//! the disk is only ever opened for reading. The overlay stores changed pages, except pages of zeros, up to a limit.
+
+use std::collections::BTreeMap;
+use std::fs::{File, TryLockError};
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{
+    Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak,
+};
+
+use raft_log::vfs::{OpenMode, RealFs, Vfs, VfsFile, VfsLock};
+
+const PAGE_BYTES: u64 = 4096;
+static ZEROS: [u8; PAGE_BYTES as usize] = [0; PAGE_BYTES as usize];
+
+#[derive(Debug)]
+pub(super) struct Overlay {
+    disk: RealFs,
+    budget: Arc<Budget>,
+    available_max: u64,
+    names: Mutex<Names>,
+}
+
+#[derive(Debug)]
+struct Budget {
+    used: AtomicU64,
+    limit: u64,
+}
+
+#[derive(Debug, Default)]
+struct Names {
+    changed: BTreeMap<PathBuf, Name>,
+    /// Files of the disk that are open, so that all handles of one file see its changes. They close with their last handle.
+    open: BTreeMap<PathBuf, Weak<RwLock<Content>>>,
+}
+
+#[derive(Debug)]
+enum Name {
+    File(Arc<RwLock<Content>>),
+    Directory,
+    Removed,
+}
+
+#[derive(Debug)]
+struct Content {
+    base: Option<Box<dyn VfsFile>>,
+    /// The bytes of `base` that no truncation has cut off. Zeros follow them.
+    base_len: u64,
+    len: u64,
+    pages: BTreeMap<u64, Vec<u8>>,
+    budget: Arc<Budget>,
+}
+
+impl Overlay {
+    /// Stores at most `limit` bytes. It reports at most `available_max` bytes as free, and none once half of the limit is used. That keeps
+    /// optional work, such as the engine's merges, from taking the memory that a recovery needs.
+    pub(super) fn new(limit: u64, available_max: u64) -> Self {
+        let used = AtomicU64::new(0);
+        Self {
+            disk: RealFs::new(),
+            budget: Arc::new(Budget { used, limit }),
+            available_max,
+            names: Mutex::default(),
+        }
+    }
+
+    fn names(&self) -> MutexGuard<'_, Names> {
+        self.names.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn content(&self, base: Option<Box<dyn VfsFile>>, len: u64) -> Arc<RwLock<Content>> {
+        Arc::new(RwLock::new(Content {
+            base,
+            base_len: len,
+            len,
+            pages: BTreeMap::new(),
+            budget: Arc::clone(&self.budget),
+        }))
+    }
+
+    fn file(&self, names: &mut Names, path: &Path) -> io::Result<Arc<RwLock<Content>>> {
+        match names.changed.get(path) {
+            Some(Name::File(content)) => return Ok(Arc::clone(content)),
+            Some(Name::Directory) => return Err(ErrorKind::IsADirectory.into()),
+            Some(Name::Removed) => return Err(ErrorKind::NotFound.into()),
+            None => {}
+        }
+        if let Some(content) = names.open.get(path).and_then(Weak::upgrade) {
+            return Ok(content);
+        }
+        let base = self.disk.open(path, OpenMode::Read)?;
+        let len = base.len()?;
+        let content = self.content(Some(base), len);
+        names.open.insert(path.to_owned(), Arc::downgrade(&content));
+        Ok(content)
+    }
+
+    fn children(&self, names: &Names, path: &Path) -> io::Result<Vec<String>> {
+        let mut children = match names.changed.get(path) {
+            Some(Name::File(_)) => return Err(ErrorKind::NotADirectory.into()),
+            Some(Name::Directory) => Vec::new(),
+            Some(Name::Removed) => return Err(ErrorKind::NotFound.into()),
+            None => self.disk.list(path)?,
+        };
+        children.retain(|child| !names.changed.contains_key(&path.join(child)));
+        for (child, name) in &names.changed {
+            if child.parent() == Some(path) && !matches!(name, Name::Removed) {
+                children.extend(child.file_name().map(|name| name.to_string_lossy().into()));
+            }
+        }
+        children.sort_unstable();
+        Ok(children)
+    }
+}
+
+impl Vfs for Overlay {
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn VfsFile>> {
+        let mut names = self.names();
+        let content = match (self.file(&mut names, path), mode) {
+            (Ok(_), OpenMode::CreateNew) => return Err(ErrorKind::AlreadyExists.into()),
+            (Err(error), OpenMode::CreateNew) if error.kind() == ErrorKind::NotFound => {
+                self.children(&names, path.parent().unwrap_or(path))?;
+                self.content(None, 0)
+            }
+            (found, _) => found?,
+        };
+        let is_writable = mode != OpenMode::Read;
+        if is_writable {
+            let name = Name::File(Arc::clone(&content));
+            names.changed.insert(path.to_owned(), name);
+        }
+        Ok(Box::new(Handle {
+            content,
+            is_writable,
+        }))
+    }
+
+    /// Renames only files. Only a member of a cluster renames a directory, when it rebuilds its log.
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let mut names = self.names();
+        let content = self.file(&mut names, from)?;
+        names.changed.insert(from.to_owned(), Name::Removed);
+        names.changed.insert(to.to_owned(), Name::File(content));
+        Ok(())
+    }
+
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        let mut names = self.names();
+        self.file(&mut names, path)?;
+        names.changed.insert(path.to_owned(), Name::Removed);
+        Ok(())
+    }
+
+    fn remove_dir(&self, path: &Path) -> io::Result<()> {
+        let mut names = self.names();
+        if !self.children(&names, path)?.is_empty() {
+            return Err(ErrorKind::DirectoryNotEmpty.into());
+        }
+        names.changed.insert(path.to_owned(), Name::Removed);
+        Ok(())
+    }
+
+    fn create_dir_all(&self, path: &Path) -> io::Result<()> {
+        let mut names = self.names();
+        for dir in path.ancestors() {
+            match self.children(&names, dir) {
+                Err(error) if error.kind() == ErrorKind::NotFound => {
+                    names.changed.insert(dir.to_owned(), Name::Directory);
+                }
+                listed => return listed.map(drop),
+            }
+        }
+        Ok(())
+    }
+
+    fn list(&self, path: &Path) -> io::Result<Vec<String>> {
+        self.children(&self.names(), path)
+    }
+
+    fn sync_dir(&self, _: &Path) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn absolute(&self, path: &Path) -> io::Result<PathBuf> {
+        self.disk.absolute(path)
+    }
+
+    fn available(&self, _: &Path) -> io::Result<u64> {
+        let used = self.budget.used.load(Ordering::Relaxed);
+        let free = (self.budget.limit / 2).saturating_sub(used);
+        Ok(free.min(self.available_max))
+    }
+
+    fn capacity(&self, _: &Path) -> io::Result<u64> {
+        Ok(self.budget.limit / 2)
+    }
+
+    /// Takes a shared lock, which admits other readers and excludes a writer. A writer creates the file, so nobody holds a missing one.
+    #[expect(clippy::disallowed_methods, reason = "`Vfs` has no shared lock")]
+    fn lock(&self, path: &Path) -> io::Result<Box<dyn VfsLock>> {
+        let file = match File::open(path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                return Ok(Box::new(SharedLock(None)));
+            }
+            file => file?,
+        };
+        match file.try_lock_shared() {
+            Ok(()) => Ok(Box::new(SharedLock(Some(file)))),
+            Err(TryLockError::WouldBlock) => Err(ErrorKind::WouldBlock.into()),
+            Err(TryLockError::Error(error)) => Err(error),
+        }
+    }
+}
+
+#[derive(Debug)]
+struct SharedLock(Option<File>);
+
+impl VfsLock for SharedLock {}
+
+impl Drop for SharedLock {
+    fn drop(&mut self) {
+        // A child process that is just starting has a copy of the descriptor, so closing the file is not enough.
+        if let Some(file) = &self.0 {
+            let _ = file.unlock();
+        }
+    }
+}
+
+impl Budget {
+    fn take_page(&self) -> io::Result<()> {
+        if self.used.fetch_add(PAGE_BYTES, Ordering::Relaxed) + PAGE_BYTES <= self.limit {
+            return Ok(());
+        }
+        self.release_pages(1);
+        // Not `StorageFull`: the engine would wait for free space that never comes.
+        Err(io::Error::other(format!(
+            "a read-only open recovers or migrates the directory in memory, and this one needs more than {} MiB; open the directory, or a \
+             copy of it, for writing first",
+            self.limit >> 20
+        )))
+    }
+
+    fn release_pages(&self, count: usize) {
+        let bytes = count as u64 * PAGE_BYTES;
+        self.used.fetch_sub(bytes, Ordering::Relaxed);
+    }
+}
+
+impl Content {
+    /// Fills `buf` with what the file holds where no page covers it.
+    fn read_base(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
+        let stored = self.base_len.saturating_sub(offset).min(buf.len() as u64);
+        let (stored, zeros) = buf.split_at_mut(stored as usize);
+        zeros.fill(0);
+        match &self.base {
+            Some(base) => base.read_exact_at(stored, offset),
+            None => Ok(()),
+        }
+    }
+
+    fn read(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+        let count = self.len.saturating_sub(offset).min(buf.len() as u64);
+        let end = offset + count;
+        self.read_base(&mut buf[..count as usize], offset)?;
+        for (number, page) in (self.pages).range(offset / PAGE_BYTES..end.div_ceil(PAGE_BYTES)) {
+            let start = number * PAGE_BYTES;
+            let (from, to) = (start.max(offset), (start + PAGE_BYTES).min(end));
+            buf[(from - offset) as usize..(to - offset) as usize]
+                .copy_from_slice(&page[(from - start) as usize..(to - start) as usize]);
+        }
+        Ok(count as usize)
+    }
+
+    fn write(&mut self, mut buf: &[u8], mut offset: u64) -> io::Result<()> {
+        while !buf.is_empty() {
+            let (number, within) = (offset / PAGE_BYTES, (offset % PAGE_BYTES) as usize);
+            let (part, rest) = buf.split_at(buf.len().min(ZEROS.len() - within));
+            let changes_nothing = offset >= self.base_len && part == &ZEROS[..part.len()];
+            if !changes_nothing && !self.pages.contains_key(&number) {
+                let mut page = ZEROS.to_vec();
+                self.read_base(&mut page, number * PAGE_BYTES)?;
+                self.budget.take_page()?;
+                self.pages.insert(number, page);
+            }
+            if let Some(page) = self.pages.get_mut(&number) {
+                page[within..within + part.len()].copy_from_slice(part);
+            }
+            (buf, offset) = (rest, offset + part.len() as u64);
+            self.len = self.len.max(offset);
+        }
+        Ok(())
+    }
+
+    fn set_len(&mut self, len: u64) {
+        let cut = self.pages.split_off(&len.div_ceil(PAGE_BYTES));
+        self.budget.release_pages(cut.len());
+        if let Some(page) = self.pages.get_mut(&(len / PAGE_BYTES)) {
+            page[(len % PAGE_BYTES) as usize..].fill(0);
+        }
+        (self.base_len, self.len) = (self.base_len.min(len), len);
+    }
+}
+
+impl Drop for Content {
+    fn drop(&mut self) {
+        self.budget.release_pages(self.pages.len());
+    }
+}
+
+#[derive(Debug)]
+struct Handle {
+    content: Arc<RwLock<Content>>,
+    is_writable: bool,
+}
+
+impl Handle {
+    fn reading(&self) -> RwLockReadGuard<'_, Content> {
+        self.content.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn writing(&self) -> io::Result<RwLockWriteGuard<'_, Content>> {
+        if !self.is_writable {
+            return Err(ErrorKind::PermissionDenied.into());
+        }
+        Ok(self.content.write().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+impl VfsFile for Handle {
+    fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.reading().read(buf, offset)
+    }
+
+    fn write_all_at(&self, buf: &[u8], offset: u64) -> io::Result<()> {
+        self.writing()?.write(buf, offset)
+    }
+
+    fn len(&self) -> io::Result<u64> {
+        Ok(self.reading().len)
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.writing()?.set_len(len);
+        Ok(())
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_log::vfs::sim::Rng;
+
+    use super::*;
+
+    fn create(vfs: &dyn Vfs, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        vfs.open(path, OpenMode::CreateNew)?.write_all_at(bytes, 0)
+    }
+
+    fn read(file: &dyn VfsFile, offset: usize, len: usize) -> Vec<u8> {
+        let mut bytes = vec![0xee; len];
+        let count = file.read_at(&mut bytes, offset as u64).unwrap();
+        bytes.truncate(count);
+        bytes
+    }
+
+    #[test]
+    fn random_changes_read_back_and_leave_the_disk_unchanged() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, original) = (dir.path().join("file"), vec![7; 10_000]);
+        create(&RealFs::new(), &path, &original).unwrap();
+        for seed in 0..20 {
+            let overlay = Overlay::new(1 << 20, u64::MAX);
+            let reader = overlay.open(&path, OpenMode::Read).unwrap();
+            let writer = overlay.open(&path, OpenMode::ReadWrite).unwrap();
+            let (mut model, mut rng) = (original.clone(), Rng::new(seed));
+            // Multiples of 512 often meet the edge of a page.
+            let mut place = || (rng.below(32) * 512 + rng.below(2)) as usize;
+            for step in 0..30_u8 {
+                let (at, len) = (place(), place() / 2 + 1);
+                if step % 5 == 4 {
+                    writer.set_len(at as u64).unwrap();
+                    model.resize(at, 0);
+                } else {
+                    let bytes = vec![step % 3; len];
+                    writer.write_all_at(&bytes, at as u64).unwrap();
+                    model.resize(model.len().max(at + len), 0);
+                    model[at..at + len].copy_from_slice(&bytes);
+                }
+                let from = place();
+                let expected = model.get(from..).unwrap_or_default();
+                assert!(read(&*reader, from, 30_000) == expected, "seed {seed}");
+            }
+        }
+        let file = RealFs::new().open(&path, OpenMode::Read).unwrap();
+        assert!(read(&*file, 0, 30_000) == original);
+    }
+
+    #[test]
+    fn changed_names_are_listed_only_by_the_overlay() {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |name| dir.path().join(name);
+        let (disk, overlay) = (RealFs::new(), Overlay::new(1 << 20, u64::MAX));
+        for name in ["a", "b", "c"] {
+            create(&disk, &at(name), name.as_bytes()).unwrap();
+        }
+        let error = create(&overlay, &at("a"), b"").unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::AlreadyExists);
+        overlay.remove(&at("a")).unwrap();
+        overlay.create_dir_all(&at("d/e")).unwrap();
+        overlay.rename(&at("b"), &at("d/e/b")).unwrap();
+        assert_eq!(overlay.list(dir.path()).unwrap(), ["c", "d"]);
+        let moved = overlay.open(&at("d/e/b"), OpenMode::Read).unwrap();
+        assert_eq!(read(&*moved, 0, 9), b"b");
+        assert_eq!(disk.list(dir.path()).unwrap(), ["a", "b", "c"]);
+    }
+
+    #[test]
+    fn full_overlay_refuses_data_until_a_file_is_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |name| dir.path().join(name);
+        let overlay = Overlay::new(2 * PAGE_BYTES, u64::MAX);
+        create(&overlay, &at("zeros"), &[0; 100_000]).unwrap();
+        create(&overlay, &at("a"), &[1; 8192]).unwrap();
+        let error = create(&overlay, &at("b"), b"1").unwrap_err();
+        assert!(error.to_string().contains("for writing first"), "{error}");
+        overlay.remove(&at("a")).unwrap();
+        create(&overlay, &at("c"), &[1; 8192]).unwrap();
+    }
+}

@@ -25,8 +25,8 @@ use crate::consul::{
 use crate::health::{self, AllMetrics, Expected, Live};
 use crate::node::health::Monitor;
 use crate::node::{
-    Front, GroupReplica, KeyspaceKind, Node, NodeConfig, NodeError, NodeView, Observers, Ranges,
-    Serve, WantedKeyspace,
+    Front, GroupReplica, KeyspaceKind, Node, NodeConfig, NodeError, NodeOptions, NodeView,
+    Observers, Ranges, Serve, WantedKeyspace,
 };
 use crate::pb::etcdserverpb::watch_server::WatchServer;
 use crate::server::{
@@ -282,9 +282,25 @@ impl Server {
         is_told: &mut dyn FnMut() -> bool,
         on_failure: impl Fn(&str) + Clone + Send + 'static,
     ) -> Result<Option<Self>, StartError> {
+        let options = NodeOptions::default();
+        Self::start_with_options(setup, options, consul, listeners, is_told, on_failure)
+    }
+
+    /// As [`Self::start_prepared`], with options for the node, such as [`NodeOptions::join`].
+    ///
+    /// # Errors
+    /// Nothing runs then.
+    pub fn start_with_options(
+        setup: ServerSetup,
+        options: NodeOptions,
+        consul: Option<PreparedConsul>,
+        listeners: impl FnOnce(&Metrics) -> Result<(Listeners, Vec<Vec<Listener>>), StartError>,
+        is_told: &mut dyn FnMut() -> bool,
+        on_failure: impl Fn(&str) + Clone + Send + 'static,
+    ) -> Result<Option<Self>, StartError> {
         let metrics = Arc::new(Metrics::new());
         let failed = Box::new(on_failure.clone());
-        let node = Node::start(&setup.node, failed, observers(&metrics))?;
+        let node = Node::start_with(&setup.node, options, failed, observers(&metrics))?;
         let listeners = listeners(&metrics);
         let (node, on_failure) = ((node, metrics), Box::new(on_failure));
         Self::serve_node(node, setup, Ok(consul), listeners, is_told, on_failure)

@@ -19,6 +19,7 @@ mod health;
 mod history;
 mod incomplete;
 mod inspection;
+mod joining;
 mod keyspaces;
 mod kill_9;
 mod lists;

@@ -59,6 +59,8 @@ pub(crate) struct SocketFiles {
     files: Vec<PathBuf>,
     /// All addresses so far, each with its option.
     bound: Vec<(ListenAddress, String)>,
+    /// Sockets that [`Self::reserve`] has bound and that no option has taken yet.
+    reserved: Vec<TcpListener>,
 }
 
 impl Drop for SocketFiles {
@@ -71,6 +73,23 @@ impl Drop for SocketFiles {
 }
 
 impl SocketFiles {
+    /// Binds the preferred port, or else any free one, and keeps it for [`Self::bind`].
+    pub(crate) fn reserve(&mut self, preferred: SocketAddr) -> io::Result<SocketAddr> {
+        let socket =
+            TcpListener::bind(preferred).or_else(|_| TcpListener::bind((preferred.ip(), 0)))?;
+        let address = socket.local_addr()?;
+        self.reserved.push(socket);
+        Ok(address)
+    }
+
+    fn bind_port(&mut self, address: SocketAddr) -> io::Result<TcpListener> {
+        let has_address = |socket: &TcpListener| socket.local_addr().ok() == Some(address);
+        match self.reserved.iter().position(has_address) {
+            Some(at) => Ok(self.reserved.swap_remove(at)),
+            None => TcpListener::bind(address),
+        }
+    }
+
     /// Listens on all addresses, or on none.
     pub(crate) fn bind(
         &mut self,
@@ -89,7 +108,7 @@ impl SocketFiles {
     ) -> Result<Vec<TcpListener>, Failure> {
         let bind = |address: &ListenAddress| {
             let bound = match &address.place {
-                Place::Port(address) => TcpListener::bind(address),
+                Place::Port(address) => self.bind_port(*address),
                 Place::File(path) => {
                     let bound = listen_restricted(path, restrict);
                     if bound.is_ok() {

@@ -7,10 +7,12 @@ mod demo;
 mod engine;
 #[cfg(feature = "sim")]
 mod hot_paths;
+mod join;
 mod listen;
 mod log;
 mod logging;
 mod manual;
+mod member;
 mod page;
 mod ranges;
 mod recover;
@@ -38,6 +40,7 @@ use crate::demo::DemoArgs;
 use crate::engine::EngineArgs;
 use crate::failure::{Failure, print};
 use crate::log::LogArgs;
+use crate::member::MemberArgs;
 use crate::ranges::{RangesArgs, TxnArgs, UpgradeArgs};
 use crate::recover::RecoverArgs;
 use crate::snapshot::SnapshotArgs;
@@ -74,6 +77,10 @@ fn command() -> Command {
         .subcommand(
             StatusArgs::augment_args(Command::new("status"))
                 .about("Show the members of a cluster and its health"),
+        )
+        .subcommand(
+            MemberArgs::augment_args(Command::new("member"))
+                .about("List, add, remove or replace the members of a cluster"),
         )
         .subcommand(
             TxnArgs::augment_args(Command::new("txn"))
@@ -163,6 +170,11 @@ fn run(matches: &ArgMatches) -> Result<(), Failure> {
             let args = StatusArgs::from_arg_matches(flags)
                 .map_err(|error| Failure::Usage(error.to_string()))?;
             status::run(&args)
+        }
+        Some(("member", flags)) => {
+            let args = MemberArgs::from_arg_matches(flags)
+                .map_err(|error| Failure::Usage(error.to_string()))?;
+            member::run(&args)
         }
         Some(("txn", flags)) => {
             let args = TxnArgs::from_arg_matches(flags)

@@ -27,6 +27,7 @@ use crate::config::{self, AuthToken, ServerConfig, Settings, TlsConfig};
 use crate::consul;
 use crate::failure::{Failure, print};
 use crate::files;
+use crate::join;
 use crate::listen::{ListenAddress, SocketFiles};
 use crate::logging;
 use crate::systemd::Manager;
@@ -62,10 +63,13 @@ pub(crate) fn run(flags: &ArgMatches) -> Result<(), Failure> {
     if flags.get_flag("version") {
         return print(&version());
     }
-    let settings = config::load(flags).map_err(Failure::Usage)?;
+    let mut files = SocketFiles::default();
+    let settings = config::load_with(flags, &mut |preferred| files.reserve(preferred));
+    let mut settings = settings.map_err(Failure::Usage)?;
+    let _temporary = config::temporary_directory(&mut settings).map_err(Failure::Usage)?;
     let config = ServerConfig::new(&settings).map_err(Failure::Usage)?;
     let configuration = consul::read(&config, &settings)?;
-    serve(&config, &settings, configuration, Hangup::Terminates)
+    serve_on(files, &config, &settings, configuration, Hangup::Terminates)
 }
 
 /// What SIGHUP does outside a service manager. Under one it always reloads.
@@ -79,6 +83,18 @@ pub(crate) enum Hangup {
 
 /// Serves until told to stop. `configuration` is for Consul's clients.
 pub(crate) fn serve(
+    config: &ServerConfig,
+    settings: &Settings,
+    configuration: Checked,
+    hangup: Hangup,
+) -> Result<(), Failure> {
+    let files = SocketFiles::default();
+    serve_on(files, config, settings, configuration, hangup)
+}
+
+/// As [`serve`], with sockets that may be reserved already.
+fn serve_on(
+    mut files: SocketFiles,
     config: &ServerConfig,
     settings: &Settings,
     configuration: Checked,
@@ -113,7 +129,6 @@ pub(crate) fn serve(
     let manager = Manager::from_env();
     manager.starting();
     let mut signals = Signals::new(manager.is_there() || hangup == Hangup::Reloads)?;
-    let mut files = SocketFiles::default();
     let listeners = files.bind(&config.listen_client, "--listen-client-urls")?;
     let http = files.bind(&config.listen_http, "--listen-client-http-urls")?;
     let keyspaces = config.keyspaces.iter();
@@ -185,9 +200,24 @@ pub(crate) fn serve(
         settings: Arc::new(config::for_page(settings)),
         data_dir: Some(config.data_dir.clone()),
     };
-    let setup = setup(config, peer_tls, tokens, page);
-    match Server::start_prepared(setup, consul, protect_all, &mut is_told, on_failure) {
+    let mut setup = setup(config, peer_tls, tokens, page);
+    let Some(admission) = join::admit(config, &mut setup.node, &mut is_told)? else {
+        info!("stopped before joining the cluster");
+        return told.unwrap_or(Ok(()));
+    };
+    let options = admission.node_options();
+    match Server::start_with_options(
+        setup,
+        options,
+        consul,
+        protect_all,
+        &mut is_told,
+        on_failure,
+    ) {
         Ok(Some(server)) => {
+            if config.is_dev {
+                print_endpoints(&server);
+            }
             server.expect_backups(config.backup_every);
             if manager.is_there() {
                 server.wait_for_consul(&mut is_told);
@@ -210,6 +240,7 @@ pub(crate) fn serve(
         }
         Ok(None) => told.unwrap_or(Ok(()))?,
         Err(error) => {
+            admission.withdraw(&config.data_dir);
             let error = not_started(error);
             return Err(match told {
                 Some(Err(first)) => first.then(&error),
@@ -219,6 +250,16 @@ pub(crate) fn serve(
     }
     info!("stopped");
     Ok(())
+}
+
+/// Prints the client URLs for scripts, because `--dev` may have chosen the ports.
+fn print_endpoints(server: &Server) {
+    let node = server.node();
+    let member = node.keyspace.store.member(node.identity.member);
+    let urls = member.unwrap_or_default().client_urls.join(",");
+    if let Err(failure) = print(&format!("FLOTILLA_ENDPOINTS={urls}\n")) {
+        warn!(error = failure.text(), "cannot print the client URLs");
+    }
 }
 
 fn not_started(error: StartError) -> Failure {

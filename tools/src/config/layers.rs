@@ -57,6 +57,12 @@ impl Settings {
             .expect("each option of the table has a value")
     }
 
+    /// Gives an option a value that follows from another option, whose origin it takes.
+    pub(super) fn set(&mut self, name: &'static str, value: String, origin: &Origin) {
+        let origin = origin.clone();
+        self.values.insert(name, Setting { value, origin });
+    }
+
     /// Gives an option its default. Returns false if there is no such option, or if it was not set.
     pub(super) fn reset(&mut self, name: &str) -> bool {
         let Some(opt) = options().find(|opt| opt.name == name) else {

@@ -14,6 +14,7 @@ mod layers;
 mod of_etcd;
 mod options;
 mod reader;
+mod shorthand;
 mod tls;
 mod yaml;
 
@@ -25,6 +26,7 @@ use clap::{ArgMatches, Command};
 use kv_server::node::{InitialCluster, InitialState};
 use kv_server::server::{ConnectionOptions, PageSetting, ShowPage};
 use kv_server::upkeep::AutoCompaction;
+use multiraft::tls::ClientTlsOptions;
 use tracing::Level;
 
 use crate::listen::ListenAddress;
@@ -35,6 +37,8 @@ use layers::{CONFIG_FILES, Origin, Setting};
 pub(crate) use layers::{Settings, add_flags, gather};
 use options::{Support, options};
 use reader::Reader;
+use shorthand::ChoosePort;
+pub(crate) use shorthand::temporary_directory;
 use tls::Urls;
 pub(crate) use tls::{Protection, TlsConfig};
 
@@ -89,6 +93,12 @@ pub(crate) struct ServerConfig {
     pub(crate) initial_cluster: InitialCluster,
     /// Default new.
     pub(crate) initial_state: InitialState,
+    /// Members of the cluster that a new data directory joins. Default none.
+    pub(crate) join: Vec<String>,
+    /// Protects the calls to them, if one has an https URL.
+    pub(crate) join_tls: Option<ClientTlsOptions>,
+    /// The data directory is temporary. Default false.
+    pub(crate) is_dev: bool,
     /// Tells clusters apart; part of the cluster's id. Default `etcd-cluster`.
     pub(crate) cluster_token: String,
     /// Milliseconds between heartbeats. Default 100, from 10 on.
@@ -219,6 +229,9 @@ impl ServerConfig {
             peer_urls,
             initial_cluster,
             initial_state: read.initial_state()?,
+            join: read.join()?,
+            join_tls: read.join_tls()?,
+            is_dev: read.flag("dev")?,
             cluster_token: read.nonempty("initial-cluster-token")?,
             heartbeat_ms,
             election_ms,
@@ -298,7 +311,14 @@ fn refuse_missing_features(settings: &Settings) -> Result<(), String> {
 
 /// Gathers settings from parsed flags and the process's environment.
 pub(crate) fn load(flags: &ArgMatches) -> Result<Settings, String> {
-    gather(flags, |name| std::env::var_os(name))
+    load_with(flags, &mut Ok)
+}
+
+/// As [`load`], and lets `choose` pick the ports of `--dev`.
+pub(crate) fn load_with(flags: &ArgMatches, choose: ChoosePort<'_>) -> Result<Settings, String> {
+    let mut settings = gather(flags, |name| std::env::var_os(name))?;
+    shorthand::expand(&mut settings, choose)?;
+    Ok(settings)
 }
 
 /// Options that were given and change nothing, each with the reason. Their values stay out of the log: one may be a password.

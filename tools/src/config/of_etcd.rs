@@ -38,8 +38,7 @@ const fn idle(name: &'static str, default: &'static str, form: Form, why: &'stat
 }
 
 const DISCOVERY: &str = "member discovery";
-const MEMBERS: &str = "list the members with --initial-cluster a=http://HOST:2380,b=...; to add one later, run `etcdctl member add` and \
- start it with --initial-cluster-state existing";
+const MEMBERS: &str = "list the members with --initial-cluster a=http://HOST:2380,b=...; to add one later, start it with --join";
 const NO_DISCOVERY: &str = "member discovery is not supported";
 const V2: &str = "etcd's version 2 API";
 const USE_V3: &str = "use the version 3 API";

@@ -4,6 +4,9 @@
 use super::forms::{Form, as_bool};
 use super::of_etcd::{ALIASES, OF_ETCD};
 
+/// etcd has no such options, and scripts use variables such as `ETCD_ADDRESS` for purposes of their own.
+const NOT_FROM_ETCD_VARIABLES: [&str; 4] = ["address", "ports", "join", "dev"];
+
 /// What a value looks like.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -64,7 +67,10 @@ impl Opt {
             format!("{prefix}_{name}")
         };
         let of = |prefix| names().map(move |name| variable(prefix, name));
-        of("FLOTILLA").chain(of("ETCD")).collect()
+        match NOT_FROM_ETCD_VARIABLES.contains(&self.name) {
+            true => of("FLOTILLA").collect(),
+            false => of("FLOTILLA").chain(of("ETCD")).collect(),
+        }
     }
 }
 
@@ -99,6 +105,27 @@ const fn switch(name: &'static str, help: &'static str) -> Opt {
 const WORKING: &[Opt] = &[
     text("name", "default", "Name of this member"),
     text("data-dir", "flotilla.data", "Directory that holds all data"),
+    text(
+        "address",
+        "",
+        "IP address to listen on and to advertise; sets the defaults of the URL options [default: 127.0.0.1]",
+    ),
+    text(
+        "ports",
+        "",
+        "Ports for clients and for other members, as CLIENT[,PEER]; sets the defaults of the URL options [default: 2379, and the next port]",
+    ),
+    Opt {
+        name: "join",
+        default: "",
+        kind: Kind::List,
+        support: Support::Full,
+        help: "Join the cluster at these comma-separated client URLs (peer URLs after `flotilla member add`); ignored once joined",
+    },
+    switch(
+        "dev",
+        "Use a temporary data directory that is removed on exit, and free ports if the default ones are in use",
+    ),
     text(
         "listen-client-urls",
         "http://127.0.0.1:2379",

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use flotilla_cli_common::endpoints::with_scheme;
 use kv_server::http::duration;
 use kv_server::mvcc::{KEYSPACES_MAX, check_keyspace_name};
 use kv_server::node::{InitialCluster, InitialState};
@@ -420,6 +421,16 @@ impl Reader<'_> {
             "on" => Ok(ShowPage::Always),
             "off" => Ok(ShowPage::Never),
             _ => Err(self.wrong(option, "auto, on or off")),
+        }
+    }
+
+    /// The URLs of `--join`, each with a scheme.
+    pub(super) fn join(&self) -> Result<Vec<String>, String> {
+        let given = items(&self.settings.get("join").value);
+        let urls: Vec<String> = given.map(with_scheme).collect();
+        match urls.iter().all(|url| is_url(url)) {
+            true => Ok(urls),
+            false => Err(self.wrong("join", "URLs with a port, such as 10.0.0.1:2379")),
         }
     }
 

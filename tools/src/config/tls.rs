@@ -239,6 +239,22 @@ impl Reader<'_> {
         Ok(Some(options))
     }
 
+    /// How a joining server calls the client URLs of a cluster. It assumes that the members are configured as it is.
+    pub(super) fn join_tls(&self) -> Result<Option<ClientTlsOptions>, String> {
+        if !self.join()?.iter().any(|url| is_https(url)) {
+            return Ok(None);
+        }
+        let ca = self.path(CLIENT.ca).or_else(|| self.path(PEER.ca));
+        Ok(Some(ClientTlsOptions {
+            skip_verification: ca.is_none() && self.flag(CLIENT.auto)?,
+            ca,
+            system_authorities: true,
+            identity: self.key_pair(CLIENT.cert, CLIENT.key)?,
+            names: NameRules::default(),
+            protocol: self.protocol()?,
+        }))
+    }
+
     fn key_pair(&self, cert: &str, key: &str) -> Result<Option<KeyPairFiles>, String> {
         match (self.path(cert), self.path(key)) {
             (Some(cert), Some(key)) => Ok(Some(KeyPairFiles { cert, key })),

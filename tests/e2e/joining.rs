@@ -1,0 +1,305 @@
+//! Clusters that are built and changed with the binary alone: `flotilla server --join`, `--dev`, and `flotilla member`.
+#![expect(
+    clippy::unwrap_used,
+    reason = "a failed expectation of a test harness is a failed test"
+)]
+
+use std::fs;
+use std::io::{BufRead, BufReader};
+use std::net::TcpListener;
+use std::process::{Child, Command, Output, Stdio};
+use std::time::{Duration, Instant};
+
+use flotilla_tests::cluster::Client;
+use flotilla_tests::pki::Authority;
+use flotilla_tests::process::{PATIENCE, READY, Server, Setup, free_port};
+use kv_server::pb::etcdserverpb as pb;
+use multiraft::transport::ask_members;
+use pb::auth_client::AuthClient;
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::binary;
+
+/// Without it the leader waits five seconds between two additions.
+const LAX: &str = "--strict-reconfig-check=false";
+
+fn setup(dir: &TempDir, name: &str, flags: &[&str]) -> Setup {
+    let mut setup = Setup::new(binary(), &dir.path().join(name));
+    setup.name = name.to_owned();
+    setup.flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
+    setup
+}
+
+fn peer_url(setup: &Setup) -> String {
+    format!("http://127.0.0.1:{}", setup.peer_port)
+}
+
+/// Runs `flotilla member ... --json` against a server.
+fn member(at: &Setup, args: &[&str]) -> Output {
+    let mut command = Command::new(binary());
+    command.arg("member").args(args);
+    command.args(["--json", "--endpoints", &at.url()]);
+    command.output().unwrap()
+}
+
+#[track_caller]
+fn succeeds(at: &Setup, args: &[&str]) -> Value {
+    let output = member(at, args);
+    assert!(output.status.success(), "{output:?}");
+    serde_json::from_slice(&output.stdout).unwrap()
+}
+
+/// One field of each member, in the order of their names.
+fn listed(at: &Setup, field: &str) -> Vec<String> {
+    let list = succeeds(at, &["list"]);
+    let members = list["members"].as_array().unwrap().iter();
+    members
+        .map(|one| one[field].as_str().unwrap().to_owned())
+        .collect()
+}
+
+/// Waits until the cluster has exactly so many members, and all have started and vote.
+fn wait_for_voters(at: &Setup, count: usize) {
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        let members = ask_members(&peer_url(at), None, PATIENCE).unwrap().members;
+        if members.len() == count && members.iter().all(|one| one.votes && !one.name.is_empty()) {
+            return;
+        }
+        assert!(Instant::now() < deadline, "{members:?}");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+#[track_caller]
+fn refused(setup: &Setup, text: &str) {
+    let mut server = setup.spawn();
+    assert_eq!(server.wait_exit().code(), Some(2), "{server}");
+    assert!(server.log().contains(text), "{server}");
+}
+
+fn put(server: &Server) {
+    let client = Client::new(server.url(), PATIENCE);
+    client.put("key", "value").unwrap();
+}
+
+fn has_key(server: &Server) -> bool {
+    let client = Client::new(server.url(), PATIENCE);
+    client.get("key", false).unwrap().as_deref() == Some("value")
+}
+
+#[test]
+fn two_joins_at_once_before_the_first_member_runs_give_three_voters() {
+    let dir = tempfile::tempdir().unwrap();
+    let first = setup(&dir, "a", &[]);
+    let mut by_variable = setup(&dir, "b", &[]);
+    let address = format!("127.0.0.1:{}", first.port);
+    by_variable.env = vec![("FLOTILLA_JOIN".to_owned(), address)];
+    let file = dir.path().join("c.toml");
+    let by_file = setup(&dir, "c", &["--config-file", file.to_str().unwrap()]);
+    let urls = [by_file.url(), first.url()];
+    fs::write(&file, format!("join = {urls:?}\n")).unwrap();
+
+    let joiners = [by_variable.spawn(), by_file.spawn()];
+    for joiner in &joiners {
+        joiner.wait_for_line("cannot join the cluster yet");
+    }
+    let a = first.start();
+    put(&a);
+    wait_for_voters(&first, 3);
+    for joiner in &joiners {
+        joiner.wait_for_line(READY);
+        assert!(has_key(joiner));
+    }
+    assert_eq!(listed(&first, "name"), ["a", "b", "c"]);
+}
+
+#[test]
+fn member_that_lost_its_disk_is_refused_until_it_is_replaced() {
+    let dir = tempfile::tempdir().unwrap();
+    let first = setup(&dir, "a", &[LAX]);
+    let a = first.start();
+    put(&a);
+    let [mut second, third] =
+        ["b", "c"].map(|name| setup(&dir, name, &[LAX, "--join", &first.url()]));
+    let (b, c) = (second.start(), third.start());
+    wait_for_voters(&first, 3);
+    let before = listed(&first, "id");
+
+    // A restart does not need the URLs of --join.
+    b.kill_9();
+    second.flags[2] = format!("127.0.0.1:{}", free_port());
+    let _b = second.start();
+
+    c.kill_9();
+    fs::remove_dir_all(&third.data_dir).unwrap();
+    refused(&third, "flotilla member replace");
+    assert_eq!(listed(&first, "id"), before);
+    let taken = member(&first, &["replace", "c", "--peer-urls", &peer_url(&second)]);
+    assert_eq!(taken.status.code(), Some(2), "{taken:?}");
+    assert_eq!(member(&first, &["replace", "a"]).status.code(), Some(2));
+    assert_eq!(listed(&first, "id"), before);
+
+    let replaced = succeeds(&first, &["replace", "c"]);
+    assert_eq!(replaced["removed"]["id"], before[2]);
+    let mut c = third.start();
+    wait_for_voters(&first, 3);
+    assert!(has_key(&c));
+    assert_eq!(replaced["added"]["id"], listed(&first, "id")[2]);
+
+    succeeds(&first, &["remove", "c"]);
+    assert_eq!(c.wait_exit().code(), Some(1), "{c}");
+    assert_eq!(listed(&first, "name"), ["a", "b"]);
+}
+
+#[test]
+fn join_that_died_after_the_addition_keeps_the_quorum_and_continues() {
+    let dir = tempfile::tempdir().unwrap();
+    let first = setup(&dir, "a", &[]);
+    let a = first.start();
+    let second = setup(&dir, "b", &["--join", &first.url()]);
+    // This is all that such a join leaves behind.
+    let add = ["add", "b", "--peer-urls", &peer_url(&second)];
+    let added = succeeds(&first, &add);
+    assert_eq!(succeeds(&first, &add), added);
+    assert_eq!(listed(&first, "state"), ["unstarted", "started"]);
+    put(&a);
+
+    let killed = second.spawn();
+    killed.wait_for_line("the cluster recognizes this member");
+    killed.kill_9();
+    let b = second.start();
+    wait_for_voters(&first, 2);
+    assert!(has_key(&b));
+    assert_eq!(added["added"]["id"], listed(&first, "id")[1]);
+}
+
+#[test]
+fn join_that_cannot_succeed_leaves_the_cluster_unchanged() {
+    let dir = tempfile::tempdir().unwrap();
+    let first = setup(&dir, "a", &[]);
+    let _a = first.start();
+    let url = first.url();
+    let join = ["--join", url.as_str()];
+
+    let mut twin = setup(&dir, "twin", &join);
+    twin.name = "a".to_owned();
+    refused(&twin, "already has this name");
+
+    let of_etcd = setup(&dir, "etcd", &join);
+    fs::create_dir_all(of_etcd.data_dir.join("member/wal")).unwrap();
+    refused(&of_etcd, "is a data directory of etcd");
+
+    setup(&dir, "used", &[]).start().kill_9();
+    refused(&setup(&dir, "used", &join), "standalone database");
+
+    let mut waiting = setup(&dir, "b", &["--join", &peer_url(&first)]).spawn();
+    waiting.wait_for_line("is a peer URL, which cannot add members");
+    waiting.terminate();
+    assert_eq!(waiting.wait_exit().code(), Some(0), "{waiting}");
+
+    assert_eq!(member(&first, &["remove", "a"]).status.code(), Some(1));
+    assert_eq!(member(&first, &["remove", "z"]).status.code(), Some(2));
+    assert_eq!(listed(&first, "name"), ["a"]);
+}
+
+#[test]
+fn cluster_with_authentication_admits_only_what_root_adds() {
+    let dir = tempfile::tempdir().unwrap();
+    let first = setup(&dir, "a", &[LAX, "--bcrypt-cost=4"]);
+    let _a = first.start();
+    let enabled = Client::new(&first.url(), PATIENCE).run(async |channel| {
+        let mut auth = AuthClient::new(channel);
+        let add = pb::AuthUserAddRequest {
+            name: "root".to_owned(),
+            password: "top".to_owned(),
+            ..Default::default()
+        };
+        auth.user_add(add).await?;
+        let (user, role) = ("root".to_owned(), "root".to_owned());
+        let grant = pb::AuthUserGrantRoleRequest { user, role };
+        auth.user_grant_role(grant).await?;
+        auth.auth_enable(pb::AuthEnableRequest {}).await
+    });
+    enabled.unwrap();
+
+    let mut second = setup(&dir, "b", &[LAX, "--join", &first.url()]);
+    refused(&second, "the cluster has authentication enabled");
+    second.env = vec![("FLOTILLA_USER".to_owned(), "root:wrong".to_owned())];
+    refused(&second, "authentication failed");
+    second.env[0].1 = "root:top".to_owned();
+    let _b = second.start();
+
+    let third = setup(&dir, "c", &[LAX, "--join", &peer_url(&first)]);
+    let url = peer_url(&third);
+    let add = ["add", "c", "--peer-urls", &url, "--user", "root:top"];
+    let added = succeeds(&first, &add);
+    let command = added["command"].as_str().unwrap();
+    assert!(command.contains(&peer_url(&first)), "{command}");
+    let _c = third.start();
+    wait_for_voters(&first, 3);
+}
+
+#[test]
+fn cluster_that_requires_certificates_is_joined_with_those_of_the_server() {
+    let dir = tempfile::tempdir().unwrap();
+    let authority = Authority::new(dir.path(), "authority");
+    let (ca, files) = (
+        authority.file(),
+        authority.issue("member", 1, &["127.0.0.1"]),
+    );
+    let [first, mut second] = ["a", "b"].map(|name| {
+        let mut setup = setup(&dir, name, &[]);
+        (setup.is_https, setup.is_peer_https) = (true, true);
+        for side in ["", "peer-"] {
+            setup.flags.extend([
+                format!("--{side}cert-file={}", files.cert.display()),
+                format!("--{side}key-file={}", files.key.display()),
+                format!("--{side}trusted-ca-file={}", ca.display()),
+            ]);
+        }
+        setup
+    });
+    second.flags.push(format!("--join={}", first.url()));
+    let _a = first.start();
+    let b = second.start();
+    b.wait_for_line("published the client URLs of this member");
+}
+
+/// Kills the process if a test fails.
+struct Running(Child);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+#[test]
+fn dev_server_whose_port_is_in_use_takes_another_and_leaves_no_files() {
+    let dir = tempfile::tempdir().unwrap();
+    // A loopback address of this test's own keeps the default ports away from other servers.
+    let [high, low] = free_port().to_be_bytes();
+    let address = format!("127.1.{high}.{low}");
+    let _in_use = TcpListener::bind((address.as_str(), 2379));
+    let mut command = Command::new(binary());
+    command.args(["server", "--dev", "--address", &address]);
+    command.current_dir(dir.path()).env("TMPDIR", dir.path());
+    command.stdout(Stdio::piped()).stderr(Stdio::null());
+    let mut server = Running(command.spawn().unwrap());
+
+    let mut line = String::new();
+    let mut stdout = BufReader::new(server.0.stdout.take().unwrap());
+    stdout.read_line(&mut line).unwrap();
+    let url = line.trim().strip_prefix("FLOTILLA_ENDPOINTS=").unwrap();
+    assert!(url.contains(&address) && !url.ends_with(":2379"), "{url}");
+    Client::new(url, PATIENCE).put("key", "value").unwrap();
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+
+    kill_process(Pid::from_child(&server.0), Signal::TERM).unwrap();
+    assert!(server.0.wait().unwrap().success());
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
+}

@@ -1,0 +1,347 @@
+//! `flotilla server --join`: adds this server to a cluster before its node starts.
+//!
+//! Through a client URL the server requests its own addition, with the permissions of any other client. Through a peer URL it can only find
+//! out that it was added before. The node then gets its identity from a peer ([`NodeOptions::join`]), and the leader promotes it once it has
+//! caught up.
+//!
+//! This module stores nothing. After a crash it finds the added member again by its peer URLs, and once the directory has an identity it
+//! contacts nobody.
+
+use std::net::IpAddr;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use clap::{Args, Command, FromArgMatches};
+use flotilla_cli_common::connect::{Connection, Connector, explain, runtime};
+use flotilla_cli_common::failure::Failure;
+use flotilla_cli_common::user::UserArgs;
+use kv_server::node::{Identity, InitialCluster, NodeConfig, NodeOptions};
+use kv_server::pb::etcdserverpb::Member;
+use kv_server::urls::host_of;
+use multiraft::tls::ClientTls;
+use multiraft::transport::{ListedMember, ask_members};
+use raft_log::vfs::RealFs;
+use tokio::runtime::Runtime;
+use tonic::{Code, Status};
+use tracing::{info, warn};
+
+use crate::config::ServerConfig;
+use crate::member::calls::{self, Change, same_urls, temporary_refusal};
+
+/// How long a join retries. The cluster admits one member about every five seconds.
+const DEADLINE: Duration = Duration::from_secs(120);
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Longer than a server's own limit for a request.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// A peer's member list may lag behind a replacement, so a conflict in it counts only after this time.
+const PEER_LAG: Duration = Duration::from_secs(3);
+const ADD_ELSEWHERE: &str = "run `flotilla member add` as root, and use the --join that it prints";
+
+/// How the node starts.
+#[derive(Default)]
+pub(crate) struct Admission {
+    /// The URL for [`NodeOptions::join`]; none without `--join`.
+    through: Option<String>,
+    /// The id of the member, if this process added it.
+    added: Option<(u64, Connector)>,
+}
+
+impl Admission {
+    pub(crate) fn node_options(&self) -> NodeOptions {
+        match &self.through {
+            Some(url) => NodeOptions::default().join(url.as_str()),
+            None => NodeOptions::default(),
+        }
+    }
+
+    /// After a failed start, removes the member that this process added, unless the directory already belongs to it. An unstarted member
+    /// can block other joins.
+    pub(crate) fn withdraw(&self, data_dir: &Path) {
+        let Some((id, connector)) = &self.added else {
+            return;
+        };
+        let identity = Identity::read(&RealFs::default(), data_dir);
+        if !identity.is_ok_and(|found| found.is_none_or(|found| found.member.0 != *id)) {
+            return;
+        }
+        let remove = async {
+            let connection = connector.connect().await?;
+            let removed = calls::request(&connection, &Change::Remove(*id)).await;
+            removed.map_err(|status| connection.failed(&status))
+        };
+        match runtime().and_then(|runtime| runtime.block_on(remove)) {
+            Ok(_) => info!("removed this member from the cluster again, because it cannot start"),
+            Err(failure) => warn!(
+                error = failure.text(),
+                "the cluster still lists this member; start it again, or run `flotilla member remove {id:x}`"
+            ),
+        }
+    }
+}
+
+/// Makes the cluster of `--join` expect this server, if its data directory is new. Returns `None` once `should_stop` returns true.
+pub(crate) fn admit(
+    config: &ServerConfig,
+    node: &mut NodeConfig,
+    should_stop: &mut dyn FnMut() -> bool,
+) -> Result<Option<Admission>, Failure> {
+    let Some(first) = config.join.first() else {
+        return Ok(Some(Admission::default()));
+    };
+    // The node reports an unreadable identity, and refuses the directory of a single-node server.
+    if !matches!(Identity::read(&RealFs::default(), &node.data_dir), Ok(None)) {
+        info!("the data directory is not new, so this member does not contact the URLs of --join");
+        return Ok(Some(Admission {
+            through: Some(first.clone()),
+            added: None,
+        }));
+    }
+    let alone = InitialCluster::of_one(&node.name, &node.peer_urls);
+    if node.initial != alone {
+        warn!("ignoring --initial-cluster, because --join is set");
+        node.initial = alone;
+    }
+    let joiner = Joiner {
+        node,
+        connector: connector(config)?,
+        runtime: runtime()?,
+        started: Instant::now(),
+    };
+    let mut reported = String::new();
+    while !should_stop() {
+        let reason = match joiner.attempt() {
+            Ok(admission) => return Ok(Some(admission)),
+            Err(Obstacle::Permanent(text)) => {
+                return Err(Failure::Usage(format!("--join: {text}")));
+            }
+            Err(Obstacle::Temporary(reason)) => reason,
+        };
+        if joiner.started.elapsed() >= DEADLINE {
+            let doing = format!("--join: giving up after {} s", DEADLINE.as_secs());
+            return Err(Failure::failed(doing, reason));
+        }
+        if reason != reported {
+            warn!(reason, "cannot join the cluster yet; retrying");
+            reported = reason;
+        }
+        std::thread::sleep(RETRY_PAUSE);
+    }
+    Ok(None)
+}
+
+/// Leaves out this server's own URLs, so that all members can have the same list.
+fn connector(config: &ServerConfig) -> Result<Connector, Failure> {
+    let mut urls = config.join.clone();
+    urls.retain(|url| {
+        !config.advertise_client_urls.contains(url) && !config.peer_urls.contains(url)
+    });
+    if urls.is_empty() {
+        return Err(Failure::Usage(
+            "--join names only this server; name a running member, or omit --join to start a new cluster".to_owned(),
+        ));
+    }
+    // Without arguments, the user flags come from their environment variables.
+    let user = UserArgs::augment_args(Command::new("server"))
+        .try_get_matches_from(["server"])
+        .and_then(|matches| UserArgs::from_arg_matches(&matches))
+        .map_err(|_| {
+            Failure::Usage(
+                "--join: FLOTILLA_PASSWORD needs FLOTILLA_USER, and both must be UTF-8".to_owned(),
+            )
+        })?
+        .user()?;
+    let tls = config.join_tls.clone();
+    if user.is_some() && tls.as_ref().is_some_and(|tls| tls.skip_verification) {
+        return Err(Failure::Usage(format!(
+            "--join: with --auto-tls the server cannot be verified, so it must not get the password of FLOTILLA_USER; unset the variable, {ADD_ELSEWHERE}"
+        )));
+    }
+    let tls = tls.map(ClientTls::open).transpose();
+    Ok(Connector {
+        urls,
+        tls: tls.map_err(|error| Failure::failed("--join: setting up TLS", error))?,
+        user,
+        timeout: CONNECT_TIMEOUT,
+        call_timeout: Some(CALL_TIMEOUT),
+    })
+}
+
+/// Why an attempt failed.
+enum Obstacle {
+    Temporary(String),
+    /// The operator must change something.
+    Permanent(String),
+}
+
+impl From<Status> for Obstacle {
+    fn from(status: Status) -> Self {
+        let error = explain(&status);
+        if status.code() == Code::PermissionDenied || error.ends_with("user name is empty") {
+            return Self::Permanent(format!(
+                "{error}: the cluster has authentication enabled; set FLOTILLA_USER=root:PASSWORD, or {ADD_ELSEWHERE}"
+            ));
+        }
+        Self::Temporary(temporary_refusal(&status).map_or(error, str::to_owned))
+    }
+}
+
+struct Joiner<'a> {
+    node: &'a NodeConfig,
+    connector: Connector,
+    runtime: Runtime,
+    started: Instant,
+}
+
+impl Joiner<'_> {
+    fn attempt(&self) -> Result<Admission, Obstacle> {
+        let mut error = match self.runtime.block_on(self.connector.connect()) {
+            Ok(connection) => return self.through_client_url(&connection),
+            Err(failure) => failure.text().to_owned(),
+        };
+        if error.contains("authentication failed") {
+            return Err(Obstacle::Permanent(format!("{error}; check FLOTILLA_USER")));
+        }
+        for url in &self.connector.urls {
+            match self.members_at(url) {
+                Ok(members) => return self.through_peer_url(url, &members),
+                Err(cause) if url.starts_with("https://") => {
+                    error.push_str(&format!("; as a peer URL, {url}: {cause}"));
+                }
+                Err(_) => {}
+            }
+        }
+        Err(Obstacle::Temporary(error))
+    }
+
+    fn members_at(&self, peer_url: &str) -> Result<Vec<ListedMember>, String> {
+        let view = ask_members(peer_url, self.node.peer_tls.as_ref(), CONNECT_TIMEOUT)?;
+        match view.members.is_empty() {
+            true => Err("it is still catching up".to_owned()),
+            false => Ok(view.members),
+        }
+    }
+
+    fn through_client_url(&self, connection: &Connection) -> Result<Admission, Obstacle> {
+        let mine = &self.node.peer_urls;
+        let members = self.runtime.block_on(calls::current(connection))?;
+        for one in &members {
+            let has_run = !one.client_ur_ls.is_empty();
+            self.check_conflict(one.id, &one.name, &one.peer_ur_ls, has_run)
+                .map_err(Obstacle::Permanent)?;
+        }
+        let is_me = |one: &&Member| same_urls(&one.peer_ur_ls, mine);
+        let is_added = members.iter().any(|one| is_me(&one));
+        let mut theirs = members.iter().flat_map(|one| &one.peer_ur_ls);
+        if mine.iter().all(|url| is_loopback(url)) && !theirs.any(|url| is_loopback(url)) {
+            return Err(Obstacle::Permanent(format!(
+                "other machines cannot reach the peer URL {}; set --address to the IP address of this machine",
+                mine.join(",")
+            )));
+        }
+        let through = Some(self.find_peer(&members)?);
+        let mut added = None;
+        if !is_added {
+            let change = Change::Add {
+                peer_urls: mine.clone(),
+                is_learner: false,
+            };
+            let after = self.runtime.block_on(calls::request(connection, &change))?;
+            let me = after.iter().find(is_me);
+            added = me.map(|me| (me.id, self.connector.clone()));
+            info!(url = connection.url, "added this member to the cluster");
+        }
+        Ok(Admission { through, added })
+    }
+
+    /// A peer URL at which a member lists the same members. Adding a member that cannot reach any peer would only block other joins.
+    fn find_peer(&self, members: &[Member]) -> Result<String, Obstacle> {
+        let started = members.iter().filter(|one| !one.name.is_empty());
+        let urls = started.flat_map(|one| &one.peer_ur_ls);
+        let mut errors = Vec::new();
+        for url in urls.filter(|url| !self.node.peer_urls.contains(url)) {
+            let listed = match self.members_at(url) {
+                Ok(listed) => listed,
+                Err(error) => {
+                    errors.push(format!("{url}: {error}"));
+                    continue;
+                }
+            };
+            let is_listed = |one: &Member| listed.iter().any(|other| other.id.0 == one.id);
+            if listed.len() == members.len() && members.iter().all(is_listed) {
+                self.check_conflicts(&listed).map_err(Obstacle::Permanent)?;
+                return Ok(url.clone());
+            }
+            errors.push(format!("{url}: it lists other members"));
+        }
+        Err(Obstacle::Temporary(format!(
+            "no member is available at its peer URL ({}); check the peer certificates, or correct the URL with `flotilla member update`",
+            errors.join("; ")
+        )))
+    }
+
+    fn through_peer_url(&self, url: &str, members: &[ListedMember]) -> Result<Admission, Obstacle> {
+        self.check_conflicts(members)
+            .map_err(|text| match self.started.elapsed() < PEER_LAG {
+                true => Obstacle::Temporary(text),
+                false => Obstacle::Permanent(text),
+            })?;
+        let mine = &self.node.peer_urls;
+        if !members.iter().any(|one| same_urls(&one.peer_urls, mine)) {
+            return Err(Obstacle::Temporary(format!(
+                "{url} is a peer URL, which cannot add members; give --join a client URL, or run `flotilla member add {} --peer-urls {}`",
+                self.node.name,
+                mine.join(",")
+            )));
+        }
+        Ok(Admission {
+            through: Some(url.to_owned()),
+            added: None,
+        })
+    }
+
+    fn check_conflicts(&self, members: &[ListedMember]) -> Result<(), String> {
+        members.iter().try_for_each(|one| {
+            self.check_conflict(one.id.0, &one.name, &one.peer_urls, one.store.is_some())
+        })
+    }
+
+    /// Fails if a member has this server's name or one of its peer URLs, unless it was added for this server and has never run.
+    fn check_conflict(
+        &self,
+        id: u64,
+        name: &str,
+        peer_urls: &[String],
+        has_run: bool,
+    ) -> Result<(), String> {
+        let mine = &self.node.peer_urls;
+        let has_my_urls = same_urls(peer_urls, mine);
+        let has_my_name = name == self.node.name;
+        if has_my_urls && !has_run {
+            return Ok(());
+        }
+        let replace = format!("run `flotilla member replace {id:x}");
+        if has_my_urls && (has_my_name || name.is_empty()) {
+            return Err(format!(
+                "member {name:?} has run before, but {} has none of its data; correct --data-dir, or if the data is lost, {replace}` and start \
+                 this server again",
+                self.node.data_dir.display()
+            ));
+        }
+        let taken = match peer_urls.iter().find(|url| mine.contains(url)) {
+            Some(url) => format!("the peer URL {url}; set --address or --ports"),
+            None if has_my_name => "this name; choose another with --name".to_owned(),
+            None => return Ok(()),
+        };
+        Err(format!(
+            "member {name:?} already has {taken}, or if this server succeeds that member, {replace} --peer-urls {}`",
+            mine.join(",")
+        ))
+    }
+}
+
+fn is_loopback(url: &str) -> bool {
+    host_of(url).is_some_and(|host| {
+        host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+    })
+}

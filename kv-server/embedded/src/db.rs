@@ -54,8 +54,9 @@ const MEMORY: u64 = 64 << 20;
 /// An open database: keys and values, both bytes, in the order of the keys.
 ///
 /// Clone it as you like, and use it from all threads; writers share their waits for the disk. The directory is given back when the
-/// last clone goes, or with [`Db::close`]. Calls block, and need no runtime; in async code use [`Db::submit`] and
-/// [`Watch::changed`](crate::Watch::changed), and leave long ranges to threads that may block. No call may be made after a `fork`.
+/// last clone goes, or with [`Db::close`]. Calls block, and need no runtime; in async code use [`Db::submit`],
+/// [`Db::transact_async`] and [`Watch::changed`](crate::Watch::changed), and leave long ranges to threads that may block.
+/// No call may be made after a `fork`.
 #[derive(Clone)]
 pub struct Db {
     shared: Arc<Shared>,
@@ -480,7 +481,6 @@ impl Db {
     /// # Ok::<(), flotilla::Error>(())
     /// ```
     pub fn submit(&self, batch: Batch) -> Pending<i64> {
-        let shared = Arc::clone(&self.shared);
         let prepare = || {
             self.shared.check()?;
             let Some(op) = batch.into_op() else {
@@ -490,16 +490,9 @@ impl Db {
             self.payload(&Command { op: Some(op) }, false).map(Some)
         };
         match prepare() {
-            Ok(Some(payload)) => {
-                let (sender, answer) = reply::channel();
-                let reply = Box::new(move |output| sender.send(output));
-                let keyspace = &self.keyspace;
-                keyspace.handle.propose(keyspace.group, payload, reply);
-                keyspace.trim();
-                Pending::waiting(shared, answer, revision)
-            }
-            Ok(None) => Pending::known(shared, Ok(self.store().revision())),
-            Err(error) => Pending::known(shared, Err(error)),
+            Ok(Some(payload)) => self.propose(payload, revision),
+            Ok(None) => Pending::known(Arc::clone(&self.shared), Ok(self.store().revision())),
+            Err(error) => Pending::known(Arc::clone(&self.shared), Err(error)),
         }
     }
 
@@ -695,12 +688,25 @@ impl Db {
     pub(crate) fn commit(&self, txn: TxnRequest) -> Result<Option<i64>> {
         let op = Op::Txn(txn);
         check(&op)?;
-        match self.run(op)? {
-            CommandResult::Txn(response) if response.succeeded => {
-                Ok(Some(response.header.map_or(0, |header| header.revision)))
-            }
-            _ => Ok(None),
-        }
+        self.run(op).map(committed)
+    }
+
+    /// As [`Self::commit`], without blocking.
+    pub(crate) fn submit_txn(&self, txn: TxnRequest) -> Result<Pending<Option<i64>>> {
+        self.shared.check()?;
+        let op = Op::Txn(txn);
+        check(&op)?;
+        let payload = self.payload(&Command { op: Some(op) }, false)?;
+        Ok(self.propose(payload, committed))
+    }
+
+    fn propose<T>(&self, payload: Bytes, finish: fn(CommandResult) -> T) -> Pending<T> {
+        let (sender, answer) = reply::channel();
+        let reply = Box::new(move |output| sender.send(output));
+        let keyspace = &self.keyspace;
+        keyspace.handle.propose(keyspace.group, payload, reply);
+        keyspace.trim();
+        Pending::waiting(Arc::clone(&self.shared), answer, finish)
     }
 
     pub(crate) fn syncs(&self) -> (u64, Duration) {
@@ -740,6 +746,16 @@ fn revision(result: CommandResult) -> i64 {
         _ => None,
     };
     header.map_or(0, |header| header.revision)
+}
+
+/// The revision of a transaction; none when a compare did not hold.
+fn committed(result: CommandResult) -> Option<i64> {
+    match result {
+        CommandResult::Txn(response) if response.succeeded => {
+            Some(response.header.map_or(0, |header| header.revision))
+        }
+        _ => None,
+    }
 }
 
 /// Tries for so long to open something that another process may still have.

@@ -2,12 +2,13 @@
 
 use std::fmt;
 use std::marker::PhantomData;
+use std::ops::{Bound, RangeBounds};
 
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::{Db, Error, ErrorKind, Result, prefix};
+use crate::{Db, Entry, Error, ErrorKind, KeyRange, Keys, Result, Txn, prefix};
 
 /// The types that keys of a [`Table`] can have: `u64`, `i64`, `String`, and pairs of them. In the database they have the same order.
 pub trait Key: Sized {
@@ -110,8 +111,18 @@ impl<A: Key, B: Key> Key for (A, B) {
 /// Values of one type under keys of one type, below a name: see [`Db::table`].
 pub struct Table<K, V> {
     db: Db,
-    prefix: Vec<u8>,
+    prefix: Bytes,
     types: PhantomData<fn(K) -> V>,
+}
+
+impl<K, V> Clone for Table<K, V> {
+    fn clone(&self) -> Self {
+        Self {
+            db: self.db.clone(),
+            prefix: self.prefix.clone(),
+            types: PhantomData,
+        }
+    }
 }
 
 impl<K, V> fmt::Debug for Table<K, V> {
@@ -121,8 +132,11 @@ impl<K, V> fmt::Debug for Table<K, V> {
 }
 
 impl Db {
-    /// A table: all keys that begin with `name/`. A transaction or a batch can write to several of them by [`Table::key`] and
-    /// [`Table::value`].
+    /// A table: all keys that begin with `name/`. A transaction uses tables through [`Txn::table`], and a batch through [`Table::key`]
+    /// and [`Table::value`].
+    ///
+    /// Any name is accepted. Iterating over `jobs` skips the rows of `jobs/failed`, unless their keys are also valid keys of `jobs`. They can
+    /// be if its key type starts with `String`; then use a name such as `jobs.failed`.
     ///
     /// ```
     /// # let dir = tempfile::tempdir().unwrap();
@@ -154,7 +168,7 @@ impl<K: Key, V: Serialize + DeserializeOwned> Table<K, V> {
     /// The key as the database has it.
     #[must_use]
     pub fn key(&self, key: &K) -> Bytes {
-        let mut out = self.prefix.clone();
+        let mut out = self.prefix.to_vec();
         key.write(&mut out, true);
         out.into()
     }
@@ -198,19 +212,53 @@ impl<K: Key, V: Serialize + DeserializeOwned> Table<K, V> {
 
     /// All of it, in the order of the keys, as of this moment.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = Result<(K, V)>> + Send + use<'_, K, V> {
-        self.db.range(prefix(&self.prefix)).map(|entry| {
-            let entry = entry?;
-            let mut key = &entry.key[self.prefix.len()..];
-            let key = K::read(&mut key, true).filter(|_| key.is_empty());
-            let wrong = || {
-                let text = format!(
-                    "{} is not a valid key for this table",
-                    entry.key.escape_ascii()
-                );
-                Error::new(ErrorKind::Invalid, text)
-            };
-            Ok((key.ok_or_else(wrong)?, self.read(&entry.value)?))
-        })
+        self.range(..)
+    }
+
+    /// The rows of a range of keys, in their order, as of this moment.
+    ///
+    /// ```
+    /// let squares = flotilla::Db::temporary()?.table::<u64, u64>("squares");
+    /// for n in 8..12 {
+    ///     squares.put(&n, &(n * n))?;
+    /// }
+    /// let rows: Vec<_> = squares.range(9..=10).collect::<Result<_, _>>()?;
+    /// assert_eq!(rows, [(9, 81), (10, 100)]);
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    pub fn range<R: RangeBounds<K>>(
+        &self,
+        keys: R,
+    ) -> impl DoubleEndedIterator<Item = Result<(K, V)>> + Send + use<K, V, R> {
+        let table = self.clone();
+        let entries = self.db.range(self.keys(&keys));
+        entries.filter_map(move |entry| table.row(entry).transpose())
+    }
+
+    fn keys(&self, keys: &impl RangeBounds<K>) -> Keys {
+        let stored = |bound: Bound<&K>| bound.map(|key| self.key(key));
+        let keys = (stored(keys.start_bound()), stored(keys.end_bound())).keys();
+        let all = prefix(&self.prefix);
+        Keys {
+            from: keys.from.max(all.from),
+            to: keys.to.or(all.to),
+        }
+    }
+
+    /// None for a row of a table whose name continues this one's, such as `jobs/failed` for `jobs`.
+    fn row(&self, entry: Result<Entry>) -> Result<Option<(K, V)>> {
+        let entry = entry?;
+        let stored = &entry.key[self.prefix.len()..];
+        let mut rest = stored;
+        match K::read(&mut rest, true).filter(|_| rest.is_empty()) {
+            Some(key) => Ok(Some((key, self.read(&entry.value)?))),
+            None if stored.contains(&b'/') => Ok(None),
+            None => {
+                let key = entry.key.escape_ascii();
+                let text = format!("{key} is not a valid key for this table");
+                Err(Error::new(ErrorKind::Invalid, text))
+            }
+        }
     }
 
     fn read(&self, json: &[u8]) -> Result<V> {
@@ -220,6 +268,100 @@ impl<K: Key, V: Serialize + DeserializeOwned> Table<K, V> {
     fn wrong(&self, error: &serde_json::Error) -> Error {
         let text = format!("invalid value for {}: {error}", self.prefix.escape_ascii());
         Error::new(ErrorKind::Invalid, text)
+    }
+}
+
+impl Txn {
+    /// Reads and writes a table as part of this transaction.
+    ///
+    /// ```
+    /// let db = flotilla::Db::temporary()?;
+    /// let (todo, done) = (db.table::<u64, String>("todo"), db.table::<u64, String>("done"));
+    /// todo.put(&1, &"sail".to_owned())?;
+    /// db.transact(|txn| {
+    ///     if let Some((id, job)) = txn.table(&todo).iter().next().transpose()? {
+    ///         txn.table(&todo).delete(&id)?;
+    ///         txn.table(&done).put(&id, &job)?;
+    ///     }
+    ///     Ok(())
+    /// })?;
+    /// assert_eq!(done.get(&1)?.as_deref(), Some("sail"));
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    pub fn table<'a, K, V>(&'a mut self, table: &'a Table<K, V>) -> TxnTable<'a, K, V> {
+        TxnTable { txn: self, table }
+    }
+}
+
+/// A [`Table`] as a transaction sees it: see [`Txn::table`]. Every call fails with [`ErrorKind::Invalid`] if the table belongs to another
+/// keyspace than the transaction.
+pub struct TxnTable<'a, K, V> {
+    txn: &'a mut Txn,
+    table: &'a Table<K, V>,
+}
+
+impl<K, V> fmt::Debug for TxnTable<'_, K, V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Txn{:?}", self.table)
+    }
+}
+
+impl<K: Key, V: Serialize + DeserializeOwned> TxnTable<'_, K, V> {
+    /// The value of a key.
+    ///
+    /// # Errors
+    /// As for [`Table::get`].
+    pub fn get(&self, key: &K) -> Result<Option<V>> {
+        self.check()?;
+        let json = self.txn.get(self.table.key(key))?;
+        json.map(|json| self.table.read(&json)).transpose()
+    }
+
+    /// Writes a key.
+    ///
+    /// # Errors
+    /// As for [`Table::value`].
+    pub fn put(&mut self, key: &K, value: &V) -> Result<()> {
+        self.check()?;
+        self.txn.put(self.table.key(key), self.table.value(value)?);
+        Ok(())
+    }
+
+    /// Deletes a key, which need not exist.
+    ///
+    /// # Errors
+    /// Only for a table of another keyspace.
+    pub fn delete(&mut self, key: &K) -> Result<()> {
+        self.check()?;
+        self.txn.delete(self.table.key(key));
+        Ok(())
+    }
+
+    /// All rows, in the order of the keys.
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = Result<(K, V)>> + Send + use<K, V> {
+        self.range(..)
+    }
+
+    /// The rows of a range of keys, as for [`Txn::range`]. The iterator does not borrow the transaction, and does not see its later writes.
+    pub fn range<R: RangeBounds<K>>(
+        &self,
+        keys: R,
+    ) -> impl DoubleEndedIterator<Item = Result<(K, V)>> + Send + use<K, V, R> {
+        let (table, refusal) = (self.table.clone(), self.check().err());
+        let entries = refusal.is_none().then(|| self.txn.range(table.keys(&keys)));
+        let entries = entries.into_iter().flatten().chain(refusal.map(Err));
+        entries.filter_map(move |entry| table.row(entry).transpose())
+    }
+
+    fn check(&self) -> Result<()> {
+        if self.txn.belongs_to(&self.table.db) {
+            return Ok(());
+        }
+        let text = format!(
+            "{:?} belongs to another keyspace than the transaction; get both from the same `Db`",
+            self.table
+        );
+        Err(Error::new(ErrorKind::Invalid, text))
     }
 }
 

@@ -70,7 +70,7 @@ pub use entry::{Change, Changes, Entry};
 pub use error::{Error, ErrorKind, Result};
 pub use flotilla_proto::txn::traits;
 #[cfg(feature = "json")]
-pub use json::{Key, Table};
+pub use json::{Key, Table, TxnTable};
 pub use keys::{KeyRange, Keys, prefix};
 pub use lease::Lease;
 pub use options::{Keep, Options};

@@ -23,6 +23,9 @@ use crate::{Db, Error, ErrorKind, Result};
 
 /// How often a transaction is tried.
 const TRIES: usize = 16;
+/// The same for async transactions. They do not take turns, because without a timer one that awaits another could wait for ever. So of N
+/// that conflict with each other, the last one needs N attempts.
+const ASYNC_TRIES: usize = 1_024;
 
 impl Db {
     /// Runs a transaction, and again when something that it read was changed meanwhile. What `run` does beside it may thus happen
@@ -69,12 +72,63 @@ impl Db {
     /// # Errors
     /// As for [`Db::get`].
     pub fn begin(&self) -> Result<Txn> {
-        Ok(Txn {
-            snapshot: self.snapshot()?,
-            db: self.clone(),
-            reads: Arc::default(),
-            writes: Batch::new(),
-        })
+        Ok(Txn::new(self, self.snapshot()?))
+    }
+
+    /// As [`Db::transact`], for async code on any runtime. No thread blocks for a disk sync or for another member, and `run` may await.
+    /// The transaction's reads are ordinary local reads, which can block on a disk read.
+    ///
+    /// In a task that is spawned, write `async move |txn|` and give the closure clones. The compiler cannot prove that the future is `Send`
+    /// if the closure borrows its surroundings.
+    ///
+    /// If the future is dropped during its commit, the transaction is applied completely or not at all.
+    ///
+    /// ```
+    /// # futures_lite::future::block_on(async {
+    /// let db = flotilla::Db::temporary()?;
+    /// let is_mine = db.transact_async(async |txn| {
+    ///     let is_free = txn.get("owner")?.is_none();
+    ///     if is_free {
+    ///         txn.put("owner", "me");
+    ///     }
+    ///     Ok(is_free)
+    /// });
+    /// assert!(is_mine.await?);
+    /// # Ok::<(), flotilla::Error>(())
+    /// # }).unwrap();
+    /// ```
+    ///
+    /// # Errors
+    /// Those of `run`, and as for [`Txn::commit_async`]; [`ErrorKind::Conflict`] after 1,024 attempts.
+    pub async fn transact_async<T>(
+        &self,
+        mut run: impl AsyncFnMut(&mut Txn) -> Result<T>,
+    ) -> Result<T> {
+        for _ in 0..ASYNC_TRIES {
+            let mut txn = self.begin_async().await?;
+            let value = run(&mut txn).await?;
+            match txn.commit_async().await {
+                Err(error) if error.kind() == ErrorKind::Conflict => {}
+                ended => return ended.map(|_| value),
+            }
+        }
+        Err(conflict())
+    }
+
+    /// As [`Db::begin`], without blocking while this member catches up with its leader.
+    ///
+    /// # Errors
+    /// As for [`Db::get`].
+    pub async fn begin_async(&self) -> Result<Txn> {
+        self.shared().check()?;
+        let keyspace = self.keyspace_parts();
+        if !keyspace.is_fresh() {
+            self.read_barrier(keyspace.group).await?;
+        }
+        keyspace.check_sound()?;
+        let view = self.store().snapshot(None)?;
+        let snapshot = Snapshot::new(Arc::clone(self.shared()), view);
+        Ok(Txn::new(self, snapshot))
     }
 }
 
@@ -144,6 +198,21 @@ fn own(key: &Bytes, value: &(Bytes, i64)) -> Entry {
 }
 
 impl Txn {
+    fn new(db: &Db, snapshot: Snapshot) -> Self {
+        Self {
+            db: db.clone(),
+            snapshot,
+            reads: Arc::default(),
+            writes: Batch::new(),
+        }
+    }
+
+    /// Whether `db` is a handle of this transaction's keyspace.
+    #[cfg(feature = "json")]
+    pub(crate) fn belongs_to(&self, db: &Db) -> bool {
+        Arc::ptr_eq(self.db.store(), db.store())
+    }
+
     /// The value of a key.
     ///
     /// # Errors
@@ -249,17 +318,31 @@ impl Txn {
     ///
     /// # Errors
     /// [`ErrorKind::Conflict`] when something was changed; and as for [`Db::write`].
-    pub fn commit(self) -> Result<i64> {
-        let revision = self.snapshot.revision();
-        if self.writes.is_empty() {
-            return Ok(revision);
+    pub fn commit(mut self) -> Result<i64> {
+        match self.take_request() {
+            Some(txn) => self.db.commit(txn)?.ok_or_else(conflict),
+            None => Ok(self.snapshot.revision()),
         }
-        let txn = TxnRequest {
-            compare: compares(&locked(&self.reads), revision),
-            success: operations(self.writes.into_requests()),
+    }
+
+    /// As [`Txn::commit`], without blocking.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Conflict`] when something was changed; and as for [`Db::submit`].
+    pub async fn commit_async(mut self) -> Result<i64> {
+        match self.take_request() {
+            Some(txn) => self.db.submit_txn(txn)?.await?.ok_or_else(conflict),
+            None => Ok(self.snapshot.revision()),
+        }
+    }
+
+    /// The request that commits the writes; none if there are no writes.
+    fn take_request(&mut self) -> Option<TxnRequest> {
+        (!self.writes.is_empty()).then(|| TxnRequest {
+            compare: compares(&locked(&self.reads), self.snapshot.revision()),
+            success: operations(std::mem::take(&mut self.writes).into_requests()),
             ..TxnRequest::default()
-        };
-        self.db.commit(txn)?.ok_or_else(conflict)
+        })
     }
 }
 

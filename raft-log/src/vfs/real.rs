@@ -4,6 +4,9 @@
 //! subject. It neither caches nor retries: a failed sync is reported once and is the caller's to
 //! latch. Unix only, for positioned IO.
 //!
+//! On macOS `fsync` leaves data in the drive's cache. There `std` implements both `sync_all` and
+//! `sync_data` with `F_FULLFSYNC`, so every sync of a file or a directory must go through those two.
+//!
 //! What it makes belongs to its owner alone, whatever the umask: stores keep secrets.
 #![expect(
     clippy::disallowed_methods,

@@ -6,14 +6,20 @@
     reason = "a test stops at the first thing that is not as it must be, and uses threads, time and files as programs do"
 )]
 
+mod async_transactions;
+mod catalog;
 #[cfg(feature = "cluster")]
 mod clusters;
 mod crashes;
 mod history;
 mod limits;
+mod loading;
 mod opening;
+mod read_only;
 mod runtimes;
 mod stats;
+#[cfg(feature = "json")]
+mod tables;
 mod transactions;
 mod watches;
 

@@ -1,0 +1,45 @@
+//! Listing and dropping keyspaces.
+
+use std::time::Duration;
+
+use flotilla::{Batch, Db, ErrorKind, Spread};
+
+fn listed(db: &Db) -> Vec<String> {
+    let all = db.keyspaces().unwrap().into_iter();
+    all.map(|one| format!("{} {:?}", one.name, one.kind))
+        .collect()
+}
+
+#[test]
+fn dropped_keyspaces_stay_dropped_after_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let db = Db::open(dir.path()).unwrap();
+    let staging = db.keyspace("staging").unwrap();
+    let mut batch = Batch::new();
+    batch.put_leased("a", "1", &staging.lease(Duration::from_secs(600)).unwrap());
+    let revision = staging.write(batch).unwrap();
+    db.keyspace("empty").unwrap();
+    db.ranged("bank", Spread::Hashed(1)).unwrap();
+    let all = ["bank Ranged", "default Etcd", "empty Etcd", "staging Etcd"];
+    assert_eq!(listed(&staging), all);
+
+    for name in ["default", "bank"] {
+        let error = db.drop_keyspace(name).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Invalid);
+    }
+    for existed in [true, false] {
+        assert_eq!(db.drop_keyspace("staging").unwrap(), existed);
+        assert_eq!(db.drop_keyspace("empty").unwrap(), existed);
+        assert_eq!(db.drop_ranged("bank").unwrap(), existed);
+    }
+    db.close().unwrap();
+
+    let db = Db::open(dir.path()).unwrap();
+    assert_eq!(listed(&db), ["default Etcd"]);
+    let staging = db.keyspace("staging").unwrap();
+    assert_eq!(staging.count(..).unwrap(), 0);
+    let error = staging.at(revision).unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Compacted);
+    staging.put("b", "2").unwrap();
+    assert_eq!(listed(&db), ["default Etcd", "staging Etcd"]);
+}

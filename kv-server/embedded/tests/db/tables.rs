@@ -1,0 +1,68 @@
+//! Typed tables.
+
+use std::ops::Bound::{Excluded, Unbounded};
+
+use flotilla::{Db, ErrorKind, Result};
+
+fn keys<K, V>(rows: impl Iterator<Item = Result<(K, V)>>) -> Vec<K> {
+    rows.map(|row| row.unwrap().0).collect()
+}
+
+#[test]
+fn range_has_only_rows_of_its_table_in_key_order() {
+    let db = Db::temporary().unwrap();
+    let jobs = db.table::<i64, bool>("jobs");
+    db.transact(|txn| {
+        for name in ["job", "jobs/failed", "jobs/0", "jobs0"] {
+            txn.table(&db.table::<i64, String>(name))
+                .put(&7, &name.to_owned())?;
+        }
+        [10, -3, 9, 0]
+            .iter()
+            .try_for_each(|id| txn.table(&jobs).put(id, &true))
+    })
+    .unwrap();
+    assert_eq!(keys(jobs.iter()), [-3, 0, 9, 10]);
+    assert_eq!(keys(jobs.range(..9).rev()), [0, -3]);
+    assert_eq!(keys(jobs.range(0..=9)), [0, 9]);
+    assert_eq!(keys(jobs.range((Excluded(0), Unbounded))), [9, 10]);
+    assert!(keys(jobs.range((Excluded(9), Excluded(0)))).is_empty());
+    assert_eq!(keys(db.table::<i64, String>("jobs/failed").iter()), [7]);
+    assert_eq!(jobs.key(&9), "jobs/00000000000000000009");
+
+    db.put("jobs/stray", "true").unwrap();
+    let error = jobs.iter().next_back().unwrap().unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Invalid);
+}
+
+#[test]
+fn table_in_a_transaction_sees_its_writes_and_conflicts_with_a_new_row() {
+    let db = Db::temporary().unwrap();
+    let paths = db.table::<String, u8>("paths");
+    let key = str::to_owned;
+    paths.put(&key("a/1"), &1).unwrap();
+    let mut txn = db.begin().unwrap();
+    let mut rows = txn.table(&paths);
+    rows.put(&key("b/2"), &2).unwrap();
+    assert_eq!(keys(rows.iter()), ["a/1", "b/2"]);
+    rows.delete(&key("a/1")).unwrap();
+    assert_eq!(rows.get(&key("a/1")).unwrap(), None);
+    assert_eq!(rows.get(&key("b/2")).unwrap(), Some(2));
+    paths.put(&key("c"), &3).unwrap();
+    assert_eq!(txn.commit().unwrap_err().kind(), ErrorKind::Conflict);
+
+    let mut txn = db.keyspace("other").unwrap().begin().unwrap();
+    let mut rows = txn.table(&paths);
+    let errors = [
+        rows.put(&key("d"), &4).unwrap_err(),
+        rows.iter().next().unwrap().unwrap_err(),
+    ];
+    assert_eq!(errors.map(|error| error.kind()), [ErrorKind::Invalid; 2]);
+}
+
+#[test]
+fn program_in_the_manual_is_the_example() {
+    let example = include_str!("../../examples/queue.rs");
+    let program = &example[example.find("use flotilla").unwrap()..];
+    assert!(include_str!("../../../../docs/EMBEDDED.md").contains(program));
+}

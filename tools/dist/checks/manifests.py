@@ -6,6 +6,7 @@ Compose and Kubernetes. tools/dist/check provides a private network and a privat
 
 import json
 import re
+import shutil
 import subprocess
 import sys
 import time
@@ -25,20 +26,24 @@ def eventually(what, condition):
         time.sleep(0.2)
 
 
+def run(at, host, args, env):
+    args = [arg.replace("0.0.0.0", f"127.0.0.{at}") for arg in args]
+    env = {name: value.replace("0.0.0.0", f"127.0.0.{at}") for name, value in env.items()}
+    with open(f"{host}.log", "a") as log:
+        return subprocess.Popen([binary, *args], env=env | {"FLOTILLA_DATA_DIR": f"{host}.data"}, stderr=log)
+
+
+def healthy():
+    status = subprocess.run([binary, "status", "--strict"], capture_output=True, text=True)
+    return status.returncode == 0 and "1 may fail" in status.stdout
+
+
 def start(members):
     """Takes the host name, arguments and variables of each member, and returns the processes once the cluster is healthy."""
-    Path("/etc/hosts").write_text("".join(f"127.0.0.{at} {host}\n" for at, (host, _, _) in enumerate(members, 1)))
-    servers = []
-    for at, (host, args, env) in enumerate(members, 1):
-        args = [arg.replace("0.0.0.0", f"127.0.0.{at}") for arg in args]
-        env = {name: value.replace("0.0.0.0", f"127.0.0.{at}") for name, value in env.items()}
-        with open(f"{host}.log", "w") as log:
-            servers.append(subprocess.Popen([binary, *args], env=env | {"FLOTILLA_DATA_DIR": f"{host}.data"}, stderr=log))
-
-    def healthy():
-        status = subprocess.run([binary, "status", "--strict"], capture_output=True, text=True)
-        return status.returncode == 0 and "1 may fail" in status.stdout
-
+    hosts = [f"127.0.0.{at} {host}\n" for at, (host, _, _) in enumerate(members, 1)]
+    # The last name is that of the Kubernetes service for clients.
+    Path("/etc/hosts").write_text("".join(hosts) + "127.0.0.1 flotilla\n")
+    servers = [run(at, *member) for at, member in enumerate(members, 1)]
     eventually("three healthy members", healthy)
     return servers
 
@@ -85,7 +90,18 @@ def passes(name):
 first, *others = start([pod(ordinal) for ordinal in range(spec["replicas"])])
 for name in ("startupProbe", "livenessProbe", "readinessProbe"):
     eventually(name, lambda: passes(name))
-stop(others)
+
+# As docs/OPERATIONS.md advises: change to --join, and then replace a member that has lost its volume.
+stop([first, *others])
+container["args"] = ["--join=flotilla:2379" if arg.startswith("--initial-cluster=") else arg for arg in container["args"]]
+first, second, third = start([pod(ordinal) for ordinal in range(3)])
+stop([third])
+shutil.rmtree(f"{pod(2)[0]}.data")
+subprocess.run([binary, "member", "replace", "flotilla-2"], check=True)
+third = run(3, *pod(2))
+eventually("a replaced member", healthy)
+
+stop([second, third])
 eventually("a member without a majority is not ready", lambda: not passes("readinessProbe"))
 assert passes("livenessProbe") and passes("startupProbe"), "a member without a majority must not be restarted"
 stop([first])

@@ -33,7 +33,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        name: [log, sim, state, faults, cluster, interop, release, fuzz]
+        name: [log, sim, state, faults, cluster, interop, dist, release, fuzz]
     steps:
       - uses: actions/checkout@v4
         with:
@@ -42,4 +42,6 @@ jobs:
       - uses: ./.github/actions/toolchains
       - if: matrix.name == 'fuzz'
         run: rustup toolchain install nightly --profile minimal
+      - if: matrix.name == 'interop'
+        run: apt-get -qq install -y --no-install-recommends default-jdk-headless maven
       - run: .ci/long ${{ matrix.name }}

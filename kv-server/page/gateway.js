@@ -12,6 +12,9 @@ const READS = /** @type {const} */ ({
   lease: "/v3/lease/timetolive",
   login: "/v3/auth/authenticate",
   ranges: "/v1/ranged/list",
+  // Only with `get` and `scan`.
+  ranged: "/v1/ranged/execute",
+  measure: "/v1/admin/measure",
   requests: "/ui/requests",
   services: "/ui/services",
   settings: "/ui/settings",

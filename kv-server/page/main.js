@@ -30,7 +30,7 @@ const PAGES = /** @type {const} */ ([
   ["settings", "Settings", Settings, "calls"],
 ]);
 
-const asked = () => PAGES.find(([name]) => location.hash === `#/${name}`) ?? PAGES[0];
+const asked = () => PAGES.find(([name]) => location.hash.split("?")[0] === `#/${name}`) ?? PAGES[0];
 
 function User() {
   const user = useUser();
@@ -58,12 +58,16 @@ function TabName({ part, title }) {
 }
 
 function Page() {
-  const [page, show] = useState(asked);
+  const [, show] = useState(location.hash);
   const [has, know] = useState({ calls: true, services: false });
   const content = useRef(/** @type {HTMLElement | null} */ (null));
   useEffect(() => {
+    let last = asked();
     const change = () => {
-      show(asked());
+      show(location.hash);
+      // Within a part, such as from one key to the next, the focus and the scroll position stay.
+      if (asked() === last) return;
+      last = asked();
       content.current?.focus();
       scrollTo(0, 0);
     };
@@ -71,7 +75,7 @@ function Page() {
     about.then(({ calls, services = false }) => know({ calls, services }));
     return () => removeEventListener("hashchange", change);
   }, []);
-  const [name, title, Part] = page;
+  const [name, title, Part] = asked();
   const pages = PAGES.filter(([, , , need]) => !need || has[need]);
   // On a phone the menu is longer than the screen is wide.
   useEffect(() => document.querySelector("nav [aria-current]")?.scrollIntoView({ block: "nearest", inline: "center" }), [name]);

@@ -58,7 +58,7 @@ export const Title = ({ title, note = "" }) => html`<div class="title"><h1>${tit
 /** Says why there is nothing to see, and how that changes. @param {{ error: unknown, again: () => void }} props */
 export function Failure({ error, again }) {
   const user = useUser();
-  const refused = error instanceof Refused ? error : new Refused(String(error), "other");
+  const refused = error instanceof Refused ? error : new Refused(error instanceof Error ? error.message : String(error), "other");
   if (refused.kind === "login") return html`<${Login} done=${again} />`;
   if (refused.kind === "forbidden") {
     const who = visible(user) || "this user";

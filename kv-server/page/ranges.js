@@ -2,8 +2,9 @@
 
 import { html, useState } from "./others/preact.js";
 import { fromBase64 } from "./bytes.js";
-import { count } from "./format.js";
-import { about, ask } from "./gateway.js";
+import { NONE, bytes as size, count } from "./format.js";
+import { Refused, about, ask } from "./gateway.js";
+import { linkTo } from "./key-address.js";
 import { Bytes, Failure, Panel, Wide, useAnswer, useEvery } from "./parts.js";
 
 /** @typedef {import("./cluster.js").Member} Member */
@@ -22,9 +23,38 @@ function Bound({ of, hashed, none }) {
   return html`${hash} ${bytes.length > 2 ? html`<${Bytes} of=${bytes.subarray(2)} most=${128} />` : null}`;
 }
 
+/** A split changes the bounds, and so discards the size. @param {Range} range */
+const idOf = ({ number, start, end }) => [number, start, end].join();
+
+/** The sizes of ranges. The server reads a whole range to measure it, so the page asks only on request, and for one at a time. */
+function useSizes() {
+  const [wanted, measure] = useState(/** @type {Range[]} */ ([]));
+  const [sizes, know] = useState(/** @type {Record<string, string>} */ ({}));
+  const state = useAnswer(async (signal) => {
+    let failure = null;
+    for (const range of wanted) {
+      try {
+        const { bytes = 0 } = await ask("measure", { range: range.number }, signal);
+        know((last) => ({ ...last, [idOf(range)]: size(bytes) }));
+      } catch (error) {
+        // One unavailable range does not hide the sizes of the others.
+        if (!(error instanceof Refused) || error.kind !== "other") throw error;
+        failure ??= error;
+      }
+    }
+    if (failure) throw failure;
+  }, [wanted]);
+  const start = (/** @type {Range[]} */ ranges) => {
+    know({});
+    measure(ranges);
+  };
+  return { ...state, isAsking: state.isAsking && wanted.length > 0, sizes, start };
+}
+
 /** @param {{ of: Ranged, members: Member[] }} props */
 function Keyspace({ of, members }) {
   const [from, turn] = useState(0);
+  const { sizes, start, error, isAsking, again } = useSizes();
   const all = of.ranges ?? [];
   const shown = all.slice(from, from + ROWS);
   // The gateway writes ids as decimal numbers, and health as hexadecimal ones.
@@ -32,12 +62,17 @@ function Keyspace({ of, members }) {
   const name = (/** @type {string} */ id) => members[place(id)]?.name ?? BigInt(id).toString(16);
   const note = `${count(all.length)} ${all.length === 1 ? "range" : "ranges"}, ${of.hashed ? "sharded by key hash" : "sharded in key order"}`;
   const isLast = from + ROWS >= all.length;
-  const more = all.length > ROWS ? html`<button onClick=${() => turn(isLast ? 0 : from + ROWS)}>${isLast ? "First" : "Next"} ${ROWS}</button>` : null;
+  const more = html`<a href=${linkTo({ keyspace: of.name })}>Browse keys</a>
+    <button title="Reads all keys of these ranges" onClick=${() => isAsking || start(shown)}>${isAsking ? "Measuring …" : "Measure sizes"}</button>
+    ${all.length > ROWS ? html`<button onClick=${() => turn(isLast ? 0 : from + ROWS)}>${isLast ? "First" : "Next"} ${ROWS}</button>` : null}`;
   return html`<${Panel} title=${of.name} note=${note} more=${more} class="ranges">
+    ${error ? html`<div class="body"><${Failure} error=${error} again=${again} /></div>` : null}
     <div class="map" aria-hidden="true">${shown.map(({ number, leader }) =>
       html`<span key=${number} class=${leader ? `by${place(leader) % 4}` : "none"}>${leader ? name(leader) : "▲"}</span>`)}</div>
-    <${Wide} label=${`Ranges of ${of.name}`}><table><thead><tr><th>Range</th><th>From</th><th>Up to</th><th>Leader</th><th>Replicas</th></tr></thead>
-      <tbody>${shown.map((range) => html`<tr key=${range.number}><td class="mono">${range.number}</td>
+    <${Wide} label=${`Ranges of ${of.name}`}><table><thead><tr><th>Range</th><th>Size</th><th>From</th><th>Up to</th><th>Leader</th><th>Replicas</th></tr></thead>
+      <tbody>${shown.map((range) => html`<tr key=${range.number}>
+        <td class="mono">${of.hashed ? range.number : html`<a href=${linkTo({ keyspace: of.name, range: range.number })}>${range.number}</a>`}</td>
+        <td>${sizes[idOf(range)] ?? NONE}</td>
         <td class="mono"><${Bound} of=${range.start} hashed=${of.hashed} none="the start" /></td>
         <td class="mono"><${Bound} of=${range.end} hashed=${of.hashed} none="the end" /></td>
         <td>${range.leader ? name(range.leader) : html`<span class="tag bad">▲ none</span>`}</td>

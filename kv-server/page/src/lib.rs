@@ -51,6 +51,8 @@ pub const FILES: &[File] = files! {
     "frame.js" SCRIPT,
     "gateway.js" SCRIPT,
     "history.js" SCRIPT,
+    "key-address.js" SCRIPT,
+    "key-list.js" SCRIPT,
     "keys.js" SCRIPT,
     "keyspaces.js" SCRIPT,
     "leases.js" SCRIPT,

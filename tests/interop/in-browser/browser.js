@@ -70,6 +70,13 @@ export async function open(page, url, part) {
   await page.locator(`main.page-${part} h1`).waitFor();
 }
 
+/** Opens a link to keys in a new document, as its recipient would. @param {Page} page @param {string} url @param {string} link */
+export async function follow(page, url, link) {
+  await page.goto("about:blank");
+  await page.goto(`${url}/ui/${link}`);
+  await page.locator(".path, .notice").first().waitFor();
+}
+
 /** Fails if axe-core finds something that people with other eyes or hands stumble over. @param {Page} page @param {string} where */
 export async function isForAll(page, where) {
   /** @type {{ id: string, nodes: { html: string, failureSummary: string }[] }[]} */

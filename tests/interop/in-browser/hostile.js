@@ -20,6 +20,7 @@ export const HOSTILE = [
   "مفتاح/עברית",
   "𝒦ey 🗝️",
   "zero\0byte",
+  "/100%2F//#a+b&key=c? /",
 ]
   .map((text) => Buffer.from(text))
   .concat(Buffer.from([0xff, 0xfe, 0x27, 0x80, 0xc0, 0xaf, 0xed, 0xa0, 0x80]));

@@ -1,8 +1,8 @@
-/** Hostile keys and values in every view: they stay text, and nothing of them leaves the bodies of requests. */
+/** Hostile keys and values in every view: they stay text, and the server gets them only in the bodies of requests. */
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
-import { links, open, visit } from "./browser.js";
+import { follow, links, open, visit } from "./browser.js";
 import { HOSTILE, UNSEEN } from "./hostile.js";
 import { cluster, until, withConsul } from "./servers.js";
 
@@ -16,7 +16,7 @@ const MENU = ["overview", "keyspaces", "keys", "watch", "leases", "services", "r
 async function isText(page, view) {
   const made = await page.locator("main img, main script, main iframe, main svg, main object, main b > b").count();
   assert.equal(made, 0, `${view} has elements that a key made`);
-  for (const link of await links(page)) assert.ok(["#content", ...MENU].includes(link ?? ""), `${view} has a link to ${link}`);
+  for (const link of await links(page)) assert.ok(["#content", ...MENU].includes(link ?? "") || /^#\/keys\?[\w./:@%&=-]+$/.test(link ?? ""), `${view} has a link to ${link}`);
   const text = (await page.locator("main").innerText()).replaceAll(/[\n\t]/g, "");
   assert.doesNotMatch(text, UNSEEN, `${view} has characters that are not seen`);
   const touched = await page.evaluate(() => [Object.keys(Object.prototype).length, document.cookie, localStorage.length, sessionStorage.length]);
@@ -32,24 +32,28 @@ export async function hostile_keys_are_text_in_every_view(browser) {
   const { page, context, asked, close } = await visit(browser, server.url);
 
   await open(page, server.url, "keys");
-  const rows = page.locator("td.keys button");
-  await until(async () => (await rows.count()) === HOSTILE.length, "all keys are listed");
-  await isText(page, "the list of keys");
-  for (let at = 0; at < HOSTILE.length; at++) {
-    await rows.nth(at).click();
-    const name = await rows.nth(at).innerText();
-    await until(async () => (await page.locator("h2.key").count()) === 1 && (await page.locator("h2.key").innerText()) === name, "the key is shown");
+  const [folders, keys] = [["#/keys"], /** @type {string[]} */ ([])];
+  for (const folder of folders) {
+    await follow(page, server.url, folder);
+    await isText(page, folder);
+    for (const row of await page.locator("td.keys a").all()) {
+      const isFolder = (await row.getAttribute("class"))?.includes("folder");
+      (isFolder ? folders : keys).push((await row.getAttribute("href")) ?? "");
+    }
+  }
+  assert.equal(keys.length, HOSTILE.length, "the folders lead to all keys");
+  const unseen = new Set(HOSTILE.map((key) => Buffer.concat([key, Buffer.from("\n"), key]).toString("hex")));
+  for (const name of keys) {
+    await follow(page, server.url, name);
     await until(async () => (await page.locator(".history li").count()) === 2, `both revisions of ${name} are shown`);
     for (const form of ["Text", "JSON", "Hex"]) {
       for (const choice of await page.getByRole("button", { name: form, exact: true }).all()) await choice.dispatchEvent("click");
       await isText(page, `${form} of ${name}`);
     }
+    const [saved] = await Promise.all([page.waitForEvent("download"), page.getByRole("button", { name: "Save as a file" }).click()]);
+    assert.equal(saved.suggestedFilename(), "value.bin");
+    assert.ok(unseen.delete(readFileSync(await saved.path()).toString("hex")), `${name} leads to a key of its own, whose value is saved as it is`);
   }
-  const [saved] = await Promise.all([page.waitForEvent("download"), page.getByRole("button", { name: "Save as a file" }).click()]);
-  assert.equal(saved.suggestedFilename(), "value.bin");
-  const shown = await page.locator("td.keys button[aria-pressed=true]").innerText();
-  const content = readFileSync(await saved.path());
-  assert.ok(HOSTILE.some((key) => content.equals(Buffer.concat([key, Buffer.from("\n"), key]))), `the value of ${shown} is saved as it is`);
 
   await open(page, server.url, "leases");
   await until(async () => (await page.locator("td.keys .bytes").count()) >= HOSTILE.length, "the keys of the lease are shown");
@@ -90,7 +94,7 @@ export async function hostile_keys_are_text_in_every_view(browser) {
   }
 
   const paths = new Set(asked.filter((url) => !url.startsWith("blob:")).map((url) => url.slice(server.url.length)));
-  for (const path of paths) assert.match(path, /^\/(ui\/[a-z./-]*(#\/[a-z]+)?|v3\/[a-z/]+|v1\/ranged\/list|health\?follow)$/i, "keys travel in bodies");
+  for (const path of paths) assert.match(path, /^\/(ui\/[a-z./-]*(#\/[a-z]+|#\/keys\?.*)?|v3\/[a-z/]+|v1\/ranged\/list|health\?follow)$/i, "keys travel in bodies");
   assert.deepEqual(await context.cookies(), []);
   await close();
   await server.stop();
@@ -108,19 +112,20 @@ export async function long_values_and_lists_do_not_freeze_the_page(browser) {
   for (let at = 0; at < 500; at += 100) await Promise.all(Array.from({ length: 100 }, (_, more) => server.put(`many/${at + more}`, "")));
   const { page, close } = await visit(browser, server.url);
   await open(page, server.url, "keys");
-  await until(async () => (await page.locator("tbody tr").count()) === 200, "200 keys are shown at a time");
   let longest = 0;
   for (const key of ["a-line", "deep", "lines"]) {
     const begun = performance.now();
-    await page.getByRole("button", { name: key, exact: true }).click();
+    await page.getByRole("link", { name: key, exact: true }).click();
     await until(async () => (await page.locator("h2.key").count()) === 1 && (await page.locator("h2.key").innerText()) === key, "it is shown");
     await page.locator("pre.value").waitFor();
     longest = Math.max(longest, performance.now() - begun);
     const length = await page.locator("pre.value").evaluate((value) => value.textContent?.length ?? 0);
     assert.ok(length <= 6 * 65_536, `${length} characters of ${key} are on the page`);
   }
-  await page.getByRole("button", { name: "Next 200" }).click();
-  await until(async () => (await page.locator("tbody tr td").first().innerText()) !== "a-line", "the next ones follow");
+  await page.getByRole("link", { name: "many/" }).click();
+  await until(async () => (await page.locator("tbody tr").count()) === 200, "200 keys are shown at a time");
+  await page.getByRole("link", { name: "Continue" }).click();
+  await page.getByRole("link", { name: "279", exact: true }).waitFor();
   await close();
   await server.stop();
   return `the slowest took ${Math.round(longest)} ms`;

@@ -5,6 +5,7 @@
 
 import * as cluster from "./cluster.js";
 import * as demo from "./demo.js";
+import * as folders from "./folders.js";
 import * as keys from "./keys.js";
 import * as looks from "./looks.js";
 import * as replay from "./replay.js";
@@ -14,7 +15,7 @@ import { end, logs, stopAll } from "./servers.js";
 
 const WITHOUT_LAYOUT = "--without-layout";
 const wanted = process.argv.slice(2).filter((name) => name !== WITHOUT_LAYOUT);
-const all = Object.entries({ ...cluster, ...keys, ...users, ...looks, ...demo, ...replay });
+const all = Object.entries({ ...cluster, ...keys, ...folders, ...users, ...looks, ...demo, ...replay });
 const unknown = wanted.filter((name) => !all.some(([known]) => known === name));
 if (unknown.length > 0) throw new Error(`there is no check ${unknown}; there are ${all.map(([name]) => name).join(", ")}`);
 

@@ -10,17 +10,20 @@ export const PARTS = {
   overview: async (page) => page.getByText("What happened").waitFor(),
   keyspaces: async (page) => {
     await page.getByRole("cell", { name: "default" }).waitFor();
-    await page.getByRole("region", { name: "Ranges of docs" }).getByRole("row", { name: /^\d+ h q db-1 db-1$/ }).waitFor();
+    await page.getByRole("region", { name: "Ranges of docs" }).getByRole("row", { name: /^\d+ – h q db-1 db-1$/ }).waitFor();
+    await tabTo(page, "Measure sizes");
+    await page.keyboard.press("Enter");
+    await page.getByRole("cell", { name: "0 bytes" }).nth(2).waitFor();
     await tabTo(page, "Next 32");
     await page.keyboard.press("Enter");
-    await page.getByRole("region", { name: "Ranges of users" }).getByRole("row", { name: /^\d+ f8e3 the end db-1/ }).waitFor();
+    await page.getByRole("region", { name: "Ranges of users" }).getByRole("row", { name: /^\d+ – f8e3 the end db-1/ }).waitFor();
   },
   keys: async (page) => {
     await tabTo(page, "Prefix");
     await page.keyboard.type("config/");
     await page.keyboard.press("Enter");
-    await until(async () => (await page.locator("td.keys button").count()) === 1, "the keys of the prefix are shown");
-    await tabTo(page, "config/app.json");
+    await until(async () => (await page.locator("td.keys a").allInnerTexts()).join() === "app.json", "the keys of the prefix are shown");
+    await tabTo(page, "app.json");
     await page.keyboard.press("Enter");
     await page.locator(".history li").nth(1).waitFor();
   },

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { open, visit } from "./browser.js";
-import { cluster } from "./servers.js";
+import { cluster, until } from "./servers.js";
 
 /** @typedef {import("playwright-core").Browser} Browser */
 
@@ -20,6 +20,7 @@ export async function users_log_in_and_read_what_their_roles_allow(browser) {
   await server.ask("/v3/auth/user/grant", { user: "alice", role: "orders" });
   await server.ask("/v3/auth/role/add", { name: "root" });
   await server.ask("/v3/auth/user/grant", { user: "root", role: "root" });
+  await server.ask("/v1/ranged/create", { name: "docs" });
   await server.ask("/v3/auth/enable", {});
 
   const { page, context, expectSilence, close } = await visit(browser, server.url);
@@ -43,7 +44,13 @@ export async function users_log_in_and_read_what_their_roles_allow(browser) {
   await page.getByText("alice may not read this").waitFor();
   await page.getByLabel("Prefix").fill("orders/");
   await page.getByLabel("Prefix").press("Enter");
-  await page.getByRole("button", { name: "orders/1" }).click();
+  await page.getByRole("link", { name: "1", exact: true }).click();
+  await page.locator("pre.value", { hasText: "paid" }).waitFor();
+  // A search, a link and a ranged keyspace give her nothing more; a key that she may read needs no permission for its folder.
+  for (const [link, refusals] of /** @type {const} */ ([["search=secret", 1], ["key=secret", 2], ["keyspace=docs&key=a", 2], ["prefix=&key=orders/1", 1]])) {
+    await page.goto(`${server.url}/ui/#/keys?${link}`);
+    await until(async () => (await page.getByText("alice may not read this").count()) === refusals, `${link} is refused`);
+  }
   await page.locator("pre.value", { hasText: "paid" }).waitFor();
   assert.equal(await page.getByText("s3cret").count(), 0);
   await page.getByRole("link", { name: "Settings" }).click();

@@ -39,6 +39,7 @@ export function Lesson({ of, send, mayAct }) {
     <p aria-live="polite">${lesson.text}</p>
     ${lesson.rows.length ? html`<dl class="bytes">${lesson.rows.map((row) => html`<dt>${row.name}</dt><dd><b>${row.value}</b><code>${row.hex}</code></dd>`)}</dl>` : null}
     ${lesson.ask ? html`<${Ask} of=${lesson.ask} send=${send} mayAct=${mayAct} />` : null}
+    ${of.held ? html`<p class="held dim">The picture is paused until you answer. The cluster keeps running.</p>` : null}
     <div class="go"><button class="main" disabled=${!mayAct} aria-disabled=${!isReady} onClick=${next}>${lesson.next === null ? "Running …" : isOpen ? "Answer" : lesson.next}</button>
       <button disabled=${!mayAct} onClick=${() => send({ steer: "leave" })}>Leave</button></div>
     <p class="closer dim">Read more: ${lesson.closer}</p></section>`;

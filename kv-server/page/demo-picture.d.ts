@@ -54,6 +54,8 @@ export interface Picture extends Scene {
   members: Member[];
   /** Nobody has pressed anything yet. */
   hint: boolean;
+  /** A lesson asks a question, and the cluster is shown as it was at that moment. */
+  held: boolean;
   late_ms: number;
   news: { ago: number; text: string; by_hand: string }[];
   clients: Clients;

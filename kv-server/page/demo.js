@@ -109,7 +109,7 @@ function Demo() {
     ${isAway ? html`<p class="away" role="alert">The demo is not responding: it has exited or is shutting down.</p>` : null}
     ${picture
       ? html`<main>
-          <div class="left"><${Stage} of=${picture} choose=${(/** @type {string} */ name) => key && send({ select: name })} /><${Clients} of=${picture.clients} />
+          <div class="left"><${Stage} of=${picture} held=${picture.held} choose=${(/** @type {string} */ name) => key && send({ select: name })} /><${Clients} of=${picture.clients} />
             ${picture.bank ? html`<${Bank} of=${picture.bank} />` : null}<${Logs} of=${picture} /></div>
           <aside><${Lesson} of=${picture} send=${send} mayAct=${key !== ""} /><${News} of=${picture} /></aside>
         </main><${Buttons} of=${picture} />`

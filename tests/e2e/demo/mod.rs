@@ -279,6 +279,33 @@ fn killed_leader_is_replaced_nothing_is_lost_and_nothing_is_left_of_a_killed_dem
 }
 
 #[test]
+fn election_during_a_question_is_shown_only_after_the_answer() {
+    let dir = memory::tempdir().unwrap();
+    let page = Page::open(demo(dir.path(), &["--lesson", "1"]));
+    let mut asked = Value::Null;
+    until("the lesson asks", || {
+        asked = page.picture();
+        asked["held"] == true
+    });
+    let mut members = asked["members"].as_array().unwrap().iter();
+    let survivor = members.find(|member| member["phase"] == "serves").unwrap();
+    let url = survivor["url"].as_str().unwrap();
+    until("a new leader accepts a write", || {
+        ask_at(url, "POST", "/v3/kv/put", &[], r#"{"key": "YQ=="}"#).0 == 200
+    });
+    let later = page.picture();
+    for part in ["members", "leader", "news"] {
+        assert_eq!(later[part], asked[part], "{part}");
+    }
+    page.send(r#"{"steer": {"choose": 0}}"#);
+    page.send(r#"{"steer": "next"}"#);
+    until("the new leader is shown", || {
+        let picture = page.picture();
+        picture["held"] == false && !picture["leader"].is_null()
+    });
+}
+
+#[test]
 fn transfer_spans_two_leaders_split_keeps_the_sum_and_wrong_sum_fails_the_demo() {
     let dir = memory::tempdir().unwrap();
     let mut page = Page::open(demo(dir.path(), &[]));

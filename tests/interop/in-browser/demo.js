@@ -51,6 +51,7 @@ async function goOn(page, name) {
 async function answer(page, first, place) {
   await page.getByRole("radio", { name: first }).waitFor();
   await page.getByRole("button", { name: "Answer" }).waitFor();
+  await page.getByText("The picture is paused").waitFor();
   await tabTo(page, first);
   for (let at = 0; at <= place; at++) {
     await page.keyboard.press(at === 0 ? "Space" : "ArrowDown");

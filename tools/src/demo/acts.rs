@@ -6,8 +6,8 @@ use kv_server::pb::etcdserverpb::{MemberAddRequest, MemberListRequest, MemberRem
 use serde::Deserialize;
 use tokio::time::sleep;
 
-use super::picture::{Cut, Member, Phase, Picture};
-use super::running::{Demo, MEMBERS_MAX, SLOWER_MS, name_of};
+use super::picture::{Cut, Member, Phase, Picture, SLOWER_MS};
+use super::running::{Demo, MEMBERS_MAX, name_of};
 
 /// How long anything may take that a cluster does by itself.
 pub(super) const PATIENCE: Duration = Duration::from_secs(30);

@@ -11,9 +11,8 @@ use std::thread;
 use std::time::Instant;
 
 use super::member::NAME;
-use super::picture::{Member, Phase, Picture};
+use super::picture::{Member, Phase, Picture, SLOWER_MS};
 use super::protocol::Order;
-use super::running::SLOWER_MS;
 
 /// The processes that run, by member.
 pub(super) struct Members {

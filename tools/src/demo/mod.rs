@@ -13,8 +13,10 @@ mod acts;
 mod bank;
 mod bytes;
 mod command;
+mod consistent;
 mod home;
 mod keys;
+mod layout;
 mod ledger;
 mod lessons;
 mod load;
@@ -287,6 +289,8 @@ async fn conduct(
         while let Some(command) = received.recv().await {
             match command {
                 Command::Do(act) => {
+                    // The user wants to see the effect.
+                    demo.picture().held = None;
                     let demo = Rc::clone(demo);
                     spawn_local(async move { demo.act(act).await });
                 }

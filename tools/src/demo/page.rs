@@ -89,7 +89,7 @@ impl Page {
             {
                 let mut picture = demo.picture();
                 if self.frames.receiver_count() > 0 {
-                    let frame = frame(&mut picture).to_string();
+                    let frame = frame(&mut picture.to_show()).to_string();
                     self.frames.send_replace(frame.into());
                 }
                 picture.messages.clear();
@@ -99,17 +99,18 @@ impl Page {
     }
 }
 
-fn ago(at: Instant) -> f64 {
+fn ago(at: Instant, now: Instant) -> f64 {
     // A tenth of a second is as exact as anybody reads.
-    (at.elapsed().as_secs_f64() * 10.0).round() / 10.0
+    (now.saturating_duration_since(at).as_secs_f64() * 10.0).round() / 10.0
 }
 
 fn frame(picture: &mut Picture) -> Value {
+    let now = picture.now();
     let rows = picture.news.iter().rev().take(NEWS);
     let news: Vec<_> = rows
-        .map(|news| json!({ "ago": ago(news.at), "text": news.text, "by_hand": news.by_hand }))
+        .map(|news| json!({ "ago": ago(news.at, now), "text": news.text, "by_hand": news.by_hand }))
         .collect();
-    picture.seen.bar(Instant::now());
+    picture.seen.bar(now);
     let seen = &picture.seen;
     let bars: Vec<_> = seen
         .bars
@@ -117,8 +118,9 @@ fn frame(picture: &mut Picture) -> Value {
         .map(|bar| (bar.saved, bar.read, u8::from(bar.waits), bar.gap_ms))
         .collect();
     json!({
-        "up": ago(picture.begun),
-        "members": picture.members.iter().map(member).collect::<Vec<_>>(),
+        "up": ago(picture.begun, now),
+        "held": picture.stopped.is_some(),
+        "members": picture.members.iter().map(|one| member(one, now)).collect::<Vec<_>>(),
         "leader": picture.leader().map(|leader| &leader.name),
         "chosen": picture.chosen().map(|member| &member.name),
         "hint": picture.is_hint_due(),
@@ -149,16 +151,16 @@ fn bank(picture: &Picture) -> Option<Value> {
     Some(json!({ "sum": accounts.sum(), "total": TOTAL, "ranges": Vec::from_iter(ranges) }))
 }
 
-fn member(member: &Member) -> Value {
+fn member(member: &Member, now: Instant) -> Value {
     let status = &member.status;
     let patience = member
-        .patience()
+        .patience(now)
         .map(|(left, all)| (left.as_secs_f64(), all.as_secs_f64()));
     json!({
         "name": member.name,
         "url": member.client_url(),
         "phase": member.phase,
-        "since": ago(member.since),
+        "since": ago(member.since, now),
         "cut": member.cut,
         "slow": member.is_slow,
         "leads": member.leads(),

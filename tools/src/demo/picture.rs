@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use multiraft::tap::{Event, Faults, Message, Says};
 use serde::Serialize;
 
+use super::consistent::{first_conflict, reconcile};
 use super::protocol::{Cell, Status, Told};
 use super::seen::Seen;
 use super::shown::Shown;
@@ -15,6 +16,9 @@ const NEWS_MAX: usize = 200;
 const EVENTS_MAX: usize = 1_000;
 /// Messages of one frame of the page.
 const MESSAGES_MAX: usize = 60;
+
+/// How much longer a slow disk takes for each sync.
+pub(super) const SLOWER_MS: u64 = 500;
 
 /// Until a newcomer is shown what to press.
 pub(super) const HINT_AFTER: Duration = Duration::from_secs(10);
@@ -42,7 +46,7 @@ pub(super) enum Cut {
 }
 
 /// One member.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Member {
     pub(super) name: String,
     /// Where clients and other members connect.
@@ -107,11 +111,17 @@ impl Member {
         format!("http://127.0.0.1:{}", self.ports.1)
     }
 
+    /// An entry at the end of its log.
+    pub(super) fn entry(&self, index: u64) -> Option<&Cell> {
+        self.tail.iter().find(|cell| cell.index == index)
+    }
+
     /// How long until it campaigns if it hears nothing, of how long.
-    pub(super) fn patience(&self) -> Option<(Duration, Duration)> {
+    pub(super) fn patience(&self, now: Instant) -> Option<(Duration, Duration)> {
         let (_, all) = self.status.campaign.filter(|_| self.runs())?;
         let all = Duration::from_millis(all);
-        Some((all.saturating_sub(self.heard.elapsed()), all))
+        let silent = now.saturating_duration_since(self.heard);
+        Some((all.saturating_sub(silent), all))
     }
 }
 
@@ -142,6 +152,10 @@ pub(super) struct Picture {
     pub(super) messages: Vec<Message>,
     pub(super) seen: Seen,
     pub(super) lesson: Option<Shown>,
+    /// The picture at the moment when the lesson asked its question.
+    pub(super) held: Option<Box<Picture>>,
+    /// In a copy of the held picture: that moment.
+    pub(super) stopped: Option<Instant>,
 }
 
 impl Picture {
@@ -158,7 +172,60 @@ impl Picture {
             messages: Vec::new(),
             seen: Seen::new(),
             lesson: None,
+            held: None,
+            stopped: None,
         }
+    }
+
+    /// The moment that the picture shows.
+    pub(super) fn now(&self) -> Instant {
+        self.stopped.unwrap_or_else(Instant::now)
+    }
+
+    /// Keeps the present state for [`Self::to_show`].
+    pub(super) fn hold(&mut self) {
+        let mut held = self.copy();
+        held.stopped = Some(Instant::now());
+        held.messages.clear();
+        for member in held.members.iter_mut().filter(|member| member.is_slow) {
+            // The average may not include a slow sync yet.
+            member.status.sync_us = member.status.sync_us.max(SLOWER_MS * 1_000);
+        }
+        self.held = Some(Box::new(held));
+    }
+
+    /// What the terminal and the page draw: the held picture while a question is open, and always a state that Raft allows.
+    pub(super) fn to_show(&self) -> Self {
+        let ask = self.lesson.as_ref().and_then(|lesson| lesson.ask.as_ref());
+        let is_open = ask.is_some_and(|ask| ask.answer.is_none());
+        let held = self.held.as_deref().filter(|_| is_open);
+        let mut shown = held.unwrap_or(self).copy();
+        shown.selected.clone_from(&self.selected);
+        shown.lesson.clone_from(&self.lesson);
+        reconcile(&mut shown.members);
+        shown
+    }
+
+    /// The state of the cluster and its clients.
+    fn copy(&self) -> Self {
+        Self {
+            begun: self.begun,
+            members: self.members.clone(),
+            late_ms: self.late_ms,
+            is_touched: self.is_touched,
+            news: self.news.clone(),
+            messages: self.messages.clone(),
+            seen: self.seen.clone(),
+            stopped: self.stopped,
+            ..Self::new()
+        }
+    }
+
+    /// No member that the leader can reach still has entries that the leader will replace.
+    pub(super) fn logs_agree(&self) -> bool {
+        let leader = self.leader().filter(|leader| leader.is_reached());
+        let mut reached = self.members.iter().filter(|member| member.is_reached());
+        leader.is_none_or(|leader| reached.all(|member| first_conflict(member, leader).is_none()))
     }
 
     /// Nobody has done anything yet, and may not know how.
@@ -363,6 +430,32 @@ mod tests {
         assert_eq!(faults(Cut::Out, "a"), text("bc", ""));
         assert_eq!(faults(Cut::Out, "b"), text("", "a"));
         assert!(!picture.is_whole());
+    }
+
+    #[test]
+    fn open_question_holds_the_picture_until_it_is_answered() {
+        let mut picture = picture(&["a", "b", "c"]);
+        let lesson = |answer| Shown {
+            ask: Some(crate::demo::shown::Question {
+                question: String::new(),
+                choices: Vec::new(),
+                chosen: None,
+                answer,
+                right: (0, String::new()),
+            }),
+            ..Shown::default()
+        };
+        picture.lesson = Some(lesson(None));
+        picture.hold();
+        picture.members[0].phase = Phase::Down;
+        picture.say("a is down");
+        let shown = picture.to_show();
+        assert!(shown.members[0].leads() && shown.news.is_empty() && shown.lesson.is_some());
+        assert_eq!(shown.now(), picture.to_show().now());
+
+        picture.lesson = Some(lesson(Some((0, String::new()))));
+        let shown = picture.to_show();
+        assert!(shown.leader().is_none() && shown.news.len() == 1 && shown.stopped.is_none());
     }
 
     #[test]

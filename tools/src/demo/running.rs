@@ -18,9 +18,6 @@ use super::ports::Ports;
 /// Members on one computer.
 pub(super) const MEMBERS_MAX: usize = 7;
 
-/// How much longer a slow disk takes for each sync.
-pub(super) const SLOWER_MS: u64 = 500;
-
 /// A demo that runs.
 pub(super) struct Demo {
     pub(super) members: Arc<Members>,

@@ -50,10 +50,10 @@ impl Screen {
             // Some terminals do not know theirs.
             let size = size.ok().filter(|size| size.ws_col > 0 && size.ws_row > 0);
             let (width, height) = size.map_or((80, 24), |size| (size.ws_col, size.ws_row));
-            let lines = {
-                let mut picture = demo.picture();
-                view::lines(&mut picture, &demo.page, width.into(), height.into())
-            };
+            // After a letter in the last column the cursor stays there, and erasing the rest of the line would erase the letter.
+            let width = usize::from(width - 1);
+            let mut picture = demo.picture().to_show();
+            let lines = view::lines(&mut picture, &demo.page, width, height.into());
             let mut frame = "\x1b[?2026h\x1b[H".to_owned();
             for (at, line) in lines.iter().enumerate() {
                 frame.push_str(if at == 0 { "" } else { "\r\n" });

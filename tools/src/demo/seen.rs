@@ -26,7 +26,7 @@ pub(super) struct Bar {
 }
 
 /// See the module.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Seen {
     /// Writes in a second.
     pub(super) rate: u32,

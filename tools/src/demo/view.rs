@@ -1,63 +1,28 @@
 //! The picture as lines of a terminal: the members, what clients see, what happened, and the keys; or a lesson.
 
-use std::sync::LazyLock;
 use std::time::Duration;
 
 use super::accounts::TOTAL;
+use super::consistent::first_conflict;
+use super::layout::{BLUE, BOLD, DIM, GREEN, Line, MARKED, RED, command_lines, fit, wrapped};
 use super::lessons::LESSONS;
 use super::picture::{Cut, HINT_AFTER, Member, Phase, Picture};
 use super::plain;
 use super::seen::Seen;
 use super::shown::{Question, Shown};
 
-const BOLD: &str = "1";
-const DIM: &str = "2";
-const RED: &str = "31";
-const GREEN: &str = "32";
-const BLUE: &str = "36";
-const MARKED: &str = "7";
-
 /// Cells of the bar that shows how long a log is, and at most of the strip of saved writes.
 const LOG_CELLS: u64 = 16;
 const STRIP_CELLS: usize = 40;
 /// Cells of one account.
 const ACCOUNT_CELLS: usize = 6;
-/// Lines of what happened.
+/// Cells of one log entry, and of the labels before the entries.
+const ENTRY_CELLS: usize = 9;
+const LABEL_CELLS: usize = 11;
+/// Events that are shown, at most.
 const NEWS: usize = 10;
 /// Letters in a line of a lesson.
 const TEXT_WIDTH: usize = 96;
-
-/// People who set `NO_COLOR` get bold and dim text alone.
-static HAS_COLOURS: LazyLock<bool> =
-    LazyLock::new(|| std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty()));
-
-/// A line that ends at the edge of the screen.
-struct Line {
-    text: String,
-    left: usize,
-}
-
-impl Line {
-    fn new(width: usize) -> Self {
-        Self {
-            text: String::new(),
-            left: width,
-        }
-    }
-
-    fn add(mut self, style: &str, text: &str) -> Self {
-        // Another line, or another colour, is no part of a text.
-        let text = text.chars().filter(|letter| !letter.is_control());
-        let shown: String = text.take(self.left).collect();
-        self.left -= shown.chars().count();
-        match style {
-            RED | GREEN | BLUE if !*HAS_COLOURS => self.text.push_str(&shown),
-            "" => self.text.push_str(&shown),
-            _ => self.text.push_str(&format!("\x1b[{style}m{shown}\x1b[0m")),
-        }
-        self
-    }
-}
 
 /// A number as people write it: `6,033`.
 pub(super) fn grouped(number: u64) -> String {
@@ -67,61 +32,98 @@ pub(super) fn grouped(number: u64) -> String {
     }
 }
 
-/// Text in lines of so many letters at most; a longer word has a line of its own.
-fn wrapped(text: &str, width: usize) -> Vec<String> {
-    let mut lines = vec![String::new()];
-    for word in text.split_whitespace() {
-        let line = lines.last_mut().expect("there is always one");
-        if line.is_empty() {
-            line.push_str(word);
-        } else if line.chars().count() + 1 + word.chars().count() <= width {
-            line.push(' ');
-            line.push_str(word);
-        } else {
-            lines.push(word.to_owned());
-        }
-    }
-    lines
-}
-
-/// The whole screen. What does not fit goes from the top, blank lines first, so that the keys are always there.
+/// The whole screen. A low screen omits sections, and keeps the keys and the lesson longest.
 pub(super) fn lines(picture: &mut Picture, page: &str, width: usize, height: usize) -> Vec<String> {
     let line = || Line::new(width);
-    let urls: Vec<_> = picture.members.iter().map(Member::client_url).collect();
+    let logs = picture.members.iter().map(|member| member.status.last);
+    let longest = logs.max().unwrap_or(0);
+    let chosen = picture.chosen().map(|member| &member.name);
+    let members = picture.members.iter().map(|member| {
+        let is_chosen = chosen == Some(&member.name);
+        of_member(line(), member, longest, is_chosen)
+    });
+    let members: Vec<_> = members.chain([line()]).collect();
+    let mut sections = vec![(2, of_addresses(picture, page, width)), (6, members)];
+    if picture.lesson.is_some() {
+        sections.push((5, of_logs(picture, width)));
+    }
+    sections.push((4, vec![of_clients(width, picture)]));
+    sections.push((1, of_bank(width, picture)));
+    let mut last = vec![line()];
+    match &picture.lesson {
+        Some(lesson) => of_lesson(lesson, picture.stopped.is_some(), width, &mut last),
+        None => {
+            let keys = of_keys(picture, width);
+            let above: usize = sections.iter().map(|(_, lines)| lines.len()).sum();
+            let room = height.saturating_sub(above + 2 + keys.len());
+            last.extend(of_news(picture, width, room));
+            last.push(of_hint(line(), picture));
+            last.extend(keys);
+        }
+    }
+    sections.push((7, last));
+    fit(sections, height)
+}
+
+fn of_addresses(picture: &Picture, page: &str, width: usize) -> Vec<Line> {
+    let line = || Line::new(width);
     let title = format!("    {}", plain::title(picture));
     let mut lines = vec![
         line().add(BOLD, "flotilla demo").add(DIM, &title),
         line().add(DIM, "  page     ").add("", page),
-        line().add(DIM, "  clients  ").add("", &urls.join("  ")),
-        line(),
     ];
-    let logs = picture.members.iter().map(|member| member.status.last);
-    let longest = logs.max().unwrap_or(0);
-    let chosen = picture.chosen().map(|member| &member.name);
-    lines.extend(picture.members.iter().map(|member| {
-        let is_chosen = chosen == Some(&member.name);
-        of_member(line(), member, longest, is_chosen)
-    }));
+    let urls: Vec<_> = picture.members.iter().map(Member::client_url).collect();
+    let mut label = "  clients";
+    for urls in wrapped(&urls.join(" "), width.saturating_sub(LABEL_CELLS)) {
+        let start = format!("{label:LABEL_CELLS$}");
+        lines.push(line().add(DIM, &start).add("", &urls));
+        label = "";
+    }
     lines.push(line());
-    lines.push(of_clients(width, picture));
-    lines.extend(of_bank(width, picture));
-    lines.push(line());
-    match &picture.lesson {
-        Some(lesson) => of_lesson(lesson, width, &mut lines),
-        None => {
-            let keys = of_keys(picture, width);
-            let room = height.saturating_sub(lines.len() + 1 + keys.len());
-            of_news(picture, width, room.clamp(1, NEWS), &mut lines);
-            lines.push(of_hint(line(), picture));
-            lines.extend(keys);
+    lines
+}
+
+/// The last entries of each log, or those from where the logs differ. An entry is dim until its member knows that it is committed, and
+/// red if the leader has another one at its index.
+fn of_logs(picture: &Picture, width: usize) -> Vec<Line> {
+    let (members, leader) = (&picture.members, picture.leader());
+    let conflict = |member: &Member| first_conflict(member, leader?);
+    let columns = (width.saturating_sub(LABEL_CELLS) / ENTRY_CELLS) as u64;
+    let last = members.iter().map(|member| member.status.last).max();
+    let last = last.unwrap_or(0);
+    let before_conflicts = members.iter().filter_map(conflict).map(|index| index - 1);
+    let first = before_conflicts.fold((last + 1).saturating_sub(columns), u64::min);
+    let indexes = first.max(1)..(first.max(1) + columns).min(last + 1);
+    let label = |style: &str, text: &str| {
+        let text = format!("  {text}");
+        Line::new(width).add(style, &format!("{text:LABEL_CELLS$}"))
+    };
+    let head = indexes.clone().fold(label(DIM, "term:key"), |line, index| {
+        line.add(DIM, &format!("{:ENTRY_CELLS$}", format_index(index)))
+    });
+    let mut lines = vec![head];
+    for member in members {
+        let mut line = label(BOLD, &member.name);
+        for index in indexes.clone() {
+            let entry = member.entry(index);
+            let text =
+                entry.map_or_else(String::new, |cell| format!("{}:{}", cell.term, cell.text));
+            let style = match conflict(member) {
+                Some(from) if index >= from => RED,
+                _ if index > member.status.commit => DIM,
+                _ => "",
+            };
+            let cells = ENTRY_CELLS - 1;
+            line = line.add(style, &format!("{text:cells$.cells$} "));
         }
+        lines.push(line);
     }
-    if lines.len() > height {
-        lines.retain(|line| !line.text.is_empty());
-    }
-    let above = lines.len().saturating_sub(height);
-    lines.drain(..above);
-    lines.into_iter().map(|line| line.text).collect()
+    lines.push(Line::new(width));
+    lines
+}
+
+fn format_index(index: u64) -> String {
+    format!("#{}", grouped(index))
 }
 
 fn of_member(line: Line, member: &Member, longest: u64, is_chosen: bool) -> Line {
@@ -155,8 +157,9 @@ fn of_member(line: Line, member: &Member, longest: u64, is_chosen: bool) -> Line
 
 /// What clients see.
 fn of_clients(width: usize, picture: &mut Picture) -> Line {
+    let now = picture.now();
     let seen = &mut picture.seen;
-    seen.bar(std::time::Instant::now());
+    seen.bar(now);
     let lost = format!("  {} lost", seen.lost);
     let saved = format!(" of {}", grouped(seen.saved));
     let stale = format!("  {} stale", seen.stale);
@@ -236,15 +239,38 @@ fn ago(time: Duration) -> String {
     }
 }
 
-fn of_news(picture: &Picture, width: usize, most: usize, lines: &mut Vec<Line>) {
-    for news in picture.news.iter().rev().take(most) {
-        let line = Line::new(width).add(DIM, &format!("  {:<8}", ago(news.at.elapsed())));
-        let line = line.add("", &news.text);
-        lines.push(match news.by_hand.as_str() {
-            "" => line,
-            by_hand => line.add(DIM, &format!("   $ {by_hand}")),
-        });
+/// The newest events that fit into `room` lines, and at least one. A command is shown whole or not at all.
+fn of_news(picture: &Picture, width: usize, room: usize) -> Vec<Line> {
+    let mut lines = Vec::new();
+    for news in picture.news.iter().rev().take(NEWS) {
+        let text = wrapped(&news.text, width.saturating_sub(LABEL_CELLS));
+        if !lines.is_empty() && lines.len() + text.len() > room {
+            break;
+        }
+        let mut label = format!("  {}", ago(news.at.elapsed()));
+        for text in text {
+            let start = format!("{label:LABEL_CELLS$}");
+            lines.push(Line::new(width).add(DIM, &start).add("", &text));
+            label.clear();
+        }
+        if news.by_hand.is_empty() {
+            continue;
+        }
+        let beside = format!("   $ {}", news.by_hand);
+        let last = lines.pop().expect("a text has a line");
+        if beside.chars().count() <= last.left {
+            lines.push(last.add(DIM, &beside));
+            continue;
+        }
+        lines.push(last);
+        let mut command = command_lines(&news.by_hand, width);
+        if lines.len() + command.len() > room {
+            command = vec!["    (the page shows the command)".to_owned()];
+            command.truncate(room.saturating_sub(lines.len()));
+        }
+        lines.extend(command.iter().map(|text| Line::new(width).add(DIM, text)));
     }
+    lines
 }
 
 fn of_hint(line: Line, picture: &Picture) -> Line {
@@ -298,7 +324,7 @@ fn of_keys(picture: &Picture, width: usize) -> Vec<Line> {
     lines
 }
 
-fn of_lesson(lesson: &Shown, width: usize, lines: &mut Vec<Line>) {
+fn of_lesson(lesson: &Shown, is_held: bool, width: usize, lines: &mut Vec<Line>) {
     let line = || Line::new(width).add("", "  ");
     let paragraph = |style: &'static str, text: &str| -> Vec<Line> {
         let text = wrapped(text, TEXT_WIDTH.min(width.saturating_sub(4)));
@@ -314,14 +340,19 @@ fn of_lesson(lesson: &Shown, width: usize, lines: &mut Vec<Line>) {
     lines.push(line().add(BOLD, lesson.title).add(DIM, &place));
     lines.push(Line::new(width));
     lines.extend(paragraph("", &lesson.text));
+    let names = lesson.rows.iter().map(|row| row.name.len());
+    let cells = names.max().unwrap_or(0);
     for row in &lesson.rows {
-        let bytes = format!("  {}", row.hex);
-        lines.push(
-            line()
-                .add(DIM, &format!("{:>24}  ", row.name))
-                .add(BOLD, &row.value)
-                .add(DIM, &bytes),
-        );
+        let name = line().add(DIM, &format!("{:>cells$}  ", row.name));
+        let (start, bytes) = (name.add(BOLD, &row.value), format!("  {}", row.hex));
+        if bytes.len() <= start.left {
+            lines.push(start.add(DIM, &bytes));
+            continue;
+        }
+        lines.push(start);
+        for bytes in wrapped(&row.hex, width.saturating_sub(cells + 4)) {
+            lines.push(line().add(DIM, &format!("{:cells$}  {bytes}", "")));
+        }
     }
     if let Some(ask) = &lesson.ask {
         lines.push(Line::new(width));
@@ -346,7 +377,8 @@ fn of_lesson(lesson: &Shown, width: usize, lines: &mut Vec<Line>) {
             .add(DIM, " answer"),
         Some(next) => line().add(BOLD, "Enter").add("", &format!(" {next}")),
     };
-    lines.push(keys.add(BOLD, "   Esc").add(DIM, " leave the lesson"));
+    let keys = keys.add(BOLD, "   Esc").add(DIM, " leave the lesson");
+    lines.push(keys.add(BLUE, if is_held { "   picture paused" } else { "" }));
 }
 
 /// The sign before an answer, and its style.
@@ -364,6 +396,7 @@ fn sign_of(ask: &Question, at: usize) -> (char, &'static str) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::demo::protocol::Cell;
 
     /// Without styles.
     fn text(line: &str) -> String {
@@ -374,13 +407,7 @@ mod tests {
 
     #[test]
     fn screen_fits_its_terminal_and_always_names_the_keys() {
-        let mut picture = Picture::new();
-        for number in 0..5 {
-            let name = crate::demo::running::name_of(number);
-            picture
-                .members
-                .push(Member::new(name, (22_379, 22_380), false));
-        }
+        let mut picture = picture(5);
         for number in 0..30 {
             picture.say_with(format!("you killed {number}, which led"), "kill -9 12345");
         }
@@ -393,11 +420,74 @@ mod tests {
         }
     }
 
+    /// What a terminal of 80 by 24 shows.
+    fn screen(picture: &mut Picture) -> String {
+        let lines = lines(picture, "http://127.0.0.1:2378/#key=0", 79, 24);
+        assert!(lines.len() <= 24, "{lines:#?}");
+        let screen = Vec::from_iter(lines.iter().map(|line| text(line))).join("\n");
+        assert!(!screen.contains('…'), "{screen}");
+        screen
+    }
+
+    fn picture(members: usize) -> Picture {
+        let mut picture = Picture::new();
+        for number in 0..members {
+            let name = crate::demo::running::name_of(number);
+            let member = Member::new(name, (32_379, 32_380), false);
+            picture.members.push(member);
+        }
+        picture
+    }
+
     #[test]
-    fn line_ends_at_the_edge_and_text_between_words() {
-        let line = Line::new(5).add("", "ab").add(BOLD, "cdefg").add("", "h");
-        assert_eq!(line.text, "ab\x1b[1mcde\x1b[0m");
-        assert_eq!(wrapped("one two  three", 7), ["one two", "three"]);
+    fn small_terminal_shows_addresses_events_and_commands_whole() {
+        let mut picture = picture(5);
+        let long = "it receives messages, but the ones it sends are lost";
+        let command = "iptables -A OUTPUT -o eth0 -j DROP    # on the machine of a";
+        picture.say_with(format!("you cut a off in one direction: {long}"), command);
+        let screen = screen(&mut picture);
+        assert_eq!(screen.matches("http://127.0.0.1:32379").count(), 5);
+        for part in ["longest wait 0.0 s", "are lost", command] {
+            assert!(screen.contains(part), "{part}:\n{screen}");
+        }
+    }
+
+    #[test]
+    fn lesson_on_a_small_terminal_shows_where_the_logs_differ() {
+        let mut picture = picture(3);
+        let logs = [(1, "x1", 11), (2, "begins", 24), (2, "begins", 11)];
+        for (member, (term, key, last)) in picture.members.iter_mut().zip(logs) {
+            let cell = |index| Cell {
+                index,
+                term: if index < 11 { 1 } else { term },
+                text: if index == 11 { key } else { "k" }.to_owned(),
+            };
+            member.tail = (9..=last).map(cell).collect();
+            member.phase = Phase::Serves;
+            member.status.term = term;
+            member.status.last = last;
+            member.status.leader = Some("b".to_owned());
+        }
+        picture.lesson = Some(Shown {
+            text: "word ".repeat(60),
+            ask: Some(Question {
+                question: "Why?".to_owned(),
+                choices: vec!["So.".to_owned(); 3],
+                chosen: Some(0),
+                answer: Some((0, "word ".repeat(30))),
+                right: (0, String::new()),
+            }),
+            next: Some("Done".to_owned()),
+            ..Shown::default()
+        });
+        let screen = screen(&mut picture);
+        for part in ["#11", "1:x1", "2:begins", "★ leader", "Why?", "Enter Done"] {
+            assert!(screen.contains(part), "{part}:\n{screen}");
+        }
+    }
+
+    #[test]
+    fn large_number_has_groups_of_three_digits() {
         assert_eq!(grouped(1_006_033), "1,006,033");
     }
 }

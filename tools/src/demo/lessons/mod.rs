@@ -68,7 +68,13 @@ impl Playing {
     /// Shows a step, and waits until the learner goes on.
     async fn show(&self, demo: &Demo, shown: &Shown) {
         if !self.is_left.get() {
-            demo.picture().lesson = Some(shown.clone());
+            {
+                let mut picture = demo.picture();
+                picture.lesson = Some(shown.clone());
+                if shown.ask.is_some() {
+                    picture.hold();
+                }
+            }
             self.go_on.notified().await;
         }
     }

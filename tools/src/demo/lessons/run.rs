@@ -158,6 +158,8 @@ impl<'a> Run<'a> {
             Do::Heal => {
                 demo.load.calm();
                 demo.heal().await?;
+                // The next text says so, and its question holds the picture.
+                demo.until("the logs agree", Picture::logs_agree).await?;
             }
             Do::SplitVote => self.split_vote().await?,
             Do::Add => {

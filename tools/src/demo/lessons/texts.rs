@@ -369,9 +369,9 @@ pub(in crate::demo) const LESSONS: [Lesson; 10] = [
                 ask: Some(Ask {
                     question: "Which of the two does `etcdctl get` use by default?",
                     choices: [
-                        "The first; it is faster.",
-                        "The second.",
-                        "The first at a follower, the second at the leader.",
+                        "The serializable read; it is faster.",
+                        "The linearizable read.",
+                        "Serializable at a follower, linearizable at the leader.",
                     ],
                     right: 1,
                     why: "Reads are linearizable by default; `--consistency=s` requests a serializable read.",

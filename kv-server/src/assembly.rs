@@ -23,6 +23,7 @@ use crate::consul::{
     Beside, Configuration, ConsulSetup, Datacenters, Entrance, Listening, PreparedConsul,
 };
 use crate::health::{self, AllMetrics, Expected, Live};
+use crate::locate::{self, LocateResponse};
 use crate::node::health::Monitor;
 use crate::node::{
     Front, GroupReplica, KeyspaceKind, Node, NodeConfig, NodeError, NodeOptions, NodeView,
@@ -486,11 +487,13 @@ fn serve(
         move || for_rules.gauges().proposals_failed,
     );
     serving.live = Some(Arc::clone(&live));
+    let located = locations(&setup.keyspaces, &listeners.keyspaces, consul.as_ref())?;
+    let locator = locate::method(located, Arc::clone(&node.keyspace.store), Arc::clone(&api));
     let handle = serve_extended(
         (listeners.calls, listeners.http),
         parts,
         browsers,
-        vec![execute],
+        vec![execute, locator],
     )
     .map_err(StartError::io(UNSERVED))?;
     let of_page = Arc::clone(&metrics);
@@ -709,6 +712,24 @@ fn serve_keyspaces(
         Ok(())
     });
     Ok(node.keep_keyspaces(wanted, serve, on_failure)?)
+}
+
+/// Where this member listens for each keyspace beside the default one.
+fn locations(
+    keyspaces: &[WantedKeyspace],
+    listeners: &[Vec<Listener>],
+    consul: Option<&Listening>,
+) -> Result<BTreeMap<String, LocateResponse>, StartError> {
+    let of_consul = consul.map(|(consul, sockets)| (true, consul.datacenters(), &sockets[..]));
+    let kinds = of_consul.into_iter().chain([(false, keyspaces, listeners)]);
+    let mut located = BTreeMap::new();
+    for (is_consul, keyspaces, listeners) in kinds {
+        for (one, listeners) in keyspaces.iter().zip(listeners) {
+            let urls = advertised(&one.client_urls, &addresses_of(listeners)?);
+            located.insert(one.name.clone(), LocateResponse { is_consul, urls });
+        }
+    }
+    Ok(located)
 }
 
 fn addresses_of(listeners: &[Listener]) -> Result<Vec<SocketAddr>, StartError> {

@@ -90,6 +90,11 @@ impl PreparedConsul {
         Ok(Self { setup, files, dns })
     }
 
+    /// The datacenters that this member serves, in the order of their listeners.
+    pub(crate) fn datacenters(&self) -> &[WantedKeyspace] {
+        &self.setup.datacenters
+    }
+
     /// The domain of Consul's DNS names.
     pub(crate) fn domain(&self) -> &str {
         let configured = self.files.configuration.domain.as_deref();

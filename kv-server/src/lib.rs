@@ -5,6 +5,8 @@
 pub mod assembly;
 pub mod consul;
 mod health;
+#[doc(hidden)]
+pub mod locate;
 mod services;
 mod view;
 

@@ -31,6 +31,7 @@
 mod backup;
 mod batch;
 mod catalog;
+mod cli;
 #[cfg(feature = "cluster")]
 mod cluster;
 #[cfg(not(feature = "cluster"))]
@@ -63,6 +64,8 @@ mod watch;
 pub use batch::Batch;
 pub use bytes::Bytes;
 pub use catalog::{KeyspaceInfo, KeyspaceKind};
+#[doc(hidden)]
+pub use cli::Datacenter;
 #[cfg(feature = "cluster")]
 pub use cluster::{Certificates, Cluster, Member};
 pub use db::Db;

@@ -75,6 +75,29 @@ impl Store {
         self.read_keys(query, AT_ONCE_KEYS, AT_ONCE_BYTES)
     }
 
+    /// Visits the keys with a prefix in order, from one view and without collecting them, until `visit` returns false.
+    ///
+    /// # Errors
+    /// As for [`Self::keys`].
+    #[doc(hidden)]
+    pub fn scan_keys(
+        &self,
+        prefix: &[u8],
+        visit: &mut dyn FnMut(Bytes, Entry) -> bool,
+    ) -> Result<(), Error> {
+        let opened = self.open_keys()?;
+        let meta = opened.meta.consul.expect("the kind was looked at");
+        let (from, to) = opened.keys.tree(meta.epoch, prefix);
+        for pair in opened.snapshot.scan(&from, &to) {
+            let (key, record) = pair.map_err(Fail::Engine)?;
+            let entry = decode(record).map_err(Fail::Engine)?.entry;
+            if !visit(key.slice(PREFIX + EPOCH..), entry) {
+                break;
+            }
+        }
+        Ok(())
+    }
+
     /// The keys that sessions hold as locks, the first so many by session.
     ///
     /// # Errors

@@ -1,0 +1,125 @@
+//! What only the key commands of the `flotilla` binary need. This is not part of the library's stable interface.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use flotilla_keyspace::Keyspace as _;
+use flotilla_keyspace::consul::{self, KeyOperation, KeyQuery, KeyVerb, Operation, Operations};
+use flotilla_keyspace::mvcc::CommandResult;
+use flotilla_keyspace::ranged::RangedKeyspaces;
+use flotilla_node::{KeyspaceKind, WantedKeyspace};
+use flotilla_proto::command::command::Op;
+
+use crate::keyspaces::Keyspace;
+use crate::ranged::{explain, ranges};
+use crate::shared::Shared;
+use crate::wait::block_on;
+use crate::{Db, Error, ErrorKind, Result};
+
+/// The keys of a Consul datacenter. Consul's ACLs do not apply.
+pub struct Datacenter {
+    keyspace: Arc<Keyspace>,
+    shared: Arc<Shared>,
+}
+
+impl Db {
+    /// Whether a ranged keyspace is sharded by hash, and so can be scanned only as a whole.
+    #[doc(hidden)]
+    pub fn is_hashed(&self, name: &str) -> Result<bool> {
+        let shared = self.with_ranges()?;
+        let listed = block_on(ranges(&shared)?.list(name)).map_err(explain)?;
+        Ok(listed.iter().any(|keyspace| keyspace.hashed))
+    }
+
+    /// Opens a datacenter that a server has created.
+    #[doc(hidden)]
+    pub fn datacenter(&self, name: &str) -> Result<Datacenter> {
+        let first = self.first();
+        first.fresh()?;
+        let kind = first.store().keyspaces().get(name).map(|one| one.kind());
+        if kind != Some(KeyspaceKind::Consul) {
+            let text = format!("there is no Consul datacenter {name:?}");
+            return Err(Error::new(ErrorKind::Missing, text));
+        }
+        let shared = self.with_ranges()?;
+        let wanted = WantedKeyspace {
+            name: name.to_owned(),
+            client_urls: Vec::new(),
+        };
+        shared.with_node(|node| {
+            node.want_keyspace_of(KeyspaceKind::Consul, wanted);
+            Ok(())
+        })?;
+        let keyspace = shared.keyspaces().wait(name, || shared.check())?;
+        Ok(Datacenter { keyspace, shared })
+    }
+}
+
+impl Datacenter {
+    /// The record of a key.
+    pub fn get(&self, key: Bytes) -> Result<Option<consul::Entry>> {
+        self.fresh()?;
+        let mut found = self.keyspace.store.keys(&KeyQuery::One(key))?;
+        Ok(found.entries.pop().map(|(_, entry)| entry))
+    }
+
+    /// Visits the keys with a prefix in order, from one snapshot, until `visit` returns false.
+    pub fn scan(
+        &self,
+        prefix: &[u8],
+        visit: &mut dyn FnMut(Bytes, consul::Entry) -> bool,
+    ) -> Result<()> {
+        self.fresh()?;
+        Ok(self.keyspace.store.scan_keys(prefix, visit)?)
+    }
+
+    /// Writes keys atomically, each with its value and its flags.
+    pub fn put(&self, keys: Vec<(Bytes, Bytes, u64)>) -> Result<()> {
+        let bytes = keys.iter().map(|(key, value, _)| key.len() + value.len());
+        self.keyspace.check(bytes.sum())?;
+        let set = |(key, value, flags)| KeyOperation {
+            verb: KeyVerb::Set.into(),
+            key,
+            value,
+            flags,
+            ..KeyOperation::default()
+        };
+        self.commit(keys.into_iter().map(set).collect())
+    }
+
+    /// Deletes a key, or all keys with a prefix.
+    pub fn delete(&self, key: Bytes, is_prefix: bool) -> Result<()> {
+        let verb = match is_prefix {
+            true => KeyVerb::DeleteTree,
+            false => KeyVerb::Delete,
+        };
+        self.commit(vec![KeyOperation {
+            verb: verb.into(),
+            key,
+            ..KeyOperation::default()
+        }])
+    }
+
+    fn fresh(&self) -> Result<()> {
+        self.shared.check()?;
+        block_on(self.keyspace.as_root().fresh())?;
+        self.keyspace.check_sound()
+    }
+
+    fn commit(&self, operations: Vec<KeyOperation>) -> Result<()> {
+        self.shared.check_writable()?;
+        self.fresh()?;
+        let operation = |operation| Operation {
+            op: Some(consul::Op::Key(operation)),
+        };
+        let operations = operations.into_iter().map(operation).collect();
+        let command = Op::Consul(Operations { operations });
+        match block_on(self.keyspace.as_root().commit(command))? {
+            CommandResult::Consul(Ok(_)) => Ok(()),
+            refused => {
+                let text = format!("the datacenter refused the write: {refused:?}");
+                Err(Error::new(ErrorKind::Invalid, text))
+            }
+        }
+    }
+}

@@ -20,6 +20,7 @@ mod history;
 mod incomplete;
 mod inspection;
 mod joining;
+mod keys;
 mod keyspaces;
 mod kill_9;
 mod lists;

@@ -8,6 +8,7 @@ mod engine;
 #[cfg(feature = "sim")]
 mod hot_paths;
 mod join;
+mod keys;
 mod listen;
 mod log;
 mod logging;
@@ -54,11 +55,12 @@ fn command() -> Command {
     let command = Command::new("flotilla")
         .version(VERSION)
         .about("A replicated key-value store with the APIs of etcd and Consul")
-        .after_help("To read and write keys, use etcdctl or any other etcd or Consul client.")
+        .after_help("etcdctl and other clients of etcd and Consul work too.")
         .max_term_width(100)
         .subcommand_required(true)
         .arg_required_else_help(true)
-        .subcommand(config::server_command())
+        .subcommand(config::server_command());
+    let command = keys::add_commands(command)
         .subcommand(config::config_command())
         .subcommand(consul::command())
         // After the flags, which bring a text of their own.
@@ -139,6 +141,7 @@ fn run(matches: &ArgMatches) -> Result<(), Failure> {
     umask(Mode::RWXG | Mode::RWXO);
     match matches.subcommand() {
         Some(("server", flags)) => server::run(flags),
+        Some((name, _)) if keys::has_command(name) => keys::run(matches),
         Some(("config", matches)) => match matches.subcommand() {
             Some(("show", flags)) => {
                 let settings = config::load(flags).map_err(Failure::Usage)?;

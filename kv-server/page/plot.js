@@ -11,6 +11,8 @@ import { NONE, hour, moment, second } from "./format.js";
  */
 
 const HEIGHT = 122;
+/** A whole number: uPlot multiplies only the digits just before `px` by the pixel ratio. */
+const FONT_PX = 11;
 /** Rows of the table. */
 const ROWS = 6;
 /** A plot that is not wider has seconds at its foot. */
@@ -42,7 +44,7 @@ function drawMarks(plot, marks, ink) {
   ctx.save();
   ctx.strokeStyle = ctx.fillStyle = ink;
   ctx.lineWidth = scale;
-  ctx.font = `${10.5 * scale}px system-ui, sans-serif`;
+  ctx.font = `${FONT_PX * scale}px system-ui, sans-serif`;
   ctx.textBaseline = "top";
   for (const { at, note } of marks) {
     const x = Math.round(plot.valToPos(at, "x", true));
@@ -85,7 +87,7 @@ export function Plot(given) {
       const most = Math.max(least, ...series.flatMap((one) => one.values.map((value) => value ?? 0)));
       return roundUp(marks.some((mark) => mark.note) ? 1.2 * most : most);
     };
-    const axis = { stroke: () => of("--dim"), font: "10.5px system-ui, sans-serif", ticks: { show: false } };
+    const axis = { stroke: () => of("--dim"), font: `${FONT_PX}px system-ui, sans-serif`, ticks: { show: false } };
     const plot = new uPlot(
       {
         width: into.clientWidth,
@@ -99,10 +101,10 @@ export function Plot(given) {
           y: { range: () => [0, top()] },
         },
         axes: [
-          { ...axis, size: 18, gap: 3, space: 90, grid: { show: false }, values: (/** @type {uPlot} */ _, /** @type {number[]} */ at) => at.map(latest.current.span > SHORT ? hour : second) },
+          { ...axis, size: 18, gap: 3, space: 70, grid: { show: false }, values: (/** @type {uPlot} */ _, /** @type {number[]} */ at) => at.map(latest.current.span > SHORT ? hour : second) },
           {
             ...axis,
-            size: 34,
+            size: 38,
             gap: 6,
             grid: { stroke: () => of("--soft"), width: 1 },
             splits: () => [0, top() / 2, top()],

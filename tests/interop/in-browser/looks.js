@@ -1,5 +1,6 @@
 /** Each page in light and dark, on phones and wide screens, for people who see it, hear it, or have a keyboard alone. */
 
+import assert from "node:assert/strict";
 import { WIDTHS, fits, isForAll, open, photograph, visit } from "./browser.js";
 import { PARTS, filled, tabTo } from "./parts.js";
 
@@ -41,5 +42,22 @@ export async function each_page_fits_from_360_to_2560_pixels(browser) {
     }
     await close();
   }
+  await server.stop();
+}
+
+/** @param {Browser} browser */
+export async function chart_labels_keep_their_size_at_a_pixel_ratio_of_2(browser) {
+  const server = await filled();
+  const { page, close } = await visit(browser, server.url, { deviceScaleFactor: 2 });
+  await page.addInitScript(() => {
+    const { fillText } = CanvasRenderingContext2D.prototype;
+    CanvasRenderingContext2D.prototype.fillText = function (...given) {
+      this.canvas.dataset.smallest = `${Math.min(parseFloat(this.font), Number(this.canvas.dataset.smallest ?? Infinity))}`;
+      fillText.apply(this, given);
+    };
+  });
+  await open(page, server.url, "overview");
+  assert.equal(await page.locator("canvas[data-smallest]").first().getAttribute("data-smallest"), "22");
+  await close();
   await server.stop();
 }

@@ -258,6 +258,16 @@ impl<S: StateMachine> HostCore<S> {
         })
     }
 
+    /// Lets the groups whose entries the log is writing [prepare](Group::prepare) them.
+    #[doc(hidden)]
+    pub fn prepare(&mut self) {
+        for (group, _) in self.inflight.iter().flat_map(|(_, groups)| groups) {
+            if let Some(at) = self.slots.place(*group) {
+                self.slots.at(at).group.prepare();
+            }
+        }
+    }
+
     /// Asks at each turn whether there is space for what the state machines write as well. While there is none, the host does
     /// as when its log finds none: it refuses proposals, gives back what it can, and leads nothing that others can lead.
     pub fn share_disk(&mut self, is_full: Box<dyn Fn() -> bool + Send>) {

@@ -101,12 +101,12 @@ impl<S: StateMachine> Seat<S> {
         }
     }
 
-    /// Writes and syncs up to a batch on this thread. False when the log waits for space.
+    /// Writes and syncs up to a batch on this thread, and prepares its entries meanwhile. False when the log waits for space.
     ///
     /// # Errors
     /// The log's.
-    pub(crate) fn sync(&self, ticket: Ticket) -> Result<bool, GroupError> {
-        match self.log.wait(ticket) {
+    pub(crate) fn sync(&self, core: &mut HostCore<S>, ticket: Ticket) -> Result<bool, GroupError> {
+        match self.log.wait_while(ticket, &mut || core.prepare()) {
             Err(error) if error.kind() == ErrorKind::Full => Ok(false),
             result => result.map(|()| true).map_err(Into::into),
         }
@@ -171,7 +171,7 @@ impl<S: StateMachine> Seat<S> {
                 return Ok(turn);
             }
             match turn.unsynced {
-                Some(ticket) => self.open(self.sync(ticket)?),
+                Some(ticket) => self.open(self.sync(core, ticket)?),
                 None if turn.busy => {}
                 // Only time brings the answer.
                 None => return Ok(turn),

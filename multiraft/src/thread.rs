@@ -160,7 +160,7 @@ fn turns<S: StateMachine>(
         match turn.unsynced {
             // Nobody else needs this thread while it waits for the disk.
             Some(ticket) if turn.sole_voter && !turn.busy => {
-                if !seat.sync(ticket)? {
+                if !seat.sync(core, ticket)? {
                     // The log tries again by itself. Turns go on, so that new work is refused rather than left waiting.
                     let deadline = Some(now + 1);
                     return Ok(Some(Turn { deadline, ..turn }));

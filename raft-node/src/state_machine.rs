@@ -73,6 +73,12 @@ pub trait StateMachine: Send + 'static {
         outputs: &mut Vec<Self::Output>,
     ) -> Result<(), ApplyError>;
 
+    /// Announces the entries that follow the applied ones while the disk writes them, so that their work can be done meanwhile. They are
+    /// neither durable nor committed, and other entries may be applied instead: nothing of them may become visible or durable.
+    fn prepare(&mut self, entries: &[Entry]) {
+        let _ = entries;
+    }
+
     /// Called once per tick that is not skipped. Pushes the commands that the leader should propose now, such as the
     /// expiry of leases; they are dropped when this member does not lead, or a full disk has no room for them.
     fn tick(&mut self, context: TickContext, proposals: &mut Vec<Bytes>);

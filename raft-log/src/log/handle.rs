@@ -211,7 +211,7 @@ impl Log {
             self.drive()?;
         }
         let (core, ticket) = self.0.enqueue(batch, Entries::Refused)?;
-        self.0.wait(core, ticket)
+        self.0.wait(core, ticket, None)
     }
 
     /// Blocks until the batch is synced.
@@ -220,7 +220,14 @@ impl Log {
     /// The latched failure; [`ErrorKind::Full`] while there is no space for the batch. It is kept, and written once there
     /// is: wait again, or poll.
     pub fn wait(&self, ticket: Ticket) -> Result<(), LogError> {
-        self.0.wait(self.0.core(), ticket)
+        self.0.wait(self.0.core(), ticket, None)
+    }
+
+    /// As [`Log::wait`]. If this thread does the write, it calls `meanwhile` once, while the disk writes and before the sync. That may
+    /// read and enqueue, but must not wait for the log.
+    #[doc(hidden)]
+    pub fn wait_while(&self, ticket: Ticket, meanwhile: &mut dyn FnMut()) -> Result<(), LogError> {
+        self.0.wait(self.0.core(), ticket, Some(meanwhile))
     }
 
     /// True when the batch is synced.

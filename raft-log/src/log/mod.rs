@@ -49,7 +49,7 @@ use size::{segment_size, unready_size};
 use state::{Disk, Thread};
 use votes::Slot;
 use waiters::{Role, Waiters, Woken};
-use writer::{Item, Next, Seal, Writer};
+use writer::{Item, Meanwhile, Next, Seal, Writer};
 
 /// Names a submitted batch. Tickets complete in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -300,6 +300,10 @@ impl Shared {
 
     /// Takes the writer's role, if it is free, and writes all that is queued.
     fn flush(&self) -> Result<bool, LogError> {
+        self.flush_while(&mut None)
+    }
+
+    fn flush_while(&self, meanwhile: &mut Meanwhile<'_>) -> Result<bool, LogError> {
         let mut core = self.core();
         core.healthy()?;
         let idle = core.durable + 1 == core.next_seq && core.queue.is_empty();
@@ -323,7 +327,7 @@ impl Shared {
         }
         writer.backlog.extend(items);
         let outcome = loop {
-            let stepped = writer.step(&self.next);
+            let stepped = writer.step(&self.next, meanwhile);
             let more = matches!(stepped, Ok(true));
             let mut core = self.core();
             core.durable = writer.synced_seq;
@@ -370,7 +374,12 @@ impl Shared {
         outcome.and_then(|worked| purged.map(|()| worked))
     }
 
-    fn wait<'a>(&'a self, mut core: MutexGuard<'a, Core>, ticket: Ticket) -> Result<(), LogError> {
+    fn wait<'a>(
+        &'a self,
+        mut core: MutexGuard<'a, Core>,
+        ticket: Ticket,
+        mut meanwhile: Meanwhile<'_>,
+    ) -> Result<(), LogError> {
         loop {
             if core.durable >= ticket.0 || bug(Bug::AckBeforeSync) {
                 return Ok(());
@@ -393,7 +402,7 @@ impl Shared {
                 ));
             }
             drop(core);
-            self.flush()?;
+            self.flush_while(&mut meanwhile)?;
             core = self.core();
         }
     }

@@ -15,6 +15,9 @@ use crate::testing::{Bug, bug};
 use crate::vfs::{OpenMode, SharedVfs, VfsFile, is_out_of_files, is_out_of_space};
 use crate::{GroupId, LogError, StoreId};
 
+/// Work for the writing thread, between a write and its sync.
+pub(super) type Meanwhile<'a> = Option<&'a mut dyn FnMut()>;
+
 /// What the queue holds, in order.
 #[derive(Debug)]
 pub(super) enum Item {
@@ -114,7 +117,11 @@ impl Writer {
     /// Writes and syncs up to the end of the backlog or of the segment. True when there may be more to do.
     ///
     /// A full disk leaves the backlog as it was, to be tried again.
-    pub(super) fn step(&mut self, next: &Next) -> Result<bool, LogError> {
+    pub(super) fn step(
+        &mut self,
+        next: &Next,
+        meanwhile: &mut Meanwhile<'_>,
+    ) -> Result<bool, LogError> {
         match self.backlog.front() {
             None => return Ok(false),
             Some(Item::Rotate { .. }) => {
@@ -192,6 +199,10 @@ impl Writer {
         self.file
             .write_all_at(&self.buffer, at)
             .map_err(|error| LogError::io("cannot write a batch", &self.path(), error))?;
+        if let Some(work) = meanwhile.take() {
+            self.file.start_writeback(at, at + self.buffer.len() as u64);
+            work();
+        }
         match self.file.sync_data() {
             Err(error) if error.raw_os_error().is_some() && bug(Bug::GoOnAfterFailedSync) => {}
             synced => synced.map_err(|error| {

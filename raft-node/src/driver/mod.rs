@@ -465,6 +465,25 @@ impl<S: StateMachine> Group<S> {
         Ok(self.can_apply())
     }
 
+    /// Lets the state machine [prepare](StateMachine::prepare) the entries that the log is writing, if this member is the only voter and
+    /// has applied all others.
+    #[doc(hidden)]
+    pub fn prepare(&mut self) {
+        let status = self.core.status();
+        let is_next = status.persisted == self.applied && self.applied < status.last_index;
+        if !is_next || !status.is_sole_voter || self.restore.is_some() {
+            return;
+        }
+        let end = Index(status.last_index.0.min(self.applied.0 + APPLY_ENTRIES_MAX) + 1);
+        // `apply` reads them again, and reports an error.
+        if let Ok(entries) = self
+            .log
+            .entries(self.id, self.applied.next()..end, APPLY_BYTES_MAX)
+        {
+            self.machine.prepare(&entries);
+        }
+    }
+
     /// Keeps the log, of all groups together, to about so many bytes:
     ///
     /// - A member alone keeps it whole as long as it is not longer, since a lost state is rebuilt from it; once it was cut, only

@@ -7,6 +7,8 @@
 
 #[cfg(test)]
 mod conformance;
+#[doc(hidden)]
+pub mod expiry;
 mod legacy;
 pub mod lsm;
 pub mod memory;
@@ -20,6 +22,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use raft_log::{GroupId, Index};
 
+#[doc(hidden)]
+pub use self::lsm::Encoded;
 pub use self::trouble::{Patience, Trouble};
 
 /// What a batch does to one key.
@@ -151,6 +155,20 @@ pub trait Snapshot: Send + Sync {
 pub trait Engine: Send + Sync + 'static {
     /// Makes all changes of a batch visible at once. Called by one thread at a time, never concurrently.
     fn write(&self, batch: EngineBatch) -> Result<(), EngineError>;
+
+    /// As [`Engine::write`], for changes that the caller has encoded while it had time.
+    #[doc(hidden)]
+    fn write_encoded(&self, changes: Encoded, mark: Option<Mark>) -> Result<(), EngineError> {
+        let changes = changes.decode();
+        self.write(EngineBatch { changes, mark })
+    }
+
+    /// Tells the engine where marks have their floors; see [`expiry`]. Only the first call counts. False if rows never expire here.
+    #[doc(hidden)]
+    fn expire_by(&self, floor_of: expiry::FloorOf) -> bool {
+        let _ = floor_of;
+        false
+    }
 
     /// The value of a key in the newest batch; the same as `snapshot().get(key)`, without its cost.
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError>;

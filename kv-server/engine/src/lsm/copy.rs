@@ -10,6 +10,7 @@ use super::files::Files;
 use super::output::Output;
 use super::tree::{Run, Runs};
 use crate::EngineError;
+use crate::expiry::{self, Floors};
 
 /// A copier reads at most so many times the limit of its output.
 const INPUT_PER_OUTPUT_MAX: u64 = 8;
@@ -63,9 +64,11 @@ pub(super) struct Copier {
     cursor: Cursor,
     pub(super) output: Output,
     tombstones: Tombstones,
+    /// An expired row becomes a tombstone, since an older run may have its key too.
+    pub(super) floors: Arc<Floors>,
     /// The rows that it has read, including hidden ones.
     input_bytes: u64,
-    step_bytes: u64,
+    pub(super) step_bytes: u64,
     output_bytes_max: u64,
 }
 
@@ -80,6 +83,7 @@ impl Copier {
             cursor,
             output: Output::new(files),
             tombstones,
+            floors: files.floors.load_full(),
             input_bytes: 0,
             step_bytes: STEP_BYTES_MAX.min(files.options.table_bytes / 2),
             output_bytes_max,
@@ -98,6 +102,8 @@ impl Copier {
                 return Ok(Progress::StoppedAt(Bytes::copy_from_slice(key)));
             }
             self.input_bytes += ROW_BYTES + (key.len() + value.map_or(0, <[u8]>::len)) as u64;
+            let has_expired = |until| self.floors.has_expired(key, until);
+            let value = value.filter(|value| !expiry::until(value).is_some_and(has_expired));
             if value.is_none() && !self.tombstones.keeps(key)? {
                 continue;
             }

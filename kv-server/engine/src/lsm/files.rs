@@ -5,9 +5,10 @@ use std::collections::VecDeque;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use raft_log::vfs::{SharedVfs, Vfs, never_began};
 
 use super::cache::Cache;
@@ -15,6 +16,7 @@ use super::notes::Notes;
 use super::options::LsmOptions;
 use super::table::Table;
 use crate::EngineError;
+use crate::expiry::{FloorOf, Floors};
 
 pub(super) const TABLE_SUFFIX: &str = ".tab";
 pub(super) const MANIFEST_SUFFIX: &str = ".edits";
@@ -70,6 +72,9 @@ pub(super) struct Files {
     pub(super) notes: Notes,
     /// The number of the newest view when the last flush or checkpoint began. No table has a row of a later view.
     pub(super) saved_view: AtomicU64,
+    pub(super) floor_of: OnceLock<FloorOf>,
+    /// Those of the durable marks.
+    pub(super) floors: ArcSwap<Floors>,
     pub(super) signal: Signal,
     /// Reads have paid for a merge since the planner last looked.
     pub(super) has_paid: AtomicBool,
@@ -87,6 +92,8 @@ impl Files {
             options,
             notes: Notes::new(),
             saved_view: AtomicU64::new(0),
+            floor_of: OnceLock::new(),
+            floors: ArcSwap::default(),
             signal: Signal::default(),
             has_paid: AtomicBool::new(false),
             open: Mutex::default(),

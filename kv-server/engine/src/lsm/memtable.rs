@@ -37,13 +37,16 @@ const LIST_RATIO: usize = 4;
 const SHORT_LIST: usize = 16;
 
 /// A batch in the memtable's encoding.
-pub(super) struct Encoded {
+#[derive(Debug)]
+pub struct Encoded {
     bytes: Box<[u8]>,
     rows: usize,
 }
 
 impl Encoded {
-    pub(super) fn new(changes: &BTreeMap<Bytes, Change>) -> Result<Self, EngineError> {
+    /// # Errors
+    /// A key or the batch is too long.
+    pub fn new(changes: &BTreeMap<Bytes, Change>) -> Result<Self, EngineError> {
         fn value(change: &Change) -> Option<&[u8]> {
             match change {
                 Change::Put(value) => Some(value),
@@ -82,6 +85,23 @@ impl Encoded {
 
     pub(super) fn rows(&self) -> usize {
         self.rows
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
+    pub(crate) fn decode(&self) -> BTreeMap<Bytes, Change> {
+        let (mut changes, mut rest) = (BTreeMap::new(), &self.bytes[..]);
+        while !rest.is_empty() {
+            let (key, value) = decode_row(rest);
+            rest = &rest[HEADER_BYTES + key.len() + value.map_or(0, <[u8]>::len)..];
+            let change = value
+                .map(Bytes::copy_from_slice)
+                .map_or(Change::Delete, Change::Put);
+            changes.insert(Bytes::copy_from_slice(key), change);
+        }
+        changes
     }
 }
 

@@ -11,7 +11,7 @@
 //! | `page`, `filter`, `table`, `output` | the format of tables; reading and writing them |
 //! | `tree`, `manifest`, `directory` | runs and extents; their commit; the open and the migration |
 //! | `memtable`, `view`, `cursor`, `notes`, `cache` | reads |
-//! | `worker`, `planner`, `copy`, `reaper`, `reserve` | background work |
+//! | `worker`, `planner`, `sample`, `pacing`, `copy`, `reaper`, `reserve` | background work |
 //!
 //! `docs/FORMAT.md` describes the files, and `docs/DURABILITY.md` what a crash or a failed call leaves.
 //!
@@ -47,6 +47,7 @@ mod memtable;
 mod notes;
 mod options;
 mod output;
+mod pacing;
 mod page;
 mod pairs;
 mod planner;
@@ -54,6 +55,7 @@ mod reaper;
 mod reserve;
 mod retries;
 mod run_cursor;
+mod sample;
 mod shared;
 mod table;
 #[cfg(test)]
@@ -73,16 +75,19 @@ use bytes::Bytes;
 use raft_log::vfs::{RealFs, SharedVfs};
 use raft_log::{GroupId, Index};
 
+#[doc(hidden)]
+pub use self::memtable::Encoded;
 pub use self::options::{FlushObserver, LsmOptions};
 pub use self::reserve::RESERVE;
 
 use self::directory::{Claim, FORMAT};
 use self::files::{Files, lock};
-use self::memtable::Encoded;
+use self::pacing::Pacer;
 use self::shared::{Phase, SEALED_MAX, Shared, State, disk_full};
 use self::tree::{Extent, extents};
 use self::view::LsmSnapshot;
 use self::worker::{Stepped, Worker};
+use super::expiry::FloorOf;
 use super::{Engine, EngineBatch, EngineError, Mark, Patience, Snapshot, Trouble};
 
 /// How long a write is held back at most while the active memtable grows beyond its size.
@@ -201,6 +206,7 @@ impl LsmEngine {
         mut state: MutexGuard<'a, State>,
         flushes: u64,
     ) -> Result<(), EngineError> {
+        state.awaited_flushes = state.awaited_flushes.max(flushes);
         while state.flushed_count < flushes {
             state.check()?;
             if state.is_closing_soon && state.is_stalled {
@@ -290,12 +296,15 @@ fn load(
 fn work(shared: &Shared, mut worker: Worker) {
     let opened = Instant::now();
     let clock = || opened.elapsed();
+    let mut pacer = Pacer::default();
     let run = || {
         // An error has stopped the engine, and every caller gets it from there.
         while let Ok(stepped) = worker.step(&clock) {
             if let Stepped::Idle(until) = stepped {
                 let timeout = until.map_or(LONG_WAIT, |until| until.saturating_sub(clock()));
                 shared.files.signal.wait(timeout);
+            } else if let copied @ 1.. = std::mem::take(&mut worker.copied) {
+                pacer.pause(shared, copied);
             }
         }
         worker.clean_up();
@@ -313,9 +322,17 @@ impl Drop for LsmEngine {
 
 impl Engine for LsmEngine {
     fn write(&self, batch: EngineBatch) -> Result<(), EngineError> {
-        let encoded = Encoded::new(&batch.changes)?;
-        self.shared.add(&mut *self.admit()?, encoded, batch.mark);
+        self.write_encoded(Encoded::new(&batch.changes)?, batch.mark)
+    }
+
+    fn write_encoded(&self, changes: Encoded, mark: Option<Mark>) -> Result<(), EngineError> {
+        self.shared.add(&mut *self.admit()?, changes, mark);
         Ok(())
+    }
+
+    fn expire_by(&self, floor_of: FloorOf) -> bool {
+        self.shared.files.floor_of.get_or_init(|| floor_of);
+        true
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {

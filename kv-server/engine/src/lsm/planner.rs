@@ -8,7 +8,7 @@
 //! | four runs of similar size | those runs |
 //! | the newer runs have half the bytes of the oldest, or tombstones for a quarter of its rows | all runs |
 //! | reads or deletions have paid for an extent | the newer runs into that extent |
-//! | half of a table is unused, or is tombstones that hide nothing | its extents, each by itself |
+//! | half of a table is unused, has expired, or is tombstones that hide nothing | its extents, each by itself |
 //! | a request to reclaim space | all runs, and every extent with garbage |
 
 use std::collections::BTreeMap;
@@ -353,7 +353,9 @@ fn wasteful(runs: &Runs, files: &Files) -> Option<Merge> {
                 let mut older = runs[at + 1..].iter();
                 older.all(|run| run.overlapping(&extent.from, &extent.to).is_empty())
             };
-            is_unused || (extent.size.tombstones > extent.size.rows / 2 && hides_nothing())
+            is_unused
+                || extent.is_half_expired()
+                || (extent.size.tombstones > extent.size.rows / 2 && hides_nothing())
         })?;
         Merge::into_extent(&runs[at..=at], extent)
     })

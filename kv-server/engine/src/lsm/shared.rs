@@ -69,6 +69,10 @@ pub(super) struct State {
     /// Memtables that were sealed, and flushed, since the open.
     pub(super) sealed_count: u64,
     pub(super) flushed_count: u64,
+    /// A caller waits, or has waited, until so many are flushed.
+    pub(super) awaited_flushes: u64,
+    /// The bytes of all batches since the open.
+    pub(super) written_bytes: u64,
     /// Changes and marks in the active memtable that no checkpoint has taken.
     pub(super) unsaved: usize,
     pub(super) wants_checkpoint: bool,
@@ -149,6 +153,8 @@ impl Shared {
             view_number: 0,
             sealed_count: 0,
             flushed_count: 0,
+            awaited_flushes: 0,
+            written_bytes: 0,
             unsaved: 0,
             wants_checkpoint: false,
             wants_seal: false,
@@ -213,6 +219,7 @@ impl Shared {
     pub(super) fn add(&self, state: &mut State, batch: Encoded, mark: Option<Mark>) {
         let (was_dirty, unsaved) = (state.is_dirty(), state.unsaved);
         state.unsaved += batch.rows().max(usize::from(mark.is_some()));
+        state.written_bytes += batch.bytes() as u64;
         state.active.add(batch, state.view_number + 1);
         state
             .marks

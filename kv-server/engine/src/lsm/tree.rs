@@ -2,12 +2,13 @@
 //! extent is a key interval of one table. All three are immutable, so a reader that holds a tree holds a snapshot.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
 use super::keys::{Fences, compare};
+use super::sample::Sample;
 use super::table::Table;
 use crate::EngineError;
 
@@ -37,6 +38,7 @@ pub(super) struct Extent {
     pub(super) size: Size,
     /// What reads have lost here to newer runs and dead rows, in bytes that a merge handles in the same time.
     debt: Debt,
+    pub(super) sample: OnceLock<Sample>,
 }
 
 /// Readers write to it, so it has a cache line of its own.
@@ -51,6 +53,7 @@ impl Extent {
             to,
             size,
             debt: Debt(AtomicU64::new(0)),
+            sample: OnceLock::new(),
         })
     }
 
@@ -78,7 +81,18 @@ impl Extent {
 
     /// Whether rewriting it may free space.
     pub(super) fn has_garbage(&self) -> bool {
-        self.size.tombstones > 0 || self.size.bytes < self.table.file_bytes()
+        self.size.tombstones > 0
+            || self.size.bytes < self.table.file_bytes()
+            || self.may_have_expired()
+    }
+
+    pub(super) fn may_have_expired(&self) -> bool {
+        self.table.files.floors.load().overlap(&self.from, &self.to)
+    }
+
+    pub(super) fn is_half_expired(&self) -> bool {
+        let floors = &self.table.files.floors;
+        (self.sample.get()).is_some_and(|sample| sample.is_half_expired(&floors.load()))
     }
 
     fn part(&self, from: &Bytes, to: &Bytes) -> Result<Arc<Self>, EngineError> {

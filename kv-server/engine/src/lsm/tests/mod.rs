@@ -3,6 +3,7 @@
 mod behaviour;
 mod crash;
 mod damage;
+mod expiry;
 mod faults;
 mod migration;
 mod model;

@@ -10,6 +10,7 @@ use crate::lsm::copy::{Copier, Progress, Tombstones};
 use crate::lsm::cursor::Cursor;
 use crate::lsm::options::LsmOptions;
 use crate::lsm::planner::{Action, Planner, Step, Turn};
+use crate::lsm::sample::Sample;
 use crate::lsm::shared::disk_full;
 use crate::lsm::tree::{Extent, Run, Size};
 use crate::{EngineError, Trouble};
@@ -36,7 +37,10 @@ impl Worker {
             return self.start_merge_step(clock);
         };
         match merging.copier.step(&mut self.next_id)? {
-            Progress::Unfinished => return Ok(true),
+            Progress::Unfinished => {
+                self.copied = merging.copier.step_bytes;
+                return Ok(true);
+            }
             Progress::StoppedAt(key) => merging.step.to = key,
             Progress::Done => {}
         }
@@ -55,7 +59,7 @@ impl Worker {
             .next(&self.runs, &self.files, self.save.is_some())?
         else {
             // The next step completes the reclaim.
-            return Ok(self.reclaim.is_some());
+            return Ok(self.reclaim.is_some() || self.sample()?);
         };
         let runs = match &step.action {
             Action::Trim => merged(&self.runs, &step, &[])?,
@@ -78,6 +82,26 @@ impl Worker {
             }
         };
         self.commit_merge_step(runs, turn, step.to, clock)
+    }
+
+    /// Samples one extent whose rows may have expired; false if there is none left.
+    fn sample(&mut self) -> Result<bool, EngineError> {
+        let floors = self.files.floors.load_full();
+        let mut extents = floors.iter().flat_map(|floor| {
+            (self.runs.iter()).flat_map(|run| run.overlapping(&floor.from, &floor.to))
+        });
+        let Some(extent) = extents.find(|extent| extent.sample.get().is_none()) else {
+            return Ok(false);
+        };
+        let sample = Sample::of(extent)?;
+        if extent
+            .sample
+            .get_or_init(|| sample)
+            .is_half_expired(&floors)
+        {
+            self.planner.runs_changed();
+        }
+        Ok(true)
     }
 
     fn commit_merge_step(
@@ -172,9 +196,11 @@ fn room_needed(step: &Step, turn: Turn, options: &LsmOptions) -> u64 {
         Size::sum(extents.map(|extent| extent.size))
     };
     let (inputs, output_max) = (size(&step.runs), options.table_bytes.saturating_mul(2));
+    let mut extents = (step.runs.iter()).flat_map(|run| run.overlapping(&step.from, &step.to));
+    let may_have_expired = extents.any(|extent| extent.may_have_expired());
     match turn {
         // A reclaim may be the only way out of a full disk, so it tries whatever may succeed.
-        Turn::Reclaim if inputs.tombstones > 0 => 0,
+        Turn::Reclaim if inputs.tombstones > 0 || may_have_expired => 0,
         Turn::Reclaim => output_max.min(size(&step.runs[step.runs.len() - 1..]).bytes) / 2,
         _ => output_max.min(inputs.bytes) + options.memtable_bytes / 4,
     }

@@ -25,6 +25,7 @@ use super::reserve::Reserve;
 use super::retries::Retry;
 use super::shared::Shared;
 use super::tree::{Run, file_bytes, tables};
+use crate::expiry::Floors;
 use crate::{EngineError, Trouble};
 
 /// With a backlog of so many runs, a flush gets only every fourth step; with twice as many it waits for merges. That slows the writer down.
@@ -84,6 +85,8 @@ pub(super) struct Worker {
     /// The last flush or commit failed for lack of space, or has kept failing.
     is_blocked: bool,
     steps: u64,
+    /// What the last step has copied of an unfinished table.
+    pub(super) copied: u64,
 }
 
 impl Worker {
@@ -120,6 +123,7 @@ impl Worker {
             reserve_retry: Retry::default(),
             is_blocked: false,
             steps: 0,
+            copied: 0,
         };
         worker.report_space();
         worker
@@ -323,6 +327,9 @@ impl Worker {
             self.hurry();
         }
         self.reaper.tables.extend(replaced.into_values());
+        if commit.saved.is_some() {
+            (self.files.floors).store(self.floors_of(&self.manifest.contents.marks));
+        }
         self.planner.runs_changed();
         // The commit of a merge step says nothing about a flush that has found no room.
         if commit.saved.is_some() || !is_waiting {
@@ -338,6 +345,11 @@ impl Worker {
         }
         self.keep_reserve();
         Ok(())
+    }
+
+    fn floors_of(&self, marks: &Marks) -> Arc<Floors> {
+        let floor_of = self.files.floor_of.get().copied();
+        Arc::new(Floors::of(marks.values(), floor_of))
     }
 
     fn discard(&mut self, copier: Option<Copier>) {

@@ -99,8 +99,14 @@ impl Worker {
         self.files.saved_view.store(state.view_number, Relaxed);
         drop(state);
         let cursor = Cursor::background(Some(&memtable.since(since)), &[], &[], None);
+        let mut copier = Copier::new(&self.files, cursor, tombstones, u64::MAX);
+        if let Saved::Flush { sealed, .. } = &what {
+            let mut marks = self.manifest.contents.marks.clone();
+            marks.extend(sealed.marks.clone());
+            copier.floors = self.floors_of(&marks);
+        }
         self.save = Some(Save {
-            copier: Copier::new(&self.files, cursor, tombstones, u64::MAX),
+            copier,
             what,
             begun: now,
         });
@@ -118,6 +124,7 @@ impl Worker {
     pub(super) fn step_save(&mut self, clock: Clock<'_>) -> Result<(), EngineError> {
         let save = self.save.as_mut().expect("the caller has checked");
         if matches!(save.copier.step(&mut self.next_id)?, Progress::Unfinished) {
+            self.copied = save.copier.step_bytes;
             return Ok(());
         }
         let run = Run::new(self.next_id, save.copier.output.finish()?);

@@ -15,6 +15,7 @@ pub mod key_readers;
 mod keyspace;
 pub mod lease;
 mod local;
+mod mistakes;
 pub mod mvcc;
 pub mod ranged;
 mod replica;

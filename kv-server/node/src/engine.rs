@@ -67,7 +67,7 @@ pub(super) fn open_claimed(
     let mut claim = || raise_format(vfs.as_ref(), data_dir, FORMAT_ENGINE).map_err(claim_failed);
     let dir = data_dir.join("engine");
     let engine = LsmEngine::open_in(Arc::new(RealFs::new()), &dir, options, &mut claim)?;
-    // `LsmEngine::open` migrates an engine without a claim.
+    // An engine of format 4 needs no migration, and `LsmEngine::open` migrates one without a claim.
     claim()?;
     Ok(Arc::new(engine))
 }

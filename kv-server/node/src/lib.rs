@@ -283,6 +283,8 @@ impl Node {
             hasher: Arc::new(Hasher::new().map_err(no_thread)?),
             events: Arc::clone(&events),
         });
+        // Later, ranges are opened beside the thread that writes.
+        flotilla_keyspace::ranged::convert(engine.as_ref())?;
         let beginning = GroupBootstrap {
             // The same on every member that began with the cluster, down to the id of its creation.
             creation: peers.creation().unwrap_or(identity.cluster),

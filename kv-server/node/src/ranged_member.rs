@@ -18,6 +18,7 @@ use super::levels::Level;
 use super::peers::PeerBook;
 use super::ranged::{Beginning, Member, Store};
 use super::roster::Roster;
+use flotilla_keyspace::key_readers::KeyReaders;
 use flotilla_keyspace::mvcc::range::FIRST_RANGE;
 use flotilla_keyspace::mvcc::{self, MAP_NAME};
 use flotilla_proto::command::KeyspaceKind;
@@ -35,6 +36,10 @@ pub(super) struct RangedMember {
 impl Member for RangedMember {
     fn id(&self) -> NodeId {
         self.context.member
+    }
+
+    fn readers(&self) -> Arc<KeyReaders> {
+        Arc::clone(&self.context.ahead)
     }
 
     fn registry(&self) -> Option<GroupId> {

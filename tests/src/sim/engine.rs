@@ -276,6 +276,10 @@ impl Engine for SimEngine {
         }
     }
 
+    fn expire_by(&self, floor_of: flotilla_engine::expiry::FloorOf) -> bool {
+        self.inner().expire_by(floor_of)
+    }
+
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         self.inner().get(key)
     }

@@ -219,6 +219,9 @@ impl Node {
         let up = self.up.as_mut().expect("the member runs");
         self.engine.work(now.saturating_mul(TICK_MS));
         let outcome = up.core.turn(now - up.started);
+        if outcome.is_ok() {
+            up.core.prepare();
+        }
         self.collect();
         let turn = outcome?;
         self.check_turn();

@@ -299,6 +299,10 @@ impl StateMachine for Observed {
         Ok(())
     }
 
+    fn prepare(&mut self, entries: &[Entry]) {
+        self.inner.prepare(entries);
+    }
+
     fn tick(&mut self, context: TickContext, proposals: &mut Vec<Bytes>) {
         self.inner.tick(context, proposals);
     }

@@ -5,6 +5,8 @@
 //! below the floor that version goes; a tombstone below the floor goes as well; a revision record wholly below the floor goes
 //! last. Each goes once: a record and what it names leave in one engine batch, and of the record that holds a former
 //! floor, what went then is known by that floor. After a restart the walk begins again at the first record that is left.
+//!
+//! Most versions need no removal of their own. They expire with the floor that the same batch raises; see `state/expiry.rs`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +14,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::read::Read;
-use crate::state::codec::{self, Keys, REVISION, RevisionChange, VERSION_BYTES};
+use crate::state::codec::{
+    self, Keys, REVISION, RevisionChange, Superseded, VERSION_BYTES, version_key_bytes,
+};
+use crate::state::expiry::{deleted_at, superseded_at};
+use crate::state::live::is_inline;
 use crate::state::types::EventKind;
 use flotilla_engine::{Change, Engine, EngineError};
 
@@ -28,8 +34,10 @@ const LOOKS_PER_REMOVAL: usize = 8;
 pub(crate) struct Step {
     /// Removals of engine keys, all of which are there.
     pub(crate) changes: BTreeMap<Bytes, Change>,
-    /// The bytes of those keys and their records.
+    /// The bytes of those keys and their records, and of the versions that expire.
     pub(crate) bytes: usize,
+    /// The floor of expiry after the step.
+    pub(crate) expired: u64,
     /// Those of the revision table.
     pub(crate) revision_bytes: usize,
     /// True when nothing at or below the floor is left to do.
@@ -40,6 +48,13 @@ impl Step {
     fn remove(&mut self, key: Bytes, record_bytes: usize) {
         self.bytes += key.len() + record_bytes;
         self.changes.insert(key, Change::Delete);
+    }
+
+    fn remove_version(&mut self, keys: Keys, key: &[u8], version: Superseded, expires: bool) {
+        match expires {
+            true => self.bytes += version_key_bytes(key) + version.bytes as usize,
+            false => self.remove(keys.version(key, version.revision), version.bytes as usize),
+        }
     }
 }
 
@@ -64,12 +79,13 @@ impl Compactor {
     }
 
     /// Goes on until about `least` engine keys are to be removed, or up to four times as many if many changes are left; whole
-    /// revision records only.
+    /// revision records only. The changes after the revision `expiring` have written versions that expire.
     pub(crate) fn step(
         &mut self,
         read: &dyn Read,
         keys: Keys,
         least: usize,
+        expiring: i64,
     ) -> Result<Step, EngineError> {
         let wanted = usize::try_from((self.floor - self.next) / STEPS_WANTED).unwrap_or(0);
         let budget = wanted.clamp(least, least.saturating_mul(STEP_GROWTH_MAX));
@@ -89,7 +105,7 @@ impl Compactor {
                 }
                 looks += changes.len();
                 for change in &changes {
-                    self.change(keys, revision, change, &mut step);
+                    self.change(keys, (revision, change), revision > expiring, &mut step);
                 }
             }
             if last >= self.floor {
@@ -97,22 +113,30 @@ impl Compactor {
             }
             step.revision_bytes += at.len() + record_bytes;
             step.remove(at, record_bytes);
-            self.next = last + 1;
+            (self.next, step.expired) = (last + 1, deleted_at(last));
         }
+        step.expired = superseded_at(self.floor);
         step.finished = true;
         Ok(step)
     }
 
     /// What goes because of a change at or below the floor.
-    fn change(&self, keys: Keys, revision: i64, change: &RevisionChange, step: &mut Step) {
+    fn change(
+        &self,
+        keys: Keys,
+        (revision, change): (i64, &RevisionChange),
+        expires: bool,
+        step: &mut Step,
+    ) {
         if let Some(old) = change.superseded
             && revision > self.former
         {
-            step.remove(keys.version(&change.key, old.revision), old.bytes as usize);
+            step.remove_version(keys, &change.key, old, expires && is_inline(old.bytes));
         }
         let is_tombstone = change.kind == EventKind::Delete;
         if is_tombstone && revision >= self.former && revision < self.floor {
-            step.remove(keys.version(&change.key, revision), VERSION_BYTES);
+            let bytes = VERSION_BYTES as u32;
+            step.remove_version(keys, &change.key, Superseded { revision, bytes }, expires);
         }
     }
 }

@@ -14,7 +14,7 @@ use crate::state::codec::PREFIX;
 use crate::state::live::{self, Live};
 use crate::state::opened::Opened;
 use crate::state::store::Store;
-use flotilla_engine::EngineError;
+use flotilla_engine::{Cursor, EngineError};
 use flotilla_proto::etcdserverpb::RangeRequest;
 use flotilla_proto::mvccpb::KeyValue;
 
@@ -203,12 +203,40 @@ impl StoreSnapshot {
     }
 
     #[inline(never)]
-    fn walk(&self, bounds: (&[u8], Option<&[u8]>), is_backward: bool) -> Walk<Owned> {
+    fn end(&self, bounds: (&[u8], Option<&[u8]>), is_backward: bool) -> End {
+        if self.old_revision().is_none() {
+            let (from, to) = live_bounds(self.opened.keys, bounds.0, bounds.1);
+            return End::Newest(self.opened.snapshot.cursor(&from, &to, is_backward));
+        }
         let source = Owned {
             snapshot: Arc::clone(&self.opened.snapshot),
             is_backward,
         };
-        Walk::new(source, self.opened.keys, bounds, self.old_revision())
+        End::Old(Walk::new(
+            source,
+            self.opened.keys,
+            bounds,
+            self.old_revision(),
+        ))
+    }
+
+    /// Copies the next key out of the newest state.
+    #[inline(always)]
+    fn next_newest(&self, cursor: &mut dyn Cursor) -> Result<Option<KeyValue>, EngineError> {
+        let mut found = Ok(None);
+        cursor.visit(&mut |at, record| {
+            let key = Bytes::copy_from_slice(&at[PREFIX..]);
+            found = live::lend(record).and_then(|(latest, value)| match value {
+                Some(value) => Ok(Some(with_value(key, latest, Bytes::copy_from_slice(value)))),
+                None => self
+                    .opened
+                    .view()
+                    .stored_version(key, latest.modified)
+                    .map(Some),
+            });
+            false
+        })?;
+        found
     }
 
     /// None if it is of the newest revision.
@@ -217,13 +245,18 @@ impl StoreSnapshot {
     }
 }
 
+enum End {
+    Newest(Box<dyn Cursor>),
+    Old(Walk<Owned>),
+}
+
 /// The keys of a range as of one revision, in order. It ends with the first error.
 pub struct Entries {
     snapshot: StoreSnapshot,
     from: Vec<u8>,
     to: Option<Vec<u8>>,
     /// The walks from the front and from the back, each from its first use, and the key that each returned last.
-    ends: [Option<Walk<Owned>>; 2],
+    ends: [Option<End>; 2],
     last: [Vec<u8>; 2],
     is_over: bool,
 }
@@ -247,10 +280,14 @@ impl Entries {
             Some(walk) => walk,
             end => end.insert(
                 self.snapshot
-                    .walk((&self.from, self.to.as_deref()), is_backward),
+                    .end((&self.from, self.to.as_deref()), is_backward),
             ),
         };
-        match walk.next() {
+        let next = match walk {
+            End::Newest(cursor) => self.snapshot.next_newest(cursor.as_mut()),
+            End::Old(walk) => walk.next(),
+        };
+        match next {
             // No key is empty.
             Ok(Some(kv)) if kv.key != self.last[1 - own] => {
                 self.last[own].clear();

@@ -13,6 +13,7 @@ use crate::Error;
 use crate::mvcc::cache::cached::{Blocks, is_behind};
 use crate::mvcc::cache::range_cache::{CONTENT_BYTES_MAX, Content};
 use crate::state::codec::{self, Keys, LIVE, Latest, PREFIX, REVISION, Version, damaged};
+use crate::state::expiry;
 use crate::state::live::{self, Live};
 use crate::state::types::EventKind;
 use flotilla_engine::{EngineError, Pair, Snapshot};
@@ -177,6 +178,7 @@ impl<'a> View<'a> {
         modified: i64,
     ) -> Result<KeyValue, EngineError> {
         let record = self.read.get(&self.keys.version(&key, modified))?;
+        let record = record.and_then(|record| expiry::unexpired(record, 0));
         let record = record.ok_or_else(|| damaged("a put has no version record"))?;
         key_value(key, modified, Version::decode(record)?)
             .ok_or_else(|| damaged("a put left a tombstone"))
@@ -211,7 +213,7 @@ impl<'a> View<'a> {
         };
         let (at, record) = found?;
         let (_, modified) = codec::split_version(&at)?;
-        Ok(key_value(key.clone(), modified, Version::decode(record)?))
+        stored_value(key.clone(), modified, record, revision)
     }
 
     /// The rows of a range in the newest state. An empty `end` means the one key.
@@ -729,7 +731,7 @@ pub(super) fn with_value(key: Bytes, latest: Latest, value: Bytes) -> KeyValue {
     }
 }
 
-pub(crate) fn key_value(key: Bytes, modified: i64, version: Version) -> Option<KeyValue> {
+fn key_value(key: Bytes, modified: i64, version: Version) -> Option<KeyValue> {
     (!version.tombstone).then_some(KeyValue {
         key,
         create_revision: version.created,
@@ -738,4 +740,17 @@ pub(crate) fn key_value(key: Bytes, modified: i64, version: Version) -> Option<K
         value: version.value,
         lease: version.lease,
     })
+}
+
+/// What a read at a revision finds in the newest stored version up to that revision.
+pub(crate) fn stored_value(
+    key: Bytes,
+    modified: i64,
+    record: Bytes,
+    revision: i64,
+) -> Result<Option<KeyValue>, EngineError> {
+    let version = expiry::readable_at(record, revision).map(Version::decode);
+    Ok(version
+        .transpose()?
+        .and_then(|version| key_value(key, modified, version)))
 }

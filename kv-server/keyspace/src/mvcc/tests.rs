@@ -6,6 +6,7 @@ mod auth;
 mod consul;
 mod counts;
 mod entries;
+mod expiry;
 mod lists;
 mod maintenance;
 mod numbers;
@@ -220,6 +221,16 @@ impl Rig {
     }
 
     fn of(kind: KeyspaceKind, engine: Arc<MapEngine>, options: KvOptions) -> Self {
+        Self::through(kind, engine.clone(), engine, options)
+    }
+
+    /// The machine uses `front`, which keeps its rows in `engine`.
+    fn through(
+        kind: KeyspaceKind,
+        engine: Arc<MapEngine>,
+        front: Arc<dyn Engine>,
+        options: KvOptions,
+    ) -> Self {
         let heard = Arc::<Heard>::default();
         let sinks = Sinks {
             events: heard.clone(),
@@ -229,7 +240,7 @@ impl Rig {
             compaction_step: 2,
             ..options
         };
-        let opened = KvStateMachine::open_of(kind, engine.clone(), options, sinks);
+        let opened = KvStateMachine::open_of(kind, front, options, sinks);
         let (machine, store) = opened.unwrap();
         Self {
             engine,
@@ -239,7 +250,7 @@ impl Rig {
         }
     }
 
-    fn apply(&mut self, ops: &[Op]) -> Vec<CommandOutput> {
+    fn entries(&self, ops: &[Op]) -> Vec<Entry> {
         let first = self.machine.applied().index.0 + 1;
         let entry = |(i, op): (usize, &Op)| Entry {
             index: Index(first + i as u64),
@@ -251,8 +262,11 @@ impl Rig {
             .encode_to_vec()
             .into(),
         };
-        let entries: Vec<_> = ops.iter().enumerate().map(entry).collect();
-        let mut outputs = Vec::new();
+        ops.iter().enumerate().map(entry).collect()
+    }
+
+    fn apply(&mut self, ops: &[Op]) -> Vec<CommandOutput> {
+        let (entries, mut outputs) = (self.entries(ops), Vec::new());
         self.machine.apply(&entries, None, &mut outputs).unwrap();
         outputs
     }

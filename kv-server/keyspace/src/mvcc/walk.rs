@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::read::{Pairs, Read, View, key_value, live_bounds, live_pair, with_value};
-use crate::state::codec::{self, Keys, VERSION, Version};
+use super::read::{Pairs, Read, View, live_bounds, live_pair, stored_value, with_value};
+use crate::state::codec::{self, Keys, VERSION};
 use crate::state::live::Live;
 use flotilla_engine::{EngineError, Pair, PairIter, Snapshot};
 use flotilla_proto::mvccpb::KeyValue;
@@ -253,6 +253,6 @@ impl<S: Source> Past<S> {
         let Some((modified, record)) = best else {
             return Ok(None);
         };
-        Ok(key_value(key, modified, Version::decode(record)?))
+        stored_value(key, modified, record, self.revision)
     }
 }

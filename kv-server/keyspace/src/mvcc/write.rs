@@ -16,13 +16,14 @@ use crate::mvcc::cache::counting::{Counting, Found};
 use crate::mvcc::cache::counts::{Counts, Note};
 use crate::mvcc::cache::range_cache::RangeCache;
 use crate::state::batch::Batch;
-use crate::state::codec::{self, Latest, Meta, PREFIX, Superseded};
+use crate::state::codec::{self, Latest, Meta, PREFIX, Superseded, VERSION_BYTES};
+use crate::state::expiry::deleted_at;
 use crate::state::live::{self, INLINE_BYTES_MAX, Live};
 use crate::state::store::Store;
 use crate::state::tables::Tables;
-use crate::state::tally::{Counters, Seen};
+use crate::state::tally::{Counted, Seen};
 use crate::state::types::{CommandResult, Event, EventKind, RevisionEvents};
-use flotilla_engine::{Change, EngineError};
+use flotilla_engine::{Change, EngineError, expiry};
 use flotilla_proto::command::{Caller, LeaseExpire, LeaseGrant, command::Op};
 use flotilla_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse,
@@ -45,6 +46,7 @@ pub(crate) struct Written {
     pub(crate) revisions: Vec<Arc<RevisionEvents>>,
     /// The new compaction floor, if it moved.
     pub(crate) compacted: Option<i64>,
+    pub(crate) counted: Counted,
 }
 
 /// Writes the keys of one batch.
@@ -60,7 +62,7 @@ pub(crate) struct Writer<'a> {
     /// What the events made old, of all revisions and then of the one in progress.
     superseded: Vec<Option<Superseded>>,
     compacted: Option<i64>,
-    counters: &'a Counters,
+    counters: Counted,
     counting: &'a Counting,
     ranges: &'a RangeCache,
     /// The index before the batch.
@@ -87,7 +89,7 @@ impl<'a> Writer<'a> {
             revisions: Vec::new(),
             superseded: Vec::new(),
             compacted: None,
-            counters: store.counters(),
+            counters: Counted::default(),
             counting: store.counting(),
             ranges: store.ranges(),
             counts: OnceCell::new(),
@@ -109,6 +111,7 @@ impl<'a> Writer<'a> {
             notes: self.notes,
             revisions: self.revisions,
             compacted: self.compacted,
+            counted: self.counters,
         })
     }
 }
@@ -322,9 +325,13 @@ impl Writer<'_> {
         let (keys, sub) = (self.batch.rows.keys, self.sub());
         let room = &mut self.room;
         let version_key = keys.version_in(room, &key, modified);
+        if self.batch.meta.expiry.is_some() {
+            room.extend_from_slice(&expiry::header(deleted_at(modified)));
+        }
         let tombstone = codec::encode_tombstone(room, sub);
         let live_key = keys.live_in(room, &key);
-        self.batch.add(version_key, tombstone);
+        self.batch.meta.grow(version_key.len() + VERSION_BYTES);
+        self.batch.rows.put(version_key, tombstone);
         self.batch.remove(live_key, Latest::BYTES);
         if latest.lease != 0 {
             self.batch.remove(keys.lease_key(latest.lease, &key), 0);

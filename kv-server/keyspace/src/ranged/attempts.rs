@@ -11,6 +11,7 @@ use rpds::RedBlackTreeMapSync;
 use super::codec;
 use super::home::Rows;
 use super::machine::Changes;
+use super::versions::Versions;
 use crate::state::codec::Keys;
 use flotilla_engine::{Change, EngineError, Snapshot};
 use flotilla_proto::range::{Decide, Record, Stage, Undecided};
@@ -93,13 +94,18 @@ impl Attempts {
     }
 
     /// The first decision counts.
-    pub(super) fn decide(&mut self, keys: Keys, decide: Decide, changes: &mut Changes) {
+    pub(super) fn decide(
+        &mut self,
+        decide: Decide,
+        versions: Versions<'_>,
+    ) -> Result<(), EngineError> {
+        let (keys, changes) = (versions.keys, &mut *versions.changes);
         let attempt = to_attempt(decide.attempt.unwrap_or_default());
         let Some(record) = self.records.get_mut(&attempt) else {
-            return;
+            return Ok(());
         };
         if record.committed.is_some() {
-            return;
+            return Ok(());
         }
         record.committed = Some(decide.committed);
         put_record(keys, &attempt, record, changes);
@@ -107,26 +113,26 @@ impl Attempts {
             let state = decide.committed.then_some(RequestState::Done);
             put_request(keys, &attempt, request, state, changes);
         }
-        self.settle(keys, attempt.at, decide.committed, changes);
+        self.settle(attempt.at, decide.committed, versions)
     }
 
     /// Lets the versions of an attempt count, or removes them.
     pub(super) fn settle(
         &mut self,
-        keys: Keys,
         at: Timestamp,
         is_committed: bool,
-        changes: &mut Changes,
-    ) {
-        let parts = self.parts.clone();
+        mut versions: Versions<'_>,
+    ) -> Result<(), EngineError> {
+        let (keys, parts) = (versions.keys, self.parts.clone());
         for (name, part) in parts.range((at, Bytes::new())..(at.plus(1), Bytes::new())) {
             self.parts.remove_mut(name);
-            changes.insert(codec::undecided(keys, &name.1, at), Change::Delete);
+            (versions.changes).insert(codec::undecided(keys, &name.1, at), Change::Delete);
             for key in part.keys.iter().filter(|_| !is_committed) {
-                changes.insert(codec::version(keys, key, at), Change::Delete);
-                changes.insert(codec::written(keys, key, at), Change::Delete);
+                versions.remove(key, at)?;
+                (versions.changes).insert(codec::written(keys, key, at), Change::Delete);
             }
         }
+        Ok(())
     }
 
     pub(super) fn forget(&mut self, keys: Keys, attempt: &Attempt, changes: &mut Changes) {

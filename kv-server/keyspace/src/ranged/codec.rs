@@ -16,7 +16,7 @@ use super::entry::{split, to_split};
 use super::home::Rows;
 use crate::mvcc::read::Read as _;
 use crate::state::codec::{
-    Fields, Keys, PREFIX, RANGE_ATTEMPT, RANGE_REQUEST, RANGE_UNDECIDED, RANGE_VERSION,
+    FORMAT, Fields, Keys, PREFIX, RANGE_ATTEMPT, RANGE_PAST, RANGE_REQUEST, RANGE_UNDECIDED,
     RANGE_WRITTEN, damaged, escape, put_membership, read_numbered, record, split_numbered,
 };
 use flotilla_engine::{EngineError, Mark, Snapshot};
@@ -164,9 +164,9 @@ fn numbered(keys: Keys, table: u8, key: &[u8], number: u64) -> Bytes {
     out.freeze()
 }
 
-/// The newest version of a key at or below a timestamp sorts first from here on.
+/// In the table of the past, the newest version of a key at or below a timestamp sorts first from here on.
 pub(super) fn version(keys: Keys, key: &[u8], at: Timestamp) -> Bytes {
-    numbered(keys, RANGE_VERSION, key, !at.0)
+    numbered(keys, RANGE_PAST, key, !at.0)
 }
 
 /// The first one below a timestamp.
@@ -195,18 +195,18 @@ pub(super) fn split_written(key: &Bytes) -> Result<(Bytes, Timestamp), EngineErr
 }
 
 /// A version's record.
-pub(super) fn encode_value(value: Option<&Bytes>) -> Bytes {
-    let mut out = record(1 + value.map_or(0, Bytes::len));
-    out.put_u8(if value.is_some() { 0 } else { TOMBSTONE });
-    out.put_slice(value.map_or(&[], |value| &value[..]));
-    out.freeze()
+pub(super) fn encode_value(value: Option<&[u8]>) -> Bytes {
+    let flag = if value.is_some() { 0 } else { TOMBSTONE };
+    [&[FORMAT, flag], value.unwrap_or_default()].concat().into()
 }
 
 /// The value; none for a tombstone.
-pub(super) fn decode_value(record: Bytes) -> Result<Option<Bytes>, EngineError> {
-    let mut fields = Fields::of(record)?;
-    let is_tombstone = fields.u8()? == TOMBSTONE;
-    Ok((!is_tombstone).then(|| fields.rest()))
+pub(super) fn decode_value(record: &[u8]) -> Result<Option<&[u8]>, EngineError> {
+    match record {
+        [FORMAT, TOMBSTONE] => Ok(None),
+        [FORMAT, 0, value @ ..] => Ok(Some(value)),
+        _ => Err(damaged("the version of a ranged key is malformed")),
+    }
 }
 
 pub(super) fn request(keys: Keys, name: &RequestName) -> Bytes {

@@ -7,7 +7,20 @@
 use bytes::{Bytes, BytesMut};
 use multiraft::ranged::Span;
 
-use crate::state::codec::{Keys, RANGE_TABLES, escape};
+use crate::state::codec::{
+    Keys, RANGE_ATTEMPT, RANGE_LIVE, RANGE_PAST, RANGE_REQUEST, RANGE_UNDECIDED, RANGE_WRITTEN,
+    escape,
+};
+
+/// The tables of a range in the engine.
+pub(super) const STORED: [u8; 6] = [
+    RANGE_REQUEST,
+    RANGE_WRITTEN,
+    RANGE_UNDECIDED,
+    RANGE_ATTEMPT,
+    RANGE_LIVE,
+    RANGE_PAST,
+];
 
 /// Engine keys from the first on, up to the second.
 pub(super) type Interval = (Bytes, Bytes);
@@ -22,6 +35,9 @@ pub(super) struct Rows<'a> {
 impl Rows<'_> {
     pub(super) fn of(self, table: u8) -> Interval {
         let before = |key: &[u8]| {
+            if table == RANGE_LIVE {
+                return self.home.with_rest(table, key);
+            }
             let mut out = BytesMut::new();
             self.home.put_prefix(&mut out, table, self.home.generation);
             escape(key, &mut out);
@@ -34,7 +50,7 @@ impl Rows<'_> {
         (before(&self.bounds.start), end)
     }
 
-    pub(super) fn of_all_tables(self) -> [Interval; RANGE_TABLES.len()] {
-        RANGE_TABLES.map(|(table, _)| self.of(table))
+    pub(super) fn of_all_tables(self) -> [Interval; STORED.len()] {
+        STORED.map(|table| self.of(table))
     }
 }

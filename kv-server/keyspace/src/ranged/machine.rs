@@ -19,9 +19,11 @@ use super::entry::to_split;
 use super::store::RangeStore;
 use super::sweep::Sweep;
 use super::trim::Trimming;
+use super::versions::{self, Live, Splitter, Versions};
 use super::{AFTER_SPLIT, MAP_GROUP};
+use crate::key_readers::KeyReaders;
 use crate::mvcc::read::Read as _;
-use crate::state::codec::{damaged, record};
+use crate::state::codec::{PREFIX, RANGE_LIVE, RANGE_TABLES, RANGE_VERSION, damaged, record};
 use crate::state::install::PAIR_OVERHEAD_BYTES;
 use crate::state::linear::{INSTALL_STEP_BYTES, UPKEEP_PAUSE};
 use crate::state::snapshot::{Content, Pairs};
@@ -42,6 +44,7 @@ pub struct RangeMachine {
     meta: RangeMeta,
     attempts: Attempts,
     store: Arc<RangeStore>,
+    readers: Arc<KeyReaders>,
     trimming: Option<Trimming>,
     install: Option<Install>,
     install_step_bytes: usize,
@@ -62,6 +65,7 @@ impl fmt::Debug for RangeMachine {
 /// A snapshot that is being written beside the state.
 struct Install {
     content: Content<Box<dyn io::Read + Send>>,
+    versions: Splitter,
     /// With the new home.
     meta: RangeMeta,
 }
@@ -81,9 +85,19 @@ impl Cut for RangeCut {
             home: (GroupId(0), 0),
             ..self.meta.clone()
         };
-        let pairs = Pairs::begin_with(&meta.encode(), out)?;
-        let intervals = self.meta.rows().of_all_tables().into_iter();
-        pairs.add_all(&mut intervals.flat_map(|(from, to)| self.snapshot.scan(&from, &to)))
+        let (mut pairs, rows) = (Pairs::begin_with(&meta.encode(), out)?, self.meta.rows());
+        for (table, _) in RANGE_TABLES {
+            let (from, to) = rows.of(table);
+            let found = match table {
+                RANGE_VERSION => versions::canonical(&self.snapshot, rows),
+                _ => self.snapshot.scan(&from, &to),
+            };
+            for pair in found {
+                let (key, record) = pair.map_err(io::Error::other)?;
+                pairs.add(table, &key[PREFIX..], &record)?;
+            }
+        }
+        pairs.end()
     }
 }
 
@@ -105,6 +119,7 @@ impl RangeMachine {
         engine: Arc<dyn Engine>,
         group: GroupId,
     ) -> Result<(Self, Arc<RangeStore>), EngineError> {
+        versions::convert(engine.as_ref())?;
         let (snapshot, found) = engine.snapshot_of(group);
         let meta = found
             .map(RangeMeta::decode)
@@ -116,6 +131,7 @@ impl RangeMachine {
             group,
             attempts.parts.clone(),
         ));
+        store.deletions().forget(meta.newest);
         let machine = Self {
             attempts,
             engine,
@@ -124,6 +140,7 @@ impl RangeMachine {
             trimming: (meta.standing.floor > Timestamp::ZERO).then(Trimming::default),
             meta,
             store: Arc::clone(&store),
+            readers: Arc::default(),
             install: None,
             install_step_bytes: INSTALL_STEP_BYTES,
             last_tick: 0,
@@ -136,6 +153,30 @@ impl RangeMachine {
     /// As of a linear keyspace.
     pub fn install_in_steps_of(&mut self, bytes: usize) {
         self.install_step_bytes = bytes;
+    }
+
+    /// As of a linear keyspace.
+    #[doc(hidden)]
+    pub fn read_keys_with(&mut self, readers: Arc<KeyReaders>) {
+        self.readers = readers;
+    }
+
+    /// Brings the live rows that entries will change into the caches, several at a time, while reads wait for the disk.
+    fn read_ahead(&self, entries: &[Entry]) {
+        if !self.readers.are_slow() {
+            return;
+        }
+        let commands = entries
+            .iter()
+            .map(|entry| Command::decode(entry.payload.clone()));
+        let changes = commands.flatten().flat_map(|command| match command.op {
+            Some(Op::Write(write)) => write.changes,
+            Some(Op::Stage(stage)) => stage.changes,
+            _ => Vec::new(),
+        });
+        let (engine, keys) = (Arc::clone(&self.engine), self.meta.keys());
+        let rows = changes.map(|change| keys.with_rest(RANGE_LIVE, &change.key));
+        (self.readers).read_all(rows.collect(), move |row: Bytes| drop(engine.get(&row)));
     }
 
     fn write(&mut self, changes: Changes) -> Result<(), EngineError> {
@@ -195,7 +236,8 @@ impl RangeMachine {
                     let state = RequestState::Done;
                     self.add_request(first.key.clone(), &request, at, state, changes)?;
                 }
-                self.add_versions(at, &write.changes, changes);
+                self.add_versions(at, &write.changes, changes)
+                    .map_err(failed)?;
             }
             Op::Stage(stage) => {
                 let request = stage
@@ -207,14 +249,28 @@ impl RangeMachine {
                     .attempt
                     .as_ref()
                     .map_or(0, |attempt| attempt.timestamp);
-                self.add_versions(Timestamp(at), &stage.changes, changes);
+                self.add_versions(Timestamp(at), &stage.changes, changes)
+                    .map_err(failed)?;
                 self.attempts.stage(self.meta.keys(), stage, changes);
             }
-            Op::Decide(decide) => self.attempts.decide(self.meta.keys(), decide, changes),
+            Op::Decide(decide) => {
+                let (engine, keys) = (self.engine.as_ref(), self.meta.keys());
+                let versions = Versions {
+                    engine,
+                    keys,
+                    changes,
+                };
+                self.attempts.decide(decide, versions).map_err(failed)?;
+            }
             Op::Settle(settle) => {
                 let at = Timestamp(settle.timestamp);
-                self.attempts
-                    .settle(self.meta.keys(), at, settle.committed, changes);
+                let (engine, keys) = (self.engine.as_ref(), self.meta.keys());
+                let versions = Versions {
+                    engine,
+                    keys,
+                    changes,
+                };
+                (self.attempts.settle(at, settle.committed, versions)).map_err(failed)?;
             }
             Op::Forget(attempt) => {
                 self.attempts
@@ -230,6 +286,7 @@ impl RangeMachine {
                 let standing = &mut self.meta.standing;
                 standing.floor = standing.floor.max(Timestamp(trim.floor));
                 standing.forgotten = standing.forgotten.max(Timestamp(trim.forgotten));
+                self.store.deletions().forget(standing.floor);
                 self.trimming = Some(Trimming::default());
             }
             Op::Reserve(edge) => self.meta.edge = self.meta.edge.max(Timestamp(edge)),
@@ -242,16 +299,36 @@ impl RangeMachine {
         Ok(true)
     }
 
-    fn add_versions(&mut self, at: Timestamp, written: &[pb::Change], changes: &mut Changes) {
-        for change in written {
-            let value = codec::encode_value(change.value.as_ref());
-            self.meta.written += (change.key.len() + value.len()) as u64;
-            let version = codec::version(self.meta.keys(), &change.key, at);
-            changes.insert(version, Change::Put(value));
-            let written = codec::written(self.meta.keys(), &change.key, at);
-            changes.insert(written, Change::Put(record(0).freeze()));
-        }
+    fn add_versions(
+        &mut self,
+        at: Timestamp,
+        written: &[pb::Change],
+        changes: &mut Changes,
+    ) -> Result<(), EngineError> {
+        let (engine, keys) = (self.engine.as_ref(), self.meta.keys());
+        let mut versions = Versions {
+            engine,
+            keys,
+            changes,
+        };
+        let is_late = at <= self.meta.newest;
         self.meta.newest = self.meta.newest.max(at);
+        for pb::Change { key, value } in written {
+            let value = value.as_deref();
+            self.meta.written += (key.len() + 2 + value.map_or(0, <[u8]>::len)) as u64;
+            let former = self.readers.here(|| versions.live(key))?;
+            let former = former.as_deref().map(Live::decode).transpose()?;
+            let may_be_deleted = || is_late && self.store.deletions().may_have(key, at);
+            versions.add((key, at, value), former, may_be_deleted)?;
+            if value.is_none() {
+                self.store.deletions().add(key, self.meta.newest);
+            }
+            let written = codec::written(keys, key, at);
+            versions
+                .changes
+                .insert(written, Change::Put(record(0).freeze()));
+        }
+        Ok(())
     }
 
     fn add_request(
@@ -292,6 +369,7 @@ impl RangeMachine {
         }
         self.attempts = Attempts::read(&self.engine.snapshot(), install.meta.rows())?;
         self.meta = install.meta;
+        self.store.deletions().forget(self.meta.newest);
         self.write(Changes::new())?;
         self.trimming = Some(Trimming::default());
         self.store.tell();
@@ -312,7 +390,9 @@ impl Install {
             };
             bytes += rest.len() + record.len() + PAIR_OVERHEAD_BYTES;
             let key = self.meta.keys().with_rest(table, &rest);
-            if changes.insert(key, Change::Put(record)).is_some() {
+            if table == RANGE_VERSION {
+                self.versions.add(&key, &record, &mut changes)?;
+            } else if changes.insert(key, Change::Put(record)).is_some() {
                 return Err(damaged("a snapshot contains a duplicate key"));
             }
         };
@@ -359,6 +439,7 @@ impl StateMachine for RangeMachine {
             self.install.is_none(),
             "nothing is applied while a snapshot is installed"
         );
+        self.read_ahead(entries);
         let mut changes = Changes::new();
         let split_at = self.meta.split_at;
         for entry in entries {
@@ -454,7 +535,12 @@ impl SnapshotState for RangeMachine {
                 return Err(damaged("a snapshot does not have the required index"));
             }
             meta.home = (self.group, generation);
-            Ok(Install { content, meta })
+            let versions = Splitter::default();
+            Ok(Install {
+                content,
+                versions,
+                meta,
+            })
         };
         self.install = Some(begin().map_err(failed)?);
         Ok(())

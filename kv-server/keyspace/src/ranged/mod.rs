@@ -1,6 +1,6 @@
 //! A range on disk: versions of its keys by timestamp, the requests that it knows, and what may be removed once the past is given up.
 //!
-//! [`RangeMachine`] applies what its leader has judged: nothing is read for that. [`RangeStore`] is the read side. The map of all ranges is
+//! [`RangeMachine`] applies what its leader has judged. [`RangeStore`] is the read side. The map of all ranges is
 //! one itself, in group 0, and has the edge of the oracle's reservations as well.
 //!
 //! Front ends reach all ranged keyspaces through [`RangedKeyspaces`]. The protocol is in [`multiraft::ranged`]; it says what may be written.
@@ -10,17 +10,20 @@ mod admin;
 mod answer;
 mod attempts;
 mod codec;
+mod deletions;
 mod entry;
 mod home;
 mod keyspaces;
 mod machine;
 pub mod marks;
+mod reading;
 mod store;
 mod sweep;
 #[cfg(test)]
 mod tests;
 mod transactions;
 mod trim;
+mod versions;
 pub mod wire;
 
 use std::ops::RangeInclusive;
@@ -28,7 +31,7 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use raft_log::{GroupId, Index, Term};
 
-use crate::state::codec::RANGE_TABLES;
+use crate::state::codec::{RANGE_PAST, RANGE_VERSION};
 
 pub use admin::RangedAdmin;
 pub use answer::Answer;
@@ -39,6 +42,7 @@ pub use machine::RangeMachine;
 pub use store::{RangeStore, RangeView};
 pub use sweep::{Incoming, Sweep};
 pub use transactions::{RangedBackend, RangedSource, RangedTransactions};
+pub use versions::convert;
 
 /// The group of the map.
 pub const MAP_GROUP: GroupId = GroupId(0);
@@ -49,7 +53,7 @@ pub const FIRST_RANGE: GroupId = GroupId(1 << 32);
 
 /// The first bytes of the engine keys that belong to ranges.
 #[doc(hidden)]
-pub const TABLES: RangeInclusive<u8> = RANGE_TABLES[0].0..=RANGE_TABLES[RANGE_TABLES.len() - 1].0;
+pub const TABLES: RangeInclusive<u8> = RANGE_VERSION..=RANGE_PAST;
 
 /// The entry at which the state of the right half of a split stands when it is made. No log has that entry.
 pub const AFTER_SPLIT: (Index, Term) = (Index(1), Term(1));

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 
 use bytes::Bytes;
 use multiraft::ranged::{
@@ -10,17 +10,15 @@ use multiraft::ranged::{
     Version, View,
 };
 use raft_log::{GroupId, Index};
-use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use super::attempts::Parts;
 use super::codec::RangeMeta;
+use super::deletions::Deletions;
+use super::reading::Reading;
 use super::{attempts, codec};
 use crate::mvcc::read::Read as _;
-use crate::state::codec::{Fields, Keys, RANGE_VERSION, are_of_one_key};
+use crate::state::codec::{Fields, Keys};
 use flotilla_engine::{Engine, EngineError, Snapshot};
-
-/// Versions of one key that a scan passes one by one before it looks for the next key.
-const PASSED_MAX: usize = 8;
 
 /// The read side of a range.
 pub struct RangeStore {
@@ -28,6 +26,7 @@ pub struct RangeStore {
     group: GroupId,
     /// Those of the newest batch of the engine.
     parts: RwLock<Parts>,
+    deletions: Arc<Mutex<Deletions>>,
     changed: OnceLock<Box<dyn Fn() + Send + Sync>>,
 }
 
@@ -49,6 +48,7 @@ impl RangeStore {
             engine,
             group,
             parts: RwLock::new(parts),
+            deletions: Arc::default(),
             changed: OnceLock::new(),
         }
     }
@@ -58,6 +58,10 @@ impl RangeStore {
     pub fn on_change(&self, changed: Box<dyn Fn() + Send + Sync>) {
         // A second one would have nobody to tell that it is not called.
         drop(self.changed.set(changed));
+    }
+
+    pub(super) fn deletions(&self) -> MutexGuard<'_, Deletions> {
+        (self.deletions.lock()).unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn tell(&self) {
@@ -100,6 +104,7 @@ impl RangeStore {
             keys: meta.keys(),
             meta,
             parts,
+            deletions: Arc::clone(&self.deletions),
         })
     }
 }
@@ -110,6 +115,7 @@ pub struct RangeView {
     keys: Keys,
     meta: RangeMeta,
     parts: Parts,
+    deletions: Arc<Mutex<Deletions>>,
 }
 
 impl fmt::Debug for RangeView {
@@ -149,62 +155,14 @@ impl RangeView {
         self.meta.edge
     }
 
-    fn find(&self, key: &Bytes, below: Timestamp) -> Result<Option<Version>, EngineError> {
-        let from = codec::version_below(self.keys, key, below);
-        let to = codec::version_end(self.keys, key);
-        let Some(found) = self.snapshot.scan(&from, &to).next() else {
-            return Ok(None);
-        };
-        let (row, record) = found?;
-        let (_, at) = codec::read_version(&row)?;
-        let value = codec::decode_value(record)?;
-        Ok(value.map(|value| version(key.clone(), at, value)))
-    }
-
-    fn walk(
-        &self,
-        span: &Span,
-        below: Timestamp,
-        see: &mut dyn FnMut(Version<&[u8]>) -> bool,
-    ) -> Result<(), EngineError> {
-        let end = match span.end.is_empty() {
-            true => self.keys.end(RANGE_VERSION),
-            false => codec::version(self.keys, &span.end, Timestamp::MAX),
-        };
-        let mut from = codec::version_below(self.keys, &span.start, below);
-        'look: loop {
-            // The row of the version that was found last, and how many older ones were passed since.
-            let (mut seen, mut passed) = (Bytes::new(), 0);
-            for pair in self.snapshot.scan(&from, &end) {
-                let (row, record) = pair?;
-                let (key, at) = codec::read_version(&row)?;
-                let is_seen = are_of_one_key(&row, &seen);
-                if is_seen || at >= below {
-                    passed += 1;
-                    if passed > PASSED_MAX {
-                        from = match is_seen {
-                            true => codec::version_end(self.keys, &key),
-                            false => codec::version_below(self.keys, &key, below),
-                        };
-                        continue 'look;
-                    }
-                    continue;
-                }
-                if let Some(value) = codec::decode_value(record)?
-                    && !see(version(&key[..], at, &value[..]))
-                {
-                    return Ok(());
-                }
-                (seen, passed) = (row, 0);
-            }
-            return Ok(());
+    fn reading(&self, at: Timestamp) -> Reading<'_> {
+        Reading {
+            snapshot: &self.snapshot,
+            keys: self.keys,
+            deletions: (at <= self.meta.newest).then_some(&*self.deletions),
+            at,
         }
     }
-}
-
-fn version<B: AsRef<[u8]>>(key: B, at: Timestamp, value: B) -> Version<B> {
-    let hash = xxh3_128_with_seed(key.as_ref(), at.0);
-    Version { key, value, hash }
 }
 
 impl View for RangeView {
@@ -213,7 +171,7 @@ impl View for RangeView {
     }
 
     fn get(&self, key: &Bytes, below: Timestamp) -> Result<Option<Version>, StateError> {
-        self.find(key, below).map_err(unreadable)
+        self.reading(below).get(key).map_err(unreadable)
     }
 
     fn scan(
@@ -222,7 +180,7 @@ impl View for RangeView {
         below: Timestamp,
         see: &mut dyn FnMut(Version<&[u8]>) -> bool,
     ) -> Result<(), StateError> {
-        self.walk(span, below, see).map_err(unreadable)
+        self.reading(below).scan(span, see).map_err(unreadable)
     }
 
     fn has(&self, key: &Bytes, at: Timestamp) -> Result<bool, StateError> {
@@ -230,8 +188,7 @@ impl View for RangeView {
         if at > self.meta.newest {
             return Ok(false);
         }
-        let found = self.snapshot.get(&codec::version(self.keys, key, at));
-        Ok(found.map_err(unreadable)?.is_some())
+        self.reading(at).has(key).map_err(unreadable)
     }
 
     fn request(&self, name: &RequestName) -> Result<Option<RequestRow>, StateError> {

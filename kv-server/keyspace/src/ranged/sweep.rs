@@ -9,10 +9,10 @@ use bytes::Bytes;
 use raft_log::{GroupId, Index};
 
 use super::codec::RangeMeta;
-use super::home::Interval;
+use super::home::{Interval, STORED};
 use super::is_range;
 use crate::mvcc::read::Read as _;
-use crate::state::codec::{Keys, RANGE_TABLES};
+use crate::state::codec::Keys;
 use crate::testing::{Bug, bug};
 use flotilla_engine::{Change, Engine, EngineBatch, EngineError};
 
@@ -47,7 +47,7 @@ impl Sweep {
         // In this order: a row of the view belongs to an install that is named then, or has its mark after that.
         let snapshot = engine.snapshot();
         let claimed = claims(&incoming(), engine)?;
-        let tables = RANGE_TABLES.map(|(table, _)| (vec![table].into(), vec![table + 1].into()));
+        let tables = STORED.map(|table| (vec![table].into(), vec![table + 1].into()));
         let mut free = without(tables.into(), &claimed);
         free.sort_unstable();
         let mut found = Vec::new();
@@ -107,7 +107,7 @@ fn claims(incoming: &[Incoming], engine: &dyn Engine) -> Result<Vec<Interval>, E
             && applied.get(&group).is_none_or(|applied| *applied < index)
         {
             let home = Keys { group, generation };
-            claimed.extend(RANGE_TABLES.map(|(table, _)| (home.first(table), home.end(table))));
+            claimed.extend(STORED.map(|table| (home.first(table), home.end(table))));
         }
     }
     claimed.sort_unstable();

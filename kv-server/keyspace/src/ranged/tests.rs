@@ -1,5 +1,6 @@
 //! The machine and its store against maps that keep everything.
 
+mod rows;
 mod split;
 
 use std::collections::BTreeMap;
@@ -49,18 +50,30 @@ impl Range {
 
     /// Whether the entry did what it says.
     fn apply(&mut self, named: Term, command: Command) -> bool {
-        let entry = Entry {
-            index: self.machine.applied().index.next(),
-            term: self.term,
-            kind: EntryKind::Normal,
-            payload: encode(named, command),
-        };
-        let mut outputs = Vec::new();
-        self.machine.apply(&[entry], None, &mut outputs).unwrap();
+        let outputs = self.apply_all(named, vec![command]);
         match outputs[..] {
             [Ok(CommandResult::Range(did))] => did,
             _ => panic!("{outputs:?}"),
         }
+    }
+
+    /// In one batch.
+    fn apply_all(
+        &mut self,
+        named: Term,
+        commands: Vec<Command>,
+    ) -> Vec<crate::mvcc::CommandOutput> {
+        let entry = |(index, command)| Entry {
+            index: Index(index),
+            term: self.term,
+            kind: EntryKind::Normal,
+            payload: encode(named, command),
+        };
+        let indexes = self.machine.applied().index.0 + 1..;
+        let entries: Vec<_> = indexes.zip(commands).map(entry).collect();
+        let mut outputs = Vec::new();
+        self.machine.apply(&entries, None, &mut outputs).unwrap();
+        outputs
     }
 
     /// Lets it remove all that it may.
@@ -114,6 +127,13 @@ fn expected(history: &History, span: &Span, below: Timestamp) -> Vec<(Bytes, Byt
     };
     let keys = history.iter().filter(|(key, _)| span.contains(key));
     keys.filter_map(of).collect()
+}
+
+/// The rows of live keys without a past.
+fn rows_of(live: &[(Bytes, Bytes)]) -> usize {
+    let is_apart =
+        |(_, value): &&(Bytes, Bytes)| value.len() > crate::state::live::INLINE_BYTES_MAX;
+    live.len() + live.iter().filter(is_apart).count()
 }
 
 fn span(random: &mut StdRng) -> Span {
@@ -203,8 +223,8 @@ fn state_is_that_of_maps_that_keep_everything() {
         let (floor, forgotten) = (newest, newest);
         range.apply(range.term, Command::Trim { floor, forgotten });
         range.rest();
-        let live = expected(&history, &Span::default(), Timestamp::MAX).len();
-        assert_eq!(range.rows(), live);
+        let live = expected(&history, &Span::default(), Timestamp::MAX);
+        assert_eq!(range.rows(), rows_of(&live));
     }
 }
 

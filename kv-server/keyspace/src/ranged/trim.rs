@@ -88,7 +88,7 @@ fn hidden_by(
     let (from, to) = (codec::version(keys, key, at), codec::version_end(keys, key));
     for pair in snapshot.scan(&from, &to) {
         let (version, record) = pair?;
-        let is_hidden = version != from || codec::decode_value(record)?.is_none();
+        let is_hidden = version != from || codec::decode_value(&record)?.is_none();
         if is_hidden && !deletes.insert(version) {
             // So are all older ones.
             break;

@@ -11,9 +11,11 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 
 use super::codec::{Keys, Meta, version_key_bytes};
+use super::expiry::superseded_at;
 use super::live::Live;
 use crate::key_readers::KeyReaders;
 use crate::mvcc::read::{Pairs, Read};
+use flotilla_engine::expiry::{HEADER_BYTES, header};
 use flotilla_engine::{Change, Engine, EngineBatch, EngineError, Pair, Snapshot};
 
 /// Bytes of superseded versions that a batch holds before it writes them ahead.
@@ -100,11 +102,15 @@ impl<'a> Batch<'a> {
             former.latest.modified,
             version_key_bytes(key) + former.latest.bytes as usize,
         );
-        self.room.reserve(bytes);
+        self.room.reserve(bytes + HEADER_BYTES);
         let at = self.rows.keys.version_in(&mut self.room, key, modified);
         if modified <= self.base {
             self.retired.push(at.clone());
             self.retired_bytes += bytes;
+        }
+        if self.meta.expiry.is_some() {
+            let until = superseded_at(self.meta.revision + 1);
+            self.room.extend_from_slice(&header(until));
         }
         let record = former.version_record(&mut self.room);
         self.rows.put(at, record.expect("its value is inline"));

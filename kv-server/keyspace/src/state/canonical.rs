@@ -11,7 +11,9 @@ use bytes::{Bytes, BytesMut};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::codec::{self, Keys, LATEST, LIVE, Latest, PREFIX, VERSION, Version, damaged};
-use super::live::{self, INLINE_BYTES_MAX, Live};
+use super::expiry;
+use super::live::{self, Live, is_inline};
+use crate::mistakes::{Mistake, is_made};
 use crate::mvcc::read::{Pairs, Read};
 use flotilla_engine::{Change, Engine, EngineBatch, EngineError, Pair};
 
@@ -24,8 +26,8 @@ const ROOM_BYTES: usize = 16 << 10;
 
 type Changes = BTreeMap<Bytes, Change>;
 
-/// The canonical rows of a table, in order.
-pub(crate) fn rows(read: &dyn Read, keys: Keys, table: u8) -> Pairs<'_> {
+/// The canonical rows of a table, in order. `expired` is the floor of the state that `read` shows.
+pub(crate) fn rows(read: &dyn Read, keys: Keys, expired: u64, table: u8) -> Pairs<'_> {
     let stored = |table| read.scan(&keys.first(table), &keys.end(table));
     if table != VERSION && table != LATEST {
         return stored(table);
@@ -50,7 +52,19 @@ pub(crate) fn rows(read: &dyn Read, keys: Keys, table: u8) -> Pairs<'_> {
     if table == LATEST {
         return Box::new(newest);
     }
-    let (mut newest, mut others) = (newest.peekable(), stored(VERSION).peekable());
+    let expired = if is_made(Mistake::SnapshotHasExpired) {
+        0
+    } else {
+        expired
+    };
+    let unexpired = move |(at, record)| Some((at, expiry::unexpired(record, expired)?));
+    let others = stored(VERSION).filter_map(move |pair| pair.map(unexpired).transpose());
+    merge(Box::new(newest), Box::new(others))
+}
+
+/// Merges the versions of live rows with the others.
+pub(crate) fn merge<'a>(newest: Pairs<'a>, others: Pairs<'a>) -> Pairs<'a> {
+    let (mut newest, mut others) = (newest.peekable(), others.peekable());
     Box::new(std::iter::from_fn(move || {
         match (newest.peek(), others.peek()) {
             (Some(Ok((new, _))), Some(Ok((other, _)))) if other < new => others.next(),
@@ -97,7 +111,7 @@ impl Installer {
                 let implied = hash(&key, &latest.encode(&mut BytesMut::new()));
                 self.checksum = self.checksum.wrapping_add(implied);
                 changes.insert(keys.live(&key), Change::Put(row));
-                if is_inline(latest) {
+                if is_inline(latest.bytes) {
                     return Ok(());
                 }
             }
@@ -119,10 +133,6 @@ impl Installer {
     }
 }
 
-fn is_inline(latest: Latest) -> bool {
-    latest.bytes as usize <= codec::VERSION_BYTES + INLINE_BYTES_MAX
-}
-
 /// The metadata and the live row for the record of a newest version.
 fn live_row(modified: i64, record: Bytes) -> Result<(Latest, Bytes), EngineError> {
     let version = Version::decode(record)?;
@@ -133,7 +143,7 @@ fn live_row(modified: i64, record: Bytes) -> Result<(Latest, Bytes), EngineError
         lease: version.lease,
         bytes: codec::version_bytes(&version.value),
     };
-    let inline = is_inline(latest).then_some((version.sub, &version.value[..]));
+    let inline = is_inline(latest.bytes).then_some((version.sub, &version.value[..]));
     Ok((latest, live::encode(&mut BytesMut::new(), latest, inline)))
 }
 
@@ -150,7 +160,7 @@ pub(crate) fn convert(engine: &dyn Engine, keys: Keys) -> Result<(), EngineError
                 &at[PREFIX..],
                 Latest::decode(Bytes::copy_from_slice(record))?,
             );
-            let row = if is_inline(latest) {
+            let row = if is_inline(latest.bytes) {
                 let version = keys.version(key, latest.modified);
                 let record = Read::get(&snapshot, &version)?;
                 let found = record.map(|record| live_row(latest.modified, record));

@@ -18,11 +18,13 @@
 //! | 12 users | name | the user, as an encoded `authpb.User` |
 //! | 13 roles | name | the role, as an encoded `authpb.Role` |
 //! | 14 keyspaces | name | the keyspace, as an encoded `flotilla.Keyspace`; of the default one alone |
-//! | 16 versions of a range | escaped user key, inverted timestamp BE | a value, or a tombstone |
+//! | 16 versions of a range | escaped user key, inverted timestamp BE; in snapshots, see `ranged/versions.rs` | a value, or a tombstone |
 //! | 17 requests | escaped anchor, id | timestamp, hash, and whether it failed |
 //! | 18 written | escaped user key, timestamp BE | empty |
 //! | 19 undecided | escaped first key, timestamp BE | what an attempt wrote here, as an encoded `flotilla.range.Undecided` |
 //! | 20 attempts | escaped anchor, timestamp BE | what becomes of an attempt, as an encoded `flotilla.range.Record` |
+//! | 21 live keys of a range | user key | the newest version |
+//! | 22 past of a range | as in table 16 | the versions that table 21 does not hold |
 //! | 24 keys | epoch u32 BE, key | a key of Consul's kind, as an encoded `flotilla.consul.Entry` |
 //! | 25 held keys | epoch u32 BE, session, key | empty |
 //! | 26 catalog | epoch u32 BE, kind u8, name | a row of Consul's kind, see `consul/item.rs` |
@@ -37,6 +39,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use raft_log::{GroupId, Index, NodeId, Term};
 use raft_node::core::Membership;
 
+use super::expiry::Expiry;
 use super::types::{EventKind, LeaseInfo, RevisionEvents};
 use crate::consul::end_of_prefix;
 use flotilla_engine::{EngineError, Mark};
@@ -68,6 +71,9 @@ pub(crate) const RANGE_REQUEST: u8 = 17;
 pub(crate) const RANGE_WRITTEN: u8 = 18;
 pub(crate) const RANGE_UNDECIDED: u8 = 19;
 pub(crate) const RANGE_ATTEMPT: u8 = 20;
+/// Only in the engine, in place of [`RANGE_VERSION`].
+pub(crate) const RANGE_LIVE: u8 = 21;
+pub(crate) const RANGE_PAST: u8 = 22;
 
 /// What the rows of a table are about. It decides which of them a member counts, how members compare them, and whether a new
 /// cluster takes them out of a backup.
@@ -104,7 +110,7 @@ pub(crate) const TABLES: [(u8, TableKind); 16] = [
     (CATALOG, TableKind::Data),
 ];
 
-/// The tables of a range.
+/// The tables of a range's snapshot.
 pub(crate) const RANGE_TABLES: [(u8, TableKind); 5] = [
     (RANGE_VERSION, TableKind::History),
     (RANGE_REQUEST, TableKind::Cluster),
@@ -130,7 +136,7 @@ impl TableKind {
 }
 
 /// 1 knew less of a change and of a key: what it supersedes, and the length of the record.
-const FORMAT: u8 = 2;
+pub(crate) const FORMAT: u8 = 2;
 const OTHER_FORMAT: &str =
     "a record's format version is not 2: a different version of the program wrote it";
 /// Table, group and generation.
@@ -247,14 +253,20 @@ impl Keys {
         self.with_rest(LIVE, key)
     }
 
-    /// Calls `read` with [`Keys::live`]. It allocates only for a long key.
+    /// Calls `read` with [`Keys::live`].
     #[inline]
     pub(crate) fn with_live<T>(self, key: &[u8], read: impl FnOnce(&[u8]) -> T) -> T {
+        self.with_key(LIVE, key, read)
+    }
+
+    /// Calls `read` with [`Keys::with_rest`]. It allocates only for a long key.
+    #[inline]
+    pub(crate) fn with_key<T>(self, table: u8, key: &[u8], read: impl FnOnce(&[u8]) -> T) -> T {
         let mut buffer = [0; 128];
         let Some(row) = buffer.get_mut(..PREFIX + key.len()) else {
-            return read(&self.live(key));
+            return read(&self.with_rest(table, key));
         };
-        row[..PREFIX].copy_from_slice(&self.prefix(LIVE, self.generation));
+        row[..PREFIX].copy_from_slice(&self.prefix(table, self.generation));
         row[PREFIX..].copy_from_slice(key);
         read(row)
     }
@@ -758,10 +770,14 @@ pub(crate) struct Meta {
     pub(crate) bytes: Option<u64>,
     /// Of Consul's kind alone.
     pub(crate) consul: Option<ConsulMeta>,
+    /// Of etcd's kind alone, if its engine lets rows expire.
+    pub(crate) expiry: Option<Expiry>,
 }
 
 /// The size of a keyspace that is not counted, where something follows it.
 const NOT_COUNTED: u64 = u64::MAX;
+/// The length tells an [`Expiry`] from a [`ConsulMeta`].
+const EXPIRY_BYTES: usize = 16;
 
 impl Meta {
     /// That of a keyspace before its first batch.
@@ -777,6 +793,7 @@ impl Meta {
             membership: None,
             bytes: Some(0),
             consul: (kind == KeyspaceKind::Consul).then_some(ConsulMeta::FIRST),
+            expiry: None,
         }
     }
 
@@ -785,6 +802,11 @@ impl Meta {
             Some(_) => KeyspaceKind::Consul,
             None => KeyspaceKind::Etcd,
         }
+    }
+
+    /// The floor of expired versions.
+    pub(crate) fn expired(&self) -> u64 {
+        self.expiry.map_or(0, |expiry| expiry.floor)
     }
 
     /// A pair that is counted came into being.
@@ -817,8 +839,13 @@ impl Meta {
         out.put_u64_le(self.creation);
         out.put_u32_le(self.generation);
         put_membership(&mut out, self.membership.as_ref());
-        if let Some(bytes) = self.bytes.or(self.consul.map(|_| NOT_COUNTED)) {
+        let has_more = self.consul.is_some() || self.expiry.is_some();
+        if let Some(bytes) = self.bytes.or(has_more.then_some(NOT_COUNTED)) {
             out.put_u64_le(bytes);
+        }
+        if let Some(expiry) = self.expiry {
+            out.put_i64_le(expiry.since);
+            out.put_u64_le(expiry.floor);
         }
         if let Some(consul) = self.consul {
             out.put_u32_le(consul.epoch);
@@ -842,12 +869,16 @@ impl Meta {
             membership: None,
             bytes: None,
             consul: None,
+            expiry: None,
         };
         meta.membership = fields.membership()?;
         if !fields.data.is_empty() {
             meta.bytes = Some(fields.u64()?).filter(|bytes| *bytes != NOT_COUNTED);
         }
-        if !fields.data.is_empty() {
+        if fields.data.len() == EXPIRY_BYTES {
+            let (since, floor) = (fields.i64()?, fields.u64()?);
+            meta.expiry = Some(Expiry { since, floor });
+        } else if !fields.data.is_empty() {
             meta.consul = Some(ConsulMeta {
                 epoch: fields.u32()?,
                 gone: fields.u64()?,

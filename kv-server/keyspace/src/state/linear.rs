@@ -14,9 +14,11 @@ use raft_node::{Applied, ApplyError, Entry, Index, StateMachine, TickContext};
 use super::batch::Batch;
 use super::canonical;
 use super::codec::{Keys, Meta, damaged};
+use super::expiry::{self, Expiry};
 use super::install::{Install, Sweep};
 use super::log_entry::{Content, Decoded, Proposed};
 use super::options::KvOptions;
+use super::prepared::{Prepared, is_plain};
 use super::size;
 use super::snapshot::{Generation, KvCut};
 use super::state_check::{CheckSink, StateCut};
@@ -57,6 +59,8 @@ pub struct LinearMachine {
     outcomes: Option<Arc<Outcomes<CommandOutput>>>,
     checks: Option<Arc<dyn CheckSink>>,
     readers: Arc<KeyReaders>,
+    /// The batch of the next entries, while they are not durable yet.
+    prepared: Option<Prepared>,
     compactor: Option<Compactor>,
     /// What the walks removed of the revision table since its tables were dropped the last time.
     removed_revision_bytes: usize,
@@ -118,7 +122,10 @@ impl LinearMachine {
         canonical::convert(engine.as_ref(), keys)?;
         let snapshot = engine.snapshot();
         if meta.bytes.is_none() {
-            meta.bytes = Some(size::walk(&snapshot, keys)?);
+            meta.bytes = Some(size::walk(&snapshot, keys, meta.expired())?);
+        }
+        if kind == KeyspaceKind::Etcd && engine.expire_by(expiry::floor_of) {
+            meta.expiry.get_or_insert(Expiry::after(meta.revision));
         }
         let mut tables = Tables::default();
         tables.load(&snapshot, keys, &meta)?;
@@ -140,6 +147,7 @@ impl LinearMachine {
             outcomes: None,
             checks: None,
             readers: Arc::default(),
+            prepared: None,
             compactor: None,
             removed_revision_bytes: 0,
             install: None,
@@ -224,7 +232,16 @@ impl LinearMachine {
     /// True at the end of the walk.
     fn remove_history(&mut self, compactor: &mut Compactor) -> Result<bool, EngineError> {
         let snapshot = self.engine.snapshot();
-        let step = compactor.step(&snapshot, self.keys, self.options.compaction_step.max(1))?;
+        let expiring = self.meta.expiry.map_or(i64::MAX, |expiry| expiry.since);
+        let step = compactor.step(
+            &snapshot,
+            self.keys,
+            self.options.compaction_step.max(1),
+            expiring,
+        )?;
+        if let Some(expiry) = &mut self.meta.expiry {
+            expiry.floor = expiry.floor.max(step.expired);
+        }
         let next = compactor.next;
         if step.finished {
             self.meta.compact_finished = compactor.floor;
@@ -313,13 +330,43 @@ impl LinearMachine {
         Ok(())
     }
 
-    /// Applies entries in one engine batch, up to the first that asks for a cut of the state.
-    fn apply_batch(
+    /// Decodes entries, and reads ahead for them.
+    fn decode(&self, entries: &[Entry]) -> Result<Vec<Decoded>, ApplyError> {
+        let mut decoded = Vec::with_capacity(entries.len());
+        for entry in entries {
+            decoded.push(Decoded::of(entry)?);
+        }
+        read_ahead(
+            &decoded,
+            &self.readers,
+            &self.engine,
+            self.keys,
+            self.meta.consul,
+        );
+        Ok(decoded)
+    }
+
+    /// Computes the batch of entries that change nothing but keys. An error is left for [`StateMachine::apply`] to meet again.
+    fn try_prepare(&mut self, entries: &[Entry]) -> Option<Prepared> {
+        let decoded = self
+            .decode(entries)
+            .ok()
+            .filter(|all| all.iter().all(is_plain))?;
+        let mut outputs = Vec::with_capacity(entries.len());
+        let (written, _) = self
+            .execute(&mut decoded.into_iter(), None, &mut outputs)
+            .ok()?;
+        Prepared::new(&self.meta, written, outputs, self.options.group)
+    }
+
+    /// Executes entries in one engine batch, up to the first that asks for a cut of the state. It also returns the places of outputs that
+    /// other members asked for.
+    fn execute(
         &mut self,
         entries: &mut std::vec::IntoIter<Decoded>,
         membership: Option<&Membership>,
         outputs: &mut Vec<CommandOutput>,
-    ) -> Result<(), ApplyError> {
+    ) -> Result<(Written, Vec<(Origin, usize)>), ApplyError> {
         let (engine, meta) = (self.engine.as_ref(), self.meta.clone());
         let batch = Batch::new(engine, &self.readers, self.keys, meta);
         let (tables, store) = (&mut self.tables, &self.audience.store);
@@ -341,12 +388,13 @@ impl LinearMachine {
             }
         }
         let written = writer.finish();
-        let written = written.map_err(|error| ApplyError(Box::new(error)))?;
-        self.commit(written, &forwarded, outputs)
-            .map_err(|error| ApplyError(Box::new(error)))
+        Ok((
+            written.map_err(|error| ApplyError(Box::new(error)))?,
+            forwarded,
+        ))
     }
 
-    /// Writes a batch, and tells everybody once it is visible. `forwarded` has the places of outputs that other members asked for.
+    /// Tells everybody of a batch that is visible.
     fn commit(
         &mut self,
         written: Written,
@@ -355,16 +403,17 @@ impl LinearMachine {
     ) -> Result<(), EngineError> {
         let Written {
             meta,
-            changes,
+            changes: _,
             is_cut,
             notes,
             revisions,
             compacted,
+            counted,
         } = written;
+        self.audience.store.counters().add_all(&counted);
         // Where history is kept, compaction gives the space back.
         let shrinks = meta.consul.is_some() && meta.bytes < self.meta.bytes;
         self.meta = meta;
-        self.write(changes)?;
         let (store, engine) = (&self.audience.store, &self.engine);
         if shrinks && engine.out_of_space() && !matches!(engine.is_reclaiming(), Ok(true)) {
             // As at the end of a compaction.
@@ -477,20 +526,37 @@ impl StateMachine for LinearMachine {
             self.install.is_none(),
             "nothing is applied while a snapshot is installed"
         );
-        let decoded = entries.iter().map(Decoded::of);
-        let decoded = decoded.collect::<Result<Vec<_>, _>>()?;
-        read_ahead(
-            &decoded,
-            &self.readers,
-            &self.engine,
-            self.keys,
-            self.meta.consul,
-        );
-        let mut rest = decoded.into_iter();
+        let failed = |error| ApplyError(Box::new(error));
+        let mut entries = entries;
+        if let Some(prepared) = self.prepared.take()
+            && let Some(rest) = prepared.entries_after(&self.meta, entries)
+        {
+            let written = prepared
+                .write(self.engine.as_ref(), outputs)
+                .map_err(failed)?;
+            self.commit(written, &[], outputs).map_err(failed)?;
+            entries = rest;
+        }
+        if entries.is_empty() {
+            return Ok(());
+        }
+        let mut rest = self.decode(entries)?.into_iter();
         while !rest.as_slice().is_empty() {
-            self.apply_batch(&mut rest, membership, outputs)?;
+            let (mut written, forwarded) = self.execute(&mut rest, membership, outputs)?;
+            let changes = std::mem::take(&mut written.changes);
+            let mark = Some(written.meta.mark(self.options.group));
+            (self.engine.write(EngineBatch { changes, mark })).map_err(failed)?;
+            self.commit(written, &forwarded, outputs).map_err(failed)?;
         }
         Ok(())
+    }
+
+    fn prepare(&mut self, entries: &[Entry]) {
+        // Upkeep changes the state between entries.
+        let is_quiet = self.compactor.is_none() && self.sweep.is_none() && self.install.is_none();
+        if is_quiet && self.prepared.is_none() && self.meta.consul.is_none() {
+            self.prepared = self.try_prepare(entries);
+        }
     }
 
     fn tick(&mut self, context: TickContext, proposals: &mut Vec<Bytes>) {

@@ -27,6 +27,11 @@ pub(crate) struct Live {
     pub(crate) inline: Option<(u32, Bytes)>,
 }
 
+/// Whether the value of a version whose record has so many bytes is stored with its key.
+pub(crate) fn is_inline(record_bytes: u32) -> bool {
+    record_bytes as usize <= VERSION_BYTES + INLINE_BYTES_MAX
+}
+
 fn malformed() -> EngineError {
     damaged("the row of a live key is malformed")
 }
@@ -63,6 +68,14 @@ pub(crate) fn inline_value(record: &[u8]) -> Result<Option<&[u8]>, EngineError> 
 #[inline(always)]
 pub(crate) fn numbers(record: &[u8]) -> Result<(Latest, Option<u32>), EngineError> {
     try_numbers(record).ok_or_else(malformed)
+}
+
+/// The metadata in a record, and its value unless that is apart.
+#[inline(always)]
+pub(crate) fn lend(record: &[u8]) -> Result<(Latest, Option<&[u8]>), EngineError> {
+    let (latest, sub) = numbers(record)?;
+    let start = || record.len() - (latest.bytes as usize - VERSION_BYTES);
+    Ok((latest, sub.map(|_| &record[start()..])))
 }
 
 #[inline(always)]

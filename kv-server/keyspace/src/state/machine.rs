@@ -104,9 +104,7 @@ impl KvStateMachine {
     /// Names who reads keys of several entries at a time while that waits for the disk; unless this is called, they are read one
     /// by one.
     pub fn read_keys_with(&mut self, readers: Arc<KeyReaders>) {
-        if let Some(machine) = self.linear() {
-            machine.read_keys_with(readers);
-        }
+        each!(self, machine => machine.read_keys_with(readers));
     }
 
     /// Lets a step of an install write about so many bytes; 1 MiB unless this is called.
@@ -145,6 +143,10 @@ impl StateMachine for KvStateMachine {
         outputs: &mut Vec<Self::Output>,
     ) -> Result<(), ApplyError> {
         each!(self, machine => machine.apply(entries, membership, outputs))
+    }
+
+    fn prepare(&mut self, entries: &[Entry]) {
+        each!(self, machine => machine.prepare(entries));
     }
 
     fn tick(&mut self, context: TickContext, proposals: &mut Vec<Bytes>) {

@@ -21,10 +21,10 @@ pub(crate) fn counted(table: u8, key: &[u8], record: &Bytes) -> usize {
 }
 
 /// Counts everything, which takes a look at everything.
-pub(crate) fn walk(read: &dyn Read, keys: Keys) -> Result<u64, EngineError> {
+pub(crate) fn walk(read: &dyn Read, keys: Keys, expired: u64) -> Result<u64, EngineError> {
     let mut bytes = 0;
     for (table, _) in TABLES.into_iter().filter(|(_, kind)| kind.is_counted()) {
-        for pair in canonical::rows(read, keys, table) {
+        for pair in canonical::rows(read, keys, expired, table) {
             let (key, record) = pair?;
             bytes += counted(table, &key, &record) as u64;
         }

@@ -36,7 +36,8 @@ pub(crate) struct KvCut {
 impl Cut for KvCut {
     fn write(&self, out: &mut dyn io::Write) -> io::Result<()> {
         let pairs = Pairs::begin(&self.meta, out)?;
-        let rows = |(table, _)| canonical::rows(&self.snapshot, self.keys, table);
+        let expired = self.meta.expired();
+        let rows = |(table, _)| canonical::rows(&self.snapshot, self.keys, expired, table);
         pairs.add_all(&mut TABLES.into_iter().flat_map(rows))
     }
 }
@@ -53,6 +54,7 @@ impl<'a> Pairs<'a> {
         let meta = Meta {
             generation: 0,
             bytes: None,
+            expiry: None,
             ..meta.clone()
         };
         Self::begin_with(&meta.encode(), out)

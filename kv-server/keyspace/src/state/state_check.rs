@@ -65,6 +65,7 @@ impl StateCut {
             compact_finished: 0,
             generation: 0,
             bytes: None,
+            expiry: None,
             ..meta.clone()
         };
         hash.add(&logical.encode());
@@ -77,7 +78,7 @@ impl StateCut {
             .iter()
             .filter(|(_, kind)| *kind != TableKind::History);
         for (table, _) in compared {
-            for pair in canonical::rows(snapshot, *keys, *table) {
+            for pair in canonical::rows(snapshot, *keys, meta.expired(), *table) {
                 let (key, record) = pair?;
                 hash.add(&[*table]);
                 hash.add(&key[PREFIX..]);
@@ -146,7 +147,12 @@ fn for_each_version(
     mut see: impl FnMut(&[u8], &Bytes) -> bool,
 ) -> Result<(), EngineError> {
     let mut covered = None;
-    for pair in canonical::rows(&opened.snapshot, opened.keys, VERSION) {
+    for pair in canonical::rows(
+        &opened.snapshot,
+        opened.keys,
+        opened.meta.expired(),
+        VERSION,
+    ) {
         let (at, record) = pair?;
         let (key, modified) = codec::split_version(&at)?;
         if modified > revision {

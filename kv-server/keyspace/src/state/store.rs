@@ -311,7 +311,8 @@ impl Store {
     /// An internal error when the engine fails.
     pub fn count_bytes(&self) -> Result<(u64, u64), Error> {
         let opened = self.open().map_err(Fail::Engine)?;
-        let walked = size::walk(&opened.snapshot, opened.keys).map_err(Fail::Engine)?;
+        let walked = size::walk(&opened.snapshot, opened.keys, opened.meta.expired())
+            .map_err(Fail::Engine)?;
         Ok((opened.meta.bytes.unwrap_or(0), walked))
     }
 

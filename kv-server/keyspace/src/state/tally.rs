@@ -44,7 +44,23 @@ struct Line(AtomicU64);
 #[derive(Debug, Default)]
 pub(crate) struct Counters([Line; KINDS]);
 
+/// The operations of one batch. They count once it is applied.
+#[derive(Default)]
+pub(crate) struct Counted([u64; KINDS]);
+
+impl Counted {
+    pub(crate) fn add(&mut self, seen: Seen, count: u64) {
+        self.0[seen as usize] += count;
+    }
+}
+
 impl Counters {
+    pub(crate) fn add_all(&self, counted: &Counted) {
+        for (line, count) in self.0.iter().zip(counted.0).filter(|(_, count)| *count > 0) {
+            line.0.fetch_add(count, Ordering::Relaxed);
+        }
+    }
+
     pub(crate) fn add(&self, seen: Seen, count: u64) {
         self.0[seen as usize].0.fetch_add(count, Ordering::Relaxed);
     }

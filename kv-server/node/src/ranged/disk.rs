@@ -96,6 +96,7 @@ impl Disk {
     ) -> Result<(Group<KvStateMachine>, Arc<RangeStore>), NodeError> {
         let (machine, store) = RangeMachine::open(Arc::clone(&self.engine), group)?;
         let mut machine = KvStateMachine::Range(Box::new(machine));
+        machine.read_keys_with(self.member.readers());
         if let Some(snapshot) = restore(&mut machine, &self.log, &self.snapshots, group)? {
             info!(%group, index = %snapshot.index, "restored the state from a snapshot");
         }

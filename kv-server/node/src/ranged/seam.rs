@@ -1,6 +1,7 @@
 //! The needs of ranges beside host and disk: time, threads, and the cluster around them. A node has the real ones; a simulator has its own.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use multiraft::ranged::Timestamp;
@@ -11,6 +12,7 @@ use raft_node::driver::GroupConfig;
 
 use crate::error::NodeError;
 use crate::levels::Level;
+use flotilla_keyspace::key_readers::KeyReaders;
 use flotilla_proto::range::Replica;
 
 /// Work that waits for answers.
@@ -124,6 +126,11 @@ pub trait Member: Send + Sync + 'static {
     /// Whether the CORRUPT alarm of the default keyspace applies to this member. That keyspace has the users of all ranged keyspaces.
     fn is_corrupt(&self) -> bool {
         false
+    }
+
+    /// The threads that read keys ahead of a batch.
+    fn readers(&self) -> Arc<KeyReaders> {
+        Arc::default()
     }
 
     /// Records that a client has completed a backup of a ranged keyspace.

@@ -37,7 +37,8 @@ fn used(listed: &BTreeMap<u8, bool>) -> Vec<u8> {
 #[test]
 fn tables_have_the_numbers_that_are_listed_and_each_its_own() {
     let all = codec::TABLES.iter().chain(&codec::RANGE_TABLES);
-    let mut tables: Vec<_> = all.map(|(table, _)| *table).chain([codec::LIVE]).collect();
+    let stored = [codec::LIVE, codec::RANGE_LIVE, codec::RANGE_PAST];
+    let mut tables: Vec<_> = all.map(|(table, _)| *table).chain(stored).collect();
     tables.sort_unstable();
     assert_eq!(used(&listed("| table | rows |")), tables);
 }

@@ -27,7 +27,7 @@ fn random(seed: u64) -> Rig {
     rig
 }
 
-fn content(rig: &Rig) -> Vec<u8> {
+pub(super) fn content(rig: &Rig) -> Vec<u8> {
     let mut content = Vec::new();
     rig.machine.cut().write(&mut content).unwrap();
     content
@@ -47,7 +47,7 @@ fn canonical_rows(rig: &Rig) -> Tree {
     let snapshot = rig.engine.snapshot();
     let rows = TABLES
         .iter()
-        .flat_map(|(table, _)| canonical::rows(&snapshot, KEYS, *table));
+        .flat_map(|(table, _)| canonical::rows(&snapshot, KEYS, 0, *table));
     rows.map(Result::unwrap).collect()
 }
 
@@ -55,7 +55,7 @@ fn install(from: &Rig, content: Vec<u8>) -> Result<Rig, String> {
     install_in(Rig::new(), from, content)
 }
 
-fn install_in(mut rig: Rig, from: &Rig, content: Vec<u8>) -> Result<Rig, String> {
+pub(super) fn install_in(mut rig: Rig, from: &Rig, content: Vec<u8>) -> Result<Rig, String> {
     let applied = from.machine.applied();
     let snapshot = SnapshotRef {
         index: applied.index,

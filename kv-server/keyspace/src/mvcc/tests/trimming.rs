@@ -19,7 +19,7 @@ type Versions = BTreeMap<(Bytes, Reverse<i64>), bool>;
 /// Those that are there.
 fn versions(rig: &Rig) -> Versions {
     let snapshot = rig.engine.snapshot();
-    let pairs = crate::state::canonical::rows(&snapshot, KEYS, VERSION);
+    let pairs = crate::state::canonical::rows(&snapshot, KEYS, 0, VERSION);
     pairs
         .map(|pair| {
             let (at, record) = pair.unwrap();

@@ -1,0 +1,49 @@
+//! Violations of the storage rules, to show that this crate's own tests notice them. Other builds have none.
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Mistake {
+    /// A late write of a key without a live row does not look for a later deletion.
+    AbsentKeyIsNew,
+    /// A late write replaces the live row of a later version.
+    LateWriteBecomesLive,
+    /// An abort does not make the former version live again.
+    AbortRestoresNothing,
+    /// The list of recent deletions counts as complete after it has dropped some.
+    ForgottenDeletionsCount,
+    /// A conversion that resumes within a key takes an old version for the newest.
+    ConversionForgetsKey,
+    /// A read returns an expired version that the engine still has.
+    ReadFindsExpired,
+    /// A snapshot includes such a version.
+    SnapshotHasExpired,
+    /// A deletion expires at its own revision, at which it can still be read.
+    DeletionExpiresEarly,
+    /// Installed versions count as expiring although they have no header.
+    InstalledVersionsExpire,
+    /// A batch that was prepared for other entries is applied.
+    StaleBatchApplies,
+}
+
+#[cfg(not(test))]
+pub(crate) const fn is_made(_: Mistake) -> bool {
+    false
+}
+
+#[cfg(test)]
+thread_local! {
+    static MADE: std::cell::Cell<Option<Mistake>> = const { std::cell::Cell::new(None) };
+}
+
+#[cfg(test)]
+pub(crate) fn is_made(mistake: Mistake) -> bool {
+    MADE.get() == Some(mistake)
+}
+
+/// Asserts that `check` panics with this mistake, for one of the first seeds.
+#[cfg(test)]
+pub(crate) fn assert_found(mistake: Mistake, check: fn(u64)) {
+    MADE.set(Some(mistake));
+    let is_found = (0..200).any(|seed| std::panic::catch_unwind(|| check(seed)).is_err());
+    MADE.set(None);
+    assert!(is_found, "no check finds {mistake:?}");
+}

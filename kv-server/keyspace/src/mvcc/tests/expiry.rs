@@ -1,0 +1,203 @@
+//! A keyspace whose versions expire, and whose batches are prepared, against one that removes each version and prepares nothing.
+
+use flotilla_engine::expiry::{FloorOf, until};
+
+use super::rows::{content, install_in};
+use super::*;
+use crate::mistakes::{Mistake, assert_found};
+use crate::state::expiry::floor_of;
+use crate::state::snapshot::Content;
+
+/// Says that rows expire in the map. The test drops them.
+struct Expiring(Arc<MapEngine>);
+
+impl Engine for Expiring {
+    fn expire_by(&self, _: FloorOf) -> bool {
+        true
+    }
+    fn write(&self, batch: EngineBatch) -> Result<(), EngineError> {
+        self.0.write(batch)
+    }
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        self.0.get(key)
+    }
+    fn snapshot(&self) -> Arc<dyn Snapshot> {
+        self.0.snapshot()
+    }
+    fn snapshot_of(&self, group: GroupId) -> (Arc<dyn Snapshot>, Option<Bytes>) {
+        self.0.snapshot_of(group)
+    }
+    fn marks(&self) -> Vec<Mark> {
+        self.0.marks()
+    }
+    fn request_persist(&self) -> Result<(), EngineError> {
+        self.0.request_persist()
+    }
+    fn persist(&self) -> Result<(), EngineError> {
+        self.0.persist()
+    }
+    fn durable_index(&self, group: GroupId) -> Index {
+        self.0.durable_index(group)
+    }
+    fn drop_range(&self, from: &[u8], to: &[u8]) -> Result<(), EngineError> {
+        self.0.drop_range(from, to)
+    }
+    fn disk_bytes(&self) -> u64 {
+        0
+    }
+    fn out_of_space(&self) -> bool {
+        false
+    }
+    fn close(&self) -> Result<(), EngineError> {
+        Ok(())
+    }
+}
+
+fn expiring(map: Arc<MapEngine>) -> Rig {
+    let engine = Arc::new(Expiring(Arc::clone(&map)));
+    Rig::through(KeyspaceKind::Etcd, map, engine, KvOptions::default())
+}
+
+/// Drops the expired rows that `goes` selects, and returns their number.
+fn merge(rig: &Rig, mut goes: impl FnMut() -> bool) -> usize {
+    let (tree, mark) = &mut *rig.engine.0.lock().unwrap();
+    let Some(floor) = mark.as_ref().and_then(floor_of) else {
+        return 0;
+    };
+    let before = tree.len();
+    Arc::make_mut(tree).retain(|key, value| {
+        let has_expired = until(value).is_some_and(|until| until <= floor.floor);
+        !(has_expired && (&floor.from..&floor.to).contains(&key) && goes())
+    });
+    before - tree.len()
+}
+
+fn assert_reads_alike(one: &Rig, other: &Rig) {
+    assert_eq!(one.store.state_hash(), other.store.state_hash());
+    let floor = one.store.compact_revision().max(1);
+    let history = |rig: &Rig| rig.store.history(floor, 1 << 20).unwrap().revisions;
+    assert_eq!(history(one), history(other));
+    for revision in floor..=one.store.revision() {
+        for request in [all(), point("a"), point("b"), point("c")] {
+            let request = RangeRequest {
+                revision,
+                ..request
+            };
+            assert_eq!(one.store.range(&request), other.store.range(&request));
+        }
+        let backward = |rig: &Rig| {
+            let snapshot = rig.store.snapshot(Some(revision)).unwrap();
+            snapshot.range(b"", None).rev().collect::<Vec<_>>()
+        };
+        assert_eq!(backward(one), backward(other));
+    }
+    let (counted, walked) = one.store.count_bytes().unwrap();
+    assert_eq!(counted, walked);
+}
+
+fn check(seed: u64) {
+    println!("seed {seed}");
+    let mut rng = StdRng::seed_from_u64(seed);
+    // It starts with the rows of a format without expiry.
+    let (mut plain, mut rig, mut is_installed) = (Rig::new(), Rig::new(), false);
+    for round in 0..50 {
+        let revision = plain.store.revision();
+        let ops: Vec<_> = (0..rng.random_range(1..5))
+            .map(|_| random_op(&mut rng, revision))
+            .collect();
+        let mut entries = rig.entries(&ops);
+        if rng.random_range(0..4) == 0 {
+            entries = rig.entries(&[put("lost", "1"), delete("a", "c")]);
+            entries.iter_mut().for_each(|entry| entry.term = Term(2));
+        }
+        entries.truncate(rng.random_range(1..5));
+        rig.machine.prepare(&entries);
+        assert_eq!(rig.store.revision(), revision);
+        assert_eq!(rig.store.range(&all()), plain.store.range(&all()));
+        assert_eq!(rig.apply(&ops), plain.apply(&ops));
+        match rng.random_range(0..12) {
+            _ if round == 5 => rig = expiring(rig.engine),
+            0 if round > 5 => rig = expiring(rig.engine),
+            1 if round > 20 && !std::mem::replace(&mut is_installed, true) => {
+                rig = install_in(expiring(Arc::default()), &rig, content(&rig)).unwrap();
+            }
+            2..5 => rig.tick_until_compacted(),
+            5..9 => rig.tick(),
+            _ => {}
+        }
+        merge(&rig, || rng.random_range(0..3) == 0);
+        assert_reads_alike(&rig, &plain);
+    }
+    for one in [&mut rig, &mut plain] {
+        one.tick_until_compacted();
+    }
+    // The revision records differ, since a prepared batch may be only a part of its slice.
+    let versions = |rig: &Rig| {
+        let bytes = content(rig);
+        let (mut rows, _) = Content::open(&bytes[..]).unwrap();
+        let rows = std::iter::from_fn(|| rows.next().unwrap());
+        rows.filter(|(table, ..)| *table == codec::VERSION)
+            .collect::<Vec<_>>()
+    };
+    assert_eq!(versions(&rig), versions(&plain));
+    merge(&rig, || true);
+    let stored = |rig: &Rig| {
+        rig.engine
+            .0
+            .lock()
+            .unwrap()
+            .0
+            .keys()
+            .filter(|key| key[0] == codec::VERSION)
+            .count()
+    };
+    assert_eq!(stored(&rig), stored(&plain));
+}
+
+#[test]
+fn expiry_and_prepared_batches_change_no_response_read_hash_or_snapshot() {
+    seeds(150).for_each(check);
+}
+
+#[test]
+fn each_mistake_is_found() {
+    use Mistake::*;
+    for mistake in [
+        ReadFindsExpired,
+        SnapshotHasExpired,
+        DeletionExpiresEarly,
+        InstalledVersionsExpire,
+        StaleBatchApplies,
+    ] {
+        assert_found(mistake, check);
+    }
+}
+
+#[test]
+fn compaction_deletes_no_short_version_and_they_all_expire() {
+    let mut rig = expiring(Arc::default());
+    let ops: Vec<_> = (0..20)
+        .flat_map(|_| [put("a", "1"), put("b", "1"), delete("b", "")])
+        .collect();
+    rig.apply(&ops);
+    rig.one(put("c", "1")).unwrap();
+    rig.one(compact(rig.store.revision())).unwrap();
+    rig.tick_until_compacted();
+    assert_eq!(merge(&rig, || true), 19 + 20 + 20);
+    // Two live rows and the last revision.
+    assert_eq!(rig.engine.0.lock().unwrap().0.len(), 3);
+}
+
+#[test]
+fn prepared_batch_is_applied_without_a_read_and_counted_once() {
+    let mut rig = Rig::new();
+    let ops = [put("a", "1"), put("b", "1")];
+    rig.machine.prepare(&rig.entries(&vec![put("x", "1"); 3]));
+    rig.apply(&ops);
+    rig.machine.prepare(&rig.entries(&ops));
+    assert_eq!(rig.store.tally().puts, 2);
+    rig.engine.0.lock().unwrap().0 = Arc::default();
+    rig.apply(&ops);
+    assert_eq!(rig.store.get(b"a").unwrap().unwrap().version, 2);
+    assert_eq!(rig.store.tally().puts, 4);
+}

@@ -1,0 +1,63 @@
+//! The keys that a range has deleted lately, in memory.
+//!
+//! A read at a timestamp must find the keys that were deleted at or after it, although they have no live row. Most reads are a moment old, and
+//! find the few such keys here. An older read has to search the table of the past.
+//!
+//! The machine adds a key before its batch is visible, and a reader looks after it has taken its snapshot. A key too many does no harm.
+
+use std::collections::VecDeque;
+
+use multiraft::ranged::Timestamp;
+
+use crate::mistakes::{Mistake, is_made};
+
+/// The limit of the keys' bytes, with [`KEY_OVERHEAD`] each.
+const BYTES_MAX: usize = if cfg!(test) { 150 } else { 256 << 10 };
+const KEY_OVERHEAD: usize = 40;
+
+#[derive(Debug, Default)]
+pub(super) struct Deletions {
+    /// Deletions up to this timestamp may be missing.
+    forgotten: Timestamp,
+    /// Each key has the range's newest timestamp when it was deleted. These ascend, and none is below its deletion's own.
+    keys: VecDeque<(Timestamp, Box<[u8]>)>,
+    bytes: usize,
+}
+
+impl Deletions {
+    pub(super) fn add(&mut self, key: &[u8], newest: Timestamp) {
+        self.keys.push_back((newest, key.into()));
+        self.bytes += key.len() + KEY_OVERHEAD;
+        while self.bytes > BYTES_MAX {
+            self.forget(self.keys[0].0);
+        }
+    }
+
+    /// Forgets the deletions up to a timestamp.
+    pub(super) fn forget(&mut self, up_to: Timestamp) {
+        if !is_made(Mistake::ForgottenDeletionsCount) {
+            self.forgotten = self.forgotten.max(up_to);
+        }
+        let count = self.keys.partition_point(|(at, _)| *at <= up_to);
+        let freed = self.keys.drain(..count);
+        self.bytes -= (freed.map(|(_, key)| key.len() + KEY_OVERHEAD)).sum::<usize>();
+        if self.keys.is_empty() {
+            self.keys.shrink_to_fit();
+        }
+    }
+
+    /// All keys that were deleted at or after a timestamp, in no order and perhaps with others. None if they are not known.
+    pub(super) fn since(&self, at: Timestamp) -> Option<impl Iterator<Item = &[u8]>> {
+        let recent = self.keys.iter().rev();
+        let recent = recent.take_while(move |(newest, _)| *newest >= at);
+        (at > self.forgotten).then(|| recent.map(|(_, key)| &**key))
+    }
+
+    /// False if the key was not deleted at or after a timestamp.
+    pub(super) fn may_have(&self, key: &[u8], at: Timestamp) -> bool {
+        /// A look into the table of the past costs about as much as comparing so many keys.
+        const COMPARED_MAX: usize = 256;
+        let is_candidate = |(compared, deleted)| compared == COMPARED_MAX || deleted == key;
+        (self.since(at)).is_none_or(|keys| keys.enumerate().any(is_candidate))
+    }
+}

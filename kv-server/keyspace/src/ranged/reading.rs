@@ -1,0 +1,228 @@
+//! Reads the versions of a range as of just before a timestamp.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use multiraft::ranged::{Span, Timestamp, Version};
+use xxhash_rust::xxh3::xxh3_128_with_seed;
+
+use super::codec;
+use super::deletions::Deletions;
+use super::home::Rows;
+use super::versions::Live;
+use crate::mvcc::read::{Pairs, Read as _};
+use crate::state::codec::{Keys, PREFIX, RANGE_LIVE, RANGE_PAST, are_of_one_key, damaged};
+use flotilla_engine::{EngineError, Snapshot};
+
+/// Versions of one key that a search passes one by one before it seeks the next key.
+const PASSED_MAX: usize = 8;
+
+type See<'a> = dyn FnMut(Version<&[u8]>) -> bool + 'a;
+
+pub(super) struct Reading<'a> {
+    pub(super) snapshot: &'a Arc<dyn Snapshot>,
+    pub(super) keys: Keys,
+    /// None if the snapshot has no version at or after the timestamp.
+    pub(super) deletions: Option<&'a Mutex<Deletions>>,
+    pub(super) at: Timestamp,
+}
+
+fn version<B: AsRef<[u8]>>(key: B, at: Timestamp, value: B) -> Version<B> {
+    let hash = xxh3_128_with_seed(key.as_ref(), at.0);
+    Version { key, value, hash }
+}
+
+impl Reading<'_> {
+    fn deletions(&self) -> Option<MutexGuard<'_, Deletions>> {
+        let deletions = self.deletions?.lock();
+        Some(deletions.unwrap_or_else(PoisonError::into_inner))
+    }
+
+    fn live(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        (self.keys).with_key(RANGE_LIVE, key, |row| self.snapshot.as_ref().get(row))
+    }
+
+    /// Whether a key has a version at exactly the timestamp.
+    pub(super) fn has(&self, key: &[u8]) -> Result<bool, EngineError> {
+        let live = self.live(key)?;
+        let newest = live.as_deref().map(Live::decode).transpose()?;
+        if let Some(newest) = newest.filter(|newest| newest.at <= self.at) {
+            return Ok(newest.at == self.at);
+        }
+        let row = codec::version(self.keys, key, self.at);
+        self.snapshot.get_with(&row, &mut |_| ())
+    }
+
+    pub(super) fn get(&self, key: &Bytes) -> Result<Option<Version>, EngineError> {
+        let found = match self.live(key)? {
+            Some(record) => match Live::decode(&record)? {
+                Live {
+                    at,
+                    value: Some(value),
+                } if at < self.at => Some((at, record.slice_ref(value))),
+                live => self.behind(key, live)?,
+            },
+            None if self
+                .deletions()
+                .is_some_and(|all| all.may_have(key, self.at)) =>
+            {
+                self.past(key)?
+            }
+            None => None,
+        };
+        Ok(found.map(|(at, value)| version(key.clone(), at, value)))
+    }
+
+    /// The version of a key whose live row is too new, or has its value apart.
+    fn behind(
+        &self,
+        key: &[u8],
+        live: Live<'_>,
+    ) -> Result<Option<(Timestamp, Bytes)>, EngineError> {
+        if live.at >= self.at {
+            return self.past(key);
+        }
+        let missing = || damaged("a live key of a range has no value");
+        let record = self
+            .snapshot
+            .get(&codec::version(self.keys, key, live.at))?;
+        let record = record.ok_or_else(missing)?;
+        let value = codec::decode_value(&record)?.ok_or_else(missing)?;
+        Ok(Some((live.at, record.slice_ref(value))))
+    }
+
+    /// The version of a key in the table of the past; none for a deletion.
+    fn past(&self, key: &[u8]) -> Result<Option<(Timestamp, Bytes)>, EngineError> {
+        let from = codec::version_below(self.keys, key, self.at);
+        let to = codec::version_end(self.keys, key);
+        let Some((row, record)) = self.snapshot.scan(&from, &to).next().transpose()? else {
+            return Ok(None);
+        };
+        let (_, at) = codec::read_version(&row)?;
+        Ok(codec::decode_value(&record)?.map(|value| (at, record.slice_ref(value))))
+    }
+
+    pub(super) fn scan(&self, span: &Span, see: &mut See<'_>) -> Result<(), EngineError> {
+        let (home, bounds) = (self.keys, span);
+        let (from, to) = Rows { home, bounds }.of(RANGE_LIVE);
+        if from >= to {
+            return Ok(());
+        }
+        let mut deleted = self.deleted(span)?;
+        let mut show = |key: &[u8], record: &[u8]| {
+            if deleted.next.is_some() && !deleted.show_before(self, Some(key), see)? {
+                return Ok(false);
+            }
+            Ok(match Live::decode(record)? {
+                Live {
+                    at,
+                    value: Some(value),
+                } if at < self.at => see(version(key, at, value)),
+                live => (self.behind(key, live)?)
+                    .is_none_or(|(at, value)| see(version(key, at, &value))),
+            })
+        };
+        let mut failure = None;
+        let mut cursor = self.snapshot.cursor(&from, &to, false);
+        let is_stopped = cursor.visit(&mut |row, record| {
+            let goes_on = show(&row[PREFIX..], record);
+            goes_on.map_err(|error| failure = Some(error)) == Ok(true)
+        })?;
+        if !is_stopped {
+            deleted.show_before(self, None, see)?;
+        }
+        failure.map_or(Ok(()), Err)
+    }
+
+    fn deleted(&self, span: &Span) -> Result<Deleted<'_>, EngineError> {
+        let recent = self.deletions().map_or(Some(Vec::new()), |all| {
+            let within = all.since(self.at)?.filter(|key| span.contains(key));
+            Some(within.map(Bytes::copy_from_slice).collect())
+        });
+        let source = match recent {
+            Some(mut keys) => {
+                keys.sort_unstable_by(|a, b| b.cmp(a));
+                keys.dedup();
+                Source::Recent(keys)
+            }
+            None => {
+                let (home, bounds) = (self.keys, span);
+                let (from, to) = Rows { home, bounds }.of(RANGE_PAST);
+                let (rows, last) = (self.snapshot.scan(&from, &to), Bytes::new());
+                Source::Past { rows, last, to }
+            }
+        };
+        let mut deleted = Deleted { source, next: None };
+        deleted.advance(self)?;
+        Ok(deleted)
+    }
+}
+
+/// The keys of a scan that may have lost their live row since its timestamp, in order.
+struct Deleted<'a> {
+    source: Source<'a>,
+    /// The next key, and whether it may have been deleted since.
+    next: Option<(Bytes, bool)>,
+}
+
+enum Source<'a> {
+    /// The last key is first.
+    Recent(Vec<Bytes>),
+    /// Every key of the table of the past, so that the search never runs far ahead of the scan.
+    Past {
+        rows: Pairs<'a>,
+        last: Bytes,
+        to: Bytes,
+    },
+}
+
+impl<'a> Deleted<'a> {
+    fn advance(&mut self, reading: &Reading<'a>) -> Result<(), EngineError> {
+        let (rows, last, to) = match &mut self.source {
+            Source::Recent(keys) => {
+                self.next = keys.pop().map(|key| (key, true));
+                return Ok(());
+            }
+            Source::Past { rows, last, to } => (rows, last, to),
+        };
+        self.next = None;
+        let mut passed = 0;
+        while let Some((row, record)) = rows.next().transpose()? {
+            let (key, at) = codec::read_version(&row)?;
+            if !are_of_one_key(&row, last) {
+                let is_deleted = at >= reading.at && codec::decode_value(&record)?.is_none();
+                self.next = Some((Bytes::copy_from_slice(&key), is_deleted));
+                *last = row.clone();
+                break;
+            }
+            passed += 1;
+            if passed == PASSED_MAX {
+                *rows = (reading.snapshot).scan(&codec::version_end(reading.keys, &key), to);
+            }
+        }
+        Ok(())
+    }
+
+    /// Shows the deleted keys before a live key, or all that are left. False if `see` has stopped the scan.
+    fn show_before(
+        &mut self,
+        reading: &Reading<'a>,
+        live: Option<&[u8]>,
+        see: &mut See<'_>,
+    ) -> Result<bool, EngineError> {
+        while let Some((key, is_deleted)) = &self.next {
+            if live.is_some_and(|live| live < &key[..]) {
+                break;
+            }
+            if *is_deleted
+                && live != Some(key)
+                && let Some((at, value)) = reading.past(key)?
+                && !see(version(&key[..], at, &value))
+            {
+                return Ok(false);
+            }
+            self.advance(reading)?;
+        }
+        Ok(true)
+    }
+}

@@ -1,0 +1,266 @@
+//! The stored versions of a range's keys.
+//!
+//! A key whose newest version is a value has a *live row*, so a get is one lookup and a scan passes no history. All other versions are in the
+//! table of the past, and so is a long value, which an overwrite then need not copy. Without a live row a key's newest version is a deletion.
+//!
+//! Snapshots have the *canonical rows* instead: all versions in table 16, as formats 2 to 4 stored them.
+
+use std::ops::{Bound, ControlFlow};
+use std::sync::Arc;
+
+use bytes::{BufMut, Bytes};
+use multiraft::ranged::Timestamp;
+
+use super::codec;
+use super::home::Rows;
+use super::machine::Changes;
+use crate::mistakes::{Mistake, is_made};
+use crate::mvcc::read::{Pairs, Read};
+use crate::state::batch::overlay;
+use crate::state::codec::{
+    Keys, PREFIX, RANGE_LIVE, RANGE_PAST, RANGE_VERSION, are_of_one_key, damaged,
+};
+use crate::state::live::INLINE_BYTES_MAX;
+use flotilla_engine::{Change, Engine, EngineBatch, EngineError, Pair, Snapshot};
+
+const INLINE: u8 = 0;
+const APART: u8 = 1;
+/// Bytes that one batch of a conversion moves.
+const CONVERTED_BYTES: usize = if cfg!(test) { 100 } else { 1 << 20 };
+
+/// The newest version of a key.
+#[derive(Clone, Copy)]
+pub(super) struct Live<'a> {
+    pub(super) at: Timestamp,
+    /// None if it is in the table of the past.
+    pub(super) value: Option<&'a [u8]>,
+}
+
+impl<'a> Live<'a> {
+    fn of(at: Timestamp, value: &'a [u8]) -> Self {
+        let value = (value.len() <= INLINE_BYTES_MAX).then_some(value);
+        Self { at, value }
+    }
+
+    #[inline]
+    pub(super) fn decode(record: &'a [u8]) -> Result<Self, EngineError> {
+        let (value, at) = match record.split_first_chunk::<9>() {
+            Some(([INLINE, at @ ..], value)) => (Some(value), at),
+            Some(([APART, at @ ..], [])) => (None, at),
+            _ => return Err(damaged("the live row of a range is malformed")),
+        };
+        let at = Timestamp(u64::from_le_bytes(*at));
+        Ok(Self { at, value })
+    }
+
+    fn encode(self) -> Change {
+        let value = self.value.unwrap_or_default();
+        let mut record = Vec::with_capacity(9 + value.len());
+        record.put_u8(if self.value.is_some() { INLINE } else { APART });
+        record.put_u64_le(self.at.0);
+        record.put_slice(value);
+        Change::Put(record.into())
+    }
+}
+
+/// Changes versions in a batch. It reads the batch first, and then the engine.
+pub(super) struct Versions<'a> {
+    pub(super) engine: &'a dyn Engine,
+    pub(super) keys: Keys,
+    pub(super) changes: &'a mut Changes,
+}
+
+impl Versions<'_> {
+    pub(super) fn live(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        (self.keys).with_key(RANGE_LIVE, key, |row| match self.changes.get(row) {
+            Some(Change::Put(record)) => Ok(Some(record.clone())),
+            Some(Change::Delete) => Ok(None),
+            None => self.engine.get(row),
+        })
+    }
+
+    fn newest_past(&self, key: &[u8]) -> Result<Option<(Timestamp, Bytes)>, EngineError> {
+        let from = codec::version(self.keys, key, Timestamp::MAX);
+        let to = codec::version_end(self.keys, key);
+        let bounds = (Bound::Included(&from[..]), Bound::Excluded(&to[..]));
+        let stored = self.engine.snapshot().range(bounds.0, bounds.1);
+        let first = overlay(self.changes.range::<[u8], _>(bounds), stored).next();
+        let timed = |(row, record): Pair| Ok((codec::read_version(&row)?.1, record));
+        first.transpose()?.map(timed).transpose()
+    }
+
+    fn set_past(&mut self, key: &[u8], at: Timestamp, change: Change) {
+        let row = codec::version(self.keys, key, at);
+        self.changes.insert(row, change);
+    }
+
+    fn set_live(&mut self, key: &[u8], change: Change) {
+        let row = self.keys.with_rest(RANGE_LIVE, key);
+        self.changes.insert(row, change);
+    }
+
+    /// Adds a version; timestamps arrive in any order. `former` is the key's live row. `may_be_deleted` is false if the key is known to have
+    /// no deletion at or after this timestamp.
+    pub(super) fn add(
+        &mut self,
+        (key, at, value): (&[u8], Timestamp, Option<&[u8]>),
+        former: Option<Live<'_>>,
+        may_be_deleted: impl FnOnce() -> bool,
+    ) -> Result<(), EngineError> {
+        let newest = match former {
+            Some(former) => Some(former.at),
+            None if may_be_deleted() && !is_made(Mistake::AbsentKeyIsNew) => {
+                self.newest_past(key)?.map(|(at, _)| at)
+            }
+            None => None,
+        };
+        let record = || Change::Put(codec::encode_value(value));
+        if newest > Some(at) && !is_made(Mistake::LateWriteBecomesLive) {
+            self.set_past(key, at, record());
+            return Ok(());
+        }
+        if let Some((at, value)) = former.and_then(|former| Some((former.at, former.value?))) {
+            self.set_past(key, at, Change::Put(codec::encode_value(Some(value))));
+        }
+        let live = value.map(|value| Live::of(at, value));
+        if live.is_none_or(|live| live.value.is_none()) {
+            self.set_past(key, at, record());
+        } else if newest == Some(at) {
+            self.set_past(key, at, Change::Delete);
+        }
+        if live.is_some() || former.is_some() {
+            self.set_live(key, live.map_or(Change::Delete, Live::encode));
+        }
+        Ok(())
+    }
+
+    /// Removes the version of an aborted attempt. The one before it may become the newest again.
+    pub(super) fn remove(&mut self, key: &[u8], at: Timestamp) -> Result<(), EngineError> {
+        self.set_past(key, at, Change::Delete);
+        if let Some(record) = self.live(key)? {
+            if Live::decode(&record)?.at != at {
+                return Ok(());
+            }
+            self.set_live(key, Change::Delete);
+        }
+        if let Some((at, record)) = self.newest_past(key)?
+            && let Some(value) = codec::decode_value(&record)?
+            && !is_made(Mistake::AbortRestoresNothing)
+        {
+            let live = Live::of(at, value);
+            self.set_live(key, live.encode());
+            if live.value.is_some() {
+                self.set_past(key, at, Change::Delete);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The canonical rows of a range's versions, in order. Their keys begin with the number of the table of the past.
+pub(super) fn canonical<'a>(snapshot: &'a Arc<dyn Snapshot>, rows: Rows<'_>) -> Pairs<'a> {
+    let keys = rows.home;
+    let stored = |table| {
+        let (from, to) = rows.of(table);
+        snapshot.scan(&from, &to)
+    };
+    let translate = move |(row, record): Pair| {
+        let Live { at, value } = Live::decode(&record)?;
+        let row = codec::version(keys, &row[PREFIX..], at);
+        Ok(value.map(|value| (row, codec::encode_value(Some(value)))))
+    };
+    let live = stored(RANGE_LIVE).filter_map(move |pair| pair.and_then(translate).transpose());
+    crate::state::canonical::merge(Box::new(live), stored(RANGE_PAST))
+}
+
+/// Translates canonical rows, which arrive in order, into stored ones.
+#[derive(Default)]
+pub(super) struct Splitter {
+    last: Vec<u8>,
+}
+
+impl Splitter {
+    pub(super) fn add(
+        &mut self,
+        row: &[u8],
+        record: &[u8],
+        changes: &mut Changes,
+    ) -> Result<(), EngineError> {
+        let (key, at) = codec::read_version(row)?;
+        if row <= &self.last[..] {
+            return Err(damaged("the versions of a range are not in order"));
+        }
+        let is_newest = !are_of_one_key(row, &self.last);
+        row.clone_into(&mut self.last);
+        if is_newest && let Some(value) = codec::decode_value(record)? {
+            let live = Live::of(at, value);
+            changes.insert(in_table(RANGE_LIVE, row, &key), live.encode());
+            if live.value.is_some() {
+                return Ok(());
+            }
+        }
+        let record = Change::Put(Bytes::copy_from_slice(record));
+        changes.insert(in_table(RANGE_PAST, row, &row[PREFIX..]), record);
+        Ok(())
+    }
+
+    /// Goes on before a row, of whose key a conversion may have moved newer versions before a crash.
+    fn resume(snapshot: &Arc<dyn Snapshot>, row: &[u8]) -> Result<Self, EngineError> {
+        let (key, _) = codec::read_version(row)?;
+        let past = in_table(RANGE_PAST, row, &row[PREFIX..]);
+        let newer = snapshot.scan(&past[..past.len() - 8], &past).next();
+        let live = Read::get(snapshot, &in_table(RANGE_LIVE, row, &key))?;
+        let is_begun = newer.transpose()?.is_some() || live.is_some();
+        let last = match is_begun && !is_made(Mistake::ConversionForgetsKey) {
+            true => [&row[..row.len() - 8], &[0; 8]].concat(),
+            false => Vec::new(),
+        };
+        Ok(Self { last })
+    }
+}
+
+/// An engine key in the same home as `row`.
+fn in_table(table: u8, row: &[u8], rest: &[u8]) -> Bytes {
+    [&[table], &row[1..PREFIX], rest].concat().into()
+}
+
+/// Replaces the canonical rows that an earlier format stored, for all ranges of an engine. No other thread may write meanwhile, unless a
+/// call has succeeded before.
+///
+/// Each batch moves some rows out of table 16. After a crash the next call continues with those that are left.
+///
+/// # Errors
+/// The engine's, and a row that cannot be decoded.
+#[doc(hidden)]
+pub fn convert(engine: &dyn Engine) -> Result<(), EngineError> {
+    let (mut from, mut splitter) = (vec![RANGE_VERSION], None);
+    loop {
+        // A new snapshot for each batch lets merges free the rows that are replaced.
+        let (snapshot, mut changes, mut bytes) = (engine.snapshot(), Changes::new(), 0);
+        snapshot.visit(&from, &[RANGE_VERSION + 1], &mut |row, record| {
+            let splitter = match &mut splitter {
+                Some(splitter) => splitter,
+                None => {
+                    tracing::info!("converting the ranged keys of an earlier release");
+                    splitter.insert(Splitter::resume(&snapshot, row)?)
+                }
+            };
+            splitter.add(row, record, &mut changes)?;
+            changes.insert(Bytes::copy_from_slice(row), Change::Delete);
+            bytes += row.len() + record.len();
+            Ok(match bytes < CONVERTED_BYTES {
+                true => ControlFlow::Continue(()),
+                false => ControlFlow::Break(()),
+            })
+        })?;
+        let Some(splitter) = &splitter else {
+            return Ok(());
+        };
+        if changes.is_empty() {
+            return engine.request_reclaim();
+        }
+        from.clone_from(&splitter.last);
+        let mark = None;
+        engine.write(EngineBatch { changes, mark })?;
+    }
+}

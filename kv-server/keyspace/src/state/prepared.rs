@@ -1,0 +1,75 @@
+//! A batch that is computed while the disk writes its entries, and applied after their sync.
+//!
+//! Computing it changes neither the tables in memory nor what anybody can read, so it can be dropped if other entries are committed instead.
+
+use raft_log::GroupId;
+use raft_node::Entry;
+
+use super::codec::Meta;
+use super::log_entry::{Content, Decoded, Proposed};
+use super::types::CommandOutput;
+use crate::mistakes::{Mistake, is_made};
+use crate::mvcc::write::Written;
+use flotilla_engine::{Encoded, Engine, EngineError, Mark};
+use flotilla_proto::command::command::Op;
+
+/// Whether executing an entry changes nothing but its batch.
+pub(super) fn is_plain(entry: &Decoded) -> bool {
+    matches!(
+        entry.content,
+        Content::Command(Proposed {
+            origin: None,
+            op: Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_),
+            ..
+        })
+    )
+}
+
+pub(super) struct Prepared {
+    /// The state that it was computed on.
+    base: Meta,
+    written: Written,
+    changes: Encoded,
+    mark: Mark,
+    outputs: Vec<CommandOutput>,
+}
+
+impl Prepared {
+    pub(super) fn new(
+        base: &Meta,
+        mut written: Written,
+        outputs: Vec<CommandOutput>,
+        group: GroupId,
+    ) -> Option<Self> {
+        Some(Self {
+            base: base.clone(),
+            changes: Encoded::new(&std::mem::take(&mut written.changes)).ok()?,
+            mark: written.meta.mark(group),
+            written,
+            outputs,
+        })
+    }
+
+    /// The committed entries that follow its own; none if it does not fit them or the state. Logs that agree on the index and term of an
+    /// entry agree on all entries before it.
+    pub(super) fn entries_after<'a>(
+        &self,
+        state: &Meta,
+        entries: &'a [Entry],
+    ) -> Option<&'a [Entry]> {
+        let (own, rest) = entries.split_at_checked(self.outputs.len())?;
+        let (last, after) = (own.last()?, &self.written.meta);
+        let fits = (last.index, last.term) == (after.index, after.term) && *state == self.base;
+        (fits || is_made(Mistake::StaleBatchApplies)).then_some(rest)
+    }
+
+    pub(super) fn write(
+        self,
+        engine: &dyn Engine,
+        outputs: &mut Vec<CommandOutput>,
+    ) -> Result<Written, EngineError> {
+        engine.write_encoded(self.changes, Some(self.mark))?;
+        outputs.extend(self.outputs);
+        Ok(self.written)
+    }
+}

@@ -5,11 +5,12 @@ flotilla=${FLOTILLA:-$root/target/release/flotilla}
 [ -x "$flotilla" ] || { echo "no $flotilla: cargo build --release --bin flotilla" >&2; exit 1; }
 work=$(mktemp -d "${DIR:-/var/tmp}/flotilla-bench.XXXXXX")
 declare -A pids
-away=
+away= mounted=
 cleanup() {
     touch "$work/stop" # ends the probe
     for pid in "${pids[@]}"; do kill -9 "$pid" 2>/dev/null || true; done
     wait 2>/dev/null || true
+    [ -z "$mounted" ] || umount -l "$mounted"
     rm -rf "$work" ${away:+"$away"}
 }
 trap cleanup EXIT

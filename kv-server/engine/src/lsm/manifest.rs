@@ -23,7 +23,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use super::codec::{Reader, put_bytes, put_checksum, put_number};
 use super::files::{Files, MANIFEST_SUFFIX, damaged, failed, remove, sync_dir};
 use super::table::{Block, Table};
-use super::tree::{Extent, Run, Runs, Size};
+use super::tree::{Extent, Run, Size, missing};
 use crate::{EngineError, Mark, Trouble};
 
 pub(super) const ROOT: &str = "ROOT";
@@ -89,24 +89,6 @@ impl Root {
 pub(super) struct Contents {
     pub(super) runs: Vec<Arc<Run>>,
     pub(super) marks: Marks,
-}
-
-/// The extents of `runs` that `others` lacks, each with the id of its run.
-fn missing<'a>(runs: &'a Runs, others: &Runs) -> Vec<(u64, &'a Extent)> {
-    let mut found = Vec::new();
-    for run in runs {
-        let other = others.iter().find(|other| other.id == run.id);
-        if other.is_some_and(|other| Arc::ptr_eq(other, run)) {
-            continue;
-        }
-        for extent in &run.extents {
-            let same = other.and_then(|other| other.find(&extent.from));
-            if !same.is_some_and(|same| Arc::ptr_eq(same, extent)) {
-                found.push((run.id, &**extent));
-            }
-        }
-    }
-    found
 }
 
 /// The padded edit that leads from one state to the next.

@@ -212,6 +212,73 @@ pub(super) fn tables(runs: &Runs) -> BTreeMap<u64, Arc<Table>> {
 
 /// The size of the files of these runs.
 pub(super) fn file_bytes(runs: &Runs) -> u64 {
-    let tables = tables(runs).into_values();
-    tables.fold(0, |sum, table| sum.saturating_add(table.file_bytes()))
+    NamedTables::of(runs).file_bytes
+}
+
+/// The extents of `runs` that `others` lacks, each with the id of its run.
+pub(super) fn missing<'a>(runs: &'a Runs, others: &Runs) -> Vec<(u64, &'a Extent)> {
+    let mut found = Vec::new();
+    for run in runs {
+        let other = others.iter().find(|other| other.id == run.id);
+        if other.is_some_and(|other| Arc::ptr_eq(other, run)) {
+            continue;
+        }
+        // An edit replaces one interval, so only a few extents need a search.
+        let theirs = other.map_or(&[][..], |other| &other.extents);
+        let is_same = |(a, b): &(&Arc<Extent>, &Arc<Extent>)| Arc::ptr_eq(a, b);
+        let head = run.extents.iter().zip(theirs).take_while(is_same).count();
+        let rest = &run.extents[head..];
+        let from_end = rest.iter().rev().zip(theirs.iter().rev());
+        for extent in &rest[..rest.len() - from_end.take_while(is_same).count()] {
+            let same = other.and_then(|other| other.find(&extent.from));
+            if !same.is_some_and(|same| Arc::ptr_eq(same, extent)) {
+                found.push((run.id, &**extent));
+            }
+        }
+    }
+    found
+}
+
+/// The tables that a list of runs names. An update visits only the runs that have changed.
+#[derive(Default)]
+pub(super) struct NamedTables {
+    /// The number of extents in each table.
+    extents: BTreeMap<u64, usize>,
+    pub(super) file_bytes: u64,
+}
+
+impl NamedTables {
+    pub(super) fn of(runs: &Runs) -> Self {
+        let mut named = Self::default();
+        named.update(&[], runs);
+        named
+    }
+
+    pub(super) fn contains(&self, id: u64) -> bool {
+        self.extents.contains_key(&id)
+    }
+
+    /// Follows a change of the runs. Returns the tables that are no longer named, ordered by id.
+    pub(super) fn update(&mut self, old: &Runs, new: &Runs) -> Vec<Arc<Table>> {
+        for (_, Extent { table, .. }) in missing(new, old) {
+            let count = self.extents.entry(table.id).or_default();
+            *count += 1;
+            if *count == 1 {
+                self.file_bytes = self.file_bytes.saturating_add(table.file_bytes());
+            }
+        }
+        let mut unnamed = Vec::new();
+        for (_, Extent { table, .. }) in missing(old, new) {
+            let count = self.extents.get_mut(&table.id);
+            let count = count.expect("the old runs were counted");
+            *count -= 1;
+            if *count == 0 {
+                self.extents.remove(&table.id);
+                self.file_bytes = self.file_bytes.saturating_sub(table.file_bytes());
+                unnamed.push(Arc::clone(table));
+            }
+        }
+        unnamed.sort_by_key(|table| table.id);
+        unnamed
+    }
 }

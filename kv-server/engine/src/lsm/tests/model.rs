@@ -310,6 +310,9 @@ impl<'a> Simulation<'a> {
         self.coverage.checkpoints |= self.engine.shared.lock().checkpoint_bytes > 0;
         let view = self.engine.shared.view.load_full();
         assert!(view.base.runs.is_sorted_by(|a, b| a.id > b.id));
+        let files = tables(&view.base.runs).into_values();
+        let bytes: u64 = files.map(|table| table.file_bytes()).sum();
+        assert_eq!(self.engine.shared.lock().table_bytes, bytes);
         if self.coverage.moves && self.coverage.partial_extents {
             return has_worked;
         }

@@ -24,7 +24,8 @@ use super::reaper::Reaper;
 use super::reserve::Reserve;
 use super::retries::Retry;
 use super::shared::Shared;
-use super::tree::{Run, file_bytes, tables};
+use super::table::Table;
+use super::tree::{NamedTables, Run};
 use crate::expiry::Floors;
 use crate::{EngineError, Trouble};
 
@@ -50,12 +51,16 @@ struct Commit {
     saved: Option<(Saved, Duration)>,
     /// The manifest file before the change.
     manifest: u64,
+    /// The tables that the change no longer names.
+    replaced: Vec<Arc<Table>>,
 }
 
 pub(super) struct Worker {
     shared: Arc<Shared>,
     files: Arc<Files>,
     manifest: Manifest,
+    /// The tables of the staged state, with the checkpoints.
+    named: NamedTables,
     /// The committed runs: the checkpoints, and those that readers see.
     checkpoints: Vec<Arc<Run>>,
     runs: Vec<Arc<Run>>,
@@ -103,6 +108,7 @@ impl Worker {
             files: Arc::clone(&shared.files),
             checkpoints: Vec::new(),
             runs: manifest.contents.runs.clone(),
+            named: NamedTables::of(&manifest.contents.runs),
             manifest,
             saved_batches: 0,
             saved_at: Duration::ZERO,
@@ -262,15 +268,16 @@ impl Worker {
         marks: Marks,
         saved: Option<(Saved, Duration)>,
     ) -> Result<(), EngineError> {
-        let commit = Commit {
-            checkpoints: checkpoints.len(),
-            saved,
-            manifest: self.manifest.id(),
-        };
-        let runs = [checkpoints, runs].concat();
+        let (old, manifest) = (self.manifest.contents.runs.clone(), self.manifest.id());
+        let runs = [&checkpoints[..], &runs[..]].concat();
         self.manifest
             .stage(Contents { runs, marks }, &mut self.next_id)?;
-        self.commit = Some(commit);
+        self.commit = Some(Commit {
+            checkpoints: checkpoints.len(),
+            saved,
+            manifest,
+            replaced: self.named.update(&old, &self.manifest.contents.runs),
+        });
         Ok(())
     }
 
@@ -281,9 +288,6 @@ impl Worker {
         }
         let commit = self.commit.take().expect("the caller has staged one");
         let contents = &self.manifest.contents;
-        let (mut replaced, kept) = (tables(&self.checkpoints), tables(&contents.runs));
-        replaced.append(&mut tables(&self.runs));
-        replaced.retain(|id, _| !kept.contains_key(id));
         if commit.manifest != self.manifest.id() {
             self.reaper
                 .paths
@@ -291,7 +295,9 @@ impl Worker {
         }
         let (checkpoints, runs) = contents.runs.split_at(commit.checkpoints);
         (self.checkpoints, self.runs) = (checkpoints.to_vec(), runs.to_vec());
-        let bytes = (file_bytes(runs), file_bytes(checkpoints));
+        // A checkpoint consists of whole tables, which no other run names.
+        let checkpoint_bytes: u64 = checkpoints.iter().map(|run| run.size.bytes).sum();
+        let bytes = (self.named.file_bytes - checkpoint_bytes, checkpoint_bytes);
 
         let mut state = self.shared.lock();
         (state.table_bytes, state.checkpoint_bytes) = bytes;
@@ -323,13 +329,13 @@ impl Worker {
         let is_waiting = !state.sealed.is_empty();
         drop((state, old));
 
-        if !replaced.is_empty() {
+        if !commit.replaced.is_empty() {
             self.hurry();
         }
-        self.reaper.tables.extend(replaced.into_values());
         if commit.saved.is_some() {
             (self.files.floors).store(self.floors_of(&self.manifest.contents.marks));
         }
+        self.reaper.tables.extend(commit.replaced);
         self.planner.runs_changed();
         // The commit of a merge step says nothing about a flush that has found no room.
         if commit.saved.is_some() || !is_waiting {

@@ -13,7 +13,7 @@ use crate::lsm::copy::{Copier, Progress, Tombstones};
 use crate::lsm::cursor::Cursor;
 use crate::lsm::manifest::Marks;
 use crate::lsm::shared::{CHECKPOINT_CHANGES, Sealed, State};
-use crate::lsm::tree::{Run, tables};
+use crate::lsm::tree::Run;
 
 /// A memtable is flushed at this age. Otherwise an idle store would keep deleted data, and checkpoints would pile up.
 const FLUSH_AGE: Duration = Duration::from_secs(20);
@@ -158,12 +158,11 @@ impl Worker {
         }
         self.stage(checkpoints, runs, marks, Some((what, begun)))?;
         // The dropped interval may cover a new table, which no state then names.
-        let named = tables(&self.manifest.contents.runs);
         let save = self.save.as_mut().expect("the caller has checked");
         save.copier
             .output
             .created
-            .retain(|id| !named.contains_key(id));
+            .retain(|id| !self.named.contains(*id));
         self.discard_save();
         self.publish(clock)
     }

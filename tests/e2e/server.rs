@@ -371,6 +371,37 @@ fn damaged_engine_is_moved_aside_and_rebuilt_from_the_log() {
 }
 
 #[test]
+fn suspect_table_that_is_still_damaged_is_kept_until_a_start_can_rebuild_the_engine() {
+    let (_dir, setup) = setup();
+    written(&setup);
+    for path in files(&setup.data_dir.join("engine/4")).keys() {
+        if path.extension().is_some_and(|suffix| suffix == "tab") {
+            flip(path, 3);
+            // A read of the page leaves this file.
+            fs::write(path.with_extension("suspect"), b"").unwrap();
+        }
+    }
+    let aside = |number: u32| setup.data_dir.join(format!("engine.damaged-{number}"));
+    (1..=8).for_each(|number| fs::create_dir(aside(number)).unwrap());
+    let server = setup.spawn();
+    server.wait_for_line("starting with its suspect table");
+    drop(server);
+
+    fs::remove_dir(aside(1)).unwrap();
+    let server = setup.start();
+    block_on(async {
+        let request = pb::RangeRequest {
+            key: "key-7".into(),
+            ..Default::default()
+        };
+        let response = kv(&server).await.range(request).await.unwrap().into_inner();
+        assert_eq!((response.count, response.header.unwrap().revision), (1, 21));
+    });
+    stop(server);
+    assert!(aside(1).join("4/ROOT").exists());
+}
+
+#[test]
 fn key_above_the_limit_is_refused_and_long_ones_work() {
     let (_dir, setup) = setup();
     let server = setup.start();

@@ -24,9 +24,13 @@ use flotilla_keyspace::mvcc::Survey;
 /// Damaged engine directories that are kept for inspection.
 const ASIDE_MAX: u32 = 8;
 
+const KEPT: &str = "cannot rebuild the storage engine; starting with its suspect table";
+
 /// Opens the engine. One that is damaged is moved aside, and the empty one that takes its place is filled from the
 /// log, when the log begins with the first entry or follows a snapshot; else nothing is touched. An error that says nothing of the
 /// files ends the start, and leaves them where they are.
+///
+/// An engine that opens is rebuilt too if a table in which an earlier run found damage is still damaged, unless there is an [`obstacle`].
 pub(super) fn open(
     vfs: &SharedVfs,
     config: &NodeConfig,
@@ -35,10 +39,34 @@ pub(super) fn open(
     options: LsmOptions,
 ) -> Result<Arc<dyn Engine>, NodeError> {
     let dir = config.data_dir.join("engine");
-    let error = match open_claimed(vfs, &config.data_dir, options.clone()) {
-        Ok(engine) => return Ok(engine),
-        Err(error) => error,
+    let (error, is_usable) = match open_lsm(vfs, &config.data_dir, options.clone()) {
+        Ok(engine) => {
+            let Err(error) = engine.verify_suspects() else {
+                return Ok(Arc::new(engine));
+            };
+            if let Some(reason) = obstacle(&error, &engine, vfs, &dir, log, snapshots) {
+                warn!(%error, %reason, "{KEPT}");
+                return Ok(Arc::new(engine));
+            }
+            (error, true)
+        }
+        Err(error) => {
+            let restorable = is_restorable(log, snapshots)?;
+            (rebuildable(error, &dir, restorable)?, false)
+        }
     };
+    match move_aside(&config.data_dir, &dir) {
+        Ok(aside) => {
+            warn!(%error, moved_to = %aside, "the storage engine is damaged; rebuilding it from the log, or from a snapshot and the log");
+        }
+        Err(reason) if is_usable && dir.exists() => warn!(%error, %reason, "{KEPT}"),
+        Err(reason) => return Err(reason),
+    }
+    Ok(open_claimed(vfs, &config.data_dir, options)?)
+}
+
+/// Whether the log of each group begins with the first entry or follows a good snapshot.
+fn is_restorable(log: &Log, snapshots: &SnapshotStore) -> Result<bool, NodeError> {
     let mut restorable = true;
     for group in log.groups() {
         let info = log.group(group);
@@ -49,10 +77,38 @@ pub(super) fn open(
                 RestorePoint::Snapshot { .. }
             );
     }
-    let error = rebuildable(error, &dir, restorable)?;
-    let aside = move_aside(&config.data_dir, &dir)?;
-    warn!(%error, moved_to = %aside, "cannot open the storage engine; rebuilding it from the log, or from a snapshot and the log");
-    Ok(open_claimed(vfs, &config.data_dir, options)?)
+    Ok(restorable)
+}
+
+/// Why an engine whose suspect table gave this error must not be replaced. It still serves other keys, so any doubt keeps it.
+fn obstacle(
+    error: &EngineError,
+    engine: &LsmEngine,
+    vfs: &SharedVfs,
+    dir: &Path,
+    log: &Log,
+    snapshots: &SnapshotStore,
+) -> Option<String> {
+    if error.trouble() != Trouble::Damage {
+        return Some("the table cannot be verified".to_owned());
+    }
+    let is_ahead = engine.marks().iter().any(|mark| {
+        log.group(mark.group)
+            .is_some_and(|info| info.last_index < mark.index)
+    });
+    if is_ahead {
+        return Some("the log ends before the engine's applied index".to_owned());
+    }
+    // The old files stay, and the new engine needs room for its merges.
+    let needed = engine.disk_bytes().saturating_mul(2);
+    if !vfs.available(dir).is_ok_and(|free| free >= needed) {
+        return Some(format!("a rebuild needs {needed} bytes of free disk space"));
+    }
+    match is_restorable(log, snapshots) {
+        Ok(true) => None,
+        Ok(false) => Some("the log and the snapshots do not reach back far enough".to_owned()),
+        Err(error) => Some(error.to_string()),
+    }
 }
 
 /// Opens the engine of a locked data directory, and creates or migrates it if necessary. `IDENTITY` gets the engine's format before
@@ -64,12 +120,20 @@ pub(super) fn open_claimed(
     data_dir: &Path,
     options: LsmOptions,
 ) -> Result<Arc<dyn Engine>, EngineError> {
+    Ok(Arc::new(open_lsm(vfs, data_dir, options)?))
+}
+
+fn open_lsm(
+    vfs: &SharedVfs,
+    data_dir: &Path,
+    options: LsmOptions,
+) -> Result<LsmEngine, EngineError> {
     let mut claim = || raise_format(vfs.as_ref(), data_dir, FORMAT_ENGINE).map_err(claim_failed);
     let dir = data_dir.join("engine");
     let engine = LsmEngine::open_in(Arc::new(RealFs::new()), &dir, options, &mut claim)?;
     // An engine of format 4 needs no migration, and `LsmEngine::open` migrates one without a claim.
     claim()?;
-    Ok(Arc::new(engine))
+    Ok(engine)
 }
 
 /// The result is never [`Trouble::Damage`], for which a sound engine would be moved aside.

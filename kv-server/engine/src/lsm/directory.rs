@@ -12,12 +12,13 @@ use tracing::{info, warn};
 
 use super::cursor::Cursor;
 use super::files::{
-    Files, MANIFEST_SUFFIX, TABLE_SUFFIX, damaged, failed, id_of, remove, sync_dir,
+    Files, MANIFEST_SUFFIX, SUSPECT_SUFFIX, TABLE_SUFFIX, damaged, failed, id_of, remove, sync_dir,
 };
+use super::inspect::verify_table;
 use super::manifest::{self, Contents, Found, Manifest, ROOT, Root};
 use super::output::Output;
 use super::shared::disk_full;
-use super::tree::{Run, tables};
+use super::tree::{Run, Runs, tables};
 use crate::legacy::{self, Source};
 use crate::{EngineError, Trouble};
 
@@ -38,7 +39,7 @@ pub(super) struct Opened {
     pub(super) manifest: Manifest,
     /// Above the ids of all files and runs.
     pub(super) next_id: u64,
-    /// Tables and manifests that the state does not name.
+    /// Tables and manifests that the state does not name, and the suspect files of such tables.
     pub(super) leftovers: Vec<PathBuf>,
 }
 
@@ -119,7 +120,8 @@ fn write_version(vfs: &dyn Vfs, dir: &Path) -> Result<(), EngineError> {
 
 /// Checks that all named tables exist. Returns the next free id, and the files that nothing names.
 pub(super) fn survey(files: &Files, found: &Found) -> Result<(u64, Vec<PathBuf>), EngineError> {
-    let mut missing = tables(&found.contents.runs);
+    let named = tables(&found.contents.runs);
+    let mut missing = named.clone();
     let mut last_id = found.contents.runs.first().map_or(0, |run| run.id);
     let mut leftovers = Vec::new();
     for name in files
@@ -130,7 +132,10 @@ pub(super) fn survey(files: &Files, found: &Found) -> Result<(u64, Vec<PathBuf>)
         let (id, is_named) = match (id_of(&name, TABLE_SUFFIX), id_of(&name, MANIFEST_SUFFIX)) {
             (Some(id), _) => (id, missing.remove(&id).is_some()),
             (_, Some(id)) => (id, id == found.root.manifest),
-            (None, None) => continue,
+            (None, None) => match id_of(&name, SUSPECT_SUFFIX) {
+                Some(id) => (id, named.contains_key(&id)),
+                None => continue,
+            },
         };
         // A foreign file with a huge number must not exhaust the ids.
         if is_named || id < u64::MAX / 2 {
@@ -147,6 +152,24 @@ pub(super) fn survey(files: &Files, found: &Found) -> Result<(u64, Vec<PathBuf>)
         )),
         None => Ok((last_id + 1, leftovers)),
     }
+}
+
+/// Verifies the tables of these runs that have a suspect file, and removes that file if the table is whole. Damage outranks other errors.
+pub(super) fn verify_suspects(files: &Files, runs: &Runs) -> Result<(), EngineError> {
+    let names = files.vfs.list(&files.dir);
+    let names = names.map_err(failed("list", &files.dir))?;
+    let (named, mut result) = (tables(runs), Ok(()));
+    let ids = names.iter().filter_map(|name| id_of(name, SUSPECT_SUFFIX));
+    for table in ids.filter_map(|id| named.get(&id)) {
+        match verify_table(table, &mut 0) {
+            Ok(()) => {
+                result = result.and(remove(&*files.vfs, &files.path(table.id, SUSPECT_SUFFIX)))
+            }
+            Err(error) if error.trouble() == Trouble::Damage => return Err(error),
+            Err(error) => result = Err(error),
+        }
+    }
+    result
 }
 
 /// Fills the subdirectory with an empty state, or with a verified copy of the old files, and writes `version`.

@@ -20,6 +20,8 @@ use crate::expiry::{FloorOf, Floors};
 
 pub(super) const TABLE_SUFFIX: &str = ".tab";
 pub(super) const MANIFEST_SUFFIX: &str = ".edits";
+/// An empty file that says that a read of the table with the same id has found damage.
+pub(super) const SUSPECT_SUFFIX: &str = ".suspect";
 
 /// The engine stops when a thread panics, so a poisoned lock guards nothing that is changed again.
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -78,6 +80,8 @@ pub(super) struct Files {
     pub(super) signal: Signal,
     /// Reads have paid for a merge since the planner last looked.
     pub(super) has_paid: AtomicBool,
+    /// An engine is running on the directory. An inspection, or a snapshot that outlives its engine, must not create files.
+    pub(super) is_running: AtomicBool,
     /// Tables with an open file, in the order in which they were opened.
     open: Mutex<VecDeque<Weak<Table>>>,
 }
@@ -96,6 +100,7 @@ impl Files {
             floors: ArcSwap::default(),
             signal: Signal::default(),
             has_paid: AtomicBool::new(false),
+            is_running: AtomicBool::new(false),
             open: Mutex::default(),
         })
     }

@@ -199,7 +199,7 @@ fn read_current(
 }
 
 /// Checks that a lookup finds each row where it lies. After an error, `offset` is that of the block that was being read.
-fn verify_table(table: &Arc<Table>, offset: &mut u64) -> Result<(), EngineError> {
+pub(super) fn verify_table(table: &Arc<Table>, offset: &mut u64) -> Result<(), EngineError> {
     *offset = table.directory_block.offset;
     let directory = table.directory()?;
     let mut bytes: Vec<u8> = Vec::new();

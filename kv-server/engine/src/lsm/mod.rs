@@ -67,6 +67,7 @@ mod worker;
 use std::ops::RangeInclusive;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
@@ -175,6 +176,18 @@ impl LsmEngine {
         Ok(worker.step(&|| now)? == Stepped::Worked)
     }
 
+    /// Verifies the tables in which reads or merges have found damage, before or after a restart. Call it right after the open.
+    ///
+    /// The open itself accepts such tables, because a store that cannot be rebuilt can still serve its other keys.
+    ///
+    /// # Errors
+    ///
+    /// [`Trouble::Damage`] if such a table is still in use and still damaged, and IO errors. The engine keeps running.
+    pub fn verify_suspects(&self) -> Result<(), EngineError> {
+        let view = self.shared.view.load_full();
+        directory::verify_suspects(&self.shared.files, &view.base.runs)
+    }
+
     /// Waits until the worker has made progress, or for the time-out.
     fn wait<'a>(
         &'a self,
@@ -263,6 +276,7 @@ impl LsmEngine {
             // The thread has turned a panic into a failure of the engine.
             let _ = thread.join();
         }
+        self.shared.files.is_running.store(false, Relaxed);
     }
 }
 
@@ -277,6 +291,7 @@ fn load(
     let dir = &vfs.absolute(dir).map_err(files::failed("find", dir))?;
     let files = Files::new(vfs, dir.join(FORMAT.to_string()), options);
     let opened = directory::open(&files, dir, claim)?;
+    files.is_running.store(true, Relaxed);
     let shared = Arc::new(Shared::new(&files, &opened.manifest.contents));
     let worker = Worker::new(
         &shared,

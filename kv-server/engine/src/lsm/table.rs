@@ -21,7 +21,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::cache::{Cache, PageSlot, PageSlots};
 use super::codec::Reader;
-use super::files::{Buffer, Files, TABLE_SUFFIX, damaged};
+use super::files::{Buffer, Files, SUSPECT_SUFFIX, TABLE_SUFFIX, damaged};
 use super::filter::Filter;
 use super::keys::Fences;
 use super::page::Page;
@@ -203,20 +203,35 @@ impl Table {
             }
             if !patience.allows(Trouble::of(&error)) {
                 let context = format!("read {} at offset {offset}", self.path().display());
-                return Err(EngineError::new(context, error));
+                return Err(self.report(EngineError::new(context, error)));
             }
         }
         Ok(())
     }
 
-    /// Logs the first damage of each table, since only a client may see the error of a read.
+    /// Logs the first damage of each table, since only a client may see the error of a read, and leaves a suspect file for the next start.
+    ///
+    /// The file is not synced: a failed sync of the directory here would hide that failure from the worker. If a power loss takes the file,
+    /// a later read finds the damage again.
     #[cold]
-    fn damaged(&self, text: String) -> EngineError {
-        let error = damaged(&self.path(), text);
+    fn report(&self, error: EngineError) -> EngineError {
+        if error.trouble() != Trouble::Damage {
+            return error;
+        }
+        if self.files.is_running.load(Relaxed) {
+            let path = self.files.path(self.id, SUSPECT_SUFFIX);
+            // The file may exist already. After any other failure, the next read of the damage tries again.
+            let _ = self.files.vfs.open(&path, OpenMode::CreateNew);
+        }
         if !self.is_damaged.swap(true, Relaxed) {
-            tracing::error!(%error, "a table is damaged: stop the member and run `flotilla engine verify`");
+            tracing::error!(%error, "a table is damaged: restart the member, which rebuilds the storage engine if it can");
         }
         error
+    }
+
+    #[cold]
+    fn damaged(&self, text: String) -> EngineError {
+        self.report(damaged(&self.path(), text))
     }
 
     #[cold]

@@ -179,7 +179,81 @@ fn merge_that_meets_damage_stops_the_engine_and_copies_none_of_it() {
     );
     assert_eq!(error.trouble(), Trouble::Damage);
     assert!(engine.write(batch(3, [])).is_err() && engine.close().is_err());
-    assert_eq!(names(&fs), before);
+    let mut after = names(&fs);
+    after.retain(|name| !name.ends_with(".suspect"));
+    assert_eq!(after, before);
+    let found = open(&fs, small()).unwrap().verify_suspects().unwrap_err();
+    assert_eq!(found.to_string(), error.to_string());
+}
+
+/// An engine with two tables. The one with the key `a` is damaged; its path and former bytes come along.
+fn with_damaged_table(is_truncated: bool) -> (SimFs, LsmEngine, PathBuf, Vec<u8>) {
+    let fs = SimFs::new(1);
+    let engine = open(&fs, small()).unwrap();
+    for (index, key) in [(1, "a"), (2, "z")] {
+        engine.write(batch(index, [put(key, "1")])).unwrap();
+        engine.persist().unwrap();
+    }
+    let path = engine.shared.lock().base.runs[1].extents[0].table.path();
+    let whole = fs.read_file(&path).unwrap();
+    match is_truncated {
+        true => fs.write_file(&path, &whole[..10]).unwrap(),
+        false => fs.corrupt(&path, 10, 1).unwrap(),
+    }
+    (fs, engine, path, whole)
+}
+
+fn has_suspect(fs: &SimFs) -> bool {
+    names(fs).iter().any(|name| name.ends_with(".suspect"))
+}
+
+#[test]
+fn damage_that_a_read_found_is_reported_after_each_start_and_other_keys_are_served() {
+    for is_truncated in [false, true] {
+        let (fs, engine, path, _) = with_damaged_table(is_truncated);
+        engine.verify_suspects().unwrap();
+        assert!(engine.get(b"a").is_err());
+        drop(engine);
+        for index in 3..5 {
+            fs.crash(CrashKind::Process);
+            let engine = open(&fs, small()).unwrap();
+            let error = engine.verify_suspects().unwrap_err();
+            assert_eq!(error.trouble(), Trouble::Damage);
+            assert!(error.to_string().contains(path.to_str().unwrap()));
+            assert!(engine.get(b"z").unwrap().is_some());
+            engine.write(batch(index, [])).unwrap();
+            engine.close().unwrap();
+        }
+    }
+}
+
+#[test]
+fn suspect_table_that_is_whole_again_or_dropped_is_forgotten() {
+    for is_dropped in [false, true] {
+        let (fs, engine, path, whole) = with_damaged_table(false);
+        assert!(engine.get(b"a").is_err() && has_suspect(&fs));
+        match is_dropped {
+            true => engine.drop_range(b"", b"\xff").unwrap(),
+            false => fs.write_file(&path, &whole).unwrap(),
+        }
+        drop(engine);
+        let engine = open(&fs, small()).unwrap();
+        engine.verify_suspects().unwrap();
+        engine.write(batch(3, [])).unwrap();
+        engine.persist().unwrap();
+        assert!(!has_suspect(&fs));
+    }
+}
+
+#[test]
+fn damage_found_without_a_running_engine_creates_no_file() {
+    let (fs, engine, ..) = with_damaged_table(false);
+    let snapshot = engine.snapshot();
+    drop(engine);
+    assert!(snapshot.get(b"a").is_err());
+    let report = inspect::verify(&fs.shared(), Path::new(DIR)).unwrap();
+    assert_eq!(report.unwrap().findings.len(), 1);
+    assert!(!has_suspect(&fs));
 }
 
 #[test]

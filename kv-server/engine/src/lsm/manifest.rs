@@ -20,6 +20,7 @@ use raft_log::vfs::{OpenMode, Vfs, VfsFile};
 use raft_log::{GroupId, Index};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use super::bugs::{Bug, bug};
 use super::codec::{Reader, put_bytes, put_checksum, put_number};
 use super::files::{Files, MANIFEST_SUFFIX, damaged, failed, remove, sync_dir};
 use super::table::{Block, Table};
@@ -326,6 +327,9 @@ impl Manifest {
             edits: Some(open(files.path(found.root.manifest, MANIFEST_SUFFIX))?),
             first_edit_bytes: found.first_edit_bytes,
         };
+        if bug(Bug::OpenTrustsRoot) {
+            manifest.unpublished.clear();
+        }
         manifest.publish()?;
         Ok(manifest)
     }
@@ -337,6 +341,9 @@ impl Manifest {
 
     /// Makes the edit to a new state durable, whose tables are durable already. After an error the former state still counts.
     pub(super) fn stage(&mut self, new: Contents, next_id: &mut u64) -> Result<(), EngineError> {
+        if bug(Bug::DurableAfterOneBlock) {
+            self.publish()?;
+        }
         assert!(self.unpublished.is_empty(), "one commit at a time");
         let table_bytes = Size::sum(new.runs.iter().map(|run| run.size)).bytes;
         let spare = (table_bytes / 32).clamp(SPARE_BYTES.0, SPARE_BYTES.1);
@@ -361,7 +368,9 @@ impl Manifest {
         let len = self.root.len + edit.len() as u64;
         edits.write(&edit, self.root.len)?;
         edits.keep_spare(len, spare)?;
-        edits.sync().inspect_err(|_| self.edits = None)?;
+        if !bug(Bug::ManifestNotSynced) {
+            edits.sync().inspect_err(|_| self.edits = None)?;
+        }
         Ok(Root {
             generation: self.root.generation + 1,
             manifest: self.root.manifest,
@@ -406,7 +415,15 @@ impl Manifest {
     /// Completes the commit. After an error a further call goes on with the same block. It writes that block again, so no sync is
     /// repeated over pages that the kernel may have dropped.
     pub(super) fn publish(&mut self) -> Result<(), EngineError> {
-        while let Some(block) = self.unpublished.last() {
+        while !self.unpublished.is_empty() {
+            self.publish_block()?;
+        }
+        Ok(())
+    }
+
+    /// Writes and syncs the next block of `ROOT`.
+    pub(super) fn publish_block(&mut self) -> Result<(), EngineError> {
+        if let Some(block) = self.unpublished.last() {
             self.root_file
                 .write(&self.root.encode(), (block * BLOCK_BYTES) as u64)?;
             self.root_file.sync()?;

@@ -29,6 +29,7 @@
 //! It verifies a page when it reads it, not at the open. It does not bound how long a snapshot is held: one keeps its memtables in memory and
 //! its tables on disk. A snapshot that outlives its engine removes no file, and fails once the next engine has removed its tables.
 
+mod bugs;
 mod cache;
 mod codec;
 mod copy;

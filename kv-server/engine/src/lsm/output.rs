@@ -7,6 +7,7 @@ use bytes::Bytes;
 use raft_log::vfs::{OpenMode, VfsFile};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::bugs::{Bug, bug};
 use super::codec::{put_bytes, put_checksum, put_number};
 use super::files::{Files, TABLE_SUFFIX, failed, sync_dir};
 use super::filter::Filter;
@@ -179,7 +180,9 @@ impl TableWriter {
         self.sections.encode(0, &mut self.buffer);
         let table = Table::new(files, self.id, self.block_from(start));
         self.write()?;
-        self.file.sync_data().map_err(failed("sync", &self.path))?;
+        if !bug(Bug::TableNotSynced) {
+            self.file.sync_data().map_err(failed("sync", &self.path))?;
+        }
         self.size.bytes = self.written;
         Ok(Extent::new(table, self.first, to, self.size))
     }
@@ -258,7 +261,7 @@ impl Output {
     /// Makes all tables and their names durable, and returns them in order.
     pub(super) fn finish(&mut self) -> Result<Vec<Arc<Extent>>, EngineError> {
         self.finish_table()?;
-        if !self.finished.is_empty() {
+        if !self.finished.is_empty() && !bug(Bug::DirectoryNotSynced) {
             sync_dir(&*self.files.vfs, &self.files.dir)?;
         }
         Ok(std::mem::take(&mut self.finished))

@@ -11,6 +11,7 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use raft_log::{GroupId, Index};
 
+use super::bugs::{Bug, bug};
 use super::files::{Files, lock};
 use super::manifest::{Contents, Marks};
 use super::memtable::{Active, Encoded, Memtable};
@@ -238,7 +239,10 @@ impl Shared {
     /// Hands the active memtable to the worker.
     pub(super) fn seal(&self, state: &mut State, dropped: Option<(Bytes, Bytes)>) {
         let sealed = Sealed {
-            memtable: state.active.seal(),
+            memtable: match bug(Bug::DropWithoutFlush) && dropped.is_some() {
+                true => Active::new(&self.files).memtable,
+                false => state.active.seal(),
+            },
             marks: std::mem::take(&mut state.marks),
             dropped,
         };

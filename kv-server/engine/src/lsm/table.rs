@@ -19,6 +19,7 @@ use arc_swap::{ArcSwapOption, Guard};
 use raft_log::vfs::{OpenMode, VfsFile, is_out_of_files};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::bugs::{Bug, bug};
 use super::cache::{Cache, PageSlot, PageSlots};
 use super::codec::Reader;
 use super::files::{Buffer, Files, SUSPECT_SUFFIX, TABLE_SUFFIX, damaged};
@@ -254,7 +255,9 @@ impl Table {
     }
 
     pub(super) fn verify_page(&self, block: Block, bytes: &[u8]) -> Result<(), EngineError> {
-        self.verify("page", block, bytes)?;
+        if !bug(Bug::PageNotVerified) {
+            self.verify("page", block, bytes)?;
+        }
         match Page::is_valid(bytes) {
             true => Ok(()),
             false => Err(self.malformed("page", block)),

@@ -9,6 +9,7 @@ use raft_log::vfs::sim::{BytewiseFs, CrashKind, Fault, Lie, LyingFs, Rng};
 use super::*;
 use crate::Change;
 use crate::conformance::{delete, mark, put};
+use crate::lsm::manifest::{ROOT, Root};
 
 pub(super) const KINDS: [CrashKind; 2] = [CrashKind::Process, CrashKind::Power];
 const GROUPS: [GroupId; 3] = [GroupId(1), GroupId(2), GroupId(3)];
@@ -199,10 +200,24 @@ impl Promise {
         }
     }
 
+    /// If the blocks of `ROOT` differ, the older one must keep the promise too: it counts when the newer one rots.
+    fn check_older_block(&self, fs: &SimFs, case: &str) {
+        let dir = Path::new(DIR).join(FORMAT.to_string());
+        if let Ok([Some(first), Some(second)]) = Root::read(fs, &dir)
+            && first != second
+        {
+            let (fs, newer) = (fs.fork(0), u64::from(second.generation > first.generation));
+            fs.corrupt(dir.join(ROOT), 4096 * newer + 10, 1).unwrap();
+            self.recover(&fs)
+                .unwrap_or_else(|error| panic!("{case}, the newer block rots: {error}"));
+        }
+    }
+
     /// Crashes a copy of the disk and recovers. What the recovery finds must survive a power loss, and the engine must go on from it.
     pub(super) fn check(&self, fs: &SimFs, kind: CrashKind, seed: u64, case: &str) {
         let case = format!("{case}, {kind:?}, seed {seed}");
         let fs = crashed(fs, kind, seed);
+        self.check_older_block(&fs, &case);
         let found = self.recover(&fs).expect(&case);
         let again = self.recover(&crashed(&fs, CrashKind::Power, seed));
         assert_eq!(again.as_ref(), Ok(&found), "{case}");
@@ -320,6 +335,24 @@ fn images(
 fn honest_images() -> Vec<(SimFs, Promise)> {
     let fs = SimFs::new(1);
     images(&fs, fs.shared(), || ()).unwrap()
+}
+
+/// Crashes at each moment of one call of the workload.
+pub(super) fn check_call(call: u64) {
+    let fs = SimFs::new(1);
+    let mut runner = Runner::open(fs.shared()).unwrap();
+    runner.run_to(call as usize).unwrap();
+    let promise = runner.promise();
+    fs.keep_images();
+    runner.run_to(call as usize + 1).unwrap();
+    for (image, seed) in fs.take_images().iter().zip(call..) {
+        for kind in KINDS {
+            promise.check(image, kind, seed, "one call");
+        }
+    }
+    for kind in KINDS {
+        runner.promise().check(&fs, kind, call, "after the call");
+    }
 }
 
 #[test]

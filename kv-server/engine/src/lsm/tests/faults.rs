@@ -93,7 +93,7 @@ fn assert_completed(fs: &SimFs, engine: &LsmEngine, case: &str) {
 }
 
 /// Runs the workload with one failing call. Returns false if it has fewer calls of that kind.
-fn fail_once(fault: Fault, errno: Errno, nth: u64) -> bool {
+pub(super) fn fail_once(fault: Fault, errno: Errno, nth: u64) -> bool {
     let (fs, case) = (
         SimFs::new(nth),
         format!("{fault:?} {nth} fails with {errno:?}"),
@@ -355,6 +355,19 @@ fn drop_range_on_a_full_disk_works_and_frees_space() {
         let found = Stored::of(&after_power_loss(&fs)).unwrap();
         assert!(found.rows.is_empty());
         assert_eq!(found.marks[0].index, Index(flushes));
+    }
+}
+
+#[test]
+pub(super) fn drop_range_at_any_step_of_a_merge_removes_its_keys_for_good() {
+    for steps in 0..pick(4, 40, 40) {
+        let (_fs, engine) = unmerged();
+        let mut expected = contents(&*engine.snapshot()).unwrap();
+        (0..steps).for_each(|_| _ = engine.step(Duration::ZERO).unwrap());
+        engine.drop_range(b"k001", b"k050").unwrap();
+        expected.retain(|key, _| !(&b"k001"[..]..b"k050").contains(&&key[..]));
+        settle(&engine, Duration::ZERO);
+        assert_eq!(contents(&*engine.snapshot()).unwrap(), expected, "{steps}");
     }
 }
 

@@ -1,6 +1,7 @@
 //! The conformance suite, and what the engine's other tests share.
 
 mod behaviour;
+mod bugs;
 mod crash;
 mod damage;
 mod expiry;

@@ -5,8 +5,9 @@ use std::ops::Bound::{self, Excluded, Included, Unbounded};
 use std::ops::RangeBounds;
 
 use raft_log::vfs::SimFs;
-use raft_log::vfs::sim::Rng;
+use raft_log::vfs::sim::{CrashKind, Rng};
 
+use super::crash::crashed;
 use super::*;
 use crate::conformance::{GROUP, lent, mark, visit};
 use crate::lsm::manifest::{self, ROOT};
@@ -305,9 +306,34 @@ impl<'a> Simulation<'a> {
         self.undo.clear();
     }
 
+    /// Readers do not see a checkpoint, so this opens a copy of the disk.
+    fn check_checkpoint(&self) {
+        let copy = crashed(&self.fs, CrashKind::Power, self.index);
+        let engine = open(&copy, self.options.clone()).unwrap();
+        let durable = self.engine.durable_index(GROUP);
+        assert_eq!(engine.durable_index(GROUP), durable);
+        let mut model = self.model.clone();
+        let lost = self
+            .undo
+            .iter()
+            .rev()
+            .take((self.index - durable.0) as usize);
+        for (key, old) in lost.flatten() {
+            match old {
+                Some(value) => model.insert(key.clone(), value.clone()),
+                None => model.remove(key),
+            };
+        }
+        assert_eq!(contents(&*engine.snapshot()).unwrap(), model);
+    }
+
     fn step(&mut self) -> bool {
+        let before = self.engine.shared.lock().checkpoint_bytes;
         let has_worked = self.engine.step(self.now).unwrap();
-        self.coverage.checkpoints |= self.engine.shared.lock().checkpoint_bytes > 0;
+        if self.engine.shared.lock().checkpoint_bytes > before {
+            self.coverage.checkpoints = true;
+            self.check_checkpoint();
+        }
         let view = self.engine.shared.view.load_full();
         assert!(view.base.runs.is_sorted_by(|a, b| a.id > b.id));
         let files = tables(&view.base.runs).into_values();
@@ -479,20 +505,28 @@ impl<'a> Simulation<'a> {
     }
 }
 
+fn run(seed: u64, coverage: &mut Coverage) {
+    let _reproduce = Reproduce(seed);
+    let mut simulation = Simulation::new(seed, coverage);
+    // The length depends on the seed alone, so every tier reproduces a failure.
+    for _ in 0..if seed % 8 == 7 { 1000 } else { 250 } {
+        simulation.operate();
+    }
+    simulation.check_files();
+    simulation.reopen();
+}
+
+pub(super) fn check_seed(seed: u64) {
+    run(seed, &mut Coverage::default());
+}
+
 #[test]
 fn random_operations_match_the_model() {
     let only = flotilla_effort::number("FLOTILLA_SEED");
     let seeds = only.map_or(0..=flotilla_effort::pick(3, 23, 999), |seed| seed..=seed);
     let mut coverage = Coverage::default();
     for seed in seeds {
-        let _reproduce = Reproduce(seed);
-        let mut simulation = Simulation::new(seed, &mut coverage);
-        // The length depends on the seed alone, so every tier reproduces a failure.
-        for _ in 0..if seed % 8 == 7 { 1000 } else { 250 } {
-            simulation.operate();
-        }
-        simulation.check_files();
-        simulation.reopen();
+        run(seed, &mut coverage);
     }
     let Coverage {
         moves,

@@ -154,70 +154,74 @@ fn view_before_a_dropped_range_ignores_later_notes() {
 }
 
 /// Jobs are added anywhere and taken from both ends, while the worker runs and older views are read.
+pub(super) fn check_seed(seed: u64) {
+    println!("FLOTILLA_SEED={seed}");
+    let (mut rng, queues) = (Rng::new(seed), Queues::new(2048 << (seed % 3 * 2)));
+    let mut model = std::collections::BTreeSet::new();
+    let mut held = VecDeque::from([(queues.view(), model.clone())]);
+    for nth in 0..1000 {
+        let (queue, is_backward) = (rng.below(2) as u8, rng.chance(1, 3));
+        let jobs = key(queue, 0)..key(queue + 1, 0);
+        match rng.below(40) {
+            0..=11 => {
+                let first = if rng.chance(1, 3) {
+                    rng.below(4 * nth + 1)
+                } else {
+                    4 * nth
+                };
+                let jobs = first..first + 1 + rng.below(24);
+                model.extend(jobs.clone().map(|job| key(queue, job)));
+                queues.put(queue, jobs);
+            }
+            12..=24 => {
+                let (jobs, count) = (model.range(jobs).cloned(), rng.below(24) as usize);
+                let taken: Vec<_> = match is_backward {
+                    true => jobs.rev().take(count).collect(),
+                    false => jobs.take(count).collect(),
+                };
+                model.retain(|key| !taken.contains(key));
+                queues.write(taken.into_iter().map(|key| (key, Change::Delete)));
+            }
+            25 => {
+                let [from, to] = [(); 2].map(|()| key(queue, rng.below(4 * nth + 1)));
+                queues.0.drop_range(&from, &to).unwrap();
+                model.retain(|key| *key < from || *key >= to);
+            }
+            26 => queues.0.request_persist().unwrap(),
+            27 => queues.0.request_reclaim().unwrap(),
+            28..=30 => {
+                held.truncate(3);
+                held.push_front((queues.view(), model.clone()));
+            }
+            _ => (0..rng.below(8)).for_each(|_| _ = queues.0.step(Duration::ZERO).unwrap()),
+        }
+        let (old, old_model) = &held[rng.below(held.len() as u64) as usize];
+        for (view, model) in [(&queues.view(), &model), (old, old_model)] {
+            // Notes are shared by scans with the same start, whatever their end.
+            let (mut from, mut to) = (Bytes::from(vec![queue]), Bytes::from(vec![queue + 1]));
+            if rng.chance(1, 4) {
+                *(if is_backward { &mut from } else { &mut to }) =
+                    key(queue, rng.below(4 * nth + 1));
+            }
+            let mut cursor = view.cursor(&from, Some(&to), is_backward);
+            let found = conformance::visit(&mut cursor, 3);
+            let mut expected = model.range(from..to);
+            let expected = std::iter::from_fn(|| match is_backward {
+                true => expected.next_back(),
+                false => expected.next(),
+            });
+            assert!(
+                found.iter().map(|(key, _)| key).eq(expected.take(3)),
+                "operation {nth}"
+            );
+        }
+    }
+}
+
 #[test]
 fn random_queues_with_held_views_match_the_model() {
     let only = flotilla_effort::number("FLOTILLA_SEED");
     for seed in only.map_or(0..=flotilla_effort::pick(1, 11, 499), |seed| seed..=seed) {
-        println!("FLOTILLA_SEED={seed}");
-        let (mut rng, queues) = (Rng::new(seed), Queues::new(2048 << (seed % 3 * 2)));
-        let mut model = std::collections::BTreeSet::new();
-        let mut held = VecDeque::from([(queues.view(), model.clone())]);
-        for nth in 0..1000 {
-            let (queue, is_backward) = (rng.below(2) as u8, rng.chance(1, 3));
-            let jobs = key(queue, 0)..key(queue + 1, 0);
-            match rng.below(40) {
-                0..=11 => {
-                    let first = if rng.chance(1, 3) {
-                        rng.below(4 * nth + 1)
-                    } else {
-                        4 * nth
-                    };
-                    let jobs = first..first + 1 + rng.below(24);
-                    model.extend(jobs.clone().map(|job| key(queue, job)));
-                    queues.put(queue, jobs);
-                }
-                12..=24 => {
-                    let (jobs, count) = (model.range(jobs).cloned(), rng.below(24) as usize);
-                    let taken: Vec<_> = match is_backward {
-                        true => jobs.rev().take(count).collect(),
-                        false => jobs.take(count).collect(),
-                    };
-                    model.retain(|key| !taken.contains(key));
-                    queues.write(taken.into_iter().map(|key| (key, Change::Delete)));
-                }
-                25 => {
-                    let [from, to] = [(); 2].map(|()| key(queue, rng.below(4 * nth + 1)));
-                    queues.0.drop_range(&from, &to).unwrap();
-                    model.retain(|key| *key < from || *key >= to);
-                }
-                26 => queues.0.request_persist().unwrap(),
-                27 => queues.0.request_reclaim().unwrap(),
-                28..=30 => {
-                    held.truncate(3);
-                    held.push_front((queues.view(), model.clone()));
-                }
-                _ => (0..rng.below(8)).for_each(|_| _ = queues.0.step(Duration::ZERO).unwrap()),
-            }
-            let (old, old_model) = &held[rng.below(held.len() as u64) as usize];
-            for (view, model) in [(&queues.view(), &model), (old, old_model)] {
-                // Notes are shared by scans with the same start, whatever their end.
-                let (mut from, mut to) = (Bytes::from(vec![queue]), Bytes::from(vec![queue + 1]));
-                if rng.chance(1, 4) {
-                    *(if is_backward { &mut from } else { &mut to }) =
-                        key(queue, rng.below(4 * nth + 1));
-                }
-                let mut cursor = view.cursor(&from, Some(&to), is_backward);
-                let found = conformance::visit(&mut cursor, 3);
-                let mut expected = model.range(from..to);
-                let expected = std::iter::from_fn(|| match is_backward {
-                    true => expected.next_back(),
-                    false => expected.next(),
-                });
-                assert!(
-                    found.iter().map(|(key, _)| key).eq(expected.take(3)),
-                    "operation {nth}"
-                );
-            }
-        }
+        check_seed(seed);
     }
 }

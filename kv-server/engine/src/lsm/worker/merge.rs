@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{Clock, Worker};
+use crate::lsm::bugs::{Bug, bug};
 use crate::lsm::copy::{Copier, Progress, Tombstones};
 use crate::lsm::cursor::Cursor;
 use crate::lsm::options::LsmOptions;
@@ -66,7 +67,10 @@ impl Worker {
             Action::Move(extent) => merged(&self.runs, &step, std::slice::from_ref(extent))?,
             Action::Rewrite => {
                 let target = step.runs.last().expect("a step has a target").id;
-                let older = self.runs.iter().filter(|run| run.id < target);
+                let older = self
+                    .runs
+                    .iter()
+                    .filter(|run| run.id < target && !bug(Bug::TombstoneDroppedAbove));
                 let tombstones = Tombstones::Filter(older.cloned().collect());
                 let cursor = Cursor::background(None, &step.runs, &step.from, Some(&step.to));
                 let limit = self.files.options.table_bytes.saturating_mul(2);

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use super::{Clock, Worker, earliest};
 use crate::EngineError;
+use crate::lsm::bugs::{Bug, bug};
 use crate::lsm::copy::{Copier, Progress, Tombstones};
 use crate::lsm::cursor::Cursor;
 use crate::lsm::manifest::Marks;
@@ -63,7 +64,9 @@ impl Worker {
                 return earliest([Some(since + FLUSH_AGE), checkpoint_at]);
             }
         }
-        let (memtable, since, tombstones, what) = match state.sealed.front() {
+        let skips_sealed = bug(Bug::CheckpointSkipsSealed) && state.wants_checkpoint;
+        let oldest = state.sealed.front().filter(|_| !skips_sealed);
+        let (memtable, since, tombstones, what) = match oldest {
             Some(sealed) if self.is_blocked && !self.checkpoints.is_empty() => {
                 let what = Saved::Flush {
                     sealed: Arc::clone(sealed),
@@ -92,7 +95,11 @@ impl Worker {
                 (state.unsaved, state.wants_checkpoint) = (0, false);
                 let memtable = state.active.memtable.clone();
                 let what = Saved::Checkpoint(memtable.batches, state.marks.clone());
-                (memtable, self.saved_batches, Tombstones::Keep, what)
+                let tombstones = match bug(Bug::CheckpointLosesTombstones) {
+                    true => Tombstones::Filter(self.runs.clone()),
+                    false => Tombstones::Keep,
+                };
+                (memtable, self.saved_batches, tombstones, what)
             }
             None => return None,
         };
@@ -148,7 +155,9 @@ impl Worker {
                 marks.extend(sealed.marks.clone());
                 if let Some((from, to)) = &sealed.dropped {
                     // The merge step may have copied rows of the interval.
-                    self.discard_merging();
+                    if !bug(Bug::MergeOutlivesDrop) {
+                        self.discard_merging();
+                    }
                     let left = runs
                         .iter()
                         .filter_map(|run| run.replace((from, to), &[]).transpose());

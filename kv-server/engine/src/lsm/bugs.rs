@@ -1,0 +1,54 @@
+//! Seeded bugs, each of which breaks one rule of the engine. `tests/bugs.rs` shows that a check finds each of them.
+//!
+//! Only this crate's tests have the switch. It belongs to a thread, so it affects only the stepped engines of one test.
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Bug {
+    /// A merge drops tombstones although an older run has their keys.
+    TombstoneDroppedAbove,
+    /// A checkpoint drops the tombstones that hide only rows of earlier checkpoints.
+    CheckpointLosesTombstones,
+    /// The active memtable gets a checkpoint while a sealed one is not flushed.
+    CheckpointSkipsSealed,
+    /// `drop_range` leaves the active memtable as it is.
+    DropWithoutFlush,
+    /// A merge step goes on after `drop_range` has removed some of its input.
+    MergeOutlivesDrop,
+    /// A scan skips rows that were written after a note.
+    NoteHidesNewer,
+    /// A scan uses a note of a later view.
+    NoteFromLaterView,
+    /// A commit names a table that is not synced.
+    TableNotSynced,
+    /// A commit names a table whose directory is not synced.
+    DirectoryNotSynced,
+    /// `ROOT` names an edit that is not synced.
+    ManifestNotSynced,
+    /// Replaced tables are removed between the two blocks of `ROOT`.
+    RemovedAfterOneBlock,
+    /// The durable index moves after the first block of `ROOT`.
+    DurableAfterOneBlock,
+    /// The open does not write `ROOT` again.
+    OpenTrustsRoot,
+    /// The checksum of a page is not verified.
+    PageNotVerified,
+    /// A migration removes the old files before it writes `version`.
+    OldFilesRemovedEarly,
+}
+
+#[cfg(test)]
+thread_local! {
+    pub(super) static SEEDED: std::cell::Cell<Option<Bug>> = const { std::cell::Cell::new(None) };
+}
+
+/// Whether this bug is switched on.
+#[cfg(test)]
+pub(super) fn bug(which: Bug) -> bool {
+    SEEDED.get() == Some(which)
+}
+
+#[cfg(not(test))]
+#[inline(always)]
+pub(super) const fn bug(_: Bug) -> bool {
+    false
+}

@@ -60,6 +60,8 @@ fn expired_rows_give_their_space_back_without_a_request_and_others_stay() {
         engine.disk_bytes()
     );
 
+    drop(engine);
+    let engine = opened(&fs);
     engine.request_reclaim().unwrap();
     settle(&engine, LATE);
     let left = contents(&*engine.snapshot()).unwrap();

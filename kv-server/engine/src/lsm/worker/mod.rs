@@ -90,6 +90,8 @@ pub(super) struct Worker {
     reserve_retry: Retry,
     /// The last flush or commit failed for lack of space, or has kept failing.
     is_blocked: bool,
+    /// [`Files::floors`] are those of the committed marks.
+    has_floors: bool,
     steps: u64,
     /// What the last step has copied of an unfinished table.
     pub(super) copied: u64,
@@ -129,6 +131,7 @@ impl Worker {
             merge_retry: Retry::default(),
             reserve_retry: Retry::default(),
             is_blocked: false,
+            has_floors: false,
             steps: 0,
             copied: 0,
         };
@@ -171,6 +174,11 @@ impl Worker {
                 return Ok(Stepped::Worked);
             }
             return Ok(Stepped::Idle(earliest([save_at, space_at])));
+        }
+        if !self.has_floors && self.files.floor_of.get().is_some() {
+            self.has_floors = true;
+            (self.files.floors).store(self.floors_of(&self.manifest.contents.marks));
+            self.planner.runs_changed();
         }
         if self.save.is_none() && save_at.is_none() {
             save_at = self.start_save(now);
@@ -345,9 +353,7 @@ impl Worker {
         if !commit.replaced.is_empty() {
             self.hurry();
         }
-        if commit.saved.is_some() {
-            (self.files.floors).store(self.floors_of(&self.manifest.contents.marks));
-        }
+        self.has_floors &= commit.saved.is_none();
         self.reaper.tables.extend(commit.replaced);
         self.planner.runs_changed();
         // The commit of a merge step says nothing about a flush that has found no room.

@@ -11,7 +11,7 @@
 //! | `page`, `filter`, `table`, `output` | the format of tables; reading and writing them |
 //! | `tree`, `manifest`, `directory` | runs and extents; their commit; the open and the migration |
 //! | `memtable`, `view`, `cursor`, `notes`, `cache` | reads |
-//! | `worker`, `planner`, `copy`, `reaper`, `reserve` | background work |
+//! | `worker`, `planner`, `sample`, `pacing`, `copy`, `reaper`, `reserve` | background work |
 //!
 //! `docs/FORMAT.md` describes the files, and `docs/DURABILITY.md` what a crash or a failed call leaves.
 //!
@@ -29,6 +29,7 @@
 //! It verifies a page when it reads it, not at the open. It does not bound how long a snapshot is held: one keeps its memtables in memory and
 //! its tables on disk. A snapshot that outlives its engine removes no file, and fails once the next engine has removed its tables.
 
+mod bugs;
 mod cache;
 mod codec;
 mod copy;
@@ -47,6 +48,7 @@ mod memtable;
 mod notes;
 mod options;
 mod output;
+mod pacing;
 mod page;
 mod pairs;
 mod planner;
@@ -54,6 +56,7 @@ mod reaper;
 mod reserve;
 mod retries;
 mod run_cursor;
+mod sample;
 mod shared;
 mod table;
 #[cfg(test)]
@@ -65,6 +68,7 @@ mod worker;
 use std::ops::RangeInclusive;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
@@ -73,16 +77,19 @@ use bytes::Bytes;
 use raft_log::vfs::{RealFs, SharedVfs};
 use raft_log::{GroupId, Index};
 
+#[doc(hidden)]
+pub use self::memtable::Encoded;
 pub use self::options::{FlushObserver, LsmOptions};
 pub use self::reserve::RESERVE;
 
 use self::directory::{Claim, FORMAT};
 use self::files::{Files, lock};
-use self::memtable::Encoded;
+use self::pacing::Pacer;
 use self::shared::{Phase, SEALED_MAX, Shared, State, disk_full};
 use self::tree::{Extent, extents};
 use self::view::LsmSnapshot;
 use self::worker::{Stepped, Worker};
+use super::expiry::FloorOf;
 use super::{Engine, EngineBatch, EngineError, Mark, Patience, Snapshot, Trouble};
 
 /// How long a write is held back at most while the active memtable grows beyond its size.
@@ -170,6 +177,18 @@ impl LsmEngine {
         Ok(worker.step(&|| now)? == Stepped::Worked)
     }
 
+    /// Verifies the tables in which reads or merges have found damage, before or after a restart. Call it right after the open.
+    ///
+    /// The open itself accepts such tables, because a store that cannot be rebuilt can still serve its other keys.
+    ///
+    /// # Errors
+    ///
+    /// [`Trouble::Damage`] if such a table is still in use and still damaged, and IO errors. The engine keeps running.
+    pub fn verify_suspects(&self) -> Result<(), EngineError> {
+        let view = self.shared.view.load_full();
+        directory::verify_suspects(&self.shared.files, &view.base.runs)
+    }
+
     /// Waits until the worker has made progress, or for the time-out.
     fn wait<'a>(
         &'a self,
@@ -201,6 +220,7 @@ impl LsmEngine {
         mut state: MutexGuard<'a, State>,
         flushes: u64,
     ) -> Result<(), EngineError> {
+        state.awaited_flushes = state.awaited_flushes.max(flushes);
         while state.flushed_count < flushes {
             state.check()?;
             if state.is_closing_soon && state.is_stalled {
@@ -257,6 +277,7 @@ impl LsmEngine {
             // The thread has turned a panic into a failure of the engine.
             let _ = thread.join();
         }
+        self.shared.files.is_running.store(false, Relaxed);
     }
 }
 
@@ -271,6 +292,7 @@ fn load(
     let dir = &vfs.absolute(dir).map_err(files::failed("find", dir))?;
     let files = Files::new(vfs, dir.join(FORMAT.to_string()), options);
     let opened = directory::open(&files, dir, claim)?;
+    files.is_running.store(true, Relaxed);
     let shared = Arc::new(Shared::new(&files, &opened.manifest.contents));
     let worker = Worker::new(
         &shared,
@@ -290,12 +312,15 @@ fn load(
 fn work(shared: &Shared, mut worker: Worker) {
     let opened = Instant::now();
     let clock = || opened.elapsed();
+    let mut pacer = Pacer::default();
     let run = || {
         // An error has stopped the engine, and every caller gets it from there.
         while let Ok(stepped) = worker.step(&clock) {
             if let Stepped::Idle(until) = stepped {
                 let timeout = until.map_or(LONG_WAIT, |until| until.saturating_sub(clock()));
                 shared.files.signal.wait(timeout);
+            } else if let copied @ 1.. = std::mem::take(&mut worker.copied) {
+                pacer.pause(shared, copied);
             }
         }
         worker.clean_up();
@@ -313,9 +338,17 @@ impl Drop for LsmEngine {
 
 impl Engine for LsmEngine {
     fn write(&self, batch: EngineBatch) -> Result<(), EngineError> {
-        let encoded = Encoded::new(&batch.changes)?;
-        self.shared.add(&mut *self.admit()?, encoded, batch.mark);
+        self.write_encoded(Encoded::new(&batch.changes)?, batch.mark)
+    }
+
+    fn write_encoded(&self, changes: Encoded, mark: Option<Mark>) -> Result<(), EngineError> {
+        self.shared.add(&mut *self.admit()?, changes, mark);
         Ok(())
+    }
+
+    fn expire_by(&self, floor_of: FloorOf) -> bool {
+        self.shared.files.floor_of.get_or_init(|| floor_of);
+        true
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {

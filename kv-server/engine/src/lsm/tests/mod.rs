@@ -1,8 +1,10 @@
 //! The conformance suite, and what the engine's other tests share.
 
 mod behaviour;
+mod bugs;
 mod crash;
 mod damage;
+mod expiry;
 mod faults;
 mod migration;
 mod model;

@@ -16,15 +16,18 @@ use std::time::Duration;
 
 use self::merge::{Merging, Reclaim};
 use self::save::{Save, Saved};
+use super::bugs::{Bug, bug};
 use super::copy::Copier;
-use super::files::{Files, MANIFEST_SUFFIX, TABLE_SUFFIX};
+use super::files::{Files, MANIFEST_SUFFIX, TABLE_SUFFIX, remove};
 use super::manifest::{Contents, Manifest, Marks};
 use super::planner::{Planner, Turn};
 use super::reaper::Reaper;
 use super::reserve::Reserve;
 use super::retries::Retry;
 use super::shared::Shared;
-use super::tree::{Run, file_bytes, tables};
+use super::table::Table;
+use super::tree::{NamedTables, Run};
+use crate::expiry::Floors;
 use crate::{EngineError, Trouble};
 
 /// With a backlog of so many runs, a flush gets only every fourth step; with twice as many it waits for merges. That slows the writer down.
@@ -49,12 +52,16 @@ struct Commit {
     saved: Option<(Saved, Duration)>,
     /// The manifest file before the change.
     manifest: u64,
+    /// The tables that the change no longer names.
+    replaced: Vec<Arc<Table>>,
 }
 
 pub(super) struct Worker {
     shared: Arc<Shared>,
     files: Arc<Files>,
     manifest: Manifest,
+    /// The tables of the staged state, with the checkpoints.
+    named: NamedTables,
     /// The committed runs: the checkpoints, and those that readers see.
     checkpoints: Vec<Arc<Run>>,
     runs: Vec<Arc<Run>>,
@@ -83,7 +90,11 @@ pub(super) struct Worker {
     reserve_retry: Retry,
     /// The last flush or commit failed for lack of space, or has kept failing.
     is_blocked: bool,
+    /// [`Files::floors`] are those of the committed marks.
+    has_floors: bool,
     steps: u64,
+    /// What the last step has copied of an unfinished table.
+    pub(super) copied: u64,
 }
 
 impl Worker {
@@ -100,6 +111,7 @@ impl Worker {
             files: Arc::clone(&shared.files),
             checkpoints: Vec::new(),
             runs: manifest.contents.runs.clone(),
+            named: NamedTables::of(&manifest.contents.runs),
             manifest,
             saved_batches: 0,
             saved_at: Duration::ZERO,
@@ -119,7 +131,9 @@ impl Worker {
             merge_retry: Retry::default(),
             reserve_retry: Retry::default(),
             is_blocked: false,
+            has_floors: false,
             steps: 0,
+            copied: 0,
         };
         worker.report_space();
         worker
@@ -160,6 +174,11 @@ impl Worker {
                 return Ok(Stepped::Worked);
             }
             return Ok(Stepped::Idle(earliest([save_at, space_at])));
+        }
+        if !self.has_floors && self.files.floor_of.get().is_some() {
+            self.has_floors = true;
+            (self.files.floors).store(self.floors_of(&self.manifest.contents.marks));
+            self.planner.runs_changed();
         }
         if self.save.is_none() && save_at.is_none() {
             save_at = self.start_save(now);
@@ -258,28 +277,38 @@ impl Worker {
         marks: Marks,
         saved: Option<(Saved, Duration)>,
     ) -> Result<(), EngineError> {
-        let commit = Commit {
-            checkpoints: checkpoints.len(),
-            saved,
-            manifest: self.manifest.id(),
-        };
-        let runs = [checkpoints, runs].concat();
+        let (old, manifest) = (self.manifest.contents.runs.clone(), self.manifest.id());
+        let runs = [&checkpoints[..], &runs[..]].concat();
         self.manifest
             .stage(Contents { runs, marks }, &mut self.next_id)?;
-        self.commit = Some(commit);
+        self.commit = Some(Commit {
+            checkpoints: checkpoints.len(),
+            saved,
+            manifest,
+            replaced: self.named.update(&old, &self.manifest.contents.runs),
+        });
         Ok(())
+    }
+
+    /// Writes both blocks of `ROOT`, unless a seeded bug interferes.
+    fn write_root(&mut self) -> Result<(), EngineError> {
+        let mut replaced = self.commit.iter().flat_map(|commit| &commit.replaced);
+        if bug(Bug::RemovedAfterOneBlock) {
+            self.manifest.publish_block()?;
+            replaced.try_for_each(|table| remove(&*self.files.vfs, &table.path()))?;
+        } else if bug(Bug::DurableAfterOneBlock) && replaced.next().is_none() {
+            return self.manifest.publish_block();
+        }
+        self.manifest.publish()
     }
 
     /// Completes the staged commit, and shows it to readers. After a temporary failure the commit stays staged.
     fn publish(&mut self, clock: Clock<'_>) -> Result<(), EngineError> {
-        if let Err(error) = self.manifest.publish() {
+        if let Err(error) = self.write_root() {
             return self.save_failed(error, clock());
         }
         let commit = self.commit.take().expect("the caller has staged one");
         let contents = &self.manifest.contents;
-        let (mut replaced, kept) = (tables(&self.checkpoints), tables(&contents.runs));
-        replaced.append(&mut tables(&self.runs));
-        replaced.retain(|id, _| !kept.contains_key(id));
         if commit.manifest != self.manifest.id() {
             self.reaper
                 .paths
@@ -287,7 +316,9 @@ impl Worker {
         }
         let (checkpoints, runs) = contents.runs.split_at(commit.checkpoints);
         (self.checkpoints, self.runs) = (checkpoints.to_vec(), runs.to_vec());
-        let bytes = (file_bytes(runs), file_bytes(checkpoints));
+        // A checkpoint consists of whole tables, which no other run names.
+        let checkpoint_bytes: u64 = checkpoints.iter().map(|run| run.size.bytes).sum();
+        let bytes = (self.named.file_bytes - checkpoint_bytes, checkpoint_bytes);
 
         let mut state = self.shared.lock();
         (state.table_bytes, state.checkpoint_bytes) = bytes;
@@ -319,10 +350,11 @@ impl Worker {
         let is_waiting = !state.sealed.is_empty();
         drop((state, old));
 
-        if !replaced.is_empty() {
+        if !commit.replaced.is_empty() {
             self.hurry();
         }
-        self.reaper.tables.extend(replaced.into_values());
+        self.has_floors &= commit.saved.is_none();
+        self.reaper.tables.extend(commit.replaced);
         self.planner.runs_changed();
         // The commit of a merge step says nothing about a flush that has found no room.
         if commit.saved.is_some() || !is_waiting {
@@ -338,6 +370,11 @@ impl Worker {
         }
         self.keep_reserve();
         Ok(())
+    }
+
+    fn floors_of(&self, marks: &Marks) -> Arc<Floors> {
+        let floor_of = self.files.floor_of.get().copied();
+        Arc::new(Floors::of(marks.values(), floor_of))
     }
 
     fn discard(&mut self, copier: Option<Copier>) {

@@ -9,11 +9,12 @@ use std::time::Duration;
 
 use super::{Clock, Worker, earliest};
 use crate::EngineError;
+use crate::lsm::bugs::{Bug, bug};
 use crate::lsm::copy::{Copier, Progress, Tombstones};
 use crate::lsm::cursor::Cursor;
 use crate::lsm::manifest::Marks;
 use crate::lsm::shared::{CHECKPOINT_CHANGES, Sealed, State};
-use crate::lsm::tree::{Run, tables};
+use crate::lsm::tree::Run;
 
 /// A memtable is flushed at this age. Otherwise an idle store would keep deleted data, and checkpoints would pile up.
 const FLUSH_AGE: Duration = Duration::from_secs(20);
@@ -63,7 +64,9 @@ impl Worker {
                 return earliest([Some(since + FLUSH_AGE), checkpoint_at]);
             }
         }
-        let (memtable, since, tombstones, what) = match state.sealed.front() {
+        let skips_sealed = bug(Bug::CheckpointSkipsSealed) && state.wants_checkpoint;
+        let oldest = state.sealed.front().filter(|_| !skips_sealed);
+        let (memtable, since, tombstones, what) = match oldest {
             Some(sealed) if self.is_blocked && !self.checkpoints.is_empty() => {
                 let what = Saved::Flush {
                     sealed: Arc::clone(sealed),
@@ -92,15 +95,25 @@ impl Worker {
                 (state.unsaved, state.wants_checkpoint) = (0, false);
                 let memtable = state.active.memtable.clone();
                 let what = Saved::Checkpoint(memtable.batches, state.marks.clone());
-                (memtable, self.saved_batches, Tombstones::Keep, what)
+                let tombstones = match bug(Bug::CheckpointLosesTombstones) {
+                    true => Tombstones::Filter(self.runs.clone()),
+                    false => Tombstones::Keep,
+                };
+                (memtable, self.saved_batches, tombstones, what)
             }
             None => return None,
         };
         self.files.saved_view.store(state.view_number, Relaxed);
         drop(state);
         let cursor = Cursor::background(Some(&memtable.since(since)), &[], &[], None);
+        let mut copier = Copier::new(&self.files, cursor, tombstones, u64::MAX);
+        if let Saved::Flush { sealed, .. } = &what {
+            let mut marks = self.manifest.contents.marks.clone();
+            marks.extend(sealed.marks.clone());
+            copier.floors = self.floors_of(&marks);
+        }
         self.save = Some(Save {
-            copier: Copier::new(&self.files, cursor, tombstones, u64::MAX),
+            copier,
             what,
             begun: now,
         });
@@ -118,6 +131,7 @@ impl Worker {
     pub(super) fn step_save(&mut self, clock: Clock<'_>) -> Result<(), EngineError> {
         let save = self.save.as_mut().expect("the caller has checked");
         if matches!(save.copier.step(&mut self.next_id)?, Progress::Unfinished) {
+            self.copied = save.copier.step_bytes;
             return Ok(());
         }
         let run = Run::new(self.next_id, save.copier.output.finish()?);
@@ -141,7 +155,9 @@ impl Worker {
                 marks.extend(sealed.marks.clone());
                 if let Some((from, to)) = &sealed.dropped {
                     // The merge step may have copied rows of the interval.
-                    self.discard_merging();
+                    if !bug(Bug::MergeOutlivesDrop) {
+                        self.discard_merging();
+                    }
                     let left = runs
                         .iter()
                         .filter_map(|run| run.replace((from, to), &[]).transpose());
@@ -151,12 +167,11 @@ impl Worker {
         }
         self.stage(checkpoints, runs, marks, Some((what, begun)))?;
         // The dropped interval may cover a new table, which no state then names.
-        let named = tables(&self.manifest.contents.runs);
         let save = self.save.as_mut().expect("the caller has checked");
         save.copier
             .output
             .created
-            .retain(|id| !named.contains_key(id));
+            .retain(|id| !self.named.contains(*id));
         self.discard_save();
         self.publish(clock)
     }

@@ -105,6 +105,7 @@ impl Running {
             upkeep: Arc::new(Upkeep::start().expect("one more thread")),
             hasher: Arc::new(Hasher::new().expect("no thread yet")),
             events: Arc::new(Events::open(vfs, dir())),
+            is_read_only: false,
         };
         let beginning = GroupBootstrap {
             creation: identity.cluster,

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kv_server::engine::expiry::FloorOf;
 use kv_server::engine::lsm::{FlushObserver, LsmEngine, LsmOptions};
 use kv_server::engine::memory::MemoryEngine;
 use kv_server::engine::{Engine, EngineBatch, EngineError, Mark, Snapshot};
@@ -276,7 +277,7 @@ impl Engine for SimEngine {
         }
     }
 
-    fn expire_by(&self, floor_of: flotilla_engine::expiry::FloorOf) -> bool {
+    fn expire_by(&self, floor_of: FloorOf) -> bool {
         self.inner().expire_by(floor_of)
     }
 

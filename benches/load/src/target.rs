@@ -11,7 +11,7 @@ use tonic::transport::{Channel, Endpoint};
 use super::args::LoadArgs;
 use super::client::{self, Answer, CONNECT_TIMEOUT, Method, unreachable};
 use super::{http1, ranged};
-use flotilla_cli_common::endpoints::with_scheme;
+use flotilla_cli_common::endpoints::{check_scheme, with_scheme};
 use flotilla_cli_common::failure::{Failure, chain};
 use flotilla_cli_common::user::{Token, User, log_in};
 
@@ -45,7 +45,9 @@ fn parse(endpoint: &str) -> Result<(Api, String), Failure> {
     } else {
         (Api::Etcd, endpoint)
     };
-    Ok((api, with_scheme(address)))
+    let url = with_scheme(address);
+    check_scheme(&url)?;
+    Ok((api, url))
 }
 
 /// A server: one endpoint, or several members of a cluster.

@@ -41,6 +41,7 @@ fn every_client_command_accepts_the_same_endpoints_and_explains_bad_ones() {
         let advice = format!("nobody answers at http://{closed}; start a server");
         run(line, &[(ours, &closed), (etcdctl, &url)]).with(1, &advice);
         run(&format!("{line} --endpoint="), &[(ours, bare)]).with(2, "names no server");
+        run(line, &[(ours, &format!("ftp://{bare}"))]).with(2, "unknown scheme");
     }
     for line in [save.as_str(), "ranges list", "txn -k bank scan"] {
         run(line, &[(ours, &format!("{closed},{peer},{bare}"))]).with(0, "");

@@ -20,6 +20,16 @@ pub fn with_scheme(endpoint: &str) -> String {
     }
 }
 
+/// Fails for a URL whose scheme no server speaks, instead of treating it as plain HTTP.
+pub fn check_scheme(url: &str) -> Result<(), Failure> {
+    match url.split_once("://") {
+        Some(("http" | "https" | "unix" | "unixs", _)) => Ok(()),
+        _ => Err(Failure::Usage(format!(
+            "the endpoint {url:?} has an unknown scheme; expected http, https, unix or unixs"
+        ))),
+    }
+}
+
 fn items(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim).filter(|one| !one.is_empty())
 }
@@ -38,10 +48,12 @@ fn split(list: &str) -> Vec<String> {
 
 /// The URLs to use, given the values of `--endpoints`; at least one. Warns if `ETCDCTL_ENDPOINTS` names other servers.
 pub fn choose(flag: &[String]) -> Result<Vec<String>, Failure> {
-    Ok(split(&choose_list(flag)?))
+    let urls = split(&choose_list(flag)?);
+    urls.iter().try_for_each(|url| check_scheme(url))?;
+    Ok(urls)
 }
 
-/// As [`choose`], but returns the comma-separated list in the user's spelling.
+/// As [`choose`], but returns the comma-separated list in the user's spelling, and leaves the schemes unchecked.
 pub fn choose_list(flag: &[String]) -> Result<String, Failure> {
     let (origin, list) = match env::var(VARIABLE) {
         _ if !flag.is_empty() => ("--endpoints", flag.join(",")),

@@ -23,8 +23,11 @@ use super::store::{Process, Store};
 use super::workload::{BANK, SIDE, receipt_of};
 use super::world::World;
 
-/// The table of versions.
-const VERSIONS: u8 = 16;
+/// The table of the newest values, and that of all other versions.
+const LIVE: u8 = 21;
+const PAST: u8 = 22;
+/// The first byte of a live row that contains its value. Any other live row refers to a version in the table of the past.
+const INLINE: u8 = 0;
 /// Bytes of table, group and generation, with which each key of the engine begins.
 const PREFIX: usize = 13;
 
@@ -228,6 +231,21 @@ fn common_rows(
     Ok(common)
 }
 
+/// The timestamp of the version that a row stores, if it stores one.
+fn version_in((table, rest, value): &Row) -> Option<Timestamp> {
+    match (*table, &value[..]) {
+        (LIVE, [INLINE, record @ ..]) => {
+            let at = record.first_chunk().expect("a live row has a timestamp");
+            Some(Timestamp(u64::from_le_bytes(*at)))
+        }
+        (PAST, _) => {
+            let inverted = rest.last_chunk().expect("a version ends in its timestamp");
+            Some(Timestamp(!u64::from_be_bytes(*inverted)))
+        }
+        _ => None,
+    }
+}
+
 fn look(stores: &[Store]) -> Result<Effects, String> {
     let map = read_map(&stores[0]);
     for (group, Placed { row, .. }) in &map {
@@ -246,10 +264,8 @@ fn look(stores: &[Store]) -> Result<Effects, String> {
     let mut effects = Effects::new();
     let common = common_rows(stores, &map)?;
     let of_ranges = common.iter().filter(|(group, _)| **group != MAP_GROUP);
-    for (table, rest, _) in of_ranges.flat_map(|(_, (_, rows))| rows) {
-        if let Some(number) = receipt_of(user_key(rest)).filter(|_| *table == VERSIONS) {
-            let inverted = rest.last_chunk().expect("a version ends in its timestamp");
-            let at = Timestamp(!u64::from_be_bytes(*inverted));
+    for row in of_ranges.flat_map(|(_, (_, rows))| rows) {
+        if let Some((number, at)) = receipt_of(user_key(&row.1)).zip(version_in(row)) {
             effects.entry(number).or_default().push(at);
         }
     }

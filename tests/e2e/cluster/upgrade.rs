@@ -58,7 +58,7 @@ fn release_refuses_a_new_or_migrated_directory_by_its_format() {
 
         setup.program[0].clone_from(&old);
         let mut refusing = setup.spawn();
-        refusing.wait_for_line("format version 4, but this version of flotilla reads up to");
+        refusing.wait_for_line("format version 5, but this version of flotilla reads up to");
         assert!(!refusing.wait_exit().success(), "{refusing}");
         setup.program[0] = binary().to_owned();
         assert_eq!(run(&setup, 2).unwrap(), "1");

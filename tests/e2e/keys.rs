@@ -111,10 +111,20 @@ fn lines(count: usize, value: &str) -> String {
     (0..count).map(line).collect()
 }
 
-/// An export, whatever the order of the keyspace.
+const HEADER: &str = "{\"export\":\"begin\"}\n";
+
+/// The complete export of these lines.
+fn export_of(lines: &str) -> String {
+    let keys = lines.lines().count();
+    format!("{HEADER}{lines}{{\"export\":\"end\",\"keys\":{keys}}}\n")
+}
+
+/// The keys of an export, whatever the order of the keyspace.
 fn sorted_export(target: &Target) -> Vec<String> {
     let export = target.text(&["export"]);
-    let mut lines: Vec<_> = export.lines().map(str::to_owned).collect();
+    let keys = export.lines().filter(|line| line.starts_with("{\"key"));
+    let mut lines: Vec<_> = keys.map(str::to_owned).collect();
+    assert_eq!(export, export_of(&(lines.join("\n") + "\n")));
     lines.sort();
     lines
 }
@@ -199,11 +209,16 @@ fn refused_input_writes_nothing_and_accepted_input_fits_low_limits() {
     }
     target.fails(&["put", "a"], "", 2, "no value");
     target.fails(&["del", "--prefix", ""], "", 2, "--yes");
-    assert_eq!(target.text(&["export"]), "");
+    let unreachable = Target(vec![format!("--endpoints=127.0.0.1:{}", free_port())]);
+    let failed = String::from_utf8(unreachable.run(&["export"], b"").stdout).unwrap();
+    target.fails(&["import"], &failed, 3, "export again");
+    assert_eq!(target.text(&["export"]), export_of(""));
+    let imported = target.feed(&["import"], export_of("").as_bytes());
+    assert_eq!(imported, b"imported 0 keys\n");
 
     let imported = target.feed(&["import", "--leased=skip"], after(leased).as_bytes());
     assert_eq!(imported, b"imported 200 keys, and skipped 1 with a lease\n");
-    assert_eq!(target.text(&["export"]), lines(200, "v"));
+    assert_eq!(target.text(&["export"]), export_of(&lines(200, "v")));
     // The largest value is written first, and the last line of a key must win all the same.
     let long = "x".repeat(2_000);
     for (first, last) in [("short", &long[..]), (&long[..], "short")] {
@@ -263,14 +278,16 @@ fn export_that_is_overtaken_is_one_snapshot_or_fails() {
     let running = Running::start(&[]);
     let target = &running.target;
     // More than the pipe and the connection can buffer.
-    let all = lines(60, &"x".repeat(100_000));
+    let all = export_of(&lines(60, &"x".repeat(100_000)));
+    // The header does not show that the export has its snapshot, but a byte of the first key does.
+    let (start, rest) = all.split_at(HEADER.len() + 1);
     target.feed(&["import"], all.as_bytes());
     let paused = |command: &str| {
         let mut child = target.spawn(&[command]);
-        let mut first = [0];
+        let mut first = vec![0; start.len()];
         let output = child.stdout.as_mut().unwrap();
         output.read_exact(&mut first).unwrap();
-        assert_eq!(&first, b"{");
+        assert_eq!(first, start.as_bytes());
         child
     };
     let (overtaken, compacted) = (paused("export"), paused("export"));
@@ -278,9 +295,16 @@ fn export_that_is_overtaken_is_one_snapshot_or_fails() {
     drop(closed.stdout.take());
     assert_eq!(closed.wait().unwrap().code(), Some(1));
 
+    let mut killed = paused("export");
+    killed.kill().unwrap();
+    let written = String::from_utf8(killed.wait_with_output().unwrap().stdout).unwrap();
+    let written = format!("{start}{written}");
+    let (whole_lines, _) = written.rsplit_once('\n').unwrap();
+    target.fails(&["import"], whole_lines, 3, "no trailer");
+
     let client = running.client();
     let (_, revision) = client.put_at("many/0059", "new").unwrap();
-    assert!(overtaken.wait_with_output().unwrap().stdout == all.as_bytes()[1..]);
+    assert!(overtaken.wait_with_output().unwrap().stdout == rest.as_bytes());
     let done = client.run(async |channel| {
         let physical = true;
         let request = pb::CompactionRequest { revision, physical };
@@ -288,7 +312,7 @@ fn export_that_is_overtaken_is_one_snapshot_or_fails() {
     });
     done.unwrap();
     let output = compacted.wait_with_output().unwrap();
-    let written = format!("{{{}", String::from_utf8(output.stdout).unwrap());
+    let written = format!("{start}{}", String::from_utf8(output.stdout).unwrap());
     // The server may have read the last part before the compaction.
     if output.status.success() {
         assert!(written == all);

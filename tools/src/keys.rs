@@ -28,8 +28,8 @@ use crate::output::Output;
 use crate::text::escaped;
 use import::ImportArgs;
 use out::{Out, Progress, count_of_keys};
-use record::{INCOMPLETE, Record};
-use store::{Event, Store, Watch};
+use record::{HEADER, INCOMPLETE, Record, trailer};
+use store::{Event, Store, Visit, Watch};
 use target::{Access, TargetArgs};
 
 /// The exit code of `get` for a key that does not exist, so that scripts can tell it from a failure.
@@ -224,10 +224,12 @@ pub(crate) fn run(matches: &ArgMatches) -> Result<(), Failure> {
             output,
             target,
         } => {
-            let (store, prefix) = (target.open(flags, Access::Read)?, prefix_of(prefix));
+            let prefix = prefix_of(prefix);
+            let scan =
+                |visit: Visit<'_>| target.open(flags, Access::Read)?.scan_all(&prefix, visit);
             match output.filter(|path| path.as_os_str() != "-") {
-                Some(path) => export_to_file(&*store, &prefix, &path),
-                None => export(&*store, &prefix, &mut Out::stdout()).map(drop),
+                Some(path) => export_to_file(&scan, &path),
+                None => export(&scan, &mut Out::stdout()).map(drop),
             }
         }
         KeysCommand::Import { args, target } => {
@@ -298,13 +300,20 @@ fn watch(
     })
 }
 
+/// Opens a keyspace, and visits the keys of an export.
+type Scan<'a> = &'a dyn Fn(Visit<'_>) -> Result<(), Failure>;
+
 /// Returns the number of keys. A closed pipe is a failure here, because the reader has only a part of the snapshot.
-fn export(store: &dyn Store, prefix: &Bytes, out: &mut Out) -> Result<u64, Failure> {
+fn export(scan: Scan<'_>, out: &mut Out) -> Result<u64, Failure> {
+    // From here on, `import` notices if this process fails or is killed.
+    out.line(HEADER)?;
+    out.flush()?;
     let mut progress = Progress::beside(out, "exported");
-    let scanned = store.scan(prefix, &mut |record| {
+    let scanned = scan(&mut |record| {
         progress.add(1);
         out.line(&record.to_json())
     });
+    let scanned = scanned.and_then(|()| out.line(&trailer(progress.count())));
     if scanned.is_err() {
         // `import` refuses this line. If the output has failed too, the exit code remains.
         let _ = out.line(INCOMPLETE);
@@ -316,11 +325,11 @@ fn export(store: &dyn Store, prefix: &Bytes, out: &mut Out) -> Result<u64, Failu
     Ok(progress.count())
 }
 
-fn export_to_file(store: &dyn Store, prefix: &Bytes, path: &Path) -> Result<(), Failure> {
+fn export_to_file(scan: Scan<'_>, path: &Path) -> Result<(), Failure> {
     let failed = |error: io::Error| Failure::failed(path.display(), error);
     let output = Output::open(path).map_err(failed)?;
     let exported = (output.file.try_clone().map_err(failed))
-        .and_then(|file| export(store, prefix, &mut Out::file(file, path)));
+        .and_then(|file| export(scan, &mut Out::file(file, path)));
     match exported {
         Ok(count) => {
             output.finish().map_err(failed)?;

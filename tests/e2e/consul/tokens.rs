@@ -1,11 +1,14 @@
 //! A token reaches no further than its rules: not to rows of other services, and not to other datacenters.
 
+use std::fs;
 use std::net::UdpSocket;
+use std::process::Command;
 
 use flotilla_tests::process::PATIENCE;
 use serde_json::{Value, json};
 
 use super::{Alone, read, try_ask, write};
+use crate::binary;
 
 /// A server whose default token has one policy; `root` manages it.
 fn with_policy(rules: &str, datacenter: &str) -> Alone {
@@ -60,6 +63,32 @@ fn token_of_one_service_cannot_reach_another_by_its_id() {
         put(&format!("session/destroy/{}", "1".repeat(36)), json!({})),
         200
     );
+}
+
+#[test]
+fn token_that_hides_keys_fails_an_export_and_warns_in_a_listing() {
+    let server = with_policy(r#"key_prefix "open/" { policy = "read" }"#, "dc1");
+    for key in ["open/a", "secret/a"] {
+        let path = format!("/v1/kv/{key}?token=root");
+        assert_eq!(write(server.port, &path, &json!(1)), 200);
+    }
+    let file = server.dir.path().join("export");
+    fs::write(&file, "old").unwrap();
+    let run = |arguments: &[&str]| {
+        let mut command = Command::new(binary());
+        command.args(arguments).env_clear();
+        command.arg(format!("--consul-url=127.0.0.1:{}", server.port));
+        let output = command.output().unwrap();
+        let is_told = String::from_utf8_lossy(&output.stderr).contains("may not read some keys");
+        (output.status.code(), is_told)
+    };
+    let export = |prefix: &str| run(&["export", prefix, "-o", file.to_str().unwrap()]);
+    for prefix in ["", "secret/"] {
+        assert_eq!(export(prefix), (Some(1), true), "{prefix}");
+        assert_eq!(fs::read_to_string(&file).unwrap(), "old");
+    }
+    assert_eq!(run(&["ls"]), (Some(0), true));
+    assert_eq!(export("open/"), (Some(0), false));
 }
 
 /// Whether the DNS has an address for a name.

@@ -41,6 +41,13 @@ pub(super) struct Consul {
     pub(super) runtime: Runtime,
 }
 
+/// What a read does if the ACLs hide some of its keys.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Hidden {
+    Warn,
+    Fail,
+}
+
 /// The body of a response, read as it arrives.
 struct Body<'a> {
     consul: &'a Consul,
@@ -143,6 +150,7 @@ impl Consul {
         key: &[u8],
         query: &str,
         wait: Duration,
+        hidden: Hidden,
         visit: &mut dyn FnMut(Value) -> Result<(), Failure>,
     ) -> Result<u64, Failure> {
         let path = path_of(key, &format!("consistent{query}"));
@@ -151,6 +159,11 @@ impl Consul {
         let index = headers.get("x-consul-index");
         let index = index.and_then(|index| index.to_str().ok()?.parse::<u64>().ok());
         if wait.is_zero() && headers.contains_key("x-consul-results-filtered-by-acls") {
+            if hidden == Hidden::Fail {
+                return Err(self.failed(
+                    "the ACL token may not read some keys; use a token that may read all of them, or a narrower prefix",
+                ));
+            }
             note("warning: the ACL token may not read some keys, so they are left out");
         }
         match (response.status(), index) {
@@ -164,6 +177,23 @@ impl Consul {
             (StatusCode::TEMPORARY_REDIRECT, _) if wait.is_zero() => Ok(0),
             _ => Err(self.refused(response)),
         }
+    }
+
+    /// One response is one snapshot.
+    fn list(&self, prefix: &Bytes, hidden: Hidden, visit: Visit<'_>) -> Result<(), Failure> {
+        let read = self.read(prefix, "&recurse", Duration::ZERO, hidden, &mut |entry| {
+            let record = self.record(&entry)?;
+            // The API replaces bytes that are not UTF-8, so the name may not be the key's.
+            let name = String::from_utf8_lossy(&record.key);
+            if name.contains(char::REPLACEMENT_CHARACTER) && self.get(&record.key)?.is_none() {
+                return Err(Failure::Failed(format!(
+                    "the key {} is not valid UTF-8, so Consul's API cannot list it; stop the server and use --data-dir",
+                    escaped(&record.key)
+                )));
+            }
+            visit(record)
+        });
+        read.map(drop)
     }
 
     fn change(&self, method: Method, path: String, body: Bytes) -> Result<(), WriteError> {
@@ -198,7 +228,7 @@ impl Store for Consul {
 
     fn get(&self, key: &Bytes) -> Result<Option<Record>, Failure> {
         let mut found = None;
-        self.read(key, "", Duration::ZERO, &mut |entry| {
+        self.read(key, "", Duration::ZERO, Hidden::Warn, &mut |entry| {
             let key = key.clone();
             found = Some(Record {
                 key,
@@ -209,21 +239,12 @@ impl Store for Consul {
         Ok(found)
     }
 
-    /// One response is one snapshot.
     fn scan(&self, prefix: &Bytes, visit: Visit<'_>) -> Result<(), Failure> {
-        let read = self.read(prefix, "&recurse", Duration::ZERO, &mut |entry| {
-            let record = self.record(&entry)?;
-            // The API replaces bytes that are not UTF-8, so the name may not be the key's.
-            let name = String::from_utf8_lossy(&record.key);
-            if name.contains(char::REPLACEMENT_CHARACTER) && self.get(&record.key)?.is_none() {
-                return Err(Failure::Failed(format!(
-                    "the key {} is not valid UTF-8, so Consul's API cannot list it; stop the server and use --data-dir",
-                    escaped(&record.key)
-                )));
-            }
-            visit(record)
-        });
-        read.map(drop)
+        self.list(prefix, Hidden::Warn, visit)
+    }
+
+    fn scan_all(&self, prefix: &Bytes, visit: Visit<'_>) -> Result<(), Failure> {
+        self.list(prefix, Hidden::Fail, visit)
     }
 
     fn write(&self, records: &[Record]) -> Result<(), WriteError> {
@@ -249,7 +270,7 @@ impl Store for Consul {
             ("", "")
         };
         let mut count = 0;
-        self.read(key, list, Duration::ZERO, &mut |_| {
+        self.read(key, list, Duration::ZERO, Hidden::Warn, &mut |_| {
             count += 1;
             Ok(())
         })?;
@@ -274,7 +295,7 @@ impl Store for Consul {
                 None => (recurse.to_owned(), Duration::ZERO),
             };
             let (mut present, mut events) = (BTreeMap::new(), Vec::new());
-            let newest = self.read(&request.key, &query, wait, &mut |entry| {
+            let newest = self.read(&request.key, &query, wait, Hidden::Warn, &mut |entry| {
                 let record = self.record(&entry)?;
                 let revision = entry["ModifyIndex"].as_u64().unwrap_or(0);
                 present.insert(record.key.clone(), revision);

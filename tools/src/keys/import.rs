@@ -36,6 +36,9 @@ pub(super) struct ImportArgs {
     /// Accept output of etcdctl in which no key has a value
     #[arg(long)]
     allow_keys_only: bool,
+    /// Accept output of etcdctl that --limit has cut short
+    #[arg(long)]
+    allow_partial: bool,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -112,7 +115,11 @@ impl Spool {
         let file = tempfile::tempfile().map_err(spool_failed)?;
         let mut writer = BufWriter::new(&file);
         let (mut progress, mut skipped) = (Progress::new("checked", None), 0);
-        input::read(input, args.allow_keys_only, &mut |mut record| {
+        let allows = input::Allows {
+            keys_only: args.allow_keys_only,
+            partial: args.allow_partial,
+        };
+        input::read(input, allows, &mut |mut record| {
             match args.leased {
                 _ if record.lease.is_empty() => {}
                 Some(Leased::Permanent) => {}

@@ -9,7 +9,6 @@ use bytes::Bytes;
 use serde_json::{Map, Value};
 
 use super::json::each_element;
-use super::out::note;
 use super::record::{Record, from_base64, reason};
 use super::store::Visit;
 use crate::failure::Failure;
@@ -21,19 +20,22 @@ const LINE_BYTES_MAX: u64 = 96 << 20;
 /// The fields of etcdctl's object, any of which may come first.
 const ETCDCTL_FIELDS: [&str; 4] = ["\"header\"", "\"kvs\"", "\"count\"", "\"more\""];
 
+/// The incomplete output of etcdctl that the user accepts.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Allows {
+    pub(super) keys_only: bool,
+    pub(super) partial: bool,
+}
+
 /// Visits all keys of the input, each with its place. Messages do not name the input.
-pub(super) fn read(
-    input: &mut dyn Read,
-    allows_keys_only: bool,
-    visit: Visit<'_>,
-) -> Result<(), Failure> {
+pub(super) fn read(input: &mut dyn Read, allows: Allows, visit: Visit<'_>) -> Result<(), Failure> {
     let mut head = Vec::new();
     let read = Read::take(&mut *input, HEAD_BYTES).read_to_end(&mut head);
     read.map_err(unreadable)?;
     if let [0xff, 0xfe, rest @ ..] | [0xfe, 0xff, rest @ ..] = head.as_slice() {
         let mut units = BufReader::new(Read::chain(rest, input));
         let mut text = from_utf16(&mut units, head[0] == 0xfe).map_err(unreadable)?;
-        return self::read(&mut text, allows_keys_only, visit);
+        return self::read(&mut text, allows, visit);
     }
     let head = head.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&head);
     let mut input = BufReader::new(Cursor::new(head).chain(input));
@@ -43,7 +45,7 @@ pub(super) fn read(
     };
     match head.trim_ascii_start() {
         [b'[', ..] => read_document(&mut input, of_consul, visit).map(drop),
-        [b'{', rest @ ..] if is_etcdctl(rest) => read_etcdctl(&mut input, allows_keys_only, visit),
+        [b'{', rest @ ..] if is_etcdctl(rest) => read_etcdctl(&mut input, allows, visit),
         _ => read_lines(&mut input, visit),
     }
 }
@@ -95,7 +97,58 @@ fn accept(parsed: Result<Record, String>, place: String, visit: Visit<'_>) -> Re
     }
 }
 
+/// Checks that each export in the input has its header, all its keys and its trailer. Keys outside an export need neither.
+#[derive(Default)]
+struct Exports {
+    /// The keys since a header whose trailer has not been read.
+    open: Option<u64>,
+    has_lines: bool,
+}
+
+const NO_TRAILER: &str = "the export has no trailer, so it failed or was cut off; export again";
+
+impl Exports {
+    /// Returns the key of a line; none for a header or a trailer.
+    fn read(&mut self, json: &[u8]) -> Result<Option<Record>, String> {
+        self.has_lines = true;
+        let reason = match Record::from_json(json) {
+            Ok(record) => {
+                self.open = self.open.map(|keys| keys + 1);
+                return Ok(Some(record));
+            }
+            Err(reason) => reason,
+        };
+        let line: Value = serde_json::from_slice(json).unwrap_or_default();
+        let advice = "to import a filtered or edited export, remove its header and its trailer";
+        self.open = match (line["export"].as_str(), line["keys"].as_u64(), self.open) {
+            (Some("begin"), None, None) => Some(0),
+            (Some("begin"), None, Some(_)) => return Err(NO_TRAILER.to_owned()),
+            (Some("end"), Some(keys), Some(found)) if keys == found => None,
+            (Some("end"), Some(keys), Some(found)) => {
+                return Err(format!(
+                    "the trailer counts {keys} keys, but the export has {found}; {advice}"
+                ));
+            }
+            (Some("end"), Some(_), None) => {
+                return Err(format!("the export has no header; {advice}"));
+            }
+            _ => return Err(reason),
+        };
+        Ok(None)
+    }
+
+    fn end(&self) -> Result<(), Failure> {
+        let text = match (self.open, self.has_lines) {
+            (Some(_), _) => NO_TRAILER,
+            (None, false) => "it is empty, so the command that wrote it may have failed",
+            (None, true) => return Ok(()),
+        };
+        Err(Failure::Damaged(text.to_owned()))
+    }
+}
+
 fn read_lines(input: &mut dyn BufRead, visit: Visit<'_>) -> Result<(), Failure> {
+    let mut exports = Exports::default();
     let (mut line, mut number) = (Vec::new(), 0_u64);
     loop {
         line.clear();
@@ -105,12 +158,14 @@ fn read_lines(input: &mut dyn BufRead, visit: Visit<'_>) -> Result<(), Failure> 
         // Files that were concatenated have a mark at the start of each.
         let json = line.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&line);
         let parsed = match json.trim_ascii_end() {
-            _ if bytes == 0 => return Ok(()),
+            _ if bytes == 0 => return exports.end(),
             _ if bytes == LINE_BYTES_MAX => Err(format!("the line has {bytes} bytes or more")),
             [] => continue,
-            json => Record::from_json(json),
+            json => exports.read(json),
         };
-        accept(parsed, format!("line {number}"), visit)?;
+        if let Some(parsed) = parsed.transpose() {
+            accept(parsed, format!("line {number}"), visit)?;
+        }
     }
 }
 
@@ -149,11 +204,7 @@ fn read_document(
     each_element(&mut counted, &mut take, &invalid)
 }
 
-fn read_etcdctl(
-    input: &mut dyn Read,
-    allows_keys_only: bool,
-    visit: Visit<'_>,
-) -> Result<(), Failure> {
+fn read_etcdctl(input: &mut dyn Read, allows: Allows, visit: Visit<'_>) -> Result<(), Failure> {
     let (mut keys, mut has_values) = (0_u64, false);
     let others = read_document(input, of_etcdctl, &mut |record| {
         keys += 1;
@@ -166,14 +217,14 @@ fn read_etcdctl(
         return Err(Failure::Damaged(text.to_owned()));
     }
     // etcdctl omits an empty value, so the output of `--keys-only` would erase every value.
-    if keys > 0 && !has_values && !allows_keys_only {
+    if keys > 0 && !has_values && !allows.keys_only {
         let text = "no key has a value, as after `etcdctl get --keys-only`; to import empty values, pass --allow-keys-only";
         return Err(Failure::Usage(text.to_owned()));
     }
-    if others.get("more") == Some(&Value::Bool(true)) {
-        note(&format!(
-            "warning: etcdctl's --limit cut the input: it has {keys} of {count} keys"
-        ));
+    if others.get("more") == Some(&Value::Bool(true)) && !allows.partial {
+        return Err(Failure::Usage(format!(
+            "etcdctl's --limit cut it to {keys} of {count} keys; to import only these, pass --allow-partial"
+        )));
     }
     Ok(())
 }
@@ -235,6 +286,7 @@ fn of_etcdctl(entry: &Value) -> Result<Record, String> {
 
 #[cfg(test)]
 mod tests {
+    use super::super::record::{HEADER, trailer};
     use super::*;
 
     const LINES: &str = "{\"key\":\"a/\",\"value\":\"😀\"}\n\n{\"key\":\"b\",\"value\":\"\"}\n";
@@ -243,7 +295,7 @@ mod tests {
 
     fn parse(mut input: &[u8]) -> Result<Vec<Record>, Failure> {
         let mut records = Vec::new();
-        read(&mut input, false, &mut |record| {
+        read(&mut input, Allows::default(), &mut |record| {
             let place = String::new();
             records.push(Record { place, ..record });
             Ok(())
@@ -257,7 +309,12 @@ mod tests {
             Record::new("a/".into(), "😀".into()),
             Record::new("b".into(), Bytes::new()),
         ];
-        for text in [LINES, CONSUL, ETCDCTL] {
+        let exports = format!(
+            "{HEADER}\n{}\n{HEADER}\n{LINES}{}\n",
+            trailer(0),
+            trailer(2)
+        );
+        for text in [LINES, exports.as_str(), CONSUL, ETCDCTL] {
             let windows = format!("\u{feff}\r\n{}\r\n", text.replace('\n', "\r\n"));
             let units = || windows.encode_utf16();
             let forms: [Vec<u8>; 5] = [
@@ -295,6 +352,22 @@ mod tests {
             (after(r#"{"key":"","value":""}"#), "line 4: the key is"),
             (after(r#"{"key":"c","flags":0}"#), "line 4: unknown field"),
             (after(super::super::INCOMPLETE), "line 4: the export"),
+            (format!("{HEADER}\n"), NO_TRAILER),
+            (format!("{HEADER}\n{LINES}"), NO_TRAILER),
+            (
+                format!("{HEADER}\n{}", after(HEADER)),
+                "line 5: the export has no trailer",
+            ),
+            (
+                format!("{HEADER}\n{}", after(&trailer(3))),
+                "line 5: the trailer counts 3",
+            ),
+            (after(&trailer(2)), "line 4: the export has no header"),
+            ("\n".to_owned(), "it is empty"),
+            (
+                ETCDCTL.replace(":2}", ":3,\"more\":true}"),
+                "etcdctl's --limit",
+            ),
             (CONSUL.replace("null", "\"?\""), "line 3 (entry 2): "),
             (CONSUL.replace("\"flags\":0,", ""), "line 2 (entry 1): "),
             (CONSUL.replace("\n]\n", ""), "line 3: EOF"),

@@ -9,8 +9,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::text::one_line;
 
+/// The first line of an export.
+pub(super) const HEADER: &str = r#"{"export":"begin"}"#;
 /// The last line of an export that failed.
 pub(super) const INCOMPLETE: &str = r#"{"error":"the export failed here and is incomplete"}"#;
+
+/// The last line of a complete export.
+pub(super) fn trailer(keys: u64) -> String {
+    format!(r#"{{"export":"end","keys":{keys}}}"#)
+}
 
 /// A key of any kind of keyspace. `import` keeps its temporary copy of the input in the protobuf encoding.
 #[derive(Clone, PartialEq, prost::Message)]

@@ -96,6 +96,11 @@ pub(super) trait Store {
     /// Visits the keys with a prefix, all from one snapshot. Fails if that snapshot becomes unreadable.
     fn scan(&self, prefix: &Bytes, visit: Visit<'_>) -> Result<(), Failure>;
 
+    /// As [`Self::scan`], but fails instead of leaving out keys that the user may not read.
+    fn scan_all(&self, prefix: &Bytes, visit: Visit<'_>) -> Result<(), Failure> {
+        self.scan(prefix, visit)
+    }
+
     /// Writes distinct keys atomically, without leases.
     fn write(&self, records: &[Record]) -> Result<(), WriteError>;
 

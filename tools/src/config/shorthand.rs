@@ -8,7 +8,6 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use tempfile::TempDir;
 
 use super::layers::{Origin, Settings};
-use super::options::find;
 use super::reader::{Reader, items};
 
 const LISTEN_CLIENT: &str = "listen-client-urls";
@@ -40,6 +39,10 @@ pub(super) fn expand(settings: &mut Settings, choose: ChoosePort<'_>) -> Result<
             "--dev cannot be combined with --join: the cluster would lose a voter and its data when this server stops"
                 .to_owned(),
         );
+    }
+    if is_dev && read.initial_cluster("", &[])?.len() > 1 {
+        let expected = "a single member, because --dev deletes its data when it stops";
+        return Err(read.wrong("initial-cluster", expected));
     }
     let cause = [
         ("ports", client_port.is_some()),
@@ -134,7 +137,7 @@ pub(crate) fn temporary_directory(settings: &mut Settings) -> Result<Option<Temp
     if !read.flag("dev")? {
         return Ok(None);
     }
-    if find("data-dir").is_some_and(|opt| opt.default != read.settings.get("data-dir").value) {
+    if read.settings.get("data-dir").origin != Origin::Default {
         let expected = "no directory, because --dev uses a temporary one (omit --dev to keep data)";
         return Err(read.wrong("data-dir", expected));
     }
@@ -238,6 +241,7 @@ mod tests {
             "server --address 0.0.0.0",
             "server --address 10.0.0.1:2379",
             "server --dev --join a:1",
+            "server --dev --initial-cluster default=http://127.0.0.1:2380,b=http://127.0.0.1:2",
             "server --join a:1 --listen-peer-urls http://0.0.0.0:2380",
         ] {
             assert!(expanded(args).is_err(), "{args}");
@@ -245,7 +249,9 @@ mod tests {
         let settings = expanded("server --ports 10 --listen-client-urls http://127.0.0.1:20");
         assert_eq!(settings.unwrap().ignored[0].0, "ports");
         assert!(ServerConfig::new(&expanded("server --join no-port").unwrap()).is_err());
-        let mut settings = expanded("server --dev --data-dir kept").unwrap();
-        assert!(temporary_directory(&mut settings).is_err());
+        for dir in ["kept", "flotilla.data"] {
+            let mut settings = expanded(&format!("server --dev --data-dir {dir}")).unwrap();
+            assert!(temporary_directory(&mut settings).is_err(), "{dir}");
+        }
     }
 }

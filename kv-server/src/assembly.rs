@@ -27,7 +27,7 @@ use crate::locate::{self, LocateResponse};
 use crate::node::health::Monitor;
 use crate::node::{
     Front, GroupReplica, KeyspaceKind, Node, NodeConfig, NodeError, NodeOptions, NodeView,
-    Observers, Ranges, Serve, WantedKeyspace,
+    Observers, Ranges, Serve, WantedKeyspace, cluster_of,
 };
 use crate::pb::etcdserverpb::watch_server::WatchServer;
 use crate::server::{
@@ -487,7 +487,13 @@ fn serve(
         move || for_rules.gauges().proposals_failed,
     );
     serving.live = Some(Arc::clone(&live));
-    let located = locations(&setup.keyspaces, &listeners.keyspaces, consul.as_ref())?;
+    let located = locations(
+        node,
+        &addresses,
+        &setup.keyspaces,
+        &listeners.keyspaces,
+        consul.as_ref(),
+    )?;
     let locator = locate::method(located, Arc::clone(&node.keyspace.store), Arc::clone(&api));
     let handle = serve_extended(
         (listeners.calls, listeners.http),
@@ -714,19 +720,29 @@ fn serve_keyspaces(
     Ok(node.keep_keyspaces(wanted, serve, on_failure)?)
 }
 
-/// Where this member listens for each keyspace beside the default one.
+/// Where this member listens for each keyspace beside the default one, whose sockets have `addresses`.
 fn locations(
+    node: &Node,
+    addresses: &[SocketAddr],
     keyspaces: &[WantedKeyspace],
     listeners: &[Vec<Listener>],
     consul: Option<&Listening>,
 ) -> Result<BTreeMap<String, LocateResponse>, StartError> {
     let of_consul = consul.map(|(consul, sockets)| (true, consul.datacenters(), &sockets[..]));
     let kinds = of_consul.into_iter().chain([(false, keyspaces, listeners)]);
+    let (cluster, member) = (node.identity.cluster, node.identity.member);
+    let node_id = consul.map(|(consul, _)| consul.node_id(cluster, member));
     let mut located = BTreeMap::new();
     for (is_consul, keyspaces, listeners) in kinds {
         for (one, listeners) in keyspaces.iter().zip(listeners) {
-            let urls = advertised(&one.client_urls, &addresses_of(listeners)?);
-            located.insert(one.name.clone(), LocateResponse { is_consul, urls });
+            let location = LocateResponse {
+                is_consul,
+                urls: advertised(&one.client_urls, &addresses_of(listeners)?),
+                client_ports: addresses.iter().map(|at| u32::from(at.port())).collect(),
+                cluster_id: cluster_of(cluster, &one.name),
+                node_id: node_id.clone().unwrap_or_default(),
+            };
+            located.insert(one.name.clone(), location);
         }
     }
     Ok(located)

@@ -95,6 +95,14 @@ impl PreparedConsul {
         &self.setup.datacenters
     }
 
+    /// The node id that this member will have.
+    pub(crate) fn node_id(&self, cluster: u64, member: NodeId) -> String {
+        match self.setup.agent.id.as_str() {
+            "" => node_id(cluster, member),
+            id => id.to_owned(),
+        }
+    }
+
     /// The domain of Consul's DNS names.
     pub(crate) fn domain(&self) -> &str {
         let configured = self.files.configuration.domain.as_deref();

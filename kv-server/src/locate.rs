@@ -34,6 +34,15 @@ pub struct LocateResponse {
     /// The URLs on which this member listens for it; none if the member only replicates it.
     #[prost(string, repeated, tag = "2")]
     pub urls: Vec<String>,
+    /// The ports on which this member listens for the default keyspace. A client that used another port came through a tunnel.
+    #[prost(uint32, repeated, tag = "3")]
+    pub client_ports: Vec<u32>,
+    /// The cluster id in the responses of an etcd keyspace.
+    #[prost(uint64, tag = "4")]
+    pub cluster_id: u64,
+    /// The node id of this member in Consul's API.
+    #[prost(string, tag = "5")]
+    pub node_id: String,
 }
 
 /// `served` has the keyspaces that this member listens for, and `registry` is the default keyspace's store, which lists all.
@@ -52,7 +61,7 @@ pub(crate) fn method(
             KeyspaceKind::Etcd => Some(LocateResponse::default()),
             KeyspaceKind::Consul => Some(LocateResponse {
                 is_consul: true,
-                urls: Vec::new(),
+                ..LocateResponse::default()
             }),
             _ => None,
         };

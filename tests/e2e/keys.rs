@@ -322,3 +322,17 @@ fn export_that_is_overtaken_is_one_snapshot_or_fails() {
         target.fails(&["import"], &written, 3, "export again");
     }
 }
+
+#[test]
+fn default_keyspace_by_name_is_refused_at_the_listener_of_another() {
+    let url = format!("http://127.0.0.1:{}", free_port());
+    let running = Running::start(&[&format!("--keyspace=staging={url}")]);
+    let server = &running.server;
+    server.wait_for_line("keyspace=\"staging\" cluster_id");
+    let direct = Target(vec![format!("--endpoints={url}")]);
+    direct.text(&["put", "a", "1"]);
+    direct
+        .keyspace("default")
+        .fails(&["del", "a"], "", 2, "omit -k");
+    assert_eq!(running.target.keyspace("staging").text(&["get", "a"]), "1");
+}

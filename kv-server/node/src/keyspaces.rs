@@ -75,7 +75,8 @@ pub struct Front {
 pub type Serve = Box<dyn FnMut(&str, Front) -> Result<(), String> + Send>;
 
 /// The id of the cluster that a keyspace is to its clients: no two keyspaces have one in common.
-pub(super) fn cluster_of(cluster: u64, name: &str) -> u64 {
+#[must_use]
+pub fn cluster_of(cluster: u64, name: &str) -> u64 {
     let mut hasher = Sha256::new();
     hasher.update(&cluster.to_be_bytes());
     hasher.update(name.as_bytes());

@@ -112,6 +112,8 @@ pub use error::NodeError;
 pub use identity::{FORMAT_VERSION, Identity, IdentityError, random_id};
 pub use initial::{InitialCluster, InitialState};
 pub use keyspace::Keyspace;
+#[doc(hidden)]
+pub use keyspaces::cluster_of;
 pub use keyspaces::{Front, Serve, WantedKeyspace};
 pub use levels::Level;
 pub use options::NodeOptions;

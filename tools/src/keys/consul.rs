@@ -30,6 +30,8 @@ use crate::text::escaped;
 const WAIT: Duration = Duration::from_secs(30);
 /// Bytes of an error's text.
 const ERROR_BYTES_MAX: u64 = 4 << 10;
+/// Bytes of an agent's description of itself.
+const AGENT_BYTES_MAX: u64 = 1 << 20;
 
 pub(super) struct Consul {
     pub(super) uri: Uri,
@@ -142,6 +144,17 @@ impl Consul {
             _ => "",
         };
         self.failed(&format!("{status}: {}{advice}", escaped(text.trim_ascii())))
+    }
+
+    /// The id of the node that answers; none if it does not tell, for example because the token may not read it.
+    pub(super) fn node_id(&self) -> Result<Option<String>, Failure> {
+        let path = "/v1/agent/self?".to_owned();
+        let response = self.send(Method::GET, path, Bytes::new(), Duration::ZERO)?;
+        let mut json = Vec::new();
+        let read = (response.into_body().take(AGENT_BYTES_MAX)).read_to_end(&mut json);
+        read.map_err(|error| self.failed(&chain(&error)))?;
+        let agent: Value = serde_json::from_slice(&json).unwrap_or_default();
+        Ok(agent["Config"]["NodeID"].as_str().map(str::to_owned))
     }
 
     /// Visits the elements of a linearizable read, and returns its index.

@@ -14,6 +14,8 @@ use flotilla_client::{Client, ErrorKind, Options, pb};
 use http::uri::PathAndQuery;
 use http::{HeaderValue, Uri};
 use kv_server::locate::{self, LocateRequest, LocateResponse};
+use kv_server::pb::etcdserverpb::MemberListRequest;
+use kv_server::pb::etcdserverpb::cluster_client::ClusterClient;
 use multiraft::tls::is_protected;
 use tokio::runtime::Runtime;
 use tonic::client::Grpc;
@@ -96,7 +98,7 @@ impl TargetArgs {
         let name = self.keyspace.as_deref().filter(|name| {
             *name != DEFAULT || matches!(self.kind, Some(Kind::Consul | Kind::Ranged))
         });
-        let store = if let Some(dir) = &self.data_dir {
+        let store: Box<dyn Store> = if let Some(dir) = &self.data_dir {
             let connection = ConnectArgs::augment_args(Command::new("connection"));
             let ids = connection
                 .get_arguments()
@@ -107,7 +109,7 @@ impl TargetArgs {
             local::open(dir, name, self.kind, access)?
         } else if let Some(url) = &self.consul_url {
             refuse(flags, "user", "with --consul-url; use --consul-token")?;
-            self.consul(runtime()?, &with_scheme(url))?
+            Box::new(self.consul(runtime()?, &with_scheme(url))?)
         } else {
             self.remote(name)?
         };
@@ -122,11 +124,14 @@ impl TargetArgs {
         let mut connector = self.connect.open(Duration::from_secs(self.timeout))?;
         let connection = runtime.block_on(connector.connect())?;
         let Some(name) = name else {
+            if self.keyspace.is_some() {
+                runtime.block_on(check_default(&connection))?;
+            }
             return Ok(Box::new(Etcd::new(runtime, connector, connection)));
         };
         let located = match self.kind {
             Some(Kind::Ranged) => None,
-            _ => runtime.block_on(locate(&connection, name))?,
+            _ => runtime.block_on(locate(&connection, name))?.ok(),
         };
         let located = located.filter(|found| {
             (self.kind).is_none_or(|kind| found.is_consul == (kind == Kind::Consul))
@@ -146,12 +151,27 @@ impl TargetArgs {
             })),
             (Some(found), None) => {
                 let url = reachable(&connection.url, name, &found)?;
+                let elsewhere = Failure::Failed(format!(
+                    "from this machine, {url} does not lead to the keyspace {name} of {}; connect directly, with {}",
+                    connection.url,
+                    flags_of(&found).1
+                ));
                 if found.is_consul {
-                    return self.consul(runtime, &url);
+                    let consul = self.consul(runtime, &url)?;
+                    // A remote host may be a load balancer, behind which any member can answer.
+                    if is_local(&host_of(&connection.url))
+                        && consul.node_id()?.is_some_and(|id| id != found.node_id)
+                    {
+                        return Err(elsewhere);
+                    }
+                    return Ok(Box::new(consul));
                 }
                 connector.tls = self.connect.tls.open([&url])?;
                 connector.urls = vec![url];
                 let connection = runtime.block_on(connector.connect())?;
+                if runtime.block_on(cluster_id(&connection))? != found.cluster_id {
+                    return Err(elsewhere);
+                }
                 Ok(Box::new(Etcd::new(runtime, connector, connection)))
             }
             (None, None) => Err(Failure::Failed(format!(
@@ -162,7 +182,7 @@ impl TargetArgs {
         }
     }
 
-    fn consul(&self, runtime: Runtime, url: &String) -> Result<Box<dyn Store>, Failure> {
+    fn consul(&self, runtime: Runtime, url: &String) -> Result<Consul, Failure> {
         let is_http = |uri: &Uri| matches!(uri.scheme_str(), Some("http" | "https"));
         let uri = url.parse::<Uri>().ok();
         let Some(uri) = uri.filter(|uri| is_http(uri) && uri.path() == "/") else {
@@ -174,19 +194,51 @@ impl TargetArgs {
         let token = token.filter(|token| !token.is_empty());
         let token = token.map(HeaderValue::from_str).transpose();
         let invalid = |_| Failure::Usage("the Consul token has control characters".to_owned());
-        Ok(Box::new(Consul {
+        Ok(Consul {
             uri,
             datacenter: self.keyspace.clone(),
             token: token.map_err(invalid)?,
             tls: self.connect.tls.open([url])?,
             timeout: Duration::from_secs(self.timeout),
             runtime,
-        }))
+        })
     }
 }
 
-/// Asks for an etcd or Consul keyspace. Older servers, and the listeners of named keyspaces, know none.
-async fn locate(connection: &Connection, name: &str) -> Result<Option<LocateResponse>, Failure> {
+/// Why an endpoint does not locate a keyspace.
+#[derive(PartialEq, Eq)]
+enum Unlocated {
+    NoSuchKeyspace,
+    /// It is etcd, an older server, or the listener of a named keyspace.
+    Unsupported,
+}
+
+/// Fails unless the endpoint confirms that it serves the default keyspace.
+async fn check_default(connection: &Connection) -> Result<(), Failure> {
+    if locate(connection, DEFAULT).await? != Err(Unlocated::Unsupported) {
+        return Ok(());
+    }
+    Err(Failure::Usage(format!(
+        "{} may serve another keyspace than the default one; use a client URL of the default keyspace, or omit -k to use the endpoint's own",
+        connection.url
+    )))
+}
+
+async fn cluster_id(connection: &Connection) -> Result<u64, Failure> {
+    let mut client = ClusterClient::new(connection.caller());
+    let listed = client.member_list(MemberListRequest::default()).await;
+    let listed = listed.map_err(|status| connection.failed(&status))?;
+    Ok(listed
+        .into_inner()
+        .header
+        .map_or(0, |header| header.cluster_id))
+}
+
+/// Asks for an etcd or Consul keyspace.
+async fn locate(
+    connection: &Connection,
+    name: &str,
+) -> Result<Result<LocateResponse, Unlocated>, Failure> {
     let mut grpc = Grpc::new(connection.caller());
     let ready = grpc.ready().await;
     ready.map_err(|error| Failure::failed(&connection.url, error))?;
@@ -195,8 +247,9 @@ async fn locate(connection: &Connection, name: &str) -> Result<Option<LocateResp
     let path = PathAndQuery::from_static(locate::PATH);
     let codec = ProstCodec::<LocateRequest, LocateResponse>::default();
     match grpc.unary(request, path, codec).await {
-        Ok(response) => Ok(Some(response.into_inner())),
-        Err(status) if matches!(status.code(), Code::NotFound | Code::Unimplemented) => Ok(None),
+        Ok(response) => Ok(Ok(response.into_inner())),
+        Err(status) if status.code() == Code::NotFound => Ok(Err(Unlocated::NoSuchKeyspace)),
+        Err(status) if status.code() == Code::Unimplemented => Ok(Err(Unlocated::Unsupported)),
         Err(status) => Err(connection.failed(&status)),
     }
 }
@@ -235,13 +288,43 @@ fn host_of(url: &str) -> String {
     host.unwrap_or("127.0.0.1").to_owned()
 }
 
+fn address(host: &str) -> Option<IpAddr> {
+    host.trim_matches(['[', ']']).parse().ok()
+}
+
+fn is_local(host: &str) -> bool {
+    host == "localhost" || address(host).is_some_and(|ip| ip.is_loopback() || ip.is_unspecified())
+}
+
+/// Whether the endpoint is a port of this machine on which the member does not listen.
+fn is_tunnel(endpoint: &str, found: &LocateResponse) -> bool {
+    let uri = endpoint.parse::<Uri>().ok();
+    let Some(uri) = uri.filter(|_| endpoint.starts_with("http")) else {
+        return false;
+    };
+    let port = uri
+        .port_u16()
+        .unwrap_or(if is_protected(endpoint) { 443 } else { 80 });
+    is_local(&host_of(endpoint)) && !found.client_ports.contains(&u32::from(port))
+}
+
+/// The server's flag that serves a keyspace, and the flags that connect to it directly.
+fn flags_of(found: &LocateResponse) -> (&'static str, &'static str) {
+    match found.is_consul {
+        true => ("--consul", "--consul-url URL"),
+        false => ("--keyspace", "--endpoints URL and without -k"),
+    }
+}
+
 /// Chooses among the URLs on which the member at `endpoint` listens for a keyspace.
 fn reachable(endpoint: &str, name: &str, found: &LocateResponse) -> Result<String, Failure> {
-    let address = |host: &str| host.trim_matches(['[', ']']).parse::<IpAddr>().ok();
-    let is_local = |host: &str| {
-        host == "localhost"
-            || address(host).is_some_and(|ip| ip.is_loopback() || ip.is_unspecified())
-    };
+    let (server_flag, flag) = flags_of(found);
+    if !found.urls.is_empty() && is_tunnel(endpoint, found) {
+        return Err(Failure::Failed(format!(
+            "{endpoint} is a tunnel or a forwarded port, and the keyspace {name} has a listener of its own ({}); forward that too, and connect with {flag}",
+            found.urls.join(", ")
+        )));
+    }
     let member = host_of(endpoint);
     for url in &found.urls {
         let host = host_of(url);
@@ -257,10 +340,6 @@ fn reachable(endpoint: &str, name: &str, found: &LocateResponse) -> Result<Strin
             return Ok(url.clone());
         }
     }
-    let (server_flag, flag) = match found.is_consul {
-        true => ("--consul", "--consul-url URL"),
-        false => ("--keyspace", "--endpoints URL and without -k"),
-    };
     Err(Failure::Failed(match found.urls.join(", ") {
         urls if urls.is_empty() => format!(
             "{endpoint} replicates the keyspace {name} but does not serve it; use a member that was started with {server_flag} {name}=URL"
@@ -287,13 +366,23 @@ mod tests {
                 Some("http://[::1]:2"),
             ),
             ("http://a:1", "http://127.0.0.1:2", None),
+            ("http://127.0.0.1:9", "http://127.0.0.1:2", None),
+            ("http://localhost:9", "http://0.0.0.0:2", None),
+            ("http://[::1]", "http://10.0.0.1:2", None),
+            ("http://a:9", "http://0.0.0.0:2", Some("http://a:2")),
+            (
+                "unix:///run/socket",
+                "http://127.0.0.1:2",
+                Some("http://127.0.0.1:2"),
+            ),
             ("http://a:1", "unix:///run/socket", None),
             ("https://a:1", "http://10.0.0.1:2", None),
         ];
         for (endpoint, url, expected) in cases {
             let found = LocateResponse {
-                is_consul: false,
                 urls: vec![url.to_owned()],
+                client_ports: vec![1],
+                ..LocateResponse::default()
             };
             let chosen = reachable(endpoint, "name", &found).ok();
             assert_eq!(chosen.as_deref(), expected, "{endpoint} {url}");

@@ -336,3 +336,22 @@ fn default_keyspace_by_name_is_refused_at_the_listener_of_another() {
         .fails(&["del", "a"], "", 2, "omit -k");
     assert_eq!(running.target.keyspace("staging").text(&["get", "a"]), "1");
 }
+
+#[test]
+fn watch_whose_store_starts_again_empty_fails() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut setup = Setup::new(binary(), &dir.path().join("first"));
+    let target = Target(vec![format!("--endpoints={}", setup.url())]);
+    let server = setup.start();
+    target.text(&["put", "a", "1"]);
+    let mut watch = target.spawn(&["watch"]);
+    let mut notes = BufReader::new(watch.stderr.take().unwrap()).lines();
+    assert_eq!(notes.next().unwrap().unwrap(), "watching from revision 3");
+    server.kill_9();
+    setup.data_dir = dir.path().join("second");
+    let _server = setup.start();
+    let mut notes = notes.map(Result::unwrap);
+    let note = notes.find(|note| !note.starts_with("warning")).unwrap();
+    assert!(note.contains("went back from 2 to 1"), "{note}");
+    assert_eq!(watch.wait().unwrap().code(), Some(1));
+}

@@ -53,6 +53,10 @@ struct Position {
     revision: i64,
     /// Streams that were lost since the last progress.
     losses: u32,
+    /// The cluster that answered first.
+    cluster: Option<u64>,
+    /// The newest revision that the store is known to have had.
+    reached: i64,
 }
 
 impl Etcd {
@@ -149,6 +153,53 @@ impl Etcd {
         }
     }
 
+    /// Ends the watch if a new stream comes from a store that does not continue the history of the earlier ones.
+    async fn check_history(
+        &self,
+        watch: &Watch,
+        position: &mut Position,
+        header: pb::ResponseHeader,
+    ) -> Option<Ended> {
+        let replaced = |evidence: String| {
+            Some(Ended::Final(Err(Failure::Failed(format!(
+                "{evidence}, so the store was replaced or restored; read the keys again, and start a new watch"
+            )))))
+        };
+        let (first, cluster) = (
+            *position.cluster.get_or_insert(header.cluster_id),
+            header.cluster_id,
+        );
+        if first != cluster {
+            return replaced(format!(
+                "the cluster id changed from {first:x} to {cluster:x}"
+            ));
+        }
+        let reached = position.reached;
+        if header.revision >= reached {
+            return None;
+        }
+        // This member may only lag behind the previous one. A linearizable read does not.
+        let request = pb::RangeRequest {
+            key: span(&watch.key, watch.is_prefix).0,
+            count_only: true,
+            ..pb::RangeRequest::default()
+        };
+        let mut client = KvClient::new(self.caller());
+        let revision = match client.range(request).await {
+            Ok(response) => response
+                .into_inner()
+                .header
+                .map_or(0, |header| header.revision),
+            Err(status) => return Some(self.lost(&status)),
+        };
+        if revision >= reached {
+            return None;
+        }
+        replaced(format!(
+            "the revision went back from {reached} to {revision}"
+        ))
+    }
+
     /// Delivers the changes of one stream.
     async fn follow(&self, watch: &Watch, position: &mut Position, notify: Notify<'_>) -> Ended {
         let (key, range_end) = span(&watch.key, watch.is_prefix);
@@ -187,6 +238,14 @@ impl Etcd {
                 }
             };
             was_silent = false;
+            let header = response.header.unwrap_or_default();
+            if response.created
+                && !response.canceled
+                && let Some(ended) = self.check_history(watch, position, header).await
+            {
+                return ended;
+            }
+            position.reached = position.reached.max(header.revision);
             match deliver(response, position, notify) {
                 Ok(true) => {}
                 ended => return Ended::Final(ended.map(drop)),
@@ -360,6 +419,8 @@ impl Store for Etcd {
         let mut position = Position {
             revision: request.from_revision.unwrap_or(0),
             losses: 0,
+            cluster: None,
+            reached: 0,
         };
         loop {
             let followed = self.follow(request, &mut position, notify);

@@ -177,6 +177,29 @@ fn join_that_died_after_the_addition_keeps_the_quorum_and_continues() {
 }
 
 #[test]
+fn first_member_is_warned_without_join_and_starts_with_it_after_shrinking() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut first = setup(&dir, "a", &[LAX]);
+    let a = first.start();
+    put(&a);
+    let second = setup(&dir, "b", &[LAX, "--join", &first.url()]);
+    let mut b = second.start();
+    wait_for_voters(&first, 2);
+    a.kill_9();
+    let mut a = first.start();
+    a.wait_for_line("would start a new, empty cluster");
+
+    assert!(has_key(&a));
+    succeeds(&first, &["remove", "b"]);
+    b.wait_exit();
+    wait_for_voters(&first, 1);
+    a.terminate();
+    a.wait_exit();
+    first.flags.push(format!("--join={}", second.url()));
+    assert!(has_key(&first.start()));
+}
+
+#[test]
 fn join_that_cannot_succeed_leaves_the_cluster_unchanged() {
     let dir = tempfile::tempdir().unwrap();
     let first = setup(&dir, "a", &[]);
@@ -193,7 +216,10 @@ fn join_that_cannot_succeed_leaves_the_cluster_unchanged() {
     refused(&of_etcd, "is a data directory of etcd");
 
     setup(&dir, "used", &[]).start().kill_9();
-    refused(&setup(&dir, "used", &join), "standalone database");
+    let mut used = setup(&dir, "used", &join);
+    refused(&used, "remove --join to serve this data");
+    used.flags[1] = peer_url(&first);
+    refused(&used, "standalone database");
 
     let mut waiting = setup(&dir, "b", &["--join", &peer_url(&first)]).spawn();
     waiting.wait_for_line("is a peer URL, which cannot add members");
@@ -229,6 +255,8 @@ fn cluster_with_authentication_admits_only_what_root_adds() {
     refused(&second, "the cluster has authentication enabled");
     second.env = vec![("FLOTILLA_USER".to_owned(), "root:wrong".to_owned())];
     refused(&second, "authentication failed");
+    second.env[0].1 = "root".to_owned();
+    refused(&second, "has no password");
     second.env[0].1 = "root:top".to_owned();
     let _b = second.start();
 

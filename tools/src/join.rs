@@ -4,23 +4,26 @@
 //! out that it was added before. The node then gets its identity from a peer ([`NodeOptions::join`]), and the leader promotes it once it has
 //! caught up.
 //!
-//! This module stores nothing. After a crash it finds the added member again by its peer URLs, and once the directory has an identity it
-//! contacts nobody.
+//! This module stores nothing. After a crash it finds the added member again by its peer URLs, and once the directory belongs to a cluster
+//! of several members it contacts nobody.
 
 use std::net::IpAddr;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Command, FromArgMatches};
 use flotilla_cli_common::connect::{Connection, Connector, explain, runtime};
 use flotilla_cli_common::failure::Failure;
-use flotilla_cli_common::user::UserArgs;
-use kv_server::node::{Identity, InitialCluster, NodeConfig, NodeOptions};
+use flotilla_cli_common::user::{User, UserArgs};
+use kv_server::node::{
+    Identity, InitialCluster, InitialState, NodeConfig, NodeOptions, known_members,
+};
 use kv_server::pb::etcdserverpb::Member;
 use kv_server::urls::host_of;
 use multiraft::tls::ClientTls;
 use multiraft::transport::{ListedMember, ask_members};
-use raft_log::vfs::RealFs;
+use raft_log::vfs::{RealFs, SharedVfs};
 use tokio::runtime::Runtime;
 use tonic::{Code, Status};
 use tracing::{info, warn};
@@ -41,7 +44,7 @@ const ADD_ELSEWHERE: &str = "run `flotilla member add` as root, and use the --jo
 /// How the node starts.
 #[derive(Default)]
 pub(crate) struct Admission {
-    /// The URL for [`NodeOptions::join`]; none without `--join`.
+    /// The URL for [`NodeOptions::join`]; none without `--join`, and for a directory that is not new.
     through: Option<String>,
     /// The id of the member, if this process added it.
     added: Option<(u64, Connector)>,
@@ -86,28 +89,50 @@ pub(crate) fn admit(
     node: &mut NodeConfig,
     should_stop: &mut dyn FnMut() -> bool,
 ) -> Result<Option<Admission>, Failure> {
-    let Some(first) = config.join.first() else {
-        return Ok(Some(Admission::default()));
-    };
-    // The node reports an unreadable identity, and refuses the directory of a single-node server.
-    if !matches!(Identity::read(&RealFs::default(), &node.data_dir), Ok(None)) {
-        info!("the data directory is not new, so this member does not contact the URLs of --join");
-        return Ok(Some(Admission {
-            through: Some(first.clone()),
-            added: None,
-        }));
-    }
     let alone = InitialCluster::of_one(&node.name, &node.peer_urls);
+    let vfs: SharedVfs = Arc::new(RealFs::default());
+    // The node reports unreadable files.
+    let members = known_members(&vfs, &node.data_dir).ok();
+    if config.join.is_empty() {
+        let would_found = node.initial == alone && node.initial_state == InitialState::New;
+        if would_found && members.is_some_and(|members| members > 1) {
+            warn!(
+                "this member has peers, but would start a new, empty cluster if it lost its data directory; set --join to the client URLs of the other members"
+            );
+        }
+        return Ok(Some(Admission::default()));
+    }
+    match Identity::read(vfs.as_ref(), &node.data_dir) {
+        Ok(None) => {}
+        Ok(Some(_)) if members == Some(1) => {
+            check_no_other_cluster(config, node)?;
+            warn!(
+                "ignoring --join: the data directory holds a cluster of one member, and no other server answers; remove --join"
+            );
+            return Ok(Some(Admission::default()));
+        }
+        _ => {
+            info!(
+                "the data directory is not new, so this member does not contact the URLs of --join"
+            );
+            return Ok(Some(Admission::default()));
+        }
+    }
     if node.initial != alone {
         warn!("ignoring --initial-cluster, because --join is set");
         node.initial = alone;
     }
     let joiner = Joiner {
         node,
-        connector: connector(config)?,
+        connector: connector(config, user(config)?)?,
         runtime: runtime()?,
         started: Instant::now(),
     };
+    if joiner.connector.urls.is_empty() {
+        return Err(Failure::Usage(
+            "--join names only this server; name a running member, or omit --join to start a new cluster".to_owned(),
+        ));
+    }
     let mut reported = String::new();
     while !should_stop() {
         let reason = match joiner.attempt() {
@@ -130,17 +155,26 @@ pub(crate) fn admit(
     Ok(None)
 }
 
-/// Leaves out this server's own URLs, so that all members can have the same list.
-fn connector(config: &ServerConfig) -> Result<Connector, Failure> {
-    let mut urls = config.join.clone();
-    urls.retain(|url| {
-        !config.advertise_client_urls.contains(url) && !config.peer_urls.contains(url)
-    });
-    if urls.is_empty() {
-        return Err(Failure::Usage(
-            "--join names only this server; name a running member, or omit --join to start a new cluster".to_owned(),
-        ));
-    }
+/// A member that is alone may have shrunk or been restored. But if a server answers at `--join`, that is another cluster, and clients would
+/// take this member for a part of it.
+fn check_no_other_cluster(config: &ServerConfig, node: &NodeConfig) -> Result<(), Failure> {
+    let connector = connector(config, None)?;
+    let is_peer = |url: &String| ask_members(url, node.peer_tls.as_ref(), CONNECT_TIMEOUT).is_ok();
+    let url = match runtime()?.block_on(connector.connect()) {
+        Ok(connection) => Some(connection.url),
+        Err(_) => connector.urls.into_iter().find(is_peer),
+    };
+    url.map_or(Ok(()), |url| {
+        Err(Failure::Usage(format!(
+            "{} holds a standalone database, which cannot be merged with the cluster at {url}; remove --join to serve this data, or keep the \
+             directory and join with another --data-dir",
+            node.data_dir.display()
+        )))
+    })
+}
+
+/// The user who adds this server. A server never prompts: in the background, that would stop it.
+fn user(config: &ServerConfig) -> Result<Option<User>, Failure> {
     // Without arguments, the user flags come from their environment variables.
     let user = UserArgs::augment_args(Command::new("server"))
         .try_get_matches_from(["server"])
@@ -149,15 +183,33 @@ fn connector(config: &ServerConfig) -> Result<Connector, Failure> {
             Failure::Usage(
                 "--join: FLOTILLA_PASSWORD needs FLOTILLA_USER, and both must be UTF-8".to_owned(),
             )
-        })?
-        .user()?;
-    let tls = config.join_tls.clone();
-    if user.is_some() && tls.as_ref().is_some_and(|tls| tls.skip_verification) {
+        })?;
+    if user.lacks_password() {
+        return Err(Failure::Usage(
+            "--join: FLOTILLA_USER has no password; set it to NAME:PASSWORD, or set FLOTILLA_PASSWORD".to_owned(),
+        ));
+    }
+    let user = user.user()?;
+    if user.is_some()
+        && config
+            .join_tls
+            .as_ref()
+            .is_some_and(|tls| tls.skip_verification)
+    {
         return Err(Failure::Usage(format!(
             "--join: with --auto-tls the server cannot be verified, so it must not get the password of FLOTILLA_USER; unset the variable, {ADD_ELSEWHERE}"
         )));
     }
-    let tls = tls.map(ClientTls::open).transpose();
+    Ok(user)
+}
+
+/// Leaves out this server's own URLs, so that all members can have the same list.
+fn connector(config: &ServerConfig, user: Option<User>) -> Result<Connector, Failure> {
+    let mut urls = config.join.clone();
+    urls.retain(|url| {
+        !config.advertise_client_urls.contains(url) && !config.peer_urls.contains(url)
+    });
+    let tls = config.join_tls.clone().map(ClientTls::open).transpose();
     Ok(Connector {
         urls,
         tls: tls.map_err(|error| Failure::failed("--join: setting up TLS", error))?,

@@ -43,7 +43,7 @@ pub(super) fn identify(
             };
             if joins.is_some() && peers.creation().is_none() && peers.ids().len() == 1 {
                 return Err(NodeError::Initial(format!(
-                    "{} already contains a standalone database, so it cannot join a cluster; use an empty directory, or start without joining",
+                    "{} already contains a standalone database, so it cannot join a cluster; open it without `join`, or keep it and join with another directory",
                     dir.display()
                 )));
             }

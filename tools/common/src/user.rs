@@ -88,6 +88,12 @@ impl Interceptor for Token {
 }
 
 impl UserArgs {
+    /// Whether [`Self::user`] would prompt for the password.
+    pub fn lacks_password(&self) -> bool {
+        let is_name_only = |Secret(text): &Secret| !text.contains(':');
+        self.password.is_none() && self.user.as_ref().is_some_and(is_name_only)
+    }
+
     /// The user, if one is named; asks for the password if none is given.
     pub fn user(&self) -> Result<Option<User>, Failure> {
         let Some(Secret(text)) = &self.user else {

@@ -139,7 +139,10 @@ fn member_that_lost_its_disk_is_refused_until_it_is_replaced() {
     assert_eq!(listed(&first, "id"), before);
     let taken = member(&first, &["replace", "c", "--peer-urls", &peer_url(&second)]);
     assert_eq!(taken.status.code(), Some(2), "{taken:?}");
-    assert_eq!(member(&first, &["replace", "a"]).status.code(), Some(2));
+    for running in ["a", "b"] {
+        let output = member(&first, &["replace", running]);
+        assert_eq!(output.status.code(), Some(2), "{output:?}");
+    }
     assert_eq!(listed(&first, "id"), before);
 
     let replaced = succeeds(&first, &["replace", "c"]);

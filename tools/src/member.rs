@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
-use flotilla_cli_common::connect::{ConnectArgs, Connection, explain, runtime};
+use flotilla_cli_common::connect::{ConnectArgs, Connection, Connector, explain, runtime};
 use flotilla_cli_common::endpoints::with_scheme;
 use flotilla_cli_common::failure::{Failure, print, warn};
 use flotilla_cli_common::members::{self, name_of, resolve};
@@ -16,6 +16,7 @@ use flotilla_cli_common::text::one_line;
 use kv_server::pb::etcdserverpb::maintenance_client::MaintenanceClient;
 use kv_server::pb::etcdserverpb::{Member, StatusRequest};
 use kv_server::urls::{host_of, is_url};
+use multiraft::tls::is_protected;
 use serde_json::{Value, json};
 use tonic::Code;
 
@@ -24,6 +25,8 @@ use calls::{Change, same_urls, temporary_refusal};
 /// How long a refused change is retried. The leader counts a member as healthy after five seconds.
 const RETRY_MAX: Duration = Duration::from_secs(15);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// How long `replace` waits for the old member to answer at each of its client URLs.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The flags of `flotilla member`.
 #[derive(Args, Debug)]
@@ -131,7 +134,7 @@ pub(crate) fn run(args: &MemberArgs) -> Result<(), Failure> {
     let connector = server.connect.open(Duration::from_secs(server.timeout))?;
     let report = runtime()?.block_on(async {
         let connection = connector.connect().await?;
-        execute(&connection, &args.action).await
+        execute(&connector, &connection, &args.action).await
     })?;
     print(&match server.json {
         true => format!("{}\n", report.json),
@@ -139,7 +142,11 @@ pub(crate) fn run(args: &MemberArgs) -> Result<(), Failure> {
     })
 }
 
-async fn execute(connection: &Connection, action: &Action) -> Result<Report, Failure> {
+async fn execute(
+    connector: &Connector,
+    connection: &Connection,
+    action: &Action,
+) -> Result<Report, Failure> {
     let all = match action {
         Action::List { .. } => members::list(connection).await?,
         _ => calls::current(connection).await.map_err(|status| {
@@ -161,7 +168,16 @@ async fn execute(connection: &Connection, action: &Action) -> Result<Report, Fai
         } => return add(connection, all, name, peer_urls, *learner).await,
         Action::Replace {
             member, peer_urls, ..
-        } => return replace(connection, &all, resolve(&all, member)?, peer_urls).await,
+        } => {
+            return replace(
+                connector,
+                connection,
+                &all,
+                resolve(&all, member)?,
+                peer_urls,
+            )
+            .await;
+        }
         Action::Remove { member, .. } => {
             let member = resolve(&all, member)?;
             if all.len() == 1 {
@@ -255,6 +271,7 @@ async fn add(
 
 /// Removes first, because an additional voter would raise the majority while the old member is down.
 async fn replace(
+    connector: &Connector,
     connection: &Connection,
     all: &[Member],
     old: &Member,
@@ -268,15 +285,10 @@ async fn replace(
         return Err(only_member(old));
     }
     check_urls_are_free(all, peer_urls, Some(old.id))?;
-    let mut client = MaintenanceClient::new(connection.caller());
-    let status = client.status(StatusRequest {}).await;
-    let status = status.map_err(|status| connection.failed(&status))?;
-    // It would exit after its removal, and could not add its successor.
-    if status.into_inner().header.map(|header| header.member_id) == Some(old.id) {
+    if let Some(url) = running_at(connector, connection, old).await? {
         return Err(Failure::Usage(format!(
-            "{} is running at {}; stop it, and name another member in --endpoints",
-            label(old),
-            connection.url
+            "{} is running at {url}; to replace it, stop it first, and name another member in --endpoints",
+            label(old)
         )));
     }
     apply(connection, &Change::Remove(old.id)).await?;
@@ -302,6 +314,42 @@ async fn replace(
     report.text = format!("removed {}\n{}", label(old), report.text);
     report.json["removed"] = to_json(old);
     Ok(report)
+}
+
+/// The endpoint or client URL at which this member answers, if it does.
+async fn running_at(
+    connector: &Connector,
+    connection: &Connection,
+    member: &Member,
+) -> Result<Option<String>, Failure> {
+    if member_id(connection).await? == member.id {
+        return Ok(Some(connection.url.clone()));
+    }
+    for url in &member.client_ur_ls {
+        let mut probe = connector.clone();
+        probe.urls = vec![url.clone()];
+        probe.timeout = connector.timeout.min(PROBE_TIMEOUT);
+        // A password must not leave TLS unasked.
+        if is_protected(&connection.url) && !is_protected(url) {
+            probe.user = None;
+        }
+        if let Ok(other) = probe.connect().await
+            && member_id(&other).await.is_ok_and(|id| id == member.id)
+        {
+            return Ok(Some(other.url));
+        }
+    }
+    Ok(None)
+}
+
+async fn member_id(connection: &Connection) -> Result<u64, Failure> {
+    let mut client = MaintenanceClient::new(connection.caller());
+    let status = client.status(StatusRequest {}).await;
+    let status = status.map_err(|status| connection.failed(&status))?;
+    Ok(status
+        .into_inner()
+        .header
+        .map_or(0, |header| header.member_id))
 }
 
 fn only_member(member: &Member) -> Failure {

@@ -135,8 +135,9 @@ impl Db {
     /// A table: all keys that begin with `name/`. A transaction uses tables through [`Txn::table`], and a batch through [`Table::key`]
     /// and [`Table::value`].
     ///
-    /// Any name is accepted. Iterating over `jobs` skips the rows of `jobs/failed`, unless their keys are also valid keys of `jobs`. They can
-    /// be if its key type starts with `String`; then use a name such as `jobs.failed`.
+    /// Any name is accepted, but the rows of `jobs/failed` lie inside the table `jobs`, so prefer a name such as `jobs.failed`.
+    /// [`Table::iter`] returns an error for each row whose key is not of the table's type. [`Table::range`] and transactions skip such a row
+    /// if its key has another `/`.
     ///
     /// ```
     /// # let dir = tempfile::tempdir().unwrap();
@@ -210,12 +211,17 @@ impl<K: Key, V: Serialize + DeserializeOwned> Table<K, V> {
         self.db.delete(self.key(key))
     }
 
-    /// All of it, in the order of the keys, as of this moment.
+    /// All of it, in the order of the keys, as of this moment. A row whose key is not a `K` gives [`ErrorKind::Invalid`].
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = Result<(K, V)>> + Send + use<'_, K, V> {
-        self.range(..)
+        self.db.range(prefix(&self.prefix)).map(|entry| {
+            let entry = entry?;
+            let row = self.row(&entry)?;
+            row.ok_or_else(|| invalid_key(&entry))
+        })
     }
 
-    /// The rows of a range of keys, in their order, as of this moment.
+    /// The rows of a range of keys, in their order, as of this moment. Unlike [`Table::iter`], it skips a row whose key is not a `K` and has
+    /// another `/`, such as a row of `jobs/failed` in `jobs`.
     ///
     /// ```
     /// let squares = flotilla::Db::temporary()?.table::<u64, u64>("squares");
@@ -232,7 +238,7 @@ impl<K: Key, V: Serialize + DeserializeOwned> Table<K, V> {
     ) -> impl DoubleEndedIterator<Item = Result<(K, V)>> + Send + use<K, V, R> {
         let table = self.clone();
         let entries = self.db.range(self.keys(&keys));
-        entries.filter_map(move |entry| table.row(entry).transpose())
+        entries.filter_map(move |entry| entry.and_then(|entry| table.row(&entry)).transpose())
     }
 
     fn keys(&self, keys: &impl RangeBounds<K>) -> Keys {
@@ -246,18 +252,13 @@ impl<K: Key, V: Serialize + DeserializeOwned> Table<K, V> {
     }
 
     /// None for a row of a table whose name continues this one's, such as `jobs/failed` for `jobs`.
-    fn row(&self, entry: Result<Entry>) -> Result<Option<(K, V)>> {
-        let entry = entry?;
+    fn row(&self, entry: &Entry) -> Result<Option<(K, V)>> {
         let stored = &entry.key[self.prefix.len()..];
         let mut rest = stored;
         match K::read(&mut rest, true).filter(|_| rest.is_empty()) {
             Some(key) => Ok(Some((key, self.read(&entry.value)?))),
             None if stored.contains(&b'/') => Ok(None),
-            None => {
-                let key = entry.key.escape_ascii();
-                let text = format!("{key} is not a valid key for this table");
-                Err(Error::new(ErrorKind::Invalid, text))
-            }
+            None => Err(invalid_key(entry)),
         }
     }
 
@@ -269,6 +270,12 @@ impl<K: Key, V: Serialize + DeserializeOwned> Table<K, V> {
         let text = format!("invalid value for {}: {error}", self.prefix.escape_ascii());
         Error::new(ErrorKind::Invalid, text)
     }
+}
+
+fn invalid_key(entry: &Entry) -> Error {
+    let key = entry.key.escape_ascii();
+    let text = format!("{key} is not a valid key for this table");
+    Error::new(ErrorKind::Invalid, text)
 }
 
 impl Txn {
@@ -337,7 +344,7 @@ impl<K: Key, V: Serialize + DeserializeOwned> TxnTable<'_, K, V> {
         Ok(())
     }
 
-    /// All rows, in the order of the keys.
+    /// All rows, in the order of the keys. It skips the same rows as [`Table::range`].
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = Result<(K, V)>> + Send + use<K, V> {
         self.range(..)
     }
@@ -350,7 +357,7 @@ impl<K: Key, V: Serialize + DeserializeOwned> TxnTable<'_, K, V> {
         let (table, refusal) = (self.table.clone(), self.check().err());
         let entries = refusal.is_none().then(|| self.txn.range(table.keys(&keys)));
         let entries = entries.into_iter().flatten().chain(refusal.map(Err));
-        entries.filter_map(move |entry| table.row(entry).transpose())
+        entries.filter_map(move |entry| entry.and_then(|entry| table.row(&entry)).transpose())
     }
 
     fn check(&self) -> Result<()> {

@@ -22,7 +22,12 @@ fn range_has_only_rows_of_its_table_in_key_order() {
             .try_for_each(|id| txn.table(&jobs).put(id, &true))
     })
     .unwrap();
-    assert_eq!(keys(jobs.iter()), [-3, 0, 9, 10]);
+    assert_eq!(keys(jobs.range(..)), [-3, 0, 9, 10]);
+    assert_eq!(
+        keys(db.begin().unwrap().table(&jobs).iter()),
+        [-3, 0, 9, 10]
+    );
+    assert_eq!(jobs.iter().filter(Result::is_err).count(), 2);
     assert_eq!(keys(jobs.range(..9).rev()), [0, -3]);
     assert_eq!(keys(jobs.range(0..=9)), [0, 9]);
     assert_eq!(keys(jobs.range((Excluded(0), Unbounded))), [9, 10]);
@@ -31,7 +36,7 @@ fn range_has_only_rows_of_its_table_in_key_order() {
     assert_eq!(jobs.key(&9), "jobs/00000000000000000009");
 
     db.put("jobs/stray", "true").unwrap();
-    let error = jobs.iter().next_back().unwrap().unwrap_err();
+    let error = jobs.range(..).next_back().unwrap().unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Invalid);
 }
 

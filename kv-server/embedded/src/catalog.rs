@@ -37,8 +37,8 @@ pub struct KeyspaceInfo {
 }
 
 impl Db {
-    /// Lists the keyspaces of all kinds, sorted by name. It omits a named etcd keyspace that has no keys and whose whole history is
-    /// compacted, as after [`Db::drop_keyspace`].
+    /// Lists the keyspaces of all kinds, sorted by name. It omits a named etcd keyspace that has no keys, no leases and
+    /// no history, as after [`Db::drop_keyspace`].
     ///
     /// ```
     /// let db = flotilla::Db::temporary()?;
@@ -51,6 +51,16 @@ impl Db {
     /// # Errors
     /// As for [`Db::get`].
     pub fn keyspaces(&self) -> Result<Vec<KeyspaceInfo>> {
+        self.list_keyspaces(false)
+    }
+
+    /// As [`Db::keyspaces`], with every keyspace that a server can serve. An empty one may look dropped and still be in use.
+    #[doc(hidden)]
+    pub fn all_keyspaces(&self) -> Result<Vec<KeyspaceInfo>> {
+        self.list_keyspaces(true)
+    }
+
+    fn list_keyspaces(&self, includes_dropped: bool) -> Result<Vec<KeyspaceInfo>> {
         let first = self.first();
         first.fresh()?;
         let shared = self.with_ranges()?;
@@ -62,6 +72,7 @@ impl Db {
         add(DEFAULT, KeyspaceKind::Etcd);
         for (name, known) in first.store().keyspaces().iter() {
             match known.kind() {
+                Registered::Etcd if includes_dropped => add(name, KeyspaceKind::Etcd),
                 Registered::Etcd => {
                     let group = group_of(known);
                     if let Some(store) = shared.with_node(|node| Ok(node.store_of(group)))? {
@@ -84,7 +95,7 @@ impl Db {
     }
 
     /// Drops a keyspace of [`Db::keyspace`]: deletes all keys atomically, then revokes its leases and compacts its whole history. Returns
-    /// whether the keyspace existed. After a crash or an error, call it again.
+    /// whether [`Db::keyspaces`] listed it. After a crash or an error, call it again.
     ///
     /// The name stays reserved for an etcd keyspace, and keeps its revision number, users and roles. Handles of the keyspace stay valid, and
     /// the next write through any of them makes it appear in [`Db::keyspaces`] again.
@@ -159,5 +170,6 @@ impl Db {
 
 fn is_dropped(store: &Store) -> Result<bool> {
     let now = store.snapshot(None)?;
-    Ok(store.compact_revision() >= now.revision() && now.range(&[], None).next().is_none())
+    let is_empty = now.range(&[], None).next().is_none() && store.leases().is_empty();
+    Ok(is_empty && store.compact_revision() >= now.revision())
 }

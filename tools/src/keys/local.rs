@@ -72,7 +72,7 @@ pub(super) fn open(
 }
 
 fn find(db: &Db, name: &str, kind: Option<Kind>, may_create: bool) -> Result<Keyspace, Failure> {
-    let all = db.keyspaces().map_err(failed)?;
+    let all = db.all_keyspaces().map_err(failed)?;
     let has = |wanted: Kind, listed: KeyspaceKind| {
         kind.is_none_or(|kind| kind == wanted)
             && all.iter().any(|one| one.name == name && one.kind == listed)

@@ -43,3 +43,16 @@ fn dropped_keyspaces_stay_dropped_after_a_restart() {
     staging.put("b", "2").unwrap();
     assert_eq!(listed(&db), ["default Etcd", "staging Etcd"]);
 }
+
+#[test]
+fn compacted_keyspace_with_only_a_lease_is_listed_and_loses_it_in_a_drop() {
+    let db = Db::temporary().unwrap();
+    let locks = db.keyspace("locks").unwrap();
+    let lease = locks.lease(Duration::from_secs(600)).unwrap();
+    locks.compact(locks.snapshot().unwrap().revision()).unwrap();
+    assert_eq!(listed(&db), ["default Etcd", "locks Etcd"]);
+    assert!(db.drop_keyspace("locks").unwrap());
+    assert_eq!(lease.renew().unwrap_err().kind(), ErrorKind::LeaseGone);
+    assert_eq!(listed(&db), ["default Etcd"]);
+    assert_eq!(db.all_keyspaces().unwrap().len(), 2);
+}

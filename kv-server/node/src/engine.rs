@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use raft_log::snapshot::{RestorePoint, SnapshotStore};
-use raft_log::vfs::{RealFs, SharedVfs, is_out_of_space};
+use raft_log::vfs::{RealFs, SharedVfs, Vfs, is_out_of_space};
 use raft_log::{Index, Log};
 use tracing::warn;
 
@@ -112,15 +112,24 @@ fn obstacle(
     }
 }
 
+/// The file system of a read-only engine in `dir`.
+fn overlay_of(dir: &Path, limit: u64, options: &LsmOptions) -> Overlay {
+    // With this much free space the engine accepts the log's tail, but starts no large merge.
+    let overlay = Overlay::new(limit, options.memtable_bytes);
+    // An empty reserve makes the engine count as full until there is room to refill it, and here there never is. The file may not exist.
+    let _ = overlay.remove(&dir.join(RESERVE));
+    overlay
+}
+
 /// Opens the engine on an overlay of at most `limit` bytes, where it also migrates an older format. A damaged engine is not rebuilt.
 pub(super) fn open_read_only(
     data_dir: &Path,
     limit: u64,
     options: LsmOptions,
 ) -> Result<Arc<dyn Engine>, NodeError> {
-    // With this much free space the engine accepts the log's tail, but starts no large merge.
-    let overlay = Arc::new(Overlay::new(limit, options.memtable_bytes));
-    match LsmEngine::open_in(overlay, &data_dir.join("engine"), options, &mut || Ok(())) {
+    let dir = data_dir.join("engine");
+    let overlay = Arc::new(overlay_of(&dir, limit, &options));
+    match LsmEngine::open_in(overlay, &dir, options, &mut || Ok(())) {
         Ok(engine) => Ok(Arc::new(engine)),
         Err(error) if error.trouble() == Trouble::Damage => {
             let text = format!(
@@ -237,6 +246,16 @@ mod tests {
 
     use super::*;
     use crate::identity::{Identity, read_format};
+
+    #[test]
+    fn released_reserve_is_hidden_from_a_reader_and_stays_on_disk() {
+        let (dir, disk) = (tempfile::tempdir().unwrap(), RealFs::new());
+        let create = raft_log::vfs::OpenMode::CreateNew;
+        disk.open(&dir.path().join(RESERVE), create).unwrap();
+        let overlay = overlay_of(dir.path(), 1 << 20, &LsmOptions::default());
+        assert!(overlay.list(dir.path()).unwrap().is_empty());
+        assert_eq!(disk.list(dir.path()).unwrap(), [RESERVE]);
+    }
 
     /// A data directory of the first format, without an engine.
     fn directory() -> (tempfile::TempDir, SharedVfs) {

@@ -235,7 +235,7 @@ pub(crate) fn run(args: &RangesArgs) -> Result<(), Failure> {
             member,
             server,
         } => {
-            let (range, to) = (*range, server.names()?.id(member)?);
+            let (range, to) = (*range, server.names_for(&[member.as_str()])?.id(member)?);
             (
                 server.change(name, Change::Lead(pb::Lead { range, to }))?,
                 server,
@@ -248,7 +248,7 @@ pub(crate) fn run(args: &RangesArgs) -> Result<(), Failure> {
             to,
             server,
         } => {
-            let names = server.names()?;
+            let names = server.names_for(&[from.as_str(), to.as_str()])?;
             let (range, from, to) = (*range, names.id(from)?, names.id(to)?);
             let replica = pb::MoveReplica { range, from, to };
             (placement::move_replica(server, name, replica)?, server)
@@ -258,7 +258,7 @@ pub(crate) fn run(args: &RangesArgs) -> Result<(), Failure> {
             undo,
             server,
         } => {
-            let names = server.names()?;
+            let names = server.names_for(&[member.as_str()])?;
             let member = names.id(member)?;
             let label = names.label(member);
             return match undo {

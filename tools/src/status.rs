@@ -79,7 +79,13 @@ struct Report {
 /// Runs the subcommand.
 pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
     let runtime = runtime()?;
-    let access = args.server.open(Duration::from_secs(args.timeout))?;
+    let access = match args.server.open(Duration::from_secs(args.timeout)) {
+        // Released versions exit with 1 here, as for any endpoint that does not answer.
+        Err(Failure::Usage(text)) if args.server.has_blank_endpoints() => {
+            Err(Failure::Failed(text))
+        }
+        opened => opened,
+    }?;
     if args.events {
         return print(&runtime.block_on(events(args, &access))?);
     }

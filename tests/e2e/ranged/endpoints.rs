@@ -40,12 +40,20 @@ fn every_client_command_accepts_the_same_endpoints_and_explains_bad_ones() {
         run(&format!("{line} --endpoints {bare},{url}/"), &variables).with(0, etcdctl);
         let advice = format!("nobody answers at http://{closed}; start a server");
         run(line, &[(ours, &closed), (etcdctl, &url)]).with(1, &advice);
-        run(&format!("{line} --endpoint="), &[(ours, bare)]).with(2, "names no server");
+        let code = if line == "status" { 1 } else { 2 };
+        run(&format!("{line} --endpoint="), &[(ours, bare)]).with(code, "names no server");
         run(line, &[(ours, &format!("ftp://{bare}"))]).with(2, "unknown scheme");
     }
     for line in [save.as_str(), "ranges list", "txn -k bank scan"] {
         run(line, &[(ours, &format!("{closed},{peer},{bare}"))]).with(0, "");
         run(line, &[(ours, &peer)]).with(1, "does not serve clients");
+    }
+
+    for command in ["lead bank 1", "move bank 1 ff", "drain"] {
+        for (member, code) in [("zz", 2), ("0", 2), ("ff", 1)] {
+            let line = format!("ranges {command} {member}");
+            run(&line, &[(ours, &closed)]).with(code, "nobody answers");
+        }
     }
 
     // The kernel accepts connections for this listener, and nothing ever responds.

@@ -53,6 +53,11 @@ impl ConnectArgs {
         !self.endpoints.is_empty()
     }
 
+    /// Whether `--endpoints` is on the command line, and names no server.
+    pub fn has_blank_endpoints(&self) -> bool {
+        self.has_endpoints() && self.endpoints.iter().all(|one| one.trim().is_empty())
+    }
+
     /// Chooses the endpoints, reads the TLS files, and prompts for a missing password. `timeout` limits each attempt to connect.
     pub fn open(&self, timeout: Duration) -> Result<Connector, Failure> {
         let urls = endpoints::choose(&self.endpoints)?;

@@ -72,6 +72,22 @@ impl ServerArgs {
         Ok(Names(session.runtime.block_on(listed)))
     }
 
+    /// As [`Self::names`], to look up arguments. One that is not an id and cannot be looked up is a usage error, even without a server.
+    pub(super) fn names_for(&self, arguments: &[&str]) -> Result<Names, Failure> {
+        self.names().map_err(|failure| {
+            match arguments
+                .iter()
+                .find(|text| members::parse_id(text).is_none())
+            {
+                Some(text) => Failure::Usage(format!(
+                    "cannot look up the member {text:?}: {}",
+                    failure.text()
+                )),
+                None => failure,
+            }
+        })
+    }
+
     /// Connects, and lets `ask` have an answer.
     fn ask<T>(&self, ask: impl AsyncFnOnce(Client) -> Result<T, Error>) -> Result<T, Failure> {
         self.connected(async |client: Client| {

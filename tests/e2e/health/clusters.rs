@@ -97,6 +97,10 @@ fn leader_changes(cluster: &Cluster, watched: &mut Watched) {
             changes(&watched.sample()) >= before + count
         });
     }
+    watched.when("unknown lag of the dead member", |sample| {
+        let mut members = sample.members.iter();
+        has_leader(sample) && members.any(|one| one.is_silent(sample.me) && one.behind.is_none())
+    });
     watched.begins("leader-changes", with_two);
     watched.ends("leader-changes", with_two);
 }

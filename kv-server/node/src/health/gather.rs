@@ -85,7 +85,15 @@ pub(crate) struct Sources {
     pub(crate) ranges: Ranges,
 }
 
-type Lacking = Arc<Mutex<BTreeMap<NodeId, u64>>>;
+/// The entries that a member lacks.
+#[derive(Clone, Copy, Default)]
+struct Lag {
+    entries: u64,
+    /// The member has confirmed nothing to this leader, so `entries` is the whole log.
+    is_unconfirmed: bool,
+}
+
+type Lacking = Arc<Mutex<BTreeMap<NodeId, Lag>>>;
 /// Since when each voter has been far behind.
 type FarSince = BTreeMap<NodeId, Instant>;
 
@@ -140,9 +148,9 @@ impl Known {
                 .filter(|(at, report)| report.leads && at.elapsed() < TOLD_FOR);
             let lags = leaders.map(|(_, report)| {
                 let lag = report.behind.iter().find(|one| one.member == id.0);
-                lag.map_or(0, |one| one.entries)
+                lag.map_or(Some(0), |one| (one.entries > 0).then_some(one.entries))
             });
-            lags.max()
+            lags.max().flatten()
         };
         let fresh = heard.values().filter(|(at, _)| at.elapsed() < TOLD_FOR);
         let reported = fresh.flat_map(|(_, report)| &report.lagging);
@@ -151,7 +159,7 @@ impl Known {
             let other = others.get(&member.id).cloned().unwrap_or_default();
             let report = heard.get(&member.id);
             let own = behind.get(&member.id).copied();
-            MemberSample {
+            let mut sample = MemberSample {
                 id: member.id,
                 name: match member.name.as_str() {
                     "" => member.id.to_string(),
@@ -163,16 +171,21 @@ impl Known {
                 trouble: other.trouble,
                 heard: report.map(|(at, report)| (at.elapsed(), report.clone())),
                 behind: if leads {
-                    Some(own.unwrap_or(0))
+                    Some(own.map_or(0, |lag| lag.entries))
                 } else {
-                    told(member.id).or(own)
+                    told(member.id).or(own.map(|lag| lag.entries))
                 },
                 trips: other.trips,
                 round_trip: other.round_trip,
                 snapshots_taken: other.snapshots_taken,
                 snapshots_failed: other.snapshots_failed,
                 is_catching_up: lagging.contains(&member.id) || reported.contains(&member.id),
+            };
+            // A new leader knows nothing about the log of a member that it has not heard from.
+            if own.is_some_and(|lag| lag.is_unconfirmed) && sample.is_silent(context.member) {
+                sample.behind = told(member.id).filter(|_| !leads);
             }
+            sample
         });
         let members: Vec<_> = members.collect();
         drop(heard);
@@ -275,10 +288,10 @@ impl Known {
 
     /// The entries that others lack of the groups that are led here, as their leaders knew at the last look; the voters that are catching
     /// up; and whether the default group is led here. A group that rests is not asked.
-    fn behind(&self) -> (BTreeMap<NodeId, u64>, BTreeSet<NodeId>, bool) {
+    fn behind(&self) -> (BTreeMap<NodeId, Lag>, BTreeSet<NodeId>, bool) {
         let handle = &self.sources.handle;
         let mut all = lock(&self.lacking);
-        let mut lags = BTreeMap::<NodeId, u64>::new();
+        let mut lags = BTreeMap::<NodeId, Lag>::new();
         let (mut led, mut lagging) = (Vec::new(), BTreeSet::new());
         for group in handle.groups() {
             let Some(status) = handle.status(group) else {
@@ -297,14 +310,15 @@ impl Known {
             let (asked, lacking, far_since) = all.entry(group).or_default();
             for (member, lag) in &*lock(lacking) {
                 let known = lags.entry(*member).or_default();
-                *known = (*known).max(*lag);
-                if *lag < CATCH_UP_ENTRIES || !status.voters.contains(member) {
+                known.entries = known.entries.max(lag.entries);
+                known.is_unconfirmed |= lag.is_unconfirmed;
+                if lag.entries < CATCH_UP_ENTRIES || !status.voters.contains(member) {
                     far_since.remove(member);
                 } else if *far_since.entry(*member).or_insert_with(now) + LAGGING_AFTER <= now() {
                     lagging.insert(*member);
                 }
             }
-            let is_still = lock(lacking).values().all(|lag| *lag == 0);
+            let is_still = lock(lacking).values().all(|lag| lag.entries == 0);
             let end = status.last_index.0;
             if *asked == end && is_still {
                 continue;
@@ -317,7 +331,13 @@ impl Known {
                     let matched = matched.unwrap_or_default().into_iter();
                     *lock(&answer) = matched
                         .filter(|(id, _)| *id != me)
-                        .map(|(id, at)| (id, end.saturating_sub(at.0)))
+                        .map(|(id, at)| {
+                            let lag = Lag {
+                                entries: end.saturating_sub(at.0),
+                                is_unconfirmed: at.0 == 0,
+                            };
+                            (id, lag)
+                        })
                         .collect();
                 }),
             );

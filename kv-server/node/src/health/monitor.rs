@@ -190,9 +190,8 @@ fn own_report(sample: &Sample, memory: &Memory, moment: Moment, judged: &Judged)
     };
     let (syncs, puts) = (lately(|sample| &sample.syncs), lately(puts));
     let behind = sample.members.iter().filter_map(|one| {
-        let entries = one.behind.filter(|entries| *entries > 0)?;
-        let member = one.id.0;
-        Some(Behind { member, entries })
+        let (member, entries) = (one.id.0, one.behind.unwrap_or(0));
+        (one.behind != Some(0)).then_some(Behind { member, entries })
     });
     let leads = sample
         .keyspaces

@@ -72,7 +72,7 @@ pub struct Behind {
     /// Its id.
     #[prost(fixed64, tag = "1")]
     pub member: u64,
-    /// How many.
+    /// How many; 0 if the leader does not know.
     #[prost(uint64, tag = "2")]
     pub entries: u64,
 }

@@ -17,6 +17,7 @@ const SPACE_BYTES: usize = 13;
 /// Bytes of a digest: the rank, the bytes that tell keys apart, and how many of those there are.
 const BYTES: usize = 24;
 const RANK_BYTES: usize = size_of::<u16>();
+const TELLING_BYTES: usize = BYTES - RANK_BYTES - 1;
 /// In place of a number of bytes: there are more than these.
 const CUT: u8 = u8::MAX;
 
@@ -107,9 +108,9 @@ impl Spaces {
     }
 }
 
-/// Learns what the keys of a memtable begin with.
+/// Learns what the keys of a memtable begin with, and how long the longest is.
 #[derive(Debug, Default)]
-pub(super) struct Lesson(BTreeMap<Space, Bytes>);
+pub(super) struct Lesson(BTreeMap<Space, (Bytes, usize)>);
 
 impl Lesson {
     pub(super) fn add(&mut self, key: &[u8]) {
@@ -118,10 +119,14 @@ impl Lesson {
         };
         match self.0.get_mut(space) {
             None => {
-                self.0.insert(*space, Bytes::copy_from_slice(key));
+                self.0
+                    .insert(*space, (Bytes::copy_from_slice(key), key.len()));
             }
-            Some(common) if key.starts_with(common) => {}
-            Some(common) => {
+            Some((common, longest)) if key.starts_with(common) => {
+                *longest = key.len().max(*longest)
+            }
+            Some((common, longest)) => {
+                *longest = key.len().max(*longest);
                 let same = common.iter().zip(key).take_while(|(a, b)| a == b);
                 common.truncate(same.count());
             }
@@ -135,8 +140,10 @@ impl Lesson {
             .0
             .iter()
             .zip(1..=u16::MAX)
-            .map(|((space, bytes), rank)| {
-                let bytes = bytes.clone();
+            .map(|((space, (bytes, longest)), rank)| {
+                // No more is left out than needed, so that keys which count upwards still have a digest after a carry.
+                let needed = longest.saturating_sub(TELLING_BYTES).max(SPACE_BYTES);
+                let bytes = bytes.slice(..needed.min(bytes.len()));
                 (*space, Common { rank, bytes })
             });
         Spaces(ranked.collect())
@@ -207,8 +214,10 @@ mod tests {
         );
         assert_eq!(digest(one).order(digest(two)), Some(Ordering::Less));
         assert_eq!(digest(one).order(digest(one)), Some(Ordering::Equal));
+        let carried = digest("1_group_1_gen/registry/pods/000000010000");
+        assert_eq!(digest(two).order(carried), Some(Ordering::Less));
         for none in [
-            "1_group_1_gen/registry/leases/1",
+            "1_group_1_gen/leases/1",
             "1_group_2_gen/registry/pods/000000000001",
             "short",
         ] {

@@ -328,7 +328,7 @@ impl Active {
 
         // The threshold doubles each time, so a row gets a new digest about twice.
         let relearns =
-            self.undigested >= SHORT_LIST.max(self.rows / 2) && self.rows >= 2 * self.relearned_at;
+            self.undigested >= SHORT_LIST.max(self.rows / 8) && self.rows >= 2 * self.relearned_at;
         while let Some((older, _)) = (memtable.lists)
             .pop_if(|(older, _)| relearns || older.len() < SHORT_LIST.max(LIST_RATIO * list.len()))
         {

@@ -59,16 +59,18 @@ impl Floors {
         self.0.iter()
     }
 
-    /// The first one that ends after a key.
-    fn after(&self, key: &[u8]) -> Option<&Floor> {
-        self.0.get(self.0.partition_point(|floor| floor.to <= key))
+    /// Those that end after a key.
+    fn from(&self, key: &[u8]) -> &[Floor] {
+        &self.0[self.0.partition_point(|floor| floor.to <= key)..]
     }
 
     pub(crate) fn has_expired(&self, key: &[u8], until: u64) -> bool {
-        (self.after(key)).is_some_and(|floor| floor.from <= key && until <= floor.floor)
+        (self.from(key).first()).is_some_and(|floor| floor.from <= key && until <= floor.floor)
     }
 
-    pub(crate) fn overlap(&self, from: &[u8], to: &[u8]) -> bool {
-        self.after(from).is_some_and(|floor| floor.from < to)
+    /// Whether an interval may have expired rows, if none of its rows has a number below `least`.
+    pub(crate) fn reach(&self, from: &[u8], to: &[u8], least: u64) -> bool {
+        let mut floors = self.from(from).iter().take_while(|floor| floor.from < to);
+        floors.any(|floor| least <= floor.floor)
     }
 }

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use raft_log::vfs::{OpenMode, VfsFile};
@@ -15,7 +16,7 @@ use super::keys::{common, successor};
 use super::page::{PAGE_BYTES_MAX, PageBuilder};
 use super::table::{Block, MAGIC, Table};
 use super::tree::{Extent, Size};
-use crate::EngineError;
+use crate::{EngineError, expiry};
 
 /// A section ends with this many pages, or with the bytes of twice as many.
 const SECTION_PAGES: usize = if cfg!(test) { 4 } else { 128 };
@@ -61,6 +62,7 @@ struct TableWriter {
     sections: BlockList,
     first: Bytes,
     size: Size,
+    least_until: u64,
 }
 
 impl TableWriter {
@@ -80,6 +82,7 @@ impl TableWriter {
             sections: BlockList::default(),
             first: Bytes::copy_from_slice(first),
             size: Size::default(),
+            least_until: u64::MAX,
         })
     }
 
@@ -95,6 +98,9 @@ impl TableWriter {
             self.page.push(key, value, self.page_bytes);
         }
         self.hashes.push(xxh3_64(key));
+        if let Some(until) = value.and_then(expiry::until) {
+            self.least_until = self.least_until.min(until);
+        }
         self.size.rows += 1;
         self.size.tombstones += u64::from(value.is_none());
         Ok(())
@@ -179,6 +185,7 @@ impl TableWriter {
         put_number(&mut self.buffer, self.id);
         self.sections.encode(0, &mut self.buffer);
         let table = Table::new(files, self.id, self.block_from(start));
+        table.least_until.store(self.least_until, Relaxed);
         self.write()?;
         if !bug(Bug::TableNotSynced) {
             self.file.sync_data().map_err(failed("sync", &self.path))?;

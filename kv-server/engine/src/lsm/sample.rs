@@ -8,6 +8,7 @@ use crate::expiry::{self, Floors};
 
 const PAGES: usize = 16;
 
+#[derive(Default)]
 pub(super) struct Sample {
     rows: usize,
     /// The keys of the rows that expire, and their numbers.

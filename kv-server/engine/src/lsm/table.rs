@@ -12,7 +12,7 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::{ArcSwapOption, Guard};
@@ -149,6 +149,8 @@ pub(super) struct Table {
     pub(super) files: Arc<Files>,
     /// All of its rows were written by the view with this number.
     pub(super) written: u64,
+    /// No row expires before the floor reaches this. Zero for a table from before the open.
+    pub(super) least_until: AtomicU64,
     directory: OnceLock<Directory>,
     file: ArcSwapOption<Box<dyn VfsFile>>,
     is_damaged: AtomicBool,
@@ -161,6 +163,7 @@ impl Table {
             directory_block,
             files: Arc::clone(files),
             written: files.saved_view.load(Relaxed),
+            least_until: AtomicU64::new(0),
             directory: OnceLock::new(),
             file: ArcSwapOption::empty(),
             is_damaged: AtomicBool::new(false),

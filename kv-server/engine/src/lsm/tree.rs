@@ -87,7 +87,8 @@ impl Extent {
     }
 
     pub(super) fn may_have_expired(&self) -> bool {
-        self.table.files.floors.load().overlap(&self.from, &self.to)
+        let least = self.table.least_until.load(Relaxed);
+        (self.table.files.floors.load()).reach(&self.from, &self.to, least)
     }
 
     pub(super) fn is_half_expired(&self) -> bool {

@@ -116,3 +116,32 @@ fn any_crash_keeps_the_rows_above_its_floor_and_revives_no_replaced_row() {
         }
     }
 }
+
+#[test]
+fn reclaim_rewrites_no_table_whose_rows_have_not_expired_and_damage_to_one_stops_nothing() {
+    let fs = SimFs::new(1);
+    let engine = opened(&fs);
+    for n in 1..200_u64 {
+        write(&engine, n, 5, &[(format!("p{n:03}").into(), expiring(n))]);
+    }
+    let tables = |engine: &LsmEngine| {
+        engine.request_reclaim().unwrap();
+        settle(engine, LATE);
+        let mut names = names(&fs);
+        names.retain(|name| name.ends_with(".tab"));
+        names
+    };
+    let before = tables(&engine);
+    assert_eq!(tables(&engine), before);
+
+    drop(engine);
+    let path = Path::new(DIR).join(FORMAT.to_string()).join(&before[0]);
+    let file = fs.open(&path, raft_log::vfs::OpenMode::ReadWrite).unwrap();
+    file.write_all_at(b"rot", 20).unwrap();
+    let engine = opened(&fs);
+    for n in 200..202 {
+        write(&engine, n, 5, &[]);
+        settle(&engine, Duration::ZERO);
+    }
+    assert!(names(&fs).iter().any(|name| name.ends_with(".suspect")));
+}

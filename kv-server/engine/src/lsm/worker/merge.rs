@@ -94,10 +94,19 @@ impl Worker {
         let mut extents = floors.iter().flat_map(|floor| {
             (self.runs.iter()).flat_map(|run| run.overlapping(&floor.from, &floor.to))
         });
-        let Some(extent) = extents.find(|extent| extent.sample.get().is_none()) else {
+        let Some(extent) =
+            extents.find(|extent| extent.sample.get().is_none() && extent.may_have_expired())
+        else {
             return Ok(false);
         };
-        let sample = Sample::of(extent)?;
+        let sample = match Sample::of(extent) {
+            // Nobody needs these rows yet, so the engine goes on.
+            Err(error) if matches!(error.trouble(), Trouble::Damage | Trouble::Final) => {
+                tracing::warn!(%error, "cannot tell how much of a table has expired");
+                Sample::default()
+            }
+            sample => sample?,
+        };
         if extent
             .sample
             .get_or_init(|| sample)

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::copies::Copies;
 use super::read::{Fail, View, check_revision, live_bounds, with_value};
 use super::walk::{Owned, Walk};
 use crate::Error;
@@ -14,7 +15,7 @@ use crate::state::codec::PREFIX;
 use crate::state::live::{self, Live};
 use crate::state::opened::Opened;
 use crate::state::store::Store;
-use flotilla_engine::{Cursor, EngineError};
+use flotilla_engine::EngineError;
 use flotilla_proto::etcdserverpb::RangeRequest;
 use flotilla_proto::mvccpb::KeyValue;
 
@@ -206,7 +207,11 @@ impl StoreSnapshot {
     fn end(&self, bounds: (&[u8], Option<&[u8]>), is_backward: bool) -> End {
         if self.old_revision().is_none() {
             let (from, to) = live_bounds(self.opened.keys, bounds.0, bounds.1);
-            return End::Newest(self.opened.snapshot.cursor(&from, &to, is_backward));
+            return End::Newest(Copies::new(self.opened.snapshot.cursor(
+                &from,
+                &to,
+                is_backward,
+            )));
         }
         let source = Owned {
             snapshot: Arc::clone(&self.opened.snapshot),
@@ -220,25 +225,6 @@ impl StoreSnapshot {
         ))
     }
 
-    /// Copies the next key out of the newest state.
-    #[inline(always)]
-    fn next_newest(&self, cursor: &mut dyn Cursor) -> Result<Option<KeyValue>, EngineError> {
-        let mut found = Ok(None);
-        cursor.visit(&mut |at, record| {
-            let key = Bytes::copy_from_slice(&at[PREFIX..]);
-            found = live::lend(record).and_then(|(latest, value)| match value {
-                Some(value) => Ok(Some(with_value(key, latest, Bytes::copy_from_slice(value)))),
-                None => self
-                    .opened
-                    .view()
-                    .stored_version(key, latest.modified)
-                    .map(Some),
-            });
-            false
-        })?;
-        found
-    }
-
     /// None if it is of the newest revision.
     fn old_revision(&self) -> Option<i64> {
         (self.revision < self.opened.meta.revision).then_some(self.revision)
@@ -246,7 +232,7 @@ impl StoreSnapshot {
 }
 
 enum End {
-    Newest(Box<dyn Cursor>),
+    Newest(Copies),
     Old(Walk<Owned>),
 }
 
@@ -284,7 +270,7 @@ impl Entries {
             ),
         };
         let next = match walk {
-            End::Newest(cursor) => self.snapshot.next_newest(cursor.as_mut()),
+            End::Newest(copies) => copies.next(&self.snapshot.opened),
             End::Old(walk) => walk.next(),
         };
         match next {

@@ -9,6 +9,7 @@ pub(crate) mod cache;
 pub(crate) mod check;
 pub(crate) mod compact;
 pub(crate) mod compare;
+mod copies;
 mod deprecated;
 pub(crate) mod entries;
 pub(crate) mod history;

@@ -1,0 +1,94 @@
+//! Copies live keys out of a cursor, several into one buffer, which each of them keeps alive.
+//!
+//! The first buffers hold few keys, so that a reader of one key reads no further.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+
+use super::read::with_value;
+use crate::state::codec::{Latest, PREFIX};
+use crate::state::live;
+use crate::state::opened::Opened;
+use flotilla_engine::{Cursor, EngineError};
+use flotilla_proto::mvccpb::KeyValue;
+
+/// The limits of one buffer.
+const KEYS_MAX: usize = 32;
+const BYTES_MAX: usize = 4096;
+
+pub(super) struct Copies {
+    cursor: Box<dyn Cursor>,
+    buffer: Bytes,
+    /// Where the next key starts in the buffer.
+    start: usize,
+    /// The keys that are left in it, each with its end, and that of its value unless the value is stored apart.
+    rows: VecDeque<(Latest, usize, Option<usize>)>,
+    /// What follows them.
+    failure: Option<EngineError>,
+    /// The number of keys that the next buffer takes; zero at the end.
+    wanted: usize,
+}
+
+impl Copies {
+    pub(super) fn new(cursor: Box<dyn Cursor>) -> Self {
+        Self {
+            cursor,
+            buffer: Bytes::new(),
+            start: 0,
+            rows: VecDeque::new(),
+            failure: None,
+            wanted: 1,
+        }
+    }
+
+    #[inline(never)]
+    fn fill(&mut self) {
+        let (mut buffer, wanted, rows) = (Vec::new(), self.wanted, &mut self.rows);
+        rows.reserve(wanted);
+        let visited = self.cursor.visit(&mut |at, record| {
+            let (latest, value) = match live::lend(record) {
+                Ok(found) => found,
+                Err(error) => {
+                    self.failure = Some(error);
+                    return false;
+                }
+            };
+            let bytes = at.len() - PREFIX + value.map_or(0, <[u8]>::len);
+            if rows.is_empty() {
+                buffer.reserve_exact((bytes * wanted).min(BYTES_MAX));
+            }
+            buffer.extend_from_slice(&at[PREFIX..]);
+            let key_end = buffer.len();
+            buffer.extend_from_slice(value.unwrap_or_default());
+            rows.push_back((latest, key_end, value.map(|_| buffer.len())));
+            rows.len() < wanted && buffer.len() + bytes <= BYTES_MAX
+        });
+        (self.buffer, self.start) = (buffer.into(), 0);
+        let goes_on = visited.map_err(|error| self.failure = Some(error)) == Ok(true);
+        self.wanted = match goes_on && self.failure.is_none() {
+            true => KEYS_MAX.min(3 * wanted),
+            false => 0,
+        };
+    }
+
+    #[inline(always)]
+    pub(super) fn next(&mut self, opened: &Opened) -> Result<Option<KeyValue>, EngineError> {
+        if self.rows.is_empty() && self.wanted > 0 {
+            self.fill();
+        }
+        let Some((latest, key_end, value_end)) = self.rows.pop_front() else {
+            return self.failure.take().map_or(Ok(None), Err);
+        };
+        let key = self.buffer.slice(self.start..key_end);
+        self.start = value_end.unwrap_or(key_end);
+        match value_end {
+            Some(end) => Ok(Some(with_value(
+                key,
+                latest,
+                self.buffer.slice(key_end..end),
+            ))),
+            None => opened.view().stored_version(key, latest.modified).map(Some),
+        }
+    }
+}

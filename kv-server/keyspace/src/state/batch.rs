@@ -54,6 +54,8 @@ pub(crate) struct Batch<'a> {
     pub(crate) meta: Meta,
     /// The last command asked for a cut of the state: nothing may follow it in this batch.
     pub(crate) is_cut: bool,
+    /// Its entries are not durable yet, so it fails instead of writing ahead.
+    pub(crate) is_prepared: bool,
     /// The revision before the batch.
     base: i64,
     /// The keys in `rows` of superseded versions from before the batch, their bytes, and the buffer for both.
@@ -78,6 +80,7 @@ impl<'a> Batch<'a> {
             base: meta.revision,
             meta,
             is_cut: false,
+            is_prepared: false,
             retired: Vec::new(),
             retired_bytes: 0,
             room: BytesMut::new(),
@@ -116,6 +119,10 @@ impl<'a> Batch<'a> {
         self.rows.put(at, record.expect("its value is inline"));
         if self.retired_bytes < RETIRED_BYTES_MAX {
             return Ok(());
+        }
+        if self.is_prepared {
+            let (context, source) = ("prepare a batch".to_owned(), "it is too large".into());
+            return Err(EngineError { context, source });
         }
         let retired = self.retired.drain(..);
         let changes = retired.filter_map(|at| self.rows.changes.remove_entry(&at));

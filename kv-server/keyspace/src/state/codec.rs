@@ -333,6 +333,10 @@ impl Keys {
 
 /// Keeps the order and makes the end visible: a zero byte becomes 0x00 0xff, the end is 0x00 0x00.
 pub(crate) fn escape(key: &[u8], out: &mut BytesMut) {
+    if !key.contains(&0) {
+        out.extend_from_slice(key);
+        return out.extend_from_slice(&[0, 0]);
+    }
     for part in key.split_inclusive(|byte| *byte == 0) {
         out.put_slice(part);
         if part.last() == Some(&0) {

@@ -330,31 +330,26 @@ impl LinearMachine {
         Ok(())
     }
 
-    /// Decodes entries, and reads ahead for them.
-    fn decode(&self, entries: &[Entry]) -> Result<Vec<Decoded>, ApplyError> {
-        let mut decoded = Vec::with_capacity(entries.len());
-        for entry in entries {
-            decoded.push(Decoded::of(entry)?);
-        }
+    fn read_ahead(&self, entries: &[Decoded]) {
         read_ahead(
-            &decoded,
+            entries,
             &self.readers,
             &self.engine,
             self.keys,
             self.meta.consul,
         );
-        Ok(decoded)
     }
 
     /// Computes the batch of entries that change nothing but keys. An error is left for [`StateMachine::apply`] to meet again.
     fn try_prepare(&mut self, entries: &[Entry]) -> Option<Prepared> {
-        let decoded = self
-            .decode(entries)
-            .ok()
-            .filter(|all| all.iter().all(is_plain))?;
+        let decoded = decode(entries).ok()?;
+        if !decoded.iter().all(is_plain) {
+            return None;
+        }
+        self.read_ahead(&decoded);
         let mut outputs = Vec::with_capacity(entries.len());
         let (written, _) = self
-            .execute(&mut decoded.into_iter(), None, &mut outputs)
+            .execute(&mut decoded.into_iter(), None, &mut outputs, true)
             .ok()?;
         Prepared::new(&self.meta, written, outputs, self.options.group)
     }
@@ -366,9 +361,11 @@ impl LinearMachine {
         entries: &mut std::vec::IntoIter<Decoded>,
         membership: Option<&Membership>,
         outputs: &mut Vec<CommandOutput>,
+        is_prepared: bool,
     ) -> Result<(Written, Vec<(Origin, usize)>), ApplyError> {
         let (engine, meta) = (self.engine.as_ref(), self.meta.clone());
-        let batch = Batch::new(engine, &self.readers, self.keys, meta);
+        let mut batch = Batch::new(engine, &self.readers, self.keys, meta);
+        batch.is_prepared = is_prepared;
         let (tables, store) = (&mut self.tables, &self.audience.store);
         let room = room_bytes(entries.as_slice());
         let mut writer = Writer::new(batch, tables, store, room);
@@ -444,6 +441,14 @@ impl LinearMachine {
         }
         Ok(())
     }
+}
+
+fn decode(entries: &[Entry]) -> Result<Vec<Decoded>, ApplyError> {
+    let mut decoded = Vec::with_capacity(entries.len());
+    for entry in entries {
+        decoded.push(Decoded::of(entry)?);
+    }
+    Ok(decoded)
 }
 
 /// About what entries take for the keys and records of their changes.
@@ -540,9 +545,10 @@ impl StateMachine for LinearMachine {
         if entries.is_empty() {
             return Ok(());
         }
-        let mut rest = self.decode(entries)?.into_iter();
+        let mut rest = decode(entries)?.into_iter();
+        self.read_ahead(rest.as_slice());
         while !rest.as_slice().is_empty() {
-            let (mut written, forwarded) = self.execute(&mut rest, membership, outputs)?;
+            let (mut written, forwarded) = self.execute(&mut rest, membership, outputs, false)?;
             let changes = std::mem::take(&mut written.changes);
             let mark = Some(written.meta.mark(self.options.group));
             (self.engine.write(EngineBatch { changes, mark })).map_err(failed)?;

@@ -111,7 +111,9 @@ fn check(seed: u64) {
             entries.iter_mut().for_each(|entry| entry.term = Term(2));
         }
         entries.truncate(rng.random_range(1..5));
+        let before = rig.engine.0.lock().unwrap().clone();
         rig.machine.prepare(&entries);
+        assert_eq!(*rig.engine.0.lock().unwrap(), before);
         assert_eq!(rig.store.revision(), revision);
         assert_eq!(rig.store.range(&all()), plain.store.range(&all()));
         assert_eq!(rig.apply(&ops), plain.apply(&ops));

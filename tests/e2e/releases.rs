@@ -14,7 +14,7 @@
 //! `stalled` has not finished.
 //!
 //! The folder `format-4` holds a single-node server in both states, and its list. It has values inline and stored apart, deletions, a lease
-//! and compacted history. Each value repeats its key.
+//! and compacted history. Each value repeats its key. `format-5` has the same, with expired versions, and the ranged keyspace `bank`.
 #![expect(
     clippy::unwrap_used,
     reason = "a test stops at the first thing that is not as it must be"
@@ -421,22 +421,47 @@ fn salvage_reads_an_old_engine_and_leaves_source_and_copy_in_the_old_format() {
 }
 
 #[test]
-fn data_of_format_4_keeps_short_and_long_values_with_their_history() {
-    for archive in ["one.killed.tar.gz", "one.stopped.tar.gz"] {
-        let dir = tempfile::tempdir().unwrap();
-        unpack("format-4", archive, dir.path());
+fn data_of_formats_4_and_5_keeps_short_and_long_values_with_their_history() {
+    /// The timestamp of the second transaction in `bank`.
+    const SECOND: u64 = 471_431_971_402_416_128;
+    let archives = |format| {
+        [
+            (format, "one.killed.tar.gz"),
+            (format, "one.stopped.tar.gz"),
+        ]
+    };
+    for (format, archive) in [4, 5].into_iter().flat_map(archives) {
+        let (dir, folder) = (tempfile::tempdir().unwrap(), format!("format-{format}"));
+        unpack(&folder, archive, dir.path());
         let mut setup = Setup::new(binary(), &dir.path().join("one"));
         setup.name = "one".to_owned();
-        assert_eq!(format_of(&setup.data_dir), "flotilla-identity 4");
+        assert_eq!(
+            format_of(&setup.data_dir),
+            format!("flotilla-identity {format}")
+        );
         let server = setup.start();
         let client = Client::new(server.url(), PATIENCE);
-        has_all(&client, "format-4", "one.txt.gz");
+        has_all(&client, &folder, "one.txt.gz");
         assert_eq!(range(&client, FLOOR).unwrap().count, 1_979);
         for revision in [0, FLOOR] {
             for kv in range(&client, revision).unwrap().kvs {
                 let repeated = kv.key.iter().cycle().take(kv.value.len());
                 assert!(repeated.eq(&kv.value), "{kv:?}");
             }
+        }
+        if format == 5 {
+            wait_for_scan(
+                &server,
+                "-k bank",
+                0,
+                "alice = 5\ncarol = 6\nzoe = 7\ncommitted",
+            );
+            wait_for_scan(
+                &server,
+                &format!("-k bank --at {SECOND}"),
+                0,
+                "alice = 4\nbob = 1\nzoe = zzz",
+            );
         }
         stop(server);
         assert!(!setup.data_dir.join("engine.damaged-1").exists());

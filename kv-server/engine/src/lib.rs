@@ -7,6 +7,7 @@
 
 #[cfg(test)]
 mod conformance;
+mod encoded;
 #[doc(hidden)]
 pub mod expiry;
 mod legacy;
@@ -23,7 +24,7 @@ use bytes::Bytes;
 use raft_log::{GroupId, Index};
 
 #[doc(hidden)]
-pub use self::lsm::Encoded;
+pub use self::encoded::Encoded;
 pub use self::trouble::{Patience, Trouble};
 
 /// What a batch does to one key.

@@ -5,27 +5,18 @@
 //! snapshot, and rows need no sequence numbers.
 
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::digest::{Digest, Lesson, Spaces};
 use super::files::Files;
 use super::filter::GrowingFilter;
 use super::keys::compare;
-use crate::{Change, EngineError};
+use crate::encoded::{Encoded, HEADER_BYTES, decode_row};
 
-const KEY_BYTES_MAX: usize = u16::MAX as usize;
-/// Offsets in a batch and lengths of pages have 32 bits.
-const BATCH_BYTES_MAX: usize = 3 << 30;
-/// A row starts with the lengths of its key (u16) and its value (u32).
-const HEADER_BYTES: usize = 6;
-/// In place of the value's length.
-const TOMBSTONE: u32 = u32::MAX;
 /// What a row costs beside its bytes: a slot in a list, and half of one in the list that a merge of lists replaces.
 const ROW_OVERHEAD: u64 = 48;
 const BATCH_OVERHEAD: u64 = 32;
@@ -35,85 +26,6 @@ const TYPICAL_ROW_BYTES: u64 = 128;
 const LIST_RATIO: usize = 4;
 /// A shorter list is merged with whatever comes.
 const SHORT_LIST: usize = 16;
-
-/// A batch in the memtable's encoding.
-#[derive(Debug)]
-pub struct Encoded {
-    bytes: Box<[u8]>,
-    rows: usize,
-}
-
-impl Encoded {
-    /// # Errors
-    /// A key or the batch is too long.
-    pub fn new(changes: &BTreeMap<Bytes, Change>) -> Result<Self, EngineError> {
-        fn value(change: &Change) -> Option<&[u8]> {
-            match change {
-                Change::Put(value) => Some(value),
-                Change::Delete => None,
-            }
-        }
-        let mut len = 0;
-        for (key, change) in changes {
-            if key.len() > KEY_BYTES_MAX {
-                let text = format!(
-                    "a key has {} bytes; the limit is {KEY_BYTES_MAX}",
-                    key.len()
-                );
-                return Err(EngineError::new("write a batch", text));
-            }
-            len += HEADER_BYTES + key.len() + value(change).map_or(0, <[u8]>::len);
-        }
-        if len > BATCH_BYTES_MAX {
-            let text = format!("it has {len} bytes; the limit is {BATCH_BYTES_MAX}");
-            return Err(EngineError::new("write a batch", text));
-        }
-        let mut bytes = Vec::with_capacity(len);
-        for (key, change) in changes {
-            let value = value(change);
-            bytes.extend_from_slice(&(key.len() as u16).to_le_bytes());
-            let value_len = value.map_or(TOMBSTONE, |value| value.len() as u32);
-            bytes.extend_from_slice(&value_len.to_le_bytes());
-            bytes.extend_from_slice(key);
-            bytes.extend_from_slice(value.unwrap_or_default());
-        }
-        Ok(Self {
-            bytes: bytes.into(),
-            rows: changes.len(),
-        })
-    }
-
-    pub(super) fn rows(&self) -> usize {
-        self.rows
-    }
-
-    pub(super) fn bytes(&self) -> usize {
-        self.bytes.len()
-    }
-
-    pub(crate) fn decode(&self) -> BTreeMap<Bytes, Change> {
-        let (mut changes, mut rest) = (BTreeMap::new(), &self.bytes[..]);
-        while !rest.is_empty() {
-            let (key, value) = decode_row(rest);
-            rest = &rest[HEADER_BYTES + key.len() + value.map_or(0, <[u8]>::len)..];
-            let change = value
-                .map(Bytes::copy_from_slice)
-                .map_or(Change::Delete, Change::Put);
-            changes.insert(Bytes::copy_from_slice(key), change);
-        }
-        changes
-    }
-}
-
-/// The key and the value of the row at the start of `bytes`.
-#[inline]
-fn decode_row(bytes: &[u8]) -> (&[u8], Option<&[u8]>) {
-    let ([k0, k1, value @ ..], rest) =
-        (bytes.split_first_chunk::<HEADER_BYTES>()).expect("a row has a header");
-    let (key, rest) = rest.split_at(usize::from(u16::from_le_bytes([*k0, *k1])));
-    let value = u32::from_le_bytes(*value);
-    (key, (value != TOMBSTONE).then(|| &rest[..value as usize]))
-}
 
 /// Where a row is. Most comparisons need only the digest.
 #[derive(Clone, Copy)]

@@ -77,8 +77,6 @@ use bytes::Bytes;
 use raft_log::vfs::{RealFs, SharedVfs};
 use raft_log::{GroupId, Index};
 
-#[doc(hidden)]
-pub use self::memtable::Encoded;
 pub use self::options::{FlushObserver, LsmOptions};
 pub use self::reserve::RESERVE;
 
@@ -90,7 +88,7 @@ use self::tree::{Extent, extents};
 use self::view::LsmSnapshot;
 use self::worker::{Stepped, Worker};
 use super::expiry::FloorOf;
-use super::{Engine, EngineBatch, EngineError, Mark, Patience, Snapshot, Trouble};
+use super::{Encoded, Engine, EngineBatch, EngineError, Mark, Patience, Snapshot, Trouble};
 
 /// How long a write is held back at most while the active memtable grows beyond its size.
 const SLOW_WRITE: Duration = Duration::from_millis(5);

@@ -14,10 +14,10 @@ use raft_log::{GroupId, Index};
 use super::bugs::{Bug, bug};
 use super::files::{Files, lock};
 use super::manifest::{Contents, Marks};
-use super::memtable::{Active, Encoded, Memtable};
+use super::memtable::{Active, Memtable};
 use super::tree::{Run, file_bytes};
 use super::view::{Base, View};
-use crate::{EngineError, Mark};
+use crate::{Encoded, EngineError, Mark};
 
 /// Sealed memtables that may wait for their flush. While there are so many, the active one grows beyond its size.
 pub(super) const SEALED_MAX: usize = 2;
@@ -219,8 +219,8 @@ impl Shared {
     /// Adds a batch to the active memtable, and publishes it.
     pub(super) fn add(&self, state: &mut State, batch: Encoded, mark: Option<Mark>) {
         let (was_dirty, unsaved) = (state.is_dirty(), state.unsaved);
-        state.unsaved += batch.rows().max(usize::from(mark.is_some()));
-        state.written_bytes += batch.bytes() as u64;
+        state.unsaved += batch.rows.max(usize::from(mark.is_some()));
+        state.written_bytes += batch.bytes.len() as u64;
         state.active.add(batch, state.view_number + 1);
         state
             .marks

@@ -29,10 +29,11 @@ pub mod wire;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use raft_log::{GroupId, Index, Term};
+use raft_log::{Index, Term};
 
 use crate::state::codec::{RANGE_PAST, RANGE_VERSION};
 
+pub use crate::state::groups::{FIRST_RANGE, MAP_GROUP, is_range};
 pub use admin::RangedAdmin;
 pub use answer::Answer;
 pub(crate) use codec::RangeMeta;
@@ -44,12 +45,8 @@ pub use sweep::{Incoming, Sweep};
 pub use transactions::{RangedBackend, RangedSource, RangedTransactions};
 pub use versions::convert;
 
-/// The group of the map.
-pub const MAP_GROUP: GroupId = GroupId(0);
 /// The key of the map that counts the keyspaces that were dropped.
 pub const DROPS: Bytes = Bytes::from_static(b"gone");
-/// The group of the first range; linear keyspaces have those below.
-pub const FIRST_RANGE: GroupId = GroupId(1 << 32);
 
 /// The first bytes of the engine keys that belong to ranges.
 #[doc(hidden)]
@@ -57,9 +54,3 @@ pub const TABLES: RangeInclusive<u8> = RANGE_VERSION..=RANGE_PAST;
 
 /// The entry at which the state of the right half of a split stands when it is made. No log has that entry.
 pub const AFTER_SPLIT: (Index, Term) = (Index(1), Term(1));
-
-/// Whether a group is a range, or the map of them.
-#[must_use]
-pub fn is_range(group: GroupId) -> bool {
-    group == MAP_GROUP || group >= FIRST_RANGE
-}

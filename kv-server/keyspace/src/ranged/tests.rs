@@ -12,7 +12,7 @@ use multiraft::ranged::{
     Attempt, Change, Command, Keys, Record, RequestName, RequestRow, RequestState, Span, Timestamp,
     Version, View as _,
 };
-use raft_log::{EntryKind, Index, SnapshotRef, Term};
+use raft_log::{EntryKind, GroupId, Index, SnapshotRef, Term};
 use raft_node::{Entry, StateMachine, TickContext};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};

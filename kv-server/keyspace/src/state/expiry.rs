@@ -7,6 +7,7 @@
 use bytes::{Buf, Bytes};
 
 use super::codec::{Keys, Meta, VERSION};
+use super::groups::is_range;
 use crate::mistakes::{Mistake, is_made};
 use flotilla_engine::Mark;
 use flotilla_engine::expiry::{Floor, HEADER_BYTES, until};
@@ -57,8 +58,7 @@ pub(crate) fn readable_at(record: Bytes, revision: i64) -> Option<Bytes> {
 
 /// For the engine.
 pub(crate) fn floor_of(mark: &Mark) -> Option<Floor> {
-    let meta = (mark.group < crate::ranged::FIRST_RANGE && mark.group != crate::ranged::MAP_GROUP)
-        .then(|| Meta::decode(mark.record.clone()).ok())??;
+    let meta = (!is_range(mark.group)).then(|| Meta::decode(mark.record.clone()).ok())??;
     let (group, generation) = (mark.group, meta.generation);
     let keys = Keys { group, generation };
     Some(Floor {

@@ -10,6 +10,7 @@ pub(crate) mod canonical;
 pub(crate) mod codec;
 pub(crate) mod expiry;
 pub(crate) mod full_disk;
+pub(crate) mod groups;
 pub(crate) mod install;
 pub(crate) mod linear;
 pub(crate) mod live;

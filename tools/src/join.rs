@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Command, FromArgMatches};
 use flotilla_cli_common::connect::{Connection, Connector, explain, runtime};
+use flotilla_cli_common::endpoints::{CHECK_THE_ADDRESS, START_A_SERVER};
 use flotilla_cli_common::failure::Failure;
 use flotilla_cli_common::user::{User, UserArgs};
 use kv_server::node::{
@@ -76,7 +77,7 @@ impl Admission {
         match runtime().and_then(|runtime| runtime.block_on(remove)) {
             Ok(_) => info!("removed this member from the cluster again, because it cannot start"),
             Err(failure) => warn!(
-                error = failure.text(),
+                error = with_advice_for_server(&failure),
                 "the cluster still lists this member; start it again, or run `flotilla member remove {id:x}`"
             ),
         }
@@ -219,6 +220,14 @@ fn connector(config: &ServerConfig, user: Option<User>) -> Result<Connector, Fai
     })
 }
 
+/// Replaces the advice for client commands. A server that is started as they advise would create another cluster.
+fn with_advice_for_server(failure: &Failure) -> String {
+    let advice = "start that member, or correct --join";
+    let text = failure.text().replace(START_A_SERVER, advice);
+    text.replace(CHECK_THE_ADDRESS, advice)
+        .replace("--cacert", "--trusted-ca-file")
+}
+
 /// Why an attempt failed.
 enum Obstacle {
     Temporary(String),
@@ -228,13 +237,14 @@ enum Obstacle {
 
 impl From<Status> for Obstacle {
     fn from(status: Status) -> Self {
-        let error = explain(&status);
+        let error = status.message();
         if status.code() == Code::PermissionDenied || error.ends_with("user name is empty") {
             return Self::Permanent(format!(
                 "{error}: the cluster has authentication enabled; set FLOTILLA_USER=root:PASSWORD, or {ADD_ELSEWHERE}"
             ));
         }
-        Self::Temporary(temporary_refusal(&status).map_or(error, str::to_owned))
+        let refusal = temporary_refusal(&status);
+        Self::Temporary(refusal.map_or_else(|| explain(&status), str::to_owned))
     }
 }
 
@@ -249,7 +259,7 @@ impl Joiner<'_> {
     fn attempt(&self) -> Result<Admission, Obstacle> {
         let mut error = match self.runtime.block_on(self.connector.connect()) {
             Ok(connection) => return self.through_client_url(&connection),
-            Err(failure) => failure.text().to_owned(),
+            Err(failure) => with_advice_for_server(&failure),
         };
         if error.contains("authentication failed") {
             return Err(Obstacle::Permanent(format!("{error}; check FLOTILLA_USER")));

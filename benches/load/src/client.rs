@@ -16,7 +16,7 @@ use multiraft::tls::{self, ClientTls};
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
-use flotilla_cli_common::endpoints::nobody_answers;
+use flotilla_cli_common::endpoints::{nobody_answers, tls_advice};
 use flotilla_cli_common::failure::{Failure, REFUSED, chain};
 use flotilla_cli_common::user::Token;
 
@@ -88,10 +88,12 @@ pub(super) fn framed(message: &impl prost::Message) -> Bytes {
 
 /// Says that a server cannot be reached.
 pub(super) fn unreachable(url: &str, text: &str) -> Failure {
+    let error = format!("{url}: {text}");
     if text == REFUSED {
-        return nobody_answers(&[format!("{url}: {text}")]);
+        return nobody_answers(&[error]);
     }
-    Failure::Failed(format!("cannot connect to {url}: {text}"))
+    let advice = tls_advice(&error).unwrap_or_default();
+    Failure::Failed(format!("cannot connect to {error}{advice}"))
 }
 
 /// What each request to a URL begins with.

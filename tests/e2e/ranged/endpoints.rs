@@ -38,7 +38,7 @@ fn every_client_command_accepts_the_same_endpoints_and_explains_bad_ones() {
         assert!(!text.contains(etcdctl), "{line}: {text}");
         let variables = [(ours, closed.as_str()), (etcdctl, closed.as_str())];
         run(&format!("{line} --endpoints {bare},{url}/"), &variables).with(0, etcdctl);
-        let advice = format!("nobody answers at http://{closed}; start a server");
+        let advice = format!("nobody answers at http://{closed}; check the address");
         run(line, &[(ours, &closed), (etcdctl, &url)]).with(1, &advice);
         let code = if line == "status" { 1 } else { 2 };
         run(&format!("{line} --endpoint="), &[(ours, bare)]).with(code, "names no server");

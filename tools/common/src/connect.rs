@@ -210,6 +210,9 @@ pub fn explain(status: &Status) -> String {
     match (status.source(), status.message()) {
         (Some(source), _) => chain(source),
         (None, "") => format!("the request failed with {:?} and no message", status.code()),
+        (None, text) if text.ends_with("user name is empty") => {
+            format!("{text}; log in with --user")
+        }
         (None, text) => text.to_owned(),
     }
 }

@@ -10,6 +10,17 @@ use crate::failure::{Failure, REFUSED, warn};
 pub const VARIABLE: &str = "FLOTILLA_ENDPOINTS";
 const ETCDCTL_VARIABLE: &str = "ETCDCTL_ENDPOINTS";
 const DEFAULT: &str = "http://127.0.0.1:2379";
+/// The advice of [`nobody_answers`] for the default endpoint.
+pub const START_A_SERVER: &str = "start a server with: flotilla server";
+/// Its advice for other endpoints, where a new server would not be the one that the user means.
+pub const CHECK_THE_ADDRESS: &str = "check the address, and that the server is running";
+/// How a plain connection to a TLS port fails, depending on timing.
+const CUT_OFF: [&str; 4] = [
+    "broken pipe",
+    "frame with invalid size",
+    "connection reset",
+    "connection closed",
+];
 
 /// The URL of an endpoint: `http://` unless it has a scheme, and no final slash.
 pub fn with_scheme(endpoint: &str) -> String {
@@ -92,12 +103,25 @@ pub fn nobody_answers(errors: &[String]) -> Failure {
     let suffix = format!(": {REFUSED}");
     let refused = errors.iter().map(|error| error.strip_suffix(&suffix));
     Failure::Failed(match refused.collect::<Option<Vec<_>>>() {
-        Some(urls) => format!(
-            "nobody answers at {}; start a server with: flotilla server",
-            urls.join(", ")
-        ),
-        None => format!("no endpoint answers: {}", errors.join("; ")),
+        Some(urls) if urls == [DEFAULT] => format!("nobody answers at {DEFAULT}; {START_A_SERVER}"),
+        Some(urls) => format!("nobody answers at {}; {CHECK_THE_ADDRESS}", urls.join(", ")),
+        None => {
+            let advice = errors.iter().find_map(|error| tls_advice(error));
+            let advice = advice.unwrap_or_default();
+            format!("no endpoint answers: {}{advice}", errors.join("; "))
+        }
     })
+}
+
+/// What to append to an error of the form `URL: REASON` that a mistake about TLS may have caused.
+pub fn tls_advice(error: &str) -> Option<&'static str> {
+    if error.contains("UnknownIssuer") {
+        Some("; name the server's CA certificate with --cacert")
+    } else if error.starts_with("http://") && CUT_OFF.iter().any(|part| error.contains(part)) {
+        Some("; if the server uses TLS, use https://")
+    } else {
+        None
+    }
 }
 
 #[cfg(test)]
@@ -115,6 +139,21 @@ mod tests {
         ];
         assert_eq!(urls, expected);
         assert!(split(" , ").is_empty());
+    }
+
+    #[test]
+    fn endpoint_that_fails_gets_the_advice_that_fits() {
+        let cases = [
+            (DEFAULT, REFUSED, START_A_SERVER),
+            ("http://b:2", REFUSED, CHECK_THE_ADDRESS),
+            ("http://b:2", "broken pipe", "use https://"),
+            ("https://b:2", "broken pipe", "broken pipe"),
+            ("https://b:2", "UnknownIssuer", "--cacert"),
+        ];
+        for (url, reason, end) in cases {
+            let failure = nobody_answers(&[format!("{url}: {reason}")]);
+            assert!(failure.text().ends_with(end), "{failure:?}");
+        }
     }
 
     #[test]

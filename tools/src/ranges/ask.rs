@@ -105,6 +105,7 @@ impl ServerArgs {
             ErrorKind::Unavailable if !text.starts_with("flotilla: ") => {
                 format!("{endpoint}: {text}; nothing was done")
             }
+            _ if text.ends_with("user name is empty") => format!("{text}; log in with --user"),
             _ => text,
         })
     }

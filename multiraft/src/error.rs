@@ -7,8 +7,8 @@ use raft_log::NodeId;
 use raft_node::core::ChangeError;
 
 /// What a member that was removed tells its operator, in etcd's words and with what to do.
-pub const REMOVED_ADVICE: &str = "the member has been permanently removed from the cluster; to bring it back, remove its data \
-    directory, add it again as a new member, and start it with --initial-cluster-state existing";
+pub const REMOVED_ADVICE: &str = "the member has been permanently removed from the cluster; to bring it back, empty its data \
+    directory and start it again with --join; or empty it, add the member again, and start it with --initial-cluster-state existing";
 
 /// Why a proposal or a read did not get an answer of the state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]

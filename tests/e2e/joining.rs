@@ -105,6 +105,7 @@ fn two_joins_at_once_before_the_first_member_runs_give_three_voters() {
     let joiners = [by_variable.spawn(), by_file.spawn()];
     for joiner in &joiners {
         joiner.wait_for_line("cannot join the cluster yet");
+        joiner.wait_for_line("start that member, or correct --join");
     }
     let a = first.start();
     put(&a);
@@ -147,6 +148,9 @@ fn member_that_lost_its_disk_is_refused_until_it_is_replaced() {
 
     let replaced = succeeds(&first, &["replace", "c"]);
     assert_eq!(replaced["removed"]["id"], before[2]);
+    let command = replaced["command"].as_str().unwrap();
+    let flags = format!("--data-dir DIR --listen-client-urls {}", third.url());
+    assert!(command.contains(&flags), "{command}");
     let mut c = third.start();
     wait_for_voters(&first, 3);
     assert!(has_key(&c));
@@ -269,6 +273,9 @@ fn cluster_with_authentication_admits_only_what_root_adds() {
     let added = succeeds(&first, &add);
     let command = added["command"].as_str().unwrap();
     assert!(command.contains(&peer_url(&first)), "{command}");
+    assert!(command.contains("--listen-client-urls URLS"), "{command}");
+    let errors = String::from_utf8(member(&first, &["list"]).stderr).unwrap();
+    assert!(errors.contains("log in with --user"), "{errors}");
     let _c = third.start();
     wait_for_voters(&first, 3);
 }

@@ -266,7 +266,7 @@ async fn add(
         };
         all = apply(connection, &change).await?;
     }
-    report_addition(&all, name, peer_urls)
+    report_addition(&all, name, peer_urls, &[])
 }
 
 /// Removes first, because an additional voter would raise the majority while the old member is down.
@@ -310,7 +310,17 @@ async fn replace(
             if old.is_learner { " --learner" } else { "" }
         ))
     })?;
-    let mut report = report_addition(&after, name, peer_urls)?;
+    // Another machine cannot listen at the old member's addresses.
+    let has_old_host = |url: &String| {
+        old.peer_ur_ls
+            .iter()
+            .any(|one| host_of(one) == host_of(url))
+    };
+    let client_urls: &[String] = match peer_urls.iter().any(has_old_host) {
+        true => &old.client_ur_ls,
+        false => &[],
+    };
+    let mut report = report_addition(&after, name, peer_urls, client_urls)?;
     report.text = format!("removed {}\n{}", label(old), report.text);
     report.json["removed"] = to_json(old);
     Ok(report)
@@ -376,32 +386,54 @@ fn check_urls_are_free(
 }
 
 /// The command joins through peer URLs, so that the new member needs no password.
-fn report_addition(all: &[Member], name: &str, peer_urls: &[String]) -> Result<Report, Failure> {
+fn report_addition(
+    all: &[Member],
+    name: &str,
+    peer_urls: &[String],
+    client_urls: &[String],
+) -> Result<Report, Failure> {
     let new = all.iter().find(|one| same_urls(&one.peer_ur_ls, peer_urls));
     let new = new.ok_or_else(|| {
         Failure::Failed("the member was added, but has already been removed".to_owned())
     })?;
     let started = all.iter().filter(|one| !one.name.is_empty());
     let join: Vec<String> = started.flat_map(|one| one.peer_ur_ls.clone()).collect();
-    // A server cannot listen on a host name.
-    let (flag, own_flags) = match peer_urls.iter().all(|url| ip_of(url).is_some()) {
-        true => ("--listen-peer-urls", "client URLs"),
-        false => ("--initial-advertise-peer-urls", "listen URLs"),
-    };
     let command = format!(
-        "flotilla server --name {} {flag} {} --join {}",
+        "flotilla server --name {} --data-dir DIR {} {} --join {}",
         shell_word(name),
-        shell_word(&peer_urls.join(",")),
+        url_flags(
+            "--listen-client-urls",
+            "--advertise-client-urls",
+            client_urls
+        ),
+        url_flags(
+            "--listen-peer-urls",
+            "--initial-advertise-peer-urls",
+            peer_urls
+        ),
         shell_word(&join.join(","))
     );
     Ok(Report {
         text: format!(
-            "added {}; start it with an empty data directory, its {own_flags} and certificates, and these flags:\n  {}\n",
+            "added {}; to start it, fill in the words in capitals (DIR must be empty or new), and add its TLS flags, if any:\n  {}\n",
             label(new),
             one_line(&command)
         ),
         json: json!({ "added": to_json(new), "command": command }),
     })
+}
+
+/// The flags for a server's URLs, with a placeholder for those that are not known.
+fn url_flags(listen: &str, advertise: &str, urls: &[String]) -> String {
+    if urls.is_empty() {
+        return format!("{listen} URLS");
+    }
+    let list = shell_word(&urls.join(","));
+    // A server cannot listen on a host name.
+    match urls.iter().all(|url| ip_of(url).is_some()) {
+        true => format!("{listen} {list}"),
+        false => format!("{listen} URLS {advertise} {list}"),
+    }
 }
 
 /// Quotes text for a POSIX shell, if it needs quotes.

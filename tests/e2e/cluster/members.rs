@@ -16,7 +16,7 @@ use crate::binary;
 pub(super) const VOTES: &str = "promoted a new member to voter";
 const UNHEALTHY: &str = "etcdserver: unhealthy cluster";
 const REMOVED: &str = "the member has been permanently removed from the cluster";
-const ADVICE: &str = "remove its data directory, add it again as a new member";
+const ADVICE: &str = "empty its data directory and start it again with --join";
 
 pub(super) fn peer_url(cluster: &Cluster, member: usize) -> String {
     cluster.setups[member].peer_url.clone().unwrap()

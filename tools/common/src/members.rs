@@ -46,7 +46,11 @@ pub fn resolve<'a>(members: &'a [Member], text: &str) -> Result<&'a Member, Fail
         (None, _) => format!("no member has the name or hexadecimal id {text:?}"),
     };
     let describe = |member: &Member| match member.name.as_str() {
-        "" => format!("{:x} (not started)", member.id),
+        "" => format!(
+            "{:x} (at {}; it has no name until it starts, so use this id)",
+            member.id,
+            member.peer_ur_ls.join(",")
+        ),
         name => format!("{name} ({:x})", member.id),
     };
     let known: Vec<String> = members.iter().map(describe).collect();
@@ -65,6 +69,7 @@ mod tests {
         let member = |(id, name): (u64, &str)| Member {
             id,
             name: name.to_owned(),
+            peer_ur_ls: vec![format!("http://host:{id}")],
             ..Member::default()
         };
         let members = [(1, "b"), (0xb, "c"), (3, "twin"), (4, "twin"), (5, "")].map(member);
@@ -76,6 +81,7 @@ mod tests {
         for text in ["", "0", "d", "nobody"] {
             let failure = id(text).unwrap_err();
             assert!(failure.text().contains("c (b), twin (3)"), "{text}");
+            assert!(failure.text().contains("5 (at http://host:5;"), "{text}");
         }
     }
 }

@@ -208,6 +208,7 @@ fn refused_input_writes_nothing_and_accepted_input_fits_low_limits() {
         target.fails(&["import"], &after(line), code, "line 201: ");
     }
     target.fails(&["put", "a"], "", 2, "no value");
+    target.fails(&["put", "a"], &large, 1, "--max-request-bytes");
     target.fails(&["del", "--prefix", ""], "", 2, "--yes");
     let unreachable = Target(vec![format!("--endpoints=127.0.0.1:{}", free_port())]);
     let failed = String::from_utf8(unreachable.run(&["export"], b"").stdout).unwrap();
@@ -267,6 +268,12 @@ fn watch_prints_changes_and_named_keyspace_needs_a_known_user() {
     });
     enabled.unwrap();
     target.fails(&["get", "other"], "", 1, "--user");
+    for part in [
+        "from line 1 to line 2: ",
+        "no key is known to be imported\n",
+    ] {
+        target.fails(&["import"], &lines(2, "v"), 1, part);
+    }
     let get = ["get", "other", "--kind=consul"];
     target.keyspace("dc1").fails(&get, "", 1, "user name");
     let get = ["get", "other", "--user=root:secret"];

@@ -138,6 +138,9 @@ impl Consul {
         let _ = (response.into_body().take(ERROR_BYTES_MAX)).read_to_end(&mut text);
         let advice = match status {
             StatusCode::FORBIDDEN => "; set CONSUL_HTTP_TOKEN or --consul-token",
+            StatusCode::PAYLOAD_TOO_LARGE => {
+                "; the server's limits.kv_max_value_size sets the limit"
+            }
             StatusCode::TEMPORARY_REDIRECT => {
                 "no key has this name; remove leading and double slashes"
             }

@@ -112,7 +112,6 @@ impl Etcd {
             text if text.ends_with("has been compacted") => {
                 "; the server compacted the snapshot while it was being read, so run the command again"
             }
-            text if text.ends_with("user name is empty") => "; log in with --user",
             _ => "",
         };
         let failure = self.connection.borrow().failed(status);
@@ -398,7 +397,12 @@ impl Store for Etcd {
         };
         written.map_err(|status| {
             let is_too_large = TOO_LARGE.iter().any(|part| status.message().contains(part));
-            WriteError::new(is_too_large, self.write_failed(&status))
+            let advice = match is_too_large && records.len() == 1 {
+                true => "; the server's --max-request-bytes sets the limit",
+                false => "",
+            };
+            let failure = self.write_failed(&status).map(|text| text + advice);
+            WriteError::new(is_too_large, failure)
         })
     }
 

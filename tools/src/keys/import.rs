@@ -22,6 +22,9 @@ const BATCH_KEYS_MAX: usize = 128;
 const BATCH_BYTES_MAX: usize = 256 << 10;
 /// A key of this size may exceed a server's limit by itself.
 const LARGE_BYTES: usize = 1 << 10;
+/// Parts of the messages with which a server denies a write, which it would deny again.
+const DENIED: [&str; 3] = ["permission denied", "user name is empty", "403 Forbidden"];
+const NONE_KNOWN: &str = "no key is known to be imported";
 
 #[derive(Args)]
 pub(super) struct ImportArgs {
@@ -81,7 +84,10 @@ pub(super) fn run(
                 let place = &record.place;
                 return Err(refused(failure.map(|text| format!("{place}: {text}"))));
             }
-            Err(WriteError::Other(failure)) => return Err(failure),
+            Err(WriteError::Other(failure)) => {
+                let place = &record.place;
+                return Err(failure.map(|text| format!("{place}: {text}; {NONE_KNOWN}")));
+            }
         }
     }
     write(&spool, &*store, largest)?;
@@ -202,7 +208,9 @@ fn write(spool: &Spool, store: &dyn Store, mut early: Option<Record>) -> Result<
         bytes: 0,
         keys_max: BATCH_KEYS_MAX,
         progress: Progress::new("imported", Some(spool.keys)),
+        is_refused: false,
     };
+    let written_early = u64::from(early.is_some());
     // Only the first line with that key can be left out: after any other, the key has changed again.
     let mut add = |record: Record| match early.take_if(|early| early.key == record.key) {
         Some(early) if early == record => Ok(()),
@@ -210,10 +218,16 @@ fn write(spool: &Spool, store: &dyn Store, mut early: Option<Record>) -> Result<
     };
     let written = spool.each(&mut add).and_then(|()| batch.flush());
     written.map_err(|failure| {
-        let (done, all) = (batch.progress.count(), count_of_keys(spool.keys));
-        failure.map(|text| {
-            format!("{text}; at least {done} of {all} were imported, and it is safe to run the import again")
-        })
+        let all = count_of_keys(spool.keys);
+        let imported = match batch.progress.count().max(written_early) {
+            0 => NONE_KNOWN.to_owned(),
+            done => format!("at least {done} of {all} were imported"),
+        };
+        let advice = match batch.is_refused {
+            true => "",
+            false => ", and it is safe to run the import again",
+        };
+        failure.map(|text| format!("{text}; {imported}{advice}"))
     })
 }
 
@@ -226,6 +240,8 @@ struct Batch<'a> {
     /// Invariant: at least 1.
     keys_max: usize,
     progress: Progress,
+    /// Whether a write failed in a way that the same import would repeat.
+    is_refused: bool,
 }
 
 impl Batch<'_> {
@@ -252,8 +268,16 @@ impl Batch<'_> {
                 }
                 Err(WriteError::TooLarge(_)) if count > 1 => self.keys_max = count / 2,
                 Err(error) => {
-                    let place = &self.records[0].place;
-                    return Err(Failure::from(error).map(|text| format!("{place}: {text}")));
+                    let is_too_large = matches!(error, WriteError::TooLarge(_));
+                    let failure = Failure::from(error);
+                    let is_denied = DENIED.iter().any(|part| failure.text().contains(part));
+                    self.is_refused = is_too_large || is_denied;
+                    // The server does not tell which key of the batch it refused.
+                    let (first, last) = (&self.records[0].place, &self.records[count - 1].place);
+                    return Err(failure.map(|text| match count {
+                        1 => format!("{first}: {text}"),
+                        _ => format!("the batch from {first} to {last}: {text}"),
+                    }));
                 }
             }
         }

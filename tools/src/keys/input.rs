@@ -19,6 +19,9 @@ const HEAD_BYTES: u64 = 4 << 10;
 const LINE_BYTES_MAX: u64 = 96 << 20;
 /// The fields of etcdctl's object, any of which may come first.
 const ETCDCTL_FIELDS: [&str; 4] = ["\"header\"", "\"kvs\"", "\"count\"", "\"more\""];
+/// The advice for input that does not parse.
+const FORMATS: &str = "the input must be one JSON object per line (as from `flotilla export` or `jq -c`, with LF or CRLF line ends), \
+    or a single document from `consul kv export` or `etcdctl get -w json`";
 
 /// The incomplete output of etcdctl that the user accepts.
 #[derive(Clone, Copy, Default)]
@@ -132,7 +135,8 @@ impl Exports {
             (Some("end"), Some(_), None) => {
                 return Err(format!("the export has no header; {advice}"));
             }
-            _ => return Err(reason),
+            _ if line.is_object() => return Err(reason),
+            _ => return Err(format!("{reason}; {FORMATS}")),
         };
         Ok(None)
     }
@@ -199,7 +203,11 @@ fn read_document(
     };
     let invalid = |error: serde_json::Error| match error.is_io() {
         true => Failure::Failed(error.to_string()),
-        false => Failure::Damaged(format!("line {}: {}", error.line(), reason(&error))),
+        false => Failure::Damaged(format!(
+            "line {}: {}; {FORMATS}",
+            error.line(),
+            reason(&error)
+        )),
     };
     each_element(&mut counted, &mut take, &invalid)
 }
@@ -378,6 +386,12 @@ mod tests {
         for (input, expected) in cases {
             let failure = parse(input.as_bytes()).unwrap_err();
             assert!(failure.text().starts_with(expected), "{failure:?}");
+        }
+        let (two_documents, old_mac) = (ETCDCTL.repeat(2), LINES.replace('\n', "\r"));
+        let pretty = "{\n  \"export\": \"begin\"\n}\n";
+        for input in ["a\n1\n", pretty, two_documents.as_str(), old_mac.as_str()] {
+            let failure = parse(input.as_bytes()).unwrap_err();
+            assert!(failure.text().ends_with(FORMATS), "{failure:?}");
         }
     }
 }

@@ -27,9 +27,9 @@ enum Keyspace {
 fn failed(error: Error) -> Failure {
     match error.kind() {
         ErrorKind::Damaged => Failure::Damaged(error.to_string()),
-        ErrorKind::InUse => Failure::Failed(format!(
-            "{error}; to reach a running server, use --endpoints instead of --data-dir"
-        )),
+        ErrorKind::InUse => Failure::Failed(
+            "another process has the data directory open; to reach a running server, use --endpoints instead of --data-dir".to_owned(),
+        ),
         _ => Failure::Failed(error.to_string()),
     }
 }

@@ -280,7 +280,12 @@ fn of_hint(line: Line, picture: &Picture) -> Line {
     // It pulses once.
     let is_new = picture.begun.elapsed() < HINT_AFTER + Duration::from_secs(1);
     let style = if is_new { MARKED } else { BOLD };
-    line.add("", "  ").add(style, "press K to kill the leader")
+    let victim = match (picture.chosen(), picture.leader()) {
+        (Some(chosen), Some(leader)) if chosen.name != leader.name => chosen.name.as_str(),
+        _ => "the leader",
+    };
+    let hint = format!("press K to kill {victim}");
+    line.add("", "  ").add(style, &hint)
 }
 
 /// The keys, with what the first two do to the member that is chosen.
@@ -368,8 +373,10 @@ fn of_lesson(lesson: &Shown, is_held: bool, width: usize, lines: &mut Vec<Line>)
     lines.push(Line::new(width));
     lines.push(line().add(DIM, &format!("read more: {}", lesson.closer)));
     let asks = lesson.ask.as_ref().is_some_and(|ask| ask.answer.is_none());
+    let has_chosen = lesson.ask.as_ref().is_some_and(|ask| ask.chosen.is_some());
     let keys = match &lesson.next {
         None => line().add(DIM, "waiting for the cluster …"),
+        Some(_) if asks && !has_chosen => line().add(BOLD, "↑ ↓").add(DIM, " choose"),
         Some(_) if asks => line()
             .add(BOLD, "↑ ↓")
             .add(DIM, " choose  ")

@@ -26,7 +26,7 @@ pub(crate) struct EngineArgs {
 
 #[derive(Subcommand, Debug)]
 enum What {
-    /// Show the format, the sorted runs and each Raft group's durable index
+    /// Show the engine's file format, the sorted runs and each Raft group's durable index
     Stats(Flags),
     /// Check every table for missing or damaged data; exits with 3 if there is any
     Verify(Flags),
@@ -146,11 +146,15 @@ fn to_text(report: &Report, verdict: Option<&str>) -> String {
     if let (Some(format), Some(generation)) = (report.format, generation(report)) {
         writeln!(
             out,
-            "format {format}, generation {generation}, {bytes} bytes in tables"
+            "engine file format {format}, generation {generation}, {bytes} bytes in tables"
         )
         .expect(INTO_STRING);
     } else if report.needs_migration {
-        writeln!(out, "format 3 or earlier, {bytes} bytes in tables").expect(INTO_STRING);
+        writeln!(
+            out,
+            "engine file format 3 or earlier, {bytes} bytes in tables"
+        )
+        .expect(INTO_STRING);
     }
     if !report.runs.is_empty() {
         let row = |run: &RunStats| {

@@ -97,7 +97,7 @@ pub(super) fn has_version(vfs: &dyn Vfs, dir: &Path) -> Result<bool, EngineError
         Some(FORMAT) => Ok(true),
         Some(newer) if newer > FORMAT => {
             let text = format!(
-                "format {newer}, but this version of flotilla reads up to {FORMAT}: start the version that wrote it, or a newer one"
+                "engine file format {newer}, but this version of flotilla reads up to {FORMAT}: start the version that wrote it, or a newer one"
             );
             Err(failed("open", &path)(io::Error::other(text)))
         }
@@ -186,7 +186,7 @@ fn create(files: &Arc<Files>, dir: &Path, claim: Claim<'_>) -> Result<(), Engine
         return switch();
     };
     let bytes = source.bytes();
-    info!(dir = %dir.display(), bytes, "migrating the storage engine to format {FORMAT}; older versions cannot open it afterwards");
+    info!(dir = %dir.display(), bytes, "migrating the storage engine to its file format {FORMAT}; older versions cannot open it afterwards");
     let copied = copy(files, &source).and_then(|()| compare(files, &source));
     if bug(Bug::OldFilesRemovedEarly) {
         legacy::remove(vfs, dir).map_err(failed("clear", dir))?;
@@ -206,7 +206,7 @@ fn create(files: &Arc<Files>, dir: &Path, claim: Claim<'_>) -> Result<(), Engine
     // The log takes a few MiB at the start, before the migration.
     let needed = bytes + bytes / 8 + (8 << 20);
     Err(disk_full(
-        &format!("migrate {} to format {FORMAT}", dir.display()),
+        &format!("migrate {} to engine file format {FORMAT}", dir.display()),
         format!(
             "not enough disk space for a copy of the tables, which takes about {needed} bytes; the old files are unchanged: free that much space and start again"
         ),

@@ -307,7 +307,7 @@ fn split(
     keys: Keys,
     snapshot: &Arc<dyn Snapshot>,
 ) -> Result<(), EngineError> {
-    for Large { from } in large {
+    for Large { mut from } in large {
         while let Some(to) = counts.large(&from) {
             let bound = to.map_or_else(|| keys.end(LIVE), |to| keys.live(&to));
             let mut pairs = snapshot.scan(&keys.live(&from), &bound);
@@ -321,7 +321,7 @@ fn split(
                     "a block has fewer keys than were counted",
                 ));
             };
-            counts.split(&from, SPLIT_KEYS, &last, &next);
+            from = counts.split(&from, SPLIT_KEYS, &last, &next);
         }
     }
     Ok(())

@@ -322,8 +322,15 @@ impl Counts {
         }
     }
 
-    /// Splits the block that begins with `from`, whose keys up to `last_below` number `keys_below`; `next` follows.
-    pub(crate) fn split(&mut self, from: &[u8], keys_below: u64, last_below: &[u8], next: &[u8]) {
+    /// Splits the block that begins with `from`, whose keys up to `last_below` number `keys_below`; `next` follows. Returns where the
+    /// upper part begins.
+    pub(crate) fn split(
+        &mut self,
+        from: &[u8],
+        keys_below: u64,
+        last_below: &[u8],
+        next: &[u8],
+    ) -> Bytes {
         let at = self.place(from);
         let page = Arc::make_mut(&mut self.pages[at.page]);
         let block = &mut page.blocks[at.block];
@@ -331,7 +338,8 @@ impl Counts {
             *block.first == *from && keys_below <= block.keys,
             "a block is split that there is"
         );
-        let above = Block::new(between(last_below, next), block.keys - keys_below);
+        let first = between(last_below, next);
+        let above = Block::new(first.clone(), block.keys - keys_below);
         *block = Block::new(block.first.clone(), keys_below);
         page.blocks.insert(at.block + 1, above);
         if page.blocks.len() > PAGE_BLOCKS_MAX {
@@ -340,6 +348,7 @@ impl Counts {
             page.keys -= above.keys;
             self.pages.insert(at.page + 1, above);
         }
+        first
     }
 }
 

@@ -97,6 +97,13 @@ fn counts_begin_with_a_long_count_and_follow_what_is_written() {
         .collect();
     rig.apply(&ops);
     check(&rig, &mut rng);
+    let Found::These(counts) = rig.store.counting().at(rig.machine.applied().index) else {
+        panic!("they were there just now")
+    };
+    for number in (0..9_000).step_by(100) {
+        let block = counts.covering(format!("/05/0000000/{number:05}").as_bytes());
+        assert_eq!(counts.large(block.first), None, "{number}");
+    }
     rig.one(delete("\0", "\u{7f}")).unwrap();
     check(&rig, &mut rng);
     assert_eq!(count(&rig, "\0", &[0]), 0);

@@ -1,4 +1,4 @@
-//! What only the key commands of the `flotilla` binary need. This is not part of the library's stable interface.
+//! Calls for the key commands of the `flotilla` binary. This is not part of the library's stable interface.
 
 use std::sync::Arc;
 

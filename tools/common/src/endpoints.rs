@@ -113,7 +113,7 @@ pub fn nobody_answers(errors: &[String]) -> Failure {
     })
 }
 
-/// What to append to an error of the form `URL: REASON` that a mistake about TLS may have caused.
+/// The advice to append to an error of the form `URL: REASON` that a mistake about TLS may have caused.
 pub fn tls_advice(error: &str) -> Option<&'static str> {
     if error.contains("UnknownIssuer") {
         Some("; name the server's CA certificate with --cacert")

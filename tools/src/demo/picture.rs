@@ -194,7 +194,7 @@ impl Picture {
         self.held = Some(Box::new(held));
     }
 
-    /// What the terminal and the page draw: the held picture while a question is open, and always a state that Raft allows.
+    /// The picture for the terminal and the page: the held one while a question is open, and always a state that Raft allows.
     pub(super) fn to_show(&self) -> Self {
         let ask = self.lesson.as_ref().and_then(|lesson| lesson.ask.as_ref());
         let is_open = ask.is_some_and(|ask| ask.answer.is_none());

@@ -427,7 +427,7 @@ mod tests {
         }
     }
 
-    /// What a terminal of 80 by 24 shows.
+    /// The screen of a terminal of 80 by 24.
     fn screen(picture: &mut Picture) -> String {
         let lines = lines(picture, "http://127.0.0.1:2378/#key=0", 79, 24);
         assert!(lines.len() <= 24, "{lines:#?}");

@@ -43,7 +43,7 @@ pub(super) struct Consul {
     pub(super) runtime: Runtime,
 }
 
-/// What a read does if the ACLs hide some of its keys.
+/// The behaviour of a read if the ACLs hide some of its keys.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Hidden {
     Warn,

@@ -45,7 +45,7 @@ pub(super) fn open(
     let options = Db::options().create(false);
     let db = match options.read_only(access == Access::Read).open(dir) {
         Err(error) if error.kind() == ErrorKind::Missing && may_create => {
-            // A server keeps all history too, unless it is told otherwise.
+            // A server keeps all history too, by default.
             let db = Db::options().history(Keep::All).open(dir).map_err(failed)?;
             note(&format!("created the data directory {}", dir.display()));
             db

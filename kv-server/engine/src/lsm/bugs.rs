@@ -12,7 +12,7 @@ pub(super) enum Bug {
     CheckpointSkipsSealed,
     /// `drop_range` leaves the active memtable as it is.
     DropWithoutFlush,
-    /// A merge step goes on after `drop_range` has removed some of its input.
+    /// A merge step continues after `drop_range` has removed some of its input.
     MergeOutlivesDrop,
     /// A scan skips rows that were written after a note.
     NoteHidesNewer,

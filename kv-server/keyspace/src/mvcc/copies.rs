@@ -24,7 +24,7 @@ pub(super) struct Copies {
     start: usize,
     /// The keys that are left in it, each with its end, and that of its value unless the value is stored apart.
     rows: VecDeque<(Latest, usize, Option<usize>)>,
-    /// What follows them.
+    /// The error that follows them.
     failure: Option<EngineError>,
     /// The number of keys that the next buffer takes; zero at the end.
     wanted: usize,

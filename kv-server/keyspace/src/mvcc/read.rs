@@ -742,7 +742,7 @@ fn key_value(key: Bytes, modified: i64, version: Version) -> Option<KeyValue> {
     })
 }
 
-/// What a read at a revision finds in the newest stored version up to that revision.
+/// The result of a read at a revision, given the newest stored version up to that revision.
 pub(crate) fn stored_value(
     key: Bytes,
     modified: i64,

@@ -204,7 +204,7 @@ impl Splitter {
         Ok(())
     }
 
-    /// Goes on before a row, of whose key a conversion may have moved newer versions before a crash.
+    /// Resumes at a row. A conversion may have moved newer versions of its key before a crash.
     fn resume(snapshot: &Arc<dyn Snapshot>, row: &[u8]) -> Result<Self, EngineError> {
         let (key, _) = codec::read_version(row)?;
         let past = in_table(RANGE_PAST, row, &row[PREFIX..]);

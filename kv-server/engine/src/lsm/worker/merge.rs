@@ -100,7 +100,7 @@ impl Worker {
             return Ok(false);
         };
         let sample = match Sample::of(extent) {
-            // Nobody needs these rows yet, so the engine goes on.
+            // Nobody needs these rows yet, so the engine continues.
             Err(error) if matches!(error.trouble(), Trouble::Damage | Trouble::Final) => {
                 tracing::warn!(%error, "cannot tell how much of a table has expired");
                 Sample::default()

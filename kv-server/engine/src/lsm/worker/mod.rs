@@ -93,7 +93,7 @@ pub(super) struct Worker {
     /// [`Files::floors`] are those of the committed marks.
     has_floors: bool,
     steps: u64,
-    /// What the last step has copied of an unfinished table.
+    /// The bytes that the last step has copied into an unfinished table.
     pub(super) copied: u64,
 }
 

@@ -1,0 +1,113 @@
+//! The traits of a store and of a session's connection to it.
+
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::error::StoreError;
+use crate::messages::{
+    Block, Commit, Committed, DatabaseId, Direction, Event, Found, Grant, LockRequest, Mode, Moment,
+    Name, Notification, Page, Range, Scope, Span, Timestamp,
+};
+
+/// A boxed future.
+pub type Pending<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+/// The response to a call of a store.
+pub type Reply<'a, T> = Pending<'a, Result<T, StoreError>>;
+
+/// The databases of a cluster as one member reaches them, and that member's clock and executor.
+pub trait Store: Send + Sync {
+    /// All databases, sorted by name, as of now. This changes nothing on disk.
+    fn databases(&self) -> Reply<'_, Vec<(String, DatabaseId)>>;
+
+    /// Creates an empty database.
+    fn create_database<'a>(&'a self, name: &'a str) -> Reply<'a, DatabaseId>;
+
+    /// Deletes a database with all its keys.
+    fn drop_database(&self, database: DatabaseId) -> Reply<'_, ()>;
+
+    /// The ranges of a database, in key order.
+    fn ranges(&self, database: DatabaseId) -> Reply<'_, Vec<Range>>;
+
+    /// Starts a range at a key, unless one starts there.
+    fn split(&self, database: DatabaseId, key: Bytes) -> Reply<'_, ()>;
+
+    /// A connection for a new session. This sends nothing. The session may use it once a database exists.
+    fn connect(&self) -> Box<dyn Connection>;
+
+    /// Passes the key of a cancel request to the other members, without a guarantee of delivery.
+    fn forward_cancel(&self, key: u64);
+
+    /// Registers the receiver of the cancel keys that other members forward. It must not block.
+    fn on_cancel(&self, receiver: Box<dyn Fn(u64) + Send + Sync>);
+
+    /// Microseconds since 1970.
+    fn clock_us(&self) -> i64;
+
+    /// An unpredictable number; a seeded one in tests.
+    fn random(&self) -> u64;
+
+    /// Completes after a duration, or earlier if the store stops.
+    fn sleep(&self, duration: Duration) -> Pending<'static, ()>;
+
+    /// Runs a background task until it ends or the store stops.
+    fn spawn(&self, task: Pending<'static, ()>);
+}
+
+/// One session's access to the store, and the owner of its locks. Calls take effect in their order. Dropping the connection releases all
+/// its locks, but not before a commit in flight has lost the chance to take effect.
+pub trait Connection: Send + Sync {
+    /// Allocates a timestamp.
+    fn now(&self) -> Reply<'_, Moment>;
+
+    /// Reads any number of keys, in their order. Fails with `Invalid` for a timestamp in the future.
+    fn get<'a>(
+        &'a self,
+        database: DatabaseId,
+        keys: &'a [Bytes],
+        at: Timestamp,
+    ) -> Reply<'a, Vec<Found>>;
+
+    /// Reads the first page of a span that is not empty: at most `keys_max` keys, and about 1 MiB.
+    fn scan(
+        &self,
+        database: DatabaseId,
+        span: Span,
+        direction: Direction,
+        keys_max: usize,
+        at: Timestamp,
+    ) -> Reply<'_, Page>;
+
+    /// Writes atomically and durably, but only while the connection still holds all locks that it was granted: otherwise it fails with
+    /// `LocksLost`. It releases no lock. After silence the store resends the commit under the same request id.
+    fn commit(&self, database: DatabaseId, commit: Commit) -> Reply<'_, Committed>;
+
+    /// Takes locks. If the request fails, or the caller drops the future, the connection keeps none of the request's locks. Fails with
+    /// `LocksLost` if the connection has lost earlier locks of its transaction, until `finish`.
+    fn lock(&self, request: LockRequest) -> Reply<'_, Grant>;
+
+    /// Undoes the newest grant of each lock in a scope. The mark of a transaction scope is ignored.
+    fn unlock(&self, locks: Vec<(Name, Mode)>, scope: Scope);
+
+    /// Releases the transaction's locks with this mark or a greater one.
+    fn release_since(&self, mark: u32);
+
+    /// Releases all locks of the transaction and publishes its notifications. It completes once the oracle has applied this call and all
+    /// earlier ones, or the locks are lost. Dropping the future does not undo it. `None` says that notifications of a commit with an
+    /// unknown outcome were dropped, so all listeners receive [`Event::Lost`].
+    fn finish(&self, notifications: Option<Vec<Notification>>) -> Pending<'_, ()>;
+
+    /// Takes the next number of a counter; `None` if the counter is empty.
+    fn next_number(&self, counter: Name) -> Reply<'_, Option<i64>>;
+
+    /// Replaces the numbers of a counter; `None` empties it. The caller holds the sequence's lock.
+    fn set_counter(&self, counter: Name, block: Option<Block>) -> Reply<'_, ()>;
+
+    /// Replaces the channels on which the connection listens. It receives the notifications of all transactions that finish afterwards.
+    fn listen(&self, database: DatabaseId, channels: Vec<String>) -> Reply<'_, ()>;
+
+    /// The next event. Only the most recent waker is woken.
+    fn poll_event(&self, cx: &mut Context<'_>) -> Poll<Event>;
+}

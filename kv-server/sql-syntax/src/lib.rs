@@ -1,0 +1,1 @@
+//! A parser of PostgreSQL's SQL dialect.

@@ -1,0 +1,1 @@
+//! PostgreSQL-compatible SQL sessions over a transactional key-value store.

@@ -5,6 +5,7 @@
 //! The futures need no runtime, and the traits are object safe, so no SQL code is generic over the store.
 
 mod error;
+pub mod locks;
 mod messages;
 mod traits;
 

@@ -1,1 +1,48 @@
 //! PostgreSQL's data types, casts, operators and functions.
+//!
+//! A [`Value`] is interpreted together with its [`Type`]. Each type has the text form and the
+//! binary form of PostgreSQL 15, and two stored forms: [`key`] sorts as bytes, and [`row`] keeps
+//! every detail. The crate does no IO, and reads no clock except through [`Host`].
+//!
+//! ```
+//! use flotilla_sql_types::Numeric;
+//!
+//! let third = Numeric::from(1).div(&Numeric::parse("3.0")?)?;
+//! assert_eq!(third.to_string(), "0.33333333333333333333");
+//! # Ok::<(), flotilla_sql_types::Error>(())
+//! ```
+
+mod array;
+mod binary;
+pub mod calendar;
+pub mod cast;
+pub mod code;
+mod context;
+mod datetime;
+mod error;
+mod fit;
+mod float;
+mod interval;
+pub mod json;
+mod jsonb;
+pub mod key;
+mod natural;
+mod numeric;
+mod reader;
+pub mod row;
+mod text;
+mod types;
+mod value;
+mod zone;
+
+pub use binary::{from_binary, write_binary};
+pub use context::{Context, Host};
+pub use error::{Error, Fields, Result};
+pub use fit::{check_int, fit};
+pub use interval::Interval;
+pub use jsonb::Jsonb;
+pub use numeric::Numeric;
+pub use text::{from_text, to_text, utf8, write_text};
+pub use types::{Category, Modifier, NO_MODIFIER, Type};
+pub use value::{Value, compare};
+pub use zone::TimeZone;

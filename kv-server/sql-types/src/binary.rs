@@ -1,0 +1,127 @@
+//! The binary form of values, as in the protocol and in `COPY ... BINARY`.
+
+use crate::calendar::{self, DAY_US};
+use crate::error::{Error, Result};
+use crate::interval::Interval;
+use crate::jsonb::Jsonb;
+use crate::numeric::Numeric;
+use crate::reader::Reader;
+use crate::text::{self, NAME_BYTES_MAX, utf8};
+use crate::types::Type;
+use crate::value::Value;
+use crate::{array, code, json};
+
+const JSONB_VERSION: u8 = 1;
+
+/// Parses the binary form. Too few bytes are the error 08P01, and too many are 22P03.
+pub fn from_binary(ty: Type, bytes: &[u8]) -> Result<Value> {
+    let reader = &mut Reader(bytes);
+    let value = match ty {
+        Type::BOOL => Value::Bool(reader.byte()? != 0),
+        Type::INT2 => Value::Int(i16::from_be_bytes(reader.array()?).into()),
+        Type::INT4 => Value::Int(reader.i32()?.into()),
+        Type::INT8 => Value::Int(reader.i64()?),
+        Type::OID => Value::Int(u32::from_be_bytes(reader.array()?).into()),
+        Type::FLOAT4 => Value::Float(f32::from_be_bytes(reader.array()?).into()),
+        Type::FLOAT8 => Value::Float(f64::from_be_bytes(reader.array()?)),
+        Type::NUMERIC => Value::Numeric(Numeric::read_binary(reader)?),
+        Type::NAME if bytes.len() > NAME_BYTES_MAX => {
+            return Err(Error::new(code::NAME_TOO_LONG, "identifier too long"));
+        }
+        Type::TEXT | Type::VARCHAR | Type::BPCHAR | Type::NAME | Type::UNKNOWN => {
+            Value::text(utf8(reader.rest())?)
+        }
+        Type::CHAR => text::char_value(reader.byte()?),
+        Type::BYTEA => Value::bytes(reader.rest()),
+        Type::UUID => Value::Uuid(reader.array()?),
+        Type::DATE => date(reader.i32()?.into())?,
+        Type::TIME => time(reader.i64()?)?,
+        Type::TIMESTAMP | Type::TIMESTAMPTZ => timestamp(reader.i64()?)?,
+        Type::INTERVAL => {
+            let (micros, days, months) = (reader.i64()?, reader.i32()?, reader.i32()?);
+            Value::Interval(Interval {
+                months,
+                days,
+                micros,
+            })
+        }
+        Type::JSON => {
+            let text = utf8(reader.rest())?;
+            json::validate(text).map(|()| Value::text(text))?
+        }
+        Type::JSONB => match reader.byte()? {
+            JSONB_VERSION => Value::Jsonb(Jsonb::parse(utf8(reader.rest())?)?),
+            other => {
+                return Err(Error::internal(format!(
+                    "unsupported jsonb version number {other}"
+                )));
+            }
+        },
+        Type::VOID => Value::void(),
+        _ => array::read_binary(array::element_type(ty)?, reader)?,
+    };
+    if !reader.0.is_empty() {
+        return Err(Error::new(
+            code::INVALID_BINARY_REPRESENTATION,
+            "incorrect binary data format",
+        ));
+    }
+    Ok(value)
+}
+
+pub(crate) fn date(days: i64) -> Result<Value> {
+    match i32::try_from(days) {
+        Ok(infinite @ (i32::MIN | i32::MAX)) => Ok(Value::Date(infinite)),
+        _ => calendar::check_date(days).map(Value::Date),
+    }
+}
+
+pub(crate) fn time(micros: i64) -> Result<Value> {
+    match micros {
+        0..=DAY_US => Ok(Value::Time(micros)),
+        _ => Err(Error::new(
+            code::DATETIME_FIELD_OVERFLOW,
+            "time out of range",
+        )),
+    }
+}
+
+pub(crate) fn timestamp(micros: i64) -> Result<Value> {
+    if !calendar::is_infinite(micros) {
+        calendar::check_timestamp(micros.into())?;
+    }
+    Ok(Value::Timestamp(micros))
+}
+
+/// Appends the binary form of a value, without its length. Null has none.
+pub fn write_binary(ty: Type, value: &Value, out: &mut Vec<u8>) {
+    match value {
+        Value::Null => {}
+        Value::Bool(value) => out.push((*value).into()),
+        Value::Int(value) if ty == Type::INT2 => out.extend((*value as i16).to_be_bytes()),
+        Value::Int(value) if matches!(ty, Type::INT4 | Type::OID) => {
+            out.extend((*value as i32).to_be_bytes());
+        }
+        Value::Int(value) | Value::Time(value) | Value::Timestamp(value) => {
+            out.extend(value.to_be_bytes());
+        }
+        Value::Float(value) if ty == Type::FLOAT4 => out.extend((*value as f32).to_be_bytes()),
+        Value::Float(value) => out.extend(value.to_be_bytes()),
+        Value::Numeric(number) => number.write_binary(out),
+        Value::Text(text) if ty == Type::CHAR => out.push(text::char_byte(text)),
+        Value::Text(text) => out.extend_from_slice(text.as_bytes()),
+        Value::Bytes(bytes) => out.extend_from_slice(bytes),
+        Value::Uuid(bytes) => out.extend_from_slice(bytes),
+        Value::Date(days) => out.extend(days.to_be_bytes()),
+        Value::Interval(interval) => {
+            out.extend(interval.micros.to_be_bytes());
+            out.extend(interval.days.to_be_bytes());
+            out.extend(interval.months.to_be_bytes());
+        }
+        Value::Jsonb(json) => {
+            out.push(JSONB_VERSION);
+            out.extend_from_slice(json.to_string().as_bytes());
+        }
+        Value::Array(values) => array::write_binary(ty.element().unwrap_or(ty), values, out),
+    }
+}

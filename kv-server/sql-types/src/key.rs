@@ -1,0 +1,324 @@
+//! Values in keys. The bytes sort as [`compare`](crate::compare) does, equal values have equal
+//! bytes, and no encoding is a prefix of another. `docs/FORMAT.md` describes them.
+
+use crate::calendar::DAY_US;
+use crate::error::{Error, Result};
+use crate::interval::Interval;
+use crate::jsonb::Jsonb;
+use crate::numeric::Numeric;
+use crate::types::Type;
+use crate::value::Value;
+use crate::{binary, json};
+
+const NULL_FIRST: u8 = 0;
+const PRESENT: u8 = 1;
+const NULL_LAST: u8 = 2;
+const ARRAY_END: u8 = 0;
+const SIGN: u64 = 1 << 63;
+
+const NEG_INFINITY: u8 = 1;
+const NEGATIVE: u8 = 2;
+const ZERO: u8 = 3;
+const POSITIVE: u8 = 4;
+const INFINITY: u8 = 5;
+const NAN: u8 = 6;
+const EXPONENT_BIAS: i32 = 1 << 23;
+
+/// How a column sorts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Order {
+    /// Whether greater values come first.
+    pub is_descending: bool,
+    /// Whether null comes first, in either direction.
+    pub nulls_first: bool,
+    /// Whether the value can be null, which costs one byte.
+    pub is_nullable: bool,
+}
+
+impl Order {
+    /// Ascending, with null last.
+    pub const ASCENDING: Self = Self {
+        is_descending: false,
+        nulls_first: false,
+        is_nullable: true,
+    };
+    /// Ascending, for a value that cannot be null.
+    pub const NOT_NULL: Self = Self {
+        is_nullable: false,
+        ..Self::ASCENDING
+    };
+}
+
+/// Appends a value. Null needs an order that is nullable.
+pub fn write(ty: Type, value: &Value, order: Order, out: &mut Vec<u8>) {
+    if value.is_null() {
+        debug_assert!(
+            order.is_nullable,
+            "null in a key column that is not nullable"
+        );
+        return out.push(if order.nulls_first {
+            NULL_FIRST
+        } else {
+            NULL_LAST
+        });
+    }
+    if order.is_nullable {
+        out.push(PRESENT);
+    }
+    let start = out.len();
+    write_value(ty, value, out);
+    if order.is_descending {
+        invert(&mut out[start..]);
+    }
+}
+
+fn invert(bytes: &mut [u8]) {
+    bytes.iter_mut().for_each(|byte| *byte = !*byte);
+}
+
+fn write_value(ty: Type, value: &Value, out: &mut Vec<u8>) {
+    match value {
+        Value::Null => {}
+        Value::Bool(value) => out.push((*value).into()),
+        Value::Int(value) | Value::Time(value) | Value::Timestamp(value) => {
+            out.extend_from_slice(&(value ^ i64::MIN).to_be_bytes());
+        }
+        Value::Date(days) => out.extend_from_slice(&(days ^ i32::MIN).to_be_bytes()),
+        Value::Float(value) => {
+            let bits = match *value {
+                _ if value.is_nan() => u64::MAX,
+                ..0.0 => !value.to_bits(),
+                _ => value.to_bits() | SIGN,
+            };
+            out.extend_from_slice(&bits.to_be_bytes());
+        }
+        Value::Numeric(number) => write_numeric(number, out),
+        Value::Text(text) if ty == Type::BPCHAR => write_string(text.trim_end_matches(' '), out),
+        Value::Text(text) => write_string(text, out),
+        Value::Bytes(bytes) => {
+            for &byte in bytes.iter() {
+                out.extend((byte <= 1).then_some(1));
+                out.push(byte + u8::from(byte <= 1));
+            }
+            out.push(0);
+        }
+        Value::Uuid(bytes) => out.extend_from_slice(bytes),
+        Value::Interval(interval) => out.extend((interval.span() ^ i128::MIN).to_be_bytes()),
+        Value::Jsonb(json) if json.is_empty_array() => out.push(0),
+        Value::Jsonb(json) => write_json(json, out),
+        Value::Array(values) => {
+            let element = ty.element().unwrap_or(ty);
+            values
+                .iter()
+                .for_each(|value| write(element, value, Order::ASCENDING, out));
+            out.push(ARRAY_END);
+        }
+    }
+}
+
+/// Needs no escapes, because no string contains NUL.
+fn write_string(text: &str, out: &mut Vec<u8>) {
+    out.extend_from_slice(text.as_bytes());
+    out.push(0);
+}
+
+fn write_numeric(number: &Numeric, out: &mut Vec<u8>) {
+    match (number.signum(), number.is_finite()) {
+        (0, true) => return out.push(ZERO),
+        (0, false) => return out.push(NAN),
+        (sign, false) => return out.push(if sign < 0 { NEG_INFINITY } else { INFINITY }),
+        (sign, true) => out.push(if sign < 0 { NEGATIVE } else { POSITIVE }),
+    }
+    let start = out.len();
+    out.extend_from_slice(&(number.magnitude() + EXPONENT_BIAS).to_be_bytes()[1..]);
+    for pair in number.digits().trim_end_matches('0').as_bytes().chunks(2) {
+        out.push(1 + (pair[0] - b'0') * 10 + pair.get(1).map_or(0, |digit| digit - b'0'));
+    }
+    out.push(0);
+    if number.is_negative() {
+        invert(&mut out[start..]);
+    }
+}
+
+fn write_json(json: &Jsonb, out: &mut Vec<u8>) {
+    out.push(json.rank() + 1);
+    match json {
+        Jsonb::Null => {}
+        Jsonb::String(text) => write_string(text, out),
+        Jsonb::Number(number) => write_numeric(number, out),
+        Jsonb::Bool(value) => out.push((*value).into()),
+        Jsonb::Array(elements) => {
+            out.extend((elements.len() as u32).to_be_bytes());
+            elements.iter().for_each(|element| write_json(element, out));
+        }
+        Jsonb::Object(pairs) => {
+            out.extend((pairs.len() as u32).to_be_bytes());
+            for (key, value) in pairs.iter() {
+                write_string(key, out);
+                write_json(value, out);
+            }
+        }
+    }
+}
+
+/// Reads a value and advances `input`. The result equals what was written, but lacks what equality
+/// ignores, such as padding and the scale of a number. Damaged bytes are the error XX001.
+pub fn read(ty: Type, order: Order, input: &mut &[u8]) -> Result<Value> {
+    let mut decoder = Decoder {
+        rest: input,
+        mask: 0,
+    };
+    let marker = if order.is_nullable {
+        decoder.byte()
+    } else {
+        Some(PRESENT)
+    };
+    decoder.mask = if order.is_descending { 0xFF } else { 0 };
+    let value = match marker {
+        Some(PRESENT) => decoder.value(ty),
+        Some(NULL_FIRST | NULL_LAST) => Some(Value::Null),
+        _ => None,
+    };
+    *input = decoder.rest;
+    value.ok_or_else(|| Error::corrupt(format!("a key has no valid value of type {ty}")))
+}
+
+struct Decoder<'a> {
+    rest: &'a [u8],
+    /// All ones while the bytes are inverted.
+    mask: u8,
+}
+
+impl Decoder<'_> {
+    fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
+        let (first, rest) = self.rest.split_first_chunk::<N>()?;
+        self.rest = rest;
+        Some(first.map(|byte| byte ^ self.mask))
+    }
+
+    fn byte(&mut self) -> Option<u8> {
+        self.array().map(u8::from_be_bytes)
+    }
+
+    fn int(&mut self) -> Option<i64> {
+        Some(i64::from_be_bytes(self.array()?) ^ i64::MIN)
+    }
+
+    fn until_zero(&mut self) -> Option<Vec<u8>> {
+        let length = self.rest.iter().position(|byte| *byte == self.mask)?;
+        let bytes = self.rest[..length]
+            .iter()
+            .map(|byte| byte ^ self.mask)
+            .collect();
+        self.rest = &self.rest[length + 1..];
+        Some(bytes)
+    }
+
+    fn string(&mut self) -> Option<String> {
+        String::from_utf8(self.until_zero()?).ok()
+    }
+
+    fn value(&mut self, ty: Type) -> Option<Value> {
+        if let Some(element) = ty.element() {
+            let mut values = Vec::new();
+            loop {
+                values.push(match self.byte()? {
+                    ARRAY_END => return Some(Value::Array(values.into())),
+                    PRESENT => self.value(element)?,
+                    NULL_LAST => Value::Null,
+                    _ => return None,
+                });
+            }
+        }
+        Some(match ty {
+            Type::BOOL => Value::Bool(self.byte()? != 0),
+            Type::INT2 | Type::INT4 | Type::INT8 | Type::OID => Value::Int(self.int()?),
+            Type::DATE => {
+                binary::date((i32::from_be_bytes(self.array()?) ^ i32::MIN).into()).ok()?
+            }
+            Type::TIME => binary::time(self.int()?).ok()?,
+            Type::TIMESTAMP | Type::TIMESTAMPTZ => binary::timestamp(self.int()?).ok()?,
+            Type::FLOAT4 | Type::FLOAT8 => {
+                let bits = u64::from_be_bytes(self.array()?);
+                Value::Float(f64::from_bits(if bits & SIGN == 0 {
+                    !bits
+                } else {
+                    bits ^ SIGN
+                }))
+            }
+            Type::NUMERIC => Value::Numeric(self.numeric()?),
+            Type::BYTEA => {
+                let mut escaped = self.until_zero()?.into_iter();
+                let mut bytes = Vec::new();
+                while let Some(byte) = escaped.next() {
+                    bytes.push(if byte == 1 { escaped.next()? - 1 } else { byte });
+                }
+                Value::Bytes(bytes.into())
+            }
+            Type::UUID => Value::Uuid(self.array()?),
+            Type::INTERVAL => {
+                let span = i128::from_be_bytes(self.array()?) ^ i128::MIN;
+                let clamp = |value: i128| value.clamp(i32::MIN.into(), i32::MAX.into());
+                let day = i128::from(DAY_US);
+                let months = clamp(span / day / 30);
+                let days = clamp(span / day - months * 30);
+                let micros = (span - (months * 30 + days) * day).try_into().ok()?;
+                Value::Interval(Interval {
+                    months: months as i32,
+                    days: days as i32,
+                    micros,
+                })
+            }
+            Type::JSONB => Value::Jsonb(self.json(0)?),
+            _ => Value::text(&self.string()?),
+        })
+    }
+
+    fn numeric(&mut self) -> Option<Numeric> {
+        let is_negative = match self.byte()? {
+            NEG_INFINITY => return Some(Numeric::NEG_INFINITY),
+            ZERO => return Some(Numeric::ZERO),
+            INFINITY => return Some(Numeric::INFINITY),
+            NAN => return Some(Numeric::NAN),
+            class @ (NEGATIVE | POSITIVE) => class == NEGATIVE,
+            _ => return None,
+        };
+        let inversion = if is_negative { 0xFF } else { 0 };
+        self.mask ^= inversion;
+        let [a, b, c] = self.array()?;
+        let mut digits = Vec::new();
+        for pair in self.until_zero()? {
+            let pair @ ..100 = pair - 1 else { return None };
+            digits.extend([b'0' + pair / 10, b'0' + pair % 10]);
+        }
+        self.mask ^= inversion;
+        digits.pop_if(|digit| *digit == b'0');
+        let magnitude = i64::from(i32::from_be_bytes([0, a, b, c]) - EXPONENT_BIAS);
+        Numeric::from_digits(is_negative, &digits, magnitude + 1 - digits.len() as i64).ok()
+    }
+
+    fn json(&mut self, depth: usize) -> Option<Jsonb> {
+        Some(match self.byte()? {
+            0 => Jsonb::Array([].into()),
+            1 => Jsonb::Null,
+            2 => Jsonb::String(self.string()?.into()),
+            3 => Jsonb::Number(self.numeric().filter(Numeric::is_finite)?),
+            4 => Jsonb::Bool(self.byte()? != 0),
+            5 if depth < json::DEPTH_MAX => {
+                let count = u32::from_be_bytes(self.array()?);
+                Jsonb::Array(
+                    (0..count)
+                        .map(|_| self.json(depth + 1))
+                        .collect::<Option<_>>()?,
+                )
+            }
+            6 if depth < json::DEPTH_MAX => {
+                let count = u32::from_be_bytes(self.array()?);
+                let pairs =
+                    (0..count).map(|_| Some((self.string()?.into(), self.json(depth + 1)?)));
+                Jsonb::object(pairs.collect::<Option<_>>()?)
+            }
+            _ => return None,
+        })
+    }
+}

@@ -1,0 +1,164 @@
+//! Stored rows. A column is read without its neighbors, and without knowing their types.
+//! `docs/FORMAT.md` describes the bytes.
+
+use crate::binary;
+use crate::error::{Error, Result};
+use crate::numeric::Numeric;
+use crate::types::Type;
+use crate::value::Value;
+
+/// The upper half of the first byte. The lower half is the width of the words that follow.
+const VERSION: u8 = 1;
+const SMALL_NUMERIC: u8 = 0;
+const ANY_NUMERIC: u8 = 1;
+
+/// Appends a row. There must be one type for each value.
+pub fn write(types: &[Type], values: &[Value], out: &mut Vec<u8>) {
+    assert_eq!(
+        types.len(),
+        values.len(),
+        "a row has one type for each value"
+    );
+    write_columns(&|position| types[position], values, out);
+}
+
+fn write_columns(type_at: &dyn Fn(usize) -> Type, values: &[Value], out: &mut Vec<u8>) {
+    let start = out.len();
+    let mut words = Vec::with_capacity(values.len() + 1);
+    words.push(values.len() as u64);
+    for (position, value) in values.iter().enumerate() {
+        write_value(type_at(position), value, out);
+        words.push(((out.len() - start) as u64) << 1 | u64::from(value.is_null()));
+    }
+    let width = words.iter().fold(1, |all, word| all | word).ilog2() as usize / 8 + 1;
+    let header_length = 1 + words.len() * width;
+    out.push(VERSION << 4 | width as u8);
+    for word in words {
+        out.extend_from_slice(&word.to_be_bytes()[8 - width..]);
+    }
+    out[start..].rotate_right(header_length);
+}
+
+fn write_value(ty: Type, value: &Value, out: &mut Vec<u8>) {
+    match value {
+        Value::Int(value) => write_int(*value, out),
+        Value::Float(value) => out.extend_from_slice(&value.to_be_bytes()),
+        Value::Text(text) => out.extend_from_slice(text.as_bytes()),
+        Value::Numeric(number) => match number.as_small() {
+            Some((coefficient, scale @ ..256)) => {
+                out.extend_from_slice(&[SMALL_NUMERIC, scale as u8]);
+                write_int(coefficient, out);
+            }
+            _ => {
+                out.push(ANY_NUMERIC);
+                number.write_binary(out);
+            }
+        },
+        Value::Array(values) => write_columns(&|_| ty.element().unwrap_or(ty), values, out),
+        _ => binary::write_binary(ty, value, out),
+    }
+}
+
+/// Appends the fewest bytes of two's complement that keep the sign.
+fn write_int(value: i64, out: &mut Vec<u8>) {
+    let spare_bits = (value ^ (value >> 63)).leading_zeros() as usize - 1;
+    out.extend_from_slice(&value.to_be_bytes()[spare_bits / 8..]);
+}
+
+fn read_int(bytes: &[u8]) -> Option<i64> {
+    let (first, rest) = bytes.split_first().filter(|_| bytes.len() <= 8)?;
+    Some(rest.iter().fold((*first as i8).into(), |sum: i64, byte| {
+        sum << 8 | i64::from(*byte)
+    }))
+}
+
+fn read_word(bytes: &[u8]) -> usize {
+    bytes
+        .iter()
+        .fold(0, |sum, byte| sum << 8 | usize::from(*byte))
+}
+
+fn read_value(ty: Type, bytes: &[u8]) -> Option<Value> {
+    Some(match ty {
+        Type::INT2 | Type::INT4 | Type::INT8 | Type::OID => Value::Int(read_int(bytes)?),
+        Type::FLOAT4 | Type::FLOAT8 => Value::Float(f64::from_be_bytes(bytes.try_into().ok()?)),
+        Type::TEXT | Type::VARCHAR | Type::BPCHAR | Type::CHAR | Type::JSON => {
+            Value::text(str::from_utf8(bytes).ok()?)
+        }
+        Type::NUMERIC => match bytes {
+            [SMALL_NUMERIC, scale, rest @ ..] => Value::Numeric(Numeric::from_scaled(
+                read_int(rest)?.into(),
+                (*scale).into(),
+            )),
+            [ANY_NUMERIC, rest @ ..] => binary::from_binary(ty, rest).ok()?,
+            _ => return None,
+        },
+        _ => match ty.element() {
+            Some(element) => {
+                let row = Row::parse(bytes)?;
+                Value::Array(
+                    (0..row.len())
+                        .map(|at| row.column(at, element))
+                        .collect::<Option<_>>()?,
+                )
+            }
+            None => binary::from_binary(ty, bytes).ok()?,
+        },
+    })
+}
+
+/// A view of a stored row.
+#[derive(Clone, Copy, Debug)]
+pub struct Row<'a> {
+    width: usize,
+    /// One word for each column: twice its end in `data`, plus 1 if it is null.
+    ends: &'a [u8],
+    data: &'a [u8],
+}
+
+impl<'a> Row<'a> {
+    /// Checks the header. Damaged bytes and unknown versions are the error XX001.
+    pub fn new(bytes: &'a [u8]) -> Result<Self> {
+        Self::parse(bytes).ok_or_else(|| Error::corrupt("a stored row has an invalid header"))
+    }
+
+    fn parse(bytes: &'a [u8]) -> Option<Self> {
+        let (first, rest) = bytes.split_first()?;
+        let (VERSION, width @ 1..=8) = (first >> 4, usize::from(first & 15)) else {
+            return None;
+        };
+        let (count, rest) = rest.split_at_checked(width)?;
+        let (ends, data) = rest.split_at_checked(read_word(count).checked_mul(width)?)?;
+        let length = ends.rchunks(width).next().map_or(0, read_word) >> 1;
+        (length == data.len()).then_some(Self { width, ends, data })
+    }
+
+    /// Returns the number of columns that the row was written with.
+    pub fn len(&self) -> usize {
+        self.ends.len() / self.width
+    }
+
+    /// Returns whether the row has no columns.
+    pub fn is_empty(&self) -> bool {
+        self.ends.is_empty()
+    }
+
+    /// Reads a column. One that the row lacks is null. Damaged bytes are the error XX001.
+    pub fn get(&self, position: usize, ty: Type) -> Result<Value> {
+        self.column(position, ty).ok_or_else(|| {
+            Error::corrupt(format!(
+                "column {} of a stored row is not a valid {ty}",
+                position + 1
+            ))
+        })
+    }
+
+    fn column(&self, position: usize, ty: Type) -> Option<Value> {
+        let word = |at: usize| read_word(&self.ends[at * self.width..][..self.width]);
+        if position >= self.len() || word(position) & 1 == 1 {
+            return Some(Value::Null);
+        }
+        let start = position.checked_sub(1).map_or(0, word) >> 1;
+        read_value(ty, self.data.get(start..word(position) >> 1)?)
+    }
+}

@@ -1,0 +1,359 @@
+//! Types, their names and their modifiers.
+
+use std::fmt;
+
+use crate::code;
+use crate::error::{Error, Result};
+use crate::interval;
+
+/// PostgreSQL's `typmod`: the length, precision or scale of a type, or [`NO_MODIFIER`].
+pub type Modifier = i32;
+
+/// The modifier of a type without one.
+pub const NO_MODIFIER: Modifier = -1;
+
+/// PostgreSQL adds the size of a length word to the modifiers of strings and of `numeric`.
+pub(crate) const MODIFIER_BIAS: i32 = 4;
+
+/// The longest `varchar(n)` and `char(n)`, in characters.
+const LENGTH_MAX: i64 = 10_485_760;
+
+/// A type, identified by its object id in PostgreSQL. It displays as in error messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Type(pub u32);
+
+/// A group of types between which PostgreSQL looks for implicit casts (`typcategory`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Category {
+    /// All arrays.
+    Array,
+    /// `boolean`.
+    Boolean,
+    /// Dates, times and timestamps.
+    DateTime,
+    /// Numbers and `oid`.
+    Numeric,
+    /// `void`.
+    Pseudo,
+    /// `text`, `varchar`, `character` and `name`.
+    String,
+    /// `interval`.
+    Timespan,
+    /// `bytea`, `uuid`, `json` and `jsonb`.
+    User,
+    /// `unknown`.
+    Unknown,
+    /// `"char"`.
+    Internal,
+}
+
+/// The type, the oid of its array, its name in the catalog and in SQL, its size and its category.
+struct Entry(Type, u32, &'static str, &'static str, i16, Category);
+
+static ENTRIES: [Entry; 24] = [
+    Entry(Type::INT4, 1007, "int4", "integer", 4, Category::Numeric),
+    Entry(Type::INT8, 1016, "int8", "bigint", 8, Category::Numeric),
+    Entry(Type::TEXT, 1009, "text", "text", -1, Category::String),
+    Entry(Type::BOOL, 1000, "bool", "boolean", 1, Category::Boolean),
+    Entry(
+        Type::VARCHAR,
+        1015,
+        "varchar",
+        "character varying",
+        -1,
+        Category::String,
+    ),
+    Entry(
+        Type::BPCHAR,
+        1014,
+        "bpchar",
+        "character",
+        -1,
+        Category::String,
+    ),
+    Entry(Type::INT2, 1005, "int2", "smallint", 2, Category::Numeric),
+    Entry(
+        Type::UNKNOWN,
+        0,
+        "unknown",
+        "unknown",
+        -2,
+        Category::Unknown,
+    ),
+    Entry(
+        Type::NUMERIC,
+        1231,
+        "numeric",
+        "numeric",
+        -1,
+        Category::Numeric,
+    ),
+    Entry(Type::FLOAT4, 1021, "float4", "real", 4, Category::Numeric),
+    Entry(
+        Type::FLOAT8,
+        1022,
+        "float8",
+        "double precision",
+        8,
+        Category::Numeric,
+    ),
+    Entry(
+        Type::TIMESTAMP,
+        1115,
+        "timestamp",
+        "timestamp without time zone",
+        8,
+        Category::DateTime,
+    ),
+    Entry(
+        Type::TIMESTAMPTZ,
+        1185,
+        "timestamptz",
+        "timestamp with time zone",
+        8,
+        Category::DateTime,
+    ),
+    Entry(Type::DATE, 1182, "date", "date", 4, Category::DateTime),
+    Entry(
+        Type::TIME,
+        1183,
+        "time",
+        "time without time zone",
+        8,
+        Category::DateTime,
+    ),
+    Entry(
+        Type::INTERVAL,
+        1187,
+        "interval",
+        "interval",
+        16,
+        Category::Timespan,
+    ),
+    Entry(Type::BYTEA, 1001, "bytea", "bytea", -1, Category::User),
+    Entry(Type::UUID, 2951, "uuid", "uuid", 16, Category::User),
+    Entry(Type::JSON, 199, "json", "json", -1, Category::User),
+    Entry(Type::JSONB, 3807, "jsonb", "jsonb", -1, Category::User),
+    Entry(Type::OID, 1028, "oid", "oid", 4, Category::Numeric),
+    Entry(Type::NAME, 1003, "name", "name", 64, Category::String),
+    Entry(Type::CHAR, 1002, "char", "\"char\"", 1, Category::Internal),
+    Entry(Type::VOID, 0, "void", "void", 4, Category::Pseudo),
+];
+
+/// Built-in types of PostgreSQL that are not implemented.
+const MISSING: &str = "aclitem bit box cid cidr circle cstring datemultirange daterange inet \
+    int2vector int4multirange int4range int8multirange int8range jsonpath line lseg macaddr \
+    macaddr8 money nummultirange numrange oidvector path pg_lsn pg_node_tree pg_snapshot point \
+    polygon record refcursor regclass regcollation regconfig regdictionary regnamespace regoper \
+    regoperator regproc regprocedure regrole regtype tid timetz tsmultirange tsquery tsrange \
+    tstzmultirange tstzrange tsvector txid_snapshot varbit xid xid8 xml";
+
+#[expect(
+    missing_docs,
+    reason = "each constant has the name of its type in `pg_type`"
+)]
+impl Type {
+    pub const BOOL: Self = Self(16);
+    pub const BYTEA: Self = Self(17);
+    /// The type `"char"` of one byte. `char(n)` is [`Type::BPCHAR`].
+    pub const CHAR: Self = Self(18);
+    pub const NAME: Self = Self(19);
+    pub const INT8: Self = Self(20);
+    pub const INT2: Self = Self(21);
+    pub const INT4: Self = Self(23);
+    pub const TEXT: Self = Self(25);
+    pub const OID: Self = Self(26);
+    pub const JSON: Self = Self(114);
+    pub const FLOAT4: Self = Self(700);
+    pub const FLOAT8: Self = Self(701);
+    pub const UNKNOWN: Self = Self(705);
+    pub const BPCHAR: Self = Self(1042);
+    pub const VARCHAR: Self = Self(1043);
+    pub const DATE: Self = Self(1082);
+    pub const TIME: Self = Self(1083);
+    pub const TIMESTAMP: Self = Self(1114);
+    pub const TIMESTAMPTZ: Self = Self(1184);
+    pub const INTERVAL: Self = Self(1186);
+    pub const NUMERIC: Self = Self(1700);
+    pub const VOID: Self = Self(2278);
+    pub const UUID: Self = Self(2950);
+    pub const JSONB: Self = Self(3802);
+    pub const INT4_ARRAY: Self = Self(1007);
+    pub const TEXT_ARRAY: Self = Self(1009);
+    pub const INT8_ARRAY: Self = Self(1016);
+}
+
+impl Type {
+    /// Returns the entry of the type, or of its elements.
+    fn entry(self) -> Option<&'static Entry> {
+        ENTRIES
+            .iter()
+            .find(|entry| entry.0 == self || (entry.1 == self.0 && entry.1 != 0))
+    }
+
+    /// Returns the type with this object id, if it is implemented.
+    pub fn from_oid(oid: u32) -> Option<Self> {
+        Self(oid).entry().map(|_| Self(oid))
+    }
+
+    /// Returns the name in `pg_type`, such as `int4`. An array has the name of its elements, as
+    /// the column of a cast does.
+    pub fn name(self) -> &'static str {
+        self.entry().map_or("???", |entry| entry.2)
+    }
+
+    /// Returns `typlen`: the size in bytes, or a negative number if it varies.
+    pub fn size(self) -> i16 {
+        self.entry()
+            .filter(|entry| entry.0 == self)
+            .map_or(-1, |entry| entry.4)
+    }
+
+    /// Returns the type of the elements, if this is an array.
+    pub fn element(self) -> Option<Self> {
+        self.entry()
+            .map(|entry| entry.0)
+            .filter(|element| *element != self)
+    }
+
+    /// Returns the type of an array of this type. Arrays, `unknown` and `void` have none.
+    pub fn array(self) -> Option<Self> {
+        self.entry()
+            .filter(|entry| entry.0 == self && entry.1 != 0)
+            .map(|entry| Self(entry.1))
+    }
+
+    /// Returns the category.
+    pub fn category(self) -> Category {
+        match self.entry() {
+            Some(entry) if entry.0 == self => entry.5,
+            Some(_) => Category::Array,
+            None => Category::User,
+        }
+    }
+
+    /// Returns whether ambiguous calls prefer this type within its category.
+    pub fn is_preferred(self) -> bool {
+        matches!(
+            self,
+            Self::BOOL | Self::TEXT | Self::OID | Self::FLOAT8 | Self::TIMESTAMPTZ | Self::INTERVAL
+        )
+    }
+
+    /// Returns whether this is `smallint`, `integer` or `bigint`.
+    pub fn is_integer(self) -> bool {
+        matches!(self, Self::INT2 | Self::INT4 | Self::INT8)
+    }
+
+    /// Returns whether values can be sorted, grouped and indexed.
+    pub fn is_ordered(self) -> bool {
+        !matches!(self.element().unwrap_or(self), Self::JSON | Self::VOID)
+    }
+
+    /// Returns the name in SQL with the modifier, such as `character varying(10)`.
+    pub fn format(self, modifier: Modifier) -> String {
+        if let Some(element) = self.element() {
+            return element.format(modifier) + "[]";
+        }
+        let name = self.entry().map_or("???", |entry| entry.3);
+        match self {
+            _ if modifier < 0 => name.to_owned(),
+            Self::VARCHAR | Self::BPCHAR => format!("{name}({})", modifier - MODIFIER_BIAS),
+            Self::NUMERIC => {
+                let (precision, scale) = precision_and_scale(modifier);
+                format!("{name}({precision},{scale})")
+            }
+            Self::TIME | Self::TIMESTAMP | Self::TIMESTAMPTZ => {
+                name.replacen(' ', &format!("({modifier}) "), 1)
+            }
+            Self::INTERVAL => format!("{name}{}", interval::format_modifier(modifier)),
+            _ => name.to_owned(),
+        }
+    }
+
+    /// Finds a type by its name in `pg_type` (`int4`, `bpchar`, `_text`), and encodes its
+    /// modifiers. The parser translates SQL's names, such as `double precision`.
+    ///
+    /// As in PostgreSQL, `interval` takes a mask of fields, then optionally a precision. The bits
+    /// are: month 1, year 2, day 3, hour 10, minute 11, second 12. 0x7FFF means all fields.
+    pub fn by_name(name: &str, modifiers: &[i64]) -> Result<(Self, Modifier)> {
+        let element_name = name.strip_prefix('_');
+        let base = element_name.unwrap_or(name);
+        let found = ENTRIES
+            .iter()
+            .find(|entry| entry.2 == base)
+            .map(|entry| entry.0);
+        match if element_name.is_some() {
+            found.and_then(Self::array)
+        } else {
+            found
+        } {
+            Some(ty) => Ok((ty, ty.element().unwrap_or(ty).encode_modifier(modifiers)?)),
+            None if MISSING.split(' ').any(|missing| missing == base) => {
+                Err(Error::unsupported(format_args!("type \"{name}\"")))
+            }
+            None => Err(Error::new(
+                code::UNDEFINED_OBJECT,
+                format!("type \"{name}\" does not exist"),
+            )),
+        }
+    }
+
+    fn encode_modifier(self, modifiers: &[i64]) -> Result<Modifier> {
+        let invalid = |message: String| Err(Error::new(code::INVALID_PARAMETER_VALUE, message));
+        match (self, modifiers) {
+            (_, []) => Ok(NO_MODIFIER),
+            (Self::VARCHAR | Self::BPCHAR, &[length]) => {
+                let name = if self == Self::VARCHAR {
+                    "varchar"
+                } else {
+                    "char"
+                };
+                match length {
+                    ..1 => invalid(format!("length for type {name} must be at least 1")),
+                    1..=LENGTH_MAX => Ok(length as i32 + MODIFIER_BIAS),
+                    _ => invalid(format!("length for type {name} cannot exceed {LENGTH_MAX}")),
+                }
+            }
+            (Self::NUMERIC, &[precision]) => self.encode_modifier(&[precision, 0]),
+            (Self::NUMERIC, &[precision, scale]) => {
+                if !(1..=1000).contains(&precision) {
+                    invalid(format!(
+                        "NUMERIC precision {precision} must be between 1 and 1000"
+                    ))
+                } else if !(-1000..=1000).contains(&scale) {
+                    invalid(format!(
+                        "NUMERIC scale {scale} must be between -1000 and 1000"
+                    ))
+                } else {
+                    Ok(((precision << 16) | (scale & 0x7FF)) as i32 + MODIFIER_BIAS)
+                }
+            }
+            (Self::NUMERIC, _) => invalid("invalid NUMERIC type modifier".to_owned()),
+            (Self::TIME | Self::TIMESTAMP | Self::TIMESTAMPTZ, &[precision @ (0..)]) => {
+                Ok(precision.min(6) as i32)
+            }
+            (Self::INTERVAL, _) => interval::encode_modifier(modifiers),
+            (
+                Self::VARCHAR | Self::BPCHAR | Self::TIME | Self::TIMESTAMP | Self::TIMESTAMPTZ,
+                _,
+            ) => invalid("invalid type modifier".to_owned()),
+            _ => {
+                let message = format!("type modifier is not allowed for type \"{}\"", self.name());
+                Err(Error::new(code::SYNTAX_ERROR, message))
+            }
+        }
+    }
+}
+
+impl fmt::Display for Type {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.format(NO_MODIFIER))
+    }
+}
+
+/// Decodes a modifier of `numeric`, whose scale is a signed number of 11 bits.
+pub(crate) fn precision_and_scale(modifier: Modifier) -> (i32, i32) {
+    let bits = modifier - MODIFIER_BIAS;
+    (bits >> 16, ((bits & 0x7FF) ^ 0x400) - 0x400)
+}

@@ -1,0 +1,241 @@
+//! Time zones: those of the IANA database, which is part of the binary, and fixed offsets.
+
+use std::sync::Arc;
+
+use crate::calendar::{self, CYCLE_DAYS, DAY_US, SECOND_US, UNIX_EPOCH_US};
+use crate::code;
+use crate::error::{Error, Result};
+use crate::interval::Interval;
+use crate::types::NO_MODIFIER;
+
+const DAY_SECONDS: i64 = DAY_US / SECOND_US;
+/// Offsets are shorter than a week.
+const OFFSET_SECONDS_MAX: i64 = 7 * DAY_SECONDS - 1;
+
+/// Common abbreviations, by their minutes east of UTC. The meanings are PostgreSQL's defaults.
+const ABBREVIATIONS: [(i32, &str); 24] = [
+    (-600, "hst"),
+    (-540, "akst"),
+    (-480, "pst akdt"),
+    (-420, "mst pdt"),
+    (-360, "cst mdt"),
+    (-300, "est cdt"),
+    (-240, "ast edt"),
+    (-210, "nst"),
+    (-180, "adt brt"),
+    (-150, "ndt"),
+    (0, "utc gmt z zulu ut uct wet"),
+    (60, "cet met mez bst wat"),
+    (120, "cest mest mesz eet sast ist"),
+    (180, "eest eat msk idt"),
+    (300, "pkt"),
+    (420, "ict"),
+    (480, "awst hkt sgt pht"),
+    (540, "jst kst"),
+    (570, "acst"),
+    (600, "aest"),
+    (630, "acdt"),
+    (660, "aedt"),
+    (720, "nzst"),
+    (780, "nzdt"),
+];
+
+/// A time zone. A clone is cheap.
+#[derive(Clone, Debug)]
+pub struct TimeZone {
+    name: Arc<str>,
+    rules: Rules,
+}
+
+#[derive(Clone, Debug)]
+enum Rules {
+    /// Seconds east of UTC.
+    Fixed(i32),
+    Changing(jiff::tz::TimeZone),
+}
+
+impl TimeZone {
+    /// Returns UTC.
+    pub fn utc() -> Self {
+        Self {
+            name: "UTC".into(),
+            rules: Rules::Fixed(0),
+        }
+    }
+
+    /// Returns the zone with a constant offset, named in POSIX notation.
+    pub fn fixed(seconds_east: i32) -> Self {
+        let east = format_offset(seconds_east);
+        let name = format!(
+            "<{east}>{}{}",
+            if seconds_east < 0 { '+' } else { '-' },
+            &east[1..]
+        );
+        Self {
+            name: name.into(),
+            rules: Rules::Fixed(seconds_east),
+        }
+    }
+
+    /// Parses a value of the setting `TimeZone`: a name, a POSIX zone, hours east of UTC, or
+    /// `INTERVAL '...'`. Fails with 22023.
+    pub fn parse(text: &str) -> Result<Self> {
+        let lower = text.to_ascii_lowercase();
+        let seconds = match lower.strip_prefix("interval") {
+            Some(rest) => Interval::parse(rest.trim().trim_matches('\''), NO_MODIFIER)
+                .ok()
+                .filter(|interval| interval.months == 0 && interval.days == 0)
+                .map(|interval| interval.micros / SECOND_US),
+            None => {
+                let hours = text.parse::<f64>().ok().filter(|hours| hours.is_finite());
+                hours.map(|hours| (hours * 3600.0) as i64)
+            }
+        };
+        let seconds = seconds.filter(|seconds| seconds.unsigned_abs() <= OFFSET_SECONDS_MAX as u64);
+        let zone = seconds
+            .map(|seconds| Self::fixed(seconds as i32))
+            .or_else(|| Self::named(text));
+        zone.ok_or_else(|| {
+            let message = format!("invalid value for parameter \"TimeZone\": \"{text}\"");
+            Error::new(code::INVALID_PARAMETER_VALUE, message)
+        })
+    }
+
+    /// Finds the zone of `AT TIME ZONE`: an abbreviation, a name or a POSIX zone. Fails with 22023.
+    pub fn lookup(text: &str) -> Result<Self> {
+        let lower = text.to_ascii_lowercase();
+        let known = ABBREVIATIONS
+            .iter()
+            .find(|(_, names)| names.split(' ').any(|n| n == lower));
+        let fixed = known.map(|(minutes, _)| Self {
+            name: text.to_ascii_uppercase().into(),
+            rules: Rules::Fixed(minutes * 60),
+        });
+        fixed.or_else(|| Self::named(text)).ok_or_else(|| {
+            let message = format!("time zone \"{text}\" not recognized");
+            Error::new(code::INVALID_PARAMETER_VALUE, message)
+        })
+    }
+
+    fn named(text: &str) -> Option<Self> {
+        let upper = text.to_ascii_uppercase();
+        if upper == "UTC" {
+            return Some(Self::utc());
+        }
+        if let Ok(zone) = jiff::tz::TimeZoneDatabase::bundled().get(text) {
+            return Some(Self {
+                name: zone.iana_name()?.into(),
+                rules: Rules::Changing(zone),
+            });
+        }
+        let rules = match posix_offset(&upper) {
+            Some(seconds) => Rules::Fixed(seconds),
+            None => Rules::Changing(jiff::tz::TimeZone::posix(&upper).ok()?),
+        };
+        Some(Self {
+            name: upper.into(),
+            rules,
+        })
+    }
+
+    /// Returns the name, as `SHOW TimeZone` reports it.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Returns the seconds east of UTC at an instant.
+    pub fn offset_at(&self, utc: i64) -> i32 {
+        self.offset_at_second(utc.div_euclid(SECOND_US))
+    }
+
+    fn offset_at_second(&self, second: i64) -> i32 {
+        match &self.rules {
+            Rules::Fixed(offset) => *offset,
+            Rules::Changing(zone) => zone.to_offset(instant(second)).seconds(),
+        }
+    }
+
+    /// Returns the abbreviation at an instant, such as `CEST`.
+    pub fn abbreviation_at(&self, utc: i64) -> String {
+        match &self.rules {
+            Rules::Fixed(_) => split_posix(&self.name).0.to_owned(),
+            Rules::Changing(zone) => zone
+                .to_offset_info(instant(utc.div_euclid(SECOND_US)))
+                .abbreviation()
+                .to_owned(),
+        }
+    }
+
+    /// Converts an instant to local time. Infinities stay infinite.
+    pub fn to_local(&self, utc: i64) -> Result<i64> {
+        if calendar::is_infinite(utc) {
+            return Ok(utc);
+        }
+        calendar::check_timestamp(i128::from(utc) + i128::from(self.offset_at(utc)) * 1_000_000)
+    }
+
+    /// Converts local time to an instant. Infinities stay infinite. A skipped time has the offset
+    /// from before the transition, and a repeated time has the offset from after it.
+    pub fn to_utc(&self, local: i64) -> Result<i64> {
+        if calendar::is_infinite(local) {
+            return Ok(local);
+        }
+        let second = local.div_euclid(SECOND_US);
+        let after = self.offset_at_second(second + DAY_SECONDS);
+        let is_after = self.offset_at_second(second - i64::from(after)) == after;
+        let offset = if is_after {
+            after
+        } else {
+            self.offset_at_second(second - DAY_SECONDS)
+        };
+        calendar::check_timestamp(i128::from(local) - i128::from(offset) * 1_000_000)
+    }
+}
+
+/// Converts seconds since 2000 for `jiff`, whose years end at 9999. Later times move back by whole
+/// cycles of the calendar, and so keep their rules.
+fn instant(second: i64) -> jiff::Timestamp {
+    const CYCLE: i64 = CYCLE_DAYS * DAY_SECONDS;
+    let second = if second > CYCLE {
+        CYCLE + second % CYCLE
+    } else {
+        second.max(-5 * CYCLE)
+    };
+    jiff::Timestamp::from_second(second - UNIX_EPOCH_US / SECOND_US)
+        .expect("the years from 0 to 2800 are in range")
+}
+
+/// Splits a POSIX zone, such as `UTC+3` or `<-03>+03`, after its abbreviation.
+fn split_posix(text: &str) -> (&str, &str) {
+    let quoted = text.strip_prefix('<').and_then(|rest| rest.split_once('>'));
+    let letters = text.bytes().take_while(u8::is_ascii_alphabetic).count();
+    quoted.unwrap_or_else(|| text.split_at(letters))
+}
+
+/// Returns the seconds east of a POSIX zone without daylight saving time. POSIX counts westwards.
+fn posix_offset(text: &str) -> Option<i32> {
+    let offset = split_posix(text).1;
+    let mut parts = offset.strip_prefix(['+', '-']).unwrap_or(offset).split(':');
+    let mut seconds = 0;
+    for ((unit, max), part) in [(3600, 167), (60, 59), (1, 59)].into_iter().zip(&mut parts) {
+        seconds += unit
+            * calendar::parse_digits(part)
+                .ok()
+                .filter(|value| *value <= max)? as i32;
+    }
+    parts
+        .next()
+        .is_none()
+        .then_some(if offset.starts_with('-') {
+            seconds
+        } else {
+            -seconds
+        })
+}
+
+/// Formats as `+HH`, with minutes and seconds only where needed.
+pub(crate) fn format_offset(seconds_east: i32) -> String {
+    let sign = if seconds_east < 0 { '-' } else { '+' };
+    let clock = calendar::format_clock(u64::from(seconds_east.unsigned_abs()) * 1_000_000);
+    format!("{sign}{}", clock.trim_end_matches(":00"))
+}

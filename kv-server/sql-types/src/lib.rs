@@ -22,6 +22,7 @@ mod datetime;
 mod error;
 mod fit;
 mod float;
+pub mod functions;
 mod interval;
 pub mod json;
 mod jsonb;

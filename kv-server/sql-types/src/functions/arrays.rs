@@ -1,0 +1,170 @@
+//! Operators and functions of arrays, which have one dimension and start at 1.
+
+use super::call::{Builtin, Call, append, array, count, scalar, text};
+use crate::{Error, Result, Type, Value, code, compare, to_text};
+
+pub(super) static BUILTINS: &[Builtin] = &[
+    scalar(
+        "|| array_cat(anycompatiblearray, anycompatiblearray) anycompatiblearray",
+        |c| {
+            if c.values.iter().all(Value::is_null) {
+                return Ok(Value::Null);
+            }
+            array(&mut elements(c, 0).iter().chain(elements(c, 1)).cloned())
+        },
+    )
+    .with_nulls(),
+    scalar(
+        "|| array_append(anycompatiblearray, anycompatible) anycompatiblearray",
+        |c| array(&mut elements(c, 0).iter().chain(&c.values[1..]).cloned()),
+    )
+    .with_nulls(),
+    scalar(
+        "|| array_prepend(anycompatible, anycompatiblearray) anycompatiblearray",
+        |c| array(&mut c.values[..1].iter().chain(elements(c, 1)).cloned()),
+    )
+    .with_nulls(),
+    scalar("@>(anyarray, anyarray) bool", |c| {
+        Ok(Value::Bool(shared(c, 1)? == c.array(1)?.len()))
+    }),
+    scalar("<@(anyarray, anyarray) bool", |c| {
+        Ok(Value::Bool(shared(c, 0)? == c.array(0)?.len()))
+    }),
+    scalar("&&(anyarray, anyarray) bool", |c| {
+        Ok(Value::Bool(shared(c, 0)? > 0))
+    }),
+    scalar("cardinality(anyarray) int4", |c| count(c.array(0)?.len())),
+    scalar("array_length array_upper(anyarray, int4) int4", |c| {
+        dimension(c, count)
+    }),
+    scalar(
+        "array_lower(anyarray, int4) int4; array_ndims(anyarray) int4",
+        |c| dimension(c, |_| count(1)),
+    ),
+    scalar("array_dims(anyarray) text", |c| {
+        dimension(c, |length| text(&format!("[1:{length}]")))
+    }),
+    scalar(
+        "array_position(anycompatiblearray, anycompatible) int4; \
+         array_position(anycompatiblearray, anycompatible, int4) int4",
+        |c| {
+            let start = c.int_or(2, 1).map_err(|_| {
+                Error::new(
+                    code::NULL_VALUE_NOT_ALLOWED,
+                    "initial position must not be null",
+                )
+            })?;
+            Ok(positions(c)?
+                .find(|&at| at >= start)
+                .map_or(Value::Null, Value::Int))
+        },
+    )
+    .with_nulls(),
+    scalar(
+        "array_positions(anycompatiblearray, anycompatible) _int4",
+        |c| unless_null(c, &mut positions(c)?.map(Value::Int)),
+    )
+    .with_nulls(),
+    scalar(
+        "array_remove(anycompatiblearray, anycompatible) anycompatiblearray; \
+         array_replace(anycompatiblearray, anycompatible, anycompatible) anycompatiblearray",
+        |c| {
+            let ty = comparable(c)?;
+            let replace = |element| match compare(ty, element, &c.values[1]).is_eq() {
+                true => c.values.get(2),
+                false => Some(element),
+            };
+            unless_null(c, &mut elements(c, 0).iter().filter_map(replace).cloned())
+        },
+    )
+    .with_nulls(),
+    scalar("trim_array(anyarray, int4) anyarray", |c| {
+        let (all, trimmed) = (c.array(0)?, c.int(1)?);
+        if !(0..=all.len() as i64).contains(&trimmed) {
+            let message = format!(
+                "number of elements to trim must be between 0 and {}",
+                all.len()
+            );
+            return Err(Error::new(code::ARRAY_SUBSCRIPT_ERROR, message));
+        }
+        Ok(Value::Array(all[..all.len() - trimmed as usize].into()))
+    }),
+    scalar(
+        "array_to_string(anyarray, text) text; array_to_string(anyarray, text, text) text",
+        join,
+    )
+    .with_nulls()
+    .stable(),
+];
+
+/// Returns the elements of an argument. Null has none.
+fn elements<'a>(c: &Call<'a>, at: usize) -> &'a [Value] {
+    c.values[at].as_array().unwrap_or_default()
+}
+
+fn unless_null(c: &Call<'_>, elements: &mut dyn Iterator<Item = Value>) -> Result<Value> {
+    if c.values[0].is_null() {
+        Ok(Value::Null)
+    } else {
+        array(elements)
+    }
+}
+
+fn comparable(c: &Call<'_>) -> Result<Type> {
+    let ty = c.element_type(0)?;
+    if ty.is_ordered() {
+        return Ok(ty);
+    }
+    let message = format!("could not identify an equality operator for type {ty}");
+    Err(Error::new(code::UNDEFINED_FUNCTION, message))
+}
+
+/// Counts the elements of the argument `at` that the other argument has too. Null equals nothing.
+fn shared(c: &Call<'_>, at: usize) -> Result<usize> {
+    let ty = c.element_type(0)?;
+    let mut others: Vec<&Value> = c
+        .array(1 - at)?
+        .iter()
+        .filter(|other| !other.is_null())
+        .collect();
+    others.sort_by(|a, b| compare(ty, a, b));
+    let is_shared = |element: &&Value| {
+        others
+            .binary_search_by(|other| compare(ty, other, element))
+            .is_ok()
+    };
+    Ok(c.array(at)?.iter().filter(is_shared).count())
+}
+
+/// Describes a dimension by its length. An empty array has no dimension.
+fn dimension(c: &Call<'_>, describe: fn(usize) -> Result<Value>) -> Result<Value> {
+    match (c.array(0)?.len(), c.int_or(1, 1)?) {
+        (length @ 1.., 1) => describe(length),
+        _ => Ok(Value::Null),
+    }
+}
+
+fn positions<'a>(c: &Call<'a>) -> Result<impl Iterator<Item = i64> + 'a> {
+    let (ty, wanted) = (comparable(c)?, &c.values[1]);
+    let numbered = (1..).zip(elements(c, 0));
+    Ok(numbered
+        .filter(move |pair| compare(ty, pair.1, wanted).is_eq())
+        .map(|pair| pair.0))
+}
+
+fn join(c: &Call<'_>) -> Result<Value> {
+    let (Some(all), Some(separator)) = (c.values[0].as_array(), c.values[1].as_str()) else {
+        return Ok(Value::Null);
+    };
+    let (ty, null) = (c.element_type(0)?, c.values.get(2).and_then(Value::as_str));
+    let printed = all.iter().filter_map(|element| match element {
+        Value::Null => null.map(str::to_owned),
+        _ => Some(to_text(ty, element, c.context)),
+    });
+    let mut out = String::new();
+    for (at, part) in printed.enumerate() {
+        append(&mut out, if at == 0 { "" } else { separator })?;
+        append(&mut out, &part)?;
+    }
+    text(&out)
+}

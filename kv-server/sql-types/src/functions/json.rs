@@ -1,0 +1,596 @@
+//! Operators and functions of `json`, which keeps its text, and of `jsonb`.
+
+use std::sync::Arc;
+
+use super::call::{Body, Builtin, Call, Rows, append, check_size, count, invalid, scalar, text};
+use crate::json::{elements, members, validate, write_string};
+use crate::{Context, Error, Jsonb, Result, Type, Value, code, to_text};
+
+pub(super) static BUILTINS: &[Builtin] = &[
+    scalar(
+        "->(json|jsonb, text) json|jsonb; ->(json|jsonb, int4) json|jsonb",
+        |c| descend(c, &c.values[1..], false),
+    ),
+    scalar(
+        "->>(json|jsonb, text) text; ->>(json|jsonb, int4) text",
+        |c| descend(c, &c.values[1..], false),
+    ),
+    scalar(
+        "#>(json|jsonb, _text) json|jsonb; #>>(json|jsonb, _text) text",
+        |c| descend(c, c.array(1)?, true),
+    ),
+    scalar(
+        "json_extract_path(json, text...) json; json_extract_path_text(json, text...) text; \
+         jsonb_extract_path(jsonb, text...) jsonb; jsonb_extract_path_text(jsonb, text...) text",
+        |c| descend(c, &c.values[1..], true),
+    ),
+    scalar("@>(jsonb, jsonb) bool", |c| {
+        contains_at_top(c, c.jsonb(0)?, c.jsonb(1)?)
+    }),
+    scalar("<@(jsonb, jsonb) bool", |c| {
+        contains_at_top(c, c.jsonb(1)?, c.jsonb(0)?)
+    }),
+    scalar("? jsonb_exists(jsonb, text) bool", |c| {
+        Ok(Value::Bool(has_key(c.jsonb(0)?, c.text(1)?)))
+    }),
+    scalar("?| ?&(jsonb, _text) bool", |c| {
+        let json = c.jsonb(0)?;
+        let mut found = c
+            .array(1)?
+            .iter()
+            .filter_map(Value::as_str)
+            .map(|key| has_key(json, key));
+        Ok(Value::Bool(if c.name == "?|" {
+            found.any(|is| is)
+        } else {
+            found.all(|is| is)
+        }))
+    }),
+    scalar("||(jsonb, jsonb) jsonb", |c| {
+        match (c.jsonb(0)?, c.jsonb(1)?) {
+            (Jsonb::Object(left), Jsonb::Object(right)) => {
+                jsonb(Jsonb::object([&left[..], right].concat()))
+            }
+            (left, right) => jsonb(Jsonb::Array(
+                [as_elements(left), as_elements(right)].concat().into(),
+            )),
+        }
+    }),
+    scalar("-(jsonb, text|_text|int4) jsonb", delete),
+    scalar("#-(jsonb, _text) jsonb", |c| edit(c, Edit::Delete)),
+    scalar(
+        "jsonb_set(jsonb, _text, jsonb) jsonb; jsonb_set(jsonb, _text, jsonb, bool) jsonb",
+        |c| {
+            edit(
+                c,
+                Edit::Set {
+                    new: c.jsonb(2)?,
+                    creates: !c.has(3) || c.bool(3)?,
+                },
+            )
+        },
+    ),
+    scalar(
+        "jsonb_insert(jsonb, _text, jsonb) jsonb; jsonb_insert(jsonb, _text, jsonb, bool) jsonb",
+        |c| {
+            edit(
+                c,
+                Edit::Insert {
+                    new: c.jsonb(2)?,
+                    is_after: c.has(3) && c.bool(3)?,
+                },
+            )
+        },
+    ),
+    scalar("jsonb_strip_nulls(jsonb) jsonb", |c| {
+        jsonb(strip_nulls(c.jsonb(0)?))
+    }),
+    scalar("jsonb_pretty(jsonb) text", |c| {
+        let mut out = String::new();
+        pretty(c.jsonb(0)?, 0, &mut out)?;
+        text(&out)
+    }),
+    scalar("json_typeof(json) text; jsonb_typeof(jsonb) text", |c| {
+        text(Node::of(c)?.type_name())
+    }),
+    scalar(
+        "json_array_length(json) int4; jsonb_array_length(jsonb) int4",
+        |c| {
+            let node = Node::of(c)?;
+            let kind = if node.type_name() == "object" {
+                "non-array"
+            } else {
+                "scalar"
+            };
+            count(
+                node.elements()?
+                    .ok_or_else(|| invalid(format!("cannot get array length of a {kind}")))?
+                    .len(),
+            )
+        },
+    ),
+    scalar(
+        "to_json(anyelement) json; to_jsonb(anyelement) jsonb; array_to_json(anyarray) json",
+        |c| {
+            let mut out = String::new();
+            write(c.types[0], &c.values[0], c.context, &mut out)?;
+            built(c, &out)
+        },
+    )
+    .stable(),
+    scalar(
+        "json_build_array() json; json_build_array(any...) json; \
+         jsonb_build_array() jsonb; jsonb_build_array(any...) jsonb",
+        build_array,
+    )
+    .with_nulls()
+    .stable(),
+    scalar(
+        "json_build_object() json; json_build_object(any...) json; \
+         jsonb_build_object() jsonb; jsonb_build_object(any...) jsonb",
+        |c| build_object(c, ""),
+    )
+    .with_nulls()
+    .stable(),
+    Builtin::new(
+        "json_array_elements(json) value:json; json_array_elements_text(json) value:text; \
+         jsonb_array_elements(jsonb) value:jsonb; jsonb_array_elements_text(jsonb) value:text",
+        Body::Table(|c| {
+            let all = Node::of(c)?.elements()?;
+            let all =
+                all.ok_or_else(|| invalid(format!("cannot call {} on a non-array", c.name)))?;
+            Ok(rows(
+                all.iter()
+                    .map(|node| Ok(vec![node.value(c.result == Type::TEXT)?]))
+                    .collect(),
+            ))
+        }),
+    ),
+    Builtin::new(
+        "json_each(json) key:text, value:json; json_each_text(json) key:text, value:text; \
+         jsonb_each(jsonb) key:text, value:jsonb; jsonb_each_text(jsonb) key:text, value:text; \
+         json_object_keys(json) text; jsonb_object_keys(jsonb) text",
+        Body::Table(|c| {
+            let all = Node::of(c)?.members()?;
+            let all =
+                all.ok_or_else(|| invalid(format!("cannot call {} on a non-object", c.name)))?;
+            let row = |(key, node): (Arc<str>, Node<'_>)| match c.name.ends_with("_keys") {
+                true => Ok(vec![Value::Text(key)]),
+                false => Ok(vec![
+                    Value::Text(key),
+                    node.value(c.name.ends_with("_text"))?,
+                ]),
+            };
+            Ok(rows(all.into_iter().map(row).collect()))
+        }),
+    ),
+];
+
+fn rows(all: Vec<Result<Vec<Value>>>) -> Rows {
+    Box::new(all.into_iter())
+}
+
+fn jsonb(json: Jsonb) -> Result<Value> {
+    let value = Value::Jsonb(json.checked()?);
+    check_size(value.memory_size())?;
+    Ok(value)
+}
+
+/// A part of a document of either type.
+#[derive(Clone, Copy)]
+enum Node<'a> {
+    Text(&'a str),
+    Binary(&'a Jsonb),
+}
+
+type Members<'a> = Vec<(Arc<str>, Node<'a>)>;
+
+impl<'a> Node<'a> {
+    fn of(c: &Call<'a>) -> Result<Self> {
+        if c.types[0] == Type::JSON {
+            Ok(Self::Text(c.text(0)?.trim()))
+        } else {
+            c.jsonb(0).map(Self::Binary)
+        }
+    }
+
+    fn type_name(self) -> &'static str {
+        match self {
+            Self::Binary(json) => json.type_name(),
+            Self::Text(raw) => match raw.bytes().next() {
+                Some(b'{') => "object",
+                Some(b'[') => "array",
+                Some(b'"') => "string",
+                Some(b't' | b'f') => "boolean",
+                Some(b'n') => "null",
+                _ => "number",
+            },
+        }
+    }
+
+    fn elements(self) -> Result<Option<Vec<Self>>> {
+        Ok(match self {
+            Self::Text(raw) => elements(raw)?.map(|all| all.into_iter().map(Self::Text).collect()),
+            Self::Binary(Jsonb::Array(all)) => Some(all.iter().map(Self::Binary).collect()),
+            Self::Binary(_) => None,
+        })
+    }
+
+    fn members(self) -> Result<Option<Members<'a>>> {
+        Ok(match self {
+            Self::Text(raw) => members(raw)?.map(|all| {
+                all.into_iter()
+                    .map(|(key, raw)| (key.into(), Self::Text(raw)))
+                    .collect()
+            }),
+            Self::Binary(Jsonb::Object(all)) => Some(
+                all.iter()
+                    .map(|(key, json)| (key.clone(), Self::Binary(json)))
+                    .collect(),
+            ),
+            Self::Binary(_) => None,
+        })
+    }
+
+    fn member(self, key: &str) -> Result<Option<Self>> {
+        if let Self::Binary(json) = self {
+            return Ok(json.get(key).map(Self::Binary));
+        }
+        Ok(self
+            .members()?
+            .into_iter()
+            .flatten()
+            .rfind(|member| &*member.0 == key)
+            .map(|member| member.1))
+    }
+
+    /// A negative index counts from the end.
+    fn element(self, index: i64) -> Result<Option<Self>> {
+        let all = match self {
+            Self::Binary(json @ Jsonb::Array(_)) => {
+                let all = as_elements(json);
+                return Ok(position(index, all.len()).map(|at| Self::Binary(&all[at])));
+            }
+            _ => self.elements()?.unwrap_or_default(),
+        };
+        Ok(position(index, all.len()).map(|at| all[at]))
+    }
+
+    /// As text, a string loses its quotes and JSON's null is SQL's.
+    fn value(self, as_text: bool) -> Result<Value> {
+        Ok(match self {
+            _ if as_text && self.type_name() == "null" => Value::Null,
+            Self::Text(raw) if as_text && raw.starts_with('"') => {
+                Node::Binary(&Jsonb::parse(raw)?).value(true)?
+            }
+            Self::Text(raw) => Value::text(raw),
+            Self::Binary(Jsonb::String(string)) if as_text => Value::Text(string.clone()),
+            Self::Binary(json) if as_text => Value::text(&json.to_string()),
+            Self::Binary(json) => Value::Jsonb(json.clone()),
+        })
+    }
+}
+
+fn position(index: i64, length: usize) -> Option<usize> {
+    let at = if index < 0 {
+        index + length as i64
+    } else {
+        index
+    };
+    usize::try_from(at).ok().filter(|&at| at < length)
+}
+
+/// Follows keys and indexes. In a path, a text can be an index too.
+fn descend(c: &Call<'_>, steps: &[Value], is_path: bool) -> Result<Value> {
+    let mut node = Node::of(c)?;
+    for step in steps {
+        let next = match (step, node) {
+            // PostgreSQL stores a scalar as an array of one element.
+            (Value::Int(0 | -1), Node::Binary(_))
+                if !matches!(node.type_name(), "array" | "object") =>
+            {
+                Some(node)
+            }
+            (Value::Int(index), _) => node.element(*index)?,
+            (Value::Text(index), _) if is_path && node.type_name() == "array" => index
+                .trim_start()
+                .parse::<i32>()
+                .map_or(Ok(None), |index| node.element(index.into()))?,
+            (Value::Text(key), _) => node.member(key)?,
+            _ => None,
+        };
+        let Some(next) = next else {
+            return Ok(Value::Null);
+        };
+        node = next;
+    }
+    node.value(c.result == Type::TEXT)
+}
+
+/// Returns the elements of an array, or any other value as the only element.
+fn as_elements(json: &Jsonb) -> &[Jsonb] {
+    if let Jsonb::Array(all) = json {
+        all
+    } else {
+        std::slice::from_ref(json)
+    }
+}
+
+fn is_scalar(json: &Jsonb) -> bool {
+    !matches!(json, Jsonb::Array(_) | Jsonb::Object(_))
+}
+
+fn has_key(json: &Jsonb, key: &str) -> bool {
+    json.get(key).is_some()
+        || as_elements(json)
+            .iter()
+            .any(|element| matches!(element, Jsonb::String(string) if &**string == key))
+}
+
+fn contains_at_top(c: &Call<'_>, whole: &Jsonb, part: &Jsonb) -> Result<Value> {
+    Ok(Value::Bool(if is_scalar(part) {
+        as_elements(whole).contains(part)
+    } else {
+        contains(c, whole, part)?
+    }))
+}
+
+fn contains(c: &Call<'_>, whole: &Jsonb, part: &Jsonb) -> Result<bool> {
+    match (whole, part) {
+        (Jsonb::Object(_), Jsonb::Object(wanted)) => {
+            for (key, part) in wanted.iter() {
+                if !whole
+                    .get(key)
+                    .map_or(Ok(false), |found| contains(c, found, part))?
+                {
+                    return Ok(false);
+                }
+            }
+            Ok(true)
+        }
+        (Jsonb::Array(all), Jsonb::Array(wanted)) => {
+            for part in wanted.iter() {
+                c.context.host.check_cancel()?;
+                let mut verdicts = all.iter().map(|element| contains(c, element, part));
+                if verdicts
+                    .find(|verdict| !matches!(verdict, Ok(false)))
+                    .transpose()?
+                    .is_none()
+                {
+                    return Ok(false);
+                }
+            }
+            Ok(true)
+        }
+        _ => Ok(whole == part),
+    }
+}
+
+fn delete(c: &Call<'_>) -> Result<Value> {
+    let keys = c.values[1].as_array().unwrap_or(&c.values[1..]);
+    let stays = |key: &str| keys.iter().all(|deleted| deleted.as_str() != Some(key));
+    jsonb(match (c.jsonb(0)?, c.values[1].as_int()) {
+        (Jsonb::Object(_), Some(_)) => {
+            return Err(invalid("cannot delete from object using integer index"));
+        }
+        (Jsonb::Object(all), None) => {
+            Jsonb::Object(all.iter().filter(|pair| stays(&pair.0)).cloned().collect())
+        }
+        (Jsonb::Array(all), index) => {
+            let deleted = index.and_then(|index| position(index, all.len()));
+            let kept = all.iter().enumerate().filter(|&(at, element)| {
+                Some(at) != deleted && !matches!(element, Jsonb::String(key) if !stays(key))
+            });
+            Jsonb::Array(kept.map(|pair| pair.1.clone()).collect())
+        }
+        _ => return Err(invalid("cannot delete from scalar")),
+    })
+}
+
+/// What happens at the end of a path.
+#[derive(Clone, Copy)]
+enum Edit<'a> {
+    Delete,
+    Set { new: &'a Jsonb, creates: bool },
+    Insert { new: &'a Jsonb, is_after: bool },
+}
+
+fn edit(c: &Call<'_>, edit: Edit<'_>) -> Result<Value> {
+    match (c.jsonb(0)?, edit) {
+        (json, Edit::Delete) if is_scalar(json) => Err(invalid("cannot delete path in scalar")),
+        (json, _) if is_scalar(json) => Err(invalid("cannot set path in scalar")),
+        (json, _) => jsonb(edited(json, c.array(1)?, 0, edit)?),
+    }
+}
+
+fn edited(json: &Jsonb, path: &[Value], depth: usize, edit: Edit<'_>) -> Result<Jsonb> {
+    let Some(step) = path.get(depth) else {
+        return Ok(json.clone());
+    };
+    let place = || format!("path element at position {}", depth + 1);
+    let step = step
+        .as_str()
+        .ok_or_else(|| Error::new(code::NULL_VALUE_NOT_ALLOWED, place() + " is null"))?;
+    let is_last = depth + 1 == path.len();
+    let added = match edit {
+        Edit::Set { new, creates: true } | Edit::Insert { new, .. } if is_last => Some(new.clone()),
+        _ => None,
+    };
+    let replaced = |old: &Jsonb| {
+        Ok::<_, Error>(match edit {
+            _ if !is_last => vec![edited(old, path, depth + 1, edit)?],
+            Edit::Delete => Vec::new(),
+            Edit::Set { new, .. } => vec![new.clone()],
+            Edit::Insert {
+                new,
+                is_after: true,
+            } => vec![old.clone(), new.clone()],
+            Edit::Insert {
+                new,
+                is_after: false,
+            } => vec![new.clone(), old.clone()],
+        })
+    };
+    match json {
+        Jsonb::Object(all) => {
+            let new = json.get(step).map_or(Ok(Vec::from_iter(added)), replaced)?;
+            if new.len() > 1 {
+                return Err(invalid("cannot replace existing key")
+                    .hint("Try using the function jsonb_set to replace key value."));
+            }
+            let others = all.iter().filter(|pair| &*pair.0 != step).cloned();
+            Ok(Jsonb::object(
+                others
+                    .chain(new.into_iter().map(|new| (step.into(), new)))
+                    .collect(),
+            ))
+        }
+        Jsonb::Array(all) => {
+            let index: i32 = step.trim_start().parse().map_err(|_| {
+                let message = format!("{} is not an integer: \"{step}\"", place());
+                Error::new(code::INVALID_TEXT_REPRESENTATION, message)
+            })?;
+            let (start, new, end) = match position(index.into(), all.len()) {
+                Some(at) => (at, replaced(&all[at])?, at + 1),
+                None if index < 0 => (0, Vec::from_iter(added), 0),
+                None => (all.len(), Vec::from_iter(added), all.len()),
+            };
+            Ok(Jsonb::Array(
+                [&all[..start], &new, &all[end..]].concat().into(),
+            ))
+        }
+        _ => Ok(json.clone()),
+    }
+}
+
+fn strip_nulls(json: &Jsonb) -> Jsonb {
+    match json {
+        Jsonb::Array(all) => Jsonb::Array(all.iter().map(strip_nulls).collect()),
+        Jsonb::Object(all) => {
+            let kept = all.iter().filter(|pair| !matches!(pair.1, Jsonb::Null));
+            Jsonb::Object(
+                kept.map(|(key, json)| (key.clone(), strip_nulls(json)))
+                    .collect(),
+            )
+        }
+        _ => json.clone(),
+    }
+}
+
+fn pretty(json: &Jsonb, depth: usize, out: &mut String) -> Result<()> {
+    let (open, close, children): (_, _, Vec<_>) = match json {
+        Jsonb::Array(all) => ("[", "]", all.iter().map(|child| (None, child)).collect()),
+        Jsonb::Object(all) => (
+            "{",
+            "}",
+            all.iter().map(|(key, child)| (Some(key), child)).collect(),
+        ),
+        _ => return append(out, &json.to_string()),
+    };
+    out.push_str(open);
+    for (at, (key, child)) in children.into_iter().enumerate() {
+        append(out, if at == 0 { "\n" } else { ",\n" })?;
+        append(out, &"    ".repeat(depth + 1))?;
+        if let Some(key) = key {
+            write_string(key, out);
+            out.push_str(": ");
+        }
+        pretty(child, depth + 1, out)?;
+    }
+    append(out, &format!("\n{}{close}", "    ".repeat(depth)))
+}
+
+/// Returns the text of a scalar in JSON, without quotes. Timestamps follow ISO 8601.
+fn scalar_text(ty: Type, value: &Value, context: &Context) -> String {
+    let printed = to_text(ty, value, context);
+    match value {
+        Value::Bool(is_true) => is_true.to_string(),
+        Value::Timestamp(_) => {
+            let (moment, era) = printed.split_at(printed.find(" BC").unwrap_or(printed.len()));
+            let lacks_minutes =
+                ty == Type::TIMESTAMPTZ && moment.rfind(['+', '-']) == Some(moment.len() - 3);
+            [
+                moment.replacen(' ', "T", 1).as_str(),
+                if lacks_minutes { ":00" } else { "" },
+                era,
+            ]
+            .concat()
+        }
+        _ => printed,
+    }
+}
+
+fn write(ty: Type, value: &Value, context: &Context, out: &mut String) -> Result<()> {
+    let is_bare = match value {
+        Value::Null => return append(out, "null"),
+        Value::Array(all) => {
+            out.push('[');
+            for (at, element) in all.iter().enumerate() {
+                out.extend((at > 0).then_some(','));
+                write(ty.element().unwrap_or(ty), element, context, out)?;
+            }
+            return append(out, "]");
+        }
+        Value::Float(number) => number.is_finite(),
+        Value::Numeric(number) => number.is_finite(),
+        _ => ty.is_integer() || matches!(ty, Type::BOOL | Type::JSON | Type::JSONB),
+    };
+    let printed = scalar_text(ty, value, context);
+    if is_bare {
+        out.push_str(&printed)
+    } else {
+        write_string(&printed, out)
+    }
+    check_size(out.len())
+}
+
+/// Turns a document into the type of the result. Either way its depth is checked.
+fn built(c: &Call<'_>, document: &str) -> Result<Value> {
+    if c.result == Type::JSONB {
+        return jsonb(Jsonb::parse(document)?);
+    }
+    validate(document)?;
+    text(document)
+}
+
+pub(super) fn build_array(c: &Call<'_>) -> Result<Value> {
+    let mut out = String::from("[");
+    for (at, (value, &ty)) in c.values.iter().zip(c.types).enumerate() {
+        let breaks_line = c.name == "json_agg" && matches!(value, Value::Array(_));
+        out += if at == 0 {
+            ""
+        } else if breaks_line {
+            ", \n "
+        } else {
+            ", "
+        };
+        write(ty, value, c.context, &mut out)?;
+    }
+    built(c, &(out + "]"))
+}
+
+/// Builds an object from alternating keys and values, with `margin` inside its braces.
+pub(super) fn build_object(c: &Call<'_>, margin: &str) -> Result<Value> {
+    let (pairs, []) = c.values.as_chunks::<2>() else {
+        return Err(invalid("argument list must have even number of elements"));
+    };
+    let mut out = format!("{{{margin}");
+    for (at, [key, value]) in pairs.iter().enumerate() {
+        let key_type = c.types[2 * at];
+        if key.is_null() {
+            return Err(invalid(format!(
+                "argument {}: key must not be null",
+                2 * at + 1
+            )));
+        } else if matches!(key_type, Type::JSON | Type::JSONB) || key_type.element().is_some() {
+            return Err(invalid(
+                "key value must be scalar, not array, composite, or json",
+            ));
+        }
+        out += if at == 0 { "" } else { ", " };
+        write_string(&scalar_text(key_type, key, c.context), &mut out);
+        out += " : ";
+        write(c.types[2 * at + 1], value, c.context, &mut out)?;
+    }
+    built(c, &(out + margin + "}"))
+}

@@ -1,0 +1,95 @@
+//! Table functions that count, or that take an array apart.
+
+use std::cmp::Ordering;
+
+use super::call::{Body, Builtin, Call, Rows, invalid};
+use super::datetime::add_interval;
+use crate::{Result, Type, Value, compare};
+
+pub(super) static BUILTINS: &[Builtin] = &[
+    Builtin::new(
+        "generate_series(int4|int8, int4|int8) int; \
+         generate_series(int4|int8, int4|int8, int4|int8) int",
+        Body::Table(|c| {
+            let step = c.int_or(2, 1)?;
+            let next =
+                move |value: &Value| value.as_int()?.checked_add(step).map(Value::Int).map(Ok);
+            series(c, step.cmp(&0), Box::new(next))
+        }),
+    ),
+    Builtin::new(
+        "generate_series(numeric, numeric) numeric; \
+         generate_series(numeric, numeric, numeric) numeric",
+        Body::Table(|c| {
+            let step = if c.has(2) {
+                c.numeric(2)?.clone()
+            } else {
+                1.into()
+            };
+            if !(c.numeric(0)?.is_finite() && c.numeric(1)?.is_finite() && step.is_finite()) {
+                return Err(invalid(
+                    "start value, stop value and step size must be finite",
+                ));
+            }
+            let direction = step.signum().cmp(&0);
+            let next = move |value: &Value| match value {
+                Value::Numeric(number) => Some(number.add(&step).map(Value::Numeric)),
+                _ => None,
+            };
+            series(c, direction, Box::new(next))
+        }),
+    ),
+    Builtin::new(
+        "generate_series(timestamp|timestamptz, timestamp|timestamptz, interval) \
+         timestamp|timestamptz",
+        Body::Table(|c| {
+            let step = c.interval(2)?;
+            let zone = (c.result == Type::TIMESTAMPTZ).then(|| c.context.time_zone.clone());
+            let next = move |value: &Value| match value {
+                Value::Timestamp(at) => {
+                    Some(add_interval(*at, step, zone.as_ref()).map(Value::Timestamp))
+                }
+                _ => None,
+            };
+            series(c, step.span().cmp(&0), Box::new(next))
+        }),
+    ),
+    Builtin::new(
+        "unnest(anyarray) anyelement",
+        Body::Table(|c| Ok(rows_of(c.values[0].clone()))),
+    ),
+    Builtin::new(
+        "generate_subscripts(anyarray, int4) int4",
+        Body::Table(|c| {
+            let length = if c.int(1)? == 1 {
+                c.array(0)?.len() as i64
+            } else {
+                0
+            };
+            Ok(Box::new((1..=length).map(|at| Ok(vec![Value::Int(at)]))))
+        }),
+    ),
+];
+
+/// Returns a row for each element of an array.
+pub(super) fn rows_of(array: Value) -> Rows {
+    Box::new((0..).map_while(move |at: usize| Some(Ok(vec![array.as_array()?.get(at)?.clone()]))))
+}
+
+type Step = Box<dyn Fn(&Value) -> Option<Result<Value>> + Send + Sync>;
+
+/// Steps from the first argument until a value is beyond the second, in `direction`.
+fn series(c: &Call<'_>, direction: Ordering, step: Step) -> Result<Rows> {
+    if direction.is_eq() {
+        return Err(invalid("step size cannot equal zero"));
+    }
+    let (ty, last, mut next) = (c.result, c.values[1].clone(), Some(Ok(c.values[0].clone())));
+    Ok(Box::new(std::iter::from_fn(move || match next.take()? {
+        Ok(value) if compare(ty, &value, &last) == direction => None,
+        Ok(value) => {
+            next = step(&value);
+            Some(Ok(vec![value]))
+        }
+        Err(error) => Some(Err(error)),
+    })))
+}

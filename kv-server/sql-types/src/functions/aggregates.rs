@@ -186,11 +186,13 @@ fn extreme(c: &Call<'_>, so_far: &Value) -> Result<Value> {
         return Err(Error::new(crate::code::UNDEFINED_FUNCTION, message));
     }
     let order = compare(c.result, so_far, &c.values[0]);
-    let stays = if c.name == "min" {
-        order.is_lt()
-    } else {
-        order.is_gt()
-    };
+    // Of equal values PostgreSQL keeps the last, but of `character` the first.
+    let stays = (order.is_eq() && c.result == Type::BPCHAR)
+        || if c.name == "min" {
+            order.is_lt()
+        } else {
+            order.is_gt()
+        };
     Ok(if stays { so_far } else { &c.values[0] }.clone())
 }
 

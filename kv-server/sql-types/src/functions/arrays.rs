@@ -48,6 +48,10 @@ pub(super) static BUILTINS: &[Builtin] = &[
         "array_position(anycompatiblearray, anycompatible) int4; \
          array_position(anycompatiblearray, anycompatible, int4) int4",
         |c| {
+            let all = elements(c, 0);
+            if all.is_empty() || (c.values[1].is_null() && !all.contains(&Value::Null)) {
+                return Ok(Value::Null);
+            }
             let start = c.int_or(2, 1).map_err(|_| {
                 Error::new(
                     code::NULL_VALUE_NOT_ALLOWED,

@@ -182,6 +182,15 @@ fn extract(c: &Call<'_>) -> Result<Value> {
     let field = match c.values[1] {
         Value::Time(micros) if unit == "epoch" => Some(Numeric::from_scaled(micros.into(), 6)),
         Value::Time(micros) => time_field(unit, micros),
+        // PostgreSQL adds these up as floats, which shows in the last digit.
+        Value::Interval(span) if unit == "epoch" && c.result == Type::FLOAT8 => {
+            let years = 31_557_600.0 * f64::from(span.months / 12);
+            let months = 2_592_000.0 * f64::from(span.months % 12);
+            let days = 86_400.0 * f64::from(span.days);
+            return Ok(Value::Float(
+                span.micros as f64 / 1e6 + years + months + days,
+            ));
+        }
         Value::Interval(span) => interval_field(unit, span),
         Value::Date(_) if is_date && unit != "epoch" && date_field(unit, 0).is_none() => None,
         Value::Date(days) if !is_finite_date(days) => Some(infinity(days < 0)),

@@ -167,7 +167,7 @@ impl Moment {
         };
         let is_fraction = matches!(field.pattern, "MS" | "US") || field.pattern.starts_with("FF");
         let width = if field.is_padded || is_fraction {
-            digits + usize::from(number < 0)
+            digits + usize::from(number < 0 && field.pattern != "DD")
         } else {
             0
         };
@@ -424,14 +424,12 @@ fn format_number(c: &Call<'_>) -> Result<Value> {
         _ => c.numeric(0)?.clone(),
     };
     let is_digit = |letter| letter == '9' || letter == '0';
-    if !(whole
+    let is_known = whole
         .chars()
         .all(|letter| is_digit(letter) || letter == ',')
-        && fraction.chars().all(is_digit))
-        || !template.contains(is_digit)
-        || template.len() > 1000
-        || !number.is_finite()
-    {
+        && fraction.chars().all(is_digit)
+        && template.contains(is_digit);
+    if !is_known || template.len() > 1000 || !number.is_finite() {
         return Err(Error::unsupported(format_args!(
             "to_char of {number} as \"{}\"",
             c.text(1)?

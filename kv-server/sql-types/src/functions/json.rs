@@ -399,6 +399,11 @@ fn edit(c: &Call<'_>, edit: Edit<'_>) -> Result<Value> {
     match (c.jsonb(0)?, edit) {
         (json, Edit::Delete) if is_scalar(json) => Err(invalid("cannot delete path in scalar")),
         (json, _) if is_scalar(json) => Err(invalid("cannot set path in scalar")),
+        (json @ Jsonb::Array(all), Edit::Delete | Edit::Set { creates: false, .. })
+            if all.is_empty() =>
+        {
+            jsonb(json.clone())
+        }
         (json, _) => jsonb(edited(json, c.array(1)?, 0, edit)?),
     }
 }

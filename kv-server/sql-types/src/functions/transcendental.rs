@@ -71,7 +71,9 @@ pub(super) fn sqrt_to_scale(x: &Numeric, scale: i32) -> Result<Numeric> {
     if !x.is_finite() || x.is_zero() {
         return x.round(scale);
     }
-    let (working, two) = (scale + GUARD_DIGITS, Numeric::from(2));
+    // The larger the root, the closer it can lie to a tie of the rounding.
+    let working = scale + GUARD_DIGITS + (x.magnitude() / 2).clamp(0, SCALE_MAX);
+    let two = Numeric::from(2);
     let mut root = power_of_ten(x.magnitude().div_euclid(2) + 1)?;
     loop {
         let next = divide(&root.add(&divide(x, &root, working)?)?, &two, working)?;

@@ -1,5 +1,6 @@
 //! Tests of the SQL types: answers recorded from PostgreSQL, and properties of random values.
 
+mod calls;
 mod properties;
 mod recorded;
 

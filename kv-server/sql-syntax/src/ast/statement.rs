@@ -1,0 +1,275 @@
+//! Statements, except those that change the schema.
+
+use std::ops::Range;
+
+use super::{
+    AlterTable, CreateIndex, CreateTable, CreateTableAs, DropObjects, Expr, FromItem, IndexElement,
+    Name, NamedOption, QualifiedName, Query, Rename, SelectItem, Sequence, Truncate, TypeName,
+    With,
+};
+
+#[derive(Clone, Debug)]
+pub struct Statement {
+    pub kind: StatementKind,
+    /// From the first token to the last, without the semicolon.
+    pub span: Range<usize>,
+}
+
+#[derive(Clone, Debug)]
+pub enum StatementKind {
+    Query(Box<Query>),
+    Insert(Box<Insert>),
+    Update(Box<Update>),
+    Delete(Box<Delete>),
+    Copy(Box<Copy>),
+
+    CreateTable(Box<CreateTable>),
+    CreateTableAs(Box<CreateTableAs>),
+    CreateIndex(Box<CreateIndex>),
+    CreateSequence(Box<Sequence>),
+    AlterSequence(Box<Sequence>),
+    AlterTable(Box<AlterTable>),
+    Rename(Box<Rename>),
+    Drop(DropObjects),
+    Truncate(Truncate),
+    CreateDatabase {
+        name: Name,
+        options: Vec<NamedOption>,
+    },
+    DropDatabase {
+        name: Name,
+        if_exists: bool,
+        is_forced: bool,
+    },
+
+    /// `is_start` tells `START TRANSACTION`, which has its own command tag.
+    Begin {
+        modes: TransactionModes,
+        is_start: bool,
+    },
+    Commit {
+        is_chained: bool,
+    },
+    Rollback {
+        is_chained: bool,
+    },
+    Savepoint(Name),
+    Release(Name),
+    RollbackTo(Name),
+    /// `is_session` tells `SET SESSION CHARACTERISTICS AS TRANSACTION`.
+    SetTransaction {
+        modes: TransactionModes,
+        is_session: bool,
+    },
+    SetSnapshot(String),
+    /// No names mean `ALL`.
+    SetConstraints {
+        names: Vec<QualifiedName>,
+        is_deferred: bool,
+    },
+    Lock {
+        tables: Vec<QualifiedName>,
+        mode: TableLockMode,
+        is_nowait: bool,
+    },
+
+    /// The name is in lower case; no values mean `DEFAULT`. `TIME ZONE` is `timezone`, `NAMES` is
+    /// `client_encoding`, `SCHEMA` is `search_path`, `SESSION AUTHORIZATION` is
+    /// `session_authorization`, and `ROLE` is `role`.
+    Set {
+        name: String,
+        values: Vec<String>,
+        is_local: bool,
+    },
+    /// `None` is `ALL`, here and below.
+    Reset(Option<String>),
+    /// `TRANSACTION ISOLATION LEVEL` is `transaction_isolation`.
+    Show(Option<String>),
+    Discard(Discard),
+
+    Listen(Name),
+    Unlisten(Option<Name>),
+    Notify {
+        channel: Name,
+        payload: String,
+    },
+
+    Prepare {
+        name: Name,
+        types: Vec<TypeName>,
+        statement: Box<Statement>,
+    },
+    Execute {
+        name: Name,
+        arguments: Vec<Expr>,
+    },
+    Deallocate(Option<Name>),
+    Declare(Box<Declare>),
+    Fetch {
+        cursor: Name,
+        direction: FetchDirection,
+        is_move: bool,
+    },
+    Close(Option<Name>),
+
+    /// `EXPLAIN ANALYZE VERBOSE` gives the options `analyze` and `verbose`.
+    Explain {
+        options: Vec<NamedOption>,
+        statement: Box<Statement>,
+    },
+    Vacuum {
+        options: Vec<NamedOption>,
+        tables: Vec<QualifiedName>,
+    },
+    Analyze {
+        options: Vec<NamedOption>,
+        tables: Vec<QualifiedName>,
+    },
+    Checkpoint,
+}
+
+#[derive(Clone, Debug)]
+pub struct Insert {
+    pub with: Option<With>,
+    pub table: QualifiedName,
+    pub alias: Option<Name>,
+    pub columns: Vec<Name>,
+    pub overriding: Option<Overriding>,
+    /// `None` is `DEFAULT VALUES`.
+    pub source: Option<Query>,
+    pub on_conflict: Option<Box<OnConflict>>,
+    pub returning: Vec<SelectItem>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Overriding {
+    System,
+    User,
+}
+
+#[derive(Clone, Debug)]
+pub struct OnConflict {
+    pub target: ConflictTarget,
+    pub action: ConflictAction,
+}
+
+#[derive(Clone, Debug)]
+pub enum ConflictTarget {
+    /// Only with `DO NOTHING`.
+    Any,
+    Index {
+        elements: Vec<IndexElement>,
+        predicate: Option<Expr>,
+    },
+    Constraint(Name),
+}
+
+#[derive(Clone, Debug)]
+pub enum ConflictAction {
+    Nothing,
+    Update {
+        assignments: Vec<Assignment>,
+        filter: Option<Expr>,
+    },
+}
+
+/// `SET (a, b) = (1, 2)` is given as two assignments.
+#[derive(Clone, Debug)]
+pub struct Assignment {
+    pub column: Name,
+    pub value: Expr,
+}
+
+#[derive(Clone, Debug)]
+pub struct Update {
+    pub with: Option<With>,
+    pub table: QualifiedName,
+    pub alias: Option<Name>,
+    pub assignments: Vec<Assignment>,
+    pub from: Vec<FromItem>,
+    pub filter: Option<Expr>,
+    pub returning: Vec<SelectItem>,
+}
+
+#[derive(Clone, Debug)]
+pub struct Delete {
+    pub with: Option<With>,
+    pub table: QualifiedName,
+    pub alias: Option<Name>,
+    pub using: Vec<FromItem>,
+    pub filter: Option<Expr>,
+    pub returning: Vec<SelectItem>,
+}
+
+/// `COPY ... FROM STDIN` or `TO STDOUT`. The parser refuses files and programs.
+#[derive(Clone, Debug)]
+pub struct Copy {
+    pub source: CopySource,
+    pub is_from: bool,
+    /// The old syntax is given as the new: `CSV` is `format csv`, `FORCE QUOTE` is `force_quote`.
+    pub options: Vec<NamedOption>,
+}
+
+#[derive(Clone, Debug)]
+pub enum CopySource {
+    Table {
+        name: QualifiedName,
+        columns: Vec<Name>,
+    },
+    Query(Box<Query>),
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct TransactionModes {
+    pub isolation: Option<Isolation>,
+    pub is_read_only: Option<bool>,
+    pub is_deferrable: Option<bool>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Isolation {
+    ReadUncommitted,
+    ReadCommitted,
+    RepeatableRead,
+    Serializable,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TableLockMode {
+    AccessShare,
+    RowShare,
+    RowExclusive,
+    ShareUpdateExclusive,
+    Share,
+    ShareRowExclusive,
+    Exclusive,
+    AccessExclusive,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Discard {
+    All,
+    Plans,
+    Sequences,
+    Temp,
+}
+
+#[derive(Clone, Debug)]
+pub struct Declare {
+    pub name: Name,
+    pub is_binary: bool,
+    /// `SCROLL` was written.
+    pub is_scroll: bool,
+    pub with_hold: bool,
+    pub query: Query,
+}
+
+/// `NEXT` is `Forward(1)`, `ALL` is `Forward(i64::MAX)`, `PRIOR` is `Backward(1)`, `FIRST` is
+/// `Absolute(1)`, and `LAST` is `Absolute(-1)`. The counts of the first two are not negative.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FetchDirection {
+    Forward(i64),
+    Backward(i64),
+    Absolute(i64),
+    Relative(i64),
+}

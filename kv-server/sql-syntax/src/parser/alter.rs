@@ -1,0 +1,247 @@
+//! `ALTER`, `DROP` and `TRUNCATE`.
+
+use super::Parser;
+use crate::ast::{
+    AlterAction, AlterTable, ColumnChange, DropObjects, ObjectKind, Rename, Sequence,
+    StatementKind, Truncate,
+};
+use crate::error::Result;
+
+/// The first words of the actions on a table, index or sequence that Flotilla lacks.
+const OTHER_ACTIONS: &str = "alter constraint,attach partition,cluster on,depends on,\
+    detach partition,disable row level security,disable rule,disable trigger,enable always,\
+    enable replica,enable row level security,enable rule,enable trigger,force row level security,\
+    inherit,no depends on,no force row level security,no inherit,not of,of,options,owner to,\
+    replica identity,reset,set access method,set logged,set schema,set tablespace,set unlogged,\
+    set without cluster,set without oids,set (";
+
+/// The same for a column.
+const OTHER_COLUMN_CHANGES: &str =
+    "drop expression,options,reset,set compression,set statistics,set storage,set (";
+
+impl Parser<'_> {
+    fn object_kind(&mut self) -> Option<ObjectKind> {
+        let kind = match self.word {
+            "table" => ObjectKind::Table,
+            "index" => ObjectKind::Index,
+            "sequence" => ObjectKind::Sequence,
+            _ => return None,
+        };
+        self.advance();
+        Some(kind)
+    }
+
+    /// What follows the word `ALTER`.
+    pub(super) fn alter(&mut self) -> Result<StatementKind> {
+        let object = self.word.to_ascii_uppercase();
+        let Some(kind) = self.object_kind() else {
+            return self.other_object("ALTER");
+        };
+        let statement = format!("ALTER {object}");
+        self.refuse_any("all in tablespace", &statement)?;
+        let if_exists = self.eat_all("if exists");
+        let name = if kind == ObjectKind::Table {
+            self.relation()?
+        } else {
+            self.qualified_name()?
+        };
+        if self.eat_all("rename to") {
+            let rename = Rename {
+                kind,
+                name,
+                if_exists,
+                to: self.name()?,
+            };
+            return Ok(StatementKind::Rename(Box::new(rename)));
+        }
+        self.refuse_any(OTHER_ACTIONS, &statement)?;
+        if kind != ObjectKind::Table {
+            self.refuse_any("add,alter,drop,validate", &statement)?;
+            if kind == ObjectKind::Index || self.at_statement_end() {
+                return self.unexpected();
+            }
+            let sequence = Sequence {
+                name,
+                is_conditional: if_exists,
+                options: self.sequence_options()?,
+            };
+            return Ok(StatementKind::AlterSequence(Box::new(sequence)));
+        }
+        let mut actions = Vec::new();
+        if self.eat("rename") {
+            actions.push(self.rename_part()?);
+        } else if self.clause("split", "at")? {
+            actions.push(AlterAction::SplitAt(self.values()?));
+        } else {
+            while actions.is_empty() || self.eat(",") {
+                actions.push(self.alter_action(&name.name)?);
+            }
+        }
+        Ok(StatementKind::AlterTable(Box::new(AlterTable {
+            name,
+            if_exists,
+            actions,
+        })))
+    }
+
+    fn rename_part(&mut self) -> Result<AlterAction> {
+        let is_constraint = !self.eat("column") && self.eat("constraint");
+        let name = self.name()?;
+        self.expect("to")?;
+        let to = self.name()?;
+        Ok(if is_constraint {
+            AlterAction::RenameConstraint { name, to }
+        } else {
+            AlterAction::RenameColumn { name, to }
+        })
+    }
+
+    fn alter_action(&mut self, table: &str) -> Result<AlterAction> {
+        self.refuse_any(OTHER_ACTIONS, "ALTER TABLE")?;
+        if self.eat("add") {
+            if self.at_table_constraint() {
+                return Ok(AlterAction::AddConstraint(Box::new(
+                    self.table_constraint()?,
+                )));
+            }
+            self.eat("column");
+            let (if_not_exists, mut constraints) = (self.if_not_exists()?, Vec::new());
+            let column = Box::new(self.column_definition(table, &mut constraints)?);
+            return Ok(AlterAction::AddColumn {
+                column,
+                constraints,
+                if_not_exists,
+            });
+        }
+        if self.eat("drop") {
+            let is_constraint = !self.eat("column") && self.eat("constraint");
+            let (if_exists, name) = (self.eat_all("if exists"), self.name()?);
+            let is_cascade = self.is_cascade();
+            return Ok(if is_constraint {
+                AlterAction::DropConstraint {
+                    name,
+                    if_exists,
+                    is_cascade,
+                }
+            } else {
+                AlterAction::DropColumn {
+                    name,
+                    if_exists,
+                    is_cascade,
+                }
+            });
+        }
+        if self.clause("validate", "constraint")? {
+            return self.name().map(AlterAction::ValidateConstraint);
+        }
+        self.expect("alter")?;
+        self.eat("column");
+        Ok(AlterAction::AlterColumn {
+            name: self.name()?,
+            change: self.column_change()?,
+        })
+    }
+
+    fn column_change(&mut self) -> Result<ColumnChange> {
+        self.refuse_any(OTHER_COLUMN_CHANGES, "ALTER COLUMN")?;
+        Ok(if self.eat("type") || self.eat_all("set data type") {
+            let (ty, collation) = (
+                self.type_name()?,
+                self.after("collate", Self::catalog_name)?,
+            );
+            ColumnChange::SetType {
+                ty,
+                collation,
+                using: self.after("using", Self::expression)?,
+            }
+        } else if self.eat_all("set default") {
+            ColumnChange::SetDefault(self.stored(Self::expression)?)
+        } else if self.eat_all("set not") {
+            self.expect("null")?;
+            ColumnChange::SetNotNull
+        } else if self.clause("add", "generated")? {
+            let is_always = self.is_always()?;
+            self.expect("as")?;
+            ColumnChange::AddIdentity(self.identity(is_always)?)
+        } else if !self.eat("drop") {
+            self.identity_changes()?
+        } else if self.clause("not", "null")? {
+            ColumnChange::DropNotNull
+        } else if self.either("default", "identity")? {
+            ColumnChange::DropDefault
+        } else {
+            ColumnChange::DropIdentity {
+                if_exists: self.clause("if", "exists")?,
+            }
+        })
+    }
+
+    fn is_always(&mut self) -> Result<bool> {
+        if self.clause("by", "default")? {
+            Ok(false)
+        } else {
+            self.expect("always").map(|()| true)
+        }
+    }
+
+    fn identity_changes(&mut self) -> Result<ColumnChange> {
+        let (mut is_always, mut options) = (None, Vec::new());
+        loop {
+            if self.eat_all("set generated") {
+                is_always = Some(self.is_always()?);
+            } else if self.word == "restart" {
+                options.push(self.sequence_option()?);
+            } else if self.eat("set") {
+                if matches!(self.word, "as" | "restart" | "owned") {
+                    return self.unexpected();
+                }
+                options.push(self.sequence_option()?);
+            } else if is_always.is_none() && options.is_empty() {
+                return self.unexpected();
+            } else {
+                return Ok(ColumnChange::SetIdentity { is_always, options });
+            }
+        }
+    }
+
+    fn is_cascade(&mut self) -> bool {
+        !self.eat("restrict") && self.eat("cascade")
+    }
+
+    /// What follows the word `DROP`.
+    pub(super) fn drop_objects(&mut self) -> Result<StatementKind> {
+        if self.eat("database") {
+            let (if_exists, name) = (self.eat_all("if exists"), self.name()?);
+            let is_forced = self.eat("with") || self.word == "(";
+            if is_forced {
+                self.list_in_parentheses(|parser| parser.expect("force"))?;
+            }
+            return Ok(StatementKind::DropDatabase {
+                name,
+                if_exists,
+                is_forced,
+            });
+        }
+        let Some(kind) = self.object_kind() else {
+            return self.other_object("DROP");
+        };
+        Ok(StatementKind::Drop(DropObjects {
+            kind,
+            is_concurrent: kind == ObjectKind::Index && self.eat("concurrently"),
+            if_exists: self.eat_all("if exists"),
+            names: self.list(Self::qualified_name)?,
+            is_cascade: self.is_cascade(),
+        }))
+    }
+
+    /// What follows the word `TRUNCATE`.
+    pub(super) fn truncate(&mut self) -> Result<StatementKind> {
+        self.eat("table");
+        Ok(StatementKind::Truncate(Truncate {
+            tables: self.list(Self::relation)?,
+            restarts_identity: !self.clause("continue", "identity")?
+                && self.clause("restart", "identity")?,
+            is_cascade: self.is_cascade(),
+        }))
+    }
+}

@@ -1,0 +1,120 @@
+//! Tests of the parser through its public interface.
+
+use flotilla_sql_syntax::ast::{Expr, ExprKind};
+use flotilla_sql_syntax::{parse, parse_expression, rename_column, statement_length};
+
+/// Statements that PostgreSQL 15 parses, one on each line.
+const SUPPORTED: &str = include_str!("../supported.sql");
+
+fn code(text: &str) -> Option<&'static str> {
+    parse(text).err().map(|error| error.code)
+}
+
+#[test]
+fn supported_statement_parses_whole() {
+    for text in SUPPORTED.lines() {
+        let statements = parse(text).unwrap_or_else(|error| panic!("{text}: {error:?}"));
+        assert_eq!(statements.len(), 1, "{text}");
+        assert_eq!(statements[0].span, 0..text.len(), "{text}");
+    }
+}
+
+#[test]
+fn valid_statement_that_is_not_implemented_is_0a000() {
+    for text in [
+        "CREATE VIEW v AS SELECT 1",
+        "CREATE FUNCTION f() RETURNS int AS 'SELECT 1' LANGUAGE sql",
+        "CREATE EXTENSION hstore",
+        "CREATE TEMPORARY TABLE t (a int)",
+        "GRANT SELECT ON t TO u",
+        "DO $$ BEGIN END $$",
+        "PREPARE TRANSACTION 'a'",
+        "SELECT a FROM t GROUP BY ROLLUP (a)",
+    ] {
+        assert_eq!(code(text), Some("0A000"), "{text}");
+    }
+}
+
+#[test]
+fn invalid_statement_is_42601_with_its_position() {
+    for (text, offset) in [
+        ("SELEC 1", 0),
+        ("SELECT 1 +", 10),
+        ("SELECT 1 < 2 < 3", 13),
+        ("SELECT * FROM order", 14),
+        ("SELECT 'open", 7),
+        ("SELECT 1 /* open", 9),
+    ] {
+        let error = parse(text).unwrap_err();
+        assert_eq!((error.code, error.offset), ("42601", offset), "{text}");
+    }
+}
+
+fn parenthesized(expr: &Expr) -> String {
+    match &expr.kind {
+        ExprKind::Column(names) => names.join("."),
+        ExprKind::Operator { name, left, right } => {
+            let left = left.as_deref().map(parenthesized).unwrap_or_default();
+            format!("({left}{name}{})", parenthesized(right))
+        }
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn operators_bind_as_in_postgresql() {
+    for (text, expected) in [
+        ("a + b * c", "(a+(b*c))"),
+        ("a - b - c", "((a-b)-c)"),
+        ("-a ^ b", "((-a)^b)"),
+        ("~a + b", "(~(a+b))"),
+        ("a ~ b || c", "((a~b)||c)"),
+        ("a = b LIKE c", "(a=(b~~c))"),
+    ] {
+        assert_eq!(parenthesized(&parse_expression(text).unwrap()), expected);
+    }
+}
+
+#[test]
+fn deep_statement_is_54001_and_overflows_no_stack() {
+    for (before, after) in [
+        ("(", ")"),
+        ("(SELECT ", ")"),
+        ("f(", ")"),
+        ("NOT ", ""),
+        ("CASE WHEN a THEN ", " END"),
+        ("1 FROM (SELECT ", ") t"),
+        ("", " + a"),
+        ("", "::int"),
+        ("", " UNION SELECT a"),
+    ] {
+        let text = format!("SELECT {}a{}", before.repeat(20_000), after.repeat(20_000));
+        assert_eq!(code(&text), Some("54001"), "{before}a{after}");
+    }
+}
+
+#[test]
+fn statement_with_a_part_missing_parses_or_fails_within_its_text() {
+    for text in SUPPORTED.lines() {
+        for at in 0..text.len() {
+            let next_word = text[at..].find(' ').map_or("", |end| &text[at + end..]);
+            for damaged in [&text[..at], &format!("{}é{next_word}", &text[..at])] {
+                if let Err(error) = parse(damaged) {
+                    assert!(damaged.is_char_boundary(error.offset), "{damaged}");
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn renaming_a_column_leaves_functions_and_strings_alone() {
+    let renamed = rename_column("a(a) || 'a'", "a", "New").unwrap();
+    assert_eq!(renamed, "a(\"New\") || 'a'");
+}
+
+#[test]
+fn semicolon_in_a_string_or_comment_ends_no_statement() {
+    assert_eq!(statement_length("SELECT ';' /* ; */"), None);
+    assert_eq!(statement_length("SELECT $$;$$; SELECT"), Some(13));
+}

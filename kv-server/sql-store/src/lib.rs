@@ -6,6 +6,8 @@
 
 mod error;
 pub mod locks;
+#[cfg(feature = "memory")]
+pub mod memory;
 mod messages;
 mod traits;
 

@@ -112,10 +112,6 @@ impl Grants {
         let transaction = transaction.map(|g| (g.0, g.1, Scope::Transaction(g.2)));
         transaction.chain(session.map(|g| (g.0, g.1, Scope::Session)))
     }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.transaction.is_empty() && self.session.is_empty()
-    }
 }
 
 struct Holder<O> {
@@ -242,7 +238,7 @@ impl<O: Ord + Copy> Table<O> {
         self.resolved.pop_front()
     }
 
-    /// Records a grant that an earlier table made, without looking for conflicts.
+    /// Records a grant without looking for conflicts.
     pub(crate) fn restore(&mut self, owner: O, name: Name, mode: Mode, scope: Scope) {
         self.hold(owner, name, mode);
         let grants = self.grants.entry(owner).or_default();

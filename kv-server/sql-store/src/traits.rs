@@ -8,8 +8,8 @@ use bytes::Bytes;
 
 use crate::error::StoreError;
 use crate::messages::{
-    Block, Commit, Committed, DatabaseId, Direction, Event, Found, Grant, LockRequest, Mode, Moment,
-    Name, Notification, Page, Range, Scope, Span, Timestamp,
+    Block, Commit, Committed, DatabaseId, Direction, Event, Found, Grant, LockRequest, Mode,
+    Moment, Name, Notification, Page, Range, Scope, Span, Timestamp,
 };
 
 /// A boxed future.

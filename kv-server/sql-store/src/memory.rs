@@ -1,0 +1,491 @@
+//! A store in memory, for tests of the layers above. It has one range, no disk and no network, and its time passes only when told to.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::future::{poll_fn, ready};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::error::{StoreError, StoreErrorKind};
+use crate::locks::{CAPACITY, Outcome, Table};
+use crate::messages::*;
+use crate::traits::{Connection, Pending, Reply, Store};
+
+/// The versions of each key, oldest first.
+type Keys = BTreeMap<Bytes, Vec<(Timestamp, Option<Bytes>)>>;
+
+/// Figures by which a test sees what a statement cost.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Counts {
+    /// Keys that gets asked for, and keys that scans returned.
+    pub keys_read: usize,
+    /// Commits that took effect.
+    pub commits: usize,
+    /// Keys that exist now.
+    pub keys: usize,
+}
+
+#[derive(Default)]
+struct Owner {
+    outcome: Option<Outcome>,
+    waker: Option<Waker>,
+    channels: Option<(DatabaseId, Vec<String>)>,
+    events: VecDeque<Event>,
+}
+
+struct State {
+    moment: Moment,
+    clock_us: i64,
+    next_id: u64,
+    names: BTreeMap<String, DatabaseId>,
+    databases: BTreeMap<DatabaseId, (Keys, Vec<Bytes>)>,
+    locks: Table<u64>,
+    owners: BTreeMap<u64, Owner>,
+    counters: BTreeMap<Name, Block>,
+    sleepers: Vec<Waker>,
+    tasks: Vec<Pending<'static, ()>>,
+    failure: Option<(usize, StoreErrorKind)>,
+    counts: Counts,
+}
+
+/// A [`Store`] in memory. Its clones share the data.
+#[derive(Clone)]
+pub struct MemoryStore(Arc<Mutex<State>>);
+
+struct MemoryConnection {
+    store: MemoryStore,
+    id: u64,
+}
+
+fn error(kind: StoreErrorKind) -> StoreError {
+    StoreError::new(kind, format!("the store reports {kind:?}"))
+}
+
+fn done<'a, T: Send + 'a>(value: T) -> Pending<'a, T> {
+    Box::pin(ready(value))
+}
+
+fn digest(value: impl Hash) -> u128 {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish().into()
+}
+
+fn version(versions: &[(Timestamp, Option<Bytes>)], at: Timestamp) -> Option<(Timestamp, &Bytes)> {
+    let (written, value) = versions.iter().rfind(|(written, _)| *written < at)?;
+    Some((*written, value.as_ref()?))
+}
+
+fn get(keys: &Keys, key: &Bytes, at: Timestamp) -> Found {
+    let found = keys.get(key).and_then(|versions| version(versions, at));
+    Found {
+        value: found.map(|(_, value)| value.clone()),
+        digest: digest(found.map(|(written, _)| written)),
+    }
+}
+
+fn within<'a>(
+    keys: &'a Keys,
+    span: &Span,
+    at: Timestamp,
+) -> impl DoubleEndedIterator<Item = (&'a Bytes, (Timestamp, &'a Bytes))> + use<'a> {
+    let all = keys.range(span.start.clone()..span.end.clone());
+    all.filter_map(move |(key, versions)| Some((key, version(versions, at)?)))
+}
+
+fn span_digest(keys: &Keys, span: &Span, at: Timestamp) -> u128 {
+    let versions = within(keys, span, at).map(|(key, (written, _))| digest((key, written)));
+    versions.sum()
+}
+
+impl State {
+    fn draw(&mut self) -> Moment {
+        self.moment.timestamp += 1;
+        self.moment
+    }
+
+    fn new_id(&mut self) -> u64 {
+        self.next_id += 1;
+        self.next_id
+    }
+
+    fn database(&mut self, id: DatabaseId) -> Result<&mut (Keys, Vec<Bytes>), StoreError> {
+        let database = self.databases.get_mut(&id);
+        database.ok_or_else(|| error(StoreErrorKind::NoDatabase))
+    }
+
+    fn owner(&mut self, id: u64) -> &mut Owner {
+        self.owners.entry(id).or_default()
+    }
+
+    fn wake_waiters(&mut self) {
+        while let Some((id, outcome)) = self.locks.pop_resolved() {
+            let owner = self.owner(id);
+            owner.outcome = Some(outcome);
+            owner.waker.take().into_iter().for_each(Waker::wake);
+        }
+    }
+
+    fn commit(&mut self, database: DatabaseId, commit: Commit) -> Result<Committed, StoreError> {
+        let failure = match &mut self.failure {
+            Some((0, _)) => self.failure.take().map(|(_, kind)| kind),
+            Some((passes, _)) => {
+                *passes -= 1;
+                None
+            }
+            None => None,
+        };
+        if let Some(kind) = failure.filter(|kind| *kind != StoreErrorKind::OutcomeUnknown) {
+            return Err(error(kind));
+        }
+        let size = |(key, value): &(Bytes, Option<Bytes>)| {
+            key.len() + value.as_ref().map_or(0, Bytes::len)
+        };
+        if commit.writes.len() > COMMIT_KEYS_MAX
+            || commit.writes.iter().map(size).sum::<usize>() > COMMIT_BYTES_MAX
+        {
+            return Err(error(StoreErrorKind::TooLarge));
+        }
+        if !commit.writes.is_sorted_by(|a, b| a.0 < b.0) {
+            return Err(error(StoreErrorKind::Invalid));
+        }
+        let timestamp = self.draw().timestamp;
+        let (keys, _) = self.database(database)?;
+        let holds = |check: &Check| match check {
+            Check::Key(key, digest) => get(keys, key, timestamp).digest == *digest,
+            Check::Span(span, digest) => span_digest(keys, span, timestamp) == *digest,
+        };
+        if !commit.checks.iter().all(holds) {
+            return Err(error(StoreErrorKind::Conflict));
+        }
+        for (key, value) in commit.writes {
+            keys.entry(key).or_default().push((timestamp, value));
+        }
+        if commit.changes_schema {
+            self.moment.stamp = timestamp;
+        }
+        self.counts.commits += 1;
+        let ranges = vec![(1, 1)];
+        failure.map_or(Ok(Committed { timestamp, ranges }), |kind| Err(error(kind)))
+    }
+}
+
+impl Default for MemoryStore {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl MemoryStore {
+    /// A store without databases, whose clock shows the start of 2024.
+    pub fn new() -> Self {
+        Self(Arc::new(Mutex::new(State {
+            moment: Moment::default(),
+            clock_us: 1_704_067_200_000_000,
+            next_id: 0,
+            names: BTreeMap::new(),
+            databases: BTreeMap::new(),
+            locks: Table::new(CAPACITY),
+            owners: BTreeMap::new(),
+            counters: BTreeMap::new(),
+            sleepers: Vec::new(),
+            tasks: Vec::new(),
+            failure: None,
+            counts: Counts::default(),
+        })))
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Advances the clock.
+    pub fn pass(&self, duration: Duration) {
+        let mut state = self.state();
+        state.clock_us += duration.as_micros() as i64;
+        state.sleepers.drain(..).for_each(Waker::wake);
+    }
+
+    /// The tasks that were spawned since the last call. The caller runs them.
+    pub fn take_tasks(&self) -> Vec<Pending<'static, ()>> {
+        std::mem::take(&mut self.state().tasks)
+    }
+
+    /// Lets a number of commits pass, and fails the next one. With `OutcomeUnknown` it takes effect all the same.
+    pub fn fail_commit(&self, after: usize, kind: StoreErrorKind) {
+        self.state().failure = Some((after, kind));
+    }
+
+    /// The figures so far.
+    pub fn counts(&self) -> Counts {
+        let state = self.state();
+        let all = state.databases.values().flat_map(|(keys, _)| keys.values());
+        let keys = all.filter(|v| version(v, Timestamp::MAX).is_some()).count();
+        Counts {
+            keys,
+            ..state.counts
+        }
+    }
+}
+
+impl Store for MemoryStore {
+    fn databases(&self) -> Reply<'_, Vec<(String, DatabaseId)>> {
+        done(Ok(self.state().names.clone().into_iter().collect()))
+    }
+
+    fn create_database<'a>(&'a self, name: &'a str) -> Reply<'a, DatabaseId> {
+        let mut state = self.state();
+        if state.names.contains_key(name) {
+            return done(Err(error(StoreErrorKind::Exists)));
+        }
+        let id = DatabaseId(state.new_id());
+        state.names.insert(name.to_owned(), id);
+        state
+            .databases
+            .insert(id, (Keys::new(), vec![Bytes::new()]));
+        done(Ok(id))
+    }
+
+    fn drop_database(&self, database: DatabaseId) -> Reply<'_, ()> {
+        let mut state = self.state();
+        state.names.retain(|_, id| *id != database);
+        state.databases.remove(&database);
+        done(Ok(()))
+    }
+
+    fn ranges(&self, database: DatabaseId) -> Reply<'_, Vec<Range>> {
+        done(self.state().database(database).map(|(_, starts)| {
+            let range = |(at, start): (usize, &Bytes)| Range {
+                id: at as u64 + 1,
+                start: start.clone(),
+                end: starts.get(at + 1).cloned(),
+                leader: 1,
+                replicas: vec![1],
+            };
+            starts.iter().enumerate().map(range).collect()
+        }))
+    }
+
+    fn split(&self, database: DatabaseId, key: Bytes) -> Reply<'_, ()> {
+        done(self.state().database(database).map(|(_, starts)| {
+            if let Err(at) = starts.binary_search(&key) {
+                starts.insert(at, key);
+            }
+        }))
+    }
+
+    fn connect(&self) -> Box<dyn Connection> {
+        let (store, id) = (self.clone(), self.state().new_id());
+        Box::new(MemoryConnection { store, id })
+    }
+
+    fn forward_cancel(&self, _: u64) {}
+
+    fn on_cancel(&self, _: Box<dyn Fn(u64) + Send + Sync>) {}
+
+    fn clock_us(&self) -> i64 {
+        self.state().clock_us
+    }
+
+    fn random(&self) -> u64 {
+        digest(self.state().new_id()) as u64
+    }
+
+    fn sleep(&self, duration: Duration) -> Pending<'static, ()> {
+        let (store, end) = (self.clone(), self.clock_us() + duration.as_micros() as i64);
+        Box::pin(poll_fn(move |task| {
+            let mut state = store.state();
+            if state.clock_us >= end {
+                return Poll::Ready(());
+            }
+            state.sleepers.push(task.waker().clone());
+            Poll::Pending
+        }))
+    }
+
+    fn spawn(&self, task: Pending<'static, ()>) {
+        self.state().tasks.push(task);
+    }
+}
+
+/// Undoes a lock request whose future is dropped while it waits.
+struct Waiting<'a>(&'a MemoryConnection, Option<LockRequest>);
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        if let Some(request) = self.1.take() {
+            let (mut state, id) = (self.0.store.state(), self.0.id);
+            state.locks.cancel(id);
+            if let Some(Outcome::Granted(_)) = state.owner(id).outcome.take() {
+                state.locks.unlock(id, &request.locks, request.scope);
+            }
+            state.wake_waiters();
+        }
+    }
+}
+
+impl MemoryConnection {
+    fn change_locks(&self, change: impl FnOnce(&mut Table<u64>)) {
+        let mut state = self.store.state();
+        change(&mut state.locks);
+        state.wake_waiters();
+    }
+}
+
+impl Connection for MemoryConnection {
+    fn now(&self) -> Reply<'_, Moment> {
+        done(Ok(self.store.state().draw()))
+    }
+
+    fn get<'a>(
+        &'a self,
+        database: DatabaseId,
+        keys: &'a [Bytes],
+        at: Timestamp,
+    ) -> Reply<'a, Vec<Found>> {
+        let mut state = self.store.state();
+        state.counts.keys_read += keys.len();
+        let database = state.database(database);
+        done(database.map(|(all, _)| keys.iter().map(|key| get(all, key, at)).collect()))
+    }
+
+    fn scan(
+        &self,
+        database: DatabaseId,
+        mut span: Span,
+        direction: Direction,
+        keys_max: usize,
+        at: Timestamp,
+    ) -> Reply<'_, Page> {
+        let mut state = self.store.state();
+        let page = state.database(database).map(|(keys, _)| {
+            let mut found = within(keys, &span, at);
+            let mut next = || match direction {
+                Direction::Forward => found.next(),
+                Direction::Backward => found.next_back(),
+            };
+            let taken = std::iter::from_fn(&mut next).take(keys_max);
+            let pairs: Vec<_> = taken.map(|(k, (_, v))| (k.clone(), v.clone())).collect();
+            let rest = next()
+                .zip(pairs.last())
+                .map(|((next, _), (last, _))| match direction {
+                    Direction::Forward => Span {
+                        start: next.clone(),
+                        end: std::mem::replace(&mut span.end, next.clone()),
+                    },
+                    Direction::Backward => Span {
+                        start: std::mem::replace(&mut span.start, last.clone()),
+                        end: last.clone(),
+                    },
+                });
+            let digest = span_digest(keys, &span, at);
+            let check = Check::Span(span, digest);
+            Page { pairs, check, rest }
+        });
+        state.counts.keys_read += page.as_ref().map_or(0, |page| page.pairs.len());
+        done(page)
+    }
+
+    fn commit(&self, database: DatabaseId, commit: Commit) -> Reply<'_, Committed> {
+        done(self.store.state().commit(database, commit))
+    }
+
+    fn lock(&self, request: LockRequest) -> Reply<'_, Grant> {
+        let mut state = self.store.state();
+        match state.locks.request(self.id, request.clone()) {
+            Outcome::Waiting => {}
+            outcome => state.owner(self.id).outcome = Some(outcome),
+        }
+        state.wake_waiters();
+        let mut waiting = Waiting(self, Some(request));
+        Box::pin(poll_fn(move |task| {
+            let waiting = &mut waiting;
+            let mut state = self.store.state();
+            let result = match state.owner(self.id).outcome.take() {
+                Some(Outcome::Granted(granted)) => Ok(Grant {
+                    moment: state.draw(),
+                    granted,
+                }),
+                Some(Outcome::Failed(kind)) => Err(error(kind)),
+                Some(Outcome::Waiting) | None => {
+                    state.owner(self.id).waker = Some(task.waker().clone());
+                    return Poll::Pending;
+                }
+            };
+            waiting.1 = None;
+            Poll::Ready(result)
+        }))
+    }
+
+    fn unlock(&self, locks: Vec<(Name, Mode)>, scope: Scope) {
+        self.change_locks(|table| table.unlock(self.id, &locks, scope));
+    }
+
+    fn release_since(&self, mark: u32) {
+        self.change_locks(|table| table.release_since(self.id, mark));
+    }
+
+    fn finish(&self, notifications: Option<Vec<Notification>>) -> Pending<'_, ()> {
+        self.release_since(0);
+        for owner in self.store.state().owners.values_mut() {
+            let Some((database, channels)) = &owner.channels else {
+                continue;
+            };
+            let wanted =
+                |n: &&Notification| n.database == *database && channels.contains(&n.channel);
+            match &notifications {
+                Some(all) => owner
+                    .events
+                    .extend(all.iter().filter(wanted).cloned().map(Event::Notification)),
+                None => owner
+                    .events
+                    .push_back(Event::Lost("a notification may have been lost".to_owned())),
+            }
+            owner.waker.take().into_iter().for_each(Waker::wake);
+        }
+        done(())
+    }
+
+    fn next_number(&self, counter: Name) -> Reply<'_, Option<i64>> {
+        let mut state = self.store.state();
+        let block = state
+            .counters
+            .get_mut(&counter)
+            .filter(|block| block.count > 0);
+        done(Ok(block.map(|block| {
+            block.count -= 1;
+            let next = block.first.wrapping_add(block.step);
+            std::mem::replace(&mut block.first, next)
+        })))
+    }
+
+    fn set_counter(&self, counter: Name, block: Option<Block>) -> Reply<'_, ()> {
+        let counters = &mut self.store.state().counters;
+        counters.remove(&counter);
+        counters.extend(block.map(|block| (counter, block)));
+        done(Ok(()))
+    }
+
+    fn listen(&self, database: DatabaseId, channels: Vec<String>) -> Reply<'_, ()> {
+        self.store.state().owner(self.id).channels =
+            (!channels.is_empty()).then_some((database, channels));
+        done(Ok(()))
+    }
+
+    fn poll_event(&self, task: &mut Context<'_>) -> Poll<Event> {
+        let mut state = self.store.state();
+        let owner = state.owner(self.id);
+        owner.waker = Some(task.waker().clone());
+        owner.events.pop_front().map_or(Poll::Pending, Poll::Ready)
+    }
+}
+
+impl Drop for MemoryConnection {
+    fn drop(&mut self) {
+        self.change_locks(|table| table.remove(self.id));
+        self.store.state().owners.remove(&self.id);
+    }
+}

@@ -1,0 +1,47 @@
+//! The storages that a database reserves for itself, and the key prefix of every storage.
+
+use bytes::Bytes;
+use flotilla_sql_store::Span;
+use flotilla_sql_types::{Error, Result};
+
+/// Descriptors, by oid.
+pub(super) const DESCRIPTORS: u32 = 1;
+/// The state of sequences, by oid and generation.
+pub(super) const SEQUENCE_STATES: u32 = 2;
+/// The storages that the janitor may erase, by number.
+pub(crate) const GARBAGE: u32 = 3;
+/// The *moved* keys of tables, by oid.
+pub(super) const MOVED: u32 = 4;
+
+/// The length of a storage number at the start of a key.
+pub(crate) const PREFIX_BYTES: usize = 4;
+
+/// A key that consists of big-endian numbers.
+pub(super) fn numbers(numbers: &[u32]) -> Bytes {
+    numbers.iter().flat_map(|n| n.to_be_bytes()).collect()
+}
+
+/// All keys of a storage.
+pub(crate) fn storage_span(storage: u32) -> Span {
+    Span {
+        start: numbers(&[storage]),
+        end: numbers(&[storage.saturating_add(1)]),
+    }
+}
+
+/// The key of the descriptor of a table or a sequence.
+pub(crate) fn descriptor(oid: u32) -> Bytes {
+    numbers(&[DESCRIPTORS, oid])
+}
+
+/// The key that lists a storage for the janitor. Its value is empty.
+pub(crate) fn garbage(storage: u32) -> Bytes {
+    numbers(&[GARBAGE, storage])
+}
+
+/// The oid or storage number in a key of [`descriptor`] or [`garbage`].
+pub(crate) fn number_in(key: &[u8]) -> Result<u32> {
+    let number = key.get(PREFIX_BYTES..).and_then(|n| n.try_into().ok());
+    let number = number.ok_or_else(|| Error::corrupt("a key of the schema has a wrong length"))?;
+    Ok(u32::from_be_bytes(number))
+}

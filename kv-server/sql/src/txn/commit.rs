@@ -1,0 +1,344 @@
+//! The start and the end of a transaction, savepoints, and notifications, which take effect with the commit.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use flotilla_sql_store::{Check, Commit, Committed, Notification, StoreErrorKind};
+use flotilla_sql_types::{Error, Result, code};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
+
+use super::context::{Access, Context, Isolation, Severity, State, View};
+use super::reads::{CHECKS_MAX, storage_of, too_many_reads};
+use super::shared::store_error;
+use super::writes::Writes;
+
+const CHANNEL_BYTES_MAX: usize = 63;
+const CHANNELS_MAX: usize = 10_000;
+const PAYLOAD_BYTES_MAX: usize = 7999;
+/// The most bytes of notifications that one transaction sends.
+const NOTIFICATION_BYTES_MAX: usize = 1 << 20;
+
+/// A point to which a transaction can roll back.
+pub(crate) struct Savepoint {
+    state: State,
+    mark: u32,
+    notifications: usize,
+}
+
+fn identity(notification: &Notification) -> u128 {
+    let seed = xxh3_64(notification.channel.as_bytes());
+    xxh3_128_with_seed(notification.payload.as_bytes(), seed)
+}
+
+fn size(notification: &Notification) -> usize {
+    notification.channel.len() + notification.payload.len() + 16
+}
+
+impl Context {
+    /// Starts a transaction with the session's default characteristics.
+    pub(crate) fn begin(&mut self) {
+        let state = &mut self.txn.state;
+        state.isolation = state.settings.default_isolation;
+        state.is_read_only = state.settings.is_default_read_only;
+        self.start = state.clone();
+        self.types.transaction_us = self.types.host.now_us();
+    }
+
+    pub(crate) fn is_read_only(&self) -> bool {
+        self.txn.state.is_read_only
+    }
+
+    pub(crate) fn set_isolation(&mut self, isolation: Isolation) -> Result<()> {
+        let problem = match (self.txn.snapshot, self.txn.mark) {
+            _ if isolation == self.isolation() => return Ok(()),
+            (Some(_), _) => "must be called before any query",
+            (None, 1..) => "must not be called in a subtransaction",
+            (None, 0) => {
+                self.txn.state.isolation = isolation;
+                return Ok(());
+            }
+        };
+        let text = format!("SET TRANSACTION ISOLATION LEVEL {problem}");
+        Err(Error::new(code::ACTIVE_SQL_TRANSACTION, text))
+    }
+
+    pub(crate) fn set_read_only(&mut self, is_read_only: bool) -> Result<()> {
+        if !is_read_only && self.is_read_only() && self.txn.snapshot.is_some() {
+            let text = "transaction read-write mode must be set before any query";
+            return Err(Error::new(code::ACTIVE_SQL_TRANSACTION, text));
+        }
+        self.txn.state.is_read_only = is_read_only;
+        Ok(())
+    }
+
+    /// The timestamp of the statement's view, which [`Self::import_snapshot`] accepts.
+    pub(super) fn export_snapshot(&self) -> String {
+        format!("{:016X}", self.view.at)
+    }
+
+    /// Makes the transaction read the past, and read-only.
+    pub(crate) async fn import_snapshot(&mut self, name: &str) -> Result<()> {
+        if self.txn.snapshot.is_some() || self.txn.mark > 0 {
+            let text = "SET TRANSACTION SNAPSHOT must be called before any query";
+            return Err(Error::new(code::ACTIVE_SQL_TRANSACTION, text));
+        }
+        if self.isolation() == Isolation::ReadCommitted {
+            let text = "a snapshot-importing transaction must have isolation level SERIALIZABLE or REPEATABLE READ";
+            return Err(Error::new(code::FEATURE_NOT_SUPPORTED, text));
+        }
+        self.find_database().await?;
+        let mut moment = match self.database {
+            Some(_) => self.now().await?,
+            None => self.txn.latest,
+        };
+        let timestamp = u64::from_str_radix(name, 16).ok();
+        let Some(timestamp) = timestamp.filter(|t| (1..=moment.timestamp).contains(t)) else {
+            let text = format!("invalid snapshot identifier: \"{name}\"");
+            return Err(Error::new(code::INVALID_PARAMETER_VALUE, text));
+        };
+        // The stamp of that time is unknown, so this one must equal no other.
+        (moment.timestamp, moment.stamp) = (timestamp, !timestamp);
+        self.txn.snapshot = Some(moment);
+        self.txn.state.is_read_only = true;
+        Ok(())
+    }
+
+    pub(crate) fn savepoint(&mut self) -> Savepoint {
+        self.txn.mark = self.txn.mark.saturating_add(1);
+        Savepoint {
+            state: self.txn.state.clone(),
+            mark: self.txn.mark,
+            notifications: self.txn.notifications.len(),
+        }
+    }
+
+    /// Undoes the writes, settings and notifications since a savepoint, and releases the locks. Its reads still count.
+    pub(crate) fn roll_back_to(&mut self, savepoint: &Savepoint) {
+        self.txn.state = savepoint.state.clone();
+        self.apply_settings();
+        self.undo_notifications(savepoint.notifications);
+        self.txn.held.retain(|_, (mark, _)| *mark < savepoint.mark);
+        if self.txn.needs_finish {
+            self.connection.release_since(savepoint.mark);
+        }
+    }
+
+    /// The state at the start of a statement, for [`Self::undo_statement`].
+    pub(crate) fn mark_statement(&self) -> Savepoint {
+        Savepoint {
+            state: self.txn.state.clone(),
+            mark: self.txn.mark,
+            notifications: self.txn.notifications.len(),
+        }
+    }
+
+    /// Undoes a statement that starts again. It keeps its locks.
+    pub(crate) fn undo_statement(&mut self, start: &Savepoint) {
+        self.txn.state = start.state.clone();
+        self.apply_settings();
+        self.undo_notifications(start.notifications);
+        self.notices.clear();
+    }
+
+    fn undo_notifications(&mut self, kept: usize) {
+        let txn = &mut self.txn;
+        for notification in txn.notifications.drain(kept..) {
+            txn.notified.remove(&identity(&notification));
+            txn.notification_bytes -= size(&notification);
+        }
+    }
+
+    /// Commits the transaction, or rolls it back and fails. Its locks are free when this returns.
+    pub(crate) async fn commit(&mut self) -> Result<()> {
+        let result = self.try_commit().await;
+        let is_unknown = matches!(&result, Err(e) if e.code == code::STATEMENT_COMPLETION_UNKNOWN);
+        let notifications = match result {
+            Ok(()) => Some(std::mem::take(&mut self.txn.notifications)),
+            Err(_) if is_unknown && !self.txn.notifications.is_empty() => None,
+            Err(_) => Some(Vec::new()),
+        };
+        if result.is_err() {
+            if self.changes_channels() {
+                // A failure leaves the session with channels too many or too few. The store then reports the loss as an event.
+                let _ = self.register(&self.start.channels).await;
+            }
+            self.txn.state = self.start.clone();
+        }
+        self.end(notifications).await;
+        result
+    }
+
+    async fn try_commit(&mut self) -> Result<()> {
+        if self.changes_channels() {
+            self.register(&self.txn.state.channels).await?;
+        }
+        let writes = &self.txn.state.writes.map;
+        let Some(database) = self.database.filter(|_| !writes.is_empty()) else {
+            return Ok(());
+        };
+        let commit = Commit {
+            writes: writes.iter().map(|(k, v)| (k.clone(), v.clone())).collect(),
+            checks: Box::pin(self.take_checks()).await?,
+            changes_schema: self.txn.state.changes_schema,
+        };
+        let committed = self.connection.commit(database, commit).await;
+        self.trace(&committed.map_err(store_error)?);
+        Ok(())
+    }
+
+    /// The recorded reads, and the descriptors of their tables: `TRUNCATE` and `DROP` change no key that was read.
+    async fn take_checks(&mut self) -> Result<Vec<Check>> {
+        let checks = std::mem::take(&mut self.txn.checks);
+        let Some(snapshot) = self.txn.snapshot.filter(|_| !checks.is_empty()) else {
+            return Ok(Vec::new());
+        };
+        if checks.len() > CHECKS_MAX {
+            return Err(too_many_reads());
+        }
+        let storage = |check: &Check| match check {
+            Check::Key(key, _) => storage_of(key),
+            Check::Span(span, _) => storage_of(&span.start),
+        };
+        let storages: BTreeSet<u32> = checks.iter().map(storage).collect();
+        let mut keys = Vec::new();
+        for table in self.catalog().tables() {
+            if table.storages().any(|s| storages.contains(&s)) {
+                keys.push(table.descriptor_key());
+            }
+        }
+        let found = self.get_stored(&keys, snapshot.timestamp).await?;
+        let descriptors = keys.into_iter().zip(found);
+        let descriptors = descriptors.map(|(key, found)| Check::Key(key, found.digest));
+        Ok(checks.into_iter().chain(descriptors).collect())
+    }
+
+    fn trace(&mut self, committed: &Committed) {
+        if self.settings().is_tracing {
+            let range = |(id, leader): &(u64, u64)| format!("{id} (leader {leader:x})");
+            let ranges: Vec<_> = committed.ranges.iter().map(range).collect();
+            let (at, ranges) = (committed.timestamp, ranges.join(", "));
+            let text = format!("committed at {at}, ranges: {ranges}");
+            self.notice(Severity::Notice, code::SUCCESSFUL_COMPLETION, text);
+        }
+    }
+
+    pub(crate) async fn roll_back(&mut self) {
+        self.txn.state = self.start.clone();
+        self.end(Some(Vec::new())).await;
+    }
+
+    async fn end(&mut self, notifications: Option<Vec<Notification>>) {
+        let txn = &mut self.txn;
+        let needs_finish = std::mem::take(&mut txn.needs_finish);
+        let state = &mut txn.state;
+        if std::mem::take(&mut state.changes_schema) {
+            state.schema.stamp = None;
+        }
+        if !state.writes.map.is_empty() {
+            state.writes = Writes::default();
+        }
+        state.current_storages.clear();
+        state.settings = state.lasting_settings.clone();
+        self.view = View {
+            at: 0,
+            writes: state.writes.clone(),
+        };
+        self.start = state.clone();
+        (txn.snapshot, txn.mark, txn.notification_bytes) = (None, 0, 0);
+        txn.checks.clear();
+        txn.held.clear();
+        txn.notifications = Vec::new();
+        txn.notified.clear();
+        self.apply_settings();
+        if needs_finish {
+            self.connection.finish(notifications).await;
+        }
+    }
+
+    /// Commits sorted writes on their own, while the transaction stays open and keeps its locks. [`Self::get_latest`], and reads after
+    /// [`Self::advance`], see them.
+    pub(crate) async fn commit_apart(&mut self, writes: Vec<(Bytes, Option<Bytes>)>) -> Result<()> {
+        if writes.is_empty() {
+            return Ok(());
+        }
+        let database = self.ensure_database().await?;
+        let commit = Commit {
+            writes,
+            ..Commit::default()
+        };
+        match self.connection.commit(database, commit).await {
+            // The client's transaction has not committed, whatever became of this part.
+            Err(mut error) if error.kind == StoreErrorKind::OutcomeUnknown => {
+                error.kind = StoreErrorKind::Unavailable;
+                Err(store_error(error))
+            }
+            Err(error) => Err(store_error(error)),
+            Ok(_) => self.now().await.map(drop),
+        }
+    }
+
+    fn changes_channels(&self) -> bool {
+        !Arc::ptr_eq(&self.start.channels, &self.txn.state.channels)
+    }
+
+    async fn register(&self, channels: &BTreeSet<String>) -> Result<()> {
+        let Some(database) = self.database else {
+            return Ok(());
+        };
+        let channels = channels.iter().cloned().collect();
+        let reply = self.connection.listen(database, channels).await;
+        reply.map_err(store_error)
+    }
+
+    pub(crate) fn takes_events(&self) -> bool {
+        // Advisory locks of a transaction are among those that need a finish.
+        !self.start.channels.is_empty() || !self.advisory.is_empty() || self.txn.needs_finish
+    }
+
+    pub(crate) async fn listen(&mut self, channel: &str) -> Result<()> {
+        self.ensure_database().await?;
+        if self.txn.state.channels.len() >= CHANNELS_MAX {
+            let text = format!("a session can listen on at most {CHANNELS_MAX} channels");
+            return Err(Error::new(code::PROGRAM_LIMIT_EXCEEDED, text));
+        }
+        Arc::make_mut(&mut self.txn.state.channels).insert(channel.to_owned());
+        Ok(())
+    }
+
+    /// Stops listening on one channel, or on all.
+    pub(crate) fn unlisten(&mut self, channel: Option<&str>) {
+        if !self.txn.state.channels.is_empty() {
+            let channels = Arc::make_mut(&mut self.txn.state.channels);
+            channels.retain(|name| channel.is_some_and(|gone| gone != name));
+        }
+    }
+
+    pub(crate) async fn notify(&mut self, channel: &str, payload: &str) -> Result<()> {
+        self.check_access(Access::Write)?;
+        let invalid = |text: &str| Err(Error::new(code::INVALID_PARAMETER_VALUE, text));
+        match (channel.len(), payload.len()) {
+            (0, _) => return invalid("channel name cannot be empty"),
+            (n, _) if n > CHANNEL_BYTES_MAX => return invalid("channel name too long"),
+            (_, n) if n > PAYLOAD_BYTES_MAX => return invalid("payload string too long"),
+            _ => {}
+        }
+        let notification = Notification {
+            database: self.ensure_database().await?,
+            channel: channel.to_owned(),
+            payload: payload.to_owned(),
+            sender: self.process_id,
+        };
+        let txn = &mut self.txn;
+        if txn.notification_bytes + size(&notification) > NOTIFICATION_BYTES_MAX {
+            let text = "a transaction can send at most 1 MiB of notifications";
+            return Err(Error::new(code::PROGRAM_LIMIT_EXCEEDED, text));
+        }
+        if txn.notified.insert(identity(&notification)) {
+            txn.notification_bytes += size(&notification);
+            txn.notifications.push(notification);
+            txn.needs_finish = true;
+        }
+        Ok(())
+    }
+}

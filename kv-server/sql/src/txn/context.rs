@@ -1,0 +1,347 @@
+//! The context of a session: its connection, its transaction, and the statement that is running.
+
+use std::any::Any;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+
+use bytes::Bytes;
+use flotilla_sql_store::{
+    Check, Connection, DatabaseId, Mode, Moment, Name, Notification, Store, StoreErrorKind,
+    Timestamp,
+};
+use flotilla_sql_types::calendar::UNIX_EPOCH_US;
+use flotilla_sql_types::{self as types, Error, Result, Value};
+
+use super::cancel::Cancel;
+use super::catalog::Schema;
+use super::settings::Settings;
+use super::shared::{Shared, store_error};
+use super::writes::Writes;
+use crate::schema::Table;
+
+/// The database that exists, empty, before anything has been stored.
+const DEFAULT_DATABASE: &str = "postgres";
+/// The most notices that one statement sends; one more says that there were others.
+const NOTICES_MAX: usize = 1000;
+
+/// The permissions of a user in a database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Access {
+    /// Every statement fails with 42501.
+    None,
+    /// Queries, and `LISTEN`.
+    Read,
+    /// Everything within the database.
+    Write,
+    /// Also creating and dropping databases.
+    Root,
+}
+
+/// The severity of a [`Notice`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Severity {
+    /// `NOTICE`.
+    Notice,
+    /// `WARNING`.
+    Warning,
+}
+
+/// A message for the client that does not fail the statement.
+#[derive(Debug)]
+pub struct Notice {
+    /// The severity.
+    pub severity: Severity,
+    /// The code and the texts.
+    pub fields: Error,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Isolation {
+    ReadCommitted,
+    RepeatableRead,
+    Serializable,
+}
+
+/// The data that a statement or a portal reads.
+#[derive(Clone, Default)]
+pub(crate) struct View {
+    pub(super) at: Timestamp,
+    pub(super) writes: Writes,
+}
+
+/// The part of a transaction that `ROLLBACK TO` restores.
+#[derive(Clone)]
+pub(super) struct State {
+    pub(super) isolation: Isolation,
+    pub(super) is_read_only: bool,
+    pub(super) writes: Writes,
+    pub(super) changes_schema: bool,
+    pub(super) schema: Schema,
+    pub(super) current_storages: BTreeSet<u32>,
+    /// The settings in effect, and those that remain after the commit.
+    pub(super) settings: Arc<Settings>,
+    pub(super) lasting_settings: Arc<Settings>,
+    /// The channels on which the session listens after the commit.
+    pub(super) channels: Arc<BTreeSet<String>>,
+}
+
+pub(super) struct Transaction {
+    pub(super) state: State,
+    /// The moment of the first statement that needed one.
+    pub(super) snapshot: Option<Moment>,
+    /// The newest timestamp that the session has received.
+    pub(super) latest: Moment,
+    pub(super) checks: BTreeSet<Check>,
+    /// The transaction's locks, each with its mark and the statement that took it.
+    pub(super) held: BTreeMap<(Name, Mode), (u32, u64)>,
+    pub(super) mark: u32,
+    pub(super) statement: u64,
+    /// Whether the oracle may know of the transaction.
+    pub(super) needs_finish: bool,
+    pub(super) notifications: Vec<Notification>,
+    pub(super) notified: BTreeSet<u128>,
+    pub(super) notification_bytes: usize,
+    pub(super) needs_janitor: bool,
+}
+
+pub(crate) struct Context {
+    /// For the functions of `flotilla_sql_types`.
+    pub(crate) types: types::Context,
+    /// The values of `$1` and so on.
+    pub(crate) parameters: Vec<Value>,
+    /// The executor's results of subqueries, for one run of a statement.
+    pub(crate) scratch: Option<Box<dyn Any + Send + Sync>>,
+    pub(crate) notices: Vec<Notice>,
+    pub(crate) access: Access,
+    pub(crate) cancel: Arc<Cancel>,
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) connection: Box<dyn Connection>,
+    pub(crate) view: View,
+    pub(crate) process_id: i32,
+    pub(crate) user: String,
+    pub(crate) database_name: String,
+    /// `None` while the default database has not been created.
+    pub(crate) database: Option<DatabaseId>,
+    /// Whether the client has opened a transaction block, or has sent several statements in one message.
+    pub(crate) is_in_block: bool,
+    pub(super) txn: Transaction,
+    /// The state at the start of the transaction.
+    pub(super) start: State,
+    /// The settings that `RESET` restores.
+    pub(super) initial_settings: Arc<Settings>,
+    /// The advisory locks of the session, with the number of their grants.
+    pub(super) advisory: BTreeMap<(Name, Mode), u32>,
+    /// The last number that the session took from each sequence, and the oid of the last of them.
+    pub(super) sequence_values: BTreeMap<u32, i64>,
+    pub(super) last_sequence: Option<u32>,
+    pub(super) memory: Arc<AtomicUsize>,
+    pub(super) slice_start_us: i64,
+    /// The timestamp and the count in the last key that [`Self::new_row_key`] returned.
+    row_key: (Timestamp, u64),
+}
+
+impl types::Host for Cancel {
+    fn now_us(&self) -> i64 {
+        self.store.clock_us() + UNIX_EPOCH_US
+    }
+
+    fn random(&self) -> u64 {
+        self.store.random()
+    }
+
+    fn check_cancel(&self) -> Result<()> {
+        self.check()
+    }
+}
+
+impl Context {
+    pub(crate) fn new(shared: Arc<Shared>, user: &str, database: &str, process_id: i32) -> Self {
+        let cancel = Arc::new(Cancel::new(shared.store.clone()));
+        let settings = Arc::new(Settings::default());
+        let state = State {
+            isolation: Isolation::ReadCommitted,
+            is_read_only: false,
+            writes: Writes::default(),
+            changes_schema: false,
+            schema: Schema::empty(),
+            current_storages: BTreeSet::new(),
+            settings: settings.clone(),
+            lasting_settings: settings.clone(),
+            channels: Arc::default(),
+        };
+        Self {
+            types: types::Context::new(cancel.clone()),
+            parameters: Vec::new(),
+            scratch: None,
+            notices: Vec::new(),
+            access: Access::Root,
+            cancel,
+            connection: shared.store.connect(),
+            shared,
+            view: View::default(),
+            process_id,
+            user: user.to_owned(),
+            database_name: database.to_owned(),
+            database: None,
+            is_in_block: false,
+            txn: Transaction {
+                state: state.clone(),
+                snapshot: None,
+                latest: Moment::default(),
+                checks: BTreeSet::new(),
+                held: BTreeMap::new(),
+                mark: 0,
+                statement: 0,
+                needs_finish: false,
+                notifications: Vec::new(),
+                notified: BTreeSet::new(),
+                notification_bytes: 0,
+                needs_janitor: false,
+            },
+            start: state,
+            initial_settings: settings,
+            advisory: BTreeMap::new(),
+            sequence_values: BTreeMap::new(),
+            last_sequence: None,
+            memory: Arc::default(),
+            slice_start_us: 0,
+            row_key: (0, 0),
+        }
+    }
+
+    pub(crate) fn store(&self) -> &dyn Store {
+        &*self.shared.store
+    }
+
+    pub(crate) fn isolation(&self) -> Isolation {
+        self.txn.state.isolation
+    }
+
+    pub(crate) fn settings(&self) -> &Arc<Settings> {
+        &self.txn.state.settings
+    }
+
+    /// Looks the session's database up, unless it is known. Only the default database may be missing.
+    pub(crate) async fn find_database(&mut self) -> Result<()> {
+        if self.database.is_none() {
+            let all = self.store().databases().await.map_err(store_error)?;
+            let name = &self.database_name;
+            self.database = all.iter().find(|(n, _)| n == name).map(|(_, id)| *id);
+            if self.database.is_none() && name != DEFAULT_DATABASE {
+                let text = format!("database \"{name}\" does not exist");
+                return Err(Error::new("3D000", text));
+            }
+        }
+        Ok(())
+    }
+
+    /// The session's database, which this creates at its first write, lock or `LISTEN`.
+    pub(crate) async fn ensure_database(&mut self) -> Result<DatabaseId> {
+        if let Some(database) = self.database {
+            return Ok(database);
+        }
+        match self.store().create_database(&self.database_name).await {
+            Err(error) if error.kind != StoreErrorKind::Exists => return Err(store_error(error)),
+            _ => self.find_database().await?,
+        }
+        let dropped = || Error::new("3D000", "the database was dropped");
+        let database = self.database.ok_or_else(dropped)?;
+        self.open_view().await?;
+        Ok(database)
+    }
+
+    /// Starts the clock of a statement, and forgets earlier cancel requests.
+    pub(crate) fn start_statement(&mut self) {
+        let now = self.store().clock_us();
+        (self.types.statement_us, self.slice_start_us) = (now + UNIX_EPOCH_US, now);
+        self.txn.statement += 1;
+        self.cancel
+            .start_statement(match self.settings().statement_timeout_ms {
+                0 => 0,
+                timeout => now + i64::from(timeout) * 1000,
+            });
+    }
+
+    /// Allocates a timestamp.
+    pub(super) async fn now(&mut self) -> Result<Moment> {
+        let reply = self.cancel.interruptible(self.connection.now(), 0).await?;
+        self.txn.latest = reply.map_err(store_error)?;
+        Ok(self.txn.latest)
+    }
+
+    /// Gives the statement its view and its catalog.
+    pub(crate) async fn open_view(&mut self) -> Result<()> {
+        if self.database.is_none() {
+            self.find_database().await?;
+        }
+        if self.database.is_some() {
+            let moment = match self.txn.snapshot {
+                Some(moment) if self.isolation() != Isolation::ReadCommitted => moment,
+                _ => self.now().await?,
+            };
+            self.txn.snapshot.get_or_insert(moment);
+            self.view.at = moment.timestamp;
+            self.use_schema_of(moment).await?;
+        }
+        self.view.writes = self.save_writes();
+        Ok(())
+    }
+
+    /// Fails unless the user and the transaction may write. `command` is for the message.
+    pub(crate) fn check_writable(&self, command: &str) -> Result<()> {
+        self.check_access(Access::Write)?;
+        if self.txn.state.is_read_only {
+            let text = format!("cannot execute {command} in a read-only transaction");
+            return Err(Error::new("25006", text));
+        }
+        Ok(())
+    }
+
+    /// Fails with 42501 unless the user has a permission.
+    pub(crate) fn check_access(&self, needed: Access) -> Result<()> {
+        if self.access >= needed {
+            return Ok(());
+        }
+        let name = &self.database_name;
+        let hint = match needed {
+            Access::Root => "Only a user with the role root can do this.".to_owned(),
+            Access::Write => format!("The user needs write permission on the prefix @sql:{name}/."),
+            _ => format!("The user needs read permission on the prefix @sql:{name}/."),
+        };
+        Err(Error::new("42501", format!("permission denied for database {name}")).hint(hint))
+    }
+
+    /// Queues a notice for the client.
+    pub(crate) fn notice(&mut self, severity: Severity, code: &'static str, text: String) {
+        let fields = match self.notices.len() {
+            ..NOTICES_MAX => Error::new(code, text),
+            NOTICES_MAX => Error::new("00000", "further notices are omitted"),
+            _ => return,
+        };
+        self.notices.push(Notice { severity, fields });
+    }
+
+    /// A key that no row has had, for a table without a primary key. Nobody else can know it, so it needs no lock.
+    pub(crate) fn new_row_key(&mut self, table: &Table) -> Bytes {
+        let timestamp = self.txn.latest.timestamp;
+        self.row_key = match self.row_key {
+            (last, count) if last >= timestamp => (last, count + 1),
+            _ => (timestamp, 0),
+        };
+        let mut key = Vec::with_capacity(20);
+        key.extend(table.storage.to_be_bytes());
+        key.extend(self.row_key.0.to_be_bytes());
+        key.extend(self.row_key.1.to_be_bytes());
+        key.into()
+    }
+
+    /// Runs the janitor in the background after the transaction has ended, whatever its outcome.
+    pub(crate) fn request_janitor(&mut self) {
+        self.txn.needs_janitor = true;
+    }
+
+    pub(crate) fn take_janitor_request(&mut self) -> bool {
+        std::mem::take(&mut self.txn.needs_janitor)
+    }
+}

@@ -1,0 +1,341 @@
+//! The SQL functions that depend on the session: sequences, advisory locks, settings and notifications.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_sql_store::{LockRequest, Mode, Scope, Wait};
+use flotilla_sql_syntax::{parse_name, quote_identifier};
+use flotilla_sql_types::functions::choose;
+use flotilla_sql_types::{Error, Result, Type, Value, code, key, to_text};
+
+use super::context::{Access, Context, Severity};
+use super::locks::LockName;
+use super::shared::store_error;
+use crate::schema::keys::PREFIX_BYTES;
+use crate::schema::{SCHEMA, Sequence, Table};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SessionFunction {
+    NextValue,
+    CurrentValue,
+    LastValue,
+    SetValue,
+    SerialSequence,
+    /// The mode; whether the lock ends with the transaction; whether the call waits.
+    Lock(Mode, bool, bool),
+    Unlock(Mode),
+    UnlockAll,
+    CurrentSetting,
+    SetConfig,
+    User,
+    Database,
+    Schema,
+    Version,
+    ProcessId,
+    IsInRecovery,
+    Sleep,
+    Notify,
+    ExportSnapshot,
+}
+
+pub(crate) struct SessionSignature {
+    pub(crate) function: SessionFunction,
+    /// The type to cast each argument to.
+    pub(crate) arguments: &'static [Type],
+    pub(crate) result: Type,
+    /// Whether it has no effect, and one result throughout a statement.
+    pub(crate) is_stable: bool,
+}
+
+/// Resolves a call; `None` if no session function has that name.
+pub(crate) fn session_function(name: &str, arguments: &[Type]) -> Option<Result<SessionSignature>> {
+    use Mode::{Exclusive, Share};
+    use SessionFunction as F;
+    const NONE: &[&[Type]] = &[&[]];
+    const TEXT: &[&[Type]] = &[&[Type::TEXT]];
+    const TEXTS: &[&[Type]] = &[&[Type::TEXT, Type::TEXT]];
+    const KEY: &[&[Type]] = &[&[Type::INT8], &[Type::INT4, Type::INT4]];
+    let (function, candidates, result): (_, &[&[Type]], _) = match name {
+        "nextval" => (F::NextValue, TEXT, Type::INT8),
+        "currval" => (F::CurrentValue, TEXT, Type::INT8),
+        "lastval" => (F::LastValue, NONE, Type::INT8),
+        "setval" => (
+            F::SetValue,
+            &[
+                &[Type::TEXT, Type::INT8],
+                &[Type::TEXT, Type::INT8, Type::BOOL],
+            ],
+            Type::INT8,
+        ),
+        "pg_get_serial_sequence" => (F::SerialSequence, TEXTS, Type::TEXT),
+        "pg_advisory_lock" => (F::Lock(Exclusive, false, true), KEY, Type::VOID),
+        "pg_advisory_lock_shared" => (F::Lock(Share, false, true), KEY, Type::VOID),
+        "pg_advisory_xact_lock" => (F::Lock(Exclusive, true, true), KEY, Type::VOID),
+        "pg_advisory_xact_lock_shared" => (F::Lock(Share, true, true), KEY, Type::VOID),
+        "pg_try_advisory_lock" => (F::Lock(Exclusive, false, false), KEY, Type::BOOL),
+        "pg_try_advisory_lock_shared" => (F::Lock(Share, false, false), KEY, Type::BOOL),
+        "pg_try_advisory_xact_lock" => (F::Lock(Exclusive, true, false), KEY, Type::BOOL),
+        "pg_try_advisory_xact_lock_shared" => (F::Lock(Share, true, false), KEY, Type::BOOL),
+        "pg_advisory_unlock" => (F::Unlock(Exclusive), KEY, Type::BOOL),
+        "pg_advisory_unlock_shared" => (F::Unlock(Share), KEY, Type::BOOL),
+        "pg_advisory_unlock_all" => (F::UnlockAll, NONE, Type::VOID),
+        "current_setting" => (
+            F::CurrentSetting,
+            &[&[Type::TEXT], &[Type::TEXT, Type::BOOL]],
+            Type::TEXT,
+        ),
+        "set_config" => (
+            F::SetConfig,
+            &[&[Type::TEXT, Type::TEXT, Type::BOOL]],
+            Type::TEXT,
+        ),
+        "current_user" | "current_role" | "session_user" | "user" => (F::User, NONE, Type::NAME),
+        "current_database" | "current_catalog" => (F::Database, NONE, Type::NAME),
+        "current_schema" => (F::Schema, NONE, Type::NAME),
+        "version" => (F::Version, NONE, Type::TEXT),
+        "pg_backend_pid" => (F::ProcessId, NONE, Type::INT4),
+        "pg_is_in_recovery" => (F::IsInRecovery, NONE, Type::BOOL),
+        "pg_sleep" => (F::Sleep, &[&[Type::FLOAT8]], Type::VOID),
+        "pg_notify" => (F::Notify, TEXTS, Type::VOID),
+        "pg_export_snapshot" => (F::ExportSnapshot, NONE, Type::TEXT),
+        _ => return None,
+    };
+    let is_stable = matches!(
+        function,
+        F::SerialSequence
+            | F::CurrentSetting
+            | F::User
+            | F::Database
+            | F::Schema
+            | F::Version
+            | F::ProcessId
+    );
+    Some(
+        choose(name, candidates, arguments).map(|chosen| SessionSignature {
+            function,
+            arguments: candidates[chosen],
+            result,
+            is_stable,
+        }),
+    )
+}
+
+/// Splits the text of a `regclass` into schema and name.
+fn relation_name(text: &str) -> Result<(Option<String>, String)> {
+    let name =
+        parse_name(text).map_err(|_| Error::new(code::INVALID_NAME, "invalid name syntax"))?;
+    Ok((name.schema, name.name))
+}
+
+fn advisory_name(arguments: &[Value]) -> LockName<'static> {
+    let int = |at: usize| arguments.get(at).and_then(Value::as_int);
+    match (int(0).unwrap_or(0), int(1)) {
+        (key, None) => LockName::Advisory(key, false),
+        (high, Some(low)) => LockName::Advisory(high << 32 | (low & 0xffff_ffff), true),
+    }
+}
+
+impl Context {
+    /// Calls a session function with values of the types in its signature.
+    pub(crate) async fn call(
+        &mut self,
+        function: SessionFunction,
+        values: &[Value],
+    ) -> Result<Value> {
+        use SessionFunction as F;
+        if values.iter().any(Value::is_null) && !matches!(function, F::SetConfig | F::Notify) {
+            return Ok(Value::Null);
+        }
+        let text = |at: usize| values.get(at).and_then(Value::as_str).unwrap_or("");
+        let flag = |at: usize| values.get(at).and_then(Value::as_bool);
+        let undefined = |text| Error::new(code::OBJECT_NOT_IN_PREREQUISITE_STATE, text);
+        Ok(match function {
+            F::NextValue => {
+                let sequence = self.named_sequence(text(0))?;
+                Value::Int(self.next_value(&sequence).await?)
+            }
+            F::CurrentValue => {
+                let sequence = self.named_sequence(text(0))?;
+                let (name, value) = (&sequence.name, self.sequence_values.get(&sequence.oid));
+                let text =
+                    format!("currval of sequence \"{name}\" is not yet defined in this session");
+                Value::Int(*value.ok_or_else(|| undefined(text))?)
+            }
+            F::LastValue => {
+                let value = self
+                    .last_sequence
+                    .and_then(|oid| self.sequence_values.get(&oid));
+                let text = "lastval is not yet defined in this session".to_owned();
+                Value::Int(*value.ok_or_else(|| undefined(text))?)
+            }
+            F::SetValue => {
+                let sequence = self.named_sequence(text(0))?;
+                let (value, is_called) = (values[1].as_int().unwrap_or(0), flag(2).unwrap_or(true));
+                Box::pin(self.set_value(&sequence, value, is_called)).await?;
+                Value::Int(value)
+            }
+            F::SerialSequence => {
+                let table = self.named_table(text(0))?;
+                let owner = Some((table.oid, table.find_column(text(1))?));
+                let sequence = self.catalog().sequences().find(|s| s.owner == owner);
+                let name = sequence.map(|s| format!("{SCHEMA}.{}", quote_identifier(&s.name)));
+                name.map_or(Value::Null, |name| Value::text(&name))
+            }
+            F::Lock(mode, ends_with_transaction, waits) => {
+                let wait = if waits { Wait::Queue } else { Wait::Never };
+                let lock = (advisory_name(values), mode);
+                let has = Box::pin(self.lock_advisory(lock, ends_with_transaction, wait)).await?;
+                if waits {
+                    Value::void()
+                } else {
+                    Value::Bool(has)
+                }
+            }
+            F::Unlock(mode) => Value::Bool(self.unlock_advisory(advisory_name(values), mode)),
+            F::UnlockAll => {
+                self.unlock_all_advisory();
+                Value::void()
+            }
+            F::CurrentSetting => match self.show(text(0)) {
+                Err(_) if flag(1) == Some(true) => Value::Null,
+                value => Value::text(&value?),
+            },
+            F::SetConfig => {
+                self.set(text(0), values[1].as_str(), flag(2) == Some(true))?;
+                Value::text(&self.show(text(0))?)
+            }
+            F::User => Value::text(&self.user),
+            F::Database => Value::text(&self.database_name),
+            F::Schema => Value::text(SCHEMA),
+            F::Version => Value::text(&format!("PostgreSQL {}", self.show("server_version")?)),
+            F::ProcessId => Value::Int(self.process_id.into()),
+            F::IsInRecovery => Value::Bool(false),
+            F::Sleep => {
+                let seconds = values[0].as_float().unwrap_or(0.0).clamp(0.0, 1e8);
+                let sleep = self
+                    .store()
+                    .sleep(Duration::try_from_secs_f64(seconds).unwrap_or_default());
+                self.cancel.interruptible(sleep, 0).await?;
+                Value::void()
+            }
+            F::Notify => {
+                Box::pin(self.notify(text(0), text(1))).await?;
+                Value::void()
+            }
+            F::ExportSnapshot => Value::text(&self.export_snapshot()),
+        })
+    }
+
+    fn named_sequence(&self, text: &str) -> Result<Arc<Sequence>> {
+        let (schema, name) = relation_name(text)?;
+        self.catalog().sequence(schema.as_deref(), &name).cloned()
+    }
+
+    fn named_table(&self, text: &str) -> Result<Arc<Table>> {
+        let (schema, name) = relation_name(text)?;
+        self.catalog().table(schema.as_deref(), &name).cloned()
+    }
+
+    /// `DISCARD SEQUENCES`.
+    pub(crate) fn forget_sequences(&mut self) {
+        self.sequence_values.clear();
+    }
+
+    async fn lock_advisory(
+        &mut self,
+        (name, mode): (LockName<'static>, Mode),
+        ends_with_transaction: bool,
+        wait: Wait,
+    ) -> Result<bool> {
+        self.check_access(Access::Write)?;
+        if ends_with_transaction {
+            return Ok(self.lock(&[(name, mode)], wait).await?[0]);
+        }
+        self.ensure_database().await?;
+        let lock = (self.hash(name), mode);
+        let request = LockRequest {
+            locks: vec![lock],
+            scope: Scope::Session,
+            wait,
+            is_advisory: true,
+        };
+        let has = self.advisory.contains_key(&lock) || self.request(request).await?.is_some();
+        if has {
+            let count = self.advisory.entry(lock).or_default();
+            *count = count.saturating_add(1);
+        }
+        Ok(has)
+    }
+
+    fn unlock_advisory(&mut self, name: LockName<'_>, mode: Mode) -> bool {
+        let lock = (self.hash(name), mode);
+        match self.advisory.get_mut(&lock) {
+            None => {
+                let text = format!("you don't own a lock of type {mode:?}Lock");
+                self.notice(Severity::Warning, code::WARNING, text);
+                return false;
+            }
+            Some(1) => {
+                self.advisory.remove(&lock);
+                self.connection.unlock(vec![lock], Scope::Session);
+                // The finish confirms the release before the client learns of it.
+                self.txn.needs_finish = true;
+            }
+            Some(count) => *count -= 1,
+        }
+        true
+    }
+
+    pub(crate) fn unlock_all_advisory(&mut self) {
+        if !self.advisory.is_empty() {
+            let locks = std::mem::take(&mut self.advisory).into_keys().collect();
+            self.connection.unlock(locks, Scope::Session);
+            self.txn.needs_finish = true;
+        }
+    }
+
+    /// The rows of `flotilla_ranges`: for each range with rows of a table its id, its bounds within the table, its leader and its replicas.
+    pub(crate) async fn table_ranges(&mut self, name: &str) -> Result<Vec<Vec<Value>>> {
+        let table = self.named_table(name)?;
+        let (span, database) = (table.span(), self.ensure_database().await?);
+        let ranges = self.store().ranges(database).await.map_err(store_error)?;
+        let mut rows = Vec::new();
+        for range in ranges {
+            let end = range.end.filter(|end| *end < span.end);
+            if range.start >= span.end || end.as_ref().is_some_and(|end| *end <= span.start) {
+                continue;
+            }
+            let start = Some(range.start).filter(|start| *start > span.start);
+            let bound = |key: Option<&[u8]>| key.map_or(Value::Null, |key| self.bound(&table, key));
+            let replicas: Vec<_> = range.replicas.iter().map(|id| format!("{id:x}")).collect();
+            rows.push(vec![
+                Value::Int(range.id.cast_signed()),
+                bound(start.as_deref()),
+                bound(end.as_deref()),
+                match range.leader {
+                    0 => Value::Null,
+                    leader => Value::text(&format!("{leader:x}")),
+                },
+                Value::text(&replicas.join(",")),
+            ]);
+        }
+        Ok(rows)
+    }
+
+    /// A key within a table's storage, as values of its primary key as far as it has them, and the rest in hexadecimal.
+    fn bound(&self, table: &Table, key: &[u8]) -> Value {
+        let (mut rest, mut texts) = (key.get(PREFIX_BYTES..).unwrap_or_default(), Vec::new());
+        for part in table.primary_key.iter().flat_map(|index| &index.parts) {
+            let mut after = rest;
+            let Ok(value) = key::read(part.ty, part.order, &mut after) else {
+                break;
+            };
+            texts.push(to_text(part.ty, &value, &self.types));
+            rest = after;
+        }
+        if !rest.is_empty() {
+            texts.push(to_text(Type::BYTEA, &Value::bytes(rest), &self.types));
+        }
+        Value::text(&texts.join(", "))
+    }
+}

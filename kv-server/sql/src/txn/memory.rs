@@ -1,0 +1,74 @@
+//! Accounting of the memory that statements hold.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use flotilla_sql_types::{Error, Result};
+
+use super::context::Context;
+
+/// The shared counters change in steps of this size, so that small statements never touch them.
+const STEP_BYTES: usize = 64 << 10;
+
+/// Memory that counts against the limits until the reservation is dropped.
+pub(crate) struct Reservation {
+    used: usize,
+    counted: usize,
+    /// The session's counter and the member's, each with its limit.
+    counters: [(Arc<AtomicUsize>, usize); 2],
+}
+
+impl Context {
+    /// An empty reservation.
+    pub(crate) fn reservation(&self) -> Reservation {
+        let limits = self.shared.limits;
+        Reservation {
+            used: 0,
+            counted: 0,
+            counters: [
+                (self.memory.clone(), limits.session_bytes),
+                (self.shared.memory.clone(), limits.member_bytes),
+            ],
+        }
+    }
+}
+
+impl Reservation {
+    /// Adds bytes, or fails with 53200.
+    pub(crate) fn grow(&mut self, bytes: usize) -> Result<()> {
+        self.used = self.used.saturating_add(bytes);
+        let more = (self.used - self.used % STEP_BYTES).saturating_sub(self.counted);
+        if more == 0 {
+            return Ok(());
+        }
+        self.counted += more;
+        let mut result = Ok(());
+        for ((counter, limit), owner) in self.counters.iter().zip(["A session", "A member"]) {
+            if counter.fetch_add(more, Relaxed) + more > *limit {
+                result = Err(Error::new("53200", "out of memory")
+                    .detail(format!(
+                        "{owner} may use {} MiB for sorts, hash tables and buffered rows.",
+                        limit >> 20
+                    ))
+                    .hint("Add an index or a LIMIT, or process the rows in parts."));
+            }
+        }
+        result
+    }
+
+    /// Gives all bytes back.
+    pub(crate) fn clear(&mut self) {
+        if self.counted > 0 {
+            for (counter, _) in &self.counters {
+                counter.fetch_sub(self.counted, Relaxed);
+            }
+        }
+        (self.used, self.counted) = (0, 0);
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.clear();
+    }
+}

@@ -1,0 +1,32 @@
+//! Transactions: the [`Context`] through which every statement reads, locks and writes.
+//!
+//! Writes stay in the session until the commit. A statement reads one *view*: a timestamp, and the transaction's writes from before the
+//! statement. Every writer locks what it writes, and reads it again at a timestamp that the oracle allocated after the grant. So no update
+//! is lost at any isolation level, and only SERIALIZABLE needs checks at the commit.
+
+mod cancel;
+mod catalog;
+mod commit;
+mod context;
+mod functions;
+mod locks;
+mod memory;
+mod reads;
+mod sequences;
+pub(crate) mod settings;
+mod shared;
+#[cfg(test)]
+mod tests;
+mod writes;
+
+pub use cancel::Cancel;
+pub(crate) use commit::Savepoint;
+pub use context::{Access, Notice, Severity};
+pub(crate) use context::{Context, Isolation, View};
+pub(crate) use functions::{SessionFunction, SessionSignature, session_function};
+pub(crate) use locks::{LockName, Locked, is_restart};
+pub(crate) use memory::Reservation;
+pub(crate) use reads::Page;
+pub use shared::Limits;
+pub(crate) use shared::{Shared, store_error};
+pub(crate) use writes::Writes;

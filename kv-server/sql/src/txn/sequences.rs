@@ -1,0 +1,181 @@
+//! Sequences. The oracle hands out numbers from a block, which a session has reserved durably before.
+//!
+//! A sequence's state key holds the last reserved number. A sequence that the open transaction created or restarted has that key among the
+//! transaction's writes, and counts there.
+
+use bytes::Bytes;
+use flotilla_sql_store::{Block, LockRequest, Mode, Scope, Wait};
+use flotilla_sql_types::{Error, Result, code};
+
+use super::context::Context;
+use super::locks::LockName;
+use super::shared::store_error;
+use crate::schema::{Sequence, SequenceState};
+
+const BLOCK_MIN: u32 = 32;
+const BLOCK_MAX: u32 = 8192;
+/// The next block is twice as large if one lasted less than this.
+const BLOCK_LIFE_US: i64 = 100_000;
+
+fn encode(last: i64, is_called: bool) -> Bytes {
+    SequenceState { last, is_called }.encode()
+}
+
+/// The first number after a stored state, and how many follow without a wrap, itself included.
+fn following(sequence: &Sequence, state: Option<Bytes>) -> Result<(i64, i128)> {
+    let state = state.as_deref().map(SequenceState::decode).transpose()?;
+    let (last, is_called) = state.map_or((sequence.start, false), |s| (s.last, s.is_called));
+    let (wrapped, end, bound) = if sequence.step > 0 {
+        (sequence.min, sequence.max, "maximum")
+    } else {
+        (sequence.max, sequence.min, "minimum")
+    };
+    let next = last.checked_add(if is_called { sequence.step } else { 0 });
+    let first = match next.filter(|next| (sequence.min..=sequence.max).contains(next)) {
+        Some(first) => first,
+        None if sequence.cycles => wrapped,
+        None => {
+            let name = &sequence.name;
+            let text = format!("nextval: reached {bound} value of sequence \"{name}\" ({end})");
+            return Err(Error::new(code::SEQUENCE_GENERATOR_LIMIT_EXCEEDED, text));
+        }
+    };
+    let left = (i128::from(end) - i128::from(first)) / i128::from(sequence.step) + 1;
+    Ok((first, left))
+}
+
+impl Context {
+    /// `nextval`.
+    pub(crate) async fn next_value(&mut self, sequence: &Sequence) -> Result<i64> {
+        self.check_writable("nextval()")?;
+        let key = self.open_sequence(sequence).await?;
+        let value = if let Some(state) = self.txn.state.writes.map.get(&key) {
+            let (value, _) = following(sequence, state.clone())?;
+            self.put(key, encode(value, true))?;
+            value
+        } else if let Some(value) = self.take_number(&key).await? {
+            value
+        } else {
+            self.lock_state(&key).await?;
+            let value = Box::pin(self.reserve(sequence, &key)).await;
+            self.unlock_state(&key);
+            value?
+        };
+        if sequence.oid != 0 {
+            self.sequence_values.insert(sequence.oid, value);
+            self.last_sequence = Some(sequence.oid);
+        }
+        Ok(value)
+    }
+
+    /// `setval`.
+    pub(super) async fn set_value(
+        &mut self,
+        sequence: &Sequence,
+        value: i64,
+        is_called: bool,
+    ) -> Result<()> {
+        self.check_writable("setval()")?;
+        let Sequence { name, min, max, .. } = sequence;
+        if !(*min..=*max).contains(&value) {
+            let text = format!(
+                "setval: value {value} is out of bounds for sequence \"{name}\" ({min}..{max})"
+            );
+            return Err(Error::new(code::NUMERIC_VALUE_OUT_OF_RANGE, text));
+        }
+        let (key, state) = (
+            self.open_sequence(sequence).await?,
+            encode(value, is_called),
+        );
+        if self.txn.state.writes.map.contains_key(&key) {
+            self.put(key, state)?;
+        } else {
+            self.lock_state(&key).await?;
+            let counter = self.hash(LockName::Key(&key));
+            let result = match self.connection.set_counter(counter, None).await {
+                Ok(()) => self.commit_apart(vec![(key.clone(), Some(state))]).await,
+                Err(error) => Err(store_error(error)),
+            };
+            self.unlock_state(&key);
+            result?;
+        }
+        if is_called {
+            self.sequence_values.insert(sequence.oid, value);
+        }
+        Ok(())
+    }
+
+    /// Keeps `ALTER SEQUENCE` out until the transaction ends, and returns the state key.
+    async fn open_sequence(&mut self, sequence: &Sequence) -> Result<Bytes> {
+        // The sequence of object ids has no descriptor.
+        if sequence.oid == 0 {
+            self.ensure_database().await?;
+            return Ok(sequence.state_key());
+        }
+        let lock = [(LockName::Relation(sequence.oid), Mode::RowExclusive)];
+        self.lock(&lock, Wait::Queue).await?;
+        match self.newer_catalog().await? {
+            Some(newer)
+                if newer
+                    .sequence_by_oid(sequence.oid)
+                    .is_none_or(|s| **s != *sequence) =>
+            {
+                Err(self.restart())
+            }
+            _ => Ok(sequence.state_key()),
+        }
+    }
+
+    async fn take_number(&self, key: &[u8]) -> Result<Option<i64>> {
+        let reply = self.connection.next_number(self.hash(LockName::Key(key)));
+        let reply = self.cancel.interruptible(reply, 0).await?;
+        reply.map_err(store_error)
+    }
+
+    async fn lock_state(&mut self, key: &[u8]) -> Result<()> {
+        let request = LockRequest {
+            locks: vec![(self.hash(LockName::Key(key)), Mode::Exclusive)],
+            scope: Scope::Session,
+            wait: Wait::Queue,
+            is_advisory: false,
+        };
+        self.request(request).await.map(drop)
+    }
+
+    fn unlock_state(&self, key: &[u8]) {
+        let lock = (self.hash(LockName::Key(key)), Mode::Exclusive);
+        self.connection.unlock(vec![lock], Scope::Session);
+    }
+
+    /// Takes a number under the state's lock, from a new block unless another session has just reserved one.
+    async fn reserve(&mut self, sequence: &Sequence, key: &Bytes) -> Result<i64> {
+        let term = self.txn.latest.term;
+        if let Some(value) = self.take_number(key).await? {
+            return Ok(value);
+        }
+        let state = self.get_latest(std::slice::from_ref(key)).await?.remove(0);
+        let (first, left) = following(sequence, state)?;
+        let (counter, now) = (self.hash(LockName::Key(key)), self.store().clock_us());
+        let size = {
+            let mut caches = self.shared.caches();
+            caches.blocks.retain(|_, (_, at)| now - *at < BLOCK_LIFE_US);
+            let last = caches.blocks.get(&counter);
+            let size = last.map_or(BLOCK_MIN, |(size, _)| (size * 2).min(BLOCK_MAX));
+            caches.blocks.insert(counter, (size, now));
+            size
+        };
+        let rest = u32::try_from(left).unwrap_or(size).min(size) - 1;
+        let last = first.wrapping_add(sequence.step.wrapping_mul(rest.into()));
+        let write = (key.clone(), Some(encode(last, true)));
+        self.commit_apart(vec![write]).await?;
+        let block = Block {
+            first: first.wrapping_add(sequence.step),
+            step: sequence.step,
+            count: rest,
+            term,
+        };
+        let reply = self.connection.set_counter(counter, Some(block)).await;
+        reply.map_err(store_error)?;
+        Ok(first)
+    }
+}

@@ -1,0 +1,394 @@
+//! The settings of `SET` and `SHOW`. A value that would change behaviour in a way that is not implemented is refused, never ignored.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use flotilla_sql_types::{Error, Result, TimeZone, code};
+
+use super::context::{Access, Context, Isolation};
+
+/// The most settings of its own, with a dot in their names, that a session can have; and the longest value.
+const CUSTOM_MAX: usize = 1000;
+const VALUE_BYTES_MAX: usize = 64 << 10;
+
+#[derive(Clone, Copy)]
+enum Kind {
+    Fixed,
+    Text,
+    Flag,
+    Milliseconds,
+    Integer(i64, i64),
+    Choice(&'static [&'static str]),
+    /// Only the default is implemented. The list has its spellings, in lower case and without punctuation.
+    Only(&'static [&'static str]),
+    Zone,
+    Path,
+}
+use Kind::{Choice, Fixed, Flag, Integer, Milliseconds, Only, Path, Text, Zone};
+
+const LEVELS: &[&str] = &[
+    "read committed",
+    "repeatable read",
+    "serializable",
+    "read uncommitted",
+];
+const ON: &[&str] = &["on", "true", "yes", "1"];
+const OFF: &[&str] = &["off", "false", "no", "0"];
+const MESSAGES: &[&str] = &[
+    "debug5", "debug4", "debug3", "debug2", "debug1", "debug", "log", "info", "notice", "warning",
+    "error",
+];
+const SYNC: &[&str] = &[
+    "on",
+    "off",
+    "local",
+    "remote_write",
+    "remote_apply",
+    "true",
+    "false",
+];
+
+/// Name, default and kind. Those of the planner and of PostgreSQL's memory have no effect; nor has `synchronous_commit`, since every commit
+/// is durable.
+#[rustfmt::skip]
+const KNOWN: &[(&str, &str, Kind)] = &[
+    ("application_name", "", Text),
+    ("array_nulls", "on", Only(ON)),
+    ("backslash_quote", "safe_encoding", Only(&["safeencoding", "on"])),
+    ("bytea_output", "hex", Only(&["hex"])),
+    ("check_function_bodies", "on", Flag),
+    ("client_encoding", "UTF8", Only(&["utf8", "unicode", "sqlascii"])),
+    ("client_min_messages", "notice", Choice(MESSAGES)),
+    ("DateStyle", "ISO, MDY", Only(&["iso", "isomdy", "mdy", "mdyiso", "isous"])),
+    ("deadlock_timeout", "1s", Milliseconds),
+    ("default_table_access_method", "heap", Only(&["heap"])),
+    ("default_tablespace", "", Only(&["", "pgdefault"])),
+    ("default_transaction_deferrable", "off", Flag),
+    ("default_transaction_isolation", "read committed", Choice(LEVELS)),
+    ("default_transaction_read_only", "off", Flag),
+    ("default_with_oids", "off", Only(OFF)),
+    ("effective_cache_size", "4GB", Text),
+    ("enable_bitmapscan", "on", Flag),
+    ("enable_hashagg", "on", Flag),
+    ("enable_hashjoin", "on", Flag),
+    ("enable_indexonlyscan", "on", Flag),
+    ("enable_indexscan", "on", Flag),
+    ("enable_mergejoin", "on", Flag),
+    ("enable_nestloop", "on", Flag),
+    ("enable_seqscan", "on", Flag),
+    ("enable_sort", "on", Flag),
+    ("escape_string_warning", "on", Flag),
+    ("extra_float_digits", "1", Integer(-15, 3)),
+    ("flotilla.copy_in_parts", "off", Flag),
+    ("flotilla.trace", "off", Flag),
+    ("idle_in_transaction_session_timeout", "0", Milliseconds),
+    ("idle_session_timeout", "0", Milliseconds),
+    ("in_hot_standby", "off", Fixed),
+    ("integer_datetimes", "on", Fixed),
+    ("IntervalStyle", "postgres", Only(&["postgres"])),
+    ("is_superuser", "on", Fixed),
+    ("jit", "off", Flag),
+    ("lc_collate", "C.UTF-8", Fixed),
+    ("lc_ctype", "C.UTF-8", Fixed),
+    ("lc_messages", "C.UTF-8", Only(&["c", "cutf8", "enusutf8"])),
+    ("lc_monetary", "C.UTF-8", Only(&["c", "cutf8"])),
+    ("lc_numeric", "C.UTF-8", Only(&["c", "cutf8"])),
+    ("lc_time", "C.UTF-8", Only(&["c", "cutf8"])),
+    ("lock_timeout", "0", Milliseconds),
+    ("maintenance_work_mem", "64MB", Text),
+    ("max_identifier_length", "63", Fixed),
+    ("max_index_keys", "32", Fixed),
+    ("max_parallel_workers_per_gather", "0", Integer(0, 1024)),
+    ("max_prepared_transactions", "0", Fixed),
+    ("password_encryption", "scram-sha-256", Only(&["scramsha256"])),
+    ("plan_cache_mode", "auto", Choice(&["auto", "force_generic_plan", "force_custom_plan"])),
+    ("random_page_cost", "4", Text),
+    ("role", "none", Only(&["none"])),
+    ("row_security", "on", Flag),
+    ("search_path", "\"$user\", public", Path),
+    ("server_encoding", "UTF8", Fixed),
+    ("server_version", "15.0 (Flotilla 0.1)", Fixed),
+    ("server_version_num", "150000", Fixed),
+    ("session_authorization", "", Fixed),
+    ("session_replication_role", "origin", Only(&["origin"])),
+    ("standard_conforming_strings", "on", Only(ON)),
+    ("statement_timeout", "0", Milliseconds),
+    ("synchronize_seqscans", "on", Flag),
+    ("synchronous_commit", "on", Choice(SYNC)),
+    ("TimeZone", "UTC", Zone),
+    ("transaction_deferrable", "off", Flag),
+    ("transaction_isolation", "read committed", Choice(LEVELS)),
+    ("transaction_read_only", "off", Flag),
+    ("transform_null_equals", "off", Only(OFF)),
+    ("work_mem", "4MB", Text),
+    ("xmloption", "content", Choice(&["content", "document"])),
+];
+
+/// The settings whose changes the server reports to the client.
+pub(crate) const REPORTED: &[&str] = &[
+    "application_name",
+    "client_encoding",
+    "DateStyle",
+    "default_transaction_read_only",
+    "in_hot_standby",
+    "integer_datetimes",
+    "IntervalStyle",
+    "is_superuser",
+    "server_encoding",
+    "server_version",
+    "session_authorization",
+    "standard_conforming_strings",
+    "TimeZone",
+];
+
+/// The values that differ from their defaults, and the parsed form of those that have an effect. A timeout of 0 is none.
+#[derive(Clone)]
+pub(crate) struct Settings {
+    values: BTreeMap<String, String>,
+    pub(super) default_isolation: Isolation,
+    pub(super) is_default_read_only: bool,
+    pub(super) statement_timeout_ms: u32,
+    pub(super) lock_timeout_ms: u32,
+    pub(super) is_tracing: bool,
+    pub(crate) idle_in_transaction_timeout_ms: u32,
+    pub(crate) idle_session_timeout_ms: u32,
+    pub(crate) copy_in_parts: bool,
+    pub(crate) shows_notices: bool,
+    pub(crate) shows_warnings: bool,
+    time_zone: TimeZone,
+    extra_float_digits: i32,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            values: BTreeMap::new(),
+            default_isolation: Isolation::ReadCommitted,
+            is_default_read_only: false,
+            statement_timeout_ms: 0,
+            lock_timeout_ms: 0,
+            is_tracing: false,
+            idle_in_transaction_timeout_ms: 0,
+            idle_session_timeout_ms: 0,
+            copy_in_parts: false,
+            shows_notices: true,
+            shows_warnings: true,
+            time_zone: TimeZone::utc(),
+            extra_float_digits: 1,
+        }
+    }
+}
+
+impl Settings {
+    /// Stores a value in its normal form.
+    fn store(&mut self, name: &str, value: &str) -> Result<()> {
+        let milliseconds = || milliseconds(value).unwrap_or(0);
+        match name {
+            "default_transaction_isolation" => self.default_isolation = isolation(value),
+            "default_transaction_read_only" => self.is_default_read_only = value == "on",
+            "statement_timeout" => self.statement_timeout_ms = milliseconds(),
+            "lock_timeout" => self.lock_timeout_ms = milliseconds(),
+            "idle_in_transaction_session_timeout" => {
+                self.idle_in_transaction_timeout_ms = milliseconds();
+            }
+            "idle_session_timeout" => self.idle_session_timeout_ms = milliseconds(),
+            "flotilla.trace" => self.is_tracing = value == "on",
+            "flotilla.copy_in_parts" => self.copy_in_parts = value == "on",
+            "client_min_messages" => {
+                self.shows_warnings = value != "error";
+                self.shows_notices = self.shows_warnings && value != "warning";
+            }
+            "TimeZone" => self.time_zone = TimeZone::parse(value)?,
+            "extra_float_digits" => self.extra_float_digits = value.parse().unwrap_or(1),
+            _ => {}
+        }
+        if self.values.len() >= CUSTOM_MAX && !self.values.contains_key(name) {
+            let text = format!("a session can change at most {CUSTOM_MAX} settings");
+            return Err(Error::new(code::PROGRAM_LIMIT_EXCEEDED, text));
+        }
+        self.values.insert(name.to_owned(), value.to_owned());
+        Ok(())
+    }
+}
+
+fn isolation(level: &str) -> Isolation {
+    match level {
+        "serializable" => Isolation::Serializable,
+        "repeatable read" => Isolation::RepeatableRead,
+        _ => Isolation::ReadCommitted,
+    }
+}
+
+const UNITS: [(&str, u32); 5] = [
+    ("d", 86_400_000),
+    ("h", 3_600_000),
+    ("min", 60_000),
+    ("s", 1000),
+    ("ms", 1),
+];
+
+fn milliseconds(text: &str) -> Option<u32> {
+    let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
+    let factor = match unit.trim_end() {
+        "" => 1.0,
+        "us" => 0.001,
+        unit => f64::from(UNITS.iter().find(|(name, _)| *name == unit)?.1),
+    };
+    let value = (number.trim().parse::<f64>().ok()? * factor).round();
+    (0.0..=f64::from(i32::MAX))
+        .contains(&value)
+        .then_some(value as u32)
+}
+
+fn on_off(is_on: bool) -> String {
+    if is_on { "on" } else { "off" }.to_owned()
+}
+
+/// Validates a value, and returns it as `SHOW` prints it.
+fn normalize(name: &str, default: &str, kind: Kind, value: &str) -> Result<String> {
+    let lower = value.to_ascii_lowercase();
+    let normal = match kind {
+        Fixed => {
+            let text = format!("parameter \"{name}\" cannot be changed");
+            return Err(Error::new(code::CANT_CHANGE_RUNTIME_PARAM, text));
+        }
+        Text => Some(value.to_owned()).filter(|value| value.len() <= VALUE_BYTES_MAX),
+        Flag if ON.contains(&&*lower) || lower == "t" => Some(on_off(true)),
+        Flag if OFF.contains(&&*lower) || lower == "f" => Some(on_off(false)),
+        Flag => {
+            let text = format!("parameter \"{name}\" requires a Boolean value");
+            return Err(Error::new(code::INVALID_PARAMETER_VALUE, text));
+        }
+        Milliseconds => milliseconds(value).map(|ms| {
+            match UNITS.iter().find(|(_, factor)| ms > 0 && ms % factor == 0) {
+                Some((unit, factor)) => format!("{}{unit}", ms / factor),
+                None => "0".to_owned(),
+            }
+        }),
+        Integer(min, max) => {
+            let number = value.trim().parse::<i64>().ok();
+            number
+                .filter(|n| (min..=max).contains(n))
+                .map(|n| n.to_string())
+        }
+        Choice(choices) => choices.contains(&&*lower).then_some(lower),
+        Only(spellings) => {
+            let bare: String = lower.chars().filter(char::is_ascii_alphanumeric).collect();
+            if !spellings.contains(&&*bare) {
+                let error = Error::unsupported(format!("{name} = '{value}'"));
+                return Err(error.hint(format!("The only supported value is '{default}'.")));
+            }
+            Some(default.to_owned())
+        }
+        Zone => Some(TimeZone::parse(value)?.name().to_owned()),
+        Path => {
+            let has_public = lower
+                .split(',')
+                .any(|s| s.trim().trim_matches('"') == "public");
+            if !has_public || value.len() > VALUE_BYTES_MAX {
+                return Err(Error::unsupported(
+                    "a search_path without the schema public",
+                ));
+            }
+            Some(value.to_owned())
+        }
+    };
+    normal.ok_or_else(|| {
+        let text = format!("invalid value for parameter \"{name}\": \"{value}\"");
+        Error::new(code::INVALID_PARAMETER_VALUE, text)
+    })
+}
+
+fn unknown(name: &str) -> Error {
+    let text = format!("unrecognized configuration parameter \"{name}\"");
+    Error::new(code::UNDEFINED_OBJECT, text)
+}
+
+fn known(name: &str) -> Option<(&'static str, &'static str, Kind)> {
+    let entry = KNOWN
+        .iter()
+        .find(|(known, ..)| known.eq_ignore_ascii_case(name));
+    entry.copied()
+}
+
+/// The name as `SHOW` spells it.
+pub(crate) fn spelling(name: &str) -> &str {
+    known(name).map_or(name, |(name, ..)| name)
+}
+
+/// The names of all built-in settings.
+pub(crate) fn names() -> impl Iterator<Item = &'static str> {
+    KNOWN.iter().map(|(name, ..)| *name)
+}
+
+impl Context {
+    /// The value of a setting, or 42704.
+    pub(crate) fn show(&self, name: &str) -> Result<String> {
+        let values = &self.settings().values;
+        let Some((name, default, _)) = known(name) else {
+            let value = values.get(&name.to_ascii_lowercase());
+            return value.cloned().ok_or_else(|| unknown(name));
+        };
+        Ok(match name {
+            "transaction_isolation" => LEVELS[self.isolation() as usize].to_owned(),
+            "transaction_read_only" => on_off(self.is_read_only()),
+            "session_authorization" => self.user.clone(),
+            "is_superuser" => on_off(self.access == Access::Root),
+            _ => values.get(name).map_or(default, String::as_str).to_owned(),
+        })
+    }
+
+    /// Changes a setting; `None` resets it. A local change ends with the transaction.
+    pub(crate) fn set(&mut self, name: &str, value: Option<&str>, is_local: bool) -> Result<()> {
+        let lower = name.to_ascii_lowercase();
+        let (name, default, kind) = match known(name) {
+            Some(entry) => entry,
+            None if lower.contains('.') && !lower.starts_with("flotilla.") => (&*lower, "", Text),
+            None => return Err(unknown(name)),
+        };
+        if name == "session_authorization" {
+            return match value {
+                Some(user) if user != self.user => {
+                    Err(Error::unsupported("SET SESSION AUTHORIZATION"))
+                }
+                _ => Ok(()),
+            };
+        }
+        let initial = self.initial_settings.values.get(name);
+        let value = value.or(initial.map(String::as_str)).unwrap_or(default);
+        let value = normalize(name, default, kind, value)?;
+        match name {
+            "transaction_isolation" => return self.set_isolation(isolation(&value)),
+            "transaction_read_only" => return self.set_read_only(value == "on"),
+            _ => {}
+        }
+        let state = &mut self.txn.state;
+        Arc::make_mut(&mut state.settings).store(name, &value)?;
+        if !is_local {
+            Arc::make_mut(&mut state.lasting_settings).store(name, &value)?;
+        }
+        self.apply_settings();
+        Ok(())
+    }
+
+    /// `RESET ALL`.
+    pub(crate) fn reset_settings(&mut self) {
+        self.txn.state.settings = self.initial_settings.clone();
+        self.txn.state.lasting_settings = self.initial_settings.clone();
+        self.apply_settings();
+    }
+
+    /// Makes the current settings those that `RESET` restores.
+    pub(crate) fn keep_settings(&mut self) {
+        self.initial_settings = self.settings().clone();
+        self.start = self.txn.state.clone();
+    }
+
+    pub(super) fn apply_settings(&mut self) {
+        let settings = &self.txn.state.settings;
+        if self.types.time_zone.name() != settings.time_zone.name() {
+            self.types.time_zone = settings.time_zone.clone();
+        }
+        self.types.extra_float_digits = settings.extra_float_digits;
+    }
+}

@@ -1,0 +1,99 @@
+//! The state that all sessions of a member share.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::AtomicUsize;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use flotilla_sql_store::{DatabaseId, Name, Store, StoreError, StoreErrorKind};
+use flotilla_sql_types::{Error, code};
+
+use super::catalog::Schema;
+
+/// Bounds on the memory of sorts, hash tables and buffered results. A statement that exceeds one fails with 53200.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Limits {
+    /// Bytes for one session. The default is 256 MiB.
+    pub session_bytes: usize,
+    /// Bytes for all sessions of the member. The default is 1 GiB.
+    pub member_bytes: usize,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            session_bytes: 256 << 20,
+            member_bytes: 1 << 30,
+        }
+    }
+}
+
+pub(crate) struct Shared {
+    pub(crate) store: Arc<dyn Store>,
+    pub(super) limits: Limits,
+    pub(super) memory: Arc<AtomicUsize>,
+    caches: Mutex<Caches>,
+}
+
+#[derive(Default)]
+pub(crate) struct Caches {
+    /// The newest committed schema that a session has read.
+    pub(super) schemas: BTreeMap<DatabaseId, Schema>,
+    /// The size of each sequence's last block, and the time of its reservation.
+    pub(super) blocks: BTreeMap<Name, (u32, i64)>,
+    /// The databases whose janitor is running, and whether it must run once more.
+    pub(crate) janitors: BTreeMap<DatabaseId, bool>,
+    /// The databases whose janitor has run since the member started.
+    pub(crate) swept: BTreeSet<DatabaseId>,
+}
+
+impl Shared {
+    pub(crate) fn new(store: Arc<dyn Store>, limits: Limits) -> Self {
+        Self {
+            store,
+            limits,
+            memory: Arc::default(),
+            caches: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn caches(&self) -> MutexGuard<'_, Caches> {
+        self.caches.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The SQL error for an error of the store.
+pub(crate) fn store_error(error: StoreError) -> Error {
+    let StoreError { kind, message } = error;
+    let code = match kind {
+        StoreErrorKind::Conflict => {
+            let text =
+                "could not serialize access due to read/write dependencies among transactions";
+            return Error::new(code::SERIALIZATION_FAILURE, text)
+                .hint("The transaction might succeed if retried.");
+        }
+        StoreErrorKind::Deadlock => {
+            return Error::new(code::DEADLOCK_DETECTED, "deadlock detected");
+        }
+        StoreErrorKind::LocksLost | StoreErrorKind::Unavailable => {
+            return Error::new(code::SERIALIZATION_FAILURE, message)
+                .hint("The transaction was rolled back, and might succeed if retried.");
+        }
+        StoreErrorKind::OutcomeUnknown => {
+            return Error::new("40003", message)
+                .hint("The transaction may have committed. Read the data to find out.");
+        }
+        StoreErrorKind::History => return Error::new("72000", "snapshot too old").detail(message),
+        StoreErrorKind::LockTaken => "55P03",
+        StoreErrorKind::TooManyLocks => "53200",
+        StoreErrorKind::NoSpace => "53100",
+        StoreErrorKind::NoDatabase => "3D000",
+        StoreErrorKind::Exists => "42P04",
+        StoreErrorKind::NotReady => "57P03",
+        StoreErrorKind::TooLarge => "54000",
+        StoreErrorKind::Invalid => "22023",
+        StoreErrorKind::Closed => "57P01",
+        _ => "XX000",
+    };
+    Error::new(code, message)
+}

@@ -3,6 +3,9 @@
 //!
 //! A caller passes the types of the arguments, with [`Type::UNKNOWN`] for a string literal, `NULL`
 //! or a parameter without a type. It then casts each argument to the type in `arguments`.
+//!
+//! Three results differ from PostgreSQL's. An alternation in a regular expression takes the first match, not the longest. A
+//! case-insensitive `[[:upper:]]` does not match letters without case. `json #>` follows only the last of duplicate keys.
 
 mod aggregates;
 mod arithmetic;

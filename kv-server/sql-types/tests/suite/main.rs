@@ -27,7 +27,10 @@ impl Host for FixedHost {
 
 fn context() -> Context {
     let time_zone = TimeZone::parse("America/New_York").expect("the zone is bundled");
-    Context { time_zone, ..Context::new(Arc::new(FixedHost)) }
+    Context {
+        time_zone,
+        ..Context::new(Arc::new(FixedHost))
+    }
 }
 
 fn hex(bytes: &[u8]) -> String {

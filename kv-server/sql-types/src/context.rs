@@ -1,4 +1,4 @@
-//! What conversions and functions need to know about the session.
+//! The session state that conversions and functions need.
 
 use std::sync::Arc;
 

@@ -167,7 +167,7 @@ impl Natural {
         Self::trimmed(quotient)
     }
 
-    /// Adds `factor` times this number to `window`, and returns the carry out of it.
+    /// Adds `factor` times this number to `window`, and returns the final carry.
     fn add_multiple_to(&self, window: &mut [u32], factor: i64) -> i64 {
         let mut carry = 0;
         for (index, target) in window.iter_mut().enumerate() {

@@ -31,7 +31,7 @@ impl Parser<'_> {
         Some(kind)
     }
 
-    /// What follows the word `ALTER`.
+    /// Parses the text after `ALTER`.
     pub(super) fn alter(&mut self) -> Result<StatementKind> {
         let object = self.word.to_ascii_uppercase();
         let Some(kind) = self.object_kind() else {
@@ -208,7 +208,7 @@ impl Parser<'_> {
         !self.eat("restrict") && self.eat("cascade")
     }
 
-    /// What follows the word `DROP`.
+    /// Parses the text after `DROP`.
     pub(super) fn drop_objects(&mut self) -> Result<StatementKind> {
         if self.eat("database") {
             let (if_exists, name) = (self.eat_all("if exists"), self.name()?);
@@ -234,7 +234,7 @@ impl Parser<'_> {
         }))
     }
 
-    /// What follows the word `TRUNCATE`.
+    /// Parses the text after `TRUNCATE`.
     pub(super) fn truncate(&mut self) -> Result<StatementKind> {
         self.eat("table");
         Ok(StatementKind::Truncate(Truncate {

@@ -10,7 +10,7 @@ use crate::error::{FEATURE_NOT_SUPPORTED, Result, SYNTAX_ERROR, fail};
 use crate::lexer::Kind;
 
 impl Parser<'_> {
-    /// What follows the word `CREATE`.
+    /// Parses the text after `CREATE`.
     pub(super) fn create(&mut self) -> Result<StatementKind> {
         match self.peek(0) {
             "unique" | "index" => self.create_index(),

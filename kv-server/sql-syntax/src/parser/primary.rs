@@ -108,7 +108,7 @@ impl Parser<'_> {
         Ok(ExprKind::Slice { value, low, high })
     }
 
-    /// What begins with a word or a quoted name.
+    /// Parses an expression that begins with a word or a quoted name.
     fn named(&mut self) -> Result<ExprKind> {
         let next = self.peek(1);
         let constant = match self.word {

@@ -50,7 +50,7 @@ impl Parser<'_> {
         Ok(query)
     }
 
-    /// What follows the word `WITH`.
+    /// Parses the text after `WITH`.
     pub(super) fn with(&mut self) -> Result<With> {
         let is_recursive = !matches!(self.peek(1), "as" | "(") && self.eat("recursive");
         Ok(With {

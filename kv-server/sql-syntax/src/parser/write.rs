@@ -199,7 +199,7 @@ impl Parser<'_> {
         Ok(())
     }
 
-    /// What follows the word `COPY`.
+    /// Parses the text after `COPY`.
     pub(super) fn copy(&mut self) -> Result<StatementKind> {
         let mut options = Vec::new();
         let (source, is_from) = if self.eat("(") {

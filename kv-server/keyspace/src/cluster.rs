@@ -27,6 +27,12 @@ pub trait Cluster: Send + Sync + 'static {
         Box::pin(std::future::ready(Ok(false)))
     }
 
+    /// Whether all members are known to store SCRAM verifiers with users.
+    #[doc(hidden)]
+    fn stores_verifiers(&self) -> bool {
+        false
+    }
+
     /// The bytes of the keyspace on this member.
     fn data_size(&self) -> DataSize;
 

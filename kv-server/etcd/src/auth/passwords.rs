@@ -2,11 +2,14 @@
 //! fifty milliseconds on purpose; whoever finds the queue full is refused, so that logins cannot starve anything else.
 
 use std::io;
+use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use ring::rand::{SecureRandom, SystemRandom};
+use ring::{digest, hmac, pbkdf2};
 use tonic::Code;
 
 use crate::ApiError;
@@ -26,6 +29,8 @@ pub const COST_MAX: u32 = 31;
 pub const COST_DEFAULT: u32 = 10;
 /// The highest cost of a hash that a client made: verifying one takes a thread for some seconds.
 const COST_GIVEN_MAX: u32 = 16;
+/// PostgreSQL's iteration count for SCRAM. Clients compute that many at each login.
+const SCRAM_ITERATIONS: NonZeroU32 = NonZeroU32::new(4_096).expect("it is not zero");
 
 /// Hashes and verifies.
 pub struct Passwords {
@@ -86,6 +91,16 @@ impl Passwords {
             .await
     }
 
+    /// The SCRAM-SHA-256 verifier of a password, with a new salt.
+    pub(crate) async fn verifier(&self, password: String) -> Result<String, ApiError> {
+        let mut salt = [0; 16];
+        SystemRandom::new().fill(&mut salt).map_err(|_| {
+            let text = "flotilla: cannot generate a random salt";
+            ApiError::Other(Code::Internal, text.to_owned())
+        })?;
+        self.run(move || Ok(scram_verifier(&password, &salt))).await
+    }
+
     /// True when the password is that of the hash. Without a hash it takes as long, and is false.
     pub async fn verify(&self, password: String, hash: Option<Bytes>) -> Result<bool, ApiError> {
         let nobody = Arc::clone(&self.nobody);
@@ -100,6 +115,26 @@ impl Passwords {
             })
             .await
     }
+}
+
+/// The keys of RFC 5802, section 3, in the text form of RFC 5803.
+fn scram_verifier(password: &str, salt: &[u8]) -> String {
+    let (algorithm, mut salted) = (pbkdf2::PBKDF2_HMAC_SHA256, [0; 32]);
+    pbkdf2::derive(
+        algorithm,
+        SCRAM_ITERATIONS,
+        salt,
+        password.as_bytes(),
+        &mut salted,
+    );
+    let salted = hmac::Key::new(hmac::HMAC_SHA256, &salted);
+    let stored = digest::digest(&digest::SHA256, hmac::sign(&salted, b"Client Key").as_ref());
+    format!(
+        "SCRAM-SHA-256${SCRAM_ITERATIONS}:{}${}:{}",
+        encode(salt),
+        encode(stored.as_ref()),
+        encode(hmac::sign(&salted, b"Server Key").as_ref())
+    )
 }
 
 fn encode(hash: &[u8]) -> String {

@@ -3,6 +3,7 @@
 //! Deterministic: no clock, no hashing, no randomness. The checks, their order and their errors are etcd's.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -20,6 +21,9 @@ use flotilla_proto::etcdserverpb as pb;
 const ROOT_USER: &str = "root";
 /// Whoever holds it may do everything.
 const ROOT_ROLE: &str = "root";
+
+/// The start of a SCRAM verifier. A command carries one in the field `password`, which is otherwise empty there.
+const VERIFIER_PREFIX: &str = "SCRAM-SHA-256$";
 
 /// The longest name of a user or role in bytes; it is a key of the engine, which bounds them.
 const NAME_BYTES_MAX: usize = 32_000;
@@ -59,6 +63,18 @@ pub struct AuthState {
     revision: u64,
     users: BTreeMap<String, Arc<Known>>,
     roles: BTreeMap<String, Arc<Role>>,
+    /// The SCRAM verifiers of the users that have one.
+    verifiers: BTreeMap<String, Verifier>,
+}
+
+/// A SCRAM verifier in PostgreSQL's text form. It is not shown: it allows guessing the password offline.
+#[derive(Clone)]
+struct Verifier(Arc<str>);
+
+impl fmt::Debug for Verifier {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Verifier")
+    }
 }
 
 /// As etcd's new store.
@@ -69,6 +85,7 @@ impl Default for AuthState {
             revision: 1,
             users: BTreeMap::new(),
             roles: BTreeMap::new(),
+            verifiers: BTreeMap::new(),
         }
     }
 }
@@ -127,6 +144,23 @@ impl AuthState {
     #[must_use]
     pub fn user(&self, name: &str) -> Option<&User> {
         self.users.get(name).map(|known| &known.record)
+    }
+
+    /// The SCRAM-SHA-256 verifier of a user's password, in PostgreSQL's text form.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn verifier(&self, name: &str) -> Option<&str> {
+        self.verifiers.get(name).map(|verifier| &*verifier.0)
+    }
+
+    /// Replaces a user's verifier. Any other text removes it, so that it never outlives its password.
+    pub(crate) fn set_verifier(&mut self, name: &str, text: &str) {
+        match text.starts_with(VERIFIER_PREFIX) {
+            true => self
+                .verifiers
+                .insert(name.to_owned(), Verifier(text.into())),
+            false => self.verifiers.remove(name),
+        };
     }
 
     /// The record of a role.
@@ -368,6 +402,9 @@ impl AuthState {
             roles: Vec::new(),
             options: Some(options),
         };
+        if !options.no_password {
+            self.set_verifier(&request.name, &request.password);
+        }
         self.put_user(&request.name, record, touched);
         self.bump(touched);
         Ok(())
@@ -383,6 +420,7 @@ impl AuthState {
             return Err(Error::InvalidAuthManagement);
         }
         self.users.remove(name).ok_or(Error::UserNotFound)?;
+        self.verifiers.remove(name);
         touched.users.insert(name.to_owned());
         self.bump(touched);
         news.push(TokenNews::Invalidated(name.to_owned()));
@@ -405,6 +443,7 @@ impl AuthState {
             password,
             ..user.clone()
         };
+        self.set_verifier(&request.name, if has_none { "" } else { &request.password });
         self.put_user(&request.name, record, touched);
         self.bump(touched);
         news.push(TokenNews::Invalidated(request.name.clone()));

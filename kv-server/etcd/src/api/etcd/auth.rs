@@ -90,30 +90,37 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
     }
 
     /// The hash of a new password. Who may not set one is refused before any work is done for it. A hash that comes
-    /// without a password is taken as it is.
-    async fn hashed(&self, password: String, given: String) -> Result<String, ApiError> {
+    /// without a password is taken as it is. The second result is a SCRAM verifier for SQL clients, or empty.
+    async fn hashed(&self, password: String, given: String) -> Result<(String, String), ApiError> {
         self.access().await?.root()?;
         if password.is_empty() && !given.is_empty() {
             check_given(&given)?;
-            return Ok(given);
+            return Ok((given, String::new()));
         }
-        self.authenticator()?.passwords().hash(password).await
+        let passwords = self.authenticator()?.passwords();
+        let hash = passwords.hash(password.clone()).await?;
+        // SCRAM clients normalise other characters with SASLprep, whose tables we lack.
+        if self.options.changes_members && password.is_ascii() && self.cluster.stores_verifiers() {
+            return Ok((hash, passwords.verifier(password).await?));
+        }
+        Ok((hash, String::new()))
     }
 
     pub(super) async fn add_user(
         &self,
         request: pb::AuthUserAddRequest,
     ) -> Result<Header, ApiError> {
-        let hashed_password = match request.options.is_some_and(|options| options.no_password) {
-            true => String::new(),
-            false => {
-                self.hashed(request.password, request.hashed_password)
-                    .await?
-            }
-        };
+        let (hashed_password, verifier) =
+            match request.options.is_some_and(|options| options.no_password) {
+                true => Default::default(),
+                false => {
+                    self.hashed(request.password, request.hashed_password)
+                        .await?
+                }
+            };
         let request = pb::AuthUserAddRequest {
             name: request.name,
-            password: String::new(),
+            password: verifier,
             options: request.options,
             hashed_password,
         };
@@ -126,8 +133,8 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
     ) -> Result<Header, ApiError> {
         // As etcd: who has got no password cannot log in, not even with none.
         let has_none = request.password.is_empty() && request.hashed_password.is_empty();
-        let hashed_password = match has_none {
-            true => String::new(),
+        let (hashed_password, verifier) = match has_none {
+            true => Default::default(),
             false => {
                 self.hashed(request.password, request.hashed_password)
                     .await?
@@ -136,7 +143,7 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
         let request = pb::AuthUserChangePasswordRequest {
             hashed_password,
             name: request.name,
-            password: String::new(),
+            password: verifier,
         };
         self.change_auth(AuthOp::UserChangePassword(request)).await
     }

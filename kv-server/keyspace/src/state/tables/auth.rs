@@ -46,7 +46,7 @@ impl Auth {
         let state = Arc::make_mut(&mut self.state);
         let token = state.execute(op, index, &mut touched, &mut self.news)?;
         for name in &touched.users {
-            write(USER, name, state.user(name).map(encode), rows);
+            write(USER, name, encode_user(state, name), rows);
         }
         for name in &touched.roles {
             write(ROLE, name, state.role(name).map(encode), rows);
@@ -68,12 +68,15 @@ impl Table for Auth {
             .get(&keys.first(AUTH))?
             .map(decode_config)
             .transpose()?;
-        let mut users = Vec::new();
+        let (mut users, mut verifiers) = (Vec::new(), Vec::new());
         for pair in read.scan(&keys.first(USER), &keys.end(USER)) {
             let (key, record) = pair?;
-            let user = authpb::User::decode(Fields::of(record)?.rest());
-            let user = user.map_err(|_| damaged("a user's record cannot be decoded"))?;
+            let fields = Fields::of(record)?.rest();
+            let undecodable = |_| damaged("a user's record cannot be decoded");
+            let user = authpb::User::decode(fields.clone()).map_err(undecodable)?;
+            let extra = UserExtra::decode(fields).map_err(undecodable)?;
             users.push((name_in(&key)?, user));
+            verifiers.push((name_in(&key)?, extra.verifier));
         }
         let mut roles = Vec::new();
         for pair in read.scan(&keys.first(ROLE), &keys.end(ROLE)) {
@@ -82,7 +85,11 @@ impl Table for Auth {
             let role = role.map_err(|_| damaged("a role's record cannot be decoded"))?;
             roles.push((name_in(&key)?, role));
         }
-        self.state = Arc::new(AuthState::restore(config, users, roles));
+        let mut state = AuthState::restore(config, users, roles);
+        for (name, verifier) in verifiers {
+            state.set_verifier(&name, &verifier);
+        }
+        self.state = Arc::new(state);
         self.changed = true;
         // What became of them in the entries between is not known.
         self.news.push(TokenNews::Cleared);
@@ -114,6 +121,21 @@ fn write(table: u8, name: &str, record: Option<Bytes>, rows: &mut Rows) {
         Some(record) => rows.put(key, record),
         None => rows.delete(key),
     }
+}
+
+/// The fields that follow those of `authpb.User` in a user's record. Older versions skip them, and drop them when they change the user.
+#[derive(Message)]
+#[prost(skip_debug)]
+struct UserExtra {
+    #[prost(string, tag = "100")]
+    verifier: String,
+}
+
+fn encode_user(state: &AuthState, name: &str) -> Option<Bytes> {
+    let user = encode(state.user(name)?);
+    let verifier = state.verifier(name).unwrap_or_default().to_owned();
+    let extra = UserExtra { verifier }.encode_to_vec();
+    Some([&user[..], &extra].concat().into())
 }
 
 fn encode(message: &impl Message) -> Bytes {

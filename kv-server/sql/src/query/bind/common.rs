@@ -1,0 +1,231 @@
+//! Common table expressions: `WITH` and `WITH RECURSIVE`.
+
+use std::sync::Arc;
+
+use flotilla_sql_syntax::ast::{self, QueryBody, SetOperator};
+use flotilla_sql_types::{Error, Result, code};
+
+use super::query::Rows;
+use super::{Binder, OutputColumn, Scope, fail};
+use crate::query::plan::{Common, Node, Recursive};
+
+/// A name that `WITH` defines.
+pub(super) struct CommonTable {
+    name: String,
+    columns: Vec<OutputColumn>,
+    /// What a reference reads, or why there must be none here.
+    node: Result<Node, (&'static str, String)>,
+    /// The outermost level on which its rows depend.
+    reach: Option<usize>,
+}
+
+impl Binder<'_> {
+    /// Defines the names of a `WITH` for the rest of the statement.
+    pub(crate) fn with(&mut self, with: &ast::With) -> Result<()> {
+        self.define(with).map(drop)
+    }
+
+    /// Binds something under a `WITH`, if there is one.
+    pub(super) fn under(
+        &mut self,
+        with: Option<&ast::With>,
+        bind: &mut dyn FnMut(&mut Self) -> Result<Rows>,
+    ) -> Result<Rows> {
+        let Some(with) = with else {
+            return bind(self);
+        };
+        let (visible, correlated) = (self.commons.len(), self.define(with)?);
+        let mut rows = bind(self)?;
+        self.commons.truncate(visible);
+        if !correlated.is_empty() {
+            rows.node = Node::With(Arc::new((correlated, rows.node)));
+        }
+        Ok(rows)
+    }
+
+    /// Defines names, and returns the ids of the tables that depend on an enclosing query.
+    fn define(&mut self, with: &ast::With) -> Result<Vec<usize>> {
+        let (visible, mut correlated) = (self.commons.len(), Vec::new());
+        self.has_subqueries = true;
+        for table in &with.tables {
+            let name = table.name.text.clone();
+            if self.commons[visible..]
+                .iter()
+                .any(|common| common.name == name)
+            {
+                let message = format!("WITH query name \"{name}\" specified more than once");
+                return fail(code::DUPLICATE_ALIAS, message, table.name.offset);
+            }
+            let (rows, dependencies) = self.nested(|binder| match with.is_recursive {
+                true => binder.recursive(table),
+                false => binder.resolved_rows(&table.query),
+            })?;
+            let (id, reach) = (self.new_id(), dependencies.reach);
+            correlated.extend(reach.map(|_| id));
+            let columns = named_columns(table, &rows)?;
+            let node = Node::Common(Arc::new(Common {
+                id,
+                name: name.clone(),
+                node: rows.node,
+            }));
+            self.commons.push(CommonTable {
+                name,
+                columns,
+                node: Ok(node),
+                reach,
+            });
+        }
+        Ok(correlated)
+    }
+
+    /// A table of `WITH RECURSIVE`, which need not refer to itself.
+    fn recursive(&mut self, table: &ast::CommonTable) -> Result<Rows> {
+        let (name, query, own) = (&table.name.text, &table.query, self.commons.len());
+        let mut refuse = |code, message| {
+            let (name, node) = (name.clone(), Err((code, message)));
+            self.commons.push(CommonTable {
+                name,
+                columns: Vec::new(),
+                node,
+                reach: None,
+            });
+        };
+        let is_bare = query.order_by.is_empty()
+            && query.locking.is_empty()
+            && query.limit.is_none()
+            && query.offset.is_none();
+        let rows = match &query.body {
+            QueryBody::SetOperation {
+                operator: SetOperator::Union,
+                is_all,
+                left,
+                right,
+            } if is_bare => {
+                refuse(
+                    code::INVALID_RECURSION,
+                    misplaced(name, "within its non-recursive term"),
+                );
+                self.under(query.with.as_ref(), &mut |binder| {
+                    binder.recursive_union(table, own, [left, right], *is_all)
+                })
+            }
+            QueryBody::SetOperation {
+                operator: SetOperator::Union,
+                ..
+            } => {
+                let feature = "ORDER BY, LIMIT, OFFSET or FOR UPDATE in a recursive query";
+                refuse(
+                    code::FEATURE_NOT_SUPPORTED,
+                    format!("{feature} is not implemented"),
+                );
+                self.resolved_rows(query)
+            }
+            _ => {
+                let form = "non-recursive-term UNION [ALL] recursive-term";
+                let message = format!("recursive query \"{name}\" does not have the form {form}");
+                refuse(code::INVALID_RECURSION, message);
+                self.resolved_rows(query)
+            }
+        };
+        self.commons.truncate(own);
+        rows
+    }
+
+    /// `own` is the position of the table in `commons`.
+    fn recursive_union(
+        &mut self,
+        table: &ast::CommonTable,
+        own: usize,
+        [left, right]: [&ast::Query; 2],
+        is_all: bool,
+    ) -> Result<Rows> {
+        let first = self.resolved_rows(left)?;
+        // The work table changes with each step, like the row of an enclosing level.
+        let (id, reach) = (self.new_id(), Some(self.levels.len()));
+        let mut columns = named_columns(table, &first)?;
+        columns
+            .iter_mut()
+            .for_each(|column| (column.table, column.number) = (0, 0));
+        let (name, node) = (table.name.text.clone(), Ok(Node::WorkTable(id)));
+        self.commons[own] = CommonTable {
+            name,
+            columns,
+            node,
+            reach,
+        };
+        self.enter(Scope::empty(), "UNION");
+        let step = self.rows(right)?;
+        self.leave();
+        if self.commons[own].node.is_ok() {
+            return self.set_operation(SetOperator::Union, is_all, first, step);
+        }
+        let declared = first.outputs.clone();
+        let (first, step) = self.match_columns("UNION", !is_all, first, step)?;
+        for ((ours, overall), number) in declared.iter().zip(&first.columns).zip(1..) {
+            if ours.ty != overall.ty {
+                let message = format!(
+                    "recursive query \"{}\" column {number} has type {} in non-recursive term but \
+                     type {} overall",
+                    table.name.text, ours.ty, overall.ty
+                );
+                return Err(Error::new(code::DATATYPE_MISMATCH, message)
+                    .hint("Cast the output of the non-recursive term to the correct type.")
+                    .at(ours.offset));
+            }
+        }
+        let distinct = (!is_all).then(|| first.columns.iter().map(|column| column.ty).collect());
+        let plan = Recursive {
+            id,
+            first: first.node,
+            step: step.node,
+            distinct,
+        };
+        Ok(Rows {
+            node: Node::Recursive(Arc::new(plan)),
+            ..first
+        })
+    }
+
+    /// The rows and the columns of the common table expression with this name, if there is one.
+    pub(super) fn common_table(
+        &mut self,
+        name: &ast::QualifiedName,
+    ) -> Result<Option<(Node, Vec<OutputColumn>)>> {
+        let is_meant =
+            |common: &&mut CommonTable| name.schema.is_none() && common.name == name.name;
+        let Some(common) = self.commons.iter_mut().rfind(is_meant) else {
+            return Ok(None);
+        };
+        let node = common
+            .node
+            .clone()
+            .or_else(|(code, text)| fail(code, text, name.offset))?;
+        if let Node::WorkTable(_) = node {
+            common.node = Err((
+                code::INVALID_RECURSION,
+                misplaced(&name.name, "more than once"),
+            ));
+        }
+        self.reach = self.reach.min(common.reach.unwrap_or(usize::MAX));
+        Ok(Some((node, common.columns.clone())))
+    }
+}
+
+fn misplaced(name: &str, place: &str) -> String {
+    format!("recursive reference to query \"{name}\" must not appear {place}")
+}
+
+fn named_columns(table: &ast::CommonTable, rows: &Rows) -> Result<Vec<OutputColumn>> {
+    let (name, available, given) = (&table.name.text, rows.columns.len(), table.columns.len());
+    if given > available {
+        let message = format!(
+            "WITH query \"{name}\" has {available} columns available but {given} columns specified"
+        );
+        return fail(code::INVALID_COLUMN_REFERENCE, message, table.name.offset);
+    }
+    let mut columns = rows.columns.clone();
+    for (column, name) in columns.iter_mut().zip(&table.columns) {
+        column.name.clone_from(&name.text);
+    }
+    Ok(columns)
+}

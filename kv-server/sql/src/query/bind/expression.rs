@@ -1,0 +1,479 @@
+//! Expressions other than operators and calls: literals, casts, conditionals, arrays, subqueries.
+
+use std::cmp::Ordering;
+use std::sync::Arc;
+
+use flotilla_sql_syntax::ast::{self, ExprKind, IsTest};
+use flotilla_sql_types::{Category, Error, NO_MODIFIER, Numeric, Result, Type, Value, code};
+
+use super::call::SET_HINT;
+use super::coerce::{array_of, named_type};
+use super::query::Rows;
+use super::{Binder, Dependencies, Typed, fail, unsupported};
+use crate::query::plan::{Expr, Op, Subquery, SubqueryKind};
+
+/// The most nodes of an expression that is copied, rather than evaluated once and held.
+const COPIED_NODES_MAX: usize = 32;
+/// The collations that order by code point.
+const COLLATIONS: [&str; 6] = ["C", "POSIX", "default", "ucs_basic", "C.utf8", "C.UTF-8"];
+
+/// Whether an expression may be evaluated more than once.
+pub(super) fn can_copy(expr: &Expr) -> bool {
+    let mut nodes = 0;
+    let is_large = expr.any(&mut |_| {
+        nodes += 1;
+        nodes > COPIED_NODES_MAX
+    });
+    !is_large && !expr.is_volatile()
+}
+
+/// Prepares a value for several uses. [`with_held`] takes the result.
+pub(super) fn hold(value: &mut Typed) -> Option<Expr> {
+    (!can_copy(&value.expr)).then(|| std::mem::replace(&mut value.expr, Expr::Held))
+}
+
+pub(super) fn with_held(held: Option<Expr>, body: Expr) -> Expr {
+    match held {
+        Some(value) => Expr::Apply(Op::Let, vec![value, body]),
+        None => body,
+    }
+}
+
+pub(super) fn boolean(expr: Expr, is_negated: bool, offset: usize) -> Typed {
+    Typed::new(
+        if is_negated { expr.negated() } else { expr },
+        Type::BOOL,
+        offset,
+    )
+}
+
+impl Binder<'_> {
+    /// Binds an expression at the current level.
+    ///
+    /// Each arm is a single call, so that a level of recursion takes little stack.
+    pub(super) fn bind(&mut self, expr: &ast::Expr) -> Result<Typed> {
+        use ExprKind as K;
+        let at = expr.offset;
+        match &expr.kind {
+            K::Column(names) => self.column(names, at).map(|found| found.0),
+            K::Operator {
+                name,
+                left: Some(left),
+                right,
+            } => self.binary(name, left, right, at),
+            K::Operator {
+                name,
+                left: None,
+                right,
+            } => self.prefix(name, right, at),
+            K::And(operands) => self.junction(Op::And, "AND", operands),
+            K::Or(operands) => self.junction(Op::Or, "OR", operands),
+            K::Not(value) => self.not(value, at),
+            K::Is {
+                value,
+                test,
+                is_negated,
+            } => self.is(value, *test, *is_negated),
+            K::Distinct {
+                left,
+                right,
+                is_negated,
+            } => self.distinct(left, right, *is_negated, at),
+            K::Between {
+                value,
+                low,
+                high,
+                is_negated,
+                is_symmetric,
+            } => self.between([value, low, high], *is_negated, *is_symmetric, at),
+            K::InList {
+                value,
+                list,
+                is_negated,
+            } => self.in_list(value, list, *is_negated, at),
+            K::AnyArray {
+                left,
+                operator,
+                is_all,
+                array,
+            } => self.any_array(left, operator, *is_all, array, at),
+            K::AnyQuery {
+                left,
+                operator,
+                is_all,
+                query,
+            } => self.any_query(left, operator, *is_all, query, at),
+            K::Exists(query) => self.value_query(query, SubqueryKind::Exists, at),
+            K::Subquery(query) => self.value_query(query, SubqueryKind::Scalar, at),
+            K::ArrayQuery(query) => self.value_query(query, SubqueryKind::Array, at),
+            K::Array(elements) => self.array(elements, None, at),
+            K::Subscript { value, index } => self.subscript(value, index),
+            K::Slice { value, low, high } => self.slice(value, low.as_deref(), high.as_deref()),
+            K::Cast { value, to } => self.cast(value, to, at),
+            K::Collate { value, collation } => self.collate(value, collation, at),
+            K::Case {
+                operand,
+                branches,
+                otherwise,
+            } => self.case(operand.as_deref(), branches, otherwise.as_deref(), at),
+            K::Coalesce(values) => self.choice("COALESCE", None, values, at),
+            K::Greatest(values) => self.choice("GREATEST", Some(Ordering::Greater), values, at),
+            K::Least(values) => self.choice("LEAST", Some(Ordering::Less), values, at),
+            K::NullIf(left, right) => self.null_if(left, right, at),
+            K::Call(call) => self.call(call, at),
+            leaf => self.leaf(leaf, at),
+        }
+    }
+
+    pub(super) fn bind_all(&mut self, exprs: &[ast::Expr]) -> Result<Vec<Typed>> {
+        let mut values = Vec::with_capacity(exprs.len());
+        for expr in exprs {
+            values.push(self.bind(expr)?);
+        }
+        Ok(values)
+    }
+
+    /// Binds an argument of `construct` that must be boolean.
+    pub(super) fn test(&mut self, expr: &ast::Expr, construct: &str) -> Result<Expr> {
+        let value = self.bind(expr)?;
+        self.coerce(value, Type::BOOL, construct)
+    }
+
+    fn leaf(&mut self, kind: &ExprKind, offset: usize) -> Result<Typed> {
+        let (value, ty) = match kind {
+            ExprKind::Null => (Value::Null, Type::UNKNOWN),
+            ExprKind::Bool(value) => (Value::Bool(*value), Type::BOOL),
+            ExprKind::Integer(n) if i32::try_from(*n).is_ok() => (Value::Int(*n), Type::INT4),
+            ExprKind::Integer(n) => (Value::Int(*n), Type::INT8),
+            ExprKind::Numeric(text) => (
+                Value::Numeric(Numeric::parse(text).map_err(|e| e.at(offset))?),
+                Type::NUMERIC,
+            ),
+            ExprKind::String(text) => (Value::text(text), Type::UNKNOWN),
+            ExprKind::Parameter(number) => {
+                self.has_parameters = true;
+                self.parameters
+                    .resize(self.parameters.len().max(*number), None);
+                let ty = self.parameters[number - 1].unwrap_or(Type::UNKNOWN);
+                return Ok(Typed::new(Expr::Parameter(number - 1), ty, offset));
+            }
+            ExprKind::Default => {
+                return fail(
+                    code::SYNTAX_ERROR,
+                    "DEFAULT is not allowed in this context",
+                    offset,
+                );
+            }
+            ExprKind::Star(_) => return unsupported("a reference to a whole row", offset),
+            _ => return unsupported("a composite value", offset),
+        };
+        Ok(Typed::new(Expr::Constant(value), ty, offset))
+    }
+
+    fn junction(&mut self, op: Op, name: &str, operands: &[ast::Expr]) -> Result<Typed> {
+        let (mut tests, mut offset) = (Vec::with_capacity(operands.len()), usize::MAX);
+        for operand in operands {
+            let value = self.bind(operand)?;
+            offset = offset.min(value.offset);
+            tests.push(self.coerce(value, Type::BOOL, name)?);
+        }
+        Ok(boolean(self.apply(op, tests), false, offset))
+    }
+
+    fn not(&mut self, value: &ast::Expr, offset: usize) -> Result<Typed> {
+        Ok(boolean(self.test(value, "NOT")?, true, offset))
+    }
+
+    fn is(&mut self, value: &ast::Expr, test: IsTest, is_negated: bool) -> Result<Typed> {
+        if let (ExprKind::Row(fields), IsTest::Null) = (&value.kind, test) {
+            let tests = self
+                .bind_all(fields)?
+                .into_iter()
+                .map(|field| boolean(self.apply(Op::IsNull, vec![field.expr]), is_negated, 0).expr);
+            return Ok(boolean(
+                Expr::Apply(Op::And, tests.collect()),
+                false,
+                value.offset,
+            ));
+        }
+        let value = self.bind(value)?;
+        let (offset, not) = (value.offset, if is_negated { "NOT " } else { "" });
+        let operand = |binder: &mut Self, value, name: &str| {
+            binder.coerce(value, Type::BOOL, &format!("IS {not}{name}"))
+        };
+        let (op, operands) = match test {
+            IsTest::Null => (Op::IsNull, vec![value.expr]),
+            IsTest::Unknown => (Op::IsNull, vec![operand(self, value, "UNKNOWN")?]),
+            IsTest::True => (
+                Op::Coalesce,
+                vec![operand(self, value, "TRUE")?, Expr::bool(false)],
+            ),
+            IsTest::False => (
+                Op::Coalesce,
+                vec![operand(self, value, "FALSE")?.negated(), Expr::bool(false)],
+            ),
+        };
+        Ok(boolean(self.apply(op, operands), is_negated, offset))
+    }
+
+    fn cast(&mut self, value: &ast::Expr, to: &ast::TypeName, offset: usize) -> Result<Typed> {
+        let to = named_type(to)?;
+        let value = match (&value.kind, to.0.element()) {
+            (ExprKind::Array(elements), Some(ty)) => self.array(elements, Some(ty), value.offset),
+            _ => self.bind(value),
+        }?;
+        self.explicit(value, to, offset)
+    }
+
+    fn collate(&mut self, value: &ast::Expr, collation: &str, offset: usize) -> Result<Typed> {
+        let value = self.bind(value)?;
+        let ty = value.ty.element().unwrap_or(value.ty);
+        if !matches!(ty.category(), Category::String | Category::Unknown) {
+            let message = format!("collations are not supported by type {}", value.ty);
+            return fail(code::DATATYPE_MISMATCH, message, offset);
+        }
+        if !COLLATIONS.contains(&collation) {
+            return unsupported(&format!("collation \"{collation}\""), offset);
+        }
+        Ok(value)
+    }
+
+    fn case(
+        &mut self,
+        operand: Option<&ast::Expr>,
+        branches: &[(ast::Expr, ast::Expr)],
+        otherwise: Option<&ast::Expr>,
+        offset: usize,
+    ) -> Result<Typed> {
+        let mut subject = None;
+        if let Some(operand) = operand {
+            let value = self.bind(operand)?;
+            subject = Some(self.resolved(value)?);
+        }
+        let held = subject.as_mut().and_then(hold);
+        // The default comes first, because it weighs most in the choice of the type.
+        let null = Typed::new(Expr::Constant(Value::Null), Type::UNKNOWN, offset);
+        let (mut tests, mut results) = (Vec::new(), vec![null]);
+        for (condition, result) in branches {
+            let mut test = self.bind(condition)?;
+            if let Some(subject) = &subject {
+                // PostgreSQL points at `WHEN`, whose position the syntax tree lacks.
+                test = self.operate("=", subject.clone(), test, condition.offset)?;
+            }
+            tests.push(self.coerce(test, Type::BOOL, "CASE/WHEN")?);
+            results.push(self.bind(result)?);
+        }
+        if let Some(otherwise) = otherwise {
+            results[0] = self.bind(otherwise)?;
+        }
+        let (mut results, ty, modifier) = self.unify("CASE", results)?;
+        let default = results.remove(0);
+        let pairs = tests.into_iter().zip(results).flat_map(<[Expr; 2]>::from);
+        let expr = with_held(held, self.apply(Op::Case, pairs.chain([default]).collect()));
+        self.refuse_sets(&expr, "CASE")?;
+        Ok(Typed {
+            expr,
+            ty,
+            modifier,
+            offset,
+        })
+    }
+
+    /// `COALESCE`, or the value that compares to all others as `wanted`.
+    fn choice(
+        &mut self,
+        name: &str,
+        wanted: Option<Ordering>,
+        values: &[ast::Expr],
+        offset: usize,
+    ) -> Result<Typed> {
+        let values = self.bind_all(values)?;
+        let (operands, ty, modifier) = self.unify(name, values)?;
+        let expr = match wanted {
+            Some(_) if !ty.is_ordered() => {
+                let message = format!("could not identify a comparison function for type {ty}");
+                return Err(Error::new(code::UNDEFINED_FUNCTION, message));
+            }
+            Some(wanted) => self.apply(Op::Extreme(wanted, ty), operands),
+            None => {
+                let expr = self.apply(Op::Coalesce, operands);
+                self.refuse_sets(&expr, name)?;
+                expr
+            }
+        };
+        Ok(Typed {
+            expr,
+            ty,
+            modifier,
+            offset,
+        })
+    }
+
+    /// Fails if a conditional expression has a set-returning function.
+    fn refuse_sets(&mut self, expr: &Expr, construct: &str) -> Result<()> {
+        let level = self.level();
+        let Some(offset) = expr.find_column(&|slot| level.is_set(slot)) else {
+            return Ok(());
+        };
+        let message = format!("set-returning functions are not allowed in {construct}");
+        Err(Error::new(code::FEATURE_NOT_SUPPORTED, message)
+            .hint(SET_HINT)
+            .at(offset))
+    }
+
+    fn null_if(&mut self, left: &ast::Expr, right: &ast::Expr, offset: usize) -> Result<Typed> {
+        let (mut left, mut right) = (self.bind(left)?, self.bind(right)?);
+        let equal = self.comparison("=", &mut left, &mut right, offset)?;
+        let held = hold(&mut left);
+        let test = self.apply(equal, vec![left.expr.clone(), right.expr]);
+        let case = self.apply(Op::Case, vec![test, Expr::Constant(Value::Null), left.expr]);
+        Ok(Typed {
+            expr: with_held(held, case),
+            offset,
+            ..left
+        })
+    }
+
+    /// `ARRAY[...]`. A cast around it gives the type of the elements.
+    fn array(&mut self, elements: &[ast::Expr], ty: Option<Type>, offset: usize) -> Result<Typed> {
+        let values = self.bind_all(elements)?;
+        if values.iter().any(|value| value.ty.element().is_some()) {
+            return unsupported("a multidimensional array", offset);
+        }
+        let (operands, ty, modifier) = match ty {
+            Some(ty) => {
+                let to = (ty, NO_MODIFIER);
+                let cast = |value: Typed| {
+                    let offset = value.offset;
+                    Ok(self.explicit(value, to, offset)?.expr)
+                };
+                (
+                    values.into_iter().map(cast).collect::<Result<_>>()?,
+                    ty,
+                    to.1,
+                )
+            }
+            None if values.is_empty() => {
+                let message = "cannot determine type of empty array";
+                return Err(Error::new(code::INDETERMINATE_DATATYPE, message)
+                    .hint("Explicitly cast to the desired type, for example ARRAY[]::integer[].")
+                    .at(offset));
+            }
+            None => self.unify("ARRAY", values)?,
+        };
+        let (expr, ty) = (self.apply(Op::Array, operands), array_of(ty, offset)?);
+        Ok(Typed {
+            expr,
+            ty,
+            modifier,
+            offset,
+        })
+    }
+
+    fn subscript(&mut self, value: &ast::Expr, index: &ast::Expr) -> Result<Typed> {
+        let (value, index) = (self.bind(value)?, self.bind(index)?);
+        if value.ty == Type::JSONB {
+            let offset = index.offset;
+            return self.operate("->", value, index, offset);
+        }
+        let ty = element_type(&value)?;
+        let index = self.array_index(index)?;
+        Ok(Typed {
+            expr: self.apply(Op::Subscript, vec![value.expr, index]),
+            ty,
+            ..value
+        })
+    }
+
+    fn slice(
+        &mut self,
+        value: &ast::Expr,
+        low: Option<&ast::Expr>,
+        high: Option<&ast::Expr>,
+    ) -> Result<Typed> {
+        let value = self.bind(value)?;
+        element_type(&value)?;
+        let mut operands = vec![value.expr];
+        for (bound, default) in [(low, 1), (high, i32::MAX)] {
+            operands.push(match bound.map(|bound| self.bind(bound)).transpose()? {
+                Some(bound) => self.array_index(bound)?,
+                None => Expr::Constant(Value::Int(default.into())),
+            });
+        }
+        Ok(Typed {
+            expr: self.apply(Op::Slice, operands),
+            ..value
+        })
+    }
+
+    fn array_index(&mut self, index: Typed) -> Result<Expr> {
+        let offset = index.offset;
+        self.coerce(index, Type::INT4, "a subscript")
+            .or_else(|error| match error.code {
+                code::DATATYPE_MISMATCH => {
+                    fail(error.code, "array subscript must have type integer", offset)
+                }
+                _ => Err(error),
+            })
+    }
+
+    /// Binds a query within an expression.
+    pub(super) fn subquery(&mut self, query: &ast::Query) -> Result<(Rows, Dependencies)> {
+        self.has_subqueries = true;
+        self.capturing(|binder| binder.resolved_rows(query))
+    }
+
+    /// The expression that runs a subquery. `operands` are the left side of a comparison with it.
+    pub(super) fn run_subquery(
+        &mut self,
+        (rows, dependencies): (Rows, Dependencies),
+        kind: SubqueryKind,
+        mut operands: Vec<Expr>,
+    ) -> Expr {
+        let (captures, values): (Vec<_>, Vec<_>) = dependencies.captures.into_iter().unzip();
+        operands.extend(values);
+        let query = Subquery {
+            id: self.new_id(),
+            kind,
+            node: rows.node,
+            captures,
+            is_correlated: dependencies.reach.is_some(),
+            is_volatile: dependencies.is_volatile,
+        };
+        Expr::Apply(Op::Subquery(Arc::new(query)), operands)
+    }
+
+    fn value_query(&mut self, query: &ast::Query, kind: SubqueryKind, at: usize) -> Result<Typed> {
+        let mut bound = self.subquery(query)?;
+        let (ty, modifier) = match (&kind, &bound.0.columns[..]) {
+            (SubqueryKind::Exists, _) => {
+                bound.0.node.outputs_mut().into_iter().for_each(Vec::clear);
+                (Type::BOOL, NO_MODIFIER)
+            }
+            (SubqueryKind::Array, [column]) => (array_of(column.ty, at)?, column.modifier),
+            (_, [column]) => (column.ty, column.modifier),
+            _ => {
+                return fail(
+                    code::SYNTAX_ERROR,
+                    "subquery must return only one column",
+                    at,
+                );
+            }
+        };
+        Ok(Typed {
+            expr: self.run_subquery(bound, kind, Vec::new()),
+            ty,
+            modifier,
+            offset: at,
+        })
+    }
+}
+
+fn element_type(array: &Typed) -> Result<Type> {
+    array.ty.element().ok_or_else(|| {
+        let ty = array.ty;
+        let message =
+            format!("cannot subscript type {ty} because it does not support subscripting");
+        Error::new(code::DATATYPE_MISMATCH, message).at(array.offset)
+    })
+}

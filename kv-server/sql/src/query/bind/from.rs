@@ -1,0 +1,461 @@
+//! The items of `FROM`: tables, subqueries, functions and joins.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use flotilla_sql_syntax::ast::{self, ExprKind, FromItem, JoinCondition, JoinKind};
+use flotilla_sql_types::{Error, NO_MODIFIER, Result, Type, code};
+
+use super::call::{SetColumns, returns_set};
+use super::coerce::common_type;
+use super::names::column_name;
+use super::query::computed_column;
+use super::scope::{Entry, Field, Kind, Relation, open_fields};
+use super::{Binder, OutputColumn, Scope, unsupported};
+use crate::query::plan::{Expr, Node, Op, Source};
+use crate::query::planner::{BoundIndex, Group, Item, OuterJoin, TableItem};
+use crate::schema::{self, Table};
+
+/// The most slots of one `FROM`.
+const SLOTS_MAX: usize = 32_767;
+
+/// Items of `FROM`, and the names that they define.
+#[derive(Default)]
+pub(super) struct Sources {
+    pub(super) group: Group,
+    pub(super) entries: Vec<Entry>,
+}
+
+impl Binder<'_> {
+    /// Adds items to those in `sources`, and makes all of them the scope of the current level.
+    pub(super) fn sources(&mut self, mut sources: Sources, from: &[FromItem]) -> Result<Group> {
+        for item in from {
+            let more = self.source(item, &sources.entries)?;
+            check_names(&sources.entries, &more.entries)?;
+            sources.entries.extend(more.entries);
+            sources.group.append(more.group);
+        }
+        self.level().scope.entries = sources.entries;
+        Ok(sources.group)
+    }
+
+    /// Binds one item. With `LATERAL` it can refer to `before`.
+    fn source(&mut self, item: &FromItem, before: &[Entry]) -> Result<Sources> {
+        self.level().clause = "FROM clause of their own query level";
+        match item {
+            FromItem::Table { name, alias } => self.named_source(name, alias.as_ref()),
+            FromItem::Subquery {
+                query,
+                alias,
+                is_lateral,
+            } => self.derived_table(query, alias, if *is_lateral { before } else { &[] }),
+            FromItem::Function {
+                call,
+                alias,
+                with_ordinality,
+            } => self.function_source(call, alias.as_ref(), *with_ordinality, before),
+            FromItem::Join(join) => self.join(join, before),
+        }
+    }
+
+    fn named_source(
+        &mut self,
+        name: &ast::QualifiedName,
+        alias: Option<&ast::Alias>,
+    ) -> Result<Sources> {
+        let own_name = alias.map(|alias| &*alias.name.text);
+        let renamed = alias.map_or(&[][..], |alias| &alias.columns);
+        if let Some((node, columns)) = self.common_table(name)? {
+            let source = Source::new(node, own_name.unwrap_or(&name.name), 0);
+            return self.add_source(source, Kind::Common, columns, renamed);
+        }
+        if name.database.is_some() {
+            return unsupported("a table name with the name of a database", name.offset);
+        }
+        let schema = name.schema.as_deref();
+        if let Ok(schema::Relation::Sequence(_)) = self.catalog.relation(schema, &name.name) {
+            return unsupported("a sequence in FROM", name.offset);
+        }
+        let table = self
+            .catalog
+            .table(schema, &name.name)
+            .map_err(|e| e.at(name.offset))?;
+        self.add_table(table, own_name, renamed)
+    }
+
+    pub(super) fn add_table(
+        &mut self,
+        table: &Arc<Table>,
+        alias: Option<&str>,
+        renamed: &[ast::Name],
+    ) -> Result<Sources> {
+        if !self.tables.iter().any(|known| known.oid == table.oid) {
+            self.tables.push(table.clone());
+        }
+        self.table_references += 1;
+        let base = self.level().allocate(table.columns.len() + 1);
+        let relation = Relation::table(table, alias, base, Kind::Table(table.clone()));
+        let (alias, indexes) = (alias.map(str::to_owned), self.bound_indexes(table, base)?);
+        let item = Item::Table(TableItem {
+            table: table.clone(),
+            alias,
+            base,
+            indexes,
+        });
+        self.add_item(item, relation, renamed)
+    }
+
+    fn bound_indexes(&mut self, table: &Table, base: usize) -> Result<Vec<BoundIndex>> {
+        let is_plain = |index: &schema::Index| {
+            index.predicate.is_none() && index.parts.iter().all(|part| part.column().is_some())
+        };
+        if table.indexes.iter().all(is_plain) {
+            return Ok(Vec::new());
+        }
+        let mut scope = Scope {
+            entries: Vec::new(),
+            width: base,
+        };
+        scope.push_table(table, None);
+        self.enter(scope, "index expressions");
+        let mut indexes = Vec::new();
+        for index in &table.indexes {
+            let parts = index.parts.iter().map(|part| match &part.source {
+                schema::Source::Column(position) => Ok(Expr::column(base + position)),
+                schema::Source::Expression(stored) => Ok(self.bind(&stored.ast)?.expr),
+            });
+            let parts = parts.collect::<Result<_>>()?;
+            let predicate = index
+                .predicate
+                .as_ref()
+                .map(|stored| self.test(&stored.ast, "WHERE"));
+            indexes.push(BoundIndex {
+                parts,
+                predicate: predicate.transpose()?,
+            });
+        }
+        self.leave();
+        Ok(indexes)
+    }
+
+    fn derived_table(
+        &mut self,
+        query: &ast::Query,
+        alias: &ast::Alias,
+        visible: &[Entry],
+    ) -> Result<Sources> {
+        self.has_subqueries = true;
+        self.level().scope.entries = visible.to_vec();
+        let table_references = self.table_references;
+        let (rows, dependencies) = self.capturing(|binder| binder.resolved_rows(query))?;
+        let captures = dependencies.captures;
+        let source = Source {
+            captures,
+            ..Source::new(rows.node, &alias.name.text, 0)
+        };
+        let has_tables = self.table_references > table_references;
+        let kind = if has_tables {
+            Kind::Subquery
+        } else {
+            Kind::Other
+        };
+        self.add_source(source, kind, rows.columns, &alias.columns)
+    }
+
+    fn function_source(
+        &mut self,
+        call: &ast::Expr,
+        alias: Option<&ast::Alias>,
+        with_ordinality: bool,
+        visible: &[Entry],
+    ) -> Result<Sources> {
+        self.level().scope.entries = visible.to_vec();
+        let ((node, columns), dependencies) =
+            self.capturing(|binder| binder.function_rows(call))?;
+        let name = alias.map_or(column_name(call), |alias| &alias.name.text);
+        let column =
+            |(own, ty): (Option<&str>, _)| computed_column(own.unwrap_or(name), ty, NO_MODIFIER);
+        let mut columns: Vec<_> = columns.into_iter().map(column).collect();
+        let mut source = Source {
+            captures: dependencies.captures,
+            ..Source::new(node, name, 0)
+        };
+        if with_ordinality {
+            source.ordinality = Some(self.level().scope.width + columns.len());
+            columns.push(computed_column("ordinality", Type::INT8, NO_MODIFIER));
+        }
+        self.add_source(
+            source,
+            Kind::Function,
+            columns,
+            alias.map_or(&[], |alias| &alias.columns),
+        )
+    }
+
+    fn function_rows(&mut self, expr: &ast::Expr) -> Result<(Node, SetColumns)> {
+        self.enter(Scope::empty(), "functions in FROM");
+        let rows = match &expr.kind {
+            ExprKind::Call(call) if returns_set(call) => {
+                let (call, columns) = self.set_call(call, expr.offset)?;
+                (Node::Function(Arc::new(call)), columns)
+            }
+            _ => {
+                let value = self.bind(expr)?;
+                (
+                    Node::Values([vec![value.expr]].into()),
+                    vec![(None, value.ty)],
+                )
+            }
+        };
+        self.leave();
+        Ok(rows)
+    }
+
+    /// Gives slots to the columns of a source.
+    pub(super) fn add_source(
+        &mut self,
+        source: Source,
+        kind: Kind,
+        columns: Vec<OutputColumn>,
+        renamed: &[ast::Name],
+    ) -> Result<Sources> {
+        let count = columns.len().max(1);
+        let base = self.level().allocate(count);
+        let field = |(column, slot)| Field {
+            column,
+            expr: Expr::column(slot),
+        };
+        let (fields, slots) = (
+            columns.into_iter().zip(base..).map(field).collect(),
+            base..base + count,
+        );
+        let relation = Relation {
+            name: source.alias.clone(),
+            kind,
+            fields,
+            slots: slots.clone(),
+        };
+        self.add_item(
+            Item::Source(Arc::new(Source { base, ..source }), slots),
+            relation,
+            renamed,
+        )
+    }
+
+    fn add_item(
+        &mut self,
+        item: Item,
+        mut relation: Relation,
+        names: &[ast::Name],
+    ) -> Result<Sources> {
+        if relation.slots.end > SLOTS_MAX {
+            let message = format!("joins can have at most {SLOTS_MAX} columns");
+            return Err(Error::new(code::PROGRAM_LIMIT_EXCEEDED, message));
+        }
+        relation.rename(names)?;
+        let relation = Arc::new(relation);
+        self.level().relations.push(relation.clone());
+        let group = Group {
+            items: vec![item],
+            conditions: Vec::new(),
+        };
+        Ok(Sources {
+            group,
+            entries: vec![Entry::new(relation)],
+        })
+    }
+
+    fn join(&mut self, join: &ast::Join, before: &[Entry]) -> Result<Sources> {
+        let left = self.source(&join.left, before)?;
+        let right = self.source(&join.right, &[before, &left.entries].concat())?;
+        check_names(&left.entries, &right.entries)?;
+        let mut conditions = Vec::new();
+        if let JoinCondition::On(condition) = &join.condition {
+            let level = self.level();
+            level.scope.entries = [&left.entries[..], &right.entries].concat();
+            level.clause = "JOIN/ON";
+            self.test(condition, "JOIN/ON")?.split_into(&mut conditions);
+        }
+        self.finish_join(join, left, right, conditions)
+    }
+
+    fn finish_join(
+        &mut self,
+        join: &ast::Join,
+        left: Sources,
+        right: Sources,
+        mut conditions: Vec<Expr>,
+    ) -> Result<Sources> {
+        let fields = self.join_fields(join, &left.entries, &right.entries, &mut conditions)?;
+        let (left_slots, right_slots) = (left.group.slots(), right.group.slots());
+        if matches!(join.kind, JoinKind::Right | JoinKind::Full) {
+            self.refuse_lateral(&right.group, &left_slots)?;
+            self.level().nullable.push(left_slots.clone());
+        }
+        if matches!(join.kind, JoinKind::Left | JoinKind::Full) {
+            self.level().nullable.push(right_slots.clone());
+        }
+        let group = join_groups(join.kind, left.group, right.group, conditions);
+        let name = join
+            .alias
+            .as_ref()
+            .map_or(String::new(), |alias| alias.name.text.clone());
+        let slots = left_slots.start..right_slots.end;
+        let mut relation = Relation {
+            name,
+            kind: Kind::Join,
+            fields,
+            slots,
+        };
+        let mut entries = Vec::new();
+        if let Some(alias) = &join.alias {
+            relation.rename(&alias.columns)?;
+        } else {
+            let named = left.entries.into_iter().chain(right.entries);
+            let named = named.filter(|entry| !entry.relation.name.is_empty());
+            entries.extend(named.map(|entry| Entry {
+                is_joined: true,
+                ..entry
+            }));
+        }
+        entries.push(Entry::new(Arc::new(relation)));
+        Ok(Sources { group, entries })
+    }
+
+    /// Fails if the right side of a right or a full join refers to the left one.
+    fn refuse_lateral(&mut self, right: &Group, left: &Range<usize>) -> Result<()> {
+        let mut relations = self.level().relations.iter();
+        let Some(read) = relations.find(|r| left.contains(&r.slots.start) && right.reads(&r.slots))
+        else {
+            return Ok(());
+        };
+        let message = format!(
+            "invalid reference to FROM-clause entry for table \"{}\"",
+            read.name
+        );
+        Err(Error::new(code::INVALID_COLUMN_REFERENCE, message)
+            .detail("The combining JOIN type must be INNER or LEFT for a LATERAL reference."))
+    }
+
+    /// The columns of a join: those of `USING` once, then the others. Adds the conditions of `USING`.
+    fn join_fields(
+        &mut self,
+        join: &ast::Join,
+        left: &[Entry],
+        right: &[Entry],
+        conditions: &mut Vec<Expr>,
+    ) -> Result<Vec<Field>> {
+        let names: Vec<&String> = match &join.condition {
+            JoinCondition::Using(names) => names.iter().map(|name| &name.text).collect(),
+            JoinCondition::Natural => {
+                let names = open_fields(left).map(|field| &field.column.name);
+                names
+                    .filter(|name| open_fields(right).any(|f| f.column.name == **name))
+                    .collect()
+            }
+            JoinCondition::Cross | JoinCondition::On(_) => Vec::new(),
+        };
+        let mut fields = Vec::new();
+        for (at, name) in names.iter().enumerate() {
+            if names[..at].contains(name) {
+                let message =
+                    format!("column name \"{name}\" appears more than once in USING clause");
+                return Err(Error::new(code::DUPLICATE_COLUMN, message));
+            }
+            let (ours, theirs) = (
+                using_field(left, name, "left")?,
+                using_field(right, name, "right")?,
+            );
+            // These references are not in the statement, so errors have no position.
+            let merged = self
+                .merge_fields(join.kind, ours, theirs)
+                .map_err(|mut error| {
+                    error.position = None;
+                    error
+                })?;
+            conditions.push(merged.1);
+            fields.push(merged.0);
+        }
+        let all = open_fields(left).chain(open_fields(right));
+        fields.extend(
+            all.filter(|field| !names.contains(&&field.column.name))
+                .cloned(),
+        );
+        Ok(fields)
+    }
+
+    /// The one column that stands for two of `USING`, and their condition.
+    fn merge_fields(
+        &mut self,
+        kind: JoinKind,
+        left: &Field,
+        right: &Field,
+    ) -> Result<(Field, Expr)> {
+        let (ours, theirs) = (left.typed(0), right.typed(0));
+        let (ty, modifier) = common_type("JOIN/USING", &[&ours, &theirs])?;
+        let condition = self.operate("=", ours.clone(), theirs.clone(), 0)?.expr;
+        let (ours, theirs) = (self.implicit(ours, ty)?, self.implicit(theirs, ty)?);
+        let (expr, origin) = match kind {
+            JoinKind::Inner | JoinKind::Left => (ours, Some(&left.column)),
+            JoinKind::Right => (theirs, Some(&right.column)),
+            JoinKind::Full => (Expr::Apply(Op::Coalesce, vec![ours, theirs]), None),
+        };
+        let column = match origin {
+            Some(column) if (column.ty, column.modifier) == (ty, modifier) => column.clone(),
+            _ => computed_column(&left.column.name, ty, modifier),
+        };
+        Ok((Field { column, expr }, condition))
+    }
+}
+
+fn join_groups(kind: JoinKind, mut left: Group, right: Group, mut conditions: Vec<Expr>) -> Group {
+    let (preserved, nullable) = match kind {
+        JoinKind::Inner => {
+            left.append(right);
+            left.conditions.append(&mut conditions);
+            return left;
+        }
+        JoinKind::Left | JoinKind::Full => (left, right),
+        JoinKind::Right => (right, left),
+    };
+    let join = OuterJoin {
+        preserved,
+        nullable,
+        conditions,
+        is_full: kind == JoinKind::Full,
+    };
+    Group {
+        items: vec![Item::Outer(Box::new(join))],
+        conditions: Vec::new(),
+    }
+}
+
+fn using_field<'f>(entries: &'f [Entry], name: &str, side: &str) -> Result<&'f Field> {
+    let mut found = open_fields(entries).filter(|field| field.column.name == name);
+    match (found.next(), found.next()) {
+        (Some(field), None) => Ok(field),
+        (None, _) => Err(Error::new(
+            code::UNDEFINED_COLUMN,
+            format!("column \"{name}\" specified in USING clause does not exist in {side} table"),
+        )),
+        _ => Err(Error::new(
+            code::AMBIGUOUS_COLUMN,
+            format!("common column name \"{name}\" appears more than once in {side} table"),
+        )),
+    }
+}
+
+/// Fails if two relations have the same name.
+fn check_names(known: &[Entry], new: &[Entry]) -> Result<()> {
+    let mut names = new
+        .iter()
+        .map(|entry| &entry.relation.name)
+        .filter(|name| !name.is_empty());
+    match names.find(|name| known.iter().any(|entry| entry.relation.name == **name)) {
+        None => Ok(()),
+        Some(name) => {
+            let message = format!("table name \"{name}\" specified more than once");
+            Err(Error::new(code::DUPLICATE_ALIAS, message))
+        }
+    }
+}

@@ -1,0 +1,327 @@
+//! The binder: resolves the names and types of a syntax tree by PostgreSQL's rules.
+//!
+//! Each `SELECT` that is being bound has a [`Level`]. A reference to a column of an enclosing level
+//! becomes an [`Expr::Outer`], whose value that level supplies before it runs the subquery.
+
+mod call;
+mod coerce;
+mod common;
+mod compare;
+mod expression;
+mod from;
+mod names;
+mod query;
+mod scope;
+mod select;
+mod target;
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use flotilla_sql_syntax::ast;
+use flotilla_sql_types::{self as types, Error, Modifier, NO_MODIFIER, Result, Type, code};
+
+use super::plan::{AggregateCall, Expr, Plan, SetCall};
+use crate::client::Column as OutputColumn;
+use crate::schema::{Catalog, Table};
+pub(crate) use coerce::named_type;
+use common::CommonTable;
+use scope::Relation;
+pub(crate) use scope::Scope;
+pub(crate) use target::{Point, TargetRows};
+
+/// A bound expression with its type.
+#[derive(Clone)]
+pub(crate) struct Typed {
+    pub(crate) expr: Expr,
+    /// [`Type::UNKNOWN`] for a string literal, a null, or a parameter that has no type yet.
+    pub(crate) ty: Type,
+    pub(crate) modifier: Modifier,
+    /// The byte offset of its first token.
+    pub(crate) offset: usize,
+}
+
+impl Typed {
+    fn new(expr: Expr, ty: Type, offset: usize) -> Self {
+        Self {
+            expr,
+            ty,
+            modifier: NO_MODIFIER,
+            offset,
+        }
+    }
+
+    pub(crate) fn column(slot: usize, ty: Type, modifier: Modifier) -> Self {
+        Self {
+            expr: Expr::column(slot),
+            ty,
+            modifier,
+            offset: 0,
+        }
+    }
+}
+
+/// A planned query.
+pub(crate) struct Query {
+    pub(crate) plan: Plan,
+    pub(crate) columns: Vec<OutputColumn>,
+}
+
+/// The state of one `SELECT`, or of one expression outside of any.
+#[derive(Default)]
+struct Level {
+    /// The names that expressions can use now, and the number of slots so far.
+    scope: Scope,
+    /// The tables, subqueries and functions of `FROM`, visible or not.
+    relations: Vec<Arc<Relation>>,
+    /// The slots that an outer join can fill with nulls.
+    nullable: Vec<Range<usize>>,
+    /// The clause that is being bound, as errors name it.
+    clause: &'static str,
+    aggregates: Vec<AggregateCall>,
+    /// The set-returning functions of the select list, each with its slot.
+    sets: Vec<(usize, SetCall)>,
+    /// The values of this level that the subquery being bound reads, each with its id.
+    captures: Vec<(usize, Expr)>,
+}
+
+impl Level {
+    /// Reserves slots, and returns the first.
+    fn allocate(&mut self, count: usize) -> usize {
+        self.scope.width += count;
+        self.scope.width - count
+    }
+
+    /// Whether the clause is evaluated after `GROUP BY` and `HAVING`.
+    fn is_in_output(&self) -> bool {
+        matches!(self.clause, "SELECT" | "ORDER BY" | "DISTINCT ON")
+    }
+
+    fn is_aggregate(&self, slot: usize) -> bool {
+        self.aggregates.iter().any(|call| call.slot == slot)
+    }
+
+    fn is_set(&self, slot: usize) -> bool {
+        self.sets.iter().any(|set| set.0 == slot)
+    }
+}
+
+/// What a subquery takes from the queries around it.
+struct Dependencies {
+    captures: Vec<(usize, Expr)>,
+    /// The outermost level that it reads, if that encloses it.
+    reach: Option<usize>,
+    is_volatile: bool,
+}
+
+/// Binds the parts of one statement. After an error it must not be used again.
+pub(crate) struct Binder<'a> {
+    catalog: &'a Catalog,
+    types: &'a types::Context,
+    parameters: Vec<Option<Type>>,
+    levels: Vec<Level>,
+    /// The visible common table expressions, innermost last.
+    commons: Vec<CommonTable>,
+    tables: Vec<Arc<Table>>,
+    /// The outermost level that the subquery being bound has read.
+    reach: usize,
+    last_id: usize,
+    table_references: usize,
+    volatile_calls: usize,
+    has_parameters: bool,
+    has_side_effects: bool,
+    has_subqueries: bool,
+    locks_rows: bool,
+}
+
+impl<'a> Binder<'a> {
+    /// A parameter without a type, or beyond the list, takes its type from its use.
+    pub(crate) fn new(
+        catalog: &'a Catalog,
+        types: &'a types::Context,
+        mut parameters: Vec<Option<Type>>,
+    ) -> Self {
+        for parameter in &mut parameters {
+            parameter.take_if(|ty| *ty == Type::UNKNOWN);
+        }
+        Self {
+            catalog,
+            types,
+            parameters,
+            levels: Vec::new(),
+            commons: Vec::new(),
+            tables: Vec::new(),
+            reach: usize::MAX,
+            last_id: 0,
+            table_references: 0,
+            volatile_calls: 0,
+            has_parameters: false,
+            has_side_effects: false,
+            has_subqueries: false,
+            locks_rows: false,
+        }
+    }
+
+    /// The types of all parameters, or 42P18 if one has none.
+    pub(crate) fn parameter_types(&self) -> Result<Vec<Type>> {
+        let known = |(ty, number): (&Option<Type>, usize)| {
+            ty.ok_or_else(|| {
+                let message = format!("could not determine data type of parameter ${number}");
+                Error::new(code::INDETERMINATE_DATATYPE, message)
+            })
+        };
+        self.parameters.iter().zip(1..).map(known).collect()
+    }
+
+    pub(crate) fn has_parameters(&self) -> bool {
+        self.has_parameters
+    }
+
+    /// Whether something calls a session function with an effect, such as `nextval`.
+    pub(crate) fn has_side_effects(&self) -> bool {
+        self.has_side_effects
+    }
+
+    pub(crate) fn has_subqueries(&self) -> bool {
+        self.has_subqueries
+    }
+
+    /// Whether a query has `FOR UPDATE` or a weaker form.
+    pub(crate) fn locks_rows(&self) -> bool {
+        self.locks_rows
+    }
+
+    /// The tables that have been bound, each once.
+    pub(crate) fn tables(&self) -> &[Arc<Table>] {
+        &self.tables
+    }
+
+    /// Plans a query. Outputs of unknown type take those of `targets`, or else become text.
+    pub(crate) fn query(&mut self, query: &ast::Query, targets: &[Type]) -> Result<Query> {
+        let rows = self.rows(query)?;
+        let rows = self.resolve_outputs(rows, targets)?;
+        let (locks_rows, has_side_effects) = (self.locks_rows, self.has_side_effects);
+        let plan = Plan {
+            root: rows.node,
+            locks_rows,
+            has_side_effects,
+        };
+        Ok(Query {
+            plan,
+            columns: rows.columns,
+        })
+    }
+
+    /// Binds an expression outside of a query. Errors call its place `clause`.
+    pub(crate) fn expression(
+        &mut self,
+        expr: &ast::Expr,
+        scope: &Scope,
+        clause: &'static str,
+    ) -> Result<Typed> {
+        self.enter(scope.clone(), clause);
+        let typed = self.bind(expr)?;
+        self.leave();
+        Ok(typed)
+    }
+
+    /// Like [`Self::expression`], for one that must be boolean.
+    pub(crate) fn condition(
+        &mut self,
+        expr: &ast::Expr,
+        scope: &Scope,
+        clause: &'static str,
+    ) -> Result<Expr> {
+        let typed = self.expression(expr, scope, clause)?;
+        self.coerce(typed, Type::BOOL, clause)
+    }
+
+    /// Binds the list of `RETURNING`.
+    pub(crate) fn select_list(
+        &mut self,
+        items: &[ast::SelectItem],
+        scope: &Scope,
+    ) -> Result<(Vec<Expr>, Vec<OutputColumn>)> {
+        self.enter(scope.clone(), "RETURNING");
+        let (outputs, mut columns) = self.outputs(items)?;
+        self.leave();
+        let mut exprs = Vec::with_capacity(outputs.len());
+        for (output, column) in outputs.into_iter().zip(&mut columns) {
+            let output = self.resolved(output)?;
+            column.ty = output.ty;
+            exprs.push(output.expr);
+        }
+        Ok((exprs, columns))
+    }
+
+    fn enter(&mut self, scope: Scope, clause: &'static str) {
+        self.levels.push(Level {
+            scope,
+            clause,
+            ..Level::default()
+        });
+    }
+
+    fn leave(&mut self) -> Level {
+        self.levels.pop().expect("a level was entered")
+    }
+
+    fn level(&mut self) -> &mut Level {
+        self.levels.last_mut().expect("a level was entered")
+    }
+
+    fn new_id(&mut self) -> usize {
+        self.last_id += 1;
+        self.last_id
+    }
+
+    /// Binds something that runs apart from the current level, and may read its row.
+    fn nested<T>(
+        &mut self,
+        bind: impl FnOnce(&mut Self) -> Result<T>,
+    ) -> Result<(T, Dependencies)> {
+        let outer_reach = std::mem::replace(&mut self.reach, usize::MAX);
+        let volatile_calls = self.volatile_calls;
+        let bound = bind(self)?;
+        let dependencies = Dependencies {
+            captures: Vec::new(),
+            reach: Some(self.reach).filter(|reach| *reach < self.levels.len()),
+            is_volatile: self.volatile_calls > volatile_calls,
+        };
+        self.reach = self.reach.min(outer_reach);
+        Ok((bound, dependencies))
+    }
+
+    /// Like [`Self::nested`], where the current level supplies the values that are read of it.
+    fn capturing<T>(
+        &mut self,
+        bind: impl FnOnce(&mut Self) -> Result<T>,
+    ) -> Result<(T, Dependencies)> {
+        let (bound, mut dependencies) = self.nested(bind)?;
+        dependencies.captures = std::mem::take(&mut self.level().captures);
+        Ok((bound, dependencies))
+    }
+
+    /// An expression over the row of the level at `depth`, as the current level reads it.
+    fn capture(&mut self, depth: usize, expr: Expr) -> Expr {
+        if depth + 1 == self.levels.len() {
+            return expr;
+        }
+        self.reach = self.reach.min(depth);
+        let captures = &self.levels[depth].captures;
+        if let Some((id, _)) = captures.iter().find(|capture| capture.1 == expr) {
+            return Expr::Outer(*id);
+        }
+        let id = self.new_id();
+        self.levels[depth].captures.push((id, expr));
+        Expr::Outer(id)
+    }
+}
+
+fn fail<T>(code: &'static str, message: impl Into<String>, offset: usize) -> Result<T> {
+    Err(Error::new(code, message).at(offset))
+}
+
+fn unsupported<T>(feature: &str, offset: usize) -> Result<T> {
+    Err(Error::unsupported(feature).at(offset))
+}

@@ -1,0 +1,339 @@
+//! The names that an expression can use, and their resolution.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use flotilla_sql_syntax::ast;
+use flotilla_sql_types::{Error, Result, code};
+
+use super::{Binder, OutputColumn, Typed, fail, unsupported};
+use crate::query::plan::{Expr, Position};
+use crate::schema::{SCHEMA, Table};
+
+const SYSTEM_COLUMNS: [&str; 6] = ["ctid", "xmin", "xmax", "cmin", "cmax", "tableoid"];
+/// The most edits by which a column that a hint suggests differs from the misspelled name.
+const EDITS_MAX: usize = 3;
+
+/// A column of a [`Relation`], and its value.
+#[derive(Clone)]
+pub(super) struct Field {
+    pub(super) column: OutputColumn,
+    pub(super) expr: Expr,
+}
+
+impl Field {
+    pub(super) fn typed(&self, offset: usize) -> Typed {
+        let expr = match self.expr {
+            Expr::Column(slot, _) => Expr::Column(slot, Position(offset)),
+            _ => self.expr.clone(),
+        };
+        Typed {
+            expr,
+            ty: self.column.ty,
+            modifier: self.column.modifier,
+            offset,
+        }
+    }
+}
+
+pub(super) enum Kind {
+    Table(Arc<Table>),
+    /// A subquery that reads tables.
+    Subquery,
+    Function,
+    Common,
+    Join,
+    Other,
+}
+
+/// An item of `FROM`.
+pub(super) struct Relation {
+    /// Empty for a join without an alias.
+    pub(super) name: String,
+    pub(super) kind: Kind,
+    pub(super) fields: Vec<Field>,
+    pub(super) slots: Range<usize>,
+}
+
+impl Relation {
+    pub(super) fn table(table: &Table, alias: Option<&str>, base: usize, kind: Kind) -> Self {
+        let mut fields = Vec::with_capacity(table.columns.len());
+        fields.extend(table.live_columns().map(|(position, column)| Field {
+            column: OutputColumn {
+                name: column.name.clone(),
+                ty: column.ty,
+                modifier: column.modifier,
+                table: table.oid,
+                number: position as i16 + 1,
+            },
+            expr: Expr::column(base + position),
+        }));
+        let name = alias.unwrap_or(&table.name).to_owned();
+        Self {
+            name,
+            kind,
+            fields,
+            slots: base..base + table.columns.len() + 1,
+        }
+    }
+
+    /// Gives the first columns the names of an alias.
+    pub(super) fn rename(&mut self, names: &[ast::Name]) -> Result<()> {
+        let (name, available, given) = (&self.name, self.fields.len(), names.len());
+        if given > available {
+            let kind = if let Kind::Join = self.kind {
+                "join expression"
+            } else {
+                "table"
+            };
+            let message = format!(
+                "{kind} \"{name}\" has {available} columns available but {given} columns specified"
+            );
+            return Err(Error::new(code::INVALID_COLUMN_REFERENCE, message));
+        }
+        for (field, name) in self.fields.iter_mut().zip(names) {
+            field.column.name.clone_from(&name.text);
+        }
+        Ok(())
+    }
+}
+
+/// A relation within a scope.
+#[derive(Clone)]
+pub(super) struct Entry {
+    pub(super) relation: Arc<Relation>,
+    /// Whether its columns need its name, because a join stands for them.
+    pub(super) is_joined: bool,
+}
+
+impl Entry {
+    pub(super) fn new(relation: Arc<Relation>) -> Self {
+        Self {
+            relation,
+            is_joined: false,
+        }
+    }
+}
+
+/// The relations that are visible at one place of a statement.
+#[derive(Clone, Default)]
+pub(crate) struct Scope {
+    pub(super) entries: Vec<Entry>,
+    pub(super) width: usize,
+}
+
+impl Scope {
+    pub(crate) fn empty() -> Self {
+        Self::default()
+    }
+
+    pub(crate) fn table(table: &Table, alias: Option<&str>) -> Self {
+        let mut scope = Self::empty();
+        scope.push_table(table, alias);
+        scope
+    }
+
+    /// Adds a table. Its slots are its columns by position, then its row's key.
+    pub(crate) fn push_table(&mut self, table: &Table, alias: Option<&str>) {
+        let relation = Relation::table(table, alias, self.width, Kind::Other);
+        self.width = relation.slots.end;
+        self.entries.push(Entry::new(Arc::new(relation)));
+    }
+
+    /// The number of slots.
+    pub(crate) fn width(&self) -> usize {
+        self.width
+    }
+}
+
+/// The columns that need no qualifier.
+pub(super) fn open_fields(entries: &[Entry]) -> impl Iterator<Item = &Field> {
+    let open = entries.iter().filter(|entry| !entry.is_joined);
+    open.flat_map(|entry| &entry.relation.fields)
+}
+
+/// The only one of the fields that has this name.
+fn find_field<'f>(
+    fields: &mut dyn Iterator<Item = &'f Field>,
+    name: &str,
+    offset: usize,
+) -> Result<Option<&'f Field>> {
+    let mut found = fields.filter(|field| field.column.name == name);
+    match (found.next(), found.next()) {
+        (first, None) => Ok(first),
+        _ => fail(
+            code::AMBIGUOUS_COLUMN,
+            format!("column reference \"{name}\" is ambiguous"),
+            offset,
+        ),
+    }
+}
+
+impl Binder<'_> {
+    /// Whether an unqualified name is a column of the current level.
+    pub(super) fn is_local_column(&mut self, name: &str) -> bool {
+        open_fields(&self.level().scope.entries).any(|field| field.column.name == name)
+    }
+
+    /// Resolves a column. Also returns the oid of its table and its number there, or zeros.
+    pub(super) fn column(&mut self, names: &[String], offset: usize) -> Result<(Typed, u32, i16)> {
+        let (name, qualifier) = names.split_last().expect("a column has a name");
+        let mut found = None;
+        if qualifier.is_empty() {
+            for (depth, level) in self.levels.iter().enumerate().rev() {
+                let field = find_field(&mut open_fields(&level.scope.entries), name, offset)?;
+                if let Some(field) = field {
+                    found = Some((depth, field));
+                    break;
+                }
+            }
+        } else {
+            let (depth, relation) = self.relation(qualifier, offset)?;
+            found = find_field(&mut relation.fields.iter(), name, offset)?.map(|f| (depth, f));
+        }
+        let Some((depth, field)) = found else {
+            return Err(self.missing_column(qualifier.last(), name).at(offset));
+        };
+        let (mut typed, table, number) =
+            (field.typed(offset), field.column.table, field.column.number);
+        typed.expr = self.capture(depth, typed.expr);
+        Ok((typed, table, number))
+    }
+
+    /// Appends the columns that `*` or `t.*` stands for.
+    pub(super) fn expand_star(
+        &mut self,
+        qualifier: &[String],
+        offset: usize,
+        outputs: &mut Vec<Typed>,
+        columns: &mut Vec<OutputColumn>,
+    ) -> Result<()> {
+        let (depth, entries) = if qualifier.is_empty() {
+            (self.levels.len() - 1, self.level().scope.entries.clone())
+        } else {
+            let (depth, relation) = self.relation(qualifier, offset)?;
+            (depth, vec![Entry::new(relation.clone())])
+        };
+        if entries.is_empty() {
+            let message = "SELECT * with no tables specified is not valid";
+            return fail(code::SYNTAX_ERROR, message, offset);
+        }
+        for field in open_fields(&entries) {
+            let mut typed = field.typed(offset);
+            typed.expr = self.capture(depth, typed.expr);
+            outputs.push(typed);
+            columns.push(field.column.clone());
+        }
+        Ok(())
+    }
+
+    /// The relation that a qualifier names, and the depth of its level.
+    fn relation(&self, qualifier: &[String], offset: usize) -> Result<(usize, &Arc<Relation>)> {
+        let (name, is_public) = match qualifier {
+            [name] => (name, true),
+            [schema, name] => (name, schema == SCHEMA),
+            _ => return unsupported("a column reference with the name of a database", offset),
+        };
+        for (depth, level) in self.levels.iter().enumerate().rev().filter(|_| is_public) {
+            if let Some(entry) = level
+                .scope
+                .entries
+                .iter()
+                .find(|e| e.relation.name == *name)
+            {
+                return Ok((depth, &entry.relation));
+            }
+        }
+        let is_meant = |relation: &&Relation| {
+            relation.name == *name || matches!(&relation.kind, Kind::Table(t) if t.name == *name)
+        };
+        let Some(hidden) = self.all_relations().find(is_meant) else {
+            let message = format!("missing FROM-clause entry for table \"{name}\"");
+            return fail(code::UNDEFINED_TABLE, message, offset);
+        };
+        let hint = match &hidden.name {
+            alias if alias != name => {
+                format!("Perhaps you meant to reference the table alias \"{alias}\".")
+            }
+            _ => format!(
+                "There is an entry for table \"{name}\", but it cannot be referenced from this \
+                 part of the query."
+            ),
+        };
+        let message = format!("invalid reference to FROM-clause entry for table \"{name}\"");
+        Err(Error::new(code::UNDEFINED_TABLE, message)
+            .hint(hint)
+            .at(offset))
+    }
+
+    /// The relations of all levels, visible or not, innermost first.
+    fn all_relations(&self) -> impl Iterator<Item = &Relation> {
+        self.levels.iter().rev().flat_map(|level| {
+            let given = level
+                .scope
+                .entries
+                .iter()
+                .filter(|_| level.relations.is_empty());
+            level
+                .relations
+                .iter()
+                .chain(given.map(|entry| &entry.relation))
+                .map(|r| &**r)
+        })
+    }
+
+    fn missing_column(&self, qualifier: Option<&String>, name: &str) -> Error {
+        if SYSTEM_COLUMNS.contains(&name) && self.all_relations().next().is_some() {
+            return Error::unsupported(format_args!("system column \"{name}\""));
+        }
+        if qualifier.is_none() && self.relation(&[name.to_owned()], 0).is_ok() {
+            return Error::unsupported("a reference to a whole row");
+        }
+        let message = match qualifier {
+            Some(table) => format!("column {table}.{name} does not exist"),
+            None => format!("column \"{name}\" does not exist"),
+        };
+        let error = Error::new(code::UNDEFINED_COLUMN, message);
+        let mut similar = Vec::new();
+        for relation in self.all_relations() {
+            let table = &relation.name;
+            let penalty = qualifier.map_or(0, |qualifier| edits(qualifier, table));
+            for column in relation.fields.iter().map(|field| &field.column.name) {
+                let distance = edits(column, name);
+                if distance + penalty == 0 {
+                    return error.hint(format!(
+                        "There is a column named \"{name}\" in table \"{table}\", but it cannot \
+                         be referenced from this part of the query."
+                    ));
+                }
+                if distance <= name.len() / 2 && distance + penalty <= EDITS_MAX {
+                    similar.push((
+                        distance + penalty,
+                        format!("the column \"{table}.{column}\""),
+                    ));
+                }
+            }
+        }
+        let least = similar.iter().map(|found| found.0).min();
+        similar.retain(|found| Some(found.0) == least);
+        match &similar[..] {
+            [(_, only)] => error.hint(format!("Perhaps you meant to reference {only}.")),
+            [(_, a), (_, b)] => error.hint(format!("Perhaps you meant to reference {a} or {b}.")),
+            _ => error,
+        }
+    }
+}
+
+/// The Levenshtein distance.
+fn edits(a: &str, b: &str) -> usize {
+    let mut row: Vec<usize> = (0..=b.chars().count()).collect();
+    for x in a.chars() {
+        let mut diagonal = row[0];
+        row[0] += 1;
+        for (at, y) in b.chars().enumerate() {
+            let best = (diagonal + usize::from(x != y)).min(row[at].min(row[at + 1]) + 1);
+            diagonal = std::mem::replace(&mut row[at + 1], best);
+        }
+    }
+    row[row.len() - 1]
+}

@@ -1,0 +1,521 @@
+//! One `SELECT`: its list, and the clauses that group, order, limit and lock its rows.
+
+use flotilla_sql_store::Mode;
+use flotilla_sql_syntax::ast::{self, ExprKind, LockStrength, QueryBody, SelectItem};
+use flotilla_sql_types::{Error, Result, Type, code};
+
+use super::call::check_equality;
+use super::from::Sources;
+use super::names::column_name;
+use super::query::{Rows, check_column_count, computed_column};
+use super::scope::{Kind, Relation};
+use super::{Binder, Level, OutputColumn, Scope, Typed, fail};
+use crate::query::plan::{Expr, LockTarget, Op, Source};
+use crate::query::planner::{Ordinal, Select};
+
+/// The values that a `SELECT` computes: its columns, then those that only its clauses need.
+struct Targets {
+    values: Vec<Typed>,
+    columns: Vec<OutputColumn>,
+}
+
+fn lock_name(locking: &ast::Locking) -> &'static str {
+    match locking.strength {
+        LockStrength::KeyShare => "FOR KEY SHARE",
+        LockStrength::Share => "FOR SHARE",
+        LockStrength::NoKeyUpdate => "FOR NO KEY UPDATE",
+        LockStrength::Update => "FOR UPDATE",
+    }
+}
+
+pub(super) fn cannot_lock(locking: &ast::Locking, obstacle: &str) -> Error {
+    let message = format!("{} is not allowed with {obstacle}", lock_name(locking));
+    Error::new(code::FEATURE_NOT_SUPPORTED, message)
+}
+
+impl Binder<'_> {
+    /// Binds the clauses in PostgreSQL's order, which decides the types of parameters.
+    pub(super) fn select(&mut self, select: &ast::Select, query: &ast::Query) -> Result<Rows> {
+        self.enter(Scope::empty(), "FROM");
+        let mut plan = Box::<Select>::default();
+        plan.group = self.sources(Sources::default(), &select.from)?;
+        self.level().clause = "SELECT";
+        let (values, columns) = self.outputs(&select.items)?;
+        let mut targets = Targets { values, columns };
+        if let Some(filter) = &select.filter {
+            self.clause(filter, "WHERE")?
+                .split_into(&mut plan.group.conditions);
+        }
+        if let Some(having) = &select.having {
+            plan.having = Some(self.clause(having, "HAVING")?);
+        }
+        self.order_by(&query.order_by, &mut targets, &mut plan)?;
+        self.group_by(&select.group_by, &mut targets, &mut plan)?;
+        if let Some(on) = &select.distinct {
+            self.distinct_on(on, &mut targets, &mut plan)?;
+        }
+        self.limits(query, &mut plan)?;
+        self.finish_select(query, targets, plan)
+    }
+
+    /// Applies the clauses of a query to the rows of its `VALUES` or its set operation.
+    pub(super) fn order_and_limit(&mut self, rows: Rows, query: &ast::Query) -> Result<Rows> {
+        let is_values = matches!(query.body, QueryBody::Values(_));
+        if let Some(locking) = query.locking.first() {
+            return Err(cannot_lock(
+                locking,
+                if is_values {
+                    "VALUES"
+                } else {
+                    "UNION/INTERSECT/EXCEPT"
+                },
+            ));
+        }
+        if query.order_by.is_empty() && query.limit.is_none() && query.offset.is_none() {
+            return Ok(rows);
+        }
+        self.enter(Scope::empty(), "SELECT");
+        let source = Source::new(rows.node, "", 0);
+        let sources = self.add_source(source, Kind::Other, rows.columns.clone(), &[])?;
+        let mut plan = Box::<Select>::default();
+        plan.group = self.sources(sources, &[])?;
+        let mut targets = Targets {
+            values: rows.outputs,
+            columns: rows.columns,
+        };
+        self.order_by(&query.order_by, &mut targets, &mut plan)?;
+        if let Some(extra) = targets
+            .values
+            .get(targets.columns.len())
+            .filter(|_| !is_values)
+        {
+            let message = "invalid UNION/INTERSECT/EXCEPT ORDER BY clause";
+            return Err(Error::new(code::FEATURE_NOT_SUPPORTED, message)
+                .detail("Only result column names can be used, not expressions or functions.")
+                .hint("Add the expression/function to every SELECT, or move the UNION into a FROM clause.")
+                .at(extra.offset));
+        }
+        self.limits(query, &mut plan)?;
+        self.finish_select(query, targets, plan)
+    }
+
+    /// Binds the condition of a clause.
+    pub(super) fn clause(&mut self, condition: &ast::Expr, name: &'static str) -> Result<Expr> {
+        self.level().clause = name;
+        self.test(condition, name)
+    }
+
+    pub(super) fn outputs(
+        &mut self,
+        items: &[SelectItem],
+    ) -> Result<(Vec<Typed>, Vec<OutputColumn>)> {
+        let (mut values, mut columns) = (Vec::new(), Vec::new());
+        for item in items {
+            match item {
+                SelectItem::Star { qualifier, offset } => {
+                    self.expand_star(qualifier, *offset, &mut values, &mut columns)?;
+                }
+                SelectItem::Expr { expr, alias } => {
+                    let (value, table, number) = match &expr.kind {
+                        ExprKind::Column(names) => self.column(names, expr.offset)?,
+                        _ => (self.bind(expr)?, 0, 0),
+                    };
+                    let name = alias
+                        .as_ref()
+                        .map_or_else(|| column_name(expr), |alias| &alias.text);
+                    let column = computed_column(name, value.ty, value.modifier);
+                    columns.push(OutputColumn {
+                        table,
+                        number,
+                        ..column
+                    });
+                    values.push(value);
+                }
+            }
+            check_column_count(values.len())?;
+        }
+        Ok((values, columns))
+    }
+
+    /// Finds or adds the target that an item of a clause means: an output by its name or its number,
+    /// or else an expression. Returns its position, and its value at the place of the item.
+    fn target(
+        &mut self,
+        expr: &ast::Expr,
+        clause: &'static str,
+        targets: &mut Targets,
+    ) -> Result<(usize, Typed)> {
+        self.level().clause = clause;
+        let mut offset = expr.offset;
+        let at = match self.named_target(expr, clause, targets)? {
+            Some(at) => at,
+            None => {
+                let value = self.bind(expr)?;
+                offset = value.offset;
+                let mut known = targets.values.iter();
+                let found =
+                    known.position(|known| known.ty == value.ty && known.expr == value.expr);
+                found.unwrap_or_else(|| {
+                    targets.values.push(value);
+                    targets.values.len() - 1
+                })
+            }
+        };
+        check_column_count(targets.values.len())?;
+        targets.values[at] = self.resolved(targets.values[at].clone())?;
+        Ok((
+            at,
+            Typed {
+                offset,
+                ..targets.values[at].clone()
+            },
+        ))
+    }
+
+    fn named_target(
+        &mut self,
+        expr: &ast::Expr,
+        clause: &str,
+        targets: &Targets,
+    ) -> Result<Option<usize>> {
+        use ExprKind as K;
+        match &expr.kind {
+            K::Column(names) if names.len() == 1 => {
+                let (name, values) = (&names[0], &targets.values);
+                if clause == "GROUP BY" && self.is_local_column(name) {
+                    return Ok(None);
+                }
+                let mut found =
+                    (0..targets.columns.len()).filter(|at| targets.columns[*at].name == *name);
+                let first = found.next();
+                if first.is_some_and(|first| found.any(|at| values[at].expr != values[first].expr))
+                {
+                    let message = format!("{clause} \"{name}\" is ambiguous");
+                    return fail(code::AMBIGUOUS_COLUMN, message, expr.offset);
+                }
+                Ok(first)
+            }
+            K::Integer(number) if i32::try_from(*number).is_ok() => {
+                match usize::try_from(number - 1) {
+                    Ok(at) if at < targets.columns.len() => Ok(Some(at)),
+                    _ => {
+                        let message = format!("{clause} position {number} is not in select list");
+                        fail(code::INVALID_COLUMN_REFERENCE, message, expr.offset)
+                    }
+                }
+            }
+            K::Integer(_) | K::Null | K::Bool(_) | K::Numeric(_) | K::String(_) => fail(
+                code::SYNTAX_ERROR,
+                format!("non-integer constant in {clause}"),
+                expr.offset,
+            ),
+            _ => Ok(None),
+        }
+    }
+
+    fn order_by(
+        &mut self,
+        items: &[ast::OrderItem],
+        targets: &mut Targets,
+        plan: &mut Select,
+    ) -> Result<()> {
+        for item in items {
+            let (at, value) = self.target(&item.expr, "ORDER BY", targets)?;
+            let order = self.sort_key(value, item)?.order;
+            if plan.order.iter().all(|known| known.target != at) {
+                plan.order.push(Ordinal { target: at, order });
+            }
+        }
+        Ok(())
+    }
+
+    fn group_by(
+        &mut self,
+        items: &[ast::Expr],
+        targets: &mut Targets,
+        plan: &mut Select,
+    ) -> Result<()> {
+        for item in items {
+            if let ExprKind::Row(fields) = &item.kind {
+                self.group_by(fields, targets, plan)?;
+                continue;
+            }
+            let (at, value) = self.target(item, "GROUP BY", targets)?;
+            let level = self.level();
+            if let Some(offset) = value.expr.find_column(&|slot| level.is_aggregate(slot)) {
+                let message = "aggregate functions are not allowed in GROUP BY";
+                return fail(code::GROUPING_ERROR, message, offset);
+            }
+            check_equality(&value)?;
+            if !plan.grouping.contains(&at) {
+                plan.grouping.push(at);
+            }
+        }
+        Ok(())
+    }
+
+    /// `DISTINCT ON`, or without expressions `DISTINCT`.
+    fn distinct_on(
+        &mut self,
+        on: &[ast::Expr],
+        targets: &mut Targets,
+        plan: &mut Select,
+    ) -> Result<()> {
+        if on.is_empty() {
+            let count = targets.columns.len();
+            if let Some(extra) = plan.order.iter().find(|key| key.target >= count) {
+                let message =
+                    "for SELECT DISTINCT, ORDER BY expressions must appear in select list";
+                let offset = targets.values[extra.target].offset;
+                return fail(code::INVALID_COLUMN_REFERENCE, message, offset);
+            }
+            for value in &mut targets.values[..count] {
+                *value = self.resolved(value.clone())?;
+                check_equality(value)?;
+            }
+            plan.distinct = (0..count).collect();
+            return Ok(());
+        }
+        let mut offsets = Vec::new();
+        for expr in on {
+            let (at, value) = self.target(expr, "DISTINCT ON", targets)?;
+            check_equality(&value)?;
+            if !plan.distinct.contains(&at) {
+                plan.distinct.push(at);
+                offsets.push(value.offset);
+            }
+        }
+        let leading = plan
+            .order
+            .iter()
+            .take_while(|key| plan.distinct.contains(&key.target))
+            .count();
+        let has_others = leading < plan.order.len();
+        for (at, offset) in plan.distinct.iter().zip(offsets) {
+            if plan.order[..leading].iter().any(|key| key.target == *at) {
+                continue;
+            }
+            if has_others {
+                let message =
+                    "SELECT DISTINCT ON expressions must match initial ORDER BY expressions";
+                return fail(code::INVALID_COLUMN_REFERENCE, message, offset);
+            }
+            plan.order.push(Ordinal::ascending(*at));
+        }
+        Ok(())
+    }
+
+    fn limits(&mut self, query: &ast::Query, plan: &mut Select) -> Result<()> {
+        let clauses = [
+            ("OFFSET", &query.offset, &mut plan.offset),
+            ("LIMIT", &query.limit, &mut plan.count),
+        ];
+        for (clause, expr, bound) in clauses {
+            let Some(expr) = expr else {
+                continue;
+            };
+            self.level().clause = clause;
+            let value = self.bind(expr)?;
+            let value = self.coerce(value, Type::INT8, clause)?;
+            if let Some(offset) = value.find_column(&|_| true) {
+                let message = format!("argument of {clause} must not contain variables");
+                return fail(code::INVALID_COLUMN_REFERENCE, message, offset);
+            }
+            *bound = Some(value);
+        }
+        Ok(())
+    }
+
+    /// Leaves the level, checks what depends on all clauses, and plans the query.
+    fn finish_select(
+        &mut self,
+        query: &ast::Query,
+        targets: Targets,
+        mut plan: Box<Select>,
+    ) -> Result<Rows> {
+        let level = self.leave();
+        let Targets {
+            mut values,
+            columns,
+        } = targets;
+        if let Some(locking) = query.locking.first() {
+            let obstacles = [
+                (!plan.distinct.is_empty(), "DISTINCT clause"),
+                (!plan.grouping.is_empty(), "GROUP BY clause"),
+                (plan.having.is_some(), "HAVING clause"),
+                (!level.aggregates.is_empty(), "aggregate functions"),
+                (
+                    !level.sets.is_empty(),
+                    "set-returning functions in the target list",
+                ),
+            ];
+            if let Some((_, obstacle)) = obstacles.iter().find(|obstacle| obstacle.0) {
+                return Err(cannot_lock(locking, obstacle));
+            }
+            plan.locks = lock_targets(&level, &query.locking)?;
+            self.locks_rows |= !plan.locks.is_empty();
+        }
+        if !plan.grouping.is_empty() || plan.having.is_some() || !level.aggregates.is_empty() {
+            let keys = plan.grouping.iter().map(|at| &values[*at].expr).collect();
+            let grouping = Grouping {
+                level: &level,
+                keys,
+            };
+            let mut exprs = values.iter().map(|value| &value.expr).chain(&plan.having);
+            exprs.try_for_each(|expr| grouping.check(expr, false))?;
+        }
+        let take = |value: &mut Typed| match value.ty {
+            Type::UNKNOWN => (value.expr.clone(), value.ty),
+            _ => (std::mem::replace(&mut value.expr, Expr::Held), value.ty),
+        };
+        plan.targets = values.iter_mut().map(take).collect();
+        (plan.width, plan.aggregates, plan.sets) =
+            (level.scope.width, level.aggregates, level.sets);
+        values.truncate(columns.len());
+        Ok(Rows::new(plan.plan(columns.len()), columns, values))
+    }
+}
+
+/// The tables that clauses such as `FOR UPDATE` lock, each in the strongest of its modes.
+fn lock_targets(level: &Level, clauses: &[ast::Locking]) -> Result<Vec<LockTarget>> {
+    for locking in clauses {
+        for table in &locking.tables {
+            let (name, clause) = (&table.text, lock_name(locking));
+            let kind = match level
+                .relations
+                .iter()
+                .find(|r| r.name == *name)
+                .map(|r| &r.kind)
+            {
+                Some(Kind::Function) => "a function",
+                Some(Kind::Common) => "a WITH query",
+                Some(_) => continue,
+                None => {
+                    let message =
+                        format!("relation \"{name}\" in {clause} clause not found in FROM clause");
+                    return fail(code::UNDEFINED_TABLE, message, table.offset);
+                }
+            };
+            let message = format!("{clause} cannot be applied to {kind}");
+            return fail(code::FEATURE_NOT_SUPPORTED, message, table.offset);
+        }
+    }
+    let mut targets = Vec::new();
+    for relation in &level.relations {
+        let applies = |locking: &&ast::Locking| {
+            locking.tables.is_empty() || locking.tables.iter().any(|t| t.text == relation.name)
+        };
+        let clauses = || clauses.iter().filter(applies);
+        let Some(strongest) = clauses().max_by_key(|locking| locking.strength) else {
+            continue;
+        };
+        let (base, clause) = (relation.slots.start, lock_name(strongest));
+        let table = match &relation.kind {
+            Kind::Table(table) => table.clone(),
+            Kind::Subquery => {
+                return Err(
+                    Error::unsupported(format_args!("{clause} of a subquery in FROM"))
+                        .hint("Move the clause into the subquery, or name the tables with OF."),
+                );
+            }
+            _ => continue,
+        };
+        if level.nullable.iter().any(|slots| slots.contains(&base)) {
+            let message =
+                format!("{clause} cannot be applied to the nullable side of an outer join");
+            return Err(Error::new(code::FEATURE_NOT_SUPPORTED, message));
+        }
+        let mode = match strongest.strength {
+            LockStrength::KeyShare => Mode::AccessShare,
+            LockStrength::Share => Mode::RowShare,
+            LockStrength::NoKeyUpdate => Mode::Exclusive,
+            LockStrength::Update => Mode::AccessExclusive,
+        };
+        let wait = clauses()
+            .map(|locking| locking.wait)
+            .fold(strongest.wait, Ord::max);
+        targets.push(LockTarget {
+            table,
+            base,
+            mode,
+            wait,
+        });
+    }
+    Ok(targets)
+}
+
+/// The keys of `GROUP BY`.
+struct Grouping<'a> {
+    level: &'a Level,
+    keys: Vec<&'a Expr>,
+}
+
+impl Grouping<'_> {
+    /// Fails unless an expression has one value in each group.
+    fn check(&self, expr: &Expr, is_in_subquery: bool) -> Result<()> {
+        match expr {
+            _ if self.keys.contains(&expr) => Ok(()),
+            Expr::Column(slot, position) => self
+                .check_slot(*slot, is_in_subquery)
+                .map_err(|error| error.at(position.0)),
+            Expr::Apply(Op::Subquery(query), operands) => {
+                let (left, captured) = operands.split_at(operands.len() - query.captures.len());
+                left.iter()
+                    .try_for_each(|expr| self.check(expr, is_in_subquery))?;
+                captured.iter().try_for_each(|expr| self.check(expr, true))
+            }
+            _ => expr
+                .operands()
+                .iter()
+                .try_for_each(|expr| self.check(expr, is_in_subquery)),
+        }
+    }
+
+    fn check_slot(&self, slot: usize, is_in_subquery: bool) -> Result<()> {
+        if let Some((_, set)) = self.level.sets.iter().find(|set| set.0 == slot) {
+            return set
+                .arguments
+                .iter()
+                .try_for_each(|expr| self.check(expr, is_in_subquery));
+        }
+        let owner = self
+            .level
+            .relations
+            .iter()
+            .find(|relation| relation.slots.contains(&slot));
+        let Some(relation) = owner.filter(|relation| !self.has_primary_key(relation)) else {
+            return Ok(());
+        };
+        let field = relation
+            .fields
+            .iter()
+            .find(|field| field.expr.as_column() == Some(slot));
+        let name = format!(
+            "{}.{}",
+            relation.name,
+            field.map_or("", |field| &field.column.name)
+        );
+        let message = if is_in_subquery {
+            format!("subquery uses ungrouped column \"{name}\" from outer query")
+        } else {
+            format!(
+                "column \"{name}\" must appear in the GROUP BY clause or be used in an aggregate \
+                 function"
+            )
+        };
+        Err(Error::new(code::GROUPING_ERROR, message))
+    }
+
+    /// Whether the keys include the primary key of a table, which determines its other columns.
+    fn has_primary_key(&self, relation: &Relation) -> bool {
+        let Kind::Table(table) = &relation.kind else {
+            return false;
+        };
+        let is_key = |position| {
+            self.keys
+                .contains(&&Expr::column(relation.slots.start + position))
+        };
+        let parts = table.primary_key.as_ref().map(|index| &index.parts);
+        parts.is_some_and(|parts| parts.iter().all(|part| part.column().is_some_and(is_key)))
+    }
+}

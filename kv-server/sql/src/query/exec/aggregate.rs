@@ -1,0 +1,147 @@
+//! Aggregation by a hash table of groups. Groups are returned in the order of their first rows.
+
+use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::sync::Arc;
+
+use flotilla_sql_types::functions::Accumulator;
+use flotilla_sql_types::key::{self, Order};
+use flotilla_sql_types::{Result, Value};
+
+use super::{
+    BATCH_ROWS, Batch, ENTRY_BYTES, Operator, Row, encode, passes, size_of_row, start, take,
+};
+use crate::query::plan::{self, AggregateCall};
+use crate::txn::{Context, Reservation};
+
+pub(super) struct Aggregate {
+    plan: Arc<plan::Aggregate>,
+    seed: Row,
+    result: Option<(VecDeque<Row>, Reservation)>,
+}
+
+/// One call within one group.
+struct State {
+    accumulator: Accumulator,
+    /// The arguments that `DISTINCT` has seen.
+    seen: BTreeSet<Vec<u8>>,
+    /// The sort keys and arguments of a call with `ORDER BY`.
+    waiting: Vec<(Vec<u8>, Row)>,
+}
+
+impl State {
+    fn new(call: &AggregateCall) -> Self {
+        Self {
+            accumulator: call.function.start(),
+            seen: BTreeSet::new(),
+            waiting: Vec::new(),
+        }
+    }
+
+    /// Adds a row, and returns by how many bytes the state grew. `values` is a buffer.
+    async fn add(
+        &mut self,
+        call: &AggregateCall,
+        row: &[Value],
+        values: &mut Row,
+        cx: &mut Context,
+    ) -> Result<usize> {
+        if !passes(call.filter.as_ref(), row, cx).await? {
+            return Ok(0);
+        }
+        values.clear();
+        for argument in &call.arguments {
+            values.push(argument.eval(row, cx).await?);
+        }
+        let mut grown = 0;
+        if call.is_distinct {
+            let mut key = Vec::new();
+            for (ty, value) in call.function.arguments.iter().zip(&*values) {
+                key::write(*ty, value, Order::ASCENDING, &mut key);
+            }
+            grown = key.len() + ENTRY_BYTES;
+            if !self.seen.insert(key) {
+                return Ok(0);
+            }
+        }
+        if call.order.is_empty() {
+            let before = self.accumulator.size();
+            call.function
+                .add(&mut self.accumulator, values, &cx.types)?;
+            return Ok(grown + self.accumulator.size().saturating_sub(before));
+        }
+        let mut key = Vec::new();
+        encode(&call.order, row, cx, &mut key).await?;
+        grown += key.len() + ENTRY_BYTES + size_of_row(values);
+        self.waiting.push((key, values.clone()));
+        Ok(grown)
+    }
+
+    fn finish(mut self, call: &AggregateCall, cx: &Context) -> Result<Value> {
+        self.waiting.sort_by(|a, b| a.0.cmp(&b.0));
+        for (_, values) in self.waiting {
+            call.function
+                .add(&mut self.accumulator, &values, &cx.types)?;
+        }
+        call.function.finish(self.accumulator, &cx.types)
+    }
+}
+
+impl Aggregate {
+    pub(super) fn new(plan: &Arc<plan::Aggregate>, seed: Row) -> Self {
+        Self {
+            plan: plan.clone(),
+            seed,
+            result: None,
+        }
+    }
+
+    async fn run(&self, cx: &mut Context) -> Result<(VecDeque<Row>, Reservation)> {
+        let plan = &*self.plan;
+        let new_group = |row: Row| (row, plan.calls.iter().map(State::new).collect::<Vec<_>>());
+        let mut input = start(&plan.input, self.seed.clone());
+        let mut memory = cx.reservation();
+        let (mut groups, mut positions) = (Vec::new(), HashMap::new());
+        if plan.keys.is_empty() {
+            groups.push(new_group(self.seed.clone()));
+        }
+        let (mut key, mut values) = (Vec::new(), Vec::new());
+        while let Some(rows) = input.next(cx, BATCH_ROWS).await? {
+            for row in rows {
+                let mut position = 0;
+                if !plan.keys.is_empty() {
+                    encode(&plan.keys, &row, cx, &mut key).await?;
+                    position = positions.get(&key).copied().unwrap_or(groups.len());
+                    if position == groups.len() {
+                        let states = plan.calls.len() * (size_of::<State>() + ENTRY_BYTES);
+                        memory.grow(key.len() + ENTRY_BYTES + size_of_row(&row) + states)?;
+                        positions.insert(key.clone(), position);
+                        groups.push(new_group(row.clone()));
+                    }
+                }
+                for (call, state) in plan.calls.iter().zip(&mut groups[position].1) {
+                    memory.grow(state.add(call, &row, &mut values, cx).await?)?;
+                }
+            }
+        }
+        let mut rows = VecDeque::with_capacity(groups.len());
+        for (mut row, states) in groups {
+            for (call, state) in plan.calls.iter().zip(states) {
+                row[call.slot] = state.finish(call, cx)?;
+            }
+            rows.push_back(row);
+        }
+        Ok((rows, memory))
+    }
+}
+
+impl Operator for Aggregate {
+    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Batch<'a> {
+        Box::pin(async move {
+            if self.result.is_none() {
+                self.result = Some(self.run(cx).await?);
+            }
+            cx.checkpoint().await?;
+            Ok(self.result.as_mut().and_then(|(rows, _)| take(rows, want)))
+        })
+    }
+}

@@ -1,0 +1,285 @@
+//! The evaluation of expressions.
+//!
+//! The evaluator is synchronous. At a subquery or a session function whose result it lacks, it
+//! stops; the caller awaits that result and evaluates the expression again. Results of such nodes
+//! and of volatile functions are remembered meanwhile, so each runs once, in the order of SQL.
+
+use std::collections::BTreeMap;
+
+use flotilla_sql_types::functions::Volatility;
+use flotilla_sql_types::{self as types, Error, Result, Value, compare, fit};
+
+use super::{scratch, subquery};
+use crate::query::plan::{Expr, Op};
+use crate::txn::Context;
+
+/// The results that must not be computed again, by the address of their expression.
+type Memo = BTreeMap<usize, Value>;
+
+fn address(expr: &Expr) -> usize {
+    std::ptr::from_ref(expr).addr()
+}
+
+enum Stop<'e> {
+    Failed(Error),
+    /// The caller must run this operation on these values.
+    Needs(&'e Expr, Vec<Value>),
+}
+
+impl From<Error> for Stop<'_> {
+    fn from(error: Error) -> Self {
+        Self::Failed(error)
+    }
+}
+
+impl Expr {
+    /// The value for a row.
+    pub(crate) async fn eval(&self, row: &[Value], cx: &mut Context) -> Result<Value> {
+        if let Self::Column(slot, _) = self {
+            return Ok(row[*slot].clone());
+        }
+        let mut memo = Memo::new();
+        loop {
+            let result = Evaluator::new(row, &cx.types, Some(cx), &mut memo).value(self);
+            let (expr, values) = match result {
+                Ok(value) => return Ok(value),
+                Err(Stop::Failed(error)) => return Err(error),
+                Err(Stop::Needs(expr, values)) => (expr, values),
+            };
+            let value = Box::pin(wait_for(expr, values, cx)).await?;
+            memo.insert(address(expr), value);
+        }
+    }
+
+    /// Whether a condition holds for a row.
+    pub(crate) async fn is_true(&self, row: &[Value], cx: &mut Context) -> Result<bool> {
+        Ok(self.eval(row, cx).await?.as_bool() == Some(true))
+    }
+
+    /// The value of an expression without parameters, subqueries and session functions.
+    pub(crate) fn eval_pure(&self, row: &[Value], types: &types::Context) -> Result<Value> {
+        Evaluator::new(row, types, None, &mut Memo::new()).finish(self)
+    }
+
+    /// The value of an expression without subqueries and session functions.
+    pub(crate) fn eval_now(&self, row: &[Value], cx: &Context) -> Result<Value> {
+        Evaluator::new(row, &cx.types, Some(cx), &mut Memo::new()).finish(self)
+    }
+}
+
+async fn wait_for(expr: &Expr, values: Vec<Value>, cx: &mut Context) -> Result<Value> {
+    cx.checkpoint().await?;
+    match expr {
+        Expr::Apply(Op::Session(function, _), _) => cx.call(*function, &values).await,
+        Expr::Apply(op @ (Op::Subquery(query) | Op::SubqueryValues(query)), _) => {
+            subquery::run(op, query, values, cx).await
+        }
+        _ => Err(needs_session()),
+    }
+}
+
+fn needs_session() -> Error {
+    Error::internal("an expression that needs a session was evaluated without one")
+}
+
+/// Applies a binary operator.
+pub(super) fn test(op: &Op, a: &Value, b: &Value, types: &types::Context) -> Result<Value> {
+    match op {
+        Op::Call(callee) => callee.0.call(&[a.clone(), b.clone()], types),
+        Op::Compare(comparison, ty) if !a.is_null() && !b.is_null() => {
+            Ok(Value::Bool(comparison.holds(compare(*ty, a, b))))
+        }
+        _ => Ok(Value::Null),
+    }
+}
+
+/// The three-valued `AND` or `OR` of results, which it reads only as far as necessary.
+pub(super) fn combine<E>(
+    is_and: bool,
+    results: &mut dyn Iterator<Item = Result<Value, E>>,
+) -> Result<Value, E> {
+    let mut combined = Value::Bool(is_and);
+    for result in results {
+        match result?.as_bool() {
+            Some(value) if value != is_and => return Ok(Value::Bool(value)),
+            Some(_) => {}
+            None => combined = Value::Null,
+        }
+    }
+    Ok(combined)
+}
+
+struct Evaluator<'a> {
+    row: &'a [Value],
+    types: &'a types::Context,
+    session: Option<&'a Context>,
+    memo: &'a mut Memo,
+    held: Value,
+}
+
+impl<'a> Evaluator<'a> {
+    fn new(
+        row: &'a [Value],
+        types: &'a types::Context,
+        session: Option<&'a Context>,
+        memo: &'a mut Memo,
+    ) -> Self {
+        Self {
+            row,
+            types,
+            session,
+            memo,
+            held: Value::Null,
+        }
+    }
+
+    fn finish(&mut self, expr: &Expr) -> Result<Value> {
+        self.value(expr).map_err(|stop| match stop {
+            Stop::Failed(error) => error,
+            Stop::Needs(..) => needs_session(),
+        })
+    }
+
+    fn value<'e>(&mut self, expr: &'e Expr) -> Result<Value, Stop<'e>> {
+        let value = match expr {
+            Expr::Constant(value) => Some(value),
+            Expr::Column(slot, _) => self.row.get(*slot),
+            Expr::Parameter(number) => self.session.and_then(|cx| cx.parameters.get(*number)),
+            Expr::Outer(id) => self.session.and_then(scratch).and_then(|s| s.outer.get(id)),
+            Expr::Held => Some(&self.held),
+            Expr::Apply(op, operands) => return self.apply(expr, op, operands),
+        };
+        Ok(value.cloned().ok_or_else(needs_session)?)
+    }
+
+    fn values<'e>(&mut self, exprs: &'e [Expr]) -> Result<Vec<Value>, Stop<'e>> {
+        exprs.iter().map(|expr| self.value(expr)).collect()
+    }
+
+    fn apply<'e>(
+        &mut self,
+        expr: &'e Expr,
+        op: &'e Op,
+        operands: &'e [Expr],
+    ) -> Result<Value, Stop<'e>> {
+        match op {
+            Op::And | Op::Or => {
+                let mut results = operands.iter().map(|operand| self.value(operand));
+                combine(matches!(op, Op::And), &mut results)
+            }
+            Op::Case | Op::Coalesce | Op::Let => self.lazy(op, operands),
+            Op::Session(..) | Op::Subquery(_) | Op::SubqueryValues(_) => {
+                self.remembered(expr, op, operands)
+            }
+            Op::Call(callee) if callee.0.volatility == Volatility::Volatile => {
+                self.remembered(expr, op, operands)
+            }
+            _ => Ok(match operands {
+                [a] => compute(op, &[self.value(a)?], self.types)?,
+                [a, b] => compute(op, &[self.value(a)?, self.value(b)?], self.types)?,
+                _ => compute(op, &self.values(operands)?, self.types)?,
+            }),
+        }
+    }
+
+    fn lazy<'e>(&mut self, op: &Op, operands: &'e [Expr]) -> Result<Value, Stop<'e>> {
+        let (last, rest) = operands.split_last().expect("the binder gives operands");
+        match op {
+            Op::Let => {
+                let value = self.value(&rest[0])?;
+                let outer = std::mem::replace(&mut self.held, value);
+                let result = self.value(last);
+                self.held = outer;
+                return result;
+            }
+            Op::Case => {
+                for branch in rest.chunks_exact(2) {
+                    if self.value(&branch[0])?.as_bool() == Some(true) {
+                        return self.value(&branch[1]);
+                    }
+                }
+            }
+            _ => {
+                for operand in rest {
+                    let value = self.value(operand)?;
+                    if !value.is_null() {
+                        return Ok(value);
+                    }
+                }
+            }
+        }
+        self.value(last)
+    }
+
+    fn remembered<'e>(
+        &mut self,
+        expr: &'e Expr,
+        op: &Op,
+        operands: &'e [Expr],
+    ) -> Result<Value, Stop<'e>> {
+        if let Some(value) = self.memo.get(&address(expr)) {
+            return Ok(value.clone());
+        }
+        let values = self.values(operands)?;
+        match op {
+            Op::Call(callee) => {
+                let value = callee.0.call(&values, self.types)?;
+                self.memo.insert(address(expr), value.clone());
+                return Ok(value);
+            }
+            Op::Subquery(query) | Op::SubqueryValues(query) => {
+                let scratch = self.session.and_then(scratch);
+                if let Some(outcome) = scratch.and_then(|s| s.outcomes.get(&query.id)) {
+                    return Ok(outcome.answer(op, query, &values, self.types)?);
+                }
+            }
+            _ => {}
+        }
+        Err(Stop::Needs(expr, values))
+    }
+}
+
+/// Runs an operation that needs all its operands, and nothing of the session.
+fn compute(op: &Op, values: &[Value], types: &types::Context) -> Result<Value> {
+    Ok(match (op, values) {
+        (Op::Compare(..), [a, b]) => test(op, a, b, types)?,
+        (Op::Call(callee), _) => callee.0.call(values, types)?,
+        (Op::Cast(cast), [value]) => cast.apply(value.clone(), types)?,
+        (Op::Fit(ty, modifier, is_explicit), [value]) => {
+            fit(*ty, *modifier, value.clone(), *is_explicit)?
+        }
+        (Op::Not, [Value::Bool(value)]) => Value::Bool(!value),
+        (Op::IsNull, [value]) => Value::Bool(value.is_null()),
+        (Op::Distinct(equal), [a, b]) => Value::Bool(match (a.is_null(), b.is_null()) {
+            (false, false) => test(equal, a, b, types)?.as_bool() != Some(true),
+            (a, b) => a != b,
+        }),
+        (Op::Extreme(wanted, ty), _) => {
+            let present = values.iter().filter(|value| !value.is_null());
+            let best = present.reduce(|a, b| if compare(*ty, b, a) == *wanted { b } else { a });
+            best.cloned().unwrap_or_default()
+        }
+        (Op::Array, _) => Value::Array(values.into()),
+        (Op::Subscript, [Value::Array(elements), Value::Int(index)]) => {
+            let element = usize::try_from(index - 1)
+                .ok()
+                .and_then(|at| elements.get(at));
+            element.cloned().unwrap_or_default()
+        }
+        (Op::Slice, [Value::Array(elements), Value::Int(low), Value::Int(high)]) => {
+            let clamp = |at: i64| usize::try_from(at).unwrap_or(0).min(elements.len());
+            Value::Array(
+                elements
+                    .get(clamp(low - 1)..clamp(*high))
+                    .unwrap_or_default()
+                    .into(),
+            )
+        }
+        (Op::Quantified(op, is_all), [value, Value::Array(elements)]) => combine(
+            *is_all,
+            &mut elements.iter().map(|e| test(op, value, e, types)),
+        )?,
+        _ if values.iter().any(Value::is_null) => Value::Null,
+        _ => return Err(Error::internal("an operation has operands of wrong types")),
+    })
+}

@@ -1,0 +1,222 @@
+//! Nested loops and hash joins. Both keep the order of their outer rows.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+
+use flotilla_sql_types::Result;
+
+use super::scan::{decode, point_key};
+use super::{
+    BATCH_ROWS, Batch, ENTRY_BYTES, Input, Operator, Row, batch, encode, passes, size_of_row,
+    start, take,
+};
+use crate::query::plan::{self, Node};
+use crate::txn::{Context, Reservation};
+
+pub(super) struct NestedLoop {
+    plan: Arc<plan::NestedLoop>,
+    outer: Input,
+    /// The run for the current outer row, and that row if it is to be returned without a match.
+    inner: Option<(Box<dyn Operator>, Option<Row>)>,
+    /// The results of a batch of lookups.
+    joined: VecDeque<Row>,
+}
+
+impl NestedLoop {
+    pub(super) fn new(plan: &Arc<plan::NestedLoop>, seed: Row) -> Self {
+        let outer = Input::new(&plan.outer, seed);
+        Self {
+            plan: plan.clone(),
+            outer,
+            inner: None,
+            joined: VecDeque::new(),
+        }
+    }
+
+    /// Joins all waiting outer rows by the inner table's primary key, with one read.
+    async fn look_up(&mut self, scan: &plan::Scan, cx: &mut Context) -> Result<()> {
+        let mut keys = Vec::with_capacity(self.outer.rows.len());
+        for row in &self.outer.rows {
+            keys.push(point_key(scan, row, cx).await?);
+        }
+        let present: Vec<_> = keys.iter().flatten().cloned().collect();
+        let mut values = cx.get(&present).await?.into_iter();
+        for (outer, key) in std::mem::take(&mut self.outer.rows).into_iter().zip(keys) {
+            if let Some((key, bytes)) = key.and_then(|key| Some((key, values.next()??))) {
+                let mut row = outer.clone();
+                decode(scan, &key, &bytes, &mut row)?;
+                if passes(scan.filter.as_ref(), &row, cx).await? {
+                    self.joined.push_back(row);
+                    continue;
+                }
+            }
+            if self.plan.keeps_outer {
+                self.joined.push_back(outer);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Operator for NestedLoop {
+    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Batch<'a> {
+        Box::pin(async move {
+            if let Node::Scan(scan) = &self.plan.inner
+                && scan.access.is_point()
+            {
+                let scan = scan.clone();
+                while self.joined.is_empty() && self.outer.fill(cx, want).await? {
+                    self.look_up(&scan, cx).await?;
+                }
+                return Ok(take(&mut self.joined, want));
+            }
+            let mut rows = Vec::new();
+            while rows.len() < want {
+                let Some((inner, unmatched)) = &mut self.inner else {
+                    let Some(row) = self.outer.row(cx, want).await? else {
+                        break;
+                    };
+                    let unmatched = self.plan.keeps_outer.then(|| row.clone());
+                    self.inner = Some((start(&self.plan.inner, row), unmatched));
+                    continue;
+                };
+                if let Some(matches) = inner.next(cx, want - rows.len()).await? {
+                    *unmatched = None;
+                    rows.extend(matches);
+                } else {
+                    rows.extend(unmatched.take());
+                    self.inner = None;
+                }
+            }
+            Ok(batch(rows))
+        })
+    }
+}
+
+pub(super) struct HashJoin {
+    plan: Arc<plan::HashJoin>,
+    seed: Row,
+    outer: Input,
+    table: Option<Table>,
+    /// The current outer row, the next inner row to try, and whether the outer one had a match.
+    current: Option<(Row, Option<usize>, bool)>,
+    /// How many inner rows have been checked for a missing match, after the last outer row.
+    swept: usize,
+}
+
+struct Table {
+    entries: Vec<Entry>,
+    /// The first and the last entry with each key.
+    chains: HashMap<Vec<u8>, (usize, usize)>,
+    _memory: Reservation,
+}
+
+struct Entry {
+    /// The inner slots.
+    values: Row,
+    next: Option<usize>,
+    is_matched: bool,
+}
+
+impl HashJoin {
+    pub(super) fn new(plan: &Arc<plan::HashJoin>, seed: Row) -> Self {
+        let outer = Input::new(&plan.outer, seed.clone());
+        Self {
+            plan: plan.clone(),
+            seed,
+            outer,
+            table: None,
+            current: None,
+            swept: 0,
+        }
+    }
+}
+
+async fn build(plan: &plan::HashJoin, seed: Row, cx: &mut Context) -> Result<Table> {
+    let mut inner = Input::new(&plan.inner, seed);
+    let mut memory = cx.reservation();
+    let (mut entries, mut chains) = (Vec::<Entry>::new(), HashMap::new());
+    let mut key = Vec::new();
+    while let Some(mut row) = inner.row(cx, BATCH_ROWS).await? {
+        let has_null = encode(&plan.inner_keys, &row, cx, &mut key).await?;
+        let values: Row = row.drain(plan.inner_slots.clone()).collect();
+        memory.grow(size_of_row(&values) + key.len() + ENTRY_BYTES)?;
+        let position = entries.len();
+        entries.push(Entry {
+            values,
+            next: None,
+            is_matched: false,
+        });
+        if let Some((_, last)) = chains.get_mut(&key) {
+            entries[std::mem::replace::<usize>(last, position)].next = Some(position);
+        } else if !has_null {
+            chains.insert(key.clone(), (position, position));
+        }
+    }
+    Ok(Table {
+        entries,
+        chains,
+        _memory: memory,
+    })
+}
+
+impl Operator for HashJoin {
+    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Batch<'a> {
+        Box::pin(async move {
+            let plan = &*self.plan;
+            if self.table.is_none() && !plan.keeps_inner && !self.outer.fill(cx, want).await? {
+                return Ok(None);
+            }
+            let table = match &mut self.table {
+                Some(table) => table,
+                none => none.insert(build(plan, self.seed.clone(), cx).await?),
+            };
+            let (mut rows, mut key) = (Vec::new(), Vec::new());
+            let mut tried = 0;
+            while rows.len() < want {
+                match &mut self.current {
+                    None => {
+                        let Some(row) = self.outer.row(cx, want).await? else {
+                            break;
+                        };
+                        encode(&plan.outer_keys, &row, cx, &mut key).await?;
+                        let first = table.chains.get(&key).map(|chain| chain.0);
+                        self.current = Some((row, first, false));
+                    }
+                    Some((row, None, is_matched)) => {
+                        if plan.keeps_outer && !*is_matched {
+                            row[plan.inner_slots.clone()].fill(Default::default());
+                            rows.push(std::mem::take(row));
+                        }
+                        self.current = None;
+                    }
+                    Some((row, next @ Some(_), is_matched)) => {
+                        if tried % BATCH_ROWS == 0 {
+                            cx.checkpoint().await?;
+                        }
+                        tried += 1;
+                        let entry = &mut table.entries[next.unwrap_or_default()];
+                        *next = entry.next;
+                        row[plan.inner_slots.clone()].clone_from_slice(&entry.values);
+                        if passes(plan.condition.as_ref(), row, cx).await? {
+                            (*is_matched, entry.is_matched) = (true, true);
+                            rows.push(row.clone());
+                        }
+                    }
+                }
+            }
+            while plan.keeps_inner
+                && rows.len() < want
+                && let Some(entry) = table.entries.get(self.swept)
+            {
+                self.swept += 1;
+                if !entry.is_matched {
+                    let mut row = self.seed.clone();
+                    row[plan.inner_slots.clone()].clone_from_slice(&entry.values);
+                    rows.push(row);
+                }
+            }
+            Ok(batch(rows))
+        })
+    }
+}

@@ -1,0 +1,215 @@
+//! The executor: operators that pull batches of rows from each other.
+//!
+//! A caller says how many rows it wants, and an operator does no work with effects for more than
+//! that. So `LIMIT 1` locks one row, calls `pg_try_advisory_lock` until it has one, and reads a
+//! small page.
+
+mod aggregate;
+mod eval;
+mod joins;
+mod lock;
+mod rows;
+mod scan;
+mod sets;
+mod sources;
+mod subquery;
+
+use std::collections::{BTreeMap, VecDeque};
+
+use flotilla_sql_store::Pending;
+use flotilla_sql_types::{Result, Value, key};
+
+use super::plan::{Expr, Key, Node, Plan};
+use crate::txn::Context;
+
+/// The most rows of a batch.
+const BATCH_ROWS: usize = 256;
+/// The memory that an entry of a hash table or a list takes besides its content.
+const ENTRY_BYTES: usize = 48;
+
+type Row = Vec<Value>;
+type Batch<'a> = Pending<'a, Result<Option<Vec<Row>>>>;
+
+trait Operator: Send + Sync {
+    /// From 1 to `want` rows, or `None` at the end and ever after.
+    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Batch<'a>;
+
+    /// Promises, before the first call of `next`, that no more than this many rows will be read.
+    fn limit(&mut self, _rows: usize) {}
+}
+
+fn start(node: &Node, seed: Row) -> Box<dyn Operator> {
+    match node {
+        Node::Project(plan) => Box::new(rows::Project::new(plan)),
+        Node::Values(plan) => Box::new(sources::Values::new(plan)),
+        Node::Function(plan) => Box::new(sources::Function::new(plan)),
+        Node::Common(plan) => Box::new(sets::Shared::common(plan)),
+        Node::WorkTable(id) => Box::new(sets::Shared::work_table(*id)),
+        Node::With(plan) => Box::new(sets::With::new(plan)),
+        Node::SetOperation(plan) => Box::new(sets::SetOperation::new(plan)),
+        Node::Recursive(plan) => Box::new(sets::Recursive::new(plan)),
+        Node::Append(inputs) => Box::new(sets::Append::new(inputs, seed)),
+        Node::Seed => Box::new(sources::Seed(Some(seed))),
+        Node::Scan(plan) => Box::new(scan::Scan::new(plan, seed)),
+        Node::Source(plan) => Box::new(sources::Source::new(plan, seed)),
+        Node::Filter(plan) => Box::new(rows::Filter::new(plan, seed)),
+        Node::Compute(plan) => Box::new(rows::Compute::new(plan, seed)),
+        Node::ProjectSet(plan) => Box::new(sources::ProjectSet::new(plan, seed)),
+        Node::NestedLoop(plan) => Box::new(joins::NestedLoop::new(plan, seed)),
+        Node::HashJoin(plan) => Box::new(joins::HashJoin::new(plan, seed)),
+        Node::Aggregate(plan) => Box::new(aggregate::Aggregate::new(plan, seed)),
+        Node::Sort(plan) => Box::new(rows::Sort::new(plan, seed)),
+        Node::Unique(plan) => Box::new(rows::Unique::new(plan, seed)),
+        Node::Lock(plan) => Box::new(lock::Lock::new(plan, seed)),
+        Node::Limit(plan) => Box::new(rows::Limit::new(plan, seed)),
+    }
+}
+
+/// One run of a plan.
+pub(crate) struct Cursor(State);
+
+enum State {
+    New(Node),
+    Running(Box<dyn Operator>),
+    Done,
+}
+
+impl Plan {
+    pub(crate) fn start(&self) -> Cursor {
+        Cursor(State::New(self.root.clone()))
+    }
+}
+
+impl Cursor {
+    /// The next rows, or `None` at the end. A batch is never empty.
+    pub(crate) async fn next(&mut self, cx: &mut Context) -> Result<Option<Vec<Row>>> {
+        self.next_at_most(cx, BATCH_ROWS).await
+    }
+
+    /// Like [`Self::next`], but it computes no more than `rows` rows, and at least one.
+    pub(crate) async fn next_at_most(
+        &mut self,
+        cx: &mut Context,
+        rows: usize,
+    ) -> Result<Option<Vec<Row>>> {
+        if let State::New(root) = &self.0 {
+            if let Node::Project(project) = root
+                && let Node::Scan(scan) = &project.input
+                && scan.access.is_point()
+            {
+                let row = scan::read_point(scan, vec![Value::Null; project.width], cx).await?;
+                let rows = match row {
+                    Some(row) => Some(vec![eval_all(&project.outputs, &row, cx).await?]),
+                    None => None,
+                };
+                self.0 = State::Done;
+                return Ok(rows);
+            }
+            self.0 = State::Running(start(root, Vec::new()));
+        }
+        match &mut self.0 {
+            State::Running(operator) => operator.next(cx, rows.clamp(1, BATCH_ROWS)).await,
+            _ => Ok(None),
+        }
+    }
+}
+
+/// What the operators and expressions of one run of a statement share, each by an id of the binder.
+#[derive(Default)]
+struct Scratch {
+    outer: BTreeMap<usize, Value>,
+    outcomes: BTreeMap<usize, subquery::Outcome>,
+    tables: BTreeMap<usize, sets::Table>,
+}
+
+fn scratch(cx: &Context) -> Option<&Scratch> {
+    cx.scratch.as_ref()?.downcast_ref()
+}
+
+fn scratch_mut(cx: &mut Context) -> &mut Scratch {
+    let any = cx
+        .scratch
+        .get_or_insert_with(|| Box::new(Scratch::default()));
+    any.downcast_mut()
+        .expect("only the executor fills the scratch slot")
+}
+
+async fn eval_all(exprs: &[Expr], row: &[Value], cx: &mut Context) -> Result<Row> {
+    let mut values = Vec::with_capacity(exprs.len());
+    for expr in exprs {
+        values.push(expr.eval(row, cx).await?);
+    }
+    Ok(values)
+}
+
+async fn passes(condition: Option<&Expr>, row: &[Value], cx: &mut Context) -> Result<bool> {
+    match condition {
+        Some(condition) => condition.is_true(row, cx).await,
+        None => Ok(true),
+    }
+}
+
+/// Replaces `bytes` by the encoded keys of a row, and returns whether one of them is null.
+async fn encode(
+    keys: &[Key],
+    row: &[Value],
+    cx: &mut Context,
+    bytes: &mut Vec<u8>,
+) -> Result<bool> {
+    bytes.clear();
+    let mut has_null = false;
+    for key in keys {
+        let value = key.expr.eval(row, cx).await?;
+        has_null |= value.is_null();
+        key::write(key.ty, &value, key.order, bytes);
+    }
+    Ok(has_null)
+}
+
+fn size_of_row(row: &[Value]) -> usize {
+    size_of::<Row>() + row.iter().map(Value::memory_size).sum::<usize>()
+}
+
+/// The rows as a result of [`Operator::next`].
+fn batch(rows: Vec<Row>) -> Option<Vec<Row>> {
+    (!rows.is_empty()).then_some(rows)
+}
+
+/// The first rows of a queue as a result of [`Operator::next`].
+fn take(rows: &mut VecDeque<Row>, want: usize) -> Option<Vec<Row>> {
+    batch(rows.drain(..want.min(rows.len())).collect())
+}
+
+/// The input of an operator that reads row by row.
+struct Input {
+    operator: Box<dyn Operator>,
+    rows: VecDeque<Row>,
+    /// The size of the previous request. Requests double, in case most rows are rejected.
+    last_want: usize,
+}
+
+impl Input {
+    fn new(node: &Node, seed: Row) -> Self {
+        Self {
+            operator: start(node, seed),
+            rows: VecDeque::new(),
+            last_want: 0,
+        }
+    }
+
+    /// Reads a batch unless rows are waiting, and returns whether there are any.
+    async fn fill(&mut self, cx: &mut Context, want: usize) -> Result<bool> {
+        if self.rows.is_empty() {
+            cx.checkpoint().await?;
+            self.last_want = want.max(self.last_want * 2).min(BATCH_ROWS);
+            let rows = self.operator.next(cx, self.last_want).await?;
+            self.rows = rows.unwrap_or_default().into();
+        }
+        Ok(!self.rows.is_empty())
+    }
+
+    async fn row(&mut self, cx: &mut Context, want: usize) -> Result<Option<Row>> {
+        self.fill(cx, want).await?;
+        Ok(self.rows.pop_front())
+    }
+}

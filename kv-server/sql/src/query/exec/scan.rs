@@ -1,0 +1,320 @@
+//! Reads the rows of a table, directly or through an index.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use flotilla_sql_store::{Direction, KEY_BYTES_MAX, Span};
+use flotilla_sql_types::{Error, Result, Value, code, key, row};
+
+use super::{BATCH_ROWS, Batch, ENTRY_BYTES, Operator, Row, batch, passes};
+use crate::query::plan::{self, Probe};
+use crate::schema::{Index, Part};
+use crate::txn::{Context, Reservation};
+
+/// The most keys of one page.
+const PAGE_KEYS_MAX: usize = 2048;
+/// The first page of a scan that filters its rows has at least this many keys.
+const FILTERED_PAGE_KEYS_MIN: usize = 16;
+
+pub(super) struct Scan {
+    plan: Arc<plan::Scan>,
+    seed: Row,
+    /// What is left to read, once the scan has started.
+    work: Option<Work>,
+    /// Keys and rows that have been read, but not decoded.
+    pairs: std::vec::IntoIter<(Bytes, Bytes)>,
+    page_keys: usize,
+}
+
+struct Work {
+    /// The encoded values of the first parts, in the order of the scan.
+    prefixes: VecDeque<Vec<u8>>,
+    /// What a prefix is extended by to form the start and the end of its span, each with whether
+    /// the bound lies after all keys that begin so.
+    bounds: [(Vec<u8>, bool); 2],
+    /// The rest of the current prefix.
+    span: Option<Span>,
+    _memory: Option<Reservation>,
+}
+
+impl Scan {
+    pub(super) fn new(plan: &Arc<plan::Scan>, seed: Row) -> Self {
+        let pairs = Vec::new().into_iter();
+        Self {
+            plan: plan.clone(),
+            seed,
+            work: None,
+            pairs,
+            page_keys: 0,
+        }
+    }
+
+    /// Reads a page, which may be empty. Returns false at the end.
+    async fn read(&mut self, cx: &mut Context, want: usize) -> Result<bool> {
+        let plan = &*self.plan;
+        let work = match &mut self.work {
+            Some(work) => work,
+            none => none.insert(Work::new(plan, &self.seed, cx).await?),
+        };
+        if work.span.is_none() && work.prefixes.is_empty() {
+            return Ok(false);
+        }
+        cx.checkpoint().await?;
+        let least = if plan.filter.is_some() {
+            FILTERED_PAGE_KEYS_MIN
+        } else {
+            1
+        };
+        let most = if plan.access.index.is_some() {
+            BATCH_ROWS
+        } else {
+            PAGE_KEYS_MAX
+        };
+        self.page_keys = want.max(least).max(self.page_keys * 2).min(most);
+        let mut pairs = if plan.access.is_unique {
+            let count = self.page_keys.min(BATCH_ROWS).min(work.prefixes.len());
+            let keys: Vec<Bytes> = work.prefixes.drain(..count).map(Bytes::from).collect();
+            let values = cx.get(&keys).await?;
+            let found = keys.into_iter().zip(values);
+            found
+                .filter_map(|(key, value)| Some((key, value?)))
+                .collect()
+        } else {
+            let Some(span) = work.next_span() else {
+                return Ok(false);
+            };
+            let page = cx.scan(span, plan.access.direction, self.page_keys).await?;
+            work.span = page.rest;
+            page.pairs
+        };
+        if plan.access.index.is_some() {
+            pairs = rows_of_entries(plan, &pairs, cx).await?;
+        }
+        self.pairs = pairs.into_iter();
+        Ok(true)
+    }
+}
+
+impl Operator for Scan {
+    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Batch<'a> {
+        Box::pin(async move {
+            let mut rows = Vec::new();
+            // A rejected row is overwritten by the next one.
+            let mut spare = None;
+            while rows.len() < want {
+                let Some((key, bytes)) = self.pairs.next() else {
+                    if rows.is_empty() && self.read(cx, want).await? {
+                        continue;
+                    }
+                    break;
+                };
+                let mut row = spare.take().unwrap_or_else(|| self.seed.clone());
+                decode(&self.plan, &key, &bytes, &mut row)?;
+                if passes(self.plan.filter.as_ref(), &row, cx).await? {
+                    rows.push(row);
+                } else {
+                    spare = Some(row);
+                }
+            }
+            Ok(batch(rows))
+        })
+    }
+}
+
+impl Work {
+    async fn new(plan: &plan::Scan, seed: &[Value], cx: &mut Context) -> Result<Self> {
+        let access = &plan.access;
+        let storage = plan
+            .index()
+            .map_or(plan.table.storage, |index| index.storage);
+        let parts = plan.index().map_or(&[][..], |index| &index.parts);
+        let mut prefixes = vec![storage.to_be_bytes().to_vec()];
+        let mut memory = None;
+        for (probe, part) in access.equal.iter().zip(parts) {
+            let value = match probe {
+                Probe::Null => Value::Null,
+                Probe::Value(expr) | Probe::AnyOf(expr) => expr.eval(seed, cx).await?,
+            };
+            if let Probe::AnyOf(_) = probe {
+                let memory = memory.get_or_insert_with(|| cx.reservation());
+                prefixes = extend_by_each(&prefixes, part, &value, memory)?;
+            } else if value.is_null() && matches!(probe, Probe::Value(_)) {
+                prefixes.clear();
+            } else {
+                let suffix = encoded(part, &value);
+                prefixes.retain(|prefix| prefix.len() + suffix.len() <= KEY_BYTES_MAX);
+                if let Some(memory) = &mut memory {
+                    memory.grow(prefixes.len() * suffix.len())?;
+                }
+                prefixes
+                    .iter_mut()
+                    .for_each(|prefix| prefix.extend(&suffix));
+            }
+        }
+        if access.direction == Direction::Backward {
+            prefixes.reverse();
+        }
+        let mut bounds = [(Vec::new(), false), (Vec::new(), true)];
+        if let (Some(range), Some(part)) = (&access.range, parts.get(access.equal.len())) {
+            if part.order.is_nullable {
+                let is_first = part.order.nulls_first;
+                bounds[usize::from(!is_first)] = (encoded(part, &Value::Null), is_first);
+            }
+            for (bound, is_upper) in range.iter().zip([false, true]) {
+                let Some((expr, is_inclusive)) = bound else {
+                    continue;
+                };
+                let value = expr.eval(seed, cx).await?;
+                let is_end = is_upper != part.order.is_descending;
+                if value.is_null() {
+                    prefixes.clear();
+                } else {
+                    bounds[usize::from(is_end)] = (encoded(part, &value), is_end == *is_inclusive);
+                }
+            }
+        }
+        Ok(Self {
+            prefixes: prefixes.into(),
+            bounds,
+            span: None,
+            _memory: memory,
+        })
+    }
+
+    fn next_span(&mut self) -> Option<Span> {
+        if let Some(span) = self.span.take() {
+            return Some(span);
+        }
+        let prefix = self.prefixes.pop_front()?;
+        let bound = |(suffix, is_after): &(Vec<u8>, bool), is_end| {
+            let mut key = [&prefix[..], suffix].concat();
+            // A shortened bound widens the span, and the filter tests the exact one.
+            let is_after = if key.len() > KEY_BYTES_MAX {
+                is_end
+            } else {
+                *is_after
+            };
+            key.truncate(KEY_BYTES_MAX);
+            if is_after {
+                while key.pop_if(|byte| *byte == u8::MAX).is_some() {}
+                if let Some(last) = key.last_mut() {
+                    *last += 1;
+                }
+            }
+            Bytes::from(key)
+        };
+        Some(Span {
+            start: bound(&self.bounds[0], false),
+            end: bound(&self.bounds[1], true),
+        })
+    }
+}
+
+fn encoded(part: &Part, value: &Value) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    key::write(part.ty, value, part.order, &mut bytes);
+    bytes
+}
+
+/// Each prefix followed by each element of an array, sorted and without duplicates.
+fn extend_by_each(
+    prefixes: &[Vec<u8>],
+    part: &Part,
+    array: &Value,
+    memory: &mut Reservation,
+) -> Result<Vec<Vec<u8>>> {
+    let mut extended = Vec::new();
+    for value in array
+        .as_array()
+        .unwrap_or_default()
+        .iter()
+        .filter(|v| !v.is_null())
+    {
+        for prefix in prefixes {
+            let mut key = prefix.clone();
+            key::write(part.ty, value, part.order, &mut key);
+            if key.len() <= KEY_BYTES_MAX {
+                memory.grow(key.len() + ENTRY_BYTES)?;
+                extended.push(key);
+            }
+        }
+    }
+    extended.sort_unstable();
+    extended.dedup();
+    Ok(extended)
+}
+
+async fn rows_of_entries(
+    plan: &plan::Scan,
+    entries: &[(Bytes, Bytes)],
+    cx: &mut Context,
+) -> Result<Vec<(Bytes, Bytes)>> {
+    let table = &plan.table;
+    let keys = entries
+        .iter()
+        .map(|(key, value)| table.row_key_of_entry(key, value));
+    let keys = keys.collect::<Result<Vec<_>>>()?;
+    let values = cx.get(&keys).await?;
+    let pairs = keys
+        .into_iter()
+        .zip(values)
+        .map(|(key, value)| Some((key, value?)));
+    pairs.collect::<Option<_>>().ok_or_else(|| {
+        let name = plan.index().map_or("", |index| &index.name);
+        let message = format!("index \"{name}\" has an entry for a row that does not exist");
+        Error::new(code::INDEX_CORRUPTED, message)
+    })
+}
+
+/// Fills the slots of a table from a stored row.
+pub(super) fn decode(plan: &plan::Scan, key: &[u8], bytes: &[u8], row: &mut [Value]) -> Result<()> {
+    if !plan.columns.is_empty() {
+        let stored = row::Row::new(bytes)?;
+        for &position in &plan.columns {
+            row[plan.base + position] = plan.table.read_column(&stored, position)?;
+        }
+    }
+    if plan.needs_key {
+        row[plan.base + plan.table.columns.len()] = Value::bytes(key);
+    }
+    Ok(())
+}
+
+/// The key that a scan of one row reads; `None` if no row can have it.
+pub(super) async fn point_key(
+    plan: &plan::Scan,
+    seed: &[Value],
+    cx: &mut Context,
+) -> Result<Option<Bytes>> {
+    let mut key = Vec::with_capacity(32);
+    key.extend(plan.table.storage.to_be_bytes());
+    let parts = plan.index().map_or(&[][..], |index: &Index| &index.parts);
+    for (probe, part) in plan.access.equal.iter().zip(parts) {
+        let value = match probe {
+            Probe::Value(expr) => expr.eval(seed, cx).await?,
+            _ => Value::Null,
+        };
+        if value.is_null() {
+            return Ok(None);
+        }
+        key::write(part.ty, &value, part.order, &mut key);
+    }
+    Ok((key.len() <= KEY_BYTES_MAX).then(|| key.into()))
+}
+
+/// Runs a scan of one row without an operator.
+pub(super) async fn read_point(
+    plan: &plan::Scan,
+    mut row: Row,
+    cx: &mut Context,
+) -> Result<Option<Row>> {
+    let Some(key) = point_key(plan, &row, cx).await? else {
+        return Ok(None);
+    };
+    let Some(bytes) = cx.get(std::slice::from_ref(&key)).await?.pop().flatten() else {
+        return Ok(None);
+    };
+    decode(plan, &key, &bytes, &mut row)?;
+    Ok(passes(plan.filter.as_ref(), &row, cx).await?.then_some(row))
+}

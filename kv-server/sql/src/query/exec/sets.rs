@@ -1,0 +1,284 @@
+//! Set operations and common table expressions.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use flotilla_sql_syntax::ast::SetOperator;
+use flotilla_sql_types::key::{self, Order};
+use flotilla_sql_types::{Result, Type, Value};
+
+use super::rows::Seen;
+use super::{
+    BATCH_ROWS, Batch, ENTRY_BYTES, Input, Operator, Row, batch, scratch_mut, size_of_row, start,
+};
+use crate::query::plan::{self, Node};
+use crate::txn::{Context, Reservation};
+
+fn row_key(types: &[Type], row: &[Value]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    for (ty, value) in types.iter().zip(row) {
+        key::write(*ty, value, Order::ASCENDING, &mut bytes);
+    }
+    bytes
+}
+
+pub(super) struct Append {
+    inputs: Arc<[Node]>,
+    seed: Row,
+    position: usize,
+    current: Option<Box<dyn Operator>>,
+}
+
+impl Append {
+    pub(super) fn new(inputs: &Arc<[Node]>, seed: Row) -> Self {
+        Self {
+            inputs: inputs.clone(),
+            seed,
+            position: 0,
+            current: None,
+        }
+    }
+}
+
+impl Operator for Append {
+    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Batch<'a> {
+        Box::pin(async move {
+            while let Some(node) = self.inputs.get(self.position) {
+                let current = self
+                    .current
+                    .get_or_insert_with(|| start(node, self.seed.clone()));
+                if let Some(rows) = current.next(cx, want).await? {
+                    return Ok(Some(rows));
+                }
+                (self.position, self.current) = (self.position + 1, None);
+            }
+            Ok(None)
+        })
+    }
+}
+
+/// The number of times that each row occurs.
+type Counts = (HashMap<Vec<u8>, usize>, Reservation);
+
+pub(super) struct SetOperation {
+    plan: Arc<plan::SetOperation>,
+    input: Input,
+    right: Option<Counts>,
+    seen: Seen,
+}
+
+impl SetOperation {
+    pub(super) fn new(plan: &Arc<plan::SetOperation>) -> Self {
+        let input = match plan.operator {
+            SetOperator::Union => Node::Append([plan.left.clone(), plan.right.clone()].into()),
+            _ => plan.left.clone(),
+        };
+        let input = Input::new(&input, Vec::new());
+        Self {
+            plan: plan.clone(),
+            input,
+            right: None,
+            seen: Seen::default(),
+        }
+    }
+}
+
+async fn count_right(plan: &plan::SetOperation, cx: &mut Context) -> Result<Counts> {
+    let (mut counts, mut memory) = (HashMap::new(), cx.reservation());
+    if plan.operator != SetOperator::Union {
+        let mut right = Input::new(&plan.right, Vec::new());
+        while let Some(row) = right.row(cx, BATCH_ROWS).await? {
+            let key = row_key(&plan.types, &row);
+            let size = key.len() + ENTRY_BYTES;
+            let count = counts.entry(key).or_insert(0);
+            memory.grow(if *count == 0 { size } else { 0 })?;
+            *count += 1;
+        }
+    }
+    Ok((counts, memory))
+}
+
+impl Operator for SetOperation {
+    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Batch<'a> {
+        Box::pin(async move {
+            let plan = &*self.plan;
+            let (counts, _) = match &mut self.right {
+                Some(right) => right,
+                none => none.insert(count_right(plan, cx).await?),
+            };
+            let mut rows = Vec::new();
+            while rows.len() < want
+                && let Some(row) = self.input.row(cx, want).await?
+            {
+                let key = row_key(&plan.types, &row);
+                let count = counts.get_mut(&key).filter(|count| **count > 0);
+                let is_wanted = count.is_some() == (plan.operator == SetOperator::Intersect);
+                if let Some(count) = count.filter(|_| plan.is_all) {
+                    *count -= 1;
+                }
+                if is_wanted && (plan.is_all || self.seen.insert(&key, cx)?) {
+                    rows.push(row);
+                }
+            }
+            Ok(batch(rows))
+        })
+    }
+}
+
+/// The rows that a common table expression, or a step of a recursive one, has returned so far.
+pub(super) struct Table {
+    rows: Vec<Row>,
+    /// The producer of further rows.
+    source: Option<Box<dyn Operator>>,
+    memory: Reservation,
+}
+
+impl Table {
+    fn new(source: Option<Box<dyn Operator>>, cx: &Context) -> Self {
+        Self {
+            rows: Vec::new(),
+            source,
+            memory: cx.reservation(),
+        }
+    }
+
+    fn extend(&mut self, rows: &[Row]) -> Result<()> {
+        self.memory
+            .grow(rows.iter().map(|row| size_of_row(row)).sum())?;
+        self.rows.extend_from_slice(rows);
+        Ok(())
+    }
+}
+
+/// A reader of a [`Table`].
+pub(super) struct Shared {
+    id: usize,
+    /// The plan that fills the table, unless it is a work table.
+    common: Option<Arc<plan::Common>>,
+    done: usize,
+}
+
+impl Shared {
+    pub(super) fn common(plan: &Arc<plan::Common>) -> Self {
+        Self {
+            id: plan.id,
+            common: Some(plan.clone()),
+            done: 0,
+        }
+    }
+
+    pub(super) fn work_table(id: usize) -> Self {
+        Self {
+            id,
+            common: None,
+            done: 0,
+        }
+    }
+}
+
+impl Operator for Shared {
+    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Batch<'a> {
+        Box::pin(async move {
+            cx.checkpoint().await?;
+            // The table leaves the context while its source runs, which cannot refer to it.
+            let mut table = match scratch_mut(cx).tables.remove(&self.id) {
+                Some(table) => table,
+                None => Table::new(self.common.as_ref().map(|c| start(&c.node, Vec::new())), cx),
+            };
+            if let Some(source) = table
+                .source
+                .as_mut()
+                .filter(|_| self.done == table.rows.len())
+            {
+                match source.next(cx, want).await? {
+                    Some(rows) => table.extend(&rows)?,
+                    None => table.source = None,
+                }
+            }
+            let rows: Vec<Row> = table
+                .rows
+                .iter()
+                .skip(self.done)
+                .take(want)
+                .cloned()
+                .collect();
+            self.done += rows.len();
+            scratch_mut(cx).tables.insert(self.id, table);
+            Ok(batch(rows))
+        })
+    }
+}
+
+pub(super) struct With {
+    /// Present until the first row is requested.
+    plan: Option<Arc<(Vec<usize>, Node)>>,
+    input: Box<dyn Operator>,
+}
+
+impl With {
+    pub(super) fn new(plan: &Arc<(Vec<usize>, Node)>) -> Self {
+        Self {
+            plan: Some(plan.clone()),
+            input: start(&plan.1, Vec::new()),
+        }
+    }
+}
+
+impl Operator for With {
+    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Batch<'a> {
+        for id in self.plan.take().iter().flat_map(|plan| &plan.0) {
+            scratch_mut(cx).tables.remove(id);
+        }
+        self.input.next(cx, want)
+    }
+}
+
+pub(super) struct Recursive {
+    plan: Arc<plan::Recursive>,
+    step: Box<dyn Operator>,
+    /// The rows that the current step has returned, if any.
+    produced: Option<Table>,
+    seen: Seen,
+}
+
+impl Recursive {
+    pub(super) fn new(plan: &Arc<plan::Recursive>) -> Self {
+        let step = start(&plan.first, Vec::new());
+        Self {
+            plan: plan.clone(),
+            step,
+            produced: None,
+            seen: Seen::default(),
+        }
+    }
+}
+
+impl Operator for Recursive {
+    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Batch<'a> {
+        Box::pin(async move {
+            loop {
+                let Some(found) = self.step.next(cx, want).await? else {
+                    let Some(table) = self.produced.take() else {
+                        return Ok(None);
+                    };
+                    scratch_mut(cx).tables.insert(self.plan.id, table);
+                    self.step = start(&self.plan.step, Vec::new());
+                    continue;
+                };
+                let mut rows = Vec::with_capacity(found.len());
+                for row in found {
+                    match &self.plan.distinct {
+                        Some(types) if !self.seen.insert(&row_key(types, &row), cx)? => {}
+                        _ => rows.push(row),
+                    }
+                }
+                if !rows.is_empty() {
+                    self.produced
+                        .get_or_insert_with(|| Table::new(None, cx))
+                        .extend(&rows)?;
+                    return Ok(Some(rows));
+                }
+            }
+        })
+    }
+}

@@ -1,0 +1,180 @@
+//! Operators that produce rows without a table: `VALUES`, functions, and subqueries in `FROM`.
+
+use std::sync::Arc;
+
+use flotilla_sql_types::{Result, Value};
+
+use super::{Batch, Input, Operator, Row, batch, eval_all, scratch_mut, start};
+use crate::query::plan::{self, Expr, Node, SetCall};
+use crate::txn::Context;
+
+type Rows = Box<dyn Iterator<Item = Result<Row>> + Send + Sync>;
+
+pub(super) struct Seed(pub(super) Option<Row>);
+
+impl Operator for Seed {
+    fn next<'a>(&'a mut self, _: &'a mut Context, _: usize) -> Batch<'a> {
+        Box::pin(std::future::ready(Ok(self.0.take().map(|row| vec![row]))))
+    }
+}
+
+pub(super) struct Values {
+    plan: Arc<[Vec<Expr>]>,
+    done: usize,
+}
+
+impl Values {
+    pub(super) fn new(plan: &Arc<[Vec<Expr>]>) -> Self {
+        Self {
+            plan: plan.clone(),
+            done: 0,
+        }
+    }
+}
+
+impl Operator for Values {
+    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Batch<'a> {
+        Box::pin(async move {
+            let mut rows = Vec::new();
+            for exprs in self.plan[self.done..].iter().take(want) {
+                rows.push(eval_all(exprs, &[], cx).await?);
+            }
+            self.done += rows.len();
+            Ok(batch(rows))
+        })
+    }
+}
+
+async fn call(call: &SetCall, row: &[Value], cx: &mut Context) -> Result<Rows> {
+    let values = eval_all(&call.arguments, row, cx).await?;
+    if let Some(function) = &call.function {
+        return function.call(&values, &cx.types);
+    }
+    let ranges = match values.first().and_then(Value::as_str) {
+        Some(table) => cx.table_ranges(table).await?,
+        None => Vec::new(),
+    };
+    Ok(Box::new(ranges.into_iter().map(Ok)))
+}
+
+pub(super) struct Function {
+    plan: Arc<SetCall>,
+    rows: Option<Rows>,
+}
+
+impl Function {
+    pub(super) fn new(plan: &Arc<SetCall>) -> Self {
+        Self {
+            plan: plan.clone(),
+            rows: None,
+        }
+    }
+}
+
+impl Operator for Function {
+    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Batch<'a> {
+        Box::pin(async move {
+            cx.checkpoint().await?;
+            let rows = match &mut self.rows {
+                Some(rows) => rows,
+                none => none.insert(Box::new(call(&self.plan, &[], cx).await?.fuse())),
+            };
+            rows.take(want).collect::<Result<_>>().map(batch)
+        })
+    }
+}
+
+pub(super) struct Source {
+    plan: Arc<plan::Source>,
+    seed: Row,
+    input: Box<dyn Operator>,
+    /// The number of rows returned; `None` before the captured values are set.
+    count: Option<i64>,
+}
+
+impl Source {
+    pub(super) fn new(plan: &Arc<plan::Source>, seed: Row) -> Self {
+        Self {
+            plan: plan.clone(),
+            seed,
+            input: start(&plan.input, Vec::new()),
+            count: None,
+        }
+    }
+}
+
+impl Operator for Source {
+    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Batch<'a> {
+        Box::pin(async move {
+            if self.count.is_none() {
+                for (id, expr) in &self.plan.captures {
+                    let value = expr.eval(&self.seed, cx).await?;
+                    scratch_mut(cx).outer.insert(*id, value);
+                }
+            }
+            let count = self.count.get_or_insert(0);
+            let mut rows = self.input.next(cx, want).await?;
+            for row in rows.iter_mut().flatten() {
+                let mut values = std::mem::replace(row, self.seed.clone());
+                row[self.plan.base..][..values.len()].swap_with_slice(&mut values);
+                *count += 1;
+                if let Some(slot) = self.plan.ordinality {
+                    row[slot] = Value::Int(*count);
+                }
+            }
+            Ok(rows)
+        })
+    }
+}
+
+type ProjectSetPlan = Arc<(Node, Vec<(usize, SetCall)>)>;
+
+pub(super) struct ProjectSet {
+    plan: ProjectSetPlan,
+    input: Input,
+    current: Option<(Row, Vec<std::iter::Fuse<Rows>>)>,
+}
+
+impl ProjectSet {
+    pub(super) fn new(plan: &ProjectSetPlan, seed: Row) -> Self {
+        Self {
+            plan: plan.clone(),
+            input: Input::new(&plan.0, seed),
+            current: None,
+        }
+    }
+}
+
+impl Operator for ProjectSet {
+    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Batch<'a> {
+        Box::pin(async move {
+            cx.checkpoint().await?;
+            let mut rows = Vec::new();
+            while rows.len() < want {
+                let Some((row, sets)) = &mut self.current else {
+                    let Some(row) = self.input.row(cx, want).await? else {
+                        break;
+                    };
+                    let mut sets = Vec::new();
+                    for (_, set) in &self.plan.1 {
+                        sets.push(call(set, &row, cx).await?.fuse());
+                    }
+                    self.current = Some((row, sets));
+                    continue;
+                };
+                let mut has_any = false;
+                for ((slot, _), set) in self.plan.1.iter().zip(sets) {
+                    let value = set.next().transpose()?.and_then(|mut values| values.pop());
+                    has_any |= value.is_some();
+                    row[*slot] = value.unwrap_or_default();
+                }
+                if has_any {
+                    rows.push(row.clone());
+                } else {
+                    self.current = None;
+                }
+            }
+            Ok(batch(rows))
+        })
+    }
+}

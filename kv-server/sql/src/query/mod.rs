@@ -1,0 +1,23 @@
+//! Queries: the binder, the planner and the executor.
+//!
+//! The [`Binder`] resolves the names and types of a syntax tree, and has the planner choose indexes
+//! and joins for each `SELECT`. The result is a [`Plan`], which does not depend on the values of
+//! parameters, so sessions can share it. A [`Cursor`] runs a plan.
+//!
+//! All tables of one `SELECT` share one row layout, in which each column has a *slot*. An operator
+//! starts from a *seed* row, and returns copies of it with its own slots filled. So the planner can
+//! reorder joins without rewriting expressions, and the inner side of a nested loop finds the outer
+//! row in its seed.
+//!
+//! There are no statistics, and nothing spills to disk.
+
+mod bind;
+mod exec;
+mod plan;
+mod planner;
+pub(crate) mod stored;
+
+pub(crate) use crate::client::Column as OutputColumn;
+pub(crate) use bind::{Binder, Point, Query, Scope, TargetRows, Typed, named_type};
+pub(crate) use exec::Cursor;
+pub(crate) use plan::{Expr, Plan};

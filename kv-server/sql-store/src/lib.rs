@@ -9,6 +9,7 @@ pub mod locks;
 #[cfg(feature = "memory")]
 pub mod memory;
 mod messages;
+pub mod service;
 mod traits;
 
 pub use error::{StoreError, StoreErrorKind};

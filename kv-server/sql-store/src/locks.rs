@@ -107,6 +107,15 @@ impl Grants {
         Some((grant.0, grant.1))
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.transaction.is_empty() && self.session.is_empty()
+    }
+
+    /// Returns the memory of a large transaction.
+    pub(crate) fn shrink(&mut self) {
+        self.transaction.shrink_to(self.transaction.len() * 2 + 64);
+    }
+
     pub(crate) fn iter(&self) -> impl Iterator<Item = (Name, Mode, Scope)> + '_ {
         let (transaction, session) = (self.transaction.iter(), self.session.iter());
         let transaction = transaction.map(|g| (g.0, g.1, Scope::Transaction(g.2)));
@@ -216,9 +225,7 @@ impl<O: Ord + Copy> Table<O> {
         while let Some((name, mode)) = grants.pop_since(mark) {
             self.release(owner, name, mode);
         }
-        grants
-            .transaction
-            .shrink_to(grants.transaction.len() * 2 + 64);
+        grants.shrink();
         self.grants.insert(owner, grants);
         self.wake();
     }
@@ -236,6 +243,10 @@ impl<O: Ord + Copy> Table<O> {
     /// The next waiting request that has been granted or has failed. Any call that takes `&mut self` can resolve some.
     pub fn pop_resolved(&mut self) -> Option<(O, Outcome)> {
         self.resolved.pop_front()
+    }
+
+    pub(crate) fn holds_any(&self, owner: O) -> bool {
+        self.grants.get(&owner).is_some_and(|all| !all.is_empty())
     }
 
     /// Records a grant without looking for conflicts.

@@ -134,6 +134,28 @@ impl<S: Source> Oracle<S> {
     /// The first of so many numbers that are nobody else's, each greater than all that were given before the call. None while this store
     /// does not lead.
     pub async fn draw(self: &Arc<Self>, count: u32) -> Option<Timestamp> {
+        let (term, first) = self.draw_unconfirmed(count).await?;
+        let is_confirmed = bug(Bug::OracleWithoutRound) || self.source.confirm(term).await;
+        is_confirmed.then_some(first)
+    }
+
+    /// Reserves numbers for [`Self::allocate`], and returns their term. None while this store does not lead.
+    pub async fn prepare(self: &Arc<Self>) -> Option<Term> {
+        Some(self.draw_unconfirmed(1).await?.0)
+    }
+
+    /// The first of so many reserved numbers of a term, and whether [`Self::prepare`] is due. It neither waits nor proposes. The caller must
+    /// [confirm](Source::confirm) the term before it gives them out.
+    pub fn allocate(&self, term: Term, count: u32) -> Option<(Timestamp, bool)> {
+        let now_ms = self.source.now_ms();
+        let mut state = self.state();
+        let is_reserving = (state.reserving.as_ref()).is_some_and(|(of, _)| *of == term);
+        let window = state.window.as_mut().filter(|window| window.term == term)?;
+        let first = window.draw(count, now_ms)?;
+        Some((first, !is_reserving && window.wants(now_ms).is_some()))
+    }
+
+    async fn draw_unconfirmed(self: &Arc<Self>, count: u32) -> Option<(Term, Timestamp)> {
         let term = self.source.term();
         if !self.source.leads() {
             return None;
@@ -147,8 +169,7 @@ impl<S: Source> Oracle<S> {
                 reserving?.await;
                 continue;
             };
-            let is_confirmed = bug(Bug::OracleWithoutRound) || self.source.confirm(term).await;
-            return is_confirmed.then_some(first);
+            return Some((term, first));
         }
         None
     }

@@ -283,6 +283,10 @@ fn position(index: i64, length: usize) -> Option<usize> {
 /// Follows keys and indexes. In a path, a text can be an index too.
 fn descend(c: &Call<'_>, steps: &[Value], is_path: bool) -> Result<Value> {
     let mut node = Node::of(c)?;
+    if is_path && matches!(node, Node::Text(_)) {
+        return last_at_path(node, steps)?
+            .map_or(Ok(Value::Null), |node| node.value(c.result == Type::TEXT));
+    }
     for step in steps {
         let next = match (step, node) {
             // PostgreSQL stores a scalar as an array of one element.
@@ -305,6 +309,33 @@ fn descend(c: &Call<'_>, steps: &[Value], is_path: bool) -> Result<Value> {
         node = next;
     }
     node.value(c.result == Type::TEXT)
+}
+
+/// `json` keeps duplicate keys. PostgreSQL follows all of them, and the last complete match wins.
+fn last_at_path<'a>(root: Node<'a>, steps: &[Value]) -> Result<Option<Node<'a>>> {
+    let mut nodes = vec![root];
+    for step in steps {
+        let Some(key) = step.as_str() else {
+            return Ok(None);
+        };
+        let mut index = key.trim_start().parse::<i32>().ok().map(i64::from);
+        for node in std::mem::take(&mut nodes) {
+            if let Some(all) = node.members()? {
+                nodes.extend(
+                    all.into_iter()
+                        .filter(|member| &*member.0 == key)
+                        .map(|member| member.1),
+                );
+            } else if let Some(all) = node.elements()?
+                && let Some(at) = index.and_then(|index| position(index, all.len()))
+            {
+                // The first array that is long enough resolves a negative index for the others too.
+                index = Some(at as i64);
+                nodes.push(all[at]);
+            }
+        }
+    }
+    Ok(nodes.pop())
 }
 
 /// Returns the elements of an array, or any other value as the only element.

@@ -224,7 +224,18 @@ fn invalid_regex(reason: &str) -> Error {
 }
 
 /// Rewrites what PostgreSQL's advanced regular expressions spell differently.
-fn translate(pattern: &str) -> Result<String> {
+fn translate(pattern: &str, flags: &str) -> Result<String> {
+    // Options at the start of the pattern override the flags.
+    let options = pattern
+        .strip_prefix("(?")
+        .and_then(|rest| rest.split_once(')'));
+    let options = options
+        .map(|(options, _)| options)
+        .filter(|options| options.bytes().all(|byte| byte.is_ascii_lowercase()));
+    let case = flags
+        .chars()
+        .chain(options.unwrap_or_default().chars())
+        .rfind(|flag| matches!(flag, 'i' | 'c'));
     let (mut out, mut letters) = (String::new(), pattern.chars());
     // The length of `out` where the members of the open bracket expression start.
     let mut class = None;
@@ -261,7 +272,10 @@ fn translate(pattern: &str) -> Result<String> {
                 let (name, after) = rest[1..]
                     .split_once(":]")
                     .ok_or_else(|| invalid_regex("brackets [] not balanced"))?;
-                out += named_class(name)?;
+                out += named_class(match name {
+                    "upper" | "lower" if case == Some('i') => "alpha",
+                    _ => name,
+                })?;
                 letters = after.chars();
             }
             (']', Some(start)) if out.len() > start => {
@@ -314,7 +328,7 @@ fn compile(pattern: &str, flags: &str) -> Result<Rc<Regex>> {
         let source = if flags.contains('q') {
             regex::escape(pattern)
         } else {
-            translate(pattern)?
+            translate(pattern, flags)?
         };
         let mut builder = RegexBuilder::new(&source);
         builder

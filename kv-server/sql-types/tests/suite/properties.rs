@@ -181,6 +181,15 @@ fn damaged_bytes_give_an_error_or_a_usable_value() {
     }
 }
 
+/// PostgreSQL makes a string with a zero byte here, which its own input functions refuse. A zero
+/// would end a text within a key.
+#[test]
+fn empty_char_becomes_a_bpchar_without_a_zero_byte() {
+    let cast = cast::find(Type::CHAR, Type::BPCHAR, Coercion::Assignment).unwrap();
+    let value = cast.apply(Value::text(""), &context()).unwrap();
+    assert_eq!(value.as_str(), Some(""));
+}
+
 #[test]
 fn quotient_and_remainder_restore_the_dividend() {
     let random = &mut Random(4);

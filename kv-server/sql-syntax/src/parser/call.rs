@@ -29,7 +29,7 @@ impl Parser<'_> {
             "current_date" | "current_time" | "current_timestamp" | "localtime" => true,
             "localtimestamp" | "current_user" | "current_role" | "session_user" => true,
             "user" | "current_catalog" | "cast" => true,
-            "current_schema" => self.peek(1) != "(",
+            "current_schema" => self.peek(1) != "(" && self.token(1).kind != Kind::String,
             "collation" => self.peek(1) == "for",
             "coalesce" | "greatest" | "least" | "nullif" | "extract" | "position" | "substring"
             | "overlay" | "trim" | "treat" | "normalize" | "grouping" => self.peek(1) == "(",

@@ -9,6 +9,9 @@ use crate::ast::{
 use crate::error::{FEATURE_NOT_SUPPORTED, Result, SYNTAX_ERROR, fail};
 use crate::lexer::Kind;
 
+const DATABASE_OPTIONS: &str = "allow_connections collation_version connection_limit encoding icu_locale \
+    is_template lc_collate lc_ctype locale locale_provider location oid owner strategy tablespace template";
+
 impl Parser<'_> {
     /// Parses the text after `CREATE`.
     pub(super) fn create(&mut self) -> Result<StatementKind> {
@@ -119,7 +122,19 @@ impl Parser<'_> {
         }
         let value = match self.eat("=") {
             false => OptionValue::None,
+            true if self.word == "operator" && self.peek(1) == "(" => {
+                OptionValue::Text(self.operator_name()?)
+            }
+            true if self.class().is_some()
+                && !matches!(self.peek(1), "," | ")")
+                && self.kind() == Kind::Word =>
+            {
+                return self.unsupported("a type as the value of an option");
+            }
             true if self.class().is_some() => OptionValue::Text(self.label()?.text),
+            true if self.kind() == Kind::Operator && matches!(self.peek(1), "," | ")") => {
+                OptionValue::Text(self.operator_name()?)
+            }
             true => OptionValue::Text(self.setting_value()?),
         };
         Ok(NamedOption { name, value })
@@ -540,6 +555,13 @@ impl Parser<'_> {
             if name.text == "connection" {
                 self.expect("limit")?;
                 name.text.push_str("_limit");
+            }
+            if !DATABASE_OPTIONS.split(' ').any(|known| known == name.text) {
+                return fail(
+                    SYNTAX_ERROR,
+                    &format!("option \"{}\" not recognized", name.text),
+                    name.offset,
+                );
             }
             self.eat("=");
             let value = if self.eat("default") {

@@ -2,7 +2,7 @@
 
 use super::Parser;
 use super::expression::number;
-use super::types::builtin;
+use super::types::{builtin, named_type};
 use crate::ast::{Expr, ExprKind, TypeName};
 use crate::error::{Result, fail};
 use crate::keyword::Class;
@@ -132,8 +132,9 @@ impl Parser<'_> {
     fn column(&mut self) -> Result<ExprKind> {
         let is_type = matches!(self.class(), Some(Class::Unreserved | Class::Function));
         let length = self.name_length();
-        if (is_type || length > 1) && self.token(length).kind == Kind::String {
-            let to = self.simple_type()?;
+        let names_type = if length > 1 { self.at_name() } else { is_type };
+        if names_type && self.token(length).kind == Kind::String {
+            let to = named_type(self.qualified_label()?, &[])?;
             return self.literal_of(to);
         }
         if self.class() == Some(Class::Function) {

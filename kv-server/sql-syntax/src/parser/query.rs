@@ -261,10 +261,7 @@ impl Parser<'_> {
                 }
                 "offset" if !has_offset => {
                     has_offset = true;
-                    self.advance();
-                    let value = self.expression()?;
-                    let _ = self.eat("row") || self.eat("rows");
-                    ("OFFSET", &mut query.offset, value)
+                    ("OFFSET", &mut query.offset, self.offset_count()?)
                 }
                 _ => return Ok(()),
             };
@@ -273,6 +270,27 @@ impl Parser<'_> {
             }
             *slot = Some(Box::new(value));
         }
+    }
+
+    fn offset_count(&mut self) -> Result<Expr> {
+        self.advance();
+        let is_plain = self.word == "("
+            || matches!(self.peek(2), "row" | "rows") && self.token(1).kind != Kind::Word;
+        let count = self.expression()?;
+        // Before `ROWS`, an operation needs parentheses.
+        if is_plain
+            || !matches!(
+                count.kind,
+                ExprKind::Operator { .. }
+                    | ExprKind::Is { .. }
+                    | ExprKind::And(_)
+                    | ExprKind::Or(_)
+                    | ExprKind::Not(_)
+            )
+        {
+            let _ = self.eat("row") || self.eat("rows");
+        }
+        Ok(count)
     }
 
     fn limit(&mut self) -> Result<Expr> {
@@ -312,6 +330,18 @@ impl Parser<'_> {
         Ok(count)
     }
 
+    fn locked_table(&mut self) -> Result<Name> {
+        let name = self.name()?;
+        if self.word == "." {
+            return fail(
+                SYNTAX_ERROR,
+                "FOR UPDATE must specify unqualified relation names",
+                name.offset,
+            );
+        }
+        Ok(name)
+    }
+
     /// Appends the clauses like `FOR UPDATE`, and says whether there were any.
     fn locking(&mut self, clauses: &mut Vec<Locking>) -> Result<bool> {
         if self.word != "for" || self.eat_all("for read only") {
@@ -329,7 +359,7 @@ impl Parser<'_> {
                 LockStrength::Share
             };
             let tables = self
-                .after("of", |parser| parser.list(Self::name))?
+                .after("of", |parser| parser.list(Self::locked_table))?
                 .unwrap_or_default();
             let wait = if self.eat("nowait") {
                 LockWait::NoWait

@@ -36,6 +36,18 @@ fn valid_statement_that_is_not_implemented_is_0a000() {
 }
 
 #[test]
+fn valid_statement_is_never_a_syntax_error() {
+    // `tests/compare` checks that PostgreSQL parses these.
+    for text in include_str!("../valid.sql").lines() {
+        assert!(
+            matches!(code(text), None | Some("0A000")),
+            "{text}: {:?}",
+            parse(text).err()
+        );
+    }
+}
+
+#[test]
 fn invalid_statement_is_42601_with_its_position() {
     for (text, offset) in [
         ("SELEC 1", 0),
@@ -43,6 +55,9 @@ fn invalid_statement_is_42601_with_its_position() {
         ("SELECT 1 < 2 < 3", 13),
         ("SELECT * FROM order", 14),
         ("SELECT 'open", 7),
+        ("SELECT 1 OFFSET a + 1 ROWS", 22),
+        ("SELECT FROM s.t FOR UPDATE OF s.t", 30),
+        ("CREATE DATABASE d size 1", 18),
         ("SELECT 1 /* open", 9),
     ] {
         let error = parse(text).unwrap_err();

@@ -12,6 +12,8 @@ use crate::{HostError, Promise};
 
 /// Ticks until a question without an answer is sent again: the message, or the answer, may be lost.
 const RESEND_TICKS: u64 = 5 * RETRY_TICKS;
+/// Each such part of a call adds `RESEND_TICKS` to its waits, so that copies of a large call do not queue up behind it.
+const BYTES_PER_RESEND: usize = 512 << 10;
 
 /// A question to send.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,6 +34,14 @@ impl Waiter {
         match self {
             Self::Reads(reads) => reads.len(),
             Self::Call(..) => 1,
+        }
+    }
+
+    /// The ticks that its size adds to the waits for an answer.
+    fn transfer_ticks(&self) -> u64 {
+        match self {
+            Self::Reads(_) => 0,
+            Self::Call(payload, _) => RESEND_TICKS * (payload.len() / BYTES_PER_RESEND) as u64,
         }
     }
 
@@ -113,8 +123,9 @@ impl Asks {
         if self.waiting >= limits.asks_max {
             return reply.answer(Err(HostError::Busy));
         }
+        let call = Waiter::Call(payload, reply);
         let expires = now.saturating_add(limits.timeout_ticks);
-        self.add(now, expires, to, Waiter::Call(payload, reply));
+        self.add(now, expires.saturating_add(call.transfer_ticks()), to, call);
     }
 
     /// The questions that are due now, with `leader` for those that are for no other member.
@@ -132,7 +143,7 @@ impl Asks {
         for (id, open) in &mut self.open {
             let to = open.to.unwrap_or(leader);
             if open.due <= now || open.asked != Some(to) {
-                open.due = now + RESEND_TICKS;
+                open.due = now + RESEND_TICKS + open.waiter.transfer_ticks();
                 open.asked = Some(to);
                 let question = open.waiter.question();
                 sends.push(AskSend {
@@ -349,6 +360,16 @@ mod tests {
         assert_eq!(asks.take_due(RESEND_TICKS, A)[0].to, B);
         asks.answered(51, 1, Some(Answer::Call(Bytes::new())));
         assert_eq!(*heard.lock().unwrap(), [Ok(Bytes::new())]);
+    }
+
+    #[test]
+    fn large_call_is_resent_and_given_up_later() {
+        let (mut asks, heard) = (Asks::default(), Heard::default());
+        let payload = Bytes::from(vec![0; 2 * BYTES_PER_RESEND]);
+        asks.call(0, &LIMITS, None, payload, hear(&heard));
+        asks.take_due(0, A);
+        assert_eq!(asks.deadline(Some(A)), Some(3 * RESEND_TICKS));
+        assert_eq!(asks.deadline(None), Some(700 + 2 * RESEND_TICKS));
     }
 
     #[test]

@@ -107,6 +107,11 @@ pub trait Surroundings: Sync {
         work()
     }
 
+    /// For a large request, a timestamp that nobody else has drawn. The request then holds its keys under that name from its first attempt on.
+    fn first_hold(&self) -> Option<Timestamp> {
+        None
+    }
+
     /// Waits until some store leads a range. False when the time is over.
     fn reach(&self, range: GroupId) -> impl Future<Output = bool> + Send;
 
@@ -189,7 +194,15 @@ impl<S: Surroundings> Copy<'_, S> {
                         return Err(Refusal::NoLeader);
                     }
                 }
-                let held = refused.filter(|_| attempts >= UNHELD && !bug(Bug::NoHolds));
+                let held = match self.around.first_hold() {
+                    Some(first) => refused.or(Some(first)),
+                    None => refused.filter(|_| attempts >= UNHELD && !bug(Bug::NoHolds)),
+                };
+                let end_holds = || {
+                    for end in holds(&plan, held, Timestamp::MAX) {
+                        self.around.tell(end);
+                    }
+                };
                 let hold = |passes| {
                     together(
                         holds(&plan, held, passes)
@@ -200,13 +213,11 @@ impl<S: Surroundings> Copy<'_, S> {
                 hold(Timestamp::ZERO).await;
                 let at = match refused {
                     Some(at) if bug(Bug::ListChanged) && plan.parts.len() != parts_before => at,
-                    _ => self.draw().await?,
+                    _ => self.draw().await.inspect_err(|_| end_holds())?,
                 };
                 hold(at).await;
                 let done = self.attempt(anchor, at, &plan).await;
-                for end in holds(&plan, held, Timestamp::MAX) {
-                    self.around.tell(end);
-                }
+                end_holds();
                 if let Some(done) = done? {
                     return Ok(done);
                 }

@@ -15,7 +15,7 @@ use super::latch::Latch;
 use super::lateness::Lateness;
 pub use super::marks::MarkBudget;
 use super::marks::Marks;
-use super::{Change, Keys, Operation, RequestName, Sample, Span, Standing, Timestamp};
+use super::{Change, Hold, Keys, Operation, RequestName, Sample, Span, Standing, Timestamp};
 use crate::testing::{Bug, bug};
 
 pub(super) struct Gate {
@@ -197,7 +197,9 @@ impl Gate {
             return Err(Barred::BelowFloor);
         }
         state.check_bounds(|bounds| changes.iter().all(|one| bounds.contains(&one.key)))?;
-        let is_allowed = (changes.iter()).all(|change| state.marks.allow(&change.key, at));
+        let ends = changes.first().zip(changes.last());
+        let is_allowed = ends.is_some_and(|(low, high)| state.marks.spare(&low.key, &high.key, at))
+            || (changes.iter()).all(|change| state.marks.allow(&change.key, at));
         if !is_allowed || !state.marks.may_come(first, at) {
             if (changes.iter()).any(|change| state.marks.is_scanned(&change.key, at)) {
                 state.lateness.refused();
@@ -217,6 +219,7 @@ impl Gate {
         let before = state.pending.insert(at, Pending { keys, done });
         assert!(before.is_none(), "an attempt is claimed, and admitted once");
         drop(state);
+        self.holds().end(at);
         queue();
         Ok(())
     }
@@ -319,6 +322,17 @@ impl Gate {
 
     pub(super) fn take_load(&self) -> Sample {
         std::mem::take(&mut self.state().load)
+    }
+
+    /// Begins, changes or ends a hold, and the read mark of its interval.
+    pub(super) fn hold(&self, hold: Hold, pauses: u32) {
+        // The hold comes first, so no read with a timestamp that is drawn later can slip in between.
+        self.holds().note(hold.clone(), pauses);
+        match hold.passes {
+            Timestamp::ZERO => self.state().marks.watch(hold.after, hold.span),
+            Timestamp::MAX => self.state().marks.unwatch(hold.after),
+            _ => {}
+        }
     }
 
     pub(super) fn holds(&self) -> MutexGuard<'_, Holds> {

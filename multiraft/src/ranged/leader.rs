@@ -291,8 +291,15 @@ impl<G: Ground> Leader<G> {
                 self.ground.pause(looks).await;
             }
         }
-        let told = match self.look(&gate, at, &operations).await {
-            Ok(found) => Told::Found(found.outcomes, !found.is_unfit),
+        let found = self.look(&gate, at, &operations).await;
+        let told = found.map(|found| Told::Found(found.outcomes, !found.is_unfit));
+        self.confirmed(&gate, told).await
+    }
+
+    /// The response to a read, once a round has confirmed that this store still leads.
+    pub(super) async fn confirmed(&self, gate: &Gate, read: Result<Told, Halt>) -> Told {
+        let told = match read {
+            Ok(told) => told,
             Err(Halt::Told(Taken::BelowFloor)) => match self.ground.view() {
                 Ok(view) => Told::History(view.standing().floor),
                 Err(_) => Told::Nothing,
@@ -308,13 +315,13 @@ impl<G: Ground> Leader<G> {
         }
     }
 
-    /// What operations find just before a timestamp, for ever.
-    async fn look(
+    /// A view in which the keys that operations read can no longer change below a timestamp.
+    pub(super) async fn final_view(
         &self,
         gate: &Arc<Gate>,
         at: Timestamp,
-        operations: &Arc<[Operation]>,
-    ) -> Result<Evaluated, Halt> {
+        operations: &[Operation],
+    ) -> Result<G::View, Halt> {
         self.pass_holds(gate, at, operations).await;
         for taken_before in gate.read(operations, at)? {
             taken_before.await;
@@ -324,11 +331,22 @@ impl<G: Ground> Leader<G> {
         if !operations.iter().all(|one| one.is_within(bounds)) && !bug(Bug::AnsweredOutsideBounds) {
             return Err(Halt::Nothing);
         }
-        let reads = operations.iter().filter(|one| one.reads().is_some());
-        let reads = reads.count();
-        if at <= view.standing().floor && reads > 0 {
+        if at <= view.standing().floor && operations.iter().any(|one| one.reads().is_some()) {
             return Err(Halt::Told(Taken::BelowFloor));
         }
+        Ok(view)
+    }
+
+    /// What operations find just before a timestamp, for ever.
+    async fn look(
+        &self,
+        gate: &Arc<Gate>,
+        at: Timestamp,
+        operations: &Arc<[Operation]>,
+    ) -> Result<Evaluated, Halt> {
+        let view = self.final_view(gate, at, operations).await?;
+        let reads = operations.iter().filter(|one| one.reads().is_some());
+        let reads = reads.count();
         let evaluated = if reads > GETS_MAX || operations.iter().any(Operation::is_about_many) {
             let operations = Arc::clone(operations);
             let work = move || evaluate(&view, &operations, at);

@@ -3,6 +3,9 @@
 //!
 //! Marks are exact or too high, never too low. Single keys share slots by their hash; of intervals the newest are kept. What there is no room
 //! for is covered by one mark for all keys.
+//!
+//! Shared marks would starve a large write, because some read of another key always comes before it. So a *watched* interval has a mark of
+//! its own. That starts at the newest read of any key, and only reads within the interval raise it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -18,6 +21,8 @@ use crate::testing::{Bug, bug};
 const SLOTS: usize = 8_192;
 /// Intervals that are kept.
 const SPANS_MAX: usize = 64;
+/// Watched intervals; past that the oldest goes, whose end may have been lost.
+const WATCHED_MAX: usize = 256;
 /// Absent parts that are kept.
 const ABSENT_MAX: usize = 1_024;
 /// The oldest of them that go at once: each commit over several ranges adds one, and to find the oldest takes a look at all.
@@ -65,10 +70,24 @@ impl Drop for Slots {
     }
 }
 
+/// Whether an interval may have one of some keys.
+pub(super) fn meets(interval: &Span, keys: &Keys) -> bool {
+    match keys {
+        Keys::One(key) => interval.contains(key),
+        Keys::Span(span) => interval.contains(&span.start) || span.contains(&interval.start),
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Marks {
     /// Nothing is written up to here.
     low: Timestamp,
+    /// The part of `low` that also applies to watched intervals: the start of the term, and absent parts that are not kept.
+    firm: Timestamp,
+    /// The newest read of any key.
+    newest: Timestamp,
+    /// Intervals with their own marks, by the names of their holds.
+    watched: BTreeMap<Timestamp, (Span, Timestamp)>,
     slots: Option<Slots>,
     /// The oldest first.
     spans: VecDeque<(Span, Timestamp)>,
@@ -81,6 +100,9 @@ impl Marks {
     pub(super) fn new(low: Timestamp, budget: &MarkBudget) -> Self {
         Self {
             low,
+            firm: low,
+            newest: Timestamp::ZERO,
+            watched: BTreeMap::new(),
             slots: None,
             spans: VecDeque::new(),
             absent: BTreeMap::new(),
@@ -90,6 +112,12 @@ impl Marks {
 
     /// Keys are read as of just before a timestamp, at which the reader itself may still write them.
     pub(super) fn raise(&mut self, keys: &Keys, at: Timestamp) {
+        self.newest = self.newest.max(at);
+        for (span, mark) in self.watched.values_mut() {
+            if at > *mark && meets(span, keys) {
+                *mark = at;
+            }
+        }
         if at.before() <= self.low {
             return;
         }
@@ -121,6 +149,26 @@ impl Marks {
         }
     }
 
+    /// Gives an interval a mark of its own, unless the name has one.
+    pub(super) fn watch(&mut self, name: Timestamp, span: Span) {
+        self.watched.entry(name).or_insert((span, self.newest));
+        if self.watched.len() > WATCHED_MAX {
+            self.watched.pop_first();
+        }
+    }
+
+    pub(super) fn unwatch(&mut self, name: Timestamp) {
+        self.watched.remove(&name);
+    }
+
+    /// Whether a watched interval shows that all keys from `first` to `last` may be written at a timestamp.
+    pub(super) fn spare(&self, first: &[u8], last: &[u8], at: Timestamp) -> bool {
+        let is_unread = |(span, mark): &(Span, Timestamp)| {
+            *mark <= at && span.contains(first) && span.contains(last)
+        };
+        at > self.firm && self.watched.values().any(is_unread)
+    }
+
     /// Whether a key may be written at a timestamp.
     pub(super) fn allow(&mut self, key: &[u8], at: Timestamp) -> bool {
         at > self.low
@@ -142,6 +190,7 @@ impl Marks {
             let newest_gone = *marks.select_nth_unstable(ABSENT_DROPPED - 1).1;
             self.absent.retain(|_, at| *at > newest_gone);
             self.low = self.low.max(newest_gone);
+            self.firm = self.firm.max(newest_gone);
         }
     }
 
@@ -162,7 +211,9 @@ impl Marks {
             false => at,
         });
         self.low = self.low.max(newest.max(absent).unwrap_or_default());
+        self.firm = self.firm.max(absent.unwrap_or_default());
         self.spans.clear();
+        self.watched.clear();
     }
 }
 
@@ -194,6 +245,27 @@ mod tests {
         assert!(!marks.allow(b"c", T(11)) && marks.allow(b"c", T(12)) && marks.allow(b"e", T(6)));
         marks.rest();
         assert!(!marks.allow(b"x", T(11)) && marks.allow(b"c", T(12)));
+    }
+
+    #[test]
+    fn watched_interval_is_spared_by_reads_of_other_keys_only() {
+        // Without slots each read raises the mark of all keys.
+        let mut marks = Marks::new(T(5), &MarkBudget::new(0));
+        let (start, end) = ("c".into(), "f".into());
+        let watched = Span { start, end };
+        marks.watch(T(1), watched.clone());
+        assert!(!marks.spare(b"c", b"e", T(5)) && marks.spare(b"c", b"e", T(6)));
+        marks.raise(&one("a"), T(30));
+        marks.raise(&span("f", "g"), T(30));
+        assert!(!marks.allow(b"c", T(10)) && marks.spare(b"c", b"e", T(10)));
+        assert!(!marks.spare(b"c", b"f", T(10)) && !marks.spare(b"b", b"e", T(10)));
+        // This read is below the mark of all keys, and still counts.
+        marks.raise(&span("a", "d"), T(12));
+        assert!(!marks.spare(b"c", b"e", T(11)) && marks.spare(b"c", b"e", T(12)));
+        // A late copy of a hold's first message knows nothing of the reads before it.
+        marks.unwatch(T(1));
+        marks.watch(T(1), watched);
+        assert!(!marks.spare(b"c", b"e", T(29)) && marks.spare(b"c", b"e", T(30)));
     }
 
     #[test]

@@ -49,6 +49,7 @@ mod marks;
 mod numbers;
 mod oracle;
 mod outcomes;
+mod page;
 mod pairs;
 mod recovery;
 mod request;
@@ -68,6 +69,7 @@ pub use layout::{Layout, Piece};
 pub use leader::{Closed, Fate, Full, Ground, Leader, No, Settled, Taken, Told};
 pub use numbers::{Ask, Numbers};
 pub use oracle::{Oracle, Source};
+pub use page::PageRead;
 pub use pairs::Pairs;
 pub use request::{
     Expected, Found, Operation, Outcome, RequestId, RequestName, RequestRow, RequestState,

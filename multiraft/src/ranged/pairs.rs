@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use bytes::Bytes;
+
 use super::evaluate::ANSWER_BYTES;
 
 /// Pairs of so many bytes mostly become a whole page, which gets its room at once.
@@ -66,6 +68,13 @@ impl Pairs {
             (pair, rest) = rest.split_at(key + value);
             pair.split_at(*key)
         })
+    }
+
+    /// Each key with its value, as slices of one shared buffer.
+    pub fn into_shared(self) -> impl Iterator<Item = (Bytes, Bytes)> {
+        let mut rest = Bytes::from(self.bytes);
+        let lengths = self.lengths.into_iter();
+        lengths.map(move |(key, value)| (rest.split_to(key), rest.split_to(value)))
     }
 
     /// The first of them.

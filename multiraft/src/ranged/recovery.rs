@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::gate::{Claimed, Gate};
+use super::holds::PAUSES;
 use super::leader::{Halt, Waiter};
 use super::{
     Answer, Attempt, Command, Ground, Keys, Leader, Operation, Question, Record, Span, Timestamp,
@@ -103,7 +104,7 @@ impl<G: Ground> Leader<G> {
                 Some(Answer::Settled(end))
             }
             Question::Hold(hold) => {
-                gate.holds().note(hold);
+                gate.hold(hold, PAUSES);
                 Some(Answer::Yes)
             }
             Question::Clean(attempt) => {

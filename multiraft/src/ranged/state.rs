@@ -137,6 +137,26 @@ pub trait View: Send + Sync + 'static {
         see: &mut dyn FnMut(Version<&[u8]>) -> bool,
     ) -> Result<(), StateError>;
 
+    /// As [`Self::scan`], in descending order. The default reads the whole interval first.
+    ///
+    /// # Errors
+    /// The state cannot be read.
+    fn scan_backward(
+        &self,
+        span: &Span,
+        below: Timestamp,
+        see: &mut dyn FnMut(Version<&[u8]>) -> bool,
+    ) -> Result<(), StateError> {
+        let mut all = Vec::new();
+        self.scan(span, below, &mut |Version { key, value, hash }| {
+            let [key, value] = [key, value].map(Bytes::copy_from_slice);
+            all.push(Version { key, value, hash });
+            true
+        })?;
+        let _ = all.iter().rev().all(|version| see(version.borrowed()));
+        Ok(())
+    }
+
     /// Whether a key was written, or deleted, by an attempt.
     ///
     /// # Errors

@@ -16,6 +16,7 @@ use raft_node::{Applied, ApplyError, Entry, EntryKind, Index, StateMachine, Tick
 use super::attempts::{Attempts, to_attempt};
 use super::codec::{self, RangeMeta};
 use super::entry::to_split;
+use super::gaps::Gaps;
 use super::store::RangeStore;
 use super::sweep::Sweep;
 use super::trim::Trimming;
@@ -181,6 +182,7 @@ impl RangeMachine {
 
     fn write(&mut self, changes: Changes) -> Result<(), EngineError> {
         self.meta.standing.undecided = self.attempts.undecided();
+        self.store.gaps().apply(&changes, self.meta.index);
         let mark = Some(self.meta.mark(self.group));
         let write = || self.engine.write(EngineBatch { changes, mark });
         self.store.publish(&self.attempts.parts, write)
@@ -369,6 +371,7 @@ impl RangeMachine {
         }
         self.attempts = Attempts::read(&self.engine.snapshot(), install.meta.rows())?;
         self.meta = install.meta;
+        *self.store.gaps() = Gaps::default();
         self.store.deletions().forget(self.meta.newest);
         self.write(Changes::new())?;
         self.trimming = Some(Trimming::default());

@@ -12,6 +12,7 @@ mod attempts;
 mod codec;
 mod deletions;
 mod entry;
+mod gaps;
 mod home;
 mod keyspaces;
 mod machine;

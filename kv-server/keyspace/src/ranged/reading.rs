@@ -1,13 +1,16 @@
 //! Reads the versions of a range as of just before a timestamp.
 
+use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use multiraft::ranged::{Span, Timestamp, Version};
+use raft_log::Index;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use super::codec;
 use super::deletions::Deletions;
+use super::gaps::Gaps;
 use super::home::Rows;
 use super::versions::Live;
 use crate::mvcc::read::{Pairs, Read as _};
@@ -24,6 +27,9 @@ pub(super) struct Reading<'a> {
     pub(super) keys: Keys,
     /// None if the snapshot has no version at or after the timestamp.
     pub(super) deletions: Option<&'a Mutex<Deletions>>,
+    pub(super) gaps: &'a Mutex<Gaps>,
+    /// The applied index of the snapshot.
+    pub(super) applied: Index,
     pub(super) at: Timestamp,
 }
 
@@ -32,10 +38,14 @@ fn version<B: AsRef<[u8]>>(key: B, at: Timestamp, value: B) -> Version<B> {
     Version { key, value, hash }
 }
 
-impl Reading<'_> {
+impl<'a> Reading<'a> {
     fn deletions(&self) -> Option<MutexGuard<'_, Deletions>> {
         let deletions = self.deletions?.lock();
         Some(deletions.unwrap_or_else(PoisonError::into_inner))
+    }
+
+    fn gaps(&self) -> MutexGuard<'_, Gaps> {
+        self.gaps.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn live(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
@@ -102,13 +112,18 @@ impl Reading<'_> {
         Ok(codec::decode_value(&record)?.map(|value| (at, record.slice_ref(value))))
     }
 
-    pub(super) fn scan(&self, span: &Span, see: &mut See<'_>) -> Result<(), EngineError> {
+    pub(super) fn scan(
+        &self,
+        span: &Span,
+        is_backward: bool,
+        see: &mut See<'_>,
+    ) -> Result<(), EngineError> {
         let (home, bounds) = (self.keys, span);
         let (from, to) = Rows { home, bounds }.of(RANGE_LIVE);
         if from >= to {
             return Ok(());
         }
-        let mut deleted = self.deleted(span)?;
+        let mut deleted = self.deleted(span, is_backward)?;
         let mut show = |key: &[u8], record: &[u8]| {
             if deleted.next.is_some() && !deleted.show_before(self, Some(key), see)? {
                 return Ok(false);
@@ -123,18 +138,35 @@ impl Reading<'_> {
             })
         };
         let mut failure = None;
-        let mut cursor = self.snapshot.cursor(&from, &to, false);
-        let is_stopped = cursor.visit(&mut |row, record| {
+        let start = self.gaps().skip(&from, self.applied);
+        let mut is_in_gap = !is_backward;
+        let mut visit = |row: &[u8], record: &[u8]| {
+            if std::mem::take(&mut is_in_gap) {
+                self.gaps().found(&from, row, self.applied);
+            }
             let goes_on = show(&row[PREFIX..], record);
             goes_on.map_err(|error| failure = Some(error)) == Ok(true)
-        })?;
+        };
+        let is_stopped =
+            start < to && (self.snapshot.cursor(&start, &to, is_backward)).visit(&mut visit)?;
+        if is_in_gap {
+            self.gaps().found(&from, &to, self.applied);
+        }
         if !is_stopped {
             deleted.show_before(self, None, see)?;
         }
         failure.map_or(Ok(()), Err)
     }
 
-    fn deleted(&self, span: &Span) -> Result<Deleted<'_>, EngineError> {
+    fn rows(&self, from: &[u8], to: &[u8], is_backward: bool) -> Pairs<'a> {
+        if !is_backward || from >= to {
+            return self.snapshot.scan(from, to);
+        }
+        let (from, to) = (Bound::Included(from), Bound::Excluded(to));
+        Box::new(self.snapshot.as_ref().range(from, to).rev())
+    }
+
+    fn deleted(&self, span: &Span, is_backward: bool) -> Result<Deleted<'_>, EngineError> {
         let recent = self.deletions().map_or(Some(Vec::new()), |all| {
             let within = all.since(self.at)?.filter(|key| span.contains(key));
             Some(within.map(Bytes::copy_from_slice).collect())
@@ -143,24 +175,33 @@ impl Reading<'_> {
             Some(mut keys) => {
                 keys.sort_unstable_by(|a, b| b.cmp(a));
                 keys.dedup();
+                if is_backward {
+                    keys.reverse();
+                }
                 Source::Recent(keys)
             }
             None => {
                 let (home, bounds) = (self.keys, span);
                 let (from, to) = Rows { home, bounds }.of(RANGE_PAST);
-                let (rows, last) = (self.snapshot.scan(&from, &to), Bytes::new());
-                Source::Past { rows, last, to }
+                let (rows, last) = (self.rows(&from, &to, is_backward), Bytes::new());
+                let bound = if is_backward { from } else { to };
+                Source::Past { rows, last, bound }
             }
         };
-        let mut deleted = Deleted { source, next: None };
+        let mut deleted = Deleted {
+            source,
+            is_backward,
+            next: None,
+        };
         deleted.advance(self)?;
         Ok(deleted)
     }
 }
 
-/// The keys of a scan that may have lost their live row since its timestamp, in order.
+/// The keys of a scan that may have lost their live row since its timestamp, in the scan's order.
 struct Deleted<'a> {
     source: Source<'a>,
+    is_backward: bool,
     /// The next key, and whether it may have been deleted since.
     next: Option<(Bytes, bool)>,
 }
@@ -172,32 +213,42 @@ enum Source<'a> {
     Past {
         rows: Pairs<'a>,
         last: Bytes,
-        to: Bytes,
+        /// Where the search ends.
+        bound: Bytes,
     },
 }
 
 impl<'a> Deleted<'a> {
     fn advance(&mut self, reading: &Reading<'a>) -> Result<(), EngineError> {
-        let (rows, last, to) = match &mut self.source {
+        let (rows, last, bound) = match &mut self.source {
             Source::Recent(keys) => {
                 self.next = keys.pop().map(|key| (key, true));
                 return Ok(());
             }
-            Source::Past { rows, last, to } => (rows, last, to),
+            Source::Past { rows, last, bound } => (rows, last, bound),
         };
         self.next = None;
         let mut passed = 0;
         while let Some((row, record)) = rows.next().transpose()? {
             let (key, at) = codec::read_version(&row)?;
             if !are_of_one_key(&row, last) {
-                let is_deleted = at >= reading.at && codec::decode_value(&record)?.is_none();
+                // A backward search meets the oldest version of a key first, which says nothing about the newest.
+                let is_deleted =
+                    self.is_backward || at >= reading.at && codec::decode_value(&record)?.is_none();
                 self.next = Some((Bytes::copy_from_slice(&key), is_deleted));
                 *last = row.clone();
                 break;
             }
             passed += 1;
             if passed == PASSED_MAX {
-                *rows = (reading.snapshot).scan(&codec::version_end(reading.keys, &key), to);
+                *rows = match self.is_backward {
+                    true => reading.rows(
+                        bound,
+                        &codec::version(reading.keys, &key, Timestamp::MAX),
+                        true,
+                    ),
+                    false => reading.rows(&codec::version_end(reading.keys, &key), bound, false),
+                };
             }
         }
         Ok(())
@@ -211,7 +262,7 @@ impl<'a> Deleted<'a> {
         see: &mut See<'_>,
     ) -> Result<bool, EngineError> {
         while let Some((key, is_deleted)) = &self.next {
-            if live.is_some_and(|live| live < &key[..]) {
+            if live.is_some_and(|live| live != key && (live < &key[..]) != self.is_backward) {
                 break;
             }
             if *is_deleted

@@ -14,11 +14,19 @@ use raft_log::{GroupId, Index};
 use super::attempts::Parts;
 use super::codec::RangeMeta;
 use super::deletions::Deletions;
+use super::gaps::Gaps;
 use super::reading::Reading;
 use super::{attempts, codec};
 use crate::mvcc::read::Read as _;
 use crate::state::codec::{Fields, Keys};
 use flotilla_engine::{Engine, EngineError, Snapshot};
+
+/// What the machine keeps in memory for readers.
+#[derive(Default)]
+struct Recent {
+    deletions: Mutex<Deletions>,
+    gaps: Mutex<Gaps>,
+}
 
 /// The read side of a range.
 pub struct RangeStore {
@@ -26,7 +34,7 @@ pub struct RangeStore {
     group: GroupId,
     /// Those of the newest batch of the engine.
     parts: RwLock<Parts>,
-    deletions: Arc<Mutex<Deletions>>,
+    recent: Arc<Recent>,
     changed: OnceLock<Box<dyn Fn() + Send + Sync>>,
 }
 
@@ -48,7 +56,7 @@ impl RangeStore {
             engine,
             group,
             parts: RwLock::new(parts),
-            deletions: Arc::default(),
+            recent: Arc::default(),
             changed: OnceLock::new(),
         }
     }
@@ -61,7 +69,11 @@ impl RangeStore {
     }
 
     pub(super) fn deletions(&self) -> MutexGuard<'_, Deletions> {
-        (self.deletions.lock()).unwrap_or_else(PoisonError::into_inner)
+        (self.recent.deletions.lock()).unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn gaps(&self) -> MutexGuard<'_, Gaps> {
+        (self.recent.gaps.lock()).unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn tell(&self) {
@@ -104,7 +116,7 @@ impl RangeStore {
             keys: meta.keys(),
             meta,
             parts,
-            deletions: Arc::clone(&self.deletions),
+            recent: Arc::clone(&self.recent),
         })
     }
 }
@@ -115,7 +127,7 @@ pub struct RangeView {
     keys: Keys,
     meta: RangeMeta,
     parts: Parts,
-    deletions: Arc<Mutex<Deletions>>,
+    recent: Arc<Recent>,
 }
 
 impl fmt::Debug for RangeView {
@@ -159,7 +171,9 @@ impl RangeView {
         Reading {
             snapshot: &self.snapshot,
             keys: self.keys,
-            deletions: (at <= self.meta.newest).then_some(&*self.deletions),
+            deletions: (at <= self.meta.newest).then_some(&self.recent.deletions),
+            gaps: &self.recent.gaps,
+            applied: self.meta.index,
             at,
         }
     }
@@ -180,7 +194,16 @@ impl View for RangeView {
         below: Timestamp,
         see: &mut dyn FnMut(Version<&[u8]>) -> bool,
     ) -> Result<(), StateError> {
-        self.reading(below).scan(span, see).map_err(unreadable)
+        (self.reading(below).scan(span, false, see)).map_err(unreadable)
+    }
+
+    fn scan_backward(
+        &self,
+        span: &Span,
+        below: Timestamp,
+        see: &mut dyn FnMut(Version<&[u8]>) -> bool,
+    ) -> Result<(), StateError> {
+        (self.reading(below).scan(span, true, see)).map_err(unreadable)
     }
 
     fn has(&self, key: &Bytes, at: Timestamp) -> Result<bool, StateError> {

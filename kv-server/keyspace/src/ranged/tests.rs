@@ -103,11 +103,16 @@ impl Range {
             found.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
             true
         };
-        self.store
-            .view()
-            .unwrap()
-            .scan(span, below, &mut see)
-            .unwrap();
+        let view = self.store.view().unwrap();
+        view.scan(span, below, &mut see).unwrap();
+        let mut rest = found.iter().rev();
+        let mut see = |Version { key, value, .. }: Version<&[u8]>| {
+            let expected = rest.next().map(|(key, value)| (&key[..], &value[..]));
+            assert_eq!(Some((key, value)), expected, "backward");
+            true
+        };
+        view.scan_backward(span, below, &mut see).unwrap();
+        assert_eq!(rest.next(), None, "backward");
         found
     }
 

@@ -15,6 +15,7 @@ const READS = /** @type {const} */ ({
   // Only with `get` and `scan`.
   ranged: "/v1/ranged/execute",
   measure: "/v1/admin/measure",
+  sql: "/v1/admin/listdatabases",
   requests: "/ui/requests",
   services: "/ui/services",
   settings: "/ui/settings",

@@ -1,4 +1,4 @@
-/** Ranged keyspaces: the ranges of each in the order of their keys, as a map by leader and as a table. */
+/** The ranges of each ranged keyspace, as a map by leader and as a table. */
 
 import { html, useState } from "./others/preact.js";
 import { fromBase64 } from "./bytes.js";
@@ -26,7 +26,7 @@ function Bound({ of, hashed, none }) {
 /** A split changes the bounds, and so discards the size. @param {Range} range */
 const idOf = ({ number, start, end }) => [number, start, end].join();
 
-/** The sizes of ranges. The server reads a whole range to measure it, so the page asks only on request, and for one at a time. */
+/** Measures ranges on request, one at a time: the server reads all their keys. */
 function useSizes() {
   const [wanted, measure] = useState(/** @type {Range[]} */ ([]));
   const [sizes, know] = useState(/** @type {Record<string, string>} */ ({}));
@@ -55,6 +55,7 @@ function useSizes() {
 function Keyspace({ of, members }) {
   const [from, turn] = useState(0);
   const { sizes, start, error, isAsking, again } = useSizes();
+  const sql = useAnswer((signal) => ask("sql", {}, signal), []).answer?.databases?.find((/** @type {any} */ one) => one.keyspace === of.name);
   const all = of.ranges ?? [];
   const shown = all.slice(from, from + ROWS);
   // The gateway writes ids as decimal numbers, and health as hexadecimal ones.
@@ -65,7 +66,7 @@ function Keyspace({ of, members }) {
   const more = html`<a href=${linkTo({ keyspace: of.name })}>Browse keys</a>
     <button title="Reads all keys of these ranges" onClick=${() => isAsking || start(shown)}>${isAsking ? "Measuring …" : "Measure sizes"}</button>
     ${all.length > ROWS ? html`<button onClick=${() => turn(isLast ? 0 : from + ROWS)}>${isLast ? "First" : "Next"} ${ROWS}</button>` : null}`;
-  return html`<${Panel} title=${of.name} note=${note} more=${more} class="ranges">
+  return html`<${Panel} title=${sql ? `${of.name}: SQL database ${sql.name}` : of.name} note=${note} more=${more} class="ranges">
     ${error ? html`<div class="body"><${Failure} error=${error} again=${again} /></div>` : null}
     <div class="map" aria-hidden="true">${shown.map(({ number, leader }) =>
       html`<span key=${number} class=${leader ? `by${place(leader) % 4}` : "none"}>${leader ? name(leader) : "▲"}</span>`)}</div>

@@ -125,7 +125,7 @@ enum RangesCommand {
     },
     /// Save a consistent backup of a keyspace's settings and keys
     Backup {
-        /// The keyspace
+        /// The keyspace, or sql:NAME for a SQL database
         name: String,
         /// The file to write, with mode 0600. An existing file is replaced only when the backup is complete
         file: PathBuf,
@@ -134,7 +134,7 @@ enum RangesCommand {
     },
     /// Create a keyspace from a backup; it refuses requests until this finishes
     Restore {
-        /// The new keyspace
+        /// The new keyspace, or sql:NAME for a new SQL database
         name: String,
         /// A file from `ranges backup`; not a pipe, because it is read twice
         file: PathBuf,

@@ -13,7 +13,7 @@ use prost::Message;
 use raft_log::{GroupId, NodeId};
 
 use super::levels::Level;
-use super::ranged::Ranges;
+use super::ranged::{LockOp, Ranges};
 use super::view::GroupReplica;
 use flotilla_keyspace::lease::LeaseCalls;
 use flotilla_proto::peer::{MemberCall, lease_call, member_call, range_call};
@@ -35,6 +35,10 @@ struct PeerCall {
     measure: u64,
     #[prost(uint64, tag = "32")]
     hand_over: u64,
+    #[prost(oneof = "LockOp", tags = "33, 34, 35")]
+    lock: Option<LockOp>,
+    #[prost(oneof = "flotilla_proto::peer::database_call::Op", tags = "40, 41")]
+    database: Option<flotilla_proto::peer::database_call::Op>,
 }
 
 #[cfg_attr(
@@ -111,7 +115,11 @@ impl Calls for NodeCalls {
             (self.hand_over)(NodeId(call.hand_over));
             return reply(Some(Bytes::new()));
         }
-        if call.range.is_some() || call.measure != 0 {
+        if call.range.is_some()
+            || call.database.is_some()
+            || call.lock.is_some()
+            || call.measure != 0
+        {
             return match self.ranges.get() {
                 Some(ranges) => ranges.call(group, payload, reply),
                 None => reply(None),

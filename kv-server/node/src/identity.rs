@@ -16,7 +16,7 @@ use super::error::NodeError;
 use super::text;
 
 /// The newest layout of a data directory that this version reads and writes.
-pub const FORMAT_VERSION: u32 = 5;
+pub const FORMAT_VERSION: u32 = 6;
 /// The layout of what this version writes into the engine.
 pub(super) const FORMAT_ENGINE: u32 = 5;
 /// The layout that every version reads.

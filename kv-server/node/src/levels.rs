@@ -36,8 +36,10 @@ impl Level {
     pub const PLACED: Self = Self(4);
     /// The member does not serve a ranged keyspace that is being restored, and transfers its leaderships when asked to before its removal.
     pub const RESTORES: Self = Self(5);
+    /// The member knows SQL databases: it refuses other writes to their keyspaces, and serves their reads and locks.
+    pub const SQL: Self = Self(6);
     /// That of this version.
-    pub const NEWEST: Self = Self::RESTORES;
+    pub const NEWEST: Self = Self::SQL;
 
     /// The one that a keyspace of a kind needs.
     pub(super) fn of(kind: KeyspaceKind) -> Self {
@@ -51,6 +53,7 @@ impl Level {
     /// The format that a data directory needs once all members have this level, so that older versions do not open it.
     pub(super) fn format(self) -> u32 {
         match self {
+            level if level >= Self::SQL => 6,
             level if level >= Self::RESTORES => 3,
             level if level >= Self::CONSUL => 2,
             _ => 1,

@@ -12,6 +12,7 @@ use raft_log::{GroupId, Log, NodeId, Space};
 use super::config::DATA_GROUP;
 use super::health::{Events, backups};
 use super::keyspace::NodeContext;
+use super::levels::Level;
 use super::peers::PeerBook;
 use super::quota::Quota;
 use super::roster::Roster;
@@ -209,6 +210,10 @@ impl NodeView {
 }
 
 impl Cluster for NodeView {
+    fn stores_verifiers(&self) -> bool {
+        (self.peers.as_ref()).is_some_and(|peers| peers.level() >= Level::SQL)
+    }
+
     fn members(&self) -> Vec<pb::Member> {
         let (Some(peers), LocalState { store, members, .. }) = (&self.peers, &self.state) else {
             return Vec::new();

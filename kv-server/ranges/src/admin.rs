@@ -10,8 +10,9 @@ use crate::pb::operation::Op;
 use crate::pb::restore_request::Step;
 use crate::pb::{
     ConfigureRequest, ExecuteRequest, FinishUpgradeRequest, FinishUpgradeResponse,
-    ListRestoresRequest, ListRestoresResponse, MeasureRequest, MeasureResponse, Operation,
-    RangesResponse, RestoreKeys, RestoreRequest, RestoreResponse,
+    ListDatabasesRequest, ListDatabasesResponse, ListRestoresRequest, ListRestoresResponse,
+    MeasureRequest, MeasureResponse, Operation, RangesResponse, RestoreKeys, RestoreRequest,
+    RestoreResponse,
 };
 use crate::request;
 use crate::service::{RangedService, denied};
@@ -24,11 +25,17 @@ impl<R: RangedAdmin> RangedService<R> {
         let operation = |put| Operation {
             op: Some(Op::Put(put)),
         };
-        let transaction = request::transaction(ExecuteRequest {
+        // A row of a SQL database may be longer than a request, and then comes alone.
+        let bytes_max = match keys.puts.len() {
+            1 => crate::RESTORE_BYTES_MAX,
+            _ => request::REQUEST_BYTES_MAX,
+        };
+        let request = ExecuteRequest {
             keyspace: keys.keyspace,
             operations: keys.puts.into_iter().map(operation).collect(),
             ..ExecuteRequest::default()
-        })?;
+        };
+        let transaction = request::transaction_within(request, bytes_max)?;
         let filled = self.keyspaces.fill(keys.restore, transaction).await;
         filled.map_err(of_error)
     }
@@ -52,7 +59,10 @@ impl<R: RangedAdmin> Admin for RangedService<R> {
                 if !keys.puts.is_empty() {
                     return Err(invalid("`finish` takes no keys; send them with `fill`"));
                 }
-                let finished = self.keyspaces.finish_restore(&keys.keyspace, keys.restore);
+                let database = Some(keys.database.as_str()).filter(|name| !name.is_empty());
+                let finished =
+                    self.keyspaces
+                        .finish_restore(&keys.keyspace, keys.restore, database);
                 finished.await.map_err(of_error)?;
             }
             None => return Err(invalid("the request names no step of the restore")),
@@ -68,6 +78,16 @@ impl<R: RangedAdmin> Admin for RangedService<R> {
         access.known().map_err(denied)?;
         let keyspaces = self.keyspaces.restoring();
         Ok(Response::new(ListRestoresResponse { keyspaces }))
+    }
+
+    async fn list_databases(
+        &self,
+        request: Request<ListDatabasesRequest>,
+    ) -> Result<Response<ListDatabasesResponse>, Status> {
+        let (_place, access, _) = self.admit(request).await?;
+        access.known().map_err(denied)?;
+        let databases = self.keyspaces.databases().await.map_err(of_error)?;
+        Ok(Response::new(ListDatabasesResponse { databases }))
     }
 
     async fn configure(

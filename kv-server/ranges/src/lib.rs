@@ -30,3 +30,6 @@ pub use error::REASON;
 pub use pb::admin_server::AdminServer;
 pub use pb::ranged_server::RangedServer;
 pub use service::{Identify, RangedService};
+
+/// The longest message that [`AdminServer`] has to accept: a step of a restore with one row of a SQL database.
+pub const RESTORE_BYTES_MAX: usize = 9 << 20;

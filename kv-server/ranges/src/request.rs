@@ -4,7 +4,7 @@ use bytes::Bytes;
 use flotilla_keyspace::Error;
 use flotilla_keyspace::auth::Access;
 use flotilla_keyspace::mvcc::range::wire;
-use flotilla_keyspace::ranged::Transaction;
+use flotilla_keyspace::ranged::{RangedKeyspaces, Transaction};
 use multiraft::ranged::{Keys, Operation, RequestId, Span, Timestamp};
 use prost::Message;
 use tonic::Status;
@@ -19,10 +19,18 @@ const OPERATIONS_MAX: usize = 10_000;
 
 /// The transaction that a client asks for.
 pub(crate) fn transaction(request: ExecuteRequest) -> Result<Transaction, Status> {
+    transaction_within(request, REQUEST_BYTES_MAX)
+}
+
+/// The same with another limit of its bytes.
+pub(crate) fn transaction_within(
+    request: ExecuteRequest,
+    bytes_max: usize,
+) -> Result<Transaction, Status> {
     let bytes: usize = request.operations.iter().map(Message::encoded_len).sum();
-    if bytes > REQUEST_BYTES_MAX {
+    if bytes > bytes_max {
         return Err(beyond(format!(
-            "the request has more than {REQUEST_BYTES_MAX} bytes"
+            "the request has more than {bytes_max} bytes"
         )));
     }
     if request.operations.len() > OPERATIONS_MAX {
@@ -99,18 +107,24 @@ fn check_writes(operations: &[Operation]) -> Result<(), Status> {
     }
 }
 
+/// The name under which roles grant the keys of a keyspace: its own, or `sql:` and the name of its database.
+pub(crate) fn permission_name(keyspaces: &impl RangedKeyspaces, keyspace: &str) -> String {
+    let database = keyspaces.database_of(keyspace);
+    database.map_or_else(|| keyspace.to_owned(), |name| format!("sql:{name}"))
+}
+
 /// Refuses a caller who may not do all of it: the keys of a ranged keyspace are those of `@NAME/` in the roles of the default one. Notes
 /// whether the caller may do to all keys what it asks for intervals.
-pub(crate) fn check_access(access: &Access, transaction: &mut Transaction) -> Result<(), Error> {
-    if access.is_free() {
-        transaction.may_use_all = true;
-        return Ok(());
-    }
+pub(crate) fn check_access(
+    access: &Access,
+    name: &str,
+    transaction: &mut Transaction,
+) -> Result<(), Error> {
     access.known()?;
-    let prefix = format!("@{}/", transaction.keyspace);
+    let prefix = format!("@{name}/");
     let of = |key: &[u8]| [prefix.as_bytes(), key].concat();
     // The byte behind the slash.
-    let behind = format!("@{}0", transaction.keyspace).into_bytes();
+    let behind = format!("@{name}0").into_bytes();
     if transaction.operations.iter().any(Operation::is_about_many) {
         let all = access.check(|users, who| {
             users.check_read(who, prefix.as_bytes(), &behind)?;

@@ -72,12 +72,30 @@ impl<R: RangedKeyspaces> RangedService<R> {
     ) -> Result<Response<Answer>, Status> {
         let (_place, access, request) = self.admit(request).await?;
         let mut transaction = request::transaction(request)?;
-        request::check_access(&access, &mut transaction).map_err(denied)?;
+        let checked = match access.is_free() {
+            true => {
+                transaction.may_use_all = true;
+                None
+            }
+            false => {
+                let name = request::permission_name(&self.keyspaces, &transaction.keyspace);
+                request::check_access(&access, &name, &mut transaction).map_err(denied)?;
+                Some((name, transaction.clone()))
+            }
+        };
         let (done, affected) = self
             .keyspaces
             .execute(transaction)
             .await
             .map_err(of_error)?;
+        if let Some((checked, mut transaction)) = checked {
+            // The keyspace may have turned out to be a database, which the transaction has only read.
+            let name = request::permission_name(&self.keyspaces, &transaction.keyspace);
+            let only_reads = (transaction.operations.iter()).all(|one| one.writes_from().is_none());
+            if name != checked && only_reads {
+                request::check_access(&access, &name, &mut transaction).map_err(denied)?;
+            }
+        }
         let outcome = match done.is_committed {
             true => Outcome::Committed,
             false => Outcome::CheckFailed,
@@ -140,7 +158,8 @@ impl<R: RangedKeyspaces> Ranged for RangedService<R> {
             .await
             .map_err(of_error)?;
         if reports_backup && !request.keyspace.is_empty() {
-            crate::backup::check_access(&access, &request.keyspace).map_err(denied)?;
+            let name = request::permission_name(&self.keyspaces, &request.keyspace);
+            crate::backup::check_access(&access, &name).map_err(denied)?;
             self.keyspaces.backup_read(&request.keyspace);
         }
         Ok(self.respond(keyspaces))

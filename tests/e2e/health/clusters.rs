@@ -248,7 +248,7 @@ fn unfinished_restore_and_missing_replica_raise_alerts_until_they_end() {
     let keys = RestoreKeys {
         keyspace: keyspace.clone(),
         restore,
-        puts: Vec::new(),
+        ..RestoreKeys::default()
     };
     restore_step(&client, Step::Finish(keys)).unwrap();
     watched.ends("restore-unfinished", when("restore-unfinished", false));

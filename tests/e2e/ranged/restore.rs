@@ -71,6 +71,7 @@ fn restored_keyspace_serves_only_when_complete_and_has_no_past() {
             key: "stray".into(),
             value: "1".into(),
         }],
+        ..pb::RestoreKeys::default()
     });
     restore_step(&client, fill.clone()).unwrap();
     cluster.kill(0);

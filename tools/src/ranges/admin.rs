@@ -69,6 +69,33 @@ impl Admin {
         }
     }
 
+    /// The SQL databases. An older member has none.
+    pub(super) async fn databases(&mut self) -> Result<Vec<pb::Database>, Failure> {
+        match self.list_databases().await {
+            Err(status) if status.code() == Code::Unimplemented => Ok(Vec::new()),
+            listed => listed.map_err(|status| self.failed(&status)),
+        }
+    }
+
+    pub(super) async fn list_databases(&mut self) -> Result<Vec<pb::Database>, Status> {
+        let listed = self
+            .client
+            .list_databases(pb::ListDatabasesRequest {})
+            .await?;
+        Ok(listed.into_inner().databases)
+    }
+
+    /// The keyspace of a SQL database.
+    pub(super) async fn keyspace_of(&mut self, database: &str) -> Result<String, Failure> {
+        let mut all = self.databases().await?.into_iter();
+        let found = all.find(|one| one.name == database).map(|one| one.keyspace);
+        found.ok_or_else(|| {
+            Failure::Failed(format!(
+                "there is no database {database:?}, or it has never been written to; \"flotilla ranges list\" lists the databases"
+            ))
+        })
+    }
+
     /// An older member has no such keyspaces.
     async fn restoring(&mut self) -> Result<Vec<String>, Failure> {
         match self.client.list_restores(pb::ListRestoresRequest {}).await {
@@ -120,7 +147,7 @@ pub(super) fn configure(server: &ServerArgs, request: pb::ConfigureRequest) -> R
 
 /// Runs `flotilla ranges list`.
 pub(super) fn list(server: &ServerArgs, keyspace: String, with_sizes: bool) -> Result<(), Failure> {
-    let (listed, mut restoring, sizes) =
+    let (listed, mut restoring, mut databases, sizes) =
         server.connected_to_admin(async |client: Client, mut admin: Admin| {
             let listed = client.list(pb::ListRequest { keyspace }).await;
             let listed = listed.map_err(|error| server.explain(error))?;
@@ -131,12 +158,13 @@ pub(super) fn list(server: &ServerArgs, keyspace: String, with_sizes: bool) -> R
                 let response = response.map_err(|status| admin.failed(&status))?;
                 sizes.insert(range, response.into_inner().bytes);
             }
-            Ok((listed, restoring, sizes))
+            Ok((listed, restoring, admin.databases().await?, sizes))
         })?;
     restoring.retain(|name| listed.keyspaces.iter().any(|one| one.name == *name));
+    databases.retain(|database| (listed.keyspaces.iter()).any(|one| one.name == database.keyspace));
     print(&match server.json {
-        true => list_as_json(&listed, &restoring, &sizes),
-        false => list_as_text(&listed, &restoring, &sizes, &server.names()?),
+        true => list_as_json(&listed, &restoring, &databases, &sizes),
+        false => list_as_text(&listed, &restoring, &databases, &sizes, &server.names()?),
     })
 }
 
@@ -148,6 +176,7 @@ fn ranges(listed: &pb::RangesResponse) -> impl Iterator<Item = u64> {
 fn list_as_text(
     listed: &pb::RangesResponse,
     restoring: &[String],
+    databases: &[pb::Database],
     sizes: &BTreeMap<u64, u64>,
     names: &Names,
 ) -> String {
@@ -159,21 +188,28 @@ fn list_as_text(
     };
     let closed =
         (restoring.iter()).map(|name| format!("{name} is being restored, and refuses requests\n"));
+    let database =
+        |one: &pb::Database| format!("{} is the SQL database {:?}\n", one.keyspace, one.name);
     line::keyspaces(listed, names)
         .lines()
         .map(with_size)
         .chain(closed)
+        .chain(databases.iter().map(database))
         .collect()
 }
 
 fn list_as_json(
     listed: &pb::RangesResponse,
     restoring: &[String],
+    databases: &[pb::Database],
     sizes: &BTreeMap<u64, u64>,
 ) -> String {
     let complete = |(line, keyspace): (&str, &pb::RangedKeyspace)| {
         let mut line: Value = serde_json::from_str(line).expect("each line is a JSON object");
         line["restoring"] = json!(restoring.contains(&keyspace.name));
+        if let Some(database) = databases.iter().find(|one| one.keyspace == keyspace.name) {
+            line["database"] = json!(database.name);
+        }
         for (place, range) in keyspace.ranges.iter().enumerate() {
             if let Some(bytes) = sizes.get(&range.number) {
                 line["ranges"][place]["bytes"] = json!(bytes);

@@ -2,6 +2,7 @@
 //!
 //! Both are clients. A backup reads page after page at one timestamp, so it has to end within the keyspace's history. A restore uses the
 //! administration service, which keeps the keyspace closed until it is complete.
+//! The backup of a SQL database has its name too, and the end of its restore makes the keyspace a database.
 //! `docs/FORMAT.md` has the file.
 
 use std::fs::File;
@@ -22,11 +23,16 @@ use crate::failure::{Failure, print};
 use crate::output::Output;
 
 const HEADER: &[u8; 8] = b"FLOTRNG\x01";
+/// The header of the backup of a SQL database. Older versions refuse it, because they would restore a plain keyspace.
+const DATABASE_HEADER: &[u8; 8] = b"FLOTRNG\x02";
+/// With this prefix, an argument names a SQL database instead of a keyspace.
+const DATABASE_PREFIX: &str = "sql:";
 /// Keys of a page, and of a transaction that restores them.
 const PAGE_KEYS: u32 = 5_000;
 /// Bytes of such a transaction, unless one pair has more.
 const RESTORED_BYTES: usize = 1 << 20;
-const FRAME_BYTES_MAX: u32 = 8 << 20;
+/// A page may end with a row of 8 MiB.
+const FRAME_BYTES_MAX: u32 = 12 << 20;
 /// Ranges with which a keyspace can be created.
 const NEW_RANGES_MAX: usize = 1_024;
 
@@ -66,15 +72,20 @@ impl<F: Write> Frames<F> {
 }
 
 impl<F: Read> Frames<F> {
-    fn open(file: F) -> io::Result<(Self, pb::CreateRequest)> {
+    /// Returns the settings of the keyspace, and its SQL name if it is a database.
+    fn open(file: F) -> io::Result<(Self, pb::CreateRequest, Option<String>)> {
         let mut frames = Self::new(file);
-        if frames.bytes(HEADER.len())? != HEADER[..] {
+        let header = frames.bytes(HEADER.len())?;
+        let is_database = header == DATABASE_HEADER[..];
+        if header != HEADER[..] && !is_database {
             return Err(frames.damaged(
                 "the file is not a backup of a ranged keyspace, or a newer version wrote it",
             ));
         }
         let settings = frames.read()?;
-        Ok((frames, settings))
+        let database = is_database.then(|| frames.read::<pb::Database>());
+        let database = database.transpose()?.map(|database| database.name);
+        Ok((frames, settings, database))
     }
 
     fn damaged(&self, how: &str) -> io::Error {
@@ -116,19 +127,20 @@ impl<F: Read> Frames<F> {
 
 /// Reads a whole backup.
 fn verify(file: impl Read) -> io::Result<()> {
-    let (mut frames, _) = Frames::open(file)?;
+    let (mut frames, ..) = Frames::open(file)?;
     while frames.page()?.is_some() {}
     Ok(())
 }
 
 /// Verifies a whole backup. Returns the name of its keyspace and the number of its keys.
 pub(crate) fn summarize_backup(file: impl Read) -> io::Result<(String, usize)> {
-    let (mut frames, settings) = Frames::open(file)?;
+    let (mut frames, settings, database) = Frames::open(file)?;
     let mut keys = 0;
     while let Some(pairs) = frames.page()? {
         keys += pairs.len();
     }
-    Ok((settings.name, keys))
+    let name = database.map_or(settings.name, |name| format!("{DATABASE_PREFIX}{name}"));
+    Ok((name, keys))
 }
 
 async fn execute(
@@ -195,18 +207,33 @@ fn settings(keyspace: pb::RangedKeyspace) -> pb::CreateRequest {
 pub(super) fn save(server: &ServerArgs, name: &str, path: &Path) -> Result<(), Failure> {
     let written = |error| Failure::failed(format!("writing {}", path.display()), error);
     let output = Output::open(path).map_err(written)?;
-    let saved = server.connected(async |client: Client| {
+    let saved = server.connected_to_admin(async |client: Client, mut admin: Admin| {
+        let wanted = name.strip_prefix(DATABASE_PREFIX);
+        let name = &match wanted {
+            Some(wanted) => admin.keyspace_of(wanted).await?,
+            None => name.to_owned(),
+        };
         let (mut page, at) = scan(&client, name, 0, Bytes::new()).await?;
+        // A keyspace that can be read does not become a database any more.
+        let mut databases = admin.databases().await?.into_iter();
+        let database = databases.find(|one| one.keyspace == *name);
+        if wanted.is_some() && wanted != database.as_ref().map(|one| one.name.as_str()) {
+            return Err(Failure::Failed("the database has been dropped".to_owned()));
+        }
         let keyspace = name.to_owned();
         let mut listed = client
             .list(pb::ListRequest { keyspace })
             .await
             .map_err(refused)?;
         let (mut frames, mut keys) = (Frames::new(&output.file), 0);
-        frames.file.write_all(HEADER).map_err(written)?;
+        let header = database.as_ref().map_or(HEADER, |_| DATABASE_HEADER);
+        frames.file.write_all(header).map_err(written)?;
         frames
             .write(&settings(listed.keyspaces.pop().unwrap_or_default()))
             .map_err(written)?;
+        if let Some(database) = &database {
+            frames.write(database).map_err(written)?;
+        }
         loop {
             keys += page.pairs.len();
             if !page.pairs.is_empty() {
@@ -254,13 +281,17 @@ pub(super) fn restore(server: &ServerArgs, name: &str, path: &Path) -> Result<()
     verify(&mut file)
         .and_then(|()| file.rewind())
         .map_err(unread)?;
-    let (mut frames, settings) = Frames::open(file).map_err(unread)?;
+    let (mut frames, settings, saved_database) = Frames::open(file).map_err(unread)?;
+    let (keyspace, database) = target(name, saved_database)?;
     let settings = pb::CreateRequest {
-        name: name.to_owned(),
+        name: keyspace.clone(),
         ..settings
     };
     let keys = server.connected_to_admin(async |client: Client, mut admin: Admin| {
-        let restore = begin_restore(&client, &mut admin, settings).await?;
+        let restore = match &database {
+            Some(database) => Some(begin_database(&mut admin, settings, database).await?),
+            None => begin_restore(&client, &mut admin, settings).await?,
+        };
         let in_part = |failure: Failure| {
             failure.map(|text| match restore {
                 Some(_) => {
@@ -272,9 +303,10 @@ pub(super) fn restore(server: &ServerArgs, name: &str, path: &Path) -> Result<()
             })
         };
         let keys_of = |restore, puts| pb::RestoreKeys {
-            keyspace: name.to_owned(),
+            keyspace: keyspace.clone(),
             restore,
             puts,
+            database: String::new(),
         };
         let mut keys = 0;
         while let Some(pairs) = frames.page().map_err(unread).map_err(in_part)? {
@@ -294,9 +326,11 @@ pub(super) fn restore(server: &ServerArgs, name: &str, path: &Path) -> Result<()
             }
         }
         if let Some(restore) = restore {
-            let finished = admin
-                .restore(Step::Finish(keys_of(restore, Vec::new())))
-                .await;
+            let finish = pb::RestoreKeys {
+                database: database.clone().unwrap_or_default(),
+                ..keys_of(restore, Vec::new())
+            };
+            let finished = admin.restore(Step::Finish(finish)).await;
             finished.map_err(|status| in_part(admin.failed(&status)))?;
         }
         Ok(keys)
@@ -305,6 +339,50 @@ pub(super) fn restore(server: &ServerArgs, name: &str, path: &Path) -> Result<()
         true => format!("{}\n", serde_json::json!({"keys": keys})),
         false => format!("restored {keys} keys to {name}\n"),
     })
+}
+
+/// The keyspace that a restore creates, and its SQL name if the backup is that of a database.
+fn target(name: &str, saved: Option<String>) -> Result<(String, Option<String>), Failure> {
+    let Some(database) = name.strip_prefix(DATABASE_PREFIX) else {
+        return Ok((name.to_owned(), saved));
+    };
+    if saved.is_none() {
+        let text = format!(
+            "the file is not the backup of a SQL database; use a name without {DATABASE_PREFIX:?}"
+        );
+        return Err(Failure::Failed(text));
+    }
+    if database.is_empty() || database.len() > 63 || database.contains('/') {
+        let text = "the name of a database must have 1 to 63 bytes, and no \"/\"";
+        return Err(Failure::Usage(text.to_owned()));
+    }
+    // A restore that is run again has to find the keyspace of the interrupted one.
+    let keyspace = format!("sql-r{:08x}", crc32fast::hash(database.as_bytes()));
+    Ok((keyspace, Some(database.to_owned())))
+}
+
+/// Creates the keyspace of a database, and returns the id of its restore.
+async fn begin_database(
+    admin: &mut Admin,
+    settings: pb::CreateRequest,
+    database: &str,
+) -> Result<u64, Failure> {
+    let existing = admin.list_databases().await;
+    let existing = existing.map_err(|status| admin.failed(&status))?;
+    if existing.iter().any(|one| one.name == database) {
+        return Err(Failure::Failed(format!(
+            "the database {database:?} exists; drop it, or restore to \"{DATABASE_PREFIX}OTHER_NAME\""
+        )));
+    }
+    let name = settings.name.clone();
+    let begun = admin.restore(Step::Begin(settings)).await;
+    match begun.map_err(|status| admin.failed(&status))? {
+        begun if begun.restore != 0 => Ok(begun.restore),
+        refused => Err(Failure::Failed(format!(
+            "cannot restore a database into the keyspace {name:?}: {}",
+            refused.obstacle
+        ))),
+    }
 }
 
 /// Creates the keyspace, and returns the id of its restore. Returns none if the cluster cannot keep the keyspace closed: the restore then
@@ -367,12 +445,21 @@ mod tests {
 
     #[test]
     fn backup_that_is_cut_or_has_any_bit_flipped_is_damaged() {
-        let mut frames = Frames::new(HEADER.to_vec());
+        for header in [HEADER, DATABASE_HEADER] {
+            assert_damage_is_found(header);
+        }
+    }
+
+    fn assert_damage_is_found(header: &[u8; 8]) {
+        let mut frames = Frames::new(header.to_vec());
         let pairs = vec![pb::KeyValue {
             key: "k".into(),
             value: "v".into(),
         }];
         frames.write(&pb::CreateRequest::default()).unwrap();
+        if header == DATABASE_HEADER {
+            frames.write(&pb::Database::default()).unwrap();
+        }
         frames
             .write(&pb::Found {
                 pairs,

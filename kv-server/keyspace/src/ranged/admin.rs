@@ -1,6 +1,6 @@
 //! The administration of ranged keyspaces as front ends see it. `ranged.proto` documents each call.
 
-use flotilla_proto::v1::{ConfigureRequest, CreateRequest, RestoreResponse};
+use flotilla_proto::v1::{ConfigureRequest, CreateRequest, Database, RestoreResponse};
 use raft_log::GroupId;
 
 use super::{RangedError, RangedKeyspaces, Transaction};
@@ -21,15 +21,19 @@ pub trait RangedAdmin: RangedKeyspaces {
         transaction: Transaction,
     ) -> impl Future<Output = Result<(), RangedError>> + Send;
 
-    /// Opens the keyspace of a restore.
+    /// Opens the keyspace of a restore; with a name for it, as a SQL database.
     fn finish_restore(
         &self,
         name: &str,
         restore: u64,
+        database: Option<&str>,
     ) -> impl Future<Output = Result<(), RangedError>> + Send;
 
     /// The keyspaces whose restore has not finished, as far as this member knows.
     fn restoring(&self) -> Vec<String>;
+
+    /// The keyspaces that are SQL databases, as of now.
+    fn databases(&self) -> impl Future<Output = Result<Vec<Database>, RangedError>> + Send;
 
     /// Changes the settings of a keyspace.
     fn configure(

@@ -184,6 +184,11 @@ pub trait RangedKeyspaces: Clone + Send + Sync + 'static {
     /// Records that a client has completed a backup of a keyspace.
     fn backup_read(&self, _name: &str) {}
 
+    /// The SQL name of a keyspace that is a database, as far as this member knows.
+    fn database_of(&self, _keyspace: &str) -> Option<String> {
+        None
+    }
+
     /// The members that are to hold no ranges, as this member knows them.
     fn drained(&self) -> Vec<NodeId>;
 

@@ -10,14 +10,14 @@ use std::time::Duration;
 use multiraft::ranged::{Refusal, Surroundings as _, Timestamp};
 use raft_log::GroupId;
 
-use super::map::{Map, Row};
+use super::map::{self, Map, Row};
 use super::upgrade::Confirmers;
 use super::{Ranges, create};
 use crate::levels::Level;
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_keyspace::ranged::{RangedAdmin, RangedError, Transaction};
 use flotilla_proto::range::Keyspace;
-use flotilla_proto::v1::{ConfigureRequest, CreateRequest, RestoreResponse};
+use flotilla_proto::v1::{ConfigureRequest, CreateRequest, Database, RestoreResponse};
 
 /// The wait for the size of a range. The host gives up a call to another member at about the same time.
 const MEASURE_WAIT: Duration = Duration::from_secs(8);
@@ -80,7 +80,7 @@ impl RangedAdmin for Ranges {
                 return Err(no_leader());
             }
         }
-        let (_, restore) = self.add_keyspace(request, true).await?;
+        let (_, restore) = self.add_keyspace(request, create::Purpose::Restore).await?;
         Ok(RestoreResponse {
             restore,
             finished_upgrade,
@@ -98,16 +98,34 @@ impl RangedAdmin for Ranges {
         done.map(drop).ok_or_else(|| superseded(name))
     }
 
-    async fn finish_restore(&self, name: &str, restore: u64) -> Result<(), RangedError> {
+    async fn finish_restore(
+        &self,
+        name: &str,
+        restore: u64,
+        database: Option<&str>,
+    ) -> Result<(), RangedError> {
+        if let Some(database) = database {
+            self.prepare_database(database).await?;
+        }
         let client = self.0.client(None);
         loop {
             let map = self.fresh().await?;
             let row = row_of(&map, name, restore)?;
             if !row.is_closed() {
-                return Ok(());
+                let is_same = row.database.as_deref() == database;
+                return is_same.then_some(()).ok_or_else(|| superseded(name));
+            }
+            let mut mark = Vec::new();
+            if let Some(database) = database {
+                if map.has_database(database) || row.keyspace.hashed {
+                    return Err(RangedError::Invalid(format!(
+                        "cannot open {name:?} as the database {database:?}: that name is taken, or the keyspace is hashed"
+                    )));
+                }
+                mark.extend(map::mark_database(&row.keyspace, database));
             }
             let is_opened = match client.draw().await {
-                Some(now) => self.commit(&client, row.open(now)).await?,
+                Some(now) => self.commit(&client, [row.open(now), mark].concat()).await?,
                 None => false,
             };
             if is_opened {
@@ -126,6 +144,17 @@ impl RangedAdmin for Ranges {
         let map = self.0.map();
         let closed = map.keyspaces.iter().filter(|(_, row)| row.is_closed());
         closed.map(|(name, _)| name.clone()).collect()
+    }
+
+    async fn databases(&self) -> Result<Vec<Database>, RangedError> {
+        let map = self.fresh().await?;
+        let all = map.databases().map(|(name, keyspace, _)| Database {
+            name: name.to_owned(),
+            keyspace: keyspace.to_owned(),
+        });
+        let mut all: Vec<_> = all.collect();
+        all.sort_by(|one, other| one.name.cmp(&other.name));
+        Ok(all)
     }
 
     async fn configure(&self, request: ConfigureRequest) -> Result<(), RangedError> {

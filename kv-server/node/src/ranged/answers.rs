@@ -9,11 +9,12 @@ use multiraft::ranged::{Part, RequestName, Timestamp};
 use prost::Message;
 use raft_log::{GroupId, Index, NodeId};
 
+use super::locks::LockCall;
 use super::{Held, Inner, Ranges, history, wire};
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_proto::peer::range_answer::Kind;
 use flotilla_proto::peer::range_call::Op;
-use flotilla_proto::peer::{MeasureCall, RangeAnswer, RangeCall, ReplicaReport};
+use flotilla_proto::peer::{DatabaseCall, MeasureCall, RangeAnswer, RangeCall, ReplicaReport};
 
 impl Calls for Ranges {
     fn call(&self, group: GroupId, payload: Bytes, reply: CallReply) {
@@ -22,6 +23,16 @@ impl Calls for Ranges {
             range,
         }) = RangeCall::decode(payload.clone())
         else {
+            if let Ok(DatabaseCall {
+                op: Some(op),
+                range,
+            }) = DatabaseCall::decode(payload.clone())
+            {
+                return self.answer_database_call(group, range, op, reply);
+            }
+            if let Ok(LockCall { op: Some(op) }) = LockCall::decode(payload.clone()) {
+                return self.0.answer_lock_call(op, reply);
+            }
             return match MeasureCall::decode(payload) {
                 Ok(call) if call.range != 0 => self.answer_measure(call, reply),
                 _ => reply(None),

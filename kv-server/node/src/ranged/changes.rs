@@ -147,10 +147,17 @@ impl Ranges {
         self.fresh().await.map(drop)
     }
 
-    pub(super) async fn remove_keyspace(&self, name: &str) -> Result<(), RangedError> {
+    /// With a creation, a later keyspace of that name stays.
+    pub(super) async fn remove_keyspace(
+        &self,
+        name: &str,
+        creation: Option<u64>,
+    ) -> Result<(), RangedError> {
         let client = self.0.client(None);
         loop {
-            let operations = self.fresh().await?.drop_keyspace(name);
+            let map = self.fresh().await?;
+            let is_meant = creation.is_none_or(|creation| map.created(creation).is_some());
+            let operations = map.drop_keyspace(name).filter(|_| is_meant);
             let operations = operations.ok_or_else(|| RangedError::NoKeyspace(name.to_owned()))?;
             if self.commit(&client, operations).await? {
                 return self.fresh().await.map(drop);
@@ -202,7 +209,11 @@ impl Ranges {
     }
 
     /// The members as a majority has them, once they are not changing.
-    pub(super) async fn places(&self, client: &Client, map: &Map) -> Result<Places, RangedError> {
+    pub(super) async fn places(
+        &self,
+        client: &Client<'_>,
+        map: &Map,
+    ) -> Result<Places, RangedError> {
         loop {
             if self.0.catch_up_with_members().await.is_some()
                 && let Some(places) = self.0.places(map)
@@ -219,7 +230,7 @@ impl Ranges {
     /// False when the map is not as the checks among the operations say.
     pub(super) async fn commit(
         &self,
-        client: &Client,
+        client: &Client<'_>,
         operations: Vec<Operation>,
     ) -> Result<bool, RangedError> {
         let done = client.change_map(operations).await;

@@ -1,5 +1,6 @@
 //! What a request of this store's clients needs: the ranges of its keyspace, the way to their leaders, and time.
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -25,26 +26,50 @@ pub(super) fn pause_after(waited: Duration) -> Duration {
 }
 
 /// The time that a request may take beside two elections.
-const PATIENCE: Duration = Duration::from_secs(5);
+pub(super) const PATIENCE: Duration = Duration::from_secs(5);
 
 /// A request, and the time that it has.
-pub(super) struct Client {
+pub(super) struct Client<'a> {
     ranges: Arc<Inner>,
     /// The creation of its keyspace, whose name may go to another one meanwhile; none for the map.
     keyspace: Option<u64>,
     /// It belongs to the restore of its keyspace.
     is_filling: bool,
     began: Instant,
+    pub(super) terms: Terms<'a>,
+}
+
+/// Draws the timestamp of an attempt to commit.
+pub(super) trait Fence: Send + Sync {
+    /// None if the oracle does not respond, or the fence is broken.
+    fn draw(&self) -> Pin<Box<dyn Future<Output = Option<Timestamp>> + Send + '_>>;
+
+    /// Whether no draw can succeed any more.
+    fn is_broken(&self) -> bool;
+}
+
+/// How the request of a SQL session differs from others.
+#[derive(Default)]
+pub(super) struct Terms<'a> {
+    /// The timestamp of a read, which is known not to lie in the future. It replaces the draw.
+    pub(super) known: Option<Timestamp>,
+    /// Replaces the draws of a commit.
+    pub(super) fence: Option<&'a dyn Fence>,
+    /// For a large commit: the name of its first holds, and the pauses that readers make for its holds.
+    pub(super) holds: Option<(Timestamp, u32)>,
+    /// Added to the time that the request has.
+    pub(super) patience: Duration,
 }
 
 impl Inner {
     /// For a request to a keyspace, or to the map.
-    pub(super) fn client(self: &Arc<Self>, keyspace: Option<u64>) -> Client {
+    pub(super) fn client(self: &Arc<Self>, keyspace: Option<u64>) -> Client<'static> {
         Client {
             ranges: Arc::clone(self),
             keyspace,
             is_filling: false,
             began: self.runtime.now(),
+            terms: Terms::default(),
         }
     }
 
@@ -55,7 +80,7 @@ impl Inner {
     }
 }
 
-impl Client {
+impl Client<'_> {
     /// For a request that may take effect only while its keyspace is being restored.
     pub(super) fn filling(self, is_filling: bool) -> Self {
         Self { is_filling, ..self }
@@ -77,9 +102,13 @@ impl Client {
     }
 }
 
-impl Surroundings for Client {
+impl Surroundings for Client<'_> {
     async fn draw(&self) -> Option<Timestamp> {
-        let drawn = self.ranges.draws.draw().await?;
+        let drawn = match (self.terms.known, self.terms.fence) {
+            (Some(known), _) => known,
+            (None, Some(fence)) => fence.draw().await?,
+            (None, None) => self.ranges.draws.draw().await?,
+        };
         if self.keyspace.is_none() {
             return Some(drawn);
         }
@@ -124,6 +153,10 @@ impl Surroundings for Client {
             ),
         };
         self.ranges.counts.sent(&taken);
+        if self.terms.fence.is_some() && taken == Taken::Yes(None) {
+            // A session needs no outcomes, so the coordinator need not read them again.
+            return Some(Taken::Yes(Some(Vec::new())));
+        }
         Some(taken)
     }
 
@@ -152,7 +185,13 @@ impl Surroundings for Client {
     }
 
     async fn ask(&self, question: Question) -> Option<Answer> {
-        self.ranges.ask(&self.layout(), question).await
+        match (question, self.terms.holds) {
+            (Question::Hold(hold), Some((_, pauses))) if hold.passes == Timestamp::ZERO => {
+                let range = self.layout().holder(&hold.span.start)?;
+                Box::pin(self.ranges.hold_longer(range, hold, pauses)).await
+            }
+            (question, _) => self.ranges.ask(&self.layout(), question).await,
+        }
     }
 
     fn tell(&self, question: Question) {
@@ -161,6 +200,10 @@ impl Surroundings for Client {
 
     fn at_once<T>(&self, work: impl FnOnce() -> T) -> T {
         self.ranges.handle.at_once(work)
+    }
+
+    fn first_hold(&self) -> Option<Timestamp> {
+        self.terms.holds.map(|(name, _)| name)
     }
 
     async fn reach(&self, range: GroupId) -> bool {
@@ -178,8 +221,12 @@ impl Surroundings for Client {
         if self.keyspace.is_some() && self.row(&self.ranges.map()).is_none() {
             return false;
         }
+        if self.terms.fence.is_some_and(Fence::is_broken) {
+            return false;
+        }
         let waited = self.ranges.runtime.since(self.began);
-        let left = (PATIENCE + 2 * self.ranges.timing.election).saturating_sub(waited);
+        let patience = PATIENCE + 2 * self.ranges.timing.election + self.terms.patience;
+        let left = patience.saturating_sub(waited);
         let pause = left.min(pause_after(waited));
         !left.is_zero() && self.ranges.runtime.sleep(pause).await
     }

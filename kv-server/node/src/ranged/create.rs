@@ -26,15 +26,30 @@ const SPLIT_REQUESTS: u32 = 10_000;
 const REPLICAS: u32 = 3;
 const REPLICAS_MAX: u32 = 7;
 
+/// What a new keyspace is for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose<'a> {
+    /// Clients of `Ranged`. An equal keyspace may exist already.
+    Plain,
+    /// It has to be new, and starts closed.
+    Restore,
+    /// The SQL database of this name. Keyspace and database have to be new.
+    Database(&'a str),
+}
+
 impl Ranges {
-    /// Returns the keyspace and its creation. For a restore, the keyspace has to be new, and starts closed.
+    /// Returns the keyspace and its creation.
     pub(super) async fn add_keyspace(
         &self,
         request: CreateRequest,
-        is_restore: bool,
+        purpose: Purpose<'_>,
     ) -> Result<(RangedKeyspace, u64), RangedError> {
         let (starts, settings) = (starts(&request)?, settings(&request)?);
-        let name = &request.name;
+        let (name, is_restore) = (&request.name, purpose == Purpose::Restore);
+        let database = match purpose {
+            Purpose::Database(database) => Some(database),
+            Purpose::Plain | Purpose::Restore => None,
+        };
         let client = self.0.client(None);
         self.begin_map(&client).await?;
         let refused = |refusal| RangedError::Refused(MAP_GROUP, refusal);
@@ -44,6 +59,9 @@ impl Ranges {
             let (looked, map) = (looked.map_err(refused)?, self.fresh().await?);
             if let Some(row) = map.keyspaces.get(name) {
                 let creation = row.keyspace.creation;
+                if proposed != Some(creation) && (database.is_some() || row.database.is_some()) {
+                    return Err(RangedError::Exists(name.clone()));
+                }
                 if proposed != Some(creation) && row.is_closed() {
                     return Err(being_restored(name));
                 }
@@ -73,6 +91,9 @@ impl Ranges {
                     }
                 }
             }
+            if database.is_some_and(|database| map.has_database(database)) {
+                return Err(RangedError::Exists(name.clone()));
+            }
             map.check_room(starts.len())?;
             let mut places = self.places(&client, &map).await?;
             if places.clone().choose(1).is_empty() {
@@ -89,6 +110,9 @@ impl Ranges {
             let numbers = (self.0.unused_number(), &looked);
             let mut added = map::add((name, &keyspace), &starts, numbers, choose);
             added.extend(is_restore.then(|| map::close(&keyspace)));
+            if let Some(database) = database {
+                added.extend(map::mark_database(&keyspace, database));
+            }
             proposed = Some(keyspace.creation);
             match client.change_map(added).await {
                 // Another one was added meanwhile, perhaps this one.
@@ -99,7 +123,7 @@ impl Ranges {
     }
 
     /// Waits until the map is there.
-    async fn begin_map(&self, client: &Client) -> Result<(), RangedError> {
+    async fn begin_map(&self, client: &Client<'_>) -> Result<(), RangedError> {
         let member = &self.0.disk.member;
         if self.0.held(MAP_GROUP).is_none() {
             member.want_map();

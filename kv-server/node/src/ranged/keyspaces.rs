@@ -9,6 +9,7 @@ use raft_log::{GroupId, NodeId};
 
 use super::admin::{being_restored, check_past};
 use super::ahead::Page;
+use super::create::Purpose;
 use super::map::{Map, Row};
 use super::{Inner, Ranges, hashed, history, split};
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
@@ -45,6 +46,18 @@ impl Ranges {
         }
         self.0.catch_up(MAP_GROUP).await.ok_or_else(no_leader)?;
         Ok(self.0.map())
+    }
+
+    /// Refuses clients under the CORRUPT alarm, and writes to a read-only data directory.
+    pub(super) fn check_usable(&self, writes: bool) -> Result<(), RangedError> {
+        if self.0.disk.member.is_corrupt() {
+            return Err(RangedError::NotReady(RangedError::CORRUPT.to_owned()));
+        }
+        if writes && self.0.disk.member.is_read_only() {
+            let text = "the data directory is open read-only; open it for writing";
+            return Err(RangedError::Invalid(text.to_owned()));
+        }
+        Ok(())
     }
 
     pub(super) fn describe(&self, name: &str, row: &Row) -> RangedKeyspace {
@@ -178,14 +191,8 @@ impl RangedKeyspaces for Ranges {
         &self,
         transaction: Transaction,
     ) -> Result<(Done, Vec<pb::AffectedRange>), RangedError> {
-        if self.0.disk.member.is_corrupt() {
-            return Err(RangedError::NotReady(RangedError::CORRUPT.to_owned()));
-        }
-        let writes = |operation: &Operation| operation.writes_from().is_some();
-        if self.0.disk.member.is_read_only() && transaction.operations.iter().any(writes) {
-            let text = "the data directory is open read-only; open it for writing";
-            return Err(RangedError::Invalid(text.to_owned()));
-        }
+        let writes = (transaction.operations.iter()).any(|one| one.writes_from().is_some());
+        self.check_usable(writes)?;
         // Each further round takes another drop and another keyspace of that name.
         loop {
             let name = &transaction.keyspace;
@@ -199,6 +206,11 @@ impl RangedKeyspaces for Ranges {
                     false => continue,
                 }
             }
+            if let Some(database) = row.database.as_ref().filter(|_| writes) {
+                return Err(RangedError::Invalid(format!(
+                    "the keyspace {name:?} is the SQL database {database:?}; write to it with SQL"
+                )));
+            }
             if let Some(done) = self.execute_in(row, &transaction).await? {
                 return Ok(done);
             }
@@ -206,7 +218,7 @@ impl RangedKeyspaces for Ranges {
     }
 
     async fn create(&self, request: CreateRequest) -> Result<RangedKeyspace, RangedError> {
-        Ok(self.add_keyspace(request, false).await?.0)
+        Ok(self.add_keyspace(request, Purpose::Plain).await?.0)
     }
 
     async fn split(&self, name: &str, key: Bytes) -> Result<(), RangedError> {
@@ -241,13 +253,17 @@ impl RangedKeyspaces for Ranges {
         self.0.disk.member.backup_read(name);
     }
 
+    fn database_of(&self, keyspace: &str) -> Option<String> {
+        self.0.map().keyspaces.get(keyspace)?.database.clone()
+    }
+
     fn drained(&self) -> Vec<NodeId> {
         let drained = self.0.map().drained.clone().into_iter();
         drained.filter(|id| self.is_member(*id)).collect()
     }
 
     async fn drop_keyspace(&self, name: &str) -> Result<(), RangedError> {
-        self.remove_keyspace(name).await
+        self.remove_keyspace(name, None).await
     }
 
     async fn list(&self, name: &str) -> Result<Vec<RangedKeyspace>, RangedError> {

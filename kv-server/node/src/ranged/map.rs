@@ -3,9 +3,11 @@
 //! | key | value |
 //! |---|---|
 //! | `k/NAME` | the keyspace, as an encoded `flotilla.range.Keyspace` |
+//! | `q/DATABASE` | the keyspace with this creation, as 8 bytes big-endian, is the SQL database of that name |
 //! | `r/NAME/FIRST KEY` | a range of it, as an encoded `flotilla.range.Range`; names have no slash |
 //! | `next` | the number of the next range, big-endian |
 //! | `d/MEMBER` | empty: the member, as 8 bytes big-endian, is drained |
+//! | `e/MEMBER` | the epoch of a member that may hold locks, as 8 bytes big-endian, then one byte that is 1 if it is revoked |
 //! | `s/CREATION` | of a restored keyspace: the timestamp at which it opened, or 0 until then; both as 8 bytes big-endian |
 //! | `gone` | how many keyspaces were dropped, big-endian |
 
@@ -23,6 +25,7 @@ use raft_log::{GroupId, NodeId};
 use flotilla_keyspace::mvcc::range::{DROPS, FIRST_RANGE, RangeStore};
 use flotilla_keyspace::ranged::RangedError;
 use flotilla_proto::range::{Keyspace, Move, Range, Replica};
+use flotilla_sql_store::service::EpochRow;
 
 /// Ranges of all keyspaces together: `PEERS` has a line for each.
 const RANGES_MAX: usize = 4_096;
@@ -35,6 +38,8 @@ pub(super) struct Row {
     pub(super) layout: Arc<Layout>,
     /// When its restore finished: zero until then, and none if it was not restored.
     pub(super) opened: Option<Timestamp>,
+    /// Its name in SQL, if it is a database.
+    pub(super) database: Option<String>,
     starts: BTreeMap<GroupId, Bytes>,
 }
 
@@ -115,13 +120,16 @@ pub(super) struct Map {
     /// Ranges with a move under way.
     pub(super) moving: Vec<GroupId>,
     pub(super) drained: BTreeSet<NodeId>,
+    pub(super) epochs: BTreeMap<u64, EpochRow>,
     /// How many keyspaces were dropped.
     pub(super) drops: u64,
 }
 
 const KEYSPACES: &str = "k/";
 const RANGES: &str = "r/";
+const DATABASES: &str = "q/";
 const DRAINED: &str = "d/";
+const EPOCHS: &str = "e/";
 const OPENED: &str = "s/";
 const NEXT: Bytes = Bytes::from_static(b"next");
 
@@ -140,6 +148,19 @@ fn opened_value(at: Timestamp) -> Bytes {
 /// Marks a keyspace that the same transaction adds as being restored.
 pub(super) fn close(keyspace: &Keyspace) -> Operation {
     Operation::Put(opened_key(keyspace.creation), opened_value(Timestamp::ZERO))
+}
+
+fn database_key(database: &str) -> Bytes {
+    format!("{DATABASES}{database}").into()
+}
+
+/// Marks a keyspace as a SQL database, unless another one has that name.
+pub(super) fn mark_database(keyspace: &Keyspace, database: &str) -> [Operation; 2] {
+    let (key, creation) = (database_key(database), keyspace.creation.to_be_bytes());
+    [
+        Operation::Check(Keys::One(key.clone()), Expected::Present(false)),
+        Operation::Put(key, Bytes::copy_from_slice(&creation)),
+    ]
 }
 
 fn range_key(name: &str, start: &[u8]) -> Bytes {
@@ -214,6 +235,21 @@ impl Map {
         self.keyspaces.get(self.creations.get(&creation)?)
     }
 
+    /// The name of the keyspace of a creation.
+    pub(super) fn name_of(&self, creation: u64) -> Option<&str> {
+        self.creations.get(&creation).map(String::as_str)
+    }
+
+    /// The SQL databases: the name of each, and its keyspace with that one's name.
+    pub(super) fn databases(&self) -> impl Iterator<Item = (&str, &str, &Row)> {
+        let all = self.keyspaces.iter();
+        all.filter_map(|(name, row)| Some((row.database.as_deref()?, name.as_str(), row)))
+    }
+
+    pub(super) fn has_database(&self, database: &str) -> bool {
+        self.databases().any(|(name, ..)| name == database)
+    }
+
     fn add(&mut self, key: &Bytes, value: Bytes) -> Result<(), StateError> {
         let wrong = || {
             StateError(format!(
@@ -242,9 +278,19 @@ impl Map {
             row.starts.insert(GroupId(range.number), start.clone());
             (self.moving).extend(range.r#move.map(|_| GroupId(range.number)));
             row.ranges.insert(start, range);
+        } else if let Some(database) = key.strip_prefix(DATABASES.as_bytes()) {
+            let creation = u64::from_be_bytes(value[..].try_into().map_err(|_| wrong())?);
+            let name = self.creations.get(&creation).ok_or_else(wrong)?;
+            let row = self.keyspaces.get_mut(name).ok_or_else(wrong)?;
+            row.database = Some(String::from_utf8(database.to_vec()).map_err(|_| wrong())?);
         } else if let Some(member) = key.strip_prefix(DRAINED.as_bytes()) {
             let member = member.try_into().map_err(|_| wrong())?;
             self.drained.insert(NodeId(u64::from_be_bytes(member)));
+        } else if let Some(member) = key.strip_prefix(EPOCHS.as_bytes()) {
+            let member = u64::from_be_bytes(member.try_into().map_err(|_| wrong())?);
+            let (epoch, flag) = value.split_first_chunk().ok_or_else(wrong)?;
+            let (epoch, is_revoked) = (u64::from_be_bytes(*epoch), flag == [1]);
+            self.epochs.insert(member, EpochRow { epoch, is_revoked });
         } else if let Some(creation) = key.strip_prefix(OPENED.as_bytes()) {
             let number = |bytes: &[u8]| {
                 bytes
@@ -339,15 +385,17 @@ impl Map {
             row.opened
                 .map(|_| Operation::Delete(opened_key(row.keyspace.creation))),
         );
+        // The end of a restore may have made it a database since this map.
+        operations.extend(row.is_closed().then(|| row.still_closed()));
+        let database = row.database.as_deref().map(database_key);
+        operations.extend(database.map(Operation::Delete));
         Some(operations)
     }
 
     /// The same for a keyspace that is being restored, unless it has opened since this map. None for any other one.
     pub(super) fn drop_closed(&self, name: &str) -> Option<Vec<Operation>> {
-        let row = self.keyspaces.get(name).filter(|row| row.is_closed())?;
-        let mut operations = self.drop_keyspace(name)?;
-        operations.push(row.still_closed());
-        Some(operations)
+        self.keyspaces.get(name).filter(|row| row.is_closed())?;
+        self.drop_keyspace(name)
     }
 }
 
@@ -367,6 +415,30 @@ pub(super) fn drain(member: NodeId, is_drained: bool) -> Vec<Operation> {
         true => Operation::Put(key, Bytes::new()),
         false => Operation::Delete(key),
     }]
+}
+
+fn epoch_key(member: u64) -> Bytes {
+    [EPOCHS.as_bytes(), &member.to_be_bytes()].concat().into()
+}
+
+fn epoch_value(row: EpochRow) -> Bytes {
+    let flag = [u8::from(row.is_revoked)];
+    [&row.epoch.to_be_bytes()[..], &flag].concat().into()
+}
+
+/// Requires that a member has this epoch row.
+pub(super) fn has_epoch(member: u64, row: Option<EpochRow>) -> Operation {
+    let value = row.map(epoch_value);
+    let expected = value.map_or(Expected::Present(false), Expected::Value);
+    Operation::Check(Keys::One(epoch_key(member)), expected)
+}
+
+/// Writes or deletes the epoch row of a member.
+pub(super) fn set_epoch(member: u64, row: Option<EpochRow>) -> Operation {
+    match row {
+        Some(row) => Operation::Put(epoch_key(member), epoch_value(row)),
+        None => Operation::Delete(epoch_key(member)),
+    }
 }
 
 /// The read that comes before numbers of ranges are taken.

@@ -17,6 +17,7 @@ mod cleaning;
 mod client;
 mod counts;
 mod create;
+mod databases;
 mod disk;
 mod executor;
 mod ground;
@@ -25,15 +26,19 @@ mod hashed;
 mod history;
 mod holding;
 mod keyspaces;
+mod lock_session;
+mod locks;
 mod map;
 mod moves;
 mod names;
 mod notes;
+mod pages;
 mod placement;
 mod quorums;
 mod seam;
 mod size;
 mod split;
+mod sql;
 mod survivor;
 mod sweeping;
 mod upgrade;
@@ -62,6 +67,7 @@ use placement::{Places, SILENCE_MAX};
 
 pub use disk::Disk;
 pub(crate) use executor::Executor;
+pub(crate) use locks::LockOp;
 pub use seam::{Beginning, Member, Runtime, Store, Task, Timing};
 pub(crate) use survivor::missing_ranges;
 
@@ -83,6 +89,7 @@ struct Inner {
     timing: Timing,
     counts: counts::Counts,
     draws: Draws,
+    locks: locks::Locks,
     budget: MarkBudget,
     cleaning: Arc<cleaning::Cleaning>,
     held: RwLock<BTreeMap<GroupId, Held>>,
@@ -311,6 +318,7 @@ impl Inner {
         sweeping::wish(self);
         moves::wish(self);
         balance::wish(self);
+        locks::wish(self);
     }
 }
 
@@ -339,6 +347,7 @@ impl Ranges {
         };
         let ranges = Arc::new(Inner {
             me: disk.member.id(),
+            locks: locks::Locks::new(disk.member.id(), &timing),
             disk,
             handle: handle.clone(),
             runtime,

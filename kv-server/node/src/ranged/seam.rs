@@ -1,5 +1,6 @@
 //! The needs of ranges beside host and disk: time, threads, and the cluster around them. A node has the real ones; a simulator has its own.
 
+use std::hash::{BuildHasher, RandomState};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -25,6 +26,12 @@ pub trait Runtime: Send + Sync + 'static {
 
     /// The time since 1970, for people. It may jump.
     fn today(&self) -> Duration;
+
+    /// An unpredictable number. A simulator gives a seeded one.
+    fn random(&self) -> u64 {
+        // The keys of a hasher are random too, but cannot keep a secret as well.
+        getrandom::u64().unwrap_or_else(|_| RandomState::new().hash_one(self.now()))
+    }
 
     /// Carries a task on, but not within this call.
     fn spawn(&self, task: Task);

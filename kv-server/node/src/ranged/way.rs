@@ -112,15 +112,23 @@ impl Inner {
 
     /// Asks the leader by way of the host. None when nobody answers.
     pub(super) async fn call(self: &Arc<Self>, range: GroupId, op: Op) -> Option<Heard> {
+        self.call_encoded(range, wire::call(op)).await
+    }
+
+    /// The same for any call that has the field `range` of a `RangeCall`, which is left out.
+    pub(super) async fn call_encoded(
+        self: &Arc<Self>,
+        range: GroupId,
+        call: Bytes,
+    ) -> Option<Heard> {
         let began = self.runtime.now();
         loop {
             if range == MAP_GROUP || self.handle.leader(range).is_some() {
-                let call = wire::call(op);
                 let called = self.asked(|handle, reply| handle.call_leader(range, call, reply));
                 return wire::hear(called.await?);
             }
             if let Some(leader) = self.find_leader(range) {
-                match self.call_from_outside(leader, range, op.clone()).await {
+                match self.call_from_outside(leader, range, &call).await {
                     Some(heard) if heard.kind != Kind::Elsewhere => return Some(heard),
                     Some(_) => {}
                     None => return None,
@@ -138,9 +146,9 @@ impl Inner {
         self: &Arc<Self>,
         to: NodeId,
         range: GroupId,
-        op: Op,
+        call: &[u8],
     ) -> Option<Heard> {
-        let mut called = self.call_store(to, wire::call_about(range, op));
+        let mut called = self.call_store(to, wire::call_about(range, call));
         let heard = loop {
             if let Some(heard) = self.heard_within(DOUBT_EVERY, &mut called).await {
                 break heard;

@@ -17,13 +17,16 @@ use flotilla_proto::peer::{
 };
 
 pub(super) fn call(op: Op) -> Bytes {
-    call_about(GroupId(0), op)
+    let (op, range) = (Some(op), 0);
+    RangeCall { op, range }.encode_to_vec().into()
 }
 
 /// For a call by way of the map's group.
-pub(super) fn call_about(range: GroupId, op: Op) -> Bytes {
-    let (op, range) = (Some(op), range.0);
-    RangeCall { op, range }.encode_to_vec().into()
+pub(super) fn call_about(range: GroupId, call: &[u8]) -> Bytes {
+    let (op, range) = (None, range.0);
+    [call, &RangeCall { op, range }.encode_to_vec()]
+        .concat()
+        .into()
 }
 
 pub(super) fn read(at: Timestamp, operations: &[Operation]) -> Op {

@@ -3,4 +3,5 @@
 mod alerts;
 mod alone;
 mod slow_disk;
+mod sql;
 mod transactions;

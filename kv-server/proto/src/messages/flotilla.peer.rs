@@ -170,6 +170,52 @@ pub struct MeasureAnswer {
     #[prost(uint64, optional, tag = "1")]
     pub bytes: ::core::option::Option<u64>,
 }
+/// Asks the leader of a range, from the level SQL on. The response is a `RangeAnswer`. No field of `op` has the number of one of the other calls.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DatabaseCall {
+    /// As in `RangeCall`.
+    #[prost(uint64, tag = "29")]
+    pub range: u64,
+    #[prost(oneof = "database_call::Op", tags = "40, 41")]
+    pub op: ::core::option::Option<database_call::Op>,
+}
+/// Nested message and enum types in `DatabaseCall`.
+pub mod database_call {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Op {
+        #[prost(message, tag = "40")]
+        Page(super::PageRead),
+        #[prost(message, tag = "41")]
+        Hold(super::LongHold),
+    }
+}
+/// Reads one page of an interval within the range, as of just before a timestamp. The result's `next` is the bound of the unread keys.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PageRead {
+    #[prost(uint64, tag = "1")]
+    pub timestamp: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub start: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub end: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "4")]
+    pub keys_max: u64,
+    #[prost(bool, tag = "5")]
+    pub backward: bool,
+}
+/// Begins a hold as `RangeQuestion` does, for a large part.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LongHold {
+    #[prost(uint64, tag = "1")]
+    pub name: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub start: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub end: ::prost::bytes::Bytes,
+    /// A reader ends the hold after this many pauses.
+    #[prost(uint32, tag = "4")]
+    pub pauses: u32,
+}
 /// A range as one member holds it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplicaReport {

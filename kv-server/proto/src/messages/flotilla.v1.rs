@@ -375,6 +375,9 @@ pub struct RestoreKeys {
     pub restore: u64,
     #[prost(message, repeated, tag = "3")]
     pub puts: ::prost::alloc::vec::Vec<Put>,
+    /// Only for `finish`: the keyspace opens as the SQL database of this name.
+    #[prost(string, tag = "4")]
+    pub database: ::prost::alloc::string::String,
 }
 /// Only the response to `begin` has content.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -396,6 +399,22 @@ pub struct ListRestoresResponse {
     /// The keyspaces whose restore has not finished.
     #[prost(string, repeated, tag = "1")]
     pub keyspaces: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListDatabasesRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListDatabasesResponse {
+    /// Sorted by name.
+    #[prost(message, repeated, tag = "1")]
+    pub databases: ::prost::alloc::vec::Vec<Database>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Database {
+    /// Its name in SQL.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub keyspace: ::prost::alloc::string::String,
 }
 /// A field that is 0 keeps its value.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

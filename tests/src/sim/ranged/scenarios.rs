@@ -116,7 +116,7 @@ async fn restore(ranges: Ranges, number: u64) -> Result<(), RangedError> {
             fill().await?;
         }
     }
-    ranges.finish_restore(COPY, restore).await
+    ranges.finish_restore(COPY, restore, None).await
 }
 
 /// Reads all keys and overwrites them. `served` counts the responses.

@@ -328,6 +328,7 @@ mod tests {
         let admin = [
             "restore",
             "listrestores",
+            "listdatabases",
             "configure",
             "measure",
             "finishupgrade",

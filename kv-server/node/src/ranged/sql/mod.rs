@@ -1,0 +1,258 @@
+//! The store of SQL sessions: each database is a ranged keyspace, and the locks are at the timestamp oracle.
+//!
+//! Reads and commits run on the task of their session. On the member that leads the range, a short read changes no thread.
+
+mod data;
+mod errors;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use multiraft::ranged as protocol;
+
+use super::client::Fence;
+use super::locks::{self, LockSession};
+use super::{Ranges, split};
+use data::Data;
+use errors::{no_database, of_error};
+use flotilla_keyspace::mvcc::range::MAP_GROUP;
+use flotilla_sql_store::{
+    Block, Commit, Committed, Connection, DatabaseId, Direction, Event, Found, Grant, LockRequest,
+    Mode, Moment, Name, Notification, Page, Pending, Range, Reply, Scope, Span, Store, StoreError,
+    StoreErrorKind as Kind, Timestamp,
+};
+
+/// The runtime keeps a timer until it is due, even if nobody waits any more. So a long sleep is a series of short ones.
+const TIMER_MAX: Duration = Duration::from_secs(1);
+
+impl Ranges {
+    /// The SQL databases, as this member reaches them. This starts nothing and writes nothing.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn sql_store(&self) -> Arc<dyn Store> {
+        Arc::new(RangedStore(Arc::new(Data::new(self.clone()))))
+    }
+}
+
+struct RangedStore(Arc<Data>);
+
+impl Store for RangedStore {
+    fn databases(&self) -> Reply<'_, Vec<(String, DatabaseId)>> {
+        Box::pin(async {
+            self.0.ranges.check_usable(false).map_err(of_error)?;
+            let map = self.0.ranges.fresh().await.map_err(of_error)?;
+            let all = map.databases();
+            let all =
+                all.map(|(name, _, row)| (name.to_owned(), DatabaseId(row.keyspace.creation)));
+            let mut all: Vec<_> = all.collect();
+            all.sort();
+            Ok(all)
+        })
+    }
+
+    fn create_database<'a>(&'a self, name: &'a str) -> Reply<'a, DatabaseId> {
+        Box::pin(async move {
+            let creation = self.0.ranges.add_database(name).await.map_err(of_error)?;
+            let exists =
+                || StoreError::new(Kind::Exists, format!("database {name:?} already exists"));
+            creation.map(DatabaseId).ok_or_else(exists)
+        })
+    }
+
+    fn drop_database(&self, database: DatabaseId) -> Reply<'_, ()> {
+        Box::pin(async move {
+            self.0.ranges.check_usable(true).map_err(of_error)?;
+            let map = self.0.map_with(database).await?;
+            let name = map.name_of(database.0).ok_or_else(no_database)?;
+            let removed = self.0.ranges.remove_keyspace(name, Some(database.0));
+            removed.await.map_err(of_error)
+        })
+    }
+
+    fn ranges(&self, database: DatabaseId) -> Reply<'_, Vec<Range>> {
+        Box::pin(async move {
+            let ranges = &self.0.ranges;
+            let map = ranges.fresh().await.map_err(of_error)?;
+            let row = map.created(database.0).filter(|row| row.database.is_some());
+            let row = row.ok_or_else(no_database)?;
+            ranges.0.learn_leaders(&map).await;
+            let all = ranges.describe("", row).ranges.into_iter();
+            let all = all.map(|range| Range {
+                id: range.number,
+                start: range.start,
+                end: Some(range.end).filter(|end| !end.is_empty()),
+                leader: range.leader,
+                replicas: range.replicas,
+            });
+            Ok(all.collect())
+        })
+    }
+
+    fn split(&self, database: DatabaseId, key: Bytes) -> Reply<'_, ()> {
+        Box::pin(async move {
+            self.0.ranges.check_usable(true).map_err(of_error)?;
+            let map = self.0.map_with(database).await?;
+            let name = map.name_of(database.0).ok_or_else(no_database)?;
+            if key.len() > split::KEY_BYTES_MAX {
+                let text = format!("a split key has at most {} bytes", split::KEY_BYTES_MAX);
+                return Err(StoreError::new(Kind::TooLarge, text));
+            }
+            if !key.is_empty() {
+                self.0.ranges.split_at(name, key).await.map_err(of_error)?;
+            }
+            Ok(())
+        })
+    }
+
+    fn connect(&self) -> Box<dyn Connection> {
+        let (data, locks) = (Arc::clone(&self.0), self.0.ranges.0.lock_session());
+        Box::new(RangedConnection { data, locks })
+    }
+
+    fn forward_cancel(&self, key: u64) {
+        // Only a database proves that the other members know the message.
+        let ranges = &self.0.ranges.0;
+        if ranges.held(MAP_GROUP).is_some() && ranges.map().databases().next().is_some() {
+            ranges.forward_cancel(key);
+        }
+    }
+
+    fn on_cancel(&self, receiver: Box<dyn Fn(u64) + Send + Sync>) {
+        self.0.ranges.0.on_cancel(receiver);
+    }
+
+    fn clock_us(&self) -> i64 {
+        i64::try_from(self.0.ranges.0.runtime.today().as_micros()).unwrap_or(i64::MAX)
+    }
+
+    fn random(&self) -> u64 {
+        self.0.ranges.0.runtime.random()
+    }
+
+    fn sleep(&self, duration: Duration) -> Pending<'static, ()> {
+        let runtime = Arc::clone(&self.0.ranges.0.runtime);
+        let began = runtime.now();
+        Box::pin(async move {
+            loop {
+                let left = duration.saturating_sub(runtime.since(began));
+                if !runtime.sleep(left.min(TIMER_MAX)).await || left <= TIMER_MAX {
+                    return;
+                }
+            }
+        })
+    }
+
+    fn spawn(&self, task: Pending<'static, ()>) {
+        self.0.ranges.0.runtime.spawn(task);
+    }
+}
+
+/// Gives a commit its timestamps for as long as its session holds its locks.
+struct CommitFence {
+    locks: locks::Fence,
+    changes_schema: bool,
+    is_broken: AtomicBool,
+}
+
+impl Fence for CommitFence {
+    fn draw(&self) -> Pending<'_, Option<protocol::Timestamp>> {
+        Box::pin(async {
+            let drawn = self.locks.draw(self.changes_schema).await;
+            if drawn
+                .as_ref()
+                .is_err_and(|error| error.kind == Kind::LocksLost)
+            {
+                self.is_broken.store(true, Ordering::Relaxed);
+            }
+            drawn.ok().map(protocol::Timestamp)
+        })
+    }
+
+    fn is_broken(&self) -> bool {
+        self.is_broken.load(Ordering::Relaxed)
+    }
+}
+
+struct RangedConnection {
+    data: Arc<Data>,
+    locks: LockSession,
+}
+
+impl Connection for RangedConnection {
+    fn now(&self) -> Reply<'_, Moment> {
+        Box::pin(async {
+            let moment = self.locks.now().await?;
+            self.data.saw(moment.timestamp);
+            Ok(moment)
+        })
+    }
+
+    fn get<'a>(
+        &'a self,
+        database: DatabaseId,
+        keys: &'a [Bytes],
+        at: Timestamp,
+    ) -> Reply<'a, Vec<Found>> {
+        Box::pin(self.data.get(database, keys, at))
+    }
+
+    fn scan(
+        &self,
+        database: DatabaseId,
+        span: Span,
+        direction: Direction,
+        keys_max: usize,
+        at: Timestamp,
+    ) -> Reply<'_, Page> {
+        Box::pin(self.data.scan(database, span, direction, keys_max, at))
+    }
+
+    fn commit(&self, database: DatabaseId, commit: Commit) -> Reply<'_, Committed> {
+        let fence = CommitFence {
+            locks: self.locks.fence(),
+            changes_schema: commit.changes_schema,
+            is_broken: AtomicBool::new(false),
+        };
+        Box::pin(async move { self.data.commit(database, commit, &fence).await })
+    }
+
+    fn lock(&self, request: LockRequest) -> Reply<'_, Grant> {
+        let granted = self.locks.lock(request);
+        Box::pin(async {
+            let grant = granted.await?;
+            self.data.saw(grant.moment.timestamp);
+            Ok(grant)
+        })
+    }
+
+    fn unlock(&self, locks: Vec<(Name, Mode)>, scope: Scope) {
+        self.locks.unlock(locks, scope);
+    }
+
+    fn release_since(&self, mark: u32) {
+        self.locks.release_since(mark);
+    }
+
+    fn finish(&self, notifications: Option<Vec<Notification>>) -> Pending<'_, ()> {
+        Box::pin(self.locks.finish(notifications))
+    }
+
+    fn next_number(&self, counter: Name) -> Reply<'_, Option<i64>> {
+        Box::pin(self.locks.next_number(counter))
+    }
+
+    fn set_counter(&self, counter: Name, block: Option<Block>) -> Reply<'_, ()> {
+        Box::pin(self.locks.set_counter(counter, block))
+    }
+
+    fn listen(&self, database: DatabaseId, channels: Vec<String>) -> Reply<'_, ()> {
+        Box::pin(self.locks.listen(database, channels))
+    }
+
+    fn poll_event(&self, cx: &mut Context<'_>) -> Poll<Event> {
+        self.locks.poll_event(cx)
+    }
+}

@@ -28,6 +28,8 @@ mod client;
 mod codec;
 mod protocol;
 mod server;
+#[cfg(test)]
+mod simulation;
 
 pub use client::{Action, Client, Completion, Fence};
 pub use protocol::{EpochRow, Request, Response, TICKS_PER_ELECTION};

@@ -18,6 +18,7 @@ use tonic_prost::ProstCodec;
 
 use crate::pb::{self, operation::Op};
 use crate::retry::Backoff;
+use crate::turns::HotKeys;
 use crate::{Error, ErrorKind, Result};
 
 const EXECUTE: &str = "/flotilla.v1.Ranged/Execute";
@@ -57,11 +58,14 @@ impl Default for Options {
     }
 }
 
-/// A client of one cluster. It asks the first member until that fails, then the next. Clones share connections and token.
+/// A client of one cluster. It asks the first member until that fails, then the next. Clones share connections, token and hot keys.
 #[derive(Clone)]
 pub struct Client {
     members: Arc<Members>,
     pub(crate) options: Options,
+    pub(crate) hot_keys: Arc<HotKeys>,
+    /// The metadata `flotilla-turn` of its requests.
+    turn: Option<AsciiMetadataValue>,
 }
 
 struct Members {
@@ -143,7 +147,21 @@ impl Client {
             current: AtomicUsize::new(0),
             token: RwLock::default(),
         });
-        Ok(Self { members, options })
+        Ok(Self {
+            members,
+            options,
+            hot_keys: Arc::default(),
+            turn: None,
+        })
+    }
+
+    /// A clone whose requests take or end a turn on hot keys.
+    pub(crate) fn with_turn(&self, turn: Option<String>) -> Self {
+        let turn = turn.and_then(|turn| turn.try_into().ok());
+        Self {
+            turn,
+            ..self.clone()
+        }
     }
 
     /// Sends a token from etcd's call `Authenticate` with all later requests. Set a new one when it has ended.
@@ -293,6 +311,9 @@ impl Client {
             .unwrap_or_else(PoisonError::into_inner)
         {
             request.metadata_mut().insert("token", token.clone());
+        }
+        if let Some(turn) = &self.turn {
+            request.metadata_mut().insert("flotilla-turn", turn.clone());
         }
         // Members bound their answers, range by range. A limit here would hide the outcome of a commit.
         let mut grpc = Grpc::new(channel.clone()).max_decoding_message_size(usize::MAX);

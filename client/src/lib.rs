@@ -21,6 +21,9 @@
 //! [`Client::run`] begins again after a conflict; [`Client::begin`] leaves that to the caller. No member holds a session, so a transaction
 //! outlives the member at which it began.
 //!
+//! After a conflict, the client regards the keys that the transaction both read and wrote as hot for ten seconds. In [`Client::run`], a get
+//! of a hot key waits for a lock that the commit releases, so the clients of a busy counter take turns and need about one try each.
+//!
 //! Each request that writes has an id. After silence the same request goes to the next member, and takes effect once. If no member can tell
 //! its outcome in time, the error is [`ErrorKind::OutcomeUnknown`], and [`Client::resend`] can ask later. Dropping a future that commits
 //! leaves the outcome unknown as well.
@@ -32,12 +35,13 @@
 //! # Limits
 //!
 //! A commit has at most 1.5 MiB and 10,000 operations: one for each key written, each key read, and each page scanned. Only [`traits`] scan
-//! backwards. Nothing is locked, so a long transaction on keys that change all the time may never commit.
+//! backwards. A long transaction on keys that change all the time may never commit.
 
 mod client;
 mod error;
 mod layer;
 mod retry;
+mod turns;
 mod txn;
 
 pub use bytes::Bytes;

@@ -2,7 +2,8 @@
 
 use std::fmt;
 use std::ops::Deref;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_proto::txn::{Backend, Draft, Page, Savepoint};
@@ -10,6 +11,7 @@ use tokio::sync::OnceCell;
 
 use crate::pb::{self, execute_response::Status, operation::Op};
 use crate::retry::Backoff;
+use crate::turns::{Turn, updated_keys};
 use crate::{Client, Error, ErrorKind, Result};
 
 /// A transaction that has taken effect.
@@ -41,7 +43,15 @@ impl Client {
         let (mut left, mut backoff) = (self.options.tries, Backoff::new());
         loop {
             let transaction = self.begin(keyspace);
-            let value = work(Txn(Arc::clone(&transaction.txn.0))).await?;
+            let draft = Arc::clone(&transaction.txn.0);
+            draft.backend().turn().may_move = true;
+            let value = match work(Txn(Arc::clone(&draft))).await {
+                Ok(value) => value,
+                Err(error) => {
+                    draft.backend().end_turn().await;
+                    return Err(error);
+                }
+            };
             match transaction.commit().await {
                 Ok(Committed {
                     timestamp,
@@ -101,14 +111,18 @@ impl Transaction {
     pub async fn commit(self) -> Result<Committed> {
         if !self.txn.0.has_writes() {
             let timestamp = self.timestamp().await?;
+            self.txn.0.backend().end_turn().await;
             return Ok(Committed {
                 value: (),
                 timestamp,
                 affected: Vec::new(),
             });
         }
-        let client = self.txn.0.backend().client.clone();
-        let answer = committed(client.execute(self.into_request().await?).await?)?;
+        let draft = Arc::clone(&self.txn.0);
+        let answer = draft
+            .backend()
+            .send_commit(self.into_request().await?)
+            .await?;
         Ok(Committed {
             value: (),
             timestamp: answer.timestamp,
@@ -145,7 +159,8 @@ impl fmt::Debug for Txn {
 }
 
 impl Txn {
-    /// The moment that it reads. Before the first read this asks a member.
+    /// The moment that it reads. Before the first read this asks a member. In [`Client::run`], a get of a hot key may move the transaction
+    /// to a later moment at which its earlier reads still hold, but not after this call.
     ///
     /// # Errors
     /// As for [`Txn::get`].
@@ -242,12 +257,14 @@ pub struct Remote {
     keyspace: String,
     at: OnceCell<u64>,
     is_hashed: OnceCell<bool>,
+    turn: Mutex<Turn>,
 }
 
 impl Remote {
     /// With a timestamp of 0 the first read fixes the moment.
     pub(crate) fn new(client: &Client, keyspace: &str, timestamp: u64) -> Self {
         Self {
+            turn: Mutex::default(),
             client: client.clone(),
             keyspace: keyspace.to_owned(),
             at: OnceCell::new_with((timestamp != 0).then_some(timestamp)),
@@ -255,12 +272,84 @@ impl Remote {
         }
     }
 
+    fn turn(&self) -> MutexGuard<'_, Turn> {
+        self.turn.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Releases the locks of a transaction that sends no commit. If that fails, they expire.
+    async fn end_turn(&self) {
+        let (unlock, locked) = self.turn().unlock();
+        self.client
+            .hot_keys
+            .cool(&self.keyspace, locked.into_iter());
+        if unlock.is_some() {
+            let mut client = self.client.with_turn(unlock);
+            client.options.patience = Duration::ZERO;
+            drop(client.execute(self.request(Vec::new())).await);
+        }
+    }
+
+    async fn send_commit(&self, request: pb::ExecuteRequest) -> Result<pb::ExecuteResponse> {
+        let (hot_keys, updated) = (&self.client.hot_keys, updated_keys(&request.operations));
+        let (unlock, locked) = self.turn().unlock();
+        let only_read = locked.into_iter().filter(|key| !updated.contains(key));
+        hot_keys.cool(&self.keyspace, only_read);
+        let answer = self.client.with_turn(unlock).execute(request).await;
+        let answer = answer.and_then(committed);
+        if (answer.as_ref()).is_err_and(|error| error.kind() == ErrorKind::Conflict) {
+            hot_keys.heat(&self.keyspace, updated);
+        }
+        answer
+    }
+
+    /// Reads at a new timestamp, after waiting for the locks of the hot keys. None if there are none, or the transaction cannot move there.
+    async fn read_in_turn(
+        &self,
+        request: &pb::ExecuteRequest,
+    ) -> Result<Option<pb::ExecuteResponse>> {
+        let (lock, checks, started) = {
+            let mut turn = self.turn();
+            // The result of a read in flight could not be checked.
+            if !turn.may_move || (self.at.initialized() && turn.started != turn.returned + 1) {
+                return Ok(None);
+            }
+            let hot = self
+                .client
+                .hot_keys
+                .among(&self.keyspace, &request.operations);
+            let Some(lock) = turn.lock(hot, self.client.options.timeout) else {
+                return Ok(None);
+            };
+            (lock, turn.checks.clone(), turn.started)
+        };
+        let (count, mut request) = (request.operations.len(), request.clone());
+        request.operations.extend(checks);
+        let answer = self.client.with_turn(Some(lock)).execute(request).await;
+        let mut answer = match answer.and_then(committed) {
+            Err(error) if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::TooLarge) => {
+                return Ok(None);
+            }
+            answer => answer?,
+        };
+        answer.results.truncate(count);
+        if self.at.initialized() {
+            let mut turn = self.turn();
+            if !turn.may_move || turn.started != started {
+                return Ok(None);
+            }
+            turn.moved_to = Some(answer.timestamp);
+        }
+        Ok(Some(answer))
+    }
+
     pub(crate) async fn timestamp(&self) -> Result<u64> {
+        self.turn().may_move = false;
         let now = || async {
             let answer = self.client.execute(self.request(Vec::new())).await?;
             Ok(answer.timestamp)
         };
-        self.at.get_or_try_init(now).await.copied()
+        let first = *self.at.get_or_try_init(now).await?;
+        Ok(self.turn().moved_to.unwrap_or(first))
     }
 
     pub(crate) fn request(&self, operations: Vec<Op>) -> pb::ExecuteRequest {
@@ -289,14 +378,24 @@ impl Backend for Remote {
     async fn read(&self, reads: Vec<Op>) -> Result<Vec<pb::Found>> {
         let (count, client) = (reads.len(), &self.client);
         let (mut request, mut first) = (self.request(reads), None);
+        self.turn().started += 1;
         let begin = async {
-            let answer = client.execute(request.clone()).await?;
+            let answer = match self.read_in_turn(&request).await? {
+                Some(answer) => answer,
+                None => client.execute(request.clone()).await?,
+            };
             Result::Ok(first.insert(answer).timestamp)
         };
-        request.at = *self.at.get_or_try_init(|| begin).await?;
+        let at = *self.at.get_or_try_init(|| begin).await?;
+        if first.is_none() {
+            first = self.read_in_turn(&request).await?;
+        }
         let answer = match first {
             Some(answer) => answer,
-            None => client.execute(request).await?,
+            None => {
+                request.at = self.turn().moved_to.unwrap_or(at);
+                client.execute(request.clone()).await?
+            }
         };
         let found = answer
             .results
@@ -313,6 +412,7 @@ impl Backend for Remote {
             );
             return Err(Error::new(ErrorKind::Unsupported, text));
         }
+        self.turn().record(&request.operations, &found);
         Ok(found)
     }
 }

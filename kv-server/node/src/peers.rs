@@ -263,6 +263,12 @@ impl PeerBook {
         self.lock().level
     }
 
+    /// Whether a member has announced a level to this process.
+    pub(super) fn has_told(&self, member: NodeId, level: Level) -> bool {
+        let told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
+        told.get(&member).is_some_and(|told| *told >= level)
+    }
+
     /// Notes, durably, that all members have a level: lower ones are refused from then on.
     ///
     /// # Errors

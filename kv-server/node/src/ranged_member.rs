@@ -76,6 +76,12 @@ impl Member for RangedMember {
         Ok(is_new)
     }
 
+    fn all_support(&self, level: Level) -> bool {
+        let has_it = |store: &Store| store.id == self.id() || self.peers.has_told(store.id, level);
+        let stores = self.stores();
+        self.peers.level() >= level || (!stores.is_empty() && stores.iter().all(has_it))
+    }
+
     fn group_config(&self, group: GroupId) -> Result<GroupConfig, NodeError> {
         let context = &self.context;
         Ok(GroupConfig {

@@ -8,6 +8,7 @@ mod backup;
 mod error;
 mod request;
 mod service;
+mod turn;
 
 /// The generated service, and its messages.
 #[allow(

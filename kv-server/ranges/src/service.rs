@@ -21,6 +21,7 @@ use crate::pb::{
     RangedKeyspace, RangesResponse,
 };
 use crate::request;
+use crate::turn::Turn;
 
 /// Requests that one member carries out at a time.
 const REQUESTS_MAX: usize = 4_096;
@@ -70,6 +71,7 @@ impl<R: RangedKeyspaces> RangedService<R> {
         &self,
         request: Request<ExecuteRequest>,
     ) -> Result<Response<Answer>, Status> {
+        let turn = Turn::of(request.metadata())?;
         let (_place, access, request) = self.admit(request).await?;
         let mut transaction = request::transaction(request)?;
         let checked = match access.is_free() {
@@ -82,6 +84,10 @@ impl<R: RangedKeyspaces> RangedService<R> {
                 request::check_access(&access, &name, &mut transaction).map_err(denied)?;
                 Some((name, transaction.clone()))
             }
+        };
+        let _last = match turn {
+            Some(turn) => Box::pin(turn.take(&self.keyspaces, &access, &transaction)).await?,
+            None => None,
         };
         let (done, affected) = self
             .keyspaces

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::future::Future;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_proto::v1::{AffectedRange, CreateRequest, RangedKeyspace};
@@ -180,6 +181,21 @@ pub trait RangedKeyspaces: Clone + Send + Sync + 'static {
         member: NodeId,
         is_drained: bool,
     ) -> impl Future<Output = Result<(), RangedError>> + Send;
+
+    /// Locks keys for one transaction, so that the clients of a hot key take turns. It gives up after the wait, and the locks expire.
+    /// They only save tries, so an implementation may do nothing.
+    fn take_turn(
+        &self,
+        _name: &str,
+        _holder: u128,
+        _keys: &[Bytes],
+        _wait: Duration,
+    ) -> impl Future<Output = ()> + Send {
+        async {}
+    }
+
+    /// Releases the locks of [`Self::take_turn`].
+    fn end_turn(&self, _holder: u128) {}
 
     /// Records that a client has completed a backup of a keyspace.
     fn backup_read(&self, _name: &str) {}

@@ -112,12 +112,6 @@ impl PeerBook {
         Ok(())
     }
 
-    /// Whether a member has announced a level to this process.
-    pub(crate) fn has_told(&self, member: NodeId, level: Level) -> bool {
-        let told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
-        told.get(&member).is_some_and(|told| *told >= level)
-    }
-
     /// Records durably which member is departing.
     pub(crate) fn note_departing(&self, departing: Option<NodeId>) -> Result<(), IdentityError> {
         let mut content = self.lock();

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use multiraft::ranged::{Done, Operation, Refusal, Request, Surroundings as _, execute};
@@ -247,6 +248,14 @@ impl RangedKeyspaces for Ranges {
 
     async fn drain(&self, member: NodeId, is_drained: bool) -> Result<(), RangedError> {
         self.set_drained(member, is_drained).await
+    }
+
+    async fn take_turn(&self, name: &str, holder: u128, keys: &[Bytes], wait: Duration) {
+        self.0.take_turn(name, holder, keys, wait).await;
+    }
+
+    fn end_turn(&self, holder: u128) {
+        self.0.turns.end(holder);
     }
 
     fn backup_read(&self, name: &str) {

@@ -41,6 +41,7 @@ mod split;
 mod sql;
 mod survivor;
 mod sweeping;
+mod turns;
 mod upgrade;
 mod way;
 mod wire;
@@ -90,6 +91,7 @@ struct Inner {
     counts: counts::Counts,
     draws: Draws,
     locks: locks::Locks,
+    turns: turns::Turns,
     budget: MarkBudget,
     cleaning: Arc<cleaning::Cleaning>,
     held: RwLock<BTreeMap<GroupId, Held>>,
@@ -349,6 +351,7 @@ impl Ranges {
             me: disk.member.id(),
             locks: locks::Locks::new(disk.member.id(), &timing),
             disk,
+            turns: turns::Turns::default(),
             handle: handle.clone(),
             runtime,
             timing,

@@ -118,6 +118,11 @@ pub trait Member: Send + Sync + 'static {
         Ok(false)
     }
 
+    /// Whether all members have announced a level. Unlike [`Self::note_level`], this records nothing.
+    fn all_support(&self, _level: Level) -> bool {
+        false
+    }
+
     /// The settings of a group.
     ///
     /// # Errors

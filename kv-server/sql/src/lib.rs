@@ -1,13 +1,20 @@
-//! The schema and the transactions of PostgreSQL-compatible SQL, over a [`flotilla_sql_store::Store`].
+//! PostgreSQL-compatible SQL over a transactional key-value [`Store`](store::Store).
 //!
-//! The crate has no planner, executor or sessions yet, so it runs no statement and exports nothing.
+//! An [`Engine`] opens [`Session`]s, which run statements and send their results to a [`Client`]. The crate does no IO, and has no runtime
+//! and no clock: the store provides them. `flotilla-postgres` serves sessions over the network, and `flotilla-db` inside a program.
+//!
+//! A module uses only those that follow it: `session`, `copy`, `write`, `ddl`, `query`, `txn`, `schema`.
 
-#![allow(
-    dead_code,
-    unused_imports,
-    unreachable_pub,
-    reason = "no statement uses these modules yet"
-)]
-
+mod client;
+mod copy;
+mod ddl;
+mod query;
 mod schema;
+mod session;
 mod txn;
+mod write;
+
+pub use client::{Client, Column};
+pub use session::{Description, Engine, Progress, STATEMENT_BYTES_MAX, Session, Startup, Status};
+pub use txn::{Access, Cancel, Limits, Notice, Severity};
+pub use {flotilla_sql_store as store, flotilla_sql_types as types};

@@ -17,7 +17,6 @@ mod plan;
 mod planner;
 pub(crate) mod stored;
 
-pub(crate) use crate::client::Column as OutputColumn;
-pub(crate) use bind::{Binder, Point, Query, Scope, TargetRows, Typed, named_type};
+pub(crate) use bind::{Binder, Point, Scope, TargetRows, Typed, named_type};
 pub(crate) use exec::Cursor;
 pub(crate) use plan::{Expr, Plan};

@@ -10,7 +10,7 @@ use flotilla_sql_types::{Error, Result, code};
 use super::codec::{self, Descriptor};
 use super::keys;
 use super::sequence::Sequence;
-use super::table::{Index, Table};
+use super::table::Table;
 
 /// The only schema.
 pub(crate) const SCHEMA: &str = "public";
@@ -19,8 +19,8 @@ pub(crate) const SCHEMA: &str = "public";
 #[derive(Clone, Copy)]
 pub(crate) enum Relation<'a> {
     Table(&'a Arc<Table>),
-    /// An index and its table.
-    Index(&'a Arc<Table>, &'a Index),
+    /// The table of the index.
+    Index(&'a Arc<Table>),
     Sequence(&'a Arc<Sequence>),
 }
 
@@ -107,7 +107,7 @@ impl Catalog {
             return self.sequences.get(oid).map(Relation::Sequence);
         };
         let index = table.all_indexes().find(|index| index.name == name);
-        Some(index.map_or(Relation::Table(table), |i| Relation::Index(table, i)))
+        Some(index.map_or(Relation::Table(table), |_| Relation::Index(table)))
     }
 
     /// Resolves a name. The error is 42P01, or 0A000 for PostgreSQL's system catalogs.

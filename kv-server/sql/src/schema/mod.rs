@@ -9,6 +9,8 @@ mod codec;
 pub(crate) mod keys;
 mod sequence;
 mod table;
+#[cfg(test)]
+mod tests;
 
 pub(crate) use catalog::{Catalog, Relation, SCHEMA, check_schema};
 pub(crate) use keys::storage_span;

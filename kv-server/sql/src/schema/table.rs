@@ -154,7 +154,8 @@ impl Index {
         Ok((self.checked(key)?, value.into()))
     }
 
-    fn checked(&self, key: Vec<u8>) -> Result<Bytes> {
+    /// The key, or 54000 if it is too long.
+    pub(crate) fn checked(&self, key: Vec<u8>) -> Result<Bytes> {
         if key.len() <= KEY_BYTES_MAX {
             return Ok(key.into());
         }

@@ -280,12 +280,17 @@ impl Context {
                 Some(moment) if self.isolation() != Isolation::ReadCommitted => moment,
                 _ => self.now().await?,
             };
-            self.txn.snapshot.get_or_insert(moment);
-            self.view.at = moment.timestamp;
-            self.use_schema_of(moment).await?;
+            return self.open_view_at(moment).await;
         }
         self.view.writes = self.save_writes();
         Ok(())
+    }
+
+    pub(super) async fn open_view_at(&mut self, moment: Moment) -> Result<()> {
+        self.txn.snapshot.get_or_insert(moment);
+        self.view.at = moment.timestamp;
+        self.view.writes = self.save_writes();
+        self.use_schema_of(moment).await
     }
 
     /// Fails unless the user and the transaction may write. `command` is for the message.

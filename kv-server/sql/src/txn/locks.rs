@@ -5,7 +5,7 @@ use flotilla_sql_store::{Grant, LockRequest, Mode, Name, Scope, StoreErrorKind, 
 use flotilla_sql_types::{Error, Result, code};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
-use super::context::{Context, Isolation};
+use super::context::{Access, Context, Isolation};
 use super::shared::store_error;
 use crate::schema::Table;
 
@@ -131,6 +131,27 @@ impl Context {
         Ok(has)
     }
 
+    /// Like [`Self::open_view`]. At READ COMMITTED it asks for locks instead of a timestamp, and uses the grant's if all are free.
+    pub(crate) async fn open_view_with(&mut self, locks: &[(LockName<'_>, Mode)]) -> Result<()> {
+        let before = self.txn.latest;
+        if self.isolation() == Isolation::ReadCommitted
+            && self.database.is_some()
+            && self.access >= Access::Write
+            && !self.is_read_only()
+        {
+            self.lock(locks, Wait::Never).await?;
+        }
+        match self.txn.latest {
+            moment if moment == before => self.open_view().await,
+            moment => self.open_view_at(moment).await,
+        }
+    }
+
+    /// Whether the transaction has taken a lock in exactly this mode.
+    pub(crate) fn holds(&self, name: LockName<'_>, mode: Mode) -> bool {
+        self.txn.held.contains_key(&(self.hash(name), mode))
+    }
+
     /// Releases locks that turned out to be needless. It keeps those that an earlier statement took. The caller must not have written the
     /// keys.
     pub(crate) fn unlock(&mut self, locks: &[(LockName<'_>, Mode)]) {
@@ -171,7 +192,12 @@ impl Context {
         wait: Wait,
     ) -> Result<Vec<Locked>> {
         self.check_writable("SELECT FOR UPDATE")?;
-        self.lock_table(table, Mode::RowShare, Wait::Queue).await?;
+        let writer = (self.hash(LockName::Relation(table.oid)), Mode::RowExclusive);
+        if self.txn.held.contains_key(&writer) {
+            self.check_table(table).await?;
+        } else {
+            self.lock_table(table, Mode::RowShare, Wait::Queue).await?;
+        }
         let locks: Vec<_> = keys.iter().map(|key| (LockName::Key(key), mode)).collect();
         let has = self.lock(&locks, wait).await?;
         if wait == Wait::Never && has.contains(&false) {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use flotilla_sql_types::{Error, Result};
+use flotilla_sql_types::{Error, Result, Value};
 
 use super::context::Context;
 
@@ -54,6 +54,11 @@ impl Reservation {
             }
         }
         result
+    }
+
+    /// Adds the size of a buffered row.
+    pub(crate) fn grow_by_row(&mut self, row: &[Value]) -> Result<()> {
+        self.grow(size_of::<Vec<Value>>() + row.iter().map(Value::memory_size).sum::<usize>())
     }
 
     /// Gives all bytes back.

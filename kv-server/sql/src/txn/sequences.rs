@@ -105,6 +105,22 @@ impl Context {
         Ok(())
     }
 
+    /// The last number that any session has taken. The caller's lock keeps `nextval` out. This uses up one number of the generation.
+    pub(crate) async fn sequence_state(&mut self, sequence: &Sequence) -> Result<SequenceState> {
+        let key = sequence.state_key();
+        if !self.txn.state.writes.map.contains_key(&key)
+            && let Some(next) = self.take_number(&key).await?
+        {
+            let (last, is_called) = (next.wrapping_sub(sequence.step), true);
+            return Ok(SequenceState { last, is_called });
+        }
+        let (last, is_called) = (sequence.start, false);
+        match self.get_latest(&[key]).await?.remove(0) {
+            Some(state) => SequenceState::decode(&state),
+            None => Ok(SequenceState { last, is_called }),
+        }
+    }
+
     /// Keeps `ALTER SEQUENCE` out until the transaction ends, and returns the state key.
     async fn open_sequence(&mut self, sequence: &Sequence) -> Result<Bytes> {
         // The sequence of object ids has no descriptor.

@@ -57,6 +57,13 @@ impl Shared {
         }
     }
 
+    /// Frees the caches of a database that was dropped.
+    pub(crate) fn forget_database(&self, database: DatabaseId) {
+        let mut caches = self.caches();
+        caches.schemas.remove(&database);
+        caches.swept.remove(&database);
+    }
+
     pub(crate) fn caches(&self) -> MutexGuard<'_, Caches> {
         self.caches.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -49,6 +49,11 @@ impl Context {
         self.txn.state.writes.insert(key, None)
     }
 
+    /// The transaction's last write of a key, this statement's too.
+    pub(crate) fn written(&self, key: &[u8]) -> Option<&Option<Bytes>> {
+        self.txn.state.writes.map.get(key)
+    }
+
     /// The number of keys and bytes that the transaction can still write.
     pub(crate) fn room(&self) -> (usize, usize) {
         let writes = &self.txn.state.writes;

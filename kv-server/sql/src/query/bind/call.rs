@@ -8,6 +8,7 @@ use flotilla_sql_types::functions::{self, Function, Volatility};
 use flotilla_sql_types::key::Order;
 use flotilla_sql_types::{Error, Result, Type, Value, code};
 
+use super::window::builtin;
 use super::{Binder, Typed, fail, unsupported};
 use crate::query::plan::{AggregateCall, Callee, Expr, Key, Op, Position, SetCall};
 use crate::schema::{SCHEMA, check_schema};
@@ -31,7 +32,7 @@ pub(super) fn returns_set(call: &ast::Call) -> bool {
 }
 
 /// A clause as it appears in the errors about functions that it must not have.
-fn place(clause: &str) -> &str {
+pub(super) fn place(clause: &str) -> &str {
     match clause {
         "JOIN/ON" => "JOIN conditions",
         "CHECK" => "check constraints",
@@ -40,12 +41,12 @@ fn place(clause: &str) -> &str {
     }
 }
 
-fn types_of(values: &[Typed]) -> Vec<Type> {
+pub(super) fn types_of(values: &[Typed]) -> Vec<Type> {
     values.iter().map(|value| value.ty).collect()
 }
 
 /// Fails if the call of a plain function has the syntax of an aggregate.
-fn check_plain(call: &ast::Call, offset: usize) -> Result<()> {
+pub(super) fn check_plain(call: &ast::Call, offset: usize) -> Result<()> {
     let name = &call.name.name;
     let syntax = match call {
         _ if call.is_star => format!("{name}(*)"),
@@ -60,8 +61,11 @@ fn check_plain(call: &ast::Call, offset: usize) -> Result<()> {
 
 impl Binder<'_> {
     pub(super) fn call(&mut self, call: &ast::Call, offset: usize) -> Result<Typed> {
-        if call.over.is_some() {
-            unsupported("a window function", offset)
+        if let Some(window) = &call.over {
+            self.window_call(call, window, offset)
+        } else if builtin(&call.name.name).is_some() {
+            let message = format!("window function {} requires an OVER clause", call.name.name);
+            fail(code::WRONG_OBJECT_TYPE, message, offset)
         } else if functions::is_aggregate(&call.name.name) {
             self.aggregate(call, offset)
         } else if returns_set(call) {
@@ -75,7 +79,7 @@ impl Binder<'_> {
         }
     }
 
-    fn arguments(&mut self, call: &ast::Call, offset: usize) -> Result<Vec<Typed>> {
+    pub(super) fn arguments(&mut self, call: &ast::Call, offset: usize) -> Result<Vec<Typed>> {
         let name = &call.name;
         match name.schema.as_deref() {
             Some("pg_catalog") => {}
@@ -201,7 +205,7 @@ impl Binder<'_> {
         let slot = match level.sets.iter().find(|known| known.1.is_same(&set)) {
             Some(known) => known.0,
             None => {
-                let slot = level.allocate(1);
+                let slot = level.allocate_call()?;
                 level.sets.push((slot, set));
                 slot
             }
@@ -356,7 +360,11 @@ impl Binder<'_> {
                 .hint(SET_HINT)
                 .at(inner));
         }
-        if !level.is_in_output() && level.clause != "HAVING" {
+        if let Some(inner) = find(&|slot| level.window_of(slot).is_some()) {
+            let message = "aggregate function calls cannot contain window function calls";
+            return fail(code::GROUPING_ERROR, message, inner);
+        }
+        if !level.is_in_output() && !matches!(level.clause, "HAVING" | "window definitions") {
             let message = format!(
                 "aggregate functions are not allowed in {}",
                 place(level.clause)
@@ -367,7 +375,7 @@ impl Binder<'_> {
         let slot = match level.aggregates.iter().find(|known| known.is_same(&call)) {
             Some(known) => known.slot,
             None => {
-                let slot = level.allocate(1);
+                let slot = level.allocate_call()?;
                 level.aggregates.push(AggregateCall { slot, ..*call });
                 slot
             }

@@ -14,6 +14,9 @@ use crate::schema::{Column, check_schema};
 /// The words in a date or a time whose meaning depends on the start of the transaction.
 const RELATIVE_TIMES: [&str; 4] = ["now", "today", "tomorrow", "yesterday"];
 
+/// The most bytes by which computed constants may enlarge a plan, whose memory no session counts.
+const FOLDED_BYTES_MAX: usize = 4 << 20;
+
 /// Resolves the name of a type.
 pub(crate) fn named_type(name: &ast::TypeName) -> Result<(Type, Modifier)> {
     let at = |error: Error| error.at(name.offset);
@@ -70,9 +73,22 @@ impl Binder<'_> {
                 .iter()
                 .all(|operand| matches!(operand, Expr::Constant(_)));
         let expr = Expr::Apply(op, operands);
-        match is_constant.then(|| expr.eval_pure(&[], self.types)) {
-            Some(Ok(value)) => Expr::Constant(value),
-            _ => expr,
+        let can_fold = is_constant && self.folded_bytes.get() <= FOLDED_BYTES_MAX;
+        let Some(Ok(value)) = can_fold.then(|| expr.eval_pure(&[], self.types)) else {
+            return expr;
+        };
+        let sizes = expr.operands().iter().map(|operand| match operand {
+            Expr::Constant(value) => value.memory_size(),
+            _ => 0,
+        });
+        let growth = value
+            .memory_size()
+            .saturating_sub(sizes.sum::<usize>() + size_of::<Value>());
+        self.folded_bytes.set(self.folded_bytes.get() + growth);
+        if self.folded_bytes.get() <= FOLDED_BYTES_MAX {
+            Expr::Constant(value)
+        } else {
+            expr
         }
     }
 

@@ -69,6 +69,13 @@ impl Binder<'_> {
     ) -> Result<(Op, Type)> {
         self.refresh(left);
         self.refresh(right);
+        // The commonest case needs no search.
+        if let Some(comparison) = Comparison::by_name(name)
+            && left.ty.is_integer()
+            && right.ty.is_integer()
+        {
+            return Ok((Op::Compare(comparison, Type::INT8), Type::BOOL));
+        }
         let function = functions::operator(name, Some(left.ty), right.ty);
         let function = function.map_err(|error| error.at(offset))?;
         for (value, &ty) in [left, right].into_iter().zip(&function.arguments) {

@@ -89,9 +89,6 @@ impl Binder<'_> {
         alias: Option<&str>,
         renamed: &[ast::Name],
     ) -> Result<Sources> {
-        if !self.tables.iter().any(|known| known.oid == table.oid) {
-            self.tables.push(table.clone());
-        }
         self.table_references += 1;
         let base = self.level().allocate(table.columns.len() + 1);
         let relation = Relation::table(table, alias, base, Kind::Table(table.clone()));

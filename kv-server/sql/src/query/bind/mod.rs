@@ -14,16 +14,18 @@ mod query;
 mod scope;
 mod select;
 mod target;
+mod window;
 
+use std::cell::Cell;
 use std::ops::Range;
 use std::sync::Arc;
 
 use flotilla_sql_syntax::ast;
 use flotilla_sql_types::{self as types, Error, Modifier, NO_MODIFIER, Result, Type, code};
 
-use super::plan::{AggregateCall, Expr, Plan, SetCall};
+use super::plan::{AggregateCall, Expr, Plan, SetCall, Window};
 use crate::client::Column as OutputColumn;
-use crate::schema::{Catalog, Table};
+use crate::schema::Catalog;
 pub(crate) use coerce::named_type;
 use common::CommonTable;
 use scope::Relation;
@@ -78,7 +80,11 @@ struct Level {
     nullable: Vec<Range<usize>>,
     /// The clause that is being bound, as errors name it.
     clause: &'static str,
+    /// The number of slots that calls fill.
+    calls: usize,
     aggregates: Vec<AggregateCall>,
+    windows: Vec<Window>,
+    named_windows: Vec<(ast::Name, ast::Window)>,
     /// The set-returning functions of the select list, each with its slot.
     sets: Vec<(usize, SetCall)>,
     /// The values of this level that the subquery being bound reads, each with its id.
@@ -92,6 +98,12 @@ impl Level {
         self.scope.width - count
     }
 
+    /// Reserves the slot for the result of an aggregate, a window or a set-returning function.
+    fn allocate_call(&mut self) -> Result<usize> {
+        self.calls += 1;
+        query::check_column_count(self.calls).map(|()| self.allocate(1))
+    }
+
     /// Whether the clause is evaluated after `GROUP BY` and `HAVING`.
     fn is_in_output(&self) -> bool {
         matches!(self.clause, "SELECT" | "ORDER BY" | "DISTINCT ON")
@@ -99,6 +111,12 @@ impl Level {
 
     fn is_aggregate(&self, slot: usize) -> bool {
         self.aggregates.iter().any(|call| call.slot == slot)
+    }
+
+    fn window_of(&self, slot: usize) -> Option<&Window> {
+        self.windows
+            .iter()
+            .find(|window| window.calls.iter().any(|call| call.slot == slot))
     }
 
     fn is_set(&self, slot: usize) -> bool {
@@ -122,10 +140,11 @@ pub(crate) struct Binder<'a> {
     levels: Vec<Level>,
     /// The visible common table expressions, innermost last.
     commons: Vec<CommonTable>,
-    tables: Vec<Arc<Table>>,
+
     /// The outermost level that the subquery being bound has read.
     reach: usize,
     last_id: usize,
+    folded_bytes: Cell<usize>,
     table_references: usize,
     volatile_calls: usize,
     has_parameters: bool,
@@ -150,9 +169,10 @@ impl<'a> Binder<'a> {
             parameters,
             levels: Vec::new(),
             commons: Vec::new(),
-            tables: Vec::new(),
+
             reach: usize::MAX,
             last_id: 0,
+            folded_bytes: Cell::new(0),
             table_references: 0,
             volatile_calls: 0,
             has_parameters: false,
@@ -177,23 +197,8 @@ impl<'a> Binder<'a> {
         self.has_parameters
     }
 
-    /// Whether something calls a session function with an effect, such as `nextval`.
-    pub(crate) fn has_side_effects(&self) -> bool {
-        self.has_side_effects
-    }
-
     pub(crate) fn has_subqueries(&self) -> bool {
         self.has_subqueries
-    }
-
-    /// Whether a query has `FOR UPDATE` or a weaker form.
-    pub(crate) fn locks_rows(&self) -> bool {
-        self.locks_rows
-    }
-
-    /// The tables that have been bound, each once.
-    pub(crate) fn tables(&self) -> &[Arc<Table>] {
-        &self.tables
     }
 
     /// Plans a query. Outputs of unknown type take those of `targets`, or else become text.

@@ -139,11 +139,6 @@ impl Scope {
         self.width = relation.slots.end;
         self.entries.push(Entry::new(Arc::new(relation)));
     }
-
-    /// The number of slots.
-    pub(crate) fn width(&self) -> usize {
-        self.width
-    }
 }
 
 /// The columns that need no qualifier.

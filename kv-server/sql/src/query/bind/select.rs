@@ -10,7 +10,7 @@ use super::names::column_name;
 use super::query::{Rows, check_column_count, computed_column};
 use super::scope::{Kind, Relation};
 use super::{Binder, Level, OutputColumn, Scope, Typed, fail};
-use crate::query::plan::{Expr, LockTarget, Op, Source};
+use crate::query::plan::{Expr, LockTarget, Op, Source, Window};
 use crate::query::planner::{Ordinal, Select};
 
 /// The values that a `SELECT` computes: its columns, then those that only its clauses need.
@@ -39,6 +39,7 @@ impl Binder<'_> {
         self.enter(Scope::empty(), "FROM");
         let mut plan = Box::<Select>::default();
         plan.group = self.sources(Sources::default(), &select.from)?;
+        self.name_windows(&select.windows)?;
         self.level().clause = "SELECT";
         let (values, columns) = self.outputs(&select.items)?;
         let mut targets = Targets { values, columns };
@@ -246,6 +247,13 @@ impl Binder<'_> {
                 let message = "aggregate functions are not allowed in GROUP BY";
                 return fail(code::GROUPING_ERROR, message, offset);
             }
+            if let Some(offset) = value
+                .expr
+                .find_column(&|slot| level.window_of(slot).is_some())
+            {
+                let message = "window functions are not allowed in GROUP BY";
+                return fail(code::WINDOWING_ERROR, message, offset);
+            }
             check_equality(&value)?;
             if !plan.grouping.contains(&at) {
                 plan.grouping.push(at);
@@ -306,24 +314,30 @@ impl Binder<'_> {
     }
 
     fn limits(&mut self, query: &ast::Query, plan: &mut Select) -> Result<()> {
-        let clauses = [
-            ("OFFSET", &query.offset, &mut plan.offset),
-            ("LIMIT", &query.limit, &mut plan.count),
-        ];
-        for (clause, expr, bound) in clauses {
-            let Some(expr) = expr else {
-                continue;
-            };
-            self.level().clause = clause;
-            let value = self.bind(expr)?;
-            let value = self.coerce(value, Type::INT8, clause)?;
-            if let Some(offset) = value.find_column(&|_| true) {
-                let message = format!("argument of {clause} must not contain variables");
-                return fail(code::INVALID_COLUMN_REFERENCE, message, offset);
-            }
-            *bound = Some(value);
-        }
+        plan.offset = query
+            .offset
+            .as_ref()
+            .map(|e| self.row_count(e, "OFFSET"))
+            .transpose()?;
+        plan.count = query
+            .limit
+            .as_ref()
+            .map(|e| self.row_count(e, "LIMIT"))
+            .transpose()?;
         Ok(())
+    }
+
+    /// A number of rows, which must not depend on the row.
+    pub(super) fn row_count(&mut self, expr: &ast::Expr, clause: &'static str) -> Result<Expr> {
+        let outer = std::mem::replace(&mut self.level().clause, clause);
+        let value = self.bind(expr)?;
+        self.level().clause = outer;
+        let count = self.coerce(value, Type::INT8, clause)?;
+        if let Some(offset) = count.find_column(&|_| true) {
+            let message = format!("argument of {clause} must not contain variables");
+            return fail(code::INVALID_COLUMN_REFERENCE, message, offset);
+        }
+        Ok(count)
     }
 
     /// Leaves the level, checks what depends on all clauses, and plans the query.
@@ -344,6 +358,7 @@ impl Binder<'_> {
                 (!plan.grouping.is_empty(), "GROUP BY clause"),
                 (plan.having.is_some(), "HAVING clause"),
                 (!level.aggregates.is_empty(), "aggregate functions"),
+                (!level.windows.is_empty(), "window functions"),
                 (
                     !level.sets.is_empty(),
                     "set-returning functions in the target list",
@@ -361,7 +376,8 @@ impl Binder<'_> {
                 level: &level,
                 keys,
             };
-            let mut exprs = values.iter().map(|value| &value.expr).chain(&plan.having);
+            let exprs = values.iter().map(|value| &value.expr).chain(&plan.having);
+            let mut exprs = exprs.chain(level.windows.iter().flat_map(Window::exprs));
             exprs.try_for_each(|expr| grouping.check(expr, false))?;
         }
         let take = |value: &mut Typed| match value.ty {
@@ -371,6 +387,7 @@ impl Binder<'_> {
         plan.targets = values.iter_mut().map(take).collect();
         (plan.width, plan.aggregates, plan.sets) =
             (level.scope.width, level.aggregates, level.sets);
+        plan.windows = level.windows;
         values.truncate(columns.len());
         Ok(Rows::new(plan.plan(columns.len()), columns, values))
     }

@@ -82,7 +82,7 @@ impl State {
             call.function
                 .add(&mut self.accumulator, &values, &cx.types)?;
         }
-        call.function.finish(self.accumulator, &cx.types)
+        call.function.finish(&self.accumulator, &cx.types)
     }
 }
 

@@ -7,11 +7,14 @@
 use std::collections::BTreeMap;
 
 use flotilla_sql_types::functions::Volatility;
-use flotilla_sql_types::{self as types, Error, Result, Value, compare, fit};
+use flotilla_sql_types::{self as types, Error, Result, Value, code, compare, fit};
 
 use super::{scratch, subquery};
 use crate::query::plan::{Expr, Op};
 use crate::txn::Context;
+
+/// The most bytes of the computed operands of one operation.
+const OPERAND_BYTES_MAX: usize = 128 << 20;
 
 /// The results that must not be computed again, by the address of their expression.
 type Memo = BTreeMap<usize, Value>;
@@ -153,7 +156,20 @@ impl<'a> Evaluator<'a> {
     }
 
     fn values<'e>(&mut self, exprs: &'e [Expr]) -> Result<Vec<Value>, Stop<'e>> {
-        exprs.iter().map(|expr| self.value(expr)).collect()
+        let (mut values, mut bytes) = (Vec::with_capacity(exprs.len()), 0);
+        for expr in exprs {
+            let value = self.value(expr)?;
+            if let Expr::Apply(..) = expr {
+                bytes += value.memory_size();
+            }
+            if bytes > OPERAND_BYTES_MAX {
+                let message =
+                    format!("the operands of an operation exceed {OPERAND_BYTES_MAX} bytes");
+                return Err(Error::new(code::PROGRAM_LIMIT_EXCEEDED, message).into());
+            }
+            values.push(value);
+        }
+        Ok(values)
     }
 
     fn apply<'e>(

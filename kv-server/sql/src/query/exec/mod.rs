@@ -13,6 +13,7 @@ mod scan;
 mod sets;
 mod sources;
 mod subquery;
+mod window;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -20,7 +21,7 @@ use flotilla_sql_store::Pending;
 use flotilla_sql_types::{Result, Value, key};
 
 use super::plan::{Expr, Key, Node, Plan};
-use crate::txn::Context;
+use crate::txn::{Context, Reservation};
 
 /// The most rows of a batch.
 const BATCH_ROWS: usize = 256;
@@ -58,6 +59,7 @@ fn start(node: &Node, seed: Row) -> Box<dyn Operator> {
         Node::NestedLoop(plan) => Box::new(joins::NestedLoop::new(plan, seed)),
         Node::HashJoin(plan) => Box::new(joins::HashJoin::new(plan, seed)),
         Node::Aggregate(plan) => Box::new(aggregate::Aggregate::new(plan, seed)),
+        Node::Window(plan) => Box::new(window::Window::new(plan, seed)),
         Node::Sort(plan) => Box::new(rows::Sort::new(plan, seed)),
         Node::Unique(plan) => Box::new(rows::Unique::new(plan, seed)),
         Node::Lock(plan) => Box::new(lock::Lock::new(plan, seed)),
@@ -134,12 +136,28 @@ fn scratch_mut(cx: &mut Context) -> &mut Scratch {
         .expect("only the executor fills the scratch slot")
 }
 
-async fn eval_all(exprs: &[Expr], row: &[Value], cx: &mut Context) -> Result<Row> {
+/// Evaluates expressions. Computed values can be large, so even those of one batch count.
+async fn eval_counted(
+    exprs: &[Expr],
+    row: &[Value],
+    memory: &mut Option<Reservation>,
+    cx: &mut Context,
+) -> Result<Row> {
     let mut values = Vec::with_capacity(exprs.len());
     for expr in exprs {
-        values.push(expr.eval(row, cx).await?);
+        let value = expr.eval(row, cx).await?;
+        if let Expr::Apply(..) = expr {
+            memory
+                .get_or_insert_with(|| cx.reservation())
+                .grow(value.memory_size())?;
+        }
+        values.push(value);
     }
     Ok(values)
+}
+
+async fn eval_all(exprs: &[Expr], row: &[Value], cx: &mut Context) -> Result<Row> {
+    eval_counted(exprs, row, &mut None, cx).await
 }
 
 async fn passes(condition: Option<&Expr>, row: &[Value], cx: &mut Context) -> Result<bool> {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use flotilla_sql_types::{Error, Result, Value, code};
 
 use super::{
-    BATCH_ROWS, Batch, ENTRY_BYTES, Input, Operator, Row, batch, encode, eval_all, size_of_row,
+    BATCH_ROWS, Batch, ENTRY_BYTES, Input, Operator, Row, batch, encode, eval_counted, size_of_row,
     start, take,
 };
 use crate::query::plan::{self, Expr, Key, Node};
@@ -31,13 +31,9 @@ impl Operator for Project {
     fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Batch<'a> {
         Box::pin(async move {
             let mut rows = self.input.next(cx, want).await?;
-            // Computed values can be large, so even one batch counts.
-            let mut memory = cx.reservation();
+            let mut memory = None;
             for row in rows.iter_mut().flatten() {
-                *row = eval_all(&self.plan.outputs, row, cx).await?;
-                let values = self.plan.outputs.iter().zip(&*row);
-                let computed = values.filter(|(expr, _)| matches!(expr, Expr::Apply(..)));
-                memory.grow(computed.map(|(_, value)| value.memory_size()).sum())?;
+                *row = eval_counted(&self.plan.outputs, row, &mut memory, cx).await?;
             }
             Ok(rows)
         })

@@ -8,9 +8,7 @@ use flotilla_sql_types::key::{self, Order};
 use flotilla_sql_types::{Result, Type, Value};
 
 use super::rows::Seen;
-use super::{
-    BATCH_ROWS, Batch, ENTRY_BYTES, Input, Operator, Row, batch, scratch_mut, size_of_row, start,
-};
+use super::{BATCH_ROWS, Batch, ENTRY_BYTES, Input, Operator, Row, batch, scratch_mut, start};
 use crate::query::plan::{self, Node};
 use crate::txn::{Context, Reservation};
 
@@ -143,8 +141,8 @@ impl Table {
     }
 
     fn extend(&mut self, rows: &[Row]) -> Result<()> {
-        self.memory
-            .grow(rows.iter().map(|row| size_of_row(row)).sum())?;
+        rows.iter()
+            .try_for_each(|row| self.memory.grow_by_row(row))?;
         self.rows.extend_from_slice(rows);
         Ok(())
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use flotilla_sql_types::{Result, Value};
 
-use super::{Batch, Input, Operator, Row, batch, eval_all, scratch_mut, start};
+use super::{Batch, Input, Operator, Row, batch, eval_all, eval_counted, scratch_mut, start};
 use crate::query::plan::{self, Expr, Node, SetCall};
 use crate::txn::Context;
 
@@ -35,9 +35,9 @@ impl Values {
 impl Operator for Values {
     fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Batch<'a> {
         Box::pin(async move {
-            let mut rows = Vec::new();
+            let (mut rows, mut memory) = (Vec::new(), None);
             for exprs in self.plan[self.done..].iter().take(want) {
-                rows.push(eval_all(exprs, &[], cx).await?);
+                rows.push(eval_counted(exprs, &[], &mut memory, cx).await?);
             }
             self.done += rows.len();
             Ok(batch(rows))

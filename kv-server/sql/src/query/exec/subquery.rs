@@ -6,7 +6,7 @@ use flotilla_sql_types::key::{self, Order};
 use flotilla_sql_types::{self as types, Error, Result, Value, code};
 
 use super::eval::{combine, test};
-use super::{BATCH_ROWS, ENTRY_BYTES, scratch_mut, size_of_row, start};
+use super::{BATCH_ROWS, ENTRY_BYTES, scratch_mut, start};
 use crate::query::plan::{Comparison, Op, Subquery, SubqueryKind};
 use crate::txn::{Context, Reservation};
 
@@ -105,7 +105,7 @@ async fn collect(query: &Subquery, cx: &mut Context) -> Result<Outcome> {
     {
         count += rows.len();
         for row in rows {
-            memory.grow(size_of_row(&row))?;
+            memory.grow_by_row(&row)?;
             if let Some(keys) = &mut keys {
                 match hash_key(tests, &row) {
                     Some(key) => {

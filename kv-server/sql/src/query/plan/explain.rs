@@ -152,6 +152,7 @@ fn describe<'a>(node: &'a Node, exprs: &mut Vec<&'a Expr>) -> (Option<String>, V
             };
             named(name, vec![&aggregate.input])
         }
+        Node::Window(window) => named("WindowAgg", vec![&window.0]),
         Node::Sort(sort) => named("Sort", vec![&sort.0]),
         Node::Unique(unique) => named("Unique", vec![&unique.0]),
         Node::Lock(lock) => named("LockRows", vec![&lock.input]),

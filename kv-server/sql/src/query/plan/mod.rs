@@ -2,6 +2,7 @@
 
 mod explain;
 mod expr;
+mod window;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use flotilla_sql_types::key::Order;
 use crate::schema::{Index, Table};
 pub(crate) use expr::Expr;
 pub(super) use expr::{Callee, Comparison, Op, Position, Subquery, SubqueryKind, key_family};
+pub(super) use window::{Builtin, Frame, Window, WindowCall, WindowFunction};
 
 /// The plan of a query.
 #[derive(Clone)]
@@ -65,6 +67,8 @@ pub(crate) enum Node {
     NestedLoop(Arc<NestedLoop>),
     HashJoin(Arc<HashJoin>),
     Aggregate(Arc<Aggregate>),
+    /// Its input is sorted by partition and order.
+    Window(Arc<(Node, Window)>),
     Sort(Arc<(Node, Vec<Key>)>),
     /// Keeps the first row with each key.
     Unique(Arc<(Node, Vec<Key>)>),

@@ -7,7 +7,7 @@ use flotilla_sql_types::key::Order;
 
 use super::{Group, Planner, Wanted};
 use crate::query::plan::{
-    Aggregate, AggregateCall, Expr, Key, Limit, Lock, LockTarget, Node, SetCall,
+    Aggregate, AggregateCall, Expr, Key, Limit, Lock, LockTarget, Node, SetCall, Window,
 };
 
 /// A key of `ORDER BY`, by its position in [`Select::targets`].
@@ -37,6 +37,7 @@ pub(crate) struct Select {
     pub(crate) grouping: Vec<usize>,
     pub(crate) aggregates: Vec<AggregateCall>,
     pub(crate) having: Option<Expr>,
+    pub(crate) windows: Vec<Window>,
     /// Set-returning functions with their slots, each after those in its arguments.
     pub(crate) sets: Vec<(usize, SetCall)>,
     pub(crate) order: Vec<Ordinal>,
@@ -62,7 +63,7 @@ impl Select {
             !self.grouping.is_empty() || !self.aggregates.is_empty() || self.having.is_some();
         let (mut node, is_ordered) = if is_grouped {
             (self.aggregate(&planner, group), false)
-        } else if self.sets.is_empty() {
+        } else if self.sets.is_empty() && self.windows.is_empty() {
             let keys = &self.keys(&self.order);
             planner.group(
                 group,
@@ -74,6 +75,13 @@ impl Select {
         } else {
             (planner.group(group, Wanted::default()).0, false)
         };
+        for window in std::mem::take(&mut self.windows) {
+            let keys = [&window.partition[..], &window.order].concat();
+            if !keys.is_empty() {
+                node = Node::Sort(Arc::new((node, keys)));
+            }
+            node = Node::Window(Arc::new((node, window)));
+        }
         node = project_sets(node, std::mem::take(&mut self.sets));
         let sorted = self
             .order
@@ -126,6 +134,7 @@ impl Select {
             .chain(&self.having);
         let exprs = exprs.chain(self.aggregates.iter().flat_map(AggregateCall::exprs));
         let exprs = exprs.chain(self.sets.iter().flat_map(|set| &set.1.arguments));
+        let exprs = exprs.chain(self.windows.iter().flat_map(Window::exprs));
         exprs.for_each(|expr| expr.visit_columns(&mut mark));
         needed
     }

@@ -1,0 +1,58 @@
+//! The interface through which a session sends results to its client, and receives the data of `COPY`.
+
+use bytes::Bytes;
+use flotilla_sql_store::Pending;
+use flotilla_sql_types::{Context, Modifier, Result, Type, Value};
+
+use crate::txn::Notice;
+
+/// A column of a result.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Column {
+    /// Its name.
+    pub name: String,
+    /// Its type.
+    pub ty: Type,
+    /// The modifier of its type; -1 if there is none.
+    pub modifier: Modifier,
+    /// The oid of the table from which it comes unchanged; otherwise 0.
+    pub table: u32,
+    /// Its number in that table, from 1; otherwise 0.
+    pub number: i16,
+}
+
+/// The receiver of a statement's results. The methods without a future only fill a buffer.
+pub trait Client: Send {
+    /// Rows follow. Only [`Session::simple`](crate::Session::simple) calls this.
+    fn columns(&mut self, columns: &[Column]);
+
+    /// One row.
+    fn row(&mut self, columns: &[Column], values: &[Value], context: &Context) -> Result<()>;
+
+    /// A statement has completed. The tag is PostgreSQL's, such as `UPDATE 3`; it is empty for an empty query.
+    fn complete(&mut self, tag: &str);
+
+    /// A notice or a warning.
+    fn notice(&mut self, notice: &Notice);
+
+    /// Whether the session must call [`Self::flush`] before it sends more.
+    fn is_full(&self) -> bool;
+
+    /// Sends what is buffered. An error fails the statement.
+    fn flush(&mut self) -> Pending<'_, Result<()>>;
+
+    /// `COPY FROM STDIN` starts.
+    fn start_copy_in(&mut self, is_binary: bool, columns: usize) -> Result<()>;
+
+    /// The next piece of its data, of any size; `None` at the end.
+    fn read_copy(&mut self) -> Pending<'_, Result<Option<Bytes>>>;
+
+    /// `COPY TO STDOUT` starts.
+    fn start_copy_out(&mut self, is_binary: bool, columns: usize) -> Result<()>;
+
+    /// One of its rows, or its header or trailer.
+    fn write_copy(&mut self, data: &[u8]);
+
+    /// It has no more data.
+    fn end_copy_out(&mut self);
+}

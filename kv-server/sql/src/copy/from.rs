@@ -1,0 +1,374 @@
+//! `COPY FROM STDIN`: rows from the client's data, inserted in batches.
+//!
+//! Rows that fit into the transaction are ordinary inserts. Beyond that, an empty table is loaded
+//! atomically by [`Load`]. A table with rows takes more only with `flotilla.copy_in_parts`, which
+//! commits the rows so far whenever the transaction is full.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use flotilla_sql_store::{COMMIT_BYTES_MAX, COMMIT_KEYS_MAX, Mode, Wait};
+use flotilla_sql_types::{Error, Result, Value, code, fit, from_binary, from_text};
+
+use super::fields::Fields;
+use super::input::Input;
+use super::options::{Format, Header, Options};
+use super::{bad_format, without_restart};
+use crate::client::Client;
+use crate::ddl::{self, Load, RowError};
+use crate::query::stored::TableRules;
+use crate::schema::{Table, storage_span};
+use crate::txn::{Context, Savepoint};
+use crate::write::insert_rows;
+
+/// A batch ends with this many rows and index entries, or this many bytes of values.
+const BATCH_KEYS: usize = 2048;
+const BATCH_BYTES: usize = 256 << 10;
+/// The most bytes of a line or a field that an error shows.
+const SHOWN_BYTES_MAX: usize = 100;
+
+fn shown(text: &str) -> Cow<'_, str> {
+    match text.floor_char_boundary(SHOWN_BYTES_MAX) {
+        end if end == text.len() => text.into(),
+        end => format!("{}...", &text[..end]).into(),
+    }
+}
+
+/// Adds the place in the data to an error: the line, the column if one is at fault, and their text.
+fn located(
+    error: Error,
+    table: &Table,
+    line: u64,
+    column: Option<&str>,
+    text: Option<&str>,
+) -> Error {
+    let mut place = format!("COPY {}, line {line}", table.name);
+    place.extend(column.map(|column| format!(", column {column}")));
+    place.extend(text.map(|text| format!(": \"{}\"", shown(text))));
+    error.context(place)
+}
+
+/// Rows that are not inserted yet.
+#[derive(Default)]
+struct Batch {
+    rows: Vec<Vec<Value>>,
+    lines: Vec<u64>,
+    /// The texts of the lines, and the end of each. The binary format has none.
+    texts: String,
+    ends: Vec<usize>,
+    bytes: usize,
+}
+
+impl Batch {
+    /// Adds the line, if it is known, to an error about a row.
+    fn locate(&self, table: &Table, RowError { line, error }: RowError) -> Error {
+        if line == 0 {
+            return error;
+        }
+        let row = self.lines.binary_search(&line).ok();
+        let row = row.filter(|row| *row < self.ends.len() && error.code != code::UNIQUE_VIOLATION);
+        let start = |row: usize| row.checked_sub(1).map_or(0, |before| self.ends[before]);
+        let text = row.map(|row| &self.texts[start(row)..self.ends[row]]);
+        located(error, table, line, None, text)
+    }
+}
+
+/// Turns the client's data into rows.
+struct Reader<'a> {
+    input: Input<'a>,
+    options: &'a Options<'a>,
+    rules: &'a TableRules,
+    /// The column of each field.
+    positions: Vec<usize>,
+    /// The columns that take their defaults.
+    omitted: Vec<usize>,
+    /// For each field, whether `FORCE_NOT_NULL` and `FORCE_NULL` list it.
+    is_never_null: Vec<bool>,
+    is_null_if_quoted: Vec<bool>,
+    text: String,
+    fields: Fields,
+}
+
+impl Reader<'_> {
+    /// Adds the current line to an error.
+    fn at_line(&self, error: Error) -> Error {
+        let text = Some(&*self.text).filter(|_| self.options.format != Format::Binary);
+        located(error, &self.rules.table, self.input.line, None, text)
+    }
+
+    /// Reads a line into [`Self::text`]. Returns false at the end of the data.
+    async fn read_line(&mut self) -> Result<bool> {
+        self.text.clear();
+        let has_line = match self.input.next_line().await {
+            Ok(Some(line)) => self
+                .options
+                .encoding
+                .decode(line, &mut self.text)
+                .map(|()| true),
+            other => other.map(|_| false),
+        };
+        has_line.map_err(|error| located(error, &self.rules.table, self.input.line, None, None))
+    }
+
+    async fn read_header(&mut self) -> Result<()> {
+        match (self.options.format, self.options.header) {
+            (Format::Binary, _) => self.input.binary_header().await,
+            (_, Header::Absent) => Ok(()),
+            (_, Header::Present) => self.read_line().await.map(drop),
+            (_, Header::Matching) => {
+                self.read_line().await?;
+                self.match_header().map_err(|error| self.at_line(error))
+            }
+        }
+    }
+
+    fn match_header(&mut self) -> Result<()> {
+        self.fields.split(&self.text, self.options)?;
+        let (found, expected) = (self.fields.len(), self.positions.len());
+        if found != expected {
+            let text =
+                format!("wrong number of fields in header line: got {found}, expected {expected}");
+            return Err(bad_format(text));
+        }
+        for (field, position) in self.positions.iter().enumerate() {
+            let expected = &self.rules.table.columns[*position].name;
+            let found = match self.fields.get(field)? {
+                Some(name) if name == expected => continue,
+                Some(name) => format!("\"{name}\""),
+                None => format!("null value (\"{}\")", self.options.null),
+            };
+            return Err(bad_format(format!(
+                "column name mismatch in header line field {}: got {found}, expected \"{expected}\"",
+                field + 1
+            )));
+        }
+        Ok(())
+    }
+
+    /// Reads rows until the batch is full. Returns false at the end of the data.
+    async fn fill(&mut self, cx: &mut Context, batch: &mut Batch) -> Result<bool> {
+        let table = &self.rules.table;
+        while batch.rows.len() * (1 + table.indexes.len()) < BATCH_KEYS && batch.bytes < BATCH_BYTES
+        {
+            let mut row = vec![Value::Null; table.columns.len()];
+            if self.options.format == Format::Binary {
+                if !self.binary_row(&mut row).await? {
+                    return Ok(false);
+                }
+            } else if self.read_line().await? {
+                self.text_row(cx, &mut row)?;
+                let end = self.text.ceil_char_boundary(SHOWN_BYTES_MAX + 1);
+                batch.texts.push_str(&self.text[..end]);
+                batch.ends.push(batch.texts.len());
+            } else {
+                return Ok(false);
+            }
+            for &position in &self.omitted {
+                let default = self.rules.default(position, cx).await;
+                row[position] = default.map_err(|error| self.at_line(error))?;
+            }
+            batch.bytes += row.iter().map(Value::memory_size).sum::<usize>();
+            batch.rows.push(row);
+            batch.lines.push(self.input.line);
+        }
+        Ok(true)
+    }
+
+    fn text_row(&mut self, cx: &Context, row: &mut [Value]) -> Result<()> {
+        let (table, null) = (&self.rules.table, self.options.null);
+        let split = self.fields.split(&self.text, self.options);
+        split.map_err(|error| self.at_line(error))?;
+        // An empty line is one empty field, or the row of a table without columns.
+        if self.fields.len() > self.positions.len() && !self.text.is_empty() {
+            return Err(self.at_line(bad_format("extra data after last expected column")));
+        }
+        for (field, &position) in self.positions.iter().enumerate() {
+            let column = &table.columns[position];
+            if field >= self.fields.len() {
+                let text = format!("missing data for column \"{}\"", column.name);
+                return Err(self.at_line(bad_format(text)));
+            }
+            let text = match self
+                .fields
+                .get(field)
+                .map_err(|error| self.at_line(error))?
+            {
+                None if self.is_never_null[field] => null,
+                None => continue,
+                Some(text) if self.is_null_if_quoted[field] && text == null => continue,
+                Some(text) => text,
+            };
+            let value = from_text(column.ty, text, &cx.types);
+            let value = value.and_then(|value| fit(column.ty, column.modifier, value, false));
+            let line = self.input.line;
+            row[position] =
+                value.map_err(|e| located(e, table, line, Some(&column.name), Some(text)))?;
+        }
+        Ok(())
+    }
+
+    async fn binary_row(&mut self, row: &mut [Value]) -> Result<bool> {
+        let has_row = self.input.binary_row(self.positions.len()).await;
+        if !has_row.map_err(|error| self.at_line(error))? {
+            return Ok(false);
+        }
+        let (table, line) = (&self.rules.table, self.input.line);
+        for &position in &self.positions {
+            let column = &table.columns[position];
+            let field = self.input.binary_field().await;
+            let value =
+                field.and_then(|f| f.map_or(Ok(Value::Null), |f| from_binary(column.ty, f)));
+            let value = value.and_then(|value| fit(column.ty, column.modifier, value, false));
+            row[position] = value.map_err(|e| located(e, table, line, Some(&column.name), None))?;
+        }
+        Ok(true)
+    }
+}
+
+/// Inserts batches.
+struct Writer<'a> {
+    rules: &'a TableRules,
+    load: Load,
+    /// The transaction before the first row, if the statement may commit in parts.
+    start: Option<Savepoint>,
+    /// The rows so far, and those of them that parts have committed.
+    count: u64,
+    committed: u64,
+}
+
+impl Writer<'_> {
+    async fn write(&mut self, cx: &mut Context, batch: &mut Batch) -> Result<(), RowError> {
+        let mut rows = std::mem::take(&mut batch.rows);
+        let count = rows.len() as u64;
+        if !self.load.take(cx, &mut rows, &batch.lines).await? {
+            let has_room = self.load.has_room(cx, &rows);
+            if !has_room {
+                self.commit_part(cx).await?;
+            }
+            let inserted = Box::pin(insert_rows(cx, self.rules, rows)).await;
+            inserted.map_err(|(row, mut error)| {
+                if !has_room && error.code == code::PROGRAM_LIMIT_EXCEEDED && error.detail.is_some()
+                {
+                    error.hint = Some(too_large_hint(cx).to_owned());
+                }
+                let line = batch.lines.get(row).copied().unwrap_or(0);
+                RowError { line, error }
+            })?;
+        }
+        self.count += count;
+        Ok(())
+    }
+
+    /// Commits the rows so far, if the statement may, and releases their locks.
+    async fn commit_part(&mut self, cx: &mut Context) -> Result<()> {
+        let Some(start) = &self.start else {
+            return Ok(());
+        };
+        let mut storages: Vec<u32> = self.rules.table.storages().collect();
+        storages.sort_unstable();
+        let spans = storages.into_iter().map(storage_span);
+        let writes = spans.flat_map(|span| cx.take_writes(&span)).collect();
+        cx.commit_apart(writes).await.map_err(|error| {
+            let text = format!(
+                "a part of the COPY may not have committed: {}",
+                error.message
+            );
+            let (first, last) = (self.committed + 1, self.count);
+            let detail = format!("The part has the rows {first} to {last}.");
+            Error::new(code::STATEMENT_COMPLETION_UNKNOWN, text).detail(detail)
+        })?;
+        self.committed = self.count;
+        cx.roll_back_to(start);
+        Ok(())
+    }
+
+    async fn copy(&mut self, cx: &mut Context, reader: &mut Reader<'_>) -> Result<()> {
+        let table = &self.rules.table;
+        reader.read_header().await?;
+        loop {
+            let mut batch = Batch::default();
+            let has_more = reader.fill(cx, &mut batch).await;
+            if has_more.is_err() {
+                // An earlier line may be at fault too.
+                for (mut row, &line) in std::mem::take(&mut batch.rows)
+                    .into_iter()
+                    .zip(&batch.lines)
+                {
+                    let completed = self.rules.complete(&mut row, cx).await;
+                    completed.map_err(|error| batch.locate(table, RowError { line, error }))?;
+                }
+            }
+            let has_more = has_more?;
+            let written = self.write(cx, &mut batch).await;
+            written.map_err(|error| batch.locate(table, error))?;
+            cx.checkpoint().await?;
+            if !has_more {
+                break;
+            }
+        }
+        if self.committed > 0 {
+            self.commit_part(cx).await?;
+        }
+        Ok(())
+    }
+}
+
+fn too_large_hint(cx: &Context) -> &'static str {
+    if cx.settings().copy_in_parts {
+        "flotilla.copy_in_parts applies only if COPY is the first write of its transaction."
+    } else {
+        "Only an empty table takes a COPY of any size atomically. To commit it in parts, SET flotilla.copy_in_parts = on."
+    }
+}
+
+pub(super) async fn run(
+    cx: &mut Context,
+    table: Arc<Table>,
+    positions: Vec<usize>,
+    options: &Options<'_>,
+    client: &mut dyn Client,
+) -> Result<u64> {
+    cx.check_writable("COPY FROM")?;
+    let names: Vec<&str> = positions.iter().map(|p| &*table.columns[*p].name).collect();
+    let is_never_null = options.forced("force_not_null", &names)?;
+    let is_null_if_quoted = options.forced("force_null", &names)?;
+    cx.lock_table(&table, Mode::RowExclusive, Wait::Queue)
+        .await?;
+    if options.freezes && !ddl::is_new(cx, &table) {
+        let text = "cannot perform COPY FREEZE because the table was not created or truncated in the current subtransaction";
+        return Err(Error::new(code::OBJECT_NOT_IN_PREREQUISITE_STATE, text));
+    }
+    let rules = TableRules::new(cx.catalog(), &table, &cx.types)?;
+    // A part must contain nothing but rows of this statement, in a table as others know it.
+    let is_first_write = cx.room() == (COMMIT_KEYS_MAX, COMMIT_BYTES_MAX);
+    let mut writer = Writer {
+        rules: &rules,
+        load: Load::new(table.clone()),
+        start: (cx.settings().copy_in_parts && is_first_write).then(|| cx.savepoint()),
+        count: 0,
+        committed: 0,
+    };
+    client.start_copy_in(options.format == Format::Binary, positions.len())?;
+    let defaults = table.live_columns().filter(|(_, c)| c.default.is_some());
+    let mut reader = Reader {
+        input: Input::new(client, options, cx.reservation()),
+        options,
+        rules: &rules,
+        omitted: (defaults.map(|(p, _)| p).filter(|p| !positions.contains(p))).collect(),
+        positions,
+        is_never_null,
+        is_null_if_quoted,
+        text: String::new(),
+        fields: Fields::default(),
+    };
+    let copied = writer.copy(cx, &mut reader).await.map_err(without_restart);
+    copied.map_err(|error| match writer.committed {
+        0 => error,
+        rows => error.hint(format!(
+            "flotilla.copy_in_parts is on, so the first {rows} rows are committed and remain."
+        )),
+    })?;
+    let finished = writer.load.finish(cx).await;
+    finished.map_err(|error| Batch::default().locate(&table, error))?;
+    Ok(writer.count)
+}

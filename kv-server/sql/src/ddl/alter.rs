@@ -1,0 +1,409 @@
+//! `ALTER TABLE`. Its actions change a copy of the descriptor, and then one pass adapts the rows.
+
+use flotilla_sql_store::Mode;
+use flotilla_sql_syntax::ast::{
+    self, AlterAction, AlterTable, ColumnChange, ColumnDefinition, ConstraintKind, SequenceOption,
+    TypeName,
+};
+use flotilla_sql_syntax::quote_identifier;
+use flotilla_sql_types::{Error, Modifier, NO_MODIFIER, Result, Type, Value, code};
+
+use super::change::Change;
+use super::drop::cascade;
+use super::expressions::{self, Usage};
+use super::names::{self, Found};
+use super::{columns, create, indexes, options, rename, sequences};
+use crate::query::{Binder, Scope, Typed, named_type};
+use crate::schema::{Column, Index, Source, Table};
+use crate::txn::{Context, store_error};
+
+/// A sequence that goes with its column or its identity, the name of that for errors, and `CASCADE`.
+type Orphan = (u32, String, bool);
+
+/// PostgreSQL runs the actions of one statement in this order.
+fn phase(action: &AlterAction) -> u8 {
+    use ColumnChange::{DropDefault, DropIdentity, DropNotNull, SetNotNull, SetType};
+    match action {
+        AlterAction::DropColumn { .. } | AlterAction::DropConstraint { .. } => 0,
+        AlterAction::AlterColumn { change, .. } => match change {
+            DropDefault | DropNotNull | DropIdentity { .. } => 0,
+            SetType { .. } => 1,
+            SetNotNull => 3,
+            _ => 4,
+        },
+        AlterAction::AddColumn { .. } => 2,
+        _ => 4,
+    }
+}
+
+pub(super) async fn table(cx: &mut Context, alter: &AlterTable) -> Result<()> {
+    let mode = match alter.actions[..] {
+        [AlterAction::SplitAt(_)] => Mode::ShareUpdateExclusive,
+        _ => Mode::AccessExclusive,
+    };
+    let old = match names::lock_existing(cx, &alter.name, mode, alter.if_exists).await? {
+        None => return Ok(()),
+        Some(Found::Table(table)) => table,
+        Some(_) => {
+            let text = format!("\"{}\" is not a table", alter.name.name);
+            return Err(Error::new(code::WRONG_OBJECT_TYPE, text));
+        }
+    };
+    let mut actions: Vec<_> = alter.actions.iter().collect();
+    actions.sort_by_key(|action| phase(action));
+    let (mut change, mut orphans) = (Change::new(old), Vec::new());
+    for action in actions {
+        let table = &mut change.table;
+        match action {
+            AlterAction::SplitAt(rows) => return split(cx, table, rows).await,
+            AlterAction::AddColumn {
+                column,
+                constraints,
+                if_not_exists,
+            } => {
+                if Box::pin(add_column(cx, &mut change, column, *if_not_exists)).await? {
+                    for constraint in create::merged(cx, constraints)? {
+                        add_constraint(cx, &mut change, &constraint).await?;
+                    }
+                }
+            }
+            AlterAction::DropColumn {
+                name,
+                if_exists,
+                is_cascade,
+            } => match table.find_column(&name.text) {
+                Ok(position) => orphans.extend(drop_column(cx, table, position, *is_cascade)?),
+                Err(error) => names::skip_missing(cx, *if_exists, error)?,
+            },
+            AlterAction::AlterColumn { name, change: how } => {
+                let position = table.find_column(&name.text)?;
+                orphans.extend(Box::pin(alter_column(cx, &mut change, position, how)).await?);
+            }
+            AlterAction::AddConstraint(new) => add_constraint(cx, &mut change, new).await?,
+            AlterAction::DropConstraint {
+                name, if_exists, ..
+            } => match find_constraint(table, &name.text) {
+                Ok(()) => {
+                    let is_it = |index: &Index| index.is_constraint && index.name == name.text;
+                    table.primary_key.take_if(|index| is_it(index));
+                    table.indexes.retain(|index| !is_it(index));
+                    table.checks.retain(|check| check.name != name.text);
+                }
+                Err(error) => names::skip_missing(cx, *if_exists, error)?,
+            },
+            // No constraint is `NOT VALID`.
+            AlterAction::ValidateConstraint(name) => find_constraint(table, &name.text)?,
+            AlterAction::RenameColumn { name, to } => rename::column(table, &name.text, &to.text)?,
+            AlterAction::RenameConstraint { name, to } => {
+                rename::constraint(cx, table, &name.text, &to.text).await?;
+            }
+        }
+    }
+    columns::check_generated(&change.table)?;
+    Box::pin(change.apply(cx)).await?;
+    for (oid, subject, is_cascade) in orphans {
+        sequences::remove(cx, oid, &subject, is_cascade).await?;
+    }
+    Ok(())
+}
+
+fn find_constraint(table: &Table, name: &str) -> Result<()> {
+    if names::has_constraint(table, name) {
+        return Ok(());
+    }
+    let table = &table.name;
+    let text = format!("constraint \"{name}\" of relation \"{table}\" does not exist");
+    Err(Error::new(code::UNDEFINED_OBJECT, text))
+}
+
+async fn add_constraint(
+    cx: &mut Context,
+    change: &mut Change,
+    constraint: &ast::Constraint,
+) -> Result<()> {
+    change.validates |= matches!(constraint.kind, ConstraintKind::Check(_));
+    let added = Box::pin(indexes::add_constraint(cx, &mut change.table, constraint)).await;
+    added.map_err(expressions::without_position)
+}
+
+/// Returns false if `IF NOT EXISTS` applies. A default that is not volatile touches no row.
+async fn add_column(
+    cx: &mut Context,
+    change: &mut Change,
+    definition: &ColumnDefinition,
+    if_not_exists: bool,
+) -> Result<bool> {
+    let table = &mut change.table;
+    if let Err(error) = rename::check_column_is_free(table, &definition.name.text) {
+        return names::skip_existing(cx, if_not_exists, error).map(|()| false);
+    }
+    let position = columns::declare(table, definition)?;
+    columns::define(cx, table, position, definition).await?;
+    change.regenerates |= definition.generated.is_some();
+    match columns::bind_default(cx, table, position)? {
+        Some(default) if default.is_volatile() => change.computed.push((position, default)),
+        Some(default) => table.columns[position].missing = default.eval(&[], cx).await?,
+        None => {}
+    }
+    let column = &table.columns[position];
+    change.validates |= column.is_not_null && column.missing.is_null();
+    Ok(true)
+}
+
+/// A column as PostgreSQL's messages about dependencies name it.
+pub(super) fn describe(table: &Table, position: usize) -> String {
+    let column = &table.columns[position].name;
+    format!("column {column} of table {}", quote_identifier(&table.name))
+}
+
+/// Drops a column with its indexes and checks.
+fn drop_column(
+    cx: &mut Context,
+    table: &mut Table,
+    position: usize,
+    is_cascade: bool,
+) -> Result<Vec<Orphan>> {
+    let subject = describe(table, position);
+    let mut positions = columns::generated_from(table, &table.columns[position].name);
+    let dependents: Vec<_> = positions.iter().map(|p| describe(table, *p)).collect();
+    cascade(cx, &subject, &subject, &dependents, is_cascade)?;
+    positions.push(position);
+    let mut orphans = Vec::new();
+    for position in positions {
+        let owned = cx.catalog().sequences();
+        let owned = owned.filter(|sequence| sequence.owner == Some((table.oid, position)));
+        orphans.extend(owned.map(|sequence| (sequence.oid, subject.clone(), is_cascade)));
+        let mut dropped = Column::new("", table.columns[position].ty, NO_MODIFIER);
+        dropped.is_dropped = true;
+        let name = std::mem::replace(&mut table.columns[position], dropped).name;
+        let uses = |index: &mut Index| {
+            index.parts.iter().any(|p| p.column() == Some(position))
+                || indexes::expressions_of(index).any(|e| expressions::reads(e, &name))
+        };
+        table.primary_key.take_if(uses);
+        table.indexes.retain_mut(|index| !uses(index));
+        (table.checks).retain(|check| !expressions::reads(&check.expression, &name));
+    }
+    Ok(orphans)
+}
+
+async fn alter_column(
+    cx: &mut Context,
+    change: &mut Change,
+    position: usize,
+    how: &ColumnChange,
+) -> Result<Option<Orphan>> {
+    use ColumnChange::{
+        AddIdentity, DropDefault, DropIdentity, DropNotNull, SetDefault, SetIdentity, SetNotNull,
+        SetType,
+    };
+    const STATE: &str = code::OBJECT_NOT_IN_PREREQUISITE_STATE;
+    let table = &mut change.table;
+    let column = table.columns[position].clone();
+    let subject = format!("column \"{}\" of relation \"{}\"", column.name, table.name);
+    let error = |code, problem: &str| Error::new(code, format!("{subject} {problem}"));
+    let is_identity = column.identity.is_some();
+    match how {
+        SetDefault(_) | DropDefault | DropNotNull if is_identity => {
+            let error = error(code::SYNTAX_ERROR, "is an identity column");
+            return Err(match how {
+                DropDefault => {
+                    error.hint("Use ALTER TABLE ... ALTER COLUMN ... DROP IDENTITY instead.")
+                }
+                _ => error,
+            });
+        }
+        SetDefault(_) | DropDefault if column.generated.is_some() => {
+            return Err(error(code::SYNTAX_ERROR, "is a generated column"));
+        }
+        SetDefault(default) => columns::set_default(cx, table, position, default).await?,
+        DropDefault => table.columns[position].default = None,
+        SetNotNull => {
+            change.validates |= !column.is_not_null;
+            table.columns[position].is_not_null = true;
+        }
+        DropNotNull => {
+            let mut parts = table.primary_key.iter().flat_map(|key| &key.parts);
+            if parts.any(|part| part.column() == Some(position)) {
+                let text = format!("column \"{}\" is in a primary key", column.name);
+                return Err(Error::new(code::INVALID_TABLE_DEFINITION, text));
+            }
+            table.columns[position].is_not_null = false;
+        }
+        AddIdentity(_) if !column.is_not_null => {
+            let problem = "must be declared NOT NULL before identity can be added";
+            return Err(error(STATE, problem));
+        }
+        AddIdentity(_) if is_identity => return Err(error(STATE, "is already an identity column")),
+        AddIdentity(_) if column.default.is_some() || column.generated.is_some() => {
+            return Err(error(STATE, "already has a default value"));
+        }
+        AddIdentity(identity) => columns::add_identity(cx, table, position, identity).await?,
+        SetIdentity { .. } | DropIdentity { .. } if !is_identity => {
+            let if_exists = matches!(how, DropIdentity { if_exists: true });
+            names::skip_missing(cx, if_exists, error(STATE, "is not an identity column"))?;
+        }
+        SetIdentity { is_always, options } => {
+            if let Some(is_always) = is_always {
+                table.columns[position].identity = columns::identity_kind(*is_always);
+            }
+            let oid = sequences::of_identity(cx.catalog(), &column)?;
+            sequences::alter_by_oid(cx, oid, options).await?;
+        }
+        DropIdentity { .. } => {
+            let oid = sequences::of_identity(cx.catalog(), &column)?;
+            let changed = &mut table.columns[position];
+            (changed.identity, changed.default) = (None, None);
+            return Ok(Some((oid, describe(table, position), false)));
+        }
+        SetType {
+            ty,
+            collation,
+            using,
+        } => {
+            set_type(cx, change, position, ty, using.as_ref()).await?;
+            options::check_collation(collation.as_ref(), change.table.columns[position].ty)?;
+        }
+    }
+    Ok(None)
+}
+
+/// Whether each value of a type is one of another, with the same bytes in rows and keys.
+fn is_widening(from: (Type, Modifier), to: (Type, Modifier)) -> bool {
+    match (from, to) {
+        ((Type::INT2, _), (Type::INT4 | Type::INT8, _)) | ((Type::INT4, _), (Type::INT8, _)) => {
+            true
+        }
+        ((Type::VARCHAR | Type::TEXT, _), (Type::VARCHAR | Type::TEXT, NO_MODIFIER)) => true,
+        ((Type::VARCHAR, old @ 0..), (Type::VARCHAR, new)) => old <= new,
+        _ => from == to,
+    }
+}
+
+async fn set_type(
+    cx: &mut Context,
+    change: &mut Change,
+    position: usize,
+    type_name: &TypeName,
+    using: Option<&ast::Expr>,
+) -> Result<()> {
+    let (ty, modifier) = named_type(type_name)?;
+    let (old, table) = (&change.old.columns[position], &mut change.table);
+    let name = &old.name;
+    columns::check_type(name, ty)?;
+    if let Some(generated) = columns::generated_from(table, name).first() {
+        let text = "cannot alter type of a column used by a generated column";
+        let generated = &table.columns[*generated].name;
+        let detail = format!("Column \"{name}\" is used by generated column \"{generated}\".");
+        return Err(Error::new(code::FEATURE_NOT_SUPPORTED, text).detail(detail));
+    }
+    let column = &mut table.columns[position];
+    if (column.ty, column.modifier) != (old.ty, old.modifier) {
+        let text = format!("cannot alter type of column \"{name}\" twice");
+        return Err(Error::new(code::FEATURE_NOT_SUPPORTED, text));
+    }
+    (column.ty, column.modifier) = (ty, modifier);
+    if column.identity.is_some() {
+        columns::check_identity_type(ty)?;
+        let oid = sequences::of_identity(cx.catalog(), column)?;
+        sequences::alter_by_oid(cx, oid, &[SequenceOption::As(type_name.clone())]).await?;
+    }
+    let mismatch = |what: &str| {
+        let ty = ty.format(NO_MODIFIER);
+        let text = format!("{what}column \"{name}\" cannot be cast automatically to type {ty}");
+        Error::new(code::DATATYPE_MISMATCH, text)
+    };
+    let mut binder = Binder::new(cx.catalog(), &cx.types, Vec::new());
+    let typed = match using {
+        None => Typed::column(position, old.ty, old.modifier),
+        Some(using) => {
+            expressions::check_nodes(using, "transform expression", true)?;
+            let scope = Scope::table(&change.old, None);
+            binder.expression(using, &scope, "transform expressions")?
+        }
+    };
+    let is_plain = typed.expr.as_column() == Some(position) && typed.ty == old.ty;
+    let value = binder.assign(typed, column).map_err(|error| match using {
+        _ if error.code != code::DATATYPE_MISMATCH => error,
+        Some(_) => {
+            mismatch("result of USING clause for ").hint("You might need to add an explicit cast.")
+        }
+        None => mismatch("").hint(format!(
+            "You might need to specify \"USING {}::{}\".",
+            quote_identifier(name),
+            ty.format(modifier)
+        )),
+    })?;
+    columns::bind_default(cx, table, position).map_err(|_| mismatch("default for "))?;
+
+    let mut rewrites = !is_plain || !is_widening((old.ty, old.modifier), (ty, modifier));
+    let typed_table = table.clone();
+    for index in table.primary_key.iter_mut().chain(&mut table.indexes) {
+        rewrites |= indexes::expressions_of(index).any(|e| expressions::reads(e, name));
+        for part in &mut index.parts {
+            part.ty = match &part.source {
+                Source::Column(position) => typed_table.columns[*position].ty,
+                Source::Expression(expression) => {
+                    let (catalog, ast) = (cx.catalog(), &expression.ast);
+                    let bound =
+                        expressions::bind(catalog, &cx.types, &typed_table, ast, Usage::Index);
+                    bound.map_err(expressions::without_position)?.1
+                }
+            };
+            indexes::check_ordered(part.ty)?;
+        }
+        if let Some(predicate) = &index.predicate {
+            let (catalog, ast) = (cx.catalog(), &predicate.ast);
+            let bound = expressions::bind(catalog, &cx.types, &typed_table, ast, Usage::Predicate);
+            bound.map_err(expressions::without_position)?;
+        }
+    }
+    change.validates |= (table.checks.iter()).any(|c| expressions::reads(&c.expression, name));
+    if rewrites {
+        table.columns[position].missing = Value::Null;
+        change.computed.push((position, value));
+    }
+    Ok(())
+}
+
+/// `SPLIT AT`. It takes effect at once, and a rollback does not undo it.
+async fn split(cx: &mut Context, table: &Table, rows: &[Vec<ast::Expr>]) -> Result<()> {
+    let Some(key) = &table.primary_key else {
+        let text = format!("table \"{}\" has no primary key to split at", table.name);
+        return Err(Error::new(code::OBJECT_NOT_IN_PREREQUISITE_STATE, text));
+    };
+    let mut keys = Vec::new();
+    for row in rows {
+        if let Some(extra) = row.get(key.parts.len()) {
+            let text = "SPLIT AT has more values than the primary key has columns";
+            return Err(Error::new(code::SYNTAX_ERROR, text).at(extra.offset));
+        }
+        let mut values = table
+            .columns
+            .iter()
+            .map(|_| Value::Null)
+            .collect::<Vec<_>>();
+        let positions = key.parts.iter().filter_map(|part| part.column());
+        for (expr, position) in row.iter().zip(positions.clone()) {
+            expressions::check_nodes(expr, "SPLIT AT", false)?;
+            let bound = {
+                let mut binder = Binder::new(cx.catalog(), &cx.types, Vec::new());
+                let typed = binder.expression(expr, &Scope::empty(), "SPLIT AT")?;
+                binder.assign(typed, &table.columns[position])?
+            };
+            values[position] = bound.eval(&[], cx).await?;
+            if values[position].is_null() {
+                let error = Error::new(code::NULL_VALUE_NOT_ALLOWED, "cannot split at a null");
+                return Err(error.at(expr.offset));
+            }
+        }
+        let prefix = key.prefix(positions.take(row.len()).map(|p| &values[p]));
+        keys.push(key.checked(prefix)?);
+    }
+    let database = cx.ensure_database().await?;
+    for key in keys {
+        cx.checkpoint().await?;
+        cx.store().split(database, key).await.map_err(store_error)?;
+    }
+    Ok(())
+}

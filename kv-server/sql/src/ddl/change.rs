@@ -1,0 +1,133 @@
+//! A change of a table's descriptor, and the one pass over its rows that makes them match it.
+
+use std::sync::Arc;
+
+use flotilla_sql_types::{Error, Result, Value, code};
+
+use super::expressions::without_position;
+use super::fill::{Filler, Task};
+use super::storages::{self, Pages};
+use crate::query::Expr;
+use crate::query::stored::TableRules;
+use crate::schema::Table;
+use crate::txn::Context;
+
+/// A change of a table whose lock keeps writers out.
+pub(super) struct Change {
+    pub(super) old: Arc<Table>,
+    /// The new descriptor.
+    pub(super) table: Table,
+    /// New values of columns, by position, as expressions over the old row.
+    pub(super) computed: Vec<(usize, Expr)>,
+    /// Whether a generated column is new or has a new type.
+    pub(super) regenerates: bool,
+    /// Whether the rows must be held against `NOT NULL` and `CHECK` again.
+    pub(super) validates: bool,
+}
+
+impl Change {
+    pub(super) fn new(old: Arc<Table>) -> Self {
+        Self {
+            table: Table::clone(&old),
+            old,
+            computed: Vec::new(),
+            regenerates: false,
+            validates: false,
+        }
+    }
+
+    /// Validates, indexes or rewrites the rows, as far as the change needs it, and saves the descriptor.
+    pub(super) async fn apply(mut self, cx: &mut Context) -> Result<()> {
+        let key = |table: &Table| table.primary_key.as_ref().map(|index| index.oid);
+        let rewrites =
+            self.regenerates || !self.computed.is_empty() || key(&self.old) != key(&self.table);
+        let mut new = Vec::new();
+        for (position, index) in self.table.indexes.iter().enumerate() {
+            if self.old.storages().all(|storage| storage != index.storage) {
+                new.push(position);
+            }
+        }
+        let task = if rewrites {
+            storages::renew(cx, &mut self.table).await?;
+            Some(Task::Rewrite)
+        } else {
+            (!new.is_empty()).then_some(Task::Indexes(new))
+        };
+        let table = Arc::new(self.table.clone());
+        // This also finds a stored expression that a new type has made invalid.
+        let rules = TableRules::new(cx.catalog(), &table, &cx.types).map_err(without_position)?;
+        let mut filler = task.map(|task| Filler::new(cx, table, task)).transpose()?;
+        if filler.is_some() {
+            // A long fill must not outlive the history of its first timestamp.
+            cx.read_as_of_now(self.old.storage);
+        }
+        if filler.is_some() || self.validates {
+            cx.advance().await?;
+            self.pass(cx, &rules, filler.as_mut(), rewrites).await?;
+        }
+        if let Some(filler) = &mut filler {
+            filler.finish(cx).await?;
+        }
+        storages::save(cx, &self.table).await.map(drop)
+    }
+
+    async fn pass(
+        &self,
+        cx: &mut Context,
+        rules: &TableRules,
+        mut filler: Option<&mut Filler>,
+        rewrites: bool,
+    ) -> Result<()> {
+        let mut pages = Pages::new(self.old.storage);
+        while let Some(pairs) = pages.next(cx).await? {
+            for (key, stored) in pairs {
+                let mut row = self.old.read_row(&stored)?;
+                self.convert(cx, &mut row).await?;
+                if rewrites || self.validates {
+                    rules.complete(&mut row, cx).await.map_err(of_some_row)?;
+                }
+                match &mut filler {
+                    Some(filler) if rewrites => filler.add(cx, &row, 0).await?,
+                    Some(filler) => filler.add_stored(cx, &row, key, stored, 0).await?,
+                    None => {}
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Turns a row of the old descriptor into one of the new.
+    async fn convert(&self, cx: &mut Context, row: &mut Vec<Value>) -> Result<()> {
+        let mut values = Vec::with_capacity(self.computed.len());
+        for (position, expr) in &self.computed {
+            values.push((*position, expr.eval(row, cx).await?));
+        }
+        let added = &self.table.columns[row.len()..];
+        row.extend(added.iter().map(|column| column.missing.clone()));
+        for (position, value) in values {
+            row[position] = value;
+        }
+        for (value, column) in row.iter_mut().zip(&self.table.columns) {
+            if column.is_dropped {
+                *value = Value::Null;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Rewords the error about a new row for one that exists.
+fn of_some_row(mut error: Error) -> Error {
+    let table = error.table.clone().unwrap_or_default();
+    error.message = match (error.code, &error.column, &error.constraint) {
+        (code::NOT_NULL_VIOLATION, Some(column), _) => {
+            format!("column \"{column}\" of relation \"{table}\" contains null values")
+        }
+        (code::CHECK_VIOLATION, _, Some(check)) => {
+            format!("check constraint \"{check}\" of relation \"{table}\" is violated by some row")
+        }
+        _ => return error,
+    };
+    error.detail = None;
+    error
+}

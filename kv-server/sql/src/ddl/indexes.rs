@@ -1,0 +1,268 @@
+//! The definition of indexes and constraints. Nothing here reads or writes rows.
+
+use flotilla_sql_syntax::ast::{
+    self, Constraint, ConstraintKind, CreateIndex, ExprKind, IndexElement, Name,
+};
+use flotilla_sql_types::key::Order;
+use flotilla_sql_types::{Category, Error, Result, Type, code};
+
+use super::expressions::{self, Usage};
+use super::{names, options, storages};
+use crate::schema::{Check, Expression, Index, Part, Source, Table};
+use crate::txn::Context;
+
+const PARTS_MAX: usize = 32;
+/// The most indexes of a table. It bounds the size of one row's entries.
+const INDEXES_MAX: usize = 256;
+
+/// Fails for a type without an order.
+pub(super) fn check_ordered(ty: Type) -> Result<()> {
+    if ty.is_ordered() {
+        return Ok(());
+    }
+    let name = ty.format(-1);
+    let text =
+        format!("data type {name} has no default operator class for access method \"btree\"");
+    Err(Error::new(code::UNDEFINED_OBJECT, text).hint(
+        "You must specify an operator class for the index or define a default operator class for the data type.",
+    ))
+}
+
+/// The expressions of an index, its predicate included.
+pub(super) fn expressions_of(index: &mut Index) -> impl Iterator<Item = &mut Expression> {
+    let parts = index.parts.iter_mut();
+    let parts = parts.filter_map(|part| match &mut part.source {
+        Source::Expression(expression) => Some(expression),
+        Source::Column(_) => None,
+    });
+    parts.chain(&mut index.predicate)
+}
+
+/// A unique index without a name or a storage.
+async fn new_index(cx: &mut Context, table: &Table, parts: Vec<Part>) -> Result<Index> {
+    if parts.len() > PARTS_MAX {
+        let text = format!("cannot use more than {PARTS_MAX} columns in an index");
+        return Err(Error::new(code::TOO_MANY_COLUMNS, text));
+    }
+    if table.indexes.len() >= INDEXES_MAX {
+        let text = format!("tables can have at most {INDEXES_MAX} indexes");
+        return Err(Error::new(code::PROGRAM_LIMIT_EXCEEDED, text));
+    }
+    parts.iter().try_for_each(|part| check_ordered(part.ty))?;
+    Ok(Index {
+        oid: storages::new_id(cx).await?,
+        name: String::new(),
+        storage: table.storage,
+        parts,
+        is_unique: true,
+        nulls_are_equal: false,
+        is_constraint: false,
+        predicate: None,
+    })
+}
+
+async fn part(cx: &mut Context, table: &Table, element: &IndexElement) -> Result<Part> {
+    if let ExprKind::Column(names) = &element.key.expr.kind
+        && let [name] = &names[..]
+        && table.position(name).is_none()
+    {
+        let text = format!("column \"{name}\" does not exist");
+        return Err(Error::new(code::UNDEFINED_COLUMN, text));
+    }
+    let (expression, bound, ty) =
+        expressions::define(cx, table, &element.key, Usage::Index).await?;
+    options::check_collation(element.collation.as_ref(), ty)?;
+    if let Some(Name { text, .. }) = &element.operator_class {
+        // Strings are ordered by their bytes, as the pattern classes order them.
+        let family = text.trim_end_matches("_ops").trim_end_matches("_pattern");
+        let is_text = ty.category() == Category::String && matches!(family, "text" | "varchar");
+        if family != ty.name() && !is_text {
+            return Err(Error::unsupported(format_args!(
+                "operator class \"{text}\""
+            )));
+        }
+    }
+    let has_type = |position: &usize| table.columns.get(*position).is_some_and(|c| c.ty == ty);
+    let column = bound.as_column().filter(has_type);
+    Ok(Part {
+        source: column.map_or(Source::Expression(expression), Source::Column),
+        ty,
+        order: Order {
+            is_descending: element.is_descending,
+            nulls_first: element.nulls_first,
+            is_nullable: true,
+        },
+    })
+}
+
+/// The word for an expression in a generated name.
+fn label(expr: &ast::Expr) -> Option<&str> {
+    match &expr.kind {
+        ExprKind::Column(names) => names.last().map(String::as_str),
+        ExprKind::Call(call) => Some(&call.name.name),
+        ExprKind::Cast { value, to } => label(value).or(Some(&to.name)),
+        ExprKind::Collate { value, .. } | ExprKind::Subscript { value, .. } => label(value),
+        ExprKind::Case { .. } => Some("case"),
+        ExprKind::Coalesce(_) => Some("coalesce"),
+        ExprKind::Greatest(_) => Some("greatest"),
+        ExprKind::Least(_) => Some("least"),
+        ExprKind::NullIf(..) => Some("nullif"),
+        ExprKind::Array(_) => Some("array"),
+        _ => None,
+    }
+}
+
+/// Adds the index of `CREATE INDEX` to a table. Returns false if `IF NOT EXISTS` applies.
+pub(super) async fn add_index(
+    cx: &mut Context,
+    table: &mut Table,
+    create: &CreateIndex,
+) -> Result<bool> {
+    match create.method.as_ref().map(|method| &*method.text) {
+        None | Some("btree") => {}
+        Some(method @ ("brin" | "gin" | "gist" | "hash" | "spgist")) => {
+            return Err(Error::unsupported(format_args!(
+                "index method \"{method}\""
+            )));
+        }
+        Some(method) => {
+            let text = format!("access method \"{method}\" does not exist");
+            return Err(Error::new(code::UNDEFINED_OBJECT, text));
+        }
+    }
+    if !create.include.is_empty() {
+        return Err(Error::unsupported("an index with INCLUDE"));
+    }
+    options::check_parameters(&create.options)?;
+    let (mut parts, mut labels) = (Vec::new(), Vec::<String>::new());
+    for element in create.elements.iter().take(PARTS_MAX + 1) {
+        parts.push(part(cx, table, element).await?);
+        let word = label(&element.key.expr).unwrap_or("expr");
+        let numbered = (1..).map(|number| format!("{word}{number}"));
+        let mut candidates = [word.to_owned()].into_iter().chain(numbered);
+        labels.extend(candidates.find(|label| !labels.contains(label)));
+    }
+    let mut index = new_index(cx, table, parts).await?;
+    index.is_unique = create.is_unique;
+    index.nulls_are_equal = create.nulls_not_distinct;
+    if let Some(predicate) = &create.predicate {
+        let (predicate, ..) = expressions::define(cx, table, predicate, Usage::Predicate).await?;
+        index.predicate = Some(predicate);
+    }
+    index.name = match &create.name {
+        None => names::generate(cx, table, &labels.join("_"), "idx").await?,
+        Some(Name { text, .. }) => {
+            if !names::reserve(cx, Some(table), text, create.if_not_exists).await? {
+                return Ok(false);
+            }
+            text.clone()
+        }
+    };
+    index.storage = storages::allocate(cx).await?;
+    table.indexes.push(index);
+    Ok(true)
+}
+
+/// Fails if a table has a constraint with a name.
+pub(super) fn check_constraint_name(table: &Table, name: &str) -> Result<()> {
+    if names::has_constraint(table, name) {
+        let table = &table.name;
+        let text = format!("constraint \"{name}\" for relation \"{table}\" already exists");
+        return Err(Error::new(code::DUPLICATE_OBJECT, text));
+    }
+    Ok(())
+}
+
+/// Adds a constraint to a table.
+pub(super) async fn add_constraint(
+    cx: &mut Context,
+    table: &mut Table,
+    constraint: &Constraint,
+) -> Result<()> {
+    let refuse = |feature| Err(Error::unsupported(feature).at(constraint.offset));
+    let (columns, parameters, nulls_are_equal) = match &constraint.kind {
+        ConstraintKind::ForeignKey(_) => return refuse("a foreign key"),
+        _ if constraint.is_deferrable => return refuse("a DEFERRABLE constraint"),
+        _ if constraint.is_not_valid => return refuse("a NOT VALID constraint"),
+        ConstraintKind::Check(condition) => {
+            return add_check(cx, table, constraint.name.as_ref(), condition).await;
+        }
+        ConstraintKind::PrimaryKey { columns, options } => (columns, options, false),
+        ConstraintKind::Unique {
+            columns,
+            nulls_not_distinct,
+            options,
+        } => (columns, options, *nulls_not_distinct),
+    };
+    let is_primary = matches!(constraint.kind, ConstraintKind::PrimaryKey { .. });
+    if is_primary && table.primary_key.is_some() {
+        let name = &table.name;
+        let text = format!("multiple primary keys for table \"{name}\" are not allowed");
+        return Err(Error::new(code::INVALID_TABLE_DEFINITION, text).at(constraint.offset));
+    }
+    options::check_parameters(parameters)?;
+    let parts = key_parts(table, columns, is_primary).map_err(|e| e.at(constraint.offset))?;
+    let mut index = new_index(cx, table, parts).await?;
+    (index.is_constraint, index.nulls_are_equal) = (true, nulls_are_equal);
+    index.name = match &constraint.name {
+        Some(Name { text, .. }) => {
+            names::reserve(cx, Some(table), text, false).await?;
+            check_constraint_name(table, text)?;
+            text.clone()
+        }
+        None if is_primary => names::generate(cx, table, "", "pkey").await?,
+        None => {
+            let columns: Vec<_> = columns.iter().map(|name| &*name.text).collect();
+            names::generate(cx, table, &columns.join("_"), "key").await?
+        }
+    };
+    if is_primary {
+        for position in index.parts.iter().filter_map(Part::column) {
+            table.columns[position].is_not_null = true;
+        }
+        table.primary_key = Some(index);
+    } else {
+        index.storage = storages::allocate(cx).await?;
+        table.indexes.push(index);
+    }
+    Ok(())
+}
+
+fn key_parts(table: &Table, columns: &[Name], is_primary: bool) -> Result<Vec<Part>> {
+    let (kind, order) = match is_primary {
+        true => ("primary key", Order::NOT_NULL),
+        false => ("unique", Order::ASCENDING),
+    };
+    let mut parts: Vec<Part> = Vec::new();
+    for Name { text: name, .. } in columns {
+        let Some(position) = table.position(name) else {
+            let text = format!("column \"{name}\" named in key does not exist");
+            return Err(Error::new(code::UNDEFINED_COLUMN, text));
+        };
+        if parts.iter().any(|part| part.column() == Some(position)) {
+            let text = format!("column \"{name}\" appears twice in {kind} constraint");
+            return Err(Error::new(code::DUPLICATE_COLUMN, text));
+        }
+        let (source, ty) = (Source::Column(position), table.columns[position].ty);
+        parts.push(Part { source, ty, order });
+    }
+    Ok(parts)
+}
+
+async fn add_check(
+    cx: &mut Context,
+    table: &mut Table,
+    name: Option<&Name>,
+    condition: &ast::StoredExpr,
+) -> Result<()> {
+    let (expression, ..) = expressions::define(cx, table, condition, Usage::Check).await?;
+    let name = match (name, &expressions::columns(&expression.ast)[..]) {
+        (Some(name), _) => name.text.clone(),
+        (None, [column]) => names::generate_for_check(cx.catalog(), table, column),
+        (None, _) => names::generate_for_check(cx.catalog(), table, ""),
+    };
+    check_constraint_name(table, &name)?;
+    let position = table.checks.partition_point(|check| check.name < name);
+    table.checks.insert(position, Check { name, expression });
+    Ok(())
+}

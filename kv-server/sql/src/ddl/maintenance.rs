@@ -1,0 +1,106 @@
+//! `LOCK TABLE`, `VACUUM`, `ANALYZE` and `CHECKPOINT`.
+//!
+//! The store reclaims old versions by itself, the planner uses no statistics, and each commit is
+//! durable. So the last three only validate their arguments, and `VACUUM` starts the janitor.
+
+use flotilla_sql_store::{Mode, Wait};
+use flotilla_sql_syntax::ast::{NamedOption, QualifiedName, StatementKind, TableLockMode};
+use flotilla_sql_types::{Error, Result, code};
+
+use super::names::{self, LOOKUPS_MAX};
+use crate::schema::Relation;
+use crate::txn::{Access, Context, LockName, Severity};
+
+const ANALYZE_OPTIONS: &str = "skip_locked verbose";
+const VACUUM_OPTIONS: &str = "analyze disable_page_skipping freeze full index_cleanup parallel \
+    process_toast skip_locked truncate verbose";
+
+/// Runs a statement, and returns its command tag.
+pub(super) async fn run(cx: &mut Context, statement: &StatementKind) -> Result<&'static str> {
+    cx.check_access(Access::Write)?;
+    match statement {
+        StatementKind::Lock {
+            tables,
+            mode,
+            is_nowait,
+        } => {
+            if !cx.is_in_block {
+                let text = "LOCK TABLE can only be used in transaction blocks";
+                return Err(Error::new(code::NO_ACTIVE_SQL_TRANSACTION, text));
+            }
+            let wait = if *is_nowait { Wait::Never } else { Wait::Queue };
+            for name in tables {
+                Box::pin(lock(cx, name, lock_mode(*mode), wait)).await?;
+            }
+            Ok("LOCK TABLE")
+        }
+        StatementKind::Vacuum { options, tables } => {
+            cx.request_janitor();
+            check(cx, "VACUUM", VACUUM_OPTIONS, options, tables)
+        }
+        StatementKind::Analyze { options, tables } => {
+            check(cx, "ANALYZE", ANALYZE_OPTIONS, options, tables)
+        }
+        StatementKind::Checkpoint => Ok("CHECKPOINT"),
+        _ => Err(Error::internal("the statement is no maintenance command")),
+    }
+}
+
+fn lock_mode(mode: TableLockMode) -> Mode {
+    match mode {
+        TableLockMode::AccessShare => Mode::AccessShare,
+        TableLockMode::RowShare => Mode::RowShare,
+        TableLockMode::RowExclusive => Mode::RowExclusive,
+        TableLockMode::ShareUpdateExclusive => Mode::ShareUpdateExclusive,
+        TableLockMode::Share => Mode::Share,
+        TableLockMode::ShareRowExclusive => Mode::ShareRowExclusive,
+        TableLockMode::Exclusive => Mode::Exclusive,
+        TableLockMode::AccessExclusive => Mode::AccessExclusive,
+    }
+}
+
+/// Locks a table without taking the transaction's snapshot, so that its first query sees what the last holder wrote.
+async fn lock(cx: &mut Context, name: &QualifiedName, mode: Mode, wait: Wait) -> Result<()> {
+    names::check(cx, name)?;
+    let mut locked = None;
+    for _ in 0..LOOKUPS_MAX {
+        let catalog = cx.catalog_for_parse().await?;
+        let oid = catalog.table(name.schema.as_deref(), &name.name)?.oid;
+        if locked.replace(oid) == Some(oid) {
+            return Ok(());
+        }
+        if !cx.lock(&[(LockName::Relation(oid), mode)], wait).await?[0] {
+            let text = format!("could not obtain lock on relation \"{}\"", name.name);
+            return Err(Error::new(code::LOCK_NOT_AVAILABLE, text));
+        }
+    }
+    Err(cx.restart())
+}
+
+/// Validates the arguments of a command, and returns its name.
+fn check(
+    cx: &mut Context,
+    command: &'static str,
+    known: &str,
+    options: &[NamedOption],
+    tables: &[QualifiedName],
+) -> Result<&'static str> {
+    for NamedOption { name, .. } in options {
+        if !known.split(' ').any(|known| known == name.text) {
+            let text = format!("unrecognized {command} option \"{}\"", name.text);
+            return Err(Error::new(code::SYNTAX_ERROR, text).at(name.offset));
+        }
+    }
+    for name in tables {
+        names::check(cx, name)?;
+        let relation = cx.catalog().relation(name.schema.as_deref(), &name.name)?;
+        if !matches!(relation, Relation::Table(_)) {
+            let (name, verb) = (&name.name, command.to_lowercase());
+            let text = format!(
+                "skipping \"{name}\" --- cannot {verb} non-tables or special system tables"
+            );
+            cx.notice(Severity::Warning, code::WARNING, text);
+        }
+    }
+    Ok(command)
+}

@@ -1,0 +1,100 @@
+//! Statements that change the schema, and the maintenance commands.
+//!
+//! A statement locks the relations that it changes, and writes their descriptors like any other
+//! keys, so the change commits or rolls back with its transaction. Readers never wait: they keep
+//! the descriptors and the storages of their timestamp.
+//!
+//! No statement changes stored rows in place. It fills new storages, which no committed descriptor
+//! names yet, in chunks that commit on their own. The [`janitor`] erases the storages that a
+//! commit has replaced or a rollback has abandoned.
+
+mod alter;
+mod change;
+mod columns;
+mod create;
+mod databases;
+mod drop;
+mod expressions;
+mod fill;
+mod indexes;
+pub(crate) mod janitor;
+mod load;
+mod maintenance;
+mod names;
+pub(crate) mod options;
+mod rename;
+mod sequences;
+mod storages;
+
+use flotilla_sql_store::Pending;
+use flotilla_sql_syntax::ast::{ObjectKind, Statement, StatementKind};
+use flotilla_sql_types::{Error, Result};
+
+pub(crate) use fill::RowError;
+pub(crate) use load::Load;
+pub(crate) use names::check_database;
+pub(crate) use storages::is_new;
+
+use crate::txn::Context;
+
+/// The name of a statement that cannot run in a transaction block.
+pub(crate) fn forbids_block(statement: &Statement) -> Option<&'static str> {
+    match statement.kind {
+        StatementKind::CreateDatabase { .. } => Some("CREATE DATABASE"),
+        StatementKind::DropDatabase { .. } => Some("DROP DATABASE"),
+        StatementKind::Vacuum { .. } => Some("VACUUM"),
+        _ => None,
+    }
+}
+
+/// Runs a statement, and returns its command tag.
+pub(crate) async fn run(cx: &mut Context, statement: &Statement) -> Result<String> {
+    use ObjectKind::{Index, Sequence, Table};
+    use StatementKind as Kind;
+    let tag = match &statement.kind {
+        Kind::CreateTableAs(create) => return Box::pin(create::table_as(cx, create)).await,
+        Kind::CreateTable(_) => "CREATE TABLE",
+        Kind::CreateIndex(_) => "CREATE INDEX",
+        Kind::CreateSequence(_) => "CREATE SEQUENCE",
+        Kind::CreateDatabase { .. } => "CREATE DATABASE",
+        Kind::AlterSequence(_) => "ALTER SEQUENCE",
+        Kind::AlterTable(_) => "ALTER TABLE",
+        Kind::Rename(rename) => match rename.kind {
+            Table => "ALTER TABLE",
+            Index => "ALTER INDEX",
+            Sequence => "ALTER SEQUENCE",
+        },
+        Kind::Drop(drop) => match drop.kind {
+            Table => "DROP TABLE",
+            Index => "DROP INDEX",
+            Sequence => "DROP SEQUENCE",
+        },
+        Kind::DropDatabase { .. } => "DROP DATABASE",
+        Kind::Truncate(_) => "TRUNCATE TABLE",
+        other => return maintenance::run(cx, other).await.map(str::to_owned),
+    };
+    cx.check_writable(tag)?;
+    start(cx, &statement.kind)?.await?;
+    Ok(tag.to_owned())
+}
+
+fn start<'a>(cx: &'a mut Context, kind: &'a StatementKind) -> Result<Pending<'a, Result<()>>> {
+    use StatementKind as Kind;
+    Ok(match kind {
+        Kind::CreateTable(create) => Box::pin(create::table(cx, create)),
+        Kind::CreateIndex(create) => Box::pin(create::index(cx, create)),
+        Kind::CreateSequence(create) => Box::pin(sequences::create(cx, create)),
+        Kind::AlterSequence(alter) => Box::pin(sequences::alter(cx, alter)),
+        Kind::AlterTable(alter) => Box::pin(alter::table(cx, alter)),
+        Kind::Rename(rename) => Box::pin(rename::relation(cx, rename)),
+        Kind::Drop(objects) => Box::pin(drop::objects(cx, objects)),
+        Kind::Truncate(truncate) => Box::pin(drop::truncate(cx, truncate)),
+        Kind::CreateDatabase { name, options } => {
+            Box::pin(databases::create(cx, &name.text, options))
+        }
+        Kind::DropDatabase {
+            name, if_exists, ..
+        } => Box::pin(databases::drop(cx, &name.text, *if_exists)),
+        _ => return Err(Error::internal("the statement does not change the schema")),
+    })
+}

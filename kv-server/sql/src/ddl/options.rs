@@ -1,0 +1,104 @@
+//! Options of statements, storage parameters and collations.
+
+use flotilla_sql_syntax::ast::{Name, NamedOption, OptionValue};
+use flotilla_sql_types::{Category, Error, Result, Type, code};
+
+/// Storage parameters that only tune PostgreSQL's heap and B-trees. They have no effect.
+const TUNING: &[&str] = &[
+    "autovacuum_",
+    "deduplicate_items",
+    "log_autovacuum_",
+    "parallel_workers",
+    "toast",
+    "vacuum_",
+];
+
+/// The error for an option that is given twice.
+pub(crate) fn redundant() -> Error {
+    Error::new(code::SYNTAX_ERROR, "conflicting or redundant options")
+}
+
+/// The value of an option that needs one.
+pub(crate) fn text(option: &NamedOption) -> Result<&str> {
+    match &option.value {
+        OptionValue::Text(text) => Ok(text),
+        _ => {
+            let text = format!("{} requires a parameter", option.name.text);
+            Err(Error::new(code::SYNTAX_ERROR, text))
+        }
+    }
+}
+
+/// The value of a Boolean option.
+pub(crate) fn flag(option: &NamedOption) -> Result<bool> {
+    let value = match &option.value {
+        OptionValue::None => return Ok(true),
+        OptionValue::Text(text) => text.to_ascii_lowercase(),
+        OptionValue::Star | OptionValue::List(_) => String::new(),
+    };
+    match &*value {
+        "true" | "on" | "1" => Ok(true),
+        "false" | "off" | "0" => Ok(false),
+        _ => {
+            let text = format!("{} requires a Boolean value", option.name.text);
+            Err(Error::new(code::SYNTAX_ERROR, text))
+        }
+    }
+}
+
+/// The name of an encoding or a locale in lower case, without punctuation.
+pub(crate) fn simplified(name: &str) -> String {
+    let letters = name.chars().filter(char::is_ascii_alphanumeric);
+    letters.map(|letter| letter.to_ascii_lowercase()).collect()
+}
+
+/// Whether a collation or a locale orders strings by their bytes.
+pub(super) fn orders_by_bytes(name: &str) -> bool {
+    matches!(
+        &*simplified(name),
+        "c" | "posix" | "cutf8" | "default" | "ucsbasic"
+    )
+}
+
+/// Validates a `COLLATE` clause for a type.
+pub(super) fn check_collation(collation: Option<&Name>, ty: Type) -> Result<()> {
+    let Some(Name { text, offset }) = collation else {
+        return Ok(());
+    };
+    if !orders_by_bytes(text) {
+        return Err(Error::unsupported(format_args!("collation \"{text}\"")).at(*offset));
+    }
+    if ty.element().unwrap_or(ty).category() != Category::String {
+        let text = format!("collations are not supported by type {}", ty.format(-1));
+        return Err(Error::new(code::DATATYPE_MISMATCH, text).at(*offset));
+    }
+    Ok(())
+}
+
+/// Validates the `WITH` clause of a table or an index.
+pub(super) fn check_parameters(options: &[NamedOption]) -> Result<()> {
+    let invalid = |text: String| Error::new(code::INVALID_PARAMETER_VALUE, text);
+    for option in options {
+        match &*option.name.text {
+            "fillfactor" => {
+                let value = text(option).unwrap_or("true");
+                let Ok(percent) = value.parse::<f64>() else {
+                    let text = format!("invalid value for integer option \"fillfactor\": {value}");
+                    return Err(invalid(text));
+                };
+                if !(10.0..=100.0).contains(&percent.round()) {
+                    let text = format!("value {value} out of bounds for option \"fillfactor\"");
+                    let detail = "Valid values are between \"10\" and \"100\".";
+                    return Err(invalid(text).detail(detail));
+                }
+            }
+            "oids" if !flag(option)? => {}
+            name @ ("oids" | "buckets" | "user_catalog_table") => {
+                return Err(Error::unsupported(format_args!("parameter \"{name}\"")));
+            }
+            name if TUNING.iter().any(|prefix| name.starts_with(prefix)) => {}
+            name => return Err(invalid(format!("unrecognized parameter \"{name}\""))),
+        }
+    }
+    Ok(())
+}

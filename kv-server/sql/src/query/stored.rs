@@ -1,0 +1,257 @@
+//! The expressions of a table's descriptor in bound form: defaults, generated columns, checks and index keys.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use flotilla_sql_types::{self as types, Error, Result, Type, Value, code, to_text};
+
+use super::bind::{Binder, Scope};
+use super::plan::Expr;
+use crate::schema::{Catalog, Index, SCHEMA, Source, Table};
+use crate::txn::Context;
+
+/// The longest text of one value in the detail "Failing row contains".
+const SHOWN_BYTES_MAX: usize = 64;
+
+/// Everything that a writer must compute for a row of one table.
+pub(crate) struct TableRules {
+    pub(crate) table: Arc<Table>,
+    /// In the order of `table.indexes`.
+    pub(crate) indexes: Vec<IndexRules>,
+    defaults: Vec<Option<Expr>>,
+    generated: Vec<(usize, Expr)>,
+    checks: Vec<Expr>,
+}
+
+pub(crate) struct IndexRules {
+    pub(crate) parts: Vec<Expr>,
+    pub(crate) predicate: Option<Expr>,
+}
+
+/// A row's entry in an index.
+#[derive(PartialEq)]
+pub(crate) struct Entry {
+    pub(crate) key: Bytes,
+    pub(crate) value: Bytes,
+    /// Whether another row with the same values would have the same key.
+    pub(crate) is_unique: bool,
+}
+
+impl TableRules {
+    pub(crate) fn new(
+        catalog: &Catalog,
+        table: &Arc<Table>,
+        types: &types::Context,
+    ) -> Result<Self> {
+        Self::bind(&mut Binder::new(catalog, types, Vec::new()), table).map_err(|mut error| {
+            // It refers to the descriptor's text, which the client did not send.
+            error.position = None;
+            error
+        })
+    }
+
+    fn bind(binder: &mut Binder<'_>, table: &Arc<Table>) -> Result<Self> {
+        let (empty, scope) = (Scope::empty(), Scope::table(table, None));
+        let mut rules = Self {
+            table: table.clone(),
+            indexes: Vec::new(),
+            defaults: vec![None; table.columns.len()],
+            generated: Vec::new(),
+            checks: Vec::new(),
+        };
+        for (position, column) in table.live_columns() {
+            if let Some(default) = &column.default {
+                let typed = binder.expression(&default.ast, &empty, "DEFAULT expressions")?;
+                rules.defaults[position] = Some(binder.assign(typed, column)?);
+            }
+            if let Some(generated) = &column.generated {
+                let typed =
+                    binder.expression(&generated.ast, &scope, "column generation expressions")?;
+                rules
+                    .generated
+                    .push((position, binder.assign(typed, column)?));
+            }
+        }
+        for check in &table.checks {
+            rules
+                .checks
+                .push(binder.condition(&check.expression.ast, &scope, "CHECK")?);
+        }
+        for index in &table.indexes {
+            let mut parts = Vec::with_capacity(index.parts.len());
+            for part in &index.parts {
+                parts.push(match &part.source {
+                    Source::Column(position) => Expr::column(*position),
+                    Source::Expression(stored) => {
+                        let typed = binder.expression(&stored.ast, &scope, "index expressions")?;
+                        binder.resolved(typed)?.expr
+                    }
+                });
+            }
+            let predicate = index.predicate.as_ref();
+            let predicate = predicate
+                .map(|p| binder.condition(&p.ast, &scope, "WHERE"))
+                .transpose()?;
+            rules.indexes.push(IndexRules { parts, predicate });
+        }
+        Ok(rules)
+    }
+
+    /// The value of a column that a statement leaves out.
+    pub(crate) async fn default(&self, position: usize, cx: &mut Context) -> Result<Value> {
+        match &self.defaults[position] {
+            Some(default) => default.eval(&[], cx).await,
+            None => Ok(Value::Null),
+        }
+    }
+
+    /// Computes the generated columns of a row, and checks `NOT NULL` and `CHECK`.
+    pub(crate) async fn complete(&self, row: &mut [Value], cx: &mut Context) -> Result<()> {
+        let name = &self.table.name;
+        for (position, expr) in &self.generated {
+            row[*position] = expr.eval(row, cx).await?;
+        }
+        for (position, column) in self.table.live_columns() {
+            if column.is_not_null && row[position].is_null() {
+                let column = &column.name;
+                let text = format!(
+                    "null value in column \"{column}\" of relation \"{name}\" violates not-null constraint"
+                );
+                return Err(self
+                    .violation(code::NOT_NULL_VIOLATION, text, row, cx)
+                    .column(column));
+            }
+        }
+        for (check, expr) in self.table.checks.iter().zip(&self.checks) {
+            if expr.eval(row, cx).await? == Value::Bool(false) {
+                let check = &check.name;
+                let text = format!(
+                    "new row for relation \"{name}\" violates check constraint \"{check}\""
+                );
+                return Err(self
+                    .violation(code::CHECK_VIOLATION, text, row, cx)
+                    .constraint(check));
+            }
+        }
+        Ok(())
+    }
+
+    fn violation(&self, code: &'static str, text: String, row: &[Value], cx: &Context) -> Error {
+        let values = self.table.live_columns().map(|(position, column)| {
+            let mut text = shown(column.ty, &row[position], cx);
+            if text.len() > SHOWN_BYTES_MAX {
+                text.truncate(text.floor_char_boundary(SHOWN_BYTES_MAX));
+                text.push_str("...");
+            }
+            text
+        });
+        let detail = format!(
+            "Failing row contains ({}).",
+            values.collect::<Vec<_>>().join(", ")
+        );
+        Error::new(code, text)
+            .detail(detail)
+            .schema(SCHEMA)
+            .table(&self.table.name)
+    }
+
+    /// The entry of a row in an index; `None` if a partial index leaves the row out.
+    pub(crate) async fn entry(
+        &self,
+        index: usize,
+        row: &[Value],
+        row_key: &[u8],
+        cx: &mut Context,
+    ) -> Result<Option<Entry>> {
+        if let Some(predicate) = &self.indexes[index].predicate
+            && !predicate.is_true(row, cx).await?
+        {
+            return Ok(None);
+        }
+        let values = self.key_values(Some(index), row, cx).await?;
+        let index = &self.table.indexes[index];
+        let (key, value) = index.entry(&values, row_key)?;
+        let is_unique = index.is_unique_for(&values);
+        Ok(Some(Entry {
+            key,
+            value,
+            is_unique,
+        }))
+    }
+
+    /// An index by its position; `None` is the primary key.
+    fn index(&self, index: Option<usize>) -> Result<&Index> {
+        let found = index.map_or(self.table.primary_key.as_ref(), |at| {
+            self.table.indexes.get(at)
+        });
+        found.ok_or_else(|| Error::internal("the table has no such index"))
+    }
+
+    async fn key_values(
+        &self,
+        index: Option<usize>,
+        row: &[Value],
+        cx: &mut Context,
+    ) -> Result<Vec<Value>> {
+        let Some(index) = index else {
+            let columns = self
+                .index(None)?
+                .parts
+                .iter()
+                .filter_map(|part| part.column());
+            return Ok(columns.map(|position| row[position].clone()).collect());
+        };
+        let mut values = Vec::with_capacity(self.indexes[index].parts.len());
+        for part in &self.indexes[index].parts {
+            values.push(part.eval(row, cx).await?);
+        }
+        Ok(values)
+    }
+
+    /// A row's key in an index or in the primary key, as in `(a, b)=(1, 2)`.
+    pub(crate) async fn key_text(
+        &self,
+        index: Option<usize>,
+        row: &[Value],
+        cx: &mut Context,
+    ) -> Result<String> {
+        let values = self.key_values(index, row, cx).await?;
+        let (mut names, mut texts) = (Vec::new(), Vec::new());
+        for (part, value) in self.index(index)?.parts.iter().zip(&values) {
+            names.push(match &part.source {
+                Source::Column(at) => {
+                    flotilla_sql_syntax::quote_identifier(&self.table.columns[*at].name)
+                }
+                Source::Expression(stored) => stored.text.as_str().into(),
+            });
+            texts.push(shown(part.ty, value, cx));
+        }
+        Ok(format!("({})=({})", names.join(", "), texts.join(", ")))
+    }
+
+    /// The error for a row whose key in an index, or in the primary key, is taken.
+    pub(crate) async fn duplicate(
+        &self,
+        index: Option<usize>,
+        row: &[Value],
+        cx: &mut Context,
+    ) -> Error {
+        let (name, key) = match (self.index(index), self.key_text(index, row, cx).await) {
+            (Ok(index), Ok(key)) => (&index.name, key),
+            (Err(error), _) | (_, Err(error)) => return error,
+        };
+        let text = format!("duplicate key value violates unique constraint \"{name}\"");
+        Error::new(code::UNIQUE_VIOLATION, text)
+            .detail(format!("Key {key} already exists."))
+            .schema(SCHEMA)
+            .table(&self.table.name)
+            .constraint(name)
+    }
+}
+
+fn shown(ty: Type, value: &Value, cx: &Context) -> String {
+    match value {
+        Value::Null => "null".to_owned(),
+        _ => to_text(ty, value, &cx.types),
+    }
+}

@@ -1,0 +1,214 @@
+//! Transaction blocks and savepoints.
+
+use flotilla_sql_syntax::ast::{self, StatementKind, TransactionModes};
+use flotilla_sql_types::{Error, Result, code};
+
+use super::Session;
+use crate::txn::Severity;
+
+const SAVEPOINTS_MAX: usize = 100_000;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Block {
+    None,
+    /// A transaction that ends with the message, or with `Sync`.
+    Implicit,
+    Explicit,
+    /// The work since the last savepoint, or all of it, has been rolled back.
+    Failed,
+}
+
+fn outside_block(command: &str) -> String {
+    format!("{command} can only be used in transaction blocks")
+}
+
+impl Session {
+    /// Aborts the transaction after an error. Its locks, or those since its last savepoint, are released at once.
+    pub async fn fail(&mut self) {
+        self.cx.notices.clear();
+        match self.block {
+            Block::None => self.end_portals(false),
+            Block::Implicit => self.roll_back().await,
+            Block::Explicit => {
+                match self.savepoints.last() {
+                    Some((_, savepoint)) => self.cx.roll_back_to(savepoint),
+                    None => self.cx.roll_back().await,
+                }
+                self.block = Block::Failed;
+            }
+            Block::Failed => {}
+        }
+    }
+
+    /// In a failed block, fails for every statement that does not end the failure.
+    pub(super) fn check_block(&self, statement: Option<&StatementKind>) -> Result<()> {
+        use StatementKind::{Commit, Rollback, RollbackTo};
+        match (self.block, statement) {
+            (_, None | Some(Commit { .. } | Rollback { .. } | RollbackTo(_))) => Ok(()),
+            (Block::Failed, _) => {
+                let text = "current transaction is aborted, commands ignored until end of transaction block";
+                Err(Error::new(code::IN_FAILED_SQL_TRANSACTION, text))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn begin_implicit(&mut self) {
+        self.cx.begin();
+        self.block = Block::Implicit;
+    }
+
+    pub(super) async fn commit(&mut self) -> Result<()> {
+        let result = self.cx.commit().await;
+        self.end_block(result.is_ok());
+        result
+    }
+
+    pub(super) async fn roll_back(&mut self) {
+        self.cx.roll_back().await;
+        self.end_block(false);
+    }
+
+    fn end_block(&mut self, is_committed: bool) {
+        self.block = Block::None;
+        self.savepoints.clear();
+        self.end_portals(is_committed);
+        self.start_janitor();
+    }
+
+    pub(super) fn begin_block(&mut self, modes: &TransactionModes) -> Result<()> {
+        if self.block == Block::Explicit {
+            let text = "there is already a transaction in progress".to_owned();
+            self.cx
+                .notice(Severity::Warning, code::ACTIVE_SQL_TRANSACTION, text);
+        }
+        self.block = Block::Explicit;
+        self.set_modes(modes, false)
+    }
+
+    /// `COMMIT` or `ROLLBACK`. It returns the tag.
+    pub(super) async fn finish_block(
+        &mut self,
+        wants_commit: bool,
+        is_chained: bool,
+    ) -> Result<&'static str> {
+        let is_commit = wants_commit && self.block != Block::Failed;
+        let tag = if is_commit { "COMMIT" } else { "ROLLBACK" };
+        if self.block == Block::Implicit {
+            if is_chained {
+                self.require_explicit(&format!("{tag} AND CHAIN"))?;
+            }
+            let text = "there is no transaction in progress".to_owned();
+            self.cx
+                .notice(Severity::Warning, code::NO_ACTIVE_SQL_TRANSACTION, text);
+        }
+        let (isolation, is_read_only) = (self.cx.isolation(), self.cx.is_read_only());
+        if is_commit {
+            self.commit().await?;
+        } else {
+            self.roll_back().await;
+        }
+        if is_chained {
+            self.cx.begin();
+            self.block = Block::Explicit;
+            self.cx.set_isolation(isolation)?;
+            self.cx.set_read_only(is_read_only)?;
+        }
+        Ok(tag)
+    }
+
+    /// Sets the characteristics of this transaction, or the defaults of the session.
+    pub(super) fn set_modes(&mut self, modes: &TransactionModes, is_session: bool) -> Result<()> {
+        let level = modes.isolation.map(|level| match level {
+            ast::Isolation::ReadUncommitted => "read uncommitted",
+            ast::Isolation::ReadCommitted => "read committed",
+            ast::Isolation::RepeatableRead => "repeatable read",
+            ast::Isolation::Serializable => "serializable",
+        });
+        let flag = |flag: Option<bool>| flag.map(|is_on| if is_on { "on" } else { "off" });
+        for (name, value) in [
+            ("default_transaction_isolation", level),
+            ("default_transaction_read_only", flag(modes.is_read_only)),
+            ("default_transaction_deferrable", flag(modes.is_deferrable)),
+        ] {
+            let name = if is_session {
+                name
+            } else {
+                name.trim_start_matches("default_")
+            };
+            if value.is_some() {
+                self.cx.set(name, value, !is_session)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn require_explicit(&self, command: &str) -> Result<()> {
+        match self.block {
+            Block::Explicit | Block::Failed => Ok(()),
+            _ => Err(Error::new(
+                code::NO_ACTIVE_SQL_TRANSACTION,
+                outside_block(command),
+            )),
+        }
+    }
+
+    /// Fails unless the transaction can have further statements.
+    pub(super) fn require_block(&self, command: &str) -> Result<()> {
+        if self.cx.is_in_block {
+            Ok(())
+        } else {
+            self.require_explicit(command)
+        }
+    }
+
+    /// Warns about a statement whose effect ends with its transaction, unless that can have further statements.
+    pub(super) fn expect_block(&mut self, command: &str) {
+        if !self.cx.is_in_block {
+            self.cx.notice(
+                Severity::Warning,
+                code::NO_ACTIVE_SQL_TRANSACTION,
+                outside_block(command),
+            );
+        }
+    }
+
+    pub(super) fn add_savepoint(&mut self, name: &str) -> Result<()> {
+        self.require_explicit("SAVEPOINT")?;
+        if self.savepoints.len() >= SAVEPOINTS_MAX {
+            let text = format!("a transaction can have at most {SAVEPOINTS_MAX} savepoints");
+            return Err(Error::new(code::PROGRAM_LIMIT_EXCEEDED, text));
+        }
+        self.savepoints.push((name.to_owned(), self.cx.savepoint()));
+        Ok(())
+    }
+
+    fn find_savepoint(&self, command: &str, name: &str) -> Result<usize> {
+        self.require_explicit(command)?;
+        self.savepoints
+            .iter()
+            .rposition(|(other, _)| other == name)
+            .ok_or_else(|| {
+                let text = format!("savepoint \"{name}\" does not exist");
+                Error::new(code::INVALID_SAVEPOINT_SPECIFICATION, text)
+            })
+    }
+
+    pub(super) fn release_savepoint(&mut self, name: &str) -> Result<()> {
+        let at = self.find_savepoint("RELEASE SAVEPOINT", name)?;
+        self.savepoints.truncate(at);
+        for portal in self.portals.values_mut() {
+            portal.depth = portal.depth.map(|depth| depth.min(at));
+        }
+        Ok(())
+    }
+
+    pub(super) fn roll_back_to(&mut self, name: &str) -> Result<()> {
+        let at = self.find_savepoint("ROLLBACK TO SAVEPOINT", name)?;
+        self.savepoints.truncate(at + 1);
+        self.cx.roll_back_to(&self.savepoints[at].1);
+        self.portals.retain(|_, portal| portal.depth <= Some(at));
+        self.block = Block::Explicit;
+        Ok(())
+    }
+}

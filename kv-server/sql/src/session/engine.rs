@@ -1,0 +1,152 @@
+//! The engine of one member, which opens sessions and starts the janitor.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_sql_store::{DatabaseId, Store};
+use flotilla_sql_types::{Result, code};
+
+use super::Session;
+use super::block::Block;
+use crate::ddl::janitor;
+use crate::txn::{Access, Context, Limits, Shared};
+
+/// The janitor's pauses before its retries. After the last one it waits for the next change of schema, or the next new session.
+const JANITOR_PAUSES: [Duration; 3] = [
+    Duration::from_secs(1),
+    Duration::from_secs(10),
+    Duration::from_secs(60),
+];
+
+/// SQL on one store. Its clones share caches and memory limits.
+#[derive(Clone)]
+pub struct Engine(Arc<Shared>);
+
+/// The parameters of a new session.
+#[derive(Clone, Copy, Debug)]
+pub struct Startup<'a> {
+    /// The value of `current_user`.
+    pub user: &'a str,
+    /// The name of the database. `postgres` always exists.
+    pub database: &'a str,
+    /// The value of `pg_backend_pid()`.
+    pub process_id: i32,
+    /// The user's permissions.
+    pub access: Access,
+    /// The settings with which the session starts, and to which `RESET` returns.
+    pub settings: &'a [(String, String)],
+}
+
+impl Engine {
+    /// This reads and writes nothing.
+    pub fn new(store: Arc<dyn Store>, limits: Limits) -> Self {
+        Self(Arc::new(Shared::new(store, limits)))
+    }
+
+    /// The store.
+    pub fn store(&self) -> &Arc<dyn Store> {
+        &self.0.store
+    }
+
+    /// Opens a session. It fails with 3D000 if the database does not exist.
+    pub async fn connect(&self, startup: Startup<'_>) -> Result<Session> {
+        let mut cx = Context::new(
+            self.0.clone(),
+            startup.user,
+            startup.database,
+            startup.process_id,
+        );
+        cx.access = startup.access;
+        for (name, value) in startup.settings {
+            cx.set(name, Some(value), false)?;
+        }
+        cx.keep_settings();
+        cx.find_database().await?;
+        Ok(Session {
+            cx,
+            block: Block::None,
+            savepoints: Vec::new(),
+            statements: BTreeMap::new(),
+            statement_bytes: 0,
+            portals: BTreeMap::new(),
+            reported: Vec::new(),
+            reported_state: None,
+            has_swept: false,
+        })
+    }
+
+    /// Creates a database unless it exists.
+    pub async fn ensure_database(&self, name: &str) -> Result<()> {
+        let mut cx = Context::new(self.0.clone(), "root", name, 0);
+        match cx.find_database().await {
+            Err(error) if error.code != code::INVALID_CATALOG_NAME => Err(error),
+            _ => cx.ensure_database().await.map(drop),
+        }
+    }
+}
+
+impl Session {
+    /// Starts the janitor if the transaction that has ended left work for it, or if it has not run since the member started.
+    pub(super) fn start_janitor(&mut self) {
+        let is_requested = self.cx.take_janitor_request();
+        let Some(database) = self.cx.database.filter(|_| is_requested || !self.has_swept) else {
+            return;
+        };
+        self.has_swept = true;
+        let mut caches = self.cx.shared.caches();
+        if !caches.swept.insert(database) && !is_requested {
+            return;
+        }
+        match caches.janitors.entry(database) {
+            Entry::Occupied(mut running) => *running.get_mut() = true,
+            Entry::Vacant(idle) => {
+                idle.insert(false);
+                drop(caches);
+                let task = sweep(
+                    self.cx.shared.clone(),
+                    database,
+                    self.cx.database_name.clone(),
+                );
+                self.cx.store().spawn(Box::pin(task));
+            }
+        }
+    }
+}
+
+impl Drop for Session {
+    /// A client that vanishes during a load leaves a storage behind.
+    fn drop(&mut self) {
+        self.has_swept = true;
+        self.start_janitor();
+    }
+}
+
+async fn sweep(shared: Arc<Shared>, database: DatabaseId, name: String) {
+    let mut pauses = JANITOR_PAUSES.iter();
+    loop {
+        let mut cx = Context::new(shared.clone(), "root", &name, 0);
+        cx.database = Some(database);
+        let result = janitor::run(&mut cx).await;
+        drop(cx);
+        match result {
+            Err(error)
+                if ![code::INVALID_CATALOG_NAME, code::ADMIN_SHUTDOWN].contains(&error.code) =>
+            {
+                if let Some(pause) = pauses.next() {
+                    shared.store.sleep(*pause).await;
+                    continue;
+                }
+                tracing::warn!(database = ?name, %error, "cannot erase the data of dropped SQL tables");
+                shared.caches().swept.remove(&database);
+            }
+            _ => {}
+        }
+        let mut caches = shared.caches();
+        if caches.janitors.remove(&database) != Some(true) {
+            return;
+        }
+        caches.janitors.insert(database, false);
+    }
+}

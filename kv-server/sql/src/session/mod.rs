@@ -1,0 +1,352 @@
+//! Sessions: the calls of the simple and the extended query protocol, without their encoding.
+
+mod block;
+mod commands;
+mod engine;
+mod portal;
+mod prepared;
+mod run;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::task::{self, Poll};
+use std::time::Duration;
+
+use flotilla_sql_store::Event;
+use flotilla_sql_syntax::ast::StatementKind;
+use flotilla_sql_types::{self as types, Error, Result, Type, Value, code};
+
+pub use engine::{Engine, Startup};
+pub use prepared::{Description, STATEMENT_BYTES_MAX};
+
+use self::block::Block;
+use self::portal::{Portal, PortalState};
+use self::prepared::{Prepared, parse_statements};
+use crate::client::{Client, Column};
+use crate::txn::settings::{REPORTED, Settings};
+use crate::txn::{Access, Cancel, Context, Savepoint, Severity};
+
+/// The most prepared statements of one session, and the most bytes of their texts.
+const STATEMENTS_MAX: usize = 10_000;
+const STATEMENTS_BYTES_MAX: usize = 64 << 20;
+
+/// The state of a session's transaction, as `ReadyForQuery` reports it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Status {
+    /// No transaction block is open.
+    Idle,
+    /// A block is open.
+    InTransaction,
+    /// A statement of the open block has failed.
+    Failed,
+}
+
+/// The outcome of [`Session::execute`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Progress {
+    /// The statement has completed, and the client has its tag.
+    Complete,
+    /// The row limit was reached.
+    Suspended,
+}
+
+/// The SQL state of one client. Dropping it rolls its transaction back and releases its locks.
+///
+/// After any error the caller must call [`Self::fail`]. It must not drop a future of this type and go on using the session: [`Cancel`]
+/// ends a statement.
+pub struct Session {
+    cx: Context,
+    block: Block,
+    savepoints: Vec<(String, Savepoint)>,
+    statements: BTreeMap<String, Arc<Prepared>>,
+    /// The length of the texts of the named statements.
+    statement_bytes: usize,
+    portals: BTreeMap<String, Portal>,
+    /// The values of [`REPORTED`] that the client knows, and the state from which they come.
+    reported: Vec<String>,
+    reported_state: Option<(Arc<Settings>, Access)>,
+    has_swept: bool,
+}
+
+impl Session {
+    /// Runs the statements of a text, and stops at the first error. Unless they control transactions themselves, they are one transaction.
+    pub async fn simple(&mut self, text: &str, client: &mut dyn Client) -> Result<()> {
+        self.close_statement("");
+        self.close_portal("");
+        let statements = parse_statements(text)?;
+        let count = statements.len();
+        if count == 0 {
+            self.sync(client).await?;
+            client.complete("");
+        }
+        for (statement, number) in statements.into_iter().zip(1..) {
+            let prepared = Arc::new(Prepared::unplanned(statement));
+            let mut portal = Portal::new(prepared, Vec::new());
+            let call = run::Call {
+                rows_max: usize::MAX,
+                is_last: number == count,
+                is_simple: true,
+                has_others: count > 1,
+            };
+            let result = self.run(&mut portal, call, client).await;
+            self.send_notices(client);
+            result?;
+        }
+        Ok(())
+    }
+
+    /// Prepares a statement. An oid of 0 leaves the type of that parameter to the statement. The empty name is reused.
+    pub async fn parse(&mut self, name: &str, text: &str, parameter_oids: &[u32]) -> Result<()> {
+        if name.is_empty() {
+            self.close_statement("");
+        }
+        let mut statements = parse_statements(text)?;
+        if statements.len() > 1 {
+            let text = "cannot insert multiple commands into a prepared statement";
+            return Err(Error::new(code::SYNTAX_ERROR, text));
+        }
+        let statement = statements.pop();
+        self.check_block(statement.as_ref().map(|statement| &statement.kind))?;
+        let types = parameter_oids.iter().map(|&oid| match Type::from_oid(oid) {
+            None if oid != 0 => Err(Error::unsupported(format_args!("the type with oid {oid}"))),
+            ty => Ok(ty.filter(|ty| *ty != Type::UNKNOWN)),
+        });
+        let types = types.collect::<Result<_>>()?;
+        self.cx.start_statement();
+        let mut prepared = Prepared::new(statement, types, &mut self.cx).await?;
+        match prepared.kind() {
+            Some(StatementKind::Execute { name, .. }) => {
+                let columns = self
+                    .statements
+                    .get(&name.text)
+                    .and_then(|p| p.description.columns.clone());
+                prepared.describe(columns);
+            }
+            Some(StatementKind::Fetch {
+                cursor,
+                is_move: false,
+                ..
+            }) => {
+                let columns = self.portal_columns(&cursor.text).ok().flatten();
+                prepared.describe(columns);
+            }
+            _ => {}
+        }
+        self.add_statement(name, prepared)
+    }
+
+    fn add_statement(&mut self, name: &str, prepared: Prepared) -> Result<()> {
+        if self.statements.contains_key(name) {
+            let text = format!("prepared statement \"{name}\" already exists");
+            return Err(Error::new(code::DUPLICATE_PREPARED_STATEMENT, text));
+        }
+        let bytes = self.statement_bytes + name.len() + prepared.text_bytes();
+        if !name.is_empty()
+            && (self.statements.len() >= STATEMENTS_MAX || bytes > STATEMENTS_BYTES_MAX)
+        {
+            let mib = STATEMENTS_BYTES_MAX >> 20;
+            return Err(
+                Error::new(code::PROGRAM_LIMIT_EXCEEDED, "too many prepared statements")
+                    .detail(format!(
+                        "A session can have {STATEMENTS_MAX} of them, with {mib} MiB of text."
+                    ))
+                    .hint("Close statements that are no longer needed, or run DEALLOCATE ALL."),
+            );
+        }
+        self.statement_bytes = bytes;
+        self.statements.insert(name.to_owned(), Arc::new(prepared));
+        Ok(())
+    }
+
+    fn prepared(&self, name: &str) -> Result<&Arc<Prepared>> {
+        self.statements.get(name).ok_or_else(|| {
+            let text = match name {
+                "" => "unnamed prepared statement does not exist".to_owned(),
+                _ => format!("prepared statement \"{name}\" does not exist"),
+            };
+            Error::new(code::INVALID_SQL_STATEMENT_NAME, text)
+        })
+    }
+
+    /// The parameters and the result columns of a prepared statement.
+    pub fn statement(&self, name: &str) -> Result<Arc<Description>> {
+        Ok(self.prepared(name)?.description.clone())
+    }
+
+    /// Creates a portal. The values must have the types of [`Description::parameters`].
+    pub fn bind(&mut self, portal: &str, statement: &str, parameters: Vec<Value>) -> Result<()> {
+        let prepared = self.prepared(statement)?.clone();
+        self.check_block(prepared.kind())?;
+        let (given, required) = (parameters.len(), prepared.description.parameters.len());
+        if given != required {
+            let text =
+                format!("the statement has {required} parameters, but {given} values were given");
+            return Err(Error::new(code::PROTOCOL_VIOLATION, text));
+        }
+        self.add_portal(portal, Portal::new(prepared, parameters))
+    }
+
+    /// The result columns of a portal or a cursor.
+    pub fn portal_columns(&self, portal: &str) -> Result<Option<Arc<[Column]>>> {
+        let portal = self
+            .portals
+            .get(portal)
+            .ok_or_else(|| portal::missing("portal", portal))?;
+        Ok(portal.columns())
+    }
+
+    /// Whether a portal exists. Portals end with their transaction.
+    pub fn has_portal(&self, name: &str) -> bool {
+        self.portals.contains_key(name)
+    }
+
+    /// Runs a portal, or continues it. A `rows_max` of 0 is no limit.
+    ///
+    /// `is_last` promises that [`Self::sync`] follows. An implicit transaction then commits before its result is sent, and is run again
+    /// after a conflict.
+    pub async fn execute(
+        &mut self,
+        portal: &str,
+        rows_max: usize,
+        is_last: bool,
+        client: &mut dyn Client,
+    ) -> Result<Progress> {
+        let missing = || portal::missing("portal", portal);
+        let (name, mut portal) = self.portals.remove_entry(portal).ok_or_else(missing)?;
+        let rows_max = if rows_max == 0 { usize::MAX } else { rows_max };
+        let call = run::Call {
+            rows_max,
+            is_last,
+            is_simple: false,
+            has_others: false,
+        };
+        let result = self.run(&mut portal, call, client).await;
+        self.send_notices(client);
+        if result.is_err() {
+            portal.state = PortalState::Failed;
+        }
+        if self.block != Block::None || portal.is_held {
+            self.portals.insert(name, portal);
+        }
+        result.map_err(|mut error| {
+            // The client has not sent a text with this call.
+            error.position = None;
+            error
+        })
+    }
+
+    /// Removes a prepared statement, if it exists. Its portals remain.
+    pub fn close_statement(&mut self, name: &str) {
+        if let Some(prepared) = self.statements.remove(name) {
+            self.statement_bytes -= name.len() + prepared.text_bytes();
+        }
+    }
+
+    /// Removes a portal, if it exists.
+    pub fn close_portal(&mut self, name: &str) {
+        self.portals.remove(name);
+    }
+
+    /// Commits the implicit transaction, if there is one.
+    pub async fn sync(&mut self, client: &mut dyn Client) -> Result<()> {
+        let result = match self.block {
+            Block::Implicit => self.commit().await,
+            Block::None => {
+                self.end_portals(true);
+                Ok(())
+            }
+            Block::Explicit | Block::Failed => Ok(()),
+        };
+        self.send_notices(client);
+        result
+    }
+
+    fn send_notices(&mut self, client: &mut dyn Client) {
+        for notice in std::mem::take(&mut self.cx.notices) {
+            let is_shown = match notice.severity {
+                Severity::Notice => self.cx.settings().shows_notices,
+                Severity::Warning => self.cx.settings().shows_warnings,
+            };
+            if is_shown {
+                client.notice(&notice);
+            }
+        }
+    }
+
+    /// The state of the transaction.
+    pub fn status(&self) -> Status {
+        match self.block {
+            Block::None | Block::Implicit => Status::Idle,
+            Block::Explicit => Status::InTransaction,
+            Block::Failed => Status::Failed,
+        }
+    }
+
+    /// The settings with which to decode parameters.
+    pub fn context(&self) -> &types::Context {
+        &self.cx.types
+    }
+
+    /// The handle that interrupts this session's statements.
+    pub fn cancel(&self) -> Arc<Cancel> {
+        self.cx.cancel.clone()
+    }
+
+    /// Changes the user's permissions, from the next statement on.
+    pub fn set_access(&mut self, access: Access) {
+        self.cx.access = access;
+    }
+
+    /// The settings that `ParameterStatus` reports and that have changed since the last call; all of them at the first.
+    pub fn changed_settings(&mut self) -> Vec<(&'static str, String)> {
+        let (settings, access) = (self.cx.settings(), self.cx.access);
+        if matches!(&self.reported_state, Some((s, a)) if Arc::ptr_eq(s, settings) && *a == access)
+        {
+            return Vec::new();
+        }
+        self.reported_state = Some((settings.clone(), access));
+        let values = REPORTED
+            .iter()
+            .map(|name| self.cx.show(name).unwrap_or_default());
+        let known = std::mem::replace(&mut self.reported, values.collect());
+        let all = REPORTED.iter().zip(&self.reported).enumerate();
+        let changed = all.filter(|(at, (_, value))| known.get(*at) != Some(value));
+        changed
+            .map(|(_, (name, value))| (*name, value.clone()))
+            .collect()
+    }
+
+    /// How long the client may now stay silent, and the error that then ends the session.
+    pub fn idle_timeout(&self) -> Option<(Duration, Error)> {
+        let settings = self.cx.settings();
+        let (timeout_ms, code, name) = match self.status() {
+            Status::Idle => (
+                settings.idle_session_timeout_ms,
+                code::IDLE_SESSION_TIMEOUT,
+                "idle-session",
+            ),
+            _ => (
+                settings.idle_in_transaction_timeout_ms,
+                code::IDLE_IN_TRANSACTION_SESSION_TIMEOUT,
+                "idle-in-transaction",
+            ),
+        };
+        (timeout_ms > 0).then(|| {
+            let text = format!("terminating connection due to {name} timeout");
+            (
+                Duration::from_millis(timeout_ms.into()),
+                Error::new(code, text),
+            )
+        })
+    }
+
+    /// The next notification, or the news that the session must end.
+    pub fn poll_event(&self, task: &mut task::Context<'_>) -> Poll<Event> {
+        self.cx.connection.poll_event(task)
+    }
+
+    /// Whether [`Self::poll_event`] can return anything.
+    pub fn takes_events(&self) -> bool {
+        self.cx.takes_events()
+    }
+}

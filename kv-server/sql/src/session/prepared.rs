@@ -1,0 +1,271 @@
+//! Prepared statements and their plans. A plan is valid for one catalog and one time zone.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use flotilla_sql_syntax::ast::{self, OptionValue, StatementKind};
+use flotilla_sql_types::{Error, NO_MODIFIER, Result, Type, code};
+
+use crate::client::Column;
+use crate::query::{Binder, Plan};
+use crate::schema::Catalog;
+use crate::txn::settings::spelling;
+use crate::txn::{Access, Context};
+use crate::write::Write;
+
+/// The longest text that a session parses.
+pub const STATEMENT_BYTES_MAX: usize = 32 << 20;
+
+/// The interface of a prepared statement.
+#[derive(Debug, Default)]
+pub struct Description {
+    /// The types of `$1` and so on.
+    pub parameters: Vec<Type>,
+    /// The result columns; `None` if the statement returns no rows.
+    pub columns: Option<Arc<[Column]>>,
+}
+
+pub(super) struct Prepared {
+    /// `None` for an empty text.
+    pub(super) statement: Option<ast::Statement>,
+    pub(super) description: Arc<Description>,
+    /// Whether the client may know the description, so that a new plan must match it.
+    is_described: bool,
+    plan: Mutex<Option<Arc<Planned>>>,
+}
+
+pub(super) struct Planned {
+    catalog: Arc<Catalog>,
+    time_zone: String,
+    pub(super) columns: Option<Arc<[Column]>>,
+    pub(super) action: Action,
+}
+
+pub(super) enum Action {
+    Query(Plan),
+    Write(Box<Write>),
+    Explain(Vec<String>),
+}
+
+pub(super) fn parse_statements(text: &str) -> Result<Vec<ast::Statement>> {
+    if text.len() > STATEMENT_BYTES_MAX {
+        let text = format!(
+            "a statement can have at most {} MiB",
+            STATEMENT_BYTES_MAX >> 20
+        );
+        return Err(Error::new(code::PROGRAM_LIMIT_EXCEEDED, text));
+    }
+    flotilla_sql_syntax::parse(text)
+        .map_err(|error| Error::new(error.code, error.message).at(error.offset))
+}
+
+pub(super) fn text_columns(names: &[&str]) -> Arc<[Column]> {
+    let column = |name: &&str| Column {
+        name: (*name).to_owned(),
+        ty: Type::TEXT,
+        modifier: NO_MODIFIER,
+        table: 0,
+        number: 0,
+    };
+    names.iter().map(column).collect()
+}
+
+pub(super) fn show_columns(name: Option<&str>) -> Arc<[Column]> {
+    match name {
+        Some(name) => text_columns(&[spelling(name)]),
+        None => text_columns(&["name", "setting", "description"]),
+    }
+}
+
+pub(super) fn has_plan(statement: &StatementKind) -> bool {
+    use StatementKind::{Declare, Delete, Explain, Insert, Query, Update};
+    matches!(
+        statement,
+        Query(_) | Insert(_) | Update(_) | Delete(_) | Declare(_) | Explain { .. }
+    )
+}
+
+impl Prepared {
+    /// A statement without parameters, which gets its plan when it runs.
+    pub(super) fn unplanned(statement: ast::Statement) -> Self {
+        Self {
+            statement: Some(statement),
+            description: Arc::default(),
+            is_described: false,
+            plan: Mutex::default(),
+        }
+    }
+
+    /// Plans a statement for the current schema, and infers the types that are `None`.
+    pub(super) async fn new(
+        statement: Option<ast::Statement>,
+        types: Vec<Option<Type>>,
+        cx: &mut Context,
+    ) -> Result<Self> {
+        let mut plan = None;
+        let (parameters, columns) = match statement.as_ref().map(|statement| &statement.kind) {
+            Some(kind) if has_plan(kind) => {
+                cx.check_access(Access::Read)?;
+                cx.catalog_for_parse().await?;
+                let (planned, parameters) = Planned::new(kind, types, cx)?;
+                let columns = planned
+                    .columns
+                    .clone()
+                    .filter(|_| !matches!(kind, StatementKind::Declare(_)));
+                plan = Some(planned);
+                (parameters, columns)
+            }
+            kind => {
+                let parameters = Binder::new(cx.catalog(), &cx.types, types).parameter_types()?;
+                match kind {
+                    Some(StatementKind::Show(name)) => {
+                        (parameters, Some(show_columns(name.as_deref())))
+                    }
+                    _ => (parameters, None),
+                }
+            }
+        };
+        let description = Arc::new(Description {
+            parameters,
+            columns,
+        });
+        Ok(Self {
+            statement,
+            description,
+            is_described: true,
+            plan: Mutex::new(plan),
+        })
+    }
+
+    /// Sets the columns of `EXECUTE` or `FETCH`, which come from another object of the session.
+    pub(super) fn describe(&mut self, columns: Option<Arc<[Column]>>) {
+        let parameters = self.description.parameters.clone();
+        self.description = Arc::new(Description {
+            parameters,
+            columns,
+        });
+    }
+
+    pub(super) fn kind(&self) -> Option<&StatementKind> {
+        self.statement.as_ref().map(|statement| &statement.kind)
+    }
+
+    pub(super) fn text_bytes(&self) -> usize {
+        self.statement
+            .as_ref()
+            .map_or(0, |statement| statement.span.len())
+    }
+
+    fn cached(&self) -> MutexGuard<'_, Option<Arc<Planned>>> {
+        self.plan.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The plan for the session's catalog.
+    pub(super) fn plan(&self, kind: &StatementKind, cx: &Context) -> Result<Arc<Planned>> {
+        let mut cached = self.cached();
+        if let Some(plan) = &*cached
+            && Arc::ptr_eq(&plan.catalog, cx.catalog())
+            && plan.time_zone == cx.types.time_zone.name()
+        {
+            return Ok(plan.clone());
+        }
+        let given = &self.description.parameters;
+        let (plan, parameters) = Planned::new(kind, given.iter().copied().map(Some).collect(), cx)?;
+        if parameters.len() > given.len() {
+            let text = format!("there is no parameter ${}", parameters.len());
+            return Err(Error::new(code::UNDEFINED_PARAMETER, text));
+        }
+        if !matches!(kind, StatementKind::Declare(_)) {
+            self.check_columns(plan.columns.as_deref())?;
+        }
+        Ok(cached.insert(plan).clone())
+    }
+
+    /// Fails if the client expects other columns. Drivers know this error, and prepare the statement again.
+    pub(super) fn check_columns(&self, columns: Option<&[Column]>) -> Result<()> {
+        let (new, old) = (
+            columns.unwrap_or_default(),
+            self.description.columns.as_deref().unwrap_or_default(),
+        );
+        let is_same =
+            |(a, b): (&Column, &Column)| (&a.name, a.ty, a.modifier) == (&b.name, b.ty, b.modifier);
+        if !self.is_described || (new.len() == old.len() && new.iter().zip(old).all(is_same)) {
+            return Ok(());
+        }
+        let text = "cached plan must not change result type";
+        Err(Error::new(code::FEATURE_NOT_SUPPORTED, text).routine("RevalidateCachedQuery"))
+    }
+}
+
+impl Planned {
+    fn new(
+        kind: &StatementKind,
+        types: Vec<Option<Type>>,
+        cx: &Context,
+    ) -> Result<(Arc<Self>, Vec<Type>)> {
+        let mut binder = Binder::new(cx.catalog(), &cx.types, types);
+        let (action, columns) = bind(kind, &mut binder, cx)?;
+        let (catalog, time_zone) = (cx.catalog().clone(), cx.types.time_zone.name().to_owned());
+        Ok((
+            Arc::new(Self {
+                catalog,
+                time_zone,
+                columns,
+                action,
+            }),
+            binder.parameter_types()?,
+        ))
+    }
+}
+
+fn bind(
+    kind: &StatementKind,
+    binder: &mut Binder<'_>,
+    cx: &Context,
+) -> Result<(Action, Option<Arc<[Column]>>)> {
+    let query = match kind {
+        StatementKind::Query(query) => query,
+        StatementKind::Declare(declare) => &declare.query,
+        StatementKind::Explain { options, statement } => {
+            options.iter().try_for_each(check_explain_option)?;
+            let lines = match bind(&statement.kind, binder, cx)?.0 {
+                Action::Query(plan) => plan.explain(),
+                Action::Write(write) => write.explain(),
+                Action::Explain(lines) => lines,
+            };
+            return Ok((Action::Explain(lines), Some(text_columns(&["QUERY PLAN"]))));
+        }
+        _ => {
+            let write = Write::plan(kind, binder, cx.catalog(), &cx.types)?;
+            let write = write.ok_or_else(|| Error::unsupported("EXPLAIN of this statement"))?;
+            let columns = (!write.columns.is_empty()).then(|| write.columns.as_slice().into());
+            return Ok((Action::Write(Box::new(write)), columns));
+        }
+    };
+    let query = binder.query(query, &[])?;
+    Ok((Action::Query(query.plan), Some(query.columns.into())))
+}
+
+/// A plan has no costs and no further details, so only the options that switch something off are supported.
+fn check_explain_option(option: &ast::NamedOption) -> Result<()> {
+    let value = match &option.value {
+        OptionValue::Text(value) => value.to_ascii_lowercase(),
+        _ => String::new(),
+    };
+    let name = option.name.text.as_str();
+    let known = [
+        "analyze", "verbose", "costs", "settings", "buffers", "wal", "timing", "summary", "format",
+    ];
+    let error = match (name, value.as_str()) {
+        _ if !known.contains(&name) => Error::new(
+            code::SYNTAX_ERROR,
+            format!("unrecognized EXPLAIN option \"{name}\""),
+        ),
+        ("format", "text") | (_, "off" | "false" | "0") => return Ok(()),
+        _ => Error::unsupported(
+            format!("EXPLAIN {name} {value}")
+                .trim_end()
+                .to_ascii_uppercase(),
+        ),
+    };
+    Err(error.at(option.name.offset))
+}

@@ -1,0 +1,284 @@
+//! Running a portal: the implicit transaction, restarts and retries, and the sending of rows.
+
+use std::sync::Arc;
+
+use flotilla_sql_syntax::ast::{Discard, Statement, StatementKind};
+use flotilla_sql_types::{Error, Result, Value, code};
+
+use super::block::Block;
+use super::portal::{Portal, PortalState, Rows, Tag};
+use super::prepared::{Action, Prepared, has_plan};
+use super::{Progress, Session};
+use crate::client::Client;
+use crate::txn::{Access, is_restart};
+use crate::{copy, ddl};
+
+/// How often a statement starts again because the rows or the tables that it locked have changed.
+const RESTARTS_MAX: usize = 100;
+/// How often a transaction of one statement is run again after a conflict.
+const RETRIES_MAX: usize = 5;
+
+#[derive(Clone, Copy)]
+pub(super) struct Call {
+    pub(super) rows_max: usize,
+    /// Whether an implicit transaction ends with this statement.
+    pub(super) is_last: bool,
+    pub(super) is_simple: bool,
+    /// Whether the message of the simple protocol has further statements.
+    pub(super) has_others: bool,
+}
+
+pub(super) enum Outcome {
+    Done(String),
+    Rows(Box<Rows>),
+}
+
+/// The name of a statement that must be alone in its transaction.
+fn runs_alone(statement: &Statement) -> Option<&'static str> {
+    match statement.kind {
+        StatementKind::Discard(Discard::All) => Some("DISCARD ALL"),
+        _ => ddl::forbids_block(statement),
+    }
+}
+
+impl Session {
+    pub(super) async fn run(
+        &mut self,
+        portal: &mut Portal,
+        call: Call,
+        client: &mut dyn Client,
+    ) -> Result<Progress> {
+        self.check_block(portal.prepared.kind())?;
+        self.cx.start_statement();
+        let tag = match portal.state {
+            PortalState::New => match self.start(portal, call, client).await? {
+                Outcome::Done(tag) => {
+                    portal.state = PortalState::Done;
+                    Some(tag)
+                }
+                Outcome::Rows(rows) => {
+                    portal.state = PortalState::Rows(rows);
+                    None
+                }
+            },
+            PortalState::Rows(_) => None,
+            PortalState::Done | PortalState::Failed => {
+                return Err(Error::new(
+                    code::OBJECT_NOT_IN_PREREQUISITE_STATE,
+                    "portal cannot be run",
+                ));
+            }
+        };
+        let tag = match &mut portal.state {
+            PortalState::Rows(rows) => self.send_rows(rows, call, client).await?,
+            _ => tag,
+        };
+        let Some(tag) = tag else {
+            return Ok(Progress::Suspended);
+        };
+        if call.is_last && self.block == Block::Implicit {
+            self.commit().await?;
+        }
+        self.send_notices(client);
+        client.complete(&tag);
+        if client.is_full() {
+            client.flush().await?;
+        }
+        Ok(Progress::Complete)
+    }
+
+    /// Returns the tag, unless it stops at the row limit.
+    async fn send_rows(
+        &mut self,
+        rows: &mut Rows,
+        call: Call,
+        client: &mut dyn Client,
+    ) -> Result<Option<String>> {
+        self.cx.check_access(if rows.is_lazy() {
+            Access::Read
+        } else {
+            Access::None
+        })?;
+        self.send_notices(client);
+        if call.is_simple {
+            client.columns(&rows.columns);
+        }
+        for count in 0..call.rows_max {
+            let Some(row) = rows.next(call.rows_max - count, &mut self.cx).await? else {
+                return Ok(Some(match rows.tag {
+                    Tag::Counted(command) => format!("{command} {count}"),
+                    Tag::Plain(tag) => tag.to_owned(),
+                }));
+            };
+            client.row(&rows.columns, &row, &self.cx.types)?;
+            if client.is_full() {
+                client.flush().await?;
+            }
+        }
+        Ok(None)
+    }
+
+    /// Runs a statement up to its first row. If it is a whole transaction, and its outcome is complete, this also commits.
+    async fn start(
+        &mut self,
+        portal: &mut Portal,
+        call: Call,
+        client: &mut dyn Client,
+    ) -> Result<Outcome> {
+        let prepared = portal.prepared.clone();
+        let Some(statement) = &prepared.statement else {
+            return Ok(Outcome::Done(String::new()));
+        };
+        let is_first = self.block == Block::None;
+        self.cx.is_in_block = call.has_others || self.block == Block::Explicit;
+        let alone = runs_alone(statement);
+        if let Some(name) = alone.filter(|_| call.has_others || !is_first) {
+            let text = format!("{name} cannot run inside a transaction block");
+            return Err(Error::new(code::ACTIVE_SQL_TRANSACTION, text));
+        }
+        let is_whole = is_first && (call.is_last || alone.is_some());
+        let can_retry = is_whole && !matches!(statement.kind, StatementKind::Copy(_));
+        let mut retries = 0;
+        loop {
+            if is_first {
+                self.begin_implicit();
+            }
+            let mut result = self.restarting(&prepared, &portal.parameters, client).await;
+            let is_complete = match &result {
+                Ok(Outcome::Rows(rows)) => !rows.is_lazy(),
+                other => other.is_ok(),
+            };
+            if is_whole && is_complete && self.block == Block::Implicit {
+                result = self.commit().await.and(result);
+            }
+            match result {
+                Err(error)
+                    if error.code == code::SERIALIZATION_FAILURE
+                        && can_retry
+                        && retries < RETRIES_MAX =>
+                {
+                    self.roll_back().await;
+                    self.cx.notices.clear();
+                    self.cx.cancel.check()?;
+                    retries += 1;
+                }
+                result => return result,
+            }
+        }
+    }
+
+    async fn restarting(
+        &mut self,
+        prepared: &Arc<Prepared>,
+        parameters: &[Value],
+        client: &mut dyn Client,
+    ) -> Result<Outcome> {
+        let start = self.cx.mark_statement();
+        for _ in 0..=RESTARTS_MAX {
+            self.cx.parameters = parameters.to_vec();
+            let result = self.attempt(prepared, client).await;
+            (self.cx.parameters, self.cx.scratch) = (Vec::new(), None);
+            match result {
+                Err(error) if is_restart(&error) => self.cx.undo_statement(&start),
+                result => return result,
+            }
+        }
+        let text = "could not serialize access due to concurrent update";
+        let detail = format!(
+            "The statement started again {RESTARTS_MAX} times, because rows that it locked kept changing."
+        );
+        Err(Error::new(code::SERIALIZATION_FAILURE, text).detail(detail))
+    }
+
+    async fn attempt(
+        &mut self,
+        prepared: &Arc<Prepared>,
+        client: &mut dyn Client,
+    ) -> Result<Outcome> {
+        let Some(statement) = &prepared.statement else {
+            return Ok(Outcome::Done(String::new()));
+        };
+        if let Some(tag) = self.control(&statement.kind).await? {
+            return Ok(Outcome::Done(tag.to_owned()));
+        }
+        self.cx.check_access(Access::Read)?;
+        if has_plan(&statement.kind) && !matches!(statement.kind, StatementKind::Declare(_)) {
+            return self.run_plan(prepared, &statement.kind).await;
+        }
+        if let Some(outcome) = Box::pin(self.command(prepared, &statement.kind)).await? {
+            if let Outcome::Rows(rows) = &outcome {
+                prepared.check_columns(Some(&rows.columns))?;
+            }
+            return Ok(outcome);
+        }
+        // `LOCK TABLE` takes no snapshot, so that a later one includes the work of the transactions that it waited for.
+        if matches!(statement.kind, StatementKind::Lock { .. }) {
+            self.require_block("LOCK TABLE")?;
+        } else {
+            self.cx.open_view().await?;
+        }
+        Ok(Outcome::Done(match &statement.kind {
+            StatementKind::Copy(copy) => format!(
+                "COPY {}",
+                Box::pin(copy::run(&mut self.cx, copy, client)).await?
+            ),
+            _ => Box::pin(ddl::run(&mut self.cx, statement)).await?,
+        }))
+    }
+
+    /// Runs a query, a write or `EXPLAIN`.
+    pub(super) async fn run_plan(
+        &mut self,
+        prepared: &Prepared,
+        kind: &StatementKind,
+    ) -> Result<Outcome> {
+        let cx = &mut self.cx;
+        // A plan for the last known schema names locks that can come with the timestamp. Only the plan for the view's schema runs.
+        let is_write = matches!(
+            kind,
+            StatementKind::Insert(_) | StatementKind::Update(_) | StatementKind::Delete(_)
+        );
+        let guess = is_write.then(|| prepared.plan(kind, cx).ok()).flatten();
+        match guess.as_ref().map(|plan| &plan.action) {
+            Some(Action::Write(write)) => write.open_view(cx).await?,
+            _ => cx.open_view().await?,
+        }
+        let planned = prepared.plan(kind, cx)?;
+        let columns = planned.columns.clone();
+        Ok(match &planned.action {
+            Action::Query(plan) => {
+                let mut rows = Rows::lazy(columns.unwrap_or_default(), plan, cx);
+                // Such a query may start again, which it cannot once the client has a row.
+                if plan.locks_rows() || plan.has_side_effects() {
+                    rows.materialize(cx).await?;
+                }
+                Outcome::Rows(rows)
+            }
+            Action::Write(write) => {
+                let written = Box::pin(write.run(cx)).await?;
+                let command = match write.command() {
+                    "INSERT" => "INSERT 0",
+                    command => command,
+                };
+                match columns {
+                    Some(columns) => Outcome::Rows(Rows::buffered(
+                        columns,
+                        Tag::Counted(command),
+                        written.rows,
+                        Some(written.memory),
+                    )),
+                    None => Outcome::Done(format!("{command} {}", written.count)),
+                }
+            }
+            Action::Explain(lines) => {
+                let rows = lines.iter().map(|line| vec![Value::text(line)]).collect();
+                Outcome::Rows(Rows::buffered(
+                    columns.unwrap_or_default(),
+                    Tag::Plain("EXPLAIN"),
+                    rows,
+                    None,
+                ))
+            }
+        })
+    }
+}

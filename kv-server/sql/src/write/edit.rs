@@ -1,0 +1,226 @@
+//! The keys that a change of a row writes, their locks, and the check of unique keys.
+
+use bytes::Bytes;
+use flotilla_sql_store::{Mode, Wait};
+use flotilla_sql_types::{Error, Result, Value};
+
+use super::{BATCH_ROWS, Row};
+use crate::query::stored::TableRules;
+use crate::txn::{Context, Isolation, LockName};
+
+/// The lock of a unique key that a writer adds or removes. For a primary key it is also the row's lock.
+pub(super) const KEY_MODE: Mode = Mode::Exclusive;
+
+/// The writes for one inserted, updated or deleted row.
+#[derive(Default)]
+pub(super) struct Edit {
+    /// The row afterwards; empty after a deletion.
+    pub(super) row: Row,
+    /// Its key.
+    pub(super) key: Bytes,
+    /// The unique keys that the row did not have before.
+    pub(super) claims: Vec<Claim>,
+    /// The locks besides those of the claims.
+    locks: Vec<(Bytes, Mode)>,
+    writes: Vec<(Bytes, Option<Bytes>)>,
+}
+
+pub(super) struct Claim {
+    /// The position of the index; `None` for the primary key.
+    pub(super) index: Option<usize>,
+    pub(super) key: Bytes,
+    /// The key's value when the writer got its lock.
+    found: Option<Bytes>,
+}
+
+impl Claim {
+    /// The key's value now.
+    pub(super) fn value(&self, cx: &Context) -> Option<Bytes> {
+        cx.written(&self.key).unwrap_or(&self.found).clone()
+    }
+}
+
+impl Edit {
+    /// Checks the new row's constraints, except the unique ones. The caller holds the lock of the old row.
+    pub(super) async fn new(
+        rules: &TableRules,
+        old: Option<(&Bytes, &[Value])>,
+        new: Option<Row>,
+        cx: &mut Context,
+    ) -> Result<Self> {
+        let (table, has_row) = (&rules.table, new.is_some());
+        let (mut edit, old_key) = (Self::default(), old.map(|(key, _)| key));
+        if let Some(mut row) = new {
+            rules.complete(&mut row, cx).await?;
+            edit.key = match table.row_key(&row)? {
+                Some(key) if old_key == Some(&key) => key,
+                Some(key) => edit.claim(None, key),
+                None => old_key.cloned().unwrap_or_else(|| cx.new_row_key(table)),
+            };
+            edit.writes
+                .push((edit.key.clone(), Some(table.write_row(&row)?)));
+            edit.row = row;
+        }
+        let mut changes_key = false;
+        if let Some(key) = old_key.filter(|key| **key != edit.key) {
+            edit.writes.push((key.clone(), None));
+            if has_row {
+                // Any value that differs from the last one will do.
+                edit.writes
+                    .push((table.moved_key(), Some(cx.new_row_key(table))));
+                changes_key = true;
+            }
+        }
+        for index in 0..table.indexes.len() {
+            let before = match old {
+                Some((key, row)) => rules.entry(index, row, key, cx).await?,
+                None => None,
+            };
+            let after = match has_row {
+                true => rules.entry(index, &edit.row, &edit.key, cx).await?,
+                false => None,
+            };
+            if before == after {
+                continue;
+            }
+            let is_same_key = before.as_ref().map(|e| &e.key) == after.as_ref().map(|e| &e.key);
+            if let Some(entry) = before {
+                if entry.is_unique {
+                    edit.locks.push((entry.key.clone(), KEY_MODE));
+                    changes_key |= has_row;
+                }
+                if !is_same_key {
+                    edit.writes.push((entry.key, None));
+                }
+            }
+            if let Some(entry) = after {
+                if entry.is_unique && !is_same_key {
+                    edit.claim(Some(index), entry.key.clone());
+                }
+                edit.writes.push((entry.key, Some(entry.value)));
+            }
+        }
+        if let Some(key) = old_key.filter(|_| changes_key) {
+            edit.locks.insert(0, (key.clone(), Mode::AccessExclusive));
+        }
+        Ok(edit)
+    }
+
+    fn claim(&mut self, index: Option<usize>, key: Bytes) -> Bytes {
+        self.claims.push(Claim {
+            index,
+            key: key.clone(),
+            found: None,
+        });
+        key
+    }
+
+    /// Buffers the writes, unless a unique key is taken. [`lock`] comes first.
+    pub(super) async fn write(&mut self, rules: &TableRules, cx: &mut Context) -> Result<()> {
+        if let Some(claim) = self.claims.iter().find(|claim| claim.value(cx).is_some()) {
+            if cx.isolation() == Isolation::Serializable {
+                check_visible(&claim.key, cx).await?;
+            }
+            return Err(Box::pin(rules.duplicate(claim.index, &self.row, cx)).await);
+        }
+        for (key, value) in self.writes.drain(..) {
+            match value {
+                Some(value) => cx.put(key, value)?,
+                None => cx.delete(key)?,
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Takes the locks of edits in one request, and reads their claims.
+pub(super) async fn lock(edits: &mut [Edit], cx: &mut Context) -> Result<()> {
+    lock_with(edits, Wait::Queue, cx).await.map(drop)
+}
+
+/// Like [`lock`]; false if it did not wait for a lock that is taken.
+pub(super) async fn lock_with(edits: &mut [Edit], wait: Wait, cx: &mut Context) -> Result<bool> {
+    let mut locks = Vec::new();
+    for edit in &*edits {
+        locks.extend(
+            edit.locks
+                .iter()
+                .map(|(key, mode)| (LockName::Key(key), *mode)),
+        );
+        locks.extend(
+            edit.claims
+                .iter()
+                .map(|claim| (LockName::Key(&claim.key), KEY_MODE)),
+        );
+    }
+    if locks.is_empty() {
+        return Ok(true);
+    }
+    if cx.lock(&locks, wait).await?.contains(&false) {
+        return Ok(false);
+    }
+    let claims = edits.iter().flat_map(|edit| &edit.claims);
+    let keys: Vec<Bytes> = claims.map(|claim| claim.key.clone()).collect();
+    let found = cx.get_latest(&keys).await?;
+    if cx.isolation() != Isolation::ReadCommitted {
+        // A key that was freed after the snapshot would belong to two rows of the transaction's view.
+        let free = keys
+            .iter()
+            .zip(&found)
+            .filter(|(key, found)| found.is_none() && cx.written(key).is_none());
+        let free: Vec<Bytes> = free.map(|(key, _)| key.clone()).collect();
+        if cx.changes(&free).await?.iter().any(Option::is_some) {
+            return Err(cx.restart());
+        }
+    }
+    for (claim, found) in edits
+        .iter_mut()
+        .flat_map(|edit| &mut edit.claims)
+        .zip(found)
+    {
+        claim.found = found;
+    }
+    Ok(true)
+}
+
+/// Above READ COMMITTED, fails with 40001 if another transaction has written a locked key since the snapshot.
+pub(super) async fn check_visible(key: &Bytes, cx: &mut Context) -> Result<()> {
+    if cx.isolation() == Isolation::ReadCommitted || cx.written(key).is_some() {
+        return Ok(());
+    }
+    let keys = std::slice::from_ref(key);
+    if cx.changes(keys).await?[0].is_some() {
+        return Err(cx.restart());
+    }
+    // The statement's outcome depends on the key, and its lock may be released, so the commit must check it.
+    cx.get(keys).await.map(drop)
+}
+
+/// Inserts rows whose defaults are filled in. The caller holds the table's lock. An error comes with the position of its row.
+pub(crate) async fn insert_rows(
+    cx: &mut Context,
+    rules: &TableRules,
+    rows: Vec<Row>,
+) -> Result<(), (usize, Error)> {
+    let mut rows = rows.into_iter().enumerate().peekable();
+    while let Some(&(first, _)) = rows.peek() {
+        let mut edits = Vec::new();
+        let mut failure = None;
+        for (at, row) in rows.by_ref().take(BATCH_ROWS) {
+            match Edit::new(rules, None, Some(row), cx).await {
+                Ok(edit) => edits.push(edit),
+                // An earlier row may be a duplicate, and the first error is the one to report.
+                Err(error) => {
+                    failure = Some((at, error));
+                    break;
+                }
+            }
+        }
+        lock(&mut edits, cx).await.map_err(|error| (first, error))?;
+        for (edit, at) in edits.iter_mut().zip(first..) {
+            edit.write(rules, cx).await.map_err(|error| (at, error))?;
+        }
+        failure.map_or(Ok(()), Err)?;
+    }
+    Ok(())
+}

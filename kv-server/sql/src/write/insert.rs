@@ -1,0 +1,291 @@
+//! `INSERT`: its columns, and its rows from `VALUES` or a query.
+
+use flotilla_sql_syntax::ast::{self, ExprKind, Overriding, QueryBody};
+use flotilla_sql_types::functions::is_table_function;
+use flotilla_sql_types::{Error, Result, Type, Value, code};
+
+use super::edit::{self, Edit};
+use super::upsert::{Progress, Upsert};
+use super::{BATCH_ROWS, Output, Row, bind_value, text_of, why_generated};
+use crate::ddl::Load;
+use crate::query::stored::TableRules;
+use crate::query::{Binder, Expr, Plan, Scope, Typed};
+use crate::schema::Table;
+use crate::txn::Context;
+
+/// The expression of each column of the table; `None` for its default.
+type Template = Vec<Option<Expr>>;
+
+pub(super) struct Insert {
+    /// One for each row of `VALUES`, or one over the rows of `query`.
+    templates: Vec<Template>,
+    query: Option<Plan>,
+    upsert: Option<Upsert>,
+}
+
+/// The columns that a statement names.
+struct Targets<'a> {
+    insert: &'a ast::Insert,
+    table: &'a Table,
+    positions: Vec<usize>,
+}
+
+impl<'a> Targets<'a> {
+    fn new(insert: &'a ast::Insert, table: &'a Table) -> Result<Self> {
+        let mut positions = Vec::new();
+        for name in &insert.columns {
+            let position = table
+                .find_column(&name.text)
+                .map_err(|e| e.at(name.offset))?;
+            if positions.contains(&position) {
+                let text = format!("column \"{}\" specified more than once", name.text);
+                return Err(Error::new(code::DUPLICATE_COLUMN, text).at(name.offset));
+            }
+            positions.push(position);
+        }
+        if positions.is_empty() {
+            positions.extend(table.live_columns().map(|(position, _)| position));
+        }
+        Ok(Self {
+            insert,
+            table,
+            positions,
+        })
+    }
+
+    fn check_count(&self, count: usize, excess: Option<&ast::Expr>) -> Result<()> {
+        if count > self.positions.len() {
+            let mut error = Error::new(
+                code::SYNTAX_ERROR,
+                "INSERT has more expressions than target columns",
+            );
+            error.position = excess.map(|expr| expr.offset);
+            return Err(error);
+        }
+        match self.insert.columns.get(count) {
+            Some(name) => {
+                let text = "INSERT has more target columns than expressions";
+                Err(Error::new(code::SYNTAX_ERROR, text).at(name.offset))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Puts values in the order of the table, and applies the rules of identity and generated columns.
+    fn template(&self, values: Vec<Option<Expr>>) -> Result<Template> {
+        let mut template = vec![None; self.table.columns.len()];
+        for (&position, value) in self.positions.iter().zip(values) {
+            let column = &self.table.columns[position];
+            let overriding = self.insert.overriding.filter(|_| column.identity.is_some());
+            if let Some(reason) =
+                why_generated(column).filter(|_| value.is_some() && overriding.is_none())
+            {
+                let text = format!(
+                    "cannot insert a non-DEFAULT value into column \"{}\"",
+                    column.name
+                );
+                let mut error = Error::new(code::GENERATED_ALWAYS, text).detail(reason);
+                error.hint = column
+                    .identity
+                    .map(|_| "Use OVERRIDING SYSTEM VALUE to override.".to_owned());
+                return Err(error);
+            }
+            template[position] = value.filter(|_| overriding != Some(Overriding::User));
+        }
+        Ok(template)
+    }
+
+    fn values(&self, rows: &[Vec<ast::Expr>], binder: &mut Binder<'_>) -> Result<Vec<Template>> {
+        let (scope, mut templates) = (Scope::empty(), Vec::with_capacity(rows.len()));
+        for row in rows {
+            if row.len() != rows[0].len() {
+                let mut error = Error::new(
+                    code::SYNTAX_ERROR,
+                    "VALUES lists must all be the same length",
+                );
+                error.position = row.first().map(|expr| expr.offset);
+                return Err(error);
+            }
+            self.check_count(row.len(), row.get(self.positions.len()))?;
+            let values = row.iter().zip(&self.positions);
+            let values = values.map(|(value, at)| {
+                bind_value(value, &self.table.columns[*at], &scope, "VALUES", binder)
+            });
+            templates.push(self.template(values.collect::<Result<_>>()?)?);
+        }
+        Ok(templates)
+    }
+
+    fn query(
+        &self,
+        query: &ast::Query,
+        binder: &mut Binder<'_>,
+    ) -> Result<(Vec<Template>, Option<Plan>)> {
+        let columns = || self.positions.iter().map(|at| &self.table.columns[*at]);
+        let types: Vec<Type> = columns().map(|column| column.ty).collect();
+        let query = binder.query(query, &types)?;
+        self.check_count(query.columns.len(), None)?;
+        let mut values = Vec::new();
+        for (slot, (output, column)) in query.columns.iter().zip(columns()).enumerate() {
+            let value = binder.assign(Typed::column(slot, output.ty, output.modifier), column);
+            values.push(Some(value.map_err(|mut error| {
+                error.position = None;
+                error
+            })?));
+        }
+        Ok((vec![self.template(values)?], Some(query.plan)))
+    }
+}
+
+/// The rows of a source that is nothing but `VALUES`.
+fn plain_values(query: &ast::Query) -> Option<&[Vec<ast::Expr>]> {
+    let is_plain = query.with.is_none()
+        && query.order_by.is_empty()
+        && query.limit.is_none()
+        && query.offset.is_none()
+        && query.locking.is_empty();
+    match &query.body {
+        QueryBody::Values(rows) if is_plain => Some(rows),
+        _ => None,
+    }
+}
+
+fn returns_set(expr: &ast::Expr) -> bool {
+    let mut found =
+        matches!(&expr.kind, ExprKind::Call(call) if is_table_function(&call.name.name));
+    expr.for_each_child(&mut |child| found = found || returns_set(child));
+    found
+}
+
+impl Insert {
+    pub(super) fn plan(
+        insert: &ast::Insert,
+        rules: &TableRules,
+        binder: &mut Binder<'_>,
+    ) -> Result<Self> {
+        let targets = Targets::new(insert, &rules.table)?;
+        let (templates, query) = match insert
+            .source
+            .as_ref()
+            .map(|query| (query, plain_values(query)))
+        {
+            None => (vec![targets.template(Vec::new())?], None),
+            // PostgreSQL treats a single row as a select list, so `VALUES (generate_series(1, 3))` is three rows.
+            Some((query, Some([row]))) if row.iter().any(returns_set) => {
+                let items = row
+                    .iter()
+                    .cloned()
+                    .map(|expr| ast::SelectItem::Expr { expr, alias: None });
+                let select = ast::Select {
+                    items: items.collect(),
+                    ..ast::Select::default()
+                };
+                let body = QueryBody::Select(Box::new(select));
+                targets.query(
+                    &ast::Query {
+                        body,
+                        ..query.clone()
+                    },
+                    binder,
+                )?
+            }
+            Some((_, Some(rows))) => (targets.values(rows, binder)?, None),
+            Some((query, None)) => targets.query(query, binder)?,
+        };
+        let clause = insert.on_conflict.as_deref();
+        let upsert =
+            clause.map(|clause| Upsert::plan(clause, text_of(&insert.alias), rules, binder));
+        Ok(Self {
+            templates,
+            query,
+            upsert: upsert.transpose()?,
+        })
+    }
+
+    pub(super) fn explain(&self) -> Vec<String> {
+        self.query
+            .as_ref()
+            .map_or_else(|| vec!["Result".to_owned()], Plan::explain)
+    }
+
+    pub(super) async fn run(
+        &self,
+        rules: &TableRules,
+        output: &mut Output<'_>,
+        cx: &mut Context,
+    ) -> Result<()> {
+        let mut progress = Progress::default();
+        let Some(query) = &self.query else {
+            for templates in self.templates.chunks(BATCH_ROWS) {
+                let mut rows = Vec::with_capacity(templates.len());
+                for template in templates {
+                    rows.push(new_row(template, &[], rules, cx).await?);
+                }
+                self.write(rows, &mut progress, rules, output, cx).await?;
+            }
+            return Ok(());
+        };
+        let (mut cursor, mut load) = (query.start(), Load::new(rules.table.clone()));
+        while let Some(mut rows) = cursor.next(cx).await? {
+            for row in &mut rows {
+                *row = new_row(&self.templates[0], row, rules, cx).await?;
+            }
+            if self.upsert.is_none()
+                && Box::pin(load.take(cx, &mut rows, &[]))
+                    .await
+                    .map_err(|e| e.error)?
+            {
+                for row in &rows {
+                    output.add(row, cx).await?;
+                }
+            } else {
+                self.write(rows, &mut progress, rules, output, cx).await?;
+            }
+        }
+        load.finish(cx).await.map_err(|e| e.error)
+    }
+
+    async fn write(
+        &self,
+        rows: Vec<Row>,
+        progress: &mut Progress,
+        rules: &TableRules,
+        output: &mut Output<'_>,
+        cx: &mut Context,
+    ) -> Result<()> {
+        if rows.len() > 1 {
+            cx.checkpoint().await?;
+        }
+        let mut edits = Vec::with_capacity(rows.len());
+        for row in rows {
+            edits.push(Edit::new(rules, None, Some(row), cx).await?);
+        }
+        if let Some(upsert) = &self.upsert {
+            return Box::pin(upsert.write(&mut edits, progress, rules, output, cx)).await;
+        }
+        edit::lock(&mut edits, cx).await?;
+        for edit in &mut edits {
+            edit.write(rules, cx).await?;
+            output.add(&edit.row, cx).await?;
+        }
+        Ok(())
+    }
+}
+
+async fn new_row(
+    template: &Template,
+    input: &[Value],
+    rules: &TableRules,
+    cx: &mut Context,
+) -> Result<Row> {
+    let mut row = Vec::with_capacity(template.len() + 1);
+    for (position, expr) in template.iter().enumerate() {
+        row.push(match expr {
+            Some(expr) => expr.eval(input, cx).await?,
+            None => rules.default(position, cx).await?,
+        });
+    }
+    // The slot of the row's key, which no expression can name.
+    row.push(Value::Null);
+    Ok(row)
+}

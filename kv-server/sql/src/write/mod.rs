@@ -1,0 +1,277 @@
+//! `INSERT`, `UPDATE` and `DELETE`.
+//!
+//! A statement locks its table, then works in batches of rows. For each batch it computes the keys that change, locks the unique ones in
+//! one request, checks them as of that grant, and buffers the writes in the transaction.
+
+mod edit;
+mod insert;
+mod modify;
+mod upsert;
+
+use std::sync::Arc;
+
+use flotilla_sql_store::{Mode, Wait};
+use flotilla_sql_syntax::ast::{self, ExprKind, StatementKind};
+use flotilla_sql_types::{Error, Result, Value, code};
+
+pub(crate) use edit::insert_rows;
+
+use crate::client::Column;
+use crate::query::stored::TableRules;
+use crate::query::{Binder, Expr, Scope};
+use crate::schema::{self, Catalog, Identity, Table};
+use crate::txn::{Context, Isolation, LockName, Reservation};
+
+type Row = Vec<Value>;
+
+/// The most rows whose keys one request locks.
+const BATCH_ROWS: usize = 256;
+
+/// The plan of a statement that writes.
+pub(crate) struct Write {
+    /// Those of `RETURNING`; empty without it.
+    pub(crate) columns: Vec<Column>,
+    rules: TableRules,
+    action: Action,
+    returning: Vec<Expr>,
+}
+
+enum Action {
+    Insert(insert::Insert),
+    Modify(modify::Modify),
+}
+
+/// The outcome of a statement that writes.
+pub(crate) struct Written {
+    pub(crate) count: u64,
+    /// The rows of `RETURNING`.
+    pub(crate) rows: Vec<Row>,
+    pub(crate) memory: Reservation,
+}
+
+impl Write {
+    /// Plans a statement; `None` if it is of another kind.
+    pub(crate) fn plan(
+        statement: &StatementKind,
+        binder: &mut Binder<'_>,
+        catalog: &Catalog,
+        types: &flotilla_sql_types::Context,
+    ) -> Result<Option<Self>> {
+        let (with, name, returning) = match statement {
+            StatementKind::Insert(s) => (&s.with, &s.table, &s.returning),
+            StatementKind::Update(s) => (&s.with, &s.table, &s.returning),
+            StatementKind::Delete(s) => (&s.with, &s.table, &s.returning),
+            _ => return Ok(None),
+        };
+        if let Some(with) = with {
+            binder.with(with)?;
+        }
+        if name.database.is_some() {
+            return Err(Error::unsupported("a table name with a database").at(name.offset));
+        }
+        let table = catalog.table(name.schema.as_deref(), &name.name);
+        let table = table.map_err(|error| error.at(name.offset))?;
+        let rules = TableRules::new(catalog, table, types)?;
+        let mut outputs = (Vec::new(), Vec::new());
+        let mut bind_returning = |binder: &mut Binder<'_>, scope: &Scope| -> Result<()> {
+            if !returning.is_empty() {
+                outputs = binder.select_list(returning, scope)?;
+            }
+            Ok(())
+        };
+        let action = match statement {
+            StatementKind::Insert(insert) => {
+                let plan = insert::Insert::plan(insert, &rules, binder)?;
+                bind_returning(binder, &Scope::table(table, text_of(&insert.alias)))?;
+                Action::Insert(plan)
+            }
+            StatementKind::Update(s) => {
+                let rows =
+                    binder.target_rows(table, text_of(&s.alias), &s.from, s.filter.as_ref())?;
+                bind_returning(binder, &rows.scope)?;
+                let assignments = Assignments::bind(&s.assignments, table, &rows.scope, binder)?;
+                Action::Modify(modify::Modify::new(rows, Some(assignments)))
+            }
+            StatementKind::Delete(s) => {
+                let rows =
+                    binder.target_rows(table, text_of(&s.alias), &s.using, s.filter.as_ref())?;
+                bind_returning(binder, &rows.scope)?;
+                Action::Modify(modify::Modify::new(rows, None))
+            }
+            _ => return Ok(None),
+        };
+        let (returning, columns) = outputs;
+        Ok(Some(Self {
+            columns,
+            rules,
+            action,
+            returning,
+        }))
+    }
+
+    /// `INSERT`, `UPDATE` or `DELETE`.
+    pub(crate) fn command(&self) -> &'static str {
+        match &self.action {
+            Action::Insert(_) => "INSERT",
+            Action::Modify(modify) => modify.command(),
+        }
+    }
+
+    pub(crate) fn explain(&self) -> Vec<String> {
+        let (first, rest) = self.command().split_at(1);
+        let name = &self.rules.table.name;
+        let mut lines = vec![format!("{first}{} on {name}", rest.to_ascii_lowercase())];
+        let input = match &self.action {
+            Action::Insert(insert) => insert.explain(),
+            Action::Modify(modify) => modify.explain(),
+        };
+        let indents = ["  ->  "].into_iter().chain(std::iter::repeat("      "));
+        lines.extend(
+            indents
+                .zip(input)
+                .map(|(indent, line)| format!("{indent}{line}")),
+        );
+        lines
+    }
+
+    /// Opens the statement's view. The timestamp comes with the locks that are known in advance, if they are free.
+    pub(crate) async fn open_view(&self, cx: &mut Context) -> Result<()> {
+        let table = (LockName::Relation(self.rules.table.oid), Mode::RowExclusive);
+        let row = match &self.action {
+            Action::Modify(modify) => modify.known_lock(cx),
+            Action::Insert(_) => None,
+        };
+        match &row {
+            Some((key, mode)) => {
+                cx.open_view_with(&[table, (LockName::Key(key), *mode)])
+                    .await
+            }
+            None => cx.open_view_with(&[table]).await,
+        }
+    }
+
+    pub(crate) async fn run(&self, cx: &mut Context) -> Result<Written> {
+        cx.check_writable(self.command())?;
+        cx.lock_table(&self.rules.table, Mode::RowExclusive, Wait::Queue)
+            .await?;
+        if cx.isolation() == Isolation::ReadCommitted {
+            // The statement must see what the holder of a conflicting table lock has committed.
+            let catalog = cx.catalog().clone();
+            cx.advance().await?;
+            if !Arc::ptr_eq(&catalog, cx.catalog()) {
+                return Err(cx.restart());
+            }
+        }
+        let mut output = Output {
+            returning: &self.returning,
+            written: Written {
+                count: 0,
+                rows: Vec::new(),
+                memory: cx.reservation(),
+            },
+        };
+        match &self.action {
+            Action::Insert(insert) => insert.run(&self.rules, &mut output, cx).await?,
+            Action::Modify(modify) => modify.run(&self.rules, &mut output, cx).await?,
+        }
+        Ok(output.written)
+    }
+}
+
+fn text_of(name: &Option<ast::Name>) -> Option<&str> {
+    name.as_ref().map(|name| name.text.as_str())
+}
+
+/// Counts the rows that a statement has written, and computes `RETURNING`.
+struct Output<'a> {
+    returning: &'a [Expr],
+    written: Written,
+}
+
+impl Output<'_> {
+    async fn add(&mut self, row: &[Value], cx: &mut Context) -> Result<()> {
+        self.written.count += 1;
+        if !self.returning.is_empty() {
+            let mut values = Vec::with_capacity(self.returning.len());
+            for expr in self.returning {
+                values.push(expr.eval(row, cx).await?);
+            }
+            self.written.memory.grow_by_row(&values)?;
+            self.written.rows.push(values);
+        }
+        Ok(())
+    }
+}
+
+/// The `SET` list of an update, by the positions of its columns. `None` is `DEFAULT`.
+struct Assignments(Vec<(usize, Option<Expr>)>);
+
+impl Assignments {
+    fn bind(
+        list: &[ast::Assignment],
+        table: &Table,
+        scope: &Scope,
+        binder: &mut Binder<'_>,
+    ) -> Result<Self> {
+        let mut bound: Vec<(usize, Option<Expr>)> = Vec::with_capacity(list.len());
+        for ast::Assignment {
+            column: name,
+            value,
+        } in list
+        {
+            let position = table
+                .find_column(&name.text)
+                .map_err(|e| e.at(name.offset))?;
+            let (column, name) = (&table.columns[position], &name.text);
+            let expr = bind_value(value, column, scope, "UPDATE", binder)?;
+            if bound.iter().any(|(other, _)| *other == position) {
+                let text = format!("multiple assignments to same column \"{name}\"");
+                return Err(Error::new(code::SYNTAX_ERROR, text));
+            }
+            if let Some(reason) = why_generated(column).filter(|_| expr.is_some()) {
+                let text = format!("column \"{name}\" can only be updated to DEFAULT");
+                return Err(Error::new(code::GENERATED_ALWAYS, text).detail(reason));
+            }
+            bound.push((position, expr));
+        }
+        bound.sort_by_key(|(position, _)| *position);
+        Ok(Self(bound))
+    }
+
+    /// The updated row, with the slots that follow the table's columns.
+    async fn apply(&self, row: &[Value], rules: &TableRules, cx: &mut Context) -> Result<Row> {
+        let mut updated = row.to_vec();
+        for (position, expr) in &self.0 {
+            updated[*position] = match expr {
+                Some(expr) => expr.eval(row, cx).await?,
+                None => rules.default(*position, cx).await?,
+            };
+        }
+        Ok(updated)
+    }
+}
+
+/// The value for a column; `None` for `DEFAULT`.
+fn bind_value(
+    value: &ast::Expr,
+    column: &schema::Column,
+    scope: &Scope,
+    clause: &'static str,
+    binder: &mut Binder<'_>,
+) -> Result<Option<Expr>> {
+    if matches!(value.kind, ExprKind::Default) {
+        return Ok(None);
+    }
+    let typed = binder.expression(value, scope, clause)?;
+    binder.assign(typed, column).map(Some)
+}
+
+/// The reason why a statement may not give a column a value.
+fn why_generated(column: &schema::Column) -> Option<String> {
+    let kind = match (&column.generated, column.identity) {
+        (Some(_), _) => "a generated column",
+        (None, Some(Identity::Always)) => "an identity column defined as GENERATED ALWAYS",
+        _ => return None,
+    };
+    Some(format!("Column \"{}\" is {kind}.", column.name))
+}

@@ -1,0 +1,153 @@
+//! `UPDATE` and `DELETE`.
+
+use bytes::Bytes;
+use flotilla_sql_store::{Mode, Wait};
+use flotilla_sql_types::{Result, Value};
+
+use super::edit::{self, Edit};
+use super::{Assignments, Output, Row};
+use crate::query::stored::TableRules;
+use crate::query::{Plan, Point, TargetRows};
+use crate::schema::Table;
+use crate::txn::{Context, LockName, Locked};
+
+pub(super) struct Modify {
+    /// Returns the rows, locked.
+    plan: Plan,
+    /// Replaces the plan if the condition fixes the primary key.
+    point: Option<Point>,
+    mode: Mode,
+    /// `None` for `DELETE`.
+    assignments: Option<Assignments>,
+}
+
+impl Modify {
+    pub(super) fn new(rows: TargetRows, assignments: Option<Assignments>) -> Self {
+        let mode = match assignments {
+            Some(_) => Mode::Exclusive,
+            None => Mode::AccessExclusive,
+        };
+        let point = rows.point();
+        Self {
+            plan: rows.finish(mode),
+            point,
+            mode,
+            assignments,
+        }
+    }
+
+    pub(super) fn command(&self) -> &'static str {
+        match self.assignments {
+            Some(_) => "UPDATE",
+            None => "DELETE",
+        }
+    }
+
+    pub(super) fn explain(&self) -> Vec<String> {
+        self.plan.explain()
+    }
+
+    /// The lock of the only row that can match. An error in its key is left for [`Self::run`].
+    pub(super) fn known_lock(&self, cx: &Context) -> Option<(Bytes, Mode)> {
+        Some((self.point.as_ref()?.key(cx).ok()??, self.mode))
+    }
+
+    pub(super) async fn run(
+        &self,
+        rules: &TableRules,
+        output: &mut Output<'_>,
+        cx: &mut Context,
+    ) -> Result<()> {
+        if let Some(point) = &self.point {
+            let row = self.lock_point(point, &rules.table, cx).await?;
+            return self.write(row.as_slice(), rules, output, cx).await;
+        }
+        let mut cursor = self.plan.start();
+        while let Some(rows) = cursor.next(cx).await? {
+            self.write(&rows, rules, output, cx).await?;
+        }
+        Ok(())
+    }
+
+    async fn lock_point(
+        &self,
+        point: &Point,
+        table: &Table,
+        cx: &mut Context,
+    ) -> Result<Option<Row>> {
+        let Some(key) = point.key(cx)? else {
+            return Ok(None);
+        };
+        let keys = std::slice::from_ref(&key);
+        let stored = cx.get(keys).await?.pop().flatten();
+        let Some(row) = matching(point, table, &key, stored, cx).await? else {
+            cx.unlock(&[(LockName::Key(&key), self.mode)]);
+            return Ok(None);
+        };
+        match cx
+            .lock_rows(table, keys, self.mode, Wait::Queue)
+            .await?
+            .pop()
+        {
+            Some(Locked::Same) => Ok(Some(row)),
+            Some(Locked::Changed(stored)) => matching(point, table, &key, Some(stored), cx).await,
+            _ => Ok(None),
+        }
+    }
+
+    async fn write(
+        &self,
+        rows: &[Row],
+        rules: &TableRules,
+        output: &mut Output<'_>,
+        cx: &mut Context,
+    ) -> Result<()> {
+        let mut edits = Vec::with_capacity(rows.len());
+        for row in rows {
+            let key = Bytes::copy_from_slice(
+                row[rules.table.columns.len()]
+                    .as_bytes()
+                    .unwrap_or_default(),
+            );
+            let new = match &self.assignments {
+                Some(assignments) => Some(assignments.apply(row, rules, cx).await?),
+                None => None,
+            };
+            edits.push(Edit::new(rules, Some((&key, row)), new, cx).await?);
+        }
+        edit::lock(&mut edits, cx).await?;
+        for (edit, old) in edits.iter_mut().zip(rows) {
+            edit.write(rules, cx).await?;
+            output
+                .add(
+                    if self.assignments.is_some() {
+                        &edit.row
+                    } else {
+                        old
+                    },
+                    cx,
+                )
+                .await?;
+        }
+        Ok(())
+    }
+}
+
+/// A stored row, followed by its key, if it passes the rest of the condition.
+async fn matching(
+    point: &Point,
+    table: &Table,
+    key: &[u8],
+    stored: Option<Bytes>,
+    cx: &mut Context,
+) -> Result<Option<Row>> {
+    let Some(stored) = stored else {
+        return Ok(None);
+    };
+    let mut row = table.read_row(&stored)?;
+    row.push(Value::bytes(key));
+    match &point.filter {
+        Some(filter) if !filter.is_true(&row, cx).await? => Ok(None),
+        _ => Ok(Some(row)),
+    }
+}

@@ -1,0 +1,254 @@
+//! `ON CONFLICT`.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use flotilla_sql_store::Wait;
+use flotilla_sql_syntax::ast::{self, ConflictAction, ConflictTarget};
+use flotilla_sql_types::{Error, Result, Value, code};
+
+use super::edit::{self, Edit, KEY_MODE, check_visible};
+use super::{Assignments, Output};
+use crate::query::stored::TableRules;
+use crate::query::{Binder, Expr, Scope};
+use crate::txn::{Context, LockName};
+
+/// How often one row may find its conflict in another locked row before the statement gives up.
+const WAITS_MAX: usize = 100;
+
+pub(super) struct Upsert {
+    /// The indexes whose conflicts the clause handles; `None` is the primary key.
+    arbiters: Vec<Option<usize>>,
+    /// The assignments and the condition of `DO UPDATE`, over the existing row and `excluded`.
+    update: Option<(Assignments, Option<Expr>)>,
+}
+
+/// The rows that a statement with `DO UPDATE` has handled so far.
+#[derive(Default)]
+pub(super) struct Progress {
+    written: BTreeSet<Bytes>,
+    /// They keep their locks, also if the condition was false.
+    locked: BTreeSet<Bytes>,
+}
+
+fn arbiters(
+    target: &ConflictTarget,
+    scope: &Scope,
+    rules: &TableRules,
+    binder: &mut Binder<'_>,
+) -> Result<Vec<Option<usize>>> {
+    let table = &rules.table;
+    let primary = table.primary_key.iter().map(|index| (None, index));
+    let others = table
+        .indexes
+        .iter()
+        .enumerate()
+        .map(|(at, index)| (Some(at), index));
+    let unique = primary.chain(others.filter(|(_, index)| index.is_unique));
+    match target {
+        ConflictTarget::Any => Ok(unique.map(|(at, _)| at).collect()),
+        ConflictTarget::Constraint(ast::Name { text: name, .. }) => {
+            let named = unique.filter(|(_, index)| index.is_constraint && index.name == *name);
+            let found: Vec<_> = named.map(|(at, _)| at).collect();
+            if !found.is_empty() {
+                Ok(found)
+            } else if table.checks.iter().any(|check| check.name == *name) {
+                let text = "constraint in ON CONFLICT clause has no associated index";
+                Err(Error::new(code::WRONG_OBJECT_TYPE, text))
+            } else {
+                let text = format!(
+                    "constraint \"{name}\" for table \"{}\" does not exist",
+                    table.name
+                );
+                Err(Error::new(code::UNDEFINED_OBJECT, text))
+            }
+        }
+        ConflictTarget::Index {
+            elements,
+            predicate,
+        } => {
+            let mut keys = Vec::new();
+            for element in elements {
+                let typed = binder.expression(&element.key.expr, scope, "index expressions")?;
+                keys.push(binder.resolved(typed)?.expr);
+            }
+            let given = predicate
+                .as_ref()
+                .map(|p| binder.condition(p, scope, "WHERE"))
+                .transpose()?;
+            let matching = unique.filter(|(at, index)| {
+                let (parts, needed) = match at {
+                    Some(at) => (
+                        rules.indexes[*at].parts.clone(),
+                        rules.indexes[*at].predicate.as_ref(),
+                    ),
+                    None => (
+                        index
+                            .parts
+                            .iter()
+                            .filter_map(|p| p.column().map(Expr::column))
+                            .collect(),
+                        None,
+                    ),
+                };
+                parts.iter().all(|part| keys.contains(part))
+                    && keys.iter().all(|key| parts.contains(key))
+                    && needed.is_none_or(|needed| {
+                        given.as_ref().is_some_and(|given| given.implies(needed))
+                    })
+            });
+            let found: Vec<_> = matching.map(|(at, _)| at).collect();
+            if found.is_empty() {
+                let text = "there is no unique or exclusion constraint matching the ON CONFLICT specification";
+                return Err(Error::new(code::INVALID_COLUMN_REFERENCE, text));
+            }
+            Ok(found)
+        }
+    }
+}
+
+impl Upsert {
+    pub(super) fn plan(
+        clause: &ast::OnConflict,
+        alias: Option<&str>,
+        rules: &TableRules,
+        binder: &mut Binder<'_>,
+    ) -> Result<Self> {
+        let mut scope = Scope::table(&rules.table, alias);
+        let arbiters = arbiters(&clause.target, &scope, rules, binder)?;
+        let update = match &clause.action {
+            ConflictAction::Nothing => None,
+            ConflictAction::Update {
+                assignments,
+                filter,
+            } => {
+                scope.push_table(&rules.table, Some("excluded"));
+                let assignments = Assignments::bind(assignments, &rules.table, &scope, binder)?;
+                let filter = filter
+                    .as_ref()
+                    .map(|filter| binder.condition(filter, &scope, "WHERE"));
+                Some((assignments, filter.transpose()?))
+            }
+        };
+        Ok(Self { arbiters, update })
+    }
+
+    /// Inserts a batch of rows, and handles their conflicts.
+    pub(super) async fn write(
+        &self,
+        edits: &mut [Edit],
+        progress: &mut Progress,
+        rules: &TableRules,
+        output: &mut Output<'_>,
+        cx: &mut Context,
+    ) -> Result<()> {
+        // While it waits, the statement must hold no key that it will not write: the key's next owner may be the one it waits for.
+        let mut has_all = edits.len() > 1 && edit::lock_with(edits, Wait::Never, cx).await?;
+        for at in 0..edits.len() {
+            for waits in 0.. {
+                if !has_all {
+                    edit::lock(&mut edits[at..=at], cx).await?;
+                }
+                let blocked = self
+                    .write_row(&mut edits[at], progress, rules, output, cx)
+                    .await?;
+                if !has_all {
+                    progress.unlock_unused(&edits[at..=at], cx);
+                } else if blocked.is_some() || at + 1 == edits.len() {
+                    progress.unlock_unused(edits, cx);
+                    has_all = false;
+                }
+                match blocked {
+                    None => break,
+                    Some(_) if waits == WAITS_MAX => return Err(cx.restart()),
+                    Some(row) => {
+                        cx.lock(&[(LockName::Key(&row), KEY_MODE)], Wait::Queue)
+                            .await?
+                    }
+                };
+            }
+        }
+        Ok(())
+    }
+
+    /// Does nothing and returns the key of the conflicting row if another transaction holds that row's lock.
+    async fn write_row(
+        &self,
+        edit: &mut Edit,
+        progress: &mut Progress,
+        rules: &TableRules,
+        output: &mut Output<'_>,
+        cx: &mut Context,
+    ) -> Result<Option<Bytes>> {
+        let mut claims = edit
+            .claims
+            .iter()
+            .filter(|claim| self.arbiters.contains(&claim.index));
+        let Some((claim, value)) = claims.find_map(|claim| Some((claim, claim.value(cx)?))) else {
+            edit.write(rules, cx).await?;
+            if self.update.is_some() {
+                progress.written.insert(edit.key.clone());
+            }
+            return output.add(&edit.row, cx).await.map(|()| None);
+        };
+        check_visible(&claim.key, cx).await?;
+        let Some((assignments, filter)) = &self.update else {
+            return Ok(None);
+        };
+        let (key, stored) = if claim.index.is_none() {
+            (claim.key.clone(), value)
+        } else {
+            let key = rules.table.row_key_of_entry(&claim.key, &value)?;
+            if !cx
+                .lock(&[(LockName::Key(&key), KEY_MODE)], Wait::Never)
+                .await?[0]
+            {
+                return Ok(Some(key));
+            }
+            check_visible(&key, cx).await?;
+            let stored = cx
+                .get_latest(std::slice::from_ref(&key))
+                .await?
+                .pop()
+                .flatten();
+            let missing = || Error::new(code::INDEX_CORRUPTED, "an index entry refers to no row");
+            (key, stored.ok_or_else(missing)?)
+        };
+        if progress.written.contains(&key) {
+            let text = "ON CONFLICT DO UPDATE command cannot affect row a second time";
+            let hint = "Ensure that no rows proposed for insertion within the same command have duplicate constrained values.";
+            return Err(Error::new(code::CARDINALITY_VIOLATION, text).hint(hint));
+        }
+        progress.locked.insert(key.clone());
+        let mut row = rules.table.read_row(&stored)?;
+        row.push(Value::Null);
+        row.extend_from_slice(&edit.row);
+        if let Some(filter) = filter
+            && !filter.is_true(&row, cx).await?
+        {
+            return Ok(None);
+        }
+        let updated = assignments.apply(&row, rules, cx).await?;
+        let mut update = Edit::new(rules, Some((&key, &row)), Some(updated), cx).await?;
+        edit::lock(std::slice::from_mut(&mut update), cx).await?;
+        update.write(rules, cx).await?;
+        progress.written.insert(update.key);
+        output.add(&update.row, cx).await.map(|()| None)
+    }
+}
+
+impl Progress {
+    /// Releases the claims that the statement has not written.
+    fn unlock_unused(&self, edits: &[Edit], cx: &mut Context) {
+        let keys = edits
+            .iter()
+            .flat_map(|edit| &edit.claims)
+            .map(|claim| &claim.key);
+        let keys = keys.filter(|key| !self.locked.contains(*key));
+        cx.unlock(
+            &keys
+                .map(|key| (LockName::Key(key), KEY_MODE))
+                .collect::<Vec<_>>(),
+        );
+    }
+}

@@ -1,0 +1,93 @@
+set time zone 'Europe/Berlin';
+show timezone;
+select '2024-07-01 12:00+00'::timestamptz;
+begin;
+set local time zone 'UTC';
+set extra_float_digits to 2;
+commit;
+select current_setting('TimeZone'), current_setting('extra_float_digits');
+reset all;
+show time zone;
+set search_path to app, public;
+show search_path;
+set datestyle to iso, mdy;
+set my.value = 'x';
+show my.value;
+select set_config('my.value', 'y', false), current_setting('my.other', true);
+set nope = 1;
+show nope;
+set lock_timeout = 'soon';
+set lock_timeout = 1, 2;
+set server_version = '1';
+set session characteristics as transaction isolation level serializable;
+show default_transaction_isolation;
+begin; show transaction_isolation; commit;
+discard all;
+set client_min_messages = error;
+commit;
+reset client_min_messages;
+
+create table t (id int primary key, v text);
+prepare add (int) as insert into t values ($1, $2) returning *;
+prepare add as select 1;
+execute add(1, 'one');
+execute add(1 + 1, null);
+execute add(1);
+execute nope;
+prepare everything as select * from t order by id;
+execute everything;
+alter table t add column w int;
+execute everything;
+execute add(3, 'three');
+deallocate add;
+deallocate add;
+deallocate all;
+-- only code
+select $1;
+
+insert into t select i from generate_series(3, 600) i;
+declare c cursor for select 1;
+begin;
+declare c no scroll cursor for select id from t order by id;
+fetch 2 from c;
+delete from t where id < 500;
+fetch c;
+move 300 in c;
+fetch relative 2 from c;
+fetch absolute 597 from c;
+savepoint s;
+declare d cursor for select 1;
+declare c cursor for select 1;
+rollback to s;
+fetch all from c;
+fetch c;
+fetch d;
+rollback to s;
+fetch prior from c;
+rollback;
+fetch c;
+declare h cursor with hold for select id from t where id < 4 order by id;
+fetch h;
+begin;
+declare lost cursor with hold for select 1;
+rollback;
+fetch lost;
+fetch all h;
+close h;
+close h;
+close all;
+
+select pg_advisory_lock(1), pg_try_advisory_lock(1), pg_try_advisory_xact_lock(2);
+-- session b
+select pg_try_advisory_lock(1), pg_try_advisory_lock(0, 1), pg_try_advisory_lock(2);
+-- session a
+select pg_advisory_unlock(1), pg_advisory_unlock(1);
+select pg_advisory_unlock(1);
+-- session b
+select pg_try_advisory_lock(1);
+discard all;
+-- session a
+select pg_try_advisory_lock(1);
+listen jobs;
+notify jobs, 'x';
+unlisten *;

@@ -1,0 +1,260 @@
+//! Sessions that wait for each other, and commits that fail.
+
+use std::pin::pin;
+
+use flotilla_sql::Session;
+use flotilla_sql::store::{Pending, StoreErrorKind};
+use futures_lite::future::{block_on, poll_once, yield_now};
+
+use crate::harness::{Member, query};
+
+const TABLE: &str = "create table t (id int primary key, u int unique, n int); insert into t values (1, 1, 0), (2, 2, 0)";
+
+/// The result of `second`, which must wait until the transaction of `first` ends with `end`, and the rows afterwards.
+fn race(first: &str, second: &str, end: &str) -> (String, String) {
+    let member = Member::new();
+    let (mut a, mut b) = (member.connect(), member.connect());
+    member.run(&mut a, TABLE);
+    member.run(&mut a, &format!("begin; {first}"));
+    let mut waiting = pin!(query(&mut b, second));
+    assert_eq!(
+        block_on(poll_once(waiting.as_mut())),
+        None,
+        "{second} does not wait for {first}"
+    );
+    member.run(&mut a, end);
+    let result = member.finish(waiting);
+    (
+        result,
+        member.query(
+            &mut a,
+            "select id || ':' || u || ':' || n from t order by id",
+        ),
+    )
+}
+
+#[test]
+fn writer_after_waiting_continues_with_the_committed_row() {
+    let add = "update t set n = n + 1 where id = 1";
+    let by_index = "insert into t values (9, 1, 0) on conflict (u) do update set n = t.n + 1";
+    let by_key = "insert into t values (1, 9, 0) on conflict (id) do update set n = t.n + 1";
+    let strict = format!("begin isolation level repeatable read; {add}");
+    #[rustfmt::skip]
+    let cases = [
+        (add, add, "commit", "UPDATE 1", "1:1:2, 2:2:0"),
+        (add, add, "rollback", "UPDATE 1", "1:1:1, 2:2:0"),
+        (add, "update t set n = n + 1", "commit", "UPDATE 2", "1:1:2, 2:2:1"),
+        (add, "delete from t where n = 0", "commit", "DELETE 1", "1:1:1"),
+        (add, "delete from t where id = 1 and n = 0", "commit", "DELETE 0", "1:1:1, 2:2:0"),
+        (add, "select n from t where id = 1 for update", "commit", "1", "1:1:1, 2:2:0"),
+        (add, &strict, "commit", "40001", "1:1:1, 2:2:0"),
+        (add, by_index, "commit", "INSERT 0 1", "1:1:2, 2:2:0"),
+        (add, by_key, "commit", "INSERT 0 1", "1:1:2, 2:2:0"),
+        // The waiter holds no key that the holder of the row needs later.
+        (add, by_index, "delete from t where id = 1; commit", "INSERT 0 1", "2:2:0, 9:1:0"),
+        ("delete from t where id = 1", add, "commit", "UPDATE 0", "2:2:0"),
+        ("delete from t where id = 1", "insert into t values (3, 1, 0)", "commit", "INSERT 0 1", "2:2:0, 3:1:0"),
+        ("delete from t where id = 1", "insert into t values (3, 1, 0)", "rollback", "23505", "1:1:0, 2:2:0"),
+        ("insert into t values (3, 3, 0)", "insert into t values (4, 3, 0)", "commit", "23505", "1:1:0, 2:2:0, 3:3:0"),
+        ("update t set id = 5 where id = 1", "update t set n = 7 where u = 1", "commit", "UPDATE 1", "2:2:0, 5:1:7"),
+        ("select from t where id = 1 for key share", "update t set u = 5 where id = 1", "commit", "UPDATE 1", "1:5:0, 2:2:0"),
+        ("lock t; insert into t values (3, 3, 0)", "update t set n = 1", "commit", "UPDATE 3", "1:1:1, 2:2:1, 3:3:1"),
+        ("truncate t", "insert into t values (1, 1, 5)", "commit", "INSERT 0 1", "1:1:5"),
+        ("create unique index on t (n) where n > 0", "update t set n = 1", "commit", "23505", "1:1:0, 2:2:0"),
+    ];
+    for (first, second, end, result, rows) in cases {
+        assert_eq!(
+            race(first, second, end),
+            (result.to_owned(), rows.to_owned()),
+            "{first} / {second} / {end}"
+        );
+    }
+}
+
+#[test]
+fn statement_that_changes_nothing_leaves_no_row_lock() {
+    let member = Member::new();
+    let (mut a, mut b) = (member.connect(), member.connect());
+    member.run(&mut a, TABLE);
+    member.run(
+        &mut a,
+        "begin; update t set n = 1 where id = 1 and n = 5; delete from t where id = 3",
+    );
+    member.run(
+        &mut a,
+        "insert into t values (2, 4, 0), (5, 1, 0) on conflict do nothing",
+    );
+    member.run(
+        &mut b,
+        "delete from t; insert into t values (3, 4, 0), (5, 5, 0)",
+    );
+}
+
+#[test]
+fn commit_that_conflicts_is_retried_only_if_the_client_has_seen_nothing() {
+    let member = Member::new();
+    let mut a = member.connect();
+    member.run(&mut a, TABLE);
+    let add = "update t set n = n + 1 where id = 1 returning n";
+    for (kind, text, result, n) in [
+        (StoreErrorKind::Conflict, add.to_owned(), "1", "1"),
+        (StoreErrorKind::LocksLost, add.to_owned(), "2", "2"),
+        (
+            StoreErrorKind::Conflict,
+            format!("{add}; {add}"),
+            "40001",
+            "2",
+        ),
+        (
+            StoreErrorKind::LocksLost,
+            format!("begin; {add}; commit"),
+            "40001",
+            "2",
+        ),
+        (StoreErrorKind::OutcomeUnknown, add.to_owned(), "40003", "3"),
+        (StoreErrorKind::NoSpace, add.to_owned(), "53100", "3"),
+    ] {
+        member.store.fail_commit(0, kind);
+        assert_eq!(member.query(&mut a, &text), result, "{kind:?}: {text}");
+        assert_eq!(
+            member.query(
+                &mut member.connect(),
+                "select n from t where id = 1 for update nowait"
+            ),
+            n
+        );
+    }
+}
+
+#[test]
+fn serializable_transactions_with_write_skew_cannot_both_commit() {
+    for read in [
+        "select sum(n) from t",
+        "select n from t where id in (1, 2)",
+        "select from t where u between 1 and 2",
+    ] {
+        let member = Member::new();
+        let (mut a, mut b) = (member.connect(), member.connect());
+        member.run(&mut a, TABLE);
+        for (session, id) in [(&mut a, 1), (&mut b, 2)] {
+            member.run(
+                session,
+                &format!(
+                    "begin isolation level serializable; {read}; update t set n = 1 where id = {id}"
+                ),
+            );
+        }
+        assert_eq!(
+            [
+                member.query(&mut a, "commit"),
+                member.query(&mut b, "commit")
+            ],
+            ["COMMIT", "40001"],
+            "{read}"
+        );
+    }
+}
+
+fn random(state: &mut u64, bound: u64) -> u64 {
+    *state = state
+        .wrapping_mul(6_364_136_223_846_793_005)
+        .wrapping_add(1_442_695_040_888_963_407);
+    (*state >> 33) % bound
+}
+
+/// Runs random transactions, and returns how much the committed ones added to `sum(n)`.
+async fn work(mut session: Session, mut state: u64) -> i64 {
+    let mut total = 0;
+    for _ in 0..12 {
+        let level = [
+            "read committed",
+            "read committed",
+            "repeatable read",
+            "serializable",
+        ][random(&mut state, 4) as usize];
+        query(&mut session, &format!("begin isolation level {level}")).await;
+        let mut added = 0;
+        for _ in 0..3 {
+            yield_now().await;
+            let [x, y] = [(); 2].map(|()| random(&mut state, 6));
+            let text = match random(&mut state, 8) {
+                0 => format!("update t set n = n + 1 where id = {x} returning 1"),
+                1 => format!("update t set n = n + 1 where u >= {x} returning 1"),
+                2 => format!("update t set u = {x} where id = {y} returning 0"),
+                3 => format!("update t set id = {x} where u = {y} returning 0"),
+                4 => format!("delete from t where u = {x} returning -n"),
+                5 => format!(
+                    "insert into t values ({x}, {y}, 1), ({y}, {x}, 1) on conflict do nothing returning 1"
+                ),
+                6 => format!(
+                    "insert into t values ({x}, {y}, 1) on conflict (u) do update set n = t.n + 1 returning 1"
+                ),
+                _ => format!(
+                    "insert into t values ({x}, {y}, 1) on conflict (id) do update set n = t.n + 1, u = {y} returning 1"
+                ),
+            };
+            let result = query(&mut session, &format!("savepoint s; {text}")).await;
+            if ["23505", "40001", "40P01"].contains(&&*result) || random(&mut state, 8) == 0 {
+                assert_eq!(query(&mut session, "rollback to s").await, "ROLLBACK");
+                continue;
+            }
+            let numbers = result
+                .split_terminator(", ")
+                .map(|n| n.parse::<i64>().ok().filter(|n| *n <= 1));
+            added += numbers
+                .sum::<Option<i64>>()
+                .unwrap_or_else(|| panic!("{text}: {result}"));
+        }
+        yield_now().await;
+        if query(&mut session, "commit").await == "COMMIT" {
+            total += added;
+        }
+    }
+    total
+}
+
+#[test]
+fn random_writers_lose_no_update_and_keep_the_indexes_whole() {
+    for seed in 0..60 {
+        let member = Member::new();
+        let mut check = member.connect();
+        member.run(&mut check, &format!("{TABLE}; create index on t (n)"));
+        let workers =
+            (0..4).map(|at| Box::pin(work(member.connect(), seed * 4 + at)) as Pending<'_, i64>);
+        let (mut workers, mut total, mut state) = (workers.collect::<Vec<_>>(), 0, !seed);
+        for step in 0.. {
+            assert!(
+                step < 100_000,
+                "seed {seed}: the sessions wait for each other"
+            );
+            let at = random(&mut state, workers.len() as u64) as usize;
+            if let Some(added) = block_on(poll_once(workers[at].as_mut())) {
+                total += added;
+                drop(workers.remove(at));
+                if workers.is_empty() {
+                    break;
+                }
+            }
+        }
+        assert_eq!(
+            member.query(&mut check, "select coalesce(sum(n), 0) from t"),
+            total.to_string(),
+            "seed {seed}"
+        );
+        let rows = member.query(&mut check, "select * from t order by id");
+        for column in ["u", "n"] {
+            let text = format!("select * from t where {column} between 0 and 999 order by id + 0");
+            assert!(
+                member
+                    .query(&mut check, &format!("explain {text}"))
+                    .contains(&format!("t_{column}_"))
+            );
+            assert_eq!(member.query(&mut check, &text), rows, "seed {seed}");
+        }
+        assert_eq!(
+            member.query(&mut check, "select count(*) - count(distinct u) from t"),
+            "0",
+            "seed {seed}"
+        );
+    }
+}

@@ -1,0 +1,307 @@
+//! `COPY` with data that a script cannot hold: binary, other encodings, any message boundaries, and more than one commit.
+
+use std::future::ready;
+use std::pin::pin;
+
+use bytes::Bytes;
+use flotilla_sql::store::{Pending, StoreErrorKind};
+use flotilla_sql::types::{Context, Error, Result, Value};
+use flotilla_sql::{Client, Column, Notice, Session};
+use futures_lite::future::{block_on, poll_once};
+
+use crate::harness::Member;
+
+/// About 160 of these rows fill a transaction.
+const WIDE_TABLE: &str =
+    "CREATE TABLE t (a int PRIMARY KEY, b serial UNIQUE, pad text DEFAULT repeat('x', 100000))";
+const WIDE_COPY: &str = "COPY t (a) FROM STDIN";
+
+/// Sends data in pieces of one size, and keeps what it receives.
+struct Pipe {
+    input: Bytes,
+    piece: usize,
+    output: Vec<u8>,
+}
+
+impl Pipe {
+    fn new(data: &[u8], piece: usize) -> Self {
+        let (input, output) = (Bytes::copy_from_slice(data), Vec::new());
+        Self {
+            input,
+            piece,
+            output,
+        }
+    }
+}
+
+impl Client for Pipe {
+    fn columns(&mut self, _: &[Column]) {}
+
+    fn row(&mut self, _: &[Column], _: &[Value], _: &Context) -> Result<()> {
+        Ok(())
+    }
+
+    fn complete(&mut self, _: &str) {}
+
+    fn notice(&mut self, _: &Notice) {}
+
+    fn is_full(&self) -> bool {
+        true
+    }
+
+    fn flush(&mut self) -> Pending<'_, Result<()>> {
+        Box::pin(ready(Ok(())))
+    }
+
+    fn start_copy_in(&mut self, _: bool, _: usize) -> Result<()> {
+        Ok(())
+    }
+
+    fn read_copy(&mut self) -> Pending<'_, Result<Option<Bytes>>> {
+        let piece = self.input.split_to(self.piece.min(self.input.len()));
+        Box::pin(ready(Ok(Some(piece).filter(|piece| !piece.is_empty()))))
+    }
+
+    fn start_copy_out(&mut self, _: bool, _: usize) -> Result<()> {
+        Ok(())
+    }
+
+    fn write_copy(&mut self, data: &[u8]) {
+        self.output.extend(data);
+    }
+
+    fn end_copy_out(&mut self) {}
+}
+
+struct Copier {
+    member: Member,
+    session: Session,
+}
+
+impl Copier {
+    fn new(setup: &str) -> Self {
+        let member = Member::new();
+        let mut session = member.connect();
+        member.run(&mut session, setup);
+        Self { member, session }
+    }
+
+    fn copy(&mut self, text: &str, data: &[u8], piece: usize) -> Result<Vec<u8>> {
+        let mut pipe = Pipe::new(data, piece);
+        let result = self.member.finish(self.session.simple(text, &mut pipe));
+        match result {
+            Ok(()) => assert!(pipe.input.is_empty(), "data is left over"),
+            Err(_) => self.member.finish(self.session.fail()),
+        }
+        result.map(|()| pipe.output)
+    }
+
+    fn load(&mut self, numbers: impl IntoIterator<Item = u32>) -> Result<()> {
+        self.copy(WIDE_COPY, &lines(numbers), 100).map(drop)
+    }
+
+    fn query(&mut self, text: &str) -> String {
+        self.member.query(&mut self.session, text)
+    }
+}
+
+fn lines(numbers: impl IntoIterator<Item = u32>) -> Vec<u8> {
+    let lines = numbers.into_iter().map(|number| format!("{number}\n"));
+    lines.collect::<String>().into()
+}
+
+fn place(error: &Error) -> String {
+    format!("{} {}", error.code, error.context.as_deref().unwrap_or(""))
+}
+
+/// Options, data, and what PostgreSQL makes of them: the table in the text format, or the error's code and context.
+const CASES: &[(&str, &[u8], &str)] = &[
+    ("", b"1\ta\r\n2\tb\\\r\r\n\\.\r\nrest", "1\ta\n2\tb\\r\n"),
+    ("", b"1\ta\r2\tb\\", "1\ta\n2\tb\n"),
+    ("", b"1\ta\n2\tb\r\n", "22P04 COPY t, line 2"),
+    ("", b"1\ta\r\n2\tb\n", "22P04 COPY t, line 2"),
+    ("", b"1\ta\r\n\\.\n", "22P04 COPY t, line 2"),
+    ("", b"1\ta\n\\.", "22P04 COPY t, line 2"),
+    ("", b"1\t\xC3\n", "22021 COPY t, line 1"),
+    ("", b"1\ta\n\\N\tb\n", "23502 COPY t, line 2: \"\\N\tb\""),
+    ("", b"1\ta\n1\tb\n", "23505 COPY t, line 2"),
+    ("", b"1\n", "22P04 COPY t, line 1: \"1\""),
+    (
+        "CSV HEADER",
+        b"\xEF\xBB\xBFa,b\r\n1,\"x\ny\"\r\n2,\xC3\xA4",
+        "1\tx\\ny\n2\tä\n",
+    ),
+    (
+        "CSV",
+        b"\xEF\xBB\xBF1,a\r\n",
+        "22P02 COPY t, line 1, column a: \"\u{FEFF}1\"",
+    ),
+    (
+        "CSV",
+        b"1,\"x\ry\"\r2,\\.\r\\.\rrest",
+        "1\tx\\ry\n2\t\\\\.\n",
+    ),
+    (
+        "CSV",
+        b"1,a\n2,\"x\ny\"\nz,b\n",
+        "22P02 COPY t, line 4, column a: \"z\"",
+    ),
+    (
+        "CSV",
+        b"1,a\n\\.b,c\n",
+        "22P02 COPY t, line 2, column a: \"\\.b\"",
+    ),
+    ("CSV", b"1,a\r\n2,b\n", "22P04 COPY t, line 2"),
+    ("CSV ESCAPE '\\'", b"1,\"\\\"\n\\\\\"\n", "1\t\"\\n\\\\\n"),
+    (
+        "CSV DELIMITER ';' ENCODING 'WIN1252'",
+        b"1;\x80 3,5 \xE4\r\n",
+        "1\t€ 3,5 ä\n",
+    ),
+    (
+        "CSV ENCODING 'WIN1252'",
+        b"1,\x81\n",
+        "22P05 COPY t, line 1",
+    ),
+    ("CSV ENCODING 'ISO-8859-1'", b"1,\xE4\n", "1\tä\n"),
+];
+
+#[test]
+fn line_ends_and_encodings_are_read_wherever_messages_end() {
+    let mut copier = Copier::new("CREATE TABLE t (a int PRIMARY KEY, b text)");
+    for (options, data, expected) in CASES {
+        for piece in [1, 2, 3, 1000] {
+            let text = format!("DELETE FROM t; COPY t FROM STDIN {options}; COPY t TO STDOUT");
+            let result = match copier.copy(&text, data, piece) {
+                Ok(output) => String::from_utf8(output).unwrap(),
+                Err(error) => place(&error),
+            };
+            assert_eq!(result, *expected, "{} by {piece}", data.escape_ascii());
+        }
+    }
+}
+
+#[test]
+fn every_format_reads_what_it_wrote() {
+    let mut copier = Copier::new(
+        r#"CREATE TABLE t (a int PRIMARY KEY, b text, c numeric(5, 2), d timestamptz, e bytea, f jsonb, g text[]);
+        INSERT INTO t VALUES (1, E'€\t"\\.\r\n,', 1.5, '2020-02-29 12:00Z', '\x00ff', '{"a": [null]}', '{"a,b",NULL}'),
+            (2, '', NULL, NULL, '', 'null', '{}'), (3, '\N', 'NaN', 'infinity', NULL, NULL, NULL)"#,
+    );
+    let rows = copier.query("TABLE t");
+    for options in [
+        "",
+        "BINARY",
+        "CSV HEADER",
+        "CSV ESCAPE '\\' ENCODING 'WIN1252'",
+    ] {
+        let data = copier.copy(&format!("COPY t TO STDOUT {options}"), b"", 1);
+        let text = format!("TRUNCATE t; COPY t FROM STDIN {options}");
+        copier.copy(&text, &data.unwrap(), 1).unwrap();
+        assert_eq!(copier.query("TABLE t"), rows, "{options}");
+    }
+}
+
+#[test]
+fn binary_data_has_the_layout_of_postgresql_and_damage_is_refused() {
+    let mut copier = Copier::new("CREATE TABLE t (a int2, b text); INSERT INTO t VALUES (7)");
+    let data = b"PGCOPY\n\xFF\r\n\0\0\0\0\0\0\0\0\0\0\x02\0\0\0\x02\0\x07\xFF\xFF\xFF\xFF\xFF\xFF";
+    assert_eq!(
+        copier.copy("COPY t TO STDOUT BINARY", b"", 1).unwrap(),
+        data
+    );
+    let mut code = |data: &[u8]| {
+        let result = copier.copy("COPY t FROM STDIN BINARY", data, 3);
+        result.err().map(|error| error.code)
+    };
+    for length in 0..=data.len() {
+        // The trailer is optional.
+        let expected = (![19, 31, 33].contains(&length)).then_some("22P04");
+        assert_eq!(code(&data[..length]), expected, "{length} bytes");
+    }
+    assert_eq!(code(&[&data[..], b"x"].concat()), Some("22P04"));
+    for (position, byte, expected) in [
+        (0, b'p', "22P04"),
+        (12, 1, "22P04"),
+        (20, 3, "22P04"),
+        (21, 0x7F, "54000"),
+        (21, 0x80, "22P04"),
+        (24, 3, "22P03"),
+    ] {
+        let mut damaged = *data;
+        damaged[position] = byte;
+        assert_eq!(code(&damaged), Some(expected), "byte {position}");
+    }
+    assert_eq!(copier.query("SELECT count(*) FROM t"), "3");
+}
+
+#[test]
+fn large_copy_into_an_empty_table_is_atomic() {
+    let mut copier = Copier::new(WIDE_TABLE);
+    let keys = copier.member.store.counts().keys;
+    for duplicate in [1, 200, 299] {
+        let error = copier.load((1..300).chain([duplicate])).unwrap_err();
+        assert_eq!(place(&error), "23505 COPY t, line 300");
+        copier.member.sweep();
+        assert_eq!(copier.member.store.counts().keys, keys);
+    }
+    copier.query("BEGIN; INSERT INTO t VALUES (1000)");
+    copier.load((1..300).rev()).unwrap();
+    let mut other = copier.member.connect();
+    assert_eq!(
+        copier.member.query(&mut other, "SELECT count(*) FROM t"),
+        "0"
+    );
+    // Nobody else sees the table's new storage, so it takes a second load.
+    copier.load(300..600).unwrap();
+    assert_eq!(copier.query("COMMIT; SELECT count(*) FROM t"), "600");
+    copier.member.sweep();
+    assert_eq!(copier.member.store.counts().keys, keys + 1200);
+    assert_eq!(
+        copier.query("INSERT INTO t VALUES (0, currval('t_b_seq'))"),
+        "23505"
+    );
+}
+
+#[test]
+fn large_copy_waits_for_a_writer_and_does_not_replace_its_row() {
+    let mut copier = Copier::new(WIDE_TABLE);
+    let (member, mut other) = (&copier.member, copier.member.connect());
+    member.run(&mut other, "BEGIN; INSERT INTO t VALUES (0)");
+    let mut pipe = Pipe::new(&lines(1..300), 100);
+    let mut copy = pin!(copier.session.simple(WIDE_COPY, &mut pipe));
+    for _ in 0..1000 {
+        assert!(block_on(poll_once(&mut copy)).is_none());
+    }
+    member.run(&mut other, "COMMIT");
+    assert_eq!(member.finish(copy).unwrap_err().code, "54000");
+    assert_eq!(member.query(&mut other, "SELECT a FROM t"), "0");
+}
+
+#[test]
+fn large_copy_into_a_table_with_rows_needs_parts() {
+    let mut copier = Copier::new(&format!("{WIDE_TABLE}; INSERT INTO t VALUES (0)"));
+    let hint = |error: Error| format!("{} {}", error.code, error.hint.as_deref().unwrap());
+    let refused = hint(copier.load(1..400).unwrap_err());
+    assert!(refused.starts_with("54000") && refused.contains("SET flotilla.copy_in_parts = on"));
+    copier.query("SET flotilla.copy_in_parts = on");
+    copier.query("BEGIN; INSERT INTO t VALUES (1000)");
+    assert!(hint(copier.load(1..400).unwrap_err()).contains("first write"));
+    assert_eq!(copier.query("ROLLBACK; SELECT count(*) FROM t"), "1");
+
+    copier.load(1..400).unwrap();
+    assert_eq!(copier.query("SELECT count(*) FROM t WHERE b > 0"), "400");
+    let failed = hint(copier.load((400..800).chain([0])).unwrap_err());
+    let kept = copier.query("SELECT count(*) FROM t WHERE a >= 400");
+    assert!(failed.contains(&format!("the first {kept} rows are committed")));
+}
+
+#[test]
+fn part_whose_commit_fails_reports_an_unknown_outcome() {
+    let setup =
+        "CREATE TABLE t (a int, pad text DEFAULT repeat('x', 100000)); INSERT INTO t VALUES (0);
+        SET flotilla.copy_in_parts = on";
+    let mut copier = Copier::new(setup);
+    (copier.member.store).fail_commit(0, StoreErrorKind::OutcomeUnknown);
+    assert_eq!(copier.load(1..400).unwrap_err().code, "40003");
+}

@@ -1,5 +1,7 @@
 //! Sessions on a store in memory.
 
+#![cfg(test)]
+
 mod concurrency;
 mod copy;
 mod ddl;

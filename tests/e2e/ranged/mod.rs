@@ -13,6 +13,7 @@ mod endpoints;
 mod fields;
 mod fleet;
 mod frozen;
+mod hot;
 mod levels;
 mod library;
 mod limits;

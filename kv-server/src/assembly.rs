@@ -12,6 +12,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use flotilla_http::Protocol;
 use multiraft::sockets::local_addr;
 use multiraft::tls::Listener;
 use tonic::service::Routes;
@@ -32,7 +33,7 @@ use crate::node::{
 use crate::pb::etcdserverpb::watch_server::WatchServer;
 use crate::server::{
     BrowserRules, Doors, Metrics, PageOptions, ServerHandle, ServerOptions, ServerParts,
-    UnaryMethod, WatchOptions, WatchService, access_of, serve_extended, serve_to,
+    UnaryMethod, WatchOptions, WatchService, access_of, serve_extended,
 };
 use flotilla_ranges::{AdminServer, EXECUTE, Identify, RangedServer, RangedService};
 
@@ -96,9 +97,28 @@ impl Default for FrontSetup {
     }
 }
 
+/// How PostgreSQL's clients are served. Without the feature `sql` they are not.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct SqlSetup {
+    /// Serve them on the client listeners of the default keyspace; default true.
+    pub is_enabled: bool,
+    /// Sessions at a time; default 1,000.
+    pub sessions_max: usize,
+}
+
+impl Default for SqlSetup {
+    fn default() -> Self {
+        Self {
+            is_enabled: true,
+            sessions_max: 1_000,
+        }
+    }
+}
+
 /// Serves a keyspace of a node that runs in this process already, with `election_ms` as the node has it. The default keyspace also
-/// serves `ranges`, whose users are its own. Close the keyspace's watches before [`ServerHandle::shutdown`], so that they end with a
-/// status.
+/// serves `ranges` and SQL, whose users are its own. Close the keyspace's watches before [`ServerHandle::shutdown`], so that they end
+/// with a status.
 ///
 /// # Errors
 /// Nothing is served then.
@@ -112,12 +132,20 @@ pub fn serve_front(
     let serving = Serving::start(&front, setup, election_ms, 0)?;
     let authenticator = Arc::clone(&serving.authenticator);
     let is_default = front.is_default;
-    let mut parts = serving.parts(front, Arc::new(Metrics::new()), authenticator);
+    let metrics = Arc::new(Metrics::new());
+    let sql = SqlSetup {
+        is_enabled: is_default,
+        ..SqlSetup::default()
+    };
+    let sql = serving.sql(sql, &front, &ranges, &metrics);
+    let mut parts = serving.parts(front, metrics, authenticator);
     if is_default {
         let (ranged, admin, _) = ranged(ranges, &parts.api, &serving.setup.options);
         parts.services = parts.services.add_service(ranged).add_service(admin);
     }
-    serve_to(listeners, Vec::new(), parts, serving.setup.browsers).map_err(StartError::io(UNSERVED))
+    let browsers = serving.setup.browsers;
+    serve_extended((listeners, Vec::new()), parts, browsers, Vec::new(), sql)
+        .map_err(StartError::io(UNSERVED))
 }
 
 /// The sockets of a server, bound and protected.
@@ -237,6 +265,7 @@ pub struct Server {
     live: Arc<Live>,
     backup_every: Arc<Expected>,
     consul: Option<Datacenters>,
+    sql: Option<Arc<dyn Protocol>>,
 }
 
 impl Server {
@@ -299,9 +328,25 @@ impl Server {
         is_told: &mut dyn FnMut() -> bool,
         on_failure: impl Fn(&str) + Clone + Send + 'static,
     ) -> Result<Option<Self>, StartError> {
+        let setup = (setup, SqlSetup::default());
+        Self::start_with_sql(setup, options, consul, listeners, is_told, on_failure)
+    }
+
+    /// As [`Self::start_with_options`], with settings for SQL.
+    ///
+    /// # Errors
+    /// Nothing runs then.
+    pub fn start_with_sql(
+        setup: (ServerSetup, SqlSetup),
+        options: NodeOptions,
+        consul: Option<PreparedConsul>,
+        listeners: impl FnOnce(&Metrics) -> Result<(Listeners, Vec<Vec<Listener>>), StartError>,
+        is_told: &mut dyn FnMut() -> bool,
+        on_failure: impl Fn(&str) + Clone + Send + 'static,
+    ) -> Result<Option<Self>, StartError> {
         let metrics = Arc::new(Metrics::new());
         let failed = Box::new(on_failure.clone());
-        let node = Node::start_with(&setup.node, options, failed, observers(&metrics))?;
+        let node = Node::start_with(&setup.0.node, options, failed, observers(&metrics))?;
         let listeners = listeners(&metrics);
         let (node, on_failure) = ((node, metrics), Box::new(on_failure));
         Self::serve_node(node, setup, Ok(consul), listeners, is_told, on_failure)
@@ -323,7 +368,7 @@ impl Server {
         let listeners = listeners(&node.1);
         Self::serve_node(
             node,
-            setup,
+            (setup, SqlSetup::default()),
             consul.map(prepare).transpose(),
             listeners,
             is_told,
@@ -334,7 +379,7 @@ impl Server {
     /// Not generic, so that the front ends are compiled once, in this crate, and not again for each caller.
     fn serve_node(
         (mut node, metrics): (Node, Arc<Metrics>),
-        setup: ServerSetup,
+        (setup, sql): (ServerSetup, SqlSetup),
         consul: Result<Option<PreparedConsul>, StartError>,
         listeners: Result<(Listeners, Vec<Vec<Listener>>), StartError>,
         is_told: &mut dyn FnMut() -> bool,
@@ -342,16 +387,17 @@ impl Server {
     ) -> Result<Option<Self>, StartError> {
         let served = listeners.and_then(|(listeners, of_datacenters)| {
             let consul = consul?.map(|consul| (consul, of_datacenters));
-            let setup = (setup, consul);
+            let setup = (setup, sql, consul);
             serve(&mut node, setup, listeners, metrics, is_told, on_failure)
         });
         match served {
-            Ok(Some((handle, live, backup_every, consul))) => Ok(Some(Self {
+            Ok(Some((handle, live, backup_every, consul, sql))) => Ok(Some(Self {
                 node,
                 handle,
                 live,
                 backup_every,
                 consul,
+                sql,
             })),
             Ok(None) => {
                 info!("stopping before serving any client");
@@ -366,6 +412,18 @@ impl Server {
                 },
             }),
         }
+    }
+
+    /// Serves only PostgreSQL's clients on additional listeners, and returns their addresses.
+    ///
+    /// # Errors
+    /// Of the sockets; SQL is disabled.
+    pub fn listen_for_sql(&self, listeners: Vec<Listener>) -> io::Result<Vec<SocketAddr>> {
+        let sql = self
+            .sql
+            .clone()
+            .ok_or_else(|| io::Error::other("SQL is disabled"))?;
+        self.handle.endpoints().open_protocol(listeners, sql)
     }
 
     /// Raises an alert when no backup was read to its end for so long.
@@ -433,12 +491,18 @@ fn prepare(consul: ConsulSetup) -> Result<PreparedConsul, StartError> {
 }
 
 /// The front end, those that follow the health of the member, and how often a backup is expected.
-type Served = (ServerHandle, Arc<Live>, Arc<Expected>, Option<Datacenters>);
+type Served = (
+    ServerHandle,
+    Arc<Live>,
+    Arc<Expected>,
+    Option<Datacenters>,
+    Option<Arc<dyn Protocol>>,
+);
 
 /// Links the node, waits until it has caught up with its log or has no leader, and serves it.
 fn serve(
     node: &mut Node,
-    (mut setup, consul): (ServerSetup, Option<Listening>),
+    (mut setup, sql, consul): (ServerSetup, SqlSetup, Option<Listening>),
     listeners: Listeners,
     metrics: Arc<Metrics>,
     is_told: &mut dyn FnMut() -> bool,
@@ -472,6 +536,7 @@ fn serve(
     let browsers = serving.setup.browsers.clone();
     let authenticator = Arc::clone(&serving.authenticator);
     let (cluster, member) = (front.cluster, front.member);
+    let sql = serving.sql(sql, &front, node.ranges(), &metrics);
     let mut parts = serving.parts(front, Arc::clone(&metrics), authenticator);
     let api = Arc::clone(&parts.api);
     let (ranged, admin, execute) = ranged(node.ranges().clone(), &api, &serving.setup.options);
@@ -500,6 +565,7 @@ fn serve(
         parts,
         browsers,
         vec![execute, locator],
+        sql.clone(),
     )
     .map_err(StartError::io(UNSERVED))?;
     let of_page = Arc::clone(&metrics);
@@ -545,7 +611,7 @@ fn serve(
     if let Some(consul) = &consul {
         consul.ask(node);
     }
-    Ok(Some((handle, live, backup_every, consul)))
+    Ok(Some((handle, live, backup_every, consul, sql)))
 }
 
 /// The services of ranged keyspaces, whose users are those of the default keyspace.
@@ -565,8 +631,9 @@ fn ranged(
     });
     let service = Arc::new(RangedService::new(ranges, identify));
     let all = RangedServer::from_arc(Arc::clone(&service));
-    // It keeps tonic's limit of 4 MiB, so that a lower `--max-request-bytes` cannot prevent a restore.
-    let admin = AdminServer::from_arc(Arc::clone(&service));
+    // It has a limit of its own, so that a lower `--max-request-bytes` cannot prevent a restore.
+    let admin = AdminServer::from_arc(Arc::clone(&service))
+        .max_decoding_message_size(flotilla_ranges::RESTORE_BYTES_MAX);
     let execute = UnaryMethod::new(EXECUTE, async move |request| {
         service.transact(request).await
     });
@@ -612,6 +679,29 @@ impl Serving {
             metrics: AllMetrics::default(),
             live: None,
         })
+    }
+
+    /// The server for PostgreSQL's clients, whose users are those of `front`.
+    #[cfg(feature = "sql")]
+    fn sql(
+        &self,
+        setup: SqlSetup,
+        front: &Front,
+        ranges: &Ranges,
+        metrics: &Metrics,
+    ) -> Option<Arc<dyn Protocol>> {
+        let (scans, authenticator) = (Arc::clone(&self.scans), Arc::clone(&self.authenticator));
+        let users = crate::sql::KeyspaceUsers::new(front, scans, authenticator, self.election_ms);
+        let options = flotilla_postgres::Options {
+            sessions_max: setup.sessions_max,
+            client_cert_auth: self.setup.options.client_cert_auth,
+        };
+        (setup.is_enabled).then(|| crate::sql::protocol(ranges, users, options, metrics))
+    }
+
+    #[cfg(not(feature = "sql"))]
+    fn sql(&self, _: SqlSetup, _: &Front, _: &Ranges, _: &Metrics) -> Option<Arc<dyn Protocol>> {
+        None
     }
 
     /// The services of a keyspace.

@@ -8,6 +8,8 @@ mod health;
 #[doc(hidden)]
 pub mod locate;
 mod services;
+#[cfg(feature = "sql")]
+mod sql;
 mod view;
 
 /// etcd's calls, and the parts that they stand on.

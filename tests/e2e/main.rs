@@ -32,6 +32,7 @@ mod ranged;
 mod recipes;
 mod releases;
 mod server;
+mod sql;
 mod text;
 mod tls;
 mod traps;

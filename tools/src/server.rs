@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use clap::ArgMatches;
 use kv_server::api::VERSION;
-use kv_server::assembly::{FrontSetup, Listeners, Server, ServerSetup, StartError};
+use kv_server::assembly::{FrontSetup, Listeners, Server, ServerSetup, SqlSetup, StartError};
 use kv_server::auth::{Jwt, JwtOptions, Tokens};
 use kv_server::consul::configuration::Checked;
 use kv_server::node::{ChangeRules, NodeConfig, NodeError, UpkeepConfig, WantedKeyspace};
@@ -142,6 +142,7 @@ fn serve_on(
     let datacenters = datacenters.collect::<Result<Vec<_>, _>>()?;
     let consul = consul::setup(config, configuration)?;
     let pages = files.bind(&config.listen_metrics, "--listen-metrics-urls")?;
+    let sql_sockets = files.bind(&config.listen_sql, "--listen-sql-urls")?;
     let peer_listeners = files.bind(&config.listen_peer, "--listen-peer-urls")?;
     let (failed, mut failure) = mpsc::channel(4);
     // Nobody is left to tell when the process ends anyway; the first failure is told.
@@ -206,8 +207,10 @@ fn serve_on(
         return told.unwrap_or(Ok(()));
     };
     let options = admission.node_options();
-    match Server::start_with_options(
-        setup,
+    let mut sql = SqlSetup::default();
+    (sql.is_enabled, sql.sessions_max) = (config.serves_sql, config.sql_sessions_max);
+    match Server::start_with_sql(
+        (setup, sql),
         options,
         consul,
         protect_all,
@@ -223,6 +226,8 @@ fn serve_on(
                 server.wait_for_consul(&mut is_told);
             }
             let outcome = told.unwrap_or_else(|| {
+                let tls = protected.as_ref().and_then(|tls| tls.client.clone());
+                listen_for_sql(&server, protect(sql_sockets, &config.listen_sql, &tls))?;
                 manager.ready();
                 signals.wait(&mut failure, || {
                     manager.reloading();
@@ -249,6 +254,17 @@ fn serve_on(
         }
     }
     info!("stopped");
+    Ok(())
+}
+
+fn listen_for_sql(server: &Server, listeners: Vec<Listener>) -> Result<(), Failure> {
+    if listeners.is_empty() {
+        return Ok(());
+    }
+    let opened = server.listen_for_sql(listeners);
+    for address in opened.map_err(|error| Failure::failed("serving --listen-sql-urls", error))? {
+        info!(%address, "serving SQL");
+    }
     Ok(())
 }
 

@@ -56,6 +56,8 @@ mod room;
 mod serve;
 mod shared;
 mod snapshot;
+#[cfg(feature = "sql")]
+pub mod sql;
 mod stats;
 mod txn;
 mod wait;

@@ -32,7 +32,8 @@ impl fmt::Debug for Server {
 impl Db {
     /// Serves this database to clients of etcd, in any language: they read and write the same keys, while the program goes on. Port
     /// 0 stands for one that is free. An address that other machines reach is refused while the database has no users; see
-    /// [`Db::serve_to_all`]. The default database also serves the ranged keyspaces of the directory.
+    /// [`Db::serve_to_all`]. The default database also serves the ranged keyspaces of the directory. With the feature `sql`
+    /// it serves its SQL databases to PostgreSQL's clients.
     ///
     /// ```
     /// # let dir = tempfile::tempdir().unwrap();

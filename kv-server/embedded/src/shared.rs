@@ -30,6 +30,9 @@ pub(crate) struct Shared {
     pub(crate) snapshots: Held,
     /// How long writes take.
     pub(crate) puts: Arc<Durations>,
+    /// The caches of the SQL sessions, for as long as one is open.
+    #[cfg(feature = "sql")]
+    pub(crate) sql: Mutex<std::sync::Weak<flotilla_sql::Engine>>,
     is_closed: AtomicBool,
 }
 
@@ -104,6 +107,8 @@ impl Shared {
             syncs,
             turns: Turns::default(),
             snapshots: Held::default(),
+            #[cfg(feature = "sql")]
+            sql: Mutex::default(),
             is_closed: AtomicBool::new(false),
         }
     }

@@ -39,6 +39,7 @@ mod gathered;
 mod http1;
 mod http2;
 mod pings;
+mod protocol;
 mod service;
 #[cfg(test)]
 mod tests;
@@ -48,6 +49,8 @@ mod traffic;
 pub use browsers::BrowserRules;
 pub use gathered::Gathered;
 pub use http2::ConnectionOptions;
+#[doc(hidden)]
+pub use protocol::{Incoming, Protocol};
 pub use service::{BoxError, ClientAddress, ConnectionInfo, Content, Received, Refusal, Service};
 pub use threads::{Endpoint, Endpoints, Server};
 pub use traffic::Traffic;

@@ -29,6 +29,7 @@ use super::browsers::BrowserRules;
 use super::client::Client;
 use super::http1::adapt;
 use super::http2::{self, ConnectionOptions};
+use super::protocol::{Incoming, Protocol};
 use super::service::{ClientAddress, ConnectionInfo, Service};
 use super::traffic::{Counted, Traffic};
 
@@ -42,10 +43,14 @@ const TIMER_STEP: Duration = Duration::from_secs(1);
 /// How long a connection may wait for its next HTTP/1 request, or for its first byte. Pools of clients close theirs within five
 /// minutes; those that are forgotten would hold file descriptors that new callers need.
 const IDLE_MAX: Duration = Duration::from_secs(600);
+/// How long a connection to a shared port with TLS may wait for its first byte; a handshake has the same bound.
+const TLS_SILENCE_MAX: Duration = Duration::from_secs(10);
 /// Headers of one HTTP/1 request. hyper allows 100 by default, which a chain of proxies can exceed.
 const HEADERS_MAX: usize = 1_024;
 /// Long work that services do beside an RPC thread, at a time for each: etcd's gateway translates long answers there. More waits.
 const BESIDE_MAX: usize = 1;
+/// The stack of a thread. SQL recurses over nested expressions; only pages that were used take memory.
+const STACK_BYTES: usize = 16 << 20;
 
 /// Threads that serve clients. They end with it.
 pub struct Server {
@@ -59,6 +64,8 @@ pub struct Server {
 pub struct Endpoints {
     opened: mpsc::UnboundedSender<(Listener, Behind)>,
     browsers: Arc<BrowserRules>,
+    /// Receives the connections that begin with a zero byte.
+    other: Option<Arc<dyn Protocol>>,
 }
 
 /// What is served at some listeners.
@@ -111,9 +118,54 @@ struct Shared<S> {
     tells_address: bool,
     options: ConnectionOptions,
     refusals: Refusals,
+    other: Option<Arc<dyn Protocol>>,
+}
+
+impl<S> Shared<S> {
+    fn log_refusal(&self, from: SocketAddr, reason: &str) {
+        // The port is another one each time.
+        let reason = format!("{}: {reason}", from.ip());
+        if self.refusals.is_news(&reason, Instant::now()) {
+            tracing::warn!(reason, "refused a connection");
+        } else {
+            tracing::debug!(reason, "refused a connection");
+        }
+    }
 }
 
 impl Endpoints {
+    /// The same threads. Listeners that are opened through the result pass connections that begin with a zero byte to `other`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn sharing_with(&self, other: Option<Arc<dyn Protocol>>) -> Self {
+        Self {
+            other,
+            ..self.clone()
+        }
+    }
+
+    /// Serves only `protocol` on additional listeners, and returns their addresses.
+    ///
+    /// # Errors
+    /// Of the sockets; the server has stopped.
+    #[doc(hidden)]
+    pub fn open_protocol(
+        &self,
+        listeners: Vec<Listener>,
+        protocol: Arc<dyn Protocol>,
+    ) -> io::Result<Vec<SocketAddr>> {
+        let serve = move |accepted: Accepted, stopped| match register(accepted.socket) {
+            Some(socket) => protocol.serve(Incoming {
+                socket,
+                from: accepted.from,
+                tls: accepted.tls,
+                stopped,
+            }),
+            None => Box::pin(async {}) as Served,
+        };
+        self.listen(listeners, Callers::Clients, Arc::new(serve))
+    }
+
     /// Serves further listeners on the same threads. Says where they listen.
     ///
     /// # Errors
@@ -123,11 +175,6 @@ impl Endpoints {
         listeners: Vec<Listener>,
         endpoint: Endpoint<S>,
     ) -> io::Result<Vec<SocketAddr>> {
-        let mut addresses = Vec::new();
-        for listener in &listeners {
-            prepare(&listener.socket)?;
-            addresses.push(local_addr(&listener.socket)?);
-        }
         let shared = Arc::new(Shared {
             service: Arc::new(endpoint.service),
             browsers: Arc::clone(&self.browsers),
@@ -136,15 +183,27 @@ impl Endpoints {
             tells_address: endpoint.tells_address,
             options: endpoint.connections,
             refusals: Refusals::default(),
+            other: self.other.clone(),
         });
         let serve = move |accepted: Accepted, stopped: watch::Receiver<bool>| {
             let served = connection(Arc::clone(&shared), accepted, stopped);
             Box::pin(served) as Served
         };
-        let behind = Behind {
-            callers: endpoint.callers,
-            serve: Arc::new(serve),
-        };
+        self.listen(listeners, endpoint.callers, Arc::new(serve))
+    }
+
+    fn listen(
+        &self,
+        listeners: Vec<Listener>,
+        callers: Callers,
+        serve: Serve,
+    ) -> io::Result<Vec<SocketAddr>> {
+        let mut addresses = Vec::new();
+        for listener in &listeners {
+            prepare(&listener.socket)?;
+            addresses.push(local_addr(&listener.socket)?);
+        }
+        let behind = Behind { callers, serve };
         for listener in listeners {
             let sent = self.opened.send((listener, behind.clone()));
             sent.map_err(|_| io::Error::other("the server has stopped"))?;
@@ -172,6 +231,7 @@ impl Server {
         let endpoints = Endpoints {
             opened: sender,
             browsers: Arc::new(browsers),
+            other: None,
         };
         // From here on a failure drops the server, which stops the threads that run already.
         let mut server = Self {
@@ -233,6 +293,7 @@ fn spawn(
         .build()?;
     ThreadBuilder::new()
         .name(name)
+        .stack_size(STACK_BYTES)
         .spawn(move || runtime.block_on(work))
 }
 
@@ -328,6 +389,13 @@ async fn lane_loop(
     }
 }
 
+/// Registers a socket with the runtime of this thread.
+fn register(socket: StdStream) -> Option<TcpStream> {
+    TcpStream::from_std(socket)
+        .inspect_err(|error| tracing::warn!(%error, "cannot set up a connection"))
+        .ok()
+}
+
 async fn connection<S: Service>(
     shared: Arc<Shared<S>>,
     accepted: Accepted,
@@ -336,10 +404,34 @@ async fn connection<S: Service>(
     let from = accepted.from;
     // A Unix socket has none.
     let at = accepted.socket.local_addr().ok();
-    let socket = match TcpStream::from_std(accepted.socket) {
-        Ok(socket) => Counted::new(socket, shared.traffic.clone()),
-        Err(error) => return tracing::warn!(%error, "cannot set up a connection"),
+    let Some(socket) = register(accepted.socket) else {
+        return;
     };
+    if let Some(other) = &shared.other {
+        let has_tls = accepted.tls.is_some();
+        let silence_max = if has_tls { TLS_SILENCE_MAX } else { IDLE_MAX };
+        let mut first = [0];
+        let peeked = tokio::select! {
+            peeked = timeout(silence_max, socket.peek(&mut first)) => peeked,
+            _ = stopped.changed() => return,
+        };
+        match peeked {
+            Ok(Ok(1)) if first == [0] => {
+                let incoming = Incoming {
+                    socket,
+                    from,
+                    tls: accepted.tls,
+                    stopped,
+                };
+                return other.serve(incoming).await;
+            }
+            // The next read finds the end of the stream again.
+            Ok(_) => {}
+            Err(_) if has_tls => return shared.log_refusal(from, "the TLS handshake timed out"),
+            Err(_) => return,
+        }
+    }
+    let socket = Counted::new(socket, shared.traffic.clone());
     let address = ClientAddress(from.ip());
     let address = shared.tells_address.then_some(address);
     let client = |info, at| {
@@ -364,15 +456,7 @@ async fn connection<S: Service>(
                 };
                 serve(stream, client(info, None), shared.options, stopped).await;
             }
-            Err(reason) => {
-                // The port is another one each time.
-                let reason = format!("{}: {reason}", from.ip());
-                if shared.refusals.is_news(&reason, Instant::now()) {
-                    tracing::warn!(reason, "refused a connection");
-                } else {
-                    tracing::debug!(reason, "refused a connection");
-                }
-            }
+            Err(reason) => shared.log_refusal(from, &reason),
         }
     })
     .await;

@@ -81,6 +81,12 @@ pub(crate) struct ServerConfig {
     pub(crate) advertise_client_urls: Vec<String>,
     /// Where the pages of health and metrics are served beside the client address. Default nowhere.
     pub(crate) listen_metrics: Vec<ListenAddress>,
+    /// Where SQL is served beside the client address. Default nowhere.
+    pub(crate) listen_sql: Vec<ListenAddress>,
+    /// Serve PostgreSQL's clients. Default true.
+    pub(crate) serves_sql: bool,
+    /// SQL sessions at a time. Default 1,000, from 1 on.
+    pub(crate) sql_sessions_max: usize,
     /// Keyspaces beside the default one, each once, with where its clients connect. Default none.
     pub(crate) keyspaces: Vec<KeyspaceConfig>,
     /// What Consul's clients are served. Default nothing.
@@ -185,6 +191,7 @@ impl ServerConfig {
         let keyspaces = read.keyspaces()?;
         let consul = read.consul(&keyspaces)?;
         let metrics_urls = read.metrics_urls()?;
+        let sql_urls = read.sql_urls()?;
         let http_urls = read.http_urls()?;
         let listen_peer = read.addresses("listen-peer-urls")?;
         let peer_urls = read.urls("initial-advertise-peer-urls")?;
@@ -210,6 +217,7 @@ impl ServerConfig {
             .into_iter()
             .chain(of_keyspaces)
             .chain(metrics_urls.iter().cloned())
+            .chain(sql_urls.iter().cloned())
             .chain(http_urls.iter().cloned())
             .collect();
         let tls = read.tls(&Urls {
@@ -221,6 +229,9 @@ impl ServerConfig {
             data_dir: PathBuf::from(read.nonempty("data-dir")?),
             listen_client,
             listen_metrics: read.addresses_of("listen-metrics-urls", &metrics_urls)?,
+            listen_sql: read.addresses_of("listen-sql-urls", &sql_urls)?,
+            serves_sql: !read.flag("no-sql")?,
+            sql_sessions_max: read.size("max-sql-sessions", 1, 1 << 20)?,
             listen_http: read.addresses_of("listen-client-http-urls", &http_urls)?,
             advertise_client_urls,
             keyspaces,

@@ -5,7 +5,15 @@ use super::forms::{Form, as_bool};
 use super::of_etcd::{ALIASES, OF_ETCD};
 
 /// etcd has no such options, and scripts use variables such as `ETCD_ADDRESS` for purposes of their own.
-const NOT_FROM_ETCD_VARIABLES: [&str; 4] = ["address", "ports", "join", "dev"];
+const NOT_FROM_ETCD_VARIABLES: [&str; 7] = [
+    "address",
+    "ports",
+    "join",
+    "dev",
+    "listen-sql-urls",
+    "no-sql",
+    "max-sql-sessions",
+];
 
 /// What a value looks like.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -140,6 +148,20 @@ const WORKING: &[Opt] = &[
         "listen-metrics-urls",
         "",
         "Comma-separated additional URLs that serve only health checks and metrics",
+    ),
+    text(
+        "listen-sql-urls",
+        "",
+        "Comma-separated additional URLs that serve only PostgreSQL's clients, such as http://127.0.0.1:5432; https requires TLS",
+    ),
+    switch(
+        "no-sql",
+        "Do not serve PostgreSQL's clients, which the client URLs otherwise do",
+    ),
+    text(
+        "max-sql-sessions",
+        "1000",
+        "Maximum number of SQL sessions on this member",
     ),
     Opt {
         name: "keyspace",

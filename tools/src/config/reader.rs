@@ -218,6 +218,16 @@ impl Reader<'_> {
         self.further_urls("listen-metrics-urls")
     }
 
+    /// Where only SQL is served.
+    pub(super) fn sql_urls(&self) -> Result<Vec<String>, String> {
+        let urls = self.further_urls("listen-sql-urls")?;
+        Ok(if self.flag("no-sql")? {
+            Vec::new()
+        } else {
+            urls
+        })
+    }
+
     /// Where HTTP is served apart from gRPC.
     pub(super) fn http_urls(&self) -> Result<Vec<String>, String> {
         self.further_urls("listen-client-http-urls")

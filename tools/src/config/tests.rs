@@ -291,6 +291,17 @@ fn new_metrics_urls_are_addresses_and_https_needs_a_certificate() {
 }
 
 #[test]
+fn sql_urls_need_a_certificate_for_https_and_no_sql_overrides_them() {
+    let urls = "--listen-sql-urls=https://127.0.0.1:5432";
+    let error = config(&[urls]).unwrap_err();
+    assert!(error.starts_with("--listen-sql-urls "), "{error}");
+    assert!(config(&[urls, "--auto-tls"]).unwrap().listen_sql[0].is_protected);
+    let off = config(&[urls, "--no-sql"]).unwrap();
+    assert!(!off.serves_sql && off.listen_sql.is_empty());
+    assert!(config(&["--max-sql-sessions=0"]).is_err());
+}
+
+#[test]
 fn new_members_with_https_urls_are_trusted_by_the_system_unless_a_file_says_otherwise() {
     let url = "https://127.0.0.1:12380";
     let cluster = format!("default={url}");

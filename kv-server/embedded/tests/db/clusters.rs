@@ -24,7 +24,7 @@ fn until(what: &str, mut is_so: impl FnMut() -> bool) {
 }
 
 /// Members, each with its URL.
-fn members(dir: &Path, count: usize) -> Vec<(Db, String)> {
+pub(super) fn members(dir: &Path, count: usize) -> Vec<(Db, String)> {
     let first = Db::open(dir.join("0")).unwrap();
     first.put("before", "1").unwrap();
     let at = first.cluster().listen("http://127.0.0.1:0").unwrap();

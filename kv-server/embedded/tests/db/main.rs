@@ -17,6 +17,8 @@ mod loading;
 mod opening;
 mod read_only;
 mod runtimes;
+#[cfg(feature = "sql")]
+mod sql;
 mod stats;
 #[cfg(feature = "json")]
 mod tables;

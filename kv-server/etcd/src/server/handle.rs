@@ -13,7 +13,7 @@ use super::metrics::Metrics;
 use super::options::ServerParts;
 use super::ui::{self, ShowPage};
 use crate::api::Api;
-use flotilla_http::{BrowserRules, Endpoint, Endpoints, Server, Service};
+use flotilla_http::{BrowserRules, Endpoint, Endpoints, Protocol, Server, Service};
 
 /// A server that runs.
 pub struct ServerHandle {
@@ -89,7 +89,8 @@ impl Doors {
         let mut addresses = self
             .0
             .open(listeners, endpoint(dispatch.part(Served::Calls)))?;
-        addresses.extend(self.open_each(http, show, &dispatch.part(Served::Http), endpoint)?);
+        let unshared = Self(self.0.sharing_with(None));
+        addresses.extend(unshared.open_each(http, show, &dispatch.part(Served::Http), endpoint)?);
         Ok(addresses)
     }
 
@@ -162,10 +163,11 @@ pub fn serve_to<A: Api>(
     parts: ServerParts<A>,
     browsers: BrowserRules,
 ) -> io::Result<ServerHandle> {
-    serve_extended((listeners, http), parts, browsers, Vec::new())
+    serve_extended((listeners, http), parts, browsers, Vec::new(), None)
 }
 
-/// Like [`serve_to`], and also serves unary RPCs of other front ends. Their other RPCs are among the services of `parts`.
+/// Like [`serve_to`], and also serves unary RPCs of other front ends. Their other RPCs are among the services of `parts`. The `other`
+/// protocol shares the `listeners`.
 ///
 /// # Errors
 /// Of the sockets; a thread cannot be started.
@@ -175,10 +177,11 @@ pub fn serve_extended<A: Api>(
     parts: ServerParts<A>,
     browsers: BrowserRules,
     methods: Vec<UnaryMethod>,
+    other: Option<Arc<dyn Protocol>>,
 ) -> io::Result<ServerHandle> {
     let options = parts.options;
     let server = Server::start(options.rpc_threads, options.drain, browsers)?;
-    let doors = Doors(server.endpoints().clone());
+    let doors = Doors(server.endpoints().sharing_with(other));
     Ok(ServerHandle {
         local_addrs: doors.open_apart(listeners, http, parts, methods)?,
         server,

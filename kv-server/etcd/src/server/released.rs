@@ -42,5 +42,6 @@ pub fn serve_with<A: Api>(
         parts,
         browsers,
         execute.map(method).into_iter().collect(),
+        None,
     )
 }

@@ -1,0 +1,29 @@
+//! Protocols other than HTTP on the RPC threads. One whose clients begin with a zero byte, as PostgreSQL's do, can share a port with
+//! HTTP: neither a TLS handshake nor an HTTP request begins with that byte.
+
+use std::net::SocketAddr;
+use std::pin::Pin;
+
+use multiraft_net::tls::ServerTls;
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+
+/// A connection from which nothing has been read.
+#[doc(hidden)]
+pub struct Incoming {
+    /// A TCP or Unix socket.
+    pub socket: TcpStream,
+    /// The client's address; a loopback address for a Unix socket.
+    pub from: SocketAddr,
+    /// The listener's TLS settings. The protocol starts the handshake.
+    pub tls: Option<ServerTls>,
+    /// Changes when the server stops. The connection is aborted after the drain time.
+    pub stopped: watch::Receiver<bool>,
+}
+
+/// The server side of a protocol.
+#[doc(hidden)]
+pub trait Protocol: Send + Sync {
+    /// Serves one connection to its end.
+    fn serve(&self, incoming: Incoming) -> Pin<Box<dyn Future<Output = ()> + Send>>;
+}

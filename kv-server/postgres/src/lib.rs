@@ -1,0 +1,25 @@
+//! PostgreSQL's wire protocol, version 3.0, in front of the sessions of `flotilla-sql`.
+//!
+//! A [`Server`] is a protocol of `flotilla-http`, which accepts the connections and runs each on one RPC thread. The crate reads and
+//! writes messages, authenticates [`Users`], and routes cancel requests. It does not interpret SQL.
+//!
+//! A call of a session always runs to its end. To end a connection (the client has gone, the server stops, the user was deleted), the
+//! server interrupts the statement, waits for it, and drops the session, which releases its locks. Only then does it send the reason.
+
+mod decode;
+mod encode;
+mod login;
+mod queries;
+mod registry;
+mod results;
+mod scram;
+mod server;
+mod socket;
+mod users;
+
+#[doc(hidden)]
+pub use decode::fuzz;
+#[doc(hidden)]
+pub use scram::client::ScramClient;
+pub use server::{Options, Server};
+pub use users::Users;

@@ -1,0 +1,369 @@
+//! The message loop of a session: the simple and the extended query protocol, and notifications between transactions.
+//!
+//! Responses collect in a buffer. Sync, Flush, Query and an error make them *due*, and due responses are sent before the loop waits for
+//! anything. So a batch of messages costs one read and one write.
+
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use flotilla_sql::store::Event;
+use flotilla_sql::types::{self, Error, Result, Type, Value, code};
+use flotilla_sql::{Access, Progress, Session, Status};
+use tokio::time::sleep;
+
+use crate::decode::{self, Bind, HEADER_BYTES, MESSAGE_BYTES_MAX, Message, Target, violation};
+use crate::encode::Output;
+use crate::registry::Registry;
+use crate::results::{OUTPUT_BYTES_MAX, Results};
+use crate::socket::Socket;
+use crate::users::{self, Users};
+
+/// Notifications that may wait for the end of a transaction.
+const NOTIFICATION_BYTES_MAX: usize = 8 << 20;
+const SYNC: &[u8] = b"S\0\0\0\x04";
+
+/// Who a session belongs to.
+pub(crate) struct Owner<'a> {
+    pub(crate) users: &'a dyn Users,
+    /// `None` if authentication was disabled at the login.
+    pub(crate) user: Option<Arc<str>>,
+    pub(crate) database: String,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// ReadyForQuery was the last response.
+    Ready,
+    /// Messages of the extended protocol have arrived, and no Sync yet.
+    Extended,
+    /// One of them has failed: all messages up to Sync are skipped.
+    Skipping,
+}
+
+pub(crate) struct Queries<'a> {
+    session: Session,
+    socket: &'a Socket,
+    output: &'a mut Output,
+    registry: &'a Registry,
+    owner: Owner<'a>,
+    access: Access,
+    /// The value of [`Users::changes`] for which `access` holds.
+    changes: Option<u64>,
+    phase: Phase,
+    is_due: bool,
+    /// Which result columns are binary, for the portals that have such columns.
+    formats: BTreeMap<String, Vec<bool>>,
+    notifications: Output,
+}
+
+impl<'a> Queries<'a> {
+    pub(crate) fn new(
+        session: Session,
+        socket: &'a Socket,
+        output: &'a mut Output,
+        registry: &'a Registry,
+        owner: Owner<'a>,
+    ) -> Self {
+        Self {
+            session,
+            socket,
+            output,
+            registry,
+            owner,
+            access: Access::None,
+            changes: None,
+            phase: Phase::Ready,
+            is_due: false,
+            formats: BTreeMap::new(),
+            notifications: Output::default(),
+        }
+    }
+
+    /// Serves messages until Terminate. An error is fatal.
+    pub(crate) async fn run(&mut self) -> Result<()> {
+        self.refresh_access()?;
+        self.ready().await?;
+        loop {
+            let frame = self.next_frame().await?;
+            let kind = frame[0];
+            if self.phase == Phase::Skipping && b"QPBDECHFdcf".contains(&kind) {
+                continue;
+            }
+            self.refresh_access()?;
+            let mut text = "";
+            let outcome = match decode::message(kind, &frame[HEADER_BYTES..]) {
+                Ok(None) => return Err(violation(format!("invalid frontend message type {kind}"))),
+                Ok(Some(Message::Terminate)) => return Ok(()),
+                Ok(Some(message)) => {
+                    if let Message::Query(statement)
+                    | Message::Parse {
+                        text: statement, ..
+                    } = message
+                    {
+                        text = statement;
+                    }
+                    let socket = self.socket;
+                    socket.watch(pin!(self.execute(message))).await
+                }
+                Err(error) => Err(error),
+            };
+            if let Err(error) = outcome {
+                self.socket.handle.check()?;
+                self.session.fail().await;
+                self.registry.count_error(&error);
+                self.output.report(b'E', "ERROR", &error, text);
+                (self.phase, self.is_due) = (Phase::Skipping, true);
+            }
+            if matches!(kind, b'Q' | b'S' | b'F') {
+                self.ready().await?;
+            }
+            tokio::task::coop::consume_budget().await;
+        }
+    }
+
+    fn refresh_access(&mut self) -> Result<()> {
+        let Owner {
+            users,
+            user,
+            database,
+        } = &self.owner;
+        let changes = Some(users.changes());
+        if changes != self.changes {
+            let state = users.state();
+            users::check_session(&state, user.as_ref())?;
+            (self.access, self.changes) = (users::access(&state, user.as_ref(), database), changes);
+            self.session.set_access(self.access);
+        }
+        Ok(())
+    }
+
+    /// Sends what is due, and waits for a message. Meanwhile it delivers notifications.
+    async fn next_frame(&mut self) -> Result<Bytes> {
+        let timeout = self
+            .session
+            .idle_timeout()
+            .filter(|_| self.phase == Phase::Ready);
+        let mut timeout = timeout.map(|(duration, error)| (Box::pin(sleep(duration)), error));
+        loop {
+            if self.is_due || self.output.bytes.len() >= OUTPUT_BYTES_MAX {
+                self.socket.send(self.output).await?;
+                self.output.shrink();
+                self.is_due = false;
+            }
+            let next = poll_fn(|task| {
+                self.collect_events(task)?;
+                if self.phase == Phase::Ready && self.deliver_notifications()? {
+                    return Poll::Ready(Ok(None));
+                }
+                let frame = self.socket.poll_frame(task, true, MESSAGE_BYTES_MAX);
+                match &mut timeout {
+                    Some((timer, error)) if frame.is_pending() => {
+                        timer.as_mut().poll(task).map(|()| Err(error.clone()))
+                    }
+                    _ => frame.map_ok(Some),
+                }
+            });
+            if let Some(frame) = next.await? {
+                return Ok(frame);
+            }
+        }
+    }
+
+    fn collect_events(&mut self, task: &mut Context<'_>) -> Result<()> {
+        let lost = |reason: &str| {
+            Error::new(
+                code::ADMIN_SHUTDOWN,
+                format!("terminating connection: {reason}"),
+            )
+        };
+        while self.session.takes_events()
+            && let Poll::Ready(event) = self.session.poll_event(task)
+        {
+            match event {
+                Event::Lost(reason) => return Err(lost(&reason)),
+                Event::Notification(_)
+                    if self.notifications.bytes.len() > NOTIFICATION_BYTES_MAX =>
+                {
+                    return Err(lost(
+                        "too many notifications wait for the end of its transaction",
+                    ));
+                }
+                Event::Notification(one) => {
+                    self.notifications
+                        .notification(one.sender, &one.channel, &one.payload)
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Moves notifications to the output, unless a transaction is open. True if there were any.
+    fn deliver_notifications(&mut self) -> Result<bool> {
+        if self.notifications.bytes.is_empty() || !matches!(self.session.status(), Status::Idle) {
+            return Ok(false);
+        }
+        self.refresh_access()?;
+        if self.access == Access::None {
+            let text =
+                "terminating connection because its user may no longer listen in this database";
+            return Err(Error::new(code::ADMIN_SHUTDOWN, text));
+        }
+        self.output
+            .bytes
+            .extend(std::mem::take(&mut self.notifications.bytes));
+        self.is_due = true;
+        Ok(true)
+    }
+
+    /// Ends a batch with ReadyForQuery.
+    async fn ready(&mut self) -> Result<()> {
+        poll_fn(|task| Poll::Ready(self.collect_events(task))).await?;
+        self.deliver_notifications()?;
+        for (name, value) in self.session.changed_settings() {
+            self.output.texts(b'S', &[name, &value]);
+        }
+        let status = match self.session.status() {
+            Status::Idle => b"I",
+            Status::InTransaction => b"T",
+            Status::Failed => b"E",
+        };
+        self.output.raw(b'Z', status);
+        self.prune_formats();
+        (self.phase, self.is_due) = (Phase::Ready, true);
+        Ok(())
+    }
+
+    fn prune_formats(&mut self) {
+        self.formats
+            .retain(|portal, _| self.session.has_portal(portal));
+    }
+
+    /// Handles one message. After an error the session continues.
+    async fn execute(&mut self, message: Message<'_>) -> Result<()> {
+        if !matches!(message, Message::Copy | Message::Flush) {
+            self.phase = Phase::Extended;
+        }
+        let mut results = Results {
+            socket: self.socket,
+            output: self.output,
+            formats: &[],
+            completed: &self.registry.extended_statements,
+        };
+        match message {
+            Message::Query(text) => {
+                results.completed = &self.registry.simple_statements;
+                self.session.simple(text, &mut results).await?;
+            }
+            Message::Parse { name, text, types } => {
+                self.session.parse(name, text, &types).await?;
+                self.output.raw(b'1', &[]);
+            }
+            Message::Bind(bind) => self.bind(&bind)?,
+            Message::Describe(Target::Statement, name) => {
+                let description = self.session.statement(name)?;
+                self.output.parameter_description(&description.parameters);
+                self.output
+                    .row_description(description.columns.as_deref(), &[]);
+            }
+            Message::Describe(Target::Portal, name) => {
+                let formats = self.formats.get(name).map_or(&[][..], Vec::as_slice);
+                self.output
+                    .row_description(self.session.portal_columns(name)?.as_deref(), formats);
+            }
+            Message::Execute { portal, rows_max } => {
+                results.formats = self.formats.get(portal).map_or(&[], Vec::as_slice);
+                let is_last = self.socket.peek(|input| input.starts_with(SYNC));
+                let progress =
+                    self.session
+                        .execute(portal, rows_max as usize, is_last, &mut results);
+                if let Progress::Suspended = progress.await? {
+                    self.output.raw(b's', &[]);
+                }
+            }
+            Message::Close(target, name) => {
+                match target {
+                    Target::Statement => self.session.close_statement(name),
+                    Target::Portal => self.session.close_portal(name),
+                }
+                self.prune_formats();
+                self.output.raw(b'3', &[]);
+            }
+            Message::Sync => self.session.sync(&mut results).await?,
+            Message::Flush => self.is_due = true,
+            Message::FunctionCall => return Err(Error::unsupported("the function call protocol")),
+            // The rest of a COPY that has failed.
+            Message::Copy | Message::Terminate => {}
+        }
+        Ok(())
+    }
+
+    fn bind(&mut self, bind: &Bind<'_>) -> Result<()> {
+        let description = self.session.statement(bind.statement)?;
+        let (given, required) = (bind.parameters.len(), description.parameters.len());
+        if given != required {
+            return Err(violation(format!(
+                "bind message supplies {given} parameters, but prepared statement \"{}\" requires {required}",
+                bind.statement
+            )));
+        }
+        let formats = bind.result_formats;
+        if let Some(columns) = &description.columns
+            && formats.len() > 1
+            && formats.len() != columns.len()
+        {
+            let (formats, columns) = (formats.len(), columns.len());
+            return Err(violation(format!(
+                "bind message has {formats} result formats but query has {columns} columns"
+            )));
+        }
+        let mut values = Vec::with_capacity(given);
+        for (at, (bytes, ty)) in bind
+            .parameters
+            .iter()
+            .zip(&description.parameters)
+            .enumerate()
+        {
+            let value = parameter(
+                *ty,
+                *bytes,
+                bind.parameter_formats.is_binary(at),
+                self.session.context(),
+            );
+            values.push(value.map_err(|error| match bind.portal {
+                "" => error.context(format!("unnamed portal parameter ${}", at + 1)),
+                name => error.context(format!("portal \"{name}\" parameter ${}", at + 1)),
+            })?);
+        }
+        self.session.bind(bind.portal, bind.statement, values)?;
+        let formats = (0..formats.len()).map(|at| formats.is_binary(at));
+        if formats.clone().any(|is_binary| is_binary) {
+            // A pipeline can end many transactions, with their portals, before its Sync.
+            if self.formats.len() % 64 == 63 {
+                self.prune_formats();
+            }
+            self.formats
+                .insert(bind.portal.to_owned(), formats.collect());
+        } else {
+            self.formats.remove(bind.portal);
+        }
+        self.output.raw(b'2', &[]);
+        Ok(())
+    }
+}
+
+fn parameter(
+    ty: Type,
+    bytes: Option<&[u8]>,
+    is_binary: bool,
+    context: &types::Context,
+) -> Result<Value> {
+    match bytes {
+        None => Ok(Value::Null),
+        Some(bytes) if is_binary => types::from_binary(ty, bytes),
+        Some(bytes) => types::from_text(ty, types::utf8(bytes)?, context),
+    }
+}

@@ -1,0 +1,303 @@
+//! A connection from its first byte to its end: TLS, the startup message, the login, and the last error.
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::{Arc, Once, Weak};
+use std::task::Poll;
+use std::time::Duration;
+
+use flotilla_http::{Incoming, Protocol};
+use flotilla_keyspace::series::SeriesSource;
+use flotilla_sql::store::Pending;
+use flotilla_sql::types::{Error, Result, code};
+use flotilla_sql::{Access, Engine, Startup};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::decode::{self, First, STARTUP_BYTES_MAX, violation};
+use crate::encode::Output;
+use crate::login::{Logins, Transport};
+use crate::queries::{Owner, Queries};
+use crate::registry::{Handle, Registry, process_id};
+use crate::socket::Socket;
+use crate::users::{self, Users};
+
+/// The time from the first byte to the end of the login, as PostgreSQL's `authentication_timeout`.
+const LOGIN_MAX: Duration = Duration::from_secs(60);
+/// How often sessions that send nothing are checked against changed users.
+const USERS_POLL: Duration = Duration::from_secs(1);
+
+/// The settings of a [`Server`].
+#[derive(Clone, Copy, Debug)]
+pub struct Options {
+    /// Sessions at a time; a further login fails with 53300.
+    pub sessions_max: usize,
+    /// A client's certificate logs in the user that it names.
+    pub client_cert_auth: bool,
+}
+
+/// Serves PostgreSQL's clients on the connections that it is given.
+pub struct Server(Arc<Shared>);
+
+struct Shared {
+    engine: Engine,
+    logins: Logins,
+    registry: Arc<Registry>,
+    client_cert_auth: bool,
+    /// Starts [`follow_users`] with the first session.
+    follower: Once,
+}
+
+/// The content of a startup message.
+struct Request {
+    user: String,
+    database: String,
+    settings: Vec<(String, String)>,
+}
+
+impl Server {
+    /// Creates a server, and registers it for the cancel requests that other members forward.
+    pub fn new(engine: Engine, users: Box<dyn Users>, options: Options) -> Self {
+        let registry = Arc::new(Registry::new(options.sessions_max));
+        let sessions = Arc::downgrade(&registry);
+        engine.store().on_cancel(Box::new(move |key| {
+            if let Some(sessions) = sessions.upgrade() {
+                sessions.cancel(key);
+            }
+        }));
+        Self(Arc::new(Shared {
+            engine,
+            logins: Logins::new(users),
+            registry,
+            client_cert_auth: options.client_cert_auth,
+            follower: Once::new(),
+        }))
+    }
+
+    /// The metrics of sessions, statements and errors.
+    pub fn series(&self) -> SeriesSource {
+        let registry = Arc::clone(&self.0.registry);
+        Box::new(move || registry.series())
+    }
+}
+
+impl Protocol for Server {
+    fn serve(&self, incoming: Incoming) -> Pending<'static, ()> {
+        let shared = Arc::clone(&self.0);
+        Box::pin(async move {
+            let waker = poll_fn(|task| Poll::Ready(task.waker().clone())).await;
+            let handle = Arc::new(Handle::new(waker));
+            let mut stopped = incoming.stopped.clone();
+            let mut served = pin!(shared.connection(incoming, Arc::clone(&handle)));
+            tokio::select! {
+                biased;
+                () = &mut served => return,
+                _ = stopped.wait_for(|is_stopped| *is_stopped) => {}
+            }
+            let text = "terminating connection due to administrator command";
+            handle.end(Error::new(code::ADMIN_SHUTDOWN, text));
+            served.await;
+        })
+    }
+}
+
+async fn before<T>(deadline: Instant, step: impl Future<Output = Result<T>>) -> Result<T> {
+    let late = |_| {
+        Error::new(
+            code::QUERY_CANCELED,
+            "canceling authentication due to timeout",
+        )
+    };
+    timeout_at(deadline, step).await.map_err(late)?
+}
+
+/// Reads first messages until one needs more than a refusal. `can_encrypt` says whether to accept a request for TLS.
+async fn negotiate(socket: &Socket, output: &mut Output, can_encrypt: bool) -> Result<First> {
+    // A client asks once for each kind of encryption.
+    for _ in 0..3 {
+        let first = decode::first(&socket.frame(false, STARTUP_BYTES_MAX).await?[4..])?;
+        if !matches!(first, First::Tls | First::Gss) {
+            return Ok(first);
+        }
+        // Anybody on the path could have written these bytes, and they must not count as part of a protected connection.
+        if !socket.peek(<[u8]>::is_empty) {
+            return Err(violation(
+                "received unencrypted data after an encryption request",
+            ));
+        }
+        let is_accepted = can_encrypt && first == First::Tls;
+        output.bytes.push(if is_accepted { b'S' } else { b'N' });
+        socket.send(output).await?;
+        if is_accepted {
+            return Ok(first);
+        }
+    }
+    Err(violation("too many encryption requests"))
+}
+
+/// Interprets a startup message, and tells the client which of its protocol options the server lacks.
+fn request(
+    minor_version: u16,
+    parameters: Vec<(String, String)>,
+    output: &mut Output,
+) -> Result<Request> {
+    let (mut user, mut database) = (String::new(), String::new());
+    let (mut settings, mut named, mut extensions) = (Vec::new(), Vec::new(), Vec::new());
+    for (name, value) in parameters {
+        match name.as_str() {
+            "user" => user = value,
+            "database" => database = value,
+            "options" => settings.extend(decode::options(&value)?),
+            "replication" if matches!(value.as_str(), "false" | "off" | "no" | "0") => {}
+            "replication" => return Err(Error::unsupported("the replication protocol")),
+            _ if name.starts_with("_pq_.") => extensions.push(name),
+            _ => named.push((name, value)),
+        }
+    }
+    if minor_version > 0 || !extensions.is_empty() {
+        output.negotiation(&extensions);
+    }
+    if user.is_empty() {
+        let text = "no PostgreSQL user name specified in startup packet";
+        return Err(Error::new(code::INVALID_AUTHORIZATION_SPECIFICATION, text));
+    }
+    if database.is_empty() {
+        database.clone_from(&user);
+    }
+    settings.extend(named);
+    Ok(Request {
+        user,
+        database,
+        settings,
+    })
+}
+
+impl Shared {
+    async fn connection(self: &Arc<Self>, incoming: Incoming, handle: Arc<Handle>) {
+        let (from, deadline) = (incoming.from, Instant::now() + LOGIN_MAX);
+        let mut socket = Socket::new(Box::new(incoming.socket), Arc::clone(&handle));
+        let mut output = Output::default();
+        let mut transport = Transport {
+            is_private: from.ip().to_canonical().is_loopback(),
+            certified: None,
+        };
+        let mut first = before(
+            deadline,
+            negotiate(&socket, &mut output, incoming.tls.is_some()),
+        )
+        .await;
+        match (incoming.tls, &first) {
+            (Some(tls), Ok(First::Tls)) => {
+                // In a box, because the state of a handshake takes kilobytes.
+                let (stream, shown) = match Box::pin(tls.accept(socket.into_stream(), from)).await {
+                    Ok((stream, shown)) => (Box::new(stream), shown),
+                    Err(reason) => {
+                        self.registry
+                            .count_error(&Error::new(code::CONNECTION_EXCEPTION, ""));
+                        return tracing::debug!(%from, reason, "refused an SQL connection");
+                    }
+                };
+                let name = shown.map(|shown| shown.common_name);
+                transport.certified = name.filter(|name| self.client_cert_auth && !name.is_empty());
+                transport.is_private = true;
+                socket = Socket::new(stream, handle);
+                first = before(deadline, negotiate(&socket, &mut output, false)).await;
+            }
+            (Some(_), Ok(First::Startup { .. })) => {
+                let error = Error::new(
+                    code::INVALID_AUTHORIZATION_SPECIFICATION,
+                    "this address requires TLS",
+                );
+                first = Err(error.hint("Connect with sslmode=verify-full."));
+            }
+            _ => {}
+        }
+        let outcome = async {
+            match first? {
+                First::Startup {
+                    minor_version,
+                    parameters,
+                } => {
+                    let request = request(minor_version, parameters, &mut output)?;
+                    let login =
+                        self.logins
+                            .authenticate(&socket, &mut output, &transport, &request.user);
+                    let user = before(deadline, login).await?;
+                    self.session(&socket, &mut output, request, user).await?;
+                }
+                First::Cancel(key) if !self.registry.cancel(key) => {
+                    self.engine.store().forward_cancel(key)
+                }
+                _ => {}
+            }
+            Ok::<(), Error>(())
+        };
+        match outcome.await {
+            Err(error) if error.code != code::CONNECTION_FAILURE => {
+                tracing::debug!(%from, %error, "an SQL connection ended");
+                self.registry.count_error(&error);
+                output.report(b'E', "FATAL", &error, "");
+            }
+            _ => {}
+        }
+        socket.close(&output).await;
+    }
+
+    /// Runs the session of a client that has logged in. Its locks are released when this returns.
+    async fn session(
+        self: &Arc<Self>,
+        socket: &Socket,
+        output: &mut Output,
+        request: Request,
+        user: Option<Arc<str>>,
+    ) -> Result<()> {
+        output.authentication(0, "");
+        let (users, database) = (&*self.logins.users, request.database);
+        let access = users::access(&users.state(), user.as_ref(), &database);
+        if access == Access::None {
+            let text = format!("permission denied for database \"{database}\"");
+            let hint = format!("The user needs read permission on the prefix @sql:{database}/.");
+            return Err(Error::new(code::INSUFFICIENT_PRIVILEGE, text).hint(hint));
+        }
+        let registration = self
+            .registry
+            .register(user.clone(), Arc::clone(&socket.handle))?;
+        self.follower
+            .call_once(|| drop(tokio::spawn(follow_users(Arc::downgrade(self)))));
+        let startup = Startup {
+            user: &request.user,
+            database: &database,
+            process_id: process_id(registration.key),
+            access,
+            settings: &request.settings,
+        };
+        let session = self.engine.connect(startup).await?;
+        socket.handle.attach(session.cancel());
+        output.raw(b'K', &registration.key.to_be_bytes());
+        let owner = Owner {
+            users,
+            user,
+            database,
+        };
+        Queries::new(session, socket, output, &self.registry, owner)
+            .run()
+            .await
+    }
+}
+
+/// Ends the sessions that a change of users has invalidated, also those that are idle or wait for a lock.
+async fn follow_users(shared: Weak<Shared>) {
+    let mut seen = None;
+    loop {
+        sleep(USERS_POLL).await;
+        let Some(shared) = shared.upgrade() else {
+            return;
+        };
+        let changes = Some(shared.logins.users.changes());
+        if std::mem::replace(&mut seen, changes) != changes {
+            let state = shared.logins.users.state();
+            shared
+                .registry
+                .end_refused(|user| users::check_session(&state, user));
+        }
+    }
+}

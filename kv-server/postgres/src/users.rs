@@ -1,0 +1,57 @@
+//! Users and their permissions. They are those of the default keyspace; a database `NAME` is the key prefix `@sql:NAME/` in roles.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use flotilla_keyspace::auth::{AuthState, Identity};
+use flotilla_sql::Access;
+use flotilla_sql::store::Pending;
+use flotilla_sql::types::{Error, Result, code};
+
+/// The users of a cluster, as one member knows them.
+pub trait Users: Send + Sync {
+    /// Waits, for a bounded time, until this member has applied all changes that were acknowledged before the call.
+    fn read_barrier(&self) -> Pending<'_, Result<(), String>>;
+
+    /// Users and roles as last applied.
+    fn state(&self) -> Arc<AuthState>;
+
+    /// A number that changes after each change of the state. It is read for every message.
+    fn changes(&self) -> u64;
+
+    /// Checks a password against a bcrypt hash, on another thread. Without a hash it takes as long, and is false.
+    fn verify(&self, password: String, hash: Option<Bytes>) -> Pending<'_, Result<bool, String>>;
+}
+
+/// Fails if a session of `user` has to end. `None` logged in while authentication was disabled.
+pub(crate) fn check_session(state: &AuthState, user: Option<&Arc<str>>) -> Result<()> {
+    let reason = match user {
+        _ if !state.is_enabled() => return Ok(()),
+        Some(user) if state.user(user).is_some() => return Ok(()),
+        Some(_) => "its user was deleted",
+        None => "authentication was enabled",
+    };
+    Err(Error::new(
+        code::ADMIN_SHUTDOWN,
+        format!("terminating connection because {reason}"),
+    ))
+}
+
+/// What a user may do in a database. Writing needs both permissions, because statements that write also read.
+pub(crate) fn access(state: &AuthState, user: Option<&Arc<str>>, database: &str) -> Access {
+    let who = user.map(|user| Identity {
+        user: Arc::clone(user),
+        revision: state.revision(),
+    });
+    let (start, end) = (format!("@sql:{database}/"), format!("@sql:{database}0"));
+    let (who, start, end) = (who.as_ref(), start.as_bytes(), end.as_bytes());
+    if state.check_root(who).is_ok() {
+        Access::Root
+    } else if database.contains('/') || state.check_read(who, start, end).is_err() {
+        Access::None
+    } else if state.check_write(who, start, end).is_err() {
+        Access::Read
+    } else {
+        Access::Write
+    }
+}

@@ -1,0 +1,83 @@
+//! SQL for PostgreSQL's clients: connects the protocol to a node's databases and to the users of its default keyspace.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use flotilla_http::Protocol;
+use flotilla_keyspace::{Keyspace as _, LocalKeyspace};
+use flotilla_postgres::{Options, Server, Users};
+use flotilla_sql::store::Pending;
+use flotilla_sql::{Engine, Limits};
+use raft_log::NodeId;
+use tokio::time::timeout;
+
+use crate::api::ScanPool;
+use crate::auth::{AuthState, Authenticator};
+use crate::node::{Front, GroupReplica, Ranges};
+use crate::server::Metrics;
+
+/// How long a login waits for the read barrier, beyond two election timeouts.
+const BARRIER_WAIT: Duration = Duration::from_secs(5);
+
+/// The users of the default keyspace.
+pub(crate) struct KeyspaceUsers {
+    keyspace: LocalKeyspace<GroupReplica>,
+    authenticator: Arc<Authenticator>,
+    barrier_max: Duration,
+}
+
+impl KeyspaceUsers {
+    pub(crate) fn new(
+        front: &Front,
+        scans: Arc<ScanPool>,
+        authenticator: Arc<Authenticator>,
+        election_ms: u64,
+    ) -> Self {
+        let (replica, state) = (front.replica.clone(), front.view.as_ref().clone());
+        Self {
+            keyspace: LocalKeyspace::new(replica, NodeId(front.member), state, scans),
+            authenticator,
+            barrier_max: BARRIER_WAIT + 2 * Duration::from_millis(election_ms),
+        }
+    }
+}
+
+impl Users for KeyspaceUsers {
+    fn read_barrier(&self) -> Pending<'_, Result<(), String>> {
+        Box::pin(async {
+            match timeout(self.barrier_max, self.keyspace.fresh()).await {
+                Ok(outcome) => outcome.map_err(|error| error.to_string()),
+                Err(_) => Err("this member cannot reach a leader".to_owned()),
+            }
+        })
+    }
+
+    fn state(&self) -> Arc<AuthState> {
+        self.keyspace.users()
+    }
+
+    fn changes(&self) -> u64 {
+        self.keyspace.auth_changes()
+    }
+
+    fn verify(&self, password: String, hash: Option<Bytes>) -> Pending<'_, Result<bool, String>> {
+        Box::pin(async {
+            let verified = self.authenticator.passwords().verify(password, hash);
+            verified.await.map_err(|error| error.to_string())
+        })
+    }
+}
+
+/// The protocol's server. It adds its metrics to `metrics`.
+pub(crate) fn protocol(
+    ranges: &Ranges,
+    users: KeyspaceUsers,
+    options: Options,
+    metrics: &Metrics,
+) -> Arc<dyn Protocol> {
+    let engine = Engine::new(ranges.sql_store(), Limits::default());
+    let server = Server::new(engine, Box::new(users), options);
+    metrics.show_series("sql", server.series());
+    Arc::new(server)
+}

@@ -1,0 +1,281 @@
+//! Logins with passwords and certificates, and permissions.
+
+use flotilla_postgres::ScramClient;
+use flotilla_tests::cluster;
+use flotilla_tests::pki::Authority;
+use flotilla_tests::process::{PATIENCE, block_on, free_port};
+use kv_server::pb::authpb::{Permission, permission::Type};
+use kv_server::pb::etcdserverpb as pb;
+use multiraft::tls::{ClientTls, ClientTlsOptions};
+use pb::auth_client::AuthClient;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use super::client::{Client, Response, SSL_REQUEST, frame, query, startup};
+use super::{Alone, alone};
+
+/// Calls a method of the Auth service, as root if authentication is enabled.
+macro_rules! auth {
+    ($url:expr, $method:ident, $request:expr) => {{
+        let called = cluster::Client::new($url, PATIENCE).run(async |channel| {
+            let (mut auth, mut request) = (AuthClient::new(channel), tonic::Request::new($request));
+            let (name, password) = ("root".to_owned(), "top".to_owned());
+            if let Ok(login) = auth
+                .authenticate(pb::AuthenticateRequest { name, password })
+                .await
+            {
+                request
+                    .metadata_mut()
+                    .insert("token", login.into_inner().token.parse().unwrap());
+            }
+            auth.$method(request).await
+        });
+        called.unwrap();
+    }};
+}
+
+/// Adds a user with the role of the same name.
+fn add_user(url: &str, name: &str, password: &str) {
+    let (name, password) = (name.to_owned(), password.to_owned());
+    auth!(
+        url,
+        user_add,
+        pb::AuthUserAddRequest {
+            name: name.clone(),
+            password,
+            ..Default::default()
+        }
+    );
+    auth!(url, role_add, pb::AuthRoleAddRequest { name: name.clone() });
+    auth!(
+        url,
+        user_grant_role,
+        pb::AuthUserGrantRoleRequest {
+            user: name.clone(),
+            role: name
+        }
+    );
+}
+
+/// Enables authentication, with the password `top` for root.
+pub(super) fn require_root(url: &str) {
+    add_user(url, "root", "top");
+    auth!(url, auth_enable, pb::AuthEnableRequest {});
+}
+
+fn grant(url: &str, role: &str, kind: Type) {
+    let perm = Some(Permission {
+        perm_type: kind.into(),
+        key: "@sql:postgres/".into(),
+        range_end: "@sql:postgres0".into(),
+    });
+    auth!(
+        url,
+        role_grant_permission,
+        pb::AuthRoleGrantPermissionRequest {
+            name: role.to_owned(),
+            perm
+        }
+    );
+}
+
+fn scram(client: &mut Client, password: &str) -> Response {
+    let mut login = ScramClient::new([7; 18]);
+    let first = login.first();
+    let length = (first.len() as u32).to_be_bytes();
+    client.send(&frame(
+        b'p',
+        &[b"SCRAM-SHA-256\0", &length[..], first.as_bytes()].concat(),
+    ));
+    let challenge = String::from_utf8(client.message().unwrap().1.split_off(4)).unwrap();
+    let response = client.ask(&frame(
+        b'p',
+        login.prove(password, &challenge).unwrap().as_bytes(),
+    ));
+    if response.code().is_none() {
+        assert!(login.is_verified(str::from_utf8(&response.body(b'R')[4..]).unwrap()));
+    }
+    response
+}
+
+/// Returns the method that the server asked for, and the session or the error's code.
+fn log_in(port: u16, user: &str, password: &str) -> (&'static str, Result<Client, String>) {
+    let mut client = Client::open(port);
+    client.send(&startup(user, "postgres"));
+    let (method, response) = match client.message().unwrap().1[3] {
+        3 => (
+            "clear",
+            client.ask(&frame(b'p', format!("{password}\0").as_bytes())),
+        ),
+        10 => ("scram", scram(&mut client, password)),
+        other => panic!("authentication step {other}"),
+    };
+    (
+        method,
+        response
+            .code()
+            .map_or(Ok(client), |code| Err(code.to_owned())),
+    )
+}
+
+#[track_caller]
+fn expect_login(port: u16, user: &str, password: &str, expected: &str) {
+    let (method, outcome) = log_in(port, user, password);
+    assert_eq!(
+        format!("{method} {}", outcome.err().unwrap_or("ok".to_owned())),
+        expected
+    );
+}
+
+#[test]
+fn passwords_set_after_the_first_database_use_scram_and_older_ones_clear_text() {
+    let Alone {
+        server,
+        setup,
+        _dir,
+    } = alone(&["--bcrypt-cost=4"]);
+    let (url, port) = (&setup.url(), setup.port);
+    add_user(url, "early", "old");
+    grant(url, "early", Type::Read);
+    let mut anonymous = Client::connect(port);
+    anonymous.run("CREATE TABLE t (id int)");
+    add_user(url, "root", "top");
+    auth!(url, auth_enable, pb::AuthEnableRequest {});
+    assert_eq!(anonymous.response().code(), Some("57P01"));
+
+    server.kill_9();
+    let mut server = setup.start();
+    expect_login(port, "root", "top", "scram ok");
+    // After a stop the verifier comes from the user's record, not from the log.
+    server.terminate();
+    assert!(server.wait_exit().success());
+    let _server = setup.start();
+    expect_login(port, "root", "top", "scram ok");
+    expect_login(port, "root", "wrong", "scram 28P01");
+    expect_login(port, "nobody", "top", "scram 28P01");
+    expect_login(port, "early", "old", "clear ok");
+    expect_login(port, "early", "old", "clear ok");
+    expect_login(port, "early", "wrong", "clear 28P01");
+
+    let change = |password: &str| {
+        let (name, password) = ("early".to_owned(), password.to_owned());
+        auth!(
+            url,
+            user_change_password,
+            pb::AuthUserChangePasswordRequest {
+                name,
+                password,
+                ..Default::default()
+            }
+        );
+    };
+    change("new");
+    expect_login(port, "early", "new", "scram ok");
+    expect_login(port, "early", "old", "scram 28P01");
+    change("nëw");
+    expect_login(port, "early", "nëw", "clear ok");
+    expect_login(port, "early", "new", "clear 28P01");
+    expect_login(port, "early", "old", "clear 28P01");
+}
+
+#[test]
+fn each_statement_needs_the_permission_that_its_user_has_now() {
+    let running = alone(&["--bcrypt-cost=4"]);
+    let (url, port) = (&running.setup.url(), running.setup.port);
+    add_user(url, "root", "top");
+    add_user(url, "alice", "secret");
+    Client::connect(port).run("CREATE TABLE t (id int)");
+    auth!(url, auth_enable, pb::AuthEnableRequest {});
+    expect_login(port, "alice", "secret", "clear 42501");
+
+    grant(url, "alice", Type::Read);
+    let mut alice = log_in(port, "alice", "secret").1.unwrap();
+    alice.run("SELECT * FROM t");
+    assert_eq!(
+        alice.ask(&query("INSERT INTO t VALUES (1)")).code(),
+        Some("42501")
+    );
+    grant(url, "alice", Type::Readwrite);
+    alice.run("INSERT INTO t VALUES (1)");
+    assert_eq!(
+        alice.ask(&query("CREATE DATABASE mine")).code(),
+        Some("42501")
+    );
+    auth!(
+        url,
+        role_delete,
+        pb::AuthRoleDeleteRequest {
+            role: "alice".to_owned()
+        }
+    );
+    assert_eq!(alice.ask(&query("SELECT * FROM t")).code(), Some("42501"));
+    auth!(
+        url,
+        user_delete,
+        pb::AuthUserDeleteRequest {
+            name: "alice".to_owned()
+        }
+    );
+    assert_eq!(alice.response().code(), Some("57P01"));
+}
+
+#[test]
+fn tls_is_required_on_its_port_and_a_certificate_logs_in_only_its_user() {
+    let dir = tempfile::tempdir().unwrap();
+    let authority = Authority::new(dir.path(), "authority");
+    let (server, port) = (authority.issue("server", 1, &["127.0.0.1"]), free_port());
+    let running = alone(&[
+        &format!("--listen-sql-urls=https://127.0.0.1:{port}"),
+        &format!("--cert-file={}", server.cert.display()),
+        &format!("--key-file={}", server.key.display()),
+        &format!("--trusted-ca-file={}", authority.file().display()),
+        "--client-cert-auth",
+        "--bcrypt-cost=4",
+    ]);
+    add_user(running.server.url(), "root", "top");
+    add_user(running.server.url(), "alice", "secret");
+    grant(running.server.url(), "alice", Type::Read);
+    auth!(running.server.url(), auth_enable, pb::AuthEnableRequest {});
+    assert_eq!(
+        Client::open(port).ask(&startup("alice", "postgres")).code(),
+        Some("28000")
+    );
+
+    let alice = authority.issue("alice", 2, &[]);
+    let transcript = |identity, user: &str| {
+        let options = ClientTlsOptions {
+            ca: Some(authority.file()),
+            identity,
+            ..Default::default()
+        };
+        let mut received = Vec::new();
+        // A refused certificate is an error of the stream, which leaves the transcript empty.
+        let _ = block_on(async {
+            let mut socket = tokio::net::TcpStream::connect(("127.0.0.1", port)).await?;
+            socket.write_all(SSL_REQUEST).await?;
+            assert_eq!(socket.read_u8().await?, b'S');
+            let mut stream = ClientTls::open(options)
+                .unwrap()
+                .protect("127.0.0.1", socket, &[])
+                .await?;
+            stream
+                .write_all(
+                    &[
+                        startup(user, "postgres"),
+                        query("SELECT 'in' || 'side'"),
+                        frame(b'X', &[]),
+                    ]
+                    .concat(),
+                )
+                .await?;
+            stream.read_to_end(&mut received).await
+        });
+        String::from_utf8_lossy(&received).into_owned()
+    };
+    assert!(transcript(Some(alice.clone()), "alice").contains("inside"));
+    let other = transcript(Some(alice), "root");
+    assert!(
+        other.contains("C28000") && !other.contains("inside"),
+        "{other}"
+    );
+    assert_eq!(transcript(None, "alice"), "");
+}

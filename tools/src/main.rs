@@ -21,6 +21,7 @@ mod server;
 #[cfg(feature = "sim")]
 mod sim;
 mod snapshot;
+mod sql;
 mod status;
 mod systemd;
 mod words;
@@ -45,6 +46,7 @@ use crate::member::MemberArgs;
 use crate::ranges::{RangesArgs, TxnArgs, UpgradeArgs};
 use crate::recover::RecoverArgs;
 use crate::snapshot::SnapshotArgs;
+use crate::sql::SqlArgs;
 use crate::status::StatusArgs;
 use crate::version::VERSION;
 
@@ -83,6 +85,10 @@ fn command() -> Command {
         .subcommand(
             MemberArgs::augment_args(Command::new("member"))
                 .about("List, add, remove or replace the members of a cluster"),
+        )
+        .subcommand(
+            SqlArgs::augment_args(Command::new("sql"))
+                .about("Run SQL statements, from a script or in an interactive shell"),
         )
         .subcommand(
             TxnArgs::augment_args(Command::new("txn"))
@@ -178,6 +184,11 @@ fn run(matches: &ArgMatches) -> Result<(), Failure> {
             let args = MemberArgs::from_arg_matches(flags)
                 .map_err(|error| Failure::Usage(error.to_string()))?;
             member::run(&args)
+        }
+        Some(("sql", flags)) => {
+            let args = SqlArgs::from_arg_matches(flags)
+                .map_err(|error| Failure::Usage(error.to_string()))?;
+            sql::run(&args)
         }
         Some(("txn", flags)) => {
             let args = TxnArgs::from_arg_matches(flags)

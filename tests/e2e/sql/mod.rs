@@ -8,7 +8,6 @@ pub(crate) mod client;
 mod failures;
 mod locks;
 mod protocol;
-#[cfg(clippy)]
 mod shell;
 mod users;
 

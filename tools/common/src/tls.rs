@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use multiraft::tls::{ClientTls, ClientTlsOptions, KeyPairFiles, is_protected};
+use multiraft::tls::{ClientTls, ClientTlsOptions, KeyPairFiles, ShownCertificate, is_protected};
 
 use crate::failure::Failure;
 
@@ -25,6 +25,14 @@ pub struct TlsArgs {
 }
 
 impl TlsArgs {
+    /// The user that `--cert` names, if any.
+    pub fn common_name(&self) -> Result<Option<String>, Failure> {
+        let shown = self.cert.as_deref().map(ShownCertificate::read).transpose();
+        let shown = shown.map_err(|error| Failure::failed("reading --cert", error))?;
+        let name = shown.map(|shown| shown.common_name);
+        Ok(name.filter(|name| !name.is_empty()))
+    }
+
     /// Reads the files; nothing where no endpoint is protected and none of the flags is given.
     pub fn open<'a>(
         &self,

@@ -64,6 +64,18 @@ pub struct User {
     password: Arc<Secret>,
 }
 
+impl User {
+    /// The user's name.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// The password, for protocols other than etcd's.
+    pub fn password(&self) -> &str {
+        &self.password.0
+    }
+}
+
 /// Adds a token to each request, if there is one.
 #[derive(Clone, Default)]
 pub struct Token(Option<MetadataValue<Ascii>>);

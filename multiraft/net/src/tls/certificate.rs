@@ -1,6 +1,7 @@
 //! What a certificate says of who shows it. The handshake has verified it; here it is only read.
 
 use std::net::IpAddr;
+use std::path::Path;
 use std::time::Duration;
 
 use rustls::client::verify_server_name;
@@ -10,6 +11,7 @@ use x509_cert::der::asn1::ObjectIdentifier;
 use x509_cert::ext::pkix::SubjectAltName;
 use x509_cert::ext::pkix::name::{DirectoryString, GeneralName};
 
+use super::files::certificates;
 use super::parts::Parts;
 
 const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
@@ -27,6 +29,14 @@ pub struct ShownCertificate {
 }
 
 impl ShownCertificate {
+    /// Reads the first certificate of a PEM file, without verifying it.
+    ///
+    /// # Errors
+    /// Why the file cannot be used.
+    pub fn read(path: &Path) -> Result<Self, String> {
+        Self::parse(certificates(path)?.first().ok_or("no certificate found")?)
+    }
+
     pub(super) fn parse(der: &CertificateDer<'_>) -> Result<Self, String> {
         let parts = Parts::read(der).ok_or("cannot parse the certificate")?;
         let subject = parts

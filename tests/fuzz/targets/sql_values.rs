@@ -1,0 +1,79 @@
+#![no_main]
+
+use std::sync::Arc;
+
+use flotilla_sql_types::key::{self, Order};
+use flotilla_sql_types::row::{self, Row};
+use flotilla_sql_types::{
+    Context, Host, Result, Type, compare, from_binary, from_text, to_text, utf8, write_binary,
+};
+
+const TYPES: [Type; 21] = [
+    Type::BOOL,
+    Type::INT2,
+    Type::INT4,
+    Type::INT8,
+    Type::OID,
+    Type::FLOAT4,
+    Type::FLOAT8,
+    Type::NUMERIC,
+    Type::TEXT,
+    Type::BPCHAR,
+    Type::CHAR,
+    Type::NAME,
+    Type::BYTEA,
+    Type::UUID,
+    Type::DATE,
+    Type::TIME,
+    Type::TIMESTAMP,
+    Type::TIMESTAMPTZ,
+    Type::INTERVAL,
+    Type::JSON,
+    Type::JSONB,
+];
+
+struct FixedHost;
+
+impl Host for FixedHost {
+    fn now_us(&self) -> i64 {
+        0
+    }
+
+    fn random(&self) -> u64 {
+        0
+    }
+
+    fn check_cancel(&self) -> Result<()> {
+        Ok(())
+    }
+}
+
+// The first byte chooses the type, an array of it (32), and the binary form (64). The rest is a value from a client.
+libfuzzer_sys::fuzz_target!(|data: &[u8]| {
+    let Some((&choice, input)) = data.split_first() else {
+        return;
+    };
+    let ty = TYPES[usize::from(choice & 31) % TYPES.len()];
+    let ty = ty.array().filter(|_| choice & 32 != 0).unwrap_or(ty);
+    let cx = Context::new(Arc::new(FixedHost));
+    let parsed = match choice & 64 {
+        0 => utf8(input).and_then(|text| from_text(ty, text, &cx)),
+        _ => from_binary(ty, input),
+    };
+    let Ok(value) = parsed else { return };
+    let (text, mut binary, mut stored) = (to_text(ty, &value, &cx), Vec::new(), Vec::new());
+    write_binary(ty, &value, &mut binary);
+    let copy = from_binary(ty, &binary).expect("the binary form reads back");
+    assert_eq!(to_text(ty, &copy, &cx), text);
+    row::write(&[ty], std::slice::from_ref(&value), &mut stored);
+    let copy = Row::new(&stored)
+        .and_then(|row| row.get(0, ty))
+        .expect("the row reads back");
+    assert_eq!(to_text(ty, &copy, &cx), text);
+    if ty.is_ordered() {
+        let mut bytes = Vec::new();
+        key::write(ty, &value, Order::ASCENDING, &mut bytes);
+        let copy = key::read(ty, Order::ASCENDING, &mut &bytes[..]).expect("the key reads back");
+        assert!(compare(ty, &copy, &value).is_eq());
+    }
+});

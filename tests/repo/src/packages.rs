@@ -11,6 +11,7 @@ const OF_THE_NODE: &[&str] = &[
     "flotilla-keyspace",
     "flotilla-node",
     "flotilla-proto",
+    "flotilla-sql-store",
     // Messages of commands.
     "anyhow",
     "either",

@@ -94,7 +94,7 @@ impl State for Count {
         Ok(())
     }
 
-    fn finish(self: Box<Self>, _: &Call<'_>) -> Result<Value> {
+    fn finish(&self, _: &Call<'_>) -> Result<Value> {
         Ok(Value::Int(self.0))
     }
 }
@@ -111,7 +111,7 @@ impl State for IntegerSum {
         Ok(())
     }
 
-    fn finish(self: Box<Self>, c: &Call<'_>) -> Result<Value> {
+    fn finish(&self, c: &Call<'_>) -> Result<Value> {
         match c.result {
             _ if self.count == 0 => Ok(Value::Null),
             Type::INT8 => integer(c, self.sum.try_into().ok()),
@@ -146,8 +146,8 @@ impl State for Fold {
         Ok(())
     }
 
-    fn finish(self: Box<Self>, c: &Call<'_>) -> Result<Value> {
-        sum_or_mean(c, self.so_far, self.count)
+    fn finish(&self, c: &Call<'_>) -> Result<Value> {
+        sum_or_mean(c, self.so_far.clone(), self.count)
     }
 
     fn size(&self) -> usize {
@@ -214,7 +214,7 @@ impl State for ExactSpread {
         Ok(())
     }
 
-    fn finish(self: Box<Self>, c: &Call<'_>) -> Result<Value> {
+    fn finish(&self, c: &Call<'_>) -> Result<Value> {
         let freedom = self.count - i64::from(!c.name.ends_with("_pop"));
         if freedom <= 0 {
             return Ok(Value::Null);
@@ -249,7 +249,7 @@ impl State for FloatSpread {
         float(c, self.deviations, true).map(drop)
     }
 
-    fn finish(self: Box<Self>, c: &Call<'_>) -> Result<Value> {
+    fn finish(&self, c: &Call<'_>) -> Result<Value> {
         let freedom = self.count - f64::from(!c.name.ends_with("_pop"));
         Ok(match self.deviations / freedom {
             _ if freedom <= 0.0 => Value::Null,
@@ -279,11 +279,11 @@ impl State for Joined {
         Ok(())
     }
 
-    fn finish(self: Box<Self>, c: &Call<'_>) -> Result<Value> {
-        match self.0 {
+    fn finish(&self, c: &Call<'_>) -> Result<Value> {
+        match self.0.as_deref() {
             None => Ok(Value::Null),
             Some(joined) if c.result == Type::BYTEA => Ok(Value::Bytes(joined.into())),
-            Some(joined) => text(crate::utf8(&joined)?),
+            Some(joined) => text(crate::utf8(joined)?),
         }
     }
 
@@ -306,7 +306,7 @@ impl State for Collected {
         Ok(())
     }
 
-    fn finish(self: Box<Self>, c: &Call<'_>) -> Result<Value> {
+    fn finish(&self, c: &Call<'_>) -> Result<Value> {
         let types: Vec<Type> = c
             .types
             .iter()
@@ -317,7 +317,7 @@ impl State for Collected {
         let all = Call::new(c.name, &self.values, &types, c.result, c.context);
         match c.types.len() {
             _ if self.values.is_empty() => Ok(Value::Null),
-            _ if c.name == "array_agg" => Ok(Value::Array(self.values.into())),
+            _ if c.name == "array_agg" => Ok(Value::Array(self.values[..].into())),
             1 => build_array(&all),
             _ => build_object(&all, " "),
         }

@@ -32,7 +32,7 @@ pub(super) type Rows = Box<dyn Iterator<Item = Result<Vec<Value>>> + Send + Sync
 /// What an aggregate has gathered.
 pub(super) trait State: Send + Sync {
     fn add(&mut self, call: &Call<'_>) -> Result<()>;
-    fn finish(self: Box<Self>, call: &Call<'_>) -> Result<Value>;
+    fn finish(&self, call: &Call<'_>) -> Result<Value>;
     fn size(&self) -> usize {
         size_of_val(self)
     }

@@ -4,8 +4,7 @@
 //! A caller passes the types of the arguments, with [`Type::UNKNOWN`] for a string literal, `NULL`
 //! or a parameter without a type. It then casts each argument to the type in `arguments`.
 //!
-//! Three results differ from PostgreSQL's. An alternation in a regular expression takes the first match, not the longest. A
-//! case-insensitive `[[:upper:]]` does not match letters without case. `json #>` follows only the last of duplicate keys.
+//! One result differs from PostgreSQL's: an alternation in a regular expression takes the first match, not the longest.
 
 mod aggregates;
 mod arithmetic;
@@ -106,8 +105,8 @@ impl Aggregate {
         ))
     }
 
-    /// The result for the rows that were added.
-    pub fn finish(&self, state: Accumulator, context: &Context) -> Result<Value> {
+    /// The result for the rows that were added so far.
+    pub fn finish(&self, state: &Accumulator, context: &Context) -> Result<Value> {
         state.0.finish(&Call::new(
             self.name,
             &[],

@@ -27,7 +27,7 @@ fn call(name: &str, types: &[Type], texts: &[&str], cx: &Context) -> Result<(Typ
                 cx,
             )?;
         }
-        return Ok((aggregate.result, vec![aggregate.finish(state, cx)?]));
+        return Ok((aggregate.result, vec![aggregate.finish(&state, cx)?]));
     }
     if let Some(name) = name.strip_prefix("rows:") {
         let function = functions::table_function(name, types)?;

@@ -227,7 +227,8 @@ fn serve_on(
             }
             let outcome = told.unwrap_or_else(|| {
                 let tls = protected.as_ref().and_then(|tls| tls.client.clone());
-                listen_for_sql(&server, protect(sql_sockets, &config.listen_sql, &tls))?;
+                let listeners = protect(sql_sockets, &config.listen_sql, &tls);
+                listen_for_sql(&server, listeners, &config.listen_sql)?;
                 manager.ready();
                 signals.wait(&mut failure, || {
                     manager.reloading();
@@ -257,12 +258,18 @@ fn serve_on(
     Ok(())
 }
 
-fn listen_for_sql(server: &Server, listeners: Vec<Listener>) -> Result<(), Failure> {
+fn listen_for_sql(
+    server: &Server,
+    listeners: Vec<Listener>,
+    places: &[ListenAddress],
+) -> Result<(), Failure> {
     if listeners.is_empty() {
         return Ok(());
     }
     let opened = server.listen_for_sql(listeners);
-    for address in opened.map_err(|error| Failure::failed("serving --listen-sql-urls", error))? {
+    let addresses = opened.map_err(|error| Failure::failed("serving --listen-sql-urls", error))?;
+    for (address, listen) in addresses.iter().zip(places) {
+        let address = listen.place.file().unwrap_or_else(|| address.to_string());
         info!(%address, "serving SQL");
     }
     Ok(())

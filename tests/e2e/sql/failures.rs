@@ -85,6 +85,12 @@ fn cancel_fails_only_the_running_statement_and_a_stop_ends_all_sessions() {
             .value(),
         b"2"
     );
+    // A client that reads no results does not delay the stop.
+    let mut stalled = Client::connect(port);
+    stalled.send(&query(
+        "SELECT repeat('x', 100000) FROM generate_series(1, 1000000)",
+    ));
+    assert_eq!(stalled.byte(), Some(b'T'));
     running.server.terminate();
     for response in [busy.response(), idle.response()] {
         assert_eq!(

@@ -53,6 +53,7 @@ pub(super) async fn table(cx: &mut Context, alter: &AlterTable) -> Result<()> {
     actions.sort_by_key(|action| phase(action));
     let (mut change, mut orphans) = (Change::new(old), Vec::new());
     for action in actions {
+        cx.checkpoint().await?;
         let table = &mut change.table;
         match action {
             AlterAction::SplitAt(rows) => return split(cx, table, rows).await,

@@ -19,7 +19,7 @@ pub(super) struct Change {
     pub(super) table: Table,
     /// New values of columns, by position, as expressions over the old row.
     pub(super) computed: Vec<(usize, Expr)>,
-    /// Whether a generated column is new or has a new type.
+    /// Whether a generated column is new.
     pub(super) regenerates: bool,
     /// Whether the rows must be held against `NOT NULL` and `CHECK` again.
     pub(super) validates: bool,

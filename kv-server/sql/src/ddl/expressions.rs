@@ -14,6 +14,9 @@ use crate::query::{Binder, Expr, Scope};
 use crate::schema::{Catalog, Column, Expression, Table};
 use crate::txn::Context;
 
+/// The most literals of one expression that are fixed to their meaning. Each costs a parse of the whole.
+const FIXED_LITERALS_MAX: usize = 256;
+
 /// The place of an expression in a descriptor.
 #[derive(Clone, Copy)]
 pub(super) enum Usage<'a> {
@@ -199,6 +202,7 @@ pub(super) async fn define(
     stored: &StoredExpr,
     usage: Usage<'_>,
 ) -> Result<(Expression, Expr, Type)> {
+    cx.checkpoint().await?;
     for name in sequences(&stored.expr) {
         // The lock makes `DROP SEQUENCE` wait until it can see this expression.
         let found = names::lock_existing(cx, &name, Mode::AccessShare, false).await;
@@ -215,7 +219,11 @@ pub(super) async fn define(
     elsewhere.transaction_us += 400 * DAY_US + 1;
     // An expression with a NaN does not equal itself.
     if !rebind(&elsewhere, &expression) && rebind(types, &expression) {
-        for (offset, text) in strings(&expression.ast).into_iter().rev() {
+        for (offset, text) in strings(&expression.ast)
+            .into_iter()
+            .rev()
+            .take(FIXED_LITERALS_MAX)
+        {
             cx.cancel.check()?;
             let fixed = [Type::TIMESTAMPTZ]
                 .into_iter()

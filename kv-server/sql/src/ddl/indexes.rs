@@ -14,6 +14,7 @@ use crate::txn::Context;
 const PARTS_MAX: usize = 32;
 /// The most indexes of a table. It bounds the size of one row's entries.
 const INDEXES_MAX: usize = 256;
+const CHECKS_MAX: usize = 2048;
 
 /// Fails for a type without an order.
 pub(super) fn check_ordered(ty: Type) -> Result<()> {
@@ -255,6 +256,10 @@ async fn add_check(
     name: Option<&Name>,
     condition: &ast::StoredExpr,
 ) -> Result<()> {
+    if table.checks.len() >= CHECKS_MAX {
+        let text = format!("tables can have at most {CHECKS_MAX} check constraints");
+        return Err(Error::new(code::PROGRAM_LIMIT_EXCEEDED, text));
+    }
     let (expression, ..) = expressions::define(cx, table, condition, Usage::Check).await?;
     let name = match (name, &expressions::columns(&expression.ast)[..]) {
         (Some(name), _) => name.text.clone(),

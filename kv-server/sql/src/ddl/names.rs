@@ -171,7 +171,10 @@ pub(super) async fn reserve(
 
 /// Whether a table has a constraint with a name.
 pub(super) fn has_constraint(table: &Table, name: &str) -> bool {
-    table.checks.iter().any(|check| check.name == name)
+    table
+        .checks
+        .binary_search_by(|check| check.name.as_str().cmp(name))
+        .is_ok()
         || (table.all_indexes()).any(|index| index.is_constraint && index.name == name)
 }
 

@@ -237,7 +237,16 @@ pub(super) async fn alter_by_oid(
     names::lock_oid(cx, oid, Mode::ShareRowExclusive).await?;
     let sequence = cx.catalog().sequence_by_oid(oid).cloned();
     let sequence = sequence.ok_or_else(|| cx.restart())?;
-    let state = cx.sequence_state(&sequence).await?;
+    // Reading the state uses up a number, which a rollback would show as a gap.
+    let state = if options
+        .iter()
+        .any(|o| matches!(o, SequenceOption::Restart(_)))
+    {
+        let (last, is_called) = (sequence.start, false);
+        SequenceState { last, is_called }
+    } else {
+        cx.sequence_state(&sequence).await?
+    };
     Box::pin(define(cx, Sequence::clone(&sequence), Some(state), options)).await
 }
 

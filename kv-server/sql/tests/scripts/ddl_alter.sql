@@ -29,7 +29,8 @@ INSERT INTO t VALUES (1, 'one');
 SELECT * FROM t WHERE b = 'one';
 DELETE FROM t WHERE a = 1;
 ALTER TABLE t ADD PRIMARY KEY (a);
-UPDATE t SET b = '2' WHERE a = 2;
+UPDATE t SET b = a WHERE a = 2;
+UPDATE t SET b = a WHERE a = 3;
 ALTER TABLE t ADD PRIMARY KEY (b, a), DROP CONSTRAINT t_pkey;
 INSERT INTO t VALUES (2, '2');
 
@@ -84,6 +85,7 @@ ALTER TABLE t DROP a;
 ALTER TABLE t DROP a CASCADE;
 ALTER TABLE t DROP IF EXISTS a, DROP e;
 ALTER TABLE t DROP a;
+-- only code
 SELECT nextval('t_e_seq');
 DROP INDEX x;
 ALTER TABLE t ADD a int DEFAULT 500;
@@ -103,6 +105,7 @@ ALTER TABLE i ALTER a DROP DEFAULT;
 DROP SEQUENCE i_a_seq;
 ALTER TABLE i ALTER b DROP IDENTITY;
 ALTER TABLE i ALTER b DROP IDENTITY IF EXISTS, ALTER a DROP IDENTITY;
+-- only code
 SELECT nextval('i_a_seq');
 
 -- A rewrite is transactional, and sees the transaction's writes.

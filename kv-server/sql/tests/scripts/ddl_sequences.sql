@@ -56,5 +56,6 @@ BEGIN;
 DROP TABLE t CASCADE;
 ROLLBACK;
 DROP TABLE t, u;
+-- only code
 SELECT nextval('s');
 SELECT nextval('down');

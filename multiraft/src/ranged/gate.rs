@@ -189,6 +189,7 @@ impl Gate {
         changes: &[Change],
         queue: impl FnOnce(),
     ) -> Result<(), Barred> {
+        self.holds().note_part(at, changes.len());
         let _order = self.order();
         let mut state = self.state();
         state.is_used = true;
@@ -324,12 +325,12 @@ impl Gate {
         std::mem::take(&mut self.state().load)
     }
 
-    /// Begins, changes or ends a hold, and the read mark of its interval.
+    /// Begins, changes or ends a hold, and the read mark of a long one.
     pub(super) fn hold(&self, hold: Hold, pauses: u32) {
         // The hold comes first, so no read with a timestamp that is drawn later can slip in between.
-        self.holds().note(hold.clone(), pauses);
+        let is_long = self.holds().note(hold.clone(), pauses);
         match hold.passes {
-            Timestamp::ZERO => self.state().marks.watch(hold.after, hold.span),
+            Timestamp::ZERO if is_long => self.state().marks.watch(hold.after, hold.span),
             Timestamp::MAX => self.state().marks.unwatch(hold.after),
             _ => {}
         }

@@ -2,12 +2,11 @@
 //! always come with a later one.
 //!
 //! So a request that was refused twice first *holds* the keys that it writes, and readers wait. Then it draws, and tells its timestamp: readers
-//! up to that one pass, its own reads among them, and later ones pass when its part is admitted or the attempt is over. Two holders cannot
-//! wait for each other, as each waits for smaller timestamps only. Holds are for progress alone: one that is lost, or ended by a reader,
-//! makes nothing wrong.
+//! up to that one pass, its own reads among them, and later ones pass when the attempt is over. Two holders cannot wait for each other, as
+//! each waits for smaller timestamps only. Holds are for progress alone: one that is lost, or ended by a reader, makes nothing wrong.
 //!
-//! A held interval also gets a read mark of its own, so reads of other keys cannot refuse the part. A large request holds its keys at once,
-//! and readers wait longer for it.
+//! A hold for a large part is *long*: readers wait longer, but only until the part is admitted. Its interval also gets a read mark of its
+//! own, so reads of other keys cannot refuse the part. A coordinator may ask for one at once. Otherwise the leader remembers large parts.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +18,9 @@ use super::{Ground, Leader, Operation, Span, Timestamp};
 const HOLDS_MAX: usize = 256;
 /// Pauses after which a reader ends a hold, whose coordinator may be gone: about 200 ms.
 pub(super) const PAUSES: u32 = 13;
-/// The same for the largest part: about 5 s.
+/// A part with so many keys is large. Each such amount lets readers wait one pause longer.
+const LARGE_KEYS: usize = 256;
+/// The pauses for the largest part: about 5 s.
 const PAUSES_MAX: u32 = 250;
 
 /// A request to keep readers away from keys, or to let more of them pass.
@@ -33,27 +34,48 @@ pub struct Hold {
     pub passes: Timestamp,
 }
 
-/// The holds of a range by their names, each with the pauses that a reader makes for it.
 #[derive(Default)]
-pub(super) struct Holds(BTreeMap<Timestamp, (Hold, u32)>);
+pub(super) struct Holds {
+    /// By their names, each with the pauses that a reader makes for it.
+    held: BTreeMap<Timestamp, (Hold, u32)>,
+    /// The pauses for a hold that follows a recent attempt with a large part.
+    large: BTreeMap<Timestamp, u32>,
+}
 
 impl Holds {
-    pub(super) fn note(&mut self, hold: Hold, pauses: u32) {
-        if hold.passes == Timestamp::MAX {
-            self.0.remove(&hold.after);
-        } else if let Some((known, _)) = self.0.get_mut(&hold.after) {
-            known.passes = known.passes.max(hold.passes);
-        } else if hold.passes == Timestamp::ZERO {
-            if self.0.len() == HOLDS_MAX {
-                self.0.pop_first();
+    /// Records the size of an attempt's part.
+    pub(super) fn note_part(&mut self, at: Timestamp, keys: usize) {
+        if keys >= LARGE_KEYS {
+            let more = u32::try_from(keys / LARGE_KEYS).unwrap_or(u32::MAX);
+            self.large
+                .insert(at, more.saturating_add(PAUSES).min(PAUSES_MAX));
+            if self.large.len() > HOLDS_MAX {
+                self.large.pop_first();
             }
-            self.0.insert(hold.after, (hold, pauses));
         }
     }
 
-    /// Ends the hold of an attempt whose part is admitted. Readers of its keys wait for the entry from now on.
+    /// Begins, changes or ends a hold. True for the start of a long one.
+    pub(super) fn note(&mut self, hold: Hold, pauses: u32) -> bool {
+        let pauses = pauses.max(self.large.get(&hold.after).copied().unwrap_or(0));
+        let is_long = pauses > PAUSES && hold.passes == Timestamp::ZERO;
+        if hold.passes == Timestamp::MAX {
+            self.held.remove(&hold.after);
+        } else if let Some((known, _)) = self.held.get_mut(&hold.after) {
+            known.passes = known.passes.max(hold.passes);
+        } else if hold.passes == Timestamp::ZERO {
+            if self.held.len() == HOLDS_MAX {
+                self.held.pop_first();
+            }
+            self.held.insert(hold.after, (hold, pauses));
+        }
+        is_long
+    }
+
+    /// Ends the long hold of an attempt whose part is admitted. Readers of its keys wait for the entry from now on.
     pub(super) fn end(&mut self, at: Timestamp) {
-        self.0.retain(|_, (hold, _)| hold.passes != at);
+        self.held
+            .retain(|_, (hold, pauses)| hold.passes != at || *pauses == PAUSES);
     }
 
     /// The names and pauses of those that keep operations from reading.
@@ -62,7 +84,7 @@ impl Holds {
             (operations.iter().filter_map(Operation::reads)).any(|keys| meets(held, &keys))
         };
         let against = self
-            .0
+            .held
             .values()
             .filter(|(hold, _)| hold.passes < at && is_read(&hold.span));
         against
@@ -90,7 +112,30 @@ impl<G: Ground> Leader<G> {
             looks += 1;
         }
         for (name, _) in met {
-            gate.holds().0.remove(&name);
+            gate.holds().held.remove(&name);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hold_after_a_large_part_is_long_and_ends_with_its_admission() {
+        let mut holds = Holds::default();
+        for (name, keys, is_long) in [(1, LARGE_KEYS, true), (2, LARGE_KEYS - 1, false)] {
+            let hold = |passes| Hold {
+                after: Timestamp(name),
+                span: Span::default(),
+                passes: Timestamp(passes),
+            };
+            holds.note_part(Timestamp(name), keys);
+            assert_eq!(holds.note(hold(0), PAUSES), is_long);
+            assert!(!holds.note(hold(5), PAUSES));
+            holds.end(Timestamp(5));
+            let met = holds.against(&[Operation::Get("k".into())], Timestamp(6));
+            assert_eq!(met.is_empty(), is_long);
         }
     }
 }

@@ -80,8 +80,13 @@ pub trait Connection: Send + Sync {
         at: Timestamp,
     ) -> Reply<'_, Page>;
 
+    /// Keeps a timestamp readable beyond the database's history, for a day at most. It replaces the previous pin, and sends nothing.
+    fn pin(&self, snapshot: Option<(DatabaseId, Timestamp)>) {
+        let _ = snapshot;
+    }
+
     /// Writes atomically and durably, but only while the connection still holds all locks that it was granted: otherwise it fails with
-    /// `LocksLost`. It releases no lock. After silence the store resends the commit under the same request id.
+    /// `LocksLost`. It releases no lock. After silence the store resends the same attempt, which takes effect once.
     fn commit(&self, database: DatabaseId, commit: Commit) -> Reply<'_, Committed>;
 
     /// Takes locks. If the request fails, or the caller drops the future, the connection keeps none of the request's locks. Fails with

@@ -15,7 +15,7 @@ use raft_log::{GroupId, Index};
 use super::ground::RangePlace;
 use super::growth::Growth;
 use super::notes::Notes;
-use super::{Inner, Ranges};
+use super::{Inner, Ranges, pins};
 
 /// The floor moves in steps, so that a range that is written all the time has few entries about it.
 const STEP_NOTES: usize = 6;
@@ -71,14 +71,17 @@ async fn run(ranges: &Arc<Inner>) {
             notes.add(drawn);
         }
         growth.look(&Ranges(Arc::clone(ranges))).await;
-        let is_used = ranges.is_used.swap(false, Ordering::Relaxed);
+        let has_pins = ranges.publish_pins(&notes).await;
+        let is_used = ranges.is_used.swap(false, Ordering::Relaxed) || has_pins;
         let mut longest = None;
         for replica in ranges.all_held() {
             replica.rest();
             let Some((history, newest, floor)) = past_of(ranges, &replica) else {
                 continue;
             };
-            longest = longest.max(Some(history));
+            let pin = ranges.pin_of(replica.ground().place.group);
+            let pin_max = ranges.timing.history_second * pins::PIN_SECONDS_MAX;
+            longest = longest.max(Some(history)).max(pin.map(|_| pin_max));
             // Saved notes count only once they have been compared with a new timestamp.
             if drawn.is_none() || !replica.ground().place.leads() {
                 continue;
@@ -87,7 +90,8 @@ async fn run(ranges: &Arc<Inner>) {
                 let leader = Arc::clone(&replica);
                 (ranges.runtime).spawn(Box::pin(async move { leader.tidy(before).await }));
             }
-            if let Some(old) = notes.older_than(history)
+            let spare_pin = |old| pin.map_or(old, |pin| pins::limit(old, pin, &notes, pin_max));
+            if let Some(old) = notes.older_than(history).map(spare_pin)
                 && old > floor
                 && (old >= newest || round % STEP_NOTES == 0 || round == 1)
             {

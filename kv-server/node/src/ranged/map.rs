@@ -3,6 +3,7 @@
 //! | key | value |
 //! |---|---|
 //! | `k/NAME` | the keyspace, as an encoded `flotilla.range.Keyspace` |
+//! | `p/CREATION MEMBER` | the oldest snapshot that a member's sessions keep open in a keyspace; all three as 8 bytes big-endian |
 //! | `q/DATABASE` | the keyspace with this creation, as 8 bytes big-endian, is the SQL database of that name |
 //! | `r/NAME/FIRST KEY` | a range of it, as an encoded `flotilla.range.Range`; names have no slash |
 //! | `next` | the number of the next range, big-endian |
@@ -121,6 +122,8 @@ pub(super) struct Map {
     pub(super) moving: Vec<GroupId>,
     pub(super) drained: BTreeSet<NodeId>,
     pub(super) epochs: BTreeMap<u64, EpochRow>,
+    /// The oldest open snapshots, by the creation of the keyspace and by member.
+    pub(super) pins: BTreeMap<(u64, NodeId), Timestamp>,
     /// How many keyspaces were dropped.
     pub(super) drops: u64,
 }
@@ -130,6 +133,7 @@ const RANGES: &str = "r/";
 const DATABASES: &str = "q/";
 const DRAINED: &str = "d/";
 const EPOCHS: &str = "e/";
+const PINS: &str = "p/";
 const OPENED: &str = "s/";
 const NEXT: Bytes = Bytes::from_static(b"next");
 
@@ -148,6 +152,20 @@ fn opened_value(at: Timestamp) -> Bytes {
 /// Marks a keyspace that the same transaction adds as being restored.
 pub(super) fn close(keyspace: &Keyspace) -> Operation {
     Operation::Put(opened_key(keyspace.creation), opened_value(Timestamp::ZERO))
+}
+
+/// Records or removes the oldest snapshot that a member keeps open in a keyspace.
+pub(super) fn set_pin(creation: u64, member: NodeId, at: Option<Timestamp>) -> Operation {
+    let key = [
+        PINS.as_bytes(),
+        &creation.to_be_bytes(),
+        &member.0.to_be_bytes(),
+    ]
+    .concat();
+    match at {
+        Some(at) => Operation::Put(key.into(), Bytes::copy_from_slice(&at.0.to_be_bytes())),
+        None => Operation::Delete(key.into()),
+    }
 }
 
 fn database_key(database: &str) -> Bytes {
@@ -283,6 +301,16 @@ impl Map {
             let name = self.creations.get(&creation).ok_or_else(wrong)?;
             let row = self.keyspaces.get_mut(name).ok_or_else(wrong)?;
             row.database = Some(String::from_utf8(database.to_vec()).map_err(|_| wrong())?);
+        } else if let Some(rest) = key.strip_prefix(PINS.as_bytes()) {
+            let number = |bytes: &[u8]| {
+                bytes
+                    .try_into()
+                    .map(u64::from_be_bytes)
+                    .map_err(|_| wrong())
+            };
+            let (creation, member) = rest.split_at_checked(8).ok_or_else(wrong)?;
+            let name = (number(creation)?, NodeId(number(member)?));
+            self.pins.insert(name, Timestamp(number(&value)?));
         } else if let Some(member) = key.strip_prefix(DRAINED.as_bytes()) {
             let member = member.try_into().map_err(|_| wrong())?;
             self.drained.insert(NodeId(u64::from_be_bytes(member)));

@@ -33,6 +33,7 @@ mod moves;
 mod names;
 mod notes;
 mod pages;
+mod pins;
 mod placement;
 mod quorums;
 mod seam;
@@ -97,6 +98,7 @@ struct Inner {
     held: RwLock<BTreeMap<GroupId, Held>>,
     leaders: way::Leaders,
     ahead: ahead::Ahead,
+    pins: pins::Pins,
     /// Ranges that may have an open split, for each of which a task runs.
     splitting: Mutex<BTreeSet<GroupId>>,
     reshaping: moves::Reshaping,
@@ -366,6 +368,7 @@ impl Ranges {
             held: RwLock::default(),
             leaders: way::Leaders::default(),
             ahead: ahead::Ahead::default(),
+            pins: pins::Pins::default(),
             splitting: Mutex::default(),
             reshaping: moves::Reshaping::default(),
             map: RwLock::default(),

@@ -446,6 +446,9 @@ fn largest_commit_is_atomic_and_does_not_starve_beside_readers() {
         let counts = members.nodes[writer].ranges().counter()();
         let is_starved = |(answer, count): &(&str, u64)| *answer == "overtaken" && *count > 2;
         // In a cluster on a busy machine, elections may refuse further attempts.
-        assert!(follower.is_some() || !counts.parts.iter().any(is_starved), "{counts:?}");
+        assert!(
+            follower.is_some() || !counts.parts.iter().any(is_starved),
+            "{counts:?}"
+        );
     });
 }

@@ -99,7 +99,7 @@ impl Context {
         };
         // The stamp of that time is unknown, so this one must equal no other.
         (moment.timestamp, moment.stamp) = (timestamp, !timestamp);
-        self.txn.snapshot = Some(moment);
+        self.set_snapshot(Some(moment));
         self.txn.state.is_read_only = true;
         Ok(())
     }
@@ -245,11 +245,12 @@ impl Context {
             writes: state.writes.clone(),
         };
         self.start = state.clone();
-        (txn.snapshot, txn.mark, txn.notification_bytes) = (None, 0, 0);
+        (txn.mark, txn.notification_bytes) = (0, 0);
         txn.checks.clear();
         txn.held.clear();
         txn.notifications = Vec::new();
         txn.notified.clear();
+        self.set_snapshot(None);
         self.apply_settings();
         if needs_finish {
             self.connection.finish(notifications).await;

@@ -286,8 +286,17 @@ impl Context {
         Ok(())
     }
 
+    /// Sets the moment of the transaction's first read. The store keeps the history from there on.
+    pub(super) fn set_snapshot(&mut self, moment: Option<Moment>) {
+        self.txn.snapshot = moment;
+        let at = moment.map(|moment| moment.timestamp);
+        self.connection.pin(self.database.zip(at));
+    }
+
     pub(super) async fn open_view_at(&mut self, moment: Moment) -> Result<()> {
-        self.txn.snapshot.get_or_insert(moment);
+        if self.txn.snapshot.is_none() {
+            self.set_snapshot(Some(moment));
+        }
         self.view.at = moment.timestamp;
         self.view.writes = self.save_writes();
         self.use_schema_of(moment).await

@@ -34,8 +34,8 @@ const LARGE_KEYS: usize = 256;
 const LARGE_BYTES: usize = 128 << 10;
 /// The pauses that readers make for any large commit: about half a second.
 const LARGE_PAUSES: u32 = 25;
-/// A commit waits longer than other requests, because an unknown outcome is costly for its client.
-const COMMIT_PATIENCE: Duration = Duration::from_secs(10);
+/// A session waits longer than other clients: it does not retry, an unknown outcome is costly, and a read may wait behind a large commit.
+const PATIENCE: Duration = Duration::from_secs(10);
 /// A large commit waits so much longer for each pause of its readers.
 const PATIENCE_PER_PAUSE: Duration = Duration::from_millis(100);
 
@@ -70,6 +70,12 @@ impl Data {
         // It may be new.
         let map = Box::pin(self.ranges.fresh()).await.map_err(of_error)?;
         has_it(&map).then_some(map).ok_or_else(no_database)
+    }
+
+    fn client<'a>(&self, database: DatabaseId) -> Client<'a> {
+        let mut client = self.ranges.0.client(Some(database.0));
+        client.terms.patience = PATIENCE;
+        client
     }
 
     fn refused(&self, client: &Client<'_>, refusal: Refusal) -> StoreError {
@@ -143,7 +149,7 @@ impl Data {
         while found.len() < keys.len() {
             let rest = &keys[found.len()..];
             count = count.min(rest.len());
-            let mut client = self.ranges.0.client(Some(database.0));
+            let mut client = self.client(database);
             client.terms.known = Some(at);
             let request = Request {
                 operations: gets(&rest[..count]),
@@ -175,7 +181,7 @@ impl Data {
             let text = "a scan needs a span that is not empty, and a limit above 0";
             return Err(StoreError::new(Kind::Invalid, text));
         }
-        let client = self.ranges.0.client(Some(database.0));
+        let client = self.client(database);
         loop {
             let row = client.row(&map).ok_or_else(no_database)?;
             let holder = match is_backward {
@@ -229,9 +235,8 @@ impl Data {
         let bytes = check_writes(&commit.writes)?;
         self.map_with(database).await?;
         history::begin(&self.ranges.0);
-        let mut client = self.ranges.0.client(Some(database.0));
+        let mut client = self.client(database);
         client.terms.fence = Some(fence);
-        client.terms.patience = COMMIT_PATIENCE;
         let size = (commit.writes.len() + commit.checks.len()) / LARGE_KEYS + bytes / LARGE_BYTES;
         if writes && size > 0 {
             let pauses = LARGE_PAUSES + u32::from(u16::try_from(size).unwrap_or(u16::MAX));

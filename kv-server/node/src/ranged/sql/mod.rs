@@ -15,7 +15,8 @@ use multiraft::ranged as protocol;
 
 use super::client::Fence;
 use super::locks::{self, LockSession};
-use super::{Ranges, split};
+use super::pins::Pin;
+use super::{Ranges, history, split};
 use data::Data;
 use errors::{no_database, of_error};
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
@@ -109,7 +110,8 @@ impl Store for RangedStore {
 
     fn connect(&self) -> Box<dyn Connection> {
         let (data, locks) = (Arc::clone(&self.0), self.0.ranges.0.lock_session());
-        Box::new(RangedConnection { data, locks })
+        let pin = data.ranges.0.pins.add();
+        Box::new(RangedConnection { data, locks, pin })
     }
 
     fn forward_cancel(&self, key: u64) {
@@ -179,6 +181,7 @@ impl Fence for CommitFence {
 struct RangedConnection {
     data: Arc<Data>,
     locks: LockSession,
+    pin: Arc<Pin>,
 }
 
 impl Connection for RangedConnection {
@@ -208,6 +211,13 @@ impl Connection for RangedConnection {
         at: Timestamp,
     ) -> Reply<'_, Page> {
         Box::pin(self.data.scan(database, span, direction, keys_max, at))
+    }
+
+    fn pin(&self, snapshot: Option<(DatabaseId, Timestamp)>) {
+        *self.pin.snapshot() = snapshot.map(|(database, at)| (database.0, protocol::Timestamp(at)));
+        if snapshot.is_some() {
+            history::begin(&self.data.ranges.0);
+        }
     }
 
     fn commit(&self, database: DatabaseId, commit: Commit) -> Reply<'_, Committed> {

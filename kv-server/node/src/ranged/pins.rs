@@ -1,0 +1,138 @@
+//! Keeps the history that open snapshots of SQL sessions need, for a day at most.
+//!
+//! A session pins its snapshot in this member's memory. Most pins end within a moment, and nobody else hears of them. Each round of
+//! `history` writes the oldest long-lived pin of each database to the range directory, well before the shortest history has passed. The
+//! leaders of the ranges do not trim past those rows. A pin that is lost makes a read fail, and never makes it wrong.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use multiraft::ranged::Timestamp;
+use raft_log::GroupId;
+
+use super::notes::Notes;
+use super::{Inner, map};
+
+/// The age at which a pin is written to the range directory.
+const PUBLISH_SECONDS: u32 = 30;
+/// The age at which a pin stops counting.
+pub(super) const PIN_SECONDS_MAX: u32 = 24 * 3_600;
+
+/// The snapshot of one session: the creation of its keyspace, and its timestamp.
+#[derive(Default)]
+pub(super) struct Pin(Mutex<Option<(u64, Timestamp)>>);
+
+impl Pin {
+    pub(super) fn snapshot(&self) -> MutexGuard<'_, Option<(u64, Timestamp)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The pins of this member's sessions.
+#[derive(Default)]
+pub(super) struct Pins(Mutex<Vec<Weak<Pin>>>);
+
+impl Pins {
+    /// An empty pin, which counts until it is dropped.
+    pub(super) fn add(&self) -> Arc<Pin> {
+        let pin = Arc::default();
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if all.len() == all.capacity() {
+            all.retain(|pin| pin.strong_count() > 0);
+        }
+        all.push(Arc::downgrade(&pin));
+        pin
+    }
+
+    /// The oldest pin of each keyspace.
+    fn oldest(&self) -> BTreeMap<u64, Timestamp> {
+        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut oldest = BTreeMap::new();
+        for (creation, at) in all.iter().filter_map(|pin| *pin.upgrade()?.snapshot()) {
+            let known = oldest.entry(creation).or_insert(at);
+            *known = at.min(*known);
+        }
+        oldest
+    }
+}
+
+/// Lowers a floor so that a pin stays readable, unless the pin is older than `age_max`.
+pub(super) fn limit(
+    floor: Timestamp,
+    pin: Timestamp,
+    notes: &Notes,
+    age_max: Duration,
+) -> Timestamp {
+    let expired = notes.older_than(age_max).unwrap_or_default();
+    floor.min(pin.before().max(expired))
+}
+
+impl Inner {
+    /// Brings this member's rows in the range directory up to date. True if it has pins or rows, so that another round has to follow.
+    pub(super) async fn publish_pins(self: &Arc<Self>, notes: &Notes) -> bool {
+        let (mut wanted, known) = (self.pins.oldest(), self.map());
+        let has_pins = !wanted.is_empty();
+        let old = notes.older_than(self.timing.history_second * PUBLISH_SECONDS);
+        wanted.retain(|_, at| Some(*at) <= old);
+        let own = known
+            .pins
+            .iter()
+            .filter(|((_, member), _)| *member == self.me);
+        let own: BTreeMap<_, _> = own.map(|((creation, _), at)| (*creation, *at)).collect();
+        if wanted != own && !self.disk.member.is_read_only() {
+            let ended = own.keys().filter(|creation| !wanted.contains_key(creation));
+            let ended = ended.map(|creation| map::set_pin(*creation, self.me, None));
+            let open =
+                (wanted.iter()).map(|(creation, at)| map::set_pin(*creation, self.me, Some(*at)));
+            // The next round retries.
+            self.put_rows(ended.chain(open).collect()).await;
+        }
+        has_pins || !own.is_empty()
+    }
+
+    /// The oldest pin on the keyspace of a range. Those of members that are dead or removed do not count.
+    pub(super) fn pin_of(&self, range: GroupId) -> Option<Timestamp> {
+        let map = self.map();
+        let creation = map.of(range)?.keyspace.creation;
+        let pins = map.pins.iter().filter(|((of, member), _)| {
+            *of == creation && self.silent_for(*member) < self.timing.dead_after && {
+                let stores = self.disk.member.stores();
+                stores.is_empty() || stores.iter().any(|store| store.id == *member)
+            }
+        });
+        pins.map(|(_, at)| *at).min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn oldest_pin_counts_until_it_is_cleared_or_dropped() {
+        let pins = Pins::default();
+        let mut all = Vec::new();
+        for (creation, at) in [(1, 7), (2, 9), (1, 5), (1, 3)] {
+            let pin = pins.add();
+            *pin.snapshot() = Some((creation, Timestamp(at)));
+            all.push(pin);
+        }
+        assert_eq!(pins.oldest()[&1], Timestamp(3));
+        all.pop();
+        *all[1].snapshot() = None;
+        assert_eq!(pins.oldest(), BTreeMap::from([(1, Timestamp(5))]));
+    }
+
+    #[test]
+    fn pin_holds_the_floor_until_it_is_too_old() {
+        let hours = |count: u64| Duration::from_secs(count * 3_600);
+        let mut notes = Notes::resume(vec![(hours(9), Timestamp(10)), (hours(5), Timestamp(50))]);
+        let floor = |notes: &Notes, pin| limit(Timestamp(90), Timestamp(pin), notes, hours(24)).0;
+        assert_eq!((floor(&notes, 20), floor(&notes, 95)), (19, 90));
+        notes.pass(hours(16));
+        assert_eq!(floor(&notes, 20), 19);
+        notes.pass(hours(4));
+        assert_eq!(floor(&notes, 20), 50);
+    }
+}

@@ -9,6 +9,7 @@ mod backup;
 mod bench;
 mod client;
 mod corrupt;
+mod databases;
 mod endpoints;
 mod fields;
 mod fleet;

@@ -284,7 +284,12 @@ impl Dispatch {
         };
         let call = Call::of(request.uri().path());
         let is_stream = matches!(call, Some(Call::Watch | Call::LeaseKeepAlive));
-        let limited = |body| Limited::new(body, self.message_bytes_max).streaming(is_stream);
+        let bytes_max = match request.uri().path() {
+            // Its service has a limit of its own, because it has to accept any row of a backup.
+            "/flotilla.v1.Admin/Restore" => usize::MAX,
+            _ => self.message_bytes_max,
+        };
+        let limited = |body| Limited::new(body, bytes_max).streaming(is_stream);
         let request = request.map(|body| Body::new(limited(body)));
         let answer = async {
             let Ok(answer) = self.rest.clone().call(request).await;

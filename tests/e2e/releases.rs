@@ -15,6 +15,9 @@
 //!
 //! The folder `format-4` holds a single-node server in both states, and its list. It has values inline and stored apart, deletions, a lease
 //! and compacted history. Each value repeats its key. `format-5` has the same, with expired versions, and the ranged keyspace `bank`.
+//!
+//! The folder `format-6` holds the SQL database `app` that `app.sql` wrote: in a single-node server in both states, and in a backup. It has
+//! all types in rows and in indexes. In `app.txt`, each statement is followed by the value or error that PostgreSQL 15 gave for it.
 #![expect(
     clippy::unwrap_used,
     reason = "a test stops at the first thing that is not as it must be"
@@ -39,6 +42,7 @@ use tonic::{Code, Status};
 use crate::binary;
 use crate::consul::{format_of, until};
 use crate::server::{flip, take_all};
+use crate::sql::client::{self as sql, query, startup};
 
 /// The releases whose folders have the files that these tests read.
 pub(crate) const RELEASES: [&str; 1] = ["eb54525"];
@@ -463,6 +467,42 @@ fn data_of_formats_4_and_5_keeps_short_and_long_values_with_their_history() {
                 "alice = 4\nbob = 1\nzoe = zzz",
             );
         }
+        stop(server);
+        assert!(!setup.data_dir.join("engine.damaged-1").exists());
+    }
+}
+
+#[test]
+fn data_and_backup_of_format_6_keep_sql_rows_indexes_constraints_and_sequences() {
+    let script = fs::read_to_string(kept("format-6", "app.txt")).unwrap();
+    let lines: Vec<_> = script.lines().collect();
+    for (archive, database) in [
+        ("one.killed.tar.gz", "app"),
+        ("one.stopped.tar.gz", "app"),
+        ("one.stopped.tar.gz", "copy"),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        unpack("format-6", archive, dir.path());
+        let mut setup = Setup::new(binary(), &dir.path().join("one"));
+        setup.name = "one".to_owned();
+        assert_eq!(format_of(&setup.data_dir), "flotilla-identity 6");
+        let server = setup.start();
+        if database == "copy" {
+            let mut restore = Command::new(binary());
+            restore.args(["ranges", "restore", "--endpoint", server.url(), "sql:copy"]);
+            succeeded(restore.arg(kept("format-6", "app.backup")));
+        }
+        let mut client = sql::Client::open(setup.port);
+        assert_eq!(client.ask(&startup("postgres", database)).code(), None);
+        for pair in lines.chunks(2) {
+            let response = client.ask(&query(pair[0]));
+            let found = match response.code() {
+                Some(code) => format!("error {code}"),
+                None => String::from_utf8(response.value().to_vec()).unwrap(),
+            };
+            assert_eq!(found, pair[1], "{archive}, {database}: {}", pair[0]);
+        }
+        client.hang_up();
         stop(server);
         assert!(!setup.data_dir.join("engine.damaged-1").exists());
     }

@@ -25,9 +25,14 @@ use crate::literal::{decode, truncate};
 
 /// The greatest height of a syntax tree, so that code which walks one may recurse.
 ///
-/// Each operator of a chain such as `a + b + c`, each join and each set operation is one level, and
-/// a subquery is three. Lists count once, however long: `AND`, `OR`, `IN`, `CASE` and `VALUES`.
+/// Each operator, join and set operation is one level, and a subquery is three. Lists count once,
+/// however long: `AND`, `OR`, `IN`, `CASE` and `VALUES`. A chain such as `a + b + c`, or one of
+/// `UNION`, becomes a list after a few operators, and may have 10,000 terms.
 pub const MAX_DEPTH: usize = 100;
+/// The operators of a chain that nest, before the others form a list.
+const NESTED_LINKS: usize = 8;
+/// Folding a chain of constant strings takes time in the square of its length.
+const CHAIN_TERMS_MAX: usize = 10_000;
 
 pub(crate) struct Parser<'a> {
     text: &'a str,
@@ -223,6 +228,16 @@ impl<'a> Parser<'a> {
             return Ok(());
         }
         let message = format!("statement is nested more than {MAX_DEPTH} levels deep");
+        fail("54001", &message, self.offset())
+    }
+
+    /// Counts an operator of a chain, and says whether it goes into a list.
+    fn is_listed(&self, operators: &mut usize) -> Result<bool> {
+        *operators += 1;
+        if *operators < CHAIN_TERMS_MAX {
+            return Ok(*operators > NESTED_LINKS);
+        }
+        let message = format!("a chain of operators has more than {CHAIN_TERMS_MAX} terms");
         fail("54001", &message, self.offset())
     }
 

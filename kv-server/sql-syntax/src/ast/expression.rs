@@ -61,6 +61,11 @@ pub enum ExprKind {
         left: Option<Box<Expr>>,
         right: Box<Expr>,
     },
+    /// The end of a long chain of infix operators, applied from left to right. A list keeps the tree low.
+    Chain {
+        first: Box<Expr>,
+        links: Vec<Link>,
+    },
     And(Vec<Expr>),
     Or(Vec<Expr>),
     Not(Box<Expr>),
@@ -142,6 +147,14 @@ pub enum ExprKind {
     Least(Vec<Expr>),
     NullIf(Box<Expr>, Box<Expr>),
     Call(Box<Call>),
+}
+
+/// An operator of an [`ExprKind::Chain`], with its right operand.
+#[derive(Clone, Debug)]
+pub struct Link {
+    pub name: String,
+    pub right: Expr,
+    pub offset: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -233,6 +246,12 @@ pub enum QueryBody {
         is_all: bool,
         left: Box<Query>,
         right: Box<Query>,
+    },
+    /// The middle of a long chain of `UNION`, each with its `is_all`. A list keeps the tree low. `first` is a set operation, and this
+    /// is the left side of one.
+    Unions {
+        first: Box<Query>,
+        rest: Vec<(bool, Query)>,
     },
 }
 

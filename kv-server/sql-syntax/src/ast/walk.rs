@@ -41,6 +41,10 @@ impl Expr {
                     .chain([&**right])
                     .for_each(visit);
             }
+            K::Chain { first, links } => {
+                visit(first);
+                links.iter().for_each(|link| visit(&link.right));
+            }
             K::Between {
                 value, low, high, ..
             } => [&**value, low, high].into_iter().for_each(visit),
@@ -116,6 +120,10 @@ fn is_same_node(a: &ExprKind, b: &ExprKind) -> bool {
         (K::Bool(a), K::Bool(b))
         | (K::Distinct { is_negated: a, .. }, K::Distinct { is_negated: b, .. })
         | (K::InList { is_negated: a, .. }, K::InList { is_negated: b, .. }) => a == b,
+        (K::Chain { links: a, .. }, K::Chain { links: b, .. }) => a
+            .iter()
+            .map(|link| &link.name)
+            .eq(b.iter().map(|link| &link.name)),
         (K::Integer(a), K::Integer(b)) => a == b,
         (K::Parameter(a), K::Parameter(b)) => a == b,
         (K::Numeric(a), K::Numeric(b))

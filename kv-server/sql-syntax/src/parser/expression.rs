@@ -2,7 +2,7 @@
 
 use super::Parser;
 use super::call::call;
-use crate::ast::{Expr, ExprKind, IsTest, StoredExpr};
+use crate::ast::{Expr, ExprKind, IsTest, Link, StoredExpr};
 use crate::error::Result;
 use crate::lexer::Kind;
 
@@ -80,10 +80,15 @@ impl Parser<'_> {
         } else {
             place
         };
-        let mut left = self.prefixed(inner)?;
+        let (mut left, mut operators) = (self.prefixed(inner)?, 0);
         while let Some(level) = self.infix_level(place).filter(|level| *level > floor) {
             left = match level {
                 Level::Or | Level::And => self.connective(left, level),
+                Level::Other | Level::Sum | Level::Product | Level::Power
+                    if self.is_listed(&mut operators)? =>
+                {
+                    self.link(left, level, inner)
+                }
                 _ => self.infix(left, level, inner),
             }?;
         }
@@ -206,6 +211,34 @@ impl Parser<'_> {
             kind: node(operands),
             offset,
         })
+    }
+
+    /// Appends an operator to a long chain.
+    fn link(&mut self, left: Expr, level: Level, place: Place) -> Result<Expr> {
+        let offset = self.offset();
+        if !matches!(left.kind, ExprKind::Chain { .. }) {
+            self.wrap()?;
+        }
+        let kind = match self.binary(Box::new(left), level, place)? {
+            ExprKind::Operator {
+                name,
+                left: Some(left),
+                right,
+            } => {
+                let (first, mut links) = match left.kind {
+                    ExprKind::Chain { first, links } => (first, links),
+                    _ => (left, Vec::new()),
+                };
+                links.push(Link {
+                    name,
+                    right: *right,
+                    offset,
+                });
+                ExprKind::Chain { first, links }
+            }
+            quantified => self.wrap().map(|()| quantified)?,
+        };
+        Ok(Expr { kind, offset })
     }
 
     fn infix(&mut self, left: Expr, level: Level, place: Place) -> Result<Expr> {

@@ -93,7 +93,7 @@ impl Parser<'_> {
     /// A chain of `UNION` and `EXCEPT`, or one of `INTERSECT`, which binds tighter.
     fn set_operations(&mut self, only_intersect: bool) -> Result<Box<Query>> {
         let outer = self.enter(0)?;
-        let mut left = self.simple_query()?;
+        let (mut left, mut unions) = (self.simple_query()?, 0);
         loop {
             let operator = match self.word {
                 "intersect" => SetOperator::Intersect,
@@ -107,7 +107,14 @@ impl Parser<'_> {
                 SetOperator::Intersect => self.simple_query(),
                 _ => self.set_operations(true),
             }?;
-            self.wrap()?;
+            if operator != SetOperator::Union {
+                unions = 0;
+            }
+            if operator == SetOperator::Union && self.is_listed(&mut unions)? {
+                left = self.list_last_union(*left)?;
+            } else {
+                self.wrap()?;
+            }
             left = new_query(QueryBody::SetOperation {
                 operator,
                 is_all,
@@ -117,6 +124,28 @@ impl Parser<'_> {
         }
         self.leave(outer);
         Ok(left)
+    }
+
+    /// Moves the right side of a union into the list on its left side.
+    fn list_last_union(&mut self, union: Query) -> Result<Box<Query>> {
+        let QueryBody::SetOperation {
+            is_all,
+            mut left,
+            right,
+            ..
+        } = union.body
+        else {
+            unreachable!("a chain is listed only after several unions");
+        };
+        if let QueryBody::Unions { rest, .. } = &mut left.body {
+            rest.push((is_all, *right));
+            return Ok(left);
+        }
+        self.wrap()?;
+        Ok(new_query(QueryBody::Unions {
+            first: left,
+            rest: vec![(is_all, *right)],
+        }))
     }
 
     fn simple_query(&mut self) -> Result<Box<Query>> {

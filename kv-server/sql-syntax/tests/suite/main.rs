@@ -102,10 +102,29 @@ fn deep_statement_is_54001_and_overflows_no_stack() {
         ("", " + a"),
         ("", "::int"),
         ("", " UNION SELECT a"),
+        ("", " EXCEPT SELECT a"),
+        ("", " || ANY (a) || a"),
     ] {
         let text = format!("SELECT {}a{}", before.repeat(20_000), after.repeat(20_000));
         assert_eq!(code(&text), Some("54001"), "{before}a{after}");
     }
+}
+
+#[test]
+fn long_chain_is_a_low_tree() {
+    for link in [
+        " + a * 2 - 1",
+        " || a::text",
+        " UNION SELECT a UNION ALL SELECT a",
+    ] {
+        let statements = parse(&format!("SELECT a{}", link.repeat(4_999))).unwrap();
+        // Cloning and printing recurse.
+        assert!(format!("{:?}", statements.clone()).len() > 4_999);
+    }
+    let renamed = rename_column(&["a"; 100].join("+"), "a", "b").unwrap();
+    assert_eq!(renamed, ["b"; 100].join("+"));
+    let chain = |last| parse_expression(&format!("{renamed} {last} 1")).unwrap();
+    assert!(chain('+').is_same(&chain('+')) && !chain('+').is_same(&chain('-')));
 }
 
 #[test]

@@ -126,7 +126,7 @@ fn operators_that_hold_rows_stop_at_the_memory_limit() {
     assert_eq!(member.query(&mut session, &top), "50000");
 }
 
-/// Nests each form as deep as the parser allows.
+/// Nests each form as deep as the parser allows. Each evaluates its operand once, or the time would be exponential.
 fn run_deepest_statements() {
     let member = Member::new();
     let mut session = with_tables(&member);
@@ -139,9 +139,9 @@ fn run_deepest_statements() {
         "(select * from generate_series(1, #))",
         "(with w as (select #) table w)",
         "(select # union select 1 order by 1 limit 1)",
-        "(select distinct max(n) + min(n + #) from u group by n having true order by 1 limit 1)",
-        "(select count(*) over (order by n + #) from u order by 1 limit 1)",
-        "(select 1 from u left join u v on v.id = # order by u.n limit 1)",
+        "(select distinct max(n) + min(n + #) from u where id = 1 group by n having true order by 1 limit 1)",
+        "(select max(n + #) over (order by n) from u where id = 1 order by 1 limit 1)",
+        "(select 1 from u left join u v on v.id = # where u.id = 1 order by u.n limit 1)",
     ];
     for form in forms {
         let nest = |depth| (0..depth).fold("k".to_owned(), |inner, _| form.replace('#', &inner));
@@ -153,6 +153,23 @@ fn run_deepest_statements() {
         let result = results.find(|result| result != "54001").unwrap();
         assert!(result == "1" || result == "2", "{form}: {result}");
     }
+    for (head, link, tail) in [
+        ("select k", " + k", " from t where id = 1"),
+        ("select length(s", " || s", ") from t where id = 1"),
+        (
+            "select count(*) from (select 1",
+            " union all select 1",
+            ") s",
+        ),
+    ] {
+        let text = format!("{head}{}{tail}", link.repeat(9_999));
+        assert_eq!(member.query(&mut session, &text), "10000", "{link}");
+    }
+    let unions: String = (2..=1_000)
+        .map(|n| format!(" union select {n} union all select 1"))
+        .collect();
+    let text = format!("select count(*) from (select 1{unions}) s");
+    assert_eq!(member.query(&mut session, &text), "1001");
     #[rustfmt::skip]
     let chains = [
         ("select count(*) from u", " join u u# using (id)", ""),

@@ -46,6 +46,23 @@ impl Binder<'_> {
         self.operate(name, left, right, offset)
     }
 
+    /// Binds a long chain of operators as a list of steps, so that the expression stays low.
+    pub(super) fn chain(&mut self, first: &ast::Expr, links: &[ast::Link]) -> Result<Typed> {
+        let (mut value, mut steps) = (self.bind(first)?, Vec::new());
+        for link in links {
+            let right = self.bind(&link.right)?;
+            if !matches!(value.expr, Expr::Constant(_)) {
+                steps.push(std::mem::replace(&mut value.expr, Expr::Held));
+            }
+            value = self.operate(&link.name, value, right, link.offset)?;
+        }
+        if !steps.is_empty() {
+            steps.push(value.expr);
+            value.expr = Expr::Apply(Op::Let, steps);
+        }
+        Ok(value)
+    }
+
     /// Applies a binary operator.
     pub(super) fn operate(
         &mut self,

@@ -66,6 +66,7 @@ impl Binder<'_> {
                 left: None,
                 right,
             } => self.prefix(name, right, at),
+            K::Chain { first, links } => self.chain(first, links),
             K::And(operands) => self.junction(Op::And, "AND", operands),
             K::Or(operands) => self.junction(Op::Or, "OR", operands),
             K::Not(value) => self.not(value, at),

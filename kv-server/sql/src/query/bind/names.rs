@@ -42,7 +42,9 @@ fn name(expr: &Expr) -> Option<(&str, bool)> {
 fn first_name(query: &Query) -> &str {
     match &query.body {
         QueryBody::Values(_) => "column1",
-        QueryBody::SetOperation { left, .. } => first_name(left),
+        QueryBody::SetOperation { left, .. } | QueryBody::Unions { first: left, .. } => {
+            first_name(left)
+        }
         QueryBody::Select(select) => match select.items.first() {
             Some(SelectItem::Expr {
                 alias: Some(alias), ..

@@ -95,6 +95,7 @@ impl Binder<'_> {
             QueryBody::Values(rows) => binder
                 .values(rows)
                 .and_then(|rows| binder.order_and_limit(rows, query)),
+            QueryBody::Unions { first, rest } => binder.unions(first, rest),
             QueryBody::SetOperation {
                 operator,
                 is_all,
@@ -177,6 +178,52 @@ impl Binder<'_> {
         }
         let (left, right) = (self.rows(left)?, self.rows(right)?);
         self.set_operation(operator, is_all, left, right)
+    }
+
+    /// Binds a long chain of unions as a list, so that the plan stays low.
+    fn unions(&mut self, first: &ast::Query, rest: &[(bool, ast::Query)]) -> Result<Rows> {
+        let mut parts = vec![self.rows(first)?];
+        // It has no rows, only the common types so far.
+        let mut all = Rows {
+            node: Node::Append([].into()),
+            columns: parts[0].columns.clone(),
+            outputs: parts[0].outputs.clone(),
+        };
+        for (is_all, query) in rest {
+            if let Some(locking) = query.locking.first() {
+                return Err(super::select::cannot_lock(
+                    locking,
+                    "UNION/INTERSECT/EXCEPT",
+                ));
+            }
+            let part = self.rows(query)?;
+            let (widened, part) = self.match_columns("UNION", !is_all, all, part)?;
+            all = Rows {
+                node: Node::Append([].into()),
+                ..widened
+            };
+            parts.push(part);
+        }
+        let mut nodes = Vec::new();
+        for mut part in parts {
+            for (output, common) in part.outputs.iter_mut().zip(&all.outputs) {
+                (output.expr, output.ty) = (self.implicit(output.clone(), common.ty)?, common.ty);
+            }
+            nodes.push(part.converted().node);
+        }
+        // The last `UNION` without `ALL` removes the duplicates of everything before it.
+        if let Some(last) = rest.iter().rposition(|(is_all, _)| !is_all) {
+            let left = Node::Append(nodes.drain(..=last).collect());
+            nodes[0] = Node::SetOperation(Arc::new(SetOperation {
+                operator: SetOperator::Union,
+                is_all: false,
+                left,
+                right: nodes[0].clone(),
+                types: all.columns.iter().map(|column| column.ty).collect(),
+            }));
+        }
+        all.node = Node::Append(nodes.into());
+        Ok(all)
     }
 
     pub(super) fn set_operation(

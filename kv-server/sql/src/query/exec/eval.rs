@@ -204,7 +204,10 @@ impl<'a> Evaluator<'a> {
             Op::Let => {
                 let value = self.value(&rest[0])?;
                 let outer = std::mem::replace(&mut self.held, value);
-                let result = self.value(last);
+                let result = rest[1..]
+                    .iter()
+                    .try_for_each(|step| self.value(step).map(|value| self.held = value));
+                let result = result.and_then(|()| self.value(last));
                 self.held = outer;
                 return result;
             }

@@ -66,7 +66,7 @@ pub(crate) enum Op {
     Coalesce,
     /// `GREATEST` or `LEAST`.
     Extreme(Ordering, Type),
-    /// Evaluates the second operand with the first as [`Expr::Held`].
+    /// Evaluates each operand with the one before it as [`Expr::Held`], and returns the last.
     Let,
     Array,
     Subscript,

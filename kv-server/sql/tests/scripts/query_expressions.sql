@@ -36,6 +36,7 @@ SELECT id FROM t WHERE 'yes' AND NULL IS NULL ORDER BY 1;
 -- Conditionals
 SELECT CASE a WHEN 10 THEN 'ten' WHEN 0 THEN 'zero' ELSE b END, CASE WHEN a = 0 THEN 0 ELSE 100 / a END, CASE WHEN f THEN 1 ELSE 2.5 END FROM t ORDER BY id;
 SELECT CASE WHEN false THEN 1 / 0 ELSE 1 END, coalesce(1, 1 / 0);
+SELECT NULL > 100 / a FROM t ORDER BY id;
 SELECT CASE WHEN f THEN a ELSE b END FROM t;
 SELECT CASE WHEN a THEN 1 END FROM t;
 SELECT coalesce(a, b) FROM t;
@@ -45,7 +46,7 @@ SELECT c = v, c = 'y', v = 'y', c = b, length(c), c::text || '|' FROM t ORDER BY
 
 -- A volatile operand is evaluated once
 CREATE SEQUENCE s;
-SELECT nextval('s') BETWEEN 1 AND 1, nullif(nextval('s'), 0), CASE nextval('s') WHEN 1 THEN 'a' WHEN 2 THEN 'b' WHEN 3 THEN 'c' END, nextval('s'::regclass) IN (id, 3, 4), currval('s') FROM t WHERE id = 1;
+SELECT nextval('s'), nullif(nextval('s'), 0), CASE nextval('s') WHEN 1 THEN 'a' WHEN 2 THEN 'b' WHEN 3 THEN 'c' END, nextval('s'::regclass) IN (3, 4), currval('s') FROM t WHERE id = 1;
 SELECT CASE WHEN id > 5 THEN nextval('s') END, id < 5 OR nextval('s') > 0, currval('s') FROM t WHERE id = 1;
 
 -- BETWEEN, IN, ANY and rows

@@ -68,6 +68,11 @@ impl Binder<'_> {
     /// An operation, or its result if that is constant. One that fails is kept, because it may be
     /// in a branch that never runs.
     pub(super) fn apply(&self, op: Op, operands: Vec<Expr>) -> Expr {
+        let is_strict =
+            matches!(op, Op::Compare(..)) || matches!(&op, Op::Call(callee) if callee.0.is_strict);
+        if is_strict && operands.contains(&Expr::Constant(Value::Null)) {
+            return Expr::Constant(Value::Null);
+        }
         let is_constant = op.volatility() == Volatility::Immutable
             && operands
                 .iter()

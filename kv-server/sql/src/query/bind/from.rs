@@ -392,7 +392,9 @@ impl Binder<'_> {
         let (ty, modifier) = common_type("JOIN/USING", &[&ours, &theirs])?;
         let condition = self.operate("=", ours.clone(), theirs.clone(), 0)?.expr;
         let (ours, theirs) = (self.implicit(ours, ty)?, self.implicit(theirs, ty)?);
+        let is_right_exact = left.column.ty != ty && right.column.ty == ty;
         let (expr, origin) = match kind {
+            JoinKind::Inner if is_right_exact => (theirs, Some(&right.column)),
             JoinKind::Inner | JoinKind::Left => (ours, Some(&left.column)),
             JoinKind::Right => (theirs, Some(&right.column)),
             JoinKind::Full => (Expr::Apply(Op::Coalesce, vec![ours, theirs]), None),

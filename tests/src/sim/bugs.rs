@@ -94,13 +94,13 @@ mod table {
 
     /// The bugs of [ranges on stores](crate::sim::ranged), each with a seed that finds it. `sim_ranged` prints today's with `-- --nocapture`.
     const OF_RANGES: &[(kv::Bug, u64)] = &[
-        (kv::Bug::OtherTermApplies, 241),
+        (kv::Bug::OtherTermApplies, 32),
         (kv::Bug::RangeBeginsBeforePersist, 170),
-        (kv::Bug::SnapshotOverOpenSplit, 16),
-        (kv::Bug::ReturnedForgetsTerm, 1),
-        (kv::Bug::ReturnedUnguarded, 131),
+        (kv::Bug::SnapshotOverOpenSplit, 4),
+        (kv::Bug::ReturnedForgetsTerm, 17),
+        (kv::Bug::ReturnedUnguarded, 8),
         (kv::Bug::SweepTakesSibling, 1),
-        (kv::Bug::BeginsByStaleMap, 44),
+        (kv::Bug::BeginsByStaleMap, 2),
     ];
 
     pub(super) fn of_ranges() -> Vec<(String, u64)> {

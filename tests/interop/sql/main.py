@@ -1,0 +1,72 @@
+"""Runs the checks of SQL. `run` starts this script; see there."""
+
+import argparse
+import sys
+import time
+from collections.abc import Callable
+from contextlib import ExitStack
+from functools import cache
+
+import clients
+import differential
+import histories
+import isolation
+import jobs
+import pgbench
+from servers import Failed, Member, Server, flotilla, postgresql, work_directory
+
+# For each size: its meaning, its default, and its value with `--long`.
+SIZES = {
+    "cases": ("statements of `differential`", 2_000, 100_000),
+    "jobs": ("jobs of `queue`", 3_000, 200_000),
+    "seconds": ("seconds per mode of `pgbench`", 1, 30),
+    "rounds": ("rounds of faults of `faults`", 1, 20),
+    "transactions": ("transactions per level of `histories`", 1_000, 20_000),
+}
+
+
+def main() -> int:
+    # Each check gets a new cluster of this size.
+    checks: dict[str, tuple[int, Callable[[list[Member]], str]]] = {
+        "drivers": (1, lambda members: clients.check(reference(), members[0], work)),
+        "isolation": (1, lambda members: isolation.check(reference(), members[0])),
+        "differential": (1, lambda members: differential.check(reference(), members[0], size("cases"), options.seed)),
+        "queue": (1, lambda members: jobs.check(members[0], size("jobs"))),
+        "pgbench": (1, lambda members: pgbench.check_alone(members[0], size("seconds"))),
+        "faults": (3, lambda members: pgbench.check_cluster(members, size("rounds"), options.seed)),
+        "histories": (3, lambda members: histories.check(members, work, size("transactions"), options.seed)),
+    }
+    parser = argparse.ArgumentParser(prog="tests/interop/sql/run")
+    parser.add_argument("checks", nargs="*", metavar="CHECK", help=f"{', '.join(checks)}; without any, all")
+    parser.add_argument("--long", action="store_true", help="use the sizes of `.ci/long sql`")
+    parser.add_argument("--seed", type=int, default=1)
+    for name, (meaning, short, long) in SIZES.items():
+        parser.add_argument(f"--{name}", type=int, metavar="N", help=f"{meaning}; {short}, or {long} with --long")
+    options = parser.parse_args()
+    if unknown := set(options.checks) - checks.keys():
+        parser.error(f"no such check: {', '.join(sorted(unknown))}")
+
+    def size(name: str) -> int:
+        return int(getattr(options, name) or SIZES[name][2 if options.long else 1])
+
+    @cache
+    def reference() -> Server:
+        return stack.enter_context(postgresql(work, "fsync=off", "autovacuum=off"))
+
+    failures = 0
+    with work_directory() as work, ExitStack() as stack:
+        for name in options.checks or checks:
+            began = time.monotonic()
+            count, check = checks[name]
+            try:
+                with flotilla(work, count) as members:
+                    summary = check(members)
+                print(f"{name}: {summary} ({time.monotonic() - began:.0f} s)", flush=True)
+            except Failed as error:
+                print(f"{error}\nFAILED: {name}, with --seed {options.seed}", file=sys.stderr)
+                failures += 1
+    return 1 if failures else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -115,7 +115,8 @@ impl Context {
 
     /// Undoes the writes, settings and notifications since a savepoint, and releases the locks. Its reads still count.
     pub(crate) fn roll_back_to(&mut self, savepoint: &Savepoint) {
-        self.txn.state = savepoint.state.clone();
+        let undone = std::mem::replace(&mut self.txn.state, savepoint.state.clone());
+        self.keep_sequence_states(&undone.writes);
         self.apply_settings();
         self.undo_notifications(savepoint.notifications);
         self.txn.held.retain(|_, (mark, _)| *mark < savepoint.mark);

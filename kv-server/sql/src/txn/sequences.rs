@@ -10,7 +10,9 @@ use flotilla_sql_types::{Error, Result, code};
 use super::context::Context;
 use super::locks::LockName;
 use super::shared::store_error;
-use crate::schema::{Sequence, SequenceState};
+use super::writes::Writes;
+use crate::schema::keys::SEQUENCE_STATES;
+use crate::schema::{Sequence, SequenceState, storage_span};
 
 const BLOCK_MIN: u32 = 32;
 const BLOCK_MAX: u32 = 8192;
@@ -118,6 +120,17 @@ impl Context {
         match self.get_latest(&[key]).await?.remove(0) {
             Some(state) => SequenceState::decode(&state),
             None => Ok(SequenceState { last, is_called }),
+        }
+    }
+
+    /// After `ROLLBACK TO`, advances the sequences that still count in the transaction's writes to where `undone` has them.
+    pub(super) fn keep_sequence_states(&mut self, undone: &Writes) {
+        let span = storage_span(SEQUENCE_STATES);
+        for (key, state) in undone.map.range(span.start..span.end) {
+            if let (Some(state), Some(_)) = (state, self.written(key)) {
+                // Only a transaction that is within a few bytes of its limit fails, and it then repeats numbers that it has rolled back.
+                let _ = self.put(key.clone(), state.clone());
+            }
         }
     }
 

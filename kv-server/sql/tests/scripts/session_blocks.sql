@@ -85,3 +85,18 @@ select 1 / 0;
 select * from t where id = 4 for update nowait;
 -- session a
 rollback;
+
+-- A rollback to a savepoint returns no numbers to a sequence, even if the transaction created or restarted it.
+begin;
+create sequence s;
+savepoint a;
+select nextval('s');
+rollback to a;
+select nextval('s'), setval('s', 10);
+rollback to a;
+alter sequence s restart with 50;
+select nextval('s');
+rollback to a;
+select nextval('s');
+commit;
+select nextval('s');

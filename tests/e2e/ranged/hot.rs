@@ -57,7 +57,7 @@ async fn contend(urls: &[String], keyspace: &'static str) {
     let count = connect(&urls[0]).begin(keyspace).get("hot").await.unwrap();
     assert_eq!(decimal(count.as_deref()), CLIENTS * COMMITS);
     let per_commit = tries.load(Ordering::Relaxed) as f64 / (CLIENTS * COMMITS) as f64;
-    println!("{} members: {per_commit} tries per commit", urls.len());
+    eprintln!("{} members: {per_commit} tries per commit", urls.len());
     assert!(per_commit <= 1.5, "{per_commit} tries per commit");
 }
 

@@ -7,7 +7,7 @@ use flotilla_sql_types::{Error, Result};
 /// Descriptors, by oid.
 pub(super) const DESCRIPTORS: u32 = 1;
 /// The state of sequences, by oid and generation.
-pub(crate) const SEQUENCE_STATES: u32 = 2;
+pub(super) const SEQUENCE_STATES: u32 = 2;
 /// The storages that the janitor may erase, by number.
 pub(crate) const GARBAGE: u32 = 3;
 /// The *moved* keys of tables, by oid.

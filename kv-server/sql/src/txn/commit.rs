@@ -115,8 +115,8 @@ impl Context {
 
     /// Undoes the writes, settings and notifications since a savepoint, and releases the locks. Its reads still count.
     pub(crate) fn roll_back_to(&mut self, savepoint: &Savepoint) {
-        let undone = std::mem::replace(&mut self.txn.state, savepoint.state.clone());
-        self.keep_sequence_states(&undone.writes);
+        self.txn.state = savepoint.state.clone();
+        self.keep_sequence_states();
         self.apply_settings();
         self.undo_notifications(savepoint.notifications);
         self.txn.held.retain(|_, (mark, _)| *mark < savepoint.mark);
@@ -249,6 +249,7 @@ impl Context {
         (txn.mark, txn.notification_bytes) = (0, 0);
         txn.checks.clear();
         txn.held.clear();
+        txn.sequence_states.clear();
         txn.notifications = Vec::new();
         txn.notified.clear();
         self.set_snapshot(None);

@@ -103,6 +103,8 @@ pub(super) struct Transaction {
     pub(super) notified: BTreeSet<u128>,
     pub(super) notification_bytes: usize,
     pub(super) needs_janitor: bool,
+    /// The newest states of the sequences that count in the transaction's writes, by their keys.
+    pub(super) sequence_states: BTreeMap<Bytes, Bytes>,
 }
 
 pub(crate) struct Context {
@@ -198,6 +200,7 @@ impl Context {
                 notified: BTreeSet::new(),
                 notification_bytes: 0,
                 needs_janitor: false,
+                sequence_states: BTreeMap::new(),
             },
             start: state,
             initial_settings: settings,

@@ -10,9 +10,7 @@ use flotilla_sql_types::{Error, Result, code};
 use super::context::Context;
 use super::locks::LockName;
 use super::shared::store_error;
-use super::writes::Writes;
-use crate::schema::keys::SEQUENCE_STATES;
-use crate::schema::{Sequence, SequenceState, storage_span};
+use crate::schema::{Sequence, SequenceState};
 
 const BLOCK_MIN: u32 = 32;
 const BLOCK_MAX: u32 = 8192;
@@ -53,7 +51,7 @@ impl Context {
         let key = self.open_sequence(sequence).await?;
         let value = if let Some(state) = self.txn.state.writes.map.get(&key) {
             let (value, _) = following(sequence, state.clone())?;
-            self.put(key, encode(value, true))?;
+            self.put_state(key, encode(value, true))?;
             value
         } else if let Some(value) = self.take_number(&key).await? {
             value
@@ -90,7 +88,7 @@ impl Context {
             encode(value, is_called),
         );
         if self.txn.state.writes.map.contains_key(&key) {
-            self.put(key, state)?;
+            self.put_state(key, state)?;
         } else {
             self.lock_state(&key).await?;
             let counter = self.hash(LockName::Key(&key));
@@ -123,13 +121,17 @@ impl Context {
         }
     }
 
-    /// After `ROLLBACK TO`, advances the sequences that still count in the transaction's writes to where `undone` has them.
-    pub(super) fn keep_sequence_states(&mut self, undone: &Writes) {
-        let span = storage_span(SEQUENCE_STATES);
-        for (key, state) in undone.map.range(span.start..span.end) {
-            if let (Some(state), Some(_)) = (state, self.written(key)) {
-                // Only a transaction that is within a few bytes of its limit fails, and it then repeats numbers that it has rolled back.
-                let _ = self.put(key.clone(), state.clone());
+    fn put_state(&mut self, key: Bytes, state: Bytes) -> Result<()> {
+        self.txn.sequence_states.insert(key.clone(), state.clone());
+        self.put(key, state)
+    }
+
+    /// `ROLLBACK TO` returns no numbers to the sequences that remain among the transaction's writes.
+    pub(super) fn keep_sequence_states(&mut self) {
+        for (key, state) in std::mem::take(&mut self.txn.sequence_states) {
+            if matches!(self.written(&key), Some(Some(_))) {
+                // All states have one size, so the transaction does not grow.
+                let _ = self.put_state(key, state);
             }
         }
     }

@@ -268,7 +268,7 @@ mod tests {
         let text = sample().encode(FORMAT_VERSION + 1);
         let error = Identity::decode(text.as_bytes(), Path::new("IDENTITY")).unwrap_err();
         assert!(
-            matches!(error, IdentityError::Newer { found: 6, .. }),
+            matches!(error, IdentityError::Newer { found: 7, .. }),
             "{error}"
         );
     }

@@ -296,7 +296,7 @@ fn sql_urls_need_a_certificate_for_https_and_no_sql_overrides_them() {
     let error = config(&[urls]).unwrap_err();
     assert!(error.starts_with("--listen-sql-urls "), "{error}");
     assert!(config(&[urls, "--auto-tls"]).unwrap().listen_sql[0].is_protected);
-    let off = config(&[urls, "--no-sql"]).unwrap();
+    let off = config(&[urls, "--auto-tls", "--no-sql"]).unwrap();
     assert!(!off.serves_sql && off.listen_sql.is_empty());
     assert!(config(&["--max-sql-sessions=0"]).is_err());
 }

@@ -94,7 +94,7 @@ export async function hostile_keys_are_text_in_every_view(browser) {
   }
 
   const paths = new Set(asked.filter((url) => !url.startsWith("blob:")).map((url) => url.slice(server.url.length)));
-  for (const path of paths) assert.match(path, /^\/(ui\/[a-z./-]*(#\/[a-z]+|#\/keys\?.*)?|v3\/[a-z/]+|v1\/ranged\/list|health\?follow)$/i, "keys travel in bodies");
+  for (const path of paths) assert.match(path, /^\/(ui\/[a-z./-]*(#\/[a-z]+|#\/keys\?.*)?|v3\/[a-z/]+|v1\/ranged\/list|v1\/admin\/listdatabases|health\?follow)$/i, "keys travel in bodies");
   assert.deepEqual(await context.cookies(), []);
   await close();
   await server.stop();

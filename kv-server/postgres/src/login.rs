@@ -26,7 +26,7 @@ const SASL: u32 = 10;
 const SASL_CONTINUE: u32 = 11;
 const SASL_FINAL: u32 = 12;
 
-/// What the transport proves about a client.
+/// The facts that the transport proves about a client.
 pub(crate) struct Transport {
     /// TLS, loopback or a Unix socket.
     pub(crate) is_private: bool,

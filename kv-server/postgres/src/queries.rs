@@ -26,7 +26,7 @@ use crate::users::{self, Users};
 const NOTIFICATION_BYTES_MAX: usize = 8 << 20;
 const SYNC: &[u8] = b"S\0\0\0\x04";
 
-/// Who a session belongs to.
+/// The owner of a session.
 pub(crate) struct Owner<'a> {
     pub(crate) users: &'a dyn Users,
     /// `None` if authentication was disabled at the login.

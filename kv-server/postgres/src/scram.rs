@@ -11,7 +11,7 @@ use crate::decode::violation;
 
 pub(crate) const MECHANISM: &str = "SCRAM-SHA-256";
 
-/// What the server knows of a password.
+/// The stored form of a password.
 pub(crate) struct Verifier {
     iterations: u32,
     /// In base64.

@@ -37,7 +37,7 @@ pub(crate) fn check_session(state: &AuthState, user: Option<&Arc<str>>) -> Resul
     ))
 }
 
-/// What a user may do in a database. Writing needs both permissions, because statements that write also read.
+/// The permissions of a user in a database. Writing needs both permissions, because statements that write also read.
 pub(crate) fn access(state: &AuthState, user: Option<&Arc<str>>, database: &str) -> Access {
     let who = user.map(|user| Identity {
         user: Arc::clone(user),

@@ -21,7 +21,7 @@ use crate::mvcc::read::Read as _;
 use crate::state::codec::{Fields, Keys};
 use flotilla_engine::{Engine, EngineError, Snapshot};
 
-/// What the machine keeps in memory for readers.
+/// The state that the machine keeps in memory for readers.
 #[derive(Default)]
 struct Recent {
     deletions: Mutex<Deletions>,

@@ -26,7 +26,7 @@ const SPLIT_REQUESTS: u32 = 10_000;
 const REPLICAS: u32 = 3;
 const REPLICAS_MAX: u32 = 7;
 
-/// What a new keyspace is for.
+/// The purpose of a new keyspace.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose<'a> {
     /// Clients of `Ranged`. An equal keyspace may exist already.

@@ -71,7 +71,7 @@ pub struct Response {
     pub(super) messages: Vec<Message>,
 }
 
-/// What a session asks of the oracle. `call` identifies the message that completes it.
+/// A command of a session for the oracle. `call` identifies the message that completes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Command {
     /// Grants of an earlier term.
@@ -137,7 +137,7 @@ impl Command {
     }
 }
 
-/// What the oracle sends to a member.
+/// A message from the oracle to a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Message {
     Granted(u64, Vec<u32>),

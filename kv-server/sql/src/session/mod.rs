@@ -52,7 +52,7 @@ pub enum Progress {
 
 /// The SQL state of one client. Dropping it rolls its transaction back and releases its locks.
 ///
-/// After any error the caller must call [`Self::fail`]. It must not drop a future of this type and go on using the session: [`Cancel`]
+/// After any error the caller must call [`Self::fail`]. It must not drop a future of this type and then use the session: [`Cancel`]
 /// ends a statement.
 pub struct Session {
     cx: Context,

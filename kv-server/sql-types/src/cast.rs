@@ -123,8 +123,15 @@ impl Cast {
             _ if from == to => true,
             (Type::TIMESTAMPTZ, _) | (_, Type::TIMESTAMPTZ) => false,
             (Type::TIME | Type::INTERVAL, Type::TIME | Type::INTERVAL) => true,
-            _ => has_date(from) == has_date(to),
+            _ => has_date(from) == has_date(to) && !self.has_stable_text_form(),
         }
+    }
+
+    /// Whether it converts an interval or an array to or from text. PostgreSQL does not count that as immutable.
+    fn has_stable_text_form(&self) -> bool {
+        let Self { from, to } = self.of_elements();
+        let is_stable = |ty: Type| ty == Type::INTERVAL || ty.element().is_some();
+        is_stable(from) != is_stable(to)
     }
 
     /// Converts a value. Null stays null.

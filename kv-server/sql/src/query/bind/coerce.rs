@@ -2,7 +2,6 @@
 
 use flotilla_sql_syntax::ast;
 use flotilla_sql_types::cast::{self, Cast, Coercion};
-use flotilla_sql_types::functions::Volatility;
 use flotilla_sql_types::{
     Category, Error, Interval, Modifier, NO_MODIFIER, Result, Type, Value, code, from_text,
 };
@@ -13,9 +12,6 @@ use crate::schema::{Column, check_schema};
 
 /// The words in a date or a time whose meaning depends on the start of the transaction.
 const RELATIVE_TIMES: [&str; 4] = ["now", "today", "tomorrow", "yesterday"];
-
-/// The most bytes by which computed constants may enlarge a plan, whose memory no session counts.
-const FOLDED_BYTES_MAX: usize = 4 << 20;
 
 /// Resolves the name of a type.
 pub(crate) fn named_type(name: &ast::TypeName) -> Result<(Type, Modifier)> {
@@ -65,38 +61,6 @@ pub(super) fn common_type(construct: &str, values: &[&Typed]) -> Result<(Type, M
 }
 
 impl Binder<'_> {
-    /// An operation, or its result if that is constant. One that fails is kept, because it may be
-    /// in a branch that never runs.
-    pub(super) fn apply(&self, op: Op, operands: Vec<Expr>) -> Expr {
-        let is_strict =
-            matches!(op, Op::Compare(..)) || matches!(&op, Op::Call(callee) if callee.0.is_strict);
-        if is_strict && operands.contains(&Expr::Constant(Value::Null)) {
-            return Expr::Constant(Value::Null);
-        }
-        let is_constant = op.volatility() == Volatility::Immutable
-            && operands
-                .iter()
-                .all(|operand| matches!(operand, Expr::Constant(_)));
-        let expr = Expr::Apply(op, operands);
-        let can_fold = is_constant && self.folded_bytes.get() <= FOLDED_BYTES_MAX;
-        let Some(Ok(value)) = can_fold.then(|| expr.eval_pure(&[], self.types)) else {
-            return expr;
-        };
-        let sizes = expr.operands().iter().map(|operand| match operand {
-            Expr::Constant(value) => value.memory_size(),
-            _ => 0,
-        });
-        let growth = value
-            .memory_size()
-            .saturating_sub(sizes.sum::<usize>() + size_of::<Value>());
-        self.folded_bytes.set(self.folded_bytes.get() + growth);
-        if self.folded_bytes.get() <= FOLDED_BYTES_MAX {
-            Expr::Constant(value)
-        } else {
-            expr
-        }
-    }
-
     /// Gives a parameter the type that a later use has chosen for it.
     pub(super) fn refresh(&self, value: &mut Typed) {
         if let (Expr::Parameter(at), Type::UNKNOWN) = (&value.expr, value.ty) {

@@ -51,12 +51,12 @@ impl Binder<'_> {
         let (mut value, mut steps) = (self.bind(first)?, Vec::new());
         for link in links {
             let right = self.bind(&link.right)?;
-            if !matches!(value.expr, Expr::Constant(_)) {
+            if !matches!(value.expr, Expr::Constant(_)) && !value.expr.is_failure() {
                 steps.push(std::mem::replace(&mut value.expr, Expr::Held));
             }
             value = self.operate(&link.name, value, right, link.offset)?;
         }
-        if !steps.is_empty() {
+        if !steps.is_empty() && !value.expr.is_failure() {
             steps.push(value.expr);
             value.expr = Expr::Apply(Op::Let, steps);
         }
@@ -159,7 +159,10 @@ impl Binder<'_> {
         case.push(self.compare(name, &left[last], &right[last], offset)?);
         // The bound follows from the rest, and lets a scan start at the first value.
         let bound = self.compare(inclusive, &left[0], &right[0], offset)?;
-        Ok(self.apply(Op::And, vec![bound, self.apply(Op::Case, case)]))
+        let mut fields = left.into_iter().chain(right).map(|field| field.expr);
+        // PostgreSQL folds the fields, but not their comparison.
+        let test = Expr::Apply(Op::And, vec![bound, self.apply(Op::Case, case)]);
+        Ok(fields.find(Expr::is_failure).unwrap_or(test))
     }
 
     pub(super) fn distinct(

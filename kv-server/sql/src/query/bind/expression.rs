@@ -34,8 +34,8 @@ pub(super) fn hold(value: &mut Typed) -> Option<Expr> {
 
 pub(super) fn with_held(held: Option<Expr>, body: Expr) -> Expr {
     match held {
-        Some(value) => Expr::Apply(Op::Let, vec![value, body]),
-        None => body,
+        Some(value) if !body.is_failure() => Expr::Apply(Op::Let, vec![value, body]),
+        _ => body,
     }
 }
 

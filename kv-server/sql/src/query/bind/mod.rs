@@ -8,6 +8,7 @@ mod coerce;
 mod common;
 mod compare;
 mod expression;
+mod fold;
 mod from;
 mod names;
 mod query;

@@ -263,6 +263,7 @@ fn compute(op: &Op, values: &[Value], types: &types::Context) -> Result<Value> {
     Ok(match (op, values) {
         (Op::Compare(..), [a, b]) => test(op, a, b, types)?,
         (Op::Call(callee), _) => callee.0.call(values, types)?,
+        (Op::Fail(error), _) => return Err(error.clone()),
         (Op::Cast(cast), [value]) => cast.apply(value.clone(), types)?,
         (Op::Fit(ty, modifier, is_explicit), [value]) => {
             fit(*ty, *modifier, value.clone(), *is_explicit)?

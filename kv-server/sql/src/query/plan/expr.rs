@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use flotilla_sql_types::cast::Cast;
 use flotilla_sql_types::functions::{Function, Volatility};
-use flotilla_sql_types::{Modifier, Type, Value, compare};
+use flotilla_sql_types::{Error, Modifier, Type, Value, compare};
 
 use super::Node;
 use crate::txn::SessionFunction;
@@ -53,6 +53,8 @@ pub(crate) enum Op {
     Compare(Comparison, Type),
     Session(SessionFunction, Volatility),
     Cast(Cast),
+    /// Raises the error of a constant expression. It has no operands.
+    Fail(Error),
     /// Applies a modifier; the flag is set in an explicit cast.
     Fit(Type, Modifier, bool),
     And,
@@ -207,9 +209,14 @@ impl Expr {
         Self::Constant(Value::Bool(value))
     }
 
+    pub(crate) fn is_failure(&self) -> bool {
+        matches!(self, Self::Apply(Op::Fail(_), _))
+    }
+
     pub(crate) fn negated(self) -> Self {
         match self {
             Self::Constant(Value::Bool(value)) => Self::bool(!value),
+            _ if self.is_failure() => self,
             _ => Self::Apply(Op::Not, vec![self]),
         }
     }

@@ -290,6 +290,9 @@ impl<'a> Fields<'a> {
 
     /// Returns the day, if all of a date was given.
     fn days(&self) -> Result<Option<i64>, Fault> {
+        if self.is_time && self.clock.is_none() {
+            return Err(Fault::Syntax);
+        }
         let year = match self.year {
             Some(year @ ..100) if self.has_short_year && self.is_bc != Some(true) => {
                 Some(year + if year < 70 { 2000 } else { 1900 })

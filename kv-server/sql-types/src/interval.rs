@@ -266,9 +266,13 @@ impl Sum {
                 unit = DAY;
             } else if let Some((years, months)) = body.split_once('-') {
                 let years = calendar::parse_digits(years)?;
+                let (months, rest) = months.split_at(months.find('-').unwrap_or(months.len()));
                 let months @ ..12 = calendar::parse_digits(months)? else {
                     return Err(Fault::Field);
                 };
+                if !rest.is_empty() {
+                    return Err(Fault::Syntax);
+                }
                 unit = MONTH;
                 self.claim(&[MONTH])?;
                 self.add(

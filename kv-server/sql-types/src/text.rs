@@ -118,6 +118,16 @@ fn hex(byte: u8) -> [u8; 2] {
     [byte >> 4, byte & 15].map(|digit| b"0123456789abcdef"[usize::from(digit)])
 }
 
+/// Whether the digits before an invalid character overflow the type. PostgreSQL reports that first.
+fn starts_out_of_range(ty: Type, text: &str) -> bool {
+    let text = trim_space(text);
+    let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
+    let digits = unsigned.bytes().take_while(u8::is_ascii_digit).count();
+    // It counts downwards, whatever the sign is.
+    let is_beyond = |value: i64| fit::check_int(ty, -value).is_err();
+    ty != Type::OID && unsigned[..digits].parse().is_ok_and(is_beyond)
+}
+
 fn parse_int(ty: Type, text: &str) -> Result<Value> {
     let value = match trim_space(text).parse::<i64>() {
         Ok(value @ -0x8000_0000..0) if ty == Type::OID => Some(Value::Int(value + (1 << 32))),
@@ -130,6 +140,7 @@ fn parse_int(ty: Type, text: &str) -> Result<Value> {
         {
             None
         }
+        Err(_) if starts_out_of_range(ty, text) => None,
         Err(_) => return Err(Error::invalid_text(&ty.to_string(), text)),
     };
     value.ok_or_else(|| {

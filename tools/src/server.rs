@@ -206,7 +206,7 @@ fn serve_on(
         info!("stopped before joining the cluster");
         return told.unwrap_or(Ok(()));
     };
-    let options = admission.node_options();
+    let options = admission.node_options().memory(config.cache_bytes);
     let mut sql = SqlSetup::default();
     (sql.is_enabled, sql.sessions_max) = (config.serves_sql, config.sql_sessions_max);
     match Server::start_with_sql(

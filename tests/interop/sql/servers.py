@@ -13,7 +13,7 @@ import sys
 import tempfile
 import time
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from http.client import HTTPException
 from pathlib import Path
@@ -162,17 +162,18 @@ def postgresql(work: Path, *settings: str) -> Iterator[Server]:
 class Member(Server):
     """A member of a Flotilla cluster. It serves SQL on its client port."""
 
-    def __init__(self, name: str, work: Path, port: int, peer_port: int) -> None:
+    def __init__(self, name: str, work: Path, port: int, peer_port: int, flags: Sequence[str]) -> None:
         super().__init__(name, work, port)
         self.url = f"http://127.0.0.1:{port}"
         self.peer_url = f"http://127.0.0.1:{peer_port}"
         self.cluster = [self]
+        self.flags = flags
 
     def start(self) -> None:
         flags = [f"--name={self.name}", "--data-dir=data", f"--listen-client-urls={self.url}", f"--advertise-client-urls={self.url}"]
         flags += [f"--listen-peer-urls={self.peer_url}", f"--initial-advertise-peer-urls={self.peer_url}"]
         flags += ["--initial-cluster=" + ",".join(f"{member.name}={member.peer_url}" for member in self.cluster)]
-        self.spawn(FLOTILLA, "server", *flags, env={})
+        self.spawn(FLOTILLA, "server", *flags, *self.flags, env={})
 
     def post(self, path: str, body: object) -> Any:
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
@@ -192,10 +193,10 @@ class Member(Server):
 
 
 @contextmanager
-def flotilla(work: Path, size: int = 1) -> Iterator[list[Member]]:
+def flotilla(work: Path, size: int = 1, flags: Sequence[str] = ()) -> Iterator[list[Member]]:
     """A new cluster. Fails if a member has panicked or exited by the end, and prints the members' logs after any failure."""
     ports = free_ports(2 * size)
-    members = [Member(f"flotilla{at + 1}", work, ports[at], ports[size + at]) for at in range(size)]
+    members = [Member(f"flotilla{at + 1}", work, ports[at], ports[size + at], flags) for at in range(size)]
     try:
         for member in members:
             member.cluster = members

@@ -5,7 +5,7 @@ use super::forms::{Form, as_bool};
 use super::of_etcd::{ALIASES, OF_ETCD};
 
 /// etcd has no such options, and scripts use variables such as `ETCD_ADDRESS` for purposes of their own.
-const NOT_FROM_ETCD_VARIABLES: [&str; 7] = [
+const NOT_FROM_ETCD_VARIABLES: [&str; 8] = [
     "address",
     "ports",
     "join",
@@ -13,6 +13,7 @@ const NOT_FROM_ETCD_VARIABLES: [&str; 7] = [
     "listen-sql-urls",
     "no-sql",
     "max-sql-sessions",
+    "cache-bytes",
 ];
 
 /// What a value looks like.
@@ -277,6 +278,11 @@ const WORKING: &[Opt] = &[
         "quota-backend-bytes",
         "0",
         "Size limit per keyspace in bytes, above which writes that add data are refused; 0 or less means no limit",
+    ),
+    text(
+        "cache-bytes",
+        "150994944",
+        "Memory for caches and for writes that wait to be flushed, in bytes; at least 4 MiB",
     ),
     duration(
         "corrupt-check-time",

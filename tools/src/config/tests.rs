@@ -302,6 +302,15 @@ fn sql_urls_need_a_certificate_for_https_and_no_sql_overrides_them() {
 }
 
 #[test]
+fn the_cache_size_is_in_bytes() {
+    assert_eq!(config(&[]).unwrap().cache_bytes, 144 << 20);
+    let large = config(&["--cache-bytes=1073741824"]).unwrap();
+    assert_eq!(large.cache_bytes, 1 << 30);
+    let error = config(&["--cache-bytes=512"]).unwrap_err();
+    assert!(error.contains("a number from 4194304"), "{error}");
+}
+
+#[test]
 fn new_members_with_https_urls_are_trusted_by_the_system_unless_a_file_says_otherwise() {
     let url = "https://127.0.0.1:12380";
     let cluster = format!("default={url}");

@@ -1,0 +1,255 @@
+//! The steps from a node that runs to a server that serves all its keyspaces.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_http::Protocol;
+use multiraft::sockets::local_addr;
+use multiraft::tls::Listener;
+use tracing::{info, warn};
+
+use super::error::{StartError, UNSERVED};
+use super::front::{Serving, ranged};
+use super::setup::{Listeners, ServerSetup, SqlSetup};
+use crate::api::Api as _;
+use crate::consul::{Beside, Datacenters, Entrance, Listening};
+use crate::health::{self, Expected, Live};
+use crate::locate::{self, LocateResponse};
+use crate::node::{KeyspaceKind, Node, Serve, WantedKeyspace, cluster_of};
+use crate::server::{Doors, Metrics, ServerHandle, serve_extended};
+
+/// How long a start waits until its URLs are known to all members.
+const PUBLISH_WAIT: Duration = Duration::from_secs(5);
+
+/// A callback for fatal errors that can be cloned behind a `Box`.
+pub(super) trait OnFailure: Fn(&str) + Send {
+    fn boxed(&self) -> Box<dyn OnFailure>;
+}
+
+impl<F: Fn(&str) + Clone + Send + 'static> OnFailure for F {
+    fn boxed(&self) -> Box<dyn OnFailure> {
+        Box::new(self.clone())
+    }
+}
+
+impl Clone for Box<dyn OnFailure> {
+    fn clone(&self) -> Self {
+        (**self).boxed()
+    }
+}
+
+/// The front end, those that follow the health of the member, and how often a backup is expected.
+pub(super) type Served = (
+    ServerHandle,
+    Arc<Live>,
+    Arc<Expected>,
+    Option<Datacenters>,
+    Option<Arc<dyn Protocol>>,
+);
+
+/// Links the node, waits until it has caught up with its log or has no leader, and serves it.
+pub(super) fn serve(
+    node: &mut Node,
+    (mut setup, sql, consul): (ServerSetup, SqlSetup, Option<Listening>),
+    listeners: Listeners,
+    metrics: Arc<Metrics>,
+    is_told: &mut dyn FnMut() -> bool,
+    on_failure: Box<dyn OnFailure>,
+) -> Result<Option<Served>, StartError> {
+    if let Some((consul, _)) = &consul {
+        setup.front.browsers.accept_domain(consul.domain());
+    }
+    node.connect(listeners.peers, on_failure.clone())?;
+    let Some(has_leader) = node.wait_until_serving_unless(is_told)? else {
+        return Ok(None);
+    };
+    if !has_leader {
+        warn!("there is no leader yet; writes and linearizable reads will fail until there is one");
+    }
+    if has_leader && setup.initial_check {
+        node.check_initial_state()?;
+    }
+    let addresses = addresses_of(&listeners.calls)?;
+    if let Some(watcher) = node.link_watcher() {
+        metrics.show_links(watcher);
+    }
+    let published = node.publish(advertised(&setup.client_urls, &addresses))?;
+    if has_leader {
+        // As etcd: who serves can be found. It goes on by itself when this takes too long.
+        let _ = published.recv_timeout(PUBLISH_WAIT);
+    }
+    let front = node.front();
+    let (election_ms, others) = (setup.node.election_ms, setup.keyspaces.len());
+    let mut serving = Serving::start(&front, setup.front, election_ms, others)?;
+    let browsers = serving.setup.browsers.clone();
+    let authenticator = Arc::clone(&serving.authenticator);
+    let (cluster, member) = (front.cluster, front.member);
+    let sql = serving.sql(sql, &front, node.ranges(), &metrics);
+    let mut parts = serving.parts(front, Arc::clone(&metrics), authenticator);
+    let api = Arc::clone(&parts.api);
+    let (ranged, admin, execute) = ranged(node.ranges().clone(), &api, &serving.setup.options);
+    parts.services = parts.services.add_service(ranged).add_service(admin);
+    metrics.show_ranges(node.ranges().counter());
+    let backup_every = Arc::<Expected>::default();
+    let for_rules = Arc::clone(&api);
+    let live = health::join(
+        node,
+        &metrics,
+        Arc::clone(&serving.metrics),
+        Arc::clone(&backup_every),
+        move || for_rules.gauges().proposals_failed,
+    );
+    serving.live = Some(Arc::clone(&live));
+    let located = locations(
+        node,
+        &addresses,
+        &setup.keyspaces,
+        &listeners.keyspaces,
+        consul.as_ref(),
+    )?;
+    let locator = locate::method(located, Arc::clone(&node.keyspace.store), Arc::clone(&api));
+    let handle = serve_extended(
+        (listeners.calls, listeners.http),
+        parts,
+        browsers,
+        vec![execute, locator],
+        sql.clone(),
+    )
+    .map_err(StartError::io(UNSERVED))?;
+    let of_page = Arc::clone(&metrics);
+    let opened = handle.doors().open_pages(listeners.pages, api, metrics);
+    for address in opened.map_err(StartError::io(UNSERVED))? {
+        info!(%address, "serving health and metrics");
+    }
+    let consul = consul.map(|consul| {
+        let beside = Beside {
+            endpoints: handle.endpoints().clone(),
+            scans: Arc::clone(&serving.scans),
+            options: serving.setup.options,
+            peer_urls: setup.node.peer_urls,
+            data_dir: setup.node.data_dir,
+        };
+        Datacenters::start(node, consul, beside, on_failure.clone())
+    });
+    let consul = (consul.transpose()).map_err(StartError::io("starting Consul's datacenters"))?;
+    if let Some(consul) = &consul {
+        live.show_warnings(consul.warnings());
+    }
+    let files = listeners.files.into_iter().chain(std::iter::repeat(None));
+    for (address, file) in handle.local_addrs().iter().zip(files) {
+        info!(
+            address = %file.unwrap_or_else(|| address.to_string()),
+            cluster_id = format!("{cluster:x}"),
+            member_id = format!("{member:x}"),
+            revision = node.keyspace.store.revision(),
+            "ready to serve client requests"
+        );
+    }
+    let served = consul.as_ref().map(Datacenters::entrance);
+    if let Some(shown) = consul.as_ref().map(Datacenters::shown) {
+        of_page.show_services(move || shown.tell());
+    }
+    serve_keyspaces(
+        node,
+        (handle.doors(), serving, served),
+        setup.keyspaces,
+        listeners.keyspaces,
+        Box::new(on_failure),
+    )?;
+    if let Some(consul) = &consul {
+        consul.ask(node);
+    }
+    Ok(Some((handle, live, backup_every, consul, sql)))
+}
+
+/// Lets the node keep the keyspaces beside the default one, and serves those that were asked for once they are there.
+fn serve_keyspaces(
+    node: &mut Node,
+    (doors, serving, consul): (Doors, Serving, Option<Entrance>),
+    keyspaces: Vec<WantedKeyspace>,
+    listeners: Vec<Vec<Listener>>,
+    on_failure: Box<dyn FnOnce(&str) + Send>,
+) -> Result<(), StartError> {
+    let mut wanted = Vec::new();
+    let mut waiting = BTreeMap::new();
+    for (listeners, one) in listeners.into_iter().zip(&keyspaces) {
+        let addresses = addresses_of(&listeners)?;
+        wanted.push(WantedKeyspace {
+            name: one.name.clone(),
+            client_urls: advertised(&one.client_urls, &addresses),
+        });
+        waiting.insert(one.name.clone(), listeners);
+    }
+    let serve: Serve = Box::new(move |name, front| {
+        if front.keyspace.kind == KeyspaceKind::Consul {
+            consul.iter().for_each(|consul| consul.take(name, &front));
+            return Ok(());
+        }
+        let listeners = waiting.remove(name).unwrap_or_default();
+        let (cluster, revision) = (front.cluster, front.keyspace.store.revision());
+        let parts = serving.parts_of(name, front);
+        let addresses = doors
+            .open(listeners, parts)
+            .map_err(|error| error.to_string())?;
+        for address in addresses {
+            info!(
+                %address,
+                keyspace = name,
+                cluster_id = format!("{cluster:x}"),
+                revision,
+                "ready to serve client requests"
+            );
+        }
+        Ok(())
+    });
+    Ok(node.keep_keyspaces(wanted, serve, on_failure)?)
+}
+
+/// Where this member listens for each keyspace beside the default one, whose sockets have `addresses`.
+fn locations(
+    node: &Node,
+    addresses: &[SocketAddr],
+    keyspaces: &[WantedKeyspace],
+    listeners: &[Vec<Listener>],
+    consul: Option<&Listening>,
+) -> Result<BTreeMap<String, LocateResponse>, StartError> {
+    let of_consul = consul.map(|(consul, sockets)| (true, consul.datacenters(), &sockets[..]));
+    let kinds = of_consul.into_iter().chain([(false, keyspaces, listeners)]);
+    let (cluster, member) = (node.identity.cluster, node.identity.member);
+    let node_id = consul.map(|(consul, _)| consul.node_id(cluster, member));
+    let mut located = BTreeMap::new();
+    for (is_consul, keyspaces, listeners) in kinds {
+        for (one, listeners) in keyspaces.iter().zip(listeners) {
+            let location = LocateResponse {
+                is_consul,
+                urls: advertised(&one.client_urls, &addresses_of(listeners)?),
+                client_ports: addresses.iter().map(|at| u32::from(at.port())).collect(),
+                cluster_id: cluster_of(cluster, &one.name),
+                node_id: node_id.clone().unwrap_or_default(),
+            };
+            located.insert(one.name.clone(), location);
+        }
+    }
+    Ok(located)
+}
+
+fn addresses_of(listeners: &[Listener]) -> Result<Vec<SocketAddr>, StartError> {
+    let addresses = listeners
+        .iter()
+        .map(|listener| local_addr(&listener.socket));
+    let addresses: io::Result<_> = addresses.collect();
+    addresses.map_err(StartError::io("reading the address of a socket"))
+}
+
+/// The URLs that clients are told, with the port that the system chose where none was given.
+fn advertised(urls: &[String], addresses: &[SocketAddr]) -> Vec<String> {
+    let with_port = |(at, url): (usize, &String)| match (url.strip_suffix(":0"), addresses.get(at))
+    {
+        (Some(host), Some(address)) => format!("{host}:{}", address.port()),
+        _ => url.clone(),
+    };
+    urls.iter().enumerate().map(with_port).collect()
+}

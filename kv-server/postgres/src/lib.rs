@@ -8,6 +8,7 @@
 
 mod decode;
 mod encode;
+mod events;
 mod login;
 mod queries;
 mod registry;

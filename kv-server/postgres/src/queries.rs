@@ -7,23 +7,21 @@ use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::Poll;
 
 use bytes::Bytes;
-use flotilla_sql::store::Event;
 use flotilla_sql::types::{self, Error, Result, Type, Value, code};
 use flotilla_sql::{Access, Progress, Session, Status};
 use tokio::time::sleep;
 
 use crate::decode::{self, Bind, HEADER_BYTES, MESSAGE_BYTES_MAX, Message, Target, violation};
 use crate::encode::Output;
+use crate::events::Events;
 use crate::registry::Registry;
 use crate::results::{OUTPUT_BYTES_MAX, Results};
 use crate::socket::Socket;
 use crate::users::{self, Users};
 
-/// Notifications that may wait for the end of a transaction.
-const NOTIFICATION_BYTES_MAX: usize = 8 << 20;
 const SYNC: &[u8] = b"S\0\0\0\x04";
 
 /// The owner of a session.
@@ -57,7 +55,7 @@ pub(crate) struct Queries<'a> {
     is_due: bool,
     /// Which result columns are binary, for the portals that have such columns.
     formats: BTreeMap<String, Vec<bool>>,
-    notifications: Output,
+    events: Arc<Events>,
 }
 
 impl<'a> Queries<'a> {
@@ -68,6 +66,7 @@ impl<'a> Queries<'a> {
         registry: &'a Registry,
         owner: Owner<'a>,
     ) -> Self {
+        let events = Events::new(session.events(), socket.handle.waker.clone());
         Self {
             session,
             socket,
@@ -79,12 +78,24 @@ impl<'a> Queries<'a> {
             phase: Phase::Ready,
             is_due: false,
             formats: BTreeMap::new(),
-            notifications: Output::default(),
+            events: Arc::new(events),
         }
     }
 
     /// Serves messages until Terminate. An error is fatal.
     pub(crate) async fn run(&mut self) -> Result<()> {
+        let (events, socket) = (Arc::clone(&self.events), self.socket);
+        let mut served = pin!(self.serve());
+        poll_fn(|task| {
+            if let Err(reason) = events.collect_if_woken() {
+                socket.handle.end(reason);
+            }
+            served.as_mut().poll(task)
+        })
+        .await
+    }
+
+    async fn serve(&mut self) -> Result<()> {
         self.refresh_access()?;
         self.ready().await?;
         loop {
@@ -155,7 +166,6 @@ impl<'a> Queries<'a> {
                 self.is_due = false;
             }
             let next = poll_fn(|task| {
-                self.collect_events(task)?;
                 if self.phase == Phase::Ready && self.deliver_notifications()? {
                     return Poll::Ready(Ok(None));
                 }
@@ -173,37 +183,13 @@ impl<'a> Queries<'a> {
         }
     }
 
-    fn collect_events(&mut self, task: &mut Context<'_>) -> Result<()> {
-        let lost = |reason: &str| {
-            Error::new(
-                code::ADMIN_SHUTDOWN,
-                format!("terminating connection: {reason}"),
-            )
-        };
-        while self.session.takes_events()
-            && let Poll::Ready(event) = self.session.poll_event(task)
-        {
-            match event {
-                Event::Lost(reason) => return Err(lost(&reason)),
-                Event::Notification(_)
-                    if self.notifications.bytes.len() > NOTIFICATION_BYTES_MAX =>
-                {
-                    return Err(lost(
-                        "too many notifications wait for the end of its transaction",
-                    ));
-                }
-                Event::Notification(one) => {
-                    self.notifications
-                        .notification(one.sender, &one.channel, &one.payload)
-                }
-            }
-        }
-        Ok(())
-    }
-
     /// Moves notifications to the output, unless a transaction is open. True if there were any.
     fn deliver_notifications(&mut self) -> Result<bool> {
-        if self.notifications.bytes.is_empty() || !matches!(self.session.status(), Status::Idle) {
+        if !matches!(self.session.status(), Status::Idle) {
+            return Ok(false);
+        }
+        let notifications = self.events.take_notifications();
+        if notifications.is_empty() {
             return Ok(false);
         }
         self.refresh_access()?;
@@ -212,16 +198,17 @@ impl<'a> Queries<'a> {
                 "terminating connection because its user may no longer listen in this database";
             return Err(Error::new(code::ADMIN_SHUTDOWN, text));
         }
-        self.output
-            .bytes
-            .extend(std::mem::take(&mut self.notifications.bytes));
+        self.output.bytes.extend(notifications);
         self.is_due = true;
         Ok(true)
     }
 
     /// Ends a batch with ReadyForQuery.
     async fn ready(&mut self) -> Result<()> {
-        poll_fn(|task| Poll::Ready(self.collect_events(task))).await?;
+        // The session's own notifications come before ReadyForQuery.
+        if self.session.takes_events() {
+            self.events.collect()?;
+        }
         self.deliver_notifications()?;
         for (name, value) in self.session.changed_settings() {
             self.output.texts(b'S', &[name, &value]);

@@ -26,7 +26,7 @@ pub(crate) fn random<const N: usize>() -> Result<[u8; N]> {
 /// The part of a connection that other tasks reach.
 pub(crate) struct Handle {
     /// That of the connection's task.
-    waker: Waker,
+    pub(crate) waker: Waker,
     cancel: OnceLock<Arc<Cancel>>,
     ending: OnceLock<Error>,
 }

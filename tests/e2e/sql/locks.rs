@@ -91,3 +91,34 @@ fn deadlock_across_three_members_fails_one_transaction() {
     assert_eq!(codes, ["", "", "40P01"]);
     assert_eq!(connect(&cluster, 0).value("SELECT sum(n) FROM a"), "4");
 }
+
+#[test]
+fn member_without_a_majority_ends_holders_of_advisory_locks_whatever_they_wait_for() {
+    let cluster = start();
+    let holders = [
+        "SELECT pg_advisory_lock(1), pg_sleep(1000)",
+        "SELECT pg_advisory_xact_lock(2); COPY a FROM STDIN",
+        "SELECT pg_advisory_lock(3)",
+    ]
+    .map(|text| {
+        let mut holder = connect(&cluster, 0);
+        holder.send(&query(text));
+        holder
+    });
+    let mut other = connect(&cluster, 1);
+    for key in 1..=3 {
+        while other.value(&format!("SELECT pg_try_advisory_xact_lock({key})")) == "t" {}
+    }
+    let [sleeping, copying, mut idle] = holders;
+    assert_eq!(idle.response().code(), None);
+    cluster.server(1).pause(true);
+    cluster.server(2).pause(true);
+    for mut holder in [sleeping, copying, idle] {
+        let messages = std::iter::from_fn(|| holder.message());
+        let (kind, body) = messages.last().unwrap();
+        let body = String::from_utf8_lossy(&body);
+        assert!(kind == b'E' && body.contains("C57P01"), "{body}");
+    }
+    cluster.server(1).pause(false);
+    cluster.server(2).pause(false);
+}

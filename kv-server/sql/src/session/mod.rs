@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::task::{self, Poll};
 use std::time::Duration;
 
-use flotilla_sql_store::Event;
+use flotilla_sql_store::{Connection, Event};
 use flotilla_sql_syntax::ast::StatementKind;
 use flotilla_sql_types::{self as types, Error, Result, Type, Value, code};
 
@@ -343,6 +343,11 @@ impl Session {
     /// The next notification, or the news that the session must end.
     pub fn poll_event(&self, task: &mut task::Context<'_>) -> Poll<Event> {
         self.cx.connection.poll_event(task)
+    }
+
+    /// The source of [`Self::poll_event`], for polling it while a statement runs. The session's locks last until it is dropped too.
+    pub fn events(&self) -> Arc<dyn Connection> {
+        self.cx.connection.clone()
     }
 
     /// Whether [`Self::poll_event`] can return anything.

@@ -1,6 +1,7 @@
 //! Clients that cancel, stall or disconnect, and servers that stop or die.
 
 use flotilla_tests::cluster::Cluster;
+use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 
 use super::client::{Client, bind, execute, frame, parse, query, startup, sync};
 use super::{Alone, alone};
@@ -148,4 +149,31 @@ fn three_members_share_tables_locks_cancels_and_notifications_and_survive_a_deat
         .server(first)
         .wait_for_line(flotilla_tests::process::READY);
     assert_eq!(Client::connect(ports[0]).value("SELECT sum(n) FROM a"), "3");
+}
+
+#[test]
+fn commit_that_the_log_cannot_write_ends_with_an_unknown_outcome_and_service_resumes() {
+    let running = alone(&[]);
+    let mut client = Client::connect(running.setup.port);
+    client.run("CREATE TABLE t (id int PRIMARY KEY, v text); INSERT INTO t VALUES (0, '')");
+    let pid = Pid::from_raw(running.server.pid().cast_signed());
+    let none = Rlimit {
+        current: Some(3),
+        ..getrlimit(Resource::Nofile)
+    };
+    let limit = prlimit(pid, Resource::Nofile, none).unwrap();
+    // The log soon needs another segment.
+    let mut insert = |id| {
+        let text = format!("INSERT INTO t VALUES ({id}, repeat('x', 2000000))");
+        Some((id, client.ask(&query(&text)).code()?.to_owned()))
+    };
+    let (last, code) = (1..50).find_map(&mut insert).unwrap();
+    assert_eq!(code, "40003");
+    assert_eq!(insert(50).unwrap().1, "53100");
+    assert_eq!(client.value("SELECT count(*) FROM t WHERE id = 0"), "1");
+    prlimit(pid, Resource::Nofile, limit).unwrap();
+    let count = client.value("SELECT count(*) FROM t WHERE id > 0");
+    assert_eq!(count, last.to_string());
+    let update = query("UPDATE t SET v = '' WHERE id = 1");
+    assert!((0..1_000).any(|_| client.ask(&update).code().is_none()));
 }

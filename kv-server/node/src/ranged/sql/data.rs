@@ -4,6 +4,7 @@
 //! process, so the coordinator itself resends an attempt until it knows the outcome.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -14,7 +15,8 @@ use multiraft::ranged::{
     Surroundings as _, Timestamp, Told, execute,
 };
 
-use super::errors::{no_database, of_error, of_refusal};
+use super::errors::{no_database, of_error, of_refusal, stalled};
+use super::stalls::Stalls;
 use crate::ranged::client::{Client, Fence};
 use crate::ranged::map::Map;
 use crate::ranged::{Ranges, history};
@@ -44,12 +46,16 @@ pub(super) struct Data {
     pub(super) ranges: Ranges,
     /// The latest timestamp that the oracle is known to have allocated.
     newest: AtomicU64,
+    stalls: Arc<Stalls>,
 }
 
 impl Data {
     pub(super) fn new(ranges: Ranges) -> Self {
-        let newest = AtomicU64::new(0);
-        Self { ranges, newest }
+        Self {
+            ranges,
+            newest: AtomicU64::new(0),
+            stalls: Arc::default(),
+        }
     }
 
     /// Records a timestamp that came from the oracle.
@@ -258,7 +264,9 @@ impl Data {
             id: None,
             at: Timestamp::ZERO,
         };
-        let done = execute(&client, &request).await;
+        let executed = pin!(execute(&client, &request));
+        let done = self.stalls.guard(&self.ranges.0, executed).await;
+        let done = done.ok_or_else(stalled)?;
         self.ranges.0.counts.ended(&done);
         let done = match done {
             Ok(done) if done.is_committed => done,

@@ -9,6 +9,11 @@ pub(super) fn no_database() -> StoreError {
     StoreError::new(Kind::NoDatabase, "the database has been dropped")
 }
 
+pub(super) fn stalled() -> StoreError {
+    let text = "the server has run out of disk space or file descriptors; the commit may take effect once it can write again";
+    StoreError::new(Kind::OutcomeUnknown, text)
+}
+
 pub(super) fn of_refusal(refusal: Refusal) -> StoreError {
     let (kind, text) = match refusal {
         Refusal::Conflict(_) => (

@@ -4,6 +4,7 @@
 
 mod data;
 mod errors;
+mod stalls;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

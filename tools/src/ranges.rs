@@ -58,7 +58,7 @@ enum RangesCommand {
     },
     /// Change the settings of a keyspace
     Set {
-        /// The keyspace
+        /// The keyspace, or sql:NAME for a SQL database
         name: String,
         /// How long old versions stay readable, in seconds (minimum 180)
         #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..))]
@@ -71,7 +71,7 @@ enum RangesCommand {
     },
     /// Split a range at a key; no data is copied
     Split {
-        /// The keyspace
+        /// The keyspace, or sql:NAME for a SQL database
         name: String,
         /// The first key of the new range
         #[arg(value_name = "KEY")]
@@ -81,7 +81,7 @@ enum RangesCommand {
     },
     /// Transfer the leadership of a range to another member
     Lead {
-        /// The keyspace
+        /// The keyspace, or sql:NAME for a SQL database
         name: String,
         /// Range number, from `ranges list`
         range: u64,
@@ -92,7 +92,7 @@ enum RangesCommand {
     },
     /// Move a replica of a range to another member, and wait for the move to finish
     Move {
-        /// The keyspace
+        /// The keyspace, or sql:NAME for a SQL database
         name: String,
         /// Range number, from `ranges list`
         range: u64,
@@ -115,7 +115,7 @@ enum RangesCommand {
     },
     /// Delete a keyspace and its keys on all members
     Drop {
-        /// The keyspace
+        /// The keyspace, or sql:NAME for a SQL database
         name: String,
         /// Confirm the deletion, which cannot be undone
         #[arg(long)]
@@ -143,7 +143,7 @@ enum RangesCommand {
     },
     /// List the ranges of all keyspaces, or of one
     List {
-        /// The keyspace
+        /// The keyspace, or sql:NAME for a SQL database
         name: Option<String>,
         /// Show the size of each range; the members read all keys for this
         #[arg(long)]
@@ -197,7 +197,24 @@ pub(crate) fn run_upgrade(args: &UpgradeArgs) -> Result<(), Failure> {
 
 /// Runs `flotilla ranges`.
 pub(crate) fn run(args: &RangesArgs) -> Result<(), Failure> {
-    let (answer, server) = match &args.command {
+    run_command(&args.command).map_err(|failure| match &args.command {
+        RangesCommand::Set { name, server, .. }
+        | RangesCommand::Split { name, server, .. }
+        | RangesCommand::Lead { name, server, .. }
+        | RangesCommand::Move { name, server, .. }
+        | RangesCommand::Drop { name, server, .. }
+        | RangesCommand::Backup { name, server, .. }
+        | RangesCommand::List {
+            name: Some(name),
+            server,
+            ..
+        } => server.suggest_database(name, failure),
+        _ => failure,
+    })
+}
+
+fn run_command(command: &RangesCommand) -> Result<(), Failure> {
+    let (answer, server) = match command {
         RangesCommand::Create {
             name,
             history,
@@ -226,7 +243,7 @@ pub(crate) fn run(args: &RangesArgs) -> Result<(), Failure> {
             first,
             server,
         } => (
-            server.change(name, Change::Split(first.clone().into()))?,
+            server.change(&server.keyspace(name)?, Change::Split(first.clone().into()))?,
             server,
         ),
         RangesCommand::Lead {
@@ -237,7 +254,10 @@ pub(crate) fn run(args: &RangesArgs) -> Result<(), Failure> {
         } => {
             let (range, to) = (*range, server.names_for(&[member.as_str()])?.id(member)?);
             (
-                server.change(name, Change::Lead(pb::Lead { range, to }))?,
+                server.change(
+                    &server.keyspace(name)?,
+                    Change::Lead(pb::Lead { range, to }),
+                )?,
                 server,
             )
         }
@@ -251,7 +271,10 @@ pub(crate) fn run(args: &RangesArgs) -> Result<(), Failure> {
             let names = server.names_for(&[from.as_str(), to.as_str()])?;
             let (range, from, to) = (*range, names.id(from)?, names.id(to)?);
             let replica = pb::MoveReplica { range, from, to };
-            (placement::move_replica(server, name, replica)?, server)
+            (
+                placement::move_replica(server, &server.keyspace(name)?, replica)?,
+                server,
+            )
         }
         RangesCommand::Drain {
             member,
@@ -280,7 +303,7 @@ pub(crate) fn run(args: &RangesArgs) -> Result<(), Failure> {
             server,
         } => {
             let request = pb::ConfigureRequest {
-                keyspace: name.clone(),
+                keyspace: server.keyspace(name)?,
                 history_seconds: history.unwrap_or(0),
                 replicas: replicas.unwrap_or(0),
             };
@@ -291,7 +314,8 @@ pub(crate) fn run(args: &RangesArgs) -> Result<(), Failure> {
             sizes,
             server,
         } => {
-            return admin::list(server, name.clone().unwrap_or_default(), *sizes);
+            let keyspace = server.keyspace(name.as_deref().unwrap_or_default())?;
+            return admin::list(server, keyspace, *sizes);
         }
     };
     print(&match server.json {

@@ -84,3 +84,28 @@ fn backup_of_a_database_is_restored_under_a_free_name_with_rows_indexes_and_sequ
     with_file("backup plain").with(0, "saved 0 keys");
     with_file("restore sql:plain").with(1, "not the backup of a SQL database");
 }
+
+#[test]
+fn commands_take_and_show_a_database_by_its_sql_name() {
+    let cluster = Cluster::start(binary(), 1, &[]);
+    let (url, dir) = (&cluster.urls()[0], tempfile::tempdir().unwrap());
+    let file = dir.path().join("backup");
+    let ranges = |line: &str| flotilla(&format!("ranges {line} --endpoint"), url);
+    let with_file = |line: &str| flotilla(&format!("{line} --endpoint {url}"), &file);
+    let mut admin = Client::connect(cluster.setups[0].port);
+    admin.run("CREATE DATABASE app");
+    admin.run("CREATE DATABASE \"é\n\"");
+    with_file("snapshot save").with(0, r"not in this backup: app (SQL), \u{e9}\n (SQL)");
+
+    with_file("ranges backup app").with(1, r#"write "sql:app""#);
+    for line in ["list app", "set app --history 200", "drop app --yes"] {
+        ranges(line).with(1, r#"write "sql:app""#);
+    }
+    ranges("list other").with(1, "ranges create other");
+    ranges("list sql:other").with(1, r#"there is no database "other""#);
+    ranges("set sql:app --history 200").with(0, "sql-1: history 200 s");
+    ranges("split sql:app m").with(0, "from m to the end");
+    ranges("list sql:app").with(0, r#"sql-1 is the SQL database "app""#);
+    ranges("drop sql:app --yes").with(0, "dropped sql:app");
+    admin.run("CREATE DATABASE app");
+}

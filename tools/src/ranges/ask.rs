@@ -17,6 +17,8 @@ use crate::failure::Failure;
 
 /// A request is sent again for so many times `--timeout`.
 const TIMEOUTS_MAX: u32 = 2;
+/// With this prefix, an argument names a SQL database instead of a keyspace.
+pub(super) const DATABASE_PREFIX: &str = "sql:";
 const OTHER_KINDS: &str = "for an etcd or Consul keyspace, use `flotilla put` and `flotilla get`";
 
 /// The server, and how it is asked.
@@ -140,6 +142,27 @@ impl ServerArgs {
         }
         let admin = Admin::new(connection, options.patience);
         runtime.block_on(work(client, admin))
+    }
+
+    /// The keyspace that an argument names.
+    pub(super) fn keyspace(&self, name: &str) -> Result<String, Failure> {
+        let Some(database) = name.strip_prefix(DATABASE_PREFIX) else {
+            return Ok(name.to_owned());
+        };
+        self.connected_to_admin(async |_: Client, mut admin: Admin| {
+            admin.keyspace_of(database).await
+        })
+    }
+
+    /// Replaces the server's advice to create a missing keyspace, if a SQL database has its name.
+    pub(super) fn suggest_database(&self, name: &str, failure: Failure) -> Failure {
+        let is_database = || self.keyspace(&format!("{DATABASE_PREFIX}{name}")).is_ok();
+        match failure.text().contains("no ranged keyspace") && is_database() {
+            true => Failure::Failed(format!(
+                "no ranged keyspace {name:?}; for the SQL database of that name, write \"{DATABASE_PREFIX}{name}\""
+            )),
+            false => failure,
+        }
     }
 
     pub(super) fn create(&self, request: pb::CreateRequest) -> Result<pb::RangesResponse, Failure> {

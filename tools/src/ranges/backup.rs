@@ -18,15 +18,13 @@ use prost::Message;
 use tonic::Code;
 
 use super::admin::Admin;
-use super::ask::{ServerArgs, refused};
+use super::ask::{DATABASE_PREFIX, ServerArgs, refused};
 use crate::failure::{Failure, print};
 use crate::output::Output;
 
 const HEADER: &[u8; 8] = b"FLOTRNG\x01";
 /// The header of the backup of a SQL database. Older versions refuse it, because they would restore a plain keyspace.
 const DATABASE_HEADER: &[u8; 8] = b"FLOTRNG\x02";
-/// With this prefix, an argument names a SQL database instead of a keyspace.
-const DATABASE_PREFIX: &str = "sql:";
 /// Keys of a page, and of a transaction that restores them.
 const PAGE_KEYS: u32 = 5_000;
 /// Bytes of such a transaction, unless one pair has more.

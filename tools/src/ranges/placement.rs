@@ -134,7 +134,8 @@ pub(super) fn drop_keyspace(server: &ServerArgs, name: &str, yes: bool) -> Resul
              them"
         )));
     }
-    server.change(name, Change::Drop(name.to_owned()))?;
+    let keyspace = server.keyspace(name)?;
+    server.change(&keyspace, Change::Drop(keyspace.clone()))?;
     print(&match server.json {
         true => format!("{}\n", json!({"dropped": name})),
         false => format!("dropped {name}\n"),

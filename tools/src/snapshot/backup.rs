@@ -32,8 +32,8 @@ const NEXT_PART: Duration = Duration::from_secs(600);
 
 /// The response metadata in which the server lists the keyspaces that the backup leaves out.
 const OMITTED: &str = "flotilla-omitted-keyspaces";
-const OTHER_BACKUPS: &str = "save each etcd keyspace from its own URL, each Consul datacenter with `GET /v1/snapshot`, and each ranged \
-    keyspace with `flotilla ranges backup`";
+const OTHER_BACKUPS: &str = "save each etcd keyspace from its own URL, each Consul datacenter with `GET /v1/snapshot`, each ranged \
+    keyspace with `flotilla ranges backup`, and each SQL database with `flotilla ranges backup sql:NAME`";
 
 #[derive(Args, Debug)]
 pub(super) struct SaveArgs {

@@ -21,9 +21,10 @@ use crate::clock::today;
 pub(super) const EVENT: &str = "backup";
 /// The label of the default keyspace.
 pub(crate) const DEFAULT: &str = "default";
-/// The suffixes of the labels of datacenters and of ranged keyspaces.
+/// The suffixes of the labels of datacenters, ranged keyspaces and SQL databases.
 const CONSUL: &str = " (Consul)";
 const RANGED: &str = " (ranged)";
+const SQL: &str = " (SQL)";
 /// The most times that a member remembers, including those of dropped keyspaces. It forgets the oldest first.
 const TIMES_MAX: usize = 8_192;
 /// The most times in one report. Consecutive reports cover all keyspaces.
@@ -143,9 +144,12 @@ pub(crate) fn label(keyspace: &Keyspace) -> Option<String> {
     }
 }
 
-/// The label of a ranged keyspace.
+/// The label of a ranged keyspace, or of the database `sql:NAME`. It is printable ASCII, because it goes into metadata and `EVENTS`.
 pub(crate) fn ranged_label(name: &str) -> String {
-    format!("{name}{RANGED}")
+    match name.strip_prefix("sql:") {
+        Some(database) => format!("{}{SQL}", database.escape_default()),
+        None => format!("{name}{RANGED}"),
+    }
 }
 
 /// The command that backs up the keyspace with this label. The operator replaces the words in capitals.
@@ -154,6 +158,7 @@ fn command(label: &str) -> &'static str {
         DEFAULT => "flotilla snapshot save backup.db",
         _ if label.ends_with(CONSUL) => "curl -f -o backup.snap 'CONSUL_URL/v1/snapshot?dc=NAME'",
         _ if label.ends_with(RANGED) => "flotilla ranges backup NAME backup.ranged",
+        _ if label.ends_with(SQL) => "flotilla ranges backup sql:NAME backup.ranged",
         _ => "flotilla snapshot save backup.db --endpoint KEYSPACE_URL",
     }
 }
@@ -277,6 +282,7 @@ mod tests {
             ("staging", "--endpoint KEYSPACE_URL"),
             ("dc1 (Consul)", "/v1/snapshot?dc=NAME'"),
             ("bank (ranged)", "ranges backup NAME backup.ranged"),
+            ("app (SQL)", "ranges backup sql:NAME backup.ranged"),
         ];
         let labels = cases.map(|(label, _)| label.to_owned());
         let (backups, mut judge) = (old_member(), Judge::new("1"));

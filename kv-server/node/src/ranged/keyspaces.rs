@@ -12,6 +12,7 @@ use super::admin::{being_restored, check_past};
 use super::ahead::Page;
 use super::create::Purpose;
 use super::map::{Map, Row};
+use super::names::backup_name;
 use super::{Inner, Ranges, hashed, history, split};
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_keyspace::ranged::{RangedError, RangedKeyspaces, Transaction};
@@ -259,7 +260,8 @@ impl RangedKeyspaces for Ranges {
     }
 
     fn backup_read(&self, name: &str) {
-        self.0.disk.member.backup_read(name);
+        let name = backup_name(name, self.database_of(name).as_deref());
+        self.0.disk.member.backup_read(&name);
     }
 
     fn database_of(&self, keyspace: &str) -> Option<String> {

@@ -4,13 +4,20 @@ use std::sync::Arc;
 
 use super::Ranges;
 
+/// The name that `flotilla ranges backup` takes. A database's keyspace has a name that means nothing to people, and that is reused.
+pub(super) fn backup_name(keyspace: &str, database: Option<&str>) -> String {
+    database.map_or_else(|| keyspace.to_owned(), |name| format!("sql:{name}"))
+}
+
 impl Ranges {
     /// Returns a function that lists the names as this member has applied them. It does not keep the ranges alive, because they refer to
     /// its owner.
     pub(crate) fn names(&self) -> Box<dyn Fn() -> Vec<String> + Send + Sync> {
         let ranges = Arc::downgrade(&self.0);
         Box::new(move || match ranges.upgrade() {
-            Some(ranges) => ranges.map().keyspaces.keys().cloned().collect(),
+            Some(ranges) => (ranges.map().keyspaces.iter())
+                .map(|(name, row)| backup_name(name, row.database.as_deref()))
+                .collect(),
             None => Vec::new(),
         })
     }

@@ -150,7 +150,7 @@ pub trait Member: Send + Sync + 'static {
         Arc::default()
     }
 
-    /// Records that a client has completed a backup of a ranged keyspace.
+    /// Records that a client has completed a backup of a ranged keyspace, or of the database `sql:NAME`.
     fn backup_read(&self, _keyspace: &str) {}
 
     /// Saves timestamps with their ages, oldest first, so that history keeps expiring after a restart. It may wait for the disk. A

@@ -11,8 +11,9 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use flotilla_sql::store::Event;
+use flotilla_sql::syntax::{self, ast::StatementKind};
 use flotilla_sql::types::{self, code};
-use flotilla_sql::{Access, Engine, Limits, Startup};
+use flotilla_sql::{Access, Engine, Limits, Startup, Status};
 
 use crate::ranged::ranges;
 use crate::shared::Shared;
@@ -144,7 +145,7 @@ impl Session {
     ///
     /// # Errors
     /// [`Error::sql_state`] has PostgreSQL's code. After [`ErrorKind::Conflict`], roll back and run the transaction again. After any error
-    /// within `BEGIN`, statements fail until `ROLLBACK`.
+    /// within `BEGIN`, statements fail until `ROLLBACK`; `COMMIT` rolls back and fails too.
     pub fn execute(&mut self, statement: &str, parameters: &[&dyn ToSql]) -> Result<u64> {
         let mut results = Collector::new(false);
         self.run(statement, Some(parameters), &mut results)?;
@@ -229,6 +230,12 @@ impl Session {
         self.collect_events(&mut Context::from_waker(Waker::noop()));
         let outcome = block_on(async {
             let session = self.inner.as_mut().map_err(|reason| reason.clone())?;
+            // The server reports this case only in the command tag, which a caller here does not see.
+            if matches!(session.status(), Status::Failed) && starts_with_commit(text) {
+                session.simple("ROLLBACK", results).await?;
+                let text = "the transaction was rolled back, because one of its statements failed";
+                return Err(types::Error::new(code::IN_FAILED_SQL_TRANSACTION, text));
+            }
             let outcome = match parameters {
                 Some(parameters) => run_one(session, text, parameters, results).await,
                 None => session.simple(text, results).await,
@@ -240,6 +247,11 @@ impl Session {
         });
         outcome.map_err(|error| explain(&self.shared, error))
     }
+}
+
+fn starts_with_commit(text: &str) -> bool {
+    let statements = syntax::parse(text).unwrap_or_default();
+    (statements.first()).is_some_and(|first| matches!(first.kind, StatementKind::Commit { .. }))
 }
 
 async fn run_one(

@@ -162,3 +162,24 @@ fn members_share_tables_and_locks() {
     first.execute("COMMIT", &[]).unwrap();
     assert_eq!(number(&mut second, "SELECT n FROM a"), 7);
 }
+
+#[test]
+fn commit_of_a_failed_transaction_rolls_back_and_fails() {
+    let db = Db::temporary().unwrap();
+    let mut sql = db.sql("app").unwrap();
+    sql.execute_script(ACCOUNTS).unwrap();
+    let fail = |sql: &mut Session| {
+        let script = "BEGIN; UPDATE a SET n = 1; SAVEPOINT s; INSERT INTO a VALUES (1, 0)";
+        sql.execute_script(script).unwrap_err();
+    };
+    fail(&mut sql);
+    let commit = sql.execute("COMMIT", &[]);
+    assert_eq!(commit.unwrap_err().sql_state(), Some("25P02"));
+    fail(&mut sql);
+    let script = sql.execute_script("END; UPDATE a SET n = 2");
+    assert_eq!(script.unwrap_err().sql_state(), Some("25P02"));
+    assert_eq!(number(&mut sql, "SELECT n FROM a"), 0);
+    fail(&mut sql);
+    sql.execute_script("ROLLBACK TO s; COMMIT").unwrap();
+    assert_eq!(number(&mut sql, "SELECT n FROM a"), 1);
+}

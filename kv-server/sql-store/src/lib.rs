@@ -10,6 +10,8 @@ pub mod locks;
 pub mod memory;
 mod messages;
 pub mod service;
+#[doc(hidden)]
+pub mod testing;
 mod traits;
 
 pub use error::{StoreError, StoreErrorKind};

@@ -7,11 +7,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 
-use super::protocol::{Bug, Command, NOTIFICATION_BYTES_MAX, Request, bug, granted_locks};
+use super::protocol::{Command, NOTIFICATION_BYTES_MAX, Request, granted_locks};
 use crate::error::{StoreError, StoreErrorKind as Kind};
 use crate::messages::{
     Block, DatabaseId, Event, LockRequest, Mode, Moment, Name, Notification, Scope,
 };
+use crate::testing::{Bug, bug};
 use session::Session;
 
 /// With so many unacknowledged commands, new calls fail. Releases are still queued: there are no more of them than grants.

@@ -147,37 +147,3 @@ pub(super) enum Message {
     Notification(Notification),
     NotificationsLost,
 }
-
-/// A rule that the simulation leaves out, to show that it notices.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Bug {
-    CommandAppliedTwice,
-    GrantBeforeDeclarations,
-    FreeBeforeRevocation,
-    CommitIgnoresEpoch,
-    CommitAfterRelease,
-    CancelKeepsGrant,
-    AdvisoryGrantAtOnce,
-    AdvisoryLockWithoutLease,
-    StampOfOldTerm,
-    StampAfterBatch,
-    BlockOfOldTerm,
-    ListenerSurvivesTerm,
-    NotificationSentAgain,
-    SilentCommitOfLostMember,
-}
-
-#[cfg(test)]
-thread_local! {
-    pub(super) static SEEDED: std::cell::Cell<Option<Bug>> = const { std::cell::Cell::new(None) };
-}
-
-#[cfg(test)]
-pub(super) fn bug(bug: Bug) -> bool {
-    SEEDED.get() == Some(bug)
-}
-
-#[cfg(not(test))]
-pub(super) const fn bug(_: Bug) -> bool {
-    false
-}

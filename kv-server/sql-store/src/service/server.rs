@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use super::protocol::{
-    Bug, Command, EpochRow, LEASE_TICKS, Message, NOTIFICATION_BYTES_MAX, Request, Response,
-    TICKS_PER_ELECTION, bug, granted_locks, size_of_notification,
+    Command, EpochRow, LEASE_TICKS, Message, NOTIFICATION_BYTES_MAX, Request, Response,
+    TICKS_PER_ELECTION, granted_locks, size_of_notification,
 };
 use crate::locks::{CAPACITY, Outcome, Table};
 use crate::messages::{Block, LockRequest, Name, Notification, Timestamp};
+use crate::testing::{Bug, bug};
 
 /// A member that sends no request for so long loses its epoch.
 const SILENCE_TICKS: u32 = 4 * TICKS_PER_ELECTION;

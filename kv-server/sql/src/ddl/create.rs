@@ -1,6 +1,7 @@
 //! `CREATE TABLE`, `CREATE TABLE AS` and `CREATE INDEX`.
 
 use flotilla_sql_store::Mode;
+use flotilla_sql_store::testing::{Bug, bug};
 use flotilla_sql_syntax::ast::{
     Constraint, ConstraintKind, CreateIndex, CreateTable, CreateTableAs, NamedOption, QualifiedName,
 };
@@ -137,7 +138,11 @@ pub(super) async fn index(cx: &mut Context, create: &CreateIndex) -> Result<()> 
         return Err(Error::unsupported("CREATE INDEX CONCURRENTLY").hint(hint));
     }
     // PostgreSQL's mode, SHARE, would let two statements change the one descriptor.
-    let table = names::lock_table(cx, &create.table, Mode::ShareRowExclusive).await?;
+    let mode = match bug(Bug::FillWithoutLock) {
+        true => Mode::ShareUpdateExclusive,
+        false => Mode::ShareRowExclusive,
+    };
+    let table = names::lock_table(cx, &create.table, mode).await?;
     let mut change = Change::new(table);
     if indexes::add_index(cx, &mut change.table, create).await? {
         change.apply(cx).await?;

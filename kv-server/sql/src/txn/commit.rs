@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use flotilla_sql_store::testing::{Bug, bug};
 use flotilla_sql_store::{Check, Commit, Committed, Notification, StoreErrorKind};
 use flotilla_sql_types::{Error, Result, code};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
@@ -181,8 +182,11 @@ impl Context {
         let commit = Commit {
             writes: writes.iter().map(|(k, v)| (k.clone(), v.clone())).collect(),
             checks: Box::pin(self.take_checks()).await?,
-            changes_schema: self.txn.state.changes_schema,
+            changes_schema: self.txn.state.changes_schema && !bug(Bug::SchemaChangeWithoutStamp),
         };
+        if bug(Bug::ReleaseBeforeCommit) {
+            self.connection.release_since(0);
+        }
         let committed = self.connection.commit(database, commit).await;
         self.trace(&committed.map_err(store_error)?);
         Ok(())
@@ -191,7 +195,8 @@ impl Context {
     /// The recorded reads, and the descriptors of their tables: `TRUNCATE` and `DROP` change no key that was read.
     async fn take_checks(&mut self) -> Result<Vec<Check>> {
         let checks = std::mem::take(&mut self.txn.checks);
-        let Some(snapshot) = self.txn.snapshot.filter(|_| !checks.is_empty()) else {
+        let has_checks = !checks.is_empty() && !bug(Bug::ReadsNotChecked);
+        let Some(snapshot) = self.txn.snapshot.filter(|_| has_checks) else {
             return Ok(Vec::new());
         };
         if checks.len() > CHECKS_MAX {

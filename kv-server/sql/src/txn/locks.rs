@@ -1,6 +1,7 @@
 //! Locks on tables, rows and keys, and the second read of a row after its lock.
 
 use bytes::Bytes;
+use flotilla_sql_store::testing::{Bug, bug};
 use flotilla_sql_store::{Grant, LockRequest, Mode, Name, Scope, StoreErrorKind, Wait};
 use flotilla_sql_types::{Error, Result, code};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
@@ -99,7 +100,11 @@ impl Context {
             let lock = (self.hash(*name), *mode);
             // The oracle must see every candidate, to stop at the right one.
             let is_counted = matches!(wait, Wait::Skip(wanted) if wanted < locks.len());
-            let is_held = !is_counted && self.txn.held.contains_key(&lock);
+            let is_held = !is_counted && self.txn.held.contains_key(&lock)
+                || bug(Bug::OwnWriteNotLocked)
+                    && matches!(name, LockName::Key(key) if self.txn.state.writes.map.contains_key(*key))
+                || bug(Bug::KeyShareNotLocked)
+                    && matches!((name, mode), (LockName::Key(_), Mode::AccessShare));
             has.push(is_held);
             if !is_held {
                 missing.push(lock);
@@ -212,7 +217,7 @@ impl Context {
         let mut states = Vec::with_capacity(keys.len());
         let (mut unsure, mut positions) = (Vec::new(), Vec::new());
         for (key, has) in keys.iter().zip(has) {
-            if has && !self.view.writes.map.contains_key(key) {
+            if has && !self.view.writes.map.contains_key(key) && !bug(Bug::NoSecondRead) {
                 unsure.push(key.clone());
                 positions.push(states.len());
             }

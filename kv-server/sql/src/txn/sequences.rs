@@ -4,6 +4,7 @@
 //! transaction's writes, and counts there.
 
 use bytes::Bytes;
+use flotilla_sql_store::testing::{Bug, bug};
 use flotilla_sql_store::{Block, LockRequest, Mode, Scope, Wait};
 use flotilla_sql_types::{Error, Result, code};
 
@@ -198,7 +199,9 @@ impl Context {
         let rest = u32::try_from(left).unwrap_or(size).min(size) - 1;
         let last = first.wrapping_add(sequence.step.wrapping_mul(rest.into()));
         let write = (key.clone(), Some(encode(last, true)));
-        self.commit_apart(vec![write]).await?;
+        if !bug(Bug::BlockNotReserved) || sequence.oid == 0 {
+            self.commit_apart(vec![write]).await?;
+        }
         let block = Block {
             first: first.wrapping_add(sequence.step),
             step: sequence.step,

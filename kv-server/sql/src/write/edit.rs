@@ -1,6 +1,7 @@
 //! The keys that a change of a row writes, their locks, and the check of unique keys.
 
 use bytes::Bytes;
+use flotilla_sql_store::testing::{Bug, bug};
 use flotilla_sql_store::{Mode, Wait};
 use flotilla_sql_types::{Error, Result, Value};
 
@@ -156,12 +157,18 @@ pub(super) async fn lock_with(edits: &mut [Edit], wait: Wait, cx: &mut Context) 
     if locks.is_empty() {
         return Ok(true);
     }
+    if bug(Bug::UniqueKeyNotLocked) {
+        locks.iter_mut().for_each(|lock| lock.1 = Mode::RowShare);
+    }
     if cx.lock(&locks, wait).await?.contains(&false) {
         return Ok(false);
     }
     let claims = edits.iter().flat_map(|edit| &edit.claims);
     let keys: Vec<Bytes> = claims.map(|claim| claim.key.clone()).collect();
-    let found = cx.get_latest(&keys).await?;
+    let found = match bug(Bug::UniqueKeyAtSnapshot) {
+        true => Box::pin(cx.get(&keys)).await?,
+        false => cx.get_latest(&keys).await?,
+    };
     if cx.isolation() != Isolation::ReadCommitted {
         // A key that was freed after the snapshot would belong to two rows of the transaction's view.
         let free = keys

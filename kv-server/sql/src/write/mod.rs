@@ -10,6 +10,7 @@ mod upsert;
 
 use std::sync::Arc;
 
+use flotilla_sql_store::testing::{Bug, bug};
 use flotilla_sql_store::{Mode, Wait};
 use flotilla_sql_syntax::ast::{self, ExprKind, StatementKind};
 use flotilla_sql_types::{Error, Result, Value, code};
@@ -136,7 +137,7 @@ impl Write {
 
     /// Opens the statement's view. The timestamp comes with the locks that are known in advance, if they are free.
     pub(crate) async fn open_view(&self, cx: &mut Context) -> Result<()> {
-        let table = (LockName::Relation(self.rules.table.oid), Mode::RowExclusive);
+        let table = (LockName::Relation(self.rules.table.oid), table_mode());
         let row = match &self.action {
             Action::Modify(modify) => modify.known_lock(cx),
             Action::Insert(_) => None,
@@ -152,7 +153,7 @@ impl Write {
 
     pub(crate) async fn run(&self, cx: &mut Context) -> Result<Written> {
         cx.check_writable(self.command())?;
-        cx.lock_table(&self.rules.table, Mode::RowExclusive, Wait::Queue)
+        cx.lock_table(&self.rules.table, table_mode(), Wait::Queue)
             .await?;
         if cx.isolation() == Isolation::ReadCommitted {
             // The statement must see what the holder of a conflicting table lock has committed.
@@ -175,6 +176,14 @@ impl Write {
             Action::Modify(modify) => modify.run(&self.rules, &mut output, cx).await?,
         }
         Ok(output.written)
+    }
+}
+
+/// The mode in which a writer locks its table.
+fn table_mode() -> Mode {
+    match bug(Bug::WriterWithoutTableLock) {
+        true => Mode::RowShare,
+        false => Mode::RowExclusive,
     }
 }
 

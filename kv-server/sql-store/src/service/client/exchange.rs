@@ -6,8 +6,9 @@ use super::{Action, Call, Client, Completion, Epoch, Flight, error};
 use crate::error::{StoreError, StoreErrorKind as Kind};
 use crate::messages::Moment;
 use crate::service::protocol::{
-    Bug, Command, LEASE_TICKS, Message, Request, Response, TICKS_PER_ELECTION, bug,
+    Command, LEASE_TICKS, Message, Request, Response, TICKS_PER_ELECTION,
 };
+use crate::testing::{Bug, bug};
 
 /// A member that has used no lock, counter or channel for so long gives up its epoch, and sends nothing more.
 const IDLE_TICKS: u64 = 60 * TICKS_PER_ELECTION as u64;

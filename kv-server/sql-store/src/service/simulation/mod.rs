@@ -13,8 +13,8 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Waker};
 
-use super::protocol::{Bug, SEEDED};
 use crate::error::StoreErrorKind as Kind;
+use crate::testing::{Bug, with_bug};
 use sessions::{COUNTERS, History, SCHEMA, Session};
 use world::{Faults, MEMBERS, Process, STEPS_PER_TICK, World};
 
@@ -262,8 +262,8 @@ fn each_seeded_bug_is_found() {
         (Bug::NotificationSentAgain, 81, "a notification came twice"),
         (Bug::SilentCommitOfLostMember, 9, silent_loss),
     ] {
-        SEEDED.set(Some(bug));
-        let found = (first..first + 3_000).find(|seed| run(*seed).err() == Some(violation));
+        let finds = |seed: &u64| with_bug(bug, || run(*seed).err()) == Some(violation);
+        let found = (first..first + 3_000).find(finds);
         println!("{bug:?}: seed {found:?}");
         assert!(found.is_some(), "{bug:?} was not found");
     }

@@ -1,0 +1,93 @@
+//! Bugs that tests put into the lock service and into SQL sessions, to check that the simulations find them.
+//!
+//! Only this crate's unit tests, and builds with the feature `seeded-bugs`, can turn one on. The switch is like that of `raft_log::testing`,
+//! on which the SQL crates do not depend.
+
+/// A bug that a simulation must find.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Bug {
+    /// The oracle applies a repeated command again.
+    CommandAppliedTwice,
+    /// A new oracle grants locks before all members have declared theirs.
+    GrantBeforeDeclarations,
+    /// The oracle frees the locks of a silent member before its epoch is revoked.
+    FreeBeforeRevocation,
+    /// A session commits although it has lost its locks.
+    CommitIgnoresEpoch,
+    /// A commit makes another attempt after its session has released its locks.
+    CommitAfterRelease,
+    /// A cancelled request keeps the locks that it was just granted.
+    CancelKeepsGrant,
+    /// The oracle grants advisory locks right after a revocation.
+    AdvisoryGrantAtOnce,
+    /// A member without contact keeps its advisory locks.
+    AdvisoryLockWithoutLease,
+    /// A new oracle starts with a schema stamp that an earlier one has used.
+    StampOfOldTerm,
+    /// A timestamp comes with the stamp of a later change of schema.
+    StampAfterBatch,
+    /// The oracle accepts a block of numbers that was reserved in an earlier term.
+    BlockOfOldTerm,
+    /// Listeners stay connected when the oracle changes.
+    ListenerSurvivesTerm,
+    /// A member sends its notifications to a new oracle again.
+    NotificationSentAgain,
+    /// Listeners are not told that a lost member may have committed.
+    SilentCommitOfLostMember,
+    /// A statement does not read a row again after its lock.
+    NoSecondRead,
+    /// A row that the transaction has written counts as locked in every mode.
+    OwnWriteNotLocked,
+    /// `FOR KEY SHARE` takes no lock.
+    KeyShareNotLocked,
+    /// A writer's lock on a unique key does not keep other writers out.
+    UniqueKeyNotLocked,
+    /// A unique key is checked as of the statement's view, not as of its lock.
+    UniqueKeyAtSnapshot,
+    /// A writer's lock on its table does not keep changes of schema out.
+    WriterWithoutTableLock,
+    /// An index is filled without a lock that keeps writers out.
+    FillWithoutLock,
+    /// A commit that changes the schema does not move the stamp.
+    SchemaChangeWithoutStamp,
+    /// A transaction releases its locks when its commit starts.
+    ReleaseBeforeCommit,
+    /// A SERIALIZABLE commit does not check its reads.
+    ReadsNotChecked,
+    /// A sequence hands out a block that it has not reserved durably.
+    BlockNotReserved,
+}
+
+#[cfg(any(test, feature = "seeded-bugs"))]
+thread_local! {
+    static ACTIVE: std::cell::Cell<Option<Bug>> = const { std::cell::Cell::new(None) };
+}
+
+/// Runs `work` with a bug in all lock services and sessions that run on this thread meanwhile.
+#[cfg(any(test, feature = "seeded-bugs"))]
+pub fn with_bug<T>(bug: Bug, work: impl FnOnce() -> T) -> T {
+    /// Removes the bug even if `work` panics.
+    struct Guard(Option<Bug>);
+    impl Drop for Guard {
+        fn drop(&mut self) {
+            ACTIVE.set(self.0);
+        }
+    }
+    let _guard = Guard(ACTIVE.replace(Some(bug)));
+    work()
+}
+
+/// Whether the caller must behave wrongly in this way.
+#[cfg(any(test, feature = "seeded-bugs"))]
+#[must_use]
+pub fn bug(bug: Bug) -> bool {
+    ACTIVE.get() == Some(bug)
+}
+
+/// Always false in a production build.
+#[cfg(not(any(test, feature = "seeded-bugs")))]
+#[inline]
+#[must_use]
+pub const fn bug(_: Bug) -> bool {
+    false
+}

@@ -11,7 +11,7 @@ pub(crate) fn is_report<T>(request: &Request<T>) -> bool {
     request.metadata().contains_key(COMPLETED)
 }
 
-/// Refuses a caller who cannot have taken the backup, because it may not read the whole keyspace.
+/// Refuses a caller who may not read the whole keyspace.
 pub(crate) fn check_access(access: &Access, keyspace: &str) -> Result<(), Error> {
     // `0` is the byte after the slash.
     let (start, end) = (format!("@{keyspace}/"), format!("@{keyspace}0"));

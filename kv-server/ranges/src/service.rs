@@ -158,15 +158,24 @@ impl<R: RangedKeyspaces> Ranged for RangedService<R> {
         let reports_backup = crate::backup::is_report(&request);
         let (_place, access, request) = self.admit(request).await?;
         access.known().map_err(denied)?;
-        let keyspaces = self
+        let mut keyspaces = self
             .keyspaces
             .list(&request.keyspace)
             .await
             .map_err(of_error)?;
-        if reports_backup && !request.keyspace.is_empty() {
-            let name = request::permission_name(&self.keyspaces, &request.keyspace);
-            crate::backup::check_access(&access, &name).map_err(denied)?;
-            self.keyspaces.backup_read(&request.keyspace);
+        let check_reader = |keyspace: &str| {
+            let name = request::permission_name(&self.keyspaces, keyspace);
+            crate::backup::check_access(&access, &name)
+        };
+        // The boundaries of a database's ranges contain values of its rows.
+        let is_database = |keyspace: &str| self.keyspaces.database_of(keyspace).is_some();
+        if request.keyspace.is_empty() {
+            keyspaces.retain(|one| !is_database(&one.name) || check_reader(&one.name).is_ok());
+        } else if reports_backup || is_database(&request.keyspace) {
+            check_reader(&request.keyspace).map_err(denied)?;
+            if reports_backup {
+                self.keyspaces.backup_read(&request.keyspace);
+            }
         }
         Ok(self.respond(keyspaces))
     }

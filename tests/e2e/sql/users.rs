@@ -178,6 +178,29 @@ fn passwords_set_after_the_first_database_use_scram_and_older_ones_clear_text() 
 }
 
 #[test]
+fn only_readers_of_a_database_see_the_boundaries_of_its_ranges() {
+    let running = alone(&["--bcrypt-cost=4"]);
+    let url = &running.setup.url();
+    add_user(url, "alice", "secret");
+    let mut root = Client::connect(running.setup.port);
+    root.run("CREATE TABLE t (name text PRIMARY KEY)");
+    root.run("ALTER TABLE t SPLIT AT VALUES ('Silver')");
+    require_root(url);
+    let list = |keyspace: &[&str]| {
+        let mut command = std::process::Command::new(crate::binary());
+        command.args(["ranges", "list", "--user=alice:secret", "--endpoint", url]);
+        let output = command.args(keyspace).output().unwrap();
+        let shows_value = String::from_utf8_lossy(&output.stdout).contains("Silver");
+        (output.status.success(), shows_value)
+    };
+    assert_eq!(list(&[]), (true, false));
+    assert_eq!(list(&["sql:postgres"]), (false, false));
+    grant(url, "alice", Type::Read);
+    assert_eq!(list(&[]), (true, true));
+    assert_eq!(list(&["sql:postgres"]), (true, true));
+}
+
+#[test]
 fn each_statement_needs_the_permission_that_its_user_has_now() {
     let running = alone(&["--bcrypt-cost=4"]);
     let (url, port) = (&running.setup.url(), running.setup.port);

@@ -41,8 +41,12 @@ fn guard<F>(seed: u64, point: Option<u64>) -> Reproduce {
     let point = point.map_or(String::new(), |point| format!(" {POINT}={point}"));
     // The tier can decide how long a run is.
     let effort = pick("quick", "ci", "long");
+    let target = match program == env!("CARGO_CRATE_NAME") {
+        true => "--lib".to_owned(),
+        false => format!("--test {program}"),
+    };
     Reproduce(format!(
-        "FLOTILLA_EFFORT={effort} FLOTILLA_SEED={seed}{point} cargo test --workspace --test {program} -- --exact {test}"
+        "FLOTILLA_EFFORT={effort} FLOTILLA_SEED={seed}{point} cargo test --workspace {target} -- --exact {test}"
     ))
 }
 

@@ -143,7 +143,7 @@ impl World {
         }
     }
 
-    fn fault_of(&mut self, store: usize, group: GroupId) -> Fault {
+    pub(super) fn fault_of(&mut self, store: usize, group: GroupId) -> Fault {
         let rng = &mut self.rng;
         let others = (0..self.stores.len()).filter(|other| *other != store);
         let both_ways = others.flat_map(|other| [(store, other), (other, store)]);

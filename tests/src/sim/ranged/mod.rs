@@ -7,7 +7,7 @@
 //! - `world`: the queue of events. - `post`, `transfers`: messages and snapshots on the network.
 //! - `workload`: clients. - `operator`: splits, moves and the like. - `faults`: the trouble, and when it comes.
 //! - `history`: the checkers *order*, *bank* and *requests*. - `votes`: one vote and one leader in a term. - `rest`: the state in the end.
-//! - `scenarios`: tests of restores and of the expiry of history, on the same stores.
+//! - `scenarios`: tests of restores and of the expiry of history, on the same stores. - `sql`: tests of SQL sessions on them.
 //!
 //! A run has some seconds of clients and faults, then peace. A violation ends it in a panic, which [`run`] catches.
 //!
@@ -23,6 +23,8 @@ mod runtime;
 #[cfg(test)]
 mod scenarios;
 mod settings;
+#[cfg(test)]
+mod sql;
 mod store;
 mod transfers;
 mod votes;

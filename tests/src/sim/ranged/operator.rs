@@ -56,7 +56,9 @@ enum News {
 #[derive(Clone)]
 pub(super) struct Operator {
     stores: Vec<NodeId>,
-    places: Vec<Bytes>,
+    /// The keyspace of the clients, and the keys at which it may be split.
+    pub(super) keyspace: &'static str,
+    pub(super) places: Vec<Bytes>,
     news: Shared<Vec<News>>,
     tally: Tally,
 }
@@ -65,6 +67,7 @@ impl Operator {
     pub(super) fn new(rng: &mut Rng, settings: &Settings, tally: &Tally) -> Self {
         Self {
             stores: settings.ids().collect(),
+            keyspace: BANK,
             places: (0..PLACES).map(|_| workload::split_key(rng)).collect(),
             news: Shared::default(),
             tally: tally.clone(),
@@ -82,7 +85,8 @@ struct Session {
 
 impl Session {
     async fn carry_out(mut self, order: Order) -> Option<()> {
-        let keyspace = pick(&mut self.rng, &[BANK, BANK, BANK, BANK, BANK, SIDE]);
+        let main = self.operator.keyspace;
+        let keyspace = pick(&mut self.rng, &[main, main, main, main, main, SIDE]);
         let listed = self.ranges.list(keyspace).await.ok()?;
         let ranges = &listed.first()?.ranges;
         let range = pick(&mut self.rng, ranges);
@@ -112,8 +116,8 @@ impl Session {
 
     async fn split(&mut self, keyspace: &str, ranges: &[Range], is_slow: bool) -> Option<()> {
         let places = match keyspace {
-            BANK => self.operator.places.clone(),
-            _ => vec![SIDE_PLACE],
+            SIDE => vec![SIDE_PLACE],
+            _ => self.operator.places.clone(),
         };
         let is_new = |key: &Bytes| ranges.iter().all(|range| range.start != key);
         let key = places.into_iter().find(is_new)?;

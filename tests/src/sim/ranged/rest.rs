@@ -66,12 +66,12 @@ pub(super) fn view(store: &Store, group: GroupId) -> RangeView {
 fn read_map(store: &Store) -> Map {
     let (mut map, start, end) = (Map::new(), "r/".into(), "r0".into());
     let scanned = view(store, MAP_GROUP).scan(&Span { start, end }, Timestamp::MAX, &mut |found| {
-        let key = std::str::from_utf8(&found.key[2..]).expect("all keys of a run are text");
-        let (keyspace, start) = key.split_once('/').expect("a name, then a key");
+        let mut parts = found.key[2..].splitn(2, |byte| *byte == b'/');
+        let (keyspace, start) = parts.next().zip(parts.next()).expect("a name, then a key");
         let row = Range::decode(found.value).expect("the row of a range");
-        let (start, end) = (start.to_owned().into(), row.end.clone());
+        let (start, end) = (Bytes::copy_from_slice(start), row.end.clone());
         let placed = Placed {
-            keyspace: keyspace.to_owned(),
+            keyspace: String::from_utf8_lossy(keyspace).into_owned(),
             bounds: Span { start, end },
             row,
         };
@@ -246,7 +246,8 @@ fn version_in((table, rest, value): &Row) -> Option<Timestamp> {
     }
 }
 
-fn look(stores: &[Store]) -> Result<Effects, String> {
+/// Checks all but the rows.
+pub(super) fn check_ranges(stores: &[Store]) -> Result<(), String> {
     let map = read_map(&stores[0]);
     for (group, Placed { row, .. }) in &map {
         require!(
@@ -261,8 +262,13 @@ fn look(stores: &[Store]) -> Result<Effects, String> {
             check_replica(store, group, &map)?;
         }
     }
+    Ok(())
+}
+
+fn look(stores: &[Store]) -> Result<Effects, String> {
+    check_ranges(stores)?;
     let mut effects = Effects::new();
-    let common = common_rows(stores, &map)?;
+    let common = common_rows(stores, &read_map(&stores[0]))?;
     let of_ranges = common.iter().filter(|(group, _)| **group != MAP_GROUP);
     for row in of_ranges.flat_map(|(_, (_, rows))| rows) {
         if let Some((number, at)) = receipt_of(user_key(&row.1)).zip(version_in(row)) {

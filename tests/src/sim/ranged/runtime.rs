@@ -52,6 +52,7 @@ pub(super) struct Spawner {
     /// The wall clock of the store is ahead by so much.
     skew_ms: u64,
     wishes: Shared<Vec<Wish>>,
+    rng: Shared<Rng>,
 }
 
 impl Spawner {
@@ -74,6 +75,10 @@ impl Runtime for Spawner {
 
     fn today(&self) -> Duration {
         DATE + Duration::from_millis(self.clock.now() + self.skew_ms)
+    }
+
+    fn random(&self) -> u64 {
+        self.rng.get().next_u64()
     }
 
     fn spawn(&self, task: Task) {
@@ -139,6 +144,7 @@ impl Executor {
                 origin: Instant::now(),
                 skew_ms: pick(&mut rng, &[0, 0, 700, 60_000]),
                 wishes: Shared::default(),
+                rng: Shared::new(rng.clone().split()),
             },
             rng,
             tasks: BTreeMap::new(),

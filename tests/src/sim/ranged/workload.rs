@@ -262,7 +262,7 @@ fn transaction(operations: Vec<Operation>, at: Timestamp) -> Transaction {
 }
 
 /// Polls a task so many times at most. `None` when it is dropped before its end.
-async fn mortal<F: Future>(task: F, polls: u64) -> Option<F::Output> {
+pub(super) async fn mortal<F: Future>(task: F, polls: u64) -> Option<F::Output> {
     let (mut task, mut left) = (pin!(task), polls);
     poll_fn(|context| {
         left -= 1;

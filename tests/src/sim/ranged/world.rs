@@ -62,7 +62,7 @@ pub(super) struct World {
     pub(super) settings: Settings,
     pub(super) rng: Rng,
     pub(super) now: u64,
-    clock: Clock,
+    pub(super) clock: Clock,
     events: BTreeMap<(u64, u64), Event>,
     pub(super) next_event: u64,
     pub(super) stores: Vec<Store>,
@@ -138,6 +138,10 @@ impl World {
         for (thing, count) in self.stores.iter().flat_map(|store| store.engine.counts()) {
             self.tally.add(thing, count);
         }
+        self.report()
+    }
+
+    pub(super) fn report(&self) -> Report {
         Report {
             trace_hash: self.trace.hash(),
             coverage: self.tally.0.get().clone(),

@@ -10,7 +10,7 @@ pub(super) fn no_database() -> StoreError {
 }
 
 pub(super) fn stalled() -> StoreError {
-    let text = "the server has run out of disk space or file descriptors; the commit may take effect once it can write again";
+    let text = "the server has run out of disk space or file descriptors; the commit may take effect once it can write again; free some, and read the data before you retry";
     StoreError::new(Kind::OutcomeUnknown, text)
 }
 

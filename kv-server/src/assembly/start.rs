@@ -78,7 +78,7 @@ pub(super) fn serve(
     }
     let published = node.publish(advertised(&setup.client_urls, &addresses))?;
     if has_leader {
-        // As etcd: who serves can be found. It goes on by itself when this takes too long.
+        // As in etcd, a serving member has published its URLs. After a timeout the node continues in the background.
         let _ = published.recv_timeout(PUBLISH_WAIT);
     }
     let front = node.front();

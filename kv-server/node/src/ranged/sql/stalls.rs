@@ -18,7 +18,7 @@ use crate::ranged::client::PATIENCE;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// The commits of this member that are under way.
+/// The commits of this member that are in flight.
 #[derive(Default)]
 pub(super) struct Stalls(Mutex<State>);
 

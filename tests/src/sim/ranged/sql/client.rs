@@ -26,7 +26,7 @@ pub(super) enum Level {
     Serializable,
 }
 
-/// What all clients of a run share. Cheap to clone.
+/// The state that all clients of a run share. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Common {
     pub(super) ledger: Shared<Ledger>,

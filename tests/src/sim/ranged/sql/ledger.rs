@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What a client knows about its transaction.
+/// A transaction's outcome, as far as its client knows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) enum Outcome {
     /// The client has not asked for the commit, or the commit has failed.

@@ -43,7 +43,7 @@ pub(super) async fn transact(client: &mut Client, level: Level) -> Result<()> {
 }
 
 /// Reads all lists, which gives `adya` the order of the last appends, and checks the history.
-pub(super) async fn judge(client: &mut Client, level: Level) -> Result<()> {
+pub(super) async fn validate(client: &mut Client, level: Level) -> Result<()> {
     let rows = client.finish("SELECT id, elements FROM lists", &[]).await?;
     let reads = (rows.iter()).map(|row| Operation::Read(row[0], row[1..].to_vec()));
     client.record(|transaction| transaction.operations.extend(reads));

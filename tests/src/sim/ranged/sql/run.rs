@@ -1,4 +1,4 @@
-//! One run: it creates the tables, keeps sessions running on all stores during the faults, and judges the state afterwards.
+//! One run: it creates the tables, keeps sessions running on all stores during the faults, and validates the state afterwards.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -58,7 +58,7 @@ pub(super) fn run(seed: u64, bug: Option<Bug>, tells: bool) -> Result<Report, St
             Some(bug) => with_bug(bug, || run.work()),
             None => run.work(),
         }
-        run.judge()
+        run.validate()
     }));
     run.world.end();
     outcome.map_err(|panic| text_of(panic.as_ref()))
@@ -255,7 +255,7 @@ impl Run {
         }
     }
 
-    fn judge(&mut self) -> Report {
+    fn validate(&mut self) -> Report {
         let workload = self.workload;
         self.complete("the final check", async move |member, common, mut rng| {
             loop {
@@ -263,7 +263,7 @@ impl Run {
                 if let Ok(mut client) = Client::connect(&member, &common, rng.split(), false).await
                 {
                     client.start();
-                    match judge(&mut client, workload).await {
+                    match validate(&mut client, workload).await {
                         Ok(()) => return,
                         Err(error) => client.recover(&error).await,
                     }
@@ -279,12 +279,12 @@ impl Run {
     }
 }
 
-async fn judge(client: &mut Client, workload: Workload) -> Result<()> {
+async fn validate(client: &mut Client, workload: Workload) -> Result<()> {
     // This waits forever if a transaction has left a lock behind.
     if let Some(table) = workload.table() {
         (client.script(&format!("BEGIN; LOCK TABLE {table}; COMMIT"))).await?;
     }
-    workload.judge(client).await
+    workload.validate(client).await
 }
 
 /// Runs transactions until the run is over. Now and then the client leaves in the middle of one, and connects again.

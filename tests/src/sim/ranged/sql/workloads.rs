@@ -113,11 +113,11 @@ impl Workload {
     }
 
     /// Checks the final state. It may run again after an error.
-    pub(super) async fn judge(self, client: &mut Client) -> Result<()> {
+    pub(super) async fn validate(self, client: &mut Client) -> Result<()> {
         match self {
-            Self::Counters => judge_counters(client).await,
-            Self::Transfers => judge_accounts(client).await,
-            Self::Queue => judge_queue(client).await,
+            Self::Counters => validate_counters(client).await,
+            Self::Transfers => validate_accounts(client).await,
+            Self::Queue => validate_queue(client).await,
             Self::UniqueKeys => {
                 expect_index_scan(client, "SELECT * FROM users WHERE name >= 0").await?;
                 audit_users(client).await
@@ -129,7 +129,7 @@ impl Workload {
                 expect_index_scan(client, "SELECT * FROM items WHERE value >= 0").await?;
                 audit_items(client).await
             }
-            Self::Lists(level) => lists::judge(client, level).await,
+            Self::Lists(level) => lists::validate(client, level).await,
         }
     }
 
@@ -176,7 +176,7 @@ async fn increment(client: &mut Client) -> Result<()> {
     Ok(())
 }
 
-async fn judge_counters(client: &mut Client) -> Result<()> {
+async fn validate_counters(client: &mut Client) -> Result<()> {
     let text = "SELECT n FROM counters ORDER BY id";
     let values = client.query(text, &[]).await?.concat();
     let ledger = client.common.ledger.get();
@@ -223,7 +223,7 @@ async fn audit_accounts(client: &mut Client) -> Result<()> {
     Ok(())
 }
 
-async fn judge_accounts(client: &mut Client) -> Result<()> {
+async fn validate_accounts(client: &mut Client) -> Result<()> {
     let transfers = client.query("SELECT * FROM transfers", &[]).await?;
     (client.common.ledger.get()).check_receipts(transfers.iter().map(|row| row[0]));
     let mut expected = [BALANCE; ACCOUNTS as usize];
@@ -264,7 +264,7 @@ async fn take_job(client: &mut Client) -> Result<()> {
 }
 
 /// A job's id is the receipt of its producer, wherever it is now.
-async fn judge_queue(client: &mut Client) -> Result<()> {
+async fn validate_queue(client: &mut Client) -> Result<()> {
     let text =
         "SELECT id FROM jobs UNION ALL SELECT job FROM done UNION ALL SELECT worker FROM done";
     let receipts = client.query(text, &[]).await?.concat();

@@ -10,6 +10,8 @@ pub(crate) enum Mistake {
     AbortRestoresNothing,
     /// The list of recent deletions counts as complete after it has dropped some.
     ForgottenDeletionsCount,
+    /// Trimming removes a deletion, and keeps the older versions of its key.
+    DeletionTrimmedAlone,
     /// A conversion that resumes within a key takes an old version for the newest.
     ConversionForgetsKey,
     /// A read returns an expired version that the engine still has.

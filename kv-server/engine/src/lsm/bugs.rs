@@ -18,6 +18,10 @@ pub(super) enum Bug {
     NoteHidesNewer,
     /// A scan uses a note of a later view.
     NoteFromLaterView,
+    /// An expired row is dropped, although an older run has its key.
+    ExpiredRowHidesNothing,
+    /// Rows expire by a floor that is not durable yet.
+    FloorNotDurable,
     /// A commit names a table that is not synced.
     TableNotSynced,
     /// A commit names a table whose directory is not synced.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::bugs::{Bug, bug};
 use super::cursor::Cursor;
 use super::files::Files;
 use super::output::Output;
@@ -103,7 +104,11 @@ impl Copier {
             }
             self.input_bytes += ROW_BYTES + (key.len() + value.map_or(0, <[u8]>::len)) as u64;
             let has_expired = |until| self.floors.has_expired(key, until);
-            let value = value.filter(|value| !expiry::until(value).is_some_and(has_expired));
+            let is_expired = |value: &&[u8]| expiry::until(value).is_some_and(has_expired);
+            if bug(Bug::ExpiredRowHidesNothing) && value.as_ref().is_some_and(is_expired) {
+                continue;
+            }
+            let value = value.filter(|value| !is_expired(value));
             if value.is_none() && !self.tombstones.keeps(key)? {
                 continue;
             }

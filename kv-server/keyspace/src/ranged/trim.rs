@@ -10,6 +10,7 @@ use multiraft::ranged::{Standing, Timestamp};
 
 use super::codec;
 use super::home::Rows;
+use crate::mistakes::{Mistake, is_made};
 use crate::mvcc::read::Read as _;
 use crate::state::codec::{Keys, RANGE_REQUEST, RANGE_WRITTEN};
 use flotilla_engine::{EngineError, Snapshot};
@@ -89,6 +90,10 @@ fn hidden_by(
     for pair in snapshot.scan(&from, &to) {
         let (version, record) = pair?;
         let is_hidden = version != from || codec::decode_value(&record)?.is_none();
+        if is_hidden && version == from && is_made(Mistake::DeletionTrimmedAlone) {
+            deletes.insert(version);
+            break;
+        }
         if is_hidden && !deletes.insert(version) {
             // So are all older ones.
             break;

@@ -69,51 +69,53 @@ fn expired_rows_give_their_space_back_without_a_request_and_others_stay() {
     assert_eq!(left[&outside.0], outside.1);
 }
 
-/// Each key is first written without a header. That row must not come back when the one that replaced it expires.
 #[test]
 fn any_crash_keeps_the_rows_above_its_floor_and_revives_no_replaced_row() {
-    for seed in 0..flotilla_effort::pick(4, 60, 600) {
-        let (fs, mut random) = (SimFs::new(seed), StdRng::seed_from_u64(seed));
-        let (mut engine, mut now) = (opened(&fs), Duration::ZERO);
-        let mut states = vec![(0, BTreeMap::<Bytes, Bytes>::new())];
-        for _ in 0..400 {
-            let index = states.len() as u64;
-            let (mut floor, mut rows) = states[states.len() - 1].clone();
-            let key = Bytes::from(format!("p{}", random.random_range(0..60)));
-            let value = if rows.contains_key(&key) {
-                expiring(index + 1)
-            } else {
-                "plain".into()
-            };
-            if random.random_range(0..10) == 0 {
-                floor = random.random_range(floor..=index);
-            }
-            write(&engine, index, floor, &[(key.clone(), value.clone())]);
-            rows.insert(key, value);
-            states.push((floor, rows));
-            match random.random_range(0..40) {
-                0 => {
-                    fs.crash(CrashKind::Power);
-                    engine = opened(&fs);
-                    states.truncate(engine.durable_index(GroupId(1)).0 as usize + 1);
-                }
-                1 => engine.request_persist().unwrap(),
-                2 => engine.request_reclaim().unwrap(),
-                3 => now += LATE,
-                steps => (0..steps % 4).for_each(|_| _ = engine.step(now).unwrap()),
-            }
-            let (floor, rows) = &states[states.len() - 1];
-            let mut found = contents(&*engine.snapshot()).unwrap();
-            for (key, value) in rows {
-                let has_expired = expiry::until(value).is_some_and(|until| until <= *floor);
-                let row = found.remove(key);
-                assert!(
-                    row.as_ref().map_or(has_expired, |row| row == value),
-                    "seed {seed}: {key:?} is {row:?}"
-                );
-            }
-            assert!(found.is_empty(), "seed {seed}");
+    (0..flotilla_effort::pick(4, 60, 600)).for_each(check_seed);
+}
+
+/// Each key is first written without a header. That row must not come back when the one that replaced it expires.
+pub(super) fn check_seed(seed: u64) {
+    let (fs, mut random) = (SimFs::new(seed), StdRng::seed_from_u64(seed));
+    let (mut engine, mut now) = (opened(&fs), Duration::ZERO);
+    let mut states = vec![(0, BTreeMap::<Bytes, Bytes>::new())];
+    for _ in 0..400 {
+        let index = states.len() as u64;
+        let (mut floor, mut rows) = states[states.len() - 1].clone();
+        let key = Bytes::from(format!("p{}", random.random_range(0..60)));
+        let value = if rows.contains_key(&key) {
+            expiring(index + 1)
+        } else {
+            "plain".into()
+        };
+        if random.random_range(0..10) == 0 {
+            floor = random.random_range(floor..=index);
         }
+        write(&engine, index, floor, &[(key.clone(), value.clone())]);
+        rows.insert(key, value);
+        states.push((floor, rows));
+        match random.random_range(0..40) {
+            0 => {
+                fs.crash(CrashKind::Power);
+                engine = opened(&fs);
+                states.truncate(engine.durable_index(GroupId(1)).0 as usize + 1);
+            }
+            1 => engine.request_persist().unwrap(),
+            2 => engine.request_reclaim().unwrap(),
+            3 => now += LATE,
+            steps => (0..steps % 4).for_each(|_| _ = engine.step(now).unwrap()),
+        }
+        let (floor, rows) = &states[states.len() - 1];
+        let mut found = contents(&*engine.snapshot()).unwrap();
+        for (key, value) in rows {
+            let has_expired = expiry::until(value).is_some_and(|until| until <= *floor);
+            let row = found.remove(key);
+            assert!(
+                row.as_ref().map_or(has_expired, |row| row == value),
+                "seed {seed}: {key:?} is {row:?}"
+            );
+        }
+        assert!(found.is_empty(), "seed {seed}");
     }
 }
 

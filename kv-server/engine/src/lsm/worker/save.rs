@@ -110,6 +110,9 @@ impl Worker {
         if let Saved::Flush { sealed, .. } = &what {
             let mut marks = self.manifest.contents.marks.clone();
             marks.extend(sealed.marks.clone());
+            if bug(Bug::FloorNotDurable) {
+                marks.extend(self.shared.lock().marks.clone());
+            }
             copier.floors = self.floors_of(&marks);
         }
         self.save = Some(Save {

@@ -177,6 +177,7 @@ fn each_mistake_is_found() {
         LateWriteBecomesLive,
         AbortRestoresNothing,
         ForgottenDeletionsCount,
+        DeletionTrimmedAlone,
         ConversionForgetsKey,
     ] {
         assert_found(mistake, check);

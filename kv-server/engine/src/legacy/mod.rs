@@ -196,10 +196,13 @@ fn remove_file(vfs: &dyn Vfs, path: &Path) -> io::Result<()> {
     }
 }
 
-/// Decodes `data` as a version file, a block and the payload of a block, without verifying checksums. Must not panic.
+/// Decodes `data` as a version file, a mark, a block and the payload of a block, without verifying checksums. Must not panic.
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn fuzz(data: &[u8]) {
     let _ = version::decode(Path::new("v0"), data);
+    if let Some((group, value)) = data.split_at_checked(8) {
+        let _ = decode_mark(&[&MARK_PREFIX, group].concat(), value);
+    }
     let data = Bytes::copy_from_slice(data);
     let blocks = [
         block::decode(&data, block::DATA, false),

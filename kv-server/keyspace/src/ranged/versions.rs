@@ -17,16 +17,19 @@ use super::machine::Changes;
 use crate::mistakes::{Mistake, is_made};
 use crate::mvcc::read::{Pairs, Read};
 use crate::state::batch::overlay;
+use crate::state::canonical::write_converted;
 use crate::state::codec::{
     Keys, PREFIX, RANGE_LIVE, RANGE_PAST, RANGE_VERSION, are_of_one_key, damaged,
 };
 use crate::state::live::INLINE_BYTES_MAX;
-use flotilla_engine::{Change, Engine, EngineBatch, EngineError, Pair, Snapshot};
+use flotilla_engine::{Change, Engine, EngineError, Pair, Snapshot};
 
 const INLINE: u8 = 0;
 const APART: u8 = 1;
 /// Bytes that one batch of a conversion moves.
 const CONVERTED_BYTES: usize = if cfg!(test) { 100 } else { 1 << 20 };
+/// Batches between two log lines about the progress of a conversion.
+const PROGRESS_BATCHES: usize = 128;
 
 /// The newest version of a key.
 #[derive(Clone, Copy)]
@@ -233,17 +236,14 @@ fn in_table(table: u8, row: &[u8], rest: &[u8]) -> Bytes {
 /// The engine's, and a row that cannot be decoded.
 #[doc(hidden)]
 pub fn convert(engine: &dyn Engine) -> Result<(), EngineError> {
-    let (mut from, mut splitter) = (vec![RANGE_VERSION], None);
+    let (mut from, mut splitter, mut batch) = (vec![RANGE_VERSION], None, 0);
     loop {
         // A new snapshot for each batch lets merges free the rows that are replaced.
         let (snapshot, mut changes, mut bytes) = (engine.snapshot(), Changes::new(), 0);
         snapshot.visit(&from, &[RANGE_VERSION + 1], &mut |row, record| {
             let splitter = match &mut splitter {
                 Some(splitter) => splitter,
-                None => {
-                    tracing::info!("converting the ranged keys of an earlier release");
-                    splitter.insert(Splitter::resume(&snapshot, row)?)
-                }
+                None => splitter.insert(Splitter::resume(&snapshot, row)?),
             };
             splitter.add(row, record, &mut changes)?;
             changes.insert(Bytes::copy_from_slice(row), Change::Delete);
@@ -260,7 +260,14 @@ pub fn convert(engine: &dyn Engine) -> Result<(), EngineError> {
             return engine.request_reclaim();
         }
         from.clone_from(&splitter.last);
-        let mark = None;
-        engine.write(EngineBatch { changes, mark })?;
+        if batch % PROGRESS_BATCHES == 0 {
+            let done_bytes = batch * CONVERTED_BYTES;
+            tracing::info!(
+                done_bytes,
+                "converting the ranged keys of an earlier release"
+            );
+        }
+        batch += 1;
+        write_converted(engine, changes)?;
     }
 }

@@ -15,7 +15,7 @@ use super::expiry;
 use super::live::{self, Live, is_inline};
 use crate::mistakes::{Mistake, is_made};
 use crate::mvcc::read::{Pairs, Read};
-use flotilla_engine::{Change, Engine, EngineBatch, EngineError, Pair};
+use flotilla_engine::{Change, Engine, EngineBatch, EngineError, Pair, Trouble};
 
 /// Keys that one batch of a conversion takes.
 const CONVERTED_KEYS: usize = if cfg!(test) { 3 } else { 1_024 };
@@ -191,8 +191,25 @@ pub(crate) fn convert(engine: &dyn Engine, keys: Keys) -> Result<(), EngineError
             let (group, done) = (keys.group.0, batch * CONVERTED_KEYS);
             tracing::info!(group, done, "converting the keys of an earlier release");
         }
-        let mark = None;
-        engine.write(EngineBatch { changes, mark })?;
+        write_converted(engine, changes)?;
     }
     Ok(())
+}
+
+/// Writes one batch of a conversion. The earlier release refuses the directory by now, so an error says how to go on.
+pub(crate) fn write_converted(engine: &dyn Engine, changes: Changes) -> Result<(), EngineError> {
+    let mark = None;
+    engine
+        .write(EngineBatch { changes, mark })
+        .map_err(|error| {
+            let remedy = match error.trouble() {
+                Trouble::Full => "free disk space and start again",
+                _ => "the next start continues",
+            };
+            let context = format!(
+                "convert the keys of an earlier release (none is lost; {remedy}): {}",
+                error.context
+            );
+            EngineError { context, ..error }
+        })
 }

@@ -170,6 +170,18 @@ fn conversion_of_a_key_without_its_version_fails_and_keeps_the_row() {
 }
 
 #[test]
+fn conversion_that_meets_a_full_disk_says_what_to_do_and_continues_later() {
+    let rig = random(0);
+    let (new, mark) = stored(&rig);
+    let engine = engine_with(canonical_rows(&rig), mark);
+    *engine.2.lock().unwrap() = Some(std::io::ErrorKind::StorageFull);
+    let error = canonical::convert(engine.as_ref(), KEYS).unwrap_err();
+    assert_eq!(error.trouble(), flotilla_engine::Trouble::Full);
+    assert!(error.to_string().contains("free disk space"), "{error}");
+    assert_eq!(stored(&Rig::on(engine)).0, new);
+}
+
+#[test]
 fn versions_written_ahead_of_a_batch_that_is_lost_change_nothing() {
     let mut rig = random(1);
     let (before, mark) = stored(&rig);

@@ -679,6 +679,37 @@ fn start_without_a_byte_free_serves_what_is_there_and_goes_on_when_space_returns
 }
 
 #[test]
+fn failed_read_of_a_table_reaches_the_client_and_is_logged_once() {
+    let (dir, mut setup) = setup();
+    let library = match Library::compile(dir.path()) {
+        Ok(library) => library,
+        Err(why) => return skip(why),
+    };
+    let server = setup.start();
+    let client = flotilla_tests::cluster::Client::new(server.url(), PATIENCE);
+    // Each key has a page of its own, which the next start does not read.
+    for key in ["a", "b", "c"] {
+        client.put(key, &"v".repeat(8_000)).unwrap();
+    }
+    stop(server);
+    setup.env = library.env(&setup.data_dir);
+    // These threads read for clients: `flotilla-get` and `flotilla-rpc`.
+    let fault = "kind=read path=engine/#/#.tab thread=flotilla-[gr][ep][tc]* for=ever";
+    let faults = file_calls::faults(&[&fault.parse().unwrap()], &Symbols::default());
+    setup.env.push(faults);
+    let server = setup.start();
+    let client = flotilla_tests::cluster::Client::new(server.url(), PATIENCE);
+    for _ in 0..2 {
+        let error = client.get("b", false).unwrap_err();
+        assert!(error.message().contains("Input/output error"), "{error}");
+    }
+    let line = "cannot read a table";
+    server.wait_for_line(line);
+    assert_eq!(server.log().matches(line).count(), 1, "{server}");
+    stop(server);
+}
+
+#[test]
 fn failed_sync_stops_the_process_and_loses_nothing_acknowledged() {
     let (dir, mut setup) = setup();
     let library = match Library::compile(dir.path()) {

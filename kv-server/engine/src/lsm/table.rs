@@ -154,6 +154,7 @@ pub(super) struct Table {
     directory: OnceLock<Directory>,
     file: ArcSwapOption<Box<dyn VfsFile>>,
     is_damaged: AtomicBool,
+    has_failed: AtomicBool,
 }
 
 impl Table {
@@ -167,6 +168,7 @@ impl Table {
             directory: OnceLock::new(),
             file: ArcSwapOption::empty(),
             is_damaged: AtomicBool::new(false),
+            has_failed: AtomicBool::new(false),
         })
     }
 
@@ -213,13 +215,17 @@ impl Table {
         Ok(())
     }
 
-    /// Logs the first damage of each table, since only a client may see the error of a read, and leaves a suspect file for the next start.
+    /// Logs the first failed read and the first damage of each table, since only a client may see the error. Damage also leaves a suspect
+    /// file for the next start.
     ///
     /// The file is not synced: a failed sync of the directory here would hide that failure from the worker. If a power loss takes the file,
     /// a later read finds the damage again.
     #[cold]
     fn report(&self, error: EngineError) -> EngineError {
         if error.trouble() != Trouble::Damage {
+            if !self.has_failed.swap(true, Relaxed) {
+                tracing::error!(%error, "cannot read a table: check the disk and the kernel's log");
+            }
             return error;
         }
         if self.files.is_running.load(Relaxed) {

@@ -4,6 +4,16 @@ use std::cmp::Ordering;
 
 use bytes::Bytes;
 
+/// Up to this size, loading all fences with equal heads at once is faster than the loads of a binary search.
+const PREFETCHED_BYTES_MAX: usize = 1024;
+
+/// Reads a byte of each cache line. The loads do not depend on each other, so the processor waits for memory once instead of for each row.
+#[inline]
+pub(super) fn prefetch(bytes: &[u8]) {
+    let lines = bytes.as_chunks::<64>().0.iter();
+    std::hint::black_box(lines.fold(0, |all, line| all | line[0]));
+}
+
 /// Compares eight bytes at a time. Keys are short, so a call of `memcmp` would cost more than the comparison.
 #[inline]
 pub(super) fn compare(a: &[u8], b: &[u8]) -> Ordering {
@@ -126,7 +136,13 @@ impl Fences {
         if high == 0 || self.heads[high - 1] != wanted {
             return high;
         }
-        let mut low = self.heads[..high].partition_point(|head| *head < wanted);
+        let mut low = wanted
+            .checked_sub(1)
+            .map_or(0, |below| count_up_to(&self.heads, below));
+        let ties = &self.rests[self.starts[low]..self.starts[high]];
+        if ties.len() <= PREFETCHED_BYTES_MAX {
+            prefetch(ties);
+        }
         while low < high {
             let middle = low.midpoint(high);
             let fence = &self.rests[self.starts[middle]..self.starts[middle + 1]];

@@ -11,7 +11,7 @@
 use std::cmp::Ordering;
 use std::ops::Range;
 
-use super::keys::{common, compare, head, strip};
+use super::keys::{common, compare, head, prefetch, strip};
 
 /// The size limit of a page with several rows: the length of a suffix has 14 bits.
 pub(super) const PAGE_BYTES_MAX: usize = 1 << 14;
@@ -33,13 +33,6 @@ fn short_head(suffix: &[u8]) -> u32 {
         Some(four) => u32::from_be_bytes(*four),
         None => (head(suffix) >> 32) as u32,
     }
-}
-
-/// Reads a byte of each cache line. The loads do not depend on each other, so the processor waits for memory once instead of for each row.
-#[inline]
-pub(super) fn prefetch(bytes: &[u8]) {
-    let lines = bytes.as_chunks::<64>().0.iter();
-    std::hint::black_box(lines.fold(0, |all, line| all | line[0]));
 }
 
 /// A page that has passed [`Page::is_valid`].

@@ -4,8 +4,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::files::Buffer;
-use super::keys::{compare, strip};
-use super::page::{PAGE_BYTES_MAX, Page, prefetch};
+use super::keys::{compare, prefetch, strip};
+use super::page::{PAGE_BYTES_MAX, Page};
 use super::table::{Section, Table};
 use super::tree::{Extent, Run};
 use crate::EngineError;

@@ -12,7 +12,7 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::{ArcSwapOption, Guard};
@@ -29,6 +29,9 @@ use super::page::Page;
 use crate::{EngineError, Patience, Trouble};
 
 pub(super) const MAGIC: &[u8; 8] = b"FLOTTAB4";
+/// After so many gets in a row have found their keys in a section, the next one skips the filter, which would cost it a load from main
+/// memory. So at most one get in 17 reads a page that the filter would have saved.
+const HITS_WITHOUT_FILTER: u8 = 16;
 
 /// A range of a file, and its checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,6 +81,8 @@ pub(super) struct Section {
     pub(super) slots: PageSlots,
     pub(super) filter: Filter,
     is_used: AtomicBool,
+    /// The gets in a row that have found a row here, up to [`HITS_WITHOUT_FILTER`].
+    hits: AtomicU8,
     cache: Arc<Cache>,
 }
 
@@ -93,6 +98,7 @@ impl Section {
             slots: PageSlots::new(&blocks),
             pages: blocks.into(),
             is_used: AtomicBool::new(true),
+            hits: AtomicU8::new(0),
             cache: Arc::clone(cache),
         };
         cache.count_section(section.memory_bytes());
@@ -102,7 +108,18 @@ impl Section {
     fn memory_bytes(&self) -> u64 {
         let parts = self.fences.memory_bytes() + self.filter.memory_bytes();
         let pages = self.pages.len() * (size_of::<Block>() + size_of::<PageSlot>());
-        (size_of::<Self>() + pages + parts) as u64
+        // The allocator rounds each of the parts up to a size class.
+        (size_of::<Self>() + pages + parts) as u64 * 9 / 8
+    }
+
+    /// Counts the outcome of a get, and returns it. While all gets hit or all miss, this writes nothing.
+    #[inline]
+    fn count(&self, hits: u8, row: Option<bool>) -> Option<bool> {
+        let next = row.map_or(0, |_| HITS_WITHOUT_FILTER.min(hits + 1));
+        if next != hits {
+            self.hits.store(next, Relaxed);
+        }
+        row
     }
 }
 
@@ -351,25 +368,29 @@ impl Table {
     ) -> Result<Option<bool>, EngineError> {
         let section = self.section(self.directory()?.fences.interval(key))?;
         let section = section.get();
-        if !section.filter.may_contain(hash) {
-            return Ok(None);
+        let hits = section.hits.load(Relaxed);
+        if hits < HITS_WITHOUT_FILTER && !section.filter.may_contain(hash) {
+            return Ok(section.count(hits, None));
         }
+        // An atomic exchange waits for earlier loads, so it comes before those that miss the processor's cache. These then overlap.
+        let slots = section.slots.load();
         let at = section.fences.interval(key);
+        let block = std::hint::black_box(section.pages[at]);
         let mut find = |bytes: &[u8]| {
             let page = Page::prefetched(bytes);
             let (_, value) = page.row(page.search(key).ok()?);
             Some(value.map(|value| see(&bytes[value])).is_some())
         };
-        if let Some(bytes) = section.slots.load()[at].read() {
-            return Ok(find(bytes));
+        if let Some(bytes) = slots[at].read() {
+            return Ok(section.count(hits, find(bytes)));
         }
-        let block = section.pages[at];
+        drop(slots);
         let mut buffer = Buffer::default();
         let bytes = buffer.first(block.len as usize);
         self.read(bytes, block.offset)?;
         self.verify_page(block, bytes)?;
         self.files.cache.offer_page(section, at, bytes);
-        Ok(find(bytes))
+        Ok(section.count(hits, find(bytes)))
     }
 
     /// False if the filter excludes the key. It does not evict a section to find out.

@@ -30,9 +30,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use flotilla_effort::skip;
+use flotilla_effort::{pick, skip};
 use flotilla_tests::cluster::Client;
+use flotilla_tests::file_calls::{self, Library, STRUCK};
 use flotilla_tests::process::{PATIENCE, READY, Server, Setup, SmallDisk, free_port};
+use flotilla_tests::symbols::Symbols;
 use kv_server::pb::etcdserverpb as pb;
 use pb::auth_client::AuthClient;
 use pb::kv_client::KvClient;
@@ -390,6 +392,68 @@ fn full_disk_refuses_the_migration_and_keeps_the_old_format() {
     has_user_and_floor(&Client::new(server.url(), PATIENCE));
     stop(server);
     assert_migrated(&setup.data_dir);
+}
+
+/// Starts a server on released data with the fault `fault(nth)`, for one `nth` after the other, until a start and a stop end before the
+/// fault. After each fault, a start without one must have all data.
+fn interrupt_each_migration(fault: fn(usize) -> String) {
+    let tools = tempfile::tempdir().unwrap();
+    let library = match Library::compile(tools.path()) {
+        Ok(library) => library,
+        Err(why) => return skip(why),
+    };
+    for folder in ["eb54525", "format-3"] {
+        let mut faults = 0;
+        for nth in (1..).step_by(pick(13, 13, 1)) {
+            let dir = tempfile::tempdir().unwrap();
+            unpack(folder, "one.killed.tar.gz", dir.path());
+            let mut setup = Setup::new(binary(), &dir.path().join("one"));
+            setup.name = "one".to_owned();
+            let fault: file_calls::Fault = fault(nth).parse().unwrap();
+            eprintln!("{folder}: {fault}");
+            setup.env = library.env(&setup.data_dir);
+            setup
+                .env
+                .push(file_calls::faults(&[&fault], &Symbols::default()));
+            let mut server = setup.spawn();
+            if server.has_line_within(READY, PATIENCE) {
+                server.terminate();
+            }
+            let status = server.wait_exit();
+            if status.success() && (fault.kill > 0 || !server.log().contains(STRUCK)) {
+                break;
+            }
+            assert!(matches!(status.code(), None | Some(0 | 1)), "{server}");
+            faults += 1;
+
+            setup.env.clear();
+            let server = setup.start();
+            let client = Client::new(server.url(), PATIENCE);
+            if folder == "format-3" {
+                assert_eq!(client.get("plain", false).unwrap().as_deref(), Some("kept"));
+                wait_for_scan(&server, "-k copy", 0, "alice = 5\nzoe = 8\ncommitted");
+                let earlier = format!("-k copy --at {AFTER_RESTORE}");
+                wait_for_scan(&server, &earlier, 0, "alice = 5\nzoe = 7\ncommitted");
+            } else {
+                has_all(&client, folder, "one.default.txt.gz");
+                has_user_and_floor(&client);
+            }
+            stop(server);
+            assert_migrated(&setup.data_dir);
+        }
+        assert!(faults > 1, "{folder}: only {faults} starts met the fault");
+    }
+}
+
+#[test]
+fn migration_that_is_killed_at_any_file_call_keeps_all_data() {
+    // A short read is harmless. It starts the count of the calls.
+    interrupt_each_migration(|nth| format!("kind=read error=short kill={nth}"));
+}
+
+#[test]
+fn migration_whose_disk_fills_at_any_write_keeps_all_data() {
+    interrupt_each_migration(|nth| format!("kind=write nth={nth} error=ENOSPC for=ever"));
 }
 
 #[test]

@@ -5,13 +5,17 @@
 
 use std::path::Path;
 use std::process::Command;
+use std::thread;
 
 use flotilla_effort::skip;
 use flotilla_tests::cluster::{Client, Cluster, Load};
 use flotilla_tests::process::{PATIENCE, READY, Setup};
+use kv_server::pb::etcdserverpb::kv_client::KvClient;
+use kv_server::pb::etcdserverpb::{CompactionRequest, DeleteRangeRequest};
 
-use super::{CLIENTS, QUICK, settle};
+use super::{CLIENTS, QUICK, outrun_the_log, settle};
 use crate::binary;
+use crate::ranged::splits::{outrun_the_log_of_b, pairs_of};
 use crate::{consul, ranged};
 
 /// The program of a release.
@@ -65,11 +69,95 @@ fn release_refuses_a_new_or_migrated_directory_by_its_format() {
     }
 }
 
+/// Three members of a release that shorten their logs early, and often compare the hashes of their states.
+fn cluster_of(old: &str) -> Cluster {
+    let more = "--snapshot-count 100 --corrupt-check-time 500ms --log-level debug".split(' ');
+    Cluster::new(old, 3, &QUICK.into_iter().chain(more).collect::<Vec<_>>())
+}
+
+fn start_with(cluster: &mut Cluster, member: usize, program: &str) {
+    program.clone_into(&mut cluster.setups[member].program[0]);
+    cluster.spawn(member);
+    cluster.server(member).wait_for_line(READY);
+}
+
+/// Waits until a member has received so many snapshots, and the leader has then found all states equal.
+fn wait_for_snapshots(cluster: &Cluster, member: usize, count: usize) {
+    cluster.wait("snapshots", || {
+        let log = cluster.server(member).log();
+        let texts = [
+            "receiving a snapshot from a member",
+            "a snapshot comes from a member",
+        ];
+        texts.iter().any(|text| log.matches(text).count() >= count)
+    });
+    cluster.wait_for_equal_state();
+    let comparisons = || {
+        let logs = cluster.logs().concat();
+        assert!(!logs.contains("differs from the majority"), "{logs}");
+        logs.matches("all members have the same state").count()
+    };
+    let (before, client) = (comparisons(), cluster.client(member));
+    // The first of them may have begun earlier. A leader compares only after a write.
+    cluster.wait("two comparisons", || {
+        drop(client.put("compared", "x"));
+        comparisons() >= before + 2
+    });
+}
+
+/// Overwrites and deletes short and long values through `member` until the log has passed the third member. Compacts some of them.
+fn churn_and_compact(cluster: &Cluster, member: usize) {
+    thread::scope(|scope| {
+        for writer in 0..32 {
+            let client = cluster.client(member);
+            scope.spawn(move || {
+                for number in 0..250 {
+                    let key = format!("churn/{writer}/{}", number % 7);
+                    let value = number.to_string().repeat(1 + 500 * (number % 3));
+                    let delete = async |channel| {
+                        let request = DeleteRangeRequest {
+                            key: key.clone().into(),
+                            ..Default::default()
+                        };
+                        KvClient::new(channel).delete_range(request).await
+                    };
+                    cluster.wait("a write", || match number % 5 {
+                        0 => client.run(delete).is_ok(),
+                        _ => client.put(&key, &value).is_ok(),
+                    });
+                }
+            });
+        }
+    });
+    let client = cluster.client(member);
+    let request = CompactionRequest {
+        revision: client.put_at("churned", "x").unwrap().1 - 500,
+        physical: true,
+    };
+    let compact = async |channel| KvClient::new(channel).compact(request).await;
+    client.run(compact).unwrap();
+}
+
+/// The checked load of the next test needs the whole history, so compactions have a test of their own.
+#[test]
+fn members_of_both_versions_hash_alike_after_compactions_and_snapshots_in_both_directions() {
+    let Some(old) = release() else { return };
+    let mut cluster = cluster_of(&old);
+    cluster.start_all();
+    churn_and_compact(&cluster, 0);
+    for (member, program) in [(0, binary()), (1, binary()), (2, old.as_str())] {
+        cluster.stop(member);
+        churn_and_compact(&cluster, (member + 1) % 3);
+        start_with(&mut cluster, member, program);
+        wait_for_snapshots(&cluster, member, 1);
+    }
+}
+
 #[test]
 fn members_of_a_release_are_upgraded_one_after_the_other_and_nothing_is_lost() {
     let Some(old) = release() else { return };
     let has_all_kinds = reads_format_2(&old);
-    let mut cluster = Cluster::new(&old, 3, &QUICK);
+    let mut cluster = cluster_of(&old);
     let mut consul_ports = Vec::new();
     if has_all_kinds {
         for setup in &mut cluster.setups {
@@ -93,13 +181,31 @@ fn members_of_a_release_are_upgraded_one_after_the_other_and_nothing_is_lost() {
     let load = Load::start(&cluster.urls(), CLIENTS);
     load.wait_for_writes(500);
     let lease = cluster.client(0).grant(600).unwrap();
-    for member in 0..3 {
+    // The two other members run the other version, so the snapshots come from it.
+    let restart_by_snapshots = |cluster: &mut Cluster, member: usize, program: &str| {
         cluster.stop(member);
-        // Some of what it missed comes from members of the other version.
-        load.wait_for_writes(100);
-        cluster.setups[member].program[0] = binary().to_owned();
-        cluster.spawn(member);
-        cluster.server(member).wait_for_line(READY);
+        outrun_the_log(cluster, &load, 1);
+        if has_all_kinds {
+            outrun_the_log_of_b(cluster, 1);
+        }
+        start_with(cluster, member, program);
+        wait_for_snapshots(cluster, member, 1 + usize::from(has_all_kinds));
+        if has_all_kinds {
+            assert_eq!(pairs_of(cluster, member), pairs_of(cluster, 1));
+        }
+    };
+    for member in 0..3 {
+        if member == 2 {
+            restart_by_snapshots(&mut cluster, member, &old);
+        }
+        if member == 0 {
+            restart_by_snapshots(&mut cluster, member, binary());
+        } else {
+            cluster.stop(member);
+            // Some of what it missed comes from members of the other version.
+            load.wait_for_writes(100);
+            start_with(&mut cluster, member, binary());
+        }
         use_other_kinds(member + 1);
         // Each of them answers, forwards, and leads in its turn.
         for each in 0..3 {

@@ -25,7 +25,7 @@ mod quota;
 mod relay;
 mod removal;
 pub(crate) mod restore;
-mod splits;
+pub(crate) mod splits;
 mod teller;
 mod traits;
 mod transfers;

@@ -50,6 +50,12 @@ pub(super) fn until<T>(cluster: &Cluster, what: &str, ask: impl Fn() -> Result<T
 
 /// All keys, as a member has them on its own disk: it is made to lead each range.
 fn keys_of(cluster: &Cluster, member: usize) -> String {
+    let pairs = pairs_of(cluster, member).into_iter();
+    String::from_utf8(pairs.flat_map(|pair| pair.key).collect()).unwrap()
+}
+
+/// As [`keys_of`], with the values.
+pub(crate) fn pairs_of(cluster: &Cluster, member: usize) -> Vec<pb::KeyValue> {
     let (client, to) = (cluster.client(member), cluster.id(member));
     let scan = || execute(&client, asked([Op::Scan(pb::Scan::default())]));
     for pb::AffectedRange { range, .. } in until(cluster, "the ranges", scan).affected {
@@ -57,8 +63,23 @@ fn keys_of(cluster: &Cluster, member: usize) -> String {
             change(&client, Change::Lead(pb::Lead { range, to }))
         });
     }
-    let pairs = found(&until(cluster, "the keys", scan)).remove(0).pairs;
-    String::from_utf8(pairs.into_iter().flat_map(|pair| pair.key).collect()).unwrap()
+    found(&until(cluster, "the keys", scan)).remove(0).pairs
+}
+
+/// Overwrites the key `b` through `member` until a member that is down needs a snapshot of its range. The log keeps 5,000 entries.
+pub(crate) fn outrun_the_log_of_b(cluster: &Cluster, member: usize) {
+    let written = &AtomicU64::new(0);
+    thread::scope(|scope| {
+        for client in (0..32).map(|_| cluster.client(member)) {
+            scope.spawn(move || {
+                while let number @ ..5_200 = written.fetch_add(1, Ordering::Relaxed) {
+                    until(cluster, "a put", || {
+                        execute(&client, asked([put("b", number)]))
+                    });
+                }
+            });
+        }
+    });
 }
 
 #[test]
@@ -169,18 +190,7 @@ fn member_that_missed_a_split_and_the_log_gets_both_halves_by_snapshots() {
     assert_eq!(keys_of(&cluster, 2), "ax");
     cluster.stop(2);
     until(&cluster, "the split", || split(&client, "m"));
-    // The log keeps 5,000 entries for members that lag.
-    let written = AtomicU64::new(0);
-    thread::scope(|scope| {
-        for client in (0..32).map(|_| cluster.client(0)) {
-            let (cluster, written) = (&cluster, &written);
-            scope.spawn(move || {
-                while written.fetch_add(1, Ordering::Relaxed) < 5_200 {
-                    until(cluster, "a put", || execute(&client, asked([put("b", 1)])));
-                }
-            });
-        }
-    });
+    outrun_the_log_of_b(&cluster, 0);
     cluster.wait("a split that is refused for the member", || {
         split(&client, "b")
             .unwrap_err()

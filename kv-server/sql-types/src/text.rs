@@ -19,10 +19,8 @@ pub(crate) const NAME_BYTES_MAX: usize = 63;
 /// Checks text from a client. Invalid UTF-8 and NUL are the error 22021.
 pub fn utf8(bytes: &[u8]) -> Result<&str> {
     let position = match str::from_utf8(bytes) {
-        Ok(text) => match text.find('\0') {
-            None => return Ok(text),
-            Some(position) => position,
-        },
+        Ok(text) if !bytes.contains(&0) => return Ok(text),
+        Ok(_) => bytes.iter().take_while(|byte| **byte != 0).count(),
         Err(error) => error.valid_up_to(),
     };
     let length = match bytes[position].leading_ones() {

@@ -157,7 +157,8 @@ impl RangeMeta {
 }
 
 fn numbered(keys: Keys, table: u8, key: &[u8], number: u64) -> Bytes {
-    let mut out = BytesMut::with_capacity(NUMBERED_BYTES + key.len());
+    let zeros = key.iter().filter(|byte| **byte == 0).count();
+    let mut out = BytesMut::with_capacity(NUMBERED_BYTES + key.len() + zeros);
     keys.put_prefix(&mut out, table, keys.generation);
     escape(key, &mut out);
     out.put_u64(number);

@@ -337,11 +337,14 @@ pub(crate) fn escape(key: &[u8], out: &mut BytesMut) {
         out.extend_from_slice(key);
         return out.extend_from_slice(&[0, 0]);
     }
-    for part in key.split_inclusive(|byte| *byte == 0) {
-        out.put_slice(part);
-        if part.last() == Some(&0) {
-            out.put_u8(0xff);
+    // Integer keys have many zeros, so a copy for each part between them would cost more than this loop.
+    for part in key.chunks(32) {
+        let (mut escaped, mut len) = ([0xff; 64], 0);
+        for byte in part {
+            escaped[len] = *byte;
+            len += 1 + usize::from(*byte == 0);
         }
+        out.put_slice(&escaped[..len]);
     }
     out.put_slice(&[0, 0]);
 }

@@ -77,7 +77,7 @@ fn same_seed_gives_the_same_trace() {
     });
 }
 
-/// One line per run: seed, members, seconds, and after a `#` what it found.
+/// One line per run: seed, members, seconds, optionally `lsm`, and after a `#` what it found.
 const SEEDS: &str = include_str!("../../seeds/world.txt");
 
 #[test]
@@ -85,7 +85,9 @@ fn seeds_that_found_something_run() {
     let mut runs = 0;
     std::thread::scope(|scope| {
         for line in SEEDS.lines() {
-            let numbers = line.split('#').next().unwrap_or("");
+            let fields = line.split('#').next().unwrap_or("").trim_end();
+            let numbers = fields.trim_end_matches(" lsm");
+            let lsm = numbers != fields;
             let numbers: Vec<u64> = numbers
                 .split_whitespace()
                 .map(|number| number.parse().expect("three numbers"))
@@ -93,7 +95,11 @@ fn seeds_that_found_something_run() {
             if let [seed, nodes, seconds] = numbers[..] {
                 // Without optimisation each takes ten seconds.
                 if runs < flotilla_effort::pick(2, usize::MAX, usize::MAX) {
-                    scope.spawn(move || must_run(seed, nodes as usize, seconds));
+                    let mut plan = Plan::new(seed, nodes as usize, seconds);
+                    plan.lsm = lsm;
+                    scope.spawn(move || {
+                        run(&plan, false).unwrap_or_else(|failure| panic!("{failure}"))
+                    });
                     runs += 1;
                 }
             }

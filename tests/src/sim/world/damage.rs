@@ -16,6 +16,19 @@ use crate::sim::node::{GROUP, LOG_DIR};
 
 /// Reads of a start that fail until it takes the log for damaged.
 const FAILED_READS: usize = 2;
+const SECTOR: usize = 512;
+
+/// Returns `mask`, or another one if `mask` would turn the sector of byte `at` into zeros. In the last batch of a log, such a sector is
+/// what a torn write leaves, so no recovery can tell them apart: see "Damage in the log" in `docs/DURABILITY.md`.
+fn detectable_mask(content: &[u8], at: usize, mask: u8) -> u8 {
+    let sector = content.chunks(SECTOR).nth(at / SECTOR).unwrap_or_default();
+    let is_alone = sector.iter().filter(|byte| **byte != 0).count() == 1;
+    if is_alone && content[at] == mask {
+        mask % u8::MAX + 1
+    } else {
+        mask
+    }
+}
 
 impl Member {
     /// Whether its log begins anew and waits for its peers.
@@ -92,7 +105,9 @@ impl World {
             let batches = &content[..content.len().saturating_sub(2048)];
             let end = batches.iter().rposition(|byte| *byte != 0).unwrap_or(0);
             let at = end.saturating_sub((place >> 32) as usize % 400);
-            fs.corrupt(&path, at as u64, 4).expect("it is in the file");
+            let mask = detectable_mask(&content, at, 4);
+            fs.corrupt(&path, at as u64, mask)
+                .expect("it is in the file");
             self.trace.say(self.now, &format!("{path} rots at {at}"));
         }
         let votes = format!("{LOG_DIR}/votes");
@@ -107,11 +122,12 @@ impl World {
             return;
         }
         let path = &files[(place % files.len() as u64) as usize];
-        let len = member.node.fs.file_len(path).unwrap_or(0);
-        if len == 0 {
+        let content = member.node.fs.read_file(path).unwrap_or_default();
+        if content.is_empty() {
             return;
         }
-        let offset = (place >> 16) % len;
+        let offset = (place >> 16) % content.len() as u64;
+        let mask = detectable_mask(&content, offset as usize, mask);
         if member.node.fs.corrupt(path, offset, mask).is_ok() {
             self.trace
                 .say(self.now, &format!("{path} rots at {offset}"));

@@ -57,8 +57,15 @@ impl Member {
     /// Why it may stop with an error; none when it may not.
     fn excuse(&self, error: &str) -> Option<Excuse> {
         if self.node.fs.is_down() {
-            return error.contains(CUT_OFF).then_some(Excuse::CutOff);
+            // The cut may hit the cleanup after another failure, and the member reports the first error.
+            let is_expected = error.contains(CUT_OFF) || self.other_excuse(error).is_some();
+            return is_expected.then_some(Excuse::CutOff);
         }
+        self.other_excuse(error)
+    }
+
+    /// An excuse that does not need a disk that was cut off.
+    fn other_excuse(&self, error: &str) -> Option<Excuse> {
         if error.contains(EIO) {
             return (!self.struck.is_empty()).then_some(Excuse::DiskError);
         }

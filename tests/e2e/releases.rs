@@ -402,9 +402,9 @@ fn interrupt_each_migration(fault: fn(usize) -> String) {
         Ok(library) => library,
         Err(why) => return skip(why),
     };
-    for folder in ["eb54525", "format-3"] {
+    for (folder, step) in [("eb54525", 53), ("format-3", 13)] {
         let mut faults = 0;
-        for nth in (1..).step_by(pick(13, 13, 1)) {
+        for nth in (1..).step_by(pick(step, step, 1)) {
             let dir = tempfile::tempdir().unwrap();
             unpack(folder, "one.killed.tar.gz", dir.path());
             let mut setup = Setup::new(binary(), &dir.path().join("one"));

@@ -97,6 +97,9 @@ impl Db {
     /// Drops a keyspace of [`Db::keyspace`]: deletes all keys atomically, then revokes its leases and compacts its whole history. Returns
     /// whether [`Db::keyspaces`] listed it. After a crash or an error, call it again.
     ///
+    /// A compaction keeps the changes of its own revision. So that the names of the keys are not among them, this call finally puts and
+    /// deletes the key `flotilla.dropped`. Watchers see that.
+    ///
     /// The name stays reserved for an etcd keyspace, and keeps its revision number, users and roles. Handles of the keyspace stay valid, and
     /// the next write through any of them makes it appear in [`Db::keyspaces`] again.
     ///
@@ -112,9 +115,12 @@ impl Db {
     /// [`ErrorKind::Invalid`] for `default` and for a keyspace of another kind; and as for [`Db::put`].
     pub fn drop_keyspace(&self, name: &str) -> Result<bool> {
         self.shared().check_writable()?;
-        let all = self.keyspaces()?;
-        // The list has an etcd keyspace before a ranged one of the same name.
-        let refusal = match all.iter().find(|one| one.name == name).map(|one| one.kind) {
+        // The lists have an etcd keyspace before a ranged one of the same name.
+        let find = |all: Vec<KeyspaceInfo>| all.into_iter().find(|one| one.name == name);
+        let listed = find(self.keyspaces()?);
+        let was_listed = listed.is_some();
+        // An interrupted drop may have left the names of the keys in a keyspace that is no longer listed.
+        let refusal = match listed.or(find(self.all_keyspaces()?)).map(|one| one.kind) {
             None => return Ok(false),
             Some(KeyspaceKind::Etcd) if name != DEFAULT => None,
             Some(KeyspaceKind::Etcd) => Some("the default keyspace; use `delete_range(..)`"),
@@ -129,7 +135,7 @@ impl Db {
         keyspace.delete_range(..)?;
         let rest = keyspace.forget_leases_and_history();
         rest.map_err(|error| error.after("the keys were deleted, but not their history"))?;
-        Ok(true)
+        Ok(was_listed)
     }
 
     fn forget_leases_and_history(&self) -> Result<()> {
@@ -140,6 +146,22 @@ impl Db {
                 _ => {}
             }
         }
+        // This frees the values, in case the quota or the disk would refuse the put.
+        self.compact_all()?;
+        let kept = self
+            .history(.., self.store().revision())
+            .next()
+            .transpose()?;
+        let mut kept = kept.iter().flat_map(|revision| &revision.changes);
+        if kept.any(|change| change.key() != DROPPED) {
+            self.put(DROPPED, "")?;
+            self.delete(DROPPED)?;
+            self.compact_all()?;
+        }
+        Ok(())
+    }
+
+    fn compact_all(&self) -> Result<()> {
         self.catch_up()?;
         match self.compact(self.store().revision()) {
             Err(error) if error.kind() != ErrorKind::Compacted => Err(error),
@@ -167,6 +189,9 @@ impl Db {
         }
     }
 }
+
+/// The last key of a dropped keyspace; see [`Db::drop_keyspace`].
+const DROPPED: &str = "flotilla.dropped";
 
 fn is_dropped(store: &Store) -> Result<bool> {
     let now = store.snapshot(None)?;

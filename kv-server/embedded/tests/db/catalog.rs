@@ -45,6 +45,30 @@ fn dropped_keyspaces_stay_dropped_after_a_restart() {
 }
 
 #[test]
+fn drop_leaves_no_key_in_the_history_even_if_it_was_interrupted() {
+    let db = Db::temporary().unwrap();
+    for (name, is_interrupted) in [("whole", false), ("interrupted", true)] {
+        let keyspace = db.keyspace(name).unwrap();
+        let revision = || keyspace.snapshot().unwrap().revision();
+        keyspace.put("secret", "1").unwrap();
+        if is_interrupted {
+            keyspace.delete_range(..).unwrap();
+            keyspace.compact(revision()).unwrap();
+        }
+        assert_eq!(db.drop_keyspace(name).unwrap(), !is_interrupted);
+        let last = revision();
+        let mut kept = keyspace
+            .history(.., last)
+            .flat_map(|one| one.unwrap().changes);
+        assert!(kept.all(|change| change.key() != "secret"));
+        let error = keyspace.at(last - 1).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Compacted);
+        assert!(!db.drop_keyspace(name).unwrap());
+        assert_eq!(revision(), last);
+    }
+}
+
+#[test]
 fn compacted_keyspace_with_only_a_lease_is_listed_and_loses_it_in_a_drop() {
     let db = Db::temporary().unwrap();
     let locks = db.keyspace("locks").unwrap();

@@ -31,6 +31,8 @@ pub(super) struct Reaper {
     shortening: VecDeque<Box<dyn VfsFile>>,
     shorten_at: Duration,
     retry_at: Duration,
+    /// The last attempt left a file, and has logged that.
+    is_failing: bool,
 }
 
 impl Reaper {
@@ -53,7 +55,7 @@ impl Reaper {
                 match remove(&*files.vfs, &path) {
                     Ok(()) => self.shortening.extend(file.and_then(Result::ok)),
                     Err(error) => {
-                        if self.paths.is_empty() {
+                        if !std::mem::replace(&mut self.is_failing, true) {
                             tracing::warn!(%error, "cannot remove an unused file; retrying later");
                         }
                         self.paths.push(path);
@@ -61,6 +63,7 @@ impl Reaper {
                     }
                 }
             }
+            self.is_failing = !self.paths.is_empty();
         }
         if is_needed {
             self.shortening.clear();

@@ -48,7 +48,13 @@ pub(crate) fn run(args: &EngineArgs) -> Result<(), Failure> {
     let data_dir = &flags.dir.data_dir;
     let dir = data_dir.join("engine");
     let vfs: SharedVfs = Arc::new(RealFs::new());
-    let _locks = lock(&*vfs, data_dir)?;
+    let _locks = lock(data_dir)?;
+    if data_dir.join("IDENTITY").exists() && dir.try_exists().is_ok_and(|exists| !exists) {
+        return Err(Failure::Failed(format!(
+            "{} does not exist; the next start rebuilds it from the log and its snapshots",
+            dir.display()
+        )));
+    }
     let report = match verifies {
         true => inspect::verify(&vfs, &dir),
         false => inspect::stats(&vfs, &dir),
@@ -61,7 +67,7 @@ pub(crate) fn run(args: &EngineArgs) -> Result<(), Failure> {
             ))
         })?
         .ok_or_else(|| Failure::Failed(format!("{}: no storage engine found", dir.display())))?;
-    // `stats` has not read the tables, so it gives no verdict.
+    // `stats` has not read all tables, so it gives no verdict.
     let verdict = verifies.then(|| verdict(&report));
     print(&match flags.json {
         true => to_json(&report, verdict),

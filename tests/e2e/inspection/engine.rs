@@ -53,6 +53,10 @@ fn stopped_directory_verifies_until_its_tables_are_damaged_and_then_each_is_name
         flip(table, 3);
     }
     assert_eq!(engine("stats", dir).code, 0, "it reads no table");
+    let suspect = tables[0].with_extension("suspect");
+    fs::write(&suspect, "").unwrap();
+    assert_eq!(engine("stats", dir).code, 3, "it reads a suspect table");
+    fs::remove_file(suspect).unwrap();
     let damaged = engine("verify", dir);
     assert_eq!(damaged.code, 3, "{}", damaged.stderr);
     assert!(damaged.stderr.contains("to rebuild"), "{}", damaged.stderr);
@@ -68,6 +72,20 @@ fn stopped_directory_verifies_until_its_tables_are_damaged_and_then_each_is_name
     fs::remove_file(dir.join("engine/version")).unwrap();
     assert_eq!(engine("stats", dir).code, 3);
     assert_eq!(engine("stats", &dir.join("nothing")).code, 1);
+}
+
+#[test]
+fn lock_is_shared_and_needs_no_write_access() {
+    let (_dir, setup) = setup();
+    written(&setup);
+    // Not even root can open a directory for writing.
+    let path = setup.data_dir.join("LOCK");
+    fs::remove_file(&path).unwrap();
+    fs::create_dir(&path).unwrap();
+    let reader = fs::File::open(path).unwrap();
+    reader.lock_shared().unwrap();
+    let found = engine("verify", &setup.data_dir);
+    assert_eq!(found.code, 0, "{}", found.stderr);
 }
 
 #[test]

@@ -6,7 +6,7 @@
 
 use std::cell::RefCell;
 use std::fmt::Write;
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use kv_server::mvcc::Survey;
 use kv_server::node::survey;
 use raft_log::log::salvage::{Covered, Report, Salvaged, salvage};
 use raft_log::snapshot::Catalog;
-use raft_log::vfs::{RealFs, SharedVfs, Vfs, VfsLock};
+use raft_log::vfs::{RealFs, SharedVfs};
 use raft_log::{GroupId, Index, LogOptions, SnapshotRef};
 use serde_json::json;
 
@@ -44,7 +44,7 @@ pub(super) fn run(args: &SalvageArgs) -> Result<(), Failure> {
     segments(&args.dir)?;
     refuse_used(&args.dir.data_dir, &args.to)?;
     let vfs: SharedVfs = Arc::new(RealFs::new());
-    let _locks = lock(&*vfs, &args.dir.data_dir)?;
+    let _locks = lock(&args.dir.data_dir)?;
     copy(args, &vfs).map_err(|failure| {
         let partial = args.to.exists();
         failure.map(|text| match partial {
@@ -208,18 +208,21 @@ fn refuse_used(from: &Path, to: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Keeps a server from starting on the directory meanwhile, and fails when one runs on it. What was never locked has no
-/// file for it, and gets none.
-pub(crate) fn lock(vfs: &dyn Vfs, data_dir: &Path) -> Result<Vec<Box<dyn VfsLock>>, Failure> {
+/// Keeps a server from starting on the directory, and fails if one is running. The locks are shared, so the directory may be read-only. A
+/// directory that was never locked has no lock files, and gets none.
+pub(crate) fn lock(data_dir: &Path) -> Result<Vec<File>, Failure> {
     let paths = [data_dir.join("LOCK"), data_dir.join("log/LOCK")];
     let locked = paths.iter().filter(|path| path.exists()).map(|path| {
-        vfs.lock(path).map_err(|error| match error.kind() {
-            io::ErrorKind::WouldBlock => Failure::Failed(format!(
+        let failed = |error| Failure::failed(format!("cannot lock {}", path.display()), error);
+        let file = File::open(path).map_err(failed)?;
+        match file.try_lock_shared() {
+            Ok(()) => Ok(file),
+            Err(TryLockError::WouldBlock) => Err(Failure::Failed(format!(
                 "{} is in use by another process; stop it first",
                 data_dir.display()
-            )),
-            _ => Failure::failed(format!("cannot lock {}", path.display()), error),
-        })
+            ))),
+            Err(TryLockError::Error(error)) => Err(failed(error)),
+        }
     });
     locked.collect()
 }

@@ -9,7 +9,7 @@ use raft_log::vfs::SharedVfs;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::directory::{FORMAT, VERSION, has_version, refuse_used};
-use super::files::{Files, MANIFEST_SUFFIX, TABLE_SUFFIX, damaged, failed, id_of};
+use super::files::{Files, MANIFEST_SUFFIX, SUSPECT_SUFFIX, TABLE_SUFFIX, damaged, failed, id_of};
 use super::manifest::{self, ROOT, Root};
 use super::options::LsmOptions;
 use super::page::Page;
@@ -68,7 +68,8 @@ pub struct Finding {
     pub error: EngineError,
 }
 
-/// Reads `ROOT` and the manifest, and checks that the tables exist. Returns `None` if the directory holds no engine.
+/// Reads `ROOT` and the manifest, checks that the tables exist, and verifies those in which a read has found damage. Returns `None` if
+/// the directory holds no engine.
 ///
 /// # Errors
 ///
@@ -167,8 +168,12 @@ fn read_current(
         .map_err(failed("list", &files.dir));
     let names = names.map_err(in_file(&files.dir))?;
     let named = tables(runs);
-    let mut missing = named.clone();
+    let (mut missing, mut suspects) = (named.clone(), Vec::new());
     for name in names {
+        if let Some(id) = id_of(&name, SUSPECT_SUFFIX).filter(|id| named.contains_key(id)) {
+            suspects.push(id);
+            continue;
+        }
         let is_table = id_of(&name, TABLE_SUFFIX).is_some_and(|id| missing.remove(&id).is_some());
         if !is_table && name != ROOT && id_of(&name, MANIFEST_SUFFIX) != Some(found.root.manifest) {
             report.unnamed.push(files.dir.join(name));
@@ -182,7 +187,7 @@ fn read_current(
                 "the manifest names this table, but the file is missing",
             );
             report.findings.push(in_file(&path)(error));
-        } else if reads_tables {
+        } else if reads_tables || suspects.contains(id) {
             let mut offset = 0;
             if let Err(error) = verify_table(table, &mut offset) {
                 let offset = Some(offset);

@@ -282,7 +282,7 @@ const WORKING: &[Opt] = &[
     text(
         "cache-bytes",
         "150994944",
-        "Memory for caches and for writes that wait to be flushed, in bytes; at least 4 MiB",
+        "Memory for caches and for writes that wait to be flushed, in bytes; 4 MiB to 1 TiB",
     ),
     duration(
         "corrupt-check-time",

@@ -402,6 +402,32 @@ fn suspect_table_that_is_still_damaged_is_kept_until_a_start_can_rebuild_the_eng
 }
 
 #[test]
+fn table_that_the_start_finds_damaged_is_rebuilt_by_that_start_or_ends_it_with_code_3() {
+    for can_rebuild in [true, false] {
+        let (_dir, setup) = setup();
+        written(&setup);
+        for path in files(&setup.data_dir.join("engine/4")).keys() {
+            if path.extension().is_some_and(|suffix| suffix == "tab") {
+                fs::write(path, b"short").unwrap();
+            }
+        }
+        if can_rebuild {
+            let server = setup.start();
+            let client = flotilla_tests::cluster::Client::new(server.url(), PATIENCE);
+            assert!(client.get("key-7", false).unwrap().is_some());
+            stop(server);
+            continue;
+        }
+        for number in 1..=8 {
+            fs::create_dir(setup.data_dir.join(format!("engine.damaged-{number}"))).unwrap();
+        }
+        let mut server = setup.spawn();
+        assert_eq!(server.wait_exit().code(), Some(3), "{server}");
+        assert!(server.log().contains("restore a backup"), "{server}");
+    }
+}
+
+#[test]
 fn key_above_the_limit_is_refused_and_long_ones_work() {
     let (_dir, setup) = setup();
     let server = setup.start();

@@ -147,7 +147,7 @@ impl From<Refusal> for Error {
                 ErrorKind::Busy
             }
             Refusal::LeaseNotFound => ErrorKind::LeaseGone,
-            Refusal::Corrupt => ErrorKind::Damaged,
+            Refusal::Corrupt | Refusal::Damaged(_) => ErrorKind::Damaged,
             Refusal::Full(_) => ErrorKind::NoSpace,
             Refusal::Internal(_) => ErrorKind::Failed,
             _ => ErrorKind::Invalid,
@@ -209,12 +209,6 @@ impl From<NodeError> for Error {
                     .is_some_and(raft_log::vfs::is_out_of_space) =>
             {
                 ErrorKind::NoSpace
-            }
-            NodeError::Engine(error)
-                if (error.source.downcast_ref::<std::io::Error>())
-                    .is_some_and(|error| error.kind() == std::io::ErrorKind::InvalidData) =>
-            {
-                ErrorKind::Damaged
             }
             error if error.is_damage() => ErrorKind::Damaged,
             NodeError::Initial(_) | NodeError::Config(_) => ErrorKind::Invalid,

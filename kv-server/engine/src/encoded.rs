@@ -38,13 +38,13 @@ impl Encoded {
                     "a key has {} bytes; the limit is {KEY_BYTES_MAX}",
                     key.len()
                 );
-                return Err(EngineError::new("write a batch", text));
+                return Err(EngineError::other("write a batch", text));
             }
             len += HEADER_BYTES + key.len() + value(change).map_or(0, <[u8]>::len);
         }
         if len > BATCH_BYTES_MAX {
             let text = format!("it has {len} bytes; the limit is {BATCH_BYTES_MAX}");
-            return Err(EngineError::new("write a batch", text));
+            return Err(EngineError::other("write a batch", text));
         }
         let mut bytes = Vec::with_capacity(len);
         for (key, change) in changes {

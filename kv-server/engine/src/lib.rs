@@ -77,6 +77,11 @@ impl EngineError {
         }
     }
 
+    /// An error that says nothing about the files. With a plain text as its source, it would count as damage.
+    fn other(context: &str, text: impl Into<String>) -> Self {
+        Self::new(context, std::io::Error::other(text.into()))
+    }
+
     /// What to make of it.
     #[must_use]
     pub fn trouble(&self) -> Trouble {

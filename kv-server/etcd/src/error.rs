@@ -172,7 +172,7 @@ macro_rules! same_names {
                     Error::Invalid(text) => (Code::InvalidArgument, text),
                     Error::Refused(text) => (Code::FailedPrecondition, text),
                     Error::Full(text) => (Code::ResourceExhausted, text),
-                    Error::Internal(text) => (Code::Internal, text),
+                    Error::Internal(text) | Error::Damaged(text) => (Code::Internal, text),
                     Error::TooLarge => return Self::RequestTooLarge,
                     Error::Group(error) => return error.into(),
                     other => (Code::Unknown, other.to_string()),

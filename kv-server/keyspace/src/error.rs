@@ -19,6 +19,8 @@ macro_rules! errors {
             Full(String),
             /// Something broke here, or in what this stands on.
             Internal(String),
+            /// A read found a file of this member damaged; the text names it.
+            Damaged(String),
             /// The group of the keyspace gave no answer.
             Group(HostError),
         }
@@ -33,7 +35,7 @@ macro_rules! errors {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 match self {
                     $(Self::$name => f.write_str($text),)*
-                    Self::Invalid(text) | Self::Refused(text) | Self::Full(text) | Self::Internal(text) => {
+                    Self::Invalid(text) | Self::Refused(text) | Self::Full(text) | Self::Internal(text) | Self::Damaged(text) => {
                         f.write_str(text)
                     }
                     Self::Group(error) => error.fmt(f),

@@ -66,6 +66,20 @@ pub(super) fn open(
     Ok(open_claimed(vfs, &config.data_dir, options)?)
 }
 
+/// Adds advice to the error of a start that has found damage in the engine twice.
+pub(super) fn not_rebuilt(error: NodeError) -> NodeError {
+    let Some(EngineError { context, source }) = error.engine_damage() else {
+        return error;
+    };
+    let text = format!(
+        "{source}; the engine was not rebuilt: run `flotilla engine verify`, then replace the member or restore a backup"
+    );
+    NodeError::Engine(EngineError {
+        context: context.clone(),
+        source: text.into(),
+    })
+}
+
 /// Whether the log of each group begins with the first entry or follows a good snapshot.
 fn is_restorable(log: &Log, snapshots: &SnapshotStore) -> Result<bool, NodeError> {
     let mut restorable = true;

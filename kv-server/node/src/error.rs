@@ -13,7 +13,7 @@ use raft_log::snapshot::SnapshotError;
 use raft_node::ApplyError;
 
 use super::identity::IdentityError;
-use flotilla_engine::EngineError;
+use flotilla_engine::{EngineError, Trouble};
 
 /// Why a node does not start or stop.
 #[derive(Debug)]
@@ -115,8 +115,18 @@ impl NodeError {
             Self::Snapshot(error) => {
                 error.is_damage() || matches!(error, SnapshotError::NumbersUnknown { .. })
             }
-            _ => false,
+            _ => self.engine_damage().is_some(),
         }
+    }
+
+    /// The engine's error, if it describes damage.
+    pub(super) fn engine_damage(&self) -> Option<&EngineError> {
+        let error = match self {
+            Self::Engine(error) => error,
+            Self::Restore(error) => error.0.downcast_ref()?,
+            _ => return None,
+        };
+        (error.trouble() == Trouble::Damage).then_some(error)
     }
 
     pub(super) fn io(what: &str, path: &Path, source: io::Error) -> Self {

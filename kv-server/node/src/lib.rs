@@ -67,7 +67,7 @@ mod vacancy;
 mod view;
 pub mod words;
 
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, Mutex, mpsc};
 use std::time::{Duration, SystemTime};
 
 use multiraft::forward::{ForwardLimits, Forwarding, Outcomes};
@@ -177,6 +177,31 @@ impl Node {
 
     /// As [`Node::start`], with further settings.
     pub fn start_with(
+        config: &NodeConfig,
+        options: NodeOptions,
+        on_failure: Box<dyn FnOnce(&str) + Send>,
+        observers: Observers,
+    ) -> Result<Self, NodeError> {
+        let on_failure = Arc::new(Mutex::new(Some(on_failure)));
+        let attempt = || {
+            let on_failure = Arc::clone(&on_failure);
+            let report = move |cause: &str| {
+                if let Some(report) = on_failure.lock().ok().and_then(|mut once| once.take()) {
+                    report(cause);
+                }
+            };
+            Self::start_once(config, options.clone(), Box::new(report), observers.clone())
+        };
+        match attempt() {
+            // The failed read has marked its table as suspect, so the next attempt rebuilds the engine if it can.
+            Err(error) if !options.read_only && error.engine_damage().is_some() => {
+                attempt().map_err(engine::not_rebuilt)
+            }
+            started => started,
+        }
+    }
+
+    fn start_once(
         config: &NodeConfig,
         options: NodeOptions,
         on_failure: Box<dyn FnOnce(&str) + Send>,

@@ -35,7 +35,7 @@ pub fn refusal(error: &Error) -> MemberError {
             let code = match other {
                 Error::Invalid(_) => INVALID_ARGUMENT,
                 Error::Full(_) => RESOURCE_EXHAUSTED,
-                Error::Internal(_) => INTERNAL,
+                Error::Internal(_) | Error::Damaged(_) => INTERNAL,
                 _ => FAILED_PRECONDITION,
             };
             let text = format!("flotilla: {other}");

@@ -250,3 +250,44 @@ fn directory_dropped_on_a_thread_named_like_ours_opens_again() {
     let thread = std::thread::Builder::new().name("flotilla-worker".to_owned());
     thread.spawn(reopen).unwrap().join().unwrap();
 }
+
+/// Wherever the damage is, a read-only open or a read reports it as such, and at most the second open for writing has all data again.
+#[test]
+fn damaged_table_is_reported_as_damage_and_then_rebuilt() {
+    let read = |db: Db| {
+        db.range(..)
+            .try_fold(0, |count, entry| entry.map(|_| count + 1))
+    };
+    // None truncates the table, which the open notices. Only a read notices a byte in the middle.
+    for flipped in [None, Some(100_000)] {
+        let dir = tempfile::tempdir().unwrap();
+        let db = Db::open(dir.path()).unwrap();
+        db.load((0..500).map(|number| (format!("key-{number}"), "v".repeat(500))))
+            .unwrap();
+        db.close().unwrap();
+        let files = fs::read_dir(dir.path().join("engine/4")).unwrap();
+        let tables = files
+            .map(|file| file.unwrap().path())
+            .filter(|path| path.extension() == Some("tab".as_ref()));
+        let table = tables
+            .max_by_key(|path| fs::metadata(path).unwrap().len())
+            .unwrap();
+        let mut bytes = fs::read(&table).unwrap();
+        match flipped {
+            Some(at) => bytes[at] ^= 1,
+            None => bytes.truncate(1000),
+        }
+        fs::write(&table, bytes).unwrap();
+
+        let read_only = Db::options().read_only(true).open(dir.path());
+        assert_eq!(
+            read_only.and_then(read).unwrap_err().kind(),
+            ErrorKind::Damaged
+        );
+        if flipped.is_some() {
+            let error = read(Db::open(dir.path()).unwrap()).unwrap_err();
+            assert_eq!(error.kind(), ErrorKind::Damaged, "{error}");
+        }
+        assert_eq!(read(Db::open(dir.path()).unwrap()).unwrap(), 500);
+    }
+}

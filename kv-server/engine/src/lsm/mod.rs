@@ -239,7 +239,7 @@ impl LsmEngine {
         loop {
             state.check()?;
             if state.phase != Phase::Open {
-                return Err(EngineError::new("write a batch", "the engine is closing"));
+                return Err(EngineError::other("write a batch", "the engine is closing"));
             }
             if state.active.memtable.bytes < options.memtable_bytes {
                 return Ok(state);
@@ -324,7 +324,10 @@ fn work(shared: &Shared, mut worker: Worker) {
         worker.clean_up();
     };
     if catch_unwind(AssertUnwindSafe(run)).is_err() {
-        shared.fail(&EngineError::new("background work", "the thread panicked"));
+        shared.fail(&EngineError::other(
+            "background work",
+            "the thread panicked",
+        ));
     }
 }
 
@@ -449,9 +452,9 @@ impl Engine for LsmEngine {
         state.check()?;
         match state.reclaims.failure {
             _ if state.reclaims.is_wanted() && state.is_closing_soon => {
-                Err(EngineError::new("reclaim space", "the engine is closing"))
+                Err(EngineError::other("reclaim space", "the engine is closing"))
             }
-            Some(text) => Err(EngineError::new("reclaim space", text)),
+            Some(text) => Err(EngineError::other("reclaim space", text)),
             None => Ok(state.reclaims.is_wanted()),
         }
     }
@@ -476,7 +479,7 @@ impl Engine for LsmEngine {
         }
         // The worker may have failed after the flush.
         if let Some(failure) = self.shared.lock().failure.clone() {
-            return Err(EngineError::new(
+            return Err(EngineError::other(
                 "the engine stopped after a failure",
                 failure,
             ));

@@ -105,7 +105,7 @@ impl LsmOptions {
             (self.open_files_max >= 8, "open_files_max is under 8"),
         ];
         match rules.iter().find(|(holds, _)| !holds) {
-            Some((_, broken)) => Err(EngineError::new("check the engine's options", *broken)),
+            Some((_, broken)) => Err(EngineError::other("check the engine's options", *broken)),
             None => Ok(()),
         }
     }

@@ -95,11 +95,11 @@ pub(super) struct State {
 impl State {
     pub(super) fn check(&self) -> Result<(), EngineError> {
         match (&self.failure, self.phase) {
-            (Some(failure), _) => Err(EngineError::new(
+            (Some(failure), _) => Err(EngineError::other(
                 "the engine stopped after a failure",
                 failure.clone(),
             )),
-            (None, Phase::Stopped) => Err(EngineError::new("use the engine", "it was closed")),
+            (None, Phase::Stopped) => Err(EngineError::other("use the engine", "it was closed")),
             (None, Phase::Open | Phase::Closing) => Ok(()),
         }
     }

@@ -16,7 +16,7 @@ use crate::state::codec::{self, Keys, LIVE, Latest, PREFIX, REVISION, Version, d
 use crate::state::expiry;
 use crate::state::live::{self, Live};
 use crate::state::types::EventKind;
-use flotilla_engine::{EngineError, Pair, Snapshot};
+use flotilla_engine::{EngineError, Pair, Snapshot, Trouble};
 use flotilla_proto::etcdserverpb::compare::CompareTarget;
 use flotilla_proto::etcdserverpb::range_request::SortTarget;
 use flotilla_proto::etcdserverpb::{Compare, RangeRequest, RangeResponse, ResponseHeader};
@@ -52,6 +52,9 @@ impl From<Fail> for Error {
     fn from(fail: Fail) -> Self {
         match fail {
             Fail::Api(error) => error,
+            Fail::Engine(error) if error.trouble() == Trouble::Damage => {
+                Self::Damaged(error.to_string())
+            }
             Fail::Engine(error) => Self::Internal(error.to_string()),
         }
     }

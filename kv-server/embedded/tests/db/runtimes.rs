@@ -101,20 +101,19 @@ fn own(what: &str) -> u64 {
 fn idle_costs_nothing() {
     const TEST: &str = "runtimes::idle_costs_nothing";
     if let Some(dir) = super::child_dir() {
-        let (threads, memory) = (own("Threads:"), own("VmRSS:"));
+        let usage = || ["Threads:", "RssAnon:", "VmRSS:"].map(own);
+        let before = usage();
         let db = Db::open(dir).unwrap();
         db.put("a", "1").unwrap();
-        let (threads, memory) = (
-            own("Threads:") - threads,
-            own("VmRSS:").saturating_sub(memory),
-        );
-        println!("{threads} threads, {memory} KiB");
+        let after = usage();
+        let [threads, allocated, resident] =
+            [0, 1, 2].map(|at| after[at].saturating_sub(before[at]));
+        println!("{threads} threads, {allocated} KiB allocated, {resident} KiB resident");
         assert!(threads <= 8, "{threads} threads");
-        // The number includes the pages of code, of which the unoptimised build of the quick tier has more.
-        assert!(
-            memory <= flotilla_effort::pick(24, 12, 12) << 10,
-            "{memory} KiB"
-        );
+        assert!(allocated <= 2 << 10, "{allocated} KiB");
+        // The rest is code. The kernel maps it in pieces whose size depends on how the page cache holds this program, so the same code
+        // takes 11 to 16 MiB.
+        assert!(resident <= 24 << 10, "{resident} KiB");
         return;
     }
     let dir = tempfile::tempdir().unwrap();

@@ -387,29 +387,28 @@ pub(crate) fn mark_is_that_of_its_batch(setup: &impl Setup) {
 pub(crate) fn snapshot_and_mark_belong_together(setup: &impl Setup) {
     const BATCHES: u64 = 4_000;
     let engine = setup.open();
-    let done = AtomicBool::new(false);
+    let read = || {
+        // The first batch that a reader sees counts, so that one that starts late still races with the writer.
+        let mut end = None;
+        loop {
+            let (snapshot, record) = engine.snapshot_of(GROUP);
+            let index = text(snapshot.get(APPLIED.as_bytes()).unwrap());
+            assert_eq!(text(record), index);
+            let index: u64 = index.map_or(0, |index| index.parse().unwrap());
+            if index >= *end.get_or_insert(index + BATCHES) {
+                return;
+            }
+        }
+    };
+    let mut index = 0;
     std::thread::scope(|scope| {
-        let readers = [(); 2].map(|()| {
-            scope.spawn(|| {
-                let mut seen = 0;
-                while !done.load(Ordering::Relaxed) {
-                    let (snapshot, record) = engine.snapshot_of(GROUP);
-                    let index = text(snapshot.get(APPLIED.as_bytes()).unwrap());
-                    assert_eq!(text(record), index);
-                    seen += 1;
-                }
-                seen
-            })
-        });
-        for index in 1..=BATCHES {
+        let readers = [(); 2].map(|()| scope.spawn(read));
+        while !readers.iter().all(|reader| reader.is_finished()) {
+            index += 1;
             engine.write(batch(index, [put("a", "1")])).unwrap();
         }
-        done.store(true, Ordering::Relaxed);
-        for reader in readers {
-            assert!(reader.join().unwrap() > 0);
-        }
     });
-    assert_eq!(applied(&engine), BATCHES);
+    assert_eq!(applied(&engine), index);
 }
 
 /// Each batch moves an amount between two accounts, so that their sum tells whether a batch was split.

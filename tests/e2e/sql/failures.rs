@@ -6,6 +6,7 @@ use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 use super::client::{Client, bind, execute, frame, parse, query, startup, sync};
 use super::{Alone, alone};
 use crate::binary;
+use crate::consul::until;
 
 const ACCOUNTS: &str =
     "CREATE TABLE a (id int PRIMARY KEY, n int); INSERT INTO a VALUES (1, 0), (2, 0)";
@@ -175,5 +176,14 @@ fn commit_that_the_log_cannot_write_ends_with_an_unknown_outcome_and_service_res
     let count = client.value("SELECT count(*) FROM t WHERE id > 0");
     assert_eq!(count, last.to_string());
     let update = query("UPDATE t SET v = '' WHERE id = 1");
-    assert!((0..1_000).any(|_| client.ask(&update).code().is_none()));
+    // The engine retries its failed flush after up to a second, and writes are refused until then.
+    until("a write", || {
+        let response = client.ask(&update);
+        assert!(
+            matches!(response.code(), None | Some("53100")),
+            "{:?}",
+            response.code()
+        );
+        response.code().is_none()
+    });
 }

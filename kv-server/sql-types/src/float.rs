@@ -7,13 +7,15 @@ use crate::types::Type;
 
 /// Parses a float. A number that would become infinite or zero is out of range.
 pub(crate) fn parse(ty: Type, text: &str) -> Result<f64> {
-    let number = trim_space(text);
+    let whole = trim_space(text);
+    let number = numeric_prefix(whole);
     let parsed = if ty == Type::FLOAT4 {
         number.parse::<f32>().map(f64::from)
     } else {
         number.parse()
     };
-    let value = parsed.map_err(|_| Error::invalid_text(&ty.to_string(), text))?;
+    let invalid = || Error::invalid_text(&ty.to_string(), text);
+    let value = parsed.map_err(|_| invalid())?;
     let mut mantissa = number
         .bytes()
         .take_while(|byte| !byte.eq_ignore_ascii_case(&b'e'));
@@ -21,7 +23,25 @@ pub(crate) fn parse(ty: Type, text: &str) -> Result<f64> {
         let message = format!("\"{text}\" is out of range for type {ty}");
         return Err(Error::new(code::NUMERIC_VALUE_OUT_OF_RANGE, message));
     }
-    Ok(value)
+    // As in PostgreSQL, the range is checked before the text that follows the number.
+    (number == whole).then_some(value).ok_or_else(invalid)
+}
+
+/// The decimal number at the start of a text, or the whole text if it starts with none, as `NaN` does.
+fn numeric_prefix(text: &str) -> &str {
+    let sign = |at: usize| at + usize::from(text[at..].starts_with(['+', '-']));
+    let digits = |at: usize| at + text[at..].bytes().take_while(u8::is_ascii_digit).count();
+    let mut end = digits(sign(0));
+    if text[end..].starts_with('.') {
+        end = digits(end + 1);
+    }
+    if end == sign(0) {
+        return text;
+    }
+    if text[end..].starts_with(['e', 'E']) && digits(sign(end + 1)) > sign(end + 1) {
+        end = digits(sign(end + 1));
+    }
+    &text[..end]
 }
 
 /// Returns the significant digits of a positive number, and the exponent of the first one.

@@ -93,12 +93,10 @@ pub(super) static BUILTINS: &[Builtin] = &[
         }
         Ok(Value::Array(all[..all.len() - trimmed as usize].into()))
     }),
-    scalar(
-        "array_to_string(anyarray, text) text; array_to_string(anyarray, text, text) text",
-        join,
-    )
-    .with_nulls()
-    .stable(),
+    scalar("array_to_string(anyarray, text) text", join).stable(),
+    scalar("array_to_string(anyarray, text, text) text", join)
+        .with_nulls()
+        .stable(),
 ];
 
 /// Returns the elements of an argument. Null has none.

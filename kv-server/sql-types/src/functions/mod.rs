@@ -25,6 +25,7 @@ mod series;
 mod strings;
 mod transcendental;
 
+use crate::cast::{self, Coercion};
 use crate::{Context, Result, Type, Value};
 pub use call::Volatility;
 use call::{Body, Call, Rows, Scalar, Start, State};
@@ -169,12 +170,20 @@ fn scalar(found: registry::Found) -> Result<Function> {
     let Body::Scalar(body) = found.entry.body else {
         return Err(found.wrong_kind());
     };
+    // `||` with text is as stable as the cast of its other operand.
+    let has_immutable_text = |ty: &Type| {
+        cast::find(*ty, Type::TEXT, Coercion::Explicit).is_some_and(|cast| cast.is_immutable())
+    };
+    let volatility = match found.name {
+        "||" if found.arguments.iter().all(has_immutable_text) => Volatility::Immutable,
+        _ => found.entry.volatility,
+    };
     Ok(Function {
         name: found.name,
         result: found.result(),
         arguments: found.arguments,
         is_strict: found.entry.is_strict,
-        volatility: found.entry.volatility,
+        volatility,
         body,
     })
 }

@@ -60,16 +60,19 @@ pub(super) fn sqrt(x: &Numeric) -> Result<Numeric> {
         return Err(negative_root());
     }
     // PostgreSQL estimates the magnitude from digits in base 10,000.
-    sqrt_to_scale(
-        x,
-        result_scale(x.magnitude().div_euclid(4) * 2 + 1, x.scale()),
-    )
+    let scale = result_scale(x.magnitude().div_euclid(4) * 2 + 1, x.scale());
+    // A root that is no tie of the rounding differs from one within twice as many digits.
+    newton(x, 2 * scale)?.round(scale)
 }
 
-/// Newton's method. It starts above the root, and ends when it stops descending.
 pub(super) fn sqrt_to_scale(x: &Numeric, scale: i32) -> Result<Numeric> {
+    newton(x, scale)?.round(scale)
+}
+
+/// The square root to more than `scale` digits, by Newton's method. It starts above the root, and ends when it stops descending.
+fn newton(x: &Numeric, scale: i32) -> Result<Numeric> {
     if !x.is_finite() || x.is_zero() {
-        return x.round(scale);
+        return Ok(x.clone());
     }
     // The larger the root, the closer it can lie to a tie of the rounding.
     let working = scale + GUARD_DIGITS + (x.magnitude() / 2).clamp(0, SCALE_MAX);
@@ -78,7 +81,7 @@ pub(super) fn sqrt_to_scale(x: &Numeric, scale: i32) -> Result<Numeric> {
     loop {
         let next = divide(&root.add(&divide(x, &root, working)?)?, &two, working)?;
         if next >= root || next.is_zero() {
-            return root.round(scale);
+            return Ok(root);
         }
         root = next;
     }

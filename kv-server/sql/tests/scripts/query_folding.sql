@@ -22,3 +22,17 @@ SELECT id IN (1, 1 / 0) FROM t;
 SELECT id + id + 1 / 0 + NULL + id FROM t;
 SELECT count(*) FROM t WHERE id = 2 OR true;
 SELECT CASE WHEN true THEN 1 ELSE count(*) END FROM t WHERE false;
+-- only code
+SELECT chr(0) = NULL;
+-- only code
+SELECT ('1e9' || 999)::float8 - NULL;
+SELECT CASE WHEN 'a' || 1 = 'b' THEN 1 / 0 END;
+SELECT CASE WHEN NULL::timestamptz::timestamp = '2024-02-29' THEN 1 / 0 END;
+SELECT array_to_string(NULL::text[], convert_from('\x00', 'UTF8'));
+SELECT sqrt(1 + 1e-20), sqrt(1 + 3e-20), sqrt(1 - 1e-20), sqrt(4 + 2e-30), sqrt(2.25), sqrt(0.0);
+-- only code
+SELECT '1e999 x'::float8;
+-- only code
+SELECT '-.1e-999e'::float4;
+-- only code
+SELECT '1e+'::float8;

@@ -30,7 +30,7 @@ fn deciding_operand(op: &Op, operands: &[Expr]) -> Option<usize> {
             (operands[at].is_failure() || operands[..at].iter().all(is_null)).then_some(at)
         }
         Op::Case => deciding_branch(operands),
-        Op::Compare(..) => failure().or_else(|| operands.iter().position(is_null)),
+        Op::Compare(..) | Op::Cast(_) => failure().or_else(|| operands.iter().position(is_null)),
         Op::Call(callee) if callee.0.is_strict => {
             failure().or_else(|| operands.iter().position(is_null))
         }
@@ -72,7 +72,9 @@ impl Binder<'_> {
         let value = match expr.eval_pure(&[], self.types) {
             Ok(value) => value,
             // A cancel or a lack of resources may not recur, and the plan may be cached.
-            Err(error) if error.code.starts_with('5') => return expr,
+            Err(error) if error.code.starts_with('5') && !error.code.starts_with("54") => {
+                return expr;
+            }
             Err(error) => return Expr::Apply(Op::Fail(error), Vec::new()),
         };
         let sizes = expr.operands().iter().map(|operand| match operand {

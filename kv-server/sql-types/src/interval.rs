@@ -346,10 +346,16 @@ fn split_words(mut text: &str) -> Result<Vec<String>, Fault> {
         let rest = rest.trim_start_matches(is_space);
         let mut length = rest.bytes().take_while(u8::is_ascii_alphabetic).count();
         if length == 0 {
+            // A minus ends an unsigned clock time, and belongs to any other number.
+            let after_digits = rest.trim_start_matches(|c: char| c.is_ascii_digit());
+            let is_clock = sign.is_empty() && after_digits.starts_with(':');
+            let marks: &[u8] = if is_clock { b".:" } else { b".:-" };
             length = rest
                 .bytes()
-                .take_while(|b| b.is_ascii_digit() || b".:-".contains(b))
+                .take_while(|b| b.is_ascii_digit() || marks.contains(b))
                 .count();
+        } else if is_start_of_date(&rest[..length], &rest[length..]) {
+            return Err(Fault::Syntax);
         }
         if length == 0 || rest.starts_with(['-', ':']) || words.len() == WORDS_MAX {
             return Err(Fault::Syntax);
@@ -357,6 +363,14 @@ fn split_words(mut text: &str) -> Result<Vec<String>, Fault> {
         words.push(format!("{sign}{}", &rest[..length]));
         text = &rest[length..];
     }
+}
+
+/// Whether PostgreSQL reads a word together with what follows it, as a date or a time zone. No interval has such a part.
+fn is_start_of_date(word: &str, rest: &str) -> bool {
+    // These units are also keywords of dates.
+    let is_keyword = ["y", "m", "d", "h", "s", "mon", "dec"].contains(&word);
+    rest.starts_with(['-', '/', '.'])
+        || (!is_keyword && rest.starts_with(|c: char| c == '+' || c.is_ascii_digit()))
 }
 
 impl fmt::Display for Interval {

@@ -147,9 +147,13 @@ fn members_of_both_versions_hash_alike_after_compactions_and_snapshots_in_both_d
     churn_and_compact(&cluster, 0);
     for (member, program) in [(0, binary()), (1, binary()), (2, old.as_str())] {
         cluster.stop(member);
-        churn_and_compact(&cluster, (member + 1) % 3);
+        // The second member must not need a snapshot: its sender would keep the log for a minute, and the third would get none.
+        let lags = member != 1;
+        if lags {
+            churn_and_compact(&cluster, (member + 1) % 3);
+        }
         start_with(&mut cluster, member, program);
-        wait_for_snapshots(&cluster, member, 1);
+        wait_for_snapshots(&cluster, member, usize::from(lags));
     }
 }
 
@@ -184,10 +188,11 @@ fn members_of_a_release_are_upgraded_one_after_the_other_and_nothing_is_lost() {
     // The two other members run the other version, so the snapshots come from it.
     let restart_by_snapshots = |cluster: &mut Cluster, member: usize, program: &str| {
         cluster.stop(member);
-        outrun_the_log(cluster, &load, 1);
+        // The range comes first: it outruns its log narrowly, and needs the time for a compaction.
         if has_all_kinds {
             outrun_the_log_of_b(cluster, 1);
         }
+        outrun_the_log(cluster, &load, 1);
         start_with(cluster, member, program);
         wait_for_snapshots(cluster, member, 1 + usize::from(has_all_kinds));
         if has_all_kinds {

@@ -91,7 +91,10 @@ fn wait_for_snapshots(cluster: &Cluster, member: usize, count: usize) {
         ];
         texts.iter().any(|text| log.matches(text).count() >= count)
     });
-    cluster.wait_for_equal_state();
+    // The first release computes `HashKV` differently. The members' own comparison works with it.
+    if (cluster.setups.iter()).all(|setup| reads_format_2(&setup.program[0])) {
+        cluster.wait_for_equal_state();
+    }
     let comparisons = || {
         let logs = cluster.logs().concat();
         assert!(!logs.contains("differs from the majority"), "{logs}");

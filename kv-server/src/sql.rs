@@ -1,5 +1,6 @@
 //! SQL for PostgreSQL's clients: connects the protocol to a node's databases and to the users of its default keyspace.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -71,12 +72,17 @@ impl Users for KeyspaceUsers {
 
 /// The protocol's server. It adds its metrics to `metrics`.
 pub(crate) fn protocol(
+    directory: PathBuf,
     ranges: &Ranges,
     users: KeyspaceUsers,
     options: Options,
     metrics: &Metrics,
 ) -> Arc<dyn Protocol> {
-    let engine = Engine::new(ranges.sql_store(), Limits::default());
+    let engine = Engine::spilling(
+        ranges.sql_store(),
+        Limits::default(),
+        Box::new(move || Ok(Box::new(tempfile::tempfile_in(&directory)?))),
+    );
     let server = Server::new(engine, Box::new(users), options);
     metrics.show_series("sql", server.series());
     Arc::new(server)

@@ -351,6 +351,6 @@ fn parameter(
     match bytes {
         None => Ok(Value::Null),
         Some(bytes) if is_binary => types::from_binary(ty, bytes),
-        Some(bytes) => types::from_text(ty, types::utf8(bytes)?, context),
+        Some(bytes) => types::from_text(ty.without_names(), types::utf8(bytes)?, context),
     }
 }

@@ -41,7 +41,11 @@ impl Handle {
     }
 
     /// Connects the session, once it exists. Call [`Self::check`] before its first statement.
-    pub(crate) fn attach(&self, cancel: Arc<Cancel>) {
+    pub(crate) fn attach(self: &Arc<Self>, cancel: Arc<Cancel>) {
+        let handle = Arc::downgrade(self);
+        cancel.on_end(Box::new(move |reason| {
+            drop(handle.upgrade().map(|handle| handle.end(reason)))
+        }));
         self.cancel.get_or_init(|| cancel);
     }
 

@@ -449,13 +449,16 @@ impl Connection for MemoryConnection {
         done(())
     }
 
-    fn next_number(&self, counter: Name) -> Reply<'_, Option<i64>> {
+    fn next_number(&self, counter: Name, takes: bool) -> Reply<'_, Option<i64>> {
         let mut state = self.store.state();
         let block = state
             .counters
             .get_mut(&counter)
             .filter(|block| block.count > 0);
         done(Ok(block.map(|block| {
+            if !takes {
+                return block.first;
+            }
             block.count -= 1;
             let next = block.first.wrapping_add(block.step);
             std::mem::replace(&mut block.first, next)

@@ -104,8 +104,8 @@ pub trait Connection: Send + Sync {
     /// unknown outcome were dropped, so all listeners receive [`Event::Lost`].
     fn finish(&self, notifications: Option<Vec<Notification>>) -> Pending<'_, ()>;
 
-    /// Takes the next number of a counter; `None` if the counter is empty.
-    fn next_number(&self, counter: Name) -> Reply<'_, Option<i64>>;
+    /// The next number of a counter, which only a call that `takes` it uses up; `None` if the counter is empty.
+    fn next_number(&self, counter: Name, takes: bool) -> Reply<'_, Option<i64>>;
 
     /// Replaces the numbers of a counter; `None` empties it. The caller holds the sequence's lock.
     fn set_counter(&self, counter: Name, block: Option<Block>) -> Reply<'_, ()>;

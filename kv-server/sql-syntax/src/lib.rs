@@ -12,7 +12,7 @@
 //! assert!(matches!(statements[1].kind, StatementKind::Update(_)));
 //!
 //! assert_eq!(parse("SELECT 1 +").unwrap_err().code, "42601");
-//! assert_eq!(parse("CREATE VIEW v AS SELECT 1").unwrap_err().code, "0A000");
+//! assert_eq!(parse("CREATE ROLE r").unwrap_err().code, "0A000");
 //! # Ok::<(), flotilla_sql_syntax::SyntaxError>(())
 //! ```
 //!

@@ -9,6 +9,7 @@ mod call;
 mod create;
 mod expression;
 mod from;
+mod objects;
 mod primary;
 mod query;
 mod session;

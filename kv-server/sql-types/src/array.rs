@@ -178,24 +178,19 @@ pub(crate) fn read_binary(element: Type, reader: &mut Reader<'_>) -> Result<Valu
     Ok(Value::Array(elements.values.into()))
 }
 
-pub(crate) fn write_binary(element: Type, values: &[Value], out: &mut Vec<u8>) {
+pub(crate) fn write_binary(ty: Type, values: &[Value], out: &mut Vec<u8>) {
+    let element = ty.element().unwrap_or(ty);
     let has_null = values.iter().any(Value::is_null);
     let header = [
         (!values.is_empty()).into(),
         has_null.into(),
         element.0,
         values.len() as u32,
-        1,
+        (!ty.is_vector()).into(),
     ];
     let words = if values.is_empty() { 3 } else { 5 };
     out.extend(header[..words].iter().flat_map(|word| word.to_be_bytes()));
     for value in values {
-        out.extend_from_slice(&(-1i32).to_be_bytes());
-        if !value.is_null() {
-            let start = out.len();
-            binary::write_binary(element, value, out);
-            let size = (out.len() - start) as u32;
-            out[start - 4..start].copy_from_slice(&size.to_be_bytes());
-        }
+        binary::write_with_length(element, value, out);
     }
 }

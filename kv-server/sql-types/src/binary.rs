@@ -4,6 +4,7 @@ use crate::calendar::{self, DAY_US};
 use crate::error::{Error, Result};
 use crate::interval::Interval;
 use crate::jsonb::Jsonb;
+use crate::network::{self, Network};
 use crate::numeric::Numeric;
 use crate::reader::Reader;
 use crate::text::{self, NAME_BYTES_MAX, utf8};
@@ -13,7 +14,7 @@ use crate::{array, code, json};
 
 const JSONB_VERSION: u8 = 1;
 
-/// Parses the binary form. Too few bytes are the error 08P01, and too many are 22P03.
+/// Parses the binary form. Too few bytes are the error 08P01, and too many are 22P03. An enum is returned as its label.
 pub fn from_binary(ty: Type, bytes: &[u8]) -> Result<Value> {
     let reader = &mut Reader(bytes);
     let value = match ty {
@@ -21,16 +22,23 @@ pub fn from_binary(ty: Type, bytes: &[u8]) -> Result<Value> {
         Type::INT2 => Value::Int(i16::from_be_bytes(reader.array()?).into()),
         Type::INT4 => Value::Int(reader.i32()?.into()),
         Type::INT8 => Value::Int(reader.i64()?),
-        Type::OID => Value::Int(u32::from_be_bytes(reader.array()?).into()),
+        Type::INET | Type::CIDR => network::read_binary(ty, reader)?,
+        _ if ty == Type::OID || ty.is_oid_alias() => {
+            Value::Int(u32::from_be_bytes(reader.array()?).into())
+        }
         Type::FLOAT4 => Value::Float(f32::from_be_bytes(reader.array()?).into()),
         Type::FLOAT8 => Value::Float(f64::from_be_bytes(reader.array()?)),
         Type::NUMERIC => Value::Numeric(Numeric::read_binary(reader)?),
         Type::NAME if bytes.len() > NAME_BYTES_MAX => {
             return Err(Error::new(code::NAME_TOO_LONG, "identifier too long"));
         }
-        Type::TEXT | Type::VARCHAR | Type::BPCHAR | Type::NAME | Type::UNKNOWN => {
-            Value::text(utf8(reader.rest())?)
-        }
+        Type::TEXT
+        | Type::VARCHAR
+        | Type::BPCHAR
+        | Type::NAME
+        | Type::UNKNOWN
+        | Type::NODE_TREE
+        | Type::ACLITEM => Value::text(utf8(reader.rest())?),
         Type::CHAR => text::char_value(reader.byte()?),
         Type::BYTEA => Value::bytes(reader.rest()),
         Type::UUID => Value::Uuid(reader.array()?),
@@ -58,6 +66,7 @@ pub fn from_binary(ty: Type, bytes: &[u8]) -> Result<Value> {
             }
         },
         Type::VOID => Value::void(),
+        _ if ty.is_enum() => Value::text(utf8(reader.rest())?),
         _ => array::read_binary(array::element_type(ty)?, reader)?,
     };
     if !reader.0.is_empty() {
@@ -99,7 +108,7 @@ pub fn write_binary(ty: Type, value: &Value, out: &mut Vec<u8>) {
         Value::Null => {}
         Value::Bool(value) => out.push((*value).into()),
         Value::Int(value) if ty == Type::INT2 => out.extend((*value as i16).to_be_bytes()),
-        Value::Int(value) if matches!(ty, Type::INT4 | Type::OID) => {
+        Value::Int(value) if matches!(ty, Type::INT4 | Type::OID) || ty.is_oid_alias() => {
             out.extend((*value as i32).to_be_bytes());
         }
         Value::Int(value) | Value::Time(value) | Value::Timestamp(value) => {
@@ -110,6 +119,7 @@ pub fn write_binary(ty: Type, value: &Value, out: &mut Vec<u8>) {
         Value::Numeric(number) => number.write_binary(out),
         Value::Text(text) if ty == Type::CHAR => out.push(text::char_byte(text)),
         Value::Text(text) => out.extend_from_slice(text.as_bytes()),
+        Value::Bytes(bytes) if ty != Type::BYTEA => Network::of(bytes).write_binary(ty, out),
         Value::Bytes(bytes) => out.extend_from_slice(bytes),
         Value::Uuid(bytes) => out.extend_from_slice(bytes),
         Value::Date(days) => out.extend(days.to_be_bytes()),
@@ -122,6 +132,18 @@ pub fn write_binary(ty: Type, value: &Value, out: &mut Vec<u8>) {
             out.push(JSONB_VERSION);
             out.extend_from_slice(json.to_string().as_bytes());
         }
-        Value::Array(values) => array::write_binary(ty.element().unwrap_or(ty), values, out),
+        Value::Array(values) => array::write_binary(ty, values, out),
+        Value::Record(record) => record.write_binary(out),
+    }
+}
+
+/// Appends the length of the binary form, or -1 for null, and then that form.
+pub(crate) fn write_with_length(ty: Type, value: &Value, out: &mut Vec<u8>) {
+    out.extend_from_slice(&(-1i32).to_be_bytes());
+    if !value.is_null() {
+        let start = out.len();
+        write_binary(ty, value, out);
+        let size = (out.len() - start) as u32;
+        out[start - 4..start].copy_from_slice(&size.to_be_bytes());
     }
 }

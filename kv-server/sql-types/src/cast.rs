@@ -6,6 +6,7 @@ use crate::error::{Error, Result};
 use crate::fit::{check_int, int_out_of_range};
 use crate::interval::Interval;
 use crate::jsonb::Jsonb;
+use crate::network::Network;
 use crate::numeric::Numeric;
 use crate::text::{self, from_text, to_text};
 use crate::types::{Category, Type};
@@ -59,11 +60,25 @@ fn weakest(from: Type, to: Type) -> Option<Coercion> {
             Coercion::Assignment
         });
     }
+    if to.is_vector() && from != to && from != Type::UNKNOWN {
+        return None;
+    }
     if let (Some(from), Some(to)) = (from.element(), to.element()) {
         return weakest(from, to);
     }
     Some(match (from, to) {
         _ if from == to => Coercion::Implicit,
+        (Type::CIDR, Type::INET)
+        | (Type::TEXT | Type::VARCHAR, Type::REGCLASS)
+        | (Type::NODE_TREE, Type::TEXT)
+        | (Type::REGPROC, Type::REGPROCEDURE)
+        | (Type::REGPROCEDURE, Type::REGPROC) => Coercion::Implicit,
+        (Type::INT2 | Type::INT4 | Type::INT8 | Type::OID, _) if to.is_oid_alias() => {
+            Coercion::Implicit
+        }
+        (_, Type::OID) if from.is_oid_alias() => Coercion::Implicit,
+        (_, Type::INT4 | Type::INT8) if from.is_oid_alias() => Coercion::Assignment,
+        (Type::INET, Type::CIDR) => Coercion::Assignment,
         (Type::UNKNOWN, _)
         | (Type::INT2 | Type::INT4 | Type::INT8, Type::OID)
         | (
@@ -103,11 +118,13 @@ impl Cast {
     pub fn is_noop(&self) -> bool {
         let Self { from, to } = self.of_elements();
         from == to
+            || (is_oid(from) && (is_oid(to) || to == Type::INT8))
             || matches!(
                 (from, to),
                 (Type::INT2, Type::INT4)
                     | (Type::INT2 | Type::INT4 | Type::OID, Type::INT8)
                     | (Type::FLOAT4, Type::FLOAT8)
+                    | (Type::CIDR, Type::INET)
                     | (
                         Type::TEXT | Type::VARCHAR | Type::NAME | Type::UNKNOWN,
                         Type::TEXT | Type::VARCHAR | Type::BPCHAR
@@ -121,6 +138,7 @@ impl Cast {
         let has_date = |ty: Type| ty.element().unwrap_or(ty).category() == Category::DateTime;
         match (from, to) {
             _ if from == to => true,
+            _ if (from.is_named() || to.is_named()) && from.category() != to.category() => false,
             (Type::TIMESTAMPTZ, _) | (_, Type::TIMESTAMPTZ) => false,
             (Type::TIME | Type::INTERVAL, Type::TIME | Type::INTERVAL) => true,
             _ => has_date(from) == has_date(to) && !self.has_stable_text_form(),
@@ -168,7 +186,12 @@ impl Cast {
             (Value::Int(value), Type::CHAR) => {
                 text::char_value(i8::try_from(*value).map_err(|_| int_out_of_range(to))? as u8)
             }
+            (Value::Int(value), _) if to.is_oid_alias() => from_int(from, *value, Type::OID)?,
             (Value::Int(value), _) if is_number => from_int(from, *value, to)?,
+            (Value::Bytes(bytes), Type::CIDR) => Network::of(bytes).network(),
+            (Value::Bytes(bytes), _) if from == Type::INET => {
+                Value::text(&Network::of(bytes).format(true))
+            }
             (Value::Float(value), _) if is_number => from_float(from, *value, to)?,
             (Value::Numeric(number) | Value::Jsonb(Jsonb::Number(number)), _) if is_number => {
                 from_numeric(number, to)?
@@ -204,6 +227,10 @@ impl Cast {
             _ => from_text(to, &to_text(from, &value, cx), cx)?,
         })
     }
+}
+
+fn is_oid(ty: Type) -> bool {
+    ty == Type::OID || ty.is_oid_alias()
 }
 
 fn from_local(micros: i64, to: Type, cx: &Context) -> Result<Value> {

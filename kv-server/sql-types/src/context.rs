@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use crate::error::Result;
+use crate::error::{Error, Result};
+use crate::types::Type;
+use crate::value::Value;
 use crate::zone::TimeZone;
 
 /// The clock, the randomness and the cancel flag of a session.
@@ -15,6 +17,14 @@ pub trait Host: Send + Sync {
 
     /// Fails if the statement was canceled or has timed out. Long computations call it.
     fn check_cancel(&self) -> Result<()>;
+}
+
+/// The catalog's part in the text forms of enums, and of `regclass` and its relatives.
+pub trait Names: Send + Sync {
+    /// Returns the number behind a label or a name.
+    fn number(&self, ty: Type, text: &str) -> Result<i64>;
+    /// Returns the label or the name of a number.
+    fn text(&self, ty: Type, number: i64) -> String;
 }
 
 /// The settings and times of a statement. `DateStyle` is always `ISO, MDY`, and `IntervalStyle`
@@ -31,6 +41,8 @@ pub struct Context {
     pub extra_float_digits: i32,
     /// The session.
     pub host: Arc<dyn Host>,
+    /// The catalog, if there is one.
+    pub names: Option<Arc<dyn Names>>,
 }
 
 impl Context {
@@ -43,6 +55,54 @@ impl Context {
             statement_us: now,
             extra_float_digits: 1,
             host,
+            names: None,
         }
+    }
+
+    pub(crate) fn number(&self, ty: Type, text: &str) -> Result<Value> {
+        let names = self
+            .names
+            .as_ref()
+            .ok_or_else(|| Error::unsupported(format_args!("type {ty} without a database")))?;
+        names.number(ty, text).map(Value::Int)
+    }
+
+    pub(crate) fn name(&self, ty: Type, number: i64) -> String {
+        self.names
+            .as_ref()
+            .map_or_else(|| number.to_string(), |names| names.text(ty, number))
+    }
+}
+
+/// Looks up the labels and names in a value from a client.
+pub fn names_to_numbers(ty: Type, value: &mut Value, cx: &Context) -> Result<()> {
+    match (&mut *value, ty.element()) {
+        (Value::Text(text), None) if ty.is_named() => *value = cx.number(ty, text)?,
+        (Value::Array(elements), Some(ty)) if ty.is_named() => {
+            for element in Arc::make_mut(elements) {
+                names_to_numbers(ty, element, cx)?;
+            }
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// Replaces the values of enums by their labels, which their binary form consists of.
+pub fn numbers_to_names(ty: Type, value: &mut Value, cx: &Context) {
+    match value {
+        Value::Int(number) if ty.is_enum() => *value = Value::text(&cx.name(ty, *number)),
+        Value::Array(elements) if ty.is_user_defined() || ty.element() == Some(Type::RECORD) => {
+            for element in Arc::make_mut(elements) {
+                numbers_to_names(ty.element().unwrap_or(ty), element, cx);
+            }
+        }
+        Value::Record(record) => {
+            let record = Arc::make_mut(record);
+            for ((_, ty), value) in record.shape.iter().zip(&mut record.values) {
+                numbers_to_names(*ty, value, cx);
+            }
+        }
+        _ => {}
     }
 }

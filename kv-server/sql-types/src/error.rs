@@ -92,6 +92,12 @@ impl Error {
         self
     }
 
+    /// Removes the position, if it refers to a text that the client did not send.
+    pub fn without_position(mut self) -> Self {
+        self.0.position = None;
+        self
+    }
+
     /// Sets the context.
     pub fn context(mut self, context: impl Into<String>) -> Self {
         self.0.context = Some(context.into());

@@ -106,6 +106,11 @@ fn write_value(ty: Type, value: &Value, out: &mut Vec<u8>) {
         Value::Interval(interval) => out.extend((interval.span() ^ i128::MIN).to_be_bytes()),
         Value::Jsonb(json) if json.is_empty_array() => out.push(0),
         Value::Jsonb(json) => write_json(json, out),
+        Value::Record(record) => {
+            for (ty, value) in record.fields() {
+                write(ty, value, Order::ASCENDING, out);
+            }
+        }
         Value::Array(values) => {
             let element = ty.element().unwrap_or(ty);
             values
@@ -247,7 +252,8 @@ impl Decoder<'_> {
                 }))
             }
             Type::NUMERIC => Value::Numeric(self.numeric()?),
-            Type::BYTEA => {
+            _ if ty.is_named() => Value::Int(self.int()?),
+            Type::BYTEA | Type::INET | Type::CIDR => {
                 let mut escaped = self.until_zero()?.into_iter();
                 let mut bytes = Vec::new();
                 while let Some(byte) = escaped.next() {

@@ -93,6 +93,7 @@ fn read_value(ty: Type, bytes: &[u8]) -> Option<Value> {
             [ANY_NUMERIC, rest @ ..] => binary::from_binary(ty, rest).ok()?,
             _ => return None,
         },
+        _ if ty.is_named() => Value::Int(read_int(bytes)?),
         _ => match ty.element() {
             Some(element) => {
                 let row = Row::parse(bytes)?;

@@ -7,6 +7,7 @@ use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::interval::Interval;
 use crate::jsonb::Jsonb;
+use crate::network::{self, Network};
 use crate::numeric::Numeric;
 use crate::reader::trim_space;
 use crate::types::{NO_MODIFIER, Type};
@@ -60,6 +61,19 @@ pub fn from_text(ty: Type, text: &str, cx: &Context) -> Result<Value> {
         Type::JSON => json::validate(text).map(|()| Value::text(text))?,
         Type::JSONB => Value::Jsonb(Jsonb::parse(text)?),
         Type::VOID => Value::void(),
+        Type::INET | Type::CIDR => network::parse(ty, text)?,
+        Type::RECORD | Type::NODE_TREE | Type::ACLITEM => {
+            return Err(Error::unsupported(format_args!("input of type {ty}")));
+        }
+        _ if ty.is_named() => cx.number(ty, text)?,
+        _ if ty.is_vector() => {
+            let element = array::element_type(ty)?;
+            Value::Array(
+                text.split_whitespace()
+                    .map(|word| parse_int(element, word))
+                    .collect::<Result<_>>()?,
+            )
+        }
         _ => array::from_text(array::element_type(ty)?, text, cx)?,
     })
 }
@@ -70,12 +84,16 @@ pub fn write_text(ty: Type, value: &Value, cx: &Context, out: &mut Vec<u8>) {
     let _ = match value {
         Value::Null => Ok(()),
         Value::Bool(value) => out.write_all(if *value { b"t" } else { b"f" }),
+        Value::Int(value) if ty.is_named() => out.write_all(cx.name(ty, *value).as_bytes()),
         Value::Int(value) => write!(out, "{value}"),
         Value::Float(value) => {
             out.write_all(float::format(ty, *value, cx.extra_float_digits).as_bytes())
         }
         Value::Numeric(number) => write!(out, "{number}"),
         Value::Text(text) => out.write_all(text.as_bytes()),
+        Value::Bytes(bytes) if ty != Type::BYTEA => {
+            out.write_all(Network::of(bytes).format(ty == Type::CIDR).as_bytes())
+        }
         Value::Bytes(bytes) => {
             out.extend_from_slice(b"\\x");
             out.extend(bytes.iter().flat_map(|byte| hex(*byte)));
@@ -98,6 +116,14 @@ pub fn write_text(ty: Type, value: &Value, cx: &Context, out: &mut Vec<u8>) {
         }
         Value::Interval(interval) => write!(out, "{interval}"),
         Value::Jsonb(json) => write!(out, "{json}"),
+        Value::Record(record) => out.write_all(record.to_text(cx).as_bytes()),
+        Value::Array(elements) if ty.is_vector() => {
+            let words: Vec<_> = elements
+                .iter()
+                .map(|e| to_text(Type::INT8, e, cx))
+                .collect();
+            out.write_all(words.join(" ").as_bytes())
+        }
         Value::Array(elements) => {
             array::write_text(ty.element().unwrap_or(ty), elements, cx, out);
             Ok(())

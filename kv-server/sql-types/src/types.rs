@@ -15,6 +15,9 @@ pub const NO_MODIFIER: Modifier = -1;
 /// PostgreSQL adds the size of a length word to the modifiers of strings and of `numeric`.
 pub(crate) const MODIFIER_BIAS: i32 = 4;
 
+/// An enum is formatted as this prefix and its oid. The session, which has the catalog, replaces them in messages.
+pub const ENUM_PREFIX: &str = "enum#";
+
 /// The longest `varchar(n)` and `char(n)`, in characters.
 const LENGTH_MAX: i64 = 10_485_760;
 
@@ -45,91 +48,33 @@ pub enum Category {
     Unknown,
     /// `"char"`.
     Internal,
+    /// Types that `CREATE TYPE ... AS ENUM` defines.
+    Enum,
+    /// `inet` and `cidr`.
+    Network,
 }
 
 /// The type, the oid of its array, its name in the catalog and in SQL, its size and its category.
 struct Entry(Type, u32, &'static str, &'static str, i16, Category);
 
-static ENTRIES: [Entry; 24] = [
+#[rustfmt::skip]
+static ENTRIES: &[Entry] = &[
     Entry(Type::INT4, 1007, "int4", "integer", 4, Category::Numeric),
     Entry(Type::INT8, 1016, "int8", "bigint", 8, Category::Numeric),
     Entry(Type::TEXT, 1009, "text", "text", -1, Category::String),
     Entry(Type::BOOL, 1000, "bool", "boolean", 1, Category::Boolean),
-    Entry(
-        Type::VARCHAR,
-        1015,
-        "varchar",
-        "character varying",
-        -1,
-        Category::String,
-    ),
-    Entry(
-        Type::BPCHAR,
-        1014,
-        "bpchar",
-        "character",
-        -1,
-        Category::String,
-    ),
+    Entry(Type::VARCHAR, 1015, "varchar", "character varying", -1, Category::String),
+    Entry(Type::BPCHAR, 1014, "bpchar", "character", -1, Category::String),
     Entry(Type::INT2, 1005, "int2", "smallint", 2, Category::Numeric),
-    Entry(
-        Type::UNKNOWN,
-        0,
-        "unknown",
-        "unknown",
-        -2,
-        Category::Unknown,
-    ),
-    Entry(
-        Type::NUMERIC,
-        1231,
-        "numeric",
-        "numeric",
-        -1,
-        Category::Numeric,
-    ),
+    Entry(Type::UNKNOWN, 0, "unknown", "unknown", -2, Category::Unknown),
+    Entry(Type::NUMERIC, 1231, "numeric", "numeric", -1, Category::Numeric),
     Entry(Type::FLOAT4, 1021, "float4", "real", 4, Category::Numeric),
-    Entry(
-        Type::FLOAT8,
-        1022,
-        "float8",
-        "double precision",
-        8,
-        Category::Numeric,
-    ),
-    Entry(
-        Type::TIMESTAMP,
-        1115,
-        "timestamp",
-        "timestamp without time zone",
-        8,
-        Category::DateTime,
-    ),
-    Entry(
-        Type::TIMESTAMPTZ,
-        1185,
-        "timestamptz",
-        "timestamp with time zone",
-        8,
-        Category::DateTime,
-    ),
+    Entry(Type::FLOAT8, 1022, "float8", "double precision", 8, Category::Numeric),
+    Entry(Type::TIMESTAMP, 1115, "timestamp", "timestamp without time zone", 8, Category::DateTime),
+    Entry(Type::TIMESTAMPTZ, 1185, "timestamptz", "timestamp with time zone", 8, Category::DateTime),
     Entry(Type::DATE, 1182, "date", "date", 4, Category::DateTime),
-    Entry(
-        Type::TIME,
-        1183,
-        "time",
-        "time without time zone",
-        8,
-        Category::DateTime,
-    ),
-    Entry(
-        Type::INTERVAL,
-        1187,
-        "interval",
-        "interval",
-        16,
-        Category::Timespan,
-    ),
+    Entry(Type::TIME, 1183, "time", "time without time zone", 8, Category::DateTime),
+    Entry(Type::INTERVAL, 1187, "interval", "interval", 16, Category::Timespan),
     Entry(Type::BYTEA, 1001, "bytea", "bytea", -1, Category::User),
     Entry(Type::UUID, 2951, "uuid", "uuid", 16, Category::User),
     Entry(Type::JSON, 199, "json", "json", -1, Category::User),
@@ -138,15 +83,30 @@ static ENTRIES: [Entry; 24] = [
     Entry(Type::NAME, 1003, "name", "name", 64, Category::String),
     Entry(Type::CHAR, 1002, "char", "\"char\"", 1, Category::Internal),
     Entry(Type::VOID, 0, "void", "void", 4, Category::Pseudo),
+    Entry(Type::INET, 1041, "inet", "inet", -1, Category::Network),
+    Entry(Type::CIDR, 651, "cidr", "cidr", -1, Category::Network),
+    Entry(Type::RECORD, 2287, "record", "record", -1, Category::Pseudo),
+    Entry(Type::REGCLASS, 2210, "regclass", "regclass", 4, Category::Numeric),
+    Entry(Type::REGTYPE, 2211, "regtype", "regtype", 4, Category::Numeric),
+    Entry(Type::REGPROC, 1008, "regproc", "regproc", 4, Category::Numeric),
+    Entry(Type::REGPROCEDURE, 2207, "regprocedure", "regprocedure", 4, Category::Numeric),
+    Entry(Type::REGNAMESPACE, 4090, "regnamespace", "regnamespace", 4, Category::Numeric),
+    Entry(Type::REGROLE, 4097, "regrole", "regrole", 4, Category::Numeric),
+    Entry(Type::INT2VECTOR, 0, "int2vector", "int2vector", -1, Category::Array),
+    Entry(Type::OIDVECTOR, 0, "oidvector", "oidvector", -1, Category::Array),
+    Entry(Type::ACLITEM, 1034, "aclitem", "aclitem", 12, Category::User),
+    Entry(Type::NODE_TREE, 0, "pg_node_tree", "pg_node_tree", -1, Category::Internal),
 ];
 
 /// Built-in types of PostgreSQL that are not implemented.
-const MISSING: &str = "aclitem bit box cid cidr circle cstring datemultirange daterange inet \
-    int2vector int4multirange int4range int8multirange int8range jsonpath line lseg macaddr \
-    macaddr8 money nummultirange numrange oidvector path pg_lsn pg_node_tree pg_snapshot point \
-    polygon record refcursor regclass regcollation regconfig regdictionary regnamespace regoper \
-    regoperator regproc regprocedure regrole regtype tid timetz tsmultirange tsquery tsrange \
-    tstzmultirange tstzrange tsvector txid_snapshot varbit xid xid8 xml";
+const MISSING: &str = "bit box cid circle cstring datemultirange daterange int4multirange int4range \
+    int8multirange int8range jsonpath line lseg macaddr macaddr8 money nummultirange numrange path \
+    pg_lsn pg_snapshot point polygon refcursor regcollation regconfig regdictionary regoper \
+    regoperator tid timetz tsmultirange tsquery tsrange tstzmultirange tstzrange tsvector \
+    txid_snapshot varbit xid xid8 xml";
+
+/// The bit of the oid that marks an enum. The lowest bit then marks its array.
+const ENUM_BIT: u32 = 1 << 30;
 
 #[expect(
     missing_docs,
@@ -178,6 +138,21 @@ impl Type {
     pub const VOID: Self = Self(2278);
     pub const UUID: Self = Self(2950);
     pub const JSONB: Self = Self(3802);
+    pub const INET: Self = Self(869);
+    pub const CIDR: Self = Self(650);
+    pub const RECORD: Self = Self(2249);
+    pub const REGCLASS: Self = Self(2205);
+    pub const REGTYPE: Self = Self(2206);
+    pub const REGPROC: Self = Self(24);
+    pub const REGPROCEDURE: Self = Self(2202);
+    pub const REGNAMESPACE: Self = Self(4089);
+    pub const REGROLE: Self = Self(4096);
+    pub const INT2VECTOR: Self = Self(22);
+    pub const OIDVECTOR: Self = Self(30);
+    pub const ACLITEM: Self = Self(1033);
+    pub const NODE_TREE: Self = Self(194);
+    pub const NAME_ARRAY: Self = Self(1003);
+    pub const ACLITEM_ARRAY: Self = Self(1034);
     pub const INT4_ARRAY: Self = Self(1007);
     pub const TEXT_ARRAY: Self = Self(1009);
     pub const INT8_ARRAY: Self = Self(1016);
@@ -193,7 +168,60 @@ impl Type {
 
     /// Returns the type with this object id, if it is implemented.
     pub fn from_oid(oid: u32) -> Option<Self> {
-        Self(oid).entry().map(|_| Self(oid))
+        let ty = Self(oid);
+        (ty.is_user_defined() || ty.entry().is_some()).then_some(ty)
+    }
+
+    /// Returns the built-in types, without their arrays.
+    pub fn built_in() -> impl Iterator<Item = Self> {
+        ENTRIES.iter().map(|entry| entry.0)
+    }
+
+    /// Returns the enum with a number below 2^28. The oid itself tells that it is one, so only its labels need a catalog.
+    pub fn enumeration(number: u32) -> Self {
+        Self(ENUM_BIT | number << 1)
+    }
+
+    /// Returns whether this is an enum or an array of one.
+    pub fn is_user_defined(self) -> bool {
+        self.0 >> 30 == 1
+    }
+
+    /// Returns whether this is an enum.
+    pub fn is_enum(self) -> bool {
+        self.is_user_defined() && self.0 & 1 == 0
+    }
+
+    /// Returns whether this is an alias of `oid` that prints as a name, such as `regclass`.
+    pub fn is_oid_alias(self) -> bool {
+        matches!(
+            self,
+            Self::REGCLASS
+                | Self::REGTYPE
+                | Self::REGPROC
+                | Self::REGPROCEDURE
+                | Self::REGNAMESPACE
+                | Self::REGROLE
+        )
+    }
+
+    /// Returns whether values are numbers whose text comes from [`Names`](crate::Names).
+    pub fn is_named(self) -> bool {
+        self.is_enum() || self.is_oid_alias()
+    }
+
+    /// Returns whether this is one of the catalog's arrays whose first index is 0.
+    pub fn is_vector(self) -> bool {
+        matches!(self, Self::INT2VECTOR | Self::OIDVECTOR)
+    }
+
+    /// Returns the type as which a client's text for a parameter is parsed. The statement looks names up later, in its own catalog.
+    pub fn without_names(self) -> Self {
+        match self.element() {
+            Some(element) if element.is_named() => Self::TEXT_ARRAY,
+            None if self.is_named() => Self::TEXT,
+            _ => self,
+        }
     }
 
     /// Returns the name in `pg_type`, such as `int4`. An array has the name of its elements, as
@@ -204,20 +232,28 @@ impl Type {
 
     /// Returns `typlen`: the size in bytes, or a negative number if it varies.
     pub fn size(self) -> i16 {
-        self.entry()
-            .filter(|entry| entry.0 == self)
-            .map_or(-1, |entry| entry.4)
+        let entry = self.entry().filter(|entry| entry.0 == self);
+        entry.map_or(if self.is_enum() { 4 } else { -1 }, |entry| entry.4)
     }
 
     /// Returns the type of the elements, if this is an array.
     pub fn element(self) -> Option<Self> {
-        self.entry()
-            .map(|entry| entry.0)
-            .filter(|element| *element != self)
+        match self {
+            Self::INT2VECTOR => Some(Self::INT2),
+            Self::OIDVECTOR => Some(Self::OID),
+            _ if self.is_user_defined() => (!self.is_enum()).then_some(Self(self.0 - 1)),
+            _ => self
+                .entry()
+                .map(|entry| entry.0)
+                .filter(|element| *element != self),
+        }
     }
 
     /// Returns the type of an array of this type. Arrays, `unknown` and `void` have none.
     pub fn array(self) -> Option<Self> {
+        if self.is_enum() {
+            return Some(Self(self.0 + 1));
+        }
         self.entry()
             .filter(|entry| entry.0 == self && entry.1 != 0)
             .map(|entry| Self(entry.1))
@@ -227,8 +263,8 @@ impl Type {
     pub fn category(self) -> Category {
         match self.entry() {
             Some(entry) if entry.0 == self => entry.5,
-            Some(_) => Category::Array,
-            None => Category::User,
+            None if self.is_enum() => Category::Enum,
+            _ => Category::Array,
         }
     }
 
@@ -236,7 +272,13 @@ impl Type {
     pub fn is_preferred(self) -> bool {
         matches!(
             self,
-            Self::BOOL | Self::TEXT | Self::OID | Self::FLOAT8 | Self::TIMESTAMPTZ | Self::INTERVAL
+            Self::BOOL
+                | Self::TEXT
+                | Self::OID
+                | Self::FLOAT8
+                | Self::TIMESTAMPTZ
+                | Self::INTERVAL
+                | Self::INET
         )
     }
 
@@ -252,8 +294,11 @@ impl Type {
 
     /// Returns the name in SQL with the modifier, such as `character varying(10)`.
     pub fn format(self, modifier: Modifier) -> String {
-        if let Some(element) = self.element() {
+        if let Some(element) = self.element().filter(|_| !self.is_vector()) {
             return element.format(modifier) + "[]";
+        }
+        if self.is_enum() {
+            return format!("{ENUM_PREFIX}{}", self.0);
         }
         let name = self.entry().map_or("???", |entry| entry.3);
         match self {

@@ -1,11 +1,13 @@
 //! Values. A value does not know its exact type: the plan that computes it does.
 
 use std::cmp::Ordering;
+use std::mem::discriminant;
 use std::sync::Arc;
 
 use crate::interval::Interval;
 use crate::jsonb::Jsonb;
 use crate::numeric::Numeric;
+use crate::record::Record;
 use crate::types::Type;
 
 /// An SQL value. A clone copies no content. For SQL's equality use [`compare`], not `==`.
@@ -16,7 +18,7 @@ pub enum Value {
     Null,
     /// `boolean`.
     Bool(bool),
-    /// `smallint`, `integer`, `bigint` and `oid`.
+    /// `smallint`, `integer`, `bigint`, `oid` and its aliases, and the rank of the label of an enum.
     Int(i64),
     /// `double precision`, and `real` widened exactly.
     Float(f64),
@@ -24,7 +26,7 @@ pub enum Value {
     Numeric(Numeric),
     /// The string types, `json`, `unknown`, and `void` (empty). `character(n)` keeps its padding.
     Text(Arc<str>),
-    /// `bytea`.
+    /// `bytea`, `inet` and `cidr`.
     Bytes(Arc<[u8]>),
     /// `uuid`.
     Uuid([u8; 16]),
@@ -41,6 +43,8 @@ pub enum Value {
     Jsonb(Jsonb),
     /// An array of one dimension, whose first index is 1.
     Array(Arc<[Value]>),
+    /// `record`.
+    Record(Arc<Record>),
 }
 
 const _: () = assert!(size_of::<Value>() <= 32);
@@ -129,6 +133,7 @@ impl Value {
                 Self::Bytes(bytes) => bytes.len(),
                 Self::Jsonb(json) => json.heap_size(),
                 Self::Array(elements) => elements.iter().map(Self::memory_size).sum(),
+                Self::Record(record) => record.values.iter().map(Self::memory_size).sum(),
                 _ => 0,
             }
     }
@@ -160,6 +165,17 @@ pub fn compare(ty: Type, a: &Value, b: &Value) -> Ordering {
             orders
                 .find(|order| order.is_ne())
                 .unwrap_or_else(|| a.len().cmp(&b.len()))
+        }
+        (Value::Record(a), Value::Record(b)) => {
+            let order =
+                |((ty, a), b): ((Type, &Value), &Value)| match discriminant(a) == discriminant(b) {
+                    true => compare(ty, a, b),
+                    false => a.is_null().cmp(&b.is_null()).then(Ordering::Less),
+                };
+            let mut orders = a.fields().zip(&b.values).map(order);
+            orders
+                .find(|order| order.is_ne())
+                .unwrap_or_else(|| a.values.len().cmp(&b.values.len()))
         }
         _ => {
             debug_assert!(

@@ -1,5 +1,6 @@
 //! The services of one keyspace, and the threads that all keyspaces share.
 
+use std::path::PathBuf;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
@@ -48,7 +49,7 @@ pub fn serve_front(
         is_enabled: is_default,
         ..SqlSetup::default()
     };
-    let sql = serving.sql(sql, &front, &ranges, &metrics);
+    let sql = serving.sql(sql, std::env::temp_dir(), &front, &ranges, &metrics);
     let mut parts = serving.parts(front, metrics, authenticator);
     if is_default {
         let (ranged, admin, _) = ranged(ranges, &parts.api, &serving.setup.options);
@@ -131,6 +132,7 @@ impl Serving {
     pub(super) fn sql(
         &self,
         setup: SqlSetup,
+        spill_directory: PathBuf,
         front: &Front,
         ranges: &Ranges,
         metrics: &Metrics,
@@ -141,13 +143,15 @@ impl Serving {
             sessions_max: setup.sessions_max,
             client_cert_auth: self.setup.options.client_cert_auth,
         };
-        (setup.is_enabled).then(|| crate::sql::protocol(ranges, users, options, metrics))
+        (setup.is_enabled)
+            .then(|| crate::sql::protocol(spill_directory, ranges, users, options, metrics))
     }
 
     #[cfg(not(feature = "sql"))]
     pub(super) fn sql(
         &self,
         _: SqlSetup,
+        _: PathBuf,
         _: &Front,
         _: &Ranges,
         _: &Metrics,

@@ -87,7 +87,13 @@ pub(super) fn serve(
     let browsers = serving.setup.browsers.clone();
     let authenticator = Arc::clone(&serving.authenticator);
     let (cluster, member) = (front.cluster, front.member);
-    let sql = serving.sql(sql, &front, node.ranges(), &metrics);
+    let sql = serving.sql(
+        sql,
+        setup.node.data_dir.clone(),
+        &front,
+        node.ranges(),
+        &metrics,
+    );
     let mut parts = serving.parts(front, Arc::clone(&metrics), authenticator);
     let api = Arc::clone(&parts.api);
     let (ranged, admin, execute) = ranged(node.ranges().clone(), &api, &serving.setup.options);

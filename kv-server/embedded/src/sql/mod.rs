@@ -103,9 +103,14 @@ impl Db {
 fn engine(shared: &Shared) -> Result<Arc<Engine>> {
     let store = ranges(shared)?.sql_store();
     let mut known = shared.sql.lock().unwrap_or_else(PoisonError::into_inner);
-    let engine = known
-        .upgrade()
-        .unwrap_or_else(|| Arc::new(Engine::new(store, Limits::default())));
+    let engine = known.upgrade().unwrap_or_else(|| {
+        let directory = shared.dir.clone();
+        Arc::new(Engine::spilling(
+            store,
+            Limits::default(),
+            Box::new(move || Ok(Box::new(tempfile::tempfile_in(&directory)?))),
+        ))
+    });
     *known = Arc::downgrade(&engine);
     Ok(engine)
 }

@@ -189,7 +189,7 @@ pub(super) fn bind(
             Value::Float(value) => value.to_string(),
             Value::Text(text) => text,
         };
-        types::from_text(*ty, types::utf8(text.as_bytes())?, context)
+        types::from_text(ty.without_names(), types::utf8(text.as_bytes())?, context)
     };
     parameters.iter().zip(expected).map(convert).collect()
 }

@@ -114,8 +114,12 @@ impl LockSession {
         async { drop(outcome(started).await) }
     }
 
-    pub(super) async fn next_number(&self, counter: Name) -> Result<Option<i64>, StoreError> {
-        let (_, started) = self.start(|client, id| client.next_number(id, counter));
+    pub(super) async fn next_number(
+        &self,
+        counter: Name,
+        takes: bool,
+    ) -> Result<Option<i64>, StoreError> {
+        let (_, started) = self.start(|client, id| client.next_number(id, counter, takes));
         Ok(outcome(started).await?.number)
     }
 

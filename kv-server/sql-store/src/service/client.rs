@@ -221,8 +221,12 @@ impl Client {
     }
 
     /// As [`Connection::next_number`](crate::Connection::next_number).
-    pub fn next_number(&mut self, session: u64, counter: Name) -> u64 {
-        self.start(session, |call| Command::NextNumber { call, counter })
+    pub fn next_number(&mut self, session: u64, counter: Name, takes: bool) -> u64 {
+        self.start(session, |call| Command::NextNumber {
+            call,
+            counter,
+            takes,
+        })
     }
 
     /// As [`Connection::set_counter`](crate::Connection::set_counter).

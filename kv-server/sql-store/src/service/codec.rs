@@ -112,7 +112,11 @@ impl Writer<'_> {
                 None => self.u8(6).u64(*call).u8(0),
             },
             Command::Close => self.u8(7),
-            Command::NextNumber { call, counter } => self.u8(8).u64(*call).name(*counter),
+            Command::NextNumber {
+                call,
+                counter,
+                takes,
+            } => self.u8(8).u64(*call).name(*counter).u8((*takes).into()),
             Command::SetCounter {
                 call,
                 counter,
@@ -261,6 +265,7 @@ impl Reader<'_> {
             8 => Command::NextNumber {
                 call: self.u64()?,
                 counter: self.name()?,
+                takes: self.u8()? != 0,
             },
             9 => Command::SetCounter {
                 call: self.u64()?,

@@ -95,6 +95,7 @@ pub(super) enum Command {
     NextNumber {
         call: u64,
         counter: Name,
+        takes: bool,
     },
     SetCounter {
         call: u64,

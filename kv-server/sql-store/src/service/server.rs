@@ -316,8 +316,15 @@ impl Server {
                 self.peer(member).sessions.remove(&owner.1);
                 self.close(owner);
             }
-            Command::NextNumber { call, counter } => {
-                let number = self.next_number(*counter);
+            Command::NextNumber {
+                call,
+                counter,
+                takes,
+            } => {
+                let number = match takes {
+                    true => self.next_number(*counter),
+                    false => self.counters.get(counter).map(|block| block.first),
+                };
                 self.send(member, Message::Number(*call, number));
             }
             Command::SetCounter {

@@ -199,6 +199,16 @@ pub struct Frame {
     pub unit: FrameUnit,
     pub start: FrameBound,
     pub end: FrameBound,
+    pub exclusion: Exclusion,
+}
+
+/// `EXCLUDE` in a frame.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Exclusion {
+    NoOthers,
+    CurrentRow,
+    Group,
+    Ties,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -273,7 +283,14 @@ pub struct CommonTable {
     pub name: Name,
     pub columns: Vec<Name>,
     pub is_materialized: Option<bool>,
-    pub query: Query,
+    pub query: CommonQuery,
+}
+
+#[derive(Clone, Debug)]
+pub enum CommonQuery {
+    Query(Box<Query>),
+    /// `INSERT`, `UPDATE` or `DELETE`.
+    Write(Box<super::StatementKind>),
 }
 
 #[derive(Clone, Debug, Default)]

@@ -25,6 +25,7 @@ pub enum OptionValue {
     List(Vec<String>),
 }
 
+/// `TEMPORARY` is given as the schema `pg_temp`, here and for views and sequences.
 #[derive(Clone, Debug)]
 pub struct CreateTable {
     pub name: QualifiedName,
@@ -32,7 +33,27 @@ pub struct CreateTable {
     pub columns: Vec<ColumnDefinition>,
     /// Those of columns and those of the table, in the order of the text.
     pub constraints: Vec<Constraint>,
+    pub likes: Vec<Like>,
     pub options: Vec<NamedOption>,
+    pub on_commit: Option<OnCommit>,
+}
+
+/// `LIKE table` among the columns of a new table.
+#[derive(Clone, Debug)]
+pub struct Like {
+    pub table: QualifiedName,
+    /// The number of column definitions before it.
+    pub position: usize,
+    /// The words after `INCLUDING` and `EXCLUDING`, each with whether it is included.
+    pub options: Vec<(String, bool)>,
+}
+
+/// What a commit does to a temporary table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OnCommit {
+    PreserveRows,
+    DeleteRows,
+    Drop,
 }
 
 #[derive(Clone, Debug)]
@@ -43,6 +64,39 @@ pub struct CreateTableAs {
     pub options: Vec<NamedOption>,
     pub query: Query,
     pub with_data: bool,
+    pub on_commit: Option<OnCommit>,
+    /// `CREATE MATERIALIZED VIEW`.
+    pub is_view: bool,
+}
+
+#[derive(Clone, Debug)]
+pub struct CreateView {
+    pub name: QualifiedName,
+    pub replaces: bool,
+    pub columns: Vec<Name>,
+    pub query: Query,
+}
+
+#[derive(Clone, Debug)]
+pub enum EnumChange {
+    Add {
+        label: String,
+        if_not_exists: bool,
+        /// An existing label, and whether the new one comes before it.
+        neighbor: Option<(String, bool)>,
+    },
+    Rename {
+        label: String,
+        to: String,
+    },
+}
+
+/// The object of `COMMENT ON`.
+#[derive(Clone, Debug)]
+pub enum Commented {
+    Object(ObjectKind, QualifiedName),
+    Column(QualifiedName, Name),
+    Constraint(QualifiedName, Name),
 }
 
 /// At most one of `default`, `identity` and `generated` is set.
@@ -88,6 +142,8 @@ pub enum ConstraintKind {
         options: Vec<NamedOption>,
     },
     ForeignKey(ForeignKey),
+    /// `UNIQUE USING INDEX`, or with the flag `PRIMARY KEY USING INDEX`.
+    OfIndex(Name, bool),
 }
 
 #[derive(Clone, Debug)]
@@ -167,6 +223,27 @@ pub enum ObjectKind {
     Table,
     Index,
     Sequence,
+    View,
+    MaterializedView,
+    Type,
+    Schema,
+    Extension,
+}
+
+impl ObjectKind {
+    /// Its keywords, in lower case.
+    pub fn words(self) -> &'static str {
+        match self {
+            Self::Table => "table",
+            Self::Index => "index",
+            Self::Sequence => "sequence",
+            Self::View => "view",
+            Self::MaterializedView => "materialized view",
+            Self::Type => "type",
+            Self::Schema => "schema",
+            Self::Extension => "extension",
+        }
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -178,17 +255,28 @@ pub struct DropObjects {
     pub is_concurrent: bool,
 }
 
-/// `ALTER TABLE|INDEX|SEQUENCE name RENAME TO to`.
+/// The forms of `ALTER` that all kinds of objects have.
 #[derive(Clone, Debug)]
-pub struct Rename {
+pub struct AlterObject {
     pub kind: ObjectKind,
     pub name: QualifiedName,
     pub if_exists: bool,
-    pub to: Name,
+    pub change: ObjectChange,
+}
+
+#[derive(Clone, Debug)]
+pub enum ObjectChange {
+    Rename(Name),
+    SetSchema(Name),
+    /// `None` is `CURRENT_USER`.
+    SetOwner(Option<Name>),
+    Enum(EnumChange),
 }
 
 #[derive(Clone, Debug)]
 pub struct AlterTable {
+    /// A view can only have a column renamed.
+    pub kind: ObjectKind,
     pub name: QualifiedName,
     pub if_exists: bool,
     pub actions: Vec<AlterAction>,
@@ -225,6 +313,11 @@ pub enum AlterAction {
         to: Name,
     },
     ValidateConstraint(Name),
+    AlterConstraint {
+        name: Name,
+        is_deferrable: bool,
+        is_initially_deferred: bool,
+    },
     /// `SPLIT AT VALUES (...), (...)`, which PostgreSQL does not have.
     SplitAt(Vec<Vec<Expr>>),
 }

@@ -3,9 +3,9 @@
 use std::ops::Range;
 
 use super::{
-    AlterTable, CreateIndex, CreateTable, CreateTableAs, DropObjects, Expr, FromItem, IndexElement,
-    Name, NamedOption, QualifiedName, Query, Rename, SelectItem, Sequence, Truncate, TypeName,
-    With,
+    AlterObject, AlterTable, Commented, CreateIndex, CreateTable, CreateTableAs, CreateView,
+    DropObjects, Expr, FromItem, IndexElement, Name, NamedOption, QualifiedName, Query, SelectItem,
+    Sequence, Truncate, TypeName, With,
 };
 
 #[derive(Clone, Debug)]
@@ -29,7 +29,30 @@ pub enum StatementKind {
     CreateSequence(Box<Sequence>),
     AlterSequence(Box<Sequence>),
     AlterTable(Box<AlterTable>),
-    Rename(Box<Rename>),
+    AlterObject(Box<AlterObject>),
+    CreateView(Box<CreateView>),
+    Refresh {
+        view: QualifiedName,
+        with_data: bool,
+    },
+    CreateSchema {
+        name: Name,
+        if_not_exists: bool,
+        owner: Option<Name>,
+    },
+    CreateEnum {
+        name: QualifiedName,
+        labels: Vec<String>,
+    },
+    CreateExtension {
+        name: Name,
+        if_not_exists: bool,
+        schema: Option<Name>,
+    },
+    Comment {
+        object: Box<Commented>,
+        text: Option<String>,
+    },
     Drop(DropObjects),
     Truncate(Truncate),
     CreateDatabase {

@@ -83,6 +83,23 @@ impl Expr {
         }
     }
 
+    /// The word for it in the generated name of an index.
+    pub fn label(&self) -> Option<&str> {
+        match &self.kind {
+            ExprKind::Column(names) => names.last().map(String::as_str),
+            ExprKind::Call(call) => Some(&call.name.name),
+            ExprKind::Cast { value, to } => value.label().or(Some(&to.name)),
+            ExprKind::Collate { value, .. } | ExprKind::Subscript { value, .. } => value.label(),
+            ExprKind::Case { .. } => Some("case"),
+            ExprKind::Coalesce(_) => Some("coalesce"),
+            ExprKind::Greatest(_) => Some("greatest"),
+            ExprKind::Least(_) => Some("least"),
+            ExprKind::NullIf(..) => Some("nullif"),
+            ExprKind::Array(_) => Some("array"),
+            _ => None,
+        }
+    }
+
     /// Whether both are written alike, apart from offsets. Subqueries are never alike.
     pub fn is_same(&self, other: &Expr) -> bool {
         if !is_same_node(&self.kind, &other.kind) {
@@ -202,6 +219,7 @@ fn is_same_window(a: &Window, b: &Window) -> bool {
     let frame = |window: &Window| {
         let frame = window.frame.as_ref()?;
         Some((
+            frame.exclusion,
             frame.unit,
             discriminant(&frame.start),
             discriminant(&frame.end),

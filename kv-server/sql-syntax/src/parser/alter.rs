@@ -2,17 +2,17 @@
 
 use super::Parser;
 use crate::ast::{
-    AlterAction, AlterTable, ColumnChange, DropObjects, ObjectKind, Rename, Sequence,
+    AlterAction, AlterObject, AlterTable, ColumnChange, DropObjects, ObjectKind, Sequence,
     StatementKind, Truncate,
 };
 use crate::error::Result;
 
 /// The first words of the actions on a table, index or sequence that Flotilla lacks.
-const OTHER_ACTIONS: &str = "alter constraint,attach partition,cluster on,depends on,\
+const OTHER_ACTIONS: &str = "attach partition,cluster on,depends on,\
     detach partition,disable row level security,disable rule,disable trigger,enable always,\
     enable replica,enable row level security,enable rule,enable trigger,force row level security,\
-    inherit,no depends on,no force row level security,no inherit,not of,of,options,owner to,\
-    replica identity,reset,set access method,set logged,set schema,set tablespace,set unlogged,\
+    inherit,no depends on,no force row level security,no inherit,not of,of,options,\
+    replica identity,reset,set access method,set logged,set tablespace,set unlogged,\
     set without cluster,set without oids,set (";
 
 /// The same for a column.
@@ -20,24 +20,29 @@ const OTHER_COLUMN_CHANGES: &str =
     "drop expression,options,reset,set compression,set statistics,set storage,set (";
 
 impl Parser<'_> {
-    fn object_kind(&mut self) -> Option<ObjectKind> {
-        let kind = match self.word {
-            "table" => ObjectKind::Table,
-            "index" => ObjectKind::Index,
-            "sequence" => ObjectKind::Sequence,
-            _ => return None,
-        };
-        self.advance();
-        Some(kind)
+    pub(super) fn object_kind(&mut self) -> Option<ObjectKind> {
+        use ObjectKind::{Extension, Index, MaterializedView, Schema, Sequence, Table, Type, View};
+        [
+            Table,
+            Index,
+            Sequence,
+            View,
+            MaterializedView,
+            Type,
+            Schema,
+            Extension,
+        ]
+        .into_iter()
+        .find(|kind| self.eat_all(kind.words()))
     }
 
     /// Parses the text after `ALTER`.
     pub(super) fn alter(&mut self) -> Result<StatementKind> {
-        let object = self.word.to_ascii_uppercase();
+        self.refuse("extension", "ALTER EXTENSION")?;
         let Some(kind) = self.object_kind() else {
             return self.other_object("ALTER");
         };
-        let statement = format!("ALTER {object}");
+        let statement = format!("ALTER {}", kind.words().to_ascii_uppercase());
         self.refuse_any("all in tablespace", &statement)?;
         let if_exists = self.eat_all("if exists");
         let name = if kind == ObjectKind::Table {
@@ -45,19 +50,21 @@ impl Parser<'_> {
         } else {
             self.qualified_name()?
         };
-        if self.eat_all("rename to") {
-            let rename = Rename {
+        if let Some(change) = self.object_change(kind)? {
+            let alter = AlterObject {
                 kind,
                 name,
                 if_exists,
-                to: self.name()?,
+                change,
             };
-            return Ok(StatementKind::Rename(Box::new(rename)));
+            return Ok(StatementKind::AlterObject(Box::new(alter)));
         }
         self.refuse_any(OTHER_ACTIONS, &statement)?;
-        if kind != ObjectKind::Table {
-            self.refuse_any("add,alter,drop,validate", &statement)?;
-            if kind == ObjectKind::Index || self.at_statement_end() {
+        let renames_column = matches!(kind, ObjectKind::View | ObjectKind::MaterializedView)
+            && self.word == "rename";
+        if kind != ObjectKind::Table && !renames_column {
+            self.refuse_any("add,alter,drop,validate,rename attribute", &statement)?;
+            if kind != ObjectKind::Sequence || self.at_statement_end() {
                 return self.unexpected();
             }
             let sequence = Sequence {
@@ -78,6 +85,7 @@ impl Parser<'_> {
             }
         }
         Ok(StatementKind::AlterTable(Box::new(AlterTable {
+            kind,
             name,
             if_exists,
             actions,
@@ -135,6 +143,16 @@ impl Parser<'_> {
             return self.name().map(AlterAction::ValidateConstraint);
         }
         self.expect("alter")?;
+        if self.eat("constraint") {
+            let name = self.name()?;
+            let (is_deferrable, is_initially_deferred, _) =
+                self.constraint_attributes(false, name.offset)?;
+            return Ok(AlterAction::AlterConstraint {
+                name,
+                is_deferrable,
+                is_initially_deferred,
+            });
+        }
         self.eat("column");
         Ok(AlterAction::AlterColumn {
             name: self.name()?,

@@ -3,7 +3,9 @@
 use super::Parser;
 use super::primary::cast;
 use super::types::{builtin, named_type};
-use crate::ast::{Call, Expr, ExprKind, Frame, FrameBound, FrameUnit, QualifiedName, Window};
+use crate::ast::{
+    Call, Exclusion, Expr, ExprKind, Frame, FrameBound, FrameUnit, QualifiedName, Window,
+};
 use crate::error::{Result, fail};
 use crate::keyword::Class;
 use crate::lexer::Kind;
@@ -288,12 +290,13 @@ impl Parser<'_> {
             self.expect("and")?;
             end = self.frame_bound()?;
         }
-        if self.eat("exclude") {
-            if matches!(self.word, "current" | "group" | "ties") {
-                return self.unsupported("EXCLUDE in a window frame");
-            }
-            self.expect_all("no others")?;
-        }
+        let exclusion = match self.eat("exclude") {
+            false => Exclusion::NoOthers,
+            true if self.eat("group") => Exclusion::Group,
+            true if self.eat("ties") => Exclusion::Ties,
+            true if self.clause("current", "row")? => Exclusion::CurrentRow,
+            true => self.expect_all("no others").map(|()| Exclusion::NoOthers)?,
+        };
         let problem = match (&start, &end) {
             (UnboundedFollowing, _) => "frame start cannot be UNBOUNDED FOLLOWING",
             (_, UnboundedPreceding) => "frame end cannot be UNBOUNDED PRECEDING",
@@ -306,7 +309,14 @@ impl Parser<'_> {
             (Following(_), Preceding(_) | CurrentRow) => {
                 "frame starting from following row cannot have preceding rows"
             }
-            _ => return Ok(Some(Frame { unit, start, end })),
+            _ => {
+                return Ok(Some(Frame {
+                    unit,
+                    start,
+                    end,
+                    exclusion,
+                }));
+            }
         };
         fail("42P20", problem, offset)
     }

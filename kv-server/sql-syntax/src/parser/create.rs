@@ -3,52 +3,83 @@
 use super::Parser;
 use crate::ast::{
     ColumnDefinition, Constraint, ConstraintKind, CreateIndex, CreateTable, CreateTableAs, Expr,
-    ExprKind, ForeignKey, Identity, IndexElement, Name, NamedOption, OptionValue, QualifiedName,
-    ReferentialAction, Sequence, SequenceOption, StatementKind,
+    ExprKind, ForeignKey, Identity, IndexElement, Like, Name, NamedOption, OnCommit, OptionValue,
+    QualifiedName, ReferentialAction, Sequence, SequenceOption, StatementKind,
 };
 use crate::error::{FEATURE_NOT_SUPPORTED, Result, SYNTAX_ERROR, fail};
 use crate::lexer::Kind;
 
+const LIKE_OPTIONS: &str =
+    "all comments compression constraints defaults generated identity indexes statistics storage";
 const DATABASE_OPTIONS: &str = "allow_connections collation_version connection_limit encoding icu_locale \
     is_template lc_collate lc_ctype locale locale_provider location oid owner strategy tablespace template";
 
 impl Parser<'_> {
     /// Parses the text after `CREATE`.
     pub(super) fn create(&mut self) -> Result<StatementKind> {
+        let replaces = self.clause("or", "replace")?;
+        let has_scope = self.eat("global") || self.eat("local");
+        let is_temporary = self.eat("temp") || self.eat("temporary");
+        // An unlogged table may lose its rows in a crash, but need not.
+        let has_prefix = is_temporary || (!has_scope && self.eat("unlogged"));
         match self.peek(0) {
-            "unique" | "index" => self.create_index(),
-            _ if self.eat("table") => self.create_table(),
-            _ if self.eat("database") => self.create_database(),
+            _ if has_scope && !is_temporary => self.unexpected(),
+            _ if self.eat("view") => self.create_view(replaces, is_temporary),
+            _ if replaces => self.other_object("CREATE"),
+            _ if self.eat("table") => self.create_table(is_temporary),
             _ if self.eat("sequence") => {
                 let is_conditional = self.if_not_exists()?;
-                let (name, options) = (self.qualified_name()?, self.sequence_options()?);
+                let (name, options) = (self.new_relation(is_temporary)?, self.sequence_options()?);
                 Ok(StatementKind::CreateSequence(Box::new(Sequence {
                     name,
                     is_conditional,
                     options,
                 })))
             }
+            _ if has_prefix => self.other_object("CREATE"),
+            "unique" | "index" => self.create_index(),
+            _ if self.eat("database") => self.create_database(),
+            _ if self.eat("schema") => self.create_schema(),
+            _ if self.eat("type") => self.create_type(),
+            _ if self.eat("extension") => self.create_extension(),
+            _ if self.eat_all("materialized view") => {
+                let (if_not_exists, name) = (self.if_not_exists()?, self.qualified_name()?);
+                self.create_table_as(name, if_not_exists, true)
+            }
             _ => self.other_object("CREATE"),
         }
+    }
+
+    pub(super) fn new_relation(&mut self, is_temporary: bool) -> Result<QualifiedName> {
+        let mut name = self.qualified_name()?;
+        if is_temporary && name.schema.get_or_insert_with(|| "pg_temp".to_owned()) != "pg_temp" {
+            return fail(
+                "42P16",
+                "cannot create temporary relation in non-temporary schema",
+                name.offset,
+            );
+        }
+        Ok(name)
     }
 
     pub(super) fn if_not_exists(&mut self) -> Result<bool> {
         Ok(self.sees("if not") && self.clause("if", "not exists")?)
     }
 
-    fn create_table(&mut self) -> Result<StatementKind> {
-        let (if_not_exists, name) = (self.if_not_exists()?, self.qualified_name()?);
+    fn create_table(&mut self, is_temporary: bool) -> Result<StatementKind> {
+        let (if_not_exists, name) = (self.if_not_exists()?, self.new_relation(is_temporary)?);
         self.refuse("of", "CREATE TABLE OF")?;
         self.refuse("partition of", "PARTITION OF")?;
         if self.word != "(" || (self.peek(1) != ")" && matches!(self.peek(2), "," | ")")) {
-            return self.create_table_as(name, if_not_exists);
+            return self.create_table_as(name, if_not_exists, false);
         }
         self.advance();
-        let (mut columns, mut constraints) = (Vec::new(), Vec::new());
+        let (mut columns, mut constraints, mut likes) = (Vec::new(), Vec::new(), Vec::new());
         let mut has_more = self.word != ")";
         while has_more {
-            self.refuse("like", "CREATE TABLE with LIKE")?;
-            if self.at_table_constraint() {
+            if self.eat("like") {
+                likes.push(self.like_table(columns.len())?);
+            } else if self.at_table_constraint() {
                 constraints.push(self.table_constraint()?);
             } else {
                 columns.push(self.column_definition(&name.name, &mut constraints)?);
@@ -58,9 +89,11 @@ impl Parser<'_> {
         self.expect(")")?;
         self.refuse("inherits", "INHERITS")?;
         self.refuse("partition by", "PARTITION BY")?;
-        let options = self.table_options()?;
+        let (options, on_commit) = self.table_options()?;
         let table = CreateTable {
             name,
+            likes,
+            on_commit,
             if_not_exists,
             columns,
             constraints,
@@ -73,16 +106,13 @@ impl Parser<'_> {
         &mut self,
         name: QualifiedName,
         if_not_exists: bool,
+        is_view: bool,
     ) -> Result<StatementKind> {
-        let (columns, options) = (self.optional_names()?, self.table_options()?);
+        let (columns, (options, on_commit)) = (self.optional_names()?, self.table_options()?);
         self.expect("as")?;
         self.refuse("execute", "CREATE TABLE AS EXECUTE")?;
         let query = *self.query()?;
-        let mut with_data = true;
-        if self.eat("with") {
-            with_data = !self.eat("no");
-            self.expect("data")?;
-        }
+        let with_data = self.with_data()?;
         let table = CreateTableAs {
             name,
             if_not_exists,
@@ -90,20 +120,53 @@ impl Parser<'_> {
             options,
             query,
             with_data,
+            on_commit,
+            is_view,
         };
         Ok(StatementKind::CreateTableAs(Box::new(table)))
     }
 
-    fn table_options(&mut self) -> Result<Vec<NamedOption>> {
+    pub(super) fn with_data(&mut self) -> Result<bool> {
+        if !self.eat("with") {
+            return Ok(true);
+        }
+        let with_data = !self.eat("no");
+        self.expect("data").map(|()| with_data)
+    }
+
+    fn like_table(&mut self, position: usize) -> Result<Like> {
+        let (table, mut options) = (self.qualified_name()?, Vec::new());
+        while matches!(self.word, "including" | "excluding") {
+            let is_included = self.advance() == "including";
+            if !LIKE_OPTIONS.split(' ').any(|known| known == self.word) {
+                return self.unexpected();
+            }
+            options.push((self.advance().to_owned(), is_included));
+        }
+        Ok(Like {
+            table,
+            position,
+            options,
+        })
+    }
+
+    fn table_options(&mut self) -> Result<(Vec<NamedOption>, Option<OnCommit>)> {
         self.refuse("using", "a table access method")?;
         let options = if self.clause("without", "oids")? {
             Vec::new()
         } else {
             self.storage_options()?
         };
-        self.refuse("on commit", "ON COMMIT")?;
+        let on_commit = match self.clause("on", "commit")? {
+            false => None,
+            true if self.eat("drop") => Some(OnCommit::Drop),
+            true if self.clause("delete", "rows")? => Some(OnCommit::DeleteRows),
+            true => self
+                .expect_all("preserve rows")
+                .map(|()| Some(OnCommit::PreserveRows))?,
+        };
         self.refuse("tablespace", "TABLESPACE")?;
-        Ok(options)
+        Ok((options, on_commit))
     }
 
     /// `WITH (name = value, ...)`, or nothing.
@@ -260,6 +323,10 @@ impl Parser<'_> {
     ) -> Result<Constraint> {
         let kind = if self.eat("check") {
             ConstraintKind::Check(self.stored_in_parentheses()?)
+        } else if column.is_none() && self.eat_all("unique using index") {
+            ConstraintKind::OfIndex(self.name()?, false)
+        } else if column.is_none() && self.eat_all("primary key using index") {
+            ConstraintKind::OfIndex(self.name()?, true)
         } else if self.eat("unique") {
             let nulls_not_distinct = self.nulls_not_distinct()?;
             let (columns, options) = self.key(column)?;
@@ -274,31 +341,8 @@ impl Parser<'_> {
         } else {
             ConstraintKind::ForeignKey(self.foreign_key(column)?)
         };
-        let (mut deferrable, mut deferred, mut is_not_valid) = (None, None, false);
-        loop {
-            self.refuse("no inherit", "NO INHERIT")?;
-            let (slot, value) = if self.eat("deferrable") {
-                (&mut deferrable, true)
-            } else if self.eat_all("not deferrable") {
-                (&mut deferrable, false)
-            } else if self.eat("initially") {
-                (&mut deferred, self.either("deferred", "immediate")?)
-            } else if column.is_none() && self.eat_all("not valid") {
-                is_not_valid = true;
-                continue;
-            } else {
-                break;
-            };
-            if slot.replace(value) == Some(!value) {
-                return fail(SYNTAX_ERROR, "conflicting constraint properties", offset);
-            }
-        }
-        let is_initially_deferred = deferred == Some(true);
-        if is_initially_deferred && deferrable == Some(false) {
-            let message = "constraint declared INITIALLY DEFERRED must be DEFERRABLE";
-            return fail(SYNTAX_ERROR, message, offset);
-        }
-        let is_deferrable = deferrable.unwrap_or(is_initially_deferred);
+        let (is_deferrable, is_initially_deferred, is_not_valid) =
+            self.constraint_attributes(column.is_none(), offset)?;
         let problem = match kind {
             ConstraintKind::Check(_) if is_deferrable => {
                 "CHECK constraints cannot be marked DEFERRABLE"
@@ -323,6 +367,40 @@ impl Parser<'_> {
         fail(FEATURE_NOT_SUPPORTED, problem, offset)
     }
 
+    /// Whether a constraint is deferrable, initially deferred, and `NOT VALID`.
+    pub(super) fn constraint_attributes(
+        &mut self,
+        may_be_invalid: bool,
+        offset: usize,
+    ) -> Result<(bool, bool, bool)> {
+        let (mut deferrable, mut deferred, mut is_not_valid) = (None, None, false);
+        loop {
+            self.refuse("no inherit", "NO INHERIT")?;
+            let (slot, value) = if self.eat("deferrable") {
+                (&mut deferrable, true)
+            } else if self.eat_all("not deferrable") {
+                (&mut deferrable, false)
+            } else if self.eat("initially") {
+                (&mut deferred, self.either("deferred", "immediate")?)
+            } else if may_be_invalid && self.eat_all("not valid") {
+                is_not_valid = true;
+                continue;
+            } else {
+                break;
+            };
+            if slot.replace(value) == Some(!value) {
+                return fail(SYNTAX_ERROR, "conflicting constraint properties", offset);
+            }
+        }
+        let is_initially_deferred = deferred == Some(true);
+        if is_initially_deferred && deferrable == Some(false) {
+            let message = "constraint declared INITIALLY DEFERRED must be DEFERRABLE";
+            return fail(SYNTAX_ERROR, message, offset);
+        }
+        let is_deferrable = deferrable.unwrap_or(is_initially_deferred);
+        Ok((is_deferrable, is_initially_deferred, is_not_valid))
+    }
+
     fn nulls_not_distinct(&mut self) -> Result<bool> {
         if !self.eat("nulls") {
             return Ok(false);
@@ -336,10 +414,7 @@ impl Parser<'_> {
     fn key(&mut self, column: Option<&Name>) -> Result<(Vec<Name>, Vec<NamedOption>)> {
         let columns = match column {
             Some(column) => vec![column.clone()],
-            None => {
-                self.refuse("using index", "a constraint with USING INDEX")?;
-                self.list_in_parentheses(Self::name)?
-            }
+            None => self.list_in_parentheses(Self::name)?,
         };
         self.refuse("include (", "a constraint with INCLUDE")?;
         let options = self.storage_options()?;
@@ -505,7 +580,7 @@ impl Parser<'_> {
         })
     }
 
-    fn owner(&mut self) -> Result<Option<(QualifiedName, Name)>> {
+    pub(super) fn owner(&mut self) -> Result<Option<(QualifiedName, Name)>> {
         let QualifiedName {
             database,
             schema,

@@ -3,8 +3,8 @@
 use super::Parser;
 use super::expression::negate;
 use crate::ast::{
-    CommonTable, Expr, ExprKind, FromItem, LockStrength, LockWait, Locking, Name, OrderItem, Query,
-    QueryBody, Select, SelectItem, SetOperator, Window, With,
+    CommonQuery, CommonTable, Expr, ExprKind, FromItem, LockStrength, LockWait, Locking, Name,
+    OrderItem, Query, QueryBody, Select, SelectItem, SetOperator, Window, With,
 };
 use crate::error::{Result, SYNTAX_ERROR, fail};
 use crate::keyword::needs_as;
@@ -70,8 +70,12 @@ impl Parser<'_> {
             self.eat("materialized").then_some(true)
         };
         self.expect("(")?;
-        self.refuse_write("in WITH")?;
-        let query = *self.query()?;
+        let query = match self.word {
+            "insert" | "update" | "delete" | "merge" => {
+                CommonQuery::Write(Box::new(self.plannable()?))
+            }
+            _ => CommonQuery::Query(self.query()?),
+        };
         self.expect(")")?;
         self.refuse("search", "SEARCH in WITH")?;
         self.refuse("cycle", "CYCLE in WITH")?;

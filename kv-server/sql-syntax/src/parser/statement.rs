@@ -56,6 +56,8 @@ impl Parser<'_> {
             "alter" => Self::alter,
             "drop" => Self::drop_objects,
             "truncate" => Self::truncate,
+            "comment" => Self::comment,
+            "refresh" => Self::refresh,
             "prepare" => Self::prepare,
             "execute" => Self::execute,
             "deallocate" => Self::deallocate,

@@ -4,8 +4,8 @@
 use super::Parser;
 use crate::error::Result;
 
-const STATEMENTS: &str = "call,cluster,comment on,commit prepared,do,grant,import foreign schema,\
-    load,reassign owned,refresh materialized view,reindex,revoke,rollback prepared,security label";
+const STATEMENTS: &str = "call,cluster,commit prepared,do,grant,import foreign schema,\
+    load,reassign owned,reindex,revoke,rollback prepared,security label";
 
 /// What `CREATE`, `ALTER` and `DROP` can name. An entry comes before those that it begins with.
 const OBJECTS: &str = "access method,aggregate,assertion,cast,collation,constraint trigger,\
@@ -32,18 +32,6 @@ impl Parser<'_> {
 
     /// Fails for what follows `verb`, which is not an object that Flotilla has.
     pub(super) fn other_object<T>(&mut self, verb: &str) -> Result<T> {
-        if verb == "CREATE" {
-            self.clause("or", "replace")?;
-            let _ = self.eat("global") || self.eat("local");
-            if matches!(self.word, "temp" | "temporary" | "unlogged") {
-                let prefix = format!("CREATE {}", self.advance().to_ascii_uppercase());
-                self.refuse_any(
-                    "table,sequence,view,recursive view,materialized view",
-                    &prefix,
-                )?;
-                return self.unexpected();
-            }
-        }
         self.refuse_any(OBJECTS, verb)?;
         self.unexpected()
     }

@@ -34,15 +34,22 @@ pub(super) static BUILTINS: &[Builtin] = &[
         Ok(Value::Bool(shared(c, 0)? > 0))
     }),
     scalar("cardinality(anyarray) int4", |c| count(c.array(0)?.len())),
-    scalar("array_length array_upper(anyarray, int4) int4", |c| {
-        dimension(c, count)
+    scalar("array_length(anyarray, int4) int4", |c| {
+        dimension(c, &count)
     }),
-    scalar(
-        "array_lower(anyarray, int4) int4; array_ndims(anyarray) int4",
-        |c| dimension(c, |_| count(1)),
-    ),
+    scalar("array_upper(anyarray, int4) int4", |c| {
+        dimension(c, &|length| {
+            Ok(Value::Int(c.first_index() + length as i64 - 1))
+        })
+    }),
+    scalar("array_lower(anyarray, int4) int4", |c| {
+        dimension(c, &|_| Ok(Value::Int(c.first_index())))
+    }),
+    scalar("array_ndims(anyarray) int4", |c| {
+        dimension(c, &|_| count(1))
+    }),
     scalar("array_dims(anyarray) text", |c| {
-        dimension(c, |length| text(&format!("[1:{length}]")))
+        dimension(c, &|length| text(&format!("[1:{length}]")))
     }),
     scalar(
         "array_position(anycompatiblearray, anycompatible) int4; \
@@ -52,7 +59,7 @@ pub(super) static BUILTINS: &[Builtin] = &[
             if all.is_empty() || (c.values[1].is_null() && !all.contains(&Value::Null)) {
                 return Ok(Value::Null);
             }
-            let start = c.int_or(2, 1).map_err(|_| {
+            let start = c.int_or(2, 0).map_err(|_| {
                 Error::new(
                     code::NULL_VALUE_NOT_ALLOWED,
                     "initial position must not be null",
@@ -139,7 +146,7 @@ fn shared(c: &Call<'_>, at: usize) -> Result<usize> {
 }
 
 /// Describes a dimension by its length. An empty array has no dimension.
-fn dimension(c: &Call<'_>, describe: fn(usize) -> Result<Value>) -> Result<Value> {
+fn dimension(c: &Call<'_>, describe: &dyn Fn(usize) -> Result<Value>) -> Result<Value> {
     match (c.array(0)?.len(), c.int_or(1, 1)?) {
         (length @ 1.., 1) => describe(length),
         _ => Ok(Value::Null),
@@ -148,7 +155,7 @@ fn dimension(c: &Call<'_>, describe: fn(usize) -> Result<Value>) -> Result<Value
 
 fn positions<'a>(c: &Call<'a>) -> Result<impl Iterator<Item = i64> + 'a> {
     let (ty, wanted) = (comparable(c)?, &c.values[1]);
-    let numbered = (1..).zip(elements(c, 0));
+    let numbered = (c.first_index()..).zip(elements(c, 0));
     Ok(numbered
         .filter(move |pair| compare(ty, pair.1, wanted).is_eq())
         .map(|pair| pair.0))

@@ -83,13 +83,26 @@ pub(super) static BUILTINS: &[Builtin] = &[
         text(&hex(&Md5::digest(c.text(0)?.as_bytes())))
     }),
     scalar("md5(bytea) text", |c| text(&hex(&Md5::digest(c.bytes(0)?)))),
-    scalar("sha256(bytea) bytea", |c| {
-        bytes(&hmac_sha256::Hash::hash(c.bytes(0)?))
+    scalar("sha224 sha256 sha384 sha512(bytea) bytea", |c| {
+        digest(c.name, c.bytes(0)?)
     }),
+    scalar("digest(text|bytea, text) bytea", |c| {
+        let data = c.text(0).map(str::as_bytes).or_else(|_| c.bytes(0))?;
+        digest(&c.text(1)?.to_ascii_lowercase(), data)
+    }),
+    scalar("gen_random_bytes(int4) bytea", |c| match c.int(0)? {
+        length @ 1..=1024 => bytes(
+            &(0..length)
+                .map(|_| c.context.host.random() as u8)
+                .collect::<Vec<_>>(),
+        ),
+        _ => Err(invalid("Length not in range")),
+    })
+    .volatile(),
     scalar("hashtext(text) int4", |c| {
         Ok(Value::Int((lookup3(c.text(0)?.as_bytes()) as i32).into()))
     }),
-    scalar("gen_random_uuid() uuid", |c| {
+    scalar("gen_random_uuid uuid_generate_v4() uuid", |c| {
         let host = &c.context.host;
         let mut uuid = (u128::from(host.random()) << 64 | u128::from(host.random())).to_be_bytes();
         // Version 4 and variant 1 of RFC 9562.
@@ -209,4 +222,18 @@ fn lookup3(input: &[u8]) -> u32 {
         state[x] = (state[x] ^ state[y]).wrapping_sub(state[y].rotate_left(bits));
     }
     state[2]
+}
+
+fn digest(algorithm: &str, data: &[u8]) -> Result<Value> {
+    match algorithm {
+        "md5" => bytes(&Md5::digest(data)),
+        "sha1" => bytes(&sha1_smol::Sha1::from(data).digest().bytes()),
+        "sha224" => bytes(&sha2::Sha224::digest(data)),
+        "sha256" => bytes(&sha2::Sha256::digest(data)),
+        "sha384" => bytes(&sha2::Sha384::digest(data)),
+        "sha512" => bytes(&sha2::Sha512::digest(data)),
+        _ => Err(invalid(format!(
+            "Cannot use \"{algorithm}\": No such hash algorithm"
+        ))),
+    }
 }

@@ -166,6 +166,11 @@ impl<'a> Call<'a> {
         self.types[at].element().ok_or_else(|| self.mismatch())
     }
 
+    /// Returns the lower bound of the first argument, an array.
+    pub(super) fn first_index(&self) -> i64 {
+        (!self.types[0].is_vector()).into()
+    }
+
     pub(super) fn mismatch(&self) -> Error {
         Error::internal(format!("{} got an argument of a wrong type", self.name))
     }

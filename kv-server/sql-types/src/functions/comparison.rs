@@ -16,7 +16,8 @@ macro_rules! comparison {
                   text|bpchar|name|text|name|float4|float8|float4|float8|numeric|bool|oid|char) bool;",
                 $name,
                 "(bytea|uuid|date|time|timestamp|timestamptz|interval|jsonb|anyarray, \
-                  bytea|uuid|date|time|timestamp|timestamptz|interval|jsonb|anyarray) bool"
+                  bytea|uuid|date|time|timestamp|timestamptz|interval|jsonb|anyarray) bool;",
+$name, "(anyenum|inet|record, anyenum|inet|record) bool"
             ),
             |c| Ok(Value::Bool(order(c)?.$holds())),
         )

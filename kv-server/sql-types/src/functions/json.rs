@@ -110,7 +110,8 @@ pub(super) static BUILTINS: &[Builtin] = &[
         },
     ),
     scalar(
-        "to_json(anyelement) json; to_jsonb(anyelement) jsonb; array_to_json(anyarray) json",
+        "to_json(anyelement) json; to_jsonb(anyelement) jsonb; array_to_json(anyarray) json; \
+         row_to_json(record) json",
         |c| {
             let mut out = String::new();
             write(c.types[0], &c.values[0], c.context, &mut out)?;
@@ -567,6 +568,16 @@ fn write(ty: Type, value: &Value, context: &Context, out: &mut String) -> Result
             }
             return append(out, "]");
         }
+        Value::Record(record) => {
+            out.push('{');
+            for (at, ((name, ty), value)) in record.shape.iter().zip(&record.values).enumerate() {
+                out.extend((at > 0).then_some(','));
+                write_string(name, out);
+                out.push(':');
+                write(*ty, value, context, out)?;
+            }
+            return append(out, "}");
+        }
         Value::Float(number) => number.is_finite(),
         Value::Numeric(number) => number.is_finite(),
         _ => ty.is_integer() || matches!(ty, Type::BOOL | Type::JSON | Type::JSONB),
@@ -592,7 +603,8 @@ fn built(c: &Call<'_>, document: &str) -> Result<Value> {
 pub(super) fn build_array(c: &Call<'_>) -> Result<Value> {
     let mut out = String::from("[");
     for (at, (value, &ty)) in c.values.iter().zip(c.types).enumerate() {
-        let breaks_line = c.name == "json_agg" && matches!(value, Value::Array(_));
+        let breaks_line =
+            c.name == "json_agg" && matches!(value, Value::Array(_) | Value::Record(_));
         out += if at == 0 {
             ""
         } else if breaks_line {

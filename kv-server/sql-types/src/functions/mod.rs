@@ -18,6 +18,7 @@ mod formatting;
 mod json;
 mod math;
 mod missing;
+mod network;
 mod patterns;
 mod registry;
 mod resolve;
@@ -137,7 +138,7 @@ impl TableFunction {
         values: &[Value],
         context: &Context,
     ) -> Result<Box<dyn Iterator<Item = Result<Vec<Value>>> + Send + Sync>> {
-        if values.iter().any(|value| matches!(value, Value::Null)) {
+        if self.name != "unnest" && values.iter().any(Value::is_null) {
             return Ok(Box::new(std::iter::empty()));
         }
         let result = self.columns.first().map_or(Type::VOID, |column| column.1);
@@ -188,6 +189,11 @@ fn scalar(found: registry::Found) -> Result<Function> {
     })
 }
 
+/// Whether functions of this name return one value for each row, and the same one throughout a statement.
+pub fn is_stable_scalar(name: &str) -> bool {
+    registry::is_stable_scalar(name)
+}
+
 /// Whether functions of this name are aggregates.
 pub fn is_aggregate(name: &str) -> bool {
     matches!(registry::body(name), Some(Body::Aggregate(_)))
@@ -215,6 +221,16 @@ pub fn is_table_function(name: &str) -> bool {
 
 /// Resolves a function that returns rows.
 pub fn table_function(name: &str, arguments: &[Type]) -> Result<TableFunction> {
+    if let ("unnest", [_, _, ..]) = (name, arguments) {
+        let column = |ty: &Type| Ok((Some("unnest"), table_function(name, &[*ty])?.columns[0].1));
+        let columns = arguments.iter().map(column).collect::<Result<_>>()?;
+        return Ok(TableFunction {
+            name: "unnest",
+            arguments: arguments.to_vec(),
+            columns,
+            body: series::zipped,
+        });
+    }
     let found = registry::function(name, arguments)?;
     let Body::Table(body) = found.entry.body else {
         return Err(found.wrong_kind());

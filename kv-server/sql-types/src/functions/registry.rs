@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use super::call::{Body, Builtin};
+use super::call::{Body, Builtin, Volatility};
 use super::resolve::{self, Failure, PSEUDO_TYPES};
 use super::{
     aggregates, arithmetic, arrays, binary, comparison, datetime, fields, formatting, json, math,
-    missing, patterns, series, strings,
+    missing, network, patterns, series, strings,
 };
 use crate::{Error, Result, Type, code};
 
@@ -35,6 +35,7 @@ static SIGNATURES: LazyLock<BTreeMap<&str, Vec<Signature>>> = LazyLock::new(|| {
         formatting::BUILTINS,
         json::BUILTINS,
         math::BUILTINS,
+        network::BUILTINS,
         patterns::BUILTINS,
         series::BUILTINS,
         strings::BUILTINS,
@@ -140,6 +141,16 @@ impl Found {
 /// Returns the body of any function of this name. All of them are of one kind.
 pub(super) fn body(name: &str) -> Option<Body> {
     Some(SIGNATURES.get(name)?.first()?.entry.body)
+}
+
+pub(super) fn is_stable_scalar(name: &str) -> bool {
+    let is_it = |signature: &Signature| {
+        matches!(signature.entry.body, Body::Scalar(_))
+            && signature.entry.volatility != Volatility::Volatile
+    };
+    SIGNATURES
+        .get(name)
+        .is_some_and(|signatures| signatures.iter().all(is_it))
 }
 
 pub(super) fn operator(name: &str, left: Option<Type>, right: Type) -> Result<Found> {
@@ -254,7 +265,7 @@ mod tests {
     fn function_of_postgresql_that_is_missing_is_unsupported() {
         let code = |name| function(name, &[Type::TEXT]).err().map(|error| error.code);
         assert_eq!(code("to_tsvector"), Some(code::FEATURE_NOT_SUPPORTED));
-        assert_eq!(code("pg_get_viewdef"), Some(code::FEATURE_NOT_SUPPORTED));
+        assert_eq!(code("pg_read_file"), Some(code::FEATURE_NOT_SUPPORTED));
         assert_eq!(code("no_such_function"), Some(code::UNDEFINED_FUNCTION));
     }
 }

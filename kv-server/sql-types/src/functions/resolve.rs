@@ -7,10 +7,12 @@ const ANY: Type = Type(2276);
 const ANY_ARRAY: Type = Type(2277);
 const ANY_ELEMENT: Type = Type(2283);
 const ANY_NON_ARRAY: Type = Type(2776);
+const ANY_ENUM: Type = Type(3500);
 const COMPATIBLE: Type = Type(5077);
 const COMPATIBLE_ARRAY: Type = Type(5078);
 
-pub(super) const PSEUDO_TYPES: [(&str, Type); 6] = [
+pub(super) const PSEUDO_TYPES: [(&str, Type); 7] = [
+    ("anyenum", ANY_ENUM),
     ("any", ANY),
     ("anyarray", ANY_ARRAY),
     ("anyelement", ANY_ELEMENT),
@@ -106,10 +108,14 @@ fn bind(parameters: &[Type], arguments: &[Type]) -> Option<Type> {
             ANY => {}
             ANY_ARRAY | COMPATIBLE_ARRAY => elements.push(argument.element()?),
             ANY_NON_ARRAY if argument.element().is_some() => return None,
-            ANY_ELEMENT | ANY_NON_ARRAY | COMPATIBLE => elements.push(argument),
+            ANY_ENUM if !argument.is_enum() => return None,
+            ANY_ENUM | ANY_ELEMENT | ANY_NON_ARRAY | COMPATIBLE => elements.push(argument),
             _ if coerces(argument, parameter) => {}
             _ => return None,
         }
+    }
+    if elements.is_empty() && parameters.contains(&ANY_ENUM) {
+        return None;
     }
     if parameters.contains(&COMPATIBLE_ARRAY) {
         let common = cast::common_type("function", &elements).ok()?;
@@ -149,6 +155,7 @@ pub(super) fn targets(parameters: &[Type], arguments: &[Type]) -> Result<Vec<Typ
     let target = |(&parameter, &argument)| match (parameter, argument) {
         (ANY, Type::UNKNOWN) => Ok(Type::TEXT),
         (ANY, _) => Ok(argument),
+        (ANY_ARRAY | COMPATIBLE_ARRAY, _) if argument.is_vector() => Ok(argument),
         _ => concrete(parameter, parameters, arguments),
     };
     parameters.iter().zip(arguments).map(target).collect()

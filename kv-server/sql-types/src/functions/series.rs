@@ -66,8 +66,38 @@ pub(super) static BUILTINS: &[Builtin] = &[
             } else {
                 0
             };
-            Ok(Box::new((1..=length).map(|at| Ok(vec![Value::Int(at)]))))
+            let first = c.first_index();
+            Ok(Box::new(
+                (first..first + length).map(|at| Ok(vec![Value::Int(at)])),
+            ))
         }),
+    ),
+    Builtin::new(
+        "_pg_expandarray(anyarray) x:anyelement, n:int4",
+        Body::Table(|c| {
+            let rows = rows_of(c.values[0].clone()).zip(1..);
+            Ok(Box::new(
+                rows.map(|(row, n)| Ok([row?, vec![Value::Int(n)]].concat())),
+            ))
+        }),
+    ),
+    Builtin::new(
+        "pg_options_to_table(_text) option_name:text, option_value:text",
+        Body::Table(|c| {
+            let split =
+                |row: Vec<Value>| match row[0].as_str().and_then(|option| option.split_once('=')) {
+                    Some((name, value)) => vec![Value::text(name), Value::text(value)],
+                    None => vec![row[0].clone(), Value::Null],
+                };
+            Ok(Box::new(
+                rows_of(c.values[0].clone()).map(move |row| row.map(split)),
+            ))
+        }),
+    ),
+    // No table is partitioned.
+    Builtin::new(
+        "pg_partition_ancestors(regclass) relid:regclass",
+        Body::Table(|_| Ok(Box::new(std::iter::empty()))),
     ),
 ];
 
@@ -91,5 +121,18 @@ fn series(c: &Call<'_>, direction: Ordering, step: Step) -> Result<Rows> {
             Some(Ok(vec![value]))
         }
         Err(error) => Some(Err(error)),
+    })))
+}
+
+/// `unnest` of several arrays, side by side. Shorter ones continue with nulls.
+pub(super) fn zipped(c: &Call<'_>) -> Result<Rows> {
+    let arrays = c.values.to_vec();
+    Ok(Box::new((0..).map_while(move |at: usize| {
+        let elements = || arrays.iter().map(|array| array.as_array()?.get(at));
+        elements().any(|element| element.is_some()).then(|| {
+            Ok(elements()
+                .map(|element| element.cloned().unwrap_or_default())
+                .collect())
+        })
     })))
 }

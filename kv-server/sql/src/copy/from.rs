@@ -8,7 +8,9 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use flotilla_sql_store::{COMMIT_BYTES_MAX, COMMIT_KEYS_MAX, Mode, Wait};
-use flotilla_sql_types::{Error, Result, Value, code, fit, from_binary, from_text};
+use flotilla_sql_types::{
+    Error, Result, Value, code, fit, from_binary, from_text, names_to_numbers,
+};
 
 use super::fields::Fields;
 use super::input::Input;
@@ -152,7 +154,7 @@ impl Reader<'_> {
         {
             let mut row = vec![Value::Null; table.columns.len()];
             if self.options.format == Format::Binary {
-                if !self.binary_row(&mut row).await? {
+                if !self.binary_row(cx, &mut row).await? {
                     return Ok(false);
                 }
             } else if self.read_line().await? {
@@ -207,7 +209,7 @@ impl Reader<'_> {
         Ok(())
     }
 
-    async fn binary_row(&mut self, row: &mut [Value]) -> Result<bool> {
+    async fn binary_row(&mut self, cx: &Context, row: &mut [Value]) -> Result<bool> {
         let has_row = self.input.binary_row(self.positions.len()).await;
         if !has_row.map_err(|error| self.at_line(error))? {
             return Ok(false);
@@ -218,6 +220,9 @@ impl Reader<'_> {
             let field = self.input.binary_field().await;
             let value =
                 field.and_then(|f| f.map_or(Ok(Value::Null), |f| from_binary(column.ty, f)));
+            let value = value.and_then(|mut value| {
+                names_to_numbers(column.ty, &mut value, &cx.types).map(|()| value)
+            });
             let value = value.and_then(|value| fit(column.ty, column.modifier, value, false));
             row[position] = value.map_err(|e| located(e, table, line, Some(&column.name), None))?;
         }

@@ -14,8 +14,8 @@ use flotilla_sql_types::{Error, Result, code};
 
 use self::options::Options;
 use crate::client::Client;
-use crate::ddl::check_database;
-use crate::schema::Table;
+
+use crate::schema::{Kind, Relation, Table};
 use crate::txn::{Context, is_restart};
 
 /// The start of data in the binary format.
@@ -28,11 +28,13 @@ pub(crate) async fn run(cx: &mut Context, copy: &Copy, client: &mut dyn Client) 
             Box::pin(to::run(cx, query, &Options::new(copy)?, client)).await
         }
         CopySource::Table { name, columns } => {
-            check_database(cx, name)?;
-            let table = cx
-                .catalog()
-                .table(name.schema.as_deref(), &name.name)?
-                .clone();
+            let (catalog, schema) = (cx.catalog(), name.schema.as_deref());
+            catalog.check_database(name)?;
+            let table = match catalog.relation(schema, &name.name)? {
+                Relation::Table(table) if table.kind == Kind::Table && !copy.is_from => table,
+                _ => catalog.table(schema, &name.name)?,
+            }
+            .clone();
             let options = Options::new(copy)?;
             let positions = positions(&table, columns)?;
             if copy.is_from {

@@ -2,21 +2,23 @@
 
 use flotilla_sql_syntax::ast::{self, StatementKind};
 use flotilla_sql_syntax::{parse, quote_identifier};
-use flotilla_sql_types::{Error, Result, Type, Value, code, write_binary, write_text};
+use flotilla_sql_types::{
+    Error, Result, Type, Value, code, numbers_to_names, write_binary, write_text,
+};
 
 use super::options::{Format, Header, Options};
 use super::{SIGNATURE, fields, without_restart};
 use crate::client::Client;
 use crate::query::{Binder, Cursor};
-use crate::schema::Table;
+use crate::schema::{BY_OID, Table};
 use crate::txn::Context;
 
 /// The query for columns of a table.
 pub(super) fn select(table: &Table, positions: &[usize]) -> Result<Box<ast::Query>> {
     let name = |position: &usize| quote_identifier(&table.columns[*position].name);
     let columns: Vec<_> = positions.iter().map(name).collect();
-    let (columns, table) = (columns.join(", "), quote_identifier(&table.name));
-    let statements = parse(&format!("SELECT {columns} FROM {table}"));
+    let (columns, table) = (columns.join(", "), table.oid);
+    let statements = parse(&format!("SELECT {columns} FROM {BY_OID}.\"{table}\""));
     match statements
         .ok()
         .and_then(|mut all| all.pop())
@@ -106,7 +108,7 @@ impl Output<'_> {
         } {
             for row in &rows {
                 match is_binary {
-                    true => self.binary_row(row),
+                    true => self.binary_row(row, cx),
                     false => self.text_row(row, cx)?,
                 }
                 count += 1;
@@ -123,13 +125,15 @@ impl Output<'_> {
         Ok(count)
     }
 
-    fn binary_row(&mut self, row: &[Value]) {
+    fn binary_row(&mut self, row: &[Value], cx: &Context) {
         self.line.extend((self.types.len() as u16).to_be_bytes());
         for (ty, value) in self.types.iter().zip(row) {
             if value.is_null() {
                 self.line.extend((-1_i32).to_be_bytes());
             } else {
-                write_binary(*ty, value, &mut self.field);
+                let mut value = value.clone();
+                numbers_to_names(*ty, &mut value, &cx.types);
+                write_binary(*ty, &value, &mut self.field);
                 self.line.extend((self.field.len() as u32).to_be_bytes());
                 self.line.append(&mut self.field);
             }

@@ -2,23 +2,20 @@
 
 use flotilla_sql_store::Mode;
 use flotilla_sql_syntax::ast::{
-    self, AlterAction, AlterTable, ColumnChange, ColumnDefinition, ConstraintKind, SequenceOption,
-    TypeName,
+    self, AlterAction, AlterTable, ColumnChange, ColumnDefinition, ConstraintKind, ObjectKind,
+    SequenceOption, TypeName,
 };
 use flotilla_sql_syntax::quote_identifier;
 use flotilla_sql_types::{Error, Modifier, NO_MODIFIER, Result, Type, Value, code};
 
 use super::change::Change;
-use super::drop::cascade;
+use super::dependencies::{self, Item};
 use super::expressions::{self, Usage};
-use super::names::{self, Found};
-use super::{columns, create, indexes, options, rename, sequences};
-use crate::query::{Binder, Scope, Typed, named_type};
-use crate::schema::{Column, Index, Source, Table};
-use crate::txn::{Context, store_error};
 
-/// A sequence that goes with its column or its identity, the name of that for errors, and `CASCADE`.
-type Orphan = (u32, String, bool);
+use super::{columns, create, foreign_keys, indexes, names, options, rename, sequences, storages};
+use crate::query::{Binder, Scope, Typed};
+use crate::schema::{Kind, Object, Source, Table, Timing, wrong_kind};
+use crate::txn::{Cause, Context, store_error};
 
 /// PostgreSQL runs the actions of one statement in this order.
 fn phase(action: &AlterAction) -> u8 {
@@ -32,6 +29,7 @@ fn phase(action: &AlterAction) -> u8 {
             _ => 4,
         },
         AlterAction::AddColumn { .. } => 2,
+        AlterAction::AddConstraint(new) if matches!(new.kind, ConstraintKind::ForeignKey(_)) => 5,
         _ => 4,
     }
 }
@@ -41,17 +39,67 @@ pub(super) async fn table(cx: &mut Context, alter: &AlterTable) -> Result<()> {
         [AlterAction::SplitAt(_)] => Mode::ShareUpdateExclusive,
         _ => Mode::AccessExclusive,
     };
-    let old = match names::lock_existing(cx, &alter.name, mode, alter.if_exists).await? {
-        None => return Ok(()),
-        Some(Found::Table(table)) => table,
-        Some(_) => {
-            let text = format!("\"{}\" is not a table", alter.name.name);
-            return Err(Error::new(code::WRONG_OBJECT_TYPE, text));
-        }
+    let Some(found) =
+        names::lock_existing(cx, ObjectKind::Table, &alter.name, mode, alter.if_exists).await?
+    else {
+        return Ok(());
     };
+    let old = match (found.object, &alter.actions[..]) {
+        (Object::Table(view), [AlterAction::RenameColumn { name, to }])
+            if view.kind != Kind::Table && found.index.is_none() =>
+        {
+            let mut view = Table::clone(&view);
+            rename::column(&mut view, &name.text, &to.text)?;
+            return storages::save(cx, &view).await.map(drop);
+        }
+        (Object::Table(table), _) if table.kind == Kind::Table && found.index.is_none() => table,
+        _ => return Err(wrong_kind(&alter.name.name, "a table")),
+    };
+    if !matches!(
+        alter.actions[..],
+        [AlterAction::RenameColumn { .. } | AlterAction::RenameConstraint { .. }]
+    ) {
+        check_no_pending(cx, &old, "ALTER TABLE")?;
+    }
     let mut actions: Vec<_> = alter.actions.iter().collect();
     actions.sort_by_key(|action| phase(action));
-    let (mut change, mut orphans) = (Change::new(old), Vec::new());
+    let current = |cx: &Context| {
+        cx.catalog()
+            .table_by_oid(old.oid)
+            .cloned()
+            .ok_or_else(|| cx.restart())
+    };
+    for action in &actions {
+        let table = current(cx)?;
+        let (item, if_exists, is_cascade) = match action {
+            AlterAction::DropColumn {
+                name,
+                if_exists,
+                is_cascade,
+            } => (
+                table
+                    .find_column(&name.text)
+                    .map(|at| Item::Column(old.oid, at)),
+                if_exists,
+                is_cascade,
+            ),
+            AlterAction::DropConstraint {
+                name,
+                if_exists,
+                is_cascade,
+            } => (
+                find_constraint(&table, &name.text).map(|oid| Item::Part(old.oid, oid)),
+                if_exists,
+                is_cascade,
+            ),
+            _ => continue,
+        };
+        match item {
+            Ok(item) => dependencies::remove(cx, &[item], *is_cascade).await?,
+            Err(error) => names::skip_missing(cx, *if_exists, error)?,
+        }
+    }
+    let (mut change, mut orphans) = (Change::new(current(cx)?), Vec::new());
     for action in actions {
         cx.checkpoint().await?;
         let table = &mut change.table;
@@ -68,32 +116,40 @@ pub(super) async fn table(cx: &mut Context, alter: &AlterTable) -> Result<()> {
                     }
                 }
             }
-            AlterAction::DropColumn {
-                name,
-                if_exists,
-                is_cascade,
-            } => match table.find_column(&name.text) {
-                Ok(position) => orphans.extend(drop_column(cx, table, position, *is_cascade)?),
-                Err(error) => names::skip_missing(cx, *if_exists, error)?,
-            },
+            AlterAction::DropColumn { .. } | AlterAction::DropConstraint { .. } => {}
             AlterAction::AlterColumn { name, change: how } => {
                 let position = table.find_column(&name.text)?;
                 orphans.extend(Box::pin(alter_column(cx, &mut change, position, how)).await?);
             }
             AlterAction::AddConstraint(new) => add_constraint(cx, &mut change, new).await?,
-            AlterAction::DropConstraint {
-                name, if_exists, ..
-            } => match find_constraint(table, &name.text) {
-                Ok(()) => {
-                    let is_it = |index: &Index| index.is_constraint && index.name == name.text;
-                    table.primary_key.take_if(|index| is_it(index));
-                    table.indexes.retain(|index| !is_it(index));
-                    table.checks.retain(|check| check.name != name.text);
+            AlterAction::ValidateConstraint(name) => {
+                let oid = find_constraint(table, &name.text)?;
+                for check in table
+                    .checks
+                    .iter_mut()
+                    .filter(|check| check.oid == oid && !check.is_valid)
+                {
+                    (check.is_valid, change.validates) = (true, true);
                 }
-                Err(error) => names::skip_missing(cx, *if_exists, error)?,
-            },
-            // No constraint is `NOT VALID`.
-            AlterAction::ValidateConstraint(name) => find_constraint(table, &name.text)?,
+                for key in table
+                    .foreign_keys
+                    .iter_mut()
+                    .filter(|key| key.oid == oid && !key.is_valid)
+                {
+                    key.is_valid = true;
+                    cx.queue_validation(oid, Timing::NotDeferrable);
+                }
+            }
+            AlterAction::AlterConstraint {
+                name,
+                is_deferrable,
+                is_initially_deferred,
+            } => {
+                let oid = find_constraint(table, &name.text)?;
+                let key = table.foreign_keys.iter_mut().find(|key| key.oid == oid);
+                key.ok_or_else(|| wrong_kind(&name.text, "a foreign key constraint"))?
+                    .timing = Timing::new(*is_deferrable, *is_initially_deferred);
+            }
             AlterAction::RenameColumn { name, to } => rename::column(table, &name.text, &to.text)?,
             AlterAction::RenameConstraint { name, to } => {
                 rename::constraint(cx, table, &name.text, &to.text).await?;
@@ -102,15 +158,36 @@ pub(super) async fn table(cx: &mut Context, alter: &AlterTable) -> Result<()> {
     }
     columns::check_generated(&change.table)?;
     Box::pin(change.apply(cx)).await?;
-    for (oid, subject, is_cascade) in orphans {
-        sequences::remove(cx, oid, &subject, is_cascade).await?;
+    dependencies::remove(cx, &orphans, false).await
+}
+
+/// Fails if a deferred check waits for rows that the transaction has written to a table.
+pub(super) fn check_no_pending(cx: &Context, table: &Table, command: &str) -> Result<()> {
+    let is_pending = cx.deferred_checks().any(|check| {
+        cx.catalog()
+            .owner(check.constraint)
+            .is_some_and(|owner| match check.cause {
+                Cause::Written | Cause::AllRows => owner.oid == table.oid,
+                Cause::Deleted | Cause::Updated => owner
+                    .foreign_key(check.constraint)
+                    .is_some_and(|key| key.parent == table.oid),
+            })
+    });
+    if is_pending {
+        return Err(Error::new(
+            code::OBJECT_IN_USE,
+            format!(
+                "cannot {command} \"{}\" because it has pending trigger events",
+                table.name
+            ),
+        ));
     }
     Ok(())
 }
 
-fn find_constraint(table: &Table, name: &str) -> Result<()> {
-    if names::has_constraint(table, name) {
-        return Ok(());
+fn find_constraint(table: &Table, name: &str) -> Result<u32> {
+    if let Some(oid) = table.constraint(name) {
+        return Ok(oid);
     }
     let table = &table.name;
     let text = format!("constraint \"{name}\" of relation \"{table}\" does not exist");
@@ -122,9 +199,10 @@ async fn add_constraint(
     change: &mut Change,
     constraint: &ast::Constraint,
 ) -> Result<()> {
-    change.validates |= matches!(constraint.kind, ConstraintKind::Check(_));
+    change.validates |=
+        matches!(constraint.kind, ConstraintKind::Check(_)) && !constraint.is_not_valid;
     let added = Box::pin(indexes::add_constraint(cx, &mut change.table, constraint)).await;
-    added.map_err(expressions::without_position)
+    added.map_err(Error::without_position)
 }
 
 /// Returns false if `IF NOT EXISTS` applies. A default that is not volatile touches no row.
@@ -138,7 +216,7 @@ async fn add_column(
     if let Err(error) = rename::check_column_is_free(table, &definition.name.text) {
         return names::skip_existing(cx, if_not_exists, error).map(|()| false);
     }
-    let position = columns::declare(table, definition)?;
+    let position = columns::declare(cx, table, definition)?;
     columns::define(cx, table, position, definition).await?;
     change.regenerates |= definition.generated.is_some();
     match columns::bind_default(cx, table, position)? {
@@ -151,49 +229,12 @@ async fn add_column(
     Ok(true)
 }
 
-/// A column as PostgreSQL's messages about dependencies name it.
-pub(super) fn describe(table: &Table, position: usize) -> String {
-    let column = &table.columns[position].name;
-    format!("column {column} of table {}", quote_identifier(&table.name))
-}
-
-/// Drops a column with its indexes and checks.
-fn drop_column(
-    cx: &mut Context,
-    table: &mut Table,
-    position: usize,
-    is_cascade: bool,
-) -> Result<Vec<Orphan>> {
-    let subject = describe(table, position);
-    let mut positions = columns::generated_from(table, &table.columns[position].name);
-    let dependents: Vec<_> = positions.iter().map(|p| describe(table, *p)).collect();
-    cascade(cx, &subject, &subject, &dependents, is_cascade)?;
-    positions.push(position);
-    let mut orphans = Vec::new();
-    for position in positions {
-        let owned = cx.catalog().sequences();
-        let owned = owned.filter(|sequence| sequence.owner == Some((table.oid, position)));
-        orphans.extend(owned.map(|sequence| (sequence.oid, subject.clone(), is_cascade)));
-        let mut dropped = Column::new("", table.columns[position].ty, NO_MODIFIER);
-        dropped.is_dropped = true;
-        let name = std::mem::replace(&mut table.columns[position], dropped).name;
-        let uses = |index: &mut Index| {
-            index.parts.iter().any(|p| p.column() == Some(position))
-                || indexes::expressions_of(index).any(|e| expressions::reads(e, &name))
-        };
-        table.primary_key.take_if(uses);
-        table.indexes.retain_mut(|index| !uses(index));
-        (table.checks).retain(|check| !expressions::reads(&check.expression, &name));
-    }
-    Ok(orphans)
-}
-
 async fn alter_column(
     cx: &mut Context,
     change: &mut Change,
     position: usize,
     how: &ColumnChange,
-) -> Result<Option<Orphan>> {
+) -> Result<Option<Item>> {
     use ColumnChange::{
         AddIdentity, DropDefault, DropIdentity, DropNotNull, SetDefault, SetIdentity, SetNotNull,
         SetType,
@@ -217,7 +258,7 @@ async fn alter_column(
         SetDefault(_) | DropDefault if column.generated.is_some() => {
             return Err(error(code::SYNTAX_ERROR, "is a generated column"));
         }
-        SetDefault(default) => columns::set_default(cx, table, position, default).await?,
+        SetDefault(default) => columns::set_default(cx, table, position, &default.expr)?,
         DropDefault => table.columns[position].default = None,
         SetNotNull => {
             change.validates |= !column.is_not_null;
@@ -248,14 +289,14 @@ async fn alter_column(
             if let Some(is_always) = is_always {
                 table.columns[position].identity = columns::identity_kind(*is_always);
             }
-            let oid = sequences::of_identity(cx.catalog(), &column)?;
+            let oid = sequences::of_identity(&column)?;
             sequences::alter_by_oid(cx, oid, options).await?;
         }
         DropIdentity { .. } => {
-            let oid = sequences::of_identity(cx.catalog(), &column)?;
+            let oid = sequences::of_identity(&column)?;
             let changed = &mut table.columns[position];
             (changed.identity, changed.default) = (None, None);
-            return Ok(Some((oid, describe(table, position), false)));
+            return Ok(Some(Item::Object(oid)));
         }
         SetType {
             ty,
@@ -263,7 +304,8 @@ async fn alter_column(
             using,
         } => {
             set_type(cx, change, position, ty, using.as_ref()).await?;
-            options::check_collation(collation.as_ref(), change.table.columns[position].ty)?;
+            let column = &mut change.table.columns[position];
+            column.collation = options::collation(collation.as_ref(), column.ty)?;
         }
     }
     Ok(None)
@@ -288,10 +330,23 @@ async fn set_type(
     type_name: &TypeName,
     using: Option<&ast::Expr>,
 ) -> Result<()> {
-    let (ty, modifier) = named_type(type_name)?;
+    let (ty, modifier) = cx.catalog().named_type(type_name)?;
     let (old, table) = (&change.old.columns[position], &mut change.table);
     let name = &old.name;
     columns::check_type(name, ty)?;
+    if let Some(view) =
+        dependencies::views_using(cx.catalog(), table.oid, (table.oid, position as u32 + 1)).first()
+    {
+        let detail = format!(
+            "rule _RETURN on {} depends on column \"{name}\"",
+            view.describe(cx.catalog())
+        );
+        return Err(Error::new(
+            code::FEATURE_NOT_SUPPORTED,
+            "cannot alter type of a column used by a view or rule",
+        )
+        .detail(detail));
+    }
     if let Some(generated) = columns::generated_from(table, name).first() {
         let text = "cannot alter type of a column used by a generated column";
         let generated = &table.columns[*generated].name;
@@ -306,7 +361,7 @@ async fn set_type(
     (column.ty, column.modifier) = (ty, modifier);
     if column.identity.is_some() {
         columns::check_identity_type(ty)?;
-        let oid = sequences::of_identity(cx.catalog(), column)?;
+        let oid = sequences::of_identity(column)?;
         sequences::alter_by_oid(cx, oid, &[SequenceOption::As(type_name.clone())]).await?;
     }
     let mismatch = |what: &str| {
@@ -340,7 +395,7 @@ async fn set_type(
     let mut rewrites = !is_plain || !is_widening((old.ty, old.modifier), (ty, modifier));
     let typed_table = table.clone();
     for index in table.primary_key.iter_mut().chain(&mut table.indexes) {
-        rewrites |= indexes::expressions_of(index).any(|e| expressions::reads(e, name));
+        rewrites |= indexes::expressions_of(index).any(|e| e.reads(name));
         for part in &mut index.parts {
             part.ty = match &part.source {
                 Source::Column(position) => typed_table.columns[*position].ty,
@@ -348,7 +403,7 @@ async fn set_type(
                     let (catalog, ast) = (cx.catalog(), &expression.ast);
                     let bound =
                         expressions::bind(catalog, &cx.types, &typed_table, ast, Usage::Index);
-                    bound.map_err(expressions::without_position)?.1
+                    bound.map_err(Error::without_position)?.2
                 }
             };
             indexes::check_ordered(part.ty)?;
@@ -356,13 +411,50 @@ async fn set_type(
         if let Some(predicate) = &index.predicate {
             let (catalog, ast) = (cx.catalog(), &predicate.ast);
             let bound = expressions::bind(catalog, &cx.types, &typed_table, ast, Usage::Predicate);
-            bound.map_err(expressions::without_position)?;
+            bound.map_err(Error::without_position)?;
         }
     }
-    change.validates |= (table.checks.iter()).any(|c| expressions::reads(&c.expression, name));
+    change.validates |= (table.checks.iter()).any(|c| c.expression.reads(name));
     if rewrites {
         table.columns[position].missing = Value::Null;
         change.computed.push((position, value));
+    }
+    recheck_foreign_keys(cx, table, position, rewrites)
+}
+
+/// After a change of a column's type, the foreign keys on it and to it must still fit. After a rewrite they must hold again.
+fn recheck_foreign_keys(
+    cx: &mut Context,
+    table: &Table,
+    position: usize,
+    rewrites: bool,
+) -> Result<()> {
+    let catalog = cx.catalog().clone();
+    let current = |oid: u32| {
+        if oid == table.oid {
+            Some(table)
+        } else {
+            catalog.table_by_oid(oid).map(|table| &**table)
+        }
+    };
+    let own = table
+        .foreign_keys
+        .iter()
+        .filter(|key| key.columns.contains(&position))
+        .map(|key| (table.oid, key));
+    let others = catalog
+        .references(table.oid)
+        .filter(|(_, key)| key.referenced.contains(&position));
+    for (child, key) in own.chain(others.map(|(child, key)| (child.oid, key))) {
+        let (Some(child), Some(parent)) = (current(child), current(key.parent)) else {
+            continue;
+        };
+        check_no_pending(cx, child, "ALTER TABLE")?;
+        check_no_pending(cx, parent, "ALTER TABLE")?;
+        foreign_keys::check_types(child, parent, key)?;
+        if rewrites && key.is_valid {
+            cx.queue_validation(key.oid, Timing::NotDeferrable);
+        }
     }
     Ok(())
 }

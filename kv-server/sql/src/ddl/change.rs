@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use flotilla_sql_types::{Error, Result, Value, code};
 
-use super::expressions::without_position;
 use super::fill::{Filler, Task};
 use super::storages::{self, Pages};
 use crate::query::Expr;
@@ -55,7 +54,8 @@ impl Change {
         };
         let table = Arc::new(self.table.clone());
         // This also finds a stored expression that a new type has made invalid.
-        let rules = TableRules::new(cx.catalog(), &table, &cx.types).map_err(without_position)?;
+        let mut rules = TableRules::new(cx.catalog(), &table, &cx.types)?;
+        rules.skip_invalid_checks();
         let mut filler = task.map(|task| Filler::new(cx, table, task)).transpose()?;
         if filler.is_some() {
             // A long fill must not outlive the history of its first timestamp.

@@ -5,7 +5,7 @@ use flotilla_sql_types::{Error, NO_MODIFIER, Result, Type, code};
 
 use super::expressions::{self, Usage};
 use super::{options, sequences};
-use crate::query::{Expr, named_type};
+use crate::query::Expr;
 use crate::schema::{Column, Identity, Table};
 use crate::txn::Context;
 
@@ -48,7 +48,10 @@ pub(super) fn check_name(name: &str) -> Result<()> {
 
 /// Fails for a type that no stored value has.
 pub(super) fn check_type(column: &str, ty: Type) -> Result<()> {
-    if matches!(ty, Type::VOID | Type::UNKNOWN) {
+    if matches!(
+        ty.element().unwrap_or(ty),
+        Type::VOID | Type::UNKNOWN | Type::RECORD
+    ) {
         let text = format!("column \"{column}\" has pseudo-type {}", ty.name());
         return Err(Error::new(code::INVALID_TABLE_DEFINITION, text));
     }
@@ -73,14 +76,19 @@ pub(super) fn push(table: &mut Table, column: Column) -> Result<usize> {
 }
 
 /// Appends a column with its name and type. [`define`] adds the rest, which may refer to later columns.
-pub(super) fn declare(table: &mut Table, definition: &ColumnDefinition) -> Result<usize> {
+pub(super) fn declare(
+    cx: &Context,
+    table: &mut Table,
+    definition: &ColumnDefinition,
+) -> Result<usize> {
     let (ty, modifier) = match serial_type(&definition.ty)? {
         Some(ty) => (ty, NO_MODIFIER),
-        None => named_type(&definition.ty)?,
+        None => cx.catalog().named_type(&definition.ty)?,
     };
-    options::check_collation(definition.collation.as_ref(), ty)?;
+
     let mut column = Column::new(&definition.name.text, ty, modifier);
     column.is_not_null = definition.is_not_null;
+    column.collation = options::collation(definition.collation.as_ref(), ty)?;
     push(table, column)
 }
 
@@ -108,24 +116,24 @@ pub(super) async fn define(
         return add_identity(cx, table, position, identity).await;
     }
     if let Some(default) = &definition.default {
-        return set_default(cx, table, position, default).await;
+        return set_default(cx, table, position, &default.expr);
     }
     if let Some(generated) = &definition.generated {
         let usage = Usage::Generated(&table.columns[position]);
-        let (expression, ..) = expressions::define(cx, table, generated, usage).await?;
+        let (expression, ..) = expressions::define(cx, table, &generated.expr, usage)?;
         table.columns[position].generated = Some(expression);
     }
     Ok(())
 }
 
-pub(super) async fn set_default(
-    cx: &mut Context,
+pub(super) fn set_default(
+    cx: &Context,
     table: &mut Table,
     position: usize,
-    default: &ast::StoredExpr,
+    default: &ast::Expr,
 ) -> Result<()> {
     let usage = Usage::Default(&table.columns[position]);
-    let (expression, ..) = expressions::define(cx, table, default, usage).await?;
+    let (expression, ..) = expressions::define(cx, table, default, usage)?;
     let is_null = matches!(expression.ast.kind, ast::ExprKind::Null);
     table.columns[position].default = (!is_null).then_some(expression);
     Ok(())
@@ -138,7 +146,7 @@ pub(super) fn bind_default(cx: &Context, table: &Table, position: usize) -> Resu
         return Ok(None);
     };
     let usage = Usage::Default(column);
-    let (bound, _) = expressions::bind(cx.catalog(), &cx.types, table, &default.ast, usage)?;
+    let (_, bound, _) = expressions::bind(cx.catalog(), &cx.types, table, &default.ast, usage)?;
     Ok(Some(bound))
 }
 
@@ -170,7 +178,7 @@ pub(super) fn check_identity_type(ty: Type) -> Result<()> {
 
 /// The positions of the generated columns that read a column.
 pub(super) fn generated_from(table: &Table, name: &str) -> Vec<usize> {
-    let reads = |column: &Column| (column.generated.iter()).any(|e| expressions::reads(e, name));
+    let reads = |column: &Column| (column.generated.iter()).any(|e| e.reads(name));
     let readers = table.live_columns().filter(|(_, column)| reads(column));
     readers.map(|(position, _)| position).collect()
 }

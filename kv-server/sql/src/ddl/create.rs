@@ -1,17 +1,20 @@
 //! `CREATE TABLE`, `CREATE TABLE AS` and `CREATE INDEX`.
 
+use std::sync::Arc;
+
 use flotilla_sql_store::Mode;
 use flotilla_sql_store::testing::{Bug, bug};
 use flotilla_sql_syntax::ast::{
-    Constraint, ConstraintKind, CreateIndex, CreateTable, CreateTableAs, NamedOption, QualifiedName,
+    Constraint, ConstraintKind, CreateIndex, CreateTable, CreateTableAs, NamedOption, OnCommit,
+    QualifiedName,
 };
 use flotilla_sql_types::{Error, Result, code};
 
 use super::change::Change;
 use super::fill::{Filler, Task};
-use super::{columns, indexes, names, options, storages};
-use crate::query::Binder;
-use crate::schema::{Column, Table};
+use super::{columns, indexes, like, names, options, storages, views};
+use crate::query::Plan;
+use crate::schema::{Kind, Space, Table, is_temporary};
 use crate::txn::Context;
 
 /// A table without columns, unless `IF NOT EXISTS` applies.
@@ -20,39 +23,78 @@ async fn new_table(
     name: &QualifiedName,
     if_not_exists: bool,
     parameters: &[NamedOption],
+    on_commit: Option<OnCommit>,
 ) -> Result<Option<Table>> {
-    names::check(cx, name).map_err(|error| error.at(name.offset))?;
-    options::check_parameters(parameters)?;
-    if !names::reserve(cx, None, &name.name, if_not_exists).await? {
+    let schema = names::creation_schema(cx, name).map_err(|error| error.at(name.offset))?;
+    let options = options::parameters(parameters)?;
+    if on_commit.is_some() && !is_temporary(schema) {
+        return Err(Error::new(
+            code::INVALID_TABLE_DEFINITION,
+            "ON COMMIT can only be used on temporary tables",
+        ));
+    }
+    if !names::reserve(
+        cx,
+        (Space::Relations, schema),
+        None,
+        &name.name,
+        if_not_exists,
+    )
+    .await?
+    {
         return Ok(None);
     }
+    let (oid, storage) = (
+        storages::new_id(cx, schema).await?,
+        storages::allocate(cx, schema).await?,
+    );
     Ok(Some(Table {
-        oid: storages::new_id(cx).await?,
+        oid,
+        schema,
         name: name.name.clone(),
-        version: 0,
-        storage: storages::allocate(cx).await?,
-        columns: Vec::new(),
-        primary_key: None,
-        indexes: Vec::new(),
-        checks: Vec::new(),
+        storage,
+        options,
+        on_commit,
+        ..Table::default()
     }))
 }
 
 pub(super) async fn table(cx: &mut Context, create: &CreateTable) -> Result<()> {
-    let table = new_table(cx, &create.name, create.if_not_exists, &create.options).await?;
+    let table = new_table(
+        cx,
+        &create.name,
+        create.if_not_exists,
+        &create.options,
+        create.on_commit,
+    )
+    .await?;
     let Some(mut table) = table else {
         return Ok(());
     };
-    for definition in &create.columns {
-        columns::declare(&mut table, definition)?;
+    let mut positions = Vec::new();
+    for at in 0..=create.columns.len() {
+        for source in create.likes.iter().filter(|like| like.position == at) {
+            Box::pin(like::copy(cx, &mut table, source)).await?;
+        }
+        positions.extend(
+            create
+                .columns
+                .get(at)
+                .map(|definition| columns::declare(cx, &mut table, definition))
+                .transpose()?,
+        );
     }
-    for (position, definition) in create.columns.iter().enumerate() {
+    for (position, definition) in positions.into_iter().zip(&create.columns) {
         columns::define(cx, &mut table, position, definition).await?;
     }
     columns::check_generated(&table)?;
     for constraint in merged(cx, &create.constraints)? {
         indexes::add_constraint(cx, &mut table, &constraint).await?;
     }
+    table
+        .checks
+        .iter_mut()
+        .for_each(|check| check.is_valid = true);
     storages::save(cx, &table).await.map(drop)
 }
 
@@ -85,43 +127,72 @@ pub(super) fn merged(cx: &Context, constraints: &[Constraint]) -> Result<Vec<Con
             None => merged.push(constraint.clone()),
         }
     }
+    // A foreign key may refer to a key of its own table.
+    merged.sort_by_key(|constraint| matches!(constraint.kind, ConstraintKind::ForeignKey(_)));
     Ok(merged)
 }
 
 /// Returns the command tag.
 pub(super) async fn table_as(cx: &mut Context, create: &CreateTableAs) -> Result<String> {
-    const TAG: &str = "CREATE TABLE AS";
-    cx.check_writable(TAG)?;
-    let query = {
-        let mut binder = Binder::new(cx.catalog(), &cx.types, Vec::new());
-        let query = binder.query(&create.query, &[])?;
-        if binder.has_parameters() {
-            return Err(Error::unsupported("a parameter in CREATE TABLE AS"));
-        }
-        query
+    let tag = if create.is_view {
+        "CREATE MATERIALIZED VIEW"
+    } else {
+        "CREATE TABLE AS"
     };
-    let view = cx.view.clone();
-    let table = new_table(cx, &create.name, create.if_not_exists, &create.options).await?;
-    let Some(mut table) = table else {
-        return Ok(TAG.to_owned());
+    cx.check_writable(tag)?;
+    let (view, catalog) = (cx.view.clone(), cx.catalog().clone());
+    let kind = match (create.is_view, create.with_data) {
+        (false, _) => Kind::Table,
+        (true, true) => Kind::MaterializedView,
+        (true, false) => Kind::Unpopulated,
     };
-    if create.columns.len() > query.columns.len() {
-        let text = "too many column names were specified";
-        return Err(Error::new(code::SYNTAX_ERROR, text));
+    let mut defined = Table {
+        kind,
+        ..Table::default()
+    };
+    let plan = views::define(cx, &mut defined, &create.query, &create.columns)?;
+    let Some(table) = new_table(
+        cx,
+        &create.name,
+        create.if_not_exists,
+        &create.options,
+        create.on_commit,
+    )
+    .await?
+    else {
+        return Ok(tag.to_owned());
+    };
+    if defined
+        .view
+        .iter()
+        .flat_map(|view| &view.uses)
+        .any(|used| catalog.version(used.0) != cx.catalog().version(used.0))
+    {
+        return Err(cx.restart());
     }
-    for (position, output) in query.columns.iter().enumerate() {
-        let name = create.columns.get(position);
-        let name = name.map_or(&output.name, |name| &name.text);
-        columns::push(&mut table, Column::new(name, output.ty, output.modifier))?;
-    }
-    let table = storages::save(cx, &table).await?;
+    let table = storages::save(
+        cx,
+        &Table {
+            kind,
+            columns: defined.columns,
+            view: defined.view,
+            ..table
+        },
+    )
+    .await?;
     if !create.with_data {
-        return Ok(TAG.to_owned());
+        return Ok(tag.to_owned());
     }
     // The query reads the statement's own view, not that of the locks.
-    (cx.view, cx.scratch) = (view, None);
-    let mut filler = Filler::new(cx, table, Task::Load)?;
-    let (mut cursor, mut count) = (query.plan.start(), 0);
+    cx.view = view;
+    Ok(format!("SELECT {}", fill(cx, &table, &plan).await?))
+}
+
+/// Fills the new storages of a table with the rows of a query, and returns their number.
+pub(super) async fn fill(cx: &mut Context, table: &Table, plan: &Plan) -> Result<usize> {
+    cx.scratch = None;
+    let mut filler = Filler::new(cx, Arc::new(table.clone()), Task::Load)?;
+    let (mut cursor, mut count) = (plan.start(), 0);
     while let Some(rows) = cursor.next(cx).await? {
         count += rows.len();
         for row in &rows {
@@ -129,20 +200,16 @@ pub(super) async fn table_as(cx: &mut Context, create: &CreateTableAs) -> Result
         }
     }
     filler.finish(cx).await?;
-    Ok(format!("SELECT {count}"))
+    Ok(count)
 }
 
 pub(super) async fn index(cx: &mut Context, create: &CreateIndex) -> Result<()> {
-    if create.is_concurrent {
-        let hint = "Without CONCURRENTLY, writers of the table wait, and readers do not.";
-        return Err(Error::unsupported("CREATE INDEX CONCURRENTLY").hint(hint));
-    }
     // PostgreSQL's mode, SHARE, would let two statements change the one descriptor.
     let mode = match bug(Bug::FillWithoutLock) {
         true => Mode::ShareUpdateExclusive,
         false => Mode::ShareRowExclusive,
     };
-    let table = names::lock_table(cx, &create.table, mode).await?;
+    let table = names::lock_stored(cx, &create.table, mode).await?;
     let mut change = Change::new(table);
     if indexes::add_index(cx, &mut change.table, create).await? {
         change.apply(cx).await?;

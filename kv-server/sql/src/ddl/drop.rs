@@ -1,164 +1,153 @@
-//! `DROP` of tables, indexes and sequences, and `TRUNCATE`. The janitor erases the rows later.
+//! `DROP`, `TRUNCATE`, and the end of temporary tables. The janitor erases the rows later.
 
 use flotilla_sql_store::Mode;
-use flotilla_sql_syntax::ast::{DropObjects, ObjectKind, QualifiedName, SequenceOption, Truncate};
-use flotilla_sql_syntax::quote_identifier;
+use flotilla_sql_syntax::ast::{DropObjects, OnCommit, SequenceOption, Truncate};
 use flotilla_sql_types::{Error, Result, code};
 
+use super::dependencies::{self, Item};
 use super::names::{self, Found};
 use super::{alter, sequences, storages};
-use crate::schema::Table;
+use crate::schema::keys::TEMPORARY;
+use crate::schema::{Object, Space, Table, storage_span};
 use crate::txn::{Context, Severity};
 
-/// Fails if objects depend on `base`, which goes with `subject`. With `CASCADE` it announces their end instead.
-pub(super) fn cascade(
-    cx: &mut Context,
-    subject: &str,
-    base: &str,
-    dependents: &[String],
-    is_cascade: bool,
-) -> Result<()> {
-    let lines = |line: &dyn Fn(&String) -> String| {
-        let lines: Vec<_> = dependents.iter().map(line).collect();
-        lines.join("\n")
-    };
-    let drops = lines(&|dependent| format!("drop cascades to {dependent}"));
-    match dependents.len() {
-        0 => {}
-        _ if !is_cascade => {
-            let text = format!("cannot drop {subject} because other objects depend on it");
-            return Err(Error::new(code::DEPENDENT_OBJECTS_STILL_EXIST, text)
-                .detail(lines(&|dependent| format!("{dependent} depends on {base}")))
-                .hint("Use DROP ... CASCADE to drop the dependent objects too."));
+/// The item to drop, unless it is a part of another object that cannot go alone.
+fn item(cx: &Context, found: &Found, name: &str) -> Result<Item> {
+    let (part, whole) = match (&found.object, found.index) {
+        (Object::Table(table), Some(oid)) if table.constraint(name) == Some(oid) => {
+            ("index", Item::Part(table.oid, oid))
         }
-        1 => cx.notice(Severity::Notice, code::SUCCESSFUL_COMPLETION, drops),
-        count => {
-            let (text, before) = (
-                format!("drop cascades to {count} other objects"),
-                cx.notices.len(),
-            );
-            cx.notice(Severity::Notice, code::SUCCESSFUL_COMPLETION, text);
-            if let Some(notice) = cx.notices.get_mut(before) {
-                notice.fields.detail = Some(drops);
-            }
+        (Object::Sequence(sequence), _) if sequence.is_identity => {
+            let (table, position) = sequence.owner.unwrap_or_default();
+            ("sequence", Item::Column(table, position))
         }
-    }
-    Ok(())
-}
-
-/// The error for a part of another object.
-fn required(part: &str, whole: &str) -> Error {
-    let text = format!("cannot drop {part} because {whole} requires it");
-    Error::new(code::DEPENDENT_OBJECTS_STILL_EXIST, text)
-        .hint(format!("You can drop {whole} instead."))
-}
-
-/// The noun for a kind of relation, without and with its article.
-fn nouns(kind: ObjectKind) -> (&'static str, &'static str) {
-    match kind {
-        ObjectKind::Table => ("table", "a table"),
-        ObjectKind::Index => ("index", "an index"),
-        ObjectKind::Sequence => ("sequence", "a sequence"),
-    }
-}
-
-/// Locks a relation of a kind, or fails.
-async fn lock(cx: &mut Context, name: &QualifiedName, kind: ObjectKind) -> Result<Found> {
-    let (noun, wanted) = nouns(kind);
-    let Some(found) = names::lock(cx, name, Mode::AccessExclusive).await? else {
-        let code = match kind {
-            ObjectKind::Index => code::UNDEFINED_OBJECT,
-            _ => code::UNDEFINED_TABLE,
-        };
-        let text = format!("{noun} \"{}\" does not exist", name.name);
-        return Err(Error::new(code, text));
+        (object, index) => {
+            return Ok(index.map_or(Item::Object(object.oid()), |oid| {
+                Item::Part(object.oid(), oid)
+            }));
+        }
     };
-    let actual = match found {
-        Found::Table(_) => ObjectKind::Table,
-        Found::Index(_) => ObjectKind::Index,
-        Found::Sequence(_) => ObjectKind::Sequence,
-    };
-    if actual != kind {
-        let (noun, actual) = nouns(actual);
-        let hint = format!("Use DROP {} to remove {actual}.", noun.to_uppercase());
-        let text = format!("\"{}\" is not {wanted}", name.name);
-        return Err(Error::new(code::WRONG_OBJECT_TYPE, text).hint(hint));
-    }
-    Ok(found)
+    let (name, whole) = (
+        cx.catalog()
+            .shown(Space::Relations, found.object.schema(), name),
+        whole.describe(cx.catalog()),
+    );
+    let text = format!("cannot drop {part} {name} because {whole} requires it");
+    Err(Error::new(code::DEPENDENT_OBJECTS_STILL_EXIST, text)
+        .hint(format!("You can drop {whole} instead.")))
 }
 
 pub(super) async fn objects(cx: &mut Context, objects: &DropObjects) -> Result<()> {
-    use code::{INVALID_SCHEMA_NAME, UNDEFINED_OBJECT, UNDEFINED_TABLE};
-    if objects.is_concurrent {
-        return Err(Error::unsupported("DROP INDEX CONCURRENTLY"));
-    }
-    // Sequences go last, because the other tables of the statement may use them.
-    let (mut orphans, mut dropped) = (Vec::new(), Vec::new());
+    let mut roots = Vec::new();
     for name in &objects.names {
-        if dropped.contains(&&name.name) {
-            continue;
-        }
-        let found = match lock(cx, name, objects.kind).await {
-            Err(e)
-                if matches!(
-                    e.code,
-                    INVALID_SCHEMA_NAME | UNDEFINED_OBJECT | UNDEFINED_TABLE
-                ) =>
-            {
-                names::skip_missing(cx, objects.if_exists, e)?;
-                continue;
-            }
-            found => found?,
-        };
-        dropped.push(&name.name);
-        let quoted = quote_identifier(&name.name);
-        let subject = format!("{} {quoted}", nouns(objects.kind).0);
-        match found {
-            Found::Table(table) => {
-                let owned = sequences::lock_owned(cx, &table).await?;
-                orphans.extend(owned.into_iter().map(|oid| (oid, subject.clone())));
-                for storage in table.storages() {
-                    storages::retire(cx, storage)?;
+        let missing =
+            match names::lock(cx, Space::of(objects.kind), name, Mode::AccessExclusive).await {
+                Ok(Some(found)) => {
+                    let hint = format!(
+                        "Use DROP {} to remove {}.",
+                        found.kind().words().to_uppercase(),
+                        names::with_article(found.kind())
+                    );
+                    found
+                        .expect(objects.kind, &name.name)
+                        .map_err(|error| error.hint(hint))?;
+                    roots.push(item(cx, &found, &name.name)?);
+                    continue;
                 }
-                cx.delete(table.moved_key())?;
-                cx.delete(table.descriptor_key())?;
-                cx.reload_catalog().await?;
-            }
-            Found::Index(table) => {
-                if (table.all_indexes()).any(|i| i.is_constraint && i.name == name.name) {
-                    let table = quote_identifier(&table.name);
-                    let constraint = format!("constraint {} on table {table}", name.name);
-                    return Err(required(&subject, &constraint));
-                }
-                let mut table = Table::clone(&table);
-                table.indexes.retain(|index| index.name != name.name);
-                storages::save(cx, &table).await?;
-            }
-            Found::Sequence(sequence) => {
-                if let Some((table, position)) = sequences::identity_of(cx.catalog(), &sequence) {
-                    return Err(required(&subject, &alter::describe(table, position)));
-                }
-                orphans.push((sequence.oid, subject));
-            }
-        }
+                Ok(None) => names::missing(objects.kind, name),
+                Err(error) if error.code == code::INVALID_SCHEMA_NAME => error,
+                Err(error) => return Err(error),
+            };
+        names::skip_missing(cx, objects.if_exists, missing)?;
     }
-    for (oid, subject) in orphans {
-        sequences::remove(cx, oid, &subject, objects.is_cascade).await?;
+    dependencies::remove(cx, &roots, objects.is_cascade).await
+}
+
+pub(super) async fn truncate(cx: &mut Context, truncate: &Truncate) -> Result<()> {
+    let mut oids = Vec::new();
+    for name in &truncate.tables {
+        let oid = names::lock_table(cx, name, Mode::AccessExclusive)
+            .await?
+            .oid;
+        oids.extend((!oids.contains(&oid)).then_some(oid));
+    }
+    for at in 0.. {
+        let Some(&oid) = oids.get(at) else { break };
+        names::lock_oid(cx, oid, Mode::AccessExclusive).await?;
+        let catalog = cx.catalog().clone();
+        let Some(table) = catalog.table_by_oid(oid) else {
+            continue;
+        };
+        alter::check_no_pending(cx, table, "TRUNCATE")?;
+        for (child, _) in catalog.references(oid) {
+            if oids.contains(&child.oid) {
+                continue;
+            } else if !truncate.is_cascade {
+                return Err(Error::new(
+                    code::FEATURE_NOT_SUPPORTED,
+                    "cannot truncate a table referenced in a foreign key constraint",
+                )
+                .detail(format!(
+                    "Table \"{}\" references \"{}\".",
+                    child.name, table.name
+                ))
+                .hint(format!(
+                    "Truncate table \"{}\" at the same time, or use TRUNCATE ... CASCADE.",
+                    child.name
+                )));
+            }
+            cx.notice(
+                Severity::Notice,
+                code::SUCCESSFUL_COMPLETION,
+                format!("truncate cascades to table \"{}\"", child.name),
+            );
+            oids.push(child.oid);
+        }
+        let mut table = Table::clone(table);
+        storages::renew(cx, &mut table).await?;
+        storages::save(cx, &table).await?;
+        for sequence in catalog
+            .owned_sequences(oid)
+            .filter(|_| truncate.restarts_identity)
+        {
+            sequences::alter_by_oid(cx, sequence.oid, &[SequenceOption::Restart(None)]).await?;
+        }
     }
     Ok(())
 }
 
-pub(super) async fn truncate(cx: &mut Context, truncate: &Truncate) -> Result<()> {
-    for name in &truncate.tables {
-        let table = names::lock_table(cx, name, Mode::AccessExclusive).await?;
-        let mut table = Table::clone(&table);
-        storages::renew(cx, &mut table).await?;
-        storages::save(cx, &table).await?;
-        if truncate.restarts_identity {
-            for oid in sequences::lock_owned(cx, &table).await? {
-                sequences::alter_by_oid(cx, oid, &[SequenceOption::Restart(None)]).await?;
-            }
+/// Applies `ON COMMIT` to the session's temporary tables.
+pub(crate) async fn before_commit(cx: &mut Context) -> Result<()> {
+    let (catalog, mut dropped) = (cx.catalog().clone(), Vec::new());
+    for table in catalog
+        .users(TEMPORARY)
+        .filter_map(|object| catalog.table_by_oid(object.oid()))
+    {
+        match table.on_commit {
+            Some(OnCommit::Drop) => dropped.push(Item::Object(table.oid)),
+            Some(OnCommit::DeleteRows) => table
+                .storages()
+                .for_each(|storage| drop(cx.take_writes(&storage_span(storage)))),
+            Some(OnCommit::PreserveRows) | None => {}
         }
     }
+    remove_quietly(cx, &dropped).await
+}
+
+/// `DISCARD TEMP`.
+pub(crate) async fn discard_temporary(cx: &mut Context) -> Result<()> {
+    cx.catalog_for_parse().await?;
+    let all: Vec<_> = cx
+        .catalog()
+        .users(TEMPORARY)
+        .map(|object| Item::Object(object.oid()))
+        .collect();
+    remove_quietly(cx, &all).await
+}
+
+async fn remove_quietly(cx: &mut Context, items: &[Item]) -> Result<()> {
+    let notices = cx.notices.len();
+    dependencies::remove(cx, items, true).await?;
+    cx.notices.truncate(notices);
     Ok(())
 }

@@ -12,7 +12,7 @@ use flotilla_sql_types::{Error, Result, Value, code};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::query::stored::TableRules;
-use crate::schema::{SCHEMA, Table, keys};
+use crate::schema::{Table, keys};
 use crate::txn::Context;
 
 /// A chunk is committed once it has this many keys or bytes.
@@ -259,16 +259,26 @@ impl Filler {
         let error = if self.is_load {
             self.rules.duplicate(index, &row, cx).await
         } else {
-            let key = self.rules.key_text(index, &row, cx).await?;
-            let index = index.map_or(table.primary_key.as_ref(), |i| table.indexes.get(i));
-            let name = index.map_or("", |index| &index.name);
-            let text = format!("could not create unique index \"{name}\"");
-            Error::new(code::UNIQUE_VIOLATION, text)
-                .detail(format!("Key {key} is duplicated."))
-                .schema(SCHEMA)
-                .table(&table.name)
-                .constraint(name)
+            duplicate(cx, &self.rules, index, &row).await?
         };
         Err(RowError { line: *line, error })
     }
+}
+
+/// The error for an existing row that repeats a key of a new index.
+pub(super) async fn duplicate(
+    cx: &mut Context,
+    rules: &TableRules,
+    index: Option<usize>,
+    row: &[Value],
+) -> Result<Error> {
+    let (table, key) = (&rules.table, rules.key_text(index, row, cx).await?);
+    let index = index.map_or(table.primary_key.as_ref(), |i| table.indexes.get(i));
+    let name = index.map_or("", |index| &index.name);
+    let text = format!("could not create unique index \"{name}\"");
+    Ok(Error::new(code::UNIQUE_VIOLATION, text)
+        .detail(format!("Key {key} is duplicated."))
+        .schema(&rules.schema)
+        .table(&table.name)
+        .constraint(name))
 }

@@ -4,12 +4,12 @@ use flotilla_sql_syntax::ast::{
     self, Constraint, ConstraintKind, CreateIndex, ExprKind, IndexElement, Name,
 };
 use flotilla_sql_types::key::Order;
-use flotilla_sql_types::{Category, Error, Result, Type, code};
+use flotilla_sql_types::{Error, Result, Type, code};
 
 use super::expressions::{self, Usage};
-use super::{names, options, storages};
-use crate::schema::{Check, Expression, Index, Part, Source, Table};
-use crate::txn::Context;
+use super::{foreign_keys, names, options, rename, storages};
+use crate::schema::{Check, Expression, Index, Part, Source, Table, Timing, system};
+use crate::txn::{Context, Severity};
 
 const PARTS_MAX: usize = 32;
 /// The most indexes of a table. It bounds the size of one row's entries.
@@ -51,18 +51,15 @@ async fn new_index(cx: &mut Context, table: &Table, parts: Vec<Part>) -> Result<
     }
     parts.iter().try_for_each(|part| check_ordered(part.ty))?;
     Ok(Index {
-        oid: storages::new_id(cx).await?,
-        name: String::new(),
+        oid: storages::new_id(cx, table.schema).await?,
         storage: table.storage,
         parts,
         is_unique: true,
-        nulls_are_equal: false,
-        is_constraint: false,
-        predicate: None,
+        ..Index::default()
     })
 }
 
-async fn part(cx: &mut Context, table: &Table, element: &IndexElement) -> Result<Part> {
+fn part(cx: &Context, table: &Table, element: &IndexElement) -> Result<Part> {
     if let ExprKind::Column(names) = &element.key.expr.kind
         && let [name] = &names[..]
         && table.position(name).is_none()
@@ -70,18 +67,19 @@ async fn part(cx: &mut Context, table: &Table, element: &IndexElement) -> Result
         let text = format!("column \"{name}\" does not exist");
         return Err(Error::new(code::UNDEFINED_COLUMN, text));
     }
-    let (expression, bound, ty) =
-        expressions::define(cx, table, &element.key, Usage::Index).await?;
-    options::check_collation(element.collation.as_ref(), ty)?;
-    if let Some(Name { text, .. }) = &element.operator_class {
-        // Strings are ordered by their bytes, as the pattern classes order them.
-        let family = text.trim_end_matches("_ops").trim_end_matches("_pattern");
-        let is_text = ty.category() == Category::String && matches!(family, "text" | "varchar");
-        if family != ty.name() && !is_text {
-            return Err(Error::unsupported(format_args!(
-                "operator class \"{text}\""
-            )));
-        }
+    let (expression, bound, ty) = expressions::define(cx, table, &element.key.expr, Usage::Index)?;
+    let operator_class = element
+        .operator_class
+        .as_ref()
+        .map(|name| name.text.clone());
+    // Strings are ordered by their bytes, as the pattern classes order them.
+    if let Some(name) = operator_class
+        .as_deref()
+        .filter(|name| system::operator_class(ty, Some(name)).is_none())
+    {
+        return Err(Error::unsupported(format_args!(
+            "operator class \"{name}\""
+        )));
     }
     let has_type = |position: &usize| table.columns.get(*position).is_some_and(|c| c.ty == ty);
     let column = bound.as_column().filter(has_type);
@@ -93,24 +91,9 @@ async fn part(cx: &mut Context, table: &Table, element: &IndexElement) -> Result
             nulls_first: element.nulls_first,
             is_nullable: true,
         },
+        collation: options::collation(element.collation.as_ref(), ty)?,
+        operator_class,
     })
-}
-
-/// The word for an expression in a generated name.
-fn label(expr: &ast::Expr) -> Option<&str> {
-    match &expr.kind {
-        ExprKind::Column(names) => names.last().map(String::as_str),
-        ExprKind::Call(call) => Some(&call.name.name),
-        ExprKind::Cast { value, to } => label(value).or(Some(&to.name)),
-        ExprKind::Collate { value, .. } | ExprKind::Subscript { value, .. } => label(value),
-        ExprKind::Case { .. } => Some("case"),
-        ExprKind::Coalesce(_) => Some("coalesce"),
-        ExprKind::Greatest(_) => Some("greatest"),
-        ExprKind::Least(_) => Some("least"),
-        ExprKind::NullIf(..) => Some("nullif"),
-        ExprKind::Array(_) => Some("array"),
-        _ => None,
-    }
 }
 
 /// Adds the index of `CREATE INDEX` to a table. Returns false if `IF NOT EXISTS` applies.
@@ -121,6 +104,7 @@ pub(super) async fn add_index(
 ) -> Result<bool> {
     match create.method.as_ref().map(|method| &*method.text) {
         None | Some("btree") => {}
+        Some("hash") if !create.is_unique && create.elements.len() == 1 => {}
         Some(method @ ("brin" | "gin" | "gist" | "hash" | "spgist")) => {
             return Err(Error::unsupported(format_args!(
                 "index method \"{method}\""
@@ -131,42 +115,48 @@ pub(super) async fn add_index(
             return Err(Error::new(code::UNDEFINED_OBJECT, text));
         }
     }
-    if !create.include.is_empty() {
-        return Err(Error::unsupported("an index with INCLUDE"));
-    }
-    options::check_parameters(&create.options)?;
+
     let (mut parts, mut labels) = (Vec::new(), Vec::<String>::new());
     for element in create.elements.iter().take(PARTS_MAX + 1) {
-        parts.push(part(cx, table, element).await?);
-        let word = label(&element.key.expr).unwrap_or("expr");
+        parts.push(part(cx, table, element)?);
+        let word = element.key.expr.label().unwrap_or("expr");
         let numbered = (1..).map(|number| format!("{word}{number}"));
         let mut candidates = [word.to_owned()].into_iter().chain(numbered);
         labels.extend(candidates.find(|label| !labels.contains(label)));
     }
     let mut index = new_index(cx, table, parts).await?;
     index.is_unique = create.is_unique;
+    index.options = options::parameters(&create.options)?;
+    index.is_hash = create
+        .method
+        .as_ref()
+        .is_some_and(|method| method.text == "hash");
+    for Name { text, .. } in &create.include {
+        index.included.push(table.find_column(text)?);
+        labels.push(text.clone());
+    }
     index.nulls_are_equal = create.nulls_not_distinct;
     if let Some(predicate) = &create.predicate {
-        let (predicate, ..) = expressions::define(cx, table, predicate, Usage::Predicate).await?;
+        let (predicate, ..) = expressions::define(cx, table, &predicate.expr, Usage::Predicate)?;
         index.predicate = Some(predicate);
     }
     index.name = match &create.name {
         None => names::generate(cx, table, &labels.join("_"), "idx").await?,
         Some(Name { text, .. }) => {
-            if !names::reserve(cx, Some(table), text, create.if_not_exists).await? {
+            if !names::reserve_beside(cx, table, text, create.if_not_exists).await? {
                 return Ok(false);
             }
             text.clone()
         }
     };
-    index.storage = storages::allocate(cx).await?;
+    index.storage = storages::allocate(cx, table.schema).await?;
     table.indexes.push(index);
     Ok(true)
 }
 
 /// Fails if a table has a constraint with a name.
 pub(super) fn check_constraint_name(table: &Table, name: &str) -> Result<()> {
-    if names::has_constraint(table, name) {
+    if table.constraint(name).is_some() {
         let table = &table.name;
         let text = format!("constraint \"{name}\" for relation \"{table}\" already exists");
         return Err(Error::new(code::DUPLICATE_OBJECT, text));
@@ -180,13 +170,23 @@ pub(super) async fn add_constraint(
     table: &mut Table,
     constraint: &Constraint,
 ) -> Result<()> {
+    let timing = Timing::new(constraint.is_deferrable, constraint.is_initially_deferred);
     let refuse = |feature| Err(Error::unsupported(feature).at(constraint.offset));
     let (columns, parameters, nulls_are_equal) = match &constraint.kind {
-        ConstraintKind::ForeignKey(_) => return refuse("a foreign key"),
-        _ if constraint.is_deferrable => return refuse("a DEFERRABLE constraint"),
-        _ if constraint.is_not_valid => return refuse("a NOT VALID constraint"),
+        ConstraintKind::ForeignKey(key) => {
+            return Box::pin(foreign_keys::add(cx, table, constraint, key)).await;
+        }
         ConstraintKind::Check(condition) => {
-            return add_check(cx, table, constraint.name.as_ref(), condition).await;
+            return add_check(cx, table, constraint, &condition.expr).await;
+        }
+        ConstraintKind::PrimaryKey { .. } if timing.is_deferrable() => {
+            return refuse("a DEFERRABLE primary key");
+        }
+        ConstraintKind::OfIndex(..) if timing.is_deferrable() => {
+            return refuse("a DEFERRABLE constraint with USING INDEX");
+        }
+        ConstraintKind::OfIndex(index, is_primary) => {
+            return adopt(cx, table, constraint, &index.text, *is_primary).await;
         }
         ConstraintKind::PrimaryKey { columns, options } => (columns, options, false),
         ConstraintKind::Unique {
@@ -201,13 +201,21 @@ pub(super) async fn add_constraint(
         let text = format!("multiple primary keys for table \"{name}\" are not allowed");
         return Err(Error::new(code::INVALID_TABLE_DEFINITION, text).at(constraint.offset));
     }
-    options::check_parameters(parameters)?;
+
     let parts = key_parts(table, columns, is_primary).map_err(|e| e.at(constraint.offset))?;
     let mut index = new_index(cx, table, parts).await?;
     (index.is_constraint, index.nulls_are_equal) = (true, nulls_are_equal);
+    (index.is_unique, index.timing, index.options) = (
+        !timing.is_deferrable(),
+        timing,
+        options::parameters(parameters)?,
+    );
+    if timing.is_deferrable() {
+        cx.queue_validation(index.oid, Timing::NotDeferrable);
+    }
     index.name = match &constraint.name {
         Some(Name { text, .. }) => {
-            names::reserve(cx, Some(table), text, false).await?;
+            names::reserve_beside(cx, table, text, false).await?;
             check_constraint_name(table, text)?;
             text.clone()
         }
@@ -223,10 +231,70 @@ pub(super) async fn add_constraint(
         }
         table.primary_key = Some(index);
     } else {
-        index.storage = storages::allocate(cx).await?;
+        index.storage = storages::allocate(cx, table.schema).await?;
         table.indexes.push(index);
     }
     Ok(())
+}
+
+/// `USING INDEX`: turns a unique index into a constraint.
+async fn adopt(
+    cx: &mut Context,
+    table: &mut Table,
+    constraint: &Constraint,
+    name: &str,
+    is_primary: bool,
+) -> Result<()> {
+    let Some(position) = table.indexes.iter().position(|index| index.name == name) else {
+        return Err(Error::new(
+            code::UNDEFINED_OBJECT,
+            format!("index \"{name}\" does not exist"),
+        ));
+    };
+    let index = &mut table.indexes[position];
+    let is_plain = index.expressions().next().is_none()
+        && index
+            .parts
+            .iter()
+            .all(|part| part.order == Order::ASCENDING);
+    if !index.is_unique || index.is_constraint || index.is_filling || !is_plain {
+        let text = format!("index \"{name}\" cannot become a constraint");
+        return Err(Error::new(code::WRONG_OBJECT_TYPE, text)
+            .detail("That needs a valid unique index on plain columns, in the default order."));
+    }
+    index.is_constraint = true;
+    if is_primary {
+        if table.primary_key.is_some() {
+            return Err(Error::new(
+                code::INVALID_TABLE_DEFINITION,
+                format!(
+                    "multiple primary keys for table \"{}\" are not allowed",
+                    table.name
+                ),
+            ));
+        }
+        let mut key = Index {
+            storage: table.storage,
+            ..table.indexes.remove(position)
+        };
+        key.parts
+            .iter_mut()
+            .for_each(|part| part.order = Order::NOT_NULL);
+        key.columns()
+            .for_each(|position| table.columns[position].is_not_null = true);
+        table.primary_key = Some(key);
+    }
+    match &constraint.name {
+        Some(new) if new.text != name => {
+            let text = format!(
+                "ALTER TABLE / ADD CONSTRAINT USING INDEX will rename index \"{name}\" to \"{}\"",
+                new.text
+            );
+            cx.notice(Severity::Notice, code::SUCCESSFUL_COMPLETION, text);
+            rename::constraint(cx, table, name, &new.text).await
+        }
+        _ => Ok(()),
+    }
 }
 
 fn key_parts(table: &Table, columns: &[Name], is_primary: bool) -> Result<Vec<Part>> {
@@ -245,7 +313,7 @@ fn key_parts(table: &Table, columns: &[Name], is_primary: bool) -> Result<Vec<Pa
             return Err(Error::new(code::DUPLICATE_COLUMN, text));
         }
         let (source, ty) = (Source::Column(position), table.columns[position].ty);
-        parts.push(Part { source, ty, order });
+        parts.push(Part::new(source, ty, order));
     }
     Ok(parts)
 }
@@ -253,21 +321,33 @@ fn key_parts(table: &Table, columns: &[Name], is_primary: bool) -> Result<Vec<Pa
 async fn add_check(
     cx: &mut Context,
     table: &mut Table,
-    name: Option<&Name>,
-    condition: &ast::StoredExpr,
+    constraint: &Constraint,
+    condition: &ast::Expr,
 ) -> Result<()> {
     if table.checks.len() >= CHECKS_MAX {
         let text = format!("tables can have at most {CHECKS_MAX} check constraints");
         return Err(Error::new(code::PROGRAM_LIMIT_EXCEEDED, text));
     }
-    let (expression, ..) = expressions::define(cx, table, condition, Usage::Check).await?;
-    let name = match (name, &expressions::columns(&expression.ast)[..]) {
+    let (expression, ..) = expressions::define(cx, table, condition, Usage::Check)?;
+    let name = match (&constraint.name, &expression.columns()[..]) {
         (Some(name), _) => name.text.clone(),
-        (None, [column]) => names::generate_for_check(cx.catalog(), table, column),
-        (None, _) => names::generate_for_check(cx.catalog(), table, ""),
+        (None, [column]) => names::generate_for_constraint(cx.catalog(), table, column, "check"),
+        (None, _) => names::generate_for_constraint(cx.catalog(), table, "", "check"),
     };
+    let (oid, is_valid) = (
+        storages::new_id(cx, table.schema).await?,
+        !constraint.is_not_valid,
+    );
     check_constraint_name(table, &name)?;
     let position = table.checks.partition_point(|check| check.name < name);
-    table.checks.insert(position, Check { name, expression });
+    table.checks.insert(
+        position,
+        Check {
+            oid,
+            name,
+            expression,
+            is_valid,
+        },
+    );
     Ok(())
 }

@@ -86,6 +86,11 @@ impl Load {
         if let Some(mut filler) = self.filler {
             Box::pin(filler.finish(cx)).await?;
             Box::pin(storages::save(cx, &filler.rules.table)).await?;
+            for (oid, _, timing) in self.table.constraints() {
+                if timing.is_deferrable() || self.table.foreign_key(oid).is_some() {
+                    cx.queue_validation(oid, timing);
+                }
+            }
         }
         Ok(())
     }

@@ -8,7 +8,7 @@ use flotilla_sql_syntax::ast::{NamedOption, QualifiedName, StatementKind, TableL
 use flotilla_sql_types::{Error, Result, code};
 
 use super::names::{self, LOOKUPS_MAX};
-use crate::schema::Relation;
+use crate::schema::{Relation, wrong_kind};
 use crate::txn::{Access, Context, LockName, Severity};
 
 const ANALYZE_OPTIONS: &str = "skip_locked verbose";
@@ -61,11 +61,14 @@ fn lock_mode(mode: TableLockMode) -> Mode {
 
 /// Locks a table without taking the transaction's snapshot, so that its first query sees what the last holder wrote.
 async fn lock(cx: &mut Context, name: &QualifiedName, mode: Mode, wait: Wait) -> Result<()> {
-    names::check(cx, name)?;
     let mut locked = None;
     for _ in 0..LOOKUPS_MAX {
         let catalog = cx.catalog_for_parse().await?;
-        let oid = catalog.table(name.schema.as_deref(), &name.name)?.oid;
+        names::check(cx, name)?;
+        let Relation::Table(table) = catalog.relation(name.schema.as_deref(), &name.name)? else {
+            return Err(wrong_kind(&name.name, "a table"));
+        };
+        let oid = table.oid;
         if locked.replace(oid) == Some(oid) {
             return Ok(());
         }

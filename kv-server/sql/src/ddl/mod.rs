@@ -11,29 +11,35 @@
 mod alter;
 mod change;
 mod columns;
+mod concurrent;
 mod create;
 mod databases;
+mod dependencies;
 mod drop;
 mod expressions;
 mod fill;
+mod foreign_keys;
 mod indexes;
 pub(crate) mod janitor;
+mod like;
 mod load;
 mod maintenance;
 mod names;
+mod objects;
 pub(crate) mod options;
 mod rename;
 mod sequences;
 mod storages;
+mod views;
 
 use flotilla_sql_store::Pending;
 use flotilla_sql_syntax::ast::{ObjectKind, Statement, StatementKind};
 use flotilla_sql_types::{Error, Result};
 
+pub(crate) use drop::{before_commit, discard_temporary};
 pub(crate) use fill::RowError;
 pub(crate) use load::Load;
-pub(crate) use names::check_database;
-pub(crate) use storages::is_new;
+pub(crate) use storages::{Pages, is_new};
 
 use crate::txn::Context;
 
@@ -43,14 +49,19 @@ pub(crate) fn forbids_block(statement: &Statement) -> Option<&'static str> {
         StatementKind::CreateDatabase { .. } => Some("CREATE DATABASE"),
         StatementKind::DropDatabase { .. } => Some("DROP DATABASE"),
         StatementKind::Vacuum { .. } => Some("VACUUM"),
+        StatementKind::CreateIndex(ref create) if create.is_concurrent => {
+            Some("CREATE INDEX CONCURRENTLY")
+        }
+        StatementKind::Drop(ref drop) if drop.is_concurrent => Some("DROP INDEX CONCURRENTLY"),
         _ => None,
     }
 }
 
 /// Runs a statement, and returns its command tag.
 pub(crate) async fn run(cx: &mut Context, statement: &Statement) -> Result<String> {
-    use ObjectKind::{Index, Sequence, Table};
     use StatementKind as Kind;
+    let about =
+        |verb: &str, kind: ObjectKind| format!("{verb} {}", kind.words().to_ascii_uppercase());
     let tag = match &statement.kind {
         Kind::CreateTableAs(create) => return Box::pin(create::table_as(cx, create)).await,
         Kind::CreateTable(_) => "CREATE TABLE",
@@ -58,17 +69,15 @@ pub(crate) async fn run(cx: &mut Context, statement: &Statement) -> Result<Strin
         Kind::CreateSequence(_) => "CREATE SEQUENCE",
         Kind::CreateDatabase { .. } => "CREATE DATABASE",
         Kind::AlterSequence(_) => "ALTER SEQUENCE",
-        Kind::AlterTable(_) => "ALTER TABLE",
-        Kind::Rename(rename) => match rename.kind {
-            Table => "ALTER TABLE",
-            Index => "ALTER INDEX",
-            Sequence => "ALTER SEQUENCE",
-        },
-        Kind::Drop(drop) => match drop.kind {
-            Table => "DROP TABLE",
-            Index => "DROP INDEX",
-            Sequence => "DROP SEQUENCE",
-        },
+        Kind::AlterTable(alter) => &about("ALTER", alter.kind),
+        Kind::AlterObject(alter) => &about("ALTER", alter.kind),
+        Kind::Drop(drop) => &about("DROP", drop.kind),
+        Kind::CreateView(_) => "CREATE VIEW",
+        Kind::Refresh { .. } => "REFRESH MATERIALIZED VIEW",
+        Kind::CreateSchema { .. } => "CREATE SCHEMA",
+        Kind::CreateEnum { .. } => "CREATE TYPE",
+        Kind::CreateExtension { .. } => "CREATE EXTENSION",
+        Kind::Comment { .. } => "COMMENT",
         Kind::DropDatabase { .. } => "DROP DATABASE",
         Kind::Truncate(_) => "TRUNCATE TABLE",
         other => return maintenance::run(cx, other).await.map(str::to_owned),
@@ -82,11 +91,42 @@ fn start<'a>(cx: &'a mut Context, kind: &'a StatementKind) -> Result<Pending<'a,
     use StatementKind as Kind;
     Ok(match kind {
         Kind::CreateTable(create) => Box::pin(create::table(cx, create)),
+        Kind::CreateIndex(create) if create.is_concurrent => {
+            Box::pin(concurrent::index(cx, create))
+        }
         Kind::CreateIndex(create) => Box::pin(create::index(cx, create)),
         Kind::CreateSequence(create) => Box::pin(sequences::create(cx, create)),
         Kind::AlterSequence(alter) => Box::pin(sequences::alter(cx, alter)),
         Kind::AlterTable(alter) => Box::pin(alter::table(cx, alter)),
-        Kind::Rename(rename) => Box::pin(rename::relation(cx, rename)),
+        Kind::AlterObject(alter) => Box::pin(objects::alter(cx, alter)),
+        Kind::CreateView(create) => Box::pin(views::create(cx, create)),
+        Kind::Refresh { view, with_data } => Box::pin(views::refresh(cx, view, *with_data)),
+        Kind::CreateSchema {
+            name,
+            if_not_exists,
+            owner,
+        } => Box::pin(objects::create_schema(
+            cx,
+            &name.text,
+            *if_not_exists,
+            owner.as_ref(),
+        )),
+        Kind::CreateEnum { name, labels } => Box::pin(objects::create_enum(cx, name, labels)),
+        Kind::CreateExtension {
+            name,
+            if_not_exists,
+            schema,
+        } => Box::pin(objects::create_extension(
+            cx,
+            &name.text,
+            *if_not_exists,
+            schema.as_ref(),
+        )),
+        Kind::Comment { object, text } => Box::pin(objects::comment(
+            cx,
+            object,
+            text.clone().filter(|text| !text.is_empty()),
+        )),
         Kind::Drop(objects) => Box::pin(drop::objects(cx, objects)),
         Kind::Truncate(truncate) => Box::pin(drop::truncate(cx, truncate)),
         Kind::CreateDatabase { name, options } => {

@@ -1,105 +1,137 @@
-//! The names of relations: finding and locking an existing one, and reserving or generating a new one.
+//! The names of objects: finding and locking an existing one, and reserving or generating a new one.
 
 use std::sync::Arc;
 
 use flotilla_sql_store::{Mode, Wait};
-use flotilla_sql_syntax::ast::QualifiedName;
+use flotilla_sql_syntax::ast::{ObjectKind, QualifiedName};
 use flotilla_sql_types::{Error, Result, code};
 
-use crate::schema::{Catalog, Relation, Sequence, Table, check_schema};
+use crate::schema::keys::{FIRST_OID, TEMPORARY};
+use crate::schema::{Catalog, Kind, Object, Space, Table, system, wrong_kind};
 use crate::txn::{Context, LockName, Severity};
 
 const NAME_BYTES_MAX: usize = 63;
-/// How often a name may pass to another relation while a statement waits for its lock.
+/// How often a name may pass to another object while a statement waits for its lock.
 pub(super) const LOOKUPS_MAX: usize = 100;
 
-/// A [`Relation`] that does not borrow the catalog.
-pub(super) enum Found {
-    Table(Arc<Table>),
-    /// The table of the index.
-    Index(Arc<Table>),
-    Sequence(Arc<Sequence>),
+/// An object that a statement has named.
+pub(super) struct Found {
+    /// For an index, its table.
+    pub(super) object: Object,
+    pub(super) index: Option<u32>,
 }
 
 impl Found {
-    fn in_catalog(catalog: &Catalog, name: &str) -> Option<Self> {
-        Some(match catalog.get(name)? {
-            Relation::Table(table) => Self::Table(table.clone()),
-            Relation::Index(table) => Self::Index(table.clone()),
-            Relation::Sequence(sequence) => Self::Sequence(sequence.clone()),
-        })
+    pub(super) fn kind(&self) -> ObjectKind {
+        self.index.map_or(self.object.kind(), |_| ObjectKind::Index)
     }
 
-    /// The oid of the descriptor, which is also the name of the lock.
-    fn oid(&self) -> u32 {
-        match self {
-            Self::Table(table) | Self::Index(table) => table.oid,
-            Self::Sequence(sequence) => sequence.oid,
+    /// Fails unless it is of a kind.
+    pub(super) fn expect(&self, kind: ObjectKind, name: &str) -> Result<()> {
+        if self.kind() == kind {
+            Ok(())
+        } else {
+            Err(wrong_kind(name, &with_article(kind)))
         }
     }
 }
 
-/// Fails if a name is qualified with another database.
-pub(crate) fn check_database(cx: &Context, name: &QualifiedName) -> Result<()> {
-    match (&name.database, &name.schema) {
-        (Some(database), Some(schema)) if *database != cx.database_name => {
-            let name = &name.name;
-            let text = format!(
-                "cross-database references are not implemented: \"{database}.{schema}.{name}\""
-            );
-            Err(Error::new(code::FEATURE_NOT_SUPPORTED, text))
-        }
-        _ => Ok(()),
-    }
+pub(super) fn with_article(kind: ObjectKind) -> String {
+    format!(
+        "{} {}",
+        if kind == ObjectKind::Index { "an" } else { "a" },
+        kind.words()
+    )
 }
 
-/// Fails unless the qualifiers of a name are those of the session's schema.
+/// Fails unless the qualifiers of a name are the session's database and one of its schemas.
 pub(super) fn check(cx: &Context, name: &QualifiedName) -> Result<()> {
-    check_database(cx, name)?;
-    check_schema(name.schema.as_deref())
+    cx.catalog().check_database(name)?;
+    name.schema
+        .iter()
+        .try_for_each(|schema| cx.catalog().schema(schema).map(drop))
 }
 
-/// Locks a relation until the transaction ends, and advances the statement to the grant.
+pub(super) fn creation_schema(cx: &Context, name: &QualifiedName) -> Result<u32> {
+    cx.catalog().check_database(name)?;
+    cx.catalog().creation_schema(name.schema.as_deref())
+}
+
+/// Locks an object until the transaction ends, and advances the statement to the grant.
 pub(super) async fn lock_oid(cx: &mut Context, oid: u32, mode: Mode) -> Result<()> {
     let lock = [(LockName::Relation(oid), mode)];
     cx.lock(&lock, Wait::Queue).await?;
     cx.advance().await
 }
 
-/// Locks the relation that has a name once the lock is granted. The lock of an index is that of its table.
+/// Locks the object that has a name once the lock is granted. The lock of an index is that of its table.
 pub(super) async fn lock(
     cx: &mut Context,
+    space: Space,
     name: &QualifiedName,
     mode: Mode,
 ) -> Result<Option<Found>> {
     check(cx, name)?;
     let mut locked = None;
     for _ in 0..LOOKUPS_MAX {
-        match Found::in_catalog(cx.catalog(), &name.name) {
-            Some(found) if locked != Some(found.oid()) => {
-                locked = Some(found.oid());
-                lock_oid(cx, found.oid(), mode).await?;
-            }
-            found => return Ok(found),
+        let Some(object) = cx
+            .catalog()
+            .find(space, name.schema.as_deref(), &name.name)
+            .cloned()
+        else {
+            return Ok(None);
+        };
+        let oid = object.oid();
+        if (oid < FIRST_OID && oid != system::PUBLIC) || oid == TEMPORARY {
+            return Err(system::is_read_only(&name.name));
         }
+        if locked.replace(oid) == Some(oid) {
+            let index = match &object {
+                Object::Table(table) => table
+                    .all_indexes()
+                    .find(|index| index.name == name.name)
+                    .map(|index| index.oid),
+                _ => None,
+            };
+            return Ok(Some(Found { object, index }));
+        }
+        lock_oid(cx, oid, mode).await?;
     }
     Err(cx.restart())
 }
 
-/// Like [`lock`], but a missing relation is an error, or a notice with `IF EXISTS`.
+/// The error for a name that no object of a kind has.
+pub(super) fn missing(kind: ObjectKind, name: &QualifiedName) -> Error {
+    let code = match kind {
+        ObjectKind::Schema => code::INVALID_SCHEMA_NAME,
+        ObjectKind::Index | ObjectKind::Type | ObjectKind::Extension => code::UNDEFINED_OBJECT,
+        _ => code::UNDEFINED_TABLE,
+    };
+    Error::new(
+        code,
+        format!("{} \"{}\" does not exist", kind.words(), name.name),
+    )
+}
+
+/// Like [`lock`], but a missing object is an error, or a notice with `IF EXISTS`. The object may be of another kind.
 pub(super) async fn lock_existing(
     cx: &mut Context,
+    kind: ObjectKind,
     name: &QualifiedName,
     mode: Mode,
     if_exists: bool,
 ) -> Result<Option<Found>> {
-    let found = lock(cx, name, mode).await?;
-    if found.is_none()
-        && let Err(error) = cx.catalog().relation(name.schema.as_deref(), &name.name)
-    {
-        skip_missing(cx, if_exists, error)?;
-    }
-    Ok(found)
+    let error = match lock(cx, Space::of(kind), name, mode).await {
+        Ok(None) if Space::of(kind) == Space::Relations => cx
+            .catalog()
+            .relation(name.schema.as_deref(), &name.name)
+            .err()
+            .unwrap_or_else(|| missing(kind, name)),
+        Ok(None) => missing(kind, name),
+        Err(error) if error.code == code::INVALID_SCHEMA_NAME => error,
+        found => return found,
+    };
+    skip_missing(cx, if_exists, error).map(|()| None)
 }
 
 /// Like [`lock`], for a table that must exist.
@@ -108,9 +140,25 @@ pub(super) async fn lock_table(
     name: &QualifiedName,
     mode: Mode,
 ) -> Result<Arc<Table>> {
-    lock(cx, name, mode).await?;
-    let table = cx.catalog().table(name.schema.as_deref(), &name.name);
-    table.cloned()
+    lock(cx, Space::Relations, name, mode).await?;
+    cx.catalog()
+        .table(name.schema.as_deref(), &name.name)
+        .cloned()
+}
+
+/// Like [`lock_table`], for a table or a materialized view.
+pub(super) async fn lock_stored(
+    cx: &mut Context,
+    name: &QualifiedName,
+    mode: Mode,
+) -> Result<Arc<Table>> {
+    match lock(cx, Space::Relations, name, mode).await? {
+        Some(Found {
+            object: Object::Table(table),
+            index: None,
+        }) if table.kind != Kind::View => Ok(table),
+        _ => lock_table(cx, name, mode).await,
+    }
 }
 
 /// Fails with an error about a missing object, or with `IF EXISTS` sends it as a notice.
@@ -133,8 +181,13 @@ fn skip(cx: &mut Context, may_skip: bool, code: &'static str, error: Error) -> R
 }
 
 /// Whether a relation has a name. `changed` is a table whose descriptor the statement has not written yet.
-fn is_taken(catalog: &Catalog, changed: Option<&Table>, name: &str) -> bool {
-    let stored = Found::in_catalog(catalog, name).map(|found| found.oid());
+fn is_taken(
+    catalog: &Catalog,
+    (space, schema): (Space, u32),
+    changed: Option<&Table>,
+    name: &str,
+) -> bool {
+    let stored = catalog.in_schema(space, schema, name).map(Object::oid);
     let Some(table) = changed else {
         return stored.is_some();
     };
@@ -144,43 +197,71 @@ fn is_taken(catalog: &Catalog, changed: Option<&Table>, name: &str) -> bool {
 }
 
 /// Reserves a name until the transaction ends, unless a relation has it.
-async fn try_reserve(cx: &mut Context, changed: Option<&Table>, name: &str) -> Result<bool> {
-    if is_taken(cx.catalog(), changed, name) {
+async fn try_reserve(
+    cx: &mut Context,
+    place: (Space, u32),
+    changed: Option<&Table>,
+    name: &str,
+) -> Result<bool> {
+    if is_taken(cx.catalog(), place, changed, name) {
         return Ok(false);
     }
-    let lock = [(LockName::Name(name), Mode::Exclusive)];
-    cx.lock(&lock, Wait::Queue).await?;
+    cx.lock(
+        &[(LockName::Name(place.1, name), Mode::Exclusive)],
+        Wait::Queue,
+    )
+    .await?;
     cx.advance().await?;
-    Ok(!is_taken(cx.catalog(), changed, name))
+    Ok(!is_taken(cx.catalog(), place, changed, name))
 }
 
-/// Reserves a name that the user chose. Returns false if `IF NOT EXISTS` applies.
+/// Reserves a name in a schema that the user chose. Returns false if `IF NOT EXISTS` applies.
 pub(super) async fn reserve(
     cx: &mut Context,
+    place: (Space, u32),
     changed: Option<&Table>,
     name: &str,
     if_not_exists: bool,
 ) -> Result<bool> {
-    let is_free = try_reserve(cx, changed, name).await?;
+    let is_free = try_reserve(cx, place, changed, name).await?;
     if !is_free {
-        let text = format!("relation \"{name}\" already exists");
-        skip_existing(cx, if_not_exists, Error::new(code::DUPLICATE_TABLE, text))?;
+        let (code, noun) = match place.0 {
+            Space::Relations => (code::DUPLICATE_TABLE, "relation"),
+            Space::Types => (code::DUPLICATE_OBJECT, "type"),
+            Space::Schemas => (code::DUPLICATE_SCHEMA, "schema"),
+            Space::Extensions => (code::DUPLICATE_OBJECT, "extension"),
+        };
+        skip_existing(
+            cx,
+            if_not_exists,
+            Error::new(code, format!("{noun} \"{name}\" already exists")),
+        )?;
     }
     Ok(is_free)
 }
 
-/// Whether a table has a constraint with a name.
-pub(super) fn has_constraint(table: &Table, name: &str) -> bool {
-    table
-        .checks
-        .binary_search_by(|check| check.name.as_str().cmp(name))
-        .is_ok()
-        || (table.all_indexes()).any(|index| index.is_constraint && index.name == name)
+/// Like [`reserve`], for an index or a sequence of a table.
+pub(super) async fn reserve_beside(
+    cx: &mut Context,
+    table: &Table,
+    name: &str,
+    if_not_exists: bool,
+) -> Result<bool> {
+    reserve(
+        cx,
+        (Space::Relations, table.schema),
+        Some(table),
+        name,
+        if_not_exists,
+    )
+    .await
 }
 
 fn is_constraint(catalog: &Catalog, changed: &Table, name: &str) -> bool {
-    let mut others = catalog.tables().filter(|table| table.oid != changed.oid);
-    has_constraint(changed, name) || others.any(|table| has_constraint(table, name))
+    let mut others = catalog
+        .tables()
+        .filter(|table| table.oid != changed.oid && table.schema == changed.schema);
+    changed.constraint(name).is_some() || others.any(|table| table.constraint(name).is_some())
 }
 
 /// Generates and reserves the name of an index or a sequence as PostgreSQL does, such as `t_a_key`.
@@ -193,7 +274,8 @@ pub(super) async fn generate(
     let mut attempt = 0;
     loop {
         let name = compose(&table.name, columns, label, attempt);
-        if !is_constraint(cx.catalog(), table, &name) && try_reserve(cx, Some(table), &name).await?
+        if !is_constraint(cx.catalog(), table, &name)
+            && try_reserve(cx, (Space::Relations, table.schema), Some(table), &name).await?
         {
             return Ok(name);
         }
@@ -201,11 +283,16 @@ pub(super) async fn generate(
     }
 }
 
-/// Generates the name of a `CHECK` constraint.
-pub(super) fn generate_for_check(catalog: &Catalog, table: &Table, column: &str) -> String {
+/// Generates the name of a constraint without an index.
+pub(super) fn generate_for_constraint(
+    catalog: &Catalog,
+    table: &Table,
+    column: &str,
+    label: &str,
+) -> String {
     let mut attempt = 0;
     loop {
-        let name = compose(&table.name, column, "check", attempt);
+        let name = compose(&table.name, column, label, attempt);
         if !is_constraint(catalog, table, &name) {
             return name;
         }

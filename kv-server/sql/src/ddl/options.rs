@@ -60,10 +60,10 @@ pub(super) fn orders_by_bytes(name: &str) -> bool {
     )
 }
 
-/// Validates a `COLLATE` clause for a type.
-pub(super) fn check_collation(collation: Option<&Name>, ty: Type) -> Result<()> {
+/// Validates a `COLLATE` clause for a type. Returns the name, unless it is the default.
+pub(super) fn collation(collation: Option<&Name>, ty: Type) -> Result<Option<String>> {
     let Some(Name { text, offset }) = collation else {
-        return Ok(());
+        return Ok(None);
     };
     if !orders_by_bytes(text) {
         return Err(Error::unsupported(format_args!("collation \"{text}\"")).at(*offset));
@@ -72,11 +72,11 @@ pub(super) fn check_collation(collation: Option<&Name>, ty: Type) -> Result<()> 
         let text = format!("collations are not supported by type {}", ty.format(-1));
         return Err(Error::new(code::DATATYPE_MISMATCH, text).at(*offset));
     }
-    Ok(())
+    Ok((text != "default").then(|| text.clone()))
 }
 
-/// Validates the `WITH` clause of a table or an index.
-pub(super) fn check_parameters(options: &[NamedOption]) -> Result<()> {
+/// Validates the `WITH` clause of a table or an index. Returns it as the catalog shows it.
+pub(super) fn parameters(options: &[NamedOption]) -> Result<Vec<String>> {
     let invalid = |text: String| Error::new(code::INVALID_PARAMETER_VALUE, text);
     for option in options {
         match &*option.name.text {
@@ -100,5 +100,10 @@ pub(super) fn check_parameters(options: &[NamedOption]) -> Result<()> {
             name => return Err(invalid(format!("unrecognized parameter \"{name}\""))),
         }
     }
-    Ok(())
+    let kept = options
+        .iter()
+        .filter(|option| option.name.text != "oids" && !option.name.text.contains('.'));
+    Ok(kept
+        .map(|option| format!("{}={}", option.name.text, text(option).unwrap_or("true")))
+        .collect())
 }

@@ -1,13 +1,10 @@
-//! New names for relations, columns and constraints. Stored expressions follow them.
+//! New names for columns, indexes and constraints. Stored expressions follow them.
 
-use flotilla_sql_store::Mode;
-use flotilla_sql_syntax::ast::{ObjectKind, Rename};
 use flotilla_sql_syntax::rename_column;
 use flotilla_sql_types::{Error, Result, code};
 
-use super::names::{self, Found};
-use super::{columns, expressions, indexes, sequences, storages};
-use crate::schema::{Expression, Sequence, Table};
+use super::{columns, indexes, names};
+use crate::schema::{Expression, Table};
 use crate::txn::Context;
 
 /// All expressions of a table.
@@ -19,47 +16,13 @@ fn expressions_of(table: &mut Table) -> impl Iterator<Item = &mut Expression> {
     columns.chain(checks).chain(indexes)
 }
 
-pub(super) async fn relation(cx: &mut Context, rename: &Rename) -> Result<()> {
-    let (old, new) = (&rename.name.name, &rename.to.text);
-    let found = names::lock_existing(cx, &rename.name, Mode::AccessExclusive, rename.if_exists);
-    let Some(found) = found.await? else {
-        return Ok(());
-    };
-    if rename.kind == ObjectKind::Sequence {
-        cx.catalog().sequence(None, old)?;
-    }
-    names::reserve(cx, None, new, false).await?;
-    match found {
-        Found::Table(table) => {
-            let mut table = Table::clone(&table);
-            table.name.clone_from(new);
-            storages::save(cx, &table).await.map(drop)
-        }
-        Found::Index(table) => {
-            let mut table = Table::clone(&table);
-            if names::has_constraint(&table, old) {
-                indexes::check_constraint_name(&table, new)?;
-            }
-            rename_index(&mut table, old, new);
-            storages::save(cx, &table).await.map(drop)
-        }
-        Found::Sequence(sequence) => {
-            for mut table in sequences::lock_users(cx, old).await? {
-                for expression in expressions_of(&mut table) {
-                    expressions::rename_sequence(expression, old, new)?;
-                }
-                storages::save(cx, &table).await?;
-            }
-            let mut sequence = Sequence::clone(&sequence);
-            sequence.name.clone_from(new);
-            sequences::save(cx, &sequence).await
-        }
-    }
-}
-
-fn rename_index(table: &mut Table, old: &str, new: &str) {
-    let mut all = table.primary_key.iter_mut().chain(&mut table.indexes);
-    if let Some(index) = all.find(|index| index.name == old) {
+pub(super) fn index(table: &mut Table, oid: u32, new: &str) {
+    for index in table
+        .primary_key
+        .iter_mut()
+        .chain(&mut table.indexes)
+        .filter(|index| index.oid == oid)
+    {
         new.clone_into(&mut index.name);
     }
 }
@@ -84,7 +47,10 @@ pub(super) fn column(table: &mut Table, old: &str, new: &str) -> Result<()> {
     new.clone_into(&mut table.columns[position].name);
     for expression in expressions_of(table) {
         let text = rename_column(&expression.text, old, new);
-        *expression = Expression::parse(&text.map_err(|e| Error::new(e.code, e.message))?)?;
+        *expression = Expression::parse(
+            &text.map_err(|e| Error::new(e.code, e.message))?,
+            expression.uses.clone(),
+        )?;
     }
     Ok(())
 }
@@ -95,19 +61,39 @@ pub(super) async fn constraint(
     old: &str,
     new: &str,
 ) -> Result<()> {
-    if !names::has_constraint(table, old) {
-        let table = &table.name;
-        let text = format!("constraint \"{old}\" for table \"{table}\" does not exist");
-        return Err(Error::new(code::UNDEFINED_OBJECT, text));
+    let oid = find_constraint(table, old)?;
+    if table.index_by_oid(oid).is_some() {
+        names::reserve_beside(cx, table, new, false).await?;
     }
-    if let Some(position) = table.checks.iter().position(|check| check.name == old) {
-        indexes::check_constraint_name(table, new)?;
-        new.clone_into(&mut table.checks[position].name);
-        table.checks.sort_by(|a, b| a.name.cmp(&b.name));
-    } else {
-        names::reserve(cx, Some(table), new, false).await?;
-        indexes::check_constraint_name(table, new)?;
-        rename_index(table, old, new);
+    indexes::check_constraint_name(table, new)?;
+    index(table, oid, new);
+    let checks = table
+        .checks
+        .iter_mut()
+        .map(|check| (check.oid, &mut check.name));
+    for (_, name) in checks
+        .chain(
+            table
+                .foreign_keys
+                .iter_mut()
+                .map(|key| (key.oid, &mut key.name)),
+        )
+        .filter(|found| found.0 == oid)
+    {
+        new.clone_into(name);
     }
+    table.checks.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(())
+}
+
+pub(super) fn find_constraint(table: &Table, name: &str) -> Result<u32> {
+    table.constraint(name).ok_or_else(|| {
+        Error::new(
+            code::UNDEFINED_OBJECT,
+            format!(
+                "constraint \"{name}\" for table \"{}\" does not exist",
+                table.name
+            ),
+        )
+    })
 }

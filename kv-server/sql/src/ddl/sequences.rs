@@ -7,14 +7,12 @@ use std::mem::discriminant;
 use std::sync::Arc;
 
 use flotilla_sql_store::Mode;
-use flotilla_sql_syntax::ast::{self, Name, QualifiedName, SequenceOption};
-use flotilla_sql_syntax::quote_identifier;
+use flotilla_sql_syntax::ast::{self, Name, ObjectKind, QualifiedName, SequenceOption};
+
 use flotilla_sql_types::{Error, Result, Type, code};
 
-use super::drop::cascade;
-use super::{alter, expressions, names, options, storages};
-use crate::query::named_type;
-use crate::schema::{Catalog, Column, Expression, Sequence, SequenceState, Table, keys};
+use super::{expressions, names, options, storages};
+use crate::schema::{Catalog, Column, Object, Sequence, SequenceState, Space, Table, wrong_kind};
 use crate::txn::Context;
 
 fn invalid(text: impl Into<String>) -> Error {
@@ -45,6 +43,7 @@ fn check_bounds(sequence: &Sequence, what: &str, value: i64) -> Result<()> {
 
 /// Applies the options that concern numbers. `state` is `None` for a new sequence. Returns the state to continue from.
 fn configure(
+    catalog: &Catalog,
     sequence: &mut Sequence,
     state: Option<SequenceState>,
     options: &[SequenceOption],
@@ -58,7 +57,7 @@ fn configure(
             return Err(options::redundant());
         }
         match *option {
-            SequenceOption::As(ref name) => sequence.ty = named_type(name)?.0,
+            SequenceOption::As(ref name) => sequence.ty = catalog.named_type(name)?.0,
             SequenceOption::Increment(0) => return Err(invalid("INCREMENT must not be zero")),
             SequenceOption::Increment(step) => sequence.step = step,
             SequenceOption::MinValue(value) => min = Some(value),
@@ -69,7 +68,8 @@ fn configure(
             SequenceOption::Cache(size @ ..1) => {
                 return Err(invalid(format!("CACHE ({size}) must be greater than zero")));
             }
-            SequenceOption::Cache(_) | SequenceOption::OwnedBy(_) | SequenceOption::Name(_) => {}
+            SequenceOption::Cache(size) => sequence.cache = size,
+            SequenceOption::OwnedBy(_) | SequenceOption::Name(_) => {}
         }
     }
     let ((least, greatest), ascends) = (range(sequence.ty)?, sequence.step > 0);
@@ -108,15 +108,10 @@ fn configure(
     Ok(state)
 }
 
-/// Writes the descriptor of a sequence that is new or locked.
-pub(super) async fn save(cx: &mut Context, sequence: &Sequence) -> Result<()> {
-    cx.put(keys::descriptor(sequence.oid), sequence.encode())?;
-    cx.reload_catalog().await
-}
-
-async fn new_sequence(cx: &mut Context, name: String, ty: Type) -> Result<Sequence> {
+async fn new_sequence(cx: &mut Context, schema: u32, name: String, ty: Type) -> Result<Sequence> {
     Ok(Sequence {
-        oid: storages::new_id(cx).await?,
+        oid: storages::new_id(cx, schema).await?,
+        schema,
         name,
         ty,
         ..Sequence::of_ids()
@@ -134,14 +129,14 @@ async fn define(
         cx.delete(sequence.state_key())?;
         sequence.generation = sequence.generation.wrapping_add(1);
     }
-    let state = configure(&mut sequence, state, options)?;
+    let state = configure(cx.catalog(), &mut sequence, state, options)?;
     for option in options {
         if let SequenceOption::OwnedBy(owner) = option {
             set_owner(cx, &mut sequence, owner.as_ref()).await?;
         }
     }
     cx.put(sequence.state_key(), state.encode())?;
-    save(cx, &sequence).await
+    storages::write(cx, Object::Sequence(Arc::new(sequence))).await
 }
 
 async fn set_owner(
@@ -149,7 +144,11 @@ async fn set_owner(
     sequence: &mut Sequence,
     owner: Option<&(QualifiedName, Name)>,
 ) -> Result<()> {
-    if let Some((table, _)) = identity_of(cx.catalog(), sequence) {
+    if let Some(table) = sequence
+        .owner
+        .filter(|_| sequence.is_identity)
+        .and_then(|owner| cx.catalog().table_by_oid(owner.0))
+    {
         let (name, table) = (&sequence.name, &table.name);
         let text = "cannot change ownership of identity sequence";
         let detail = format!("Sequence \"{name}\" is linked to table \"{table}\".");
@@ -158,6 +157,12 @@ async fn set_owner(
     sequence.owner = None;
     if let Some((table, column)) = owner {
         let table = names::lock_table(cx, table, Mode::AccessShare).await?;
+        if table.schema != sequence.schema {
+            return Err(Error::new(
+                code::OBJECT_NOT_IN_PREREQUISITE_STATE,
+                "sequence must be in same schema as table it is linked to",
+            ));
+        }
         sequence.owner = Some((table.oid, table.find_column(&column.text)?));
     }
     Ok(())
@@ -172,13 +177,21 @@ fn refuse_name(options: &[SequenceOption]) -> Result<()> {
 }
 
 pub(super) async fn create(cx: &mut Context, create: &ast::Sequence) -> Result<()> {
-    names::check(cx, &create.name)?;
+    let schema = names::creation_schema(cx, &create.name)?;
     refuse_name(&create.options)?;
     let name = &create.name.name;
-    if !names::reserve(cx, None, name, create.is_conditional).await? {
+    if !names::reserve(
+        cx,
+        (Space::Relations, schema),
+        None,
+        name,
+        create.is_conditional,
+    )
+    .await?
+    {
         return Ok(());
     }
-    let sequence = new_sequence(cx, name.clone(), Type::INT8).await?;
+    let sequence = new_sequence(cx, schema, name.clone(), Type::INT8).await?;
     define(cx, sequence, None, &create.options).await
 }
 
@@ -201,15 +214,16 @@ pub(super) async fn create_for_column(
     let name = match chosen {
         Some(name) => {
             names::check(cx, name)?;
-            names::reserve(cx, Some(table), &name.name, false).await?;
+            names::reserve_beside(cx, table, &name.name, false).await?;
             name.name.clone()
         }
         None => names::generate(cx, table, &column.name, "seq").await?,
     };
-    let mut sequence = new_sequence(cx, name, column.ty).await?;
+    let mut sequence = new_sequence(cx, table.schema, name, column.ty).await?;
+    sequence.is_identity = column.identity.is_some();
     sequence.owner = Some((table.oid, position));
     let column = &mut table.columns[position];
-    column.default = Some(expressions::next_value(&sequence.name)?);
+    column.default = Some(expressions::next_value(sequence.oid)?);
     column.is_not_null = true;
     Box::pin(define(cx, sequence, None, options)).await
 }
@@ -217,15 +231,16 @@ pub(super) async fn create_for_column(
 pub(super) async fn alter(cx: &mut Context, alter: &ast::Sequence) -> Result<()> {
     let found = names::lock_existing(
         cx,
+        ObjectKind::Sequence,
         &alter.name,
         Mode::ShareRowExclusive,
         alter.is_conditional,
     );
-    if found.await?.is_none() {
-        return Ok(());
+    match found.await?.map(|found| found.object) {
+        None => Ok(()),
+        Some(Object::Sequence(sequence)) => alter_by_oid(cx, sequence.oid, &alter.options).await,
+        Some(_) => Err(wrong_kind(&alter.name.name, "a sequence")),
     }
-    let oid = cx.catalog().sequence(None, &alter.name.name)?.oid;
-    alter_by_oid(cx, oid, &alter.options).await
 }
 
 pub(super) async fn alter_by_oid(
@@ -237,106 +252,16 @@ pub(super) async fn alter_by_oid(
     names::lock_oid(cx, oid, Mode::ShareRowExclusive).await?;
     let sequence = cx.catalog().sequence_by_oid(oid).cloned();
     let sequence = sequence.ok_or_else(|| cx.restart())?;
-    // Reading the state uses up a number, which a rollback would show as a gap.
-    let state = if options
-        .iter()
-        .any(|o| matches!(o, SequenceOption::Restart(_)))
-    {
-        let (last, is_called) = (sequence.start, false);
-        SequenceState { last, is_called }
-    } else {
-        cx.sequence_state(&sequence).await?
-    };
+    let state = cx.sequence_state(&sequence).await?;
     Box::pin(define(cx, Sequence::clone(&sequence), Some(state), options)).await
 }
 
 /// The oid of an identity column's sequence.
-pub(super) fn of_identity(catalog: &Catalog, column: &Column) -> Result<u32> {
-    let mut names = (column.default.iter()).flat_map(|e| expressions::sequences(&e.ast));
-    let name = names.next();
-    let name = name.ok_or_else(|| Error::corrupt("an identity column has no sequence"))?;
-    Ok(catalog.sequence(None, &name.name)?.oid)
-}
-
-/// The table and the position of the identity column that a sequence serves.
-pub(super) fn identity_of<'a>(
-    catalog: &'a Catalog,
-    sequence: &Sequence,
-) -> Option<(&'a Arc<Table>, usize)> {
-    let (table, position) = sequence.owner?;
-    let table = catalog.table_by_oid(table)?;
-    let column = (table.columns.get(position)).filter(|column| column.identity.is_some())?;
-    (of_identity(catalog, column) == Ok(sequence.oid)).then_some((table, position))
-}
-
-/// Locks the sequences that the columns of a locked table own, and returns their oids.
-pub(super) async fn lock_owned(cx: &mut Context, table: &Table) -> Result<Vec<u32>> {
-    let owned = |catalog: &Catalog| -> Vec<u32> {
-        let all = catalog.sequences();
-        let owned = all.filter(|s| s.owner.is_some_and(|(owner, _)| owner == table.oid));
-        owned.map(|sequence| sequence.oid).collect()
-    };
-    for oid in owned(cx.catalog()) {
-        names::lock_oid(cx, oid, Mode::AccessExclusive).await?;
-    }
-    Ok(owned(cx.catalog()))
-}
-
-fn uses(expression: &Expression, sequence: &str) -> bool {
-    let names = expressions::sequences(&expression.ast);
-    names.iter().any(|name| name.name == sequence)
-}
-
-/// Locks the tables whose expressions name a locked sequence, and returns them.
-pub(super) async fn lock_users(cx: &mut Context, sequence: &str) -> Result<Vec<Table>> {
-    let users = |catalog: &Catalog| {
-        // The other expressions are immutable, so they name no sequence.
-        let users = catalog.tables().filter(|table| {
-            let defaults = table.columns.iter().flat_map(|column| &column.default);
-            let checks = table.checks.iter().map(|check| &check.expression);
-            defaults.chain(checks).any(|e| uses(e, sequence))
-        });
-        users.map(|table| Table::clone(table)).collect::<Vec<_>>()
-    };
-    for table in users(cx.catalog()) {
-        names::lock_oid(cx, table.oid, Mode::AccessExclusive).await?;
-    }
-    Ok(users(cx.catalog()))
-}
-
-/// Drops a sequence, which goes with `subject`. `CASCADE` also drops the defaults and checks that name it.
-pub(super) async fn remove(
-    cx: &mut Context,
-    oid: u32,
-    subject: &str,
-    is_cascade: bool,
-) -> Result<()> {
-    names::lock_oid(cx, oid, Mode::AccessExclusive).await?;
-    let Some(sequence) = cx.catalog().sequence_by_oid(oid).cloned() else {
-        return Ok(());
-    };
-    let (name, mut dependents) = (&sequence.name, Vec::new());
-    let mut users = lock_users(cx, name).await?;
-    for table in &mut users {
-        for position in 0..table.columns.len() {
-            let default = table.columns[position].default.take_if(|e| uses(e, name));
-            if default.is_some() {
-                dependents.push(format!(
-                    "default value for {}",
-                    alter::describe(table, position)
-                ));
-            }
-        }
-        let quoted = quote_identifier(&table.name);
-        let checks = table.checks.extract_if(.., |c| uses(&c.expression, name));
-        dependents.extend(checks.map(|c| format!("constraint {} on table {quoted}", c.name)));
-    }
-    let base = format!("sequence {}", quote_identifier(name));
-    cascade(cx, subject, &base, &dependents, is_cascade)?;
-    for table in &users {
-        storages::save(cx, table).await?;
-    }
-    cx.delete(sequence.state_key())?;
-    cx.delete(keys::descriptor(oid))?;
-    cx.reload_catalog().await
+pub(super) fn of_identity(column: &Column) -> Result<u32> {
+    let oid = column
+        .default
+        .as_ref()
+        .and_then(|default| default.uses.first());
+    oid.copied()
+        .ok_or_else(|| Error::corrupt("an identity column has no sequence"))
 }

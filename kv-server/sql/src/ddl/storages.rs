@@ -4,22 +4,29 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use flotilla_sql_store::{Direction, Mode, Span, Wait};
-use flotilla_sql_types::{Error, Result};
+use flotilla_sql_types::{Error, Result, code};
 
-use crate::schema::{Sequence, Table, keys, storage_span};
+use super::names;
+use crate::schema::{CONSTRAINT, Object, Sequence, Table, is_temporary, keys, storage_span};
 use crate::txn::{Context, LockName};
 
 const PAGE_KEYS: usize = 2048;
 
-/// An oid or a storage number that the database has never used.
-pub(super) async fn new_id(cx: &mut Context) -> Result<u32> {
+/// An oid or a storage number that the database has never used, for an object in a schema.
+pub(super) async fn new_id(cx: &mut Context, schema: u32) -> Result<u32> {
     let id = cx.next_value(&Sequence::of_ids()).await?;
-    u32::try_from(id).map_err(|_| Error::corrupt("the counter of object ids is out of range"))
+    let id = u32::try_from(id)
+        .map_err(|_| Error::corrupt("the counter of object ids is out of range"))?;
+    Ok(if is_temporary(schema) {
+        id | keys::TEMPORARY
+    } else {
+        id
+    })
 }
 
 /// A new storage. Its lock keeps the janitor out until the transaction ends.
-pub(super) async fn allocate(cx: &mut Context) -> Result<u32> {
-    let storage = new_id(cx).await?;
+pub(super) async fn allocate(cx: &mut Context, schema: u32) -> Result<u32> {
+    let storage = new_id(cx, schema).await?;
     let lock = [(LockName::Storage(storage), Mode::Exclusive)];
     cx.lock(&lock, Wait::Queue).await?;
     Ok(storage)
@@ -32,12 +39,12 @@ pub(crate) fn is_new(cx: &Context, table: &Table) -> bool {
 
 /// Gives a table and its indexes new, empty storages.
 pub(super) async fn renew(cx: &mut Context, table: &mut Table) -> Result<()> {
-    table.storage = allocate(cx).await?;
+    table.storage = allocate(cx, table.schema).await?;
     if let Some(key) = &mut table.primary_key {
         key.storage = table.storage;
     }
     for index in &mut table.indexes {
-        index.storage = allocate(cx).await?;
+        index.storage = allocate(cx, table.schema).await?;
     }
     Ok(())
 }
@@ -45,6 +52,9 @@ pub(super) async fn renew(cx: &mut Context, table: &mut Table) -> Result<()> {
 /// Discards the transaction's writes to a storage, and lists it for the janitor as of the commit.
 pub(super) fn retire(cx: &mut Context, storage: u32) -> Result<()> {
     cx.take_writes(&storage_span(storage));
+    if is_temporary(storage) {
+        return Ok(());
+    }
     cx.request_janitor();
     cx.put(keys::garbage(storage), Bytes::new())
 }
@@ -58,22 +68,57 @@ pub(super) async fn save(cx: &mut Context, table: &Table) -> Result<Arc<Table>> 
             }
         }
     }
-    cx.put(table.descriptor_key(), table.encode())?;
-    cx.reload_catalog().await?;
+    let mut saved = table.clone();
+    for column in &mut saved.columns {
+        if column.default_oid == 0 && (column.default.is_some() || column.generated.is_some()) {
+            column.default_oid = new_id(cx, table.schema).await?;
+        }
+    }
+    saved.comments.retain(|&(oid, number), _| match number {
+        CONSTRAINT => table.constraints().any(|constraint| constraint.0 == oid),
+        0 => oid == table.oid || table.index_by_oid(oid).is_some(),
+        _ => !table.columns[number as usize - 1].is_dropped,
+    });
+    write(cx, Object::Table(Arc::new(saved))).await?;
     let saved = cx.catalog().table_by_oid(table.oid).cloned();
     saved.ok_or_else(|| Error::internal("the catalog lacks a table that was just written"))
 }
 
+/// Writes the descriptor of an object that is new or locked. It locks the objects that this one starts to use, so that a statement that
+/// drops one of them waits until it can see the use.
+pub(super) async fn write(cx: &mut Context, object: Object) -> Result<()> {
+    let (before, oid) = (cx.catalog().clone(), object.oid());
+    let mut known = before.object(oid).map(Object::uses).unwrap_or_default();
+    if let Object::Sequence(sequence) = &object {
+        // Its table is locked, or is not written yet.
+        known.extend(sequence.owner.map(|owner| owner.0));
+    }
+    for &used in object.uses().difference(&known) {
+        if is_temporary(used) && !is_temporary(oid) {
+            return Err(Error::new(
+                code::INVALID_TABLE_DEFINITION,
+                "a permanent object cannot depend on a temporary one",
+            ));
+        }
+        names::lock_oid(cx, used, Mode::AccessShare).await?;
+        if cx.catalog().object(used).is_none() || cx.catalog().version(used) != before.version(used)
+        {
+            return Err(cx.restart());
+        }
+    }
+    cx.write_descriptor(oid, Some(&object)).await
+}
+
 /// Reads a storage in the statement's view, page by page.
-pub(super) struct Pages(Option<Span>);
+pub(crate) struct Pages(Option<Span>);
 
 impl Pages {
-    pub(super) fn new(storage: u32) -> Self {
+    pub(crate) fn new(storage: u32) -> Self {
         Self(Some(storage_span(storage)))
     }
 
     /// The next page that is not empty.
-    pub(super) async fn next(&mut self, cx: &mut Context) -> Result<Option<Vec<(Bytes, Bytes)>>> {
+    pub(crate) async fn next(&mut self, cx: &mut Context) -> Result<Option<Vec<(Bytes, Bytes)>>> {
         while let Some(span) = self.0.take() {
             cx.checkpoint().await?;
             let page = cx.scan(span, Direction::Forward, PAGE_KEYS).await?;

@@ -9,14 +9,16 @@
 //! reorder joins without rewriting expressions, and the inner side of a nested loop finds the outer
 //! row in its seed.
 //!
-//! There are no statistics, and nothing spills to disk.
+//! There are no statistics.
 
 mod bind;
+mod describe;
 mod exec;
 mod plan;
 mod planner;
 pub(crate) mod stored;
 
-pub(crate) use bind::{Binder, Point, Scope, TargetRows, Typed, named_type};
-pub(crate) use exec::Cursor;
+pub(crate) use bind::{Binder, Point, Scope, TargetRows, Typed};
+
+pub(crate) use exec::{Cursor, provide_rows};
 pub(crate) use plan::{Expr, Plan};

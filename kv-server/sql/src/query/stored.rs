@@ -6,8 +6,9 @@ use bytes::Bytes;
 use flotilla_sql_types::{self as types, Error, Result, Type, Value, code, to_text};
 
 use super::bind::{Binder, Scope};
+use super::describe::{Style, show_expression};
 use super::plan::Expr;
-use crate::schema::{Catalog, Index, SCHEMA, Source, Table};
+use crate::schema::{Catalog, ForeignKey, Index, Source, Table};
 use crate::txn::Context;
 
 /// The longest text of one value in the detail "Failing row contains".
@@ -16,6 +17,10 @@ const SHOWN_BYTES_MAX: usize = 64;
 /// Everything that a writer must compute for a row of one table.
 pub(crate) struct TableRules {
     pub(crate) table: Arc<Table>,
+    /// The name of its schema.
+    pub(crate) schema: String,
+    /// The foreign keys that refer to it.
+    pub(crate) references: Vec<ForeignKey>,
     /// In the order of `table.indexes`.
     pub(crate) indexes: Vec<IndexRules>,
     defaults: Vec<Option<Expr>>,
@@ -43,17 +48,20 @@ impl TableRules {
         table: &Arc<Table>,
         types: &types::Context,
     ) -> Result<Self> {
-        Self::bind(&mut Binder::new(catalog, types, Vec::new()), table).map_err(|mut error| {
-            // It refers to the descriptor's text, which the client did not send.
-            error.position = None;
-            error
-        })
+        Self::bind(&mut Binder::new(catalog, types, Vec::new()), table)
+            .map_err(Error::without_position)
     }
 
     fn bind(binder: &mut Binder<'_>, table: &Arc<Table>) -> Result<Self> {
         let (empty, scope) = (Scope::empty(), Scope::table(table, None));
         let mut rules = Self {
             table: table.clone(),
+            schema: binder.catalog.schema_name(table.schema).to_owned(),
+            references: binder
+                .catalog
+                .references(table.oid)
+                .map(|(_, key)| key.clone())
+                .collect(),
             indexes: Vec::new(),
             defaults: vec![None; table.columns.len()],
             generated: Vec::new(),
@@ -95,6 +103,15 @@ impl TableRules {
             rules.indexes.push(IndexRules { parts, predicate });
         }
         Ok(rules)
+    }
+
+    /// Existing rows need not satisfy a check that is `NOT VALID`.
+    pub(crate) fn skip_invalid_checks(&mut self) {
+        for (check, expr) in self.table.checks.iter().zip(&mut self.checks) {
+            if !check.is_valid {
+                *expr = Expr::bool(true);
+            }
+        }
     }
 
     /// The value of a column that a statement leaves out.
@@ -151,7 +168,7 @@ impl TableRules {
         );
         Error::new(code, text)
             .detail(detail)
-            .schema(SCHEMA)
+            .schema(&self.schema)
             .table(&self.table.name)
     }
 
@@ -222,7 +239,9 @@ impl TableRules {
                 Source::Column(at) => {
                     flotilla_sql_syntax::quote_identifier(&self.table.columns[*at].name)
                 }
-                Source::Expression(stored) => stored.text.as_str().into(),
+                Source::Expression(stored) => {
+                    show_expression(cx, &self.table, &stored.ast, None, Style::Pretty)?.into()
+                }
             });
             texts.push(shown(part.ty, value, cx));
         }
@@ -243,13 +262,13 @@ impl TableRules {
         let text = format!("duplicate key value violates unique constraint \"{name}\"");
         Error::new(code::UNIQUE_VIOLATION, text)
             .detail(format!("Key {key} already exists."))
-            .schema(SCHEMA)
+            .schema(&self.schema)
             .table(&self.table.name)
             .constraint(name)
     }
 }
 
-fn shown(ty: Type, value: &Value, cx: &Context) -> String {
+pub(crate) fn shown(ty: Type, value: &Value, cx: &Context) -> String {
     match value {
         Value::Null => "null".to_owned(),
         _ => to_text(ty, value, &cx.types),

@@ -1,150 +1,405 @@
-//! A snapshot of all descriptors of a database, with lookups by name and by oid.
+//! The objects of a database as one session names them: through its search path.
 
-use std::collections::BTreeMap;
+use std::ops::Deref;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use flotilla_sql_store::Span;
-use flotilla_sql_types::{Error, Result, code};
+use flotilla_sql_syntax::ast::{QualifiedName, TypeName};
+use flotilla_sql_syntax::{parse_name, parse_type, quote_identifier};
+use flotilla_sql_types::{ENUM_PREFIX, Error, Modifier, NO_MODIFIER, Names, Result, Type, code};
 
-use super::codec::{self, Descriptor};
-use super::keys;
-use super::sequence::Sequence;
-use super::table::Table;
+use super::keys::TEMPORARY;
+use super::system::{self, INFORMATION_SCHEMA, PG_CATALOG};
+use super::{Kind, Object, Objects, Sequence, Space, Table};
 
-/// The only schema.
-pub(crate) const SCHEMA: &str = "public";
+/// In this pseudo-schema the name of an object is its oid. Stored expressions use it.
+pub(crate) const BY_OID: &str = "pg_oid";
 
-/// Tables, indexes and sequences share one namespace.
 #[derive(Clone, Copy)]
 pub(crate) enum Relation<'a> {
+    /// A table or a view.
     Table(&'a Arc<Table>),
-    /// The table of the index.
-    Index(&'a Arc<Table>),
+    Index(u32),
     Sequence(&'a Arc<Sequence>),
 }
 
-/// The schema of one database at one time.
-#[derive(Debug, Default)]
-pub(crate) struct Catalog {
-    tables: BTreeMap<u32, Arc<Table>>,
-    sequences: BTreeMap<u32, Arc<Sequence>>,
-    /// For the name of each relation, the oid of the descriptor that defines it.
-    names: BTreeMap<String, u32>,
-}
-
-/// Fails unless a qualifier is absent or names the only schema.
-pub(crate) fn check_schema(schema: Option<&str>) -> Result<()> {
-    match schema {
-        None | Some(SCHEMA) => Ok(()),
-        Some(name @ ("pg_catalog" | "information_schema" | "pg_temp")) => {
-            Err(Error::unsupported(format_args!("schema \"{name}\"")))
-        }
-        Some(name) => {
-            let message = format!("schema \"{name}\" does not exist");
-            Err(Error::new(code::INVALID_SCHEMA_NAME, message))
+impl Relation<'_> {
+    pub(crate) fn oid(self) -> u32 {
+        match self {
+            Self::Table(table) => table.oid,
+            Self::Index(oid) => oid,
+            Self::Sequence(sequence) => sequence.oid,
         }
     }
+}
+
+pub(crate) struct Catalog {
+    pub(crate) objects: Arc<Objects>,
+    /// The setting `search_path`.
+    pub(crate) search_path: Arc<[String]>,
+    /// The schemas of that setting that exist.
+    pub(crate) path: Vec<u32>,
+    pub(crate) user: String,
+    database: String,
+}
+
+impl Deref for Catalog {
+    type Target = Objects;
+
+    fn deref(&self) -> &Objects {
+        &self.objects
+    }
+}
+
+pub(crate) fn wrong_kind(name: &str, kind: &str) -> Error {
+    Error::new(code::WRONG_OBJECT_TYPE, format!("\"{name}\" is not {kind}"))
+}
+
+fn dotted(schema: Option<&str>, name: &str) -> String {
+    schema.map_or(name.to_owned(), |schema| format!("{schema}.{name}"))
 }
 
 impl Catalog {
-    pub(crate) fn empty() -> Self {
-        Self::default()
-    }
-
-    /// The keys of all descriptors.
-    pub(crate) fn span() -> Span {
-        keys::storage_span(keys::DESCRIPTORS)
-    }
-
-    /// Decodes the contents of [`Self::span`]. Unchanged tables are shared with `previous`.
-    pub(crate) fn load(pairs: &[(Bytes, Bytes)], previous: &Self) -> Result<Self> {
-        let mut catalog = Self::empty();
-        for (key, value) in pairs {
-            let oid = keys::number_in(key)?;
-            let descriptor = match previous.tables.get(&oid) {
-                Some(table) if table.version == codec::version(value) => {
-                    Descriptor::Table(table.clone())
-                }
-                _ => codec::decode(oid, value)?,
-            };
-            match descriptor {
-                Descriptor::Table(table) => {
-                    let indexes = table.all_indexes().map(|index| &index.name);
-                    let names = indexes.chain([&table.name]).map(|name| (name.clone(), oid));
-                    catalog.names.extend(names);
-                    catalog.tables.insert(oid, table);
-                }
-                Descriptor::Sequence(sequence) => {
-                    catalog.names.insert(sequence.name.clone(), oid);
-                    catalog.sequences.insert(oid, Arc::new(sequence));
-                }
-            }
-        }
-        Ok(catalog)
-    }
-
-    pub(crate) fn tables(&self) -> impl Iterator<Item = &Arc<Table>> {
-        self.tables.values()
-    }
-
-    pub(crate) fn sequences(&self) -> impl Iterator<Item = &Arc<Sequence>> {
-        self.sequences.values()
-    }
-
-    pub(crate) fn table_by_oid(&self, oid: u32) -> Option<&Arc<Table>> {
-        self.tables.get(&oid)
-    }
-
-    pub(crate) fn sequence_by_oid(&self, oid: u32) -> Option<&Arc<Sequence>> {
-        self.sequences.get(&oid)
-    }
-
-    /// The relation with this name in the only schema.
-    pub(crate) fn get(&self, name: &str) -> Option<Relation<'_>> {
-        let oid = self.names.get(name)?;
-        let Some(table) = self.tables.get(oid) else {
-            return self.sequences.get(oid).map(Relation::Sequence);
+    pub(crate) fn new(
+        objects: Arc<Objects>,
+        search_path: Arc<[String]>,
+        user: &str,
+        database: &str,
+    ) -> Self {
+        let mut catalog = Self {
+            objects,
+            search_path: search_path.clone(),
+            path: Vec::new(),
+            user: user.to_owned(),
+            database: database.to_owned(),
         };
-        let index = table.all_indexes().find(|index| index.name == name);
-        Some(index.map_or(Relation::Table(table), |_| Relation::Index(table)))
+        for name in &*search_path {
+            let schema = catalog
+                .schema(if name == "$user" { user } else { name })
+                .ok();
+            catalog
+                .path
+                .extend(schema.filter(|schema| !catalog.path.contains(schema)));
+        }
+        catalog
     }
 
-    /// Resolves a name. The error is 42P01, or 0A000 for PostgreSQL's system catalogs.
+    /// Fails if a name is qualified with another database.
+    pub(crate) fn check_database(&self, name: &QualifiedName) -> Result<()> {
+        match (&name.database, &name.schema) {
+            (Some(database), Some(schema)) if *database != self.database => {
+                let text = format!(
+                    "cross-database references are not implemented: \"{database}.{schema}.{}\"",
+                    name.name
+                );
+                Err(Error::new(code::FEATURE_NOT_SUPPORTED, text))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The installed extension that provides a function. `Some(None)` says that it is not installed.
+    pub(crate) fn extension_of(&self, function: &str) -> Option<Option<&Object>> {
+        let (name, ..) = system::EXTENSIONS
+            .iter()
+            .find(|extension| extension.2.contains(&function))?;
+        Some(self.in_schema(Space::Extensions, 0, name))
+    }
+
+    /// The oid of a schema, or 3F000.
+    pub(crate) fn schema(&self, name: &str) -> Result<u32> {
+        match self.in_schema(Space::Schemas, 0, name) {
+            Some(schema) => Ok(schema.oid()),
+            None if name == "pg_temp" => Ok(TEMPORARY),
+            None => Err(Error::new(
+                code::INVALID_SCHEMA_NAME,
+                format!("schema \"{name}\" does not exist"),
+            )),
+        }
+    }
+
+    /// The schemas in which names are looked up, with the two that the setting need not list.
+    pub(crate) fn searched(&self) -> impl Iterator<Item = u32> {
+        let implicit = [TEMPORARY, PG_CATALOG]
+            .into_iter()
+            .filter(|schema| !self.path.contains(schema));
+        implicit.chain(self.path.iter().copied())
+    }
+
+    /// The schema of a new object.
+    pub(crate) fn creation_schema(&self, name: Option<&str>) -> Result<u32> {
+        let none = || {
+            Error::new(
+                code::INVALID_SCHEMA_NAME,
+                "no schema has been selected to create in",
+            )
+        };
+        match name.map_or_else(
+            || self.path.first().copied().ok_or_else(none),
+            |name| self.schema(name),
+        )? {
+            schema @ (PG_CATALOG | INFORMATION_SCHEMA) => {
+                let text = format!("permission denied for schema {}", self.schema_name(schema));
+                Err(Error::new(code::INSUFFICIENT_PRIVILEGE, text))
+            }
+            schema => Ok(schema),
+        }
+    }
+
+    /// The descriptor that defines a name. For an index that is its table.
+    pub(crate) fn find(&self, space: Space, schema: Option<&str>, name: &str) -> Option<&Object> {
+        match schema {
+            None if matches!(space, Space::Schemas | Space::Extensions) => {
+                self.in_schema(space, 0, name)
+            }
+            None => self
+                .searched()
+                .find_map(|schema| self.in_schema(space, schema, name)),
+            Some(BY_OID) => self
+                .object(name.parse().ok()?)
+                .filter(|object| object.space() == space),
+            Some(schema) => self.in_schema(space, self.schema(schema).ok()?, name),
+        }
+    }
+
+    /// Resolves a name. The error is 42P01, or 0A000 for a system catalog that is not implemented.
     pub(crate) fn relation(&self, schema: Option<&str>, name: &str) -> Result<Relation<'_>> {
-        let is_public = matches!(schema, None | Some(SCHEMA));
-        if let Some(relation) = self.get(name).filter(|_| is_public) {
-            return Ok(relation);
+        match self.find(Space::Relations, schema, name) {
+            Some(Object::Sequence(sequence)) => return Ok(Relation::Sequence(sequence)),
+            Some(Object::Table(table)) => {
+                let index = table
+                    .all_indexes()
+                    .find(|index| index.name == name && schema != Some(BY_OID));
+                return Ok(index.map_or(Relation::Table(table), |index| Relation::Index(index.oid)));
+            }
+            _ => {}
         }
         let is_system = schema.map_or(name.starts_with("pg_"), |schema| {
             matches!(schema, "pg_catalog" | "information_schema")
         });
-        let name = schema.map_or(name.to_owned(), |schema| format!("{schema}.{name}"));
+        let name = dotted(schema, name);
         Err(if is_system {
             Error::unsupported(format_args!("system catalog \"{name}\""))
         } else {
-            let message = format!("relation \"{name}\" does not exist");
-            Error::new(code::UNDEFINED_TABLE, message)
+            Error::new(
+                code::UNDEFINED_TABLE,
+                format!("relation \"{name}\" does not exist"),
+            )
         })
     }
 
-    /// Like [`Self::relation`], and 42809 for another kind of relation.
+    /// Like [`Self::relation`], for a table that statements can change.
     pub(crate) fn table(&self, schema: Option<&str>, name: &str) -> Result<&Arc<Table>> {
         match self.relation(schema, name)? {
-            Relation::Table(table) => Ok(table),
+            Relation::Table(table) if table.is_system() => Err(system::is_read_only(name)),
+            Relation::Table(table) if table.kind == Kind::Table => Ok(table),
             _ => Err(wrong_kind(name, "a table")),
         }
     }
 
-    /// Like [`Self::relation`], and 42809 for another kind of relation.
-    pub(crate) fn sequence(&self, schema: Option<&str>, name: &str) -> Result<&Arc<Sequence>> {
-        match self.relation(schema, name)? {
-            Relation::Sequence(sequence) => Ok(sequence),
-            _ => Err(wrong_kind(name, "a sequence")),
+    /// The schema and the name of a relation.
+    pub(crate) fn relation_name(&self, oid: u32) -> Option<(u32, &str)> {
+        match self.object(oid) {
+            Some(object) => {
+                (object.space() == Space::Relations).then(|| (object.schema(), object.name()))
+            }
+            None => self
+                .owner(oid)
+                .and_then(|table| Some((table.schema, &*table.index_by_oid(oid)?.name))),
+        }
+    }
+
+    /// Whether a name without its schema means the object in this schema.
+    pub(crate) fn is_visible(&self, space: Space, schema: u32, name: &str) -> bool {
+        self.find(space, None, name)
+            .is_some_and(|found| found.schema() == schema)
+    }
+
+    /// A name with its schema, quoted where necessary.
+    pub(crate) fn qualified(&self, schema: u32, name: &str) -> String {
+        let schema = if schema == TEMPORARY {
+            "pg_temp"
+        } else {
+            self.schema_name(schema)
+        };
+        format!("{}.{}", quote_identifier(schema), quote_identifier(name))
+    }
+
+    /// A name with its schema only if the search path does not find it.
+    pub(crate) fn shown(&self, space: Space, schema: u32, name: &str) -> String {
+        match self.is_visible(space, schema, name) {
+            true => quote_identifier(name).into_owned(),
+            false => self.qualified(schema, name),
+        }
+    }
+
+    /// Resolves the name of a type.
+    pub(crate) fn named_type(&self, name: &TypeName) -> Result<(Type, Modifier)> {
+        let (ty, modifier) = self
+            .element_type(name)
+            .map_err(|error| error.at(name.offset))?;
+        let missing = || Error::unsupported(format_args!("an array of {ty}")).at(name.offset);
+        Ok((
+            if name.is_array && ty.element().is_none() {
+                ty.array().ok_or_else(missing)?
+            } else {
+                ty
+            },
+            modifier,
+        ))
+    }
+
+    fn element_type(
+        &self,
+        TypeName {
+            schema,
+            name,
+            modifiers,
+            ..
+        }: &TypeName,
+    ) -> Result<(Type, Modifier)> {
+        let schema = schema.as_deref();
+        let missing = match schema.map(|schema| (schema, self.schema(schema))) {
+            None => match Type::by_name(name, modifiers) {
+                Err(error)
+                    if [code::UNDEFINED_OBJECT, code::FEATURE_NOT_SUPPORTED]
+                        .contains(&error.code) =>
+                {
+                    error
+                }
+                built_in => return built_in,
+            },
+            Some((schema, Err(error))) if schema != BY_OID => return Err(error),
+            Some(_) => Error::new(
+                code::UNDEFINED_OBJECT,
+                format!("type \"{}\" does not exist", dotted(schema, name)),
+            ),
+        };
+        let find = |name: &str| {
+            self.find(Space::Types, schema, name)
+                .map(|found| Type(found.oid()))
+        };
+        let ty = find(name)
+            .or_else(|| find(name.strip_prefix('_')?)?.array())
+            .ok_or(missing)?;
+        if !modifiers.is_empty() {
+            return Err(Error::new(
+                code::SYNTAX_ERROR,
+                format!("type modifier is not allowed for type \"{name}\""),
+            ));
+        }
+        Ok((ty, NO_MODIFIER))
+    }
+
+    /// The name of a type in SQL.
+    pub(crate) fn format_type(&self, ty: Type, modifier: Modifier) -> String {
+        match (ty.is_user_defined(), ty.element()) {
+            (false, _) => ty.format(modifier),
+            (true, Some(element)) => self.format_type(element, modifier) + "[]",
+            (true, None) => self.object(ty.0).map_or("???".to_owned(), |it| {
+                self.shown(Space::Types, it.schema(), it.name())
+            }),
+        }
+    }
+
+    /// Replaces the oids of enums in a message by their names.
+    pub(crate) fn name_types(&self, message: &mut String) {
+        let mut parts = message.split(ENUM_PREFIX);
+        let mut named = parts.next().unwrap_or_default().to_owned();
+        for part in parts {
+            let rest = part.trim_start_matches(|c: char| c.is_ascii_digit());
+            match part[..part.len() - rest.len()].parse().map(Type) {
+                Ok(ty) if ty.is_enum() => named.extend([&self.format_type(ty, NO_MODIFIER), rest]),
+                _ => named.extend([ENUM_PREFIX, part]),
+            }
+        }
+        *message = named;
+    }
+
+    fn oid_by_name(&self, ty: Type, text: &str) -> Result<u32> {
+        if ty == Type::REGTYPE {
+            let name = parse_type(text).map_err(|error| Error::new(error.code, error.message))?;
+            return Ok(self.named_type(&name)?.0.0);
+        }
+        let text = if ty == Type::REGPROCEDURE {
+            text.split('(').next().unwrap_or(text)
+        } else {
+            text
+        };
+        let name =
+            parse_name(text).map_err(|_| Error::new(code::INVALID_NAME, "invalid name syntax"))?;
+        let (schema, name) = (name.schema.as_deref(), &*name.name);
+        match ty {
+            Type::REGCLASS => {
+                schema.map(|schema| self.schema(schema)).transpose()?;
+                self.relation(schema, name).map(Relation::oid)
+            }
+            Type::REGNAMESPACE => self.schema(name),
+            Type::REGROLE if name == self.user => Ok(system::OWNER),
+            Type::REGROLE => Err(Error::new(
+                code::UNDEFINED_OBJECT,
+                format!("role \"{name}\" does not exist"),
+            )),
+            _ => match system::PROCEDURES.iter().find(|known| known.1 == name) {
+                Some(known) => Ok(known.0),
+                None => Err(Error::new(
+                    code::UNDEFINED_FUNCTION,
+                    format!("function \"{name}\" does not exist"),
+                )),
+            },
         }
     }
 }
 
-fn wrong_kind(name: &str, kind: &str) -> Error {
-    Error::new(code::WRONG_OBJECT_TYPE, format!("\"{name}\" is not {kind}"))
+impl Names for Catalog {
+    fn number(&self, ty: Type, text: &str) -> Result<i64> {
+        if ty.is_enum() {
+            let found = self
+                .named_by_oid(ty.0)
+                .and_then(|named| named.labels().iter().find(|label| label.1 == text));
+            return found.map(|label| label.0).ok_or_else(|| {
+                let message = format!(
+                    "invalid input value for enum {}: \"{text}\"",
+                    self.format_type(ty, NO_MODIFIER)
+                );
+                Error::new(code::INVALID_TEXT_REPRESENTATION, message)
+            });
+        }
+        let oid = match text.parse() {
+            Ok(oid) => Ok(oid),
+            Err(_) if text == "-" => Ok(0),
+            Err(_) => self.oid_by_name(ty, text),
+        };
+        oid.map(i64::from).map_err(Error::without_position)
+    }
+
+    fn text(&self, ty: Type, number: i64) -> String {
+        let oid = number as u32;
+        let name = match ty {
+            _ if ty.is_enum() => {
+                let labels = self
+                    .named_by_oid(ty.0)
+                    .map_or(&[][..], |named| named.labels());
+                labels
+                    .binary_search_by_key(&number, |label| label.0)
+                    .ok()
+                    .map(|at| labels[at].1.clone())
+            }
+            _ if oid == 0 => Some("-".to_owned()),
+            Type::REGCLASS => self
+                .relation_name(oid)
+                .map(|(schema, name)| self.shown(Space::Relations, schema, name)),
+            Type::REGTYPE => Type::from_oid(oid).map(|ty| self.format_type(ty, NO_MODIFIER)),
+            Type::REGNAMESPACE => self
+                .object(oid)
+                .map(|schema| quote_identifier(schema.name()).into_owned()),
+            Type::REGROLE => {
+                (oid == system::OWNER).then(|| quote_identifier(&self.user).into_owned())
+            }
+            _ => system::PROCEDURES
+                .iter()
+                .find(|known| known.0 == oid)
+                .map(|known| known.1.to_owned()),
+        };
+        name.unwrap_or_else(|| number.to_string())
+    }
 }

@@ -1,298 +1,320 @@
-//! The stored form of descriptors. Decoding checks every length, position and type.
+//! The stored form of descriptors: their fields in a fixed order. Decoding checks every length, position and type.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use flotilla_sql_syntax::ast::{OnCommit, ReferentialAction};
 use flotilla_sql_types::key::Order;
 use flotilla_sql_types::row::{self, Row};
-use flotilla_sql_types::{Error, Result, Type};
+use flotilla_sql_types::{Error, Result, Type, Value};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::sequence::Sequence;
-use super::table::{Check, Column, Expression, Identity, Index, Part, Source, Table};
+use super::{
+    Check, Column, Definition, Expression, ForeignKey, Identity, Index, Kind, Named, Object, Part,
+    Sequence, Source, Table, Timing, View,
+};
 
-const FORMAT: u8 = 1;
-const TABLE: u8 = b't';
-const SEQUENCE: u8 = b's';
-
-pub(super) enum Descriptor {
-    Table(Arc<Table>),
-    Sequence(Sequence),
-}
+const FORMAT: u8 = 2;
 
 /// The value of [`Table::version`] for a stored descriptor.
 pub(super) fn version(bytes: &[u8]) -> u128 {
     xxh3_128(bytes)
 }
 
-struct Writer(Vec<u8>);
-
-impl Writer {
-    fn u32(&mut self, number: u32) {
-        self.0.extend(number.to_be_bytes());
-    }
-
-    fn count(&mut self, count: usize) {
-        self.u32(count as u32);
-    }
-
-    fn flags(&mut self, flags: &[bool]) {
-        let bits = flags.iter().rev();
-        self.0
-            .push(bits.fold(0, |byte, &f| byte << 1 | u8::from(f)));
-    }
-
-    fn bytes(&mut self, bytes: &[u8]) {
-        self.count(bytes.len());
-        self.0.extend(bytes);
-    }
-
-    fn expression(&mut self, expression: Option<&Expression>) {
-        self.bytes(expression.map_or(&[], |e| e.text.as_bytes()));
-    }
-
-    fn column(&mut self, column: &Column) {
-        self.bytes(column.name.as_bytes());
-        self.u32(column.ty.0);
-        self.u32(column.modifier.cast_unsigned());
-        self.flags(&[
-            column.is_not_null,
-            column.is_dropped,
-            column.identity.is_some(),
-            column.identity == Some(Identity::Always),
-        ]);
-        self.expression(column.default.as_ref());
-        self.expression(column.generated.as_ref());
-        let mut missing = Vec::new();
-        let values = std::slice::from_ref(&column.missing);
-        row::write(&[column.ty], values, &mut missing);
-        self.bytes(&missing);
-    }
-
-    fn index(&mut self, index: &Index) {
-        self.u32(index.oid);
-        self.bytes(index.name.as_bytes());
-        self.u32(index.storage);
-        self.flags(&[index.is_unique, index.is_constraint, index.nulls_are_equal]);
-        self.expression(index.predicate.as_ref());
-        self.count(index.parts.len());
-        for Part { source, ty, order } in &index.parts {
-            self.u32(ty.0);
-            self.flags(&[order.is_descending, order.nulls_first, order.is_nullable]);
-            match source {
-                Source::Expression(expression) => self.expression(Some(expression)),
-                Source::Column(position) => {
-                    self.expression(None);
-                    self.count(*position);
-                }
-            }
-        }
-    }
+trait Field: Sized {
+    fn write(&self, out: &mut Vec<u8>);
+    fn read(input: &mut &[u8]) -> Result<Self>;
 }
-
-impl Table {
-    /// The value of [`Self::descriptor_key`].
-    pub(crate) fn encode(&self) -> Bytes {
-        let mut out = Writer(vec![FORMAT, TABLE]);
-        out.bytes(self.name.as_bytes());
-        out.u32(self.storage);
-        out.count(self.columns.len());
-        self.columns.iter().for_each(|column| out.column(column));
-        out.count(self.all_indexes().count());
-        self.all_indexes().for_each(|index| out.index(index));
-        out.count(self.checks.len());
-        for check in &self.checks {
-            out.bytes(check.name.as_bytes());
-            out.expression(Some(&check.expression));
-        }
-        out.0.into()
-    }
-}
-
-impl Sequence {
-    /// The stored descriptor.
-    pub(crate) fn encode(&self) -> Bytes {
-        let mut out = Writer(vec![FORMAT, SEQUENCE]);
-        out.bytes(self.name.as_bytes());
-        out.u32(self.ty.0);
-        for number in [self.start, self.step, self.min, self.max] {
-            out.0.extend(number.to_be_bytes());
-        }
-        out.flags(&[self.cycles]);
-        let (table, position) = self.owner.unwrap_or_default();
-        out.u32(table);
-        out.count(position);
-        out.u32(self.generation);
-        out.0.into()
-    }
-}
-
-struct Reader<'a>(&'a [u8]);
 
 /// Fails with the reason why a descriptor is invalid.
 fn ensure(holds: bool, reason: &str) -> Result<()> {
     holds.then_some(()).ok_or_else(|| Error::corrupt(reason))
 }
 
-impl<'a> Reader<'a> {
-    fn array<const N: usize>(&mut self) -> Result<[u8; N]> {
-        let split = self.0.split_first_chunk();
-        let (array, rest) = split.ok_or_else(|| Error::corrupt("it ends early"))?;
-        self.0 = rest;
-        Ok(*array)
-    }
+fn unknown_tag() -> Error {
+    Error::corrupt("it has an unknown tag")
+}
 
-    fn u32(&mut self) -> Result<u32> {
-        self.array().map(u32::from_be_bytes)
-    }
-
-    fn i64(&mut self) -> Result<i64> {
-        self.array().map(i64::from_be_bytes)
-    }
-
-    fn flags<const N: usize>(&mut self) -> Result<[bool; N]> {
-        let [byte] = self.array()?;
-        ensure(byte >> N == 0, "it has an unknown flag")?;
-        Ok(std::array::from_fn(|bit| byte >> bit & 1 == 1))
-    }
-
-    fn bytes(&mut self) -> Result<&'a [u8]> {
-        let length = self.u32()? as usize;
-        let split = self.0.split_at_checked(length);
-        let (bytes, rest) = split.ok_or_else(|| Error::corrupt("it ends early"))?;
-        self.0 = rest;
-        Ok(bytes)
-    }
-
-    fn text(&mut self) -> Result<&'a str> {
-        str::from_utf8(self.bytes()?).map_err(|_| Error::corrupt("it has invalid UTF-8"))
-    }
-
-    fn ty(&mut self) -> Result<Type> {
-        Type::from_oid(self.u32()?).ok_or_else(|| Error::corrupt("it has an unknown type"))
-    }
-
-    fn expression(&mut self) -> Result<Option<Expression>> {
-        let text = Some(self.text()?).filter(|text| !text.is_empty());
-        text.map(Expression::parse).transpose()
-    }
-
-    fn column(&mut self) -> Result<Column> {
-        let mut column = Column::new(self.text()?, self.ty()?, self.u32()?.cast_signed());
-        let [is_not_null, is_dropped, is_identity, is_always] = self.flags()?;
-        column.is_not_null = is_not_null;
-        column.is_dropped = is_dropped;
-        column.identity = is_identity.then_some(match is_always {
-            true => Identity::Always,
-            false => Identity::ByDefault,
-        });
-        column.default = self.expression()?;
-        column.generated = self.expression()?;
-        let missing = Bytes::copy_from_slice(self.bytes()?);
-        let missing = Row::new(&missing)?;
-        ensure(missing.len() == 1, "a default has a wrong length")?;
-        column.missing = missing.get(0, column.ty)?;
-        Ok(column)
-    }
-
-    fn part(&mut self, columns: &[Column]) -> Result<Part> {
-        let ty = self.ty()?;
-        let [is_descending, nulls_first, is_nullable] = self.flags()?;
-        let source = match self.expression()? {
-            Some(expression) => Source::Expression(expression),
-            None => {
-                let position = self.u32()? as usize;
-                let exists = columns.get(position).is_some_and(|column| column.ty == ty);
-                ensure(exists, "an index has an unknown column")?;
-                Source::Column(position)
+macro_rules! numbers {
+    ($($ty:ty),*) => {$(
+        impl Field for $ty {
+            fn write(&self, out: &mut Vec<u8>) {
+                out.extend(self.to_be_bytes());
             }
-        };
-        let order = Order {
-            is_descending,
-            nulls_first,
-            is_nullable,
-        };
-        Ok(Part { source, ty, order })
-    }
+            fn read(input: &mut &[u8]) -> Result<Self> {
+                let (bytes, rest) = input.split_first_chunk().ok_or_else(|| Error::corrupt("it ends early"))?;
+                *input = rest;
+                Ok(Self::from_be_bytes(*bytes))
+            }
+        }
+    )*};
+}
 
-    fn index(&mut self, columns: &[Column]) -> Result<Index> {
-        let (oid, name, storage) = (self.u32()?, self.text()?.to_owned(), self.u32()?);
-        let [is_unique, is_constraint, nulls_are_equal] = self.flags()?;
-        let predicate = self.expression()?;
-        let parts = (0..self.u32()?).map(|_| self.part(columns));
-        Ok(Index {
-            oid,
-            name,
-            storage,
-            parts: parts.collect::<Result<_>>()?,
-            is_unique,
-            nulls_are_equal,
-            is_constraint,
-            predicate,
-        })
-    }
+/// One byte: the position in the list.
+macro_rules! choices {
+    ($ty:ty: $($value:expr),*) => {
+        impl Field for $ty {
+            fn write(&self, out: &mut Vec<u8>) {
+                out.push([$($value),*].iter().take_while(|value| *value != self).count() as u8);
+            }
+            fn read(input: &mut &[u8]) -> Result<Self> {
+                [$($value),*].get(usize::from(u8::read(input)?)).copied().ok_or_else(unknown_tag)
+            }
+        }
+    };
+}
 
-    fn check(&mut self) -> Result<Check> {
-        let name = self.text()?.to_owned();
-        let expression = Expression::parse(self.text()?)?;
-        Ok(Check { name, expression })
-    }
+/// The fields in the order of the list. Those after a semicolon are not stored.
+macro_rules! fields {
+    ($ty:ty: $($field:ident),* $(; $other:ident)?) => {
+        impl Field for $ty {
+            fn write(&self, out: &mut Vec<u8>) {
+                $(self.$field.write(out);)*
+            }
+            fn read(input: &mut &[u8]) -> Result<Self> {
+                Ok(Self { $($field: Field::read(input)?,)* $($other: Default::default())? })
+            }
+        }
+    };
+}
 
-    fn table(&mut self, oid: u32, version: u128) -> Result<Table> {
-        let (name, storage) = (self.text()?.to_owned(), self.u32()?);
-        let columns = (0..self.u32()?).map(|_| self.column());
-        let columns = columns.collect::<Result<Vec<_>>>()?;
-        let indexes = (0..self.u32()?).map(|_| self.index(&columns));
-        let mut indexes = indexes.collect::<Result<Vec<_>>>()?;
-        let has_key = indexes.first().is_some_and(|i| i.storage == storage);
-        let checks = (0..self.u32()?).map(|_| self.check());
-        Ok(Table {
-            oid,
-            name,
-            version,
-            storage,
-            columns,
-            primary_key: has_key.then(|| indexes.remove(0)),
-            indexes,
-            checks: checks.collect::<Result<_>>()?,
-        })
-    }
+numbers!(u8, u32, i32, i64);
+choices!(bool: false, true);
+choices!(Identity: Self::Always, Self::ByDefault);
+choices!(Kind: Self::Table, Self::View, Self::MaterializedView, Self::Unpopulated);
+choices!(Timing: Self::NotDeferrable, Self::InitiallyImmediate, Self::InitiallyDeferred);
+choices!(OnCommit: Self::PreserveRows, Self::DeleteRows, Self::Drop);
+choices!(ReferentialAction: Self::NoAction, Self::Restrict, Self::Cascade, Self::SetNull, Self::SetDefault);
+fields!(Order: is_descending, nulls_first, is_nullable);
+fields!(Part: source, ty, order, collation, operator_class);
+fields!(Column: name, ty, modifier, is_not_null, is_dropped, identity, default, generated, default_oid, collation; missing);
+fields!(Index: oid, name, storage, parts, is_unique, nulls_are_equal, is_constraint, predicate, timing,
+    is_filling, included, is_hash, options);
+fields!(Check: oid, name, expression, is_valid);
+fields!(ForeignKey: oid, name, columns, parent, index, referenced, is_match_full, on_delete, on_update,
+    timing, is_valid);
+fields!(View: text, uses);
+fields!(Table: oid, schema, name, kind, storage, columns, primary_key, indexes, checks, foreign_keys,
+    references, view, comments, options, on_commit; version);
+fields!(Sequence: oid, schema, name, comment, ty, start, step, min, max, cycles, cache, owner,
+    is_identity, generation);
+fields!(Named: oid, schema, name, comment, definition);
 
-    fn sequence(&mut self, oid: u32) -> Result<Sequence> {
-        let sequence = Sequence {
-            oid,
-            name: self.text()?.to_owned(),
-            ty: self.ty()?,
-            start: self.i64()?,
-            step: self.i64()?,
-            min: self.i64()?,
-            max: self.i64()?,
-            cycles: self.flags::<1>()?[0],
-            owner: Some((self.u32()?, self.u32()? as usize)).filter(|owner| owner.0 != 0),
-            generation: self.u32()?,
-        };
-        let is_valid = sequence.step != 0 && sequence.min < sequence.max;
-        ensure(is_valid, "its bounds are invalid")?;
-        Ok(sequence)
+impl Field for usize {
+    fn write(&self, out: &mut Vec<u8>) {
+        (*self as u32).write(out);
     }
-
-    fn descriptor(mut self, oid: u32) -> Result<Descriptor> {
-        let version = version(self.0);
-        let descriptor = match self.array()? {
-            [FORMAT, TABLE] => Descriptor::Table(Arc::new(self.table(oid, version)?)),
-            [FORMAT, SEQUENCE] => Descriptor::Sequence(self.sequence(oid)?),
-            _ => return Err(Error::corrupt("its format is unknown to this version")),
-        };
-        ensure(self.0.is_empty(), "it has trailing bytes")?;
-        Ok(descriptor)
+    fn read(input: &mut &[u8]) -> Result<Self> {
+        Ok(u32::read(input)? as Self)
     }
 }
 
-pub(super) fn decode(oid: u32, bytes: &[u8]) -> Result<Descriptor> {
-    Reader(bytes).descriptor(oid).map_err(|error| {
+impl Field for String {
+    fn write(&self, out: &mut Vec<u8>) {
+        self.len().write(out);
+        out.extend(self.as_bytes());
+    }
+    fn read(input: &mut &[u8]) -> Result<Self> {
+        let length = usize::read(input)?;
+        let bytes = input
+            .split_off(..length)
+            .ok_or_else(|| Error::corrupt("it ends early"))?;
+        Self::from_utf8(bytes.to_vec()).map_err(|_| Error::corrupt("it has invalid UTF-8"))
+    }
+}
+
+impl Field for Type {
+    fn write(&self, out: &mut Vec<u8>) {
+        self.0.write(out);
+    }
+    fn read(input: &mut &[u8]) -> Result<Self> {
+        Self::from_oid(u32::read(input)?).ok_or_else(|| Error::corrupt("it has an unknown type"))
+    }
+}
+
+impl<T: Field> Field for Option<T> {
+    fn write(&self, out: &mut Vec<u8>) {
+        self.is_some().write(out);
+        self.iter().for_each(|value| value.write(out));
+    }
+    fn read(input: &mut &[u8]) -> Result<Self> {
+        bool::read(input)?.then(|| T::read(input)).transpose()
+    }
+}
+
+impl<T: Field> Field for Vec<T> {
+    fn write(&self, out: &mut Vec<u8>) {
+        self.len().write(out);
+        self.iter().for_each(|value| value.write(out));
+    }
+    fn read(input: &mut &[u8]) -> Result<Self> {
+        let mut values = Self::new();
+        for _ in 0..u32::read(input)? {
+            values.push(T::read(input)?);
+        }
+        Ok(values)
+    }
+}
+
+impl<A: Field, B: Field> Field for (A, B) {
+    fn write(&self, out: &mut Vec<u8>) {
+        self.0.write(out);
+        self.1.write(out);
+    }
+    fn read(input: &mut &[u8]) -> Result<Self> {
+        Ok((A::read(input)?, B::read(input)?))
+    }
+}
+
+impl Field for BTreeMap<(u32, u32), String> {
+    fn write(&self, out: &mut Vec<u8>) {
+        Vec::from_iter(self.clone()).write(out);
+    }
+    fn read(input: &mut &[u8]) -> Result<Self> {
+        Vec::read(input).map(Self::from_iter)
+    }
+}
+
+impl Field for Expression {
+    fn write(&self, out: &mut Vec<u8>) {
+        self.text.write(out);
+        self.uses.write(out);
+    }
+    fn read(input: &mut &[u8]) -> Result<Self> {
+        Self::parse(&String::read(input)?, Vec::read(input)?)
+    }
+}
+
+impl Field for Source {
+    fn write(&self, out: &mut Vec<u8>) {
+        matches!(self, Self::Expression(_)).write(out);
+        match self {
+            Self::Column(position) => position.write(out),
+            Self::Expression(expression) => expression.write(out),
+        }
+    }
+    fn read(input: &mut &[u8]) -> Result<Self> {
+        match bool::read(input)? {
+            false => Field::read(input).map(Self::Column),
+            true => Field::read(input).map(Self::Expression),
+        }
+    }
+}
+
+impl Field for Definition {
+    fn write(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Schema => out.push(0),
+            Self::Extension => out.push(1),
+            Self::Dropped => out.push(2),
+            Self::Enum(labels) => {
+                out.push(3);
+                labels.write(out);
+            }
+        }
+    }
+    fn read(input: &mut &[u8]) -> Result<Self> {
+        match u8::read(input)? {
+            0 => Ok(Self::Schema),
+            1 => Ok(Self::Extension),
+            2 => Ok(Self::Dropped),
+            3 => Field::read(input).map(Self::Enum),
+            _ => Err(unknown_tag()),
+        }
+    }
+}
+
+impl Object {
+    /// The stored descriptor.
+    pub(crate) fn encode(&self) -> Bytes {
+        let mut out = vec![FORMAT];
+        match self {
+            Self::Table(table) => {
+                out.push(b't');
+                table.write(&mut out);
+                let (types, missing): (Vec<Type>, Vec<Value>) = table
+                    .columns
+                    .iter()
+                    .map(|c| (c.ty, c.missing.clone()))
+                    .unzip();
+                row::write(&types, &missing, &mut out);
+            }
+            Self::Sequence(sequence) => {
+                out.push(b's');
+                sequence.write(&mut out);
+            }
+            Self::Named(named) => {
+                out.push(b'n');
+                named.write(&mut out);
+            }
+        }
+        out.into()
+    }
+}
+
+fn read_table(input: &mut &[u8], version: u128) -> Result<Table> {
+    let mut table = Table {
+        version,
+        ..Table::read(input)?
+    };
+    let missing = Row::new(std::mem::take(input))?;
+    ensure(
+        missing.len() == table.columns.len(),
+        "its defaults have a wrong length",
+    )?;
+    for (position, column) in table.columns.iter_mut().enumerate() {
+        column.missing = missing.get(position, column.ty)?;
+    }
+    let column = |position: usize| table.columns.get(position);
+    for index in table.all_indexes() {
+        let fits = |part: &Part| {
+            part.column()
+                .is_none_or(|at| column(at).is_some_and(|c| c.ty == part.ty))
+        };
+        let has_columns =
+            index.parts.iter().all(fits) && index.included.iter().all(|at| column(*at).is_some());
+        ensure(has_columns, "an index has an unknown column")?;
+    }
+    for key in &table.foreign_keys {
+        let has_columns = key.columns.iter().all(|at| column(*at).is_some());
+        ensure(
+            has_columns && key.columns.len() == key.referenced.len(),
+            "a foreign key has an unknown column",
+        )?;
+    }
+    ensure(
+        table.view.is_none() == (table.kind == Kind::Table),
+        "its query does not fit its kind",
+    )?;
+    Ok(table)
+}
+
+fn read_object(oid: u32, bytes: &[u8]) -> Result<Object> {
+    let input = &mut &bytes[..];
+    let object = match Field::read(input)? {
+        (FORMAT, b't') => Object::Table(Arc::new(read_table(input, version(bytes))?)),
+        (FORMAT, b's') => {
+            let sequence = Sequence::read(input)?;
+            ensure(
+                sequence.step != 0 && sequence.min < sequence.max,
+                "its bounds are invalid",
+            )?;
+            Object::Sequence(Arc::new(sequence))
+        }
+        (FORMAT, b'n') => Object::Named(Arc::new(Named::read(input)?)),
+        _ => return Err(Error::corrupt("its format is unknown to this version")),
+    };
+    ensure(input.is_empty(), "it has trailing bytes")?;
+    ensure(object.oid() == oid, "it has another oid")?;
+    Ok(object)
+}
+
+pub(super) fn decode(oid: u32, bytes: &[u8]) -> Result<Object> {
+    read_object(oid, bytes).map_err(|error| {
         let reason = &error.message;
         Error::corrupt(format!(
-            "cannot read the descriptor of relation {oid}: {reason}"
+            "cannot read the descriptor of object {oid}: {reason}"
         ))
     })
 }

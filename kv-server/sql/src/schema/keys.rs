@@ -29,7 +29,7 @@ pub(crate) fn storage_span(storage: u32) -> Span {
     }
 }
 
-/// The key of the descriptor of a table or a sequence.
+/// The key of a descriptor.
 pub(crate) fn descriptor(oid: u32) -> Bytes {
     numbers(&[DESCRIPTORS, oid])
 }
@@ -44,4 +44,35 @@ pub(crate) fn number_in(key: &[u8]) -> Result<u32> {
     let number = key.get(PREFIX_BYTES..).and_then(|n| n.try_into().ok());
     let number = number.ok_or_else(|| Error::corrupt("a key of the schema has a wrong length"))?;
     Ok(u32::from_be_bytes(number))
+}
+
+/// The first oid of the objects that users create. Those below are built in.
+pub(crate) const FIRST_OID: u32 = 16384;
+/// The bit that marks the oids and storages of temporary relations. Alone, it is the oid of their schema.
+pub(crate) const TEMPORARY: u32 = 1 << 29;
+
+pub(crate) fn is_temporary(id: u32) -> bool {
+    id >> 29 == 1
+}
+
+/// Whether a key belongs to a temporary relation, so that it never leaves its session.
+pub(crate) fn is_temporary_key(key: &[u8]) -> bool {
+    let number = |at: usize| {
+        key.get(at..)
+            .and_then(<[u8]>::first_chunk)
+            .map_or(0, |bytes| u32::from_be_bytes(*bytes))
+    };
+    is_temporary(match number(0) {
+        ..=MOVED => number(PREFIX_BYTES),
+        storage => storage,
+    })
+}
+
+/// The least key above all that start with a prefix.
+pub(crate) fn after(mut prefix: Vec<u8>) -> Bytes {
+    while prefix.pop_if(|byte| *byte == u8::MAX).is_some() {}
+    if let Some(last) = prefix.last_mut() {
+        *last += 1;
+    }
+    prefix.into()
 }

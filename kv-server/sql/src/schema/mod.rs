@@ -1,18 +1,27 @@
 //! The schema of a database: descriptors, their stored form, and the keys of rows and indexes.
 //!
 //! A *storage* is a numbered area of keys that holds a table's rows or one index. A *descriptor* is
-//! the stored definition of a table, with its indexes, or of a sequence. A [`Catalog`] is an
-//! immutable snapshot of all descriptors. This module does no IO.
+//! the stored definition of a table, with its indexes, or of another object. [`Objects`] is an
+//! immutable snapshot of all descriptors, and a [`Catalog`] adds a session's search path. This module does no IO.
 
 mod catalog;
 mod codec;
+mod constraint;
 pub(crate) mod keys;
+mod named;
+mod objects;
 mod sequence;
+pub(crate) mod system;
 mod table;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use catalog::{Catalog, Relation, SCHEMA, check_schema};
-pub(crate) use keys::storage_span;
+pub(crate) use catalog::{BY_OID, Catalog, Relation, wrong_kind};
+pub(crate) use constraint::{Check, ForeignKey, Timing};
+pub(crate) use keys::{is_temporary, storage_span};
+pub(crate) use named::{Definition, Named};
+pub(crate) use objects::{Object, Objects, Space};
 pub(crate) use sequence::{Sequence, SequenceState};
-pub(crate) use table::{Check, Column, Expression, Identity, Index, Part, Source, Table};
+pub(crate) use table::{
+    CONSTRAINT, Column, Expression, Identity, Index, Kind, Part, Source, Table, View,
+};

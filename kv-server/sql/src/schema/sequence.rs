@@ -9,7 +9,9 @@ use super::keys;
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Sequence {
     pub(crate) oid: u32,
+    pub(crate) schema: u32,
     pub(crate) name: String,
+    pub(crate) comment: Option<String>,
     pub(crate) ty: Type,
     pub(crate) start: i64,
     /// Never 0.
@@ -19,21 +21,37 @@ pub(crate) struct Sequence {
     pub(crate) cycles: bool,
     /// The oid of a table and the position of a column, with which the sequence is dropped.
     pub(crate) owner: Option<(u32, usize)>,
+    /// Whether that column is an identity column, and takes its values from here.
+    pub(crate) is_identity: bool,
+    /// `CACHE`, which has no effect.
+    pub(crate) cache: i64,
     /// Each generation has its own state. `ALTER SEQUENCE` starts a new one, so a rollback restores the old state.
     pub(crate) generation: u32,
 }
 
 impl Sequence {
+    /// Its columns as a table.
+    pub(crate) const COLUMNS: [(&str, Type); 3] = [
+        ("last_value", Type::INT8),
+        ("log_cnt", Type::INT8),
+        ("is_called", Type::BOOL),
+    ];
+
     /// The source of oids, storage numbers and generations. It has no descriptor.
     pub(crate) fn of_ids() -> Self {
         Self {
             oid: 0,
             name: "object ids".to_owned(),
             ty: Type::INT8,
-            start: 16384,
+            schema: 0,
+            comment: None,
+            is_identity: false,
+            cache: 1,
+            start: keys::FIRST_OID.into(),
             step: 1,
-            min: 16384,
-            max: i64::from(u32::MAX) - 1,
+            min: keys::FIRST_OID.into(),
+            // The upper bits mark enums and temporary relations.
+            max: (1 << 28) - 1,
             cycles: false,
             owner: None,
             generation: 0,

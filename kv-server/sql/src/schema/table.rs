@@ -1,12 +1,15 @@
 //! The descriptors of a table and its indexes, and the keys and values that they define.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use flotilla_sql_store::{KEY_BYTES_MAX, Span};
-use flotilla_sql_syntax::{ast, parse_expression};
+use flotilla_sql_syntax::{ast, parse, parse_expression};
 use flotilla_sql_types::key::{self, Order};
 use flotilla_sql_types::row::{self, Row};
 use flotilla_sql_types::{Error, Modifier, Result, Type, Value, code};
 
+use super::constraint::{Check, ForeignKey, Timing};
 use super::keys::{self, PREFIX_BYTES, storage_span};
 
 const ROW_BYTES_MAX: usize = 8 << 20;
@@ -16,19 +19,43 @@ const KEY_IN_VALUE: u8 = 0;
 /// The key of an index entry ends with the row's key, and the value continues with its length.
 const KEY_IN_KEY: u8 = 1;
 
-/// An expression in a descriptor. Only its text is stored.
+/// An expression in a descriptor. Its text names other objects by their oids, so it does not depend on names or settings.
 #[derive(Clone, Debug)]
 pub(crate) struct Expression {
     pub(crate) text: String,
     /// Its offsets refer to `text`.
     pub(crate) ast: ast::Expr,
+    /// The oids of those objects.
+    pub(crate) uses: Vec<u32>,
 }
 
 impl Expression {
-    pub(crate) fn parse(text: &str) -> Result<Self> {
+    pub(crate) fn parse(text: &str, uses: Vec<u32>) -> Result<Self> {
         let ast = parse_expression(text).map_err(|e| Error::new(e.code, e.message))?;
         let text = text.to_owned();
-        Ok(Self { text, ast })
+        Ok(Self { text, ast, uses })
+    }
+
+    /// The names of the columns that it reads, in the order of the text.
+    pub(crate) fn columns(&self) -> Vec<&str> {
+        fn collect<'a>(expr: &'a ast::Expr, names: &mut Vec<&'a str>) {
+            match &expr.kind {
+                ast::ExprKind::Column(parts) => names.extend(
+                    parts
+                        .last()
+                        .map(String::as_str)
+                        .filter(|name| !names.contains(name)),
+                ),
+                _ => expr.for_each_child(&mut |child| collect(child, names)),
+            }
+        }
+        let mut names = Vec::new();
+        collect(&self.ast, &mut names);
+        names
+    }
+
+    pub(crate) fn reads(&self, column: &str) -> bool {
+        self.columns().contains(&column)
     }
 }
 
@@ -50,6 +77,10 @@ pub(crate) struct Column {
     /// For serial and identity columns, this is a call of `nextval`.
     pub(crate) default: Option<Expression>,
     pub(crate) generated: Option<Expression>,
+    /// The oid of either in `pg_attrdef`.
+    pub(crate) default_oid: u32,
+    /// `COLLATE`. All collations order by bytes.
+    pub(crate) collation: Option<String>,
     pub(crate) identity: Option<Identity>,
     /// The value in rows that were written before the column was added.
     pub(crate) missing: Value,
@@ -67,18 +98,13 @@ impl Column {
             is_not_null: false,
             default: None,
             generated: None,
+            default_oid: 0,
+            collation: None,
             identity: None,
             missing: Value::Null,
             is_dropped: false,
         }
     }
-}
-
-/// A `CHECK` constraint.
-#[derive(Clone, Debug)]
-pub(crate) struct Check {
-    pub(crate) name: String,
-    pub(crate) expression: Expression,
 }
 
 /// The origin of the values of a [`Part`].
@@ -95,9 +121,22 @@ pub(crate) struct Part {
     pub(crate) ty: Type,
     /// Only the parts of a primary key are not nullable, so `DROP NOT NULL` changes no key.
     pub(crate) order: Order,
+    /// As declared. Neither changes the order.
+    pub(crate) collation: Option<String>,
+    pub(crate) operator_class: Option<String>,
 }
 
 impl Part {
+    pub(crate) fn new(source: Source, ty: Type, order: Order) -> Self {
+        Self {
+            source,
+            ty,
+            order,
+            collation: None,
+            operator_class: None,
+        }
+    }
+
     /// The position of the column, unless the part is an expression.
     pub(crate) fn column(&self) -> Option<usize> {
         match self.source {
@@ -108,13 +147,14 @@ impl Part {
 }
 
 /// An index, or a primary key.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Index {
     pub(crate) oid: u32,
     pub(crate) name: String,
     /// For a primary key, the storage of the table.
     pub(crate) storage: u32,
     pub(crate) parts: Vec<Part>,
+    /// False for a deferrable constraint, whose entries may repeat a key until it is checked.
     pub(crate) is_unique: bool,
     /// `NULLS NOT DISTINCT`: keys with nulls are unique too.
     pub(crate) nulls_are_equal: bool,
@@ -122,9 +162,30 @@ pub(crate) struct Index {
     pub(crate) is_constraint: bool,
     /// The condition of a partial index.
     pub(crate) predicate: Option<Expression>,
+    pub(crate) timing: Timing,
+    /// Whether `CREATE INDEX CONCURRENTLY` has not completed it. Writers maintain it, and queries do not use it.
+    pub(crate) is_filling: bool,
+    /// `INCLUDE`, `USING hash` and `WITH`, as declared. They have no effect.
+    pub(crate) included: Vec<usize>,
+    pub(crate) is_hash: bool,
+    pub(crate) options: Vec<String>,
 }
 
 impl Index {
+    /// Its expressions, the predicate included.
+    pub(crate) fn expressions(&self) -> impl Iterator<Item = &Expression> {
+        let parts = self.parts.iter().filter_map(|part| match &part.source {
+            Source::Expression(expression) => Some(expression),
+            Source::Column(_) => None,
+        });
+        parts.chain(&self.predicate)
+    }
+
+    /// The positions of the columns that are parts.
+    pub(crate) fn columns(&self) -> impl Iterator<Item = usize> {
+        self.parts.iter().filter_map(Part::column)
+    }
+
     /// The storage number, followed by the values of the first parts.
     pub(crate) fn prefix<'a>(&self, values: impl IntoIterator<Item = &'a Value>) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(32);
@@ -168,10 +229,34 @@ impl Index {
     }
 }
 
-/// A table.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) enum Kind {
+    #[default]
+    Table,
+    View,
+    MaterializedView,
+    /// A materialized view `WITH NO DATA`.
+    Unpopulated,
+}
+
+/// The query of a view. Like an [`Expression`], it names other objects by their oids.
 #[derive(Clone, Debug)]
+pub(crate) struct View {
+    pub(crate) text: String,
+    /// Each object, with 0 or the number of one of its columns; or a primary key, with [`CONSTRAINT`].
+    pub(crate) uses: Vec<(u32, u32)>,
+}
+
+/// In the key of a comment, it stands for the constraint with that oid.
+pub(crate) const CONSTRAINT: u32 = u32::MAX;
+
+/// A table or a view.
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Table {
     pub(crate) oid: u32,
+    pub(crate) schema: u32,
+    pub(crate) kind: Kind,
+    pub(crate) view: Option<View>,
     pub(crate) name: String,
     /// A hash of the stored descriptor, which `==` compares.
     pub(crate) version: u128,
@@ -183,6 +268,14 @@ pub(crate) struct Table {
     pub(crate) indexes: Vec<Index>,
     /// Sorted by name, which is the order in which PostgreSQL evaluates them.
     pub(crate) checks: Vec<Check>,
+    pub(crate) foreign_keys: Vec<ForeignKey>,
+    /// Counts the foreign keys that were made to refer to it. So a new one changes the version, which its writers check.
+    pub(crate) references: u32,
+    /// By the oid of the table, an index or a constraint, and 0, the number of a column, or [`CONSTRAINT`].
+    pub(crate) comments: BTreeMap<(u32, u32), String>,
+    /// `WITH`, as declared.
+    pub(crate) options: Vec<String>,
+    pub(crate) on_commit: Option<ast::OnCommit>,
 }
 
 impl PartialEq for Table {
@@ -221,7 +314,85 @@ impl Table {
     /// The storages of the rows and of each index.
     pub(crate) fn storages(&self) -> impl Iterator<Item = u32> {
         let indexes = self.indexes.iter().map(|index| index.storage);
-        [self.storage].into_iter().chain(indexes)
+        [self.storage]
+            .into_iter()
+            .filter(|_| self.kind != Kind::View)
+            .chain(indexes)
+    }
+
+    /// The query of a view.
+    pub(crate) fn query(&self) -> Result<Box<ast::Query>> {
+        let statements = parse(self.view.as_ref().map_or("", |view| &view.text));
+        match statements
+            .map_err(|error| Error::new(error.code, error.message))?
+            .pop()
+            .map(|statement| statement.kind)
+        {
+            Some(ast::StatementKind::Query(query)) => Ok(query),
+            _ => Err(Error::corrupt(format!(
+                "view \"{}\" has no query",
+                self.name
+            ))),
+        }
+    }
+
+    pub(crate) fn is_system(&self) -> bool {
+        self.oid < keys::FIRST_OID
+    }
+
+    /// The word for its kind.
+    pub(crate) fn noun(&self) -> &'static str {
+        self.object_kind().words()
+    }
+
+    pub(crate) fn object_kind(&self) -> ast::ObjectKind {
+        match self.kind {
+            Kind::Table => ast::ObjectKind::Table,
+            Kind::View => ast::ObjectKind::View,
+            Kind::MaterializedView | Kind::Unpopulated => ast::ObjectKind::MaterializedView,
+        }
+    }
+
+    pub(crate) fn index_by_oid(&self, oid: u32) -> Option<&Index> {
+        self.all_indexes().find(|index| index.oid == oid)
+    }
+
+    pub(crate) fn foreign_key(&self, oid: u32) -> Option<&ForeignKey> {
+        self.foreign_keys.iter().find(|key| key.oid == oid)
+    }
+
+    /// The oid, the name and the timing of each constraint. One with an index has the oid of that.
+    pub(crate) fn constraints(&self) -> impl Iterator<Item = (u32, &str, Timing)> {
+        let indexes = self
+            .all_indexes()
+            .filter(|index| index.is_constraint)
+            .map(|index| (index.oid, &*index.name, index.timing));
+        let checks = self
+            .checks
+            .iter()
+            .map(|check| (check.oid, &*check.name, Timing::NotDeferrable));
+        indexes.chain(checks).chain(
+            self.foreign_keys
+                .iter()
+                .map(|key| (key.oid, &*key.name, key.timing)),
+        )
+    }
+
+    /// The oid of the constraint with a name.
+    pub(crate) fn constraint(&self, name: &str) -> Option<u32> {
+        self.constraints()
+            .find(|found| found.1 == name)
+            .map(|found| found.0)
+    }
+
+    pub(crate) fn expressions(&self) -> impl Iterator<Item = &Expression> {
+        let columns = self
+            .columns
+            .iter()
+            .flat_map(|column| column.default.iter().chain(&column.generated));
+        columns
+            .chain(self.checks.iter().map(|check| &check.expression))
+            .chain(self.indexes.iter().flat_map(Index::expressions))
     }
 
     /// The keys of all rows.

@@ -4,7 +4,9 @@ use flotilla_sql_syntax::ast::{self, StatementKind, TransactionModes};
 use flotilla_sql_types::{Error, Result, code};
 
 use super::Session;
-use crate::txn::Severity;
+use super::run::{RESTARTS_MAX, too_many_restarts};
+use crate::txn::{Severity, is_restart};
+use crate::{ddl, write};
 
 const SAVEPOINTS_MAX: usize = 100_000;
 
@@ -38,6 +40,7 @@ impl Session {
             }
             Block::Failed => {}
         }
+        self.report_idle();
     }
 
     /// In a failed block, fails for every statement that does not end the failure.
@@ -59,9 +62,33 @@ impl Session {
     }
 
     pub(super) async fn commit(&mut self) -> Result<()> {
+        if (self.cx.deferred_checks().next().is_some() || self.cx.has_temporary())
+            && let Err(error) = Box::pin(self.prepare_commit()).await
+        {
+            self.roll_back().await;
+            return Err(error);
+        }
         let result = self.cx.commit().await;
         self.end_block(result.is_ok());
         result
+    }
+
+    /// Runs the deferred checks, and applies `ON COMMIT`.
+    async fn prepare_commit(&mut self) -> Result<()> {
+        let start = self.cx.mark_statement();
+        for _ in 0..=RESTARTS_MAX {
+            self.cx.set_constraints(&[], false);
+            let result = match write::enforce(&mut self.cx).await {
+                Ok(()) => ddl::before_commit(&mut self.cx).await,
+                failure => failure,
+            };
+            (self.cx.parameters, self.cx.scratch) = (Vec::new(), None);
+            match result {
+                Err(error) if is_restart(&error) => self.cx.undo_statement(&start),
+                result => return result,
+            }
+        }
+        Err(too_many_restarts())
     }
 
     pub(super) async fn roll_back(&mut self) {

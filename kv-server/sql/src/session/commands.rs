@@ -10,7 +10,8 @@ use super::Session;
 use super::portal::{Portal, PortalState, Rows, Tag, missing};
 use super::prepared::{Prepared, has_plan, show_columns};
 use super::run::Outcome;
-use crate::query::{Binder, Scope, named_type};
+use crate::ddl;
+use crate::query::{Binder, Scope};
 use crate::txn::settings;
 
 impl Session {
@@ -104,15 +105,16 @@ impl Session {
                 self.expect_block("SET TRANSACTION");
                 self.cx.import_snapshot(name).await.map(|()| "SET")?
             }
-            // No constraint is deferrable, so `ALL` changes nothing.
-            S::SetConstraints { names, .. } if names.is_empty() => {
-                self.expect_block("SET CONSTRAINTS");
-                "SET CONSTRAINTS"
+            S::SetConstraints { names, is_deferred } => self
+                .set_constraints(names, *is_deferred)
+                .await
+                .map(|()| "SET CONSTRAINTS")?,
+            S::Discard(what) => {
+                if matches!(what, Discard::All | Discard::Temp) && self.cx.has_temporary() {
+                    Box::pin(ddl::discard_temporary(&mut self.cx)).await?;
+                }
+                self.discard(*what)
             }
-            S::SetConstraints { .. } => {
-                return Err(Error::unsupported("SET CONSTRAINTS with names"));
-            }
-            S::Discard(what) => self.discard(*what),
             S::Listen(channel) => self.cx.listen(&channel.text).await.map(|()| "LISTEN")?,
             S::Unlisten(channel) => {
                 self.cx
@@ -129,12 +131,18 @@ impl Session {
                 types,
                 statement,
             } => {
+                let catalog = self.cx.catalog_for_parse().await?;
                 let types = types
                     .iter()
-                    .map(|name| Ok(Some(named_type(name)?.0)))
+                    .map(|name| Ok(Some(catalog.named_type(name)?.0)))
                     .collect::<Result<_>>()?;
-                let prepared =
-                    Prepared::new(Some((**statement).clone()), types, &mut self.cx).await?;
+                let prepared = Prepared::new(
+                    Some((**statement).clone()),
+                    &prepared.text,
+                    types,
+                    &mut self.cx,
+                )
+                .await?;
                 self.add_statement(&name.text, prepared)
                     .map(|()| "PREPARE")?
             }
@@ -164,6 +172,48 @@ impl Session {
             _ => return Ok(None),
         };
         Ok(Some(Outcome::Done(tag.to_owned())))
+    }
+
+    async fn set_constraints(
+        &mut self,
+        names: &[ast::QualifiedName],
+        is_deferred: bool,
+    ) -> Result<()> {
+        self.expect_block("SET CONSTRAINTS");
+        let (catalog, mut oids) = (self.cx.catalog_for_parse().await?, Vec::new());
+        for ast::QualifiedName { schema, name, .. } in names {
+            let schemas: Vec<u32> = match schema {
+                Some(schema) => vec![catalog.schema(schema)?],
+                None => catalog.searched().collect(),
+            };
+            let within = |schema: u32| {
+                catalog
+                    .tables()
+                    .filter(|table| table.schema == schema)
+                    .flat_map(|table| table.constraints())
+                    .filter(|found| found.1 == name)
+                    .collect::<Vec<_>>()
+            };
+            let Some(found) = schemas
+                .into_iter()
+                .map(within)
+                .find(|found| !found.is_empty())
+            else {
+                return Err(Error::new(
+                    code::UNDEFINED_OBJECT,
+                    format!("constraint \"{name}\" does not exist"),
+                ));
+            };
+            if is_deferred && found.iter().any(|found| !found.2.is_deferrable()) {
+                return Err(Error::new(
+                    code::WRONG_OBJECT_TYPE,
+                    format!("constraint \"{name}\" is not deferrable"),
+                ));
+            }
+            oids.extend(found.iter().map(|found| found.0));
+        }
+        self.cx.set_constraints(&oids, is_deferred);
+        Ok(())
     }
 
     fn show(&self, name: Option<&str>) -> Result<Outcome> {
@@ -205,7 +255,7 @@ impl Session {
                 "DISCARD ALL"
             }
             Discard::Sequences => "DISCARD SEQUENCES",
-            // Plans depend on nothing but the schema, and there are no temporary tables.
+            // Plans depend on nothing but the schema.
             Discard::Plans => "DISCARD PLANS",
             Discard::Temp => "DISCARD TEMP",
         }

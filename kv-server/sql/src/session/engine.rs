@@ -11,7 +11,7 @@ use flotilla_sql_types::{Result, code};
 use super::Session;
 use super::block::Block;
 use crate::ddl::janitor;
-use crate::txn::{Access, Context, Limits, Shared};
+use crate::txn::{Access, Context, Limits, OpenSpill, Shared};
 
 /// The janitor's pauses before its retries. After the last one it waits for the next change of schema, or the next new session.
 const JANITOR_PAUSES: [Duration; 3] = [
@@ -45,6 +45,13 @@ impl Engine {
         Self(Arc::new(Shared::new(store, limits)))
     }
 
+    /// Like [`Self::new`], for an engine whose large sorts and hash tables spill to the files that `open` creates.
+    pub fn spilling(store: Arc<dyn Store>, limits: Limits, open: OpenSpill) -> Self {
+        let mut shared = Shared::new(store, limits);
+        shared.open_spill = Some(open);
+        Self(Arc::new(shared))
+    }
+
     /// The store.
     pub fn store(&self) -> &Arc<dyn Store> {
         &self.0.store
@@ -65,6 +72,7 @@ impl Engine {
         cx.keep_settings();
         cx.find_database().await?;
         Ok(Session {
+            activity: cx.publish(),
             cx,
             block: Block::None,
             savepoints: Vec::new(),

@@ -3,6 +3,7 @@
 mod block;
 mod commands;
 mod engine;
+mod explain;
 mod portal;
 mod prepared;
 mod run;
@@ -24,7 +25,7 @@ use self::portal::{Portal, PortalState};
 use self::prepared::{Prepared, parse_statements};
 use crate::client::{Client, Column};
 use crate::txn::settings::{REPORTED, Settings};
-use crate::txn::{Access, Cancel, Context, Savepoint, Severity};
+use crate::txn::{Access, Activity, Cancel, Context, Savepoint, Severity};
 
 /// The most prepared statements of one session, and the most bytes of their texts.
 const STATEMENTS_MAX: usize = 10_000;
@@ -55,6 +56,7 @@ pub enum Progress {
 /// After any error the caller must call [`Self::fail`]. It must not drop a future of this type and then use the session: [`Cancel`]
 /// ends a statement.
 pub struct Session {
+    activity: Arc<Activity>,
     cx: Context,
     block: Block,
     savepoints: Vec<(String, Savepoint)>,
@@ -80,7 +82,7 @@ impl Session {
             client.complete("");
         }
         for (statement, number) in statements.into_iter().zip(1..) {
-            let prepared = Arc::new(Prepared::unplanned(statement));
+            let prepared = Arc::new(Prepared::unplanned(statement, text));
             let mut portal = Portal::new(prepared, Vec::new());
             let call = run::Call {
                 rows_max: usize::MAX,
@@ -90,8 +92,9 @@ impl Session {
             };
             let result = self.run(&mut portal, call, client).await;
             self.send_notices(client);
-            result?;
+            result.map_err(|error| self.with_names(error))?;
         }
+        self.report_idle();
         Ok(())
     }
 
@@ -113,7 +116,9 @@ impl Session {
         });
         let types = types.collect::<Result<_>>()?;
         self.cx.start_statement();
-        let mut prepared = Prepared::new(statement, types, &mut self.cx).await?;
+        let mut prepared = Prepared::new(statement, text, types, &mut self.cx)
+            .await
+            .map_err(|error| self.with_names(error))?;
         match prepared.kind() {
             Some(StatementKind::Execute { name, .. }) => {
                 let columns = self
@@ -228,11 +233,8 @@ impl Session {
         if self.block != Block::None || portal.is_held {
             self.portals.insert(name, portal);
         }
-        result.map_err(|mut error| {
-            // The client has not sent a text with this call.
-            error.position = None;
-            error
-        })
+        // The client has not sent a text with this call.
+        result.map_err(|error| self.with_names(error).without_position())
     }
 
     /// Removes a prepared statement, if it exists. Its portals remain.
@@ -258,7 +260,29 @@ impl Session {
             Block::Explicit | Block::Failed => Ok(()),
         };
         self.send_notices(client);
+        self.report_idle();
         result
+    }
+
+    fn with_names(&self, mut error: Error) -> Error {
+        let fields = &mut *error;
+        for text in [&mut fields.message]
+            .into_iter()
+            .chain(&mut fields.detail)
+            .chain(&mut fields.hint)
+        {
+            self.cx.catalog().name_types(text);
+        }
+        error
+    }
+
+    fn report_idle(&self) {
+        let state = [
+            "idle",
+            "idle in transaction",
+            "idle in transaction (aborted)",
+        ][self.status() as usize];
+        self.cx.report(&self.activity, state, None);
     }
 
     fn send_notices(&mut self, client: &mut dyn Client) {

@@ -114,7 +114,7 @@ impl Rows {
             cursor: plan.start(),
             view,
             parameters,
-            scratch: None,
+            scratch: cx.scratch.take(),
         });
         rows
     }

@@ -2,9 +2,10 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use flotilla_sql_syntax::ast::{self, OptionValue, StatementKind};
+use flotilla_sql_syntax::ast::{self, CommonQuery, StatementKind};
 use flotilla_sql_types::{Error, NO_MODIFIER, Result, Type, code};
 
+use super::explain::Explain;
 use crate::client::Column;
 use crate::query::{Binder, Plan};
 use crate::schema::Catalog;
@@ -14,6 +15,8 @@ use crate::write::Write;
 
 /// The longest text that a session parses.
 pub const STATEMENT_BYTES_MAX: usize = 32 << 20;
+
+const SHOWN_BYTES_MAX: usize = 1023;
 
 /// The interface of a prepared statement.
 #[derive(Debug, Default)]
@@ -27,6 +30,8 @@ pub struct Description {
 pub(super) struct Prepared {
     /// `None` for an empty text.
     pub(super) statement: Option<ast::Statement>,
+    /// The start of its text, for `pg_stat_activity`.
+    pub(super) text: Arc<str>,
     pub(super) description: Arc<Description>,
     /// Whether the client may know the description, so that a new plan must match it.
     is_described: bool,
@@ -37,13 +42,15 @@ pub(super) struct Planned {
     catalog: Arc<Catalog>,
     time_zone: String,
     pub(super) columns: Option<Arc<[Column]>>,
+    /// The statements in its `WITH` that write, each with the id of its rows.
+    pub(super) steps: Vec<(usize, Write)>,
     pub(super) action: Action,
 }
 
 pub(super) enum Action {
     Query(Plan),
     Write(Box<Write>),
-    Explain(Vec<String>),
+    Explain(Box<Explain>),
 }
 
 pub(super) fn parse_statements(text: &str) -> Result<Vec<ast::Statement>> {
@@ -84,10 +91,15 @@ pub(super) fn has_plan(statement: &StatementKind) -> bool {
     )
 }
 
+fn shortened(text: &str) -> Arc<str> {
+    text[..text.floor_char_boundary(SHOWN_BYTES_MAX)].into()
+}
+
 impl Prepared {
     /// A statement without parameters, which gets its plan when it runs.
-    pub(super) fn unplanned(statement: ast::Statement) -> Self {
+    pub(super) fn unplanned(statement: ast::Statement, text: &str) -> Self {
         Self {
+            text: shortened(&text[statement.span.clone()]),
             statement: Some(statement),
             description: Arc::default(),
             is_described: false,
@@ -98,6 +110,7 @@ impl Prepared {
     /// Plans a statement for the current schema, and infers the types that are `None`.
     pub(super) async fn new(
         statement: Option<ast::Statement>,
+        text: &str,
         types: Vec<Option<Type>>,
         cx: &mut Context,
     ) -> Result<Self> {
@@ -130,6 +143,7 @@ impl Prepared {
         });
         Ok(Self {
             statement,
+            text: shortened(text),
             description,
             is_described: true,
             plan: Mutex::new(plan),
@@ -203,7 +217,8 @@ impl Planned {
         cx: &Context,
     ) -> Result<(Arc<Self>, Vec<Type>)> {
         let mut binder = Binder::new(cx.catalog(), &cx.types, types);
-        let (action, columns) = bind(kind, &mut binder, cx)?;
+        let (steps, rest) = bind_steps(kind, &mut binder, cx)?;
+        let (action, columns) = bind(rest.as_ref().unwrap_or(kind), &mut binder, cx)?;
         let (catalog, time_zone) = (cx.catalog().clone(), cx.types.time_zone.name().to_owned());
         Ok((
             Arc::new(Self {
@@ -211,10 +226,55 @@ impl Planned {
                 time_zone,
                 columns,
                 action,
+                steps,
             }),
             binder.parameter_types()?,
         ))
     }
+}
+
+type Steps = Vec<(usize, Write)>;
+
+/// Binds a `WITH` that writes, and returns the statement without it.
+fn bind_steps(
+    kind: &StatementKind,
+    binder: &mut Binder<'_>,
+    cx: &Context,
+) -> Result<(Steps, Option<StatementKind>)> {
+    let with = match kind {
+        StatementKind::Query(s) => &s.with,
+        StatementKind::Insert(s) => &s.with,
+        StatementKind::Update(s) => &s.with,
+        StatementKind::Delete(s) => &s.with,
+        _ => &None,
+    };
+    let Some(with) = with.as_ref().filter(|with| {
+        with.tables
+            .iter()
+            .any(|table| matches!(table.query, CommonQuery::Write(_)))
+    }) else {
+        return Ok((Vec::new(), None));
+    };
+    let mut steps = Vec::new();
+    for table in &with.tables {
+        match &table.query {
+            CommonQuery::Query(_) => drop(binder.define_query(table, with.is_recursive)?),
+            CommonQuery::Write(statement) => {
+                if let Some(write) = Write::plan(statement, binder, cx.catalog(), &cx.types)? {
+                    steps.push((binder.define_write(table, &write.columns)?, write));
+                }
+            }
+        }
+    }
+    let mut rest = kind.clone();
+    match &mut rest {
+        StatementKind::Query(s) => s.with = None,
+        StatementKind::Insert(s) => s.with = None,
+        StatementKind::Update(s) => s.with = None,
+        StatementKind::Delete(s) => s.with = None,
+        _ => {}
+    }
+    Ok((steps, Some(rest)))
 }
 
 fn bind(
@@ -226,13 +286,9 @@ fn bind(
         StatementKind::Query(query) => query,
         StatementKind::Declare(declare) => &declare.query,
         StatementKind::Explain { options, statement } => {
-            options.iter().try_for_each(check_explain_option)?;
-            let lines = match bind(&statement.kind, binder, cx)?.0 {
-                Action::Query(plan) => plan.explain(),
-                Action::Write(write) => write.explain(),
-                Action::Explain(lines) => lines,
-            };
-            return Ok((Action::Explain(lines), Some(text_columns(&["QUERY PLAN"]))));
+            let explain = Explain::new(options, bind(&statement.kind, binder, cx)?.0)?;
+            let columns = explain.columns();
+            return Ok((Action::Explain(Box::new(explain)), Some(columns)));
         }
         _ => {
             let write = Write::plan(kind, binder, cx.catalog(), &cx.types)?;
@@ -243,29 +299,4 @@ fn bind(
     };
     let query = binder.query(query, &[])?;
     Ok((Action::Query(query.plan), Some(query.columns.into())))
-}
-
-/// A plan has no costs and no further details, so only the options that switch something off are supported.
-fn check_explain_option(option: &ast::NamedOption) -> Result<()> {
-    let value = match &option.value {
-        OptionValue::Text(value) => value.to_ascii_lowercase(),
-        _ => String::new(),
-    };
-    let name = option.name.text.as_str();
-    let known = [
-        "analyze", "verbose", "costs", "settings", "buffers", "wal", "timing", "summary", "format",
-    ];
-    let error = match (name, value.as_str()) {
-        _ if !known.contains(&name) => Error::new(
-            code::SYNTAX_ERROR,
-            format!("unrecognized EXPLAIN option \"{name}\""),
-        ),
-        ("format", "text") | (_, "off" | "false" | "0") => return Ok(()),
-        _ => Error::unsupported(
-            format!("EXPLAIN {name} {value}")
-                .trim_end()
-                .to_ascii_uppercase(),
-        ),
-    };
-    Err(error.at(option.name.offset))
 }

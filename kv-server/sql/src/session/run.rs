@@ -3,18 +3,19 @@
 use std::sync::Arc;
 
 use flotilla_sql_syntax::ast::{Discard, Statement, StatementKind};
-use flotilla_sql_types::{Error, Result, Value, code};
+use flotilla_sql_types::{Error, Result, Value, code, names_to_numbers, numbers_to_names};
 
 use super::block::Block;
 use super::portal::{Portal, PortalState, Rows, Tag};
 use super::prepared::{Action, Prepared, has_plan};
 use super::{Progress, Session};
 use crate::client::Client;
+use crate::query::provide_rows;
 use crate::txn::{Access, is_restart};
-use crate::{copy, ddl};
+use crate::{copy, ddl, write};
 
 /// How often a statement starts again because the rows or the tables that it locked have changed.
-const RESTARTS_MAX: usize = 100;
+pub(super) const RESTARTS_MAX: usize = 100;
 /// How often a transaction of one statement is run again after a conflict.
 const RETRIES_MAX: usize = 5;
 
@@ -41,6 +42,17 @@ fn runs_alone(statement: &Statement) -> Option<&'static str> {
     }
 }
 
+pub(super) fn too_many_restarts() -> Error {
+    let detail = format!(
+        "The statement started again {RESTARTS_MAX} times, because rows that it locked kept changing."
+    );
+    Error::new(
+        code::SERIALIZATION_FAILURE,
+        "could not serialize access due to concurrent update",
+    )
+    .detail(detail)
+}
+
 impl Session {
     pub(super) async fn run(
         &mut self,
@@ -50,6 +62,8 @@ impl Session {
     ) -> Result<Progress> {
         self.check_block(portal.prepared.kind())?;
         self.cx.start_statement();
+        self.cx
+            .report(&self.activity, "active", Some(&portal.prepared.text));
         let tag = match portal.state {
             PortalState::New => match self.start(portal, call, client).await? {
                 Outcome::Done(tag) => {
@@ -104,12 +118,15 @@ impl Session {
             client.columns(&rows.columns);
         }
         for count in 0..call.rows_max {
-            let Some(row) = rows.next(call.rows_max - count, &mut self.cx).await? else {
+            let Some(mut row) = rows.next(call.rows_max - count, &mut self.cx).await? else {
                 return Ok(Some(match rows.tag {
                     Tag::Counted(command) => format!("{command} {count}"),
                     Tag::Plain(tag) => tag.to_owned(),
                 }));
             };
+            for (column, value) in rows.columns.iter().zip(&mut row) {
+                numbers_to_names(column.ty, value, &self.cx.types);
+            }
             client.row(&rows.columns, &row, &self.cx.types)?;
             if client.is_full() {
                 client.flush().await?;
@@ -137,7 +154,9 @@ impl Session {
             return Err(Error::new(code::ACTIVE_SQL_TRANSACTION, text));
         }
         let is_whole = is_first && (call.is_last || alone.is_some());
-        let can_retry = is_whole && !matches!(statement.kind, StatementKind::Copy(_));
+        let can_retry = is_whole
+            && !matches!(statement.kind, StatementKind::Copy(_))
+            && alone.is_none_or(|name| !name.ends_with("CONCURRENTLY"));
         let mut retries = 0;
         loop {
             if is_first {
@@ -176,18 +195,17 @@ impl Session {
         let start = self.cx.mark_statement();
         for _ in 0..=RESTARTS_MAX {
             self.cx.parameters = parameters.to_vec();
-            let result = self.attempt(prepared, client).await;
+            let mut result = self.attempt(prepared, client).await;
+            if result.is_ok() && self.cx.has_due_checks() {
+                result = Box::pin(write::enforce(&mut self.cx)).await.and(result);
+            }
             (self.cx.parameters, self.cx.scratch) = (Vec::new(), None);
             match result {
                 Err(error) if is_restart(&error) => self.cx.undo_statement(&start),
                 result => return result,
             }
         }
-        let text = "could not serialize access due to concurrent update";
-        let detail = format!(
-            "The statement started again {RESTARTS_MAX} times, because rows that it locked kept changing."
-        );
-        Err(Error::new(code::SERIALIZATION_FAILURE, text).detail(detail))
+        Err(too_many_restarts())
     }
 
     async fn attempt(
@@ -238,6 +256,13 @@ impl Session {
             kind,
             StatementKind::Insert(_) | StatementKind::Update(_) | StatementKind::Delete(_)
         );
+        // A label of an enum is no key yet.
+        let is_write = is_write
+            && !prepared
+                .description
+                .parameters
+                .iter()
+                .any(|ty| ty.is_named());
         let guess = is_write.then(|| prepared.plan(kind, cx).ok()).flatten();
         match guess.as_ref().map(|plan| &plan.action) {
             Some(Action::Write(write)) => write.open_view(cx).await?,
@@ -245,11 +270,30 @@ impl Session {
         }
         let planned = prepared.plan(kind, cx)?;
         let columns = planned.columns.clone();
+        for (ty, value) in prepared
+            .description
+            .parameters
+            .iter()
+            .zip(&mut cx.parameters)
+        {
+            names_to_numbers(*ty, value, &cx.types)?;
+        }
+        let main = match &planned.action {
+            Action::Write(write) => Some(&**write),
+            _ => None,
+        };
+        for write in planned.steps.iter().map(|step| &step.1).chain(main) {
+            write.lock(cx).await?;
+        }
+        for (id, write) in &planned.steps {
+            let written = Box::pin(write.run(cx)).await?;
+            provide_rows(cx, *id, written.rows, written.memory);
+        }
         Ok(match &planned.action {
             Action::Query(plan) => {
                 let mut rows = Rows::lazy(columns.unwrap_or_default(), plan, cx);
                 // Such a query may start again, which it cannot once the client has a row.
-                if plan.locks_rows() || plan.has_side_effects() {
+                if plan.locks_rows() || plan.has_side_effects() || !planned.steps.is_empty() {
                     rows.materialize(cx).await?;
                 }
                 Outcome::Rows(rows)
@@ -270,8 +314,8 @@ impl Session {
                     None => Outcome::Done(format!("{command} {}", written.count)),
                 }
             }
-            Action::Explain(lines) => {
-                let rows = lines.iter().map(|line| vec![Value::text(line)]).collect();
+            Action::Explain(explain) => {
+                let rows = Box::pin(explain.run(cx)).await?;
                 Outcome::Rows(Rows::buffered(
                     columns.unwrap_or_default(),
                     Tag::Plain("EXPLAIN"),

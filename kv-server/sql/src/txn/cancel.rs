@@ -3,7 +3,7 @@
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::SeqCst};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
@@ -23,6 +23,7 @@ pub struct Cancel {
     /// The end of `statement_timeout`; 0 if there is none.
     deadline_us: AtomicI64,
     waker: Mutex<Option<Waker>>,
+    on_end: OnceLock<Box<dyn Fn(Error) + Send + Sync>>,
 }
 
 impl Cancel {
@@ -33,6 +34,7 @@ impl Cancel {
             is_terminated: AtomicBool::new(false),
             deadline_us: AtomicI64::new(0),
             waker: Mutex::new(None),
+            on_end: OnceLock::new(),
         }
     }
 
@@ -46,6 +48,18 @@ impl Cancel {
     pub fn terminate(&self) {
         self.is_terminated.store(true, SeqCst);
         self.wake();
+    }
+
+    /// Sets the function that closes the connection when another session terminates this one.
+    pub fn on_end(&self, close: Box<dyn Fn(Error) + Send + Sync>) {
+        self.on_end.get_or_init(|| close);
+    }
+
+    pub(super) fn end_session(&self) {
+        self.terminate();
+        if let (Some(close), Err(reason)) = (self.on_end.get(), self.check()) {
+            close(reason);
+        }
     }
 
     fn wake(&self) {

@@ -4,38 +4,50 @@ use std::sync::Arc;
 
 use flotilla_sql_store::{Direction, Moment, Timestamp};
 use flotilla_sql_types::Result;
-use xxhash_rust::xxh3::Xxh3;
 
 use super::context::{Context, Isolation};
 use super::locks::concurrent_update;
 use super::writes::Writes;
-use crate::schema::{Catalog, Table};
+use crate::schema::{Catalog, Object, Objects, Table, keys, system};
 
 const PAGE_KEYS: usize = 1024;
 
-/// A catalog, and the stamp for which it is valid.
+/// The descriptors, and the stamp for which they are valid. All databases share the stamp, so a new one often comes with the same objects.
 #[derive(Clone)]
 pub(super) struct Schema {
-    pub(super) catalog: Arc<Catalog>,
+    pub(super) objects: Arc<Objects>,
     pub(super) stamp: Option<Timestamp>,
-    /// A hash of the descriptors. All databases share the stamp, so a new stamp often comes with the same catalog.
-    digest: u128,
 }
 
 impl Schema {
     pub(super) fn empty() -> Self {
         Self {
-            catalog: Arc::new(Catalog::empty()),
+            objects: system::objects().clone(),
             stamp: None,
-            digest: 0,
         }
     }
 }
 
 impl Context {
-    /// The catalog of the statement's view. The pointer stays the same while the schema does.
+    /// The catalog of the statement's view. The pointer stays the same while the schema and the search path do.
     pub(crate) fn catalog(&self) -> &Arc<Catalog> {
-        &self.txn.state.schema.catalog
+        &self.catalog
+    }
+
+    /// Brings [`Self::catalog`] up to date with the transaction's state.
+    pub(super) fn refresh_catalog(&mut self) {
+        let (objects, path) = (&self.txn.state.schema.objects, &self.settings().search_path);
+        if !Arc::ptr_eq(objects, &self.catalog.objects)
+            || !Arc::ptr_eq(path, &self.catalog.search_path)
+        {
+            self.catalog = Arc::new(Catalog::new(
+                objects.clone(),
+                path.clone(),
+                &self.user,
+                &self.database_name,
+            ));
+            self.types.names = Some(self.catalog.clone());
+        }
     }
 
     /// The catalog as of now, without taking the transaction's snapshot. This is for `Parse`.
@@ -53,13 +65,17 @@ impl Context {
     pub(super) async fn use_schema_of(&mut self, moment: Moment) -> Result<()> {
         if self.txn.state.schema.stamp != Some(moment.stamp) {
             self.txn.state.schema = Box::pin(self.schema_at(moment)).await?;
+            self.refresh_catalog();
         }
         Ok(())
     }
 
     pub(super) async fn schema_at(&self, moment: Moment) -> Result<Schema> {
         let state = &self.txn.state;
-        let (Some(database), false) = (self.database, state.changes_schema) else {
+        let (Some(database), false) = (
+            self.database,
+            state.changes_schema || state.writes.has_temporary(),
+        ) else {
             return self.read_schema(moment, &state.writes, &state.schema).await;
         };
         let cached = self.shared.caches().schemas.get(&database).cloned();
@@ -78,38 +94,25 @@ impl Context {
     }
 
     async fn read_schema(&self, moment: Moment, own: &Writes, known: &Schema) -> Result<Schema> {
-        let (mut pairs, mut rest) = (Vec::new(), Some(Catalog::span()));
+        let (mut pairs, mut rest) = (Vec::new(), Some(Objects::span()));
         while let Some(span) = rest {
             let page = self.scan_at(span, Direction::Forward, PAGE_KEYS, moment.timestamp, own);
             let (page, _) = page.await?;
             pairs.extend(page.pairs);
             rest = page.rest;
         }
-        let mut hash = Xxh3::new();
-        for part in pairs.iter().flat_map(|(key, value)| [key, value]) {
-            hash.update(&part.len().to_be_bytes());
-            hash.update(part);
-        }
-        let digest = hash.digest128();
-        let catalog = if digest == known.digest {
-            known.catalog.clone()
-        } else {
-            Arc::new(Catalog::load(&pairs, &known.catalog)?)
-        };
-        let stamp = Some(moment.stamp);
         Ok(Schema {
-            catalog,
-            stamp,
-            digest,
+            objects: known.objects.load(&pairs)?,
+            stamp: Some(moment.stamp),
         })
     }
 
     /// Moves the statement's view and catalog to the newest grant or timestamp, and to all writes so far. DDL calls it after its locks and
     /// before it looks at the schema or the rows. Above READ COMMITTED it is 40001 if another transaction has changed the schema.
     pub(crate) async fn advance(&mut self) -> Result<()> {
-        let digest = self.txn.state.schema.digest;
+        let digest = self.catalog.digest;
         self.use_schema_of(self.txn.latest).await?;
-        if digest != self.txn.state.schema.digest && self.isolation() != Isolation::ReadCommitted {
+        if digest != self.catalog.digest && self.isolation() != Isolation::ReadCommitted {
             return Err(concurrent_update());
         }
         self.view.at = self.txn.latest.timestamp;
@@ -117,23 +120,28 @@ impl Context {
         Ok(())
     }
 
-    /// Makes the transaction's writes to descriptors visible in [`Self::catalog`], and its commit a change of schema. It also advances the view.
-    pub(crate) async fn reload_catalog(&mut self) -> Result<()> {
-        if self.isolation() != Isolation::ReadCommitted {
-            self.advance().await?;
-        }
-        self.txn.state.changes_schema = true;
-        self.txn.state.schema = self.schema_at(self.txn.latest).await?;
+    /// Writes or deletes a descriptor, and makes the commit a change of schema. It also advances the view.
+    pub(crate) async fn write_descriptor(
+        &mut self,
+        oid: u32,
+        object: Option<&Object>,
+    ) -> Result<()> {
+        self.advance().await?;
+        let bytes = object.map(Object::encode);
+        let objects = self.catalog.with(oid, bytes.as_deref())?;
+        self.write(keys::descriptor(oid), bytes)?;
+        (self.txn.state.schema.objects, self.txn.state.changes_schema) = (objects, true);
+        self.refresh_catalog();
         self.advance().await
     }
 
     /// The catalog as of the newest grant, if it may differ from the statement's.
-    pub(super) async fn newer_catalog(&self) -> Result<Option<Arc<Catalog>>> {
+    pub(super) async fn newer_catalog(&self) -> Result<Option<Arc<Objects>>> {
         if self.txn.state.schema.stamp == Some(self.txn.latest.stamp) {
             return Ok(None);
         }
         let schema = Box::pin(self.schema_at(self.txn.latest)).await?;
-        Ok(Some(schema.catalog))
+        Ok(Some(schema.objects))
     }
 
     /// Restarts the statement if a table, which it has just locked, differs from the one for which it was planned.

@@ -9,10 +9,11 @@ use flotilla_sql_store::{Check, Commit, Committed, Notification, StoreErrorKind}
 use flotilla_sql_types::{Error, Result, code};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
+use super::constraints::Queue;
 use super::context::{Access, Context, Isolation, Severity, State, View};
 use super::reads::{CHECKS_MAX, storage_of, too_many_reads};
 use super::shared::store_error;
-use super::writes::Writes;
+use crate::schema::keys::is_temporary_key;
 
 const CHANNEL_BYTES_MAX: usize = 63;
 const CHANNELS_MAX: usize = 10_000;
@@ -175,12 +176,19 @@ impl Context {
         if self.changes_channels() {
             self.register(&self.txn.state.channels).await?;
         }
-        let writes = &self.txn.state.writes.map;
+        self.count_temporary()?;
+        let writes: Vec<_> = self
+            .txn
+            .state
+            .writes
+            .shared()
+            .map(|(k, v)| (k.clone(), v.clone()))
+            .collect();
         let Some(database) = self.database.filter(|_| !writes.is_empty()) else {
             return Ok(());
         };
         let commit = Commit {
-            writes: writes.iter().map(|(k, v)| (k.clone(), v.clone())).collect(),
+            writes,
             checks: Box::pin(self.take_checks()).await?,
             changes_schema: self.txn.state.changes_schema && !bug(Bug::SchemaChangeWithoutStamp),
         };
@@ -231,6 +239,7 @@ impl Context {
 
     pub(crate) async fn roll_back(&mut self) {
         self.txn.state = self.start.clone();
+        self.keep_sequence_states();
         self.end(Some(Vec::new())).await;
     }
 
@@ -242,8 +251,9 @@ impl Context {
             state.schema.stamp = None;
         }
         if !state.writes.map.is_empty() {
-            state.writes = Writes::default();
+            state.writes = state.writes.after_commit();
         }
+        state.constraints = Queue::default();
         state.current_storages.clear();
         state.settings = state.lasting_settings.clone();
         self.view = View {
@@ -258,6 +268,10 @@ impl Context {
         txn.notifications = Vec::new();
         txn.notified.clear();
         self.set_snapshot(None);
+        if self.temporary_memory.is_some() {
+            // It is no more than was charged before.
+            let _ = self.count_temporary();
+        }
         self.apply_settings();
         if needs_finish {
             self.connection.finish(notifications).await;
@@ -266,7 +280,13 @@ impl Context {
 
     /// Commits sorted writes on their own, while the transaction stays open and keeps its locks. [`Self::get_latest`], and reads after
     /// [`Self::advance`], see them.
-    pub(crate) async fn commit_apart(&mut self, writes: Vec<(Bytes, Option<Bytes>)>) -> Result<()> {
+    pub(crate) async fn commit_apart(
+        &mut self,
+        mut writes: Vec<(Bytes, Option<Bytes>)>,
+    ) -> Result<()> {
+        for (key, value) in writes.extract_if(.., |(key, _)| is_temporary_key(key)) {
+            self.write(key, value)?;
+        }
         if writes.is_empty() {
             return Ok(());
         }

@@ -15,13 +15,15 @@ use flotilla_sql_types::{self as types, Error, Result, Value};
 
 use super::cancel::Cancel;
 use super::catalog::Schema;
+use super::constraints::Queue;
+use super::memory::Reservation;
 use super::settings::Settings;
 use super::shared::{Shared, store_error};
 use super::writes::Writes;
-use crate::schema::Table;
+use crate::schema::{Catalog, Table};
 
 /// The database that exists, empty, before anything has been stored.
-const DEFAULT_DATABASE: &str = "postgres";
+pub(super) const DEFAULT_DATABASE: &str = "postgres";
 /// The most notices that one statement sends; one more says that there were others.
 const NOTICES_MAX: usize = 1000;
 
@@ -79,6 +81,7 @@ pub(super) struct State {
     pub(super) changes_schema: bool,
     pub(super) schema: Schema,
     pub(super) current_storages: BTreeSet<u32>,
+    pub(super) constraints: Queue,
     /// The settings in effect, and those that remain after the commit.
     pub(super) settings: Arc<Settings>,
     pub(super) lasting_settings: Arc<Settings>,
@@ -128,6 +131,9 @@ pub(crate) struct Context {
     /// Whether the client has opened a transaction block, or has sent several statements in one message.
     pub(crate) is_in_block: bool,
     pub(super) txn: Transaction,
+    pub(super) catalog: Arc<Catalog>,
+    /// Accounts for the committed rows of temporary tables.
+    pub(super) temporary_memory: Option<Reservation>,
     /// The state at the start of the transaction.
     pub(super) start: State,
     /// The settings that `RESET` restores.
@@ -168,12 +174,24 @@ impl Context {
             changes_schema: false,
             schema: Schema::empty(),
             current_storages: BTreeSet::new(),
+            constraints: Queue::default(),
             settings: settings.clone(),
             lasting_settings: settings.clone(),
             channels: Arc::default(),
         };
+        let catalog = Arc::new(Catalog::new(
+            state.schema.objects.clone(),
+            settings.search_path.clone(),
+            user,
+            database,
+        ));
         Self {
-            types: types::Context::new(cancel.clone()),
+            types: types::Context {
+                names: Some(catalog.clone()),
+                ..types::Context::new(cancel.clone())
+            },
+            catalog,
+            temporary_memory: None,
             parameters: Vec::new(),
             scratch: None,
             notices: Vec::new(),

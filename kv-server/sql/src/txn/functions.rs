@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_sql_store::{LockRequest, Mode, Scope, Wait};
-use flotilla_sql_syntax::{parse_name, quote_identifier};
+
 use flotilla_sql_types::functions::choose;
 use flotilla_sql_types::{Error, Result, Type, Value, code, key, to_text};
 
@@ -12,7 +12,7 @@ use super::context::{Access, Context, Severity};
 use super::locks::LockName;
 use super::shared::store_error;
 use crate::schema::keys::PREFIX_BYTES;
-use crate::schema::{SCHEMA, Sequence, Table};
+use crate::schema::{Sequence, Table, wrong_kind};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SessionFunction {
@@ -20,7 +20,7 @@ pub(crate) enum SessionFunction {
     CurrentValue,
     LastValue,
     SetValue,
-    SerialSequence,
+    SequenceValue,
     /// The mode; whether the lock ends with the transaction; whether the call waits.
     Lock(Mode, bool, bool),
     Unlock(Mode),
@@ -29,13 +29,17 @@ pub(crate) enum SessionFunction {
     SetConfig,
     User,
     Database,
-    Schema,
     Version,
     ProcessId,
     IsInRecovery,
     Sleep,
     Notify,
     ExportSnapshot,
+    /// Whether it ends the session.
+    Signal(bool),
+    /// Whether the rows count, and whether the indexes do.
+    RelationSize(bool, bool),
+    DatabaseSize,
 }
 
 pub(crate) struct SessionSignature {
@@ -52,22 +56,30 @@ pub(crate) fn session_function(name: &str, arguments: &[Type]) -> Option<Result<
     use Mode::{Exclusive, Share};
     use SessionFunction as F;
     const NONE: &[&[Type]] = &[&[]];
-    const TEXT: &[&[Type]] = &[&[Type::TEXT]];
+    const RELATION: &[&[Type]] = &[&[Type::REGCLASS]];
     const TEXTS: &[&[Type]] = &[&[Type::TEXT, Type::TEXT]];
     const KEY: &[&[Type]] = &[&[Type::INT8], &[Type::INT4, Type::INT4]];
     let (function, candidates, result): (_, &[&[Type]], _) = match name {
-        "nextval" => (F::NextValue, TEXT, Type::INT8),
-        "currval" => (F::CurrentValue, TEXT, Type::INT8),
+        "nextval" => (F::NextValue, RELATION, Type::INT8),
+        "currval" => (F::CurrentValue, RELATION, Type::INT8),
         "lastval" => (F::LastValue, NONE, Type::INT8),
         "setval" => (
             F::SetValue,
             &[
-                &[Type::TEXT, Type::INT8],
-                &[Type::TEXT, Type::INT8, Type::BOOL],
+                &[Type::REGCLASS, Type::INT8],
+                &[Type::REGCLASS, Type::INT8, Type::BOOL],
             ],
             Type::INT8,
         ),
-        "pg_get_serial_sequence" => (F::SerialSequence, TEXTS, Type::TEXT),
+        "pg_sequence_last_value" => (F::SequenceValue, RELATION, Type::INT8),
+        "pg_relation_size" | "pg_table_size" => {
+            (F::RelationSize(true, false), RELATION, Type::INT8)
+        }
+        "pg_indexes_size" => (F::RelationSize(false, true), RELATION, Type::INT8),
+        "pg_total_relation_size" => (F::RelationSize(true, true), RELATION, Type::INT8),
+        "pg_database_size" => (F::DatabaseSize, &[&[Type::NAME]], Type::INT8),
+        "pg_cancel_backend" => (F::Signal(false), &[&[Type::INT4]], Type::BOOL),
+        "pg_terminate_backend" => (F::Signal(true), &[&[Type::INT4]], Type::BOOL),
         "pg_advisory_lock" => (F::Lock(Exclusive, false, true), KEY, Type::VOID),
         "pg_advisory_lock_shared" => (F::Lock(Share, false, true), KEY, Type::VOID),
         "pg_advisory_xact_lock" => (F::Lock(Exclusive, true, true), KEY, Type::VOID),
@@ -91,7 +103,7 @@ pub(crate) fn session_function(name: &str, arguments: &[Type]) -> Option<Result<
         ),
         "current_user" | "current_role" | "session_user" | "user" => (F::User, NONE, Type::NAME),
         "current_database" | "current_catalog" => (F::Database, NONE, Type::NAME),
-        "current_schema" => (F::Schema, NONE, Type::NAME),
+
         "version" => (F::Version, NONE, Type::TEXT),
         "pg_backend_pid" => (F::ProcessId, NONE, Type::INT4),
         "pg_is_in_recovery" => (F::IsInRecovery, NONE, Type::BOOL),
@@ -102,13 +114,7 @@ pub(crate) fn session_function(name: &str, arguments: &[Type]) -> Option<Result<
     };
     let is_stable = matches!(
         function,
-        F::SerialSequence
-            | F::CurrentSetting
-            | F::User
-            | F::Database
-            | F::Schema
-            | F::Version
-            | F::ProcessId
+        F::CurrentSetting | F::User | F::Database | F::Version | F::ProcessId
     );
     Some(
         choose(name, candidates, arguments).map(|chosen| SessionSignature {
@@ -118,13 +124,6 @@ pub(crate) fn session_function(name: &str, arguments: &[Type]) -> Option<Result<
             is_stable,
         }),
     )
-}
-
-/// Splits the text of a `regclass` into schema and name.
-fn relation_name(text: &str) -> Result<(Option<String>, String)> {
-    let name =
-        parse_name(text).map_err(|_| Error::new(code::INVALID_NAME, "invalid name syntax"))?;
-    Ok((name.schema, name.name))
 }
 
 fn advisory_name(arguments: &[Value]) -> LockName<'static> {
@@ -147,15 +146,16 @@ impl Context {
             return Ok(Value::Null);
         }
         let text = |at: usize| values.get(at).and_then(Value::as_str).unwrap_or("");
+        let number = values.first().and_then(Value::as_int).unwrap_or(0);
         let flag = |at: usize| values.get(at).and_then(Value::as_bool);
         let undefined = |text| Error::new(code::OBJECT_NOT_IN_PREREQUISITE_STATE, text);
         Ok(match function {
             F::NextValue => {
-                let sequence = self.named_sequence(text(0))?;
+                let sequence = self.sequence(number)?;
                 Value::Int(self.next_value(&sequence).await?)
             }
             F::CurrentValue => {
-                let sequence = self.named_sequence(text(0))?;
+                let sequence = self.sequence(number)?;
                 let (name, value) = (&sequence.name, self.sequence_values.get(&sequence.oid));
                 let text =
                     format!("currval of sequence \"{name}\" is not yet defined in this session");
@@ -169,18 +169,25 @@ impl Context {
                 Value::Int(*value.ok_or_else(|| undefined(text))?)
             }
             F::SetValue => {
-                let sequence = self.named_sequence(text(0))?;
+                let sequence = self.sequence(number)?;
                 let (value, is_called) = (values[1].as_int().unwrap_or(0), flag(2).unwrap_or(true));
                 Box::pin(self.set_value(&sequence, value, is_called)).await?;
                 Value::Int(value)
             }
-            F::SerialSequence => {
-                let table = self.named_table(text(0))?;
-                let owner = Some((table.oid, table.find_column(text(1))?));
-                let sequence = self.catalog().sequences().find(|s| s.owner == owner);
-                let name = sequence.map(|s| format!("{SCHEMA}.{}", quote_identifier(&s.name)));
-                name.map_or(Value::Null, |name| Value::text(&name))
+            F::SequenceValue => {
+                let sequence = self.sequence(number)?;
+                let state = Box::pin(self.sequence_state(&sequence)).await?;
+                if state.is_called {
+                    Value::Int(state.last)
+                } else {
+                    Value::Null
+                }
             }
+            F::Signal(terminates) => Value::Bool(self.signal(number, terminates)?),
+            F::RelationSize(rows, indexes) => {
+                Box::pin(self.relation_size(number as u32, rows, indexes)).await?
+            }
+            F::DatabaseSize => Box::pin(self.database_size(text(0))).await?,
             F::Lock(mode, ends_with_transaction, waits) => {
                 let wait = if waits { Wait::Queue } else { Wait::Never };
                 let lock = (advisory_name(values), mode);
@@ -206,7 +213,7 @@ impl Context {
             }
             F::User => Value::text(&self.user),
             F::Database => Value::text(&self.database_name),
-            F::Schema => Value::text(SCHEMA),
+
             F::Version => Value::text(&format!("PostgreSQL {}", self.show("server_version")?)),
             F::ProcessId => Value::Int(self.process_id.into()),
             F::IsInRecovery => Value::Bool(false),
@@ -226,14 +233,21 @@ impl Context {
         })
     }
 
-    fn named_sequence(&self, text: &str) -> Result<Arc<Sequence>> {
-        let (schema, name) = relation_name(text)?;
-        self.catalog().sequence(schema.as_deref(), &name).cloned()
+    pub(crate) fn sequence(&self, oid: i64) -> Result<Arc<Sequence>> {
+        self.catalog()
+            .sequence_by_oid(oid as u32)
+            .cloned()
+            .ok_or_else(|| self.is_not(oid, "a sequence"))
     }
 
-    fn named_table(&self, text: &str) -> Result<Arc<Table>> {
-        let (schema, name) = relation_name(text)?;
-        self.catalog().table(schema.as_deref(), &name).cloned()
+    fn is_not(&self, oid: i64, kind: &str) -> Error {
+        match self.catalog().relation_name(oid as u32) {
+            Some((_, name)) => wrong_kind(name, kind),
+            None => Error::new(
+                code::UNDEFINED_TABLE,
+                format!("relation with OID {oid} does not exist"),
+            ),
+        }
     }
 
     /// `DISCARD SEQUENCES`.
@@ -295,8 +309,12 @@ impl Context {
     }
 
     /// The rows of `flotilla_ranges`: for each range with rows of a table its id, its bounds within the table, its leader and its replicas.
-    pub(crate) async fn table_ranges(&mut self, name: &str) -> Result<Vec<Vec<Value>>> {
-        let table = self.named_table(name)?;
+    pub(crate) async fn table_ranges(&mut self, oid: i64) -> Result<Vec<Vec<Value>>> {
+        let table = self
+            .catalog()
+            .table_by_oid(oid as u32)
+            .cloned()
+            .ok_or_else(|| self.is_not(oid, "a table"))?;
         let (span, database) = (table.span(), self.ensure_database().await?);
         let ranges = self.store().ranges(database).await.map_err(store_error)?;
         let mut rows = Vec::new();

@@ -9,6 +9,7 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 use super::context::{Access, Context, Isolation};
 use super::shared::store_error;
 use crate::schema::Table;
+use crate::schema::keys::is_temporary_key;
 
 /// The code of the error that makes the session run a statement again. It never reaches a client.
 const RESTART: &str = "FL001";
@@ -16,12 +17,12 @@ const RESTART: &str = "FL001";
 /// The object of a lock.
 #[derive(Clone, Copy)]
 pub(crate) enum LockName<'a> {
-    /// A table or a sequence, by its oid.
+    /// An object with a descriptor, by its oid.
     Relation(u32),
     /// A row, an entry of a unique index, or any other key.
     Key(&'a [u8]),
-    /// The name of a table, an index or a sequence.
-    Name(&'a str),
+    /// A name within the schema with this oid.
+    Name(u32, &'a str),
     /// A storage that a session fills or erases.
     Storage(u32),
     /// An advisory lock; the flag is set for a key of two 32-bit halves.
@@ -67,7 +68,9 @@ impl Context {
         match name {
             LockName::Relation(oid) => hash(0, &oid.to_be_bytes()),
             LockName::Key(key) => hash(1, key),
-            LockName::Name(name) => hash(2, name.as_bytes()),
+            LockName::Name(schema, name) => {
+                hash(2, &[&schema.to_be_bytes(), name.as_bytes()].concat())
+            }
             LockName::Storage(storage) => hash(3, &storage.to_be_bytes()),
             LockName::Advisory(key, is_pair) => hash(4 + u128::from(is_pair), &key.to_be_bytes()),
         }
@@ -100,7 +103,9 @@ impl Context {
             let lock = (self.hash(*name), *mode);
             // The oracle must see every candidate, to stop at the right one.
             let is_counted = matches!(wait, Wait::Skip(wanted) if wanted < locks.len());
-            let is_held = !is_counted && self.txn.held.contains_key(&lock)
+            let is_held = !is_counted
+                && (self.txn.held.contains_key(&lock)
+                    || matches!(name, LockName::Key(key) if is_temporary_key(key)))
                 || bug(Bug::OwnWriteNotLocked)
                     && matches!(name, LockName::Key(key) if self.txn.state.writes.map.contains_key(*key))
                 || bug(Bug::KeyShareNotLocked)

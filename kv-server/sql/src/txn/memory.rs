@@ -19,6 +19,11 @@ pub(crate) struct Reservation {
 }
 
 impl Context {
+    /// The size of a buffer for a temporary file.
+    pub(crate) fn spill_buffer_bytes(&self) -> usize {
+        (self.shared.limits.session_bytes / 4096).max(256)
+    }
+
     /// An empty reservation.
     pub(crate) fn reservation(&self) -> Reservation {
         let limits = self.shared.limits;
@@ -54,6 +59,19 @@ impl Reservation {
             }
         }
         result
+    }
+
+    /// Whether its owner should continue on disk: it has a quarter of the session's memory, or a fair amount while memory is short.
+    pub(crate) fn should_spill(&self, cx: &Context) -> bool {
+        let limit = self.counters[0].1;
+        let is_short = || {
+            self.counters
+                .iter()
+                .any(|(counter, limit)| counter.load(Relaxed) > limit / 2)
+        };
+        cx.shared.open_spill.is_some()
+            && self.used > limit / 64
+            && (self.used > limit / 4 || is_short())
     }
 
     /// Adds the size of a buffered row.

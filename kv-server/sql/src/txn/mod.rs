@@ -4,9 +4,11 @@
 //! statement. Every writer locks what it writes, and reads it again at a timestamp that the oracle allocated after the grant. So no update
 //! is lost at any isolation level, and only SERIALIZABLE needs checks at the commit.
 
+mod activity;
 mod cancel;
 mod catalog;
 mod commit;
+mod constraints;
 mod context;
 mod functions;
 mod locks;
@@ -15,16 +17,19 @@ mod reads;
 mod sequences;
 pub(crate) mod settings;
 mod shared;
+mod system;
 #[cfg(test)]
 mod tests;
 mod writes;
 
+pub(crate) use activity::Activity;
 pub use cancel::Cancel;
 pub(crate) use commit::Savepoint;
+pub(crate) use constraints::{Cause, ConstraintCheck};
 pub use context::{Access, Notice, Severity};
 pub(crate) use context::{Context, Isolation, View};
 pub(crate) use functions::{SessionFunction, session_function};
 pub(crate) use locks::{LockName, Locked, is_restart};
 pub(crate) use memory::Reservation;
-pub use shared::Limits;
-pub(crate) use shared::{Shared, store_error};
+pub use shared::{Limits, SpillFile};
+pub(crate) use shared::{OpenSpill, Shared, store_error};

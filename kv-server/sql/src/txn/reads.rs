@@ -9,6 +9,7 @@ use flotilla_sql_types::{Error, Result};
 use super::context::{Context, Isolation};
 use super::shared::store_error;
 use super::writes::Writes;
+use crate::schema::system;
 
 /// The most keys and pages that a SERIALIZABLE transaction can read if it also writes.
 pub(super) const CHECKS_MAX: usize = 100_000;
@@ -31,6 +32,9 @@ impl Context {
         let Some(first) = keys.first() else {
             return Ok(Vec::new());
         };
+        if system::has_storage(storage_of(first)) {
+            return Box::pin(self.get_system(keys)).await;
+        }
         let (at, is_checked) = self.read_timestamp(first);
         let found = self.get_stored(keys, at).await?;
         let mut values = Vec::with_capacity(keys.len());
@@ -77,6 +81,9 @@ impl Context {
         direction: Direction,
         keys_max: usize,
     ) -> Result<Page> {
+        if system::has_storage(storage_of(&span.start)) {
+            return Box::pin(self.scan_system(span, direction)).await;
+        }
         let (at, is_checked) = self.read_timestamp(&span.start);
         let writes = &self.view.writes;
         let (page, check) = self.scan_at(span, direction, keys_max, at, writes).await?;

@@ -54,7 +54,7 @@ impl Context {
             let (value, _) = following(sequence, state.clone())?;
             self.put_state(key, encode(value, true))?;
             value
-        } else if let Some(value) = self.take_number(&key).await? {
+        } else if let Some(value) = self.next_number(&key, true).await? {
             value
         } else {
             self.lock_state(&key).await?;
@@ -106,14 +106,18 @@ impl Context {
         Ok(())
     }
 
-    /// The last number that any session has taken. The caller's lock keeps `nextval` out. This uses up one number of the generation.
+    /// The last number that any session has taken.
     pub(crate) async fn sequence_state(&mut self, sequence: &Sequence) -> Result<SequenceState> {
         let key = sequence.state_key();
         if !self.txn.state.writes.map.contains_key(&key)
-            && let Some(next) = self.take_number(&key).await?
+            && let Some(next) = self.next_number(&key, false).await?
         {
             let (last, is_called) = (next.wrapping_sub(sequence.step), true);
             return Ok(SequenceState { last, is_called });
+        }
+        // Another session may have reserved a block since the statement started.
+        if self.database.is_some() {
+            self.now().await?;
         }
         let (last, is_called) = (sequence.start, false);
         match self.get_latest(&[key]).await?.remove(0) {
@@ -158,8 +162,10 @@ impl Context {
         }
     }
 
-    async fn take_number(&self, key: &[u8]) -> Result<Option<i64>> {
-        let reply = self.connection.next_number(self.hash(LockName::Key(key)));
+    async fn next_number(&self, key: &[u8], takes: bool) -> Result<Option<i64>> {
+        let reply = self
+            .connection
+            .next_number(self.hash(LockName::Key(key)), takes);
         let reply = self.cancel.interruptible(reply, 0).await?;
         reply.map_err(store_error)
     }
@@ -182,7 +188,7 @@ impl Context {
     /// Takes a number under the state's lock, from a new block unless another session has just reserved one.
     async fn reserve(&mut self, sequence: &Sequence, key: &Bytes) -> Result<i64> {
         let term = self.txn.latest.term;
-        if let Some(value) = self.take_number(key).await? {
+        if let Some(value) = self.next_number(key, true).await? {
             return Ok(value);
         }
         let state = self.get_latest(std::slice::from_ref(key)).await?.remove(0);

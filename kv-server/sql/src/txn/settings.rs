@@ -63,6 +63,7 @@ const KNOWN: &[(&str, &str, Kind)] = &[
     ("deadlock_timeout", "1s", Milliseconds),
     ("default_table_access_method", "heap", Only(&["heap"])),
     ("default_tablespace", "", Only(&["", "pgdefault"])),
+    ("default_toast_compression", "pglz", Choice(&["pglz", "lz4"])),
     ("default_transaction_deferrable", "off", Flag),
     ("default_transaction_isolation", "read committed", Choice(LEVELS)),
     ("default_transaction_read_only", "off", Flag),
@@ -155,6 +156,7 @@ pub(crate) struct Settings {
     pub(crate) copy_in_parts: bool,
     pub(crate) shows_notices: bool,
     pub(crate) shows_warnings: bool,
+    pub(super) search_path: Arc<[String]>,
     time_zone: TimeZone,
     extra_float_digits: i32,
 }
@@ -173,6 +175,7 @@ impl Default for Settings {
             copy_in_parts: false,
             shows_notices: true,
             shows_warnings: true,
+            search_path: ["$user".to_owned(), "public".to_owned()].into(),
             time_zone: TimeZone::utc(),
             extra_float_digits: 1,
         }
@@ -180,6 +183,12 @@ impl Default for Settings {
 }
 
 impl Settings {
+    pub(super) fn application_name(&self) -> &str {
+        self.values
+            .get("application_name")
+            .map_or("", String::as_str)
+    }
+
     /// Stores a value in its normal form.
     fn store(&mut self, name: &str, value: &str) -> Result<()> {
         let milliseconds = || milliseconds(value).unwrap_or(0);
@@ -198,6 +207,7 @@ impl Settings {
                 self.shows_warnings = value != "error";
                 self.shows_notices = self.shows_warnings && value != "warning";
             }
+            "search_path" => self.search_path = schemas(value).unwrap_or_default().into(),
             "TimeZone" => self.time_zone = TimeZone::parse(value)?,
             "extra_float_digits" => self.extra_float_digits = value.parse().unwrap_or(1),
             _ => {}
@@ -209,6 +219,30 @@ impl Settings {
         self.values.insert(name.to_owned(), value.to_owned());
         Ok(())
     }
+}
+
+/// The names in a value of `search_path`.
+fn schemas(text: &str) -> Option<Vec<String>> {
+    let (mut names, mut rest) = (Vec::new(), text.trim());
+    while !rest.is_empty() {
+        let mut name = String::new();
+        if !rest.starts_with('"') {
+            let end = rest
+                .find(|c: char| c == ',' || c.is_whitespace())
+                .unwrap_or(rest.len());
+            (name, rest) = (rest[..end].to_ascii_lowercase(), &rest[end..]);
+        }
+        while let Some(quoted) = rest.strip_prefix('"') {
+            let part;
+            (part, rest) = quoted.split_once('"')?;
+            name.extend([part, if rest.starts_with('"') { "\"" } else { "" }]);
+        }
+        names.push(name);
+        if !rest.is_empty() {
+            rest = rest.trim_start().strip_prefix(',')?.trim_start();
+        }
+    }
+    Some(names)
 }
 
 fn isolation(level: &str) -> Isolation {
@@ -282,15 +316,7 @@ fn normalize(name: &str, default: &str, kind: Kind, value: &str) -> Result<Strin
         }
         Zone => Some(TimeZone::parse(value)?.name().to_owned()),
         Path => {
-            let has_public = lower
-                .split(',')
-                .any(|s| s.trim().trim_matches('"') == "public");
-            if !has_public || value.len() > VALUE_BYTES_MAX {
-                return Err(Error::unsupported(
-                    "a search_path without the schema public",
-                ));
-            }
-            Some(value.to_owned())
+            (value.len() <= VALUE_BYTES_MAX && schemas(value).is_some()).then(|| value.to_owned())
         }
     };
     normal.ok_or_else(|| {
@@ -390,5 +416,6 @@ impl Context {
             self.types.time_zone = settings.time_zone.clone();
         }
         self.types.extra_float_digits = settings.extra_float_digits;
+        self.refresh_catalog();
     }
 }

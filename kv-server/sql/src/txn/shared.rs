@@ -1,15 +1,18 @@
 //! The state that all sessions of a member share.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Read, Seek, Write};
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use flotilla_sql_store::{DatabaseId, Name, Store, StoreError, StoreErrorKind};
 use flotilla_sql_types::{Error, code};
 
+use super::activity::Activity;
 use super::catalog::Schema;
 
-/// Bounds on the memory of sorts, hash tables and buffered results. A statement that exceeds one fails with 53200.
+/// Bounds on the memory of sorts, hash tables and buffered results. Sorts and hash tables spill to a file before that, if the engine has
+/// any. A statement that still exceeds one fails with 53200.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Limits {
@@ -28,7 +31,15 @@ impl Default for Limits {
     }
 }
 
+/// A temporary file, which disappears when it is dropped.
+pub trait SpillFile: Read + Write + Seek + Send + Sync {}
+
+impl<T: Read + Write + Seek + Send + Sync> SpillFile for T {}
+
+pub(crate) type OpenSpill = Box<dyn Fn() -> io::Result<Box<dyn SpillFile>> + Send + Sync>;
+
 pub(crate) struct Shared {
+    pub(crate) open_spill: Option<OpenSpill>,
     pub(crate) store: Arc<dyn Store>,
     pub(super) limits: Limits,
     pub(super) memory: Arc<AtomicUsize>,
@@ -45,11 +56,13 @@ pub(crate) struct Caches {
     pub(crate) janitors: BTreeMap<DatabaseId, bool>,
     /// The databases whose janitor has run since the member started.
     pub(crate) swept: BTreeSet<DatabaseId>,
+    pub(super) sessions: Vec<Weak<Activity>>,
 }
 
 impl Shared {
     pub(crate) fn new(store: Arc<dyn Store>, limits: Limits) -> Self {
         Self {
+            open_spill: None,
             store,
             limits,
             memory: Arc::default(),

@@ -122,7 +122,7 @@ fn waiter_for_a_lock_reads_what_the_holder_committed() {
 
 #[test]
 fn wait_for_a_lock_ends_by_timeout_or_cancel() {
-    let lock = [(LockName::Name("t"), Mode::Exclusive)];
+    let lock = [(LockName::Name(2200, "t"), Mode::Exclusive)];
     for (setting, code) in [
         (Some("lock_timeout"), "55P03"),
         (Some("statement_timeout"), "57014"),
@@ -148,7 +148,7 @@ fn wait_for_a_lock_ends_by_timeout_or_cancel() {
 #[test]
 fn rollback_to_a_savepoint_undoes_later_writes_locks_and_settings() {
     let (_, mut a, mut b) = sessions();
-    let locks = ["early", "late"].map(|name| (LockName::Name(name), Mode::Exclusive));
+    let locks = ["early", "late"].map(|name| (LockName::Name(2200, name), Mode::Exclusive));
     begin(&mut a, Isolation::ReadCommitted);
     block_on(a.lock(&locks[..1], Wait::Queue)).unwrap();
     a.put(key(1), "early".into()).unwrap();

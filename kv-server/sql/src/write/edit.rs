@@ -5,9 +5,10 @@ use flotilla_sql_store::testing::{Bug, bug};
 use flotilla_sql_store::{Mode, Wait};
 use flotilla_sql_types::{Error, Result, Value};
 
-use super::{BATCH_ROWS, Row};
+use super::{BATCH_ROWS, Row, constraints};
 use crate::query::stored::TableRules;
-use crate::txn::{Context, Isolation, LockName};
+use crate::schema::Timing;
+use crate::txn::{ConstraintCheck, Context, Isolation, LockName};
 
 /// The lock of a unique key that a writer adds or removes. For a primary key it is also the row's lock.
 pub(super) const KEY_MODE: Mode = Mode::Exclusive;
@@ -24,6 +25,7 @@ pub(super) struct Edit {
     /// The locks besides those of the claims.
     locks: Vec<(Bytes, Mode)>,
     writes: Vec<(Bytes, Option<Bytes>)>,
+    checks: Vec<(ConstraintCheck, Timing)>,
 }
 
 pub(super) struct Claim {
@@ -73,10 +75,18 @@ impl Edit {
             }
         }
         for index in 0..table.indexes.len() {
-            let before = match old {
+            let mut before = match old {
                 Some((key, row)) => rules.entry(index, row, key, cx).await?,
                 None => None,
             };
+            if let Some(entry) = before
+                .as_ref()
+                .filter(|entry| entry.is_unique && table.indexes[index].is_filling)
+            {
+                // The row may have no entry yet, and its key may belong to a duplicate.
+                let stored = Box::pin(cx.get_latest(std::slice::from_ref(&entry.key))).await?;
+                before.take_if(|entry| stored[0].as_ref() != Some(&entry.value));
+            }
             let after = match has_row {
                 true => rules.entry(index, &edit.row, &edit.key, cx).await?,
                 false => None,
@@ -104,6 +114,8 @@ impl Edit {
         if let Some(key) = old_key.filter(|_| changes_key) {
             edit.locks.insert(0, (key.clone(), Mode::AccessExclusive));
         }
+        edit.checks =
+            constraints::checks_for(rules, old.map(|(_, row)| row), has_row.then_some(&edit.row));
         Ok(edit)
     }
 
@@ -125,10 +137,10 @@ impl Edit {
             return Err(Box::pin(rules.duplicate(claim.index, &self.row, cx)).await);
         }
         for (key, value) in self.writes.drain(..) {
-            match value {
-                Some(value) => cx.put(key, value)?,
-                None => cx.delete(key)?,
-            }
+            cx.write(key, value)?;
+        }
+        for (check, timing) in self.checks.drain(..) {
+            cx.queue_check(check, timing);
         }
         Ok(())
     }

@@ -3,6 +3,7 @@
 //! A statement locks its table, then works in batches of rows. For each batch it computes the keys that change, locks the unique ones in
 //! one request, checks them as of that grant, and buffers the writes in the transaction.
 
+mod constraints;
 mod edit;
 mod insert;
 mod modify;
@@ -15,12 +16,13 @@ use flotilla_sql_store::{Mode, Wait};
 use flotilla_sql_syntax::ast::{self, ExprKind, StatementKind};
 use flotilla_sql_types::{Error, Result, Value, code};
 
+pub(crate) use constraints::enforce;
 pub(crate) use edit::insert_rows;
 
 use crate::client::Column;
 use crate::query::stored::TableRules;
 use crate::query::{Binder, Expr, Scope};
-use crate::schema::{self, Catalog, Identity, Table};
+use crate::schema::{self, Catalog, Identity, Kind, Relation, Table};
 use crate::txn::{Context, Isolation, LockName, Reservation};
 
 type Row = Vec<Value>;
@@ -67,8 +69,11 @@ impl Write {
         if let Some(with) = with {
             binder.with(with)?;
         }
-        if name.database.is_some() {
-            return Err(Error::unsupported("a table name with a database").at(name.offset));
+        catalog.check_database(name)?;
+        if let Ok(Relation::Table(view)) = catalog.relation(name.schema.as_deref(), &name.name)
+            && view.kind == Kind::View
+        {
+            return Err(Error::unsupported("writing through a view").at(name.offset));
         }
         let table = catalog.table(name.schema.as_deref(), &name.name);
         let table = table.map_err(|error| error.at(name.offset))?;
@@ -151,7 +156,8 @@ impl Write {
         }
     }
 
-    pub(crate) async fn run(&self, cx: &mut Context) -> Result<Written> {
+    /// Locks the table. [`Self::run`] follows.
+    pub(crate) async fn lock(&self, cx: &mut Context) -> Result<()> {
         cx.check_writable(self.command())?;
         cx.lock_table(&self.rules.table, table_mode(), Wait::Queue)
             .await?;
@@ -163,6 +169,10 @@ impl Write {
                 return Err(cx.restart());
             }
         }
+        Ok(())
+    }
+
+    pub(crate) async fn run(&self, cx: &mut Context) -> Result<Written> {
         let mut output = Output {
             returning: &self.returning,
             written: Written {

@@ -95,20 +95,26 @@ impl Modify {
         }
     }
 
-    async fn write(
+    async fn write<'a>(
         &self,
-        rows: &[Row],
+        rows: &'a [Row],
         rules: &TableRules,
         output: &mut Output<'_>,
         cx: &mut Context,
     ) -> Result<()> {
+        let key_of = |row: &'a Row| {
+            row[rules.table.columns.len()]
+                .as_bytes()
+                .unwrap_or_default()
+        };
+        // Another part of a statement with `WITH` may have changed a row.
+        let rows: Vec<_> = rows
+            .iter()
+            .filter(|row| !cx.is_written_since_view(key_of(row)))
+            .collect();
         let mut edits = Vec::with_capacity(rows.len());
-        for row in rows {
-            let key = Bytes::copy_from_slice(
-                row[rules.table.columns.len()]
-                    .as_bytes()
-                    .unwrap_or_default(),
-            );
+        for &row in &rows {
+            let key = Bytes::copy_from_slice(key_of(row));
             let new = match &self.assignments {
                 Some(assignments) => Some(assignments.apply(row, rules, cx).await?),
                 None => None,

@@ -44,7 +44,7 @@ fn arbiters(
         .iter()
         .enumerate()
         .map(|(at, index)| (Some(at), index));
-    let unique = primary.chain(others.filter(|(_, index)| index.is_unique));
+    let unique = primary.chain(others.filter(|(_, index)| index.is_unique && !index.is_filling));
     match target {
         ConflictTarget::Any => Ok(unique.map(|(at, _)| at).collect()),
         ConflictTarget::Constraint(ast::Name { text: name, .. }) => {
@@ -52,7 +52,7 @@ fn arbiters(
             let found: Vec<_> = named.map(|(at, _)| at).collect();
             if !found.is_empty() {
                 Ok(found)
-            } else if table.checks.iter().any(|check| check.name == *name) {
+            } else if table.constraint(name).is_some() {
                 let text = "constraint in ON CONFLICT clause has no associated index";
                 Err(Error::new(code::WRONG_OBJECT_TYPE, text))
             } else {

@@ -265,14 +265,11 @@ fn databases_are_created_and_dropped_and_missing_features_are_named() {
         ("DROP DATABASE d", "DROP DATABASE"),
         ("DROP DATABASE d", "3D000"),
         ("CREATE DATABASE d TEMPLATE postgres", "0A000"),
-        ("CREATE TABLE u (a int REFERENCES t)", "0A000"),
-        ("CREATE TABLE u (a int UNIQUE DEFERRABLE)", "0A000"),
+        ("CREATE TABLE u (a int PRIMARY KEY DEFERRABLE)", "0A000"),
         ("CREATE TABLE u (a text COLLATE \"de_DE\")", "0A000"),
         ("CREATE TABLE u (a int) WITH (buckets = 16)", "0A000"),
-        ("CREATE INDEX CONCURRENTLY ON t (a)", "0A000"),
         ("CREATE INDEX ON t USING gin (a)", "0A000"),
-        ("CREATE INDEX ON t (a) INCLUDE (a)", "0A000"),
-        ("ALTER TABLE t ADD CHECK (a > 0) NOT VALID", "0A000"),
+        ("ALTER TABLE t OWNER TO other", "0A000"),
     ] {
         assert_eq!(member.query(&mut a, statement), result, "{statement}");
     }

@@ -1,6 +1,7 @@
 //! A member in memory, and a client that writes down what it receives.
 
 use std::future::ready;
+use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +10,7 @@ use bytes::Bytes;
 use flotilla_sql::store::Pending;
 use flotilla_sql::store::memory::MemoryStore;
 use flotilla_sql::types::{Context, Error, Result, Value, to_text};
-use flotilla_sql::{Access, Client, Column, Engine, Limits, Notice, Session, Startup};
+use flotilla_sql::{Access, Client, Column, Engine, Limits, Notice, Session, SpillFile, Startup};
 use futures_lite::future::{block_on, poll_once};
 
 pub(crate) struct Member {
@@ -25,6 +26,12 @@ impl Member {
     pub(crate) fn with_limits(limits: Limits) -> Self {
         let store = MemoryStore::new();
         let engine = Engine::new(Arc::new(store.clone()), limits);
+        Self { store, engine }
+    }
+
+    pub(crate) fn spilling(limits: Limits, open: fn() -> io::Result<Box<dyn SpillFile>>) -> Self {
+        let store = MemoryStore::new();
+        let engine = Engine::spilling(Arc::new(store.clone()), limits, Box::new(open));
         Self { store, engine }
     }
 

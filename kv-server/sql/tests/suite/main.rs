@@ -10,3 +10,4 @@ mod manual;
 mod protocol;
 mod queries;
 mod scripts;
+mod spilling;

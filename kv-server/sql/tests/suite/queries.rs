@@ -86,15 +86,11 @@ fn missing_features_are_refused() {
     let member = Member::new();
     let mut session = with_tables(&member);
     for text in [
-        "select t from t",
         "select ctid from t",
-        "select row(1, 2)",
         "select array[[1]]",
         "select s collate \"de_DE\" from t",
-        "select * from pg_class",
-        "select jsonb_each('{}')",
+        "select * from pg_locks",
         "select * from (select * from t) s for update",
-        "select sum(k) over (order by k range 1 preceding) from t",
         "select (random(), 1) < (1, 2)",
     ] {
         assert_eq!(member.query(&mut session, text), "0A000", "{text}");

@@ -251,8 +251,8 @@ impl Connection for RangedConnection {
         Box::pin(self.locks.finish(notifications))
     }
 
-    fn next_number(&self, counter: Name) -> Reply<'_, Option<i64>> {
-        Box::pin(self.locks.next_number(counter))
+    fn next_number(&self, counter: Name, takes: bool) -> Reply<'_, Option<i64>> {
+        Box::pin(self.locks.next_number(counter, takes))
     }
 
     fn set_counter(&self, counter: Name, block: Option<Block>) -> Reply<'_, ()> {

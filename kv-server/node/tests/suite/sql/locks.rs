@@ -81,7 +81,7 @@ fn members_share_counters_and_notifications() {
             term,
         };
         block_on(sender.set_counter(7, Some(block))).expect("the oracle responds");
-        let numbers = [&listener, &sender, &listener].map(|one| block_on(one.next_number(7)));
+        let numbers = [&listener, &sender, &listener].map(|one| block_on(one.next_number(7, true)));
         assert_eq!(numbers, [Ok(Some(10)), Ok(Some(7)), Ok(None)]);
 
         block_on(listener.listen(database, vec!["jobs".to_owned()])).expect("the oracle responds");

@@ -251,7 +251,7 @@ impl Session {
     /// Returns false if the counter is empty.
     async fn take_number(&self) -> Result<bool, Kind> {
         let greatest = self.history().numbers.last().copied();
-        let taken = self.call(|client| client.next_number(self.id, SEQUENCE.into()));
+        let taken = self.call(|client| client.next_number(self.id, SEQUENCE.into(), true));
         let Some(number) = taken.await?.number else {
             return Ok(false);
         };

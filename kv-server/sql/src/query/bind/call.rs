@@ -6,12 +6,13 @@ use flotilla_sql_syntax::ast::{self, ExprKind};
 use flotilla_sql_types::cast::{self, Coercion};
 use flotilla_sql_types::functions::{self, Function, Volatility};
 use flotilla_sql_types::key::Order;
-use flotilla_sql_types::{Error, Result, Type, Value, code};
+use flotilla_sql_types::{Error, Result, Shape, Type, Value, code};
 
 use super::window::builtin;
 use super::{Binder, Typed, fail, unsupported};
-use crate::query::plan::{AggregateCall, Callee, Expr, Key, Op, Position, SetCall};
-use crate::schema::{SCHEMA, check_schema};
+use crate::query::describe::catalog_function;
+use crate::query::plan::{AggregateCall, Callee, Expr, Key, Op, Position, SetCall, SetFunction};
+use crate::schema::BY_OID;
 use crate::txn::session_function;
 
 const ARGUMENTS_MAX: usize = 100;
@@ -61,7 +62,9 @@ pub(super) fn check_plain(call: &ast::Call, offset: usize) -> Result<()> {
 
 impl Binder<'_> {
     pub(super) fn call(&mut self, call: &ast::Call, offset: usize) -> Result<Typed> {
-        if let Some(window) = &call.over {
+        if call.name.schema.as_deref() == Some(BY_OID) {
+            self.stored_label(call, offset)
+        } else if let Some(window) = &call.over {
             self.window_call(call, window, offset)
         } else if builtin(&call.name.name).is_some() {
             let message = format!("window function {} requires an OVER clause", call.name.name);
@@ -81,36 +84,55 @@ impl Binder<'_> {
 
     pub(super) fn arguments(&mut self, call: &ast::Call, offset: usize) -> Result<Vec<Typed>> {
         let name = &call.name;
-        match name.schema.as_deref() {
-            Some("pg_catalog") => {}
-            Some(SCHEMA) => {
-                let types = types_of(&self.bind_all(&call.arguments)?);
-                let name = format!("{SCHEMA}.{}", name.name);
-                functions::choose(&name, &[], &types).map_err(|error| error.at(offset))?;
+        let schema = name.schema.as_deref();
+        schema
+            .map(|schema| self.catalog.schema(schema))
+            .transpose()
+            .map_err(|error| error.at(offset))?;
+        let exists = match self.catalog.extension_of(&name.name) {
+            Some(extension) => extension.is_some(),
+            None => {
+                matches!(schema, None | Some("pg_catalog" | "information_schema"))
+                    || name.name == "gen_random_uuid"
             }
-            schema => check_schema(schema).map_err(|error| error.at(offset))?,
+        };
+        if !exists {
+            let types = types_of(&self.bind_all(&call.arguments)?);
+            let name = schema.map_or(name.name.clone(), |schema| {
+                format!("{schema}.{}", name.name)
+            });
+            functions::choose(&name, &[], &types).map_err(|error| error.at(offset))?;
         }
         if call.arguments.len() > ARGUMENTS_MAX {
             let message = format!("cannot pass more than {ARGUMENTS_MAX} arguments to a function");
             return fail(code::TOO_MANY_ARGUMENTS, message, offset);
         }
-        let takes_relation = matches!(
-            &*name.name,
-            "nextval" | "currval" | "setval" | RANGES_FUNCTION
-        );
-        let mut values = Vec::with_capacity(call.arguments.len());
-        for argument in &call.arguments {
-            values.push(self.bind(match &argument.kind {
-                // These functions take the name as text.
-                ExprKind::Cast { value, to } if takes_relation && to.name == "regclass" => value,
-                _ => argument,
-            })?);
-        }
+        let mut values = self.bind_all(&call.arguments)?;
         values.iter_mut().for_each(|value| self.refresh(value));
         Ok(values)
     }
 
-    fn scalar(&mut self, name: &str, mut values: Vec<Typed>, offset: usize) -> Result<Typed> {
+    /// A constant of an enum, or of its array, in a stored expression: a call of the type's oid with the ranks of the labels.
+    fn stored_label(&mut self, call: &ast::Call, offset: usize) -> Result<Typed> {
+        let Some(ty) = call
+            .name
+            .name
+            .parse()
+            .ok()
+            .map(Type)
+            .filter(|ty| ty.is_user_defined())
+        else {
+            return unsupported("a function of this schema", offset);
+        };
+        Ok(Typed::new(Expr::Constant(labels_of(call, ty)), ty, offset))
+    }
+
+    pub(super) fn scalar(
+        &mut self,
+        name: &str,
+        mut values: Vec<Typed>,
+        offset: usize,
+    ) -> Result<Typed> {
         let types = types_of(&values);
         if let Some(signature) = session_function(name, &types).transpose()? {
             let mut volatility = Volatility::Stable;
@@ -123,8 +145,29 @@ impl Binder<'_> {
             return Ok(Typed::new(expr, signature.result, offset));
         }
         if let ("pg_typeof", [ty]) = (name, &types[..]) {
-            let name = Expr::Constant(Value::text(&ty.to_string()));
-            return Ok(Typed::new(name, Type::TEXT, offset));
+            return Ok(Typed::new(
+                Expr::Constant(Value::Int(ty.0.into())),
+                Type::REGTYPE,
+                offset,
+            ));
+        }
+        if let ("enum_range", [ty]) = (name, &types[..])
+            && let (Some(named), Some(array)) = (self.catalog.named_by_oid(ty.0), ty.array())
+        {
+            let labels = named.labels().iter().map(|label| Value::Int(label.0));
+            return Ok(Typed::new(
+                Expr::Constant(Value::Array(labels.collect())),
+                array,
+                offset,
+            ));
+        }
+        if let Some((function, arguments)) = catalog_function(name, &types).transpose()? {
+            let operands = self.implicit_all(values, arguments)?;
+            return Ok(Typed::new(
+                Expr::Apply(Op::Catalog(function), operands),
+                function.result,
+                offset,
+            ));
         }
         match (functions::function(name, &types), &types[..]) {
             (Ok(function), _) => self.call_function(function, values, offset),
@@ -166,12 +209,13 @@ impl Binder<'_> {
         check_plain(call, at)?;
         let types = types_of(&values);
         if name == RANGES_FUNCTION {
-            functions::choose(name, &[&[Type::TEXT]], &types).map_err(|error| error.at(at))?;
-            let arguments = self.implicit_all(values, &[Type::TEXT])?;
+            functions::choose(name, &[&[Type::REGCLASS]], &types).map_err(|error| error.at(at))?;
+            let arguments = self.implicit_all(values, &[Type::REGCLASS])?;
             return Ok((
                 SetCall {
-                    function: None,
+                    function: SetFunction::Ranges,
                     arguments,
+                    shape: None,
                 },
                 RANGES_COLUMNS.to_vec(),
             ));
@@ -181,8 +225,9 @@ impl Binder<'_> {
         let columns = function.columns.clone();
         Ok((
             SetCall {
-                function: Some(function),
+                function: SetFunction::Builtin(function),
                 arguments,
+                shape: None,
             },
             columns,
         ))
@@ -190,7 +235,14 @@ impl Binder<'_> {
 
     /// A set-returning function outside of `FROM`.
     fn set_in_list(&mut self, call: &ast::Call, offset: usize) -> Result<Typed> {
-        let (set, columns) = self.set_call(call, offset)?;
+        let (mut set, columns) = self.set_call(call, offset)?;
+        let shape: Option<Shape> = (columns.len() > 1).then(|| {
+            columns
+                .iter()
+                .map(|(name, ty)| (name.unwrap_or_default().to_owned(), *ty))
+                .collect()
+        });
+        set.shape.clone_from(&shape);
         let level = self.level();
         if !level.is_in_output() && level.clause != "GROUP BY" {
             let message = format!(
@@ -199,9 +251,7 @@ impl Binder<'_> {
             );
             return fail(code::FEATURE_NOT_SUPPORTED, message, offset);
         }
-        let [(_, ty)] = columns[..] else {
-            return unsupported("a function with several columns outside of FROM", offset);
-        };
+
         let slot = match level.sets.iter().find(|known| known.1.is_same(&set)) {
             Some(known) => known.0,
             None => {
@@ -210,7 +260,11 @@ impl Binder<'_> {
                 slot
             }
         };
-        Ok(Typed::new(Expr::Column(slot, Position(offset)), ty, offset))
+        let expr = Expr::Column(slot, Position(offset));
+        Ok(match shape {
+            Some(shape) => self.shaped(expr, shape, offset),
+            None => Typed::new(expr, columns[0].1, offset),
+        })
     }
 
     /// A key of `ORDER BY`.
@@ -401,4 +455,20 @@ pub(super) fn check_equality(value: &Typed) -> Result<()> {
         value.ty
     );
     fail(code::UNDEFINED_FUNCTION, message, value.offset)
+}
+
+/// The value of a stored constant of an enum, or of its array.
+pub(crate) fn labels_of(call: &ast::Call, ty: Type) -> Value {
+    let mut ranks = call.arguments.iter().map(|rank| {
+        if let ExprKind::Integer(rank) = rank.kind {
+            Value::Int(rank)
+        } else {
+            Value::Null
+        }
+    });
+    if ty.is_enum() {
+        ranks.next().unwrap_or_default()
+    } else {
+        Value::Array(ranks.collect())
+    }
 }

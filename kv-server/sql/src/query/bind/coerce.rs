@@ -1,6 +1,5 @@
 //! Conversions between types, and the types of literals and parameters that have none.
 
-use flotilla_sql_syntax::ast;
 use flotilla_sql_types::cast::{self, Cast, Coercion};
 use flotilla_sql_types::{
     Category, Error, Interval, Modifier, NO_MODIFIER, Result, Type, Value, code, from_text,
@@ -8,25 +7,10 @@ use flotilla_sql_types::{
 
 use super::{Binder, Typed, fail};
 use crate::query::plan::{Expr, Op};
-use crate::schema::{Column, check_schema};
+use crate::schema::Column;
 
 /// The words in a date or a time whose meaning depends on the start of the transaction.
 const RELATIVE_TIMES: [&str; 4] = ["now", "today", "tomorrow", "yesterday"];
-
-/// Resolves the name of a type.
-pub(crate) fn named_type(name: &ast::TypeName) -> Result<(Type, Modifier)> {
-    let at = |error: Error| error.at(name.offset);
-    check_schema(name.schema.as_deref()).map_err(at)?;
-    let (ty, modifier) = Type::by_name(&name.name, &name.modifiers).map_err(at)?;
-    Ok((
-        if name.is_array {
-            array_of(ty, name.offset)?
-        } else {
-            ty
-        },
-        modifier,
-    ))
-}
 
 pub(super) fn array_of(element: Type, offset: usize) -> Result<Type> {
     element.array().ok_or_else(|| match element.element() {
@@ -71,6 +55,7 @@ impl Binder<'_> {
     /// Converts a value; `None` if there is no such cast.
     fn convert(&mut self, mut value: Typed, to: Type, coercion: Coercion) -> Result<Option<Expr>> {
         self.refresh(&mut value);
+        self.note_cast(&value, to, coercion);
         Ok(match (value.ty, value.expr) {
             (from, expr) if from == to => Some(expr),
             (Type::UNKNOWN, Expr::Parameter(at)) => {
@@ -117,6 +102,7 @@ impl Binder<'_> {
         let expr = match (&value.expr, value.ty, ty) {
             // The modifier gives the unit of a bare number.
             (Expr::Constant(Value::Text(text)), Type::UNKNOWN, Type::INTERVAL) => {
+                self.note_cast(&value, ty, coercion);
                 let interval = Interval::parse(text, modifier).map_err(|e| e.at(value.offset))?;
                 Some(Expr::Constant(Value::Interval(interval)))
             }
@@ -189,6 +175,7 @@ impl Binder<'_> {
                 ty,
                 modifier,
                 offset: start,
+                node: None,
             }),
             None => fail(code::CANNOT_COERCE, cannot_cast(from, ty), offset),
         }

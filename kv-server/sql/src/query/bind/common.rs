@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use flotilla_sql_syntax::ast::{self, QueryBody, SetOperator};
+use flotilla_sql_syntax::ast::{self, CommonQuery, QueryBody, SetOperator};
 use flotilla_sql_types::{Error, Result, code};
 
 use super::query::Rows;
@@ -46,41 +46,90 @@ impl Binder<'_> {
     /// Defines names, and returns the ids of the tables that depend on an enclosing query.
     fn define(&mut self, with: &ast::With) -> Result<Vec<usize>> {
         let (visible, mut correlated) = (self.commons.len(), Vec::new());
-        self.has_subqueries = true;
         for table in &with.tables {
-            let name = table.name.text.clone();
+            let name = &table.name.text;
             if self.commons[visible..]
                 .iter()
-                .any(|common| common.name == name)
+                .any(|common| common.name == *name)
             {
                 let message = format!("WITH query name \"{name}\" specified more than once");
                 return fail(code::DUPLICATE_ALIAS, message, table.name.offset);
             }
-            let (rows, dependencies) = self.nested(|binder| match with.is_recursive {
-                true => binder.recursive(table),
-                false => binder.resolved_rows(&table.query),
-            })?;
-            let (id, reach) = (self.new_id(), dependencies.reach);
-            correlated.extend(reach.map(|_| id));
-            let columns = named_columns(table, &rows)?;
-            let node = Node::Common(Arc::new(Common {
-                id,
-                name: name.clone(),
-                node: rows.node,
-            }));
-            self.commons.push(CommonTable {
-                name,
-                columns,
-                node: Ok(node),
-                reach,
-            });
+            correlated.extend(self.define_query(table, with.is_recursive)?);
         }
         Ok(correlated)
     }
 
+    /// Defines one name. Returns its id if it depends on an enclosing query.
+    pub(crate) fn define_query(
+        &mut self,
+        table: &ast::CommonTable,
+        is_recursive: bool,
+    ) -> Result<Option<usize>> {
+        let CommonQuery::Query(query) = &table.query else {
+            return fail(
+                code::FEATURE_NOT_SUPPORTED,
+                "WITH clause containing a data-modifying statement must be at the top level",
+                table.name.offset,
+            );
+        };
+        let (rows, dependencies) = self.nested(|binder| match is_recursive {
+            true => binder.recursive(table, query),
+            false => binder.resolved_rows(query),
+        })?;
+        let id = self.add_common(table, rows.node, &rows.columns, dependencies.reach)?;
+        Ok(dependencies.reach.map(|_| id))
+    }
+
+    /// Defines the name of a statement that writes. The session provides its rows under the id that this returns.
+    pub(crate) fn define_write(
+        &mut self,
+        table: &ast::CommonTable,
+        columns: &[OutputColumn],
+    ) -> Result<usize> {
+        let id = self.add_common(table, Node::Append([].into()), columns, None)?;
+        if let ([], Some(common)) = (columns, self.commons.last_mut()) {
+            common.node = Err((
+                code::FEATURE_NOT_SUPPORTED,
+                format!(
+                    "WITH query \"{}\" does not have a RETURNING clause",
+                    common.name
+                ),
+            ));
+        }
+        Ok(id)
+    }
+
+    fn add_common(
+        &mut self,
+        table: &ast::CommonTable,
+        node: Node,
+        columns: &[OutputColumn],
+        reach: Option<usize>,
+    ) -> Result<usize> {
+        let (id, name, columns) = (
+            self.new_id(),
+            table.name.text.clone(),
+            named_columns(table, columns)?,
+        );
+        let node = Ok(Node::Common(Arc::new(Common {
+            id,
+            name: name.clone(),
+            node,
+        })));
+        self.commons.push(CommonTable {
+            name,
+            columns,
+            node,
+            reach,
+        });
+        self.has_subqueries = true;
+        Ok(id)
+    }
+
     /// A table of `WITH RECURSIVE`, which need not refer to itself.
-    fn recursive(&mut self, table: &ast::CommonTable) -> Result<Rows> {
-        let (name, query, own) = (&table.name.text, &table.query, self.commons.len());
+    fn recursive(&mut self, table: &ast::CommonTable, query: &ast::Query) -> Result<Rows> {
+        let (name, own) = (&table.name.text, self.commons.len());
         let mut refuse = |code, message| {
             let (name, node) = (name.clone(), Err((code, message)));
             self.commons.push(CommonTable {
@@ -142,7 +191,7 @@ impl Binder<'_> {
         let first = self.resolved_rows(left)?;
         // The work table changes with each step, like the row of an enclosing level.
         let (id, reach) = (self.new_id(), Some(self.levels.len()));
-        let mut columns = named_columns(table, &first)?;
+        let mut columns = named_columns(table, &first.columns)?;
         columns
             .iter_mut()
             .for_each(|column| (column.table, column.number) = (0, 0));
@@ -215,15 +264,15 @@ fn misplaced(name: &str, place: &str) -> String {
     format!("recursive reference to query \"{name}\" must not appear {place}")
 }
 
-fn named_columns(table: &ast::CommonTable, rows: &Rows) -> Result<Vec<OutputColumn>> {
-    let (name, available, given) = (&table.name.text, rows.columns.len(), table.columns.len());
+fn named_columns(table: &ast::CommonTable, columns: &[OutputColumn]) -> Result<Vec<OutputColumn>> {
+    let (name, available, given) = (&table.name.text, columns.len(), table.columns.len());
     if given > available {
         let message = format!(
             "WITH query \"{name}\" has {available} columns available but {given} columns specified"
         );
         return fail(code::INVALID_COLUMN_REFERENCE, message, table.name.offset);
     }
-    let mut columns = rows.columns.clone();
+    let mut columns = columns.to_vec();
     for (column, name) in columns.iter_mut().zip(&table.columns) {
         column.name.clone_from(&name.text);
     }

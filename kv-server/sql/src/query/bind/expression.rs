@@ -7,9 +7,9 @@ use flotilla_sql_syntax::ast::{self, ExprKind, IsTest};
 use flotilla_sql_types::{Category, Error, NO_MODIFIER, Numeric, Result, Type, Value, code};
 
 use super::call::SET_HINT;
-use super::coerce::{array_of, named_type};
+use super::coerce::array_of;
 use super::query::Rows;
-use super::{Binder, Dependencies, Typed, fail, unsupported};
+use super::{Binder, Dependencies, Typed, fail, node_id, unsupported};
 use crate::query::plan::{Expr, Op, Subquery, SubqueryKind};
 
 /// The most nodes of an expression that is copied, rather than evaluated once and held.
@@ -49,9 +49,19 @@ pub(super) fn boolean(expr: Expr, is_negated: bool, offset: usize) -> Typed {
 
 impl Binder<'_> {
     /// Binds an expression at the current level.
-    ///
-    /// Each arm is a single call, so that a level of recursion takes little stack.
     pub(super) fn bind(&mut self, expr: &ast::Expr) -> Result<Typed> {
+        let outer = self.descend(1)?;
+        let mut value = self.bind_node(expr);
+        self.depth = outer;
+        if let (Some(notes), Ok(value)) = (&mut self.notes, &mut value) {
+            value.node = Some(node_id(expr));
+            notes.types.insert(node_id(expr), value.ty);
+        }
+        value
+    }
+
+    /// Each arm is a single call, so that a level of recursion takes little stack.
+    fn bind_node(&mut self, expr: &ast::Expr) -> Result<Typed> {
         use ExprKind as K;
         let at = expr.offset;
         match &expr.kind {
@@ -122,6 +132,9 @@ impl Binder<'_> {
             K::Least(values) => self.choice("LEAST", Some(Ordering::Less), values, at),
             K::NullIf(left, right) => self.null_if(left, right, at),
             K::Call(call) => self.call(call, at),
+            K::Row(fields) => self.row(fields, at),
+            K::Star(names) => self.whole_row(names, at),
+            K::Field { value, name } => self.field(value, name),
             leaf => self.leaf(leaf, at),
         }
     }
@@ -165,8 +178,7 @@ impl Binder<'_> {
                     offset,
                 );
             }
-            ExprKind::Star(_) => return unsupported("a reference to a whole row", offset),
-            _ => return unsupported("a composite value", offset),
+            _ => return Err(Error::internal("the expression is no leaf")),
         };
         Ok(Typed::new(Expr::Constant(value), ty, offset))
     }
@@ -198,6 +210,22 @@ impl Binder<'_> {
             ));
         }
         let value = self.bind(value)?;
+        if let (Some(shape), IsTest::Null) = (self.shape_of(&value), test) {
+            let field = |position| Expr::Apply(Op::Field(position), vec![Expr::Held]);
+            let tests = (0..shape.len()).map(|position| {
+                boolean(
+                    Expr::Apply(Op::IsNull, vec![field(position)]),
+                    is_negated,
+                    0,
+                )
+                .expr
+            });
+            return Ok(boolean(
+                with_held(Some(value.expr), Expr::Apply(Op::And, tests.collect())),
+                false,
+                value.offset,
+            ));
+        }
         let (offset, not) = (value.offset, if is_negated { "NOT " } else { "" });
         let operand = |binder: &mut Self, value, name: &str| {
             binder.coerce(value, Type::BOOL, &format!("IS {not}{name}"))
@@ -218,7 +246,7 @@ impl Binder<'_> {
     }
 
     fn cast(&mut self, value: &ast::Expr, to: &ast::TypeName, offset: usize) -> Result<Typed> {
-        let to = named_type(to)?;
+        let to = self.catalog.named_type(to)?;
         let value = match (&value.kind, to.0.element()) {
             (ExprKind::Array(elements), Some(ty)) => self.array(elements, Some(ty), value.offset),
             _ => self.bind(value),
@@ -277,6 +305,7 @@ impl Binder<'_> {
             ty,
             modifier,
             offset,
+            node: None,
         })
     }
 
@@ -307,6 +336,7 @@ impl Binder<'_> {
             ty,
             modifier,
             offset,
+            node: None,
         })
     }
 
@@ -368,14 +398,26 @@ impl Binder<'_> {
             ty,
             modifier,
             offset,
+            node: None,
         })
     }
 
     fn subscript(&mut self, value: &ast::Expr, index: &ast::Expr) -> Result<Typed> {
-        let (value, index) = (self.bind(value)?, self.bind(index)?);
+        let (mut value, mut index) = (self.bind(value)?, self.bind(index)?);
         if value.ty == Type::JSONB {
             let offset = index.offset;
             return self.operate("->", value, index, offset);
+        }
+        let (offset, one) = (
+            index.offset,
+            Typed::new(Expr::Constant(Value::Int(1)), Type::INT4, index.offset),
+        );
+        if value.ty.is_vector() || value.ty == Type::NAME {
+            index = self.operate("+", index, one.clone(), offset)?;
+        }
+        if value.ty == Type::NAME {
+            value = self.scalar("substr", vec![value, index, one], offset)?;
+            return self.explicit(value, (Type::CHAR, NO_MODIFIER), offset);
         }
         let ty = element_type(&value)?;
         let index = self.array_index(index)?;
@@ -466,6 +508,7 @@ impl Binder<'_> {
             ty,
             modifier,
             offset: at,
+            node: None,
         })
     }
 }

@@ -11,10 +11,10 @@ use super::coerce::common_type;
 use super::names::column_name;
 use super::query::computed_column;
 use super::scope::{Entry, Field, Kind, Relation, open_fields};
-use super::{Binder, OutputColumn, Scope, unsupported};
+use super::{Binder, OutputColumn, Scope, fail};
 use crate::query::plan::{Expr, Node, Op, Source};
 use crate::query::planner::{BoundIndex, Group, Item, OuterJoin, TableItem};
-use crate::schema::{self, Table};
+use crate::schema::{self, BY_OID, Table};
 
 /// The most slots of one `FROM`.
 const SLOTS_MAX: usize = 32_767;
@@ -54,7 +54,13 @@ impl Binder<'_> {
                 alias,
                 with_ordinality,
             } => self.function_source(call, alias.as_ref(), *with_ordinality, before),
-            FromItem::Join(join) => self.join(join, before),
+            FromItem::Join(join) => {
+                let outer = (self.descend(1)?, self.level().is_in_outer_join);
+                self.level().is_in_outer_join |= join.kind != JoinKind::Inner;
+                let sources = self.join(join, before)?;
+                (self.depth, self.level().is_in_outer_join) = outer;
+                Ok(sources)
+            }
         }
     }
 
@@ -69,26 +75,61 @@ impl Binder<'_> {
             let source = Source::new(node, own_name.unwrap_or(&name.name), 0);
             return self.add_source(source, Kind::Common, columns, renamed);
         }
-        if name.database.is_some() {
-            return unsupported("a table name with the name of a database", name.offset);
-        }
-        let schema = name.schema.as_deref();
-        if let Ok(schema::Relation::Sequence(_)) = self.catalog.relation(schema, &name.name) {
-            return unsupported("a sequence in FROM", name.offset);
-        }
-        let table = self
+        self.catalog.check_database(name)?;
+        let (schema, shown) = (name.schema.as_deref(), own_name.unwrap_or(&name.name));
+        let mut sources = match self
             .catalog
-            .table(schema, &name.name)
-            .map_err(|e| e.at(name.offset))?;
-        self.add_table(table, own_name, renamed)
+            .relation(schema, &name.name)
+            .map_err(|e| e.at(name.offset))?
+        {
+            schema::Relation::Index(..) => {
+                return fail(
+                    code::WRONG_OBJECT_TYPE,
+                    format!("\"{}\" is an index", name.name),
+                    name.offset,
+                );
+            }
+            schema::Relation::Sequence(sequence) => self.sequence_source(sequence, shown)?,
+            schema::Relation::Table(table) => {
+                if let Some(notes) = &mut self.notes {
+                    notes.tables.insert(name.offset, table.clone());
+                    notes.uses.insert((table.oid, 0));
+                    notes.has_renamed_columns |= table
+                        .columns
+                        .iter()
+                        .zip(renamed)
+                        .any(|(column, old)| !column.is_dropped && column.name != old.text);
+                }
+                match table.kind {
+                    schema::Kind::View => self.view_source(table, shown)?,
+                    schema::Kind::Unpopulated if self.notes.is_none() => {
+                        let text = format!(
+                            "materialized view \"{}\" has not been populated",
+                            table.name
+                        );
+                        return Err(Error::new(code::OBJECT_NOT_IN_PREREQUISITE_STATE, text)
+                            .hint("Use the REFRESH MATERIALIZED VIEW command."));
+                    }
+                    _ => self.add_table(table, own_name)?,
+                }
+            }
+        };
+        if !renamed.is_empty()
+            && let Some(mut relation) = self.level().relations.pop().map(Arc::unwrap_or_clone)
+        {
+            match schema {
+                Some(BY_OID) => relation.pin(renamed),
+                _ => relation.rename(renamed)?,
+            }
+            sources.entries[0].relation = Arc::new(relation);
+            self.level()
+                .relations
+                .push(sources.entries[0].relation.clone());
+        }
+        Ok(sources)
     }
 
-    pub(super) fn add_table(
-        &mut self,
-        table: &Arc<Table>,
-        alias: Option<&str>,
-        renamed: &[ast::Name],
-    ) -> Result<Sources> {
+    pub(super) fn add_table(&mut self, table: &Arc<Table>, alias: Option<&str>) -> Result<Sources> {
         self.table_references += 1;
         let base = self.level().allocate(table.columns.len() + 1);
         let relation = Relation::table(table, alias, base, Kind::Table(table.clone()));
@@ -99,7 +140,7 @@ impl Binder<'_> {
             base,
             indexes,
         });
-        self.add_item(item, relation, renamed)
+        self.add_item(item, relation, &[])
     }
 
     fn bound_indexes(&mut self, table: &Table, base: usize) -> Result<Vec<BoundIndex>> {
@@ -115,6 +156,7 @@ impl Binder<'_> {
         };
         scope.push_table(table, None);
         self.enter(scope, "index expressions");
+        let notes = self.notes.take();
         let mut indexes = Vec::new();
         for index in &table.indexes {
             let parts = index.parts.iter().map(|part| match &part.source {
@@ -131,6 +173,7 @@ impl Binder<'_> {
                 predicate: predicate.transpose()?,
             });
         }
+        self.notes = notes;
         self.leave();
         Ok(indexes)
     }
@@ -142,6 +185,12 @@ impl Binder<'_> {
         visible: &[Entry],
     ) -> Result<Sources> {
         self.has_subqueries = true;
+        if visible.is_empty()
+            && let Some((group, mut relation)) = self.flatten(query, &alias.name.text)?
+        {
+            relation.rename(&alias.columns)?;
+            return self.add_group(group, relation);
+        }
         self.level().scope.entries = visible.to_vec();
         let table_references = self.table_references;
         let (rows, dependencies) = self.capturing(|binder| binder.resolved_rows(query))?;
@@ -245,17 +294,23 @@ impl Binder<'_> {
         mut relation: Relation,
         names: &[ast::Name],
     ) -> Result<Sources> {
+        relation.rename(names)?;
+        self.add_group(
+            Group {
+                items: vec![item],
+                conditions: Vec::new(),
+            },
+            relation,
+        )
+    }
+
+    pub(super) fn add_group(&mut self, group: Group, relation: Relation) -> Result<Sources> {
         if relation.slots.end > SLOTS_MAX {
             let message = format!("joins can have at most {SLOTS_MAX} columns");
             return Err(Error::new(code::PROGRAM_LIMIT_EXCEEDED, message));
         }
-        relation.rename(names)?;
         let relation = Arc::new(relation);
         self.level().relations.push(relation.clone());
-        let group = Group {
-            items: vec![item],
-            conditions: Vec::new(),
-        };
         Ok(Sources {
             group,
             entries: vec![Entry::new(relation)],
@@ -352,6 +407,19 @@ impl Binder<'_> {
             }
             JoinCondition::Cross | JoinCondition::On(_) => Vec::new(),
         };
+        if let Some(notes) = &mut self.notes {
+            notes.pins_names |= !names.is_empty() || join.alias.is_some();
+            notes.merged.insert(
+                std::ptr::from_ref(join).addr(),
+                names.iter().map(|name| (*name).clone()).collect(),
+            );
+            let merged = open_fields(left)
+                .chain(open_fields(right))
+                .filter(|field| names.contains(&&field.column.name));
+            notes
+                .uses
+                .extend(merged.map(|field| (field.column.table, field.column.number as u32)));
+        }
         let mut fields = Vec::new();
         for (at, name) in names.iter().enumerate() {
             if names[..at].contains(name) {
@@ -446,15 +514,24 @@ fn using_field<'f>(entries: &'f [Entry], name: &str, side: &str) -> Result<&'f F
 
 /// Fails if two relations have the same name.
 fn check_names(known: &[Entry], new: &[Entry]) -> Result<()> {
-    let mut names = new
-        .iter()
-        .map(|entry| &entry.relation.name)
-        .filter(|name| !name.is_empty());
-    match names.find(|name| known.iter().any(|entry| entry.relation.name == **name)) {
-        None => Ok(()),
-        Some(name) => {
-            let message = format!("table name \"{name}\" specified more than once");
-            Err(Error::new(code::DUPLICATE_ALIAS, message))
+    let clash = |a: &Relation, b: &Relation| match (&a.kind, &b.kind) {
+        // Tables of different schemas may keep their names.
+        (Kind::Table(x), Kind::Table(y))
+            if x.oid != y.oid && x.name == a.name && y.name == b.name =>
+        {
+            false
         }
+        _ => a.name == b.name && !a.name.is_empty(),
+    };
+    match new
+        .iter()
+        .map(|entry| &entry.relation)
+        .find(|a| known.iter().any(|b| clash(a, &b.relation)))
+    {
+        None => Ok(()),
+        Some(relation) => Err(Error::new(
+            code::DUPLICATE_ALIAS,
+            format!("table name \"{}\" specified more than once", relation.name),
+        )),
     }
 }

@@ -11,10 +11,13 @@ mod expression;
 mod fold;
 mod from;
 mod names;
+mod notes;
 mod query;
+mod records;
 mod scope;
 mod select;
 mod target;
+mod views;
 mod window;
 
 use std::cell::Cell;
@@ -22,13 +25,15 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use flotilla_sql_syntax::ast;
-use flotilla_sql_types::{self as types, Error, Modifier, NO_MODIFIER, Result, Type, code};
+use flotilla_sql_types::{self as types, Error, Modifier, NO_MODIFIER, Result, Shape, Type, code};
 
 use super::plan::{AggregateCall, Expr, Plan, SetCall, Window};
 use crate::client::Column as OutputColumn;
 use crate::schema::Catalog;
-pub(crate) use coerce::named_type;
+pub(super) use call::labels_of;
 use common::CommonTable;
+pub(super) use names::column_name;
+pub(super) use notes::{ColumnNote, NodeId, Notes, node_id};
 use scope::Relation;
 pub(crate) use scope::Scope;
 pub(crate) use target::{Point, TargetRows};
@@ -42,6 +47,8 @@ pub(crate) struct Typed {
     pub(crate) modifier: Modifier,
     /// The byte offset of its first token.
     pub(crate) offset: usize,
+    /// The node of the syntax tree whose value it is.
+    node: Option<NodeId>,
 }
 
 impl Typed {
@@ -51,6 +58,7 @@ impl Typed {
             ty,
             modifier: NO_MODIFIER,
             offset,
+            node: None,
         }
     }
 
@@ -60,6 +68,7 @@ impl Typed {
             ty,
             modifier,
             offset: 0,
+            node: None,
         }
     }
 }
@@ -79,6 +88,8 @@ struct Level {
     relations: Vec<Arc<Relation>>,
     /// The slots that an outer join can fill with nulls.
     nullable: Vec<Range<usize>>,
+    /// Whether the item of `FROM` that is being bound is a part of an outer join.
+    is_in_outer_join: bool,
     /// The clause that is being bound, as errors name it.
     clause: &'static str,
     /// The number of slots that calls fill.
@@ -135,8 +146,15 @@ struct Dependencies {
 
 /// Binds the parts of one statement. After an error it must not be used again.
 pub(crate) struct Binder<'a> {
-    catalog: &'a Catalog,
-    types: &'a types::Context,
+    pub(super) catalog: &'a Catalog,
+    pub(super) types: &'a types::Context,
+    pub(super) notes: Option<Box<Notes>>,
+    /// The shapes of records. The modifier of a `record` is a position here.
+    shapes: Vec<Shape>,
+    /// The height of the syntax tree down to the current node, through all views.
+    depth: usize,
+    /// The views that have been expanded.
+    views: usize,
     parameters: Vec<Option<Type>>,
     levels: Vec<Level>,
     /// The visible common table expressions, innermost last.
@@ -168,6 +186,10 @@ impl<'a> Binder<'a> {
             catalog,
             types,
             parameters,
+            notes: None,
+            shapes: Vec::new(),
+            depth: 0,
+            views: 0,
             levels: Vec::new(),
             commons: Vec::new(),
 
@@ -205,7 +227,8 @@ impl<'a> Binder<'a> {
     /// Plans a query. Outputs of unknown type take those of `targets`, or else become text.
     pub(crate) fn query(&mut self, query: &ast::Query, targets: &[Type]) -> Result<Query> {
         let rows = self.rows(query)?;
-        let rows = self.resolve_outputs(rows, targets)?;
+        let mut rows = self.resolve_outputs(rows, targets)?;
+        records::hide_shapes(&mut rows.columns);
         let (locks_rows, has_side_effects) = (self.locks_rows, self.has_side_effects);
         let plan = Plan {
             root: rows.node,
@@ -257,6 +280,7 @@ impl<'a> Binder<'a> {
             column.ty = output.ty;
             exprs.push(output.expr);
         }
+        records::hide_shapes(&mut columns);
         Ok((exprs, columns))
     }
 

@@ -4,7 +4,7 @@ use flotilla_sql_syntax::ast::{Expr, ExprKind, Query, QueryBody, SelectItem};
 
 const UNNAMED: &str = "?column?";
 
-pub(super) fn column_name(expr: &Expr) -> &str {
+pub(crate) fn column_name(expr: &Expr) -> &str {
     name(expr).map_or(UNNAMED, |found| found.0)
 }
 
@@ -29,6 +29,7 @@ fn name(expr: &Expr) -> Option<(&str, bool)> {
         }
         K::Subquery(query) => first_name(query),
         K::Exists(_) => "exists",
+        K::Row(_) => "row",
         K::Array(_) | K::ArrayQuery(_) => "array",
         K::Coalesce(_) => "coalesce",
         K::Greatest(_) => "greatest",

@@ -90,7 +90,14 @@ pub(super) fn check_column_count(count: usize) -> Result<()> {
 
 impl Binder<'_> {
     pub(super) fn rows(&mut self, query: &ast::Query) -> Result<Rows> {
-        self.under(query.with.as_ref(), &mut |binder| match &query.body {
+        let items = if let QueryBody::Select(select) = &query.body {
+            select.from.len()
+        } else {
+            0
+        };
+        let outer =
+            self.descend(2 + items + query.with.as_ref().map_or(0, |with| with.tables.len()))?;
+        let rows = self.under(query.with.as_ref(), &mut |binder| match &query.body {
             QueryBody::Select(select) => binder.select(select, query),
             QueryBody::Values(rows) => binder
                 .values(rows)
@@ -104,7 +111,9 @@ impl Binder<'_> {
             } => binder
                 .combine(*operator, *is_all, left, right)
                 .and_then(|rows| binder.order_and_limit(rows, query)),
-        })
+        });
+        self.depth = outer;
+        rows
     }
 
     /// Like [`Self::rows`], with text in the place of unknown types.

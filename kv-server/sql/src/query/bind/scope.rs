@@ -4,11 +4,11 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use flotilla_sql_syntax::ast;
-use flotilla_sql_types::{Error, Result, code};
+use flotilla_sql_types::{Error, Result, Type, Value, code};
 
 use super::{Binder, OutputColumn, Typed, fail, unsupported};
-use crate::query::plan::{Expr, Position};
-use crate::schema::{SCHEMA, Table};
+use crate::query::plan::{Expr, Op, Position};
+use crate::schema::Table;
 
 const SYSTEM_COLUMNS: [&str; 6] = ["ctid", "xmin", "xmax", "cmin", "cmax", "tableoid"];
 /// The most edits by which a column that a hint suggests differs from the misspelled name.
@@ -32,12 +32,15 @@ impl Field {
             ty: self.column.ty,
             modifier: self.column.modifier,
             offset,
+            node: None,
         }
     }
 }
 
+#[derive(Clone)]
 pub(super) enum Kind {
     Table(Arc<Table>),
+    View(Arc<Table>),
     /// A subquery that reads tables.
     Subquery,
     Function,
@@ -47,6 +50,7 @@ pub(super) enum Kind {
 }
 
 /// An item of `FROM`.
+#[derive(Clone)]
 pub(super) struct Relation {
     /// Empty for a join without an alias.
     pub(super) name: String,
@@ -75,6 +79,15 @@ impl Relation {
             fields,
             slots: base..base + table.columns.len() + 1,
         }
+    }
+
+    /// Gives the columns the names that they had when a view was created, by their numbers, and hides those that were added later.
+    pub(super) fn pin(&mut self, names: &[ast::Name]) {
+        self.fields.retain_mut(|field| {
+            let name = names.get(field.column.number as usize - 1);
+            name.map(|name| field.column.name.clone_from(&name.text))
+                .is_some()
+        });
     }
 
     /// Gives the first columns the names of an alias.
@@ -187,12 +200,50 @@ impl Binder<'_> {
             found = find_field(&mut relation.fields.iter(), name, offset)?.map(|f| (depth, f));
         }
         let Some((depth, field)) = found else {
-            return Err(self.missing_column(qualifier.last(), name).at(offset));
+            return self.pseudo_column(names, offset).map(|typed| (typed, 0, 0));
         };
         let (mut typed, table, number) =
             (field.typed(offset), field.column.table, field.column.number);
+        if self.notes.is_some() {
+            let field = field.clone();
+            self.note_fields(offset, depth, &[field]);
+        }
         typed.expr = self.capture(depth, typed.expr);
         Ok((typed, table, number))
+    }
+
+    /// A name that is no column: a whole row, or `tableoid`.
+    fn pseudo_column(&mut self, names: &[String], offset: usize) -> Result<Typed> {
+        let (name, qualifier) = names.split_last().expect("a column has a name");
+        if qualifier.is_empty() && self.relation(names, offset).is_ok() {
+            return self.whole_row(names, offset);
+        }
+        let relation = match (
+            qualifier,
+            self.levels.last().map(|level| &level.scope.entries[..]),
+        ) {
+            ([], Some([only])) => Some((self.levels.len() - 1, &only.relation)),
+            _ => self.relation(qualifier, offset).ok(),
+        };
+        if let ("tableoid", Some((depth, relation))) = (&**name, relation)
+            && let Kind::Table(table) = &relation.kind
+        {
+            let is_missing = Expr::Apply(
+                Op::IsNull,
+                vec![Expr::Column(relation.slots.end - 1, Position(offset))],
+            );
+            let branches = vec![
+                is_missing,
+                Expr::Constant(Value::Null),
+                Expr::Constant(Value::Int(table.oid.into())),
+            ];
+            return Ok(Typed::new(
+                self.capture(depth, Expr::Apply(Op::Case, branches)),
+                Type::OID,
+                offset,
+            ));
+        }
+        Err(self.missing_column(qualifier.last(), name).at(offset))
     }
 
     /// Appends the columns that `*` or `t.*` stands for.
@@ -213,6 +264,13 @@ impl Binder<'_> {
             let message = "SELECT * with no tables specified is not valid";
             return fail(code::SYNTAX_ERROR, message, offset);
         }
+        if self.notes.is_some() {
+            self.note_fields(
+                offset,
+                depth,
+                &open_fields(&entries).cloned().collect::<Vec<_>>(),
+            );
+        }
         for field in open_fields(&entries) {
             let mut typed = field.typed(offset);
             typed.expr = self.capture(depth, typed.expr);
@@ -223,20 +281,41 @@ impl Binder<'_> {
     }
 
     /// The relation that a qualifier names, and the depth of its level.
-    fn relation(&self, qualifier: &[String], offset: usize) -> Result<(usize, &Arc<Relation>)> {
-        let (name, is_public) = match qualifier {
-            [name] => (name, true),
-            [schema, name] => (name, schema == SCHEMA),
+    pub(super) fn relation(
+        &self,
+        qualifier: &[String],
+        offset: usize,
+    ) -> Result<(usize, &Arc<Relation>)> {
+        let (name, schema) = match qualifier {
+            [name] => (name, None),
+            [schema, name] => (name, Some(self.catalog.schema(schema).ok())),
             _ => return unsupported("a column reference with the name of a database", offset),
         };
-        for (depth, level) in self.levels.iter().enumerate().rev().filter(|_| is_public) {
-            if let Some(entry) = level
+        let is_in_schema = |relation: &Relation| match (&relation.kind, schema) {
+            (_, None) => true,
+            (Kind::Table(table) | Kind::View(table), Some(schema)) => schema == Some(table.schema),
+            // The table of a stored expression, or of `RETURNING`.
+            (_, Some(schema)) => {
+                schema.is_some() && relation.fields.iter().any(|field| field.column.table != 0)
+            }
+        };
+        for (depth, level) in self.levels.iter().enumerate().rev() {
+            let mut found = level
                 .scope
                 .entries
                 .iter()
-                .find(|e| e.relation.name == *name)
-            {
-                return Ok((depth, &entry.relation));
+                .map(|entry| &entry.relation)
+                .filter(|relation| relation.name == *name && is_in_schema(relation));
+            match (found.next(), found.next()) {
+                (None, _) => {}
+                (Some(relation), None) => return Ok((depth, relation)),
+                _ => {
+                    return fail(
+                        code::AMBIGUOUS_ALIAS,
+                        format!("table reference \"{name}\" is ambiguous"),
+                        offset,
+                    );
+                }
             }
         }
         let is_meant = |relation: &&Relation| {
@@ -281,9 +360,7 @@ impl Binder<'_> {
         if SYSTEM_COLUMNS.contains(&name) && self.all_relations().next().is_some() {
             return Error::unsupported(format_args!("system column \"{name}\""));
         }
-        if qualifier.is_none() && self.relation(&[name.to_owned()], 0).is_ok() {
-            return Error::unsupported("a reference to a whole row");
-        }
+
         let message = match qualifier {
             Some(table) => format!("column {table}.{name} does not exist"),
             None => format!("column \"{name}\" does not exist"),

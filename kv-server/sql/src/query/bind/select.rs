@@ -1,5 +1,7 @@
 //! One `SELECT`: its list, and the clauses that group, order, limit and lock its rows.
 
+use std::cell::RefCell;
+
 use flotilla_sql_store::Mode;
 use flotilla_sql_syntax::ast::{self, ExprKind, LockStrength, QueryBody, SelectItem};
 use flotilla_sql_types::{Error, Result, Type, code};
@@ -12,6 +14,7 @@ use super::scope::{Kind, Relation};
 use super::{Binder, Level, OutputColumn, Scope, Typed, fail};
 use crate::query::plan::{Expr, LockTarget, Op, Source, Window};
 use crate::query::planner::{Ordinal, Select};
+use crate::schema::{CONSTRAINT, system};
 
 /// The values that a `SELECT` computes: its columns, then those that only its clauses need.
 struct Targets {
@@ -375,10 +378,20 @@ impl Binder<'_> {
             let grouping = Grouping {
                 level: &level,
                 keys,
+                used_keys: RefCell::default(),
             };
             let exprs = values.iter().map(|value| &value.expr).chain(&plan.having);
             let mut exprs = exprs.chain(level.windows.iter().flat_map(Window::exprs));
             exprs.try_for_each(|expr| grouping.check(expr, false))?;
+            if let Some(notes) = &mut self.notes {
+                notes.uses.extend(
+                    grouping
+                        .used_keys
+                        .take()
+                        .into_iter()
+                        .map(|key| (key, CONSTRAINT)),
+                );
+            }
         }
         let take = |value: &mut Typed| match value.ty {
             Type::UNKNOWN => (value.expr.clone(), value.ty),
@@ -428,8 +441,11 @@ fn lock_targets(level: &Level, clauses: &[ast::Locking]) -> Result<Vec<LockTarge
         };
         let (base, clause) = (relation.slots.start, lock_name(strongest));
         let table = match &relation.kind {
+            Kind::Table(table) if table.is_system() => {
+                return Err(system::is_read_only(&table.name));
+            }
             Kind::Table(table) => table.clone(),
-            Kind::Subquery => {
+            Kind::Subquery | Kind::View(_) => {
                 return Err(
                     Error::unsupported(format_args!("{clause} of a subquery in FROM"))
                         .hint("Move the clause into the subquery, or name the tables with OF."),
@@ -465,6 +481,8 @@ fn lock_targets(level: &Level, clauses: &[ast::Locking]) -> Result<Vec<LockTarge
 struct Grouping<'a> {
     level: &'a Level,
     keys: Vec<&'a Expr>,
+    /// The primary keys that determine columns which are not grouped.
+    used_keys: RefCell<Vec<u32>>,
 }
 
 impl Grouping<'_> {
@@ -532,7 +550,11 @@ impl Grouping<'_> {
             self.keys
                 .contains(&&Expr::column(relation.slots.start + position))
         };
-        let parts = table.primary_key.as_ref().map(|index| &index.parts);
-        parts.is_some_and(|parts| parts.iter().all(|part| part.column().is_some_and(is_key)))
+        let key = table
+            .primary_key
+            .as_ref()
+            .filter(|key| key.columns().all(is_key));
+        self.used_keys.borrow_mut().extend(key.map(|key| key.oid));
+        key.is_some()
     }
 }

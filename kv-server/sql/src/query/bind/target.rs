@@ -39,7 +39,7 @@ impl Binder<'_> {
         filter: Option<&ast::Expr>,
     ) -> Result<TargetRows> {
         self.enter(Scope::empty(), "FROM");
-        let target = self.add_table(table, alias, &[])?;
+        let target = self.add_table(table, alias)?;
         let mut group = self.sources(target, from)?;
         if let Some(filter) = filter {
             self.clause(filter, "WHERE")?

@@ -1,12 +1,12 @@
 //! Calls with `OVER`, and the definitions of their windows.
 
-use flotilla_sql_syntax::ast::{self, FrameBound, FrameUnit};
+use flotilla_sql_syntax::ast::{self, Exclusion, FrameBound, FrameUnit};
 use flotilla_sql_types::functions;
-use flotilla_sql_types::{Error, Result, Type, Value, code};
+use flotilla_sql_types::{Category, Error, Result, Type, Value, code};
 
 use super::call::{check_equality, check_plain, place, types_of};
 use super::coerce::common_type;
-use super::{Binder, Typed, fail, unsupported};
+use super::{Binder, Typed, fail};
 use crate::query::plan::{Builtin, Expr, Frame, Key, Position, Window, WindowCall, WindowFunction};
 
 /// Each window adds two steps to the depth of a plan.
@@ -223,6 +223,8 @@ impl Binder<'_> {
             return Ok(Frame {
                 unit: FrameUnit::Range,
                 bounds: [None, current()],
+                limits: [None, None],
+                exclusion: Exclusion::NoOthers,
             });
         };
         let name = if frame.unit == FrameUnit::Rows {
@@ -237,7 +239,8 @@ impl Binder<'_> {
                 offset,
             );
         }
-        let mut bound = |bound: &FrameBound| {
+        let mut limits = [None, None];
+        let mut bound = |at: usize, bound: &FrameBound| -> Result<_> {
             let (distance, sign) = match bound {
                 FrameBound::UnboundedPreceding | FrameBound::UnboundedFollowing => return Ok(None),
                 FrameBound::CurrentRow => return Ok(current()),
@@ -245,13 +248,92 @@ impl Binder<'_> {
                 FrameBound::Following(distance) => (distance, 1),
             };
             if frame.unit == FrameUnit::Range {
-                return unsupported("RANGE with an offset in a window frame", distance.offset);
+                let (distance, limit) = self.range_limit(window, distance, sign, offset)?;
+                limits[at] = Some(limit);
+                return Ok(Some((distance, sign)));
             }
             Ok(Some((self.row_count(distance, name)?, sign)))
         };
         Ok(Frame {
             unit: frame.unit,
-            bounds: [bound(&frame.start)?, bound(&frame.end)?],
+            bounds: [bound(0, &frame.start)?, bound(1, &frame.end)?],
+            limits,
+            exclusion: frame.exclusion,
         })
+    }
+
+    /// A bound of `RANGE` with a distance. The first result has the sign of that distance, for its validation.
+    fn range_limit(
+        &mut self,
+        window: &ast::Window,
+        distance: &ast::Expr,
+        sign: i64,
+        offset: usize,
+    ) -> Result<(Expr, (Key, Expr))> {
+        let [item] = &window.order_by[..] else {
+            return fail(
+                code::WINDOWING_ERROR,
+                "RANGE with offset PRECEDING/FOLLOWING requires exactly one ORDER BY column",
+                offset,
+            );
+        };
+        let clause = std::mem::replace(&mut self.level().clause, "window definitions");
+        let (key, distance) = (self.bind(&item.expr)?, self.bind(distance)?);
+        self.level().clause = clause;
+        // The wider types cannot overflow.
+        let (ty, step) = match key.ty {
+            Type::DATE => (Type::TIMESTAMP, Type::INTERVAL),
+            Type::TIME => (Type::INTERVAL, Type::INTERVAL),
+            Type::FLOAT4 | Type::FLOAT8 => (Type::FLOAT8, Type::FLOAT8),
+            ty if ty.is_integer() || ty == Type::NUMERIC => (Type::NUMERIC, Type::NUMERIC),
+            ty if matches!(ty.category(), Category::DateTime | Category::Timespan) => {
+                (ty, Type::INTERVAL)
+            }
+            ty => {
+                return fail(
+                    code::FEATURE_NOT_SUPPORTED,
+                    format!(
+                        "RANGE with offset PRECEDING/FOLLOWING is not supported for column type {ty}"
+                    ),
+                    distance.offset,
+                );
+            }
+        };
+        if let Some(offset) = distance.expr.find_column(&|_| true) {
+            return fail(
+                code::INVALID_COLUMN_REFERENCE,
+                "argument of RANGE must not contain variables",
+                offset,
+            );
+        }
+        // These casts are not part of the query's definition.
+        let typed = |value: Typed| Typed {
+            node: None,
+            ..value
+        };
+        let (key, distance) = (
+            Typed::new(self.implicit(typed(key), ty)?, ty, offset),
+            Typed::new(self.coerce(typed(distance), step, "RANGE")?, step, offset),
+        );
+        let limit = self.operate(
+            if (sign < 0) == item.is_descending {
+                "+"
+            } else {
+                "-"
+            },
+            key.clone(),
+            distance.clone(),
+            offset,
+        )?;
+        let zero = self.operate("-", distance.clone(), distance.clone(), offset)?;
+        let is_valid = self.operate(">=", distance, zero, offset)?;
+        let is_valid = self.explicit(is_valid, (Type::INT4, -1), offset)?;
+        let sign = self.operate(
+            "-",
+            is_valid,
+            Typed::new(Expr::Constant(Value::Int(1)), Type::INT4, offset),
+            offset,
+        )?;
+        Ok((sign.expr, (self.sort_key(key, item)?, limit.expr)))
     }
 }

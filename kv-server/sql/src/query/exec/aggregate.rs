@@ -1,4 +1,4 @@
-//! Aggregation by a hash table of groups. Groups are returned in the order of their first rows.
+//! Aggregation by a hash table of groups. Once that has outgrown memory, the rows of further groups are sorted, and aggregated group by group.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
@@ -7,6 +7,7 @@ use flotilla_sql_types::functions::Accumulator;
 use flotilla_sql_types::key::{self, Order};
 use flotilla_sql_types::{Result, Value};
 
+use super::sorter::Sorter;
 use super::{
     BATCH_ROWS, Batch, ENTRY_BYTES, Operator, Row, encode, passes, size_of_row, start, take,
 };
@@ -16,7 +17,7 @@ use crate::txn::{Context, Reservation};
 pub(super) struct Aggregate {
     plan: Arc<plan::Aggregate>,
     seed: Row,
-    result: Option<(VecDeque<Row>, Reservation)>,
+    result: Option<(VecDeque<Row>, Reservation, Option<Sorter>)>,
 }
 
 /// One call within one group.
@@ -95,7 +96,8 @@ impl Aggregate {
         }
     }
 
-    async fn run(&self, cx: &mut Context) -> Result<(VecDeque<Row>, Reservation)> {
+    async fn run(&self, cx: &mut Context) -> Result<(VecDeque<Row>, Reservation, Option<Sorter>)> {
+        let mut late = None;
         let plan = &*self.plan;
         let new_group = |row: Row| (row, plan.calls.iter().map(State::new).collect::<Vec<_>>());
         let mut input = start(&plan.input, self.seed.clone());
@@ -111,7 +113,11 @@ impl Aggregate {
                 if !plan.keys.is_empty() {
                     encode(&plan.keys, &row, cx, &mut key).await?;
                     position = positions.get(&key).copied().unwrap_or(groups.len());
-                    if position == groups.len() {
+                    if position == groups.len() && (late.is_some() || memory.should_spill(cx)) {
+                        late.get_or_insert_with(|| Sorter::new(cx))
+                            .push(key.clone(), row, cx)?;
+                        continue;
+                    } else if position == groups.len() {
                         let states = plan.calls.len() * (size_of::<State>() + ENTRY_BYTES);
                         memory.grow(key.len() + ENTRY_BYTES + size_of_row(&row) + states)?;
                         positions.insert(key.clone(), position);
@@ -130,7 +136,32 @@ impl Aggregate {
             }
             rows.push_back(row);
         }
-        Ok((rows, memory))
+        Ok((rows, memory, late))
+    }
+
+    /// The next group of sorted rows.
+    async fn sorted_group(
+        plan: &plan::Aggregate,
+        rows: &mut Sorter,
+        cx: &mut Context,
+    ) -> Result<Option<Row>> {
+        let Some((key, mut first)) = rows.pop(cx)? else {
+            return Ok(None);
+        };
+        let mut states: Vec<_> = plan.calls.iter().map(State::new).collect();
+        let (mut memory, mut values, mut next) =
+            (cx.reservation(), Vec::new(), Some(first.clone()));
+        while let Some(row) = next {
+            cx.checkpoint().await?;
+            for (call, state) in plan.calls.iter().zip(&mut states) {
+                memory.grow(state.add(call, &row, &mut values, cx).await?)?;
+            }
+            next = rows.pop_equal(&key, cx)?;
+        }
+        for (call, state) in plan.calls.iter().zip(states) {
+            first[call.slot] = state.finish(call, cx)?;
+        }
+        Ok(Some(first))
     }
 }
 
@@ -141,7 +172,18 @@ impl Operator for Aggregate {
                 self.result = Some(self.run(cx).await?);
             }
             cx.checkpoint().await?;
-            Ok(self.result.as_mut().and_then(|(rows, _)| take(rows, want)))
+            let Some((rows, memory, late)) = &mut self.result else {
+                return Ok(None);
+            };
+            if let Some(late) = late.as_mut().filter(|_| rows.is_empty()) {
+                memory.clear();
+                while rows.len() < want
+                    && let Some(row) = Self::sorted_group(&self.plan, late, cx).await?
+                {
+                    rows.push_back(row);
+                }
+            }
+            Ok(take(rows, want))
         })
     }
 }

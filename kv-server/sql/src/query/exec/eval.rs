@@ -5,9 +5,10 @@
 //! and of volatile functions are remembered meanwhile, so each runs once, in the order of SQL.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use flotilla_sql_types::functions::Volatility;
-use flotilla_sql_types::{self as types, Error, Result, Value, code, compare, fit};
+use flotilla_sql_types::{self as types, Error, Record, Result, Value, code, compare, fit};
 
 use super::{scratch, subquery};
 use crate::query::plan::{Expr, Op};
@@ -184,6 +185,10 @@ impl<'a> Evaluator<'a> {
                 combine(matches!(op, Op::And), &mut results)
             }
             Op::Case | Op::Coalesce | Op::Let => self.lazy(op, operands),
+            Op::Catalog(function) => {
+                let values = self.values(operands)?;
+                Ok(function.call(&values, self.session.ok_or_else(needs_session)?)?)
+            }
             Op::Session(..) | Op::Subquery(_) | Op::SubqueryValues(_) => {
                 self.remembered(expr, op, operands)
             }
@@ -280,6 +285,13 @@ fn compute(op: &Op, values: &[Value], types: &types::Context) -> Result<Value> {
             best.cloned().unwrap_or_default()
         }
         (Op::Array, _) => Value::Array(values.into()),
+        (Op::Record(shape), _) => Value::Record(Arc::new(Record {
+            shape: shape.clone(),
+            values: values.to_vec(),
+        })),
+        (Op::Field(position), [Value::Record(record)]) => {
+            record.values.get(*position).cloned().unwrap_or_default()
+        }
         (Op::Subscript, [Value::Array(elements), Value::Int(index)]) => {
             let element = usize::try_from(index - 1)
                 .ok()

@@ -1,4 +1,5 @@
-//! Nested loops and hash joins. Both keep the order of their outer rows.
+//! Nested loops and hash joins. Both keep the order of their outer rows, also a hash join that has outgrown memory and merges
+//! sorted sides instead.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -6,6 +7,7 @@ use std::sync::Arc;
 use flotilla_sql_types::Result;
 
 use super::scan::{decode, point_key};
+use super::sorter::{Sorter, numbered, restored};
 use super::{
     BATCH_ROWS, Batch, ENTRY_BYTES, Input, Operator, Row, batch, encode, passes, size_of_row,
     start, take,
@@ -102,6 +104,8 @@ pub(super) struct HashJoin {
     current: Option<(Row, Option<usize>, bool)>,
     /// How many inner rows have been checked for a missing match, after the last outer row.
     swept: usize,
+    /// The whole result, if the inner rows did not fit in memory.
+    merged: Option<Sorter>,
 }
 
 struct Table {
@@ -128,16 +132,46 @@ impl HashJoin {
             table: None,
             current: None,
             swept: 0,
+            merged: None,
         }
     }
 }
 
-async fn build(plan: &plan::HashJoin, seed: Row, cx: &mut Context) -> Result<Table> {
-    let mut inner = Input::new(&plan.inner, seed);
+/// The hash table of the inner rows, or else those rows by their keys.
+async fn build(
+    plan: &plan::HashJoin,
+    seed: Row,
+    cx: &mut Context,
+) -> Result<Result<Table, Sorter>> {
+    let mut inner = Input::new(&plan.inner, seed.clone());
     let mut memory = cx.reservation();
     let (mut entries, mut chains) = (Vec::<Entry>::new(), HashMap::new());
     let mut key = Vec::new();
     while let Some(mut row) = inner.row(cx, BATCH_ROWS).await? {
+        if !plan.inner_keys.is_empty() && memory.should_spill(cx) {
+            drop(chains);
+            inner.rows.push_front(row);
+            let (mut sorted, mut entries) = (Sorter::new(cx), entries.into_iter());
+            // The sorter counts each entry again.
+            memory.clear();
+            loop {
+                let known = entries
+                    .next()
+                    .map(|entry| with_inner(plan, &seed, &entry.values));
+                let Some(mut row) = (match known {
+                    None => inner.row(cx, BATCH_ROWS).await?,
+                    known => known,
+                }) else {
+                    return Ok(Err(sorted));
+                };
+                encode(&plan.inner_keys, &row, cx, &mut key).await?;
+                sorted.push(
+                    key.clone(),
+                    row.drain(plan.inner_slots.clone()).collect(),
+                    cx,
+                )?;
+            }
+        }
         let has_null = encode(&plan.inner_keys, &row, cx, &mut key).await?;
         let values: Row = row.drain(plan.inner_slots.clone()).collect();
         memory.grow(size_of_row(&values) + key.len() + ENTRY_BYTES)?;
@@ -153,23 +187,90 @@ async fn build(plan: &plan::HashJoin, seed: Row, cx: &mut Context) -> Result<Tab
             chains.insert(key.clone(), (position, position));
         }
     }
-    Ok(Table {
+    Ok(Ok(Table {
         entries,
         chains,
         _memory: memory,
-    })
+    }))
+}
+
+fn with_inner(plan: &plan::HashJoin, outer: &Row, inner: &Row) -> Row {
+    let mut row = outer.clone();
+    row[plan.inner_slots.clone()].clone_from_slice(inner);
+    row
+}
+
+impl HashJoin {
+    /// Joins by sorting the outer rows too. The inner rows of one key must fit in memory.
+    async fn merge(&mut self, mut inner: Sorter, cx: &mut Context) -> Result<Sorter> {
+        let (plan, mut outer, mut joined) = (&*self.plan, Sorter::new(cx), Sorter::new(cx));
+        let (mut key, mut count) = (Vec::new(), 0);
+        while let Some(row) = self.outer.row(cx, BATCH_ROWS).await? {
+            // A key with a null matches nothing, and no inner key is empty.
+            if encode(&plan.outer_keys, &row, cx, &mut key).await? {
+                key.clear();
+            }
+            outer.push(key.clone(), numbered(row, &mut count), cx)?;
+        }
+        while let Some(key) = [outer.peek(cx)?, inner.peek(cx)?]
+            .into_iter()
+            .flatten()
+            .min()
+            .map(<[u8]>::to_vec)
+        {
+            let (mut matches, mut memory, is_needed) =
+                (Vec::new(), cx.reservation(), outer.peek(cx)? == Some(&key));
+            while let Some(values) = inner.pop_equal(&key, cx)? {
+                cx.checkpoint().await?;
+                if is_needed {
+                    memory.grow_by_row(&values)?;
+                    matches.push((values, false));
+                } else if plan.keeps_inner {
+                    joined.push(vec![u8::MAX], with_inner(plan, &self.seed, &values), cx)?;
+                }
+            }
+            while let Some((position, row)) = outer.pop_equal(&key, cx)?.map(restored) {
+                let mut has_match = false;
+                for (values, is_matched) in &mut matches {
+                    cx.checkpoint().await?;
+                    let row = with_inner(plan, &row, values);
+                    if passes(plan.condition.as_ref(), &row, cx).await? {
+                        (has_match, *is_matched) = (true, true);
+                        joined.push(position.clone(), row, cx)?;
+                    }
+                }
+                if plan.keeps_outer && !has_match {
+                    joined.push(position, row, cx)?;
+                }
+            }
+            for (values, _) in matches
+                .iter()
+                .filter(|(_, is_matched)| plan.keeps_inner && !is_matched)
+            {
+                joined.push(vec![u8::MAX], with_inner(plan, &self.seed, values), cx)?;
+            }
+        }
+        Ok(joined)
+    }
 }
 
 impl Operator for HashJoin {
     fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Batch<'a> {
         Box::pin(async move {
-            let plan = &*self.plan;
-            if self.table.is_none() && !plan.keeps_inner && !self.outer.fill(cx, want).await? {
-                return Ok(None);
+            if self.table.is_none() && self.merged.is_none() {
+                if !self.plan.keeps_inner && !self.outer.fill(cx, want).await? {
+                    return Ok(None);
+                }
+                match Box::pin(build(&self.plan, self.seed.clone(), cx)).await? {
+                    Ok(table) => self.table = Some(table),
+                    Err(inner) => self.merged = Some(Box::pin(self.merge(inner, cx)).await?),
+                }
             }
-            let table = match &mut self.table {
-                Some(table) => table,
-                none => none.insert(build(plan, self.seed.clone(), cx).await?),
+            let (plan, Some(table)) = (&*self.plan, &mut self.table) else {
+                return self
+                    .merged
+                    .as_mut()
+                    .map_or(Ok(None), |rows| rows.take(want, cx));
             };
             let (mut rows, mut key) = (Vec::new(), Vec::new());
             let mut tried = 0;
@@ -211,9 +312,7 @@ impl Operator for HashJoin {
             {
                 self.swept += 1;
                 if !entry.is_matched {
-                    let mut row = self.seed.clone();
-                    row[plan.inner_slots.clone()].clone_from_slice(&entry.values);
-                    rows.push(row);
+                    rows.push(with_inner(plan, &self.seed, &entry.values));
                 }
             }
             Ok(batch(rows))

@@ -11,6 +11,7 @@ mod lock;
 mod rows;
 mod scan;
 mod sets;
+mod sorter;
 mod sources;
 mod subquery;
 mod window;
@@ -22,6 +23,8 @@ use flotilla_sql_types::{Result, Value, key};
 
 use super::plan::{Expr, Key, Node, Plan};
 use crate::txn::{Context, Reservation};
+
+pub(crate) use sets::provide_rows;
 
 /// The most rows of a batch.
 const BATCH_ROWS: usize = 256;

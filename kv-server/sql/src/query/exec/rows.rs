@@ -1,13 +1,13 @@
 //! Operators with one input: projection, filter, sort, duplicate removal and limit.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use flotilla_sql_types::{Error, Result, Value, code};
 
+use super::sorter::{Sorter, numbered, restored};
 use super::{
-    BATCH_ROWS, Batch, ENTRY_BYTES, Input, Operator, Row, batch, encode, eval_counted, size_of_row,
-    start, take,
+    BATCH_ROWS, Batch, ENTRY_BYTES, Input, Operator, Row, batch, encode, eval_counted, start,
 };
 use crate::query::plan::{self, Expr, Key, Node};
 use crate::txn::{Context, Reservation};
@@ -109,7 +109,7 @@ pub(super) struct Sort {
     plan: Arc<(Node, Vec<Key>)>,
     input: Input,
     rows_max: usize,
-    sorted: Option<(VecDeque<Row>, Reservation)>,
+    sorted: Option<Sorter>,
 }
 
 impl Sort {
@@ -123,30 +123,18 @@ impl Sort {
         }
     }
 
-    async fn sort(&mut self, cx: &mut Context) -> Result<(VecDeque<Row>, Reservation)> {
-        let size = |(key, row): &(Vec<u8>, Row)| key.len() + ENTRY_BYTES + size_of_row(row);
-        let mut memory = cx.reservation();
-        let (mut entries, mut key) = (Vec::new(), Vec::new());
+    async fn sort(&mut self, cx: &mut Context) -> Result<Sorter> {
+        let (mut sorter, mut key) = (Sorter::new(cx), Vec::new());
         // Rows from this key on are beyond the limit.
         let mut cutoff: Option<Vec<u8>> = None;
         while let Some(row) = self.input.row(cx, BATCH_ROWS).await? {
             encode(&self.plan.1, &row, cx, &mut key).await?;
-            if cutoff.as_ref().is_some_and(|cutoff| key >= *cutoff) {
-                continue;
-            }
-            let entry = (key.clone(), row);
-            memory.grow(size(&entry))?;
-            entries.push(entry);
-            if entries.len() / 2 > self.rows_max {
-                entries.sort_by(|a, b| a.0.cmp(&b.0));
-                entries.truncate(self.rows_max);
-                cutoff = entries.last().map(|entry| entry.0.clone());
-                memory.clear();
-                memory.grow(entries.iter().map(size).sum())?;
+            if cutoff.as_ref().is_none_or(|cutoff| key < *cutoff) {
+                sorter.push(key.clone(), row, cx)?;
+                cutoff = sorter.prune(self.rows_max)?.or(cutoff);
             }
         }
-        entries.sort_by(|a, b| a.0.cmp(&b.0));
-        Ok((entries.into_iter().map(|entry| entry.1).collect(), memory))
+        Ok(sorter)
     }
 }
 
@@ -157,7 +145,9 @@ impl Operator for Sort {
                 self.sorted = Some(self.sort(cx).await?);
             }
             cx.checkpoint().await?;
-            Ok(self.sorted.as_mut().and_then(|(rows, _)| take(rows, want)))
+            self.sorted
+                .as_mut()
+                .map_or(Ok(None), |rows| rows.take(want, cx))
         })
     }
 
@@ -185,10 +175,57 @@ impl Seen {
     }
 }
 
+/// Passes the first row with each key, in their order. Once its keys have outgrown memory, it keeps new rows back until the input ends.
+#[derive(Default)]
+pub(super) struct FirstRows {
+    seen: Seen,
+    late: Option<(Sorter, i64)>,
+    sorted: Option<Sorter>,
+}
+
+impl FirstRows {
+    /// Returns the row if it can be passed on now.
+    pub(super) fn offer(&mut self, key: &[u8], row: Row, cx: &Context) -> Result<Option<Row>> {
+        if !self
+            .seen
+            .memory
+            .as_ref()
+            .is_some_and(|memory| self.late.is_some() || memory.should_spill(cx))
+        {
+            return Ok(self.seen.insert(key, cx)?.then_some(row));
+        }
+        let (late, count) = self.late.get_or_insert_with(|| (Sorter::new(cx), 0));
+        if !self.seen.keys.contains(key) {
+            late.push(key.to_vec(), numbered(row, count), cx)?;
+        }
+        Ok(None)
+    }
+
+    /// The rows that were kept back.
+    pub(super) async fn rest(&mut self, cx: &mut Context, want: usize) -> Result<Option<Vec<Row>>> {
+        if let Some((mut late, _)) = self.late.take() {
+            let sorted = self.sorted.insert(Sorter::new(cx));
+            self.seen = Seen::default();
+            let mut last = None;
+            while let Some((key, row)) = late.pop(cx)? {
+                cx.checkpoint().await?;
+                if last.as_ref() != Some(&key) {
+                    let (position, row) = restored(row);
+                    sorted.push(position, row, cx)?;
+                    last = Some(key);
+                }
+            }
+        }
+        self.sorted
+            .as_mut()
+            .map_or(Ok(None), |rows| rows.take(want, cx))
+    }
+}
+
 pub(super) struct Unique {
     plan: Arc<(Node, Vec<Key>)>,
     input: Input,
-    seen: Seen,
+    first: FirstRows,
 }
 
 impl Unique {
@@ -196,7 +233,7 @@ impl Unique {
         Self {
             plan: plan.clone(),
             input: Input::new(&plan.0, seed),
-            seen: Seen::default(),
+            first: FirstRows::default(),
         }
     }
 }
@@ -209,11 +246,13 @@ impl Operator for Unique {
                 && let Some(row) = self.input.row(cx, want).await?
             {
                 encode(&self.plan.1, &row, cx, &mut key).await?;
-                if self.seen.insert(&key, cx)? {
-                    rows.push(row);
-                }
+                rows.extend(self.first.offer(&key, row, cx)?);
             }
-            Ok(batch(rows))
+            if rows.is_empty() {
+                self.first.rest(cx, want).await
+            } else {
+                Ok(Some(rows))
+            }
         })
     }
 }

@@ -9,7 +9,7 @@ use flotilla_sql_types::{Error, Result, Value, code, key, row};
 
 use super::{BATCH_ROWS, Batch, ENTRY_BYTES, Operator, Row, batch, passes};
 use crate::query::plan::{self, Probe};
-use crate::schema::{Index, Part};
+use crate::schema::{Index, Part, keys};
 use crate::txn::{Context, Reservation};
 
 /// The most keys of one page.
@@ -197,12 +197,10 @@ impl Work {
             };
             key.truncate(KEY_BYTES_MAX);
             if is_after {
-                while key.pop_if(|byte| *byte == u8::MAX).is_some() {}
-                if let Some(last) = key.last_mut() {
-                    *last += 1;
-                }
+                keys::after(key)
+            } else {
+                key.into()
             }
-            Bytes::from(key)
         };
         Some(Span {
             start: bound(&self.bounds[0], false),

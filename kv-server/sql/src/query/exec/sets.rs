@@ -1,14 +1,14 @@
 //! Set operations and common table expressions.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use flotilla_sql_syntax::ast::SetOperator;
 use flotilla_sql_types::key::{self, Order};
 use flotilla_sql_types::{Result, Type, Value};
 
-use super::rows::Seen;
-use super::{BATCH_ROWS, Batch, ENTRY_BYTES, Input, Operator, Row, batch, scratch_mut, start};
+use super::rows::{FirstRows, Seen};
+use super::sorter::Sorter;
+use super::{BATCH_ROWS, Batch, Input, Operator, Row, batch, scratch_mut, start};
 use crate::query::plan::{self, Node};
 use crate::txn::{Context, Reservation};
 
@@ -55,14 +55,12 @@ impl Operator for Append {
     }
 }
 
-/// The number of times that each row occurs.
-type Counts = (HashMap<Vec<u8>, usize>, Reservation);
-
+/// `UNION` passes new rows on at once. `INTERSECT` and `EXCEPT` sort both sides, and merge them.
 pub(super) struct SetOperation {
     plan: Arc<plan::SetOperation>,
     input: Input,
-    right: Option<Counts>,
-    seen: Seen,
+    first: FirstRows,
+    sides: Option<[Sorter; 2]>,
 }
 
 impl SetOperation {
@@ -71,54 +69,69 @@ impl SetOperation {
             SetOperator::Union => Node::Append([plan.left.clone(), plan.right.clone()].into()),
             _ => plan.left.clone(),
         };
-        let input = Input::new(&input, Vec::new());
         Self {
             plan: plan.clone(),
-            input,
-            right: None,
-            seen: Seen::default(),
+            input: Input::new(&input, Vec::new()),
+            first: FirstRows::default(),
+            sides: None,
         }
     }
-}
 
-async fn count_right(plan: &plan::SetOperation, cx: &mut Context) -> Result<Counts> {
-    let (mut counts, mut memory) = (HashMap::new(), cx.reservation());
-    if plan.operator != SetOperator::Union {
-        let mut right = Input::new(&plan.right, Vec::new());
-        while let Some(row) = right.row(cx, BATCH_ROWS).await? {
-            let key = row_key(&plan.types, &row);
-            let size = key.len() + ENTRY_BYTES;
-            let count = counts.entry(key).or_insert(0);
-            memory.grow(if *count == 0 { size } else { 0 })?;
-            *count += 1;
+    async fn merge(&mut self, cx: &mut Context, want: usize) -> Result<Option<Vec<Row>>> {
+        let plan = &*self.plan;
+        let [left, right] = match &mut self.sides {
+            Some(sides) => sides,
+            none => {
+                let ([mut left, mut right], mut other) = (
+                    [Sorter::new(cx), Sorter::new(cx)],
+                    Input::new(&plan.right, Vec::new()),
+                );
+                while let Some(row) = self.input.row(cx, BATCH_ROWS).await? {
+                    left.push(row_key(&plan.types, &row), row, cx)?;
+                }
+                while let Some(row) = other.row(cx, BATCH_ROWS).await? {
+                    right.push(row_key(&plan.types, &row), Vec::new(), cx)?;
+                }
+                none.insert([left, right])
+            }
+        };
+        let mut rows = Vec::new();
+        while rows.len() < want
+            && let Some((key, row)) = left.pop(cx)?
+        {
+            cx.checkpoint().await?;
+            while right.peek(cx)?.is_some_and(|other| *other < *key) {
+                right.pop(cx)?;
+            }
+            while !plan.is_all && left.pop_equal(&key, cx)?.is_some() {}
+            if right.pop_equal(&key, cx)?.is_some() == (plan.operator == SetOperator::Intersect) {
+                rows.push(row);
+            }
         }
+        Ok(batch(rows))
     }
-    Ok((counts, memory))
 }
 
 impl Operator for SetOperation {
     fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Batch<'a> {
+        if self.plan.operator != SetOperator::Union {
+            return Box::pin(self.merge(cx, want));
+        }
         Box::pin(async move {
-            let plan = &*self.plan;
-            let (counts, _) = match &mut self.right {
-                Some(right) => right,
-                none => none.insert(count_right(plan, cx).await?),
-            };
             let mut rows = Vec::new();
             while rows.len() < want
                 && let Some(row) = self.input.row(cx, want).await?
             {
-                let key = row_key(&plan.types, &row);
-                let count = counts.get_mut(&key).filter(|count| **count > 0);
-                let is_wanted = count.is_some() == (plan.operator == SetOperator::Intersect);
-                if let Some(count) = count.filter(|_| plan.is_all) {
-                    *count -= 1;
-                }
-                if is_wanted && (plan.is_all || self.seen.insert(&key, cx)?) {
-                    rows.push(row);
-                }
+                rows.extend(
+                    self.first
+                        .offer(&row_key(&self.plan.types, &row), row, cx)?,
+                );
             }
-            Ok(batch(rows))
+            if rows.is_empty() {
+                self.first.rest(cx, want).await
+            } else {
+                Ok(Some(rows))
+            }
         })
     }
 }
@@ -146,6 +159,18 @@ impl Table {
         self.rows.extend_from_slice(rows);
         Ok(())
     }
+}
+
+/// Supplies the rows of a common table expression that writes.
+pub(crate) fn provide_rows(cx: &mut Context, id: usize, rows: Vec<Row>, memory: Reservation) {
+    scratch_mut(cx).tables.insert(
+        id,
+        Table {
+            rows,
+            source: None,
+            memory,
+        },
+    );
 }
 
 /// A reader of a [`Table`].

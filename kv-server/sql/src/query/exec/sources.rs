@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use flotilla_sql_types::{Result, Value};
+use flotilla_sql_types::{Record, Result, Value};
 
 use super::{Batch, Input, Operator, Row, batch, eval_all, eval_counted, scratch_mut, start};
-use crate::query::plan::{self, Expr, Node, SetCall};
+use crate::query::plan::{self, Expr, Node, SetCall, SetFunction};
 use crate::txn::Context;
 
 type Rows = Box<dyn Iterator<Item = Result<Row>> + Send + Sync>;
@@ -47,14 +47,21 @@ impl Operator for Values {
 
 async fn call(call: &SetCall, row: &[Value], cx: &mut Context) -> Result<Rows> {
     let values = eval_all(&call.arguments, row, cx).await?;
-    if let Some(function) = &call.function {
-        return function.call(&values, &cx.types);
-    }
-    let ranges = match values.first().and_then(Value::as_str) {
-        Some(table) => cx.table_ranges(table).await?,
-        None => Vec::new(),
+    let rows = match (&call.function, values.first().and_then(Value::as_int)) {
+        (SetFunction::Builtin(function), _) => return function.call(&values, &cx.types),
+        (SetFunction::Ranges, Some(table)) => cx.table_ranges(table).await?,
+        (SetFunction::Sequence, Some(oid)) => {
+            let sequence = cx.sequence(oid)?;
+            let state = cx.sequence_state(&sequence).await?;
+            vec![vec![
+                Value::Int(state.last),
+                Value::Int(0),
+                Value::Bool(state.is_called),
+            ]]
+        }
+        (_, None) => Vec::new(),
     };
-    Ok(Box::new(ranges.into_iter().map(Ok)))
+    Ok(Box::new(rows.into_iter().map(Ok)))
 }
 
 pub(super) struct Function {
@@ -163,8 +170,16 @@ impl Operator for ProjectSet {
                     continue;
                 };
                 let mut has_any = false;
-                for ((slot, _), set) in self.plan.1.iter().zip(sets) {
-                    let value = set.next().transpose()?.and_then(|mut values| values.pop());
+                for ((slot, call), set) in self.plan.1.iter().zip(sets) {
+                    let value =
+                        set.next()
+                            .transpose()?
+                            .and_then(|mut values| match call.shape.clone() {
+                                Some(shape) => {
+                                    Some(Value::Record(Arc::new(Record { shape, values })))
+                                }
+                                None => values.pop(),
+                            });
                     has_any |= value.is_some();
                     row[*slot] = value.unwrap_or_default();
                 }

@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
-use flotilla_sql_syntax::ast::FrameUnit;
+use flotilla_sql_syntax::ast::{Exclusion, FrameUnit};
 use flotilla_sql_types::functions::{Accumulator, Aggregate};
-use flotilla_sql_types::{Error, Result, Value, code};
+use flotilla_sql_types::{Error, Result, Value, code, key};
 
 use super::{BATCH_ROWS, Batch, Input, Operator, Row, encode, eval_all, passes, take};
 use crate::query::plan::{self, Builtin, Node, WindowCall, WindowFunction};
@@ -126,14 +126,32 @@ impl Partition {
         for at in 0..self.rows.len() {
             cx.checkpoint().await?;
             group += usize::from(at == self.groups[group + 1]);
-            let frame = self.frame(call.frame.unit, distances, at, group);
+            let mut frame = self.frame(call.frame.unit, distances, at, group);
+            for (is_end, limit) in [false, true].into_iter().zip(&call.frame.limits) {
+                if let Some(limit) = limit {
+                    *(if is_end {
+                        &mut frame.end
+                    } else {
+                        &mut frame.start
+                    }) = self.search(limit, at, is_end, cx).await?;
+                }
+            }
+            frame.end = frame.end.max(frame.start);
+            let peers = self.groups[group]..self.groups[group + 1];
+            let is_within = |row: &usize| match call.frame.exclusion {
+                Exclusion::NoOthers => true,
+                Exclusion::CurrentRow => *row != at,
+                Exclusion::Group => !peers.contains(row),
+                Exclusion::Ties => *row == at || !peers.contains(row),
+            };
             let value = match &call.function {
                 WindowFunction::Builtin(function) => {
-                    self.builtin(*function, call, [at, group], frame, cx)
+                    self.builtin(*function, call, [at, group], frame.filter(is_within), cx)
                         .await?
                 }
                 WindowFunction::Aggregate(function) => {
-                    self.aggregate(function, call, &mut running, frame, cx)
+                    running.take_if(|_| call.frame.exclusion != Exclusion::NoOthers);
+                    self.aggregate(function, call, &mut running, frame, &is_within, cx)
                         .await?
                 }
             };
@@ -141,6 +159,39 @@ impl Partition {
             self.rows[at][call.slot] = value;
         }
         Ok(())
+    }
+
+    /// The first row whose key is not before the limit of the row `at`; for the end of a frame, the first one after it.
+    async fn search(
+        &self,
+        (key, limit): &(plan::Key, plan::Expr),
+        at: usize,
+        is_end: bool,
+        cx: &mut Context,
+    ) -> Result<usize> {
+        let (mut wanted, mut found, mut rest) = (Vec::new(), Vec::new(), 0..self.rows.len());
+        key::write(
+            key.ty,
+            &limit.eval(&self.rows[at], cx).await?,
+            key.order,
+            &mut wanted,
+        );
+        while !rest.is_empty() {
+            let middle = rest.start.midpoint(rest.end);
+            encode(
+                std::slice::from_ref(key),
+                &self.rows[middle],
+                cx,
+                &mut found,
+            )
+            .await?;
+            rest = if found < wanted || (is_end && found == wanted) {
+                middle + 1..rest.end
+            } else {
+                rest.start..middle
+            };
+        }
+        Ok(rest.start)
     }
 
     fn frame(
@@ -162,10 +213,7 @@ impl Partition {
             }
         };
         let start = distances[0].map_or(0, |distance| bound(distance, 0));
-        start
-            ..distances[1]
-                .map_or(self.rows.len(), |distance| bound(distance, 1))
-                .max(start)
+        start..distances[1].map_or(self.rows.len(), |distance| bound(distance, 1))
     }
 
     /// Continues the aggregate of the previous row if its frame has only grown.
@@ -175,12 +223,14 @@ impl Partition {
         call: &WindowCall,
         running: &mut Option<(Accumulator, Range<usize>)>,
         frame: Range<usize>,
+        is_within: &(dyn Fn(&usize) -> bool + Sync),
         cx: &mut Context,
     ) -> Result<Value> {
         running.take_if(|(_, added)| added.start != frame.start);
         let (state, added) =
             running.get_or_insert_with(|| (function.start(), frame.start..frame.start));
-        for row in &self.rows[added.end..frame.end] {
+        for at in (added.end..frame.end).filter(is_within) {
+            let row = &self.rows[at];
             if passes(call.filter.as_ref(), row, cx).await? {
                 let values = eval_all(&call.arguments, row, cx).await?;
                 function.add(state, &values, &cx.types)?;
@@ -195,7 +245,7 @@ impl Partition {
         function: Builtin,
         call: &WindowCall,
         [at, group]: [usize; 2],
-        mut frame: Range<usize>,
+        mut frame: impl DoubleEndedIterator<Item = usize>,
         cx: &mut Context,
     ) -> Result<Value> {
         let (count, peers) = (self.rows.len(), self.groups[group]..self.groups[group + 1]);

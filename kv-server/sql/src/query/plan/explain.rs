@@ -114,10 +114,10 @@ fn describe<'a>(node: &'a Node, exprs: &mut Vec<&'a Expr>) -> (Option<String>, V
         Node::SetOperation(set) => {
             let name = match (set.operator, set.is_all) {
                 (SetOperator::Union, _) => "HashAggregate",
-                (SetOperator::Intersect, false) => "HashSetOp Intersect",
-                (SetOperator::Intersect, true) => "HashSetOp Intersect All",
-                (SetOperator::Except, false) => "HashSetOp Except",
-                (SetOperator::Except, true) => "HashSetOp Except All",
+                (SetOperator::Intersect, false) => "SetOp Intersect",
+                (SetOperator::Intersect, true) => "SetOp Intersect All",
+                (SetOperator::Except, false) => "SetOp Except",
+                (SetOperator::Except, true) => "SetOp Except All",
             };
             named(name, vec![&set.left, &set.right])
         }

@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use flotilla_sql_types::cast::Cast;
 use flotilla_sql_types::functions::{Function, Volatility};
-use flotilla_sql_types::{Error, Modifier, Type, Value, compare};
+use flotilla_sql_types::{Error, Modifier, Shape, Type, Value, compare};
 
 use super::Node;
+use crate::query::describe::CatalogFunction;
 use crate::txn::SessionFunction;
 
 /// An expression over the slots of a row. Equality ignores positions in the statement.
@@ -52,6 +53,7 @@ pub(crate) enum Op {
     /// Compares two values that have the key encoding of the type.
     Compare(Comparison, Type),
     Session(SessionFunction, Volatility),
+    Catalog(&'static CatalogFunction),
     Cast(Cast),
     /// Raises the error of a constant expression. It has no operands.
     Fail(Error),
@@ -73,6 +75,9 @@ pub(crate) enum Op {
     Array,
     Subscript,
     Slice,
+    Record(Shape),
+    /// A field of a record, by its position.
+    Field(usize),
     /// `value operator ANY (array)`, or `ALL` if the flag is set.
     Quantified(Box<Op>, bool),
     /// The operands are the left side of [`SubqueryKind::Quantified`], then the captured values.
@@ -187,7 +192,7 @@ impl Op {
             Self::Subquery(query) if query.is_correlated && query.is_volatile => {
                 Volatility::Volatile
             }
-            Self::Subquery(_) | Self::SubqueryValues(_) => Volatility::Stable,
+            Self::Catalog(_) | Self::Subquery(_) | Self::SubqueryValues(_) => Volatility::Stable,
             _ => Volatility::Immutable,
         }
     }

@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use flotilla_sql_store::{Direction, Mode};
 use flotilla_sql_syntax::ast::{LockWait, SetOperator};
-use flotilla_sql_types::Type;
 use flotilla_sql_types::functions::{self, TableFunction};
 use flotilla_sql_types::key::Order;
+use flotilla_sql_types::{Shape, Type};
 
 use crate::schema::{Index, Table};
 pub(crate) use expr::Expr;
@@ -208,19 +208,26 @@ impl Source {
 
 /// A call of a set-returning function.
 pub(crate) struct SetCall {
-    /// `None` for `flotilla_ranges`.
-    pub(super) function: Option<TableFunction>,
+    pub(super) function: SetFunction,
     pub(super) arguments: Vec<Expr>,
+    /// The shape of its result, if a select list calls a function with several columns.
+    pub(super) shape: Option<Shape>,
+}
+
+pub(crate) enum SetFunction {
+    Builtin(TableFunction),
+    /// `flotilla_ranges`.
+    Ranges,
+    /// The one row of a sequence.
+    Sequence,
 }
 
 impl SetCall {
     /// Whether both calls return the same rows.
     pub(super) fn is_same(&self, other: &Self) -> bool {
-        let [ours, theirs] = [self, other].map(|call| {
-            (
-                call.function.as_ref().map(|f| (f.name, &f.arguments)),
-                &call.arguments,
-            )
+        let [ours, theirs] = [self, other].map(|call| match &call.function {
+            SetFunction::Builtin(f) => (Some((f.name, &f.arguments)), &call.arguments),
+            _ => (None, &call.arguments),
         });
         ours == theirs && !self.arguments.iter().any(Expr::is_volatile)
     }

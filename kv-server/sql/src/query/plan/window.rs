@@ -1,6 +1,6 @@
 //! Calls of window functions.
 
-use flotilla_sql_syntax::ast::FrameUnit;
+use flotilla_sql_syntax::ast::{Exclusion, FrameUnit};
 use flotilla_sql_types::functions::Aggregate;
 
 use super::{Expr, Key};
@@ -76,4 +76,7 @@ pub(crate) struct Frame {
     pub(crate) unit: FrameUnit,
     /// The start and the end. `None` is unbounded. A distance has the sign by which it counts.
     pub(crate) bounds: [Option<(Expr, i64)>; 2],
+    /// For a bound of `RANGE` with a distance: the sort key of the rows, and the key at that distance from the current row's.
+    pub(crate) limits: [Option<(Key, Expr)>; 2],
+    pub(crate) exclusion: Exclusion,
 }

@@ -244,7 +244,9 @@ impl TableItem {
                 .indexes
                 .get(position)
                 .and_then(|i| i.predicate.as_ref());
-            if predicate.is_some_and(|predicate| !is_implied(predicate, conditions)) {
+            if self.table.indexes[position].is_filling
+                || predicate.is_some_and(|predicate| !is_implied(predicate, conditions))
+            {
                 continue;
             }
             let mut path = self.index_path(Some(position), conditions, wanted);

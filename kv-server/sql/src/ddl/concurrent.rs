@@ -1,0 +1,148 @@
+//! `CREATE INDEX CONCURRENTLY`.
+//!
+//! One transaction commits the index as *filling*, so that all later writers maintain it. Small transactions then add the entries of the
+//! older rows, each under a shared lock on its rows. The last one marks the index as ready. After a failure it stays invalid, as in
+//! PostgreSQL.
+
+use std::sync::Arc;
+
+use flotilla_sql_store::{Direction, Mode, Span, Wait};
+use flotilla_sql_syntax::ast::CreateIndex;
+use flotilla_sql_types::{Error, Result, code};
+
+use super::{fill, indexes, names, storages};
+use crate::query::stored::TableRules;
+use crate::schema::Table;
+use crate::txn::{Context, Isolation, LockName, Locked, is_restart};
+
+const CHUNK_ROWS: usize = 1024;
+/// How often in a row a chunk may fail because of other transactions.
+const RETRIES_MAX: usize = 100;
+
+fn begin(cx: &mut Context) -> Result<()> {
+    cx.begin();
+    cx.set_isolation(Isolation::ReadCommitted)
+}
+
+pub(super) async fn index(cx: &mut Context, create: &CreateIndex) -> Result<()> {
+    let mut table =
+        Table::clone(&*names::lock_stored(cx, &create.table, Mode::ShareRowExclusive).await?);
+    if !indexes::add_index(cx, &mut table, create).await? {
+        return Ok(());
+    }
+    let position = table.indexes.len() - 1;
+    let oid = table.indexes[position].oid;
+    table.indexes[position].is_filling = true;
+    storages::save(cx, &table).await?;
+    cx.commit().await?;
+    let (mut rest, mut rows, mut retries) = (Some(table.span()), CHUNK_ROWS, 0);
+    while let Some(span) = rest.clone() {
+        begin(cx)?;
+        match chunk(cx, oid, span, rows).await {
+            Ok(next) => (rest, rows, retries) = (next, (rows * 2).min(CHUNK_ROWS), 0),
+            Err(error)
+                if retries < RETRIES_MAX
+                    && (is_restart(&error)
+                        || error.code.starts_with("40")
+                        || (rows > 1 && error.code == code::LOCK_NOT_AVAILABLE)) =>
+            {
+                cx.roll_back().await;
+                (rows, retries) = (1, retries + 1);
+            }
+            // The session must not run the statement again: its first part has committed.
+            Err(error) if is_restart(&error) || error.code == code::SERIALIZATION_FAILURE => {
+                return Err(Error::new(
+                    code::TRANSACTION_ROLLBACK,
+                    "the index could not be filled",
+                ));
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    begin(cx)?;
+    cx.open_view().await?;
+    names::lock_oid(cx, table.oid, Mode::ShareUpdateExclusive).await?;
+    let (table, position) = find(cx, oid)?;
+    let mut table = Table::clone(&table);
+    table.indexes[position].is_filling = false;
+    storages::save(cx, &table).await.map(drop)
+}
+
+fn find(cx: &Context, index: u32) -> Result<(Arc<Table>, usize)> {
+    let found = cx.catalog().owner(index).and_then(|table| {
+        Some((
+            table.clone(),
+            table.indexes.iter().position(|other| other.oid == index)?,
+        ))
+    });
+    found.ok_or_else(|| {
+        Error::new(
+            code::UNDEFINED_OBJECT,
+            "the index was dropped before it was ready",
+        )
+    })
+}
+
+/// Commits the entries of the first rows of a span, and returns the rest of it. Only a chunk of one row waits for locks, so the statement
+/// holds none that its blocker may need.
+async fn chunk(cx: &mut Context, index: u32, span: Span, rows: usize) -> Result<Option<Span>> {
+    cx.checkpoint().await?;
+    cx.open_view().await?;
+    let (table, position) = find(cx, index)?;
+    if span.end != table.span().end {
+        // The statement that gave the table new storages has filled all of its indexes.
+        return cx.commit().await.map(|()| None);
+    }
+    cx.lock_table(&table, Mode::RowExclusive, Wait::Queue)
+        .await?;
+    let (rules, wait) = (
+        TableRules::new(cx.catalog(), &table, &cx.types)?,
+        if rows > 1 { Wait::Never } else { Wait::Queue },
+    );
+    let page = cx.scan(span, Direction::Forward, rows).await?;
+    let keys: Vec<_> = page.pairs.iter().map(|pair| pair.0.clone()).collect();
+    let mut entries = Vec::new();
+    for ((key, stored), state) in page
+        .pairs
+        .into_iter()
+        .zip(cx.lock_rows(&table, &keys, Mode::RowShare, wait).await?)
+    {
+        let row = match state {
+            Locked::Same => table.read_row(&stored)?,
+            Locked::Changed(stored) => table.read_row(&stored)?,
+            _ => continue,
+        };
+        entries.extend(
+            rules
+                .entry(position, &row, &key, cx)
+                .await?
+                .map(|entry| (entry, row)),
+        );
+    }
+    let unique: Vec<_> = entries
+        .iter()
+        .filter(|(entry, _)| entry.is_unique)
+        .map(|(entry, _)| entry.key.clone())
+        .collect();
+    let locks: Vec<_> = unique
+        .iter()
+        .map(|key| (LockName::Key(key), Mode::Exclusive))
+        .collect();
+    if cx.lock(&locks, wait).await?.contains(&false) {
+        return Err(cx.restart());
+    }
+    let mut found = cx.get_latest(&unique).await?.into_iter();
+    for (entry, row) in entries {
+        let stored = entry.is_unique.then(|| found.next()).flatten().flatten();
+        if cx
+            .written(&entry.key)
+            .unwrap_or(&stored)
+            .as_ref()
+            .is_some_and(|value| *value != entry.value)
+        {
+            return Err(fill::duplicate(cx, &rules, Some(position), &row).await?);
+        }
+        cx.put(entry.key, entry.value)?;
+    }
+    cx.commit().await.map(|()| page.rest)
+}

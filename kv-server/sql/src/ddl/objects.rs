@@ -1,0 +1,348 @@
+//! Schemas, enums and extensions, and what all kinds of objects have: a name, a schema and a comment.
+
+use std::sync::Arc;
+
+use flotilla_sql_store::Mode;
+use flotilla_sql_syntax::ast::{
+    AlterObject, Commented, EnumChange, Name, ObjectChange, ObjectKind, QualifiedName,
+};
+use flotilla_sql_types::{Error, Result, Type, code};
+
+use super::names::{self, Found};
+use super::{indexes, rename, storages};
+use crate::schema::system::EXTENSIONS;
+use crate::schema::{CONSTRAINT, Definition, Named, Object, Space, is_temporary, wrong_kind};
+use crate::txn::Context;
+
+/// The distance between the ranks of new labels. Each label that is put between two others halves it there.
+const RANK_STEP: i64 = 1 << 32;
+const LABEL_BYTES_MAX: usize = 63;
+
+/// Objects have no owners, and the catalog reports the session's user.
+fn check_owner(cx: &Context, owner: Option<&Name>) -> Result<()> {
+    match owner {
+        Some(owner) if owner.text != cx.user => {
+            let hint = "Permissions apply to whole databases. Create a dump with --no-owner.";
+            Err(Error::unsupported("an owner other than the session's user").hint(hint))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn check_schema_name(name: &str) -> Result<()> {
+    if name.starts_with("pg_") {
+        let text = format!("unacceptable schema name \"{name}\"");
+        return Err(Error::new(code::RESERVED_NAME, text)
+            .detail("The prefix \"pg_\" is reserved for system schemas."));
+    }
+    Ok(())
+}
+
+async fn create(cx: &mut Context, mut named: Named, if_not_exists: bool) -> Result<()> {
+    if is_temporary(named.schema) {
+        return Err(Error::unsupported("a temporary object that is no relation"));
+    }
+    let space = Object::Named(Arc::new(named.clone())).space();
+    let schema = if space == Space::Types {
+        named.schema
+    } else {
+        0
+    };
+    if !names::reserve(cx, (space, schema), None, &named.name, if_not_exists).await? {
+        return Ok(());
+    }
+    let id = storages::new_id(cx, 0).await?;
+    named.oid = if space == Space::Types {
+        Type::enumeration(id).0
+    } else {
+        id
+    };
+    storages::write(cx, Object::Named(Arc::new(named))).await
+}
+
+pub(super) async fn create_schema(
+    cx: &mut Context,
+    name: &str,
+    if_not_exists: bool,
+    owner: Option<&Name>,
+) -> Result<()> {
+    check_schema_name(name)?;
+    check_owner(cx, owner)?;
+    create(
+        cx,
+        Named::new(0, 0, name, Definition::Schema),
+        if_not_exists,
+    )
+    .await
+}
+
+pub(super) async fn create_extension(
+    cx: &mut Context,
+    name: &str,
+    if_not_exists: bool,
+    schema: Option<&Name>,
+) -> Result<()> {
+    if EXTENSIONS.iter().all(|known| known.0 != name) {
+        return Err(Error::unsupported(format_args!("extension \"{name}\"")));
+    }
+    let schema = cx
+        .catalog()
+        .creation_schema(schema.map(|schema| &*schema.text))?;
+    create(
+        cx,
+        Named::new(0, schema, name, Definition::Extension),
+        if_not_exists,
+    )
+    .await
+}
+
+fn check_label(labels: &[(i64, String)], label: &str) -> Result<()> {
+    if label.len() > LABEL_BYTES_MAX {
+        return Err(Error::new(
+            code::INVALID_NAME,
+            format!("invalid enum label \"{label}\""),
+        )
+        .detail("Labels must be 63 bytes or less."));
+    }
+    match labels.iter().any(|known| known.1 == label) {
+        true => Err(Error::new(
+            code::DUPLICATE_OBJECT,
+            format!("enum label \"{label}\" already exists"),
+        )),
+        false => Ok(()),
+    }
+}
+
+pub(super) async fn create_enum(
+    cx: &mut Context,
+    name: &QualifiedName,
+    texts: &[String],
+) -> Result<()> {
+    let mut labels = Vec::new();
+    for (text, number) in texts.iter().zip(0..) {
+        cx.cancel.check()?;
+        check_label(&labels, text)?;
+        labels.push((number * RANK_STEP, text.clone()));
+    }
+    create(
+        cx,
+        Named::new(
+            0,
+            names::creation_schema(cx, name)?,
+            &name.name,
+            Definition::Enum(labels),
+        ),
+        false,
+    )
+    .await
+}
+
+fn alter_enum(
+    cx: &mut Context,
+    labels: &mut Vec<(i64, String)>,
+    change: &EnumChange,
+) -> Result<()> {
+    let find = |label: &str| {
+        let missing = || {
+            Error::new(
+                code::INVALID_PARAMETER_VALUE,
+                format!("\"{label}\" is not an existing enum label"),
+            )
+        };
+        labels
+            .iter()
+            .position(|known| known.1 == label)
+            .ok_or_else(missing)
+    };
+    match change {
+        EnumChange::Rename { label, to } => {
+            let at = find(label)?;
+            check_label(labels, to)?;
+            labels[at].1.clone_from(to);
+        }
+        EnumChange::Add {
+            label,
+            if_not_exists,
+            neighbor,
+        } => {
+            if let Err(error) = check_label(labels, label) {
+                return names::skip_existing(
+                    cx,
+                    *if_not_exists && error.code == code::DUPLICATE_OBJECT,
+                    error,
+                );
+            }
+            let at = neighbor
+                .as_ref()
+                .map_or(Ok(labels.len()), |(label, is_before)| {
+                    find(label).map(|at| at + usize::from(!is_before))
+                })?;
+            let rank = match (
+                labels[..at].last().map(|label| label.0),
+                labels.get(at).map(|label| label.0),
+            ) {
+                (Some(low), Some(high)) if high - low < 2 => {
+                    let hint =
+                        "Add the label at another place, or convert the columns to a new type.";
+                    return Err(Error::new(
+                        code::PROGRAM_LIMIT_EXCEEDED,
+                        "too many labels were added between these two",
+                    )
+                    .hint(hint));
+                }
+                (Some(low), Some(high)) => low.midpoint(high),
+                (Some(low), None) => low + RANK_STEP,
+                (None, high) => high.map_or(0, |high| high - RANK_STEP),
+            };
+            labels.insert(at, (rank, label.clone()));
+        }
+    }
+    Ok(())
+}
+
+fn relocate(object: &mut Object, schema: u32, name: &str) {
+    let place = match object {
+        Object::Table(it) => {
+            let it = Arc::make_mut(it);
+            (&mut it.schema, &mut it.name)
+        }
+        Object::Sequence(it) => {
+            let it = Arc::make_mut(it);
+            (&mut it.schema, &mut it.name)
+        }
+        Object::Named(it) => {
+            let it = Arc::make_mut(it);
+            (&mut it.schema, &mut it.name)
+        }
+    };
+    (*place.0, *place.1) = (schema, name.to_owned());
+}
+
+/// Moves an object with its indexes, and a table also with its sequences.
+async fn set_schema(cx: &mut Context, object: &Object, schema: u32) -> Result<()> {
+    if is_temporary(schema) || is_temporary(object.oid()) {
+        return Err(Error::new(
+            code::FEATURE_NOT_SUPPORTED,
+            "cannot move objects into or out of temporary schemas",
+        ));
+    } else if matches!(object, Object::Sequence(sequence) if sequence.owner.is_some()) {
+        return Err(Error::new(
+            code::FEATURE_NOT_SUPPORTED,
+            "cannot move an owned sequence into another schema",
+        ));
+    }
+    let sequences = cx
+        .catalog()
+        .owned_sequences(object.oid())
+        .map(|sequence| sequence.oid);
+    for oid in sequences.chain([object.oid()]).collect::<Vec<_>>() {
+        names::lock_oid(cx, oid, Mode::AccessExclusive).await?;
+        let Some(old) = cx
+            .catalog()
+            .object(oid)
+            .filter(|old| old.schema() != schema)
+            .cloned()
+        else {
+            continue;
+        };
+        for name in old.names() {
+            let place = format!(" in schema \"{}\"", cx.catalog().schema_name(schema));
+            names::reserve(cx, (old.space(), schema), None, name, false)
+                .await
+                .map_err(|mut error| {
+                    if error.code.starts_with("42") {
+                        error.message += &place;
+                    }
+                    error
+                })?;
+        }
+        let mut moved = old.clone();
+        relocate(&mut moved, schema, old.name());
+        storages::write(cx, moved).await?;
+    }
+    Ok(())
+}
+
+pub(super) async fn alter(cx: &mut Context, alter: &AlterObject) -> Result<()> {
+    let mode = if matches!(alter.change, ObjectChange::Enum(_)) {
+        Mode::ShareRowExclusive
+    } else {
+        Mode::AccessExclusive
+    };
+    let Some(found) =
+        names::lock_existing(cx, alter.kind, &alter.name, mode, alter.if_exists).await?
+    else {
+        return Ok(());
+    };
+    // As in PostgreSQL, these two forms take any relation.
+    if !matches!(alter.kind, ObjectKind::Table | ObjectKind::Index) {
+        found.expect(alter.kind, &alter.name.name)?;
+    }
+    let Found { mut object, index } = found;
+    let (space, schema) = (object.space(), object.schema());
+    match (&alter.change, &mut object, index) {
+        (ObjectChange::SetOwner(owner), ..) => return check_owner(cx, owner.as_ref()),
+        (ObjectChange::SetSchema(name), object, None) => {
+            let schema = cx.catalog().creation_schema(Some(&name.text))?;
+            return set_schema(cx, object, schema).await;
+        }
+        (ObjectChange::Rename(new), Object::Table(table), Some(index)) => {
+            names::reserve(cx, (space, schema), None, &new.text, false).await?;
+            if table.constraint(&alter.name.name).is_some() {
+                indexes::check_constraint_name(table, &new.text)?;
+            }
+            rename::index(Arc::make_mut(table), index, &new.text);
+        }
+        (ObjectChange::Rename(new), object, _) => {
+            if space == Space::Schemas {
+                check_schema_name(&new.text)?;
+            }
+            names::reserve(cx, (space, schema), None, &new.text, false).await?;
+            relocate(object, schema, &new.text);
+        }
+        (ObjectChange::Enum(change), Object::Named(named), _) => {
+            let mut labels = named.labels().to_vec();
+            alter_enum(cx, &mut labels, change)?;
+            Arc::make_mut(named).definition = Definition::Enum(labels);
+        }
+        _ => return Err(wrong_kind(&alter.name.name, "a table")),
+    }
+    storages::write(cx, object).await
+}
+
+pub(super) async fn comment(cx: &mut Context, on: &Commented, text: Option<String>) -> Result<()> {
+    let (kind, name) = match on {
+        Commented::Object(kind, name) => (*kind, name),
+        Commented::Column(table, _) | Commented::Constraint(table, _) => (ObjectKind::Table, table),
+    };
+    let Some(mut found) =
+        names::lock_existing(cx, kind, name, Mode::ShareUpdateExclusive, false).await?
+    else {
+        return Ok(());
+    };
+    if let Commented::Object(..) = on {
+        found.expect(kind, &name.name)?;
+    }
+    match (&mut found.object, on) {
+        (Object::Table(table), _) => {
+            let key = match on {
+                Commented::Object(..) => (found.index.unwrap_or(table.oid), 0),
+                Commented::Column(_, column) => {
+                    (table.oid, table.find_column(&column.text)? as u32 + 1)
+                }
+                Commented::Constraint(_, name) => {
+                    (rename::find_constraint(table, &name.text)?, CONSTRAINT)
+                }
+            };
+            let comments = &mut Arc::make_mut(table).comments;
+            comments.remove(&key);
+            comments.extend(text.map(|text| (key, text)));
+        }
+        (Object::Sequence(sequence), Commented::Object(..)) => {
+            Arc::make_mut(sequence).comment = text
+        }
+        (Object::Named(named), _) => Arc::make_mut(named).comment = text,
+        _ => return Err(wrong_kind(&name.name, "a table")),
+    }
+    storages::write(cx, found.object).await
+}

@@ -1,0 +1,619 @@
+//! Prints expressions.
+
+use flotilla_sql_syntax::ast::{self, Expr, ExprKind, FrameBound, IsTest};
+use flotilla_sql_syntax::quote_identifier;
+use flotilla_sql_types::{Category, Modifier, NO_MODIFIER, Type, Value, from_text, to_text};
+
+use super::{Printer, Style};
+use crate::query::bind::{ColumnNote, labels_of, node_id};
+use crate::schema::BY_OID;
+
+/// The functions that are keywords without parentheses.
+const KEYWORDS: &str = "current_catalog current_date current_role current_timestamp current_user localtime localtimestamp session_user user";
+
+/// What an expression is a part of. It decides about parentheses in the pretty style.
+#[derive(Clone, Copy, PartialEq, PartialOrd)]
+enum Place {
+    Alone,
+    Or,
+    And,
+    Not,
+    /// An operand of `+` or `-`, on the left and on the right; then the same for `*`, `/` and `%`.
+    Sum,
+    SumRight,
+    Product,
+    ProductRight,
+    Other,
+}
+
+fn quoted(text: &str) -> String {
+    format!("'{}'", text.replace('\'', "''"))
+}
+
+fn not(is_negated: bool) -> &'static str {
+    if is_negated { "NOT " } else { "" }
+}
+
+fn quantifier(is_all: bool) -> &'static str {
+    if is_all { "ALL" } else { "ANY" }
+}
+
+impl Printer<'_> {
+    /// An expression without the implicit cast of its result.
+    pub(super) fn top(&mut self, expr: &Expr) -> String {
+        self.bare(expr, Place::Alone)
+    }
+
+    pub(super) fn argument(&mut self, expr: &Expr) -> String {
+        self.operand(expr, Place::Alone)
+    }
+
+    fn arguments(&mut self, exprs: &[Expr]) -> String {
+        self.list(exprs, ", ", Self::argument)
+    }
+
+    fn operand(&mut self, expr: &Expr, place: Place) -> String {
+        match self.notes.casts.get(&node_id(expr)) {
+            Some(ty) if self.style != Style::Stored && self.type_of(expr) != Type::UNKNOWN => {
+                self.converted(expr, *ty, NO_MODIFIER)
+            }
+            _ => self.bare(expr, place),
+        }
+    }
+
+    fn type_of(&self, expr: &Expr) -> Type {
+        self.notes
+            .types
+            .get(&node_id(expr))
+            .copied()
+            .unwrap_or(Type::UNKNOWN)
+    }
+
+    /// The type of an expression after its implicit cast.
+    fn target_of(&self, expr: &Expr) -> Type {
+        self.notes
+            .casts
+            .get(&node_id(expr))
+            .copied()
+            .unwrap_or(self.type_of(expr))
+    }
+
+    fn type_name(&mut self, ty: Type, modifier: Modifier) -> String {
+        let (element, brackets) = ty
+            .element()
+            .filter(|_| !ty.is_vector())
+            .map_or((ty, ""), |element| (element, "[]"));
+        self.uses.extend(element.is_enum().then_some(element.0));
+        match element {
+            _ if element.is_enum() && self.style == Style::Stored => {
+                format!("{BY_OID}.\"{}\"{brackets}", element.0)
+            }
+            // `character` alone has the length 1.
+            Type::BPCHAR if modifier == NO_MODIFIER => format!("bpchar{brackets}"),
+            _ => self.catalog.format_type(ty, modifier),
+        }
+    }
+
+    fn converted(&mut self, expr: &Expr, ty: Type, modifier: Modifier) -> String {
+        let (value, ty) = (self.bare(expr, Place::Other), self.type_name(ty, modifier));
+        match self.style {
+            Style::Pretty if !matches!(expr.kind, ExprKind::Cast { .. }) => {
+                format!("{value}::{ty}")
+            }
+            _ => format!("({value})::{ty}"),
+        }
+    }
+
+    fn constant(&mut self, ty: Type, value: &Value) -> String {
+        let (text, name) = (
+            to_text(ty, value, self.types),
+            self.type_name(ty, NO_MODIFIER),
+        );
+        match (value, self.style) {
+            (Value::Null, _) => format!("NULL::{name}"),
+            (_, Style::Stored) if ty.is_user_defined() => {
+                let ranks = value
+                    .as_array()
+                    .unwrap_or(std::slice::from_ref(value))
+                    .iter();
+                let ranks: Vec<_> = ranks
+                    .map(|rank| {
+                        rank.as_int()
+                            .map_or("NULL".to_owned(), |rank| rank.to_string())
+                    })
+                    .collect();
+                format!("{BY_OID}.\"{}\"({})", ty.0, ranks.join(", "))
+            }
+            (Value::Int(oid), Style::Stored) if ty.is_oid_alias() => {
+                self.uses
+                    .extend(self.catalog.object(*oid as u32).map(|object| object.oid()));
+                format!("'{oid}'::{name}")
+            }
+            (Value::Bool(value), _) => value.to_string(),
+            (Value::Int(0..), _) if ty == Type::INT4 => text,
+            (Value::Numeric(_), _) if text.contains('.') && !text.starts_with('-') => text,
+            _ => format!("{}::{name}", quoted(&text)),
+        }
+    }
+
+    /// A string, as a constant of the type that its place gives it.
+    fn literal(&mut self, expr: &Expr, text: &str) -> String {
+        let ty = self.target_of(expr);
+        let element = ty.element().unwrap_or(ty);
+        let is_fixed = element.is_named() || element.category() == Category::DateTime;
+        match from_text(ty, text, self.types) {
+            Ok(value) if ty != Type::UNKNOWN && (is_fixed || self.style != Style::Stored) => {
+                self.constant(ty, &value)
+            }
+            _ => quoted(text),
+        }
+    }
+
+    fn cast(&mut self, value: &Expr, to: &ast::TypeName, place: Place) -> String {
+        let (ty, modifier) = self
+            .catalog
+            .named_type(to)
+            .unwrap_or((Type::TEXT, NO_MODIFIER));
+        let is_shown = self.style != Style::Stored;
+        match &value.kind {
+            ExprKind::String(text) if ty == Type::INTERVAL && modifier != NO_MODIFIER => {
+                format!("{}::{}", quoted(text), self.type_name(ty, modifier))
+            }
+            ExprKind::String(text) if is_shown && modifier != NO_MODIFIER => {
+                format!("{}::{}", quoted(text), self.type_name(ty, modifier))
+            }
+            ExprKind::Array(elements) if elements.is_empty() => {
+                format!("ARRAY[]::{}", self.type_name(ty, modifier))
+            }
+            _ if is_shown
+                && modifier == NO_MODIFIER
+                && [ty, Type::UNKNOWN].contains(&self.type_of(value))
+                && !matches!(value.kind, ExprKind::Array(_)) =>
+            {
+                self.bare(value, place)
+            }
+            _ => self.converted(value, ty, modifier),
+        }
+    }
+
+    pub(super) fn column(&self, note: &ColumnNote) -> String {
+        let name = quote_identifier(
+            note.renamed
+                .as_ref()
+                .filter(|_| !self.pins_names)
+                .unwrap_or(&note.name),
+        );
+        match note.relation.as_ref().filter(|_| self.qualifies) {
+            Some(relation) => format!("{}.{name}", quote_identifier(relation)),
+            None => name.into_owned(),
+        }
+    }
+
+    fn binary(&mut self, left: &Expr, name: &str, right: &Expr) -> (String, Place) {
+        let (own, other) = match name {
+            "+" | "-" => (Place::Sum, Place::SumRight),
+            "*" | "/" | "%" => (Place::Product, Place::ProductRight),
+            _ => (Place::Other, Place::Other),
+        };
+        let text = format!(
+            "{} {name} {}",
+            self.operand(left, own),
+            self.operand(right, other)
+        );
+        (text, if own == Place::Other { Place::Not } else { own })
+    }
+
+    fn junction(&mut self, operands: &[Expr], place: Place) -> (String, Place) {
+        let operands: Vec<_> = operands
+            .iter()
+            .map(|operand| self.bare(operand, place))
+            .collect();
+        (
+            operands.join(if place == Place::And { " AND " } else { " OR " }),
+            place,
+        )
+    }
+
+    fn wrapped(&self, (text, most): (String, Place), place: Place) -> String {
+        if self.style == Style::Pretty && place <= most {
+            text
+        } else {
+            format!("({text})")
+        }
+    }
+
+    fn bare(&mut self, expr: &Expr, place: Place) -> String {
+        match self.operation(expr) {
+            Some(operation) => self.wrapped(operation, place),
+            None => self.primary(expr, place),
+        }
+    }
+
+    /// The text of an operator, and the tightest place in which it needs no parentheses.
+    fn operation(&mut self, expr: &Expr) -> Option<(String, Place)> {
+        use ExprKind as K;
+        use Place::Other;
+        let text = match &expr.kind {
+            K::Operator {
+                name,
+                left: Some(left),
+                right,
+            } => return Some(self.binary(left, name, right)),
+            K::And(operands) => return Some(self.junction(operands, Place::And)),
+            K::Or(operands) => return Some(self.junction(operands, Place::Or)),
+            K::Between {
+                value,
+                low,
+                high,
+                is_negated,
+                is_symmetric: false,
+            } if self.style != Style::Stored => {
+                let (names, word, place) = if *is_negated {
+                    (["<", ">"], "OR", Place::Or)
+                } else {
+                    ([">=", "<="], "AND", Place::And)
+                };
+                let [low, high] = [(names[0], low), (names[1], high)].map(|(name, bound)| {
+                    let test = self.binary(value, name, bound);
+                    self.wrapped(test, place)
+                });
+                return Some((format!("{low} {word} {high}"), place));
+            }
+            K::InList {
+                value,
+                list,
+                is_negated,
+            } => return Some(self.in_list(value, list, *is_negated)),
+            K::AnyArray {
+                left,
+                operator,
+                is_all,
+                array,
+            } => {
+                let (left, array) = (self.operand(left, Other), self.argument(array));
+                return Some((
+                    format!("{left} {operator} {} ({array})", quantifier(*is_all)),
+                    Place::Alone,
+                ));
+            }
+            K::Operator {
+                name,
+                left: None,
+                right,
+            } => format!("{name} {}", self.operand(right, Other)),
+            K::Chain { first, links } => {
+                let first = self.operand(first, Other);
+                first
+                    + &self.list(links, "", |printer, link| {
+                        format!(" {} {}", link.name, printer.operand(&link.right, Other))
+                    })
+            }
+            K::Not(value) => format!("NOT {}", self.bare(value, Place::Not)),
+            K::Is {
+                value,
+                test,
+                is_negated,
+            } => {
+                let test = match test {
+                    IsTest::Null => "NULL",
+                    IsTest::True => "TRUE",
+                    IsTest::False => "FALSE",
+                    IsTest::Unknown => "UNKNOWN",
+                };
+                format!("{} IS {}{test}", self.bare(value, Other), not(*is_negated))
+            }
+            K::Distinct {
+                left,
+                right,
+                is_negated,
+            } => {
+                format!(
+                    "{} IS {}DISTINCT FROM {}",
+                    self.operand(left, Other),
+                    not(*is_negated),
+                    self.operand(right, Other)
+                )
+            }
+            K::Between {
+                value,
+                low,
+                high,
+                is_negated,
+                is_symmetric,
+            } => {
+                let [value, low, high] =
+                    [value, low, high].map(|operand| self.operand(operand, Other));
+                format!(
+                    "{value} {}BETWEEN {}{low} AND {high}",
+                    not(*is_negated),
+                    if *is_symmetric { "SYMMETRIC " } else { "" }
+                )
+            }
+            K::Collate { value, collation } => format!(
+                "{} COLLATE {}",
+                self.bare(value, Other),
+                quote_identifier(collation)
+            ),
+            _ => return None,
+        };
+        Some((text, Place::Not))
+    }
+
+    fn in_list(&mut self, value: &Expr, list: &[Expr], is_negated: bool) -> (String, Place) {
+        let name = if is_negated { "<>" } else { "=" };
+        let (ty, left) = (self.target_of(&list[0]), self.operand(value, Place::Other));
+        let is_constant = |item: &Expr| {
+            matches!(
+                item.kind,
+                ExprKind::String(_)
+                    | ExprKind::Integer(_)
+                    | ExprKind::Numeric(_)
+                    | ExprKind::Cast { .. }
+                    | ExprKind::Call(_)
+            )
+        };
+        let is_array = ty.array().is_some()
+            && ty != Type::RECORD
+            && list
+                .iter()
+                .all(|item| is_constant(item) && self.target_of(item) == ty);
+        let text = match list {
+            [only] if self.style != Style::Stored => return self.binary(value, name, only),
+            _ if self.style == Style::Stored || !is_array => {
+                format!("{left} {}IN ({})", not(is_negated), self.arguments(list))
+            }
+            _ => {
+                let array = format!("ARRAY[{}]", self.arguments(list));
+                let array = match (ty, self.style) {
+                    (Type::VARCHAR, Style::Pretty) => format!("{array}::text[]"),
+                    (Type::VARCHAR, _) => format!("({array})::text[]"),
+                    _ => array,
+                };
+                format!("{left} {name} {} ({array})", quantifier(is_negated))
+            }
+        };
+        (text, Place::Alone)
+    }
+
+    /// An expression that needs no parentheses around it.
+    fn primary(&mut self, expr: &Expr, place: Place) -> String {
+        use ExprKind as K;
+        let is_shown = self.style != Style::Stored;
+        let dotted = |names: &[String]| {
+            names
+                .iter()
+                .map(|name| quote_identifier(name))
+                .collect::<Vec<_>>()
+                .join(".")
+        };
+        match &expr.kind {
+            K::Null if is_shown && self.target_of(expr) != Type::UNKNOWN => {
+                self.constant(self.target_of(expr), &Value::Null)
+            }
+            K::Null => "NULL".to_owned(),
+            K::Bool(value) => value.to_string(),
+            K::Integer(number) if is_shown && self.type_of(expr) != Type::UNKNOWN => {
+                self.constant(self.type_of(expr), &Value::Int(*number))
+            }
+            K::Integer(number @ 0..) => number.to_string(),
+            K::Integer(number) => format!("({number})"),
+            K::Numeric(text) if !text.starts_with('-') => text.clone(),
+            K::Numeric(text) if is_shown => format!("'{text}'::numeric"),
+            K::Numeric(text) => format!("({text})"),
+            K::String(text) => self.literal(expr, text),
+            K::Column(names) => match self
+                .notes
+                .columns
+                .get(&expr.offset)
+                .and_then(|notes| notes.first())
+            {
+                Some(note) => self.column(note),
+                None => dotted(names),
+            },
+            K::Star(names) => dotted(names) + ".*",
+            K::AnyQuery {
+                left,
+                operator,
+                is_all,
+                query,
+            } => {
+                let test = if operator == "=" && !is_all {
+                    "IN".to_owned()
+                } else {
+                    format!("{operator} {}", quantifier(*is_all))
+                };
+                format!(
+                    "({} {test} {})",
+                    self.operand(left, Place::Other),
+                    self.subquery(query)
+                )
+            }
+            K::Exists(query) => format!("(EXISTS {})", self.subquery(query)),
+            K::Subquery(query) => self.subquery(query),
+            K::ArrayQuery(query) => format!("ARRAY{}", self.subquery(query)),
+            K::Array(elements) => format!("ARRAY[{}]", self.arguments(elements)),
+            K::Row(fields) => format!("ROW({})", self.arguments(fields)),
+            K::Subscript { value, index } => {
+                format!("{}[{}]", self.container(value), self.top(index))
+            }
+            K::Slice { value, low, high } => {
+                let [low, high] = [low, high].map(|bound| {
+                    bound
+                        .as_ref()
+                        .map(|bound| self.top(bound))
+                        .unwrap_or_default()
+                });
+                format!("{}[{low}:{high}]", self.container(value))
+            }
+            K::Field { value, name } => format!("({}).{}", self.top(value), quote_identifier(name)),
+            K::Cast { value, to } => self.cast(value, to, place),
+            K::Case {
+                operand,
+                branches,
+                otherwise,
+            } => self.case(expr, operand.as_deref(), branches, otherwise.as_deref()),
+            K::Coalesce(values) => format!("COALESCE({})", self.arguments(values)),
+            K::Greatest(values) => format!("GREATEST({})", self.arguments(values)),
+            K::Least(values) => format!("LEAST({})", self.arguments(values)),
+            K::NullIf(left, right) => {
+                format!("NULLIF({}, {})", self.argument(left), self.argument(right))
+            }
+            K::Call(call) => self.call(call),
+            // The binder has refused the rest.
+            _ => "DEFAULT".to_owned(),
+        }
+    }
+
+    fn container(&mut self, value: &Expr) -> String {
+        match value.kind {
+            ExprKind::Column(_) => self.top(value),
+            _ => format!("({})", self.top(value)),
+        }
+    }
+
+    fn case(
+        &mut self,
+        whole: &Expr,
+        operand: Option<&Expr>,
+        branches: &[(Expr, Expr)],
+        otherwise: Option<&Expr>,
+    ) -> String {
+        let mut text = self.line(0) + "CASE";
+        text.extend(operand.map(|operand| format!(" {}", self.top(operand))));
+        self.indent += 4;
+        for (test, result) in branches {
+            text += &format!(
+                "{}WHEN {} THEN {}",
+                self.line(0),
+                self.argument(test),
+                self.argument(result)
+            );
+        }
+        let otherwise = match otherwise {
+            Some(value) => self.argument(value),
+            None if self.style == Style::Stored => "NULL".to_owned(),
+            None => self.constant(self.type_of(whole), &Value::Null),
+        };
+        text += &format!("{}ELSE {otherwise}", self.line(0));
+        self.indent -= 4;
+        text + &self.line(0) + "END"
+    }
+
+    fn call(&mut self, call: &ast::Call) -> String {
+        let (schema, name) = (call.name.schema.as_deref(), &*call.name.name);
+        if let (Some(BY_OID), Ok(ty)) = (schema, name.parse().map(Type)) {
+            return self.constant(ty, &labels_of(call, ty));
+        }
+        let shown = match (
+            self.catalog.extension_of(name).flatten(),
+            &call.arguments[..],
+        ) {
+            (None, []) if KEYWORDS.split(' ').any(|keyword| keyword == name) => {
+                return name.to_ascii_uppercase();
+            }
+            (
+                None,
+                [
+                    Expr {
+                        kind: ExprKind::String(field),
+                        ..
+                    },
+                    value,
+                ],
+            ) if name == "extract" && field.bytes().all(|b| b.is_ascii_lowercase()) => {
+                return format!("EXTRACT({field} FROM {})", self.argument(value));
+            }
+            (Some(extension), _) => {
+                self.uses.insert(extension.oid());
+                let is_found =
+                    self.style == Style::Stored || self.catalog.path.contains(&extension.schema());
+                if is_found {
+                    name.to_owned()
+                } else {
+                    self.catalog.qualified(extension.schema(), name)
+                }
+            }
+            _ if schema == Some("information_schema") => format!("information_schema.{name}"),
+            _ => quote_identifier(name).into_owned(),
+        };
+        let arguments = if call.is_star {
+            "*".to_owned()
+        } else {
+            self.arguments(&call.arguments)
+        };
+        let order = if call.order_by.is_empty() {
+            String::new()
+        } else {
+            format!(" ORDER BY {}", self.order(&call.order_by))
+        };
+        let mut text = format!(
+            "{shown}({}{arguments}{order})",
+            if call.is_distinct { "DISTINCT " } else { "" }
+        );
+        text.extend(
+            call.filter
+                .as_ref()
+                .map(|filter| format!(" FILTER (WHERE {})", self.top(filter))),
+        );
+        text.extend(call.over.as_ref().map(|window| match &**window {
+            ast::Window {
+                base: Some(name),
+                order_by,
+                frame: None,
+                ..
+            } if order_by.is_empty() => format!(" OVER {}", quote_identifier(&name.text)),
+            _ => format!(" OVER {}", self.window(window)),
+        }));
+        text
+    }
+
+    fn order(&mut self, items: &[ast::OrderItem]) -> String {
+        self.list(items, ", ", |printer, item| {
+            printer.top(&item.expr) + direction(item.is_descending, item.nulls_first)
+        })
+    }
+
+    pub(super) fn window(&mut self, window: &ast::Window) -> String {
+        let mut parts: Vec<String> = window
+            .base
+            .iter()
+            .map(|name| quote_identifier(&name.text).into_owned())
+            .collect();
+        if !window.partition_by.is_empty() {
+            parts.push(format!(
+                "PARTITION BY {}",
+                self.list(&window.partition_by, ", ", Self::top)
+            ));
+        }
+        if !window.order_by.is_empty() {
+            parts.push(format!("ORDER BY {}", self.order(&window.order_by)));
+        }
+        if let Some(frame) = &window.frame {
+            let [start, end] = [&frame.start, &frame.end].map(|bound| match bound {
+                FrameBound::UnboundedPreceding => "UNBOUNDED PRECEDING".to_owned(),
+                FrameBound::Preceding(distance) => self.top(distance) + " PRECEDING",
+                FrameBound::CurrentRow => "CURRENT ROW".to_owned(),
+                FrameBound::Following(distance) => self.top(distance) + " FOLLOWING",
+                FrameBound::UnboundedFollowing => "UNBOUNDED FOLLOWING".to_owned(),
+            });
+            parts.push(format!(
+                "{} BETWEEN {start} AND {end}",
+                ["ROWS", "RANGE", "GROUPS"][frame.unit as usize]
+            ));
+            let excluded = ["", "EXCLUDE CURRENT ROW", "EXCLUDE GROUP", "EXCLUDE TIES"]
+                [frame.exclusion as usize];
+            parts.extend((!excluded.is_empty()).then(|| excluded.to_owned()));
+        }
+        format!("({})", parts.join(" "))
+    }
+}
+
+/// The words after a sort key.
+pub(super) fn direction(is_descending: bool, nulls_first: bool) -> &'static str {
+    match (is_descending, nulls_first) {
+        (false, false) => "",
+        (false, true) => " NULLS FIRST",
+        (true, true) => " DESC",
+        (true, false) => " DESC NULLS LAST",
+    }
+}

@@ -1,0 +1,406 @@
+//! The functions that read the catalog.
+
+use flotilla_sql_syntax::ast::ExprKind;
+use flotilla_sql_types::functions::choose;
+use flotilla_sql_types::{Error, NO_MODIFIER, Names, Result, Type, Value, code};
+
+use super::{Style, definitions, show_expression, show_view};
+use crate::schema::keys::TEMPORARY;
+use crate::schema::system::{Cell, DATABASE_OWNER, OWNER};
+use crate::schema::{CONSTRAINT, Expression, Object, Space};
+use crate::txn::{Access, Context};
+
+pub(crate) struct CatalogFunction {
+    /// Separated by spaces.
+    names: &'static str,
+    signatures: &'static [&'static [Type]],
+    pub(crate) result: Type,
+    body: fn(&Call<'_>) -> Result<Value>,
+}
+
+impl PartialEq for CatalogFunction {
+    fn eq(&self, other: &Self) -> bool {
+        self.names == other.names
+    }
+}
+
+impl CatalogFunction {
+    pub(crate) fn call(&self, values: &[Value], cx: &Context) -> Result<Value> {
+        let strict = if self.names == "format_type" {
+            &values[..1]
+        } else {
+            values
+        };
+        if strict.iter().any(Value::is_null) {
+            Ok(Value::Null)
+        } else {
+            (self.body)(&Call { values, cx })
+        }
+    }
+}
+
+/// Resolves a call, and gives the types of its arguments; `None` if no catalog function has that name.
+pub(crate) fn catalog_function(
+    name: &str,
+    arguments: &[Type],
+) -> Option<Result<(&'static CatalogFunction, &'static [Type])>> {
+    let function = FUNCTIONS
+        .iter()
+        .find(|function| function.names.split_whitespace().any(|known| known == name))?;
+    Some(
+        choose(name, function.signatures, arguments)
+            .map(|chosen| (function, function.signatures[chosen])),
+    )
+}
+
+struct Call<'a> {
+    values: &'a [Value],
+    cx: &'a Context,
+}
+
+impl Call<'_> {
+    fn int(&self, at: usize) -> Option<i64> {
+        self.values.get(at).and_then(Value::as_int)
+    }
+
+    fn text(&self, at: usize) -> &str {
+        self.values
+            .get(at)
+            .and_then(Value::as_str)
+            .unwrap_or_default()
+    }
+
+    fn oid(&self) -> u32 {
+        self.int(0).unwrap_or(0) as u32
+    }
+
+    /// The first argument as the oid or the name of a relation.
+    fn relation(&self) -> Result<u32> {
+        self.int(0)
+            .map_or_else(
+                || self.cx.catalog().number(Type::REGCLASS, self.text(0)),
+                Ok,
+            )
+            .map(|oid| oid as u32)
+    }
+
+    fn style(&self) -> Style {
+        if self.values.last().and_then(Value::as_bool) == Some(true) {
+            Style::Pretty
+        } else {
+            Style::Plain
+        }
+    }
+
+    fn lookup(&self, ty: Type) -> Result<Value> {
+        match self.cx.catalog().number(ty, self.text(0)) {
+            Err(error) if error.code == code::SYNTAX_ERROR => Err(error),
+            found => Ok(found.ok().cell()),
+        }
+    }
+}
+
+const fn function(
+    names: &'static str,
+    signatures: &'static [&'static [Type]],
+    result: Type,
+    body: fn(&Call<'_>) -> Result<Value>,
+) -> CatalogFunction {
+    CatalogFunction {
+        names,
+        signatures,
+        result,
+        body,
+    }
+}
+
+const BOOL: Type = Type::BOOL;
+const INT4: Type = Type::INT4;
+const NAME: Type = Type::NAME;
+const OID: Type = Type::OID;
+const TEXT: Type = Type::TEXT;
+const PRIVILEGE: &[&[Type]] = &[
+    &[TEXT, TEXT],
+    &[OID, TEXT],
+    &[NAME, TEXT, TEXT],
+    &[NAME, OID, TEXT],
+    &[OID, OID, TEXT],
+    &[OID, TEXT, TEXT],
+];
+
+static FUNCTIONS: &[CatalogFunction] = &[
+    function("current_schema", &[&[]], NAME, |c| {
+        Ok(c.cx
+            .catalog()
+            .path
+            .first()
+            .map(|schema| c.cx.catalog().schema_name(*schema))
+            .cell())
+    }),
+    function("current_schemas", &[&[BOOL]], Type::NAME_ARRAY, |c| {
+        let catalog = c.cx.catalog();
+        let is_implicit = |schema: u32| {
+            c.values[0] == Value::Bool(true) && (schema != TEMPORARY || c.cx.has_temporary())
+        };
+        let schemas = catalog
+            .searched()
+            .filter(|schema| catalog.path.contains(schema) || is_implicit(*schema));
+        Ok(Value::Array(
+            schemas
+                .map(|schema| catalog.schema_name(schema).cell())
+                .collect(),
+        ))
+    }),
+    function("pg_my_temp_schema", &[&[]], OID, |c| {
+        Ok(if c.cx.has_temporary() { TEMPORARY } else { 0 }.cell())
+    }),
+    function("format_type", &[&[OID, INT4]], TEXT, |c| {
+        let name = match (Type::from_oid(c.oid()), c.int(1)) {
+            (Some(Type::BPCHAR), Some(-1)) => "bpchar".to_owned(),
+            (Some(ty), modifier) => {
+                c.cx.catalog()
+                    .format_type(ty, modifier.map_or(NO_MODIFIER, |modifier| modifier as i32))
+            }
+            (None, _) => if c.oid() == 0 { "-" } else { "???" }.to_owned(),
+        };
+        Ok(name.cell())
+    }),
+    function("_pg_char_max_length", &[&[OID, INT4]], INT4, |c| {
+        let has_length = matches!(Type(c.oid()), Type::VARCHAR | Type::BPCHAR);
+        Ok(c.int(1)
+            .filter(|modifier| has_length && *modifier >= 0)
+            .map(|modifier| modifier - 4)
+            .cell())
+    }),
+    function(
+        "pg_get_expr",
+        &[&[Type::NODE_TREE, OID], &[Type::NODE_TREE, OID, BOOL]],
+        TEXT,
+        expression,
+    ),
+    function(
+        "pg_get_indexdef",
+        &[&[OID], &[OID, INT4, BOOL]],
+        TEXT,
+        |c| {
+            let found =
+                c.cx.catalog()
+                    .owner(c.oid())
+                    .and_then(|table| Some((table, table.index_by_oid(c.oid())?)));
+            let number = c
+                .int(1)
+                .map_or(0, |number| usize::try_from(number).unwrap_or(usize::MAX));
+            found
+                .map(|(table, index)| definitions::index(c.cx, table, index, number, c.style()))
+                .transpose()
+                .map(Cell::cell)
+        },
+    ),
+    function("pg_get_constraintdef", &[&[OID], &[OID, BOOL]], TEXT, |c| {
+        let table = c.cx.catalog().owner(c.oid());
+        table
+            .map(|table| definitions::constraint(c.cx, table, c.oid(), c.style()))
+            .transpose()
+            .map(Cell::cell)
+    }),
+    function(
+        "pg_get_viewdef",
+        &[&[OID], &[OID, BOOL], &[TEXT], &[TEXT, BOOL]],
+        TEXT,
+        |c| {
+            let view =
+                c.cx.catalog()
+                    .table_by_oid(c.relation()?)
+                    .filter(|table| table.view.is_some());
+            view.map(|view| show_view(c.cx, view, c.style()))
+                .transpose()
+                .map(Cell::cell)
+        },
+    ),
+    function("pg_get_serial_sequence", &[&[TEXT, TEXT]], TEXT, |c| {
+        let (catalog, oid) = (c.cx.catalog(), c.relation()?);
+        let position = catalog
+            .table_by_oid(oid)
+            .map(|table| table.find_column(c.text(1)))
+            .transpose()?;
+        let sequence = catalog
+            .owned_sequences(oid)
+            .find(|sequence| sequence.owner.map(|owner| owner.1) == position);
+        Ok(sequence
+            .map(|sequence| catalog.qualified(sequence.schema, &sequence.name))
+            .cell())
+    }),
+    function("pg_get_userbyid", &[&[OID]], NAME, |c| {
+        Ok(match c.oid() {
+            OWNER => c.cx.user.clone(),
+            oid if oid == DATABASE_OWNER.0 => DATABASE_OWNER.1.to_owned(),
+            oid => format!("unknown (OID={oid})"),
+        }
+        .cell())
+    }),
+    // The system tables of these objects have no rows, apart from the rules of views.
+    function(
+        "pg_get_triggerdef pg_get_ruledef pg_get_partkeydef pg_get_functiondef pg_get_function_result \
+         pg_get_function_arguments pg_get_function_identity_arguments pg_get_statisticsobjdef \
+         pg_get_statisticsobjdef_columns pg_get_partition_constraintdef",
+        &[&[OID], &[OID, BOOL]],
+        TEXT,
+        |_| Ok(Value::Null),
+    ),
+    function("pg_tablespace_location", &[&[OID]], TEXT, |_| Ok("".cell())),
+    function(
+        "pg_relation_is_publishable",
+        &[&[Type::REGCLASS]],
+        BOOL,
+        |_| Ok(false.cell()),
+    ),
+    function("pg_is_other_temp_schema", &[&[OID]], BOOL, |_| {
+        Ok(false.cell())
+    }),
+    function("pg_table_is_visible", &[&[OID]], BOOL, |c| {
+        let catalog = c.cx.catalog();
+        Ok(catalog
+            .relation_name(c.oid())
+            .map(|(schema, name)| catalog.is_visible(Space::Relations, schema, name))
+            .cell())
+    }),
+    function("pg_type_is_visible", &[&[OID]], BOOL, |c| {
+        let (catalog, ty) = (c.cx.catalog(), Type(c.oid()));
+        Ok(
+            match catalog
+                .object(ty.element().unwrap_or(ty).0)
+                .filter(|_| ty.is_user_defined())
+            {
+                Some(it) => catalog
+                    .is_visible(Space::Types, it.schema(), it.name())
+                    .cell(),
+                None => Type::from_oid(ty.0).map(|ty| !ty.is_user_defined()).cell(),
+            },
+        )
+    }),
+    // All of these are built in.
+    function(
+        "pg_function_is_visible pg_collation_is_visible pg_opclass_is_visible pg_operator_is_visible",
+        &[&[OID]],
+        BOOL,
+        |_| Ok(true.cell()),
+    ),
+    function("obj_description", &[&[OID], &[OID, NAME]], TEXT, |c| {
+        let (catalog, oid) = (c.cx.catalog(), c.oid());
+        let key = (
+            oid,
+            if c.text(1) == "pg_constraint" {
+                CONSTRAINT
+            } else {
+                0
+            },
+        );
+        Ok(match catalog.object(oid) {
+            Some(Object::Table(table)) => table.comments.get(&key),
+            Some(Object::Sequence(sequence)) => sequence.comment.as_ref(),
+            Some(Object::Named(named)) => named.comment.as_ref(),
+            None => catalog
+                .owner(oid)
+                .and_then(|table| table.comments.get(&key)),
+        }
+        .cell())
+    }),
+    function("col_description", &[&[OID, INT4]], TEXT, |c| {
+        let key = (c.oid(), c.int(1).unwrap_or(0) as u32);
+        Ok(c.cx
+            .catalog()
+            .table_by_oid(c.oid())
+            .and_then(|table| table.comments.get(&key))
+            .cell())
+    }),
+    function("shobj_description", &[&[OID, NAME]], TEXT, |_| {
+        Ok(Value::Null)
+    }),
+    function("to_regclass", &[&[TEXT]], Type::REGCLASS, |c| {
+        c.lookup(Type::REGCLASS)
+    }),
+    function("to_regtype", &[&[TEXT]], Type::REGTYPE, |c| {
+        c.lookup(Type::REGTYPE)
+    }),
+    function("to_regnamespace", &[&[TEXT]], Type::REGNAMESPACE, |c| {
+        c.lookup(Type::REGNAMESPACE)
+    }),
+    function("to_regproc", &[&[TEXT]], Type::REGPROC, |c| {
+        c.lookup(Type::REGPROC)
+    }),
+    function(
+        "has_table_privilege has_schema_privilege has_database_privilege has_sequence_privilege \
+         has_any_column_privilege has_type_privilege has_function_privilege pg_has_role",
+        PRIVILEGE,
+        BOOL,
+        privilege,
+    ),
+    function(
+        "has_column_privilege",
+        &[
+            &[OID, Type::INT2, TEXT],
+            &[OID, TEXT, TEXT],
+            &[TEXT, TEXT, TEXT],
+        ],
+        BOOL,
+        privilege,
+    ),
+    function(
+        "acldefault",
+        &[&[Type::CHAR, OID]],
+        Type::ACLITEM_ARRAY,
+        |_| Ok(Value::Array([].into())),
+    ),
+    function("pg_encoding_to_char", &[&[INT4]], NAME, |c| {
+        Ok(if c.oid() == 6 { "UTF8" } else { "" }.cell())
+    }),
+    function(
+        "pg_client_encoding getdatabaseencoding",
+        &[&[]],
+        NAME,
+        |_| Ok("UTF8".cell()),
+    ),
+    function("pg_size_pretty", &[&[Type::INT8]], TEXT, |c| {
+        let (size, units) = (
+            i128::from(c.int(0).unwrap_or(0)),
+            ["bytes", "kB", "MB", "GB", "TB", "PB"],
+        );
+        let scaled = |unit: usize| (size.abs() * 2 + (1 << (10 * unit))) >> (10 * unit + 1);
+        let unit = (0..5).find(|unit| scaled(*unit) < 10_240).unwrap_or(5);
+        Ok(format!("{} {}", scaled(unit) * size.signum(), units[unit]).cell())
+    }),
+];
+
+/// A user's permission holds for all objects of the database.
+fn privilege(c: &Call<'_>) -> Result<Value> {
+    let wanted = c.text(c.values.len() - 1).to_ascii_lowercase();
+    let reads = ["select", "usage", "connect", "execute", "member"]
+        .iter()
+        .any(|word| wanted.contains(word));
+    Ok(Value::Bool(
+        c.cx.access >= if reads { Access::Read } else { Access::Write },
+    ))
+}
+
+/// `pg_get_expr`. The tree of an index has several expressions.
+fn expression(c: &Call<'_>) -> Result<Value> {
+    let Some(table) = c.cx.catalog().table_by_oid(c.int(1).unwrap_or(0) as u32) else {
+        return Ok(Value::Null);
+    };
+    let invalid = || Error::new(code::INVALID_PARAMETER_VALUE, "input is not an expression");
+    let (number, text) = c.text(0).split_once(':').ok_or_else(invalid)?;
+    let column = number
+        .parse::<usize>()
+        .ok()
+        .and_then(|number| table.columns.get(number.checked_sub(1)?));
+    let ExprKind::Row(exprs) = Expression::parse(&format!("ROW({text})"), Vec::new())?
+        .ast
+        .kind
+    else {
+        return Err(invalid());
+    };
+    let texts = exprs
+        .iter()
+        .map(|expr| show_expression(c.cx, table, expr, column, c.style()));
+    Ok(texts.collect::<Result<Vec<_>>>()?.join(", ").cell())
+}

@@ -1,0 +1,349 @@
+//! A snapshot of all descriptors of a database. A changed snapshot shares the rest with its predecessor.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use flotilla_sql_store::Span;
+use flotilla_sql_syntax::ast::ObjectKind;
+use flotilla_sql_types::Result;
+use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
+
+use super::system::{self, Cache};
+use super::{CONSTRAINT, Definition, ForeignKey, Named, Sequence, Table, codec, keys};
+
+/// A decoded descriptor.
+#[derive(Clone, Debug)]
+pub(crate) enum Object {
+    Table(Arc<Table>),
+    Sequence(Arc<Sequence>),
+    Named(Arc<Named>),
+}
+
+/// Objects whose names must differ. Tables, views, indexes and sequences are relations.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Space {
+    Relations,
+    Types,
+    Schemas,
+    Extensions,
+}
+
+impl Object {
+    fn identity(&self) -> (u32, u32, &str) {
+        match self {
+            Self::Table(it) => (it.oid, it.schema, &it.name),
+            Self::Sequence(it) => (it.oid, it.schema, &it.name),
+            Self::Named(it) => (it.oid, it.schema, &it.name),
+        }
+    }
+
+    pub(crate) fn oid(&self) -> u32 {
+        self.identity().0
+    }
+
+    pub(crate) fn schema(&self) -> u32 {
+        self.identity().1
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        self.identity().2
+    }
+
+    pub(crate) fn kind(&self) -> ObjectKind {
+        match self {
+            Self::Table(table) => table.object_kind(),
+            Self::Sequence(_) => ObjectKind::Sequence,
+            Self::Named(named) => match named.definition {
+                Definition::Schema | Definition::Dropped => ObjectKind::Schema,
+                Definition::Enum(_) => ObjectKind::Type,
+                Definition::Extension => ObjectKind::Extension,
+            },
+        }
+    }
+
+    pub(crate) fn space(&self) -> Space {
+        Space::of(self.kind())
+    }
+
+    /// Its own name, and those of its indexes.
+    pub(crate) fn names(&self) -> Vec<&str> {
+        let mut names = vec![self.name()];
+        if let Self::Table(table) = self
+            && !table.is_system()
+        {
+            names.extend(table.all_indexes().map(|index| &*index.name));
+        }
+        names
+    }
+
+    /// The oids of its indexes and constraints.
+    fn parts(&self) -> Vec<u32> {
+        match self {
+            Self::Table(table) if !table.is_system() => {
+                let indexes = table.indexes.iter().map(|index| index.oid);
+                indexes
+                    .chain(table.constraints().map(|found| found.0))
+                    .collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    /// The other objects that it needs.
+    pub(crate) fn uses(&self) -> BTreeSet<u32> {
+        let mut uses = BTreeSet::from([self.schema()]);
+        match self {
+            Self::Table(table) => {
+                let types = table
+                    .live_columns()
+                    .map(|(_, column)| column.ty.element().unwrap_or(column.ty));
+                uses.extend(types.filter(|ty| ty.is_enum()).map(|ty| ty.0));
+                uses.extend(table.expressions().flat_map(|expression| &expression.uses));
+                uses.extend(table.foreign_keys.iter().map(|key| key.parent));
+                let read = table.view.iter().flat_map(|view| &view.uses);
+                uses.extend(read.filter(|used| used.1 != CONSTRAINT).map(|used| used.0));
+            }
+            Self::Sequence(sequence) => uses.extend(sequence.owner.map(|owner| owner.0)),
+            Self::Named(_) => {}
+        }
+        uses.retain(|oid| ![0, self.oid()].contains(oid));
+        uses
+    }
+
+    fn is_dropped(&self) -> bool {
+        matches!(self, Self::Named(named) if named.definition == Definition::Dropped)
+    }
+}
+
+impl Space {
+    pub(crate) fn of(kind: ObjectKind) -> Self {
+        match kind {
+            ObjectKind::Type => Self::Types,
+            ObjectKind::Schema => Self::Schemas,
+            ObjectKind::Extension => Self::Extensions,
+            _ => Self::Relations,
+        }
+    }
+
+    fn key(self, schema: u32, name: &str) -> (Self, u32, String) {
+        (
+            self,
+            if self == Self::Extensions { 0 } else { schema },
+            name.to_owned(),
+        )
+    }
+}
+
+pub(super) struct Entry {
+    /// A hash of the stored descriptor; 0 for a built-in one.
+    version: u128,
+    pub(super) object: Object,
+    pub(super) rows: Cache,
+}
+
+#[derive(Default)]
+pub(crate) struct Objects {
+    pub(super) entries: RedBlackTreeMapSync<u32, Arc<Entry>>,
+    /// For each name in a schema, the oid of the descriptor that defines it.
+    names: RedBlackTreeMapSync<(Space, u32, String), u32>,
+    /// The table of each index and constraint.
+    owners: RedBlackTreeMapSync<u32, u32>,
+    /// Pairs of an object and one that uses it.
+    users: RedBlackTreeSetSync<(u32, u32)>,
+    /// The sum of all versions.
+    pub(crate) digest: u128,
+    pub(super) rows: Cache,
+}
+
+impl Objects {
+    /// The keys of all descriptors.
+    pub(crate) fn span() -> Span {
+        keys::storage_span(keys::DESCRIPTORS)
+    }
+
+    pub(super) fn built_in(objects: Vec<Object>) -> Self {
+        let entry = |object: Object| {
+            (
+                object.oid(),
+                Some(Arc::new(Entry {
+                    version: 0,
+                    object,
+                    rows: Cache::default(),
+                })),
+            )
+        };
+        Self::default().changed(objects.into_iter().map(entry).collect())
+    }
+
+    /// The snapshot for the contents of [`Self::span`]. It decodes only the descriptors that differ from this one's.
+    pub(crate) fn load(self: &Arc<Self>, pairs: &[(Bytes, Bytes)]) -> Result<Arc<Self>> {
+        let stored = self.entries.iter().filter(|(_, entry)| entry.version != 0);
+        let mut changes: BTreeMap<_, _> = stored
+            .map(|(oid, _)| (*oid, system::objects().entries.get(oid).cloned()))
+            .collect();
+        for (key, bytes) in pairs {
+            let oid = keys::number_in(key)?;
+            if self.version(oid) == Some(codec::version(bytes)) {
+                changes.remove(&oid);
+            } else {
+                changes.insert(oid, Some(Entry::decode(oid, bytes)?));
+            }
+        }
+        Ok(if changes.is_empty() {
+            self.clone()
+        } else {
+            Arc::new(self.changed(changes))
+        })
+    }
+
+    /// The snapshot with one descriptor written or deleted.
+    pub(crate) fn with(&self, oid: u32, bytes: Option<&[u8]>) -> Result<Arc<Self>> {
+        let entry = bytes.map(|bytes| Entry::decode(oid, bytes)).transpose()?;
+        Ok(Arc::new(self.changed([(oid, entry)].into())))
+    }
+
+    fn changed(&self, changes: BTreeMap<u32, Option<Arc<Entry>>>) -> Self {
+        let (entries, names, owners, users) = (
+            self.entries.clone(),
+            self.names.clone(),
+            self.owners.clone(),
+            self.users.clone(),
+        );
+        let mut new = Self {
+            entries,
+            names,
+            owners,
+            users,
+            digest: self.digest,
+            rows: Cache::default(),
+        };
+        // All old names go first, because objects may have exchanged them.
+        for (oid, old) in changes
+            .keys()
+            .filter_map(|oid| Some((*oid, self.entries.get(oid)?)))
+        {
+            let object = &old.object;
+            new.digest = new.digest.wrapping_sub(old.version);
+            new.entries.remove_mut(&oid);
+            for name in object.names() {
+                new.names
+                    .remove_mut(&object.space().key(object.schema(), name));
+            }
+            for part in object.parts() {
+                new.owners.remove_mut(&part);
+            }
+            for used in object.uses() {
+                new.users.remove_mut(&(used, oid));
+            }
+        }
+        for entry in changes.into_values().flatten() {
+            let (object, oid) = (&entry.object, entry.object.oid());
+            new.digest = new.digest.wrapping_add(entry.version);
+            for name in object.names() {
+                new.names
+                    .insert_mut(object.space().key(object.schema(), name), oid);
+            }
+            for part in object.parts() {
+                new.owners.insert_mut(part, oid);
+            }
+            for used in object.uses() {
+                new.users.insert_mut((used, oid));
+            }
+            new.entries.insert_mut(oid, entry);
+        }
+        new
+    }
+
+    pub(crate) fn version(&self, oid: u32) -> Option<u128> {
+        self.entries.get(&oid).map(|entry| entry.version)
+    }
+
+    pub(crate) fn object(&self, oid: u32) -> Option<&Object> {
+        self.entries
+            .get(&oid)
+            .map(|entry| &entry.object)
+            .filter(|object| !object.is_dropped())
+    }
+
+    /// The descriptor that defines a name in a schema. For an index that is its table.
+    pub(crate) fn in_schema(&self, space: Space, schema: u32, name: &str) -> Option<&Object> {
+        self.object(*self.names.get(&space.key(schema, name))?)
+    }
+
+    /// The tables and views that users have created.
+    pub(crate) fn tables(&self) -> impl Iterator<Item = &Arc<Table>> {
+        self.entries
+            .range(keys::FIRST_OID..)
+            .filter_map(|(_, entry)| match &entry.object {
+                Object::Table(table) => Some(table),
+                _ => None,
+            })
+    }
+
+    pub(crate) fn table_by_oid(&self, oid: u32) -> Option<&Arc<Table>> {
+        match self.object(oid)? {
+            Object::Table(table) => Some(table),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn sequence_by_oid(&self, oid: u32) -> Option<&Arc<Sequence>> {
+        match self.object(oid)? {
+            Object::Sequence(sequence) => Some(sequence),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn named_by_oid(&self, oid: u32) -> Option<&Arc<Named>> {
+        match self.object(oid)? {
+            Object::Named(named) => Some(named),
+            _ => None,
+        }
+    }
+
+    /// The table of an index or a constraint.
+    pub(crate) fn owner(&self, part: u32) -> Option<&Arc<Table>> {
+        self.table_by_oid(*self.owners.get(&part)?)
+    }
+
+    /// The objects whose [`Object::uses`] include this one, oldest first. For a schema they are its contents.
+    pub(crate) fn users(&self, oid: u32) -> impl Iterator<Item = &Object> {
+        self.users
+            .range((oid, 0)..=(oid, u32::MAX))
+            .filter_map(|(_, user)| self.object(*user))
+    }
+
+    /// The sequences that the columns of a table own.
+    pub(crate) fn owned_sequences(&self, table: u32) -> impl Iterator<Item = &Arc<Sequence>> {
+        self.users(table)
+            .filter_map(|user| self.sequence_by_oid(user.oid()))
+    }
+
+    /// The foreign keys that refer to a table, each with its own table.
+    pub(crate) fn references(
+        &self,
+        parent: u32,
+    ) -> impl Iterator<Item = (&Arc<Table>, &ForeignKey)> {
+        let oids = self.users(parent).map(Object::oid).chain([parent]);
+        let keys = oids
+            .filter_map(|oid| self.table_by_oid(oid))
+            .flat_map(|table| table.foreign_keys.iter().map(move |key| (table, key)));
+        keys.filter(move |(_, key)| key.parent == parent)
+    }
+
+    pub(crate) fn schema_name(&self, schema: u32) -> &str {
+        self.object(schema).map_or("", Object::name)
+    }
+}
+
+impl Entry {
+    fn decode(oid: u32, bytes: &[u8]) -> Result<Arc<Self>> {
+        let (version, object) = (codec::version(bytes), codec::decode(oid, bytes)?);
+        Ok(Arc::new(Self {
+            version,
+            object,
+            rows: Cache::default(),
+        }))
+    }
+}

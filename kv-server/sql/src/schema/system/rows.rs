@@ -1,0 +1,635 @@
+//! The rows that one descriptor contributes to the system tables.
+//!
+//! A `pg_node_tree` is the number of the column whose value it computes (or 0), a colon, and the stored text.
+
+use flotilla_sql_syntax::ast::ReferentialAction;
+use flotilla_sql_types::{Category, Result, Type, Value};
+
+use super::{Cell, DATABASE_OWNER, EXTENSIONS, OWNER, PG_CATALOG, PROCEDURES, PUBLIC, Rows, row};
+use crate::schema::keys::is_temporary;
+use crate::schema::{
+    CONSTRAINT, Column, Definition, Expression, Identity, Index, Kind, Named, Object, Part,
+    Sequence, Source, Table, Timing,
+};
+
+// The oids of system tables.
+const TYPE: u32 = 1247;
+const CLASS: u32 = 1259;
+const ATTRDEF: u32 = 2604;
+const PG_CONSTRAINT: u32 = 2606;
+const NAMESPACE: u32 = 2615;
+const REWRITE: u32 = 2618;
+const EXTENSION: u32 = 3079;
+
+const COLLATIONS: [(u32, &str); 5] = [
+    (100, "default"),
+    (950, "C"),
+    (951, "POSIX"),
+    (12_340, "ucs_basic"),
+    (12_341, "C.utf8"),
+];
+
+/// The oid, the name and the type of each operator class. The first one of a type is its default.
+#[rustfmt::skip]
+const OPERATOR_CLASSES: [(u32, &str, u32); 28] = [
+    (1978, "int4_ops", 23), (1979, "int2_ops", 21), (1981, "oid_ops", 26), (3122, "date_ops", 1082), (3123, "float8_ops", 701),
+    (3124, "int8_ops", 20), (3125, "numeric_ops", 1700), (3126, "text_ops", 25), (3127, "timestamptz_ops", 1184),
+    (3128, "timestamp_ops", 1114), (10_000, "array_ops", 2277), (10_003, "bool_ops", 16), (10_004, "bpchar_ops", 1042),
+    (10_006, "bytea_ops", 17), (10_007, "char_ops", 18), (10_012, "float4_ops", 700), (10_015, "inet_ops", 869),
+    (10_022, "interval_ops", 1186), (10_028, "name_ops", 19), (10_038, "time_ops", 1083), (10_065, "uuid_ops", 2950),
+    (10_069, "enum_ops", 3500), (10_088, "jsonb_ops", 3802), (10_009, "cidr_ops", 869), (10_044, "varchar_ops", 25),
+    (4217, "text_pattern_ops", 25), (4218, "varchar_pattern_ops", 25), (4219, "bpchar_pattern_ops", 1042),
+];
+
+/// The oid of an operator class for a type, or of the type's default one.
+pub(crate) fn operator_class(ty: Type, name: Option<&str>) -> Option<u32> {
+    let input = match ty {
+        Type::VARCHAR => Type::TEXT.0,
+        Type::CIDR => Type::INET.0,
+        _ if ty.is_oid_alias() => Type::OID.0,
+        _ if ty.is_enum() => 3500,
+        _ if ty.element().is_some() => 2277,
+        _ => ty.0,
+    };
+    let found = OPERATOR_CLASSES
+        .iter()
+        .find(|class| class.2 == input && name.is_none_or(|name| name == class.1));
+    found.map(|class| class.0)
+}
+
+/// The oid of a collation, or of a type's default one; 0 for a type without any.
+fn collation_oid(ty: Type, name: Option<&str>) -> u32 {
+    match ty.element().unwrap_or(ty) {
+        ty if ty.category() != Category::String => 0,
+        _ if name.is_some() => COLLATIONS
+            .iter()
+            .find(|known| Some(known.1) == name)
+            .map_or(12_341, |known| known.0),
+        Type::NAME => 950,
+        _ => 100,
+    }
+}
+
+fn array<T: Cell>(cells: impl IntoIterator<Item = T>) -> Value {
+    Value::Array(cells.into_iter().map(Cell::cell).collect())
+}
+
+fn numbers(positions: impl IntoIterator<Item = usize>) -> Value {
+    array(positions.into_iter().map(|position| position + 1))
+}
+
+fn tree(column: usize, expression: &Expression) -> String {
+    format!("{column}:{}", expression.text)
+}
+
+pub(super) fn describe(object: &Object, rows: &mut Rows) -> Result<()> {
+    match object {
+        Object::Table(it) => table(it, rows),
+        Object::Sequence(it) => sequence(it, rows),
+        Object::Named(it) => named(it, rows),
+    }
+}
+
+/// An object as `pg_depend` names it: its system table, its oid, and the number of a column.
+type Address = (u32, u32, usize);
+
+fn address(oid: u32) -> Address {
+    (if Type(oid).is_enum() { TYPE } else { CLASS }, oid, 0)
+}
+
+fn depend(rows: &mut Rows, from: Address, to: Address, kind: &str) -> Result<()> {
+    row!(
+        rows,
+        pg_depend,
+        classid = from.0,
+        objid = from.1,
+        objsubid = from.2,
+        refclassid = to.0,
+        refobjid = to.1,
+        refobjsubid = to.2,
+        deptype = kind
+    );
+    Ok(())
+}
+
+fn comment(rows: &mut Rows, on: Address, text: Option<&String>) -> Result<()> {
+    if let Some(text) = text {
+        row!(
+            rows,
+            pg_description,
+            classoid = on.0,
+            objoid = on.1,
+            objsubid = on.2,
+            description = text
+        );
+    }
+    Ok(())
+}
+
+fn storage_mode(ty: Type) -> &'static str {
+    match ty {
+        Type::NUMERIC | Type::INET | Type::CIDR => "m",
+        _ if ty.size() == -1 => "x",
+        _ => "p",
+    }
+}
+
+fn alignment(ty: Type) -> &'static str {
+    match ty.size() {
+        1 | 64 => "c",
+        2 => "s",
+        8 => "d",
+        _ => "i",
+    }
+}
+
+fn persistence(oid: u32) -> &'static str {
+    if is_temporary(oid) { "t" } else { "p" }
+}
+
+fn options(options: &[String]) -> Option<Value> {
+    (!options.is_empty()).then(|| array(options))
+}
+
+fn attribute(rows: &mut Rows, relation: u32, number: usize, column: &Column) -> Result<()> {
+    let ty = column.ty;
+    let name = match column.is_dropped {
+        true => format!("........pg.dropped.{number}........"),
+        false => column.name.clone(),
+    };
+    let identity = column
+        .identity
+        .map_or("", |kind| if kind == Identity::Always { "a" } else { "d" });
+    row!(
+        rows,
+        pg_attribute,
+        attrelid = relation,
+        attname = name,
+        attnum = number,
+        atttypid = if column.is_dropped { 0 } else { ty.0 },
+        atttypmod = column.modifier,
+        attlen = i32::from(ty.size()),
+        attndims = i32::from(ty.element().is_some()),
+        attbyval = (1..=8).contains(&ty.size()),
+        attalign = alignment(ty),
+        attstorage = storage_mode(ty),
+        attnotnull = column.is_not_null,
+        atthasdef = visible_default(column).is_some(),
+        attidentity = identity,
+        attgenerated = column.generated.as_ref().map_or("", |_| "s"),
+        attisdropped = column.is_dropped,
+        attcollation = collation_oid(ty, column.collation.as_deref())
+    );
+    Ok(())
+}
+
+fn visible_default(column: &Column) -> Option<&Expression> {
+    column
+        .generated
+        .as_ref()
+        .or(column.default.as_ref())
+        .filter(|_| column.identity.is_none())
+}
+
+fn table(table: &Table, rows: &mut Rows) -> Result<()> {
+    let (oid, own) = (table.oid, address(table.oid));
+    let (kind, method) = match table.kind {
+        Kind::Table => ("r", 2),
+        Kind::View => ("v", 0),
+        Kind::MaterializedView | Kind::Unpopulated => ("m", 2),
+    };
+    let has_triggers = table.references > 0
+        || table.constraints().any(|c| c.2.is_deferrable())
+        || !table.foreign_keys.is_empty();
+    row!(
+        rows,
+        pg_class,
+        oid = oid,
+        relname = &table.name,
+        relnamespace = table.schema,
+        relkind = kind,
+        relam = method,
+        relfilenode = table.storage,
+        relpersistence = persistence(oid),
+        relhasindex = !table.is_system() && table.all_indexes().next().is_some(),
+        relnatts = table.columns.len(),
+        relchecks = table.checks.len(),
+        relhasrules = table.view.is_some(),
+        relhastriggers = has_triggers,
+        relispopulated = table.kind != Kind::Unpopulated,
+        relreplident = if method == 0 { "n" } else { "d" },
+        reloptions = options(&table.options)
+    );
+    for (column, number) in table.columns.iter().zip(1..) {
+        attribute(rows, oid, number, column)?;
+        let element = column.ty.element().unwrap_or(column.ty);
+        if element.is_enum() && !column.is_dropped {
+            depend(rows, (CLASS, oid, number), address(element.0), "n")?;
+        }
+        if let Some(default) = visible_default(column) {
+            row!(
+                rows,
+                pg_attrdef,
+                oid = column.default_oid,
+                adrelid = oid,
+                adnum = number,
+                adbin = tree(number, default)
+            );
+            let from = (ATTRDEF, column.default_oid, 0);
+            depend(rows, from, (CLASS, oid, number), "a")?;
+            default
+                .uses
+                .iter()
+                .try_for_each(|used| depend(rows, from, address(*used), "n"))?;
+        }
+    }
+    if table.is_system() {
+        return Ok(());
+    }
+    depend(rows, own, (NAMESPACE, table.schema, 0), "n")?;
+    for (&(oid, number), text) in &table.comments {
+        let on = if number == CONSTRAINT {
+            (PG_CONSTRAINT, oid, 0)
+        } else {
+            (CLASS, oid, number as usize)
+        };
+        comment(rows, on, Some(text))?;
+    }
+    if let Some(view) = &table.view {
+        row!(
+            rows,
+            pg_rewrite,
+            oid = oid,
+            ev_class = oid,
+            ev_action = &view.text
+        );
+        depend(rows, (REWRITE, oid, 0), own, "i")?;
+        for &(used, number) in &view.uses {
+            // A view that relies on a primary key for its `GROUP BY` uses that constraint.
+            let to = if number == CONSTRAINT {
+                (PG_CONSTRAINT, used, 0)
+            } else {
+                (address(used).0, used, number as usize)
+            };
+            depend(rows, (REWRITE, oid, 0), to, "n")?;
+        }
+    }
+    table
+        .all_indexes()
+        .try_for_each(|it| index(table, it, rows))?;
+    constraints(table, rows)
+}
+
+fn index(table: &Table, index: &Index, rows: &mut Rows) -> Result<()> {
+    let (oid, count) = (index.oid, index.parts.len() + index.included.len());
+    let is_primary = index.storage == table.storage;
+    row!(
+        rows,
+        pg_class,
+        oid = oid,
+        relname = &index.name,
+        relnamespace = table.schema,
+        relkind = "i",
+        relam = if index.is_hash { 405 } else { 403 },
+        relfilenode = index.storage,
+        relpersistence = persistence(table.oid),
+        relnatts = count,
+        reloptions = options(&index.options)
+    );
+    let keys = index
+        .parts
+        .iter()
+        .map(|part| part.column().map_or(0, |position| position + 1));
+    let expressions = index
+        .expressions()
+        .take(index.parts.len() - index.columns().count());
+    let expressions: Vec<_> = expressions.map(|expression| &*expression.text).collect();
+    let collation = |part: &Part| {
+        let of_column = part
+            .column()
+            .and_then(|position| table.columns[position].collation.as_deref());
+        collation_oid(part.ty, part.collation.as_deref().or(of_column))
+    };
+    let flags =
+        |part: &Part| i32::from(part.order.is_descending) | i32::from(part.order.nulls_first) << 1;
+    row!(
+        rows,
+        pg_index,
+        indexrelid = oid,
+        indrelid = table.oid,
+        indnatts = count,
+        indnkeyatts = index.parts.len(),
+        indisunique = index.is_unique || index.is_constraint,
+        indnullsnotdistinct = index.nulls_are_equal,
+        indisprimary = is_primary,
+        indimmediate = !index.timing.is_deferrable(),
+        indisvalid = !index.is_filling,
+        indisready = true,
+        indkey = array(keys.chain(index.included.iter().map(|position| position + 1))),
+        indcollation = array(index.parts.iter().map(collation)),
+        indoption = array(index.parts.iter().map(flags)),
+        indclass = array(
+            index
+                .parts
+                .iter()
+                .map(|p| operator_class(p.ty, p.operator_class.as_deref()).unwrap_or(0))
+        ),
+        indexprs = (!expressions.is_empty()).then(|| format!("0:{}", expressions.join(", "))),
+        indpred = index.predicate.as_ref().map(|predicate| tree(0, predicate))
+    );
+    let of_table = |position: usize| {
+        let Column {
+            name, ty, modifier, ..
+        } = &table.columns[position];
+        Column::new(name, *ty, *modifier)
+    };
+    let parts = index.parts.iter().map(|part| match &part.source {
+        Source::Column(position) => of_table(*position),
+        Source::Expression(expression) => {
+            Column::new(expression.ast.label().unwrap_or("expr"), part.ty, -1)
+        }
+    });
+    for (column, number) in parts
+        .chain(index.included.iter().copied().map(of_table))
+        .zip(1..)
+    {
+        attribute(rows, oid, number, &column)?;
+    }
+    if !index.is_constraint {
+        return depend(rows, address(oid), address(table.oid), "a");
+    }
+    row!(
+        rows,
+        pg_constraint,
+        oid = oid,
+        conname = &index.name,
+        connamespace = table.schema,
+        contype = if is_primary { "p" } else { "u" },
+        condeferrable = index.timing.is_deferrable(),
+        condeferred = index.timing == Timing::InitiallyDeferred,
+        conrelid = table.oid,
+        conindid = oid,
+        connoinherit = true,
+        conkey = numbers(index.columns())
+    );
+    depend(rows, address(oid), (PG_CONSTRAINT, oid, 0), "i")
+}
+
+fn constraints(table: &Table, rows: &mut Rows) -> Result<()> {
+    for (oid, ..) in table.constraints() {
+        depend(rows, (PG_CONSTRAINT, oid, 0), address(table.oid), "a")?;
+    }
+    for check in &table.checks {
+        let columns: Vec<_> = check
+            .expression
+            .columns()
+            .into_iter()
+            .filter_map(|name| table.position(name))
+            .collect();
+        row!(
+            rows,
+            pg_constraint,
+            oid = check.oid,
+            conname = &check.name,
+            connamespace = table.schema,
+            contype = "c",
+            convalidated = check.is_valid,
+            conrelid = table.oid,
+            conkey = (!columns.is_empty()).then(|| numbers(columns)),
+            conbin = tree(0, &check.expression)
+        );
+        for used in &check.expression.uses {
+            depend(rows, (PG_CONSTRAINT, check.oid, 0), address(*used), "n")?;
+        }
+    }
+    for key in &table.foreign_keys {
+        let action = |action: ReferentialAction| ["a", "r", "c", "n", "d"][action as usize];
+        row!(
+            rows,
+            pg_constraint,
+            oid = key.oid,
+            conname = &key.name,
+            connamespace = table.schema,
+            contype = "f",
+            condeferrable = key.timing.is_deferrable(),
+            convalidated = key.is_valid,
+            condeferred = key.timing == Timing::InitiallyDeferred,
+            conrelid = table.oid,
+            conindid = key.index,
+            confrelid = key.parent,
+            confupdtype = action(key.on_update),
+            confdeltype = action(key.on_delete),
+            confmatchtype = if key.is_match_full { "f" } else { "s" },
+            connoinherit = true,
+            conkey = numbers(key.columns.clone()),
+            confkey = numbers(key.referenced.clone())
+        );
+        for used in [key.parent, key.index] {
+            depend(rows, (PG_CONSTRAINT, key.oid, 0), address(used), "n")?;
+        }
+    }
+    Ok(())
+}
+
+fn sequence(it: &Sequence, rows: &mut Rows) -> Result<()> {
+    row!(
+        rows,
+        pg_class,
+        oid = it.oid,
+        relname = &it.name,
+        relnamespace = it.schema,
+        relkind = "S",
+        relpersistence = persistence(it.oid),
+        relnatts = 3
+    );
+    row!(
+        rows,
+        pg_sequence,
+        seqrelid = it.oid,
+        seqtypid = it.ty.0,
+        seqstart = it.start,
+        seqincrement = it.step,
+        seqmax = it.max,
+        seqmin = it.min,
+        seqcache = it.cache,
+        seqcycle = it.cycles
+    );
+    for ((name, ty), number) in Sequence::COLUMNS.into_iter().zip(1..) {
+        attribute(
+            rows,
+            it.oid,
+            number,
+            &Column {
+                is_not_null: true,
+                ..Column::new(name, ty, -1)
+            },
+        )?;
+    }
+    if let Some((table, position)) = it.owner {
+        depend(
+            rows,
+            address(it.oid),
+            (CLASS, table, position + 1),
+            if it.is_identity { "i" } else { "a" },
+        )?;
+    }
+    depend(rows, address(it.oid), (NAMESPACE, it.schema, 0), "n")?;
+    comment(rows, address(it.oid), it.comment.as_ref())
+}
+
+/// A type, and its array.
+fn data_type(rows: &mut Rows, element: Type, schema: u32, name: &str) -> Result<()> {
+    for (ty, prefix) in [(element, "")]
+        .into_iter()
+        .chain(element.array().map(|array| (array, "_")))
+    {
+        let category = match ty.category() {
+            Category::Array => "A",
+            Category::Boolean => "B",
+            Category::DateTime => "D",
+            Category::Enum => "E",
+            Category::Network => "I",
+            Category::Numeric => "N",
+            Category::Pseudo => "P",
+            Category::String => "S",
+            Category::Timespan => "T",
+            Category::User => "U",
+            Category::Unknown => "X",
+            Category::Internal => "Z",
+        };
+        let (kind, input, receive) = match (category, prefix) {
+            (_, "_") => ("b", 750, 2400),
+            ("E", _) => ("e", 3506, 0),
+            ("P" | "X", _) => ("p", 0, 0),
+            _ => ("b", 0, 0),
+        };
+        row!(
+            rows,
+            pg_type,
+            oid = ty.0,
+            typname = format!(
+                "{prefix}{}",
+                &name[..name.floor_char_boundary(63 - prefix.len())]
+            ),
+            typnamespace = schema,
+            typlen = i32::from(ty.size()),
+            typbyval = (1..=8).contains(&ty.size()),
+            typtype = kind,
+            typcategory = category,
+            typispreferred = ty.is_preferred(),
+            typinput = input,
+            typreceive = receive,
+            typelem = ty.element().map_or(0, |ty| ty.0),
+            typarray = ty.array().map_or(0, |ty| ty.0),
+            typalign = alignment(ty),
+            typstorage = storage_mode(ty),
+            typcollation = collation_oid(ty, None)
+        );
+    }
+    Ok(())
+}
+
+fn named(it: &Named, rows: &mut Rows) -> Result<()> {
+    let class = match &it.definition {
+        Definition::Dropped => return Ok(()),
+        Definition::Schema => {
+            row!(
+                rows,
+                pg_namespace,
+                oid = it.oid,
+                nspname = &it.name,
+                nspowner = if it.oid == PUBLIC {
+                    DATABASE_OWNER.0
+                } else {
+                    OWNER
+                }
+            );
+            NAMESPACE
+        }
+        Definition::Enum(labels) => {
+            data_type(rows, Type(it.oid), it.schema, &it.name)?;
+            for ((_, label), number) in labels.iter().zip(1_u32..) {
+                // Nothing refers to the oid of a label. Tools only sort by it.
+                row!(
+                    rows,
+                    pg_enum,
+                    oid = it.oid.wrapping_mul(1024).wrapping_add(number),
+                    enumtypid = it.oid,
+                    enumsortorder = Value::Float(number.into()),
+                    enumlabel = label
+                );
+            }
+            TYPE
+        }
+        Definition::Extension => {
+            let version = EXTENSIONS
+                .iter()
+                .find(|known| known.0 == it.name)
+                .map(|known| known.1);
+            row!(
+                rows,
+                pg_extension,
+                oid = it.oid,
+                extname = &it.name,
+                extnamespace = it.schema,
+                extversion = version
+            );
+            EXTENSION
+        }
+    };
+    if it.schema != 0 {
+        depend(rows, (class, it.oid, 0), (NAMESPACE, it.schema, 0), "n")?;
+    }
+    if it.oid == PG_CATALOG {
+        built_in(rows)?;
+    }
+    comment(rows, (class, it.oid, 0), it.comment.as_ref())
+}
+
+fn built_in(rows: &mut Rows) -> Result<()> {
+    Type::built_in().try_for_each(|ty| data_type(rows, ty, PG_CATALOG, ty.name()))?;
+    for (oid, name, handler, kind) in [
+        (2, "heap", 3, "t"),
+        (403, "btree", 330, "i"),
+        (405, "hash", 331, "i"),
+    ] {
+        row!(
+            rows,
+            pg_am,
+            oid = oid,
+            amname = name,
+            amhandler = handler,
+            amtype = kind
+        );
+    }
+    for (oid, name) in COLLATIONS {
+        row!(rows, pg_collation, oid = oid, collname = name);
+    }
+    for (oid, name, ty) in OPERATOR_CLASSES {
+        let is_default = OPERATOR_CLASSES
+            .iter()
+            .find(|class| class.2 == ty)
+            .is_some_and(|class| class.0 == oid);
+        row!(
+            rows,
+            pg_opclass,
+            oid = oid,
+            opcname = name,
+            opcintype = ty,
+            opcdefault = is_default
+        );
+    }
+    for (oid, name) in PROCEDURES {
+        row!(rows, pg_proc, oid = oid, proname = name);
+    }
+    for (name, version, _) in EXTENSIONS {
+        row!(
+            rows,
+            pg_available_extensions,
+            name = name,
+            default_version = version
+        );
+    }
+    row!(rows, pg_tablespace, oid = 1663, spcname = "pg_default");
+    Ok(())
+}

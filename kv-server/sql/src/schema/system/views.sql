@@ -1,0 +1,145 @@
+-- The system views. Each paragraph starts with a comment that has its name.
+
+-- pg_catalog.pg_tables
+SELECT nspname AS schemaname, relname AS tablename, pg_get_userbyid(relowner) AS tableowner, NULL::name AS tablespace,
+    relhasindex AS hasindexes, relhasrules AS hasrules, relhastriggers AS hastriggers, false AS rowsecurity
+FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace WHERE relkind = 'r'
+
+-- pg_catalog.pg_views
+SELECT nspname AS schemaname, relname AS viewname, pg_get_userbyid(relowner) AS viewowner, pg_get_viewdef(c.oid) AS definition
+FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE relkind = 'v'
+
+-- pg_catalog.pg_matviews
+SELECT nspname AS schemaname, relname AS matviewname, pg_get_userbyid(relowner) AS matviewowner, NULL::name AS tablespace,
+    relhasindex AS hasindexes, relispopulated AS ispopulated, pg_get_viewdef(c.oid) AS definition
+FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE relkind = 'm'
+
+-- pg_catalog.pg_indexes
+SELECT nspname AS schemaname, t.relname AS tablename, i.relname AS indexname, NULL::name AS tablespace, pg_get_indexdef(i.oid) AS indexdef
+FROM pg_index JOIN pg_class t ON t.oid = indrelid JOIN pg_class i ON i.oid = indexrelid JOIN pg_namespace n ON n.oid = t.relnamespace
+
+-- pg_catalog.pg_sequences
+SELECT nspname AS schemaname, relname AS sequencename, pg_get_userbyid(relowner) AS sequenceowner, seqtypid::regtype AS data_type,
+    seqstart AS start_value, seqmin AS min_value, seqmax AS max_value, seqincrement AS increment_by, seqcycle AS cycle,
+    seqcache AS cache_size, pg_sequence_last_value(seqrelid) AS last_value
+FROM pg_sequence JOIN pg_class c ON c.oid = seqrelid JOIN pg_namespace n ON n.oid = relnamespace
+
+-- pg_catalog.pg_user
+SELECT rolname AS usename, oid AS usesysid, rolcreatedb AS usecreatedb, rolsuper AS usesuper, false AS userepl, false AS usebypassrls,
+    '********'::text AS passwd, rolvaliduntil AS valuntil, rolconfig AS useconfig
+FROM pg_roles WHERE rolcanlogin
+
+-- information_schema.schemata
+SELECT current_database() AS catalog_name, nspname AS schema_name, pg_get_userbyid(nspowner) AS schema_owner,
+    NULL::name AS default_character_set_catalog, NULL::name AS default_character_set_schema, NULL::name AS default_character_set_name,
+    NULL::varchar AS sql_path
+FROM pg_namespace
+
+-- information_schema.tables
+SELECT current_database() AS table_catalog, nspname AS table_schema, relname AS table_name,
+    CASE WHEN relkind = 'v' THEN 'VIEW' WHEN relpersistence = 't' THEN 'LOCAL TEMPORARY' ELSE 'BASE TABLE' END::varchar AS table_type,
+    NULL::name AS self_referencing_column_name, NULL::varchar AS reference_generation, NULL::name AS user_defined_type_catalog,
+    NULL::name AS user_defined_type_schema, NULL::name AS user_defined_type_name,
+    CASE relkind WHEN 'r' THEN 'YES' ELSE 'NO' END::varchar AS is_insertable_into, 'NO'::varchar AS is_typed, NULL::varchar AS commit_action
+FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace WHERE relkind IN ('r', 'v')
+
+-- information_schema.views
+SELECT current_database() AS table_catalog, schemaname AS table_schema, viewname AS table_name, definition::varchar AS view_definition,
+    'NONE'::varchar AS check_option, 'NO'::varchar AS is_updatable, 'NO'::varchar AS is_insertable_into,
+    'NO'::varchar AS is_trigger_updatable, 'NO'::varchar AS is_trigger_deletable, 'NO'::varchar AS is_trigger_insertable_into
+FROM pg_views
+
+-- information_schema.columns
+SELECT current_database() AS table_catalog, n.nspname AS table_schema, relname AS table_name, attname AS column_name,
+    attnum::int AS ordinal_position, CASE WHEN attgenerated = '' THEN pg_get_expr(adbin, adrelid) END::varchar AS column_default,
+    CASE WHEN attnotnull THEN 'NO' ELSE 'YES' END::varchar AS is_nullable,
+    CASE WHEN typcategory = 'A' THEN 'ARRAY' WHEN typtype = 'e' THEN 'USER-DEFINED' ELSE format_type(atttypid, NULL) END::varchar AS data_type,
+    information_schema._pg_char_max_length(atttypid, atttypmod) AS character_maximum_length,
+    CASE WHEN typname IN ('text', 'varchar', 'bpchar') THEN coalesce(4 * (nullif(atttypmod, -1) - 4), 1 << 30) END AS character_octet_length,
+    CASE typname WHEN 'int2' THEN 16 WHEN 'int4' THEN 32 WHEN 'int8' THEN 64 WHEN 'float4' THEN 24 WHEN 'float8' THEN 53
+        WHEN 'numeric' THEN (nullif(atttypmod, -1) - 4) >> 16 END AS numeric_precision,
+    CASE WHEN typname = 'numeric' THEN 10 WHEN typname IN ('int2', 'int4', 'int8', 'float4', 'float8') THEN 2 END AS numeric_precision_radix,
+    CASE WHEN typname = 'numeric' THEN (nullif(atttypmod, -1) - 4) & 65535 WHEN typname IN ('int2', 'int4', 'int8') THEN 0 END AS numeric_scale,
+    CASE WHEN typname = 'date' THEN 0 WHEN typcategory IN ('D', 'T') THEN least(atttypmod & 65535, 6) END AS datetime_precision,
+    CASE WHEN typname = 'interval' THEN upper(substring(format_type(atttypid, atttypmod), 'interval[()0-9]* (.*)')) END::varchar AS interval_type,
+    NULL::int AS interval_precision, NULL::name AS character_set_catalog, NULL::name AS character_set_schema, NULL::name AS character_set_name,
+    CASE WHEN collname IS NOT NULL THEN current_database() END AS collation_catalog,
+    CASE WHEN collname IS NOT NULL THEN 'pg_catalog'::name END AS collation_schema, collname AS collation_name,
+    NULL::name AS domain_catalog, NULL::name AS domain_schema, NULL::name AS domain_name,
+    current_database() AS udt_catalog, tn.nspname AS udt_schema, typname AS udt_name,
+    NULL::name AS scope_catalog, NULL::name AS scope_schema, NULL::name AS scope_name, NULL::int AS maximum_cardinality,
+    attnum::name AS dtd_identifier, 'NO'::varchar AS is_self_referencing,
+    CASE attidentity WHEN '' THEN 'NO' ELSE 'YES' END::varchar AS is_identity,
+    CASE attidentity WHEN 'a' THEN 'ALWAYS' WHEN 'd' THEN 'BY DEFAULT' END::varchar AS identity_generation,
+    seqstart::varchar AS identity_start, seqincrement::varchar AS identity_increment, seqmax::varchar AS identity_maximum,
+    seqmin::varchar AS identity_minimum, CASE WHEN seqcycle THEN 'YES' ELSE 'NO' END::varchar AS identity_cycle,
+    CASE attgenerated WHEN '' THEN 'NEVER' ELSE 'ALWAYS' END::varchar AS is_generated,
+    CASE WHEN attgenerated <> '' THEN pg_get_expr(adbin, adrelid) END::varchar AS generation_expression,
+    CASE relkind WHEN 'r' THEN 'YES' ELSE 'NO' END::varchar AS is_updatable
+FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace JOIN pg_attribute ON attrelid = c.oid
+    JOIN pg_type t ON t.oid = atttypid JOIN pg_namespace tn ON tn.oid = typnamespace
+    LEFT JOIN pg_attrdef ON adrelid = attrelid AND adnum = attnum
+    LEFT JOIN pg_collation co ON co.oid = attcollation AND collname <> 'default'
+    LEFT JOIN pg_depend ON refobjid = attrelid AND refobjsubid = attnum AND deptype = 'i'
+    LEFT JOIN pg_sequence ON seqrelid = objid
+WHERE relkind IN ('r', 'v')
+
+-- information_schema.table_constraints
+SELECT current_database() AS constraint_catalog, nspname AS constraint_schema, conname AS constraint_name,
+    current_database() AS table_catalog, nspname AS table_schema, relname AS table_name,
+    CASE contype WHEN 'c' THEN 'CHECK' WHEN 'f' THEN 'FOREIGN KEY' WHEN 'p' THEN 'PRIMARY KEY' ELSE 'UNIQUE' END::varchar AS constraint_type,
+    CASE WHEN condeferrable THEN 'YES' ELSE 'NO' END::varchar AS is_deferrable,
+    CASE WHEN condeferred THEN 'YES' ELSE 'NO' END::varchar AS initially_deferred, 'YES'::varchar AS enforced,
+    CASE WHEN contype <> 'u' THEN NULL WHEN indnullsnotdistinct THEN 'NO' ELSE 'YES' END::varchar AS nulls_distinct
+FROM pg_constraint JOIN pg_class c ON c.oid = conrelid JOIN pg_namespace n ON n.oid = relnamespace LEFT JOIN pg_index ON indexrelid = conindid
+
+-- information_schema.key_column_usage
+SELECT current_database() AS constraint_catalog, nspname AS constraint_schema, conname AS constraint_name,
+    current_database() AS table_catalog, nspname AS table_schema, relname AS table_name, attname AS column_name,
+    k.at::int AS ordinal_position, array_position(indkey, confkey[k.at]) + 1 AS position_in_unique_constraint
+FROM pg_constraint JOIN pg_class c ON c.oid = conrelid JOIN pg_namespace n ON n.oid = relnamespace JOIN pg_index ON indexrelid = conindid,
+    unnest(conkey) WITH ORDINALITY k (number, at), pg_attribute
+WHERE attrelid = conrelid AND attnum = k.number
+
+-- information_schema.constraint_column_usage
+SELECT current_database() AS table_catalog, n.nspname AS table_schema, relname AS table_name, attname AS column_name,
+    current_database() AS constraint_catalog, cn.nspname AS constraint_schema, conname AS constraint_name
+FROM pg_constraint JOIN pg_namespace cn ON cn.oid = connamespace
+    JOIN pg_class c ON c.oid = CASE contype WHEN 'f' THEN confrelid ELSE conrelid END JOIN pg_namespace n ON n.oid = relnamespace
+    JOIN pg_attribute ON attrelid = c.oid AND attnum = ANY (coalesce(confkey, conkey))
+
+-- information_schema.referential_constraints
+WITH rule (code, name) AS (VALUES ('a', 'NO ACTION'::varchar), ('r', 'RESTRICT'), ('c', 'CASCADE'), ('n', 'SET NULL'), ('d', 'SET DEFAULT'))
+SELECT current_database() AS constraint_catalog, n.nspname AS constraint_schema, f.conname AS constraint_name,
+    CASE WHEN u.oid IS NOT NULL THEN current_database() END AS unique_constraint_catalog, un.nspname AS unique_constraint_schema,
+    u.conname AS unique_constraint_name, CASE f.confmatchtype WHEN 'f' THEN 'FULL' ELSE 'NONE' END::varchar AS match_option,
+    updates.name AS update_rule, deletes.name AS delete_rule
+FROM pg_constraint f JOIN pg_namespace n ON n.oid = f.connamespace
+    JOIN rule updates ON updates.code = f.confupdtype::text JOIN rule deletes ON deletes.code = f.confdeltype::text
+    LEFT JOIN pg_constraint u ON u.oid = f.conindid LEFT JOIN pg_namespace un ON un.oid = u.connamespace
+WHERE f.contype = 'f'
+
+-- information_schema.check_constraints
+SELECT current_database() AS constraint_catalog, nspname AS constraint_schema, conname AS constraint_name,
+    substr(pg_get_constraintdef(c.oid), 7)::varchar AS check_clause
+FROM pg_constraint c JOIN pg_namespace n ON n.oid = connamespace WHERE contype = 'c'
+
+-- information_schema.sequences
+SELECT current_database() AS sequence_catalog, nspname AS sequence_schema, relname AS sequence_name,
+    format_type(seqtypid, NULL)::varchar AS data_type, 8 * typlen AS numeric_precision, 2 AS numeric_precision_radix, 0 AS numeric_scale,
+    seqstart::varchar AS start_value, seqmin::varchar AS minimum_value, seqmax::varchar AS maximum_value, seqincrement::varchar AS increment,
+    CASE WHEN seqcycle THEN 'YES' ELSE 'NO' END::varchar AS cycle_option
+FROM pg_sequence JOIN pg_class c ON c.oid = seqrelid JOIN pg_namespace n ON n.oid = relnamespace JOIN pg_type t ON t.oid = seqtypid
+WHERE NOT EXISTS (SELECT FROM pg_depend WHERE objid = seqrelid AND deptype = 'i')
+
+-- information_schema.routines
+SELECT NULL::name AS specific_catalog, NULL::name AS specific_schema, NULL::name AS specific_name, NULL::name AS routine_catalog,
+    NULL::name AS routine_schema, NULL::name AS routine_name, NULL::varchar AS routine_type, NULL::varchar AS data_type,
+    NULL::varchar AS routine_definition, NULL::varchar AS external_language
+WHERE false
+
+-- information_schema.triggers
+SELECT NULL::name AS trigger_catalog, NULL::name AS trigger_schema, NULL::name AS trigger_name, NULL::varchar AS event_manipulation,
+    NULL::name AS event_object_catalog, NULL::name AS event_object_schema, NULL::name AS event_object_table,
+    NULL::varchar AS action_statement, NULL::varchar AS action_timing
+WHERE false

@@ -1,0 +1,158 @@
+//! What the sessions of a member are doing, for `pg_stat_activity`, `pg_cancel_backend` and `pg_terminate_backend`.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use flotilla_sql_types::{Error, Result, Value, code};
+
+use super::cancel::Cancel;
+use super::context::{Access, Context, Severity};
+use super::settings::Settings;
+use crate::schema::system::{Rows, row};
+
+/// The part of a session that other sessions see.
+pub(crate) struct Activity {
+    process_id: i32,
+    user: String,
+    database: String,
+    start_us: i64,
+    cancel: Arc<Cancel>,
+    current: Mutex<Current>,
+}
+
+#[derive(Clone, Default)]
+struct Current {
+    state: &'static str,
+    query: Option<Arc<str>>,
+    settings: Option<Arc<Settings>>,
+    statement_us: i64,
+    transaction_us: i64,
+}
+
+impl Activity {
+    fn current(&self) -> MutexGuard<'_, Current> {
+        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Context {
+    /// Lists the session for as long as the result lives.
+    pub(crate) fn publish(&self) -> Arc<Activity> {
+        let (user, database, cancel) = (
+            self.user.clone(),
+            self.database_name.clone(),
+            self.cancel.clone(),
+        );
+        let current = Mutex::new(Current {
+            state: "idle",
+            settings: Some(self.settings().clone()),
+            ..Current::default()
+        });
+        let activity = Arc::new(Activity {
+            process_id: self.process_id,
+            user,
+            database,
+            start_us: self.types.host.now_us(),
+            cancel,
+            current,
+        });
+        let mut caches = self.shared.caches();
+        caches.sessions.retain(|session| session.strong_count() > 0);
+        caches.sessions.push(Arc::downgrade(&activity));
+        activity
+    }
+
+    /// Updates the session's entry. `query` is given when a statement starts.
+    pub(crate) fn report(
+        &self,
+        activity: &Activity,
+        state: &'static str,
+        query: Option<&Arc<str>>,
+    ) {
+        let mut current = activity.current();
+        (current.state, current.statement_us) = (state, self.types.statement_us);
+        current.transaction_us = if state == "idle" {
+            0
+        } else if self.is_in_block {
+            self.types.transaction_us
+        } else {
+            self.types.statement_us
+        };
+        if query.is_some() {
+            current.query = query.cloned();
+        } else if current
+            .settings
+            .as_ref()
+            .is_none_or(|known| !Arc::ptr_eq(known, self.settings()))
+        {
+            current.settings = Some(self.settings().clone());
+        }
+    }
+
+    fn sessions(&self) -> Vec<Arc<Activity>> {
+        self.shared
+            .caches()
+            .sessions
+            .iter()
+            .filter_map(std::sync::Weak::upgrade)
+            .collect()
+    }
+
+    /// Only root sees the sessions of other users.
+    pub(super) fn list_sessions(&self, rows: &mut Rows) -> Result<()> {
+        for session in self
+            .sessions()
+            .iter()
+            .filter(|other| other.user == self.user || self.access == Access::Root)
+        {
+            let current = session.current().clone();
+            let time = |micros: i64| (micros != 0).then_some(Value::Timestamp(micros));
+            row!(
+                rows,
+                pg_stat_activity,
+                datid = super::system::database_oid(&session.database),
+                datname = &session.database,
+                pid = session.process_id,
+                leader_pid = Value::Null,
+                usename = &session.user,
+                application_name = current
+                    .settings
+                    .as_ref()
+                    .map_or("", |settings| settings.application_name()),
+                backend_start = time(session.start_us),
+                xact_start = time(current.transaction_us),
+                query_start = time(current.statement_us),
+                state = current.state,
+                query = current.query.as_deref().unwrap_or(""),
+                backend_type = "client backend"
+            );
+        }
+        Ok(())
+    }
+
+    /// Cancels the statement of a session of this member, or ends the session. False if there is none with this process id.
+    pub(super) fn signal(&mut self, process_id: i64, terminates: bool) -> Result<bool> {
+        let Some(session) = self
+            .sessions()
+            .into_iter()
+            .find(|session| i64::from(session.process_id) == process_id)
+        else {
+            self.notice(
+                Severity::Warning,
+                code::WARNING,
+                format!("PID {process_id} is not a session of this member"),
+            );
+            return Ok(false);
+        };
+        if session.user != self.user && self.access != Access::Root {
+            return Err(Error::new(
+                code::INSUFFICIENT_PRIVILEGE,
+                "only root can signal the session of another user",
+            ));
+        }
+        match terminates {
+            true => session.cancel.end_session(),
+            false => session.cancel.cancel(),
+        }
+        Ok(true)
+    }
+}

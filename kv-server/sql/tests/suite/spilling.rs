@@ -1,0 +1,73 @@
+//! Statements whose sorts and hash tables are ten times as large as the session's memory.
+
+use std::io::{self, Cursor};
+
+use flotilla_sql::Limits;
+
+use crate::harness::Member;
+
+fn small() -> Limits {
+    let mut limits = Limits::default();
+    limits.session_bytes = 256 << 10;
+    limits
+}
+
+/// 6,000 rows, each of which takes about 450 bytes of memory.
+const SETUP: &str = "create view t as select i, nullif(i * 7 % 5000, 3) as k, repeat(md5((i % 5900)::text), 9) as s from generate_series(1, 6000) i";
+
+#[test]
+fn spilled_statements_give_the_rows_of_those_in_memory() {
+    let members = [
+        Member::new(),
+        Member::spilling(small(), || Ok(Box::new(Cursor::new(Vec::new())))),
+        Member::with_limits(small()),
+    ];
+    let mut sessions = members.each_ref().map(|member| {
+        let mut session = member.connect();
+        member.run(&mut session, SETUP);
+        session
+    });
+    // Of a query with `order by`, the order counts too.
+    for query in [
+        "select s, row(i, k / 3.0, array[i > 5], to_jsonb(k), interval '1 day' * i, '::1'::inet, date 'infinity', i::float8) from t order by k desc, i",
+        "select s, count(*), sum(k) from t group by s",
+        "select distinct s from t order by s desc",
+        "select s from t union select s || 'x' from t",
+        "select s from t intersect all select s from t where i > 50",
+        "select s from t except select s from t where i between 50 and 5950",
+        "select a.i, b.s from t a full join t b on a.k = b.k and a.i + b.i > 900",
+        "select a.i, b.s from generate_series(6000, 1, -1) a (i) left join t b on a.i = b.k order by 1, 2",
+    ] {
+        let position = if query.contains("order by") {
+            "nextval('n')"
+        } else {
+            "1"
+        };
+        let digest = format!(
+            "create temp sequence n; select count(*), sum(hashtext(q::text)::numeric * {position}) from ({query}) q"
+        );
+        let results: Vec<_> = members
+            .iter()
+            .zip(&mut sessions)
+            .map(|(member, session)| {
+                let result = member.query(session, &digest);
+                member.run(session, "discard temp");
+                result
+            })
+            .collect();
+        assert!(results[0].contains(" | "), "{query}: {results:?}");
+        assert_eq!(results[1..], [&*results[0], "53200"], "{query}");
+    }
+}
+
+#[test]
+fn full_disk_fails_the_statement() {
+    let member = Member::spilling(small(), || Err(io::ErrorKind::StorageFull.into()));
+    let mut session = member.connect();
+    member.run(&mut session, SETUP);
+    assert_eq!(
+        member.query(&mut session, "select s from t order by s"),
+        "53100"
+    );
+    assert_eq!(member.query(&mut session, "select count(*) from t"), "6000");
+}

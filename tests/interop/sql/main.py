@@ -7,17 +7,26 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from functools import cache
 
+import catalogs
 import clients
+import corpus
 import differential
+import gitea
 import histories
 import isolation
 import jobs
+import joins
 import pgbench
+import suites
+import tasks
 from servers import Failed, Member, Server, flotilla, postgresql, work_directory
 
 # For each size: its meaning, its default, and its value with `--long`.
 SIZES = {
     "cases": ("statements of `differential`", 2_000, 100_000),
+    "queries": ("statements of `joins`", 2_000, 200_000),
+    "issues": ("issues of `gitea`", 60, 600),
+    "tasks": ("tasks of `tasks`", 300, 3_000),
     "jobs": ("jobs of `queue`", 3_000, 200_000),
     "seconds": ("seconds per mode of `pgbench`", 1, 30),
     "rounds": ("rounds of faults of `faults`", 1, 20),
@@ -31,19 +40,30 @@ def main() -> int:
         "drivers": (1, lambda members: clients.check(reference(), members[0], work)),
         "isolation": (1, lambda members: isolation.check(reference(), members[0])),
         "differential": (1, lambda members: differential.check(reference(), members[0], size("cases"), options.seed)),
+        "joins": (1, lambda members: joins.check(reference(), members[0], size("queries"), options.seed)),
+        "catalogs": (1, lambda members: catalogs.check(reference(), members[0], work)),
         "queue": (1, lambda members: jobs.check(members[0], size("jobs"))),
         "pgbench": (1, lambda members: pgbench.check_alone(members[0], size("seconds"))),
         "faults": (3, lambda members: pgbench.check_cluster(members, size("rounds"), options.seed)),
         "histories": (3, lambda members: histories.check(members, work, size("transactions"), options.seed)),
     }
+    # These run only by name. All but the first need `.ci/downloads DIRECTORY applications`.
+    named: dict[str, tuple[int, Callable[[list[Member]], str]]] = {
+        "corpus": (1, lambda members: corpus.check(members[0])),
+        "libraries": (1, lambda members: catalogs.check_libraries(reference(), members[0])),
+        "gitea": (3, lambda members: gitea.check(members, work, size("issues"))),
+        "tasks": (1, lambda members: tasks.check(members[0], size("tasks"))),
+        "sqlalchemy": (1, lambda members: suites.check(reference(), members[0], suites.sqlalchemy, 0.95)),
+        "django": (1, lambda members: suites.check(reference(), members[0], suites.django, 0.9)),
+    }
     parser = argparse.ArgumentParser(prog="tests/interop/sql/run")
-    parser.add_argument("checks", nargs="*", metavar="CHECK", help=f"{', '.join(checks)}; without any, all")
+    parser.add_argument("checks", nargs="*", metavar="CHECK", help=f"{', '.join(checks)}; without any, all of these. Only by name: {', '.join(named)}")
     parser.add_argument("--long", action="store_true", help="use the sizes of `.ci/long sql`")
     parser.add_argument("--seed", type=int, default=1)
     for name, (meaning, short, long) in SIZES.items():
         parser.add_argument(f"--{name}", type=int, metavar="N", help=f"{meaning}; {short}, or {long} with --long")
     options = parser.parse_args()
-    if unknown := set(options.checks) - checks.keys():
+    if unknown := set(options.checks) - checks.keys() - named.keys():
         parser.error(f"no such check: {', '.join(sorted(unknown))}")
 
     def size(name: str) -> int:
@@ -57,7 +77,7 @@ def main() -> int:
     with work_directory() as work, ExitStack() as stack:
         for name in options.checks or checks:
             began = time.monotonic()
-            count, check = checks[name]
+            count, check = (checks | named)[name]
             try:
                 with flotilla(work, count) as members:
                     summary = check(members)

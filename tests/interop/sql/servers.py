@@ -21,6 +21,7 @@ from typing import Any
 
 ROOT = Path(__file__).resolve().parents[3]
 FLOTILLA = Path(os.environ.get("FLOTILLA", ROOT / "target/release/flotilla")).resolve()
+APPLICATIONS = Path(__file__).with_name("applications")
 # The limit of every wait, in seconds.
 DEADLINE = 120
 
@@ -31,6 +32,11 @@ class Failed(Exception):
 
 def downloaded(path: str) -> Path:
     return Path(os.environ["DOWNLOADS"]).resolve() / "sql" / path
+
+
+def application(path: str) -> Path:
+    """A file that `.ci/downloads DIRECTORY applications` has fetched."""
+    return downloaded("").parent / "applications" / path
 
 
 def expect(what: str, found: object, wanted: object) -> None:

@@ -16,4 +16,4 @@ mod traits;
 
 pub use error::{StoreError, StoreErrorKind};
 pub use messages::*;
-pub use traits::{Connection, Pending, Reply, Store};
+pub use traits::{Connection, DecodeFilter, Filter, Pending, Reply, Store};

@@ -22,6 +22,8 @@ type Keys = BTreeMap<Bytes, Vec<(Timestamp, Option<Bytes>)>>;
 pub struct Counts {
     /// Keys that gets asked for, and keys that scans returned.
     pub keys_read: usize,
+    /// Those of them that a filter rejected.
+    pub keys_filtered: usize,
     /// Commits that took effect.
     pub commits: usize,
     /// Keys that exist now.
@@ -37,6 +39,7 @@ struct Owner {
 }
 
 struct State {
+    decode_filter: Option<crate::DecodeFilter>,
     moment: Moment,
     clock_us: i64,
     next_id: u64,
@@ -183,6 +186,7 @@ impl MemoryStore {
     /// A store without databases, whose clock shows the start of 2024.
     pub fn new() -> Self {
         Self(Arc::new(Mutex::new(State {
+            decode_filter: None,
             moment: Moment::default(),
             clock_us: 1_704_067_200_000_000,
             next_id: 0,
@@ -284,6 +288,10 @@ impl Store for MemoryStore {
 
     fn forward_cancel(&self, _: u64) {}
 
+    fn decode_filters_with(&self, decode: crate::DecodeFilter) {
+        self.state().decode_filter = Some(decode);
+    }
+
     fn on_cancel(&self, _: Box<dyn Fn(u64) + Send + Sync>) {}
 
     fn clock_us(&self) -> i64 {
@@ -352,16 +360,17 @@ impl Connection for MemoryConnection {
         done(database.map(|(all, _)| keys.iter().map(|key| get(all, key, at)).collect()))
     }
 
-    fn scan(
+    fn scan_filtered(
         &self,
         database: DatabaseId,
         mut span: Span,
         direction: Direction,
         keys_max: usize,
         at: Timestamp,
+        filter: Bytes,
     ) -> Reply<'_, Page> {
         let mut state = self.store.state();
-        let page = state.database(database).map(|(keys, _)| {
+        let mut page = state.database(database).map(|(keys, _)| {
             let mut found = within(keys, &span, at);
             let mut next = || match direction {
                 Direction::Forward => found.next(),
@@ -385,7 +394,20 @@ impl Connection for MemoryConnection {
             let check = Check::Span(span, digest);
             Page { pairs, check, rest }
         });
-        state.counts.keys_read += page.as_ref().map_or(0, |page| page.pairs.len());
+        let read = page.as_ref().map_or(0, |page| page.pairs.len());
+        state.counts.keys_read += read;
+        if let (Ok(page), Some(keeps)) = (
+            &mut page,
+            state.decode_filter.and_then(|decode| decode(&filter)),
+        ) {
+            page.pairs.retain_mut(|(_, value)| {
+                let mut kept = Vec::new();
+                let is_kept = keeps(value, &mut kept);
+                *value = kept.into();
+                is_kept
+            });
+            state.counts.keys_filtered += read - page.pairs.len();
+        }
         done(page)
     }
 

@@ -17,6 +17,12 @@ pub type Pending<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 /// The response to a call of a store.
 pub type Reply<'a, T> = Pending<'a, Result<T, StoreError>>;
 
+/// Decides by its value whether a scan returns a key. It appends the value to return, which may be shorter.
+pub type Filter = Box<dyn Fn(&[u8], &mut Vec<u8>) -> bool + Send + Sync>;
+
+/// Reads the filter of [`Connection::scan_filtered`]; `None` if it does not understand it.
+pub type DecodeFilter = fn(&[u8]) -> Option<Filter>;
+
 /// The databases of a cluster as one member reaches them, and that member's clock and executor.
 pub trait Store: Send + Sync {
     /// All databases, sorted by name, as of now. This changes nothing on disk.
@@ -42,6 +48,9 @@ pub trait Store: Send + Sync {
 
     /// Registers the receiver of the cancel keys that other members forward. It must not block.
     fn on_cancel(&self, receiver: Box<dyn Fn(u64) + Send + Sync>);
+
+    /// Lets this member apply the filters of scans to the ranges that it leads.
+    fn decode_filters_with(&self, decode: DecodeFilter);
 
     /// Microseconds since 1970.
     fn clock_us(&self) -> i64;
@@ -78,6 +87,19 @@ pub trait Connection: Send + Sync {
         direction: Direction,
         keys_max: usize,
         at: Timestamp,
+    ) -> Reply<'_, Page> {
+        self.scan_filtered(database, span, direction, keys_max, at, Bytes::new())
+    }
+
+    /// Reads the same keys as [`Self::scan`], with the same check. The range's leader may apply the filter, unless it is empty.
+    fn scan_filtered(
+        &self,
+        database: DatabaseId,
+        span: Span,
+        direction: Direction,
+        keys_max: usize,
+        at: Timestamp,
+        filter: Bytes,
     ) -> Reply<'_, Page>;
 
     /// Keeps a timestamp readable beyond the database's history, for a day at most. It replaces the previous pin, and sends nothing.

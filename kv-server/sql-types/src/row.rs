@@ -30,6 +30,11 @@ fn write_columns(type_at: &dyn Fn(usize) -> Type, values: &[Value], out: &mut Ve
         write_value(type_at(position), value, out);
         words.push(((out.len() - start) as u64) << 1 | u64::from(value.is_null()));
     }
+    insert_header(&words, start, out);
+}
+
+/// Puts the header in front of the data, which begins at `start`.
+fn insert_header(words: &[u64], start: usize, out: &mut Vec<u8>) {
     let width = words.iter().fold(1, |all, word| all | word).ilog2() as usize / 8 + 1;
     let header_length = 1 + words.len() * width;
     out.push(VERSION << 4 | width as u8);
@@ -154,12 +159,37 @@ impl<'a> Row<'a> {
         })
     }
 
-    fn column(&self, position: usize, ty: Type) -> Option<Value> {
+    /// Returns the stored bytes of a column; `None` if it is null, missing or damaged.
+    pub fn bytes(&self, position: usize) -> Option<&'a [u8]> {
+        self.field(position)?
+    }
+
+    /// Appends a copy in which all columns but the given ones are null. Returns `None` if the row is damaged.
+    pub fn write_only(&self, positions: &[usize], out: &mut Vec<u8>) -> Option<()> {
+        let (start, mut words) = (out.len(), vec![self.len() as u64]);
+        for position in 0..self.len() {
+            let bytes = self
+                .field(position)?
+                .filter(|_| positions.contains(&position));
+            out.extend_from_slice(bytes.unwrap_or_default());
+            words.push(((out.len() - start) as u64) << 1 | u64::from(bytes.is_none()));
+        }
+        insert_header(&words, start, out);
+        Some(())
+    }
+
+    /// `None` for damage, and `Some(None)` for null.
+    fn field(&self, position: usize) -> Option<Option<&'a [u8]>> {
         let word = |at: usize| read_word(&self.ends[at * self.width..][..self.width]);
         if position >= self.len() || word(position) & 1 == 1 {
-            return Some(Value::Null);
+            return Some(None);
         }
         let start = position.checked_sub(1).map_or(0, word) >> 1;
-        read_value(ty, self.data.get(start..word(position) >> 1)?)
+        self.data.get(start..word(position) >> 1).map(Some)
+    }
+
+    fn column(&self, position: usize, ty: Type) -> Option<Value> {
+        self.field(position)?
+            .map_or(Some(Value::Null), |bytes| read_value(ty, bytes))
     }
 }

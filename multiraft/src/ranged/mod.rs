@@ -69,7 +69,7 @@ pub use layout::{Layout, Piece};
 pub use leader::{Closed, Fate, Full, Ground, Leader, No, Settled, Taken, Told};
 pub use numbers::{Ask, Numbers};
 pub use oracle::{Oracle, Source};
-pub use page::PageRead;
+pub use page::{PageFilter, PageRead};
 pub use pairs::Pairs;
 pub use request::{
     Expected, Found, Operation, Outcome, RequestId, RequestName, RequestRow, RequestState,

@@ -18,6 +18,20 @@ use super::{
 const IN_PLACE_KEYS: usize = 512;
 const IN_PLACE_BYTES: usize = 128 << 10;
 
+/// Decides by its value whether a key belongs to a page. It appends the value that the page gets instead, which may be shorter.
+#[doc(hidden)]
+pub type PageFilter = Box<dyn Fn(&[u8], &mut Vec<u8>) -> bool + Send + Sync>;
+
+/// A page that is being read.
+#[derive(Default)]
+struct Progress {
+    found: Found,
+    /// The keys that were read, and their bytes with those of the values, before the filter.
+    keys: usize,
+    bytes: usize,
+    filter: Option<PageFilter>,
+}
+
 /// A request for one page of an interval.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[doc(hidden)]
@@ -26,7 +40,7 @@ pub struct PageRead {
     pub at: Timestamp,
     /// The interval. It has to lie within one range.
     pub span: Span,
-    /// The most keys of the page; at least 1.
+    /// The most keys to read, including those that a filter rejects; at least 1.
     pub keys_max: usize,
     /// Whether the page starts at the end of the interval.
     pub is_backward: bool,
@@ -37,7 +51,12 @@ impl PageRead {
     fn fill(
         &self,
         view: &impl View,
-        found: &mut Found,
+        Progress {
+            found,
+            keys,
+            bytes,
+            filter,
+        }: &mut Progress,
         (keys_max, bytes_max): (usize, usize),
     ) -> Result<(), StateError> {
         let mut span = self.span.clone();
@@ -46,10 +65,20 @@ impl PageRead {
             next if self.is_backward => span.end = next,
             next => span.start = next,
         }
+        let mut value = Vec::new();
         let mut see = |version: Version<&[u8]>| {
             found.digest = found.digest.wrapping_add(version.hash);
-            found.pairs.push(version.key, version.value);
-            let has_room = found.pairs.len() < keys_max && found.pairs.bytes() < bytes_max;
+            value.clear();
+            match filter {
+                None => found.pairs.push(version.key, version.value),
+                Some(keeps) if keeps(version.value, &mut value) => {
+                    found.pairs.push(version.key, &value)
+                }
+                Some(_) => {}
+            }
+            *keys += 1;
+            *bytes += version.key.len() + version.value.len();
+            let has_room = *keys < keys_max && *bytes < bytes_max;
             if !has_room {
                 found.next = match self.is_backward {
                     true => Bytes::copy_from_slice(version.key),
@@ -69,28 +98,35 @@ impl<G: Ground> Leader<G> {
     /// Reads a page. The only outcome has its pairs in the order of the scan. If the page is full, `next` is the bound between the read and
     /// the unread keys.
     #[doc(hidden)]
-    pub async fn read_page(&self, page: PageRead) -> Told {
+    pub async fn read_page(&self, page: PageRead, filter: Option<PageFilter>) -> Told {
         let Some(gate) = self.gate().await else {
             return Told::Nothing;
         };
-        let found = self.find_page(&gate, page).await;
+        let found = self.find_page(&gate, page, filter).await;
         let told = found.map(|found| Told::Found(vec![Outcome::Found(found)], true));
         self.confirmed(&gate, told).await
     }
 
-    async fn find_page(&self, gate: &Arc<Gate>, page: PageRead) -> Result<Found, Halt> {
+    async fn find_page(
+        &self,
+        gate: &Arc<Gate>,
+        page: PageRead,
+        filter: Option<PageFilter>,
+    ) -> Result<Found, Halt> {
         let operations = [Operation::Digest(page.span.clone())];
         let view = self.final_view(gate, page.at, &operations).await?;
-        let mut found = Found::default();
+        let mut read = Progress {
+            filter,
+            ..Progress::default()
+        };
         let in_place = (page.keys_max.min(IN_PLACE_KEYS), IN_PLACE_BYTES);
-        page.fill(&view, &mut found, in_place)?;
-        let is_full = found.pairs.len() >= page.keys_max || found.pairs.bytes() >= ANSWER_BYTES;
-        if is_full || found.next.is_empty() {
-            return Ok(found);
+        page.fill(&view, &mut read, in_place)?;
+        if read.keys >= page.keys_max || read.bytes >= ANSWER_BYTES || read.found.next.is_empty() {
+            return Ok(read.found);
         }
         let work = move || {
-            let filled = page.fill(&view, &mut found, (page.keys_max, ANSWER_BYTES));
-            filled.map(|()| found)
+            let filled = page.fill(&view, &mut read, (page.keys_max, ANSWER_BYTES));
+            filled.map(|()| read.found)
         };
         Ok(self.ground.run(work).await.ok_or(Halt::Nothing)??)
     }

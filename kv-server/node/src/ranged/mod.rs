@@ -99,6 +99,8 @@ struct Inner {
     leaders: way::Leaders,
     ahead: ahead::Ahead,
     pins: pins::Pins,
+    /// Set once this member runs SQL.
+    decode_filter: std::sync::OnceLock<flotilla_sql_store::DecodeFilter>,
     /// Ranges that may have an open split, for each of which a task runs.
     splitting: Mutex<BTreeSet<GroupId>>,
     reshaping: moves::Reshaping,
@@ -369,6 +371,7 @@ impl Ranges {
             leaders: way::Leaders::default(),
             ahead: ahead::Ahead::default(),
             pins: pins::Pins::default(),
+            decode_filter: std::sync::OnceLock::new(),
             splitting: Mutex::default(),
             reshaping: moves::Reshaping::default(),
             map: RwLock::default(),

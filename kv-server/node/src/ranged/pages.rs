@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use multiraft::forward::CallReply;
-use multiraft::ranged::{Answer, Hold, PageRead, Span, Timestamp, Told};
+use multiraft::ranged::{Answer, Hold, PageFilter, PageRead, Span, Timestamp, Told};
 use prost::Message;
 use raft_log::GroupId;
 
@@ -21,10 +22,19 @@ impl Inner {
         self.call_encoded(range, call.encode_to_vec().into()).await
     }
 
+    fn page_filter(&self, filter: &[u8]) -> Option<PageFilter> {
+        self.decode_filter.get().filter(|_| !filter.is_empty())?(filter)
+    }
+
     /// Asks the leader of a range for a page. None when nobody responds.
-    pub(super) async fn ask_page(self: &Arc<Self>, range: GroupId, page: PageRead) -> Option<Told> {
+    pub(super) async fn ask_page(
+        self: &Arc<Self>,
+        range: GroupId,
+        page: PageRead,
+        filter: Bytes,
+    ) -> Option<Told> {
         if let Some(leader) = self.serving(range) {
-            return Some(leader.read_page(page).await);
+            return Some(leader.read_page(page, self.page_filter(&filter)).await);
         }
         let op = Op::Page(pb::PageRead {
             timestamp: page.at.0,
@@ -32,6 +42,7 @@ impl Inner {
             end: page.span.end,
             keys_max: page.keys_max as u64,
             backward: page.is_backward,
+            filter,
         });
         let heard = Box::pin(self.call_database(range, op)).await;
         heard.map(wire::to_told)
@@ -71,7 +82,11 @@ impl Inner {
                     keys_max: usize::try_from(sent.keys_max).unwrap_or(usize::MAX),
                     is_backward: sent.backward,
                 };
-                wire::told(self.serving(range)?.read_page(page).await)
+                wire::told(
+                    self.serving(range)?
+                        .read_page(page, self.page_filter(&sent.filter))
+                        .await,
+                )
             }
             Op::Hold(sent) => {
                 let (start, end) = (sent.start, sent.end);

@@ -202,6 +202,9 @@ pub struct PageRead {
     pub keys_max: u64,
     #[prost(bool, tag = "5")]
     pub backward: bool,
+    /// Tells which rows and columns the SQL session needs. A leader that does not understand it returns all.
+    #[prost(bytes = "bytes", tag = "6")]
+    pub filter: ::prost::bytes::Bytes,
 }
 /// Begins a hold as `RangeQuestion` does, for a large part.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -1,12 +1,12 @@
 //! `LOCK TABLE`, `VACUUM`, `ANALYZE` and `CHECKPOINT`.
 //!
-//! The store reclaims old versions by itself, the planner uses no statistics, and each commit is
-//! durable. So the last three only validate their arguments, and `VACUUM` starts the janitor.
+//! The store reclaims old versions by itself, and each commit is durable. So `VACUUM` only starts the janitor, and `CHECKPOINT` does nothing.
 
 use flotilla_sql_store::{Mode, Wait};
 use flotilla_sql_syntax::ast::{NamedOption, QualifiedName, StatementKind, TableLockMode};
 use flotilla_sql_types::{Error, Result, code};
 
+use super::analyze;
 use super::names::{self, LOOKUPS_MAX};
 use crate::schema::{Relation, wrong_kind};
 use crate::txn::{Access, Context, LockName, Severity};
@@ -36,10 +36,10 @@ pub(super) async fn run(cx: &mut Context, statement: &StatementKind) -> Result<&
         }
         StatementKind::Vacuum { options, tables } => {
             cx.request_janitor();
-            check(cx, "VACUUM", VACUUM_OPTIONS, options, tables)
+            maintain(cx, "VACUUM", VACUUM_OPTIONS, options, tables).await
         }
         StatementKind::Analyze { options, tables } => {
-            check(cx, "ANALYZE", ANALYZE_OPTIONS, options, tables)
+            maintain(cx, "ANALYZE", ANALYZE_OPTIONS, options, tables).await
         }
         StatementKind::Checkpoint => Ok("CHECKPOINT"),
         _ => Err(Error::internal("the statement is no maintenance command")),
@@ -80,8 +80,8 @@ async fn lock(cx: &mut Context, name: &QualifiedName, mode: Mode, wait: Wait) ->
     Err(cx.restart())
 }
 
-/// Validates the arguments of a command, and returns its name.
-fn check(
+/// Runs `VACUUM` or `ANALYZE`, and returns that name.
+async fn maintain(
     cx: &mut Context,
     command: &'static str,
     known: &str,
@@ -94,15 +94,26 @@ fn check(
             return Err(Error::new(code::SYNTAX_ERROR, text).at(name.offset));
         }
     }
+    let mut chosen = Vec::new();
+    if tables.is_empty() {
+        chosen.extend(cx.catalog().tables().cloned());
+    }
     for name in tables {
         names::check(cx, name)?;
         let relation = cx.catalog().relation(name.schema.as_deref(), &name.name)?;
-        if !matches!(relation, Relation::Table(_)) {
+        if let Relation::Table(table) = relation {
+            chosen.push(table.clone());
+        } else {
             let (name, verb) = (&name.name, command.to_lowercase());
             let text = format!(
                 "skipping \"{name}\" --- cannot {verb} non-tables or special system tables"
             );
             cx.notice(Severity::Warning, code::WARNING, text);
+        }
+    }
+    if command == "ANALYZE" || options.iter().any(|option| option.name.text == "analyze") {
+        for table in chosen.iter().filter(|table| analyze::has_rows(table)) {
+            Box::pin(analyze::run(cx, table)).await?;
         }
     }
     Ok(command)

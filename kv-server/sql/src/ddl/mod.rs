@@ -9,6 +9,7 @@
 //! commit has replaced or a rollback has abandoned.
 
 mod alter;
+pub(crate) mod analyze;
 mod change;
 mod columns;
 mod concurrent;

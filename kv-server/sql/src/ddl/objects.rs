@@ -82,15 +82,18 @@ pub(super) async fn create_extension(
     if_not_exists: bool,
     schema: Option<&Name>,
 ) -> Result<()> {
-    if EXTENSIONS.iter().all(|known| known.0 != name) {
+    let Some((.., comment)) = EXTENSIONS.iter().find(|known| known.0 == name) else {
         return Err(Error::unsupported(format_args!("extension \"{name}\"")));
-    }
+    };
     let schema = cx
         .catalog()
         .creation_schema(schema.map(|schema| &*schema.text))?;
     create(
         cx,
-        Named::new(0, schema, name, Definition::Extension),
+        Named {
+            comment: Some((*comment).to_owned()),
+            ..Named::new(0, schema, name, Definition::Extension)
+        },
         if_not_exists,
     )
     .await

@@ -22,3 +22,5 @@ pub(crate) use bind::{Binder, Point, Scope, TargetRows, Typed};
 
 pub(crate) use exec::{Cursor, provide_rows};
 pub(crate) use plan::{Expr, Plan};
+
+pub(crate) use exec::decode_filter;

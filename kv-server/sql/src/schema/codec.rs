@@ -12,7 +12,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::{
     Check, Column, Definition, Expression, ForeignKey, Identity, Index, Kind, Named, Object, Part,
-    Sequence, Source, Table, Timing, View,
+    Sequence, Source, Statistics, Table, Timing, View,
 };
 
 const FORMAT: u8 = 2;
@@ -67,13 +67,13 @@ macro_rules! choices {
 
 /// The fields in the order of the list. Those after a semicolon are not stored.
 macro_rules! fields {
-    ($ty:ty: $($field:ident),* $(; $other:ident)?) => {
+    ($ty:ty: $($field:ident),* $(; $($other:ident),*)?) => {
         impl Field for $ty {
             fn write(&self, out: &mut Vec<u8>) {
                 $(self.$field.write(out);)*
             }
             fn read(input: &mut &[u8]) -> Result<Self> {
-                Ok(Self { $($field: Field::read(input)?,)* $($other: Default::default())? })
+                Ok(Self { $($field: Field::read(input)?,)* $($($other: Default::default()),*)? })
             }
         }
     };
@@ -96,7 +96,8 @@ fields!(ForeignKey: oid, name, columns, parent, index, referenced, is_match_full
     timing, is_valid);
 fields!(View: text, uses);
 fields!(Table: oid, schema, name, kind, storage, columns, primary_key, indexes, checks, foreign_keys,
-    references, view, comments, options, on_commit; version);
+    references, view, comments, options, on_commit; version, statistics);
+fields!(Statistics: rows, distinct);
 fields!(Sequence: oid, schema, name, comment, ty, start, step, min, max, cycles, cache, owner,
     is_identity, generation);
 fields!(Named: oid, schema, name, comment, definition);
@@ -250,6 +251,19 @@ impl Object {
             }
         }
         out.into()
+    }
+}
+
+impl Statistics {
+    pub(crate) fn encode(&self) -> Bytes {
+        let mut out = Vec::new();
+        self.write(&mut out);
+        out.into()
+    }
+
+    /// It ignores further bytes, which later versions may add.
+    pub(super) fn decode(mut bytes: &[u8]) -> Result<Self> {
+        Self::read(&mut bytes).map_err(|_| Error::corrupt("cannot read the statistics of a table"))
     }
 }
 

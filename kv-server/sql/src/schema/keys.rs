@@ -4,6 +4,8 @@ use bytes::Bytes;
 use flotilla_sql_store::Span;
 use flotilla_sql_types::{Error, Result};
 
+/// The statistics of tables, by oid.
+pub(super) const STATISTICS: u32 = 0;
 /// Descriptors, by oid.
 pub(super) const DESCRIPTORS: u32 = 1;
 /// The state of sequences, by oid and generation.
@@ -32,6 +34,10 @@ pub(crate) fn storage_span(storage: u32) -> Span {
 /// The key of a descriptor.
 pub(crate) fn descriptor(oid: u32) -> Bytes {
     numbers(&[DESCRIPTORS, oid])
+}
+
+pub(crate) fn statistics(oid: u32) -> Bytes {
+    numbers(&[STATISTICS, oid])
 }
 
 /// The key that lists a storage for the janitor. Its value is empty.

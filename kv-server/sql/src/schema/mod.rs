@@ -23,5 +23,5 @@ pub(crate) use named::{Definition, Named};
 pub(crate) use objects::{Object, Objects, Space};
 pub(crate) use sequence::{Sequence, SequenceState};
 pub(crate) use table::{
-    CONSTRAINT, Column, Expression, Identity, Index, Kind, Part, Source, Table, View,
+    CONSTRAINT, Column, Expression, Identity, Index, Kind, Part, Source, Statistics, Table, View,
 };

@@ -10,7 +10,7 @@ use flotilla_sql_types::Result;
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 
 use super::system::{self, Cache};
-use super::{CONSTRAINT, Definition, ForeignKey, Named, Sequence, Table, codec, keys};
+use super::{CONSTRAINT, Definition, ForeignKey, Named, Sequence, Statistics, Table, codec, keys};
 
 /// A decoded descriptor.
 #[derive(Clone, Debug)]
@@ -157,9 +157,12 @@ pub(crate) struct Objects {
 }
 
 impl Objects {
-    /// The keys of all descriptors.
+    /// The keys of all statistics, and then of all descriptors.
     pub(crate) fn span() -> Span {
-        keys::storage_span(keys::DESCRIPTORS)
+        Span {
+            start: keys::storage_span(keys::STATISTICS).start,
+            end: keys::storage_span(keys::DESCRIPTORS).end,
+        }
     }
 
     pub(super) fn built_in(objects: Vec<Object>) -> Self {
@@ -182,12 +185,20 @@ impl Objects {
         let mut changes: BTreeMap<_, _> = stored
             .map(|(oid, _)| (*oid, system::objects().entries.get(oid).cloned()))
             .collect();
+        let mut all_statistics = BTreeMap::new();
         for (key, bytes) in pairs {
             let oid = keys::number_in(key)?;
-            if self.version(oid) == Some(codec::version(bytes)) {
+            if key.starts_with(&keys::STATISTICS.to_be_bytes()) {
+                all_statistics.insert(oid, Statistics::decode(bytes)?);
+                continue;
+            }
+            let statistics = all_statistics.remove(&oid);
+            if self.version(oid) == Some(codec::version(bytes))
+                && self.statistics(oid) == statistics.as_ref()
+            {
                 changes.remove(&oid);
             } else {
-                changes.insert(oid, Some(Entry::decode(oid, bytes)?));
+                changes.insert(oid, Some(Entry::decode(oid, bytes, statistics)?));
             }
         }
         Ok(if changes.is_empty() {
@@ -197,9 +208,15 @@ impl Objects {
         })
     }
 
+    fn statistics(&self, oid: u32) -> Option<&Statistics> {
+        self.table_by_oid(oid)?.statistics.as_ref()
+    }
+
     /// The snapshot with one descriptor written or deleted.
     pub(crate) fn with(&self, oid: u32, bytes: Option<&[u8]>) -> Result<Arc<Self>> {
-        let entry = bytes.map(|bytes| Entry::decode(oid, bytes)).transpose()?;
+        let entry = bytes
+            .map(|bytes| Entry::decode(oid, bytes, self.statistics(oid).cloned()))
+            .transpose()?;
         Ok(Arc::new(self.changed([(oid, entry)].into())))
     }
 
@@ -338,10 +355,13 @@ impl Objects {
 }
 
 impl Entry {
-    fn decode(oid: u32, bytes: &[u8]) -> Result<Arc<Self>> {
-        let (version, object) = (codec::version(bytes), codec::decode(oid, bytes)?);
+    fn decode(oid: u32, bytes: &[u8], statistics: Option<Statistics>) -> Result<Arc<Self>> {
+        let mut object = codec::decode(oid, bytes)?;
+        if let Object::Table(table) = &mut object {
+            Arc::make_mut(table).statistics = statistics;
+        }
         Ok(Arc::new(Self {
-            version,
+            version: codec::version(bytes),
             object,
             rows: Cache::default(),
         }))

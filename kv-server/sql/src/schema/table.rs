@@ -250,6 +250,14 @@ pub(crate) struct View {
 /// In the key of a comment, it stands for the constraint with that oid.
 pub(crate) const CONSTRAINT: u32 = u32::MAX;
 
+/// What `ANALYZE` found.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Statistics {
+    pub(crate) rows: i64,
+    /// The estimated number of different values in each column, without null.
+    pub(crate) distinct: Vec<i64>,
+}
+
 /// A table or a view.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Table {
@@ -260,6 +268,8 @@ pub(crate) struct Table {
     pub(crate) name: String,
     /// A hash of the stored descriptor, which `==` compares.
     pub(crate) version: u128,
+    /// They are stored apart, and do not change the version.
+    pub(crate) statistics: Option<Statistics>,
     pub(crate) storage: u32,
     pub(crate) columns: Vec<Column>,
     /// The order of the rows. Without one, the session generates their keys.

@@ -99,6 +99,7 @@ fn table() -> Table {
         oid: 0x4000,
         name: "t".to_owned(),
         version: 0,
+        statistics: None,
         storage: 0x4001,
         columns,
         primary_key: Some(key),

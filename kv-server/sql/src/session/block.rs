@@ -101,6 +101,7 @@ impl Session {
         self.savepoints.clear();
         self.end_portals(is_committed);
         self.start_janitor();
+        self.schedule_analyze();
     }
 
     pub(super) fn begin_block(&mut self, modes: &TransactionModes) -> Result<()> {

@@ -1,4 +1,4 @@
-//! The engine of one member, which opens sessions and starts the janitor.
+//! The engine of one member, which opens sessions and starts the janitor and the automatic `ANALYZE`.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -10,7 +10,7 @@ use flotilla_sql_types::{Result, code};
 
 use super::Session;
 use super::block::Block;
-use crate::ddl::janitor;
+use crate::ddl::{analyze, janitor};
 use crate::txn::{Access, Context, Limits, OpenSpill, Shared};
 
 /// The janitor's pauses before its retries. After the last one it waits for the next change of schema, or the next new session.
@@ -19,6 +19,9 @@ const JANITOR_PAUSES: [Duration; 3] = [
     Duration::from_secs(10),
     Duration::from_secs(60),
 ];
+
+/// The pause before an automatic `ANALYZE`, which bounds their rate.
+const ANALYZE_PAUSE: Duration = Duration::from_secs(5);
 
 /// SQL on one store. Its clones share caches and memory limits.
 #[derive(Clone)]
@@ -96,6 +99,30 @@ impl Engine {
 }
 
 impl Session {
+    /// Counts the writes of the transaction that has ended, and schedules an `ANALYZE` after enough of them.
+    pub(super) fn schedule_analyze(&mut self) {
+        let cx = &mut self.cx;
+        let Some(database) = cx.database.filter(|_| !cx.written.is_empty()) else {
+            return;
+        };
+        let mut caches = cx.shared.caches();
+        let changes = caches.changes.entry(database).or_default();
+        for (storage, keys) in cx.written.drain(..) {
+            *changes.keys.entry(storage).or_default() += keys;
+            changes.recent += keys;
+        }
+        if changes.recent >= analyze::CHANGED_ROWS_MIN
+            && !std::mem::replace(&mut changes.is_scheduled, true)
+        {
+            drop(caches);
+            cx.store().spawn(Box::pin(analyze_later(
+                cx.shared.clone(),
+                database,
+                cx.database_name.clone(),
+            )));
+        }
+    }
+
     /// Starts the janitor if the transaction that has ended left work for it, or if it has not run since the member started.
     pub(super) fn start_janitor(&mut self) {
         let is_requested = self.cx.take_janitor_request();
@@ -156,5 +183,34 @@ async fn sweep(shared: Arc<Shared>, database: DatabaseId, name: String) {
             return;
         }
         caches.janitors.insert(database, false);
+    }
+}
+
+async fn analyze_later(shared: Arc<Shared>, database: DatabaseId, name: String) {
+    loop {
+        shared.store.sleep(ANALYZE_PAUSE).await;
+        shared
+            .caches()
+            .changes
+            .entry(database)
+            .and_modify(|changes| changes.recent = 0);
+        let mut cx = Context::new(shared.clone(), "root", &name, 0);
+        cx.database = Some(database);
+        match analyze::run_where_due(&mut cx).await {
+            Err(error)
+                if ![code::INVALID_CATALOG_NAME, code::ADMIN_SHUTDOWN].contains(&error.code) =>
+            {
+                tracing::warn!(database = ?name, %error, "cannot update the statistics of SQL tables")
+            }
+            _ => {}
+        }
+        let mut caches = shared.caches();
+        let Some(changes) = caches.changes.get_mut(&database) else {
+            return;
+        };
+        changes.is_scheduled = changes.recent >= analyze::CHANGED_ROWS_MIN;
+        if !changes.is_scheduled {
+            return;
+        }
     }
 }

@@ -11,7 +11,7 @@ use super::Session;
 use super::prepared::Prepared;
 use crate::client::Column;
 use crate::query::{Cursor, Plan};
-use crate::txn::{Context, Reservation, View};
+use crate::txn::{Context, ListedCursor, Reservation, View};
 
 const PORTALS_MAX: usize = 10_000;
 
@@ -27,6 +27,7 @@ pub(super) struct Portal {
     pub(super) is_held: bool,
     /// Accounts for the parameters of a named portal.
     memory: Option<Reservation>,
+    listed: Option<Arc<ListedCursor>>,
 }
 
 pub(super) enum PortalState {
@@ -77,6 +78,7 @@ impl Portal {
             state: PortalState::New,
             depth: Some(0),
             is_held: false,
+            listed: None,
             memory: None,
         }
     }
@@ -191,6 +193,11 @@ impl Session {
             let memory = portal.memory.insert(self.cx.reservation());
             memory.grow(name.len() + portal.prepared.text_bytes())?;
             memory.grow_by_row(&portal.parameters)?;
+            portal.listed = Some(self.cx.list_cursor(
+                name,
+                portal.prepared.text.clone(),
+                portal.is_held,
+            ));
         }
         portal.depth = Some(self.savepoints.len());
         self.portals.insert(name.to_owned(), portal);

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use flotilla_sql_store::{Direction, Moment, Timestamp};
 use flotilla_sql_types::Result;
 
 use super::context::{Context, Isolation};
 use super::locks::concurrent_update;
 use super::writes::Writes;
-use crate::schema::{Catalog, Object, Objects, Table, keys, system};
+use crate::schema::{Catalog, Object, Objects, Statistics, Table, keys, system};
 
 const PAGE_KEYS: usize = 1024;
 
@@ -96,7 +97,14 @@ impl Context {
     async fn read_schema(&self, moment: Moment, own: &Writes, known: &Schema) -> Result<Schema> {
         let (mut pairs, mut rest) = (Vec::new(), Some(Objects::span()));
         while let Some(span) = rest {
-            let page = self.scan_at(span, Direction::Forward, PAGE_KEYS, moment.timestamp, own);
+            let page = self.scan_at(
+                span,
+                Direction::Forward,
+                PAGE_KEYS,
+                moment.timestamp,
+                own,
+                Bytes::new(),
+            );
             let (page, _) = page.await?;
             pairs.extend(page.pairs);
             rest = page.rest;
@@ -133,6 +141,13 @@ impl Context {
         (self.txn.state.schema.objects, self.txn.state.changes_schema) = (objects, true);
         self.refresh_catalog();
         self.advance().await
+    }
+
+    /// Writes the statistics of a table, which the transaction has locked. Statements use them after the commit.
+    pub(crate) fn write_statistics(&mut self, oid: u32, statistics: &Statistics) -> Result<()> {
+        self.put(keys::statistics(oid), statistics.encode())?;
+        self.txn.state.changes_schema = true;
+        Ok(())
     }
 
     /// The catalog as of the newest grant, if it may differ from the statement's.

@@ -187,6 +187,7 @@ impl Context {
         let Some(database) = self.database.filter(|_| !writes.is_empty()) else {
             return Ok(());
         };
+        self.count_written(&writes);
         let commit = Commit {
             writes,
             checks: Box::pin(self.take_checks()).await?,
@@ -198,6 +199,12 @@ impl Context {
         let committed = self.connection.commit(database, commit).await;
         self.trace(&committed.map_err(store_error)?);
         Ok(())
+    }
+
+    fn count_written(&mut self, writes: &[(Bytes, Option<Bytes>)]) {
+        let storages = writes.chunk_by(|a, b| storage_of(&a.0) == storage_of(&b.0));
+        self.written
+            .extend(storages.map(|keys| (storage_of(&keys[0].0), keys.len() as u64)));
     }
 
     /// The recorded reads, and the descriptors of their tables: `TRUNCATE` and `DROP` change no key that was read.
@@ -291,6 +298,7 @@ impl Context {
             return Ok(());
         }
         let database = self.ensure_database().await?;
+        self.count_written(&writes);
         let commit = Commit {
             writes,
             ..Commit::default()

@@ -111,6 +111,9 @@ pub(super) struct Transaction {
 }
 
 pub(crate) struct Context {
+    pub(super) cursors: Vec<std::sync::Weak<super::ListedCursor>>,
+    /// Storages, and how many of their keys the transaction has sent to the store.
+    pub(crate) written: Vec<(u32, u64)>,
     /// For the functions of `flotilla_sql_types`.
     pub(crate) types: types::Context,
     /// The values of `$1` and so on.
@@ -186,6 +189,8 @@ impl Context {
             database,
         ));
         Self {
+            written: Vec::new(),
+            cursors: Vec::new(),
             types: types::Context {
                 names: Some(catalog.clone()),
                 ..types::Context::new(cancel.clone())

@@ -33,3 +33,5 @@ pub(crate) use locks::{LockName, Locked, is_restart};
 pub(crate) use memory::Reservation;
 pub use shared::{Limits, SpillFile};
 pub(crate) use shared::{OpenSpill, Shared, store_error};
+
+pub(crate) use system::ListedCursor;

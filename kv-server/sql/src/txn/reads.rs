@@ -81,12 +81,26 @@ impl Context {
         direction: Direction,
         keys_max: usize,
     ) -> Result<Page> {
+        self.scan_filtered(span, direction, keys_max, Bytes::new())
+            .await
+    }
+
+    /// Like [`Self::scan`]. The filter may or may not have been applied to each row.
+    pub(crate) async fn scan_filtered(
+        &mut self,
+        span: Span,
+        direction: Direction,
+        keys_max: usize,
+        filter: Bytes,
+    ) -> Result<Page> {
         if system::has_storage(storage_of(&span.start)) {
             return Box::pin(self.scan_system(span, direction)).await;
         }
         let (at, is_checked) = self.read_timestamp(&span.start);
         let writes = &self.view.writes;
-        let (page, check) = self.scan_at(span, direction, keys_max, at, writes).await?;
+        let (page, check) = self
+            .scan_at(span, direction, keys_max, at, writes, filter)
+            .await?;
         if let Some(check) = check.filter(|_| is_checked) {
             self.record(check);
         }
@@ -100,6 +114,7 @@ impl Context {
         keys_max: usize,
         at: Timestamp,
         writes: &Writes,
+        filter: Bytes,
     ) -> Result<(Page, Option<Check>)> {
         let Some(database) = self.database.filter(|_| span.start < span.end) else {
             let (pairs, rest) = (Vec::new(), None);
@@ -111,7 +126,8 @@ impl Context {
             _ => keys_max.max(64),
         };
         let connection = &self.connection;
-        let reply = connection.scan(database, span.clone(), direction, stored_max, at);
+        let reply =
+            connection.scan_filtered(database, span.clone(), direction, stored_max, at, filter);
         let reply = self.cancel.interruptible(reply, 0).await?;
         let stored = reply.map_err(store_error)?;
         let (pairs, rest) = (stored.pairs, stored.rest);

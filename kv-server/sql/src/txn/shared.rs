@@ -56,11 +56,23 @@ pub(crate) struct Caches {
     pub(crate) janitors: BTreeMap<DatabaseId, bool>,
     /// The databases whose janitor has run since the member started.
     pub(crate) swept: BTreeSet<DatabaseId>,
+    /// The writes of this member that no statistics reflect yet.
+    pub(crate) changes: BTreeMap<DatabaseId, Changes>,
     pub(super) sessions: Vec<Weak<Activity>>,
+}
+
+#[derive(Default)]
+pub(crate) struct Changes {
+    /// The written keys of each storage.
+    pub(crate) keys: BTreeMap<u32, u64>,
+    /// The written keys since the last automatic `ANALYZE` began.
+    pub(crate) recent: u64,
+    pub(crate) is_scheduled: bool,
 }
 
 impl Shared {
     pub(crate) fn new(store: Arc<dyn Store>, limits: Limits) -> Self {
+        store.decode_filters_with(crate::query::decode_filter);
         Self {
             open_spill: None,
             store,
@@ -75,6 +87,7 @@ impl Shared {
         let mut caches = self.caches();
         caches.schemas.remove(&database);
         caches.swept.remove(&database);
+        caches.changes.remove(&database);
     }
 
     pub(crate) fn caches(&self) -> MutexGuard<'_, Caches> {

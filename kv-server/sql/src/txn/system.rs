@@ -1,5 +1,7 @@
 //! Reads of the system tables, and the rows of those that do not come from descriptors.
 
+use std::sync::{Arc, Weak};
+
 use bytes::Bytes;
 use flotilla_sql_store::{DatabaseId, Direction, Span};
 use flotilla_sql_types::{Result, Value};
@@ -18,7 +20,35 @@ pub(super) fn database_oid(name: &str) -> u32 {
     FIRST_OID + (xxh3_64(name.as_bytes()) >> 34) as u32
 }
 
+/// A row of `pg_cursors`.
+pub(crate) struct ListedCursor {
+    name: String,
+    statement: Arc<str>,
+    is_held: bool,
+    created_us: i64,
+}
+
 impl Context {
+    /// Shows a cursor in `pg_cursors` until the result is dropped.
+    pub(crate) fn list_cursor(
+        &mut self,
+        name: &str,
+        statement: Arc<str>,
+        is_held: bool,
+    ) -> Arc<ListedCursor> {
+        let cursor = Arc::new(ListedCursor {
+            name: name.to_owned(),
+            statement,
+            is_held,
+            created_us: self.types.host.now_us(),
+        });
+        if self.cursors.len() == self.cursors.capacity() {
+            self.cursors.retain(|cursor| cursor.strong_count() > 0);
+        }
+        self.cursors.push(Arc::downgrade(&cursor));
+        cursor
+    }
+
     async fn system_pairs(&self, storage: u32) -> Result<Pairs> {
         let mut rows = Rows::new(storage, 0);
         match &*rows.table.name {
@@ -58,6 +88,18 @@ impl Context {
                         name = name,
                         setting = self.show(name)?,
                         sourceline = Value::Null
+                    );
+                }
+            }
+            "pg_cursors" => {
+                for cursor in self.cursors.iter().filter_map(Weak::upgrade) {
+                    row!(
+                        rows,
+                        pg_cursors,
+                        name = &cursor.name,
+                        statement = &*cursor.statement,
+                        is_holdable = cursor.is_held,
+                        creation_time = Value::Timestamp(cursor.created_us)
                     );
                 }
             }

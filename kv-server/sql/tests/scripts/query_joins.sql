@@ -99,3 +99,9 @@ SELECT id FROM jobs ORDER BY id FOR UPDATE SKIP LOCKED;
 SELECT id FROM jobs ORDER BY id FOR KEY SHARE SKIP LOCKED;
 SELECT id FROM jobs WHERE id = 4 FOR SHARE NOWAIT;
 SELECT id FROM jobs WHERE id = 4 FOR UPDATE NOWAIT;
+
+-- session main
+SELECT (1, 'a') = (SELECT 1, 'a'), (1, 2) < (SELECT 1, 3.5), (1, 2) <> (SELECT 1, NULL::int), (1, 2) = (SELECT 1, 2 WHERE false);
+SELECT i, (i, 2) >= (SELECT 2, j FROM generate_series(1, 3) j WHERE j = i) FROM generate_series(1, 3) i;
+SELECT (1, 2) = (SELECT 1, 2 UNION SELECT 3, 4);
+SELECT (1, 2) = (SELECT 1, 2, 3);

@@ -7,6 +7,7 @@ mod copy;
 mod ddl;
 mod harness;
 mod manual;
+mod planning;
 mod protocol;
 mod queries;
 mod scripts;

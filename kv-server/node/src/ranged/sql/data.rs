@@ -180,6 +180,7 @@ impl Data {
         direction: Direction,
         keys_max: usize,
         at: u64,
+        filter: Bytes,
     ) -> Result<Page, StoreError> {
         let (at, is_backward) = (Timestamp(at), direction == Direction::Backward);
         let mut map = self.begin_read(database, at).await?;
@@ -209,7 +210,7 @@ impl Data {
             match self
                 .ranges
                 .0
-                .ask_page(raft_log::GroupId(range.number), page)
+                .ask_page(raft_log::GroupId(range.number), page, filter.clone())
                 .await
             {
                 Some(Told::Found(mut outcomes, _)) => {

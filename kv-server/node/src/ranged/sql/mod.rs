@@ -22,9 +22,9 @@ use data::Data;
 use errors::{no_database, of_error};
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_sql_store::{
-    Block, Commit, Committed, Connection, DatabaseId, Direction, Event, Found, Grant, LockRequest,
-    Mode, Moment, Name, Notification, Page, Pending, Range, Reply, Scope, Span, Store, StoreError,
-    StoreErrorKind as Kind, Timestamp,
+    Block, Commit, Committed, Connection, DatabaseId, DecodeFilter, Direction, Event, Found, Grant,
+    LockRequest, Mode, Moment, Name, Notification, Page, Pending, Range, Reply, Scope, Span, Store,
+    StoreError, StoreErrorKind as Kind, Timestamp,
 };
 
 /// The runtime keeps a timer until it is due, even if nobody waits any more. So a long sleep is a series of short ones.
@@ -127,6 +127,10 @@ impl Store for RangedStore {
         self.0.ranges.0.on_cancel(receiver);
     }
 
+    fn decode_filters_with(&self, decode: DecodeFilter) {
+        self.0.ranges.0.decode_filter.get_or_init(|| decode);
+    }
+
     fn clock_us(&self) -> i64 {
         i64::try_from(self.0.ranges.0.runtime.today().as_micros()).unwrap_or(i64::MAX)
     }
@@ -203,15 +207,19 @@ impl Connection for RangedConnection {
         Box::pin(self.data.get(database, keys, at))
     }
 
-    fn scan(
+    fn scan_filtered(
         &self,
         database: DatabaseId,
         span: Span,
         direction: Direction,
         keys_max: usize,
         at: Timestamp,
+        filter: Bytes,
     ) -> Reply<'_, Page> {
-        Box::pin(self.data.scan(database, span, direction, keys_max, at))
+        Box::pin(
+            self.data
+                .scan(database, span, direction, keys_max, at, filter),
+        )
     }
 
     fn pin(&self, snapshot: Option<(DatabaseId, Timestamp)>) {

@@ -1,5 +1,6 @@
 //! Operators, and the comparisons that are built of them: rows, `BETWEEN`, `IN`, `ANY` and `ALL`.
 
+use std::cmp::Ordering;
 use std::sync::Arc;
 
 use flotilla_sql_syntax::ast::{self, ExprKind};
@@ -9,6 +10,7 @@ use flotilla_sql_types::{NO_MODIFIER, Result, Type, Value, code};
 use super::coerce::{array_of, common_type};
 use super::expression::{boolean, can_copy, hold, with_held};
 use super::{Binder, Typed, fail, unsupported};
+use crate::client::Column;
 use crate::query::plan::{Callee, Comparison, Expr, Op, SubqueryKind, key_family};
 
 /// The operation of a binary operator. Indexes and hash tables can answer an [`Op::Compare`].
@@ -41,6 +43,20 @@ impl Binder<'_> {
                 false,
                 left.offset,
             ));
+        }
+        if let (ExprKind::Row(ours), ExprKind::Subquery(query)) = (&left.kind, &right.kind)
+            && ours.len() > 1
+        {
+            let (ours, bound) = (self.bind_all(ours)?, self.subquery(query)?);
+            check_widths(&ours, &bound.0.outputs, offset)?;
+            let field = |(column, number): (&Column, i64)| {
+                let operands = vec![Expr::Held, Expr::Constant(Value::Int(number))];
+                Typed::new(Expr::Apply(Op::Subscript, operands), column.ty, offset)
+            };
+            let theirs = bound.0.columns.iter().zip(1..).map(field).collect();
+            let row = self.run_subquery(bound, SubqueryKind::Scalar, Vec::new());
+            let test = self.compare_rows(name, ours, theirs, offset)?;
+            return Ok(boolean(with_held(Some(row), test), false, left.offset));
         }
         let (left, right) = (self.bind(left)?, self.bind(right)?);
         self.operate(name, left, right, offset)
@@ -359,18 +375,7 @@ impl Binder<'_> {
             ExprKind::Row(fields) => self.bind_all(fields)?,
             _ => vec![self.bind(left)?],
         };
-        if values.len() != rows.outputs.len() {
-            let amount = if values.len() < rows.outputs.len() {
-                "many"
-            } else {
-                "few"
-            };
-            return fail(
-                code::SYNTAX_ERROR,
-                format!("subquery has too {amount} columns"),
-                offset,
-            );
-        }
+        check_widths(&values, &rows.outputs, offset)?;
         check_lengths(&values, &rows.outputs, offset)?;
         // Rows differ where they are not equal, so `<> ALL` is the negation of `= ANY`.
         let is_negated = name == "<>" && (is_all || values.len() > 1);
@@ -394,6 +399,14 @@ impl Binder<'_> {
         let kind = SubqueryKind::Quantified { tests, is_all };
         let test = self.run_subquery((rows.converted(), dependencies), kind, operands);
         Ok(boolean(test, is_negated, start))
+    }
+}
+
+fn check_widths(row: &[Typed], outputs: &[Typed], offset: usize) -> Result<()> {
+    match row.len().cmp(&outputs.len()) {
+        Ordering::Less => fail(code::SYNTAX_ERROR, "subquery has too many columns", offset),
+        Ordering::Equal => Ok(()),
+        Ordering::Greater => fail(code::SYNTAX_ERROR, "subquery has too few columns", offset),
     }
 }
 

@@ -242,7 +242,7 @@ static FUNCTIONS: &[CatalogFunction] = &[
     function(
         "pg_get_triggerdef pg_get_ruledef pg_get_partkeydef pg_get_functiondef pg_get_function_result \
          pg_get_function_arguments pg_get_function_identity_arguments pg_get_statisticsobjdef \
-         pg_get_statisticsobjdef_columns pg_get_partition_constraintdef",
+         pg_get_statisticsobjdef_columns pg_get_partition_constraintdef pg_get_function_sqlbody",
         &[&[OID], &[OID, BOOL]],
         TEXT,
         |_| Ok(Value::Null),
@@ -280,7 +280,9 @@ static FUNCTIONS: &[CatalogFunction] = &[
     }),
     // All of these are built in.
     function(
-        "pg_function_is_visible pg_collation_is_visible pg_opclass_is_visible pg_operator_is_visible",
+        "pg_function_is_visible pg_collation_is_visible pg_opclass_is_visible pg_operator_is_visible \
+         pg_opfamily_is_visible pg_conversion_is_visible pg_statistics_obj_is_visible pg_ts_config_is_visible \
+         pg_ts_dict_is_visible pg_ts_parser_is_visible pg_ts_template_is_visible",
         &[&[OID]],
         BOOL,
         |_| Ok(true.cell()),
@@ -351,6 +353,13 @@ static FUNCTIONS: &[CatalogFunction] = &[
         Type::ACLITEM_ARRAY,
         |_| Ok(Value::Array([].into())),
     ),
+    function("pg_char_to_encoding", &[&[NAME]], INT4, |c| {
+        Ok(Value::Int(if c.text(0).eq_ignore_ascii_case("UTF8") {
+            6
+        } else {
+            -1
+        }))
+    }),
     function("pg_encoding_to_char", &[&[INT4]], NAME, |c| {
         Ok(if c.oid() == 6 { "UTF8" } else { "" }.cell())
     }),

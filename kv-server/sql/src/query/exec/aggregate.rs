@@ -108,26 +108,33 @@ impl Aggregate {
         }
         let (mut key, mut values) = (Vec::new(), Vec::new());
         while let Some(rows) = input.next(cx, BATCH_ROWS).await? {
-            for row in rows {
+            for row in &rows {
                 let mut position = 0;
                 if !plan.keys.is_empty() {
-                    encode(&plan.keys, &row, cx, &mut key).await?;
+                    encode(&plan.keys, row, cx, &mut key).await?;
                     position = positions.get(&key).copied().unwrap_or(groups.len());
                     if position == groups.len() && (late.is_some() || memory.should_spill(cx)) {
-                        late.get_or_insert_with(|| Sorter::new(cx))
-                            .push(key.clone(), row, cx)?;
+                        late.get_or_insert_with(|| Sorter::new(cx)).push(
+                            key.clone(),
+                            row.clone(),
+                            cx,
+                        )?;
                         continue;
                     } else if position == groups.len() {
                         let states = plan.calls.len() * (size_of::<State>() + ENTRY_BYTES);
-                        memory.grow(key.len() + ENTRY_BYTES + size_of_row(&row) + states)?;
+                        memory.grow(key.len() + ENTRY_BYTES + size_of_row(row) + states)?;
                         positions.insert(key.clone(), position);
                         groups.push(new_group(row.clone()));
                     }
                 }
                 for (call, state) in plan.calls.iter().zip(&mut groups[position].1) {
-                    memory.grow(state.add(call, &row, &mut values, cx).await?)?;
+                    let grown = state.add(call, row, &mut values, cx).await?;
+                    if grown > 0 {
+                        memory.grow(grown)?;
+                    }
                 }
             }
+            input.recycle(rows);
         }
         let mut rows = VecDeque::with_capacity(groups.len());
         for (mut row, states) in groups {

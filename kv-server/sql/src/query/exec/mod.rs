@@ -8,6 +8,7 @@ mod aggregate;
 mod eval;
 mod joins;
 mod lock;
+mod pushdown;
 mod rows;
 mod scan;
 mod sets;
@@ -24,6 +25,7 @@ use flotilla_sql_types::{Result, Value, key};
 use super::plan::{Expr, Key, Node, Plan};
 use crate::txn::{Context, Reservation};
 
+pub(crate) use pushdown::decode_filter;
 pub(crate) use sets::provide_rows;
 
 /// The most rows of a batch.
@@ -40,6 +42,9 @@ trait Operator: Send + Sync {
 
     /// Promises, before the first call of `next`, that no more than this many rows will be read.
     fn limit(&mut self, _rows: usize) {}
+
+    /// Takes back the last batch, unchanged, so that the next one can reuse its memory.
+    fn recycle(&mut self, _rows: Vec<Row>) {}
 }
 
 fn start(node: &Node, seed: Row) -> Box<dyn Operator> {

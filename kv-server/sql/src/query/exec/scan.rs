@@ -7,13 +7,15 @@ use bytes::Bytes;
 use flotilla_sql_store::{Direction, KEY_BYTES_MAX, Span};
 use flotilla_sql_types::{Error, Result, Value, code, key, row};
 
-use super::{BATCH_ROWS, Batch, ENTRY_BYTES, Operator, Row, batch, passes};
+use super::{BATCH_ROWS, Batch, ENTRY_BYTES, Operator, Row, batch, passes, pushdown};
 use crate::query::plan::{self, Probe};
 use crate::schema::{Index, Part, keys};
 use crate::txn::{Context, Reservation};
 
 /// The most keys of one page.
-const PAGE_KEYS_MAX: usize = 2048;
+const PAGE_KEYS_MAX: usize = 8192;
+/// A smaller page is not worth a filter at the leader.
+const PUSHDOWN_KEYS_MIN: usize = 64;
 /// The first page of a scan that filters its rows has at least this many keys.
 const FILTERED_PAGE_KEYS_MIN: usize = 16;
 
@@ -25,6 +27,8 @@ pub(super) struct Scan {
     /// Keys and rows that have been read, but not decoded.
     pairs: std::vec::IntoIter<(Bytes, Bytes)>,
     page_keys: usize,
+    /// Rows whose columns the next ones overwrite.
+    spare: Vec<Row>,
 }
 
 struct Work {
@@ -47,6 +51,7 @@ impl Scan {
             work: None,
             pairs,
             page_keys: 0,
+            spare: Vec::new(),
         }
     }
 
@@ -84,7 +89,15 @@ impl Scan {
             let Some(span) = work.next_span() else {
                 return Ok(false);
             };
-            let page = cx.scan(span, plan.access.direction, self.page_keys).await?;
+            let filter = match plan.access.index {
+                None if self.page_keys >= PUSHDOWN_KEYS_MIN => {
+                    pushdown::encode(plan, &self.seed, cx)
+                }
+                _ => Bytes::new(),
+            };
+            let page = cx
+                .scan_filtered(span, plan.access.direction, self.page_keys, filter)
+                .await?;
             work.span = page.rest;
             page.pairs
         };
@@ -97,11 +110,14 @@ impl Scan {
 }
 
 impl Operator for Scan {
+    fn recycle(&mut self, mut rows: Vec<Row>) {
+        self.spare.append(&mut rows);
+    }
+
     fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Batch<'a> {
         Box::pin(async move {
-            let mut rows = Vec::new();
-            // A rejected row is overwritten by the next one.
-            let mut spare = None;
+            let mut rows = Vec::with_capacity(self.spare.len());
+
             while rows.len() < want {
                 let Some((key, bytes)) = self.pairs.next() else {
                     if rows.is_empty() && self.read(cx, want).await? {
@@ -109,12 +125,12 @@ impl Operator for Scan {
                     }
                     break;
                 };
-                let mut row = spare.take().unwrap_or_else(|| self.seed.clone());
+                let mut row = self.spare.pop().unwrap_or_else(|| self.seed.clone());
                 decode(&self.plan, &key, &bytes, &mut row)?;
                 if passes(self.plan.filter.as_ref(), &row, cx).await? {
                     rows.push(row);
                 } else {
-                    spare = Some(row);
+                    self.spare.push(row);
                 }
             }
             Ok(batch(rows))

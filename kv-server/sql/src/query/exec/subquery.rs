@@ -124,7 +124,7 @@ async fn collect(query: &Subquery, cx: &mut Context) -> Result<Outcome> {
             let text = "more than one row returned by a subquery used as an expression";
             return Err(Error::new(code::CARDINALITY_VIOLATION, text));
         }
-        SubqueryKind::Scalar => values.pop().unwrap_or_default(),
+        SubqueryKind::Scalar if values.len() < 2 => values.pop().unwrap_or_default(),
         _ => Value::Array(values.into()),
     };
     Ok(Outcome {

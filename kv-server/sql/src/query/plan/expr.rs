@@ -172,6 +172,7 @@ impl PartialEq for Subquery {
 }
 
 pub(crate) enum SubqueryKind {
+    /// Its value, or the values of several columns as an array.
     Scalar,
     Exists,
     Array,

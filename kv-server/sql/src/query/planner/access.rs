@@ -11,8 +11,10 @@ use crate::query::plan::{
 };
 use crate::schema::{Index, Part, Table};
 
-/// The number of rows that every table is assumed to have.
+/// The number of rows that a table without statistics is assumed to have.
 const TABLE_ROWS: f64 = 10_000.0;
+/// A small table may have grown since it was analyzed, so it keeps using its indexes.
+const TABLE_ROWS_MIN: f64 = 100.0;
 
 /// A table in `FROM`.
 pub(crate) struct TableItem {
@@ -213,6 +215,32 @@ impl TableItem {
         self.base..self.base + self.table.columns.len() + 1
     }
 
+    /// The number of distinct values, if the expression is one of its columns and has statistics.
+    fn distinct(&self, expr: &Expr) -> Option<f64> {
+        let position = expr.as_column()?.checked_sub(self.base)?;
+        let statistics = self.table.statistics.as_ref().filter(|it| it.rows > 0)?;
+        statistics.distinct.get(position).map(|count| *count as f64)
+    }
+
+    /// The estimated rows that satisfy the conditions; `None` without statistics.
+    pub(super) fn matches(&self, conditions: &[Expr]) -> Option<f64> {
+        let rows = self.table.statistics.as_ref()?.rows as f64;
+        let divisor = |condition: &Expr| match condition {
+            Expr::Apply(Op::Compare(Comparison::Equal, _), sides) => sides
+                .iter()
+                .find_map(|side| self.distinct(side))
+                .unwrap_or(200.0)
+                .max(1.0),
+            _ => 3.0,
+        };
+        let by_index = self.path(conditions, Wanted::default()).rows;
+        Some(
+            (rows / conditions.iter().map(divisor).product::<f64>())
+                .min(by_index)
+                .max(1.0),
+        )
+    }
+
     /// The parts of an index; `position` is that in `table.indexes`.
     fn subjects<'a>(
         &'a self,
@@ -272,7 +300,11 @@ impl TableItem {
         let mut path = Path {
             access,
             exact: Vec::new(),
-            rows: TABLE_ROWS,
+            rows: self
+                .table
+                .statistics
+                .as_ref()
+                .map_or(TABLE_ROWS, |it| TABLE_ROWS_MIN.max(it.rows as f64)),
             is_ordered,
         };
         let index = position.map(|at| &self.table.indexes[at]);
@@ -302,10 +334,11 @@ impl TableItem {
                 break;
             }
             let is_first = path.access.equal.len() == 1;
-            path.rows /= if is_first && subject.part.ty != Type::BOOL {
-                200.0
-            } else {
-                3.0
+            path.rows /= match self.distinct(&subject.expr) {
+                // Of few values, a query tends to ask for the rare one.
+                Some(distinct) => distinct.max(3.0),
+                None if is_first && subject.part.ty != Type::BOOL => 200.0,
+                None => 3.0,
             };
         }
         path.access.is_unique = index.is_unique

@@ -1,7 +1,8 @@
 //! The planner: places conditions, and chooses the order and the method of joins.
 //!
 //! Inner joins are ordered greedily, by the estimated rows of each item given those before it. An
-//! item that an index can reach from them runs in a nested loop; any other is hashed.
+//! item that an index can reach from them runs in a nested loop, unless statistics show that reading all of it is cheaper; any other is
+//! hashed.
 
 mod access;
 mod select;
@@ -20,6 +21,18 @@ pub(super) use select::{Ordinal, Select};
 
 /// The number of rows that a subquery or a function is assumed to return.
 const SOURCE_ROWS: f64 = 40.0;
+
+/// A lookup in a nested loop costs as much as scanning and hashing this many rows.
+const LOOKUP_ROWS: f64 = 4.0;
+
+/// The joins so far.
+struct Outer {
+    node: Node,
+    /// The estimated rows that will be read of it, if all its tables have statistics.
+    rows: Option<f64>,
+    /// Its slots, if it may become the hashed side: then the join does not keep its order.
+    slots: Option<Range<usize>>,
+}
 
 /// An item of `FROM`. Its slots are contiguous.
 pub(crate) enum Item {
@@ -87,6 +100,15 @@ impl Item {
         slots
     }
 
+    /// The estimated rows that satisfy the conditions; `None` without statistics.
+    fn matches(&self, conditions: &[Expr]) -> Option<f64> {
+        match self {
+            Self::Table(table) => table.matches(conditions),
+            Self::Source(..) => None,
+            Self::Outer(join) => join.preserved.matches(),
+        }
+    }
+
     /// The estimated rows that the item reads, given conditions over its slots and the seed.
     fn rows(&self, conditions: &[Expr]) -> f64 {
         match self {
@@ -135,6 +157,14 @@ impl Group {
         let is_plain =
             |item: &Item| !matches!(item, Item::Outer(_)) && item.lateral_slots().is_empty();
         self.items.iter().all(is_plain)
+    }
+
+    /// Like [`Item::matches`], for a group of one item.
+    fn matches(&self) -> Option<f64> {
+        match &self.items[..] {
+            [item] => item.matches(&self.conditions),
+            _ => None,
+        }
     }
 
     /// The estimated rows of the item with which a plan would start.
@@ -202,6 +232,9 @@ impl Planner {
             .for_each(|item| is_missing[item.slots()].fill(true));
         let mut is_joined = vec![false; self.needed.len()];
         let (mut plan, mut is_ordered) = (None, false);
+        // A limit may end the query after a few rows.
+        let (mut rows, mut filled) = ((!wanted.is_limited).then_some(1.0), None);
+        let has_order = !wanted.keys.is_empty();
         while !items.is_empty() {
             let wanted = if plan.is_none() {
                 wanted
@@ -217,9 +250,10 @@ impl Planner {
             ));
             let slots = item.slots();
             is_missing[slots.clone()].fill(false);
-            let ready = conditions
+            let ready: Vec<_> = conditions
                 .extract_if(.., |c| !c.reads(&|slot| is_missing[slot]))
                 .collect();
+            let matches = item.matches(&ready);
             plan = Some(match plan {
                 None => {
                     let is_own = |key: &Key| !key.expr.reads(&|slot| is_missing[slot]);
@@ -234,9 +268,27 @@ impl Planner {
                         items: vec![item],
                         conditions: Vec::new(),
                     };
-                    self.join(outer, &|slot| is_joined[slot], inner, ready, false)
+                    let is_apart = |filled: &Range<usize>| {
+                        filled.end <= slots.start || slots.end <= filled.start
+                    };
+                    let slots = filled
+                        .clone()
+                        .filter(|filled| is_apart(filled) && !(is_ordered && has_order));
+                    self.join(
+                        Outer {
+                            node: outer,
+                            rows,
+                            slots,
+                        },
+                        &|slot| is_joined[slot],
+                        inner,
+                        ready,
+                        false,
+                    )
                 }
             });
+            rows = rows.zip(matches).map(|(rows, matches)| rows * matches);
+            filled = Some(hull(filled.unwrap_or(slots.clone()), slots.clone()));
             is_joined[slots].fill(true);
         }
         (plan.unwrap_or(Node::Seed).filter(volatile), is_ordered)
@@ -280,15 +332,30 @@ impl Planner {
             .extend(conditions.extract_if(.., is_early));
         let can_order = !wanted.keys.iter().any(|key| reads(&key.expr, &inner_slots));
         let wanted = if can_order { wanted } else { Wanted::default() };
-        let (outer, is_ordered) = self.group(preserved, wanted);
-        let node = self.join(outer, &is_outer, nullable, on, true);
+        let rows = preserved.matches().filter(|_| !wanted.is_limited);
+        let (node, is_ordered) = self.group(preserved, wanted);
+        let node = self.join(
+            Outer {
+                node,
+                rows,
+                slots: None,
+            },
+            &is_outer,
+            nullable,
+            on,
+            true,
+        );
         (node.filter(conditions), can_order && is_ordered)
     }
 
     /// An inner or a left join. `is_outer` tells the slots that `outer` fills.
     fn join(
         &self,
-        outer: Node,
+        Outer {
+            node: outer,
+            rows,
+            slots,
+        }: Outer,
         is_outer: &dyn Fn(usize) -> bool,
         mut inner: Group,
         mut conditions: Vec<Expr>,
@@ -298,7 +365,12 @@ impl Planner {
         inner.conditions.extend(conditions.extract_if(.., is_local));
         let mut is_lateral = false;
         inner.visit_columns(&mut |slot| is_lateral |= is_outer(slot));
-        if is_lateral || inner.rows(&conditions) < inner.rows(&[]) {
+        let (reached, all, matches) = (inner.rows(&conditions), inner.rows(&[]), inner.matches());
+        let has_key = conditions.iter().any(|c| matches!(c, Expr::Apply(Op::Compare(Comparison::Equal, _), sides) if sides.iter().all(|side| side.as_column().is_some())));
+        let is_hash_cheaper = has_key
+            && matches.is_some()
+            && rows.is_some_and(|rows| rows * reached * LOOKUP_ROWS > all + rows);
+        if is_lateral || (reached < all && !is_hash_cheaper) {
             inner.conditions.append(&mut conditions);
             let inner = self.group(inner, Wanted::default()).0;
             return Node::NestedLoop(Arc::new(NestedLoop {
@@ -307,10 +379,17 @@ impl Planner {
                 keeps_outer,
             }));
         }
-        let join = HashJoin {
+        let mut join = HashJoin {
             keeps_outer,
             ..self.hash_join(outer, is_outer, inner, conditions)
         };
+        if let (Some(slots), Some(rows), Some(matches)) = (slots, rows, matches)
+            && rows < matches
+        {
+            std::mem::swap(&mut join.outer, &mut join.inner);
+            std::mem::swap(&mut join.outer_keys, &mut join.inner_keys);
+            join.inner_slots = slots;
+        }
         Node::HashJoin(Arc::new(join))
     }
 
@@ -429,8 +508,11 @@ fn next_item(
         if !is_first && !is_connected && cost > 1.0 {
             cost *= 1e6;
         }
-        // Each condition is assumed to reject some rows.
-        cost /= 1.0 + usable.len() as f64 / 2.0;
+        cost /= match item.matches(&usable) {
+            Some(matches) => item.rows(&usable) / matches,
+            // Each condition is assumed to reject some rows.
+            None => 1.0 + usable.len() as f64 / 2.0,
+        };
         if let Item::Table(table) = item
             && wanted.is_limited
             && !wanted.keys.is_empty()

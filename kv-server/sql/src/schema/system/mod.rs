@@ -33,10 +33,20 @@ pub(super) const PROCEDURES: [(u32, &str); 6] = [
     (2400, "array_recv"),
     (3506, "enum_in"),
 ];
-/// The name, the version and the implemented functions of each extension.
-pub(crate) const EXTENSIONS: [(&str, &str, &[&str]); 2] = [
-    ("pgcrypto", "1.3", &["digest", "gen_random_bytes"]),
-    ("uuid-ossp", "1.1", &["uuid_generate_v4"]),
+/// The name, the version, the implemented functions and the comment of each extension.
+pub(crate) const EXTENSIONS: [(&str, &str, &[&str], &str); 2] = [
+    (
+        "pgcrypto",
+        "1.3",
+        &["digest", "gen_random_bytes"],
+        "cryptographic functions",
+    ),
+    (
+        "uuid-ossp",
+        "1.1",
+        &["uuid_generate_v4"],
+        "generate universally unique identifiers (UUIDs)",
+    ),
 ];
 
 /// The storage of the first table. Each has this many numbers, for its rows and its indexes.

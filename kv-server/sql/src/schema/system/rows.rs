@@ -214,6 +214,12 @@ fn table(table: &Table, rows: &mut Rows) -> Result<()> {
         relhasindex = !table.is_system() && table.all_indexes().next().is_some(),
         relnatts = table.columns.len(),
         relchecks = table.checks.len(),
+        reltuples = Value::Float(
+            table
+                .statistics
+                .as_ref()
+                .map_or(-1.0, |it| f64::from(it.rows as f32))
+        ),
         relhasrules = table.view.is_some(),
         relhastriggers = has_triggers,
         relispopulated = table.kind != Kind::Unpopulated,
@@ -542,6 +548,16 @@ fn named(it: &Named, rows: &mut Rows) -> Result<()> {
                     DATABASE_OWNER.0
                 } else {
                     OWNER
+                },
+                nspacl = match it.oid {
+                    PUBLIC => Value::Array(
+                        [
+                            format!("{0}=UC/{0}", DATABASE_OWNER.1).cell(),
+                            format!("=U/{}", DATABASE_OWNER.1).cell()
+                        ]
+                        .into()
+                    ),
+                    _ => Value::Null,
                 }
             );
             NAMESPACE
@@ -622,12 +638,13 @@ fn built_in(rows: &mut Rows) -> Result<()> {
     for (oid, name) in PROCEDURES {
         row!(rows, pg_proc, oid = oid, proname = name);
     }
-    for (name, version, _) in EXTENSIONS {
+    for (name, version, _, comment) in EXTENSIONS {
         row!(
             rows,
             pg_available_extensions,
             name = name,
-            default_version = version
+            default_version = version,
+            comment = comment
         );
     }
     row!(rows, pg_tablespace, oid = 1663, spcname = "pg_default");

@@ -1,0 +1,120 @@
+//! Statistics, the plans that follow from them, and filters at the range's leader.
+
+use crate::harness::Member;
+
+const TABLES: &str = "create table small (id int primary key, name text);
+    create table big (id int primary key, kind int, small int);
+    create index by_kind on big (kind); create index by_small on big (small);
+    insert into small select i, 'n' || i from generate_series(0, 499) i;
+    insert into big select i, i % 4, i % 500 from generate_series(1, 4000) i";
+const ROWS: &str = "select reltuples from pg_class where relname = 'big'";
+
+#[test]
+fn statistics_choose_indexes_and_joins() {
+    let member = Member::new();
+    let session = &mut member.connect();
+    member.run(session, TABLES);
+    let selective = "select * from big where kind = 1 and small = 1";
+    let whole = "select count(name) from big join small s on s.id = small";
+    let one = "select count(*) from big join small s on s.id = small where name = 'n7'";
+    let mut results = Vec::new();
+    for plans in [
+        ["by_kind", "Nested Loop", "Nested Loop"],
+        ["by_small", "Hash Join", "by_small"],
+    ] {
+        for (query, wanted) in [selective, whole, one].iter().zip(plans) {
+            let plan = member.query(session, &format!("explain {query}"));
+            assert!(plan.contains(wanted), "{query}: {plan}");
+        }
+        results.push([selective, whole, one].map(|query| member.query(session, query)));
+        member.run(session, "analyze");
+    }
+    assert_eq!(results[0], results[1]);
+    assert_eq!(member.query(&mut member.connect(), ROWS), "4000");
+}
+
+#[test]
+fn tables_are_analyzed_after_enough_writes() {
+    let member = Member::new();
+    let session = &mut member.connect();
+    member.run(session, TABLES);
+    assert_eq!(member.query(session, ROWS), "-1");
+    for (write, rows) in [
+        ("select", "4000"),
+        ("delete from big where id <= 1200", "4000"),
+        ("delete from big where id <= 2400", "1600"),
+    ] {
+        member.run(session, write);
+        member.sweep();
+        assert_eq!(member.query(session, ROWS), rows, "{write}");
+    }
+}
+
+#[test]
+fn analyze_disturbs_no_open_transaction() {
+    let member = Member::new();
+    let (writer, other) = (&mut member.connect(), &mut member.connect());
+    member.run(writer, TABLES);
+    member.run(
+        writer,
+        "begin isolation level serializable; update big set kind = 9 where id = 1",
+    );
+    member.run(other, "analyze big");
+    member.run(
+        writer,
+        "update big set kind = 9 where id = 2; create table later (a int); commit",
+    );
+    member.run(
+        other,
+        "begin; delete from big where id < 100; analyze big; rollback",
+    );
+    assert_eq!(member.query(other, ROWS), "4000");
+}
+
+#[test]
+fn leader_rejects_only_rows_that_the_session_would() {
+    let member = Member::new();
+    let session = &mut member.connect();
+    member.run(session, "create type e as enum ('y', 'x');
+        create table t (id int primary key, a int2, b text, c numeric, d bool, e e, f real, g char(3), wide text);
+        insert into t select i, nullif(i % 7, 3), nullif('s' || i % 5, 's0'), i / 8.0, nullif(i % 3, 2) = 1, (array['x', 'y'])[i % 2 + 1]::e,
+            case i % 9 when 0 then 'NaN' else i::real end, i % 4, repeat('w', i) from generate_series(1, 400) i;
+        alter table t add added int default 5; update t set added = 6 + id % 20 where id % 10 = 0");
+    member.run(
+        session,
+        "begin; update t set a = 1, b = null where id % 11 = 0; delete from t where id % 13 = 0",
+    );
+    for condition in [
+        "a = 1",
+        "4 > a",
+        "a <> 2 and b >= 's2'",
+        "b is null",
+        "a in (1, null, 5)",
+        "c <= 10.125",
+        "d",
+        "not d",
+        "e > 'y'",
+        "f > 300::real",
+        "g = '1 '",
+        "added = 5",
+        "added = 6",
+        "a = 1 and a + id > 50",
+    ] {
+        let query = |condition: &str| {
+            format!("select count(*), sum(id), sum(added), max(b) from t where {condition}")
+        };
+        let before = member.store.counts().keys_filtered;
+        let wanted = member.query(session, &query(&format!("({condition}) is true")));
+        assert!(
+            wanted.contains(" | ") && !wanted.starts_with("0 "),
+            "{condition}: {wanted}"
+        );
+        assert_eq!(member.store.counts().keys_filtered, before, "{condition}");
+        assert_eq!(
+            member.query(session, &query(condition)),
+            wanted,
+            "{condition}"
+        );
+        assert!(member.store.counts().keys_filtered > before, "{condition}");
+    }
+}

@@ -8,7 +8,7 @@ use flotilla_sql_types::{
     Context, Host, Result, Type, compare, from_binary, from_text, to_text, utf8, write_binary,
 };
 
-const TYPES: [Type; 21] = [
+const TYPES: [Type; 23] = [
     Type::BOOL,
     Type::INT2,
     Type::INT4,
@@ -30,6 +30,8 @@ const TYPES: [Type; 21] = [
     Type::INTERVAL,
     Type::JSON,
     Type::JSONB,
+    Type::INET,
+    Type::CIDR,
 ];
 
 struct FixedHost;

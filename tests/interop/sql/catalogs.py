@@ -11,7 +11,7 @@ RELATIONS = "customers billing.orders lines totals billing.large states customer
 COMMANDS = [
     *(f"\\d {name}" for name in RELATIONS),
     *(f"\\d+ {name}" for name in RELATIONS),
-    *"\\d \\dt \\di \\dv \\ds \\dm \\dn \\dT+ \\dp \\dd \\dD \\dy \\dRp \\des \\db".split(),
+    *"\\d \\dt \\di \\dv \\ds \\dm \\dn \\dT+ \\dp \\dd \\dD \\dy \\dRp \\des \\deu \\db \\dn+ \\dc \\dX \\dP".split(),
     "\\dt billing.*",
     "\\df billing.*",
     "\\sv totals",

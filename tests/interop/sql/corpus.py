@@ -49,7 +49,7 @@ def check(server: Server) -> str:
         server.psql("CREATE DATABASE corpus")
         with Session(server, "corpus") as session:
             for record in gzip.decompress(path.read_bytes()).decode().split("\n\n"):
-                if lines := [line for line in record.splitlines() if line and not line.startswith("#")]:
+                if lines := [line for line in record.splitlines() if line and not line.startswith(("#", "hash-threshold 12"))]:
                     queries += lines[0].startswith("query")
                     if found := difference(session, lines[0].split(), lines[1:]):
                         differences.append(f"{path.name}: {record}\nFlotilla: {found}")

@@ -23,7 +23,7 @@ from sessions import Session
 
 LEVELS = {"rc": "READ COMMITTED", "rr": "REPEATABLE READ", "ser": "SERIALIZABLE"}
 SETUP = """
-    DROP TABLE IF EXISTS t, u; DROP SEQUENCE IF EXISTS s;
+    DROP TABLE IF EXISTS t, u CASCADE; DROP SEQUENCE IF EXISTS s;
     CREATE TABLE t (id int PRIMARY KEY, v int NOT NULL, name text UNIQUE);
     INSERT INTO t VALUES (1, 10, 'one'), (2, 20, 'two'), (3, 30, 'three')
 """

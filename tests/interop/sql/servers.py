@@ -141,8 +141,11 @@ class ChildProcessExited(Exception):
 
 
 @contextmanager
-def postgresql(work: Path, *settings: str) -> Iterator[Server]:
-    """PostgreSQL with Flotilla's collation and time zone. The user `root` needs a password, and everybody else is trusted."""
+def postgresql(work: Path, *settings: str, primary: Server | None = None) -> Iterator[Server]:
+    """PostgreSQL with Flotilla's collation and time zone. The user `root` needs a password, and everybody else is trusted.
+
+    With a primary, it is a standby of that server.
+    """
     server = Server("postgresql", work, *free_ports(1))
     package = downloaded("postgresql")
     user: dict[str, Any] = {}
@@ -154,8 +157,13 @@ def postgresql(work: Path, *settings: str) -> Iterator[Server]:
         os.chown(server.directory, nobody.pw_uid, nobody.pw_gid)
     env = environment(package)
     initdb = ("--username=postgres", "--auth=trust", "--no-sync", "--locale=C.UTF-8", "data")
-    output(program("initdb", package), *initdb, env=env, cwd=server.directory, **user)
-    (server.directory / "data/pg_hba.conf").write_text("host all root 127.0.0.1/32 scram-sha-256\nhost all all 127.0.0.1/32 trust\n")
+    if primary:
+        backup = ("--pgdata=data", "--write-recovery-conf", "--checkpoint=fast", "--no-sync")
+        output(program("pg_basebackup", package), *backup, env=primary.client_environment | env, cwd=server.directory, **user)
+    else:
+        output(program("initdb", package), *initdb, env=env, cwd=server.directory, **user)
+    rules = "host all root 127.0.0.1/32 scram-sha-256\nhost all,replication all 127.0.0.1/32 trust\n"
+    (server.directory / "data/pg_hba.conf").write_text(rules)
     own = (f"port={server.port}", "listen_addresses=127.0.0.1", "unix_socket_directories=", "timezone=UTC", "jit=off")
     server.spawn(program("postgres", package), "-D", "data", *(f"--{setting}" for setting in own + settings), env=env, **user)
     try:

@@ -10,12 +10,15 @@ from pathlib import Path
 
 from servers import APPLICATIONS, Failed, Server, application
 
-# Django's modules that test the ORM, the backend or migrations. Each line is one run, with one set of databases.
+# Django's modules that test the ORM, the backend or migrations. Each line is one run, with one set of databases. The tables of
+# inspectdb and model_fields need an ICU collation, so all their tests fail on Flotilla.
 DJANGO = """
 aggregation aggregation_regress annotations basic bulk_create composite_pk custom_columns custom_lookups custom_managers custom_pk dates datetimes db_functions db_utils defer defer_regress delete delete_regress distinct_on_fields expressions expressions_case expressions_window extra_regress field_defaults
-filtered_relation force_insert_update foreign_object from_db_value generic_relations generic_relations_regress get_earliest_or_latest get_or_create known_related_objects lookup m2m_regress m2m_through many_to_many many_to_one many_to_one_null model_fields model_inheritance model_inheritance_regress model_regress null_fk null_queries one_to_one or_lookups ordering
+filtered_relation force_insert_update foreign_object from_db_value generic_relations generic_relations_regress get_earliest_or_latest get_or_create known_related_objects lookup m2m_regress m2m_through many_to_many many_to_one many_to_one_null model_inheritance model_inheritance_regress model_regress null_fk null_queries one_to_one or_lookups ordering
 prefetch_related proxy_models queries raw_query reserved_names select_related select_related_onetoone select_related_regress string_lookup timezones update update_only_fields
-constraints indexes introspection inspectdb
+constraints indexes introspection
+inspectdb
+model_fields
 backends select_for_update transaction_hooks transactions
 schema
 migrations
@@ -60,7 +63,7 @@ def check(reference: Server, subject: Server, suite: Callable[[Server], Outcomes
     if report := os.environ.get("FLOTILLA_SQL_FAILURES"):
         Path(report, f"{suite.__name__}.json").write_text(json.dumps(failures, indent=1))
     # A test with subtests fails under their names.
-    missing = Counter(feature for text in found.values() for feature in set(re.findall(r"NotSupported\w*[:)] (.*) is not supported", text)))
+    missing = Counter(feature for text in found.values() for feature in set(re.findall(r"NotSupported\w*[:)] ([^(\n].*) is not supported", text)))
     passed = len(wanted) - len(failures)
     summary = f"{passed} of the {len(wanted)} tests that pass on PostgreSQL, {passed / max(len(wanted), 1):.1%}; most missed: {missing.most_common(10)}"
     if len(wanted) < 1000 or passed < least * len(wanted):

@@ -3,7 +3,8 @@ CREATE EXTENSION pgcrypto;
 CREATE SCHEMA billing;
 CREATE TYPE state AS ENUM ('new', 'paid');
 ALTER TYPE state ADD VALUE 'sent' BEFORE 'paid';
-CREATE SEQUENCE billing.numbers AS integer START 100 INCREMENT 5 CACHE 3;
+CREATE SEQUENCE billing.numbers AS integer START 100 INCREMENT 5;
+CREATE SEQUENCE billing.unused CACHE 3 CYCLE;
 CREATE TABLE customers (
     id serial PRIMARY KEY,
     obsolete int,

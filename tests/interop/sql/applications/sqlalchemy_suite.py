@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 
 outcomes = {}
 
@@ -10,12 +11,13 @@ def pytest_configure():
     # The suite's setup installs citext and hstore, which none of its tests uses.
     from sqlalchemy.dialects.postgresql import provision
 
-    provision.EXTENSIONS.clear()
+    provision._extensions.clear()
 
 
 def pytest_runtest_logreport(report):
     if report.when == "call" or not report.passed:
-        outcomes[report.nodeid] = "" if report.passed else report.longreprtext or "skipped"
+        # A test's name includes the server's version.
+        outcomes[re.sub(r"psycopg2[_\d]+", "", report.nodeid)] = "" if report.passed else report.longreprtext or "skipped"
 
 
 def pytest_sessionfinish():

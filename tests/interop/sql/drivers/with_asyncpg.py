@@ -1,7 +1,4 @@
-"""asyncpg: everything binary, with the types that Describe reports; suspended portals, binary COPY, a pool, LISTEN and cancel.
-
-The only arrays here are of text. For others the driver queries `pg_type`, which Flotilla lacks.
-"""
+"""asyncpg: everything binary, with the types that Describe reports; suspended portals, binary COPY, a pool, LISTEN and cancel."""
 
 import asyncio
 import io
@@ -32,6 +29,11 @@ VALUES: dict[str, object] = {
     "json": '{"b":1,  "a":2}',
     "jsonb": '{"b":1,  "a":2}',
     "text[]": ["a", None],
+    # The driver looks these up in the catalog.
+    "int8[]": [1, None],
+    "uuid[]": [UUID(int=5)],
+    "mood": "glad",
+    "mood[]": ["sad"],
 }
 DESCRIBED = [
     "SELECT $1",
@@ -51,6 +53,7 @@ DESCRIBED = [
 async def main() -> None:
     connection = await asyncpg.connect()
     print(connection.get_server_version().major)
+    await connection.execute("CREATE TYPE mood AS ENUM ('sad', 'glad')")
     for type_, value in VALUES.items():
         print(type_, await connection.fetchrow(f"SELECT $1::{type_} AS value, $1::{type_}::text AS text, NULL::{type_} AS nothing", value))
 

@@ -16,6 +16,8 @@ const READS = /** @type {const} */ ({
   ranged: "/v1/ranged/execute",
   measure: "/v1/admin/measure",
   sql: "/v1/admin/listdatabases",
+  tables: "/v1/sql/tables",
+  statements: "/v1/sql/statements",
   requests: "/ui/requests",
   services: "/ui/services",
   settings: "/ui/settings",
@@ -102,7 +104,7 @@ async function send(read, body, signal) {
   if (!FREE.includes(read) && !token && !(await about).open) throw new Refused("", "login");
   const path = READS[read];
   // What the page is told beside etcd's API has no parameters.
-  const how = path.startsWith("/ui/") ? {} : { method: "POST", body: JSON.stringify(body) };
+  const how = /^\/(ui|v1\/sql)\//.test(path) ? {} : { method: "POST", body: JSON.stringify(body) };
   /** @type {Record<string, string>} */
   const headers = token ? { authorization: token } : {};
   const answer = await fetch(path, { ...how, headers, signal: signal ?? null }).catch((error) => {

@@ -14,16 +14,18 @@ import { span } from "./format.js";
 import { Requests } from "./requests.js";
 import { Services } from "./services.js";
 import { Settings } from "./settings.js";
+import { Sql } from "./sql.js";
 import { keep } from "./state.js";
 import { Watch } from "./watch.js";
 
-/** Address, name, part, and what it needs: the API, which an address for metrics does not have, or Consul's clients. */
+/** Address, name, part, and what it needs: the API, which an address for metrics does not have, ranged keyspaces, or Consul's clients. */
 const PAGES = /** @type {const} */ ([
   ["overview", "Overview", Overview, ""],
   ["keyspaces", "Keyspaces", Keyspaces, ""],
   ["keys", "Keys", Keys, "calls"],
   ["watch", "Watch", Watch, "calls"],
   ["leases", "Leases", Leases, "calls"],
+  ["sql", "SQL", Sql, "ranges"],
   ["services", "Services", Services, "services"],
   ["requests", "Requests", Requests, "calls"],
   ["disk", "Log and disk", Disk, ""],
@@ -59,7 +61,7 @@ function TabName({ part, title }) {
 
 function Page() {
   const [, show] = useState(location.hash);
-  const [has, know] = useState({ calls: true, services: false });
+  const [has, know] = useState({ calls: true, services: false, ranges: false });
   const content = useRef(/** @type {HTMLElement | null} */ (null));
   useEffect(() => {
     let last = asked();
@@ -72,7 +74,7 @@ function Page() {
       scrollTo(0, 0);
     };
     addEventListener("hashchange", change);
-    about.then(({ calls, services = false }) => know({ calls, services }));
+    about.then(({ calls, services = false, ranges = false }) => know({ calls, services, ranges }));
     return () => removeEventListener("hashchange", change);
   }, []);
   const [name, title, Part] = asked();

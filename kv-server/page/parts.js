@@ -1,7 +1,7 @@
 /** Parts that several pages are made of. */
 
 import { html, useEffect, useRef, useState } from "./others/preact.js";
-import { pieces, visible } from "./bytes.js";
+import { fromText, pieces, visible } from "./bytes.js";
 import { bytes as size } from "./format.js";
 import { Copy } from "./frame.js";
 import { Refused, login, logout, mayLogin, onLogin, whoami } from "./gateway.js";
@@ -35,6 +35,9 @@ export function Bytes({ of, most = 512, lines = false }) {
     of.length > most ? html`<span class="dim"> … ${size(of.length)}</span>` : null
   }`;
 }
+
+/** Words of clients, which may be any. @param {{ of: string, most?: number }} props */
+export const Words = ({ of, most }) => html`<${Bytes} of=${fromText(of)} most=${most} />`;
 
 /** A command to run elsewhere: the page itself changes nothing. @param {{ text: string | null, before?: string }} props */
 export function Command({ text, before = "" }) {

@@ -1,10 +1,10 @@
 /** The services of Consul's clients with their health, and the keys that sessions hold as locks. */
 
 import { html, useState } from "./others/preact.js";
-import { fromBase64, fromText } from "./bytes.js";
+import { fromBase64 } from "./bytes.js";
 import { count } from "./format.js";
 import { ask } from "./gateway.js";
-import { Bytes, Failure, Panel, Title, Wide, useAnswer, useEvery } from "./parts.js";
+import { Bytes, Failure, Panel, Title, Wide, Words, useAnswer, useEvery } from "./parts.js";
 
 /** @typedef {"passing" | "warning" | "critical"} Status */
 /** @typedef {{ id: string, node: string, address: string, port: number, status: Status, checks: { name: string, status: Status, output: string }[] }} Instance */
@@ -13,9 +13,6 @@ import { Bytes, Failure, Panel, Title, Wide, useAnswer, useEvery } from "./parts
 /** @typedef {{ name: string, service_count: number, services: Service[], locks: Lock[], more_locks: boolean }} Datacenter */
 
 const SIGNS = /** @type {const} */ ({ passing: ["●", "ok"], warning: ["▲", "warn"], critical: ["■", "bad"] });
-
-/** Words of clients, which may be any. @param {{ of: string }} props */
-const Words = ({ of }) => html`<${Bytes} of=${fromText(of)} />`;
 
 /** @param {{ of: Status, children?: import("./parts.js").Child }} props */
 function Health({ of, children }) {

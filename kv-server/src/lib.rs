@@ -10,6 +10,8 @@ pub mod locate;
 mod services;
 #[cfg(feature = "sql")]
 mod sql;
+#[cfg(feature = "sql")]
+mod sql_page;
 mod view;
 
 /// etcd's calls, and the parts that they stand on.

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Router;
 use bytes::Bytes;
 use flotilla_http::Protocol;
 use flotilla_keyspace::{Keyspace as _, LocalKeyspace};
@@ -17,6 +18,7 @@ use crate::api::ScanPool;
 use crate::auth::{AuthState, Authenticator};
 use crate::node::{Front, GroupReplica, Ranges};
 use crate::server::Metrics;
+use crate::sql_page::{self, Api};
 
 /// How long a login waits for the read barrier, beyond two election timeouts.
 const BARRIER_WAIT: Duration = Duration::from_secs(5);
@@ -70,20 +72,20 @@ impl Users for KeyspaceUsers {
     }
 }
 
-/// The protocol's server. It adds its metrics to `metrics`.
+/// The protocol's server, and the web page's routes. It adds its metrics to `metrics`.
 pub(crate) fn protocol(
     directory: PathBuf,
     ranges: &Ranges,
     users: KeyspaceUsers,
     options: Options,
     metrics: &Metrics,
-) -> Arc<dyn Protocol> {
+) -> (Arc<dyn Protocol>, Router<Api>) {
     let engine = Engine::spilling(
         ranges.sql_store(),
         Limits::default(),
         Box::new(move || Ok(Box::new(tempfile::tempfile_in(&directory)?))),
     );
-    let server = Server::new(engine, Box::new(users), options);
+    let server = Arc::new(Server::new(engine.clone(), Box::new(users), options));
     metrics.show_series("sql", server.series());
-    Arc::new(server)
+    (server.clone(), sql_page::routes(engine, server))
 }

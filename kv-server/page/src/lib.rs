@@ -64,6 +64,7 @@ pub const FILES: &[File] = files! {
     "requests.js" SCRIPT,
     "services.js" SCRIPT,
     "settings.js" SCRIPT,
+    "sql.js" SCRIPT,
     "state.js" SCRIPT,
     "value.js" SCRIPT,
     "watch.js" SCRIPT,
@@ -163,7 +164,7 @@ mod tests {
             .filter(|file| !file.path.starts_with("others/"));
         let bytes: usize = ours.map(|file| file.content.len()).sum();
         assert!(
-            bytes < 120_000,
+            bytes < 130_000,
             "{bytes} bytes are too many without a build step"
         );
     }

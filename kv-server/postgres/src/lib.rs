@@ -15,6 +15,7 @@ mod registry;
 mod results;
 mod scram;
 mod server;
+mod slow;
 mod socket;
 mod users;
 
@@ -23,4 +24,5 @@ pub use decode::fuzz;
 #[doc(hidden)]
 pub use scram::client::ScramClient;
 pub use server::{Options, Server};
+pub use slow::SlowStatement;
 pub use users::Users;

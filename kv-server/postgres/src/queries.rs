@@ -10,15 +10,17 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use bytes::Bytes;
+use flotilla_sql::types::calendar::UNIX_EPOCH_US;
 use flotilla_sql::types::{self, Error, Result, Type, Value, code};
 use flotilla_sql::{Access, Progress, Session, Status};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::decode::{self, Bind, HEADER_BYTES, MESSAGE_BYTES_MAX, Message, Target, violation};
 use crate::encode::Output;
 use crate::events::Events;
 use crate::registry::Registry;
 use crate::results::{OUTPUT_BYTES_MAX, Results};
+use crate::slow::{SLOW, Texts};
 use crate::socket::Socket;
 use crate::users::{self, Users};
 
@@ -55,6 +57,7 @@ pub(crate) struct Queries<'a> {
     is_due: bool,
     /// Which result columns are binary, for the portals that have such columns.
     formats: BTreeMap<String, Vec<bool>>,
+    texts: Texts,
     events: Arc<Events>,
 }
 
@@ -78,6 +81,7 @@ impl<'a> Queries<'a> {
             phase: Phase::Ready,
             is_due: false,
             formats: BTreeMap::new(),
+            texts: Texts::default(),
             events: Arc::new(events),
         }
     }
@@ -243,10 +247,15 @@ impl<'a> Queries<'a> {
         match message {
             Message::Query(text) => {
                 results.completed = &self.registry.simple_statements;
-                self.session.simple(text, &mut results).await?;
+                let start = Instant::now();
+                let outcome = self.session.simple(text, &mut results).await;
+                self.record_if_slow(start, || text);
+                outcome?;
             }
             Message::Parse { name, text, types } => {
                 self.session.parse(name, text, &types).await?;
+                let exists = |name: &str| self.session.statement(name).is_ok();
+                self.texts.parsed(name, text, exists);
                 self.output.raw(b'1', &[]);
             }
             Message::Bind(bind) => self.bind(&bind)?,
@@ -267,7 +276,10 @@ impl<'a> Queries<'a> {
                 let progress =
                     self.session
                         .execute(portal, rows_max as usize, is_last, &mut results);
-                if let Progress::Suspended = progress.await? {
+                let start = Instant::now();
+                let progress = progress.await;
+                self.record_if_slow(start, || self.texts.of_portal(portal));
+                if let Progress::Suspended = progress? {
                     self.output.raw(b's', &[]);
                 }
             }
@@ -286,6 +298,16 @@ impl<'a> Queries<'a> {
             Message::Copy | Message::Terminate => {}
         }
         Ok(())
+    }
+
+    fn record_if_slow<'t>(&self, start: Instant, text: impl FnOnce() -> &'t str) {
+        let took = start.elapsed();
+        if took >= SLOW {
+            let now_us = self.session.context().host.now_us() - UNIX_EPOCH_US;
+            self.registry
+                .slow
+                .record(now_us, took, &self.owner.database, text());
+        }
     }
 
     fn bind(&mut self, bind: &Bind<'_>) -> Result<()> {
@@ -326,6 +348,7 @@ impl<'a> Queries<'a> {
             })?);
         }
         self.session.bind(bind.portal, bind.statement, values)?;
+        self.texts.bound(bind.portal, bind.statement);
         let formats = (0..formats.len()).map(|at| formats.is_binary(at));
         if formats.clone().any(|is_binary| is_binary) {
             // A pipeline can end many transactions, with their portals, before its Sync.

@@ -9,6 +9,8 @@ use flotilla_keyspace::series::{Series, Value};
 use flotilla_sql::Cancel;
 use flotilla_sql::types::{Error, Result, code};
 
+use crate::slow::SlowStatements;
+
 /// The error codes whose counters exist from the start, so that an alert sees their first increase.
 const WATCHED_CODES: [&str; 5] = ["28P01", "40001", "40P01", "53300", "XX000"];
 
@@ -81,6 +83,7 @@ pub(crate) struct Registry {
     pub(crate) simple_statements: AtomicU64,
     pub(crate) extended_statements: AtomicU64,
     errors: Mutex<BTreeMap<&'static str, u64>>,
+    pub(crate) slow: SlowStatements,
 }
 
 /// A session's place in the registry, until it is dropped.
@@ -108,6 +111,7 @@ impl Registry {
             simple_statements: AtomicU64::new(0),
             extended_statements: AtomicU64::new(0),
             errors: Mutex::new(WATCHED_CODES.map(|code| (code, 0)).into()),
+            slow: SlowStatements::default(),
         }
     }
 

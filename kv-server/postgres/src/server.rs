@@ -18,6 +18,7 @@ use crate::encode::Output;
 use crate::login::{Logins, Transport};
 use crate::queries::{Owner, Queries};
 use crate::registry::{Handle, Registry, process_id};
+use crate::slow::SlowStatement;
 use crate::socket::Socket;
 use crate::users::{self, Users};
 
@@ -77,6 +78,11 @@ impl Server {
     pub fn series(&self) -> SeriesSource {
         let registry = Arc::clone(&self.0.registry);
         Box::new(move || registry.series())
+    }
+
+    /// This member's slowest statements of the last hour, the slowest first.
+    pub fn slow_statements(&self) -> Vec<SlowStatement> {
+        self.0.registry.slow.list(self.0.engine.store().clock_us())
     }
 }
 

@@ -28,6 +28,12 @@ const SCANS_QUEUED_MAX: usize = 1_024;
 /// Those of them that the watches of one keyspace may take.
 const SCANS_OF_WATCHES_MAX: usize = 4;
 
+/// The server for PostgreSQL's clients, and the routes from which the web page reads about it.
+type Sql = (
+    Arc<dyn Protocol>,
+    axum::Router<Arc<EtcdApi<GroupReplica, NodeView>>>,
+);
+
 /// Serves a keyspace of a node that runs in this process already, with `election_ms` as the node has it. The default keyspace also
 /// serves `ranges` and SQL, whose users are its own. Close the keyspace's watches before [`ServerHandle::shutdown`], so that they end
 /// with a status.
@@ -50,6 +56,7 @@ pub fn serve_front(
         ..SqlSetup::default()
     };
     let sql = serving.sql(sql, std::env::temp_dir(), &front, &ranges, &metrics);
+    let sql = sql.map(|(protocol, _)| protocol);
     let mut parts = serving.parts(front, metrics, authenticator);
     if is_default {
         let (ranged, admin, _) = ranged(ranges, &parts.api, &serving.setup.options);
@@ -136,7 +143,7 @@ impl Serving {
         front: &Front,
         ranges: &Ranges,
         metrics: &Metrics,
-    ) -> Option<Arc<dyn Protocol>> {
+    ) -> Option<Sql> {
         let (scans, authenticator) = (Arc::clone(&self.scans), Arc::clone(&self.authenticator));
         let users = crate::sql::KeyspaceUsers::new(front, scans, authenticator, self.election_ms);
         let options = flotilla_postgres::Options {
@@ -155,7 +162,7 @@ impl Serving {
         _: &Front,
         _: &Ranges,
         _: &Metrics,
-    ) -> Option<Arc<dyn Protocol>> {
+    ) -> Option<Sql> {
         None
     }
 

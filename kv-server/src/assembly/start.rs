@@ -19,7 +19,7 @@ use crate::consul::{Beside, Datacenters, Entrance, Listening};
 use crate::health::{self, Expected, Live};
 use crate::locate::{self, LocateResponse};
 use crate::node::{KeyspaceKind, Node, Serve, WantedKeyspace, cluster_of};
-use crate::server::{Doors, Metrics, ServerHandle, serve_extended};
+use crate::server::{Doors, Metrics, ServerHandle, ShowPage, serve_extended};
 
 /// How long a start waits until its URLs are known to all members.
 const PUBLISH_WAIT: Duration = Duration::from_secs(5);
@@ -94,10 +94,15 @@ pub(super) fn serve(
         node.ranges(),
         &metrics,
     );
+    let (sql, sql_page) = sql.unzip();
     let mut parts = serving.parts(front, Arc::clone(&metrics), authenticator);
     let api = Arc::clone(&parts.api);
     let (ranged, admin, execute) = ranged(node.ranges().clone(), &api, &serving.setup.options);
     parts.services = parts.services.add_service(ranged).add_service(admin);
+    if let Some(routes) = sql_page.filter(|_| serving.setup.page.show != ShowPage::Never) {
+        let routes = routes.with_state(Arc::clone(&api));
+        parts.services = parts.services.into_axum_router().merge(routes).into();
+    }
     metrics.show_ranges(node.ranges().counter());
     let backup_every = Arc::<Expected>::default();
     let for_rules = Arc::clone(&api);

@@ -7,6 +7,7 @@
 pub(crate) mod client;
 mod failures;
 mod locks;
+mod page;
 mod protocol;
 mod shell;
 mod users;

@@ -34,7 +34,7 @@ macro_rules! auth {
 }
 
 /// Adds a user with the role of the same name.
-fn add_user(url: &str, name: &str, password: &str) {
+pub(super) fn add_user(url: &str, name: &str, password: &str) {
     let (name, password) = (name.to_owned(), password.to_owned());
     auth!(
         url,

@@ -10,7 +10,7 @@ import { cluster, until, withConsul } from "./servers.js";
 /** @typedef {import("playwright-core").Page} Page */
 
 const NAME = "<b>db\u202e</b>";
-const MENU = ["overview", "keyspaces", "keys", "watch", "leases", "services", "requests", "disk", "settings"].map((part) => `#/${part}`);
+const MENU = ["overview", "keyspaces", "keys", "watch", "leases", "sql", "services", "requests", "disk", "settings"].map((part) => `#/${part}`);
 
 /** Nothing on the page is made of data but text. @param {Page} page @param {string} view */
 async function isText(page, view) {
@@ -86,6 +86,10 @@ export async function hostile_keys_are_text_in_every_view(browser) {
   await until(async () => (await page.locator(".ranges tbody tr").count()) === HOSTILE.length + 1, "a range begins at each key");
   await page.locator(".map").getByText("<b>db\\u202e</b>").first().waitFor();
   await isText(page, "ranges");
+  server.sql(`CREATE TABLE "${NAME}" (k text PRIMARY KEY)`, `ALTER TABLE "${NAME}" SPLIT AT VALUES ('<img src=x>')`, `SELECT pg_sleep(0.02) AS "${NAME}"`);
+  await open(page, server.url, "sql");
+  for (const text of ["<img src=x>", "pg_sleep"]) await page.getByText(text).first().waitFor();
+  await isText(page, "sql");
   // The server itself has such a name.
   for (const part of ["overview", "settings"]) {
     await open(page, server.url, part);
@@ -94,7 +98,7 @@ export async function hostile_keys_are_text_in_every_view(browser) {
   }
 
   const paths = new Set(asked.filter((url) => !url.startsWith("blob:")).map((url) => url.slice(server.url.length)));
-  for (const path of paths) assert.match(path, /^\/(ui\/[a-z./-]*(#\/[a-z]+|#\/keys\?.*)?|v3\/[a-z/]+|v1\/ranged\/list|v1\/admin\/listdatabases|health\?follow)$/i, "keys travel in bodies");
+  for (const path of paths) assert.match(path, /^\/(ui\/[a-z./-]*(#\/[a-z]+|#\/keys\?.*)?|v3\/[a-z/]+|v1\/ranged\/list|v1\/admin\/listdatabases|v1\/sql\/[a-z]+|health\?follow)$/i, "keys travel in bodies");
   assert.deepEqual(await context.cookies(), []);
   await close();
   await server.stop();

@@ -18,6 +18,10 @@ export const PARTS = {
     await page.keyboard.press("Enter");
     await page.getByRole("region", { name: "Ranges of users" }).getByRole("row", { name: /^\d+ – f8e3 the end db-1/ }).waitFor();
   },
+  sql: async (page) => {
+    await page.getByRole("row", { name: /^public.boats \d+ 1000 the end db-1 db-1$/ }).waitFor();
+    await page.getByRole("cell", { name: "SELECT pg_sleep(?), ?" }).waitFor();
+  },
   keys: async (page) => {
     await tabTo(page, "Prefix");
     await page.keyboard.type("config/");
@@ -89,5 +93,6 @@ export async function filled() {
   await server.put("config/app.json", '{"name":"orders","replicas":3,"memory":"8Gi"}');
   await server.ask("/v1/ranged/create", { name: "docs", split_keys: ["h", "q"].map((key) => btoa(key)) });
   await server.ask("/v1/ranged/create", { name: "users", hashed: true, ranges: 36 });
+  server.sql("CREATE TABLE boats (id int PRIMARY KEY)", "ALTER TABLE boats SPLIT AT VALUES (1000)", "SELECT pg_sleep(0.02), 'secret'");
   return server;
 }

@@ -1,6 +1,6 @@
 /** Real servers on this machine, each with a data directory of its own, and calls to them. */
 
-import { spawn } from "node:child_process";
+import { execFileSync, spawn } from "node:child_process";
 import { existsSync, mkdtempSync, openSync, readFileSync, rmSync, statfsSync } from "node:fs";
 import { createServer } from "node:net";
 import { tmpdir } from "node:os";
@@ -126,6 +126,11 @@ export class Server extends Process {
     };
     const flags = Object.entries(own).map(([flag, value]) => `--${flag}=${value}`);
     this.run(["server", ...flags, ...this.flags]);
+  }
+
+  /** Runs each text as one transaction. @param {string[]} texts */
+  sql(...texts) {
+    execFileSync(BINARY, ["sql", "--endpoints", this.url, ...texts.flatMap((text) => ["-c", text])]);
   }
 
   async isReady() {

@@ -26,7 +26,7 @@ export function Lesson({ of, send, mayAct }) {
   if (!lesson) {
     return html`<section class="lesson"><h1>What would you like to know?</h1>
       <p class="dim">Each lesson runs an experiment on the live cluster and explains the result.</p>
-      <ol class="titles">${of.lessons.map((title, at) => html`<li key=${title}><button disabled=${!mayAct} onClick=${() => send({ lesson: at })}><kbd>${(at + 1) % 10}</kbd>${title}</button></li>`)}</ol></section>`;
+      <ol class="titles">${of.lessons.map((title, at) => html`<li key=${title}><button disabled=${!mayAct} onClick=${() => send({ lesson: at })}><kbd>${"1234567890P"[at]}</kbd>${title}</button></li>`)}</ol></section>`;
   }
   const isOpen = lesson.ask !== null && lesson.ask.answer === null;
   // A button that is disabled would lose the focus.

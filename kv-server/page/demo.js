@@ -42,6 +42,7 @@ function press(event) {
   const order = acts[/** @type {keyof typeof acts} */ (event.key === "C" ? "C" : event.key.toLowerCase())];
   if (order) act(order);
   else if (/^\d$/.test(event.key)) send({ lesson: (Number(event.key) + 9) % 10 });
+  else if (event.key.toLowerCase() === "p") send({ lesson: 10 });
   else if (event.key === "Escape") send({ steer: "leave" });
 }
 

@@ -1,6 +1,6 @@
 //! `flotilla sql`: a shell for people without psql. It uses PostgreSQL's simple query protocol, and leaves all SQL to the server.
 
-mod connection;
+pub(crate) mod connection;
 mod input;
 mod output;
 

@@ -65,6 +65,7 @@ fn all_lessons_go_as_their_texts_say() {
         text.contains("10. How can one disk serve many Raft groups?"),
         "{text}"
     );
+    assert!(text.contains("ORDER BY id;  → 1|70, 2000|130"), "{text}");
     assert!(text.contains("never had a leader"), "{text}");
     assert!(text.contains(": 0 lost, 0 stale reads;"), "{text}");
     assert!(is_empty(dir.path()), "the directory went with the demo");

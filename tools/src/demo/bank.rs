@@ -123,7 +123,7 @@ impl Demo {
         let is_over = Cell::new(false);
         let split = async {
             let done = self
-                .change("splitting the range", Change::Split(right.into()))
+                .change("splitting the range", KEYSPACE, Change::Split(right.into()))
                 .await;
             is_over.set(true);
             done
@@ -249,16 +249,25 @@ impl Demo {
             (other.status.id, other.name.clone())
         };
         let range = second.number;
-        self.change(
-            "transferring the leadership of a range",
-            Change::Lead(pb::Lead { range, to }),
-        )
-        .await?;
+        self.lead(range, to).await?;
         self.picture().say_with(
             format!("{name} now leads the range {}", second.title()),
             format!("flotilla ranges lead {KEYSPACE} {range} {to:x}"),
         );
         Ok(())
+    }
+
+    /// Transfers the leadership of a range, in whichever keyspace has it.
+    pub(super) async fn lead(&self, range: u64, to: u64) -> Result<(), String> {
+        let what = "transferring the leadership of a range";
+        let listed = self.ask_ranges(what, async |mut client| {
+            client.list(pb::ListRequest::default()).await
+        });
+        let mut all = listed.await?.keyspaces.into_iter();
+        let keyspace = all.find(|one| one.ranges.iter().any(|one| one.number == range));
+        let keyspace = keyspace.ok_or_else(|| format!("range {range} does not exist"))?;
+        self.change(what, &keyspace.name, Change::Lead(pb::Lead { range, to }))
+            .await
     }
 
     async fn execute(
@@ -272,9 +281,9 @@ impl Demo {
         .await
     }
 
-    async fn change(&self, what: &str, change: Change) -> Result<(), String> {
+    async fn change(&self, what: &str, keyspace: &str, change: Change) -> Result<(), String> {
         let request = pb::ChangeRequest {
-            keyspace: KEYSPACE.to_owned(),
+            keyspace: keyspace.to_owned(),
             change: Some(change),
         };
         let changed = self.ask_ranges(what, async |mut client| {

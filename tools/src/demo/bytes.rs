@@ -34,7 +34,7 @@ const OF_ENTRY: [(&str, usize, usize); 4] = [
     ("term", RECORD_HEAD + 8, 8),
 ];
 
-/// A field.
+/// A field. The lesson about SQL has a statement in `value`, and its result in `hex`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Row {
     pub(super) name: &'static str,

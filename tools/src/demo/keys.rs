@@ -72,6 +72,7 @@ fn command_of(byte: u8) -> Option<Command> {
         b'r' | b'R' => Act::Split,
         b'1'..=b'9' => return Some(Command::Lesson(usize::from(byte - b'1'))),
         b'0' => return Some(Command::Lesson(9)),
+        b'p' | b'P' => return Some(Command::Lesson(10)),
         // Ctrl-C, Ctrl-D and Ctrl-Z are bytes on a screen.
         b'q' | b'Q' | 3 | 4 => return Some(Command::Quit),
         26 => return Some(Command::Pause),
@@ -89,7 +90,7 @@ mod tests {
     fn letters_are_acts_digits_lessons_and_arrows_choose() {
         let acts = [Act::Kill, Act::Cut, Act::CutOut].map(Command::Do);
         assert_eq!(commands_of(b"KcC\n"), acts);
-        assert_eq!(commands_of(b"0"), [Command::Lesson(9)]);
+        assert_eq!(commands_of(b"0p"), [9, 10].map(Command::Lesson));
         assert_eq!(
             commands_of(b"\x1b[B\x1b[B"),
             [Steer::Down; 2].map(Command::Steer)

@@ -78,7 +78,7 @@ pub(crate) struct DemoArgs {
     /// Keep the members' data and logs in this new directory; by default they are deleted on exit
     #[arg(long, value_name = "DIR")]
     keep: Option<PathBuf>,
-    /// Start with this lesson, from 1 to 10; `all` requires --check
+    /// Start with this lesson, from 1 to 11; `all` requires --check
     #[arg(long, value_name = "NUMBER", value_parser = lesson)]
     lesson: Option<Wanted>,
     /// Run lessons without pauses and exit; fail if the cluster does not behave as a lesson describes

@@ -309,7 +309,7 @@ fn of_keys(picture: &Picture, width: usize) -> Vec<Line> {
         ("T", "transfer"),
         ("R", "split a range"),
         ("↑ ↓", "select"),
-        ("1–0", "lessons"),
+        ("1–0 P", "lessons"),
         ("O", "page"),
         ("Q", "quit"),
     ];

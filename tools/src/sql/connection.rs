@@ -27,14 +27,14 @@ const NOT_SQL: &str = "this address does not serve SQL; specify a client URL of 
 type Stream = Box<dyn tls::Connection>;
 
 /// Where and as whom to connect.
-pub(super) struct Target {
-    pub(super) connector: Connector,
-    pub(super) user: String,
-    pub(super) database: String,
+pub(crate) struct Target {
+    pub(crate) connector: Connector,
+    pub(crate) user: String,
+    pub(crate) database: String,
 }
 
 /// A session on one member.
-pub(super) struct Connection {
+pub(crate) struct Connection {
     pub(super) url: String,
     reader: ReadHalf<Stream>,
     writer: WriteHalf<Stream>,
@@ -96,6 +96,24 @@ pub(super) fn take_text(body: &mut Bytes) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&body.split_to(length + 1)[..length]).into_owned())
 }
 
+pub(super) fn take(body: &mut Bytes, length: usize) -> io::Result<Bytes> {
+    (length <= body.len())
+        .then(|| body.split_to(length))
+        .ok_or_else(malformed)
+}
+
+/// The values of a DataRow message.
+pub(super) fn values(mut body: Bytes) -> io::Result<Vec<Option<String>>> {
+    let count = take(&mut body, 2)?.get_u16();
+    let values = (0..count).map(|_| match usize::try_from(take(&mut body, 4)?.get_i32()) {
+        Ok(length) => Ok(Some(
+            String::from_utf8_lossy(&take(&mut body, length)?).into_owned(),
+        )),
+        Err(_) => Ok(None),
+    });
+    values.collect()
+}
+
 /// A message without a type byte, as the first of a connection is.
 fn first_message(code: u32, body: &[u8]) -> Vec<u8> {
     [
@@ -122,7 +140,7 @@ impl From<io::Error> for Refusal {
 
 impl Target {
     /// Logs in at the first endpoint that is available.
-    pub(super) async fn connect(&self) -> Result<Connection, Failure> {
+    pub(crate) async fn connect(&self) -> Result<Connection, Failure> {
         let (limit, mut errors) = (self.connector.timeout, Vec::new());
         for url in &self.connector.urls {
             match timeout(limit, self.log_in(url)).await {
@@ -330,6 +348,26 @@ impl Connection {
                     self.is_sending = false;
                     return sent.map(|()| None);
                 }
+            }
+        }
+    }
+
+    /// Runs one statement. Returns its rows as `psql -At` prints them, or its command tag if it has none.
+    pub(crate) async fn query(&mut self, statement: &str) -> io::Result<Vec<String>> {
+        self.send(b'Q', format!("{statement}\0").as_bytes());
+        let (mut lines, mut error) = (Vec::new(), None);
+        loop {
+            match self.next().await? {
+                Some((b'D', body)) => {
+                    let values = values(body)?.into_iter().map(Option::unwrap_or_default);
+                    lines.push(Vec::from_iter(values).join("|"));
+                }
+                Some((b'C', mut body)) if lines.is_empty() => lines.push(take_text(&mut body)?),
+                Some((b'E', body)) => {
+                    error = Some(io::Error::other(Report::parse(&body).message()))
+                }
+                Some((b'Z', _)) => return error.map_or(Ok(lines), Err),
+                _ => {}
             }
         }
     }

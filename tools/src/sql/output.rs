@@ -6,7 +6,7 @@ use bytes::{Buf, Bytes};
 use rustyline::GraphemeClusterMode;
 use serde_json::Value;
 
-use super::connection::{Report, malformed, take_text};
+use super::connection::{Report, malformed, take, take_text, values};
 use super::input::Statement;
 use crate::failure::{Failure, print};
 use crate::text::one_line;
@@ -58,12 +58,6 @@ fn width(text: &str) -> usize {
     }
 }
 
-fn take(body: &mut Bytes, length: usize) -> io::Result<Bytes> {
-    (length <= body.len())
-        .then(|| body.split_to(length))
-        .ok_or_else(malformed)
-}
-
 impl Printer {
     pub(super) fn new(is_json: bool) -> Self {
         Self {
@@ -94,20 +88,14 @@ impl Printer {
     }
 
     /// Adds the message DataRow.
-    pub(super) fn row(&mut self, mut body: Bytes) -> io::Result<()> {
+    pub(super) fn row(&mut self, body: Bytes) -> io::Result<()> {
         self.page_bytes += body.len();
-        let count = usize::from(take(&mut body, 2)?.get_u16());
+        let values = values(body)?;
         self.columns
             .as_ref()
-            .filter(|columns| columns.len() == count)
+            .filter(|columns| columns.len() == values.len())
             .ok_or_else(malformed)?;
-        let values = (0..count).map(|_| match usize::try_from(take(&mut body, 4)?.get_i32()) {
-            Ok(length) => Ok(Some(
-                String::from_utf8_lossy(&take(&mut body, length)?).into_owned(),
-            )),
-            Err(_) => Ok(None),
-        });
-        self.page.push(values.collect::<io::Result<_>>()?);
+        self.page.push(values);
         Ok(())
     }
 

@@ -10,7 +10,7 @@ use crate::demo::acts::PATIENCE;
 use crate::demo::picture::{Member, Picture};
 use crate::demo::protocol::Order;
 
-/// The keyspaces of the last lesson, which the second and the third member lead.
+/// The keyspaces of the tenth lesson, which the second and the third member lead.
 const KEYSPACES: [(&str, Who); 2] = [("orders", Who::Second), ("stock", Who::Third)];
 const ASK_EVERY: Duration = Duration::from_millis(500);
 /// Keys of each further round of [`Run::outrun`].

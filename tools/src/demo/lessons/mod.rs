@@ -1,4 +1,4 @@
-//! Ten lessons: what a member does when something goes wrong, shown by the cluster itself.
+//! Eleven lessons: what a member does when something goes wrong, shown by the cluster itself.
 //!
 //! `texts` has them as data, and `run` plays a step. Here they are shown step by step, with questions before the answers; or all at once
 //! by [`check`], which fails when something does not go as the text says.
@@ -6,6 +6,7 @@
 mod groups;
 mod orders;
 mod run;
+mod sql;
 mod texts;
 mod votes;
 
@@ -252,7 +253,7 @@ async fn play_through(
         show(step, &mut run, &mut shown)?;
         say(&format!("   {}\n", shown.text));
         for Row { name, hex, value } in &shown.rows {
-            say(&format!("   {name:>24}  {hex}  {value}\n"));
+            say(&format!("   {name:>24}  {value}  {hex}\n"));
         }
         if let Some(ask) = &shown.ask {
             let (right, why) = &ask.right;

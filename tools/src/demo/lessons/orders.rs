@@ -41,6 +41,14 @@ pub(super) enum Do {
     /// Show the bytes of the newest write of a key.
     ShowBytes(Who, &'static str),
     FlipBit(Who),
+    /// Create an empty SQL database, and open a session in it at a member.
+    CreateDatabase(Who),
+    /// Open another session instead.
+    Connect(Who),
+    /// Run and show a statement, which must have this result.
+    Sql(&'static str, &'static str),
+    /// Let these members lead the two ranges of the table `accounts`.
+    LeadAccounts([Who; 2]),
 }
 
 /// The expected outcome of the orders.

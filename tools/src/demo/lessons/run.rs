@@ -15,6 +15,7 @@ use crate::demo::picture::{Cut, Member, Picture};
 use crate::demo::protocol::{Cell, Order};
 use crate::demo::running::Demo;
 use crate::demo::view::grouped;
+use crate::sql::connection::Connection;
 
 /// How long a read waits that should get no answer.
 const NO_ANSWER: Duration = Duration::from_millis(1_500);
@@ -29,10 +30,11 @@ pub(super) struct Run<'a> {
     /// When the step began.
     since: Instant,
     took: Duration,
-    /// What is on the disk, in the lesson about it.
+    /// What is on the disk, or the SQL statements of this step.
     pub(super) rows: Vec<Row>,
     /// The key that they are about.
     shown: &'static str,
+    pub(super) session: Option<Connection>,
 }
 
 fn span(time: Duration) -> String {
@@ -83,6 +85,7 @@ impl<'a> Run<'a> {
             took: Duration::ZERO,
             rows: Vec::new(),
             shown: "",
+            session: None,
         })
     }
 
@@ -133,6 +136,7 @@ impl<'a> Run<'a> {
             let picture = self.demo.picture();
             (picture.seen.saved, picture.seen.lost)
         };
+        self.note("step", span(self.since.elapsed()));
         self.note("saved", saved);
         self.note("lost", lost);
         Ok(())
@@ -234,6 +238,10 @@ impl<'a> Run<'a> {
                 };
                 self.note("verdict", verdict);
             }
+            Do::CreateDatabase(who) => self.create_database(who).await?,
+            Do::Connect(who) => self.connect(who).await?,
+            Do::Sql(statement, expected) => self.show_sql(statement, expected).await?,
+            Do::LeadAccounts(leaders) => self.lead_accounts(leaders).await?,
         }
         Ok(())
     }
@@ -349,7 +357,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    fn port(&self, who: Who) -> Result<u16, String> {
+    pub(super) fn port(&self, who: Who) -> Result<u16, String> {
         let name = self.name(who)?;
         let picture = self.demo.picture();
         Ok(picture

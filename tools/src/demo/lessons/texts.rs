@@ -34,8 +34,10 @@ pub(super) struct Ask {
 }
 
 const END: &str = "Done";
+const BALANCES: &str = "SELECT id, balance FROM accounts ORDER BY id";
+const LEAD_APART: Do = Do::LeadAccounts([Who::Leader, Who::Third]);
 
-pub(in crate::demo) const LESSONS: [Lesson; 10] = [
+pub(in crate::demo) const LESSONS: [Lesson; 11] = [
     Lesson {
         title: "Who takes over when the leader dies?",
         closer: "raft-node/src/core/election.rs; Raft paper, section 5.2",
@@ -454,6 +456,84 @@ pub(in crate::demo) const LESSONS: [Lesson; 10] = [
                 until: Until::Now,
                 text: "Three groups with three leaders share one log on each disk. One sync covers everything that the groups wrote \
                        since the previous sync: {each} entries per sync just now. An idle group sends no messages.",
+                ask: None,
+                next: END,
+            },
+        ],
+    },
+    Lesson {
+        title: "Does a SQL transfer survive a leader's death?",
+        closer: "docs/SQL.md; docs/LOCKS.md",
+        steps: &[
+            Step {
+                orders: &[
+                    Do::CreateDatabase(Who::Second),
+                    Do::Sql(
+                        "CREATE TABLE accounts (id int PRIMARY KEY, balance int)",
+                        "CREATE TABLE",
+                    ),
+                    Do::Sql(
+                        "INSERT INTO accounts VALUES (1, 100), (2000, 100)",
+                        "INSERT 0 2",
+                    ),
+                    Do::Sql("ALTER TABLE accounts SPLIT AT VALUES (1000)", "ALTER TABLE"),
+                    LEAD_APART,
+                ],
+                until: Until::Now,
+                text: "We connected to {second}, and put two accounts into different ranges. Each range is a Raft group: {leader} leads \
+                       the range of account 1, and {third} that of account 2000.",
+                ask: None,
+                next: "Begin a transfer",
+            },
+            Step {
+                orders: &[
+                    Do::Sql("BEGIN", "BEGIN"),
+                    Do::Sql(
+                        "UPDATE accounts SET balance = balance - 30 WHERE id = 1",
+                        "UPDATE 1",
+                    ),
+                ],
+                until: Until::Now,
+                text: "Our transaction on {second} has taken 30 from account 1, and has not yet paid it into account 2000.",
+                ask: Some(Ask {
+                    question: "We kill {leader}, which leads the range of account 1. What becomes of the transfer?",
+                    choices: [
+                        "The first update dies with {leader}; only the second commits.",
+                        "It waits for a new leader, and then commits both updates.",
+                        "It cannot commit until {leader} is back.",
+                    ],
+                    right: 1,
+                    why: "{second} keeps the writes until COMMIT, and both ranges still have a majority.",
+                }),
+                next: "Kill it, and finish the transfer",
+            },
+            Step {
+                orders: &[
+                    // Leaders may have changed while the question was open.
+                    LEAD_APART,
+                    Do::Kill(Who::Leader),
+                    Do::Sql(
+                        "UPDATE accounts SET balance = balance + 30 WHERE id = 2000",
+                        "UPDATE 1",
+                    ),
+                    Do::Sql("COMMIT", "COMMIT"),
+                    Do::Sql(BALANCES, "1|70, 2000|130"),
+                ],
+                until: Until::Now,
+                text: "We killed {leader} and continued at once. These statements took {step}, including the election. The commit is \
+                       atomic across both ranges, so the sum is still 200.",
+                ask: None,
+                next: "Restart {leader}",
+            },
+            Step {
+                orders: &[
+                    Do::Heal,
+                    Do::Connect(Who::Leader),
+                    Do::Sql(BALANCES, "1|70, 2000|130"),
+                ],
+                until: Until::Now,
+                text: "{leader} was down during the commit, yet a new session on it sees the whole transfer. The table stays in the \
+                       database lesson, where you can query it with `flotilla sql -d lesson` or psql.",
                 ask: None,
                 next: END,
             },

@@ -27,8 +27,7 @@ pub trait Names: Send + Sync {
     fn text(&self, ty: Type, number: i64) -> String;
 }
 
-/// The settings and times of a statement. `DateStyle` is always `ISO, MDY`, and `IntervalStyle`
-/// is always `postgres`.
+/// The settings and times of a statement. `DateStyle` is always `ISO, MDY`.
 #[derive(Clone)]
 pub struct Context {
     /// The setting `TimeZone`.
@@ -39,6 +38,8 @@ pub struct Context {
     pub statement_us: i64,
     /// The setting `extra_float_digits`, from -15 to 3. Above 0, floats are printed exactly.
     pub extra_float_digits: i32,
+    /// Whether the setting `IntervalStyle` is `iso_8601` instead of `postgres`.
+    pub has_iso_intervals: bool,
     /// The session.
     pub host: Arc<dyn Host>,
     /// The catalog, if there is one.
@@ -54,6 +55,7 @@ impl Context {
             transaction_us: now,
             statement_us: now,
             extra_float_digits: 1,
+            has_iso_intervals: false,
             host,
             names: None,
         }

@@ -20,6 +20,29 @@ pub struct Interval {
     pub micros: i64,
 }
 
+impl Interval {
+    pub(crate) fn iso_8601(&self) -> String {
+        let part = |count: i64, unit: char| {
+            if count == 0 {
+                String::new()
+            } else {
+                format!("{count}{unit}")
+            }
+        };
+        let (months, minutes, micros) = (
+            i64::from(self.months),
+            self.micros / 60_000_000,
+            self.micros % 60_000_000,
+        );
+        let date = part(months / 12, 'Y') + &part(months % 12, 'M') + &part(self.days.into(), 'D');
+        let mut time = part(minutes / 60, 'H') + &part(minutes % 60, 'M');
+        if micros != 0 || (date.is_empty() && time.is_empty()) {
+            time += &format!("{}S", micros as f64 / 1e6);
+        }
+        format!("P{date}{}{time}", if time.is_empty() { "" } else { "T" })
+    }
+}
+
 #[derive(Clone, Copy, PartialEq)]
 enum Unit {
     Micros(i64),

@@ -114,6 +114,9 @@ pub fn write_text(ty: Type, value: &Value, cx: &Context, out: &mut Vec<u8>) {
             let zone = (ty == Type::TIMESTAMPTZ).then_some(&cx.time_zone);
             out.write_all(datetime::format_timestamp(*micros, zone).as_bytes())
         }
+        Value::Interval(interval) if cx.has_iso_intervals => {
+            out.write_all(interval.iso_8601().as_bytes())
+        }
         Value::Interval(interval) => write!(out, "{interval}"),
         Value::Jsonb(json) => write!(out, "{json}"),
         Value::Record(record) => out.write_all(record.to_text(cx).as_bytes()),

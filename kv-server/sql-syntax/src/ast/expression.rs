@@ -179,6 +179,8 @@ pub struct Call {
     pub arguments: Vec<Expr>,
     /// `count(*)`.
     pub is_star: bool,
+    /// Whether `order_by` comes from `WITHIN GROUP`.
+    pub is_within_group: bool,
     pub is_distinct: bool,
     pub order_by: Vec<OrderItem>,
     pub filter: Option<Expr>,

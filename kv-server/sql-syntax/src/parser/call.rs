@@ -6,7 +6,7 @@ use super::types::{builtin, named_type};
 use crate::ast::{
     Call, Exclusion, Expr, ExprKind, Frame, FrameBound, FrameUnit, QualifiedName, Window,
 };
-use crate::error::{Result, fail};
+use crate::error::{Result, SYNTAX_ERROR, fail};
 use crate::keyword::Class;
 use crate::lexer::Kind;
 
@@ -64,7 +64,13 @@ impl Parser<'_> {
         if self.kind() == Kind::String && !call.arguments.is_empty() {
             return self.literal_of(named_type(call.name, &call.arguments)?);
         }
-        self.refuse("within group", "WITHIN GROUP")?;
+        if call.order_by.is_empty() && !call.is_distinct && self.clause("within", "group (")? {
+            if self.word != "order" {
+                self.expect("order")?;
+            }
+            (call.is_within_group, call.order_by) = (true, self.order_by()?);
+            self.expect(")")?;
+        }
         if self.clause("filter", "( where")? {
             call.filter = Some(self.expression()?);
             self.expect(")")?;
@@ -79,11 +85,49 @@ impl Parser<'_> {
         call.is_star = self.eat("*");
         if !call.is_star && self.word != ")" {
             call.is_distinct = !self.eat("all") && self.eat("distinct");
-            call.arguments = self.list(Self::argument)?;
+            call.arguments = match &*call.name.name {
+                "make_interval" => self.interval_arguments()?,
+                _ => self.list(Self::argument)?,
+            };
             call.order_by = self.order_by()?;
         }
         self.expect(")")?;
         Ok(call)
+    }
+
+    /// The arguments of `make_interval` by position. Those that are left out are 0.
+    fn interval_arguments(&mut self) -> Result<Vec<Expr>> {
+        const NAMES: [&str; 7] = ["years", "months", "weeks", "days", "hours", "mins", "secs"];
+        let (mut arguments, mut has_names, offset) = (Vec::new(), false, self.offset());
+        while arguments.is_empty() || self.eat(",") {
+            let named = NAMES
+                .iter()
+                .position(|name| *name == self.word)
+                .filter(|_| matches!(self.peek(1), "=>" | ":="));
+            let at = named.unwrap_or(arguments.len());
+            arguments.resize(arguments.len().max(at + 1), None);
+            if arguments[at].is_some() || (has_names && named.is_none()) {
+                return fail(
+                    SYNTAX_ERROR,
+                    "an argument is repeated, or follows a named one without a name",
+                    self.offset(),
+                );
+            }
+            if named.is_some() {
+                has_names = true;
+                self.advance();
+                self.advance();
+            }
+            arguments[at] = Some(self.argument()?);
+        }
+        let zero = || Expr {
+            kind: ExprKind::Integer(0),
+            offset,
+        };
+        Ok(arguments
+            .into_iter()
+            .map(|given| given.unwrap_or_else(zero))
+            .collect())
     }
 
     fn argument(&mut self) -> Result<Expr> {
@@ -344,6 +388,7 @@ fn new_call(name: QualifiedName, arguments: Vec<Expr>) -> Box<Call> {
         name,
         arguments,
         is_star: false,
+        is_within_group: false,
         is_distinct: false,
         order_by: Vec::new(),
         filter: None,

@@ -88,7 +88,9 @@ impl Parser<'_> {
         Ok(Some(if self.eat_all("rename to") {
             ObjectChange::Rename(self.name()?)
         } else if self.eat_all("owner to") {
-            ObjectChange::SetOwner(self.role()?)
+            let owner = self.role()?;
+            self.refuse(",", "OWNER TO with further changes")?;
+            ObjectChange::SetOwner(owner)
         } else if !matches!(kind, ObjectKind::Index | ObjectKind::Schema)
             && self.eat_all("set schema")
         {

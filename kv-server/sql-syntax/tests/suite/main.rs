@@ -22,10 +22,10 @@ fn supported_statement_parses_whole() {
 #[test]
 fn valid_statement_that_is_not_implemented_is_0a000() {
     for text in [
-        "CREATE VIEW v AS SELECT 1",
+        "CREATE DOMAIN d AS int",
         "CREATE FUNCTION f() RETURNS int AS 'SELECT 1' LANGUAGE sql",
-        "CREATE EXTENSION hstore",
-        "CREATE TEMPORARY TABLE t (a int)",
+        "CREATE TYPE c AS (a int)",
+        "CREATE TABLE t (a int) PARTITION BY RANGE (a)",
         "GRANT SELECT ON t TO u",
         "DO $$ BEGIN END $$",
         "PREPARE TRANSACTION 'a'",

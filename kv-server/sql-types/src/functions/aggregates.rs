@@ -84,7 +84,71 @@ pub(super) static BUILTINS: &[Builtin] = &[
         },
     )
     .with_nulls(),
+    // The last argument is the one of `WITHIN GROUP`, and arrives in its order.
+    aggregate(
+        "mode(anyelement) anyelement; percentile_disc(float8, anyelement) anyelement; percentile_cont(float8, float8|interval) float8|interval",
+        || Box::new(OrderedSet::default()),
+    ),
 ];
+
+#[derive(Default)]
+struct OrderedSet {
+    fraction: f64,
+    values: Vec<Value>,
+    bytes: usize,
+}
+
+impl State for OrderedSet {
+    fn add(&mut self, c: &Call<'_>) -> Result<()> {
+        if c.values.len() > 1 {
+            self.fraction = c.float(0)?;
+        }
+        if !(0.0..=1.0).contains(&self.fraction) {
+            let message = format!("percentile value {} is not between 0 and 1", self.fraction);
+            return Err(Error::new(crate::code::NUMERIC_VALUE_OUT_OF_RANGE, message));
+        }
+        if let Some(value) = c.values.last().filter(|value| !value.is_null()) {
+            self.bytes += value.memory_size();
+            self.values.push(value.clone());
+        }
+        Ok(())
+    }
+
+    fn finish(&self, c: &Call<'_>) -> Result<Value> {
+        let (values, count) = (&self.values, self.values.len() as f64);
+        let at = self.fraction * (count - 1.0);
+        let (below, above) = (
+            values.get(at.floor() as usize),
+            values.get(at.ceil() as usize),
+        );
+        Ok(match (c.name, below, above) {
+            (_, None, _) => Value::Null,
+            ("mode", ..) => {
+                let runs = values.chunk_by(|a, b| compare(c.result, a, b).is_eq());
+                runs.rev()
+                    .max_by_key(|run| run.len())
+                    .map_or(Value::Null, |run| run[0].clone())
+            }
+            ("percentile_disc", ..) => {
+                values[((self.fraction * count).ceil() as usize).saturating_sub(1)].clone()
+            }
+            (_, Some(value), _) if at.fract() == 0.0 => value.clone(),
+            (_, Some(Value::Float(a)), Some(Value::Float(b))) => {
+                Value::Float(a + at.fract() * (b - a))
+            }
+            (_, Some(Value::Interval(a)), Some(Value::Interval(b))) => {
+                let step =
+                    scale_interval(combine_intervals(*b, *a, -1)?, &|part| part * at.fract())?;
+                Value::Interval(combine_intervals(step, *a, 1)?)
+            }
+            _ => return Err(c.mismatch()),
+        })
+    }
+
+    fn size(&self) -> usize {
+        size_of::<Self>() + self.bytes
+    }
+}
 
 struct Count(i64);
 

@@ -121,7 +121,7 @@ fn type_names_are_formatted_or_refused() {
         ("varchar(0)", "22023"),
         ("numeric(1001)", "22023"),
         ("int4(1)", "42601"),
-        ("inet", "0A000"),
+        ("macaddr", "0A000"),
         ("_timetz", "0A000"),
         ("nothing", "42704"),
     ] {

@@ -53,6 +53,9 @@ pub(super) async fn table(cx: &mut Context, alter: &AlterTable) -> Result<()> {
             return storages::save(cx, &view).await.map(drop);
         }
         (Object::Table(table), _) if table.kind == Kind::Table && found.index.is_none() => table,
+        (Object::Table(table), _) if table.view.is_some() && found.index.is_none() => {
+            return Err(Error::unsupported("this change of a view"));
+        }
         _ => return Err(wrong_kind(&alter.name.name, "a table")),
     };
     if !matches!(

@@ -224,6 +224,21 @@ pub(super) async fn reserve(
     if_not_exists: bool,
 ) -> Result<bool> {
     let is_free = try_reserve(cx, place, changed, name).await?;
+    // In PostgreSQL each table is also a type.
+    let find = |space| cx.catalog().in_schema(space, place.1, name);
+    let clashes = match place.0 {
+        Space::Relations => changed.is_none() && find(Space::Types).is_some(),
+        Space::Types => {
+            matches!(find(Space::Relations), Some(Object::Table(table)) if table.name == name)
+        }
+        _ => false,
+    };
+    if is_free && clashes {
+        return Err(Error::new(
+            code::DUPLICATE_OBJECT,
+            format!("type \"{name}\" already exists"),
+        ));
+    }
     if !is_free {
         let (code, noun) = match place.0 {
             Space::Relations => (code::DUPLICATE_TABLE, "relation"),

@@ -280,7 +280,12 @@ impl Catalog {
         };
         let ty = find(name)
             .or_else(|| find(name.strip_prefix('_')?)?.array())
-            .ok_or(missing)?;
+            .ok_or_else(|| match self.relation(schema, name) {
+                Ok(Relation::Table(_)) => {
+                    Error::unsupported(format_args!("the row type of table \"{name}\""))
+                }
+                _ => missing,
+            })?;
         if !modifiers.is_empty() {
             return Err(Error::new(
                 code::SYNTAX_ERROR,
@@ -296,7 +301,10 @@ impl Catalog {
             (false, _) => ty.format(modifier),
             (true, Some(element)) => self.format_type(element, modifier) + "[]",
             (true, None) => self.object(ty.0).map_or("???".to_owned(), |it| {
-                self.shown(Space::Types, it.schema(), it.name())
+                match Type::by_name(it.name(), &[]) {
+                    Ok(_) => self.qualified(it.schema(), it.name()),
+                    Err(_) => self.shown(Space::Types, it.schema(), it.name()),
+                }
             }),
         }
     }

@@ -86,7 +86,7 @@ const KNOWN: &[(&str, &str, Kind)] = &[
     ("idle_session_timeout", "0", Milliseconds),
     ("in_hot_standby", "off", Fixed),
     ("integer_datetimes", "on", Fixed),
-    ("IntervalStyle", "postgres", Only(&["postgres"])),
+    ("IntervalStyle", "postgres", Choice(&["postgres", "iso_8601"])),
     ("is_superuser", "on", Fixed),
     ("jit", "off", Flag),
     ("lc_collate", "C.UTF-8", Fixed),
@@ -159,6 +159,7 @@ pub(crate) struct Settings {
     pub(super) search_path: Arc<[String]>,
     time_zone: TimeZone,
     extra_float_digits: i32,
+    has_iso_intervals: bool,
 }
 
 impl Default for Settings {
@@ -178,6 +179,7 @@ impl Default for Settings {
             search_path: ["$user".to_owned(), "public".to_owned()].into(),
             time_zone: TimeZone::utc(),
             extra_float_digits: 1,
+            has_iso_intervals: false,
         }
     }
 }
@@ -208,6 +210,7 @@ impl Settings {
                 self.shows_notices = self.shows_warnings && value != "warning";
             }
             "search_path" => self.search_path = schemas(value).unwrap_or_default().into(),
+            "IntervalStyle" => self.has_iso_intervals = value == "iso_8601",
             "TimeZone" => self.time_zone = TimeZone::parse(value)?,
             "extra_float_digits" => self.extra_float_digits = value.parse().unwrap_or(1),
             _ => {}
@@ -304,6 +307,12 @@ fn normalize(name: &str, default: &str, kind: Kind, value: &str) -> Result<Strin
             number
                 .filter(|n| (min..=max).contains(n))
                 .map(|n| n.to_string())
+        }
+        Choice(_)
+            if name == "IntervalStyle"
+                && ["sql_standard", "postgres_verbose"].contains(&&*lower) =>
+        {
+            return Err(Error::unsupported(format!("{name} = '{value}'")));
         }
         Choice(choices) => choices.contains(&&*lower).then_some(lower),
         Only(spellings) => {
@@ -416,6 +425,7 @@ impl Context {
             self.types.time_zone = settings.time_zone.clone();
         }
         self.types.extra_float_digits = settings.extra_float_digits;
+        self.types.has_iso_intervals = settings.has_iso_intervals;
         self.refresh_catalog();
     }
 }

@@ -131,3 +131,16 @@ drop schema public cascade;
 create table t (a int);
 create schema public;
 create table t (a int);
+
+SET intervalstyle = iso_8601;
+SELECT i::interval, i::interval::text FROM unnest(ARRAY['0', '1 year 14 mons -3 days', '-1:02:03.000004', '25 hours', '-0.5 s', '1 day 0.000001 s']) i;
+RESET intervalstyle;
+CREATE TABLE median (a int);
+CREATE TYPE median AS ENUM ('a');
+CREATE TYPE taken AS ENUM ('a');
+CREATE VIEW taken AS SELECT 1;
+
+CREATE TYPE public.text AS ENUM ('a');
+SELECT 'public.text'::regtype;
+CREATE TABLE retyped (a text CHECK (a > '10'));
+ALTER TABLE retyped ALTER a TYPE int USING a::int;

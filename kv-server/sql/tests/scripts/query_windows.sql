@@ -25,3 +25,10 @@ SELECT ntile(0) OVER () FROM t;
 SELECT sum(n) OVER (ROWS -1 PRECEDING) FROM t;
 SELECT sum(n) OVER (ROWS n PRECEDING) FROM t;
 SELECT rank() OVER () FROM t FOR UPDATE;
+
+SELECT g, percentile_cont(0.3) WITHIN GROUP (ORDER BY v), percentile_disc(0.5) WITHIN GROUP (ORDER BY v DESC), mode() WITHIN GROUP (ORDER BY v::text), percentile_cont(0.25) WITHIN GROUP (ORDER BY v * interval '1 day') FILTER (WHERE v > 1) FROM (VALUES (1, 1), (1, 4), (1, 4), (1, 9), (1, 9), (1, NULL), (2, 1), (3, NULL)) t (g, v) GROUP BY g ORDER BY g;
+SELECT percentile_disc(0) WITHIN GROUP (ORDER BY i), percentile_disc(1) WITHIN GROUP (ORDER BY i), percentile_cont(NULL::float8) WITHIN GROUP (ORDER BY i) FROM generate_series(1, 4) i;
+SELECT percentile_cont(1.5) WITHIN GROUP (ORDER BY i) FROM generate_series(1, 4) i;
+CREATE VIEW median AS SELECT percentile_cont(0.5) WITHIN GROUP (ORDER BY i), make_interval(1, secs => 1.5, days := 3) FROM generate_series(1, 4) i;
+SELECT * FROM median;
+

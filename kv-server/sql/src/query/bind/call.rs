@@ -17,6 +17,7 @@ use crate::txn::session_function;
 
 const ARGUMENTS_MAX: usize = 100;
 const RANGES_FUNCTION: &str = "flotilla_ranges";
+const ORDERED_SETS: [&str; 3] = ["mode", "percentile_cont", "percentile_disc"];
 const RANGES_COLUMNS: [(Option<&str>, Type); 5] = [
     (Some("range_id"), Type::INT8),
     (Some("start_key"), Type::TEXT),
@@ -62,7 +63,17 @@ pub(super) fn check_plain(call: &ast::Call, offset: usize) -> Result<()> {
 
 impl Binder<'_> {
     pub(super) fn call(&mut self, call: &ast::Call, offset: usize) -> Result<Typed> {
-        if call.name.schema.as_deref() == Some(BY_OID) {
+        if call.is_within_group != ORDERED_SETS.contains(&&*call.name.name)
+            || (call.is_within_group && call.over.is_some())
+        {
+            unsupported(
+                &format!(
+                    "this use of {} with or without WITHIN GROUP",
+                    call.name.name
+                ),
+                offset,
+            )
+        } else if call.name.schema.as_deref() == Some(BY_OID) {
             self.stored_label(call, offset)
         } else if let Some(window) = &call.over {
             self.window_call(call, window, offset)
@@ -305,7 +316,19 @@ impl Binder<'_> {
         call: &ast::Call,
         offset: usize,
     ) -> Result<Box<AggregateCall>> {
-        let values = self.arguments(call, offset)?;
+        let mut values = self.arguments(call, offset)?;
+        if call.is_within_group
+            && values.iter().any(|value| {
+                value.expr.reads(&|_| true)
+                    || value.expr.is_volatile()
+                    || value.ty.element().is_some()
+            })
+        {
+            return unsupported(
+                "a fraction that is an array, or differs between rows,",
+                offset,
+            );
+        }
         let (mut filter, mut order) = (None, Vec::new());
         if let Some(condition) = &call.filter {
             let clause = std::mem::replace(&mut self.level().clause, "FILTER");
@@ -318,6 +341,9 @@ impl Binder<'_> {
                 let message = "in an aggregate with DISTINCT, ORDER BY expressions must appear in \
                                argument list";
                 return fail(code::INVALID_COLUMN_REFERENCE, message, value.offset);
+            }
+            if call.is_within_group {
+                values.push(value.clone());
             }
             order.push(self.sort_key(value, item)?);
         }

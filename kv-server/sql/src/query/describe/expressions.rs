@@ -140,7 +140,9 @@ impl Printer<'_> {
     fn literal(&mut self, expr: &Expr, text: &str) -> String {
         let ty = self.target_of(expr);
         let element = ty.element().unwrap_or(ty);
-        let is_fixed = element.is_named() || element.category() == Category::DateTime;
+        // Their meaning must not change with the session's settings, or with the type of a column.
+        let is_fixed = element.is_named()
+            || matches!(element.category(), Category::DateTime | Category::String);
         match from_text(ty, text, self.types) {
             Ok(value) if ty != Type::UNKNOWN && (is_fixed || self.style != Style::Stored) => {
                 self.constant(ty, &value)
@@ -543,6 +545,8 @@ impl Printer<'_> {
         };
         let order = if call.order_by.is_empty() {
             String::new()
+        } else if call.is_within_group {
+            format!(") WITHIN GROUP (ORDER BY {}", self.order(&call.order_by))
         } else {
             format!(" ORDER BY {}", self.order(&call.order_by))
         };

@@ -143,7 +143,7 @@ impl Session {
                     &mut self.cx,
                 )
                 .await?;
-                self.add_statement(&name.text, prepared)
+                self.add_statement(&name.text, Arc::new(prepared))
                     .map(|()| "PREPARE")?
             }
             S::Deallocate(Some(name)) => {

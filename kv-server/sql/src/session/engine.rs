@@ -85,6 +85,7 @@ impl Engine {
             reported: Vec::new(),
             reported_state: None,
             has_swept: false,
+            recent: super::Recent::default(),
         })
     }
 

@@ -6,6 +6,7 @@ mod engine;
 mod explain;
 mod portal;
 mod prepared;
+mod recent;
 mod run;
 
 use std::collections::BTreeMap;
@@ -19,6 +20,7 @@ use flotilla_sql_types::{self as types, Error, Result, Type, Value, code};
 
 pub use engine::{Engine, Startup};
 pub use prepared::{Description, STATEMENT_BYTES_MAX};
+use recent::Recent;
 
 use self::block::Block;
 use self::portal::{Portal, PortalState};
@@ -68,6 +70,7 @@ pub struct Session {
     reported: Vec<String>,
     reported_state: Option<(Arc<Settings>, Access)>,
     has_swept: bool,
+    recent: Recent,
 }
 
 impl Session {
@@ -103,6 +106,13 @@ impl Session {
         if name.is_empty() {
             self.close_statement("");
         }
+        if let Some(known) = self.recent.find(text, parameter_oids) {
+            self.check_block(known.kind())?;
+            self.cx.start_statement();
+            if known.is_current(&mut self.cx).await? {
+                return self.add_statement(name, known);
+            }
+        }
         let mut statements = parse_statements(text)?;
         if statements.len() > 1 {
             let text = "cannot insert multiple commands into a prepared statement";
@@ -137,10 +147,14 @@ impl Session {
             }
             _ => {}
         }
+        let prepared = Arc::new(prepared);
+        if name.is_empty() {
+            self.recent.add(text, parameter_oids, &prepared);
+        }
         self.add_statement(name, prepared)
     }
 
-    fn add_statement(&mut self, name: &str, prepared: Prepared) -> Result<()> {
+    fn add_statement(&mut self, name: &str, prepared: Arc<Prepared>) -> Result<()> {
         if self.statements.contains_key(name) {
             let text = format!("prepared statement \"{name}\" already exists");
             return Err(Error::new(code::DUPLICATE_PREPARED_STATEMENT, text));
@@ -159,7 +173,7 @@ impl Session {
             );
         }
         self.statement_bytes = bytes;
-        self.statements.insert(name.to_owned(), Arc::new(prepared));
+        self.statements.insert(name.to_owned(), prepared);
         Ok(())
     }
 

@@ -1,6 +1,6 @@
 //! Prepared statements and their plans. A plan is valid for one catalog and one time zone.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use flotilla_sql_syntax::ast::{self, CommonQuery, StatementKind};
 use flotilla_sql_types::{Error, NO_MODIFIER, Result, Type, code};
@@ -35,6 +35,7 @@ pub(super) struct Prepared {
     pub(super) description: Arc<Description>,
     /// Whether the client may know the description, so that a new plan must match it.
     is_described: bool,
+    described_for: Weak<Catalog>,
     plan: Mutex<Option<Arc<Planned>>>,
 }
 
@@ -103,6 +104,7 @@ impl Prepared {
             statement: Some(statement),
             description: Arc::default(),
             is_described: false,
+            described_for: Weak::new(),
             plan: Mutex::default(),
         }
     }
@@ -146,6 +148,7 @@ impl Prepared {
             text: shortened(text),
             description,
             is_described: true,
+            described_for: Arc::downgrade(cx.catalog()),
             plan: Mutex::new(plan),
         })
     }
@@ -171,6 +174,13 @@ impl Prepared {
 
     fn cached(&self) -> MutexGuard<'_, Option<Arc<Planned>>> {
         self.plan.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether preparing its text now would give the same description.
+    pub(super) async fn is_current(&self, cx: &mut Context) -> Result<bool> {
+        cx.check_access(Access::Read)?;
+        cx.catalog_for_parse().await?;
+        Ok(self.described_for.as_ptr() == Arc::as_ptr(cx.catalog()))
     }
 
     /// The plan for the session's catalog.

@@ -289,3 +289,19 @@ fn changed_settings_are_reported_once() {
     member.run(&mut session, "rollback");
     assert_eq!(session.changed_settings(), [("TimeZone", "UTC".to_owned())]);
 }
+
+#[test]
+fn repeated_unnamed_statement_follows_the_schema_and_the_clock() {
+    let (member, mut session) = with_table();
+    let mut run = |text: &str| {
+        block_on(session.parse("", text, &[])).unwrap();
+        execute(&mut session, "", &[], true).unwrap()
+    };
+    let (row, time) = ("select * from t where id = 1", "select 'now'::timestamp");
+    let (first, earlier) = (run(row), run(time));
+    assert_eq!(run(row), first);
+    member.store.pass(std::time::Duration::from_secs(1));
+    assert_ne!(run(time), earlier);
+    member.run(&mut member.connect(), "alter table t add w int default 7");
+    assert!(run(row).contains(&"1 | NULL | 7".to_owned()));
+}

@@ -63,7 +63,7 @@ fn compare(
 
 fn main() -> Outcome<()> {
     let dir = tempfile::tempdir_in(std::env::args().nth(1).as_deref().unwrap_or("/var/tmp"))?;
-    let db = flotilla_db::Db::open(dir.path().join("flotilla"))?;
+    let db = flotilla::Db::open(dir.path().join("flotilla"))?;
     let mut ours = db.sql("bench")?;
     let theirs = rusqlite::Connection::open(dir.path().join("sqlite"))?;
     theirs.execute_batch(

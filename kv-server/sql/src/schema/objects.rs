@@ -9,7 +9,7 @@ use flotilla_sql_syntax::ast::ObjectKind;
 use flotilla_sql_types::Result;
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 
-use super::system::{self, Cache};
+use super::cache::Cache;
 use super::{CONSTRAINT, Definition, ForeignKey, Named, Sequence, Statistics, Table, codec, keys};
 
 /// A decoded descriptor.
@@ -180,10 +180,14 @@ impl Objects {
     }
 
     /// The snapshot for the contents of [`Self::span`]. It decodes only the descriptors that differ from this one's.
-    pub(crate) fn load(self: &Arc<Self>, pairs: &[(Bytes, Bytes)]) -> Result<Arc<Self>> {
+    pub(crate) fn load(
+        self: &Arc<Self>,
+        pairs: &[(Bytes, Bytes)],
+        built_in: &Self,
+    ) -> Result<Arc<Self>> {
         let stored = self.entries.iter().filter(|(_, entry)| entry.version != 0);
         let mut changes: BTreeMap<_, _> = stored
-            .map(|(oid, _)| (*oid, system::objects().entries.get(oid).cloned()))
+            .map(|(oid, _)| (*oid, built_in.entries.get(oid).cloned()))
             .collect();
         let mut all_statistics = BTreeMap::new();
         for (key, bytes) in pairs {

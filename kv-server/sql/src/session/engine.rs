@@ -11,6 +11,7 @@ use flotilla_sql_types::{Result, code};
 use super::Session;
 use super::block::Block;
 use crate::ddl::{analyze, janitor};
+use crate::query::decode_filter;
 use crate::txn::{Access, Context, Limits, OpenSpill, Shared};
 
 /// The janitor's pauses before its retries. After the last one it waits for the next change of schema, or the next new session.
@@ -45,11 +46,13 @@ pub struct Startup<'a> {
 impl Engine {
     /// This reads and writes nothing.
     pub fn new(store: Arc<dyn Store>, limits: Limits) -> Self {
+        store.decode_filters_with(decode_filter);
         Self(Arc::new(Shared::new(store, limits)))
     }
 
     /// Like [`Self::new`], for an engine whose large sorts and hash tables spill to the files that `open` creates.
     pub fn spilling(store: Arc<dyn Store>, limits: Limits, open: OpenSpill) -> Self {
+        store.decode_filters_with(decode_filter);
         let mut shared = Shared::new(store, limits);
         shared.open_spill = Some(open);
         Self(Arc::new(shared))

@@ -110,7 +110,7 @@ impl Context {
             rest = page.rest;
         }
         Ok(Schema {
-            objects: known.objects.load(&pairs)?,
+            objects: known.objects.load(&pairs, system::objects())?,
             stamp: Some(moment.stamp),
         })
     }

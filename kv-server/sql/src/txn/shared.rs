@@ -72,7 +72,6 @@ pub(crate) struct Changes {
 
 impl Shared {
     pub(crate) fn new(store: Arc<dyn Store>, limits: Limits) -> Self {
-        store.decode_filters_with(crate::query::decode_filter);
         Self {
             open_spill: None,
             store,

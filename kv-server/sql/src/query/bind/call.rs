@@ -10,7 +10,6 @@ use flotilla_sql_types::{Error, Result, Shape, Type, Value, code};
 
 use super::window::builtin;
 use super::{Binder, Typed, fail, unsupported};
-use crate::query::describe::catalog_function;
 use crate::query::plan::{AggregateCall, Callee, Expr, Key, Op, Position, SetCall, SetFunction};
 use crate::schema::BY_OID;
 use crate::txn::session_function;
@@ -172,7 +171,7 @@ impl Binder<'_> {
                 offset,
             ));
         }
-        if let Some((function, arguments)) = catalog_function(name, &types).transpose()? {
+        if let Some((function, arguments)) = Self::catalog_function(name, &types).transpose()? {
             let operands = self.implicit_all(values, arguments)?;
             return Ok(Typed::new(
                 Expr::Apply(Op::Catalog(function), operands),

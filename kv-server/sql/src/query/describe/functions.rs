@@ -5,57 +5,27 @@ use flotilla_sql_types::functions::choose;
 use flotilla_sql_types::{Error, NO_MODIFIER, Names, Result, Type, Value, code};
 
 use super::{Style, definitions, show_expression, show_view};
+use crate::query::bind::Binder;
+use crate::query::plan::{CatalogCall as Call, CatalogFunction};
 use crate::schema::keys::TEMPORARY;
 use crate::schema::system::{Cell, DATABASE_OWNER, OWNER};
 use crate::schema::{CONSTRAINT, Expression, Object, Space};
-use crate::txn::{Access, Context};
+use crate::txn::Access;
 
-pub(crate) struct CatalogFunction {
-    /// Separated by spaces.
-    names: &'static str,
-    signatures: &'static [&'static [Type]],
-    pub(crate) result: Type,
-    body: fn(&Call<'_>) -> Result<Value>,
-}
-
-impl PartialEq for CatalogFunction {
-    fn eq(&self, other: &Self) -> bool {
-        self.names == other.names
+impl Binder<'_> {
+    /// Resolves a call, and gives the types of its arguments; `None` if no catalog function has that name.
+    pub(crate) fn catalog_function(
+        name: &str,
+        arguments: &[Type],
+    ) -> Option<Result<(&'static CatalogFunction, &'static [Type])>> {
+        let function = FUNCTIONS
+            .iter()
+            .find(|function| function.names.split_whitespace().any(|known| known == name))?;
+        Some(
+            choose(name, function.signatures, arguments)
+                .map(|chosen| (function, function.signatures[chosen])),
+        )
     }
-}
-
-impl CatalogFunction {
-    pub(crate) fn call(&self, values: &[Value], cx: &Context) -> Result<Value> {
-        let strict = if self.names == "format_type" {
-            &values[..1]
-        } else {
-            values
-        };
-        if strict.iter().any(Value::is_null) {
-            Ok(Value::Null)
-        } else {
-            (self.body)(&Call { values, cx })
-        }
-    }
-}
-
-/// Resolves a call, and gives the types of its arguments; `None` if no catalog function has that name.
-pub(crate) fn catalog_function(
-    name: &str,
-    arguments: &[Type],
-) -> Option<Result<(&'static CatalogFunction, &'static [Type])>> {
-    let function = FUNCTIONS
-        .iter()
-        .find(|function| function.names.split_whitespace().any(|known| known == name))?;
-    Some(
-        choose(name, function.signatures, arguments)
-            .map(|chosen| (function, function.signatures[chosen])),
-    )
-}
-
-struct Call<'a> {
-    values: &'a [Value],
-    cx: &'a Context,
 }
 
 impl Call<'_> {

@@ -18,8 +18,6 @@ use crate::schema::keys::FIRST_OID;
 use crate::schema::{Catalog, Column, Expression, Table, View};
 use crate::txn::Context;
 
-pub(crate) use functions::{CatalogFunction, catalog_function};
-
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Style {
     Stored,

@@ -7,8 +7,7 @@ use flotilla_sql_types::cast::Cast;
 use flotilla_sql_types::functions::{Function, Volatility};
 use flotilla_sql_types::{Error, Modifier, Shape, Type, Value, compare};
 
-use super::Node;
-use crate::query::describe::CatalogFunction;
+use super::{CatalogFunction, Node};
 use crate::txn::SessionFunction;
 
 /// An expression over the slots of a row. Equality ignores positions in the statement.

@@ -1,5 +1,6 @@
 //! Plans: immutable trees that the binder and the planner build, and that the executor runs.
 
+mod catalog;
 mod explain;
 mod expr;
 mod window;
@@ -14,6 +15,7 @@ use flotilla_sql_types::key::Order;
 use flotilla_sql_types::{Shape, Type};
 
 use crate::schema::{Index, Table};
+pub(super) use catalog::{CatalogCall, CatalogFunction};
 pub(crate) use expr::Expr;
 pub(super) use expr::{Callee, Comparison, Op, Position, Subquery, SubqueryKind, key_family};
 pub(super) use window::{Builtin, Frame, Window, WindowCall, WindowFunction};

@@ -5,8 +5,7 @@
 
 mod rows;
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use flotilla_sql_types::key::Order;
@@ -15,6 +14,7 @@ use flotilla_sql_types::{Category, Error, NO_MODIFIER, Result, Type, Value, code
 use super::keys::{self, FIRST_OID, TEMPORARY};
 use super::{Column, Definition, Index, Kind, Named, Object, Objects, Part, Source, Table, View};
 
+pub(crate) use super::cache::Pairs;
 pub(crate) use rows::operator_class;
 
 pub(crate) const PG_CATALOG: u32 = 11;
@@ -58,23 +58,6 @@ pub(crate) fn is_read_only(name: &str) -> Error {
         code::INSUFFICIENT_PRIVILEGE,
         format!("permission denied: \"{name}\" is a system catalog"),
     )
-}
-
-/// Keys and their values.
-pub(crate) type Pairs = Arc<[(Bytes, Bytes)]>;
-
-/// The contents of system storages, by number.
-#[derive(Default)]
-pub(super) struct Cache(Mutex<BTreeMap<u32, Pairs>>);
-
-impl Cache {
-    fn get(&self, storage: u32, compute: &dyn Fn() -> Result<Pairs>) -> Result<Pairs> {
-        let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(pairs) = cache.get(&storage) {
-            return Ok(pairs.clone());
-        }
-        Ok(cache.entry(storage).or_insert(compute()?).clone())
-    }
 }
 
 /// Each table, with the default of each column.

@@ -22,13 +22,13 @@ pub(super) fn version(bytes: &[u8]) -> u128 {
     xxh3_128(bytes)
 }
 
-trait Field: Sized {
+pub(super) trait Field: Sized {
     fn write(&self, out: &mut Vec<u8>);
     fn read(input: &mut &[u8]) -> Result<Self>;
 }
 
 /// Fails with the reason why a descriptor is invalid.
-fn ensure(holds: bool, reason: &str) -> Result<()> {
+pub(super) fn ensure(holds: bool, reason: &str) -> Result<()> {
     holds.then_some(()).ok_or_else(|| Error::corrupt(reason))
 }
 

@@ -8,6 +8,7 @@ mod cache;
 mod catalog;
 mod codec;
 mod constraint;
+mod format_1;
 pub(crate) mod keys;
 mod named;
 mod objects;

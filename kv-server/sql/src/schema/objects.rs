@@ -10,7 +10,9 @@ use flotilla_sql_types::Result;
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 
 use super::cache::Cache;
-use super::{CONSTRAINT, Definition, ForeignKey, Named, Sequence, Statistics, Table, codec, keys};
+use super::{
+    CONSTRAINT, Definition, ForeignKey, Named, Sequence, Statistics, Table, codec, format_1, keys,
+};
 
 /// A decoded descriptor.
 #[derive(Clone, Debug)]
@@ -202,7 +204,7 @@ impl Objects {
             {
                 changes.remove(&oid);
             } else {
-                changes.insert(oid, Some(Entry::decode(oid, bytes, statistics)?));
+                changes.insert(oid, Some(Entry::decode(oid, bytes, statistics, pairs)?));
             }
         }
         Ok(if changes.is_empty() {
@@ -219,7 +221,7 @@ impl Objects {
     /// The snapshot with one descriptor written or deleted.
     pub(crate) fn with(&self, oid: u32, bytes: Option<&[u8]>) -> Result<Arc<Self>> {
         let entry = bytes
-            .map(|bytes| Entry::decode(oid, bytes, self.statistics(oid).cloned()))
+            .map(|bytes| Entry::decode(oid, bytes, self.statistics(oid).cloned(), &[]))
             .transpose()?;
         Ok(Arc::new(self.changed([(oid, entry)].into())))
     }
@@ -359,8 +361,13 @@ impl Objects {
 }
 
 impl Entry {
-    fn decode(oid: u32, bytes: &[u8], statistics: Option<Statistics>) -> Result<Arc<Self>> {
-        let mut object = codec::decode(oid, bytes)?;
+    fn decode(
+        oid: u32,
+        bytes: &[u8],
+        statistics: Option<Statistics>,
+        all: &[(Bytes, Bytes)],
+    ) -> Result<Arc<Self>> {
+        let mut object = format_1::decode_any(oid, bytes, all)?;
         if let Object::Table(table) = &mut object {
             Arc::make_mut(table).statistics = statistics;
         }

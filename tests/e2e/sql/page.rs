@@ -1,4 +1,4 @@
-//! What the web page reads about SQL: tables with their ranges, and the slowest statements.
+//! The web page's routes for SQL: tables with their ranges, and the slowest statements.
 
 use serde_json::{Value, json};
 

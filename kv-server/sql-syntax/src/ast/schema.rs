@@ -48,7 +48,7 @@ pub struct Like {
     pub options: Vec<(String, bool)>,
 }
 
-/// What a commit does to a temporary table.
+/// The effect of a commit on a temporary table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnCommit {
     PreserveRows,

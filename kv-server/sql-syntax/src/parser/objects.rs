@@ -83,7 +83,7 @@ impl Parser<'_> {
         })
     }
 
-    /// What follows the name in `ALTER`, if it is one of the changes that are not about a relation's content.
+    /// Parses the change after the name in `ALTER`, unless it concerns a relation's content.
     pub(super) fn object_change(&mut self, kind: ObjectKind) -> Result<Option<ObjectChange>> {
         Ok(Some(if self.eat_all("rename to") {
             ObjectChange::Rename(self.name()?)

@@ -115,7 +115,7 @@ pub(super) fn views_using(catalog: &Catalog, table: u32, used: (u32, u32)) -> Ve
         .collect()
 }
 
-/// What depends on an item: first what goes with it in any case, then what needs `CASCADE`.
+/// The dependents of an item: first those that are always dropped with it, then those that need `CASCADE`.
 fn dependents(catalog: &Catalog, item: Item) -> (Vec<Item>, Vec<Item>) {
     let (oid, mut owned, mut others) = (item.owner(), Vec::new(), Vec::new());
     let references = || catalog.references(oid);

@@ -250,7 +250,7 @@ pub(crate) struct View {
 /// In the key of a comment, it stands for the constraint with that oid.
 pub(crate) const CONSTRAINT: u32 = u32::MAX;
 
-/// What `ANALYZE` found.
+/// The results of `ANALYZE`.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Statistics {
     pub(crate) rows: i64,

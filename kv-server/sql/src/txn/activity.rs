@@ -1,4 +1,4 @@
-//! What the sessions of a member are doing, for `pg_stat_activity`, `pg_cancel_backend` and `pg_terminate_backend`.
+//! The activity of a member's sessions, for `pg_stat_activity`, `pg_cancel_backend` and `pg_terminate_backend`.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 

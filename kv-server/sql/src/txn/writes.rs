@@ -59,7 +59,7 @@ impl Writes {
             .take(self.keys)
     }
 
-    /// What the next transaction starts with.
+    /// The writes with which the next transaction starts.
     pub(super) fn after_commit(&self) -> Self {
         if !self.has_temporary() {
             return Self::default();

@@ -1,4 +1,4 @@
-//! What the binder has found out about the nodes of a syntax tree, so that the tree can be printed with resolved names and types.
+//! The binder's notes on the nodes of a syntax tree, with which the tree can be printed with resolved names and types.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::mem::{Discriminant, discriminant};

@@ -11,7 +11,7 @@ use crate::schema::BY_OID;
 /// The functions that are keywords without parentheses.
 const KEYWORDS: &str = "current_catalog current_date current_role current_timestamp current_user localtime localtimestamp session_user user";
 
-/// What an expression is a part of. It decides about parentheses in the pretty style.
+/// The parent of an expression. It determines the parentheses in the pretty style.
 #[derive(Clone, Copy, PartialEq, PartialOrd)]
 enum Place {
     Alone,

@@ -9,7 +9,7 @@
 //! reorder joins without rewriting expressions, and the inner side of a nested loop finds the outer
 //! row in its seed.
 //!
-//! There are no statistics.
+//! The planner uses a table's statistics, and fixed estimates if it has none.
 
 mod bind;
 mod describe;

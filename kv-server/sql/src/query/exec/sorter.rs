@@ -55,6 +55,7 @@ fn file_error(error: io::Error) -> Error {
         },
         format!("could not use a temporary file: {error}"),
     )
+    .hint("Check the server's free disk space, permissions and open files, or process fewer rows.")
 }
 
 impl Sorter {

@@ -400,6 +400,14 @@ impl<O> Inbox<O> {
         work()
     }
 
+    /// Runs `work` without waking the host. If that returns true as well, the caller must run a turn or wake the host.
+    pub(crate) fn defer<T>(&self, work: impl FnOnce() -> T) -> (T, bool) {
+        self.gather(|| {
+            let output = work();
+            (output, std::mem::take(&mut self.lock().is_unannounced))
+        })
+    }
+
     /// Takes everything; `into` must be empty and its allocation is reused.
     pub(crate) fn take(&self, into: &mut Vec<Request<O>>) {
         debug_assert!(into.is_empty());

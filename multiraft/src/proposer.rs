@@ -1,7 +1,9 @@
 //! Writes that run on the thread that waits for them.
 
 use std::fmt;
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use raft_log::GroupId;
@@ -52,14 +54,45 @@ impl<S: StateMachine> Proposer<S> {
         };
         let queued = seat.handle.inbox.queue(request);
         queued.map_err(|(_, error)| error)?;
+        self.run_turns(&caller);
+        caller.wait()
+    }
+
+    /// Runs a future to its end. As in [`Self::propose`], this thread does the host's work for the future's proposals. The future must not
+    /// block on the host.
+    #[doc(hidden)]
+    pub fn block_on<F: Future>(&self, future: F) -> F::Output {
+        let (seat, mut future) = (&*self.0, pin!(future));
+        loop {
+            let caller = Caller::new();
+            let waker = Waker::from(Arc::clone(&caller));
+            let mut poll = || future.as_mut().poll(&mut Context::from_waker(&waker));
+            let (polled, has_queued) = match seat.is_open() {
+                true => seat.handle.inbox.defer(poll),
+                false => (poll(), false),
+            };
+            if has_queued && !(polled.is_pending() && self.run_turns(&caller)) {
+                seat.waker.wake();
+            }
+            if let Poll::Ready(output) = polled {
+                return output;
+            }
+            while !caller.is_answered() {
+                std::thread::park();
+            }
+        }
+    }
+
+    /// Runs the host's turns for a caller. False if the caller had its answer before it got the seat.
+    fn run_turns(&self, caller: &Arc<Caller<S::Output>>) -> bool {
         while !caller.is_answered() {
-            if let Some(held) = seat.take_or_stand(&caller) {
-                seat.serve(held, &caller);
-                break;
+            if let Some(held) = self.0.take_or_stand(caller) {
+                self.0.serve(held, caller);
+                return true;
             }
             caller.wait_for_seat();
         }
-        caller.wait()
+        false
     }
 }
 

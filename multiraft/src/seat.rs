@@ -264,6 +264,14 @@ impl<O: Send + 'static> Caller<O> {
     }
 }
 
+/// A caller that waits for a future counts its wake-up as the answer.
+impl<O> std::task::Wake for Caller<O> {
+    fn wake(self: Arc<Self>) {
+        self.is_answered.store(true, Ordering::SeqCst);
+        self.thread.unpark();
+    }
+}
+
 impl<O> Caller<O> {
     pub(crate) fn is_answered(&self) -> bool {
         self.is_answered.load(Ordering::SeqCst)

@@ -151,6 +151,16 @@ fn many_threads_and_futures_get_their_own_answers() {
                         let (reply, receiver) = capture();
                         handle.propose(GROUP, payload.clone(), reply);
                         receiver.recv().unwrap()
+                    } else if thread % 4 == 2 {
+                        proposer.block_on(async {
+                            let (sender, receiver) = multiraft::reply::channel();
+                            handle.propose(
+                                GROUP,
+                                payload.clone(),
+                                Box::new(|answer| sender.send(answer)),
+                            );
+                            receiver.await.unwrap()
+                        })
                     } else {
                         proposer.propose(GROUP, payload.clone())
                     };
@@ -159,6 +169,29 @@ fn many_threads_and_futures_get_their_own_answers() {
             });
         }
     });
+    rig.host.stop().unwrap();
+}
+
+#[test]
+fn future_runs_its_proposal_on_its_thread_and_may_leave_one_behind() {
+    let rig = Rig::new();
+    let (proposer, handle) = (rig.host.proposer(), rig.host.handle());
+    let propose = || {
+        let (sender, receiver) = multiraft::reply::channel();
+        handle.propose(GROUP, Bytes::new(), Box::new(|answer| sender.send(answer)));
+        receiver
+    };
+    let applied_by = || {
+        proposer
+            .block_on(async { propose().await })
+            .unwrap()
+            .unwrap()
+            .1
+    };
+    assert!((0..10_000).any(|_| applied_by() == std::thread::current().id()));
+    let (reply, receiver) = capture();
+    proposer.block_on(async { handle.propose(GROUP, Bytes::new(), reply) });
+    receiver.recv().unwrap().unwrap();
     rig.host.stop().unwrap();
 }
 

@@ -1,7 +1,5 @@
 //! Carries operations out on a view: what they find, whether all checks hold, and what is to be written.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 
 use super::{Change, Expected, Found, Keys, Operation, Outcome, Span, StateError, Timestamp, View};
@@ -52,7 +50,8 @@ pub(super) fn evaluate(
     below: Timestamp,
 ) -> Result<Evaluated, Unable> {
     let mut evaluated = Evaluated::default();
-    let mut changes = BTreeMap::new();
+    let mut changes = Vec::new();
+    let mut change = |key, value| changes.push(Change { key, value });
     let (mut answer_bytes, mut deleted_bytes, mut deleted_keys) = (0, 0, 0);
     for operation in operations {
         let outcome = match operation {
@@ -80,20 +79,20 @@ pub(super) fn evaluate(
                 Outcome::Found(found)
             }
             Operation::Put(key, value) => {
-                changes.insert(key.clone(), Some(value.clone()));
+                change(key.clone(), Some(value.clone()));
                 Outcome::Written
             }
             Operation::Delete(key) => {
-                changes.insert(key.clone(), None);
+                change(key.clone(), None);
                 Outcome::Written
             }
             Operation::DeleteSpan(span) => {
                 let mut count = 0;
-                changes.insert(span.start.clone(), None);
+                change(span.start.clone(), None);
                 view.scan(span, below, &mut |version| {
                     count += 1;
                     deleted_bytes += version.key.len();
-                    changes.insert(Bytes::copy_from_slice(version.key), None);
+                    change(Bytes::copy_from_slice(version.key), None);
                     deleted_keys + count <= DELETED_KEYS_MAX && deleted_bytes <= DELETED_BYTES_MAX
                 })?;
                 deleted_keys += count;
@@ -110,8 +109,13 @@ pub(super) fn evaluate(
         };
         evaluated.outcomes.push(outcome);
     }
-    let changes = changes.into_iter();
-    evaluated.changes = changes.map(|(key, value)| Change { key, value }).collect();
+    if !changes.is_sorted_by(|one, next| one.key < next.key) {
+        // The last change of a key counts.
+        changes.reverse();
+        changes.sort_by(|one, next| one.key.cmp(&next.key));
+        changes.dedup_by(|next, one| next.key == one.key);
+    }
+    evaluated.changes = changes;
     Ok(evaluated)
 }
 

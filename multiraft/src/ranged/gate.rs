@@ -15,8 +15,13 @@ use super::latch::Latch;
 use super::lateness::Lateness;
 pub use super::marks::MarkBudget;
 use super::marks::Marks;
-use super::{Change, Hold, Keys, Operation, RequestName, Sample, Span, Standing, Timestamp};
+use super::{
+    Change, Hold, Keys, Operation, OracleMark, RequestName, Sample, Span, Standing, Timestamp,
+};
 use crate::testing::{Bug, bug};
+
+/// An attempt with more keys stays out of [`State::written`]. Readers search its own list.
+const INDEXED_KEYS_MAX: usize = if cfg!(feature = "seeded-bugs") { 2 } else { 64 };
 
 pub(super) struct Gate {
     pub(super) term: Term,
@@ -69,7 +74,15 @@ impl State {
         };
         let written = self.written.range((first.clone(), Timestamp::ZERO)..);
         let written = written.take_while(|(key, _)| keys.contain(key));
-        written.map(|(_, at)| *at).filter(move |at| *at < below)
+        let large = self.large.iter().copied().filter(move |at| {
+            let all = &self.pending[at].keys;
+            let next = all.get(all.partition_point(|key| key < first));
+            next.is_some_and(|key| keys.contain(key))
+        });
+        written
+            .map(|(_, at)| *at)
+            .chain(large)
+            .filter(move |at| *at < below)
     }
 }
 
@@ -186,8 +199,8 @@ impl Gate {
         at: Timestamp,
         first: &Bytes,
         since: Option<Timestamp>,
-        changes: &[Change],
-        queue: impl FnOnce(),
+        changes: Vec<Change>,
+        queue: impl FnOnce(Vec<Change>),
     ) -> Result<(), Barred> {
         self.holds().note_part(at, changes.len());
         let _order = self.order();
@@ -215,13 +228,17 @@ impl Gate {
         }
         state.lateness.admitted();
         let keys: Vec<_> = changes.iter().map(|change| change.key.clone()).collect();
-        (state.written).extend(keys.iter().map(|key| (key.clone(), at)));
+        if keys.len() > INDEXED_KEYS_MAX {
+            state.large.insert(at);
+        } else {
+            (state.written).extend(keys.iter().map(|key| (key.clone(), at)));
+        }
         let done = Latch::default();
         let before = state.pending.insert(at, Pending { keys, done });
         assert!(before.is_none(), "an attempt is claimed, and admitted once");
         drop(state);
         self.holds().end(at);
-        queue();
+        queue(changes);
         Ok(())
     }
 
@@ -231,11 +248,30 @@ impl Gate {
         let Some(ended) = state.pending.remove(&at) else {
             return;
         };
-        for key in ended.keys {
-            state.written.remove(&(key, at));
+        if !state.large.remove(&at) {
+            for key in ended.keys {
+                state.written.remove(&(key, at));
+            }
         }
         drop(state);
         ended.done.open();
+    }
+
+    /// Whether a round has succeeded that began at this mark.
+    pub(super) fn is_confirmed_at(&self, mark: OracleMark) -> bool {
+        self.state().round == Round::ConfirmedAt(mark)
+    }
+
+    pub(super) fn confirmed_at(&self, mark: OracleMark) {
+        let mut state = self.state();
+        if state.round != Round::Always {
+            state.round = Round::ConfirmedAt(mark);
+        }
+    }
+
+    /// Makes all further reads confirm the leadership.
+    pub(super) fn require_rounds(&self) {
+        self.state().round = Round::Always;
     }
 
     /// Never takes a part of an attempt any more that begins with a key. Gives the one that is on its way: it is to be waited for.

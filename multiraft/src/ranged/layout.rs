@@ -115,19 +115,16 @@ pub(super) struct Plan {
     pub(super) parts: Vec<Planned>,
 }
 
-/// Behind the last key that an operation writes; empty for none.
-fn written_up_to(operation: &Operation) -> Option<Bytes> {
-    match operation {
-        Operation::Put(key, _) | Operation::Delete(key) => Some([key, &[0][..]].concat().into()),
-        Operation::DeleteSpan(span) => Some(span.end.clone()),
-        _ => None,
-    }
-}
-
 /// The interval in which operations write.
 fn written(operations: &[Operation]) -> Span {
     let start = operations.iter().filter_map(Operation::writes_from).min();
-    let ends = operations.iter().filter_map(written_up_to);
+    let keys = operations.iter().filter(|one| !one.is_about_many());
+    let last = keys.filter_map(Operation::writes_from).max();
+    let ends = operations.iter().filter_map(|operation| match operation {
+        Operation::DeleteSpan(span) => Some(span.end.clone()),
+        _ => None,
+    });
+    let ends = ends.chain(last.map(|key| [key, &[0][..]].concat().into()));
     // An empty one lies behind all others.
     let end = ends.max_by(|a, b| (a.is_empty(), a).cmp(&(b.is_empty(), b)));
     Span {
@@ -139,16 +136,16 @@ fn written(operations: &[Operation]) -> Span {
 impl Plan {
     /// None while no range is known for some key.
     pub(super) fn new(layout: &Layout, operations: &Arc<[Operation]>) -> Option<Self> {
-        let pieces: Vec<_> = (operations.iter())
-            .map(|operation| layout.pieces(operation))
-            .collect();
-        if pieces.iter().any(Vec::is_empty) {
-            return None;
-        }
-        let mut ranges = pieces.iter().flatten().map(|piece| piece.range);
-        let first = ranges.next();
-        if let Some(range) = first
-            && ranges.all(|other| other == range)
+        let sole_range = |operation: &Operation| match operation.is_about_many() {
+            false => layout.holder(operation.key()),
+            true => match &layout.pieces(operation)[..] {
+                [piece] => Some(piece.range),
+                _ => None,
+            },
+        };
+        let mut ranges = operations.iter().map(sole_range);
+        if let Some(range) = ranges.next().flatten()
+            && ranges.all(|other| other == Some(range))
         {
             let part = Planned {
                 range,
@@ -158,6 +155,12 @@ impl Plan {
             };
             let (early, parts) = (Vec::new(), vec![part]);
             return Some(Self { early, parts });
+        }
+        let pieces: Vec<_> = (operations.iter())
+            .map(|operation| layout.pieces(operation))
+            .collect();
+        if pieces.iter().any(Vec::is_empty) {
+            return None;
         }
         let mut written_in = BTreeMap::<Bytes, GroupId>::new();
         for piece in pieces.iter().flatten() {

@@ -506,27 +506,24 @@ impl<G: Ground> Leader<G> {
             request,
             is_committed: None,
         };
-        let (written, record) = (
-            changes.clone(),
-            match &part.share {
-                Share::Whole => None,
-                Share::Anchor(parts) => Some(Some(record(parts))),
-                Share::Further => Some(None),
-            },
-        );
-        let command = match record {
-            None => Command::Write {
-                at,
-                changes: written,
-                request,
-            },
-            Some(record) => Command::Stage {
-                attempt,
-                changes: written,
-                record,
-            },
+        let record = match &part.share {
+            Share::Whole => None,
+            Share::Anchor(parts) => Some(Some(record(parts))),
+            Share::Further => Some(None),
         };
-        gate.admit(at, part.first(), since, &changes, || {
+        gate.admit(at, part.first(), since, changes, |changes| {
+            let command = match record {
+                None => Command::Write {
+                    at,
+                    changes,
+                    request,
+                },
+                Some(record) => Command::Stage {
+                    attempt,
+                    changes,
+                    record,
+                },
+            };
             self.ground.propose(gate.term, command, settled);
         })?;
         match fate.await.unwrap_or(Fate::Unknown) {

@@ -35,6 +35,8 @@ use flotilla_proto::range::{self as pb, Command, Request, command::Op};
 
 /// Engine keys that one step of upkeep looks at.
 const STEP_KEYS: usize = 256;
+/// A write with fewer keys looks each of them up. A search of its interval may have to pass many tombstones.
+const BULK_KEYS_MIN: usize = if cfg!(test) { 2 } else { 1_024 };
 
 pub(super) type Changes = BTreeMap<Bytes, Change>;
 
@@ -301,12 +303,109 @@ impl RangeMachine {
         Ok(true)
     }
 
+    /// Removes all rows of an interval's keys. False if the range may still have to serve them.
+    fn erase(
+        &mut self,
+        span: &Span,
+        floor: Timestamp,
+        changes: &mut Changes,
+    ) -> Result<bool, EngineError> {
+        let Standing {
+            bounds,
+            floor: given_up,
+            ..
+        } = &self.meta.standing;
+        let intents = attempts::met(
+            &self.attempts.parts,
+            &Keys::Span(span.clone()),
+            Timestamp::MAX,
+        );
+        if span.is_empty() || !bounds.covers(span) || *given_up < floor || !intents.is_empty() {
+            return Ok(false);
+        }
+        self.write(std::mem::take(changes))?;
+        let (snapshot, mut rows) = (self.engine.snapshot(), Vec::new());
+        for table in [RANGE_WRITTEN, RANGE_LIVE, RANGE_PAST] {
+            let (from, to) = Rows {
+                home: self.meta.keys(),
+                bounds: span,
+            }
+            .of(table);
+            for pair in snapshot.scan(&from, &to) {
+                rows.push((Bytes::copy_from_slice(&pair?.0), Change::Delete));
+            }
+        }
+        *changes = rows.into_iter().collect();
+        Ok(true)
+    }
+
+    /// Adds the versions of a large write in one pass, if they are short values and their interval has no live key. That is the case in loads.
+    fn add_in_bulk(
+        &mut self,
+        at: Timestamp,
+        written: &[pb::Change],
+        changes: &mut Changes,
+    ) -> Result<bool, EngineError> {
+        let [first, .., last] = written else {
+            return Ok(false);
+        };
+        let keys = self.meta.keys();
+        if written.len() < BULK_KEYS_MIN
+            || at <= self.meta.newest
+            || !written.is_sorted_by(|a, b| a.key < b.key)
+        {
+            return Ok(false);
+        }
+        let from = keys.with_rest(RANGE_LIVE, &first.key);
+        let to = keys.with_rest(RANGE_LIVE, &[&last.key, &[0][..]].concat());
+        if changes.range::<Bytes, _>(&from..&to).next().is_some()
+            || self
+                .engine
+                .snapshot()
+                .scan(&from, &to)
+                .next()
+                .transpose()?
+                .is_some()
+        {
+            return Ok(false);
+        }
+        let (mut rows, mut bytes, marker) =
+            (Vec::with_capacity(2 * written.len()), 0, record(0).freeze());
+        for change in written {
+            rows.push((
+                codec::written(keys, &change.key, at),
+                Change::Put(marker.clone()),
+            ));
+        }
+        for pb::Change { key, value } in written {
+            let Some((value, live)) = value
+                .as_deref()
+                .and_then(|value| Some((value, Live::inline(at, value)?)))
+            else {
+                return Ok(false);
+            };
+            bytes += key.len() + 2 + value.len();
+            rows.push((keys.with_rest(RANGE_LIVE, key), live));
+        }
+        self.meta.newest = at;
+        self.meta.written += bytes as u64;
+        let mut rows: Changes = rows.into_iter().collect();
+        match changes.len() < rows.len() {
+            true => changes.append(&mut rows),
+            false => changes.extend(rows),
+        }
+        Ok(true)
+    }
+
     fn add_versions(
         &mut self,
         at: Timestamp,
         written: &[pb::Change],
         changes: &mut Changes,
     ) -> Result<(), EngineError> {
+        if self.add_in_bulk(at, written, changes)? {
+            return Ok(());
+        }
         let (engine, keys) = (self.engine.as_ref(), self.meta.keys());
         let mut versions = Versions {
             engine,

@@ -45,6 +45,12 @@ impl<'a> Live<'a> {
         Self { at, value }
     }
 
+    /// The live row of a value that needs no other row.
+    pub(super) fn inline(at: Timestamp, value: &'a [u8]) -> Option<Change> {
+        let live = Self::of(at, value);
+        live.value.map(|_| live.encode())
+    }
+
     #[inline]
     pub(super) fn decode(record: &'a [u8]) -> Result<Self, EngineError> {
         let (value, at) = match record.split_first_chunk::<9>() {

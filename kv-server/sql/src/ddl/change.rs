@@ -78,6 +78,14 @@ impl Change {
         mut filler: Option<&mut Filler>,
         rewrites: bool,
     ) -> Result<()> {
+        // Then only the keys of the rows change.
+        let keeps_rows = !self.regenerates
+            && self.computed.is_empty()
+            && self
+                .table
+                .columns
+                .iter()
+                .all(|column| !column.is_dropped && column.generated.is_none());
         let mut pages = Pages::new(self.old.storage);
         while let Some(pairs) = pages.next(cx).await? {
             for (key, stored) in pairs {
@@ -87,7 +95,11 @@ impl Change {
                     rules.complete(&mut row, cx).await.map_err(of_some_row)?;
                 }
                 match &mut filler {
-                    Some(filler) if rewrites => filler.add(cx, &row, 0).await?,
+                    Some(filler) if rewrites => {
+                        filler
+                            .add(cx, &row, keeps_rows.then_some(stored), 0)
+                            .await?
+                    }
                     Some(filler) => filler.add_stored(cx, &row, key, stored, 0).await?,
                     None => {}
                 }

@@ -4,6 +4,7 @@
 //! makes duplicates neighbours. To find a duplicate in an earlier chunk it reads the key, unless the
 //! key is above all earlier ones or a Bloom filter excludes it. Memory does not grow with the table.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -13,11 +14,13 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::query::stored::TableRules;
 use crate::schema::{Table, keys};
-use crate::txn::Context;
+use crate::txn::{CommitInFlight, Context};
 
 /// A chunk is committed once it has this many keys or bytes.
 const CHUNK_KEYS: usize = 16_384;
 const CHUNK_BYTES: usize = 2 << 20;
+/// The store applies these while the session prepares the next chunk.
+const CHUNKS_IN_FLIGHT_MAX: usize = 2;
 /// A fill of at most this many keys joins the transaction's own commit.
 const SMALL_KEYS: usize = 1024;
 /// The filter takes 4 MiB. It lets one key in 1,000 through after a million keys.
@@ -106,6 +109,7 @@ pub(super) struct Filler {
     bytes: usize,
     filter: Filter,
     is_listed: bool,
+    in_flight: VecDeque<CommitInFlight>,
 }
 
 impl Filler {
@@ -133,20 +137,24 @@ impl Filler {
             bytes: 0,
             filter: Filter::default(),
             is_listed: false,
+            in_flight: VecDeque::new(),
         })
     }
 
-    /// Adds a row that satisfies the table's constraints, apart from uniqueness.
+    /// Adds a row that satisfies the table's constraints, apart from uniqueness. The caller may know its stored form.
     pub(super) async fn add(
         &mut self,
         cx: &mut Context,
         row: &[Value],
+        stored: Option<Bytes>,
         line: u64,
     ) -> Result<(), RowError> {
         let (table, at) = (&self.rules.table, |error| RowError { line, error });
         let key = table.row_key(row).map_err(at)?;
         let key = key.unwrap_or_else(|| cx.new_row_key(table));
-        let stored = table.write_row(row).map_err(at)?;
+        let stored = stored
+            .map_or_else(|| table.write_row(row), Ok)
+            .map_err(at)?;
         self.add_stored(cx, row, key, stored, line).await
     }
 
@@ -194,6 +202,7 @@ impl Filler {
         let has_room = keys > COMMIT_KEYS_MAX / 2 && bytes > COMMIT_BYTES_MAX / 2;
         if self.is_listed || self.keys > SMALL_KEYS || !has_room {
             self.commit_chunk(cx).await?;
+            wait_until(cx, &mut self.in_flight, 0).await?;
             for target in &self.targets {
                 cx.delete(keys::garbage(target.storage))?;
             }
@@ -212,7 +221,8 @@ impl Filler {
     async fn commit_chunk(&mut self, cx: &mut Context) -> Result<(), RowError> {
         self.sort_and_check(cx).await?;
         let mut writes = Vec::with_capacity(self.keys + self.targets.len());
-        if !std::mem::replace(&mut self.is_listed, true) {
+        let is_first = !std::mem::replace(&mut self.is_listed, true);
+        if is_first {
             cx.request_janitor();
             let list = |target: &Target| (keys::garbage(target.storage), Some(Bytes::new()));
             writes.extend(self.targets.iter().map(list));
@@ -230,7 +240,13 @@ impl Filler {
         }
         self.rows.clear();
         (self.keys, self.bytes) = (0, 0);
-        Ok(cx.commit_apart(writes).await?)
+        // No key may be written before its storage is listed.
+        if is_first {
+            return Ok(cx.commit_apart(writes).await?);
+        }
+        wait_until(cx, &mut self.in_flight, CHUNKS_IN_FLIGHT_MAX - 1).await?;
+        self.in_flight.extend(cx.start_commit_apart(writes).await?);
+        Ok(())
     }
 
     /// Sorts the chunk, and fails for its first row that repeats a unique key.
@@ -248,6 +264,9 @@ impl Filler {
                     keys.push(pair.key.clone());
                 }
             }
+            if !keys.is_empty() {
+                wait_until(cx, &mut self.in_flight, 0).await?;
+            }
             let found = rows.into_iter().zip(cx.get_latest(&keys).await?);
             duplicates.extend(found.filter_map(|(row, value)| value.map(|_| (row, index))));
         }
@@ -263,6 +282,18 @@ impl Filler {
         };
         Err(RowError { line: *line, error })
     }
+}
+
+/// Waits for the oldest commits until at most `left` are in flight.
+async fn wait_until(
+    cx: &mut Context,
+    in_flight: &mut VecDeque<CommitInFlight>,
+    left: usize,
+) -> Result<()> {
+    while in_flight.len() > left {
+        cx.finish_commit_apart(in_flight.pop_front()).await?;
+    }
+    Ok(())
 }
 
 /// The error for an existing row that repeats a key of a new index.

@@ -76,7 +76,7 @@ impl Load {
             let line = lines.get(position).copied().unwrap_or(0);
             let completed = filler.rules.complete(row, cx).await;
             completed.map_err(|error| RowError { line, error })?;
-            filler.add(cx, row, line).await?;
+            filler.add(cx, row, None, line).await?;
         }
         Ok(true)
     }
@@ -116,7 +116,9 @@ impl Load {
         let mut pages = Pages::new(old.storage);
         while let Some(pairs) = pages.next(cx).await? {
             for (_, stored) in pairs {
-                filler.add(cx, &old.read_row(&stored)?, 0).await?;
+                filler
+                    .add(cx, &old.read_row(&stored)?, Some(stored), 0)
+                    .await?;
             }
         }
         for storage in old.storages() {

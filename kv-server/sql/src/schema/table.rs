@@ -469,13 +469,13 @@ impl Table {
     /// The stored form of a row. Values beyond the table's columns are ignored.
     pub(crate) fn write_row(&self, row: &[Value]) -> Result<Bytes> {
         let types: Vec<Type> = self.columns.iter().map(|column| column.ty).collect();
-        let mut bytes = Vec::new();
+        let mut bytes = Vec::with_capacity(128);
         row::write(&types, &row[..types.len()], &mut bytes);
         if bytes.len() > ROW_BYTES_MAX {
             let size = bytes.len();
             let message = format!("row is too big: size {size}, maximum size {ROW_BYTES_MAX}");
             return Err(Error::new(code::PROGRAM_LIMIT_EXCEEDED, message).table(&self.name));
         }
-        Ok(bytes.into())
+        Ok(bytes.into_boxed_slice().into())
     }
 }

@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use flotilla_sql_store::testing::{Bug, bug};
-use flotilla_sql_store::{Check, Commit, Committed, Notification, StoreErrorKind};
+use flotilla_sql_store::{Check, Commit, Committed, Notification, StoreError, StoreErrorKind};
 use flotilla_sql_types::{Error, Result, code};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
+use super::background::Background;
 use super::constraints::Queue;
 use super::context::{Access, Context, Isolation, Severity, State, View};
 use super::reads::{CHECKS_MAX, storage_of, too_many_reads};
@@ -20,6 +21,8 @@ const CHANNELS_MAX: usize = 10_000;
 const PAYLOAD_BYTES_MAX: usize = 7999;
 /// The most bytes of notifications that one transaction sends.
 const NOTIFICATION_BYTES_MAX: usize = 1 << 20;
+
+pub(crate) type CommitInFlight = Background<Result<Committed, StoreError>>;
 
 /// A point to which a transaction can roll back.
 pub(crate) struct Savepoint {
@@ -287,23 +290,49 @@ impl Context {
 
     /// Commits sorted writes on their own, while the transaction stays open and keeps its locks. [`Self::get_latest`], and reads after
     /// [`Self::advance`], see them.
-    pub(crate) async fn commit_apart(
+    pub(crate) async fn commit_apart(&mut self, writes: Vec<(Bytes, Option<Bytes>)>) -> Result<()> {
+        let commit = self.start_commit_apart(writes).await?;
+        self.finish_commit_apart(commit).await
+    }
+
+    /// Starts such a commit, which continues in the background.
+    pub(crate) async fn start_commit_apart(
         &mut self,
         mut writes: Vec<(Bytes, Option<Bytes>)>,
-    ) -> Result<()> {
+    ) -> Result<Option<CommitInFlight>> {
         for (key, value) in writes.extract_if(.., |(key, _)| is_temporary_key(key)) {
             self.write(key, value)?;
         }
         if writes.is_empty() {
-            return Ok(());
+            return Ok(None);
         }
         let database = self.ensure_database().await?;
         self.count_written(&writes);
-        let commit = Commit {
-            writes,
-            ..Commit::default()
+        let (connection, commit) = (
+            self.connection.clone(),
+            Commit {
+                writes,
+                ..Commit::default()
+            },
+        );
+        let committed = async move { connection.commit(database, commit).await };
+        Ok(Some(Background::start(self.store(), Box::pin(committed))))
+    }
+
+    pub(crate) async fn finish_commit_apart(
+        &mut self,
+        commit: Option<CommitInFlight>,
+    ) -> Result<()> {
+        let Some(commit) = commit else {
+            return Ok(());
         };
-        match self.connection.commit(database, commit).await {
+        let stopped = || {
+            Err(StoreError::new(
+                StoreErrorKind::Closed,
+                "the server is stopping",
+            ))
+        };
+        match commit.await.unwrap_or_else(stopped) {
             // The client's transaction has not committed, whatever became of this part.
             Err(mut error) if error.kind == StoreErrorKind::OutcomeUnknown => {
                 error.kind = StoreErrorKind::Unavailable;

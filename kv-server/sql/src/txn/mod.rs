@@ -5,6 +5,7 @@
 //! is lost at any isolation level, and only SERIALIZABLE needs checks at the commit.
 
 mod activity;
+mod background;
 mod cancel;
 mod catalog;
 mod commit;
@@ -24,7 +25,7 @@ mod writes;
 
 pub(crate) use activity::Activity;
 pub use cancel::Cancel;
-pub(crate) use commit::Savepoint;
+pub(crate) use commit::{CommitInFlight, Savepoint};
 pub(crate) use constraints::{Cause, ConstraintCheck};
 pub use context::{Access, Notice, Severity};
 pub(crate) use context::{Context, Isolation, View};

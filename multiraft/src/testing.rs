@@ -33,6 +33,8 @@ pub enum Bug {
     ReadWithoutRound,
     /// It says that something was not written, and never will be.
     NoWithoutRound,
+    /// A leader beside the oracle skips its rounds although another leader has drawn a timestamp.
+    DrawKeepsOracleMark,
     /// A deposed oracle gives out numbers.
     OracleWithoutRound,
     /// A second copy of a request is not known.

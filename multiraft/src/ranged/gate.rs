@@ -40,12 +40,25 @@ struct State {
     pending: BTreeMap<Timestamp, Pending>,
     /// Their keys.
     written: BTreeSet<(Bytes, Timestamp)>,
+    /// Those of them whose keys are not in `written`.
+    large: BTreeSet<Timestamp>,
     claims: BTreeMap<Claimed, Latch>,
     /// Something was asked since the last look.
     is_used: bool,
     /// The requests since the last look at the load, by their first keys.
     load: Sample,
     lateness: Lateness,
+    round: Round,
+}
+
+/// Whether a read has to confirm the leadership by a round of the group.
+#[derive(Clone, Copy, PartialEq)]
+enum Round {
+    Due,
+    /// A round that began at this mark has succeeded.
+    ConfirmedAt(OracleMark),
+    /// An entry has an unknown outcome, so the applied state may lack it.
+    Always,
 }
 
 struct Pending {
@@ -140,6 +153,8 @@ impl Gate {
                 marks: Marks::new(low, budget),
                 pending: BTreeMap::new(),
                 written: BTreeSet::new(),
+                large: BTreeSet::new(),
+                round: Round::Due,
                 claims: BTreeMap::new(),
                 is_used: true,
                 load: Sample::default(),

@@ -9,8 +9,8 @@ use super::evaluate::{Evaluated, Limit, Unable, evaluate};
 use super::gate::{Barred, Claim, Claimed, Gate, MarkBudget};
 use super::recovery::wish_after;
 use super::{
-    Answer, Attempt, Command, Keys, Operation, Outcome, Part, Question, Record, RequestId,
-    RequestName, RequestRow, RequestState, Share, Span, StateError, Timestamp, View,
+    Answer, Attempt, Command, Keys, Operation, OracleMark, Outcome, Part, Question, Record,
+    RequestId, RequestName, RequestRow, RequestState, Share, Span, StateError, Timestamp, View,
 };
 use crate::reply;
 use crate::testing::{Bug, bug};
@@ -69,6 +69,13 @@ pub trait Ground: Send + Sync + 'static {
 
     /// Draws a timestamp; none when nobody gives one.
     fn draw(&self) -> impl Future<Output = Option<Timestamp>> + Send;
+
+    /// The [mark](super::Oracle::mark) of this store's oracle, if it has passed a timestamp.
+    #[doc(hidden)]
+    fn oracle_mark(&self, passed: Timestamp) -> Option<OracleMark> {
+        let _ = passed;
+        None
+    }
 
     /// The keys that the range is to hold, as the map has it. None while it is not known.
     fn bounds(&self) -> Option<Span>;
@@ -293,11 +300,21 @@ impl<G: Ground> Leader<G> {
         }
         let found = self.look(&gate, at, &operations).await;
         let told = found.map(|found| Told::Found(found.outcomes, !found.is_unfit));
-        self.confirmed(&gate, told).await
+        self.confirmed(&gate, at, told).await
     }
 
-    /// The response to a read, once a round has confirmed that this store still leads.
-    pub(super) async fn confirmed(&self, gate: &Gate, read: Result<Told, Halt>) -> Told {
+    /// The response to a read at a timestamp, once no other leader can have written below it.
+    ///
+    /// A round of the group proves that. A leader beside the oracle can skip it. Its successor would write only above a timestamp that it draws
+    /// after its election, and that draw changes the oracle's mark. So if the mark is still that from before the last round, each successor
+    /// starts above all timestamps that the oracle has passed.
+    pub(super) async fn confirmed(
+        &self,
+        gate: &Gate,
+        at: Timestamp,
+        read: Result<Told, Halt>,
+    ) -> Told {
+        let mark = self.ground.oracle_mark(at).filter(|_| read.is_ok());
         let told = match read {
             Ok(told) => told,
             Err(Halt::Told(Taken::BelowFloor)) => match self.ground.view() {
@@ -308,11 +325,16 @@ impl<G: Ground> Leader<G> {
             Err(Halt::Final(No::Beyond(limit))) => Told::Beyond(limit),
             Err(_) => Told::Nothing,
         };
-        if bug(Bug::ReadWithoutRound) || self.ground.confirm(gate.term).await {
-            told
-        } else {
-            Told::Nothing
+        if bug(Bug::ReadWithoutRound) || mark.is_some_and(|mark| gate.is_confirmed_at(mark)) {
+            return told;
         }
+        if !self.ground.confirm(gate.term).await {
+            return Told::Nothing;
+        }
+        if let Some(mark) = mark {
+            gate.confirmed_at(mark);
+        }
+        told
     }
 
     /// A view in which the keys that operations read can no longer change below a timestamp.
@@ -492,6 +514,9 @@ impl<G: Ground> Leader<G> {
             if let Fate::Full(_) = fate {
                 // A late copy must not be taken after the client was told that there is no room.
                 let _ = for_entry.bar(&first, at);
+            }
+            if fate == Fate::Unknown {
+                for_entry.require_rounds();
             }
             for_entry.end(at);
             drop(claims);

@@ -68,7 +68,7 @@ pub use keys::{Keys, Span};
 pub use layout::{Layout, Piece};
 pub use leader::{Closed, Fate, Full, Ground, Leader, No, Settled, Taken, Told};
 pub use numbers::{Ask, Numbers};
-pub use oracle::{Oracle, Source};
+pub use oracle::{Oracle, OracleMark, Source};
 pub use page::{PageFilter, PageRead};
 pub use pairs::Pairs;
 pub use request::{

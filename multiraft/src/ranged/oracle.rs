@@ -115,7 +115,14 @@ struct State {
     window: Option<Window>,
     /// The end of a reservation that is on its way, and its term.
     reserving: Option<(Term, Latch)>,
+    /// The calls of [`Oracle::draw`] and [`Oracle::draw_now`].
+    draws: u64,
 }
+
+/// It stays the same while an oracle gives out no timestamp with which a range's leader could start its term.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OracleMark(Term, u64);
 
 impl<S: Source> Oracle<S> {
     /// For a store.
@@ -134,9 +141,25 @@ impl<S: Source> Oracle<S> {
     /// The first of so many numbers that are nobody else's, each greater than all that were given before the call. None while this store
     /// does not lead.
     pub async fn draw(self: &Arc<Self>, count: u32) -> Option<Timestamp> {
+        self.count_draw();
         let (term, first) = self.draw_unconfirmed(count).await?;
         let is_confirmed = bug(Bug::OracleWithoutRound) || self.source.confirm(term).await;
         is_confirmed.then_some(first)
+    }
+
+    fn count_draw(&self) {
+        self.state().draws += u64::from(!bug(Bug::DrawKeepsOracleMark));
+    }
+
+    /// The current mark, if all timestamps that are drawn from now on are above `passed`. Only [`Self::allocate`] leaves the mark as it is.
+    #[doc(hidden)]
+    pub fn mark(&self, passed: Timestamp) -> Option<OracleMark> {
+        let state = self.state();
+        let window = state
+            .window
+            .as_ref()
+            .filter(|window| passed < window.next)?;
+        Some(OracleMark(window.term, state.draws))
     }
 
     /// Reserves numbers for [`Self::allocate`], and returns their term. None while this store does not lead.
@@ -177,6 +200,7 @@ impl<S: Source> Oracle<S> {
     /// A number, if this store decides alone and some are reserved.
     pub fn draw_now(self: &Arc<Self>) -> Option<Timestamp> {
         let term = self.source.term();
+        self.count_draw();
         let (first, _) = self.try_draw(term, 1)?;
         first.filter(|_| self.source.confirm_now(term))
     }

@@ -102,9 +102,10 @@ impl<G: Ground> Leader<G> {
         let Some(gate) = self.gate().await else {
             return Told::Nothing;
         };
+        let at = page.at;
         let found = self.find_page(&gate, page, filter).await;
         let told = found.map(|found| Told::Found(vec![Outcome::Found(found)], true));
-        self.confirmed(&gate, told).await
+        self.confirmed(&gate, at, told).await
     }
 
     async fn find_page(

@@ -5,8 +5,8 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use multiraft::ranged::{
-    Answer, Command, Fate, Full, Ground, Numbers, Oracle, Question, Settled, Source, Span,
-    StateError, Timestamp,
+    Answer, Command, Fate, Full, Ground, Numbers, Oracle, OracleMark, Question, Settled, Source,
+    Span, StateError, Timestamp,
 };
 use multiraft::{HostError, HostHandle, reply};
 use raft_log::{GroupId, Term};
@@ -138,6 +138,10 @@ impl Ground for RangePlace {
 
     async fn draw(&self) -> Option<Timestamp> {
         self.draws.draw().await
+    }
+
+    fn oracle_mark(&self, passed: Timestamp) -> Option<OracleMark> {
+        self.draws.oracle.get()?.mark(passed)
     }
 
     fn bounds(&self) -> Option<Span> {

@@ -87,6 +87,8 @@ enum Effect {
     Complete(reply::Sender<Outcome>, Outcome),
     Wake(Waker),
     Send(Request),
+    /// This member's own server has responded in a term, which a round has yet to confirm.
+    Confirm(Term, Response),
     Prompt(NodeId),
     WriteRow,
     DeleteRow,
@@ -157,7 +159,7 @@ impl client::Fence for OwnTerm<'_> {
     }
 
     fn is_broken(&self) -> bool {
-        self.0.handle.term(MAP_GROUP) != Some(self.1) || self.0.led(MAP_GROUP).is_none()
+        !self.0.is_oracle_in(self.1)
     }
 }
 
@@ -280,10 +282,7 @@ impl Inner {
                     let waiter = state.waiters.remove(&call);
                     effects.extend(waiter.map(|waiter| Effect::Complete(waiter, outcome)));
                 }
-                Some(Action::Send(request)) => match self.serve_alone(state, &request, effects) {
-                    Some(response) => state.client.receive(Some(response)),
-                    None => effects.push(Effect::Send(request)),
-                },
+                Some(Action::Send(request)) => self.serve_or_send(state, request, effects),
                 Some(Action::Wake(waker)) => effects.push(Effect::Wake(waker)),
                 Some(Action::WriteRow) => effects.push(Effect::WriteRow),
                 Some(Action::DeleteRow) => effects.push(Effect::DeleteRow),
@@ -304,6 +303,7 @@ impl Inner {
                 Effect::Complete(waiter, outcome) => waiter.send(outcome),
                 Effect::Wake(waker) => waker.wake(),
                 Effect::Send(request) => self.send_request(&request),
+                Effect::Confirm(term, response) => self.confirm_response(term, response),
                 Effect::Prompt(member) => {
                     drop(self.call_store(member, encode(LockOp::Prompt(true))))
                 }
@@ -341,32 +341,71 @@ impl Inner {
                 (ranges.draws.drops).fetch_max(u64::from_be_bytes(*drops), Ordering::AcqRel);
                 Response::decode(response)
             });
-            if response.is_some() {
-                return ranges.change_locks(|state| state.client.receive(response));
-            }
-            Arc::clone(&ranges.runtime).spawn(Box::pin(async move {
-                if ranges.runtime.sleep(RETRY_AFTER).await {
-                    ranges.change_locks(|state| state.client.receive(None));
-                }
-            }));
+            ranges.deliver(response);
         };
         let call = encode(LockOp::Request(encoded.into()));
         self.handle.call_leader(MAP_GROUP, call, Box::new(answered));
     }
 
-    /// The response of this member's own server, if it decides alone and has timestamps reserved.
-    fn serve_alone(
-        &self,
-        state: &mut State,
-        request: &Request,
-        effects: &mut Vec<Effect>,
-    ) -> Option<Response> {
-        let term = Term(state.server.as_ref()?.term());
-        // The request exists already, so a confirmation before it is served is as good as one afterwards.
-        if !self.draws.oracle.get()?.source().confirm_now(term) {
-            return None;
+    /// Passes the oracle's response to the client. Without one, the client retries after a pause.
+    fn deliver(self: Arc<Self>, response: Option<Response>) {
+        if response.is_some() {
+            return self.change_locks(|state| state.client.receive(response));
         }
-        self.serve(state, term, request, effects)
+        Arc::clone(&self.runtime).spawn(Box::pin(async move {
+            if self.runtime.sleep(RETRY_AFTER).await {
+                self.change_locks(|state| state.client.receive(None));
+            }
+        }));
+    }
+
+    /// Serves a request of this member's client in place, if this member is the oracle and has timestamps reserved.
+    fn serve_or_send(&self, state: &mut State, request: Request, effects: &mut Vec<Effect>) {
+        let term = state.server.as_ref().map(|server| Term(server.term()));
+        if let Some((term, oracle)) = term.zip(self.draws.oracle.get()) {
+            // The request exists already, so a confirmation before it is served is as good as one afterwards.
+            let is_alone = oracle.source().confirm_now(term);
+            if (is_alone || self.is_oracle_in(term))
+                && let Some(response) = self.serve(state, term, &request, effects)
+            {
+                return match is_alone {
+                    true => state.client.receive(Some(response)),
+                    false => effects.push(Effect::Confirm(term, response)),
+                };
+            }
+        }
+        effects.push(Effect::Send(request));
+    }
+
+    fn is_oracle_in(&self, term: Term) -> bool {
+        self.handle.term(MAP_GROUP) == Some(term) && self.led(MAP_GROUP).is_some()
+    }
+
+    fn confirm_response(self: &Arc<Self>, term: Term, response: Response) {
+        self.has_drawn.store(true, Ordering::Relaxed);
+        let ranges = Arc::downgrade(self);
+        let confirmed = move |round: Result<(), _>| {
+            if let Some(ranges) = ranges.upgrade() {
+                let is_confirmed = round.is_ok() && ranges.is_oracle_in(term);
+                ranges.deliver(is_confirmed.then_some(response));
+            }
+        };
+        self.handle.read_barrier(MAP_GROUP, Box::new(confirmed));
+    }
+
+    /// The schema stamp as of now, if this member is the oracle and decides alone.
+    pub(super) fn stamp_now(&self) -> Option<u64> {
+        let (term, stamp) = {
+            let state = self.locks.state();
+            let server = state.server.as_ref()?;
+            (Term(server.term()), server.stamp()?)
+        };
+        self.draws
+            .oracle
+            .get()?
+            .source()
+            .confirm_now(term)
+            .then_some(stamp)
     }
 
     async fn serve_member(self: &Arc<Self>, request: &[u8]) -> Option<Bytes> {

@@ -125,6 +125,11 @@ impl Server {
         self.term
     }
 
+    /// The schema stamp that the next timestamp would have; `None` before the first one.
+    pub fn stamp(&self) -> Option<Timestamp> {
+        self.stamp
+    }
+
     /// Whether it needs no ticks.
     pub fn is_idle(&self) -> bool {
         self.peers.is_empty()

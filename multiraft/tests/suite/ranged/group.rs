@@ -41,6 +41,7 @@ struct State<M: Machine> {
     log: Vec<Entry<M::Command>>,
     committed: usize,
     stores: Vec<Replica<M>>,
+    isolated: Option<usize>,
 }
 
 /// Cheap to clone.
@@ -74,6 +75,7 @@ impl<M: Machine> Group<M> {
             leader: 0,
             log: Vec::new(),
             committed: 0,
+            isolated: None,
             stores: (0..stores).map(replica).collect(),
         };
         let group = Self {
@@ -123,13 +125,25 @@ impl<M: Machine> Group<M> {
             .for_each(|settled| settled(Fate::Unknown));
     }
 
+    /// Elects another leader. The former one hears nothing from now on.
+    pub(super) fn isolate_leader(&self) -> usize {
+        let deposed = self.lock().leader;
+        self.lock().isolated = Some(deposed);
+        let term = self.term(deposed);
+        while self.lock().leader == deposed {
+            self.elect();
+        }
+        self.lock().stores[deposed].term = term;
+        self.lock().leader
+    }
+
     /// One thing happens to one store.
     pub(super) fn step(&self) {
         let store = {
             let stores = self.lock().stores.len() as u64;
             self.schedule.below(stores) as usize
         };
-        if self.is_cut_off(store) {
+        if self.lock().isolated == Some(store) || self.is_cut_off(store) {
             return;
         }
         match self.schedule.below(4) {

@@ -11,6 +11,7 @@ mod check;
 mod group;
 mod progress;
 mod ranges;
+mod rounds;
 mod schedule;
 mod state;
 mod store;
@@ -44,6 +45,15 @@ fn requests_take_effect_once_and_in_one_order_under_any_schedule() {
             "reproduce: FLOTILLA_SEED={seed} cargo test --workspace --test suite ranged::requests_take_effect_once"
         );
         run(seed);
+    }
+}
+
+#[test]
+fn reads_that_skip_their_round_are_in_the_same_order() {
+    store::ALLOCATES.set(true);
+    for seed in 0..pick(4, SEEDS / 10, SEEDS) {
+        println!("seed {seed}");
+        world::run(seed);
     }
 }
 

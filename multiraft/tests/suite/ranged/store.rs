@@ -1,12 +1,13 @@
 //! Stores as the protocol sees them: their ranges, their oracles, and the way of a request to the leaders.
 
+use std::cell::Cell;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 
 use multiraft::ranged::{
     Answer, Attempt, Closed, Command, Fate, Ground, Layout, Leader, Numbers, Operation, Oracle,
-    Part, Question, RequestId, RequestName, Settled, Source, Span, StateError, Surroundings, Taken,
-    Timestamp, Told,
+    OracleMark, Part, Question, RequestId, RequestName, Settled, Source, Span, StateError,
+    Surroundings, Taken, Timestamp, Told,
 };
 use raft_log::{GroupId, Term};
 
@@ -16,6 +17,11 @@ use super::schedule::Schedule;
 use super::state::{Moment, RangeState};
 
 pub(super) const STORES: usize = 3;
+
+thread_local! {
+    /// Whether clients get their timestamps as SQL sessions do, so that leaders can skip rounds.
+    pub(super) static ALLOCATES: Cell<bool> = const { Cell::new(false) };
+}
 
 /// The state of the group of the map: where reservations end.
 #[derive(Clone, Default)]
@@ -35,6 +41,7 @@ pub(super) struct Store {
     place: usize,
     pub(super) schedule: Schedule,
     numbers: Arc<Numbers>,
+    oracles: Vec<Arc<Oracle<Map>>>,
     way: Way,
 }
 
@@ -159,6 +166,12 @@ impl Ground for Range {
         self.store.numbers.draw().await
     }
 
+    fn oracle_mark(&self, passed: Timestamp) -> Option<OracleMark> {
+        self.store.oracles[self.store.place]
+            .mark(passed)
+            .filter(|_| ALLOCATES.get())
+    }
+
     fn bounds(&self) -> Option<Span> {
         Some(self.bounds.clone())
     }
@@ -256,7 +269,17 @@ pub(super) struct Client {
 
 impl Surroundings for Client {
     async fn draw(&self) -> Option<Timestamp> {
-        self.store.numbers.draw().await
+        if !ALLOCATES.get() {
+            return self.store.numbers.draw().await;
+        }
+        let mut leading = self.store.oracles.iter().filter(|one| one.source().leads());
+        let oracle = match self.store.schedule.below(2) {
+            0 => leading.next()?,
+            _ => leading.next_back()?,
+        };
+        let term = oracle.prepare().await?;
+        let (first, _) = oracle.allocate(term, 1)?;
+        oracle.source().confirm(term).await.then_some(first)
     }
 
     fn layout(&self) -> Arc<Layout> {
@@ -340,6 +363,7 @@ pub(super) fn stores(schedule: &Schedule, map: &Group<Edge>, ranges: &Weak<Range
         })
         .collect();
     let store = |place| {
+        let all = oracles.clone();
         let (for_ask, oracles, map) = (schedule.clone(), oracles.clone(), map.clone());
         let ask = move |count, reply: Box<dyn FnOnce(Option<Timestamp>) + Send>| {
             let known = map.leaders();
@@ -358,6 +382,7 @@ pub(super) fn stores(schedule: &Schedule, map: &Group<Edge>, ranges: &Weak<Range
             place,
             schedule: schedule.clone(),
             numbers: Arc::new(Numbers::new(Box::new(ask))),
+            oracles: all,
             way: Way {
                 ranges: Weak::clone(ranges),
                 from: place,

@@ -83,7 +83,7 @@ enum RangesCommand {
     Lead {
         /// The keyspace, or sql:NAME for a SQL database
         name: String,
-        /// Range number, from `ranges list`
+        /// Range number, from `ranges list`; 0 is the range directory, whose leader is the timestamp oracle
         range: u64,
         /// Name or hexadecimal id of the member
         member: String,

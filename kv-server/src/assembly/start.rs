@@ -104,6 +104,7 @@ pub(super) fn serve(
         parts.services = parts.services.into_axum_router().merge(routes).into();
     }
     metrics.show_ranges(node.ranges().counter());
+    metrics.show_series("oracle", node.ranges().oracle_series());
     let backup_every = Arc::<Expected>::default();
     let for_rules = Arc::clone(&api);
     let live = health::join(

@@ -43,9 +43,9 @@ def check(members: list[Member], work: Path, issues: int) -> str:
     home, (port,) = work / "gitea", free_ports(1)
     home.mkdir()
     output("cp", application("gitea/bin/gitea"), home)
+    members[0].psql("CREATE DATABASE gitea")
     victim = next(member for member in members if member.is_oracle())
     own = next(member for member in members if member is not victim)
-    own.psql("CREATE DATABASE gitea")
     (home / "app.ini").write_text(CONFIGURATION.format(home=home, database=own.port, port=port))
     output("chown", "-R", str(user.pw_uid), home)
     gitea = home / "gitea", "--config", home / "app.ini"

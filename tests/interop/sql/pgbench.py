@@ -125,8 +125,8 @@ class Faults:
     def move_oracle(self) -> None:
         oracle = self.oracle()
         target = self.dice.choice([member for member in self.members if member is not oracle])
-        transfer = "/v3/maintenance/transfer-leadership", {"targetID": target.id()}
-        wait_for(f"{target.name} leads group 0", lambda: target.is_oracle() or self.oracle().post(*transfer) is None)
+        transfer = "ranges", "lead", self.ranges()[0], "0", target.name
+        wait_for(f"{target.name} leads group 0", lambda: target.is_oracle() or oracle.command(*transfer) is None)
 
     def kill(self, member: Member) -> None:
         load = self.loads[self.members.index(member)]

@@ -189,21 +189,20 @@ class Member(Server):
         flags += ["--initial-cluster=" + ",".join(f"{member.name}={member.peer_url}" for member in self.cluster)]
         self.spawn(FLOTILLA, "server", *flags, *self.flags, env={})
 
-    def post(self, path: str, body: object) -> Any:
+    def request(self, path: str, body: bytes | None) -> bytes:
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        with opener.open(self.url + path, json.dumps(body).encode(), timeout=DEADLINE) as response:
-            return json.load(response)
+        with opener.open(self.url + path, body, timeout=DEADLINE) as response:
+            return bytes(response.read())
+
+    def post(self, path: str, body: object) -> Any:
+        return json.loads(self.request(path, json.dumps(body).encode()))
 
     def command(self, *arguments: str) -> str:
         return output(FLOTILLA, *arguments, f"--endpoints={self.url}", env={})
 
-    def id(self) -> str:
-        return str(self.post("/v3/maintenance/status", {})["header"]["member_id"])
-
     def is_oracle(self) -> bool:
         """Whether this member leads group 0, and therefore holds the lock table."""
-        status = self.post("/v3/maintenance/status", {})
-        return bool(status.get("leader") == status["header"]["member_id"])
+        return b"\nflotilla_ranged_is_oracle 1\n" in self.request("/metrics", None)
 
 
 @contextmanager

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use raft_log::{GroupId, NodeId};
 use tracing::info;
 
-use super::placement::SMALL_MOVES_MAX;
+use super::placement::{SMALL_MOVES_MAX, belongs_beside_oracle};
 use super::{Inner, history};
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_proto::peer::range_call::Op;
@@ -170,13 +170,14 @@ impl Balance {
         let Some((group, to)) = ranges
             .places(&map)
             .and_then(|all| all.handover(&map, &loads))
+            .or_else(|| Some((belongs_beside_oracle(&map, &loads, ranges.me)?, ranges.me)))
         else {
             self.busy_looks = 0;
             return;
         };
         self.busy_looks += 1;
         if self.busy_looks >= BUSY_LOOKS {
-            info!(%group, %to, "transferring leadership of a range to a less loaded member");
+            info!(%group, %to, "transferring leadership of a range because of its load");
             ranges.call(group, Op::Lead(to.0)).await;
         }
     }

@@ -54,7 +54,13 @@ impl Ranges {
         to: NodeId,
     ) -> Result<(), RangedError> {
         let map = self.fresh().await?;
-        if !self.0.holders(range_of(&map, name, group)?).contains(&to) {
+        let voters = match self.0.handle.status(MAP_GROUP) {
+            Some(directory) if group == MAP_GROUP && map.keyspaces.contains_key(name) => {
+                directory.voters
+            }
+            _ => self.0.holders(range_of(&map, name, group)?),
+        };
+        if !voters.contains(&to) {
             let list = see_list(name);
             return invalid(format!("{:x} is not a voter of the range; {list}", to.0));
         }

@@ -8,6 +8,7 @@ use multiraft::ranged::{Done, No, Refusal, Taken, View as _};
 use super::Ranges;
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_keyspace::ranged::RangedCounts;
+use flotilla_keyspace::series::{Series, SeriesSource, Value};
 
 const OUTCOMES: [&str; 5] = [
     "committed",
@@ -57,6 +58,18 @@ impl Ranges {
                 .map(|ranges| Self(ranges).counts())
                 .unwrap_or_default()
         }
+    }
+
+    /// The metric that tells whether this member is the timestamp oracle.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn oracle_series(&self) -> SeriesSource {
+        let weak = Arc::downgrade(&self.0);
+        Box::new(move || {
+            let directory = weak.upgrade().and_then(|ranges| ranges.held(MAP_GROUP));
+            let series = directory.map(|held| Series { name: "flotilla_ranged_is_oracle", help: "1 if this member leads the range directory, and so allocates timestamps and holds the SQL locks.", value: Value::Gauge(held.ground().place.leads().into()) });
+            series.into_iter().collect()
+        })
     }
 
     fn counts(&self) -> RangedCounts {

@@ -4,6 +4,7 @@
 //! with the keyspace, or with the end of its restore. All members have the level `SQL` before that, so none takes other writes for it.
 
 use multiraft::ranged::{Refusal, Surroundings as _};
+use raft_log::GroupId;
 
 use super::Ranges;
 use super::create::Purpose;
@@ -58,7 +59,19 @@ impl Ranges {
                 Err(RangedError::Exists(_)) => {
                     return Err(RangedError::Refused(MAP_GROUP, Refusal::NoLeader));
                 }
-                added => return Ok(Some(added?.1)),
+                added => {
+                    let (keyspace, creation) = added?;
+                    if let Some((range, oracle)) =
+                        keyspace.ranges.first().zip(self.0.leader(MAP_GROUP))
+                        && range.leader != oracle.0
+                    {
+                        // Statements are faster with the range's leader beside the oracle, but work with any other.
+                        let _ = self
+                            .hand_over(&keyspace.name, GroupId(range.number), oracle)
+                            .await;
+                    }
+                    return Ok(Some(creation));
+                }
             }
         }
     }

@@ -324,6 +324,25 @@ impl Places {
     }
 }
 
+/// The range of a SQL database that has nearly all of the cluster's load, if the oracle's member could lead it and does not. Each of its
+/// statements calls the oracle anyway. [`Places::handover`] never moves such a range.
+pub(super) fn belongs_beside_oracle(
+    map: &Map,
+    loads: &BTreeMap<GroupId, (NodeId, u64)>,
+    oracle: NodeId,
+) -> Option<GroupId> {
+    let (&group, &(leader, load)) = loads.iter().max_by_key(|(_, (_, load))| *load)?;
+    let total: u64 = loads.values().map(|(_, load)| load).sum();
+    let (_, range) = map
+        .of(group)
+        .filter(|row| row.database.is_some())?
+        .range(group)?;
+    let can_lead = range.r#move.is_none()
+        && holders(range).any(|member| member == oracle)
+        && !map.drained.contains(&oracle);
+    (can_lead && leader != oracle && load >= LOAD_MIN && load * 20 >= total * 19).then_some(group)
+}
+
 /// Why a replica moves.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Reason {

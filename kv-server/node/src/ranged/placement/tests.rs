@@ -244,3 +244,22 @@ fn lead_is_handed_over_only_where_that_lowers_the_highest_load() {
     assert_eq!(handover([(1, 5_000), (2, 10), (3, 10)]), None);
     assert_eq!(handover([(1, 500), (2, 450), (3, 400)]), None);
 }
+
+#[test]
+fn only_the_one_busy_range_of_a_database_goes_to_the_oracle() {
+    let mut map = Cluster::new(3, 2).map();
+    let moved = |map: &Map, loads: [(u64, u64); 2]| {
+        let of = |(group, (leader, load))| (GroupId(group), (NodeId(leader), load));
+        super::belongs_beside_oracle(map, &(0..).zip(loads).map(of).collect(), NodeId(3))
+    };
+    assert_eq!(moved(&map, [(1, 5_000), (2, 10)]), None);
+    map.keyspaces.get_mut("k").unwrap().database = Some("shop".to_owned());
+    assert_eq!(moved(&map, [(1, 5_000), (2, 10)]), Some(GroupId(0)));
+    for loads in [
+        [(3, 5_000), (2, 10)],
+        [(1, 5_000), (2, 500)],
+        [(1, 100), (2, 0)],
+    ] {
+        assert_eq!(moved(&map, loads), None);
+    }
+}

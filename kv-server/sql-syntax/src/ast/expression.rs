@@ -244,6 +244,8 @@ pub struct Query {
     pub order_by: Vec<OrderItem>,
     /// Also `FETCH FIRST`. `LIMIT ALL` is a null.
     pub limit: Option<Box<Expr>>,
+    /// `WITH TIES`.
+    pub has_ties: bool,
     pub offset: Option<Box<Expr>>,
     pub locking: Vec<Locking>,
 }

@@ -290,7 +290,19 @@ impl Parser<'_> {
             let (clause, slot, value) = match self.word {
                 "limit" | "fetch" if !has_limit => {
                     has_limit = true;
-                    ("LIMIT", &mut query.limit, self.limit()?)
+                    let (is_fetch, count) = (self.word == "fetch", self.limit()?);
+                    query.has_ties = is_fetch && self.clause("with", "ties")?;
+                    if query.has_ties && query.order_by.is_empty() {
+                        return fail(
+                            SYNTAX_ERROR,
+                            "WITH TIES cannot be specified without ORDER BY clause",
+                            count.offset,
+                        );
+                    }
+                    if is_fetch && !query.has_ties {
+                        self.expect("only")?;
+                    }
+                    ("LIMIT", &mut query.limit, count)
                 }
                 "offset" if !has_offset => {
                     has_offset = true;
@@ -358,8 +370,7 @@ impl Parser<'_> {
         };
         self.leave(outer);
         self.either("row", "rows")?;
-        self.refuse("with ties", "FETCH FIRST WITH TIES")?;
-        self.expect("only")?;
+
         Ok(count)
     }
 
@@ -418,6 +429,7 @@ fn new_query(body: QueryBody) -> Box<Query> {
         body,
         order_by,
         limit: None,
+        has_ties: false,
         offset: None,
         locking,
     })

@@ -32,3 +32,10 @@ SELECT percentile_cont(1.5) WITHIN GROUP (ORDER BY i) FROM generate_series(1, 4)
 CREATE VIEW median AS SELECT percentile_cont(0.5) WITHIN GROUP (ORDER BY i), make_interval(1, secs => 1.5, days := 3) FROM generate_series(1, 4) i;
 SELECT * FROM median;
 
+
+SELECT i / 3 FROM generate_series(1, 9) i ORDER BY 1 OFFSET 1 FETCH FIRST 2 ROWS WITH TIES;
+SELECT nullif(i / 3, 3) FROM generate_series(1, 10) i ORDER BY 1 DESC FETCH NEXT ROW WITH TIES;
+SELECT 1 ORDER BY 1 FETCH FIRST 0 ROWS WITH TIES;
+VALUES (1), (2) UNION ALL VALUES (1) ORDER BY 1 FETCH FIRST ROW WITH TIES;
+CREATE VIEW best AS SELECT i / 3 AS n FROM generate_series(1, 9) i ORDER BY 1 FETCH FIRST (1 + 2) ROWS WITH TIES;
+SELECT * FROM best;

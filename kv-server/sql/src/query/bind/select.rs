@@ -322,6 +322,7 @@ impl Binder<'_> {
             .as_ref()
             .map(|e| self.row_count(e, "OFFSET"))
             .transpose()?;
+        plan.has_ties = query.has_ties;
         plan.count = query
             .limit
             .as_ref()

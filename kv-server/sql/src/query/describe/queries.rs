@@ -61,12 +61,21 @@ impl Printer<'_> {
             let items = items.collect::<Vec<_>>().join(", ");
             text += &format!("{}ORDER BY {items}", self.line(2));
         }
-        for (word, count) in [("OFFSET", &query.offset), ("LIMIT", &query.limit)] {
-            text.extend(
-                count
-                    .as_ref()
-                    .map(|count| format!("{}{word} {}", self.line(1), self.top(count))),
-            );
+        let (limit, end) = if query.has_ties {
+            ("FETCH FIRST", " ROWS WITH TIES")
+        } else {
+            ("LIMIT", "")
+        };
+        for (word, count, end) in [("OFFSET", &query.offset, ""), (limit, &query.limit, end)] {
+            text.extend(count.as_ref().map(|count| {
+                let is_bare = end.is_empty() || matches!(count.kind, ast::ExprKind::Integer(0..));
+                let count = if is_bare {
+                    self.top(count)
+                } else {
+                    format!("({})", self.top(count))
+                };
+                format!("{}{word} {count}{end}", self.line(1))
+            }));
         }
         for locking in &query.locking {
             let strength =

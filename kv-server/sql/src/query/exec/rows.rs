@@ -262,6 +262,8 @@ pub(super) struct Limit {
     input: Box<dyn Operator>,
     /// How many rows may still be returned, once the offset has been skipped.
     left: Option<usize>,
+    /// The encoded keys of the last row, while its ties may follow.
+    last: Option<Vec<u8>>,
 }
 
 impl Limit {
@@ -270,7 +272,21 @@ impl Limit {
             plan: plan.clone(),
             input: start(&plan.input, seed),
             left: None,
+            last: None,
         }
+    }
+
+    async fn next_tie(&mut self, cx: &mut Context) -> Result<Option<Vec<Row>>> {
+        let Some(last) = self.last.take() else {
+            return Ok(None);
+        };
+        let Some(rows) = self.input.next(cx, 1).await? else {
+            return Ok(None);
+        };
+        let mut key = Vec::new();
+        encode(&self.plan.ties, &rows[0], cx, &mut key).await?;
+        self.last = (key == last).then_some(last);
+        Ok(self.last.is_some().then_some(rows))
     }
 
     /// Skips the offset, and returns the count.
@@ -282,7 +298,9 @@ impl Limit {
         let count = row_count(count, "LIMIT", invalid, cx)
             .await?
             .unwrap_or(usize::MAX);
-        self.input.limit(count.saturating_add(offset));
+        if self.plan.ties.is_empty() {
+            self.input.limit(count.saturating_add(offset));
+        }
         while offset > 0
             && count > 0
             && let Some(rows) = self.input.next(cx, offset.min(BATCH_ROWS)).await?
@@ -318,11 +336,19 @@ impl Operator for Limit {
                 Some(left) => left,
                 None => self.skip(cx).await?,
             };
-            let rows = match left {
-                0 => None,
-                _ => self.input.next(cx, want.min(left)).await?,
-            };
+            if left == 0 {
+                self.left = Some(0);
+                return self.next_tie(cx).await;
+            }
+            let rows = self.input.next(cx, want.min(left)).await?;
             self.left = Some(left - rows.as_ref().map_or(0, Vec::len));
+            if let Some(row) = rows
+                .as_ref()
+                .and_then(|rows| rows.last())
+                .filter(|_| !self.plan.ties.is_empty())
+            {
+                encode(&self.plan.ties, row, cx, self.last.get_or_insert_default()).await?;
+            }
             Ok(rows)
         })
     }

@@ -347,5 +347,7 @@ impl LockTarget {
 pub(crate) struct Limit {
     pub(super) input: Node,
     pub(super) count: Option<Expr>,
+    /// With `WITH TIES`, the keys by which further rows equal the last one.
+    pub(super) ties: Vec<Key>,
     pub(super) offset: Option<Expr>,
 }

@@ -473,6 +473,7 @@ impl Planner {
                 input,
                 count,
                 offset: None,
+                ties: Vec::new(),
             })))
         };
         calls

@@ -47,6 +47,7 @@ pub(crate) struct Select {
     /// Whether a row of the first locked table is returned only once.
     pub(crate) locks_once: bool,
     pub(crate) count: Option<Expr>,
+    pub(crate) has_ties: bool,
     pub(crate) offset: Option<Expr>,
 }
 
@@ -87,7 +88,7 @@ impl Select {
             .order
             .iter()
             .map(|key| key.target)
-            .filter(|_| !is_ordered);
+            .filter(|_| !is_ordered || self.has_ties);
         node = self.compute(node, sorted.chain(self.distinct.iter().copied()).collect());
         if !is_ordered && !self.order.is_empty() {
             node = Node::Sort(Arc::new((node, self.keys(&self.order))));
@@ -95,6 +96,11 @@ impl Select {
         if !self.distinct.is_empty() {
             node = Node::Unique(Arc::new((node, self.hash_keys(&self.distinct))));
         }
+        let ties = if self.has_ties {
+            self.keys(&self.order)
+        } else {
+            Vec::new()
+        };
         if !self.locks.is_empty() {
             let (targets, is_distinct) = (self.locks, self.locks_once);
             node = Node::Lock(Arc::new(Lock {
@@ -108,6 +114,7 @@ impl Select {
             node = Node::Limit(Arc::new(Limit {
                 input: node,
                 count: self.count,
+                ties,
                 offset: self.offset,
             }));
         }

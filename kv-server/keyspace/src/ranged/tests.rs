@@ -327,6 +327,97 @@ fn entry_of_another_term_does_nothing_and_requests_are_known_until_they_are_forg
 
 /// An attempt over several ranges, as the range of its anchor sees it; opened again, and copied to another member, at each step.
 #[test]
+fn erase_removes_all_rows_of_its_interval_once_nobody_can_read_them() {
+    let term = Term(1);
+    let span = |start: &'static str, end: &'static str| Span {
+        start: start.into(),
+        end: end.into(),
+    };
+    let changes = |keys: &[&'static str], length| {
+        keys.iter()
+            .map(|key| Change {
+                key: (*key).into(),
+                value: (length > 0).then(|| vec![7; length].into()),
+            })
+            .collect()
+    };
+    let write = |at, keys, length| {
+        encode(
+            term,
+            Command::Write {
+                at: Timestamp(at),
+                changes: changes(keys, length),
+                request: None,
+            },
+        )
+    };
+    let trim = encode(
+        term,
+        Command::Trim {
+            floor: Timestamp(10),
+            forgotten: Timestamp::ZERO,
+        },
+    );
+    let erase = |term, span, floor| encode_erase(term, span, Timestamp(floor));
+    let attempt = Attempt {
+        anchor: "z".into(),
+        at: Timestamp(20),
+    };
+    let steps = [
+        (encode(term, Command::Begin(span("", "m"))), true),
+        (write(1, &["a", "b", "b\0", "ba", "c"], 1), true),
+        (write(2, &["b", "ba"], 100_000), true),
+        (write(3, &["b\0"], 0), true),
+        (erase(term, span("b", "c"), 10), false),
+        (trim, true),
+        (erase(term, span("b", "n"), 10), false),
+        (erase(Term(2), span("b", "c"), 10), false),
+        (
+            encode(
+                term,
+                Command::Stage {
+                    attempt,
+                    changes: changes(&["bb"], 1),
+                    record: None,
+                },
+            ),
+            true,
+        ),
+        (erase(term, span("b", "c"), 10), false),
+        (
+            encode(
+                term,
+                Command::Settle {
+                    at: Timestamp(20),
+                    is_committed: true,
+                },
+            ),
+            true,
+        ),
+        (erase(term, span("b", "c"), 10), true),
+    ];
+    for batch in [1, steps.len()] {
+        let mut range = Range::open(Arc::new(MemoryEngine::new()));
+        for steps in steps.chunks(batch) {
+            let outputs = range.apply_encoded(steps.iter().map(|step| step.0.clone()).collect());
+            for (output, (_, does)) in outputs.iter().zip(steps) {
+                assert!(matches!(output, Ok(CommandResult::Range(did)) if did == does));
+            }
+        }
+        let mut copy = copied(&range);
+        for range in [&mut range, &mut copy] {
+            let kept = range.scan(&span("", "m"), Timestamp(11));
+            assert_eq!(
+                kept.iter().map(|pair| &pair.0).collect::<Vec<_>>(),
+                ["a", "c"]
+            );
+            range.rest();
+            assert_eq!(range.rows(), 2);
+        }
+    }
+}
+
+#[test]
 fn values_of_an_attempt_count_once_it_is_decided() {
     let all = || Keys::Span(Span::default());
     for (is_committed, is_copied) in [(true, false), (false, false), (true, true), (false, true)] {

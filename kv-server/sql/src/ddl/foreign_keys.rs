@@ -67,10 +67,17 @@ fn referenced(parent: &Table, names: &[Name]) -> Result<(u32, Vec<usize>)> {
 pub(super) fn check_types(child: &Table, parent: &Table, key: &ForeignKey) -> Result<()> {
     for (ours, theirs) in key.columns.iter().zip(&key.referenced) {
         let (ours, theirs) = (&child.columns[*ours], &parent.columns[*theirs]);
-        if !(ours.ty.is_integer() && theirs.ty.is_integer())
-            && cast::find(ours.ty, theirs.ty, Coercion::Implicit)
-                .is_none_or(|cast| !cast.is_immutable())
-        {
+        if ours.ty.is_integer() && theirs.ty.is_integer() {
+            continue;
+        }
+        let cast = cast::find(ours.ty, theirs.ty, Coercion::Implicit);
+        if cast.as_ref().is_some_and(|cast| !cast.is_immutable()) {
+            return Err(Error::unsupported(format_args!(
+                "a foreign key from {} to {}",
+                ours.ty, theirs.ty
+            )));
+        }
+        if cast.is_none() {
             let detail = format!(
                 "Key columns \"{}\" and \"{}\" are of incompatible types: {} and {}.",
                 ours.name, theirs.name, ours.ty, theirs.ty

@@ -111,7 +111,8 @@ async fn maintain(
             cx.notice(Severity::Warning, code::WARNING, text);
         }
     }
-    if command == "ANALYZE" || options.iter().any(|option| option.name.text == "analyze") {
+    let asked = options.iter().rfind(|option| option.name.text == "analyze");
+    if asked.map_or(Ok(command == "ANALYZE"), super::options::flag)? {
         for table in chosen.iter().filter(|table| analyze::has_rows(table)) {
             Box::pin(analyze::run(cx, table)).await?;
         }

@@ -17,6 +17,8 @@ enum Kind {
     Text,
     Flag,
     Milliseconds,
+    Memory,
+    Cost,
     Integer(i64, i64),
     Choice(&'static [&'static str]),
     /// Only the default is implemented. The list has its spellings, in lower case and without punctuation.
@@ -24,7 +26,7 @@ enum Kind {
     Zone,
     Path,
 }
-use Kind::{Choice, Fixed, Flag, Integer, Milliseconds, Only, Path, Text, Zone};
+use Kind::{Choice, Cost, Fixed, Flag, Integer, Memory, Milliseconds, Only, Path, Text, Zone};
 
 const LEVELS: &[&str] = &[
     "read committed",
@@ -68,7 +70,7 @@ const KNOWN: &[(&str, &str, Kind)] = &[
     ("default_transaction_isolation", "read committed", Choice(LEVELS)),
     ("default_transaction_read_only", "off", Flag),
     ("default_with_oids", "off", Only(OFF)),
-    ("effective_cache_size", "4GB", Text),
+    ("effective_cache_size", "4GB", Memory),
     ("enable_bitmapscan", "on", Flag),
     ("enable_hashagg", "on", Flag),
     ("enable_hashjoin", "on", Flag),
@@ -96,14 +98,14 @@ const KNOWN: &[(&str, &str, Kind)] = &[
     ("lc_numeric", "C.UTF-8", Only(&["c", "cutf8"])),
     ("lc_time", "C.UTF-8", Only(&["c", "cutf8"])),
     ("lock_timeout", "0", Milliseconds),
-    ("maintenance_work_mem", "64MB", Text),
+    ("maintenance_work_mem", "64MB", Memory),
     ("max_identifier_length", "63", Fixed),
     ("max_index_keys", "32", Fixed),
     ("max_parallel_workers_per_gather", "0", Integer(0, 1024)),
     ("max_prepared_transactions", "0", Fixed),
     ("password_encryption", "scram-sha-256", Only(&["scramsha256"])),
     ("plan_cache_mode", "auto", Choice(&["auto", "force_generic_plan", "force_custom_plan"])),
-    ("random_page_cost", "4", Text),
+    ("random_page_cost", "4", Cost),
     ("role", "none", Only(&["none"])),
     ("row_security", "on", Flag),
     ("search_path", "\"$user\", public", Path),
@@ -121,7 +123,7 @@ const KNOWN: &[(&str, &str, Kind)] = &[
     ("transaction_isolation", "read committed", Choice(LEVELS)),
     ("transaction_read_only", "off", Flag),
     ("transform_null_equals", "off", Only(OFF)),
-    ("work_mem", "4MB", Text),
+    ("work_mem", "4MB", Memory),
     ("xmloption", "content", Choice(&["content", "document"])),
 ];
 
@@ -302,6 +304,13 @@ fn normalize(name: &str, default: &str, kind: Kind, value: &str) -> Result<Strin
                 None => "0".to_owned(),
             }
         }),
+        Memory => bytes(value).map(|_| value.trim().to_owned()),
+        Cost => value
+            .trim()
+            .parse::<f64>()
+            .ok()
+            .filter(|cost| *cost >= 0.0)
+            .map(|cost| cost.to_string()),
         Integer(min, max) => {
             let number = value.trim().parse::<i64>().ok();
             number

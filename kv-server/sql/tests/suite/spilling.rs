@@ -1,6 +1,7 @@
 //! Statements whose sorts and hash tables are ten times as large as the session's memory.
 
-use std::io::{self, Cursor};
+use std::cell::Cell;
+use std::io::{self, Cursor, Read, Seek, SeekFrom, Write};
 
 use flotilla_sql::Limits;
 
@@ -70,4 +71,61 @@ fn full_disk_fails_the_statement() {
         "53100"
     );
     assert_eq!(member.query(&mut session, "select count(*) from t"), "6000");
+}
+
+thread_local! {
+    /// The number of file calls that succeed before one fails.
+    static PASSES: Cell<usize> = const { Cell::new(usize::MAX) };
+}
+
+fn call() -> io::Result<()> {
+    match PASSES.replace(PASSES.get().wrapping_sub(1)) {
+        0 => Err(io::ErrorKind::PermissionDenied.into()),
+        _ => Ok(()),
+    }
+}
+
+#[derive(Default)]
+struct Failing(Cursor<Vec<u8>>);
+
+impl Read for Failing {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        call().and_then(|()| self.0.read(buffer))
+    }
+}
+
+impl Write for Failing {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        call().and_then(|()| self.0.write(bytes))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        call()
+    }
+}
+
+impl Seek for Failing {
+    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
+        call().and_then(|()| self.0.seek(to))
+    }
+}
+
+#[test]
+fn failed_file_call_fails_the_statement_and_frees_its_memory() {
+    let member = Member::spilling(small(), || call().map(|()| Box::<Failing>::default() as _));
+    let mut session = member.connect();
+    member.run(&mut session, &SETUP.replace("1, 6000", "1, 900"));
+    let query = "select count(*) from (select distinct s from t order by s) q";
+    assert_eq!(member.query(&mut session, query), "900");
+    let calls = usize::MAX - PASSES.get();
+    assert!(calls > 3);
+    for passes in (0..calls).step_by(calls.div_ceil(20)) {
+        PASSES.set(passes);
+        assert_eq!(
+            member.query(&mut session, query),
+            "58030",
+            "after {passes} calls"
+        );
+    }
+    assert_eq!(member.query(&mut session, query), "900");
 }

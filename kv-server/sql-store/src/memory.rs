@@ -356,8 +356,18 @@ impl Connection for MemoryConnection {
     ) -> Reply<'a, Vec<Found>> {
         let mut state = self.store.state();
         state.counts.keys_read += keys.len();
-        let database = state.database(database);
+        let database = state.readable(database, at);
         done(database.map(|(all, _)| keys.iter().map(|key| get(all, key, at)).collect()))
+    }
+
+    fn stamp_now(&self) -> Option<Timestamp> {
+        Some(self.store.state().moment.stamp)
+    }
+
+    fn get_now(&self, database: DatabaseId, key: &Bytes) -> Option<Option<Bytes>> {
+        let mut state = self.store.state();
+        state.counts.keys_read += 1;
+        Some(get(&state.database(database).ok()?.0, key, Timestamp::MAX).value)
     }
 
     fn scan_filtered(

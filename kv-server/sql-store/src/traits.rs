@@ -79,6 +79,13 @@ pub trait Connection: Send + Sync {
         at: Timestamp,
     ) -> Reply<'a, Vec<Found>>;
 
+    /// The stamp that [`Self::now`] would return, if the store knows it without waiting.
+    fn stamp_now(&self) -> Option<Timestamp>;
+
+    /// The newest committed value of a key, if the store can read it without waiting. The read has no timestamp: it sees all commits that
+    /// have completed, and no commit waits for it or conflicts with it.
+    fn get_now(&self, database: DatabaseId, key: &Bytes) -> Option<Option<Bytes>>;
+
     /// Reads the first page of a span that is not empty: at most `keys_max` keys, and about 1 MiB.
     fn scan(
         &self,

@@ -10,10 +10,12 @@ use std::sync::{Arc, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use flotilla_keyspace::mvcc::KvStateMachine;
 use flotilla_sql::store::Event;
 use flotilla_sql::syntax::{self, ast::StatementKind};
 use flotilla_sql::types::{self, code};
 use flotilla_sql::{Access, Engine, Limits, Startup, Status};
+use multiraft::Proposer;
 
 use crate::ranged::ranges;
 use crate::shared::Shared;
@@ -33,6 +35,9 @@ pub struct Session {
     /// The reason, once the session has ended.
     inner: types::Result<flotilla_sql::Session>,
     notifications: VecDeque<Notification>,
+    /// The column names of the last result, which the next one often shares.
+    columns: Arc<[String]>,
+    proposer: Proposer<KvStateMachine>,
     _engine: Arc<Engine>,
     /// The last to go.
     shared: Arc<Shared>,
@@ -94,6 +99,8 @@ impl Db {
         Ok(Session {
             inner: Ok(connected.map_err(|error| explain(&shared, error))?),
             notifications: VecDeque::new(),
+            columns: Arc::default(),
+            proposer: shared.keyspaces().first().proposer.clone(),
             _engine: engine,
             shared,
         })
@@ -163,7 +170,9 @@ impl Session {
     /// As for [`Self::execute`].
     pub fn query(&mut self, statement: &str, parameters: &[&dyn ToSql]) -> Result<Vec<Row>> {
         let mut results = Collector::new(true);
+        results.columns = std::mem::take(&mut self.columns);
         self.run(statement, Some(parameters), &mut results)?;
+        self.columns = results.columns;
         Ok(results.rows.unwrap_or_default())
     }
 
@@ -233,7 +242,7 @@ impl Session {
     ) -> Result<()> {
         self.shared.check()?;
         self.collect_events(&mut Context::from_waker(Waker::noop()));
-        let outcome = block_on(async {
+        let outcome = self.proposer.block_on(async {
             let session = self.inner.as_mut().map_err(|reason| reason.clone())?;
             // The server reports this case only in the command tag, which a caller here does not see.
             if matches!(session.status(), Status::Failed) && starts_with_commit(text) {

@@ -184,6 +184,11 @@ pub(super) fn bind(
                 let text = format!("bytes were given for a parameter of type {ty}");
                 return Err(types::Error::new(code::DATATYPE_MISMATCH, text));
             }
+            Value::Int(value)
+                if *ty == Type::INT8 || *ty == Type::INT4 && i32::try_from(value).is_ok() =>
+            {
+                return Ok(types::Value::Int(value));
+            }
             Value::Bool(value) => value.to_string(),
             Value::Int(value) => value.to_string(),
             Value::Float(value) => value.to_string(),
@@ -201,6 +206,7 @@ pub(super) struct Collector {
     /// The row count in the tag of the last statement.
     pub(super) count: u64,
     pub(super) has_committed: bool,
+    pub(super) columns: Arc<[String]>,
 }
 
 impl Collector {
@@ -209,6 +215,7 @@ impl Collector {
             rows: keeps_rows.then(Vec::new),
             count: 0,
             has_committed: false,
+            columns: Arc::default(),
         }
     }
 }
@@ -238,11 +245,14 @@ impl Client for Collector {
             other => Value::Text(types::to_text(column.ty, other, context)),
         };
         let values = columns.iter().zip(values).map(convert).collect();
-        let columns = match rows.first() {
-            Some(first) => Arc::clone(&first.columns),
-            None => columns.iter().map(|column| column.name.clone()).collect(),
-        };
-        rows.push(Row { columns, values });
+        let names = columns.iter().map(|column| &column.name);
+        if rows.is_empty() && !names.clone().eq(&*self.columns) {
+            self.columns = names.cloned().collect();
+        }
+        rows.push(Row {
+            columns: Arc::clone(&self.columns),
+            values,
+        });
         Ok(())
     }
 

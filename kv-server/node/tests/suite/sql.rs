@@ -173,6 +173,49 @@ fn kind(error: StoreError) -> Kind {
     error.kind
 }
 
+#[test]
+fn erase_spans_ranges_and_ends_the_reads_that_would_miss_the_keys() {
+    on_clusters(|members| {
+        let keys: Vec<Bytes> = (0..3_000_u32).map(|n| format!("k{n:04}").into()).collect();
+        let sessions = members.database("erased", &[keys[1_500].clone()]);
+        let (session, store) = (&sessions[0], &members.stores[members.stores.len() - 1]);
+        session.write(
+            keys.iter()
+                .map(|key| (key.clone(), Some(key.clone())))
+                .collect(),
+        );
+        let floor = session.now();
+        let erased = Span {
+            start: keys[1].clone(),
+            end: keys[2_999].clone(),
+        };
+        block_on(store.erase(session.1, erased, floor)).unwrap();
+        assert_eq!(session.get(&keys[1..2], floor), Err(Kind::History));
+        let all = Span {
+            start: "k".into(),
+            end: "l".into(),
+        };
+        let (pairs, _) = session.scan(all, Direction::Forward, 100, session.now());
+        assert_eq!(
+            pairs.iter().map(|pair| &pair.0).collect::<Vec<_>>(),
+            [&keys[0], &keys[2_999]]
+        );
+
+        let is_alone = members.stores.len() == 1;
+        assert_eq!(
+            session.0.get_now(session.1, &keys[0]),
+            is_alone.then(|| Some(keys[0].clone()))
+        );
+        assert_eq!(session.0.stamp_now().is_some(), is_alone);
+
+        let history = |seconds| block_on(store.set_history(session.1, seconds)).map_err(kind);
+        assert_eq!(
+            [Some(3_600), Some(0), None].map(history),
+            [Ok(()), Err(Kind::Invalid), Ok(())]
+        );
+    });
+}
+
 fn key(number: usize) -> Bytes {
     format!("k{number:06}").into()
 }

@@ -46,6 +46,8 @@ pub(super) struct Planned {
     /// The statements in its `WITH` that write, each with the id of its rows.
     pub(super) steps: Vec<(usize, Write)>,
     pub(super) action: Action,
+    /// Whether it is a query that can run outside a transaction.
+    pub(super) is_lookup: bool,
 }
 
 pub(super) enum Action {
@@ -179,7 +181,9 @@ impl Prepared {
     /// Whether preparing its text now would give the same description.
     pub(super) async fn is_current(&self, cx: &mut Context) -> Result<bool> {
         cx.check_access(Access::Read)?;
-        cx.catalog_for_parse().await?;
+        if !cx.has_current_schema() {
+            cx.catalog_for_parse().await?;
+        }
         Ok(self.described_for.as_ptr() == Arc::as_ptr(cx.catalog()))
     }
 
@@ -230,8 +234,11 @@ impl Planned {
         let (steps, rest) = bind_steps(kind, &mut binder, cx)?;
         let (action, columns) = bind(rest.as_ref().unwrap_or(kind), &mut binder, cx)?;
         let (catalog, time_zone) = (cx.catalog().clone(), cx.types.time_zone.name().to_owned());
+        let is_lookup =
+            steps.is_empty() && matches!(&action, Action::Query(plan) if plan.is_lookup());
         Ok((
             Arc::new(Self {
+                is_lookup,
                 catalog,
                 time_zone,
                 columns,

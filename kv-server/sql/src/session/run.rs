@@ -9,9 +9,9 @@ use super::block::Block;
 use super::portal::{Portal, PortalState, Rows, Tag};
 use super::prepared::{Action, Prepared, has_plan};
 use super::{Progress, Session};
-use crate::client::Client;
+use crate::client::{Client, Column};
 use crate::query::provide_rows;
-use crate::txn::{Access, is_restart};
+use crate::txn::{Access, Context, is_restart};
 use crate::{copy, ddl, write};
 
 /// How often a statement starts again because the rows or the tables that it locked have changed.
@@ -42,6 +42,18 @@ fn runs_alone(statement: &Statement) -> Option<&'static str> {
     }
 }
 
+fn send_row(
+    columns: &[Column],
+    mut row: Vec<Value>,
+    cx: &Context,
+    client: &mut dyn Client,
+) -> Result<()> {
+    for (column, value) in columns.iter().zip(&mut row) {
+        numbers_to_names(column.ty, value, &cx.types);
+    }
+    client.row(columns, &row, &cx.types)
+}
+
 pub(super) fn too_many_restarts() -> Error {
     let detail = format!(
         "The statement started again {RESTARTS_MAX} times, because rows that it locked kept changing."
@@ -64,6 +76,12 @@ impl Session {
         self.cx.start_statement();
         self.cx
             .report(&self.activity, "active", Some(&portal.prepared.text));
+        if self.look_up(portal, call, client)? {
+            if client.is_full() {
+                client.flush().await?;
+            }
+            return Ok(Progress::Complete);
+        }
         let tag = match portal.state {
             PortalState::New => match self.start(portal, call, client).await? {
                 Outcome::Done(tag) => {
@@ -101,6 +119,67 @@ impl Session {
         Ok(Progress::Complete)
     }
 
+    /// Runs a lookup by primary key that is a whole READ COMMITTED transaction. On a single-node server it needs no timestamp, and nothing to
+    /// commit. Returns false if the statement has to take the ordinary path.
+    fn look_up(
+        &mut self,
+        portal: &mut Portal,
+        call: Call,
+        client: &mut dyn Client,
+    ) -> Result<bool> {
+        let (cx, prepared) = (&mut self.cx, &portal.prepared);
+        let Some(kind @ StatementKind::Query(_)) = prepared.kind() else {
+            return Ok(false);
+        };
+        let is_whole = self.block == Block::None
+            && call.is_last
+            && call.rows_max > 1
+            && matches!(portal.state, PortalState::New);
+        if !is_whole
+            || !cx.reads_committed()
+            || cx.access < Access::Read
+            || prepared
+                .description
+                .parameters
+                .iter()
+                .any(|ty| ty.is_named())
+        {
+            return Ok(false);
+        }
+        cx.types.transaction_us = cx.types.statement_us;
+        let Some(planned) = prepared
+            .plan(kind, cx)
+            .ok()
+            .filter(|planned| planned.is_lookup)
+        else {
+            return Ok(false);
+        };
+        let (Action::Query(plan), Some(columns)) = (&planned.action, &planned.columns) else {
+            return Ok(false);
+        };
+        std::mem::swap(&mut cx.parameters, &mut portal.parameters);
+        let found = plan.read_now(cx);
+        std::mem::swap(&mut cx.parameters, &mut portal.parameters);
+        let Some(row) = found.transpose()? else {
+            return Ok(false);
+        };
+        portal.state = PortalState::Done;
+        if call.is_simple {
+            client.columns(columns);
+        }
+        let tag = if row.is_some() {
+            "SELECT 1"
+        } else {
+            "SELECT 0"
+        };
+        if let Some(row) = row {
+            send_row(columns, row, cx, client)?;
+        }
+        client.complete(tag);
+        self.end_portals(true);
+        Ok(true)
+    }
+
     /// Returns the tag, unless it stops at the row limit.
     async fn send_rows(
         &mut self,
@@ -118,16 +197,13 @@ impl Session {
             client.columns(&rows.columns);
         }
         for count in 0..call.rows_max {
-            let Some(mut row) = rows.next(call.rows_max - count, &mut self.cx).await? else {
+            let Some(row) = rows.next(call.rows_max - count, &mut self.cx).await? else {
                 return Ok(Some(match rows.tag {
                     Tag::Counted(command) => format!("{command} {count}"),
                     Tag::Plain(tag) => tag.to_owned(),
                 }));
             };
-            for (column, value) in rows.columns.iter().zip(&mut row) {
-                numbers_to_names(column.ty, value, &self.cx.types);
-            }
-            client.row(&rows.columns, &row, &self.cx.types)?;
+            send_row(&rows.columns, row, &self.cx, client)?;
             if client.is_full() {
                 client.flush().await?;
             }

@@ -51,6 +51,12 @@ impl Context {
         }
     }
 
+    /// Whether the store confirms, without waiting, that no change of schema has begun to commit since the session read its catalog.
+    pub(crate) fn has_current_schema(&self) -> bool {
+        let known = self.txn.state.schema.stamp;
+        known.is_some() && known == self.connection.stamp_now()
+    }
+
     /// The catalog as of now, without taking the transaction's snapshot. This is for `Parse`.
     pub(crate) async fn catalog_for_parse(&mut self) -> Result<Arc<Catalog>> {
         if self.txn.snapshot.is_none() || self.isolation() == Isolation::ReadCommitted {

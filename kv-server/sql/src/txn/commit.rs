@@ -47,7 +47,12 @@ impl Context {
         state.isolation = state.settings.default_isolation;
         state.is_read_only = state.settings.is_default_read_only;
         self.start = state.clone();
-        self.types.transaction_us = self.types.host.now_us();
+        self.types.transaction_us = self.types.statement_us;
+    }
+
+    /// Whether a new transaction would be READ COMMITTED.
+    pub(crate) fn reads_committed(&self) -> bool {
+        self.settings().default_isolation == Isolation::ReadCommitted
     }
 
     pub(crate) fn is_read_only(&self) -> bool {

@@ -74,6 +74,13 @@ impl Context {
         reply.map_err(store_error)
     }
 
+    /// The newest committed value of a key, for a READ COMMITTED statement outside a transaction that reads nothing else. `None` if the store
+    /// would have to wait, or the session's catalog is old.
+    pub(crate) fn get_now(&self, key: &Bytes) -> Option<Option<Bytes>> {
+        let value = self.connection.get_now(self.database?, key)?;
+        self.has_current_schema().then_some(value)
+    }
+
     /// The first page of a span within one storage, in the statement's view: at most `keys_max` keys, which is not 0.
     pub(crate) async fn scan(
         &mut self,

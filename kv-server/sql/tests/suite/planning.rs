@@ -118,3 +118,65 @@ fn leader_rejects_only_rows_that_the_session_would() {
         assert!(member.store.counts().keys_filtered > before, "{condition}");
     }
 }
+
+#[test]
+fn buckets_change_no_result_and_need_no_sort() {
+    let results = ["", "with (buckets = 5)"].map(|option| {
+let member = Member::new();
+let session = &mut member.connect();
+member.run(session, &format!("create table t (id int, k int, s text, primary key (id) {option}, unique (s) {option} deferrable);
+    create index on t (k desc, s) {option}; create index on t ((k % 7));
+    create table u (id int references t on delete cascade);
+    insert into t select i, nullif(i % 40, 0), 's' || i from generate_series(1, 3000) i;
+    insert into u values (7), (8); delete from t where id = 7; update t set id = -id where id between 20 and 30;
+    insert into t values (9, 0, 'x') on conflict (id) do update set k = 77; alter table t split at values (100)"));
+let ordered = ["select id from t order by id", "select id from t where id > 2900 and k < 5 order by id desc limit 9",
+"select id from t where id in (5, 3, 7, 900) order by id", "select max(id), min(id) from t", "select s from t where k >= 39 order by k desc, s",
+"select s from t where k is null order by s limit 3"];
+for query in ordered { let plan = member.query(session, &format!("explain {query}")); assert!(!plan.contains("Sort"), "{query}: {plan}"); }
+let others = ["select * from t where id = 9", "select * from t where id = 7", "select id from t where s = 's77'", "select count(*) from t where id < null",
+"select id from t where k % 7 = 3 order by id limit 5", "select * from u", "insert into u values (7)", "insert into t values (8, 1, 'y')",
+"update t set s = 's1' where id = 2", "begin; delete from t where id < 2990; insert into t values (0); select id from t order by id", "rollback"];
+let ranges = member.query(session, "select count(*) from flotilla_ranges('t')");
+assert_eq!(ranges, if option.is_empty() { "2" } else { "6" });
+ordered.iter().chain(&others).map(|query| member.query(session, query)).collect::<Vec<_>>() });
+    assert_eq!(results[0], results[1]);
+}
+
+#[test]
+fn lookup_without_a_transaction_follows_other_sessions_and_permissions() {
+    let member = Member::new();
+    let (a, b) = (&mut member.connect(), &mut member.connect());
+    member.run(
+        a,
+        "create table t (id int primary key, v int); insert into t values (1, 1); select * from t",
+    );
+    let lookup = "select v from t where id = 1 and v > 0";
+    for (change, result) in [
+        ("select", "1"),
+        ("begin; update t set v = 2", "1"),
+        ("commit", "2"),
+        ("update t set v = 0", ""),
+        ("truncate t; insert into t values (1, 3)", "3"),
+        ("alter table t rename v to w", "42703"),
+        ("alter table t add v int default 4", "4"),
+    ] {
+        member.run(b, change);
+        for _ in 0..2 {
+            assert_eq!(member.query(a, lookup), result, "{change}");
+        }
+    }
+    // A statement that allocates a timestamp advances the snapshot's.
+    let now = |b: &mut _| {
+        u64::from_str_radix(&member.query(b, "select pg_export_snapshot()"), 16).unwrap()
+    };
+    for (level, timestamps) in [("read committed", 0), ("serializable", 1)] {
+        member.run(a, &format!("set default_transaction_isolation = '{level}'"));
+        let before = now(b);
+        member.run(a, lookup);
+        assert_eq!(now(b) - before - 1, timestamps, "{level}");
+    }
+    member.run(a, "reset all");
+    a.set_access(flotilla_sql::Access::None);
+    assert_eq!(member.query(a, lookup), "42501");
+}

@@ -172,6 +172,63 @@ impl Data {
         Ok(found)
     }
 
+    /// The newest committed value of a key, if this member is the only voter of its range and no transaction is in doubt there.
+    pub(super) fn get_now(&self, database: DatabaseId, key: &Bytes) -> Option<Option<Bytes>> {
+        self.ranges.check_usable(false).ok()?;
+        let map = self.ranges.0.map();
+        let range = map.created(database.0)?.layout.holder(key)?;
+        let view = self
+            .ranges
+            .0
+            .handle
+            .read_now(range)
+            .then(|| self.ranges.0.view(range))??;
+        let standing = view.standing();
+        if !standing.has_begun || standing.undecided > 0 || !standing.bounds.contains(key) {
+            return None;
+        }
+        Some(
+            view.get(key, Timestamp::MAX)
+                .ok()?
+                .map(|version| version.value),
+        )
+    }
+
+    pub(super) async fn erase(
+        &self,
+        database: DatabaseId,
+        mut span: Span,
+        floor: u64,
+    ) -> Result<(), StoreError> {
+        self.ranges.check_usable(true).map_err(of_error)?;
+        let client = self.client(database);
+        while span.start < span.end {
+            let map = self.map_with(database).await?;
+            let row = client.row(&map).ok_or_else(no_database)?;
+            let holder = row.ranges.range::<Bytes, _>(..=&span.start).next_back();
+            let (_, range) = holder.expect("the first range starts at the empty key");
+            let end = Some(&range.end)
+                .filter(|end| !end.is_empty() && **end < span.end)
+                .unwrap_or(&span.end)
+                .clone();
+            let within = ranged::Span {
+                start: span.start.clone(),
+                end: end.clone(),
+            };
+            if self
+                .ranges
+                .0
+                .erase(raft_log::GroupId(range.number), within, Timestamp(floor))
+                .await
+            {
+                span.start = end;
+            } else if !client.pause().await {
+                return Err(self.refused(&client, Refusal::NoLeader));
+            }
+        }
+        Ok(())
+    }
+
     /// Reads a page from the first range of a span, in the order of the scan.
     pub(super) async fn scan(
         &self,

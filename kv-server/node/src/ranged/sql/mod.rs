@@ -207,6 +207,14 @@ impl Connection for RangedConnection {
         Box::pin(self.data.get(database, keys, at))
     }
 
+    fn stamp_now(&self) -> Option<Timestamp> {
+        self.data.ranges.0.stamp_now()
+    }
+
+    fn get_now(&self, database: DatabaseId, key: &Bytes) -> Option<Option<Bytes>> {
+        self.data.get_now(database, key)
+    }
+
     fn scan_filtered(
         &self,
         database: DatabaseId,

@@ -20,9 +20,11 @@ mod window;
 use std::collections::{BTreeMap, VecDeque};
 
 use flotilla_sql_store::Pending;
+use flotilla_sql_types::functions::Volatility;
 use flotilla_sql_types::{Result, Value, key};
 
-use super::plan::{Expr, Key, Node, Plan};
+use super::plan::{Expr, Key, Node, Plan, Probe, Project, Scan};
+use crate::schema::is_temporary;
 use crate::txn::{Context, Reservation};
 
 pub(crate) use pushdown::decode_filter;
@@ -87,6 +89,43 @@ enum State {
 impl Plan {
     pub(crate) fn start(&self) -> Cursor {
         Cursor(State::New(self.root.clone()))
+    }
+
+    fn as_point(&self) -> Option<(&Project, &Scan)> {
+        let Node::Project(project) = &self.root else {
+            return None;
+        };
+        let Node::Scan(scan) = &project.input else {
+            return None;
+        };
+        scan.access.is_point().then_some((project, scan))
+    }
+
+    /// Whether it reads one stored row by its primary key, and computes nothing that needs a transaction or much memory.
+    pub(crate) fn is_lookup(&self) -> bool {
+        let Some((project, scan)) = self.as_point() else {
+            return false;
+        };
+        let keys = scan.access.equal.iter().filter_map(|probe| match probe {
+            Probe::Value(expr) => Some(expr),
+            _ => None,
+        });
+        let is_plain = |expr: &Expr| {
+            !expr.any(&mut |part| matches!(part, Expr::Apply(op, _) if op.volatility() != Volatility::Immutable))
+        };
+        !scan.table.is_system()
+            && !is_temporary(scan.table.storage)
+            && keys.chain(&scan.filter).all(is_plain)
+            && project
+                .outputs
+                .iter()
+                .all(|output| output.operands().is_empty() && is_plain(output))
+    }
+
+    /// Runs a [lookup](Self::is_lookup) outside any transaction; `None` if the store cannot do that now.
+    pub(crate) fn read_now(&self, cx: &Context) -> Option<Result<Option<Row>>> {
+        let (project, scan) = self.as_point()?;
+        scan::read_now(project, scan, cx)
     }
 }
 

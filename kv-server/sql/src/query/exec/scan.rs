@@ -312,9 +312,53 @@ pub(super) async fn point_key(
         if value.is_null() {
             return Ok(None);
         }
-        key::write(part.ty, &value, part.order, &mut key);
+        plan.index()
+            .inspect(|index| index.write_part(at, &value, &mut key));
     }
     Ok((key.len() <= KEY_BYTES_MAX).then(|| key.into()))
+}
+
+/// Runs a query for one row outside any transaction. `None` if the store cannot do that now. No expression may wait.
+pub(super) fn read_now(
+    project: &plan::Project,
+    plan: &plan::Scan,
+    cx: &Context,
+) -> Option<Result<Option<Row>>> {
+    let (index, mut key) = (plan.index()?, Vec::with_capacity(32));
+    key.extend(index.storage.to_be_bytes());
+    for (at, probe) in plan.access.equal.iter().enumerate() {
+        let Probe::Value(expr) = probe else {
+            return None;
+        };
+        index.write_part(
+            at,
+            &expr
+                .eval_now(&[], cx)
+                .ok()
+                .filter(|value| !value.is_null())?,
+            &mut key,
+        );
+    }
+    let key = Bytes::from(key);
+    let Some(bytes) = cx.get_now(&key)? else {
+        return Some(Ok(None));
+    };
+    let compute = || {
+        let mut row = vec![Value::Null; project.width];
+        decode(plan, &key, &bytes, &mut row)?;
+        if let Some(filter) = &plan.filter
+            && filter.eval_now(&row, cx)?.as_bool() != Some(true)
+        {
+            return Ok(None);
+        }
+        project
+            .outputs
+            .iter()
+            .map(|output| output.eval_now(&row, cx))
+            .collect::<Result<_>>()
+            .map(Some)
+    };
+    Some(compute())
 }
 
 /// Runs a scan of one row without an operator.

@@ -14,6 +14,7 @@ use super::expressions::{self, Usage};
 
 use super::{columns, create, foreign_keys, indexes, names, options, rename, sequences, storages};
 use crate::query::{Binder, Scope, Typed};
+use crate::schema::keys::PREFIX_BYTES;
 use crate::schema::{Kind, Object, Source, Table, Timing, wrong_kind};
 use crate::txn::{Cause, Context, store_error};
 
@@ -462,7 +463,7 @@ fn recheck_foreign_keys(
     Ok(())
 }
 
-/// `SPLIT AT`. It takes effect at once, and a rollback does not undo it.
+/// `SPLIT AT`, in each bucket if the key has any. It takes effect at once, and a rollback does not undo it.
 async fn split(cx: &mut Context, table: &Table, rows: &[Vec<ast::Expr>]) -> Result<()> {
     let Some(key) = &table.primary_key else {
         let text = format!("table \"{}\" has no primary key to split at", table.name);
@@ -493,8 +494,14 @@ async fn split(cx: &mut Context, table: &Table, rows: &[Vec<ast::Expr>]) -> Resu
                 return Err(error.at(expr.offset));
             }
         }
-        let prefix = key.prefix(positions.take(row.len()).map(|p| &values[p]));
-        keys.push(key.checked(prefix)?);
+        let mut prefix = key.prefix(positions.take(row.len()).map(|p| &values[p]));
+        for bucket in 0..key.buckets().unwrap_or(0) {
+            prefix[PREFIX_BYTES] = bucket;
+            keys.push(key.checked(prefix.clone())?);
+        }
+        if key.buckets().is_none() {
+            keys.push(key.checked(prefix)?);
+        }
     }
     let database = cx.ensure_database().await?;
     for key in keys {

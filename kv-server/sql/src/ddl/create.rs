@@ -27,6 +27,18 @@ async fn new_table(
 ) -> Result<Option<Table>> {
     let schema = names::creation_schema(cx, name).map_err(|error| error.at(name.offset))?;
     let options = options::parameters(parameters)?;
+    if let Some(option) = parameters
+        .iter()
+        .find(|option| option.name.text == "buckets")
+    {
+        let error = Error::new(
+            code::INVALID_PARAMETER_VALUE,
+            "buckets is a parameter of a primary key or an index",
+        );
+        return Err(error
+            .hint("Write PRIMARY KEY (id) WITH (buckets = 16).")
+            .at(option.name.offset));
+    }
     if on_commit.is_some() && !is_temporary(schema) {
         return Err(Error::new(
             code::INVALID_TABLE_DEFINITION,

@@ -13,6 +13,9 @@ const TUNING: &[&str] = &[
     "vacuum_",
 ];
 
+/// A scan reads a page from each bucket.
+const BUCKETS_MAX: u8 = 64;
+
 /// The error for an option that is given twice.
 pub(crate) fn redundant() -> Error {
     Error::new(code::SYNTAX_ERROR, "conflicting or redundant options")
@@ -93,7 +96,31 @@ pub(super) fn parameters(options: &[NamedOption]) -> Result<Vec<String>> {
                 }
             }
             "oids" if !flag(option)? => {}
-            name @ ("oids" | "buckets" | "user_catalog_table") => {
+            "buckets" => {
+                let value = text(option)?;
+                if !value
+                    .parse()
+                    .is_ok_and(|count| (2..=BUCKETS_MAX).contains(&count))
+                {
+                    let error = invalid(format!(
+                        "value {value} out of bounds for option \"buckets\""
+                    ));
+                    return Err(error.detail(format!(
+                        "Valid values are between \"2\" and \"{BUCKETS_MAX}\"."
+                    )));
+                }
+                if options
+                    .iter()
+                    .filter(|other| other.name.text == "buckets")
+                    .count()
+                    > 1
+                {
+                    return Err(invalid(
+                        "parameter \"buckets\" specified more than once".to_owned(),
+                    ));
+                }
+            }
+            name @ ("oids" | "user_catalog_table") => {
                 return Err(Error::unsupported(format_args!("parameter \"{name}\"")));
             }
             name if TUNING.iter().any(|prefix| name.starts_with(prefix)) => {}

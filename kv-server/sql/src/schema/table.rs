@@ -9,6 +9,8 @@ use flotilla_sql_types::key::{self, Order};
 use flotilla_sql_types::row::{self, Row};
 use flotilla_sql_types::{Error, Modifier, Result, Type, Value, code};
 
+use xxhash_rust::xxh3::xxh3_64;
+
 use super::constraint::{Check, ForeignKey, Timing};
 use super::keys::{self, PREFIX_BYTES, storage_span};
 
@@ -165,7 +167,7 @@ pub(crate) struct Index {
     pub(crate) timing: Timing,
     /// Whether `CREATE INDEX CONCURRENTLY` has not completed it. Writers maintain it, and queries do not use it.
     pub(crate) is_filling: bool,
-    /// `INCLUDE`, `USING hash` and `WITH`, as declared. They have no effect.
+    /// `INCLUDE`, `USING hash` and `WITH`, as declared. Only the option `buckets` has an effect.
     pub(crate) included: Vec<usize>,
     pub(crate) is_hash: bool,
     pub(crate) options: Vec<String>,
@@ -190,10 +192,34 @@ impl Index {
     pub(crate) fn prefix<'a>(&self, values: impl IntoIterator<Item = &'a Value>) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(32);
         bytes.extend(self.storage.to_be_bytes());
-        for (part, value) in self.parts.iter().zip(values) {
-            key::write(part.ty, value, part.order, &mut bytes);
+        for (at, value) in values.into_iter().take(self.parts.len()).enumerate() {
+            self.write_part(at, value, &mut bytes);
         }
         bytes
+    }
+
+    /// Appends the value of a part to the key so far.
+    pub(crate) fn write_part(&self, at: usize, value: &Value, key: &mut Vec<u8>) {
+        let part = &self.parts[at];
+        key::write(part.ty, value, part.order, key);
+        if at == 0 {
+            self.insert_bucket(key);
+        }
+    }
+
+    /// The number of buckets over which it spreads its keys, if it has the option.
+    pub(crate) fn buckets(&self) -> Option<u8> {
+        self.options
+            .iter()
+            .find_map(|option| option.strip_prefix("buckets=")?.parse().ok())
+    }
+
+    /// Puts the bucket in front of the first part, with which the key must end.
+    pub(crate) fn insert_bucket(&self, key: &mut Vec<u8>) {
+        if let Some(buckets) = self.buckets() {
+            let bucket = xxh3_64(&key[PREFIX_BYTES..]) % u64::from(buckets);
+            key.insert(PREFIX_BYTES, bucket as u8);
+        }
     }
 
     /// Whether no two rows may have these values of the parts.

@@ -343,6 +343,16 @@ impl Context {
     /// A key within a table's storage, as values of its primary key as far as it has them, and the rest in hexadecimal.
     fn bound(&self, table: &Table, key: &[u8]) -> Value {
         let (mut rest, mut texts) = (key.get(PREFIX_BYTES..).unwrap_or_default(), Vec::new());
+        if table
+            .primary_key
+            .as_ref()
+            .is_some_and(|index| index.buckets().is_some())
+        {
+            texts.extend(
+                rest.split_off_first()
+                    .map(|bucket| format!("bucket {bucket}")),
+            );
+        }
         for part in table.primary_key.iter().flat_map(|index| &index.parts) {
             let mut after = rest;
             let Ok(value) = key::read(part.ty, part.order, &mut after) else {

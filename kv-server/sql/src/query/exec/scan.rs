@@ -9,7 +9,8 @@ use flotilla_sql_types::{Error, Result, Value, code, key, row};
 
 use super::{BATCH_ROWS, Batch, ENTRY_BYTES, Operator, Row, batch, passes, pushdown};
 use crate::query::plan::{self, Probe};
-use crate::schema::{Index, Part, keys};
+use crate::schema::keys::PREFIX_BYTES;
+use crate::schema::{Part, keys};
 use crate::txn::{Context, Reservation};
 
 /// The most keys of one page.
@@ -31,6 +32,9 @@ pub(super) struct Scan {
     spare: Vec<Row>,
 }
 
+/// The pairs that were read from a bucket, and the rest of its span.
+type Bucket = (VecDeque<(Bytes, Bytes)>, Option<Span>);
+
 struct Work {
     /// The encoded values of the first parts, in the order of the scan.
     prefixes: VecDeque<Vec<u8>>,
@@ -39,6 +43,8 @@ struct Work {
     bounds: [(Vec<u8>, bool); 2],
     /// The rest of the current prefix.
     span: Option<Span>,
+    /// For a scan over all buckets of an index, in the place of the prefixes.
+    buckets: Vec<Bucket>,
     _memory: Option<Reservation>,
 }
 
@@ -62,7 +68,7 @@ impl Scan {
             Some(work) => work,
             none => none.insert(Work::new(plan, &self.seed, cx).await?),
         };
-        if work.span.is_none() && work.prefixes.is_empty() {
+        if work.span.is_none() && work.prefixes.is_empty() && work.buckets.is_empty() {
             return Ok(false);
         }
         cx.checkpoint().await?;
@@ -86,20 +92,23 @@ impl Scan {
                 .filter_map(|(key, value)| Some((key, value?)))
                 .collect()
         } else {
-            let Some(span) = work.next_span() else {
-                return Ok(false);
-            };
             let filter = match plan.access.index {
                 None if self.page_keys >= PUSHDOWN_KEYS_MIN => {
                     pushdown::encode(plan, &self.seed, cx)
                 }
                 _ => Bytes::new(),
             };
-            let page = cx
-                .scan_filtered(span, plan.access.direction, self.page_keys, filter)
-                .await?;
-            work.span = page.rest;
-            page.pairs
+            let direction = plan.access.direction;
+            match work.next_span() {
+                Some(span) => {
+                    let page = cx
+                        .scan_filtered(span, direction, self.page_keys, filter)
+                        .await?;
+                    work.span = page.rest;
+                    page.pairs
+                }
+                None => Box::pin(work.merge_buckets(cx, direction, self.page_keys, filter)).await?,
+            }
         };
         if plan.access.index.is_some() {
             pairs = rows_of_entries(plan, &pairs, cx).await?;
@@ -147,7 +156,7 @@ impl Work {
         let parts = plan.index().map_or(&[][..], |index| &index.parts);
         let mut prefixes = vec![storage.to_be_bytes().to_vec()];
         let mut memory = None;
-        for (probe, part) in access.equal.iter().zip(parts) {
+        for (at, (probe, part)) in access.equal.iter().zip(parts).enumerate() {
             let value = match probe {
                 Probe::Null => Value::Null,
                 Probe::Value(expr) | Probe::AnyOf(expr) => expr.eval(seed, cx).await?,
@@ -166,6 +175,11 @@ impl Work {
                 prefixes
                     .iter_mut()
                     .for_each(|prefix| prefix.extend(&suffix));
+            }
+            if let Some(index) = plan.index().filter(|_| at == 0) {
+                prefixes
+                    .iter_mut()
+                    .for_each(|prefix| index.insert_bucket(prefix));
             }
         }
         if access.direction == Direction::Backward {
@@ -190,12 +204,71 @@ impl Work {
                 }
             }
         }
-        Ok(Self {
+        let mut work = Self {
             prefixes: prefixes.into(),
             bounds,
             span: None,
+            buckets: Vec::new(),
             _memory: memory,
-        })
+        };
+        if let Some(count) = plan.index().and_then(|index| index.buckets())
+            && access.equal.is_empty()
+            && let Some(storage) = work.prefixes.pop_front()
+        {
+            work.prefixes = (0..count)
+                .map(|bucket| [&storage[..], &[bucket]].concat())
+                .collect();
+            while let Some(span) = work.next_span() {
+                work.buckets.push((VecDeque::new(), Some(span)));
+            }
+        }
+        Ok(work)
+    }
+
+    /// Reads a page of each bucket that has run out of keys. Returns the keys that come before all unread ones, in the order of the scan.
+    async fn merge_buckets(
+        &mut self,
+        cx: &mut Context,
+        direction: Direction,
+        keys_max: usize,
+        filter: Bytes,
+    ) -> Result<Vec<(Bytes, Bytes)>> {
+        let keys_max = keys_max.div_ceil(self.buckets.len());
+        for (pairs, rest) in &mut self.buckets {
+            while pairs.is_empty()
+                && let Some(span) = rest.take()
+            {
+                cx.checkpoint().await?;
+                let page = cx
+                    .scan_filtered(span, direction, keys_max, filter.clone())
+                    .await?;
+                (*pairs, *rest) = (page.pairs.into(), page.rest);
+            }
+        }
+        let mut merged = Vec::new();
+        loop {
+            self.buckets
+                .retain(|(pairs, rest)| !pairs.is_empty() || rest.is_some());
+            if self.buckets.iter().any(|(pairs, _)| pairs.is_empty()) {
+                return Ok(merged);
+            }
+            let next = self
+                .buckets
+                .iter_mut()
+                .map(|(pairs, _)| pairs)
+                .min_by(|a, b| {
+                    let order = a[0].0[PREFIX_BYTES + 1..].cmp(&b[0].0[PREFIX_BYTES + 1..]);
+                    if direction == Direction::Backward {
+                        order.reverse()
+                    } else {
+                        order
+                    }
+                });
+            let Some(pair) = next.and_then(VecDeque::pop_front) else {
+                return Ok(merged);
+            };
+            merged.push(pair);
+        }
     }
 
     fn next_span(&mut self) -> Option<Span> {
@@ -303,8 +376,7 @@ pub(super) async fn point_key(
 ) -> Result<Option<Bytes>> {
     let mut key = Vec::with_capacity(32);
     key.extend(plan.table.storage.to_be_bytes());
-    let parts = plan.index().map_or(&[][..], |index: &Index| &index.parts);
-    for (probe, part) in plan.access.equal.iter().zip(parts) {
+    for (at, probe) in plan.access.equal.iter().enumerate() {
         let value = match probe {
             Probe::Value(expr) => expr.eval(seed, cx).await?,
             _ => Value::Null,

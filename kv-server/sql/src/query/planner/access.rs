@@ -370,7 +370,7 @@ impl TableItem {
             .table
             .primary_key
             .as_ref()
-            .filter(|_| access.index.is_some());
+            .filter(|primary| access.index.is_some() && primary.buckets().is_none());
         subjects.extend(
             primary
                 .into_iter()
@@ -392,7 +392,9 @@ impl TableItem {
             }
             let Some(subject) = subjects.get(next) else {
                 // After the whole primary key no two rows are equal.
-                self.table.primary_key.as_ref()?;
+                if access.index.is_some() {
+                    primary?;
+                }
                 break;
             };
             let order = subject.part.order;

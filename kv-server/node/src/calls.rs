@@ -37,7 +37,7 @@ struct PeerCall {
     hand_over: u64,
     #[prost(oneof = "LockOp", tags = "33, 34, 35")]
     lock: Option<LockOp>,
-    #[prost(oneof = "flotilla_proto::peer::database_call::Op", tags = "40, 41")]
+    #[prost(oneof = "flotilla_proto::peer::database_call::Op", tags = "40, 41, 42")]
     database: Option<flotilla_proto::peer::database_call::Op>,
 }
 

@@ -26,6 +26,8 @@ pub struct Counts {
     pub keys_filtered: usize,
     /// Commits that took effect.
     pub commits: usize,
+    /// Keys that those commits wrote or deleted.
+    pub keys_written: usize,
     /// Keys that exist now.
     pub keys: usize,
 }
@@ -42,6 +44,8 @@ struct State {
     decode_filter: Option<crate::DecodeFilter>,
     moment: Moment,
     clock_us: i64,
+    /// Reads up to this timestamp fail.
+    floor: Timestamp,
     next_id: u64,
     names: BTreeMap<String, DatabaseId>,
     databases: BTreeMap<DatabaseId, (Keys, Vec<Bytes>)>,
@@ -120,6 +124,17 @@ impl State {
         database.ok_or_else(|| error(StoreErrorKind::NoDatabase))
     }
 
+    fn readable(
+        &mut self,
+        id: DatabaseId,
+        at: Timestamp,
+    ) -> Result<&mut (Keys, Vec<Bytes>), StoreError> {
+        if at <= self.floor {
+            return Err(error(StoreErrorKind::History));
+        }
+        self.database(id)
+    }
+
     fn owner(&mut self, id: u64) -> &mut Owner {
         self.owners.entry(id).or_default()
     }
@@ -164,6 +179,7 @@ impl State {
         if !commit.checks.iter().all(holds) {
             return Err(error(StoreErrorKind::Conflict));
         }
+        let written = commit.writes.len();
         for (key, value) in commit.writes {
             keys.entry(key).or_default().push((timestamp, value));
         }
@@ -171,6 +187,7 @@ impl State {
             self.moment.stamp = timestamp;
         }
         self.counts.commits += 1;
+        self.counts.keys_written += written;
         let ranges = vec![(1, 1)];
         failure.map_or(Ok(Committed { timestamp, ranges }), |kind| Err(error(kind)))
     }
@@ -190,6 +207,7 @@ impl MemoryStore {
             moment: Moment::default(),
             clock_us: 1_704_067_200_000_000,
             next_id: 0,
+            floor: 0,
             names: BTreeMap::new(),
             databases: BTreeMap::new(),
             locks: Table::new(CAPACITY),
@@ -211,6 +229,12 @@ impl MemoryStore {
         let mut state = self.state();
         state.clock_us += duration.as_micros() as i64;
         state.sleepers.drain(..).for_each(Waker::wake);
+    }
+
+    /// Gives up the history, so that only new timestamps can be read.
+    pub fn expire(&self) {
+        let mut state = self.state();
+        state.floor = state.moment.timestamp;
     }
 
     /// The tasks that were spawned since the last call. The caller runs them.
@@ -278,6 +302,19 @@ impl Store for MemoryStore {
             if let Err(at) = starts.binary_search(&key) {
                 starts.insert(at, key);
             }
+        }))
+    }
+
+    fn set_history(&self, database: DatabaseId, _: Option<u32>) -> Reply<'_, ()> {
+        done(self.state().database(database).map(drop))
+    }
+
+    fn erase(&self, database: DatabaseId, span: Span, floor: Timestamp) -> Reply<'_, ()> {
+        let mut state = self.state();
+        assert!(floor <= state.floor, "the keys can still be read");
+        done(state.database(database).map(|(keys, _)| {
+            keys.extract_if(span.start..span.end, |_, _| true)
+                .for_each(drop)
         }))
     }
 
@@ -380,7 +417,7 @@ impl Connection for MemoryConnection {
         filter: Bytes,
     ) -> Reply<'_, Page> {
         let mut state = self.store.state();
-        let mut page = state.database(database).map(|(keys, _)| {
+        let mut page = state.readable(database, at).map(|(keys, _)| {
             let mut found = within(keys, &span, at);
             let mut next = || match direction {
                 Direction::Forward => found.next(),

@@ -40,6 +40,13 @@ pub trait Store: Send + Sync {
     /// Starts a range at a key, unless one starts there.
     fn split(&self, database: DatabaseId, key: Bytes) -> Reply<'_, ()>;
 
+    /// Sets how long old versions of a database stay readable; `None` is the default.
+    fn set_history(&self, database: DatabaseId, seconds: Option<u32>) -> Reply<'_, ()>;
+
+    /// Removes a few thousand keys with all their versions, outside any transaction. Nobody may write them, or read them after `floor`.
+    /// Reads up to `floor` may fail with `History` from now on. After an error, some of the keys may be gone.
+    fn erase(&self, database: DatabaseId, span: Span, floor: Timestamp) -> Reply<'_, ()>;
+
     /// A connection for a new session. This sends nothing. The session may use it once a database exists.
     fn connect(&self) -> Box<dyn Connection>;
 

@@ -110,6 +110,18 @@ pub fn encode_reservation(term: Term, edge: Timestamp) -> Bytes {
     whole(term, Op::Reserve(edge.0))
 }
 
+/// An entry that removes the keys of an interval with their versions, once the history is given up to `floor`.
+#[doc(hidden)]
+#[must_use]
+pub fn encode_erase(term: Term, erased: Span, floor: Timestamp) -> Bytes {
+    let erase = pb::Erase {
+        term: term.0,
+        span: Some(span(erased)),
+        floor: floor.0,
+    };
+    erase.encode_to_vec().into()
+}
+
 fn whole(term: Term, op: Op) -> Bytes {
     let (term, op) = (term.0, Some(op));
     pb::Command { term, op }.encode_to_vec().into()

@@ -6,17 +6,20 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use multiraft::ranged::{RequestName, RequestRow, RequestState, Span, Split, Timestamp};
+use multiraft::ranged::{
+    Keys, RequestName, RequestRow, RequestState, Span, Split, Standing, Timestamp,
+};
 use multiraft::{Cut, SnapshotState};
 use prost::Message;
 use raft_log::{GroupId, SnapshotRef};
 use raft_node::core::Membership;
 use raft_node::{Applied, ApplyError, Entry, EntryKind, Index, StateMachine, TickContext};
 
-use super::attempts::{Attempts, to_attempt};
+use super::attempts::{self, Attempts, to_attempt};
 use super::codec::{self, RangeMeta};
 use super::entry::to_split;
 use super::gaps::Gaps;
+use super::home::Rows;
 use super::store::RangeStore;
 use super::sweep::Sweep;
 use super::trim::Trimming;
@@ -24,7 +27,9 @@ use super::versions::{self, Live, Splitter, Versions};
 use super::{AFTER_SPLIT, MAP_GROUP};
 use crate::key_readers::KeyReaders;
 use crate::mvcc::read::Read as _;
-use crate::state::codec::{PREFIX, RANGE_LIVE, RANGE_TABLES, RANGE_VERSION, damaged, record};
+use crate::state::codec::{
+    PREFIX, RANGE_LIVE, RANGE_PAST, RANGE_TABLES, RANGE_VERSION, RANGE_WRITTEN, damaged, record,
+};
 use crate::state::install::PAIR_OVERHEAD_BYTES;
 use crate::state::linear::{INSTALL_STEP_BYTES, UPKEEP_PAUSE};
 use crate::state::snapshot::{Content, Pairs};
@@ -564,10 +569,19 @@ impl StateMachine for RangeMachine {
                 };
                 let command = Command::decode(entry.payload.clone());
                 let command = command.map_err(|error| unknown(error.to_string()))?;
-                let op = (command.op).ok_or_else(|| unknown("it has no operation".to_owned()))?;
                 // Its leader judged by what it knew in that term.
                 let is_in_time = command.term == entry.term.0 || bug(Bug::OtherTermApplies);
-                did = is_in_time && self.carry_out(op, &mut changes)?;
+                did = match command.op {
+                    Some(op) => is_in_time && self.carry_out(op, &mut changes)?,
+                    None => {
+                        let erase = pb::Erase::decode(entry.payload.clone()).unwrap_or_default();
+                        let pb::Span { start, end } = erase
+                            .span
+                            .ok_or_else(|| unknown("it has no operation".to_owned()))?;
+                        let (span, floor) = (Span { start, end }, Timestamp(erase.floor));
+                        is_in_time && self.erase(&span, floor, &mut changes).map_err(failed)?
+                    }
+                };
             }
             (self.meta.index, self.meta.term) = (entry.index, entry.term);
             outputs.push(Ok(CommandResult::Range(did)));

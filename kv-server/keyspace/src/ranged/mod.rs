@@ -38,7 +38,7 @@ pub use crate::state::groups::{FIRST_RANGE, MAP_GROUP, is_range};
 pub use admin::RangedAdmin;
 pub use answer::Answer;
 pub(crate) use codec::RangeMeta;
-pub use entry::{encode, encode_reservation};
+pub use entry::{encode, encode_erase, encode_reservation};
 pub use keyspaces::*;
 pub use machine::RangeMachine;
 pub use store::{RangeStore, RangeView};

@@ -63,14 +63,18 @@ impl Range {
         named: Term,
         commands: Vec<Command>,
     ) -> Vec<crate::mvcc::CommandOutput> {
-        let entry = |(index, command)| Entry {
+        self.apply_encoded(commands.into_iter().map(|one| encode(named, one)).collect())
+    }
+
+    fn apply_encoded(&mut self, payloads: Vec<Bytes>) -> Vec<crate::mvcc::CommandOutput> {
+        let entry = |(index, payload)| Entry {
             index: Index(index),
             term: self.term,
             kind: EntryKind::Normal,
-            payload: encode(named, command),
+            payload,
         };
         let indexes = self.machine.applied().index.0 + 1..;
-        let entries: Vec<_> = indexes.zip(commands).map(entry).collect();
+        let entries: Vec<_> = indexes.zip(payloads).map(entry).collect();
         let mut outputs = Vec::new();
         self.machine.apply(&entries, None, &mut outputs).unwrap();
         outputs

@@ -15,7 +15,9 @@ pub fn gives_space(payload: &Bytes) -> bool {
     // No entry of a range is one of another keyspace: it begins with a number in the place of a message.
     let Ok(command) = Command::decode(payload.clone()) else {
         let of_range = range::Command::decode(payload.clone());
-        return of_range.is_ok_and(|command| command.op.is_some_and(is_needed_by_range));
+        let erases =
+            || range::Erase::decode(payload.clone()).is_ok_and(|erase| erase.span.is_some());
+        return of_range.is_ok_and(|command| command.op.map_or_else(erases, is_needed_by_range));
     };
     match command.op {
         Some(Op::Compact(_)) => true,

@@ -15,7 +15,7 @@ use super::Inner;
 use super::cleaning::Cleaning;
 use super::seam::Runtime;
 use flotilla_keyspace::mvcc::range::{
-    MAP_GROUP, RangeStore, RangeView, encode, encode_reservation,
+    MAP_GROUP, RangeStore, RangeView, encode, encode_erase, encode_reservation,
 };
 use flotilla_keyspace::mvcc::{CommandOutput, CommandResult, KvStateMachine};
 
@@ -53,6 +53,16 @@ impl Place {
         }
         // Another leader may have confirmed it, in another term.
         self.term() == term && self.leads()
+    }
+
+    /// Proposes to erase an interval. True once that is applied.
+    pub(super) async fn erase(&self, span: Span, floor: Timestamp) -> bool {
+        let (sender, fate) = reply::channel();
+        self.propose(
+            encode_erase(self.term(), span, floor),
+            Box::new(|fate| sender.send(fate)),
+        );
+        fate.await == Ok(Fate::Applied)
     }
 
     fn propose(&self, payload: bytes::Bytes, settled: Settled) {

@@ -1,4 +1,4 @@
-//! The calls that SQL databases make beyond those of other keyspaces: pages in either direction, and long holds.
+//! The calls that SQL databases make beyond those of other keyspaces: pages in either direction, long holds, and erasing.
 
 use std::sync::Arc;
 
@@ -70,6 +70,24 @@ impl Inner {
         wire::to_answer(self.call_database(range, op).await?)
     }
 
+    /// Has the leader of a range give up its history up to `floor`, and remove an interval's keys. False if that may not have happened.
+    pub(super) async fn erase(
+        self: &Arc<Self>,
+        range: GroupId,
+        Span { start, end }: Span,
+        floor: Timestamp,
+    ) -> bool {
+        let op = Op::Erase(pb::EraseCall {
+            start,
+            end,
+            floor: floor.0,
+        });
+        self.call_database(range, op)
+            .await
+            .and_then(wire::to_answer)
+            == Some(Answer::Yes)
+    }
+
     /// None when this store does not lead the range.
     async fn serve_database_call(self: &Arc<Self>, range: GroupId, op: Op) -> Option<RangeAnswer> {
         history::begin(self);
@@ -87,6 +105,16 @@ impl Inner {
                         .read_page(page, self.page_filter(&sent.filter))
                         .await,
                 )
+            }
+            Op::Erase(pb::EraseCall { start, end, floor }) => {
+                let (leader, floor) = (self.led(range)?, Timestamp(floor));
+                leader.trim(floor, Timestamp::ZERO).await;
+                let is_erased = leader
+                    .ground()
+                    .place
+                    .erase(Span { start, end }, floor)
+                    .await;
+                wire::answered(is_erased.then_some(Answer::Yes))
             }
             Op::Hold(sent) => {
                 let (start, end) = (sent.start, sent.end);

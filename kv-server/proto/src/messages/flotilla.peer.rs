@@ -170,13 +170,23 @@ pub struct MeasureAnswer {
     #[prost(uint64, optional, tag = "1")]
     pub bytes: ::core::option::Option<u64>,
 }
+/// Asks for a `flotilla.range.Erase`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EraseCall {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub start: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub end: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "3")]
+    pub floor: u64,
+}
 /// Asks the leader of a range, from the level SQL on. The response is a `RangeAnswer`. No field of `op` has the number of one of the other calls.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DatabaseCall {
     /// As in `RangeCall`.
     #[prost(uint64, tag = "29")]
     pub range: u64,
-    #[prost(oneof = "database_call::Op", tags = "40, 41")]
+    #[prost(oneof = "database_call::Op", tags = "40, 41, 42")]
     pub op: ::core::option::Option<database_call::Op>,
 }
 /// Nested message and enum types in `DatabaseCall`.
@@ -187,6 +197,8 @@ pub mod database_call {
         Page(super::PageRead),
         #[prost(message, tag = "41")]
         Hold(super::LongHold),
+        #[prost(message, tag = "42")]
+        Erase(super::EraseCall),
     }
 }
 /// Reads one page of an interval within the range, as of just before a timestamp. The result's `next` is the bound of the unread keys.

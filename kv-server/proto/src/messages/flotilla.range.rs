@@ -142,6 +142,18 @@ pub struct Fail {
     #[prost(message, optional, tag = "3")]
     pub request: ::core::option::Option<Request>,
 }
+/// An entry of a SQL database's range, in the place of a `Command`. It removes the keys of an interval with all their versions.
+/// It does nothing unless the range holds the interval, has no write intent there, and has given up its history up to `floor`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Erase {
+    /// As in `Command`.
+    #[prost(uint64, tag = "1")]
+    pub term: u64,
+    #[prost(message, optional, tag = "20")]
+    pub span: ::core::option::Option<Span>,
+    #[prost(uint64, tag = "21")]
+    pub floor: u64,
+}
 /// The past is given up.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Trim {

@@ -59,6 +59,11 @@ pub enum StatementKind {
         name: Name,
         options: Vec<NamedOption>,
     },
+    /// `ALTER DATABASE … SET flotilla.history`; `None` resets it.
+    SetHistory {
+        database: Name,
+        value: Option<String>,
+    },
     DropDatabase {
         name: Name,
         if_exists: bool,

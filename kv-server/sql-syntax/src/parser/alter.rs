@@ -36,9 +36,32 @@ impl Parser<'_> {
         .find(|kind| self.eat_all(kind.words()))
     }
 
+    fn set_history(&mut self) -> Result<StatementKind> {
+        self.expect("database")?;
+        let database = self.name()?;
+        let is_set = self.either("set", "reset")?;
+        self.expect("flotilla")?;
+        self.expect(".")?;
+        if !self.eat("history") {
+            return self.unexpected();
+        }
+        let has_value = is_set && {
+            self.either("=", "to")?;
+            !self.eat("default")
+        };
+        let value = has_value.then(|| self.setting_value()).transpose()?;
+        Ok(StatementKind::SetHistory { database, value })
+    }
+
     /// Parses the text after `ALTER`.
     pub(super) fn alter(&mut self) -> Result<StatementKind> {
         self.refuse("extension", "ALTER EXTENSION")?;
+        if self.word == "database"
+            && matches!(self.peek(2), "set" | "reset")
+            && self.peek(3) == "flotilla"
+        {
+            return self.set_history();
+        }
         let Some(kind) = self.object_kind() else {
             return self.other_object("ALTER");
         };

@@ -1,4 +1,4 @@
-//! `CREATE DATABASE` and `DROP DATABASE`. They take effect at once, outside any transaction.
+//! `CREATE`, `ALTER` and `DROP DATABASE`. They take effect at once, outside any transaction.
 
 use flotilla_sql_store::StoreErrorKind;
 use flotilla_sql_syntax::ast::{NamedOption, OptionValue};
@@ -6,6 +6,7 @@ use flotilla_sql_types::{Error, Result, code};
 
 use super::names;
 use super::options::{orders_by_bytes, simplified};
+use crate::txn::settings::{duration_ms, invalid_value};
 use crate::txn::{Access, Context, store_error};
 
 /// The database that exists before anything is stored.
@@ -62,6 +63,33 @@ pub(super) async fn create(cx: &mut Context, name: &str, options: &[NamedOption]
         Err(error) if error.kind == StoreErrorKind::Exists => Err(exists),
         Err(error) => Err(store_error(error)),
     }
+}
+
+/// Sets how long old versions stay readable. A number without a unit is in seconds.
+pub(super) async fn set_history(cx: &mut Context, name: &str, value: Option<&str>) -> Result<()> {
+    cx.check_access(Access::Root)?;
+    let parse = |value: &str| {
+        let seconds = duration_ms(value, "s").and_then(|ms| u32::try_from(ms / 1000).ok());
+        seconds.ok_or_else(|| {
+            invalid_value("flotilla.history", value)
+                .hint("Give a duration, such as '30min' or '2d'.")
+        })
+    };
+    let seconds = value.map(parse).transpose()?;
+    if name == cx.database_name {
+        cx.ensure_database().await?;
+    }
+    let all = cx.store().databases().await.map_err(store_error)?;
+    let Some((_, database)) = all.into_iter().find(|(found, _)| found == name) else {
+        return Err(Error::new(
+            code::INVALID_CATALOG_NAME,
+            format!("database \"{name}\" does not exist"),
+        ));
+    };
+    cx.store()
+        .set_history(database, seconds)
+        .await
+        .map_err(store_error)
 }
 
 /// Other sessions of the database do not prevent this. Their next statement fails.

@@ -5,44 +5,56 @@
 //! storage's lock until its transaction has ended, and the janitor takes the same lock. So a listed
 //! storage that no descriptor names as of the grant will never be used again.
 //!
-//! Erasing writes deletions, so older snapshots still read the rows. The list entry goes last: the
+//! Older snapshots must still read the rows. So the janitor deletes a small storage in an ordinary
+//! commit. For a large one it writes a timestamp into the list entry. Once the database's history has
+//! passed that timestamp, the store erases the keys without logging them. The entry goes last, so the
 //! next run completes one that failed.
 
-use flotilla_sql_store::{Mode, Wait};
+use bytes::Bytes;
+use flotilla_sql_store::{Mode, Span, Wait};
 use flotilla_sql_types::{Result, code};
 
 use super::storages::Pages;
-use crate::schema::keys;
-use crate::txn::{Context, LockName};
+use crate::schema::{keys, storage_span};
+use crate::txn::{Context, LockName, store_error};
 
 /// The wait for a storage that is locked. The locks of a session that was just dropped are free sooner.
 const LOCK_TIMEOUT: &str = "10s";
-/// The least deletions in a commit, except in the last.
-const CHUNK_KEYS: usize = 8192;
+/// A storage with more keys is large.
+const SMALL_KEYS_MAX: usize = 4096;
 /// The same in bytes, for long keys.
-const CHUNK_BYTES: usize = 1 << 20;
+const SMALL_BYTES_MAX: usize = 1 << 20;
 
-/// Erases the listed storages that are not in use. The context must have no open transaction.
-pub(crate) async fn run(cx: &mut Context) -> Result<()> {
+enum Progress {
+    Done,
+    /// Another session has the storage's lock.
+    Locked,
+    WaitsForHistory,
+}
+
+/// Erases the listed storages that are not in use. Returns whether some must wait for the history to pass. The context must have no open
+/// transaction.
+pub(crate) async fn run(cx: &mut Context) -> Result<bool> {
     cx.begin();
     let listed = list(cx).await;
     cx.roll_back().await;
-    let mut left = listed?;
+    let (mut left, mut waits) = (listed?, false);
     for wait in [Wait::Never, Wait::Queue] {
         for storage in std::mem::take(&mut left) {
             cx.begin();
             let result = erase(cx, storage, wait).await;
             cx.roll_back().await;
             match result {
-                Ok(true) => {}
-                Ok(false) => left.push(storage),
+                Ok(Progress::Done) => {}
+                Ok(Progress::Locked) => left.push(storage),
+                Ok(Progress::WaitsForHistory) => waits = true,
                 // The holders start a janitor when their transactions end.
-                Err(error) if error.code == code::LOCK_NOT_AVAILABLE => return Ok(()),
+                Err(error) if error.code == code::LOCK_NOT_AVAILABLE => return Ok(waits),
                 Err(error) => return Err(error),
             }
         }
     }
-    Ok(())
+    Ok(waits)
 }
 
 async fn list(cx: &mut Context) -> Result<Vec<u32>> {
@@ -56,33 +68,70 @@ async fn list(cx: &mut Context) -> Result<Vec<u32>> {
     Ok(storages)
 }
 
-/// Returns false if another session has the storage's lock.
-async fn erase(cx: &mut Context, storage: u32, wait: Wait) -> Result<bool> {
+async fn erase(cx: &mut Context, storage: u32, wait: Wait) -> Result<Progress> {
     cx.set("lock_timeout", Some(LOCK_TIMEOUT), true)?;
     let lock = [(LockName::Storage(storage), Mode::Exclusive)];
     if !cx.lock(&lock, wait).await?[0] {
-        return Ok(false);
+        return Ok(Progress::Locked);
     }
     cx.advance().await?;
     let is_used = (cx.catalog().tables()).any(|table| table.storages().any(|s| s == storage));
     let entry = keys::garbage(storage);
-    if is_used || cx.get_latest(std::slice::from_ref(&entry)).await?[0].is_none() {
-        return Ok(true);
+    let listed = cx.get_latest(std::slice::from_ref(&entry)).await?.remove(0);
+    let Some(value) = listed.filter(|_| !is_used) else {
+        return Ok(Progress::Done);
+    };
+    let unused_since = value.first_chunk().copied().map(u64::from_be_bytes);
+    // A database that was restored from another cluster may have a timestamp of the future.
+    let Some(unused_since) = unused_since.filter(|at| *at < cx.view.timestamp()) else {
+        return delete_or_postpone(cx, storage, entry).await;
+    };
+    match cx
+        .get_stored(std::slice::from_ref(&entry), unused_since)
+        .await
+    {
+        Ok(_) => return Ok(Progress::WaitsForHistory),
+        Err(error) if error.code == code::SNAPSHOT_TOO_OLD => {}
+        Err(error) => return Err(error),
     }
-    let (mut pages, mut chunk, mut bytes) = (Pages::new(storage), Vec::new(), 0);
+    let (database, mut span, mut pages) = (
+        cx.ensure_database().await?,
+        storage_span(storage),
+        Pages::new(storage),
+    );
+    loop {
+        cx.catalog_for_parse().await?;
+        cx.advance().await?;
+        let last = pages.next(cx).await?.and_then(|mut pairs| pairs.pop());
+        let end = last
+            .as_ref()
+            .map_or(span.end.clone(), |(key, _)| [key, &[0][..]].concat().into());
+        let start = std::mem::replace(&mut span.start, end.clone());
+        cx.store()
+            .erase(database, Span { start, end }, unused_since)
+            .await
+            .map_err(store_error)?;
+        if last.is_none() {
+            cx.commit_apart(vec![(entry, None)]).await?;
+            return Ok(Progress::Done);
+        }
+    }
+}
+
+async fn delete_or_postpone(cx: &mut Context, storage: u32, entry: Bytes) -> Result<Progress> {
+    let (mut pages, mut writes, mut bytes) = (Pages::new(storage), vec![(entry.clone(), None)], 0);
     while let Some(pairs) = pages.next(cx).await? {
         for (key, _) in pairs {
             bytes += key.len();
             // A copy, so that the page with its values is freed.
-            chunk.push((key.to_vec().into(), None));
+            writes.push((key.to_vec().into(), None));
         }
-        if chunk.len() >= CHUNK_KEYS || bytes >= CHUNK_BYTES {
-            bytes = 0;
-            cx.commit_apart(std::mem::take(&mut chunk)).await?;
-            cx.advance().await?;
+        if writes.len() > SMALL_KEYS_MAX || bytes > SMALL_BYTES_MAX {
+            let unused_since = Bytes::copy_from_slice(&cx.view.timestamp().to_be_bytes());
+            cx.commit_apart(vec![(entry, Some(unused_since))]).await?;
+            return Ok(Progress::WaitsForHistory);
         }
     }
-    chunk.insert(0, (entry, None));
-    cx.commit_apart(chunk).await?;
-    Ok(true)
+    cx.commit_apart(writes).await?;
+    Ok(Progress::Done)
 }

@@ -49,6 +49,7 @@ pub(crate) fn forbids_block(statement: &Statement) -> Option<&'static str> {
     match statement.kind {
         StatementKind::CreateDatabase { .. } => Some("CREATE DATABASE"),
         StatementKind::DropDatabase { .. } => Some("DROP DATABASE"),
+        StatementKind::SetHistory { .. } => Some("ALTER DATABASE SET flotilla.history"),
         StatementKind::Vacuum { .. } => Some("VACUUM"),
         StatementKind::CreateIndex(ref create) if create.is_concurrent => {
             Some("CREATE INDEX CONCURRENTLY")
@@ -80,6 +81,7 @@ pub(crate) async fn run(cx: &mut Context, statement: &Statement) -> Result<Strin
         Kind::CreateExtension { .. } => "CREATE EXTENSION",
         Kind::Comment { .. } => "COMMENT",
         Kind::DropDatabase { .. } => "DROP DATABASE",
+        Kind::SetHistory { .. } => "ALTER DATABASE",
         Kind::Truncate(_) => "TRUNCATE TABLE",
         other => return maintenance::run(cx, other).await.map(str::to_owned),
     };
@@ -130,6 +132,9 @@ fn start<'a>(cx: &'a mut Context, kind: &'a StatementKind) -> Result<Pending<'a,
         )),
         Kind::Drop(objects) => Box::pin(drop::objects(cx, objects)),
         Kind::Truncate(truncate) => Box::pin(drop::truncate(cx, truncate)),
+        Kind::SetHistory { database, value } => {
+            Box::pin(databases::set_history(cx, &database.text, value.as_deref()))
+        }
         Kind::CreateDatabase { name, options } => {
             Box::pin(databases::create(cx, &name.text, options))
         }

@@ -40,7 +40,7 @@ pub(crate) fn statistics(oid: u32) -> Bytes {
     numbers(&[STATISTICS, oid])
 }
 
-/// The key that lists a storage for the janitor. Its value is empty.
+/// The key that lists a storage for the janitor. Its value is empty, or a timestamp since which the storage is unused.
 pub(crate) fn garbage(storage: u32) -> Bytes {
     numbers(&[GARBAGE, storage])
 }

@@ -21,6 +21,9 @@ const JANITOR_PAUSES: [Duration; 3] = [
     Duration::from_secs(60),
 ];
 
+/// The pause between the janitor's runs while a storage waits for the history to pass.
+const HISTORY_PAUSE: Duration = Duration::from_secs(60);
+
 /// The pause before an automatic `ANALYZE`, which bounds their rate.
 const ANALYZE_PAUSE: Duration = Duration::from_secs(5);
 
@@ -134,22 +137,9 @@ impl Session {
             return;
         };
         self.has_swept = true;
-        let mut caches = self.cx.shared.caches();
-        if !caches.swept.insert(database) && !is_requested {
-            return;
-        }
-        match caches.janitors.entry(database) {
-            Entry::Occupied(mut running) => *running.get_mut() = true,
-            Entry::Vacant(idle) => {
-                idle.insert(false);
-                drop(caches);
-                let task = sweep(
-                    self.cx.shared.clone(),
-                    database,
-                    self.cx.database_name.clone(),
-                );
-                self.cx.store().spawn(Box::pin(task));
-            }
+        let is_first = self.cx.shared.caches().swept.insert(database);
+        if is_first || is_requested {
+            request_sweep(&self.cx.shared, database, &self.cx.database_name);
         }
     }
 }
@@ -160,6 +150,32 @@ impl Drop for Session {
         self.has_swept = true;
         self.start_janitor();
     }
+}
+
+fn request_sweep(shared: &Arc<Shared>, database: DatabaseId, name: &str) {
+    let mut caches = shared.caches();
+    match caches.janitors.entry(database) {
+        Entry::Occupied(mut running) => *running.get_mut() = true,
+        Entry::Vacant(idle) => {
+            idle.insert(false);
+            drop(caches);
+            shared
+                .store
+                .spawn(Box::pin(sweep(shared.clone(), database, name.to_owned())));
+        }
+    }
+}
+
+fn sweep_later(shared: &Arc<Shared>, database: DatabaseId, name: String) {
+    if !shared.caches().postponed.insert(database) {
+        return;
+    }
+    let for_task = shared.clone();
+    shared.store.spawn(Box::pin(async move {
+        for_task.store.sleep(HISTORY_PAUSE).await;
+        for_task.caches().postponed.remove(&database);
+        request_sweep(&for_task, database, &name);
+    }));
 }
 
 async fn sweep(shared: Arc<Shared>, database: DatabaseId, name: String) {
@@ -180,6 +196,7 @@ async fn sweep(shared: Arc<Shared>, database: DatabaseId, name: String) {
                 tracing::warn!(database = ?name, %error, "cannot erase the data of dropped SQL tables");
                 shared.caches().swept.remove(&database);
             }
+            Ok(true) => sweep_later(&shared, database, name.clone()),
             _ => {}
         }
         let mut caches = shared.caches();

@@ -72,6 +72,12 @@ pub(crate) struct View {
     pub(super) writes: Writes,
 }
 
+impl View {
+    pub(crate) fn timestamp(&self) -> Timestamp {
+        self.at
+    }
+}
+
 /// The part of a transaction that `ROLLBACK TO` restores.
 #[derive(Clone)]
 pub(super) struct State {

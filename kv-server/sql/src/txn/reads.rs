@@ -64,7 +64,7 @@ impl Context {
         Ok(keys.iter().zip(found).map(merge).collect())
     }
 
-    pub(super) async fn get_stored(&self, keys: &[Bytes], at: Timestamp) -> Result<Vec<Found>> {
+    pub(crate) async fn get_stored(&self, keys: &[Bytes], at: Timestamp) -> Result<Vec<Found>> {
         let Some(database) = self.database else {
             let (value, digest) = (None, 0);
             return Ok(vec![Found { value, digest }; keys.len()]);

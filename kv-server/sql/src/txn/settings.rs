@@ -266,17 +266,48 @@ const UNITS: [(&str, u32); 5] = [
     ("ms", 1),
 ];
 
-fn milliseconds(text: &str) -> Option<u32> {
+/// A number with one of some units, in multiples of the smallest.
+fn quantity(text: &str, default_unit: &str, factor: fn(&str) -> Option<f64>) -> Option<u64> {
     let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
-    let factor = match unit.trim_end() {
-        "" => 1.0,
-        "us" => 0.001,
-        unit => f64::from(UNITS.iter().find(|(name, _)| *name == unit)?.1),
-    };
+    let factor = factor(if unit.is_empty() {
+        default_unit
+    } else {
+        unit.trim_end()
+    })?;
     let value = (number.trim().parse::<f64>().ok()? * factor).round();
-    (0.0..=f64::from(i32::MAX))
-        .contains(&value)
-        .then_some(value as u32)
+    (value >= 0.0).then_some(value as u64)
+}
+
+pub(crate) fn duration_ms(text: &str, default_unit: &str) -> Option<u64> {
+    quantity(text, default_unit, |unit| match unit {
+        "us" => Some(0.001),
+        _ => Some(f64::from(UNITS.iter().find(|(name, _)| *name == unit)?.1)),
+    })
+}
+
+fn milliseconds(text: &str) -> Option<u32> {
+    i32::try_from(duration_ms(text, "ms")?)
+        .ok()
+        .map(i32::cast_unsigned)
+}
+
+fn bytes(text: &str) -> Option<u64> {
+    quantity(text, "kB", |unit| {
+        Some(
+            1024_f64.powi(
+                ["B", "kB", "MB", "GB", "TB"]
+                    .iter()
+                    .position(|name| *name == unit)? as i32,
+            ),
+        )
+    })
+}
+
+pub(crate) fn invalid_value(name: &str, value: &str) -> Error {
+    Error::new(
+        code::INVALID_PARAMETER_VALUE,
+        format!("invalid value for parameter \"{name}\": \"{value}\""),
+    )
 }
 
 fn on_off(is_on: bool) -> String {
@@ -337,10 +368,7 @@ fn normalize(name: &str, default: &str, kind: Kind, value: &str) -> Result<Strin
             (value.len() <= VALUE_BYTES_MAX && schemas(value).is_some()).then(|| value.to_owned())
         }
     };
-    normal.ok_or_else(|| {
-        let text = format!("invalid value for parameter \"{name}\": \"{value}\"");
-        Error::new(code::INVALID_PARAMETER_VALUE, text)
-    })
+    normal.ok_or_else(|| invalid_value(name, value))
 }
 
 fn unknown(name: &str) -> Error {

@@ -56,6 +56,8 @@ pub(crate) struct Caches {
     pub(crate) janitors: BTreeMap<DatabaseId, bool>,
     /// The databases whose janitor has run since the member started.
     pub(crate) swept: BTreeSet<DatabaseId>,
+    /// The databases whose janitor will run again because a storage waits for the history to pass.
+    pub(crate) postponed: BTreeSet<DatabaseId>,
     /// The writes of this member that no statistics reflect yet.
     pub(crate) changes: BTreeMap<DatabaseId, Changes>,
     pub(super) sessions: Vec<Weak<Activity>>,

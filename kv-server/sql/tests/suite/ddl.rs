@@ -50,10 +50,39 @@ fn janitor_erases_what_was_dropped_truncated_or_rewritten() {
         ("TRUNCATE t", 2),
         // So many rows also get statistics.
         ("INSERT INTO t SELECT generate_series(1, 9000)", 9003),
+        ("DELETE FROM t WHERE a > 9", 12),
         ("UPDATE t SET a = 0 WHERE a = 1; DROP TABLE t", 1),
     ] {
         member.run(&mut a, statement);
         assert_eq!(keys_after_sweep(&member), keys, "{statement}");
+    }
+}
+
+#[test]
+fn large_table_is_erased_without_deletions_once_its_history_has_passed() {
+    for failing_commit in [None, Some(0), Some(1)] {
+        let member = Member::new();
+        let (mut a, mut b) = (member.connect(), member.connect());
+        member.run(
+            &mut a,
+            "CREATE TABLE t AS SELECT generate_series(1, 9000) a",
+        );
+        member.sweep();
+        member.run(&mut b, "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1");
+        member.run(&mut a, "DROP TABLE t");
+        let written = member.store.counts().keys_written;
+        if let Some(passes) = failing_commit {
+            member.store.fail_commit(passes, LocksLost);
+        }
+        for _ in 0..4 {
+            assert!(keys_after_sweep(&member) > 9000);
+        }
+        assert_eq!(member.query(&mut b, "SELECT count(*) FROM t"), "9000");
+        member.store.expire();
+        assert_eq!((0..3).map(|_| keys_after_sweep(&member)).last(), Some(1));
+        assert_eq!(member.store.counts().keys_written, written + 2);
+        assert_eq!(member.query(&mut b, "SELECT count(*) FROM t"), "72000");
+        assert!(member.store.take_tasks().is_empty());
     }
 }
 
@@ -268,7 +297,27 @@ fn databases_are_created_and_dropped_and_missing_features_are_named() {
         ("CREATE DATABASE d TEMPLATE postgres", "0A000"),
         ("CREATE TABLE u (a int PRIMARY KEY DEFERRABLE)", "0A000"),
         ("CREATE TABLE u (a text COLLATE \"de_DE\")", "0A000"),
-        ("CREATE TABLE u (a int) WITH (buckets = 16)", "0A000"),
+        ("CREATE TABLE u (a int) WITH (buckets = 16)", "22023"),
+        ("CREATE INDEX ON t (a) WITH (buckets = 65)", "22023"),
+        (
+            "CREATE INDEX ON t (a) WITH (buckets = 2, buckets = 4)",
+            "22023",
+        ),
+        (
+            "ALTER DATABASE postgres SET flotilla.history = '30d'",
+            "ALTER DATABASE",
+        ),
+        (
+            "ALTER DATABASE postgres RESET flotilla.history",
+            "ALTER DATABASE",
+        ),
+        (
+            "ALTER DATABASE postgres SET flotilla.history TO 'long'",
+            "22023",
+        ),
+        ("ALTER DATABASE d SET flotilla.history = 600", "3D000"),
+        ("SET work_mem = 'banana'", "22023"),
+        ("SET work_mem = '1GB'", "SET"),
         ("CREATE INDEX ON t USING gin (a)", "0A000"),
         ("ALTER TABLE t OWNER TO other", "0A000"),
     ] {

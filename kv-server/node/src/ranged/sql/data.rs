@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use multiraft::ranged::{
     self as ranged, Expected, Keys, Operation, Outcome, PageRead, Refusal, Request,
-    Surroundings as _, Timestamp, Told, execute,
+    Surroundings as _, Timestamp, Told, View as _, execute,
 };
 
 use super::errors::{no_database, of_error, of_refusal, stalled};

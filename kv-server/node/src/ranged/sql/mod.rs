@@ -21,6 +21,8 @@ use super::{Ranges, history, split};
 use data::Data;
 use errors::{no_database, of_error};
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
+use flotilla_keyspace::ranged::RangedAdmin as _;
+use flotilla_proto::v1::ConfigureRequest;
 use flotilla_sql_store::{
     Block, Commit, Committed, Connection, DatabaseId, DecodeFilter, Direction, Event, Found, Grant,
     LockRequest, Mode, Moment, Name, Notification, Page, Pending, Range, Reply, Scope, Span, Store,
@@ -107,6 +109,24 @@ impl Store for RangedStore {
             }
             Ok(())
         })
+    }
+
+    fn set_history(&self, database: DatabaseId, seconds: Option<u32>) -> Reply<'_, ()> {
+        Box::pin(async move {
+            self.0.ranges.check_usable(true).map_err(of_error)?;
+            let map = self.0.map_with(database).await?;
+            let request = ConfigureRequest {
+                keyspace: map.name_of(database.0).ok_or_else(no_database)?.to_owned(),
+                // The request takes 0 for no change, and refuses 1.
+                history_seconds: seconds.map_or(history::HISTORY_SECONDS, |seconds| seconds.max(1)),
+                replicas: 0,
+            };
+            self.0.ranges.configure(request).await.map_err(of_error)
+        })
+    }
+
+    fn erase(&self, database: DatabaseId, span: Span, floor: Timestamp) -> Reply<'_, ()> {
+        Box::pin(self.0.erase(database, span, floor))
     }
 
     fn connect(&self) -> Box<dyn Connection> {

@@ -396,9 +396,14 @@ pub(crate) fn read_numbered(key: &[u8]) -> Result<(Cow<'_, [u8]>, u64), EngineEr
     let mut number = [0; 8];
     number.copy_from_slice(&key[end + 2..]);
     let number = u64::from_be_bytes(number);
-    let escaped = &key[PREFIX..end];
+    Ok((unescape(&key[PREFIX..end])?, number))
+}
+
+/// Reverses [`escape`], given its output without the two bytes of the end.
+#[inline]
+pub(crate) fn unescape(escaped: &[u8]) -> Result<Cow<'_, [u8]>, EngineError> {
     if !escaped.contains(&0) {
-        return Ok((Cow::Borrowed(escaped), number));
+        return Ok(Cow::Borrowed(escaped));
     }
     let mut plain = Vec::with_capacity(escaped.len());
     let mut bytes = escaped.iter();
@@ -408,7 +413,7 @@ pub(crate) fn read_numbered(key: &[u8]) -> Result<(Cow<'_, [u8]>, u64), EngineEr
             return Err(damaged("a version's key is not escaped"));
         }
     }
-    Ok((Cow::Owned(plain), number))
+    Ok(Cow::Owned(plain))
 }
 
 /// Begins a record with room for so many bytes.
@@ -647,30 +652,41 @@ pub(crate) fn encode_revisions(
 ) -> Result<Bytes, EngineError> {
     let mut out = BytesMut::with_capacity(256);
     out.put_u8(FORMAT);
-    let length = |n: usize| u32::try_from(n).map_err(|_| damaged("a key or a batch is over 4 GiB"));
+    let length = |n: usize| u32::try_from(n).map_err(|_| damaged("a batch is over 4 GiB"));
     let mut superseded = superseded.iter();
     for one in revisions {
         out.put_i64_le(one.revision);
         out.put_u32_le(length(one.events.len())?);
         for event in &one.events {
             let superseded = superseded.next().copied().flatten();
-            let mut flags = 0;
-            if event.kind == EventKind::Delete {
-                flags |= DELETES;
-            }
-            if superseded.is_some() {
-                flags |= SUPERSEDES;
-            }
-            out.put_u8(flags);
-            out.put_u32_le(length(event.kv.key.len())?);
-            out.put_slice(&event.kv.key);
-            if let Some(Superseded { revision, bytes }) = superseded {
-                out.put_i64_le(revision);
-                out.put_u32_le(bytes);
-            }
+            put_change(&mut out, event.kind, &event.kv.key, superseded);
         }
     }
     Ok(out.freeze())
+}
+
+/// Encodes one change of a revision.
+#[inline]
+pub(crate) fn put_change(
+    out: &mut BytesMut,
+    kind: EventKind,
+    key: &[u8],
+    superseded: Option<Superseded>,
+) {
+    let mut flags = 0;
+    if kind == EventKind::Delete {
+        flags |= DELETES;
+    }
+    if superseded.is_some() {
+        flags |= SUPERSEDES;
+    }
+    out.put_u8(flags);
+    out.put_u32_le(u32::try_from(key.len()).expect("a key is shorter than a request"));
+    out.put_slice(key);
+    if let Some(Superseded { revision, bytes }) = superseded {
+        out.put_i64_le(revision);
+        out.put_u32_le(bytes);
+    }
 }
 
 pub(crate) fn decode_revisions(

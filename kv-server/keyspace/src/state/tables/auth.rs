@@ -52,10 +52,8 @@ impl Auth {
             write(ROLE, name, state.role(name).map(encode), rows);
         }
         if touched.config {
-            let mut record = codec::record(9);
-            record.put_u8(u8::from(state.is_enabled()));
-            record.put_u64_le(state.revision());
-            rows.put(rows.keys.first(AUTH), record.freeze());
+            let record = encode_config(state.is_enabled(), state.revision());
+            rows.put(rows.keys.first(AUTH), record);
         }
         self.changed |= touched != Touched::default();
         Ok(token)
@@ -138,9 +136,16 @@ fn encode_user(state: &AuthState, name: &str) -> Option<Bytes> {
     Some([&user[..], &extra].concat().into())
 }
 
-fn encode(message: &impl Message) -> Bytes {
+pub(crate) fn encode(message: &impl Message) -> Bytes {
     let mut record = codec::record(message.encoded_len());
     record.put_slice(&message.encode_to_vec());
+    record.freeze()
+}
+
+pub(crate) fn encode_config(is_enabled: bool, revision: u64) -> Bytes {
+    let mut record = codec::record(9);
+    record.put_u8(u8::from(is_enabled));
+    record.put_u64_le(revision);
     record.freeze()
 }
 

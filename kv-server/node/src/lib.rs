@@ -124,6 +124,8 @@ pub use recover::{
 };
 pub use refusals::refusal;
 pub use restore::{OpenBackup, RestoreOptions, restore_backup};
+#[doc(hidden)]
+pub use restore::{WriteRestored, restore_from};
 pub use upkeep::UpkeepConfig;
 pub use view::{GroupReplica, NodeView};
 

@@ -10,7 +10,7 @@
 //! The cluster's id depends on the content of the backup, so that no member of the cluster that made it is taken for one
 //! of the new one, whatever the token and the URLs are.
 
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
 use raft_log::snapshot::{SnapshotMeta, SnapshotStore};
@@ -65,6 +65,27 @@ pub fn restore_backup(
     open: OpenBackup<'_>,
     options: &RestoreOptions,
 ) -> Result<(Identity, BackupInfo), NodeError> {
+    let reader = || open().and_then(BackupReader::open);
+    restore_from(vfs, options, &mut || {
+        let info = reader()?.inspect(options.check_hash)?;
+        Ok((
+            info,
+            Box::new(move |change, out| reader()?.write_restored(change, out)),
+        ))
+    })
+}
+
+/// Writes the content of the new member's snapshot.
+#[doc(hidden)]
+pub type WriteRestored<'a> = Box<dyn Fn(&RestoreChange, &mut dyn Write) -> io::Result<()> + 'a>;
+
+/// As [`restore_backup`], for a source of any format. It calls `verify` after it has checked the options, and before it writes.
+#[doc(hidden)]
+pub fn restore_from<'a>(
+    vfs: &SharedVfs,
+    options: &RestoreOptions,
+    verify: &mut dyn FnMut() -> io::Result<(BackupInfo, WriteRestored<'a>)>,
+) -> Result<(Identity, BackupInfo), NodeError> {
     let dir = &options.data_dir;
     vacancy::refuse_other_programs(vfs, dir)?;
     vacancy::refuse_member_files(vfs, dir)?;
@@ -72,9 +93,7 @@ pub fn restore_backup(
         .initial
         .first(&options.name, &options.peer_urls, &options.initial_token)
         .map_err(NodeError::Initial)?;
-    let info = reader(open)?
-        .inspect(options.check_hash)
-        .map_err(NodeError::Backup)?;
+    let (info, write) = verify().map_err(NodeError::Backup)?;
     let identity = Identity {
         store: StoreId(random_u64()?),
         cluster: restored_cluster_id(first.cluster, &info.hash),
@@ -85,7 +104,7 @@ pub fn restore_backup(
     let fill = |dir: &Path| -> Result<(), NodeError> {
         PeerBook::create(vfs, dir, &first.members)?;
         let voters = first.members.iter().map(|member| member.id);
-        write_state(vfs, open, options, dir, &identity, voters, &info)?;
+        write_state(vfs, &write, options, dir, &identity, voters, &info)?;
         Ok(identity.write(vfs.as_ref(), dir)?)
     };
     match vfs.list(dir) {
@@ -148,12 +167,6 @@ fn sync_dir(vfs: &SharedVfs, dir: &Path) -> Result<(), NodeError> {
         .map_err(|error| NodeError::io("cannot sync", dir, error))
 }
 
-fn reader(open: OpenBackup<'_>) -> Result<BackupReader, NodeError> {
-    open()
-        .and_then(BackupReader::open)
-        .map_err(NodeError::Backup)
-}
-
 /// The directory's parent, and the temporary name in it.
 fn beside(dir: &Path) -> Result<(PathBuf, PathBuf), NodeError> {
     let Some(name) = dir.file_name().and_then(|name| name.to_str()) else {
@@ -174,7 +187,7 @@ fn beside(dir: &Path) -> Result<(PathBuf, PathBuf), NodeError> {
 /// Writes log and snapshot: the file first, then the record that refers to it.
 fn write_state(
     vfs: &SharedVfs,
-    open: OpenBackup<'_>,
+    write: &WriteRestored<'_>,
     options: &RestoreOptions,
     dir: &Path,
     identity: &Identity,
@@ -199,9 +212,7 @@ fn write_state(
         bump_revision: options.bump_revision,
         mark_compacted: options.mark_compacted,
     };
-    reader(open)?
-        .write_restored(&change, &mut writer)
-        .map_err(NodeError::Backup)?;
+    write(&change, &mut writer).map_err(NodeError::Backup)?;
     let pending = writer.finish()?;
     let mut batch = WriteBatch::new();
     let base = Base {

@@ -28,6 +28,8 @@ pub mod api {
 pub use flotilla_engine as engine;
 pub use flotilla_etcd::{ApiError, auth, codec, error, pb, server, urls, watch};
 pub use flotilla_http as http;
+#[doc(hidden)]
+pub use flotilla_keyspace::import;
 #[cfg(feature = "seeded-bugs")]
 #[doc(hidden)]
 pub use flotilla_keyspace::testing;

@@ -11,6 +11,8 @@ pub mod consul;
 pub mod durations;
 mod error;
 pub mod ids;
+#[doc(hidden)]
+pub mod import;
 pub mod key_readers;
 mod keyspace;
 pub mod lease;

@@ -255,7 +255,7 @@ fn what_cannot_be_restored_is_refused_and_leaves_nothing() {
         "ends in the middle of a record",
     );
     std::fs::write(&bad, vec![0; 8192]).unwrap();
-    restore(&bad, &[], 3, "an etcd backup cannot be restored");
+    restore(&bad, &[], 3, "expected FLOTBAK");
     restore("/no/such/file", &[], 1, "No such file");
     restore(
         &file,

@@ -26,7 +26,7 @@ const ROOT_ROLE: &str = "root";
 const VERIFIER_PREFIX: &str = "SCRAM-SHA-256$";
 
 /// The longest name of a user or role in bytes; it is a key of the engine, which bounds them.
-const NAME_BYTES_MAX: usize = 32_000;
+pub(crate) const NAME_BYTES_MAX: usize = 32_000;
 
 /// What the roles of a user come to.
 #[derive(Debug)]

@@ -7,6 +7,7 @@ mod consul;
 mod counts;
 mod entries;
 mod expiry;
+mod import;
 mod lists;
 mod maintenance;
 mod numbers;

@@ -19,6 +19,8 @@ use flotilla_engine::EngineError;
 use multiraft::Cut;
 
 const MAGIC: &[u8; 8] = b"FLOTBAK\x01";
+/// The number at offset 16 of etcd's files.
+pub(crate) const BOLT_MAGIC: u32 = 0xed0c_daed;
 /// Bytes of the header.
 const HEADER_LEN: u64 = 64;
 /// The header's checksum lies behind what it is of.
@@ -171,6 +173,24 @@ pub struct BackupInfo {
     pub leases: u64,
 }
 
+impl BackupInfo {
+    /// The summary of a file before anything is counted.
+    pub(crate) fn empty(source: BackupSource, file_len: u64) -> Self {
+        Self {
+            source,
+            file_len,
+            hash: [0; 32],
+            index: Index::ZERO,
+            term: Term::ZERO,
+            revision: 0,
+            compact_revision: 0,
+            keys: 0,
+            versions: 0,
+            leases: 0,
+        }
+    }
+}
+
 /// How a backup is restored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RestoreChange {
@@ -180,6 +200,20 @@ pub struct RestoreChange {
     pub bump_revision: i64,
     /// Whether all that was is marked as compacted, so that watchers begin anew.
     pub mark_compacted: bool,
+}
+
+impl RestoreChange {
+    pub(crate) fn apply(&self, meta: &mut Meta) {
+        meta.membership = Some((meta.index, self.membership.clone()));
+        meta.revision += self.bump_revision;
+        if let Some(consul) = &mut meta.consul {
+            // Clients may have seen later indexes than those of the rows.
+            consul.floor = meta.revision.unsigned_abs();
+        }
+        if self.mark_compacted {
+            meta.compact = meta.revision;
+        }
+    }
 }
 
 /// Reads a backup from its beginning.
@@ -211,6 +245,14 @@ impl Read for HashedRead {
         self.len += n as u64;
         Ok(n)
     }
+}
+
+/// Whether a file that starts with these bytes is a bbolt file, as etcd's snapshots are, of either byte order.
+#[must_use]
+pub fn is_bolt(start: &[u8]) -> bool {
+    let magic = start.get(16..20);
+    magic
+        .is_some_and(|magic| magic == BOLT_MAGIC.to_le_bytes() || magic == BOLT_MAGIC.to_be_bytes())
 }
 
 /// Why a backup is of no use.
@@ -248,7 +290,14 @@ impl BackupReader {
                 _ => error,
             })?;
         if !found.starts_with(&MAGIC[..7]) {
-            let text = "offset 0: expected FLOTBAK, the start of a flotilla backup; an etcd backup cannot be restored";
+            let text = match is_bolt(&found) {
+                true => {
+                    "this is a snapshot of etcd: save it to a file with `etcdctl snapshot save`, and import that with `flotilla snapshot restore`"
+                }
+                false => {
+                    "offset 0: expected FLOTBAK, the start of a flotilla backup, or the first page of etcd's snapshot"
+                }
+            };
             return Err(damaged(text.to_owned()));
         }
         if found[7] != MAGIC[7] {
@@ -286,18 +335,7 @@ impl BackupReader {
     /// # Errors
     /// Of reading; `InvalidData` with what is wrong.
     pub fn inspect(mut self, check_hash: bool) -> io::Result<BackupInfo> {
-        let mut info = BackupInfo {
-            source: self.source,
-            file_len: backup_len(self.content_len),
-            hash: [0; 32],
-            index: Index::ZERO,
-            term: Term::ZERO,
-            revision: 0,
-            compact_revision: 0,
-            keys: 0,
-            versions: 0,
-            leases: 0,
-        };
+        let mut info = BackupInfo::empty(self.source, backup_len(self.content_len));
         let limited = (&mut self.file).take(self.content_len);
         count(limited, &mut info).map_err(unusable)?;
         let padding = padded(self.content_len) - self.file.len;
@@ -332,15 +370,7 @@ impl BackupReader {
     pub fn write_restored(self, change: &RestoreChange, out: &mut dyn Write) -> io::Result<()> {
         let limited = self.file.take(self.content_len);
         let (mut content, mut meta) = Content::open(limited).map_err(io::Error::other)?;
-        meta.membership = Some((meta.index, change.membership.clone()));
-        meta.revision += change.bump_revision;
-        if let Some(consul) = &mut meta.consul {
-            // Clients may have seen later indexes than those of the rows.
-            consul.floor = meta.revision.unsigned_abs();
-        }
-        if change.mark_compacted {
-            meta.compact = meta.revision;
-        }
+        change.apply(&mut meta);
         let mut pairs = Pairs::begin(&meta, out)?;
         while let Some((table, key, record)) = content.next().map_err(io::Error::other)? {
             if TableKind::of(table) != Some(TableKind::Cluster) {

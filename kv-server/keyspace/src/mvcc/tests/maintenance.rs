@@ -441,7 +441,7 @@ fn backup_with_any_flipped_bit_or_cut_short_is_refused() {
 fn what_is_no_backup_is_refused_by_name() {
     for (file, expected) in [
         (vec![], "expected a header of 64 bytes, found 0"),
-        (vec![0; 4096], "an etcd backup cannot be restored"),
+        (vec![0; 4096], "expected FLOTBAK"),
         (b"FLOTBAK\x02".repeat(8), "expected version 1, found 2"),
     ] {
         let error = reader(&file).expect_err("it is none");

@@ -112,8 +112,8 @@ fn serve_on(
     }
     for dir in config::default_directories_of_etcd(settings, Path::new(".")) {
         warn!(
-            "{} is a data directory of etcd, which Flotilla cannot read: this member uses {} and has none of etcd's keys or users; \
-             see \"Move from etcd\" in docs/OPERATIONS.md, and set --data-dir to turn this warning off",
+            "{} is a data directory of etcd, on which Flotilla cannot run: this member uses {} and has none of etcd's keys or users; \
+             see \"Moving from etcd\" in docs/OPERATIONS.md, and set --data-dir to turn this warning off",
             dir.display(),
             config.data_dir.display()
         );

@@ -5,6 +5,7 @@
 //! `backup`.
 
 mod backup;
+mod etcd;
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -43,9 +44,12 @@ enum What {
     /// The backup holds the keys, history and leases of the keyspace that is served at --endpoints. A warning names the keyspaces that
     /// it leaves out. Back up ranged keyspaces with `flotilla ranges backup`, and Consul keyspaces with `GET /v1/snapshot`.
     Save(backup::SaveArgs),
-    /// Verify a backup file from `snapshot save` or `ranges backup`, and print a summary
+    /// Verify a backup file from `snapshot save`, `ranges backup` or etcd, and print a summary
     Status(backup::StatusArgs),
-    /// Restore a backup file from `snapshot save` as a member of a new cluster
+    /// Restore a backup file from `snapshot save` or from etcd as a member of a new cluster
+    ///
+    /// The file may be a snapshot of etcd 3.4 to 3.6, or member/snap/db in the data directory of a cleanly stopped etcd. The import keeps
+    /// keys, history, revisions, leases, users and roles.
     Restore(backup::RestoreArgs),
 }
 

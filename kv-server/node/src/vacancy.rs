@@ -31,7 +31,7 @@ const EXPECTED: [&str; 10] = [
 /// The most names that a warning lists.
 const LISTED_MAX: usize = 8;
 
-/// A program that Flotilla replaces, and whose files it cannot read.
+/// A program that Flotilla replaces, and on whose directory it cannot run.
 #[derive(Clone, Copy, Debug)]
 enum Program {
     Etcd,
@@ -49,7 +49,7 @@ impl Program {
     fn advice(self) -> &'static str {
         match self {
             Self::Etcd => {
-                "copy the keys from the running etcd with `etcdctl make-mirror`; see \"Move from etcd\" in docs/OPERATIONS.md"
+                "import etcd's snapshot or its file `member/snap/db` with `flotilla snapshot restore`; see \"Moving from etcd\" in docs/OPERATIONS.md"
             }
             Self::Consul => {
                 "copy the keys with `consul kv export` and `consul kv import`, and register the services again; see docs/CONSUL.md"
@@ -111,7 +111,7 @@ pub(super) fn refuse_other_programs(vfs: &SharedVfs, dir: &Path) -> Result<(), N
         return Ok(());
     };
     Err(NodeError::Initial(format!(
-        "{} is a data directory of {}, which Flotilla cannot read: use another directory, and {}",
+        "{} is a data directory of {}, on which Flotilla cannot run: use another directory, and {}",
         dir.display(),
         program.name(),
         program.advice()

@@ -12,6 +12,7 @@
 mod auth;
 mod calls;
 mod generate;
+mod import;
 mod known;
 mod pings;
 mod scenes;

@@ -34,9 +34,9 @@ fn backup() -> Vec<u8> {
 fn directory_of_etcd_or_consul_is_refused_by_start_and_restore_and_stays_unchanged() {
     let backup = backup();
     let cases: [(&[&str], &str); 6] = [
-        (&["member/wal/0.wal", "member/snap/db"], "make-mirror"),
-        (&["member/snap/db"], "make-mirror"),
-        (&["wal/0.wal", "snap/db"], "make-mirror"),
+        (&["member/wal/0.wal", "member/snap/db"], "Moving from etcd"),
+        (&["member/snap/db"], "Moving from etcd"),
+        (&["wal/0.wal", "snap/db"], "Moving from etcd"),
         (&["node-id", "raft/raft.db"], "consul kv export"),
         (&["node-id", "raft/wal/0.wal"], "consul kv export"),
         (&["node-id", "services/0a"], "consul kv export"),

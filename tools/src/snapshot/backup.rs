@@ -11,7 +11,7 @@ use clap::Args;
 use flotilla_cli_common::connect::{ConnectArgs, Connector, OTHER_SERVICE, explain, runtime};
 use kv_server::api::STORAGE_VERSION;
 use kv_server::mvcc::{BackupInfo, BackupReader};
-use kv_server::node::{InitialCluster, RestoreOptions, restore_backup};
+use kv_server::node::{InitialCluster, RestoreOptions, restore_backup, restore_from};
 use kv_server::pb::etcdserverpb::maintenance_client::MaintenanceClient;
 use kv_server::pb::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use kv_server::urls::is_url;
@@ -20,6 +20,7 @@ use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 use tonic::Streaming;
 
+use super::etcd;
 use crate::failure::{Failure, print};
 use crate::log::table::columns;
 use crate::output::Output;
@@ -72,7 +73,7 @@ pub(super) struct RestoreArgs {
     /// Comma-separated peer URLs of the member
     #[arg(long, default_value = "http://127.0.0.1:2380")]
     initial_advertise_peer_urls: String,
-    /// Accept a backup whose final checksum is missing or wrong
+    /// Accept a backup whose final checksum is missing or wrong, and a file of etcd that may lack writes
     #[arg(long)]
     skip_hash_check: bool,
     /// Increase the revision by this amount; requires --mark-compacted
@@ -234,6 +235,7 @@ fn with_advice(error: String) -> String {
 enum Kind {
     Ranged,
     Gzip,
+    Zip,
     /// A backup of an etcd keyspace, or a file that its reader refuses.
     Other,
 }
@@ -249,6 +251,7 @@ fn open_any(file: &Path) -> io::Result<(Kind, BufReader<File>)> {
     let kind = match start {
         _ if start.starts_with(b"FLOTRNG") => Kind::Ranged,
         [0x1f, 0x8b, ..] => Kind::Gzip,
+        [b'P', b'K', 3, 4, ..] => Kind::Zip,
         _ => Kind::Other,
     };
     Ok((kind, file))
@@ -261,6 +264,7 @@ fn of_etcd_keyspace((kind, file): (Kind, BufReader<File>)) -> io::Result<Box<dyn
         Kind::Ranged => {
             "this is a backup of a ranged keyspace: restore it with `flotilla ranges restore`"
         }
+        Kind::Zip => "this file is a zip archive: unpack it",
         Kind::Gzip => {
             "this file is compressed with gzip: unpack it, or, if it is a backup of a Consul datacenter, restore it with `PUT /v1/snapshot`"
         }
@@ -281,6 +285,9 @@ pub(super) fn status(args: &StatusArgs) -> Result<(), Failure> {
             args.file.display()
         )));
     }
+    if etcd::is_etcd_file(&args.file) {
+        return status_of_etcd(args);
+    }
     let (kind, file) = open_any(&args.file).map_err(unread)?;
     if kind == Kind::Ranged {
         let (name, keys) = crate::ranges::summarize_backup(file).map_err(unread)?;
@@ -296,23 +303,43 @@ pub(super) fn status(args: &StatusArgs) -> Result<(), Failure> {
         .and_then(BackupReader::open)
         .and_then(|reader| reader.inspect(true))
         .map_err(unread)?;
-    let text = if args.json {
-        format!("{}\n", json_of(&info))
-    } else {
-        let mut out = String::new();
-        let row = vec![
-            hex(&info.hash[..4]),
-            info.revision.to_string(),
-            info.keys.to_string(),
-            info.versions.to_string(),
-            info.leases.to_string(),
-            info.file_len.to_string(),
-        ];
-        let header = ["HASH", "REVISION", "KEYS", "VERSIONS", "LEASES", "BYTES"];
-        columns(&mut out, &header, vec![row]);
-        out
-    };
-    print(&text)
+    print(&match args.json {
+        true => format!("{}\n", json_of(&info)),
+        false => table_of(&info),
+    })
+}
+
+/// Prints the summary even if the file then fails the checks of a restore.
+fn status_of_etcd(args: &StatusArgs) -> Result<(), Failure> {
+    let unread = |error: io::Error| Failure::of_file(&args.file, &error);
+    let (import, _lock) = etcd::read(&args.file, &std::env::temp_dir()).map_err(unread)?;
+    let report = &import.report;
+    let mut value = json_of(&report.info);
+    value["format"] = "bbolt".into();
+    value["version"] = report.version.clone().into();
+    value["users"] = report.users.into();
+    value["roles"] = report.roles.into();
+    value["auth_enabled"] = report.is_auth_enabled.into();
+    print(&match args.json {
+        true => format!("{value}\n"),
+        false => table_of(&report.info) + &etcd::summary(report),
+    })?;
+    etcd::accept(report, false).map_err(unread)
+}
+
+fn table_of(info: &BackupInfo) -> String {
+    let mut out = String::new();
+    let row = vec![
+        hex(&info.hash[..4]),
+        info.revision.to_string(),
+        info.keys.to_string(),
+        info.versions.to_string(),
+        info.leases.to_string(),
+        info.file_len.to_string(),
+    ];
+    let header = ["HASH", "REVISION", "KEYS", "VERSIONS", "LEASES", "BYTES"];
+    columns(&mut out, &header, vec![row]);
+    out
 }
 
 fn json_of(info: &BackupInfo) -> Value {
@@ -366,12 +393,36 @@ pub(super) fn restore(args: &RestoreArgs) -> Result<(), Failure> {
         mark_compacted: args.mark_compacted,
     };
     let vfs: SharedVfs = Arc::new(RealFs::new());
-    let restored = restore_backup(&vfs, &|| open(&args.file), &options);
+    let database = args.file.join("member/snap/db");
+    if database.exists() {
+        return Err(Failure::Failed(format!(
+            "{} is a data directory of etcd: restore its file {}",
+            args.file.display(),
+            database.display()
+        )));
+    }
+    let (mut imported, mut _lock) = (String::new(), None);
+    let restored = match etcd::is_etcd_file(&args.file) {
+        false => restore_backup(&vfs, &|| open(&args.file), &options),
+        true => restore_from(&vfs, &options, &mut || {
+            let (import, lock) = etcd::read(&args.file, &args.data_dir)?;
+            etcd::accept(&import.report, args.skip_hash_check)?;
+            (imported, _lock) = (
+                format!("imported {}", etcd::summary(&import.report)),
+                Some(lock),
+            );
+            let info = import.report.info.clone();
+            Ok((
+                info,
+                Box::new(move |change, out| import.write_restored(change, out)),
+            ))
+        }),
+    };
     let (identity, info) = restored.map_err(|error| {
         failure_of(error).map(|text| format!("{}: {text}", args.file.display()))
     })?;
     print(&format!(
-        "restored revision {} with {} keys to {}: member {:x} of cluster {:x}\n",
+        "{imported}restored revision {} with {} keys to {}: member {:x} of cluster {:x}\n",
         info.revision + args.bump_revision,
         info.keys,
         args.data_dir.display(),

@@ -84,6 +84,8 @@ fn generate_server(protos: &Path, dir: &Path) {
             // Written by hand, for speed.
             .extern_path(".mvccpb.KeyValue", "crate::mvccpb::KeyValue")
             .codec_path(codec)
+            // A new method must not break other implementations of a released service.
+            .generate_default_stubs(folder == FOLDERS[2])
             .out_dir(dir);
         builder.compile_fds(files).unwrap();
     }

@@ -231,6 +231,66 @@ pub struct LongHold {
     #[prost(uint32, tag = "4")]
     pub pauses: u32,
 }
+/// Asks the leader of a range for a page of its changes, from the level FEEDS on. `read` has the number of no field of the other calls.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangesCall {
+    #[prost(message, optional, tag = "50")]
+    pub read: ::core::option::Option<ChangesRead>,
+    /// As in `RangeCall`.
+    #[prost(uint64, tag = "29")]
+    pub range: u64,
+}
+/// The changes of an interval within the range, ordered by timestamp and then by key.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangesRead {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub start: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub end: ::prost::bytes::Bytes,
+    /// The page starts at this key of this timestamp.
+    #[prost(uint64, tag = "3")]
+    pub from: u64,
+    #[prost(bytes = "bytes", tag = "4")]
+    pub from_key: ::prost::bytes::Bytes,
+    /// The page has only changes before this timestamp.
+    #[prost(uint64, tag = "5")]
+    pub to: u64,
+    /// The size of the page. Only a change at exactly its start may exceed it.
+    #[prost(uint64, tag = "6")]
+    pub bytes_max: u64,
+    /// The leader ends a search of the history after about this many versions.
+    #[prost(uint64, tag = "7")]
+    pub versions_max: u64,
+}
+/// It also decodes as a `RangeAnswer`, whose first two fields it shares.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangesAnswer {
+    #[prost(enumeration = "range_answer::Kind", tag = "1")]
+    pub kind: i32,
+    /// The floor, with `BELOW_FLOOR`.
+    #[prost(uint64, tag = "2")]
+    pub timestamp: u64,
+    #[prost(message, repeated, tag = "16")]
+    pub changes: ::prost::alloc::vec::Vec<ChangedKey>,
+    /// The timestamp and key at which the next page starts; 0 after the last page.
+    #[prost(uint64, tag = "17")]
+    pub next: u64,
+    #[prost(bytes = "bytes", tag = "18")]
+    pub next_key: ::prost::bytes::Bytes,
+    /// Unless empty, the response covers only the keys before this one.
+    #[prost(bytes = "bytes", tag = "19")]
+    pub unread: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangedKey {
+    #[prost(uint64, tag = "1")]
+    pub timestamp: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub key: ::prost::bytes::Bytes,
+    /// Absent for a deletion.
+    #[prost(bytes = "bytes", optional, tag = "3")]
+    pub value: ::core::option::Option<::prost::bytes::Bytes>,
+}
 /// A range as one member holds it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplicaReport {

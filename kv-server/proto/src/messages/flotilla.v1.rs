@@ -223,6 +223,50 @@ pub struct AffectedRange {
     pub writes: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WatchRequest {
+    #[prost(string, tag = "1")]
+    pub keyspace: ::prost::alloc::string::String,
+    /// The interval, as in `Scan`. A hashed keyspace can only be watched as a whole.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub start: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub end: ::prost::bytes::Bytes,
+    /// The first timestamp of the feed; 0 is now. A read at this timestamp returns the state that the feed continues.
+    #[prost(uint64, tag = "4")]
+    pub from: u64,
+}
+/// A response without transactions reports progress. An idle feed sends one about every second.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WatchResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub transactions: ::prost::alloc::vec::Vec<CommittedTransaction>,
+    /// The feed has delivered all transactions before this timestamp. Pass it as `from` to resume, at any member.
+    #[prost(uint64, tag = "2")]
+    pub next: u64,
+    /// The only transaction of this response continues in the next response that has any. A client that resumes discards the fragments.
+    #[prost(bool, tag = "3")]
+    pub fragment: bool,
+}
+/// The changes of one transaction within the watched interval.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CommittedTransaction {
+    #[prost(uint64, tag = "1")]
+    pub timestamp: u64,
+    /// Never empty. In key order, unless the keyspace is hashed.
+    #[prost(message, repeated, tag = "2")]
+    pub changes: ::prost::alloc::vec::Vec<KeyChange>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyChange {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub value: ::prost::bytes::Bytes,
+    /// The key existed before the transaction, which deleted it.
+    #[prost(bool, tag = "3")]
+    pub deleted: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,

@@ -5,9 +5,11 @@
 
 mod buffer;
 mod draft;
+mod fragments;
 mod session;
 pub mod traits;
 
 pub use buffer::{Page, Savepoint};
 pub use draft::{Backend, Draft};
+pub use fragments::Fragments;
 pub use session::{Commit, Session};

@@ -175,6 +175,28 @@ pub mod ranged_client {
             req.extensions_mut().insert(GrpcMethod::new("flotilla.v1.Ranged", "Change"));
             self.inner.unary(req, path, codec).await
         }
+        /// Streams committed transactions in timestamp order, each once. The stream ends only with an error.
+        pub async fn watch(
+            &mut self,
+            request: impl tonic::IntoRequest<super::WatchRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::WatchResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/flotilla.v1.Ranged/Watch");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("flotilla.v1.Ranged", "Watch"));
+            self.inner.server_streaming(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -194,21 +216,42 @@ pub mod ranged_server {
         async fn execute(
             &self,
             request: tonic::Request<super::ExecuteRequest>,
-        ) -> std::result::Result<tonic::Response<super::ExecuteResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ExecuteResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Makes a keyspace; one that is there already with the same settings stays as it is.
         async fn create(
             &self,
             request: tonic::Request<super::CreateRequest>,
-        ) -> std::result::Result<tonic::Response<super::RangesResponse>, tonic::Status>;
+        ) -> std::result::Result<tonic::Response<super::RangesResponse>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         async fn list(
             &self,
             request: tonic::Request<super::ListRequest>,
-        ) -> std::result::Result<tonic::Response<super::RangesResponse>, tonic::Status>;
+        ) -> std::result::Result<tonic::Response<super::RangesResponse>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Changes ranges.
         async fn change(
             &self,
             request: tonic::Request<super::ChangeRequest>,
-        ) -> std::result::Result<tonic::Response<super::RangesResponse>, tonic::Status>;
+        ) -> std::result::Result<tonic::Response<super::RangesResponse>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Streams committed transactions in timestamp order, each once. The stream ends only with an error.
+        async fn watch(
+            &self,
+            request: tonic::Request<super::WatchRequest>,
+        ) -> std::result::Result<
+            tonic::Response<BoxStream<super::WatchResponse>>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
     }
     #[derive(Debug)]
     pub struct RangedServer<T> {
@@ -454,6 +497,52 @@ pub mod ranged_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/flotilla.v1.Ranged/Watch" => {
+                    #[allow(non_camel_case_types)]
+                    struct WatchSvc<T: Ranged>(pub Arc<T>);
+                    impl<
+                        T: Ranged,
+                    > tonic::server::ServerStreamingService<super::WatchRequest>
+                    for WatchSvc<T> {
+                        type Response = super::WatchResponse;
+                        type ResponseStream = BoxStream<super::WatchResponse>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::WatchRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Ranged>::watch(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = WatchSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -753,14 +842,21 @@ pub mod admin_server {
         async fn restore(
             &self,
             request: tonic::Request<super::RestoreRequest>,
-        ) -> std::result::Result<tonic::Response<super::RestoreResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::RestoreResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         async fn list_restores(
             &self,
             request: tonic::Request<super::ListRestoresRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ListRestoresResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Lists the keyspaces that are SQL databases.
         async fn list_databases(
             &self,
@@ -768,17 +864,26 @@ pub mod admin_server {
         ) -> std::result::Result<
             tonic::Response<super::ListDatabasesResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Changes the settings of a ranged keyspace.
         async fn configure(
             &self,
             request: tonic::Request<super::ConfigureRequest>,
-        ) -> std::result::Result<tonic::Response<super::RangesResponse>, tonic::Status>;
+        ) -> std::result::Result<tonic::Response<super::RangesResponse>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Counts the bytes of a range, by reading all of its keys.
         async fn measure(
             &self,
             request: tonic::Request<super::MeasureRequest>,
-        ) -> std::result::Result<tonic::Response<super::MeasureResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::MeasureResponse>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Makes all members record that the cluster uses the newest protocol version. Older versions are refused afterwards.
         async fn finish_upgrade(
             &self,
@@ -786,7 +891,9 @@ pub mod admin_server {
         ) -> std::result::Result<
             tonic::Response<super::FinishUpgradeResponse>,
             tonic::Status,
-        >;
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
     }
     /// Administration. `ListRestores` and `ListDatabases` need a known user; the other calls need root.
     #[derive(Debug)]

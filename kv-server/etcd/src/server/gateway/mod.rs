@@ -324,7 +324,8 @@ mod tests {
             assert_eq!(found, path);
             assert!(method.is_some() || path.contains(".Auth/"), "{route}");
         }
-        let own = ["execute", "create", "list", "change"].map(|name| format!("/v1/ranged/{name}"));
+        let own = ["execute", "create", "list", "change", "watch"]
+            .map(|name| format!("/v1/ranged/{name}"));
         let admin = [
             "restore",
             "listrestores",

@@ -53,6 +53,10 @@ pub enum Bug {
     SweepTakesSibling,
     /// Replicas begin and go by a map that no majority has confirmed.
     BeginsByStaleMap,
+    /// A change feed reads from a range whose floor has passed it.
+    FeedIgnoresFloor,
+    /// A leader's index of recent writes counts as complete from before it began.
+    FeedIndexStartsEarly,
 }
 
 raft_log::bug_switch!(Bug);

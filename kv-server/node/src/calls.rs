@@ -16,7 +16,7 @@ use super::levels::Level;
 use super::ranged::{LockOp, Ranges};
 use super::view::GroupReplica;
 use flotilla_keyspace::lease::LeaseCalls;
-use flotilla_proto::peer::{MemberCall, lease_call, member_call, range_call};
+use flotilla_proto::peer::{ChangesRead, MemberCall, lease_call, member_call, range_call};
 
 /// A call as it is read: about a lease or a state, a change of the members, or about a level.
 #[derive(Clone, PartialEq, Message)]
@@ -39,6 +39,8 @@ struct PeerCall {
     lock: Option<LockOp>,
     #[prost(oneof = "flotilla_proto::peer::database_call::Op", tags = "40, 41, 42")]
     database: Option<flotilla_proto::peer::database_call::Op>,
+    #[prost(message, optional, tag = "50")]
+    changes: Option<ChangesRead>,
 }
 
 #[cfg_attr(
@@ -117,6 +119,7 @@ impl Calls for NodeCalls {
         }
         if call.range.is_some()
             || call.database.is_some()
+            || call.changes.is_some()
             || call.lock.is_some()
             || call.measure != 0
         {
@@ -136,9 +139,9 @@ impl Calls for NodeCalls {
 #[cfg(test)]
 mod tests {
     use flotilla_proto::peer::{
-        AddMember, LeaseCall, LevelCall, RangeCall, RangePart, RangeQuestion, RangeRead, SendState,
-        StateHash, StateVerdict, lease_call::Op as LeaseOp, member_call::Op as MemberOp,
-        range_call::Op as RangeOp,
+        AddMember, ChangesCall, LeaseCall, LevelCall, RangeCall, RangePart, RangeQuestion,
+        RangeRead, SendState, StateHash, StateVerdict, lease_call::Op as LeaseOp,
+        member_call::Op as MemberOp, range_call::Op as RangeOp,
     };
 
     use super::*;
@@ -190,6 +193,9 @@ mod tests {
         }
         let read = PeerCall::decode(&LevelCall { settle: 2 }.encode_to_vec()[..]).unwrap();
         assert_eq!((read.settle, read.change, read.lease), (2, None, None));
+        let read = Some(ChangesRead::default());
+        let sent = ChangesCall { read, range: 9 }.encode_to_vec();
+        assert!(PeerCall::decode(&sent[..]).unwrap().changes.is_some());
         let part = RangePart::default;
         let range_calls = [
             RangeOp::Draw(1),

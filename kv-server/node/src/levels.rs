@@ -38,8 +38,10 @@ impl Level {
     pub const RESTORES: Self = Self(5);
     /// The member knows SQL databases: it refuses other writes to their keyspaces, and serves their reads and locks.
     pub const SQL: Self = Self(6);
+    /// The member serves the changes of its ranges. Feeds write nothing, so they do not need this level to be noted.
+    pub const FEEDS: Self = Self(7);
     /// That of this version.
-    pub const NEWEST: Self = Self::SQL;
+    pub const NEWEST: Self = Self::FEEDS;
 
     /// The one that a keyspace of a kind needs.
     pub(super) fn of(kind: KeyspaceKind) -> Self {

@@ -583,6 +583,7 @@ impl Node {
     pub fn close_watches(&self) {
         self.engine.begin_close();
         self.keyspace.close_watches();
+        self.ranges().close_feeds();
         self.running.hosted.close();
     }
 

@@ -82,6 +82,17 @@ impl Member for RangedMember {
         self.peers.level() >= level || (!stores.is_empty() && stores.iter().all(has_it))
     }
 
+    fn member_below(&self, level: Level) -> Option<String> {
+        let has_told = |id, level| self.peers.has_told(id, level);
+        let mut members = Roster::of(&self.registry, &self.peers).members.into_iter();
+        let older = members
+            .find(|one| has_told(one.id, Level::FIRST_RELEASE) && !has_told(one.id, level))?;
+        Some(match older.name.is_empty() {
+            true => older.id.to_string(),
+            false => older.name,
+        })
+    }
+
     fn group_config(&self, group: GroupId) -> Result<GroupConfig, NodeError> {
         let context = &self.context;
         Ok(GroupConfig {

@@ -38,6 +38,7 @@
 mod attempt;
 mod coordinator;
 mod evaluate;
+mod frozen;
 mod gate;
 mod holds;
 mod keys;
@@ -78,3 +79,4 @@ pub use sample::Sample;
 pub use split::Split;
 pub use state::{Change, Command, Standing, StateError, Version, View};
 pub use timestamp::Timestamp;
+pub use together::together;

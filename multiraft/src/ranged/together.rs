@@ -4,7 +4,8 @@ use std::future::{Future, poll_fn};
 use std::task::Poll;
 
 /// Waits until all have ended.
-pub(super) async fn together<F: Future>(tasks: impl IntoIterator<Item = F>) -> Vec<F::Output> {
+#[doc(hidden)]
+pub async fn together<F: Future>(tasks: impl IntoIterator<Item = F>) -> Vec<F::Output> {
     let tasks = tasks.into_iter().map(|task| (Box::pin(task), None));
     let mut tasks: Vec<_> = tasks.collect();
     poll_fn(|context| {

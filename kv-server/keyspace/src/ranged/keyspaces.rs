@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_proto::v1::{AffectedRange, CreateRequest, RangedKeyspace};
-use multiraft::ranged::{Done, Operation, Refusal, RequestId, Timestamp};
+use multiraft::ranged::{Done, Operation, Refusal, RequestId, Span, Timestamp};
 use raft_log::{GroupId, NodeId};
 
+use super::Feed;
 use crate::series::{Series, Value};
 
 /// One transaction.
@@ -196,6 +197,13 @@ pub trait RangedKeyspaces: Clone + Send + Sync + 'static {
 
     /// Releases the locks of [`Self::take_turn`].
     fn end_turn(&self, _holder: u128) {}
+
+    /// The change feed of an interval from a timestamp on; zero is now. It checks no permissions.
+    #[doc(hidden)]
+    fn watch(&self, _name: &str, _span: Span, _from: Timestamp) -> Feed {
+        let text = "these keyspaces have no change feeds";
+        Feed::new(async { Err(RangedError::Invalid(text.to_owned())) })
+    }
 
     /// Records that a client has completed a backup of a keyspace.
     fn backup_read(&self, _name: &str) {}

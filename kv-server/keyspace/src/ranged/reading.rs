@@ -1,6 +1,6 @@
 //! Reads the versions of a range as of just before a timestamp.
 
-use std::ops::Bound;
+use std::ops::{Bound, ControlFlow};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
@@ -14,7 +14,9 @@ use super::gaps::Gaps;
 use super::home::Rows;
 use super::versions::Live;
 use crate::mvcc::read::{Pairs, Read as _};
-use crate::state::codec::{Keys, PREFIX, RANGE_LIVE, RANGE_PAST, are_of_one_key, damaged};
+use crate::state::codec::{
+    Keys, PREFIX, RANGE_LIVE, RANGE_PAST, RANGE_WRITTEN, are_of_one_key, damaged, read_numbered,
+};
 use flotilla_engine::{EngineError, Snapshot};
 
 /// Versions of one key that a search passes one by one before it seeks the next key.
@@ -61,6 +63,41 @@ impl<'a> Reading<'a> {
         }
         let row = codec::version(self.keys, key, self.at);
         self.snapshot.get_with(&row, &mut |_| ())
+    }
+
+    /// The version of a key at exactly the timestamp, if there is one. A deletion has no value.
+    pub(super) fn exact(&self, key: &[u8]) -> Result<Option<Option<Bytes>>, EngineError> {
+        if let Some(record) = self.live(key)?
+            && let Live {
+                at,
+                value: Some(value),
+            } = Live::decode(&record)?
+            && at <= self.at
+        {
+            return Ok((at == self.at).then(|| Some(record.slice_ref(value))));
+        }
+        let Some(record) = self
+            .snapshot
+            .get(&codec::version(self.keys, key, self.at))?
+        else {
+            return Ok(None);
+        };
+        let value = codec::decode_value(&record)?;
+        Ok(Some(value.map(|value| record.slice_ref(value))))
+    }
+
+    /// Visits the key and timestamp of each version above the floor, and of some older ones, in key order.
+    pub(super) fn written(
+        &self,
+        span: &Span,
+        see: &mut dyn FnMut(&[u8], Timestamp) -> ControlFlow<()>,
+    ) -> Result<(), EngineError> {
+        let (home, bounds) = (self.keys, span);
+        let (from, to) = Rows { home, bounds }.of(RANGE_WRITTEN);
+        self.snapshot.visit(&from, &to, &mut |row, _| {
+            let (key, at) = read_numbered(row)?;
+            Ok(see(&key, Timestamp(at)))
+        })
     }
 
     pub(super) fn get(&self, key: &Bytes) -> Result<Option<Version>, EngineError> {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 
 use bytes::Bytes;
@@ -165,6 +166,32 @@ impl RangeView {
     #[must_use]
     pub fn edge(&self) -> Timestamp {
         self.meta.edge
+    }
+
+    /// Visits the key and timestamp of each version of an interval that is above the floor, and of some older ones, in key order.
+    ///
+    /// # Errors
+    /// The engine's.
+    #[doc(hidden)]
+    pub fn visit_versions(
+        &self,
+        span: &Span,
+        see: &mut dyn FnMut(&[u8], Timestamp) -> ControlFlow<()>,
+    ) -> Result<(), StateError> {
+        (self.reading(Timestamp::MAX).written(span, see)).map_err(unreadable)
+    }
+
+    /// The change of a key at exactly a timestamp above the floor: its new value, or none for a deletion. Deleting an absent key is no
+    /// change.
+    ///
+    /// # Errors
+    /// The engine's.
+    #[doc(hidden)]
+    pub fn change(&self, key: &Bytes, at: Timestamp) -> Result<Option<Option<Bytes>>, StateError> {
+        match self.reading(at).exact(key).map_err(unreadable)? {
+            Some(None) if self.get(key, at)?.is_none() => Ok(None),
+            found => Ok(found),
+        }
     }
 
     fn reading(&self, at: Timestamp) -> Reading<'_> {

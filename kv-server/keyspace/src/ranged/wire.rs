@@ -11,7 +11,9 @@ use pb::{check::Is, operation::Op, result::Is as Told};
 /// The first key that there can be: none is empty. As an end it stands for none, as with etcd's ranges.
 const FIRST_KEY: Bytes = Bytes::from_static(&[0]);
 
-fn span(start: Bytes, end: Bytes) -> Span {
+/// The interval between the bounds of a request.
+#[doc(hidden)]
+pub fn span(start: Bytes, end: Bytes) -> Span {
     let start = match start.is_empty() {
         true => FIRST_KEY,
         false => start,

@@ -47,7 +47,7 @@ fn row_of<'a>(map: &'a Map, name: &str, restore: u64) -> Result<&'a Row, RangedE
 
 /// Refuses a request about a time before the keyspace existed, or before its restore finished.
 pub(super) fn check_past(row: &Row, transaction: &Transaction) -> Result<(), Refusal> {
-    let start = row.opened.unwrap_or(Timestamp(row.keyspace.creation));
+    let start = row.history_start();
     if transaction.at != Timestamp::ZERO && transaction.at <= start {
         return Err(Refusal::History(start));
     }

@@ -14,7 +14,9 @@ use super::{Held, Inner, Ranges, history, wire};
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_proto::peer::range_answer::Kind;
 use flotilla_proto::peer::range_call::Op;
-use flotilla_proto::peer::{DatabaseCall, MeasureCall, RangeAnswer, RangeCall, ReplicaReport};
+use flotilla_proto::peer::{
+    ChangesCall, DatabaseCall, MeasureCall, RangeAnswer, RangeCall, ReplicaReport,
+};
 
 impl Calls for Ranges {
     fn call(&self, group: GroupId, payload: Bytes, reply: CallReply) {
@@ -32,6 +34,13 @@ impl Calls for Ranges {
             }
             if let Ok(LockCall { op: Some(op) }) = LockCall::decode(payload.clone()) {
                 return self.0.answer_lock_call(op, reply);
+            }
+            if let Ok(ChangesCall {
+                read: Some(read),
+                range,
+            }) = ChangesCall::decode(payload.clone())
+            {
+                return self.answer_changes(group, range, read, reply);
             }
             return match MeasureCall::decode(payload) {
                 Ok(call) if call.range != 0 => self.answer_measure(call, reply),

@@ -13,6 +13,7 @@ use raft_log::{GroupId, Term};
 
 use super::Inner;
 use super::cleaning::Cleaning;
+use super::feed_recent::RecentWrites;
 use super::seam::Runtime;
 use flotilla_keyspace::mvcc::range::{
     MAP_GROUP, RangeStore, RangeView, encode, encode_erase, encode_reservation,
@@ -123,6 +124,7 @@ pub(super) struct RangePlace {
     pub(super) cleaning: Arc<Cleaning>,
     /// Reads and parts that it has served.
     pub(super) requests: AtomicU64,
+    pub(super) recent: Arc<RecentWrites>,
     /// All ranges of this store.
     pub(super) ranges: Weak<Inner>,
 }
@@ -187,6 +189,7 @@ impl Ground for RangePlace {
     }
 
     fn propose(&self, term: Term, command: Command, settled: Settled) {
+        self.recent.record(&command);
         let payload = encode(term, command);
         if self.cleaning.is_empty() {
             return self.place.propose(payload, settled);

@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use flotilla_keyspace::ranged::RangedError;
 
 /// Before all places.
-const FIRST: &[u8] = &[0];
+pub(super) const FIRST: &[u8] = &[0];
 const BUCKET_BYTES: usize = 2;
 /// What ranges can divide.
 pub(super) const BUCKETS: u32 = 1 << 16;
@@ -25,7 +25,7 @@ pub(super) fn place(key: &Bytes) -> Bytes {
     [&bucket(key)[..], key].concat().into()
 }
 
-fn key_of(place: &[u8]) -> &[u8] {
+pub(super) fn key_of(place: &[u8]) -> &[u8] {
     &place[BUCKET_BYTES.min(place.len())..]
 }
 

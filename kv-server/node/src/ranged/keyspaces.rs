@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use multiraft::ranged::{Done, Operation, Refusal, Request, Surroundings as _, execute};
+use multiraft::ranged::{
+    Done, Operation, Refusal, Request, Span, Surroundings as _, Timestamp, execute,
+};
 use raft_log::{GroupId, NodeId};
 
 use super::admin::{being_restored, check_past};
@@ -13,9 +15,9 @@ use super::ahead::Page;
 use super::create::Purpose;
 use super::map::{Map, Row};
 use super::names::backup_name;
-use super::{Inner, Ranges, hashed, history, split};
+use super::{Inner, Ranges, feed, hashed, history, split};
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
-use flotilla_keyspace::ranged::{RangedError, RangedKeyspaces, Transaction};
+use flotilla_keyspace::ranged::{Feed, RangedError, RangedKeyspaces, Transaction};
 use flotilla_proto::range::Range;
 use flotilla_proto::v1::{self as pb, CreateRequest, RangedKeyspace};
 
@@ -257,6 +259,10 @@ impl RangedKeyspaces for Ranges {
 
     fn end_turn(&self, holder: u128) {
         self.0.turns.end(holder);
+    }
+
+    fn watch(&self, name: &str, span: Span, from: Timestamp) -> Feed {
+        self.watch_within(name, span, from, feed::BUFFER_BYTES)
     }
 
     fn backup_read(&self, name: &str) {

@@ -50,6 +50,11 @@ impl Row {
         self.opened == Some(Timestamp::ZERO)
     }
 
+    /// Its history begins after this timestamp: that of its creation, or of the end of its restore.
+    pub(super) fn history_start(&self) -> Timestamp {
+        self.opened.unwrap_or(Timestamp(self.keyspace.creation))
+    }
+
     fn still_closed(&self) -> Operation {
         let key = opened_key(self.keyspace.creation);
         Operation::Check(

@@ -20,6 +20,10 @@ mod create;
 mod databases;
 mod disk;
 mod executor;
+mod feed;
+mod feed_merge;
+mod feed_page;
+mod feed_recent;
 mod ground;
 mod growth;
 mod hashed;
@@ -99,6 +103,7 @@ struct Inner {
     leaders: way::Leaders,
     ahead: ahead::Ahead,
     pins: pins::Pins,
+    feeds: feed::Feeds,
     /// Set once this member runs SQL.
     decode_filter: std::sync::OnceLock<flotilla_sql_store::DecodeFilter>,
     /// Ranges that may have an open split, for each of which a task runs.
@@ -269,6 +274,7 @@ impl Inner {
             runtime: Arc::clone(&self.runtime),
             cleaning: Arc::clone(&self.cleaning),
             requests: AtomicU64::new(0),
+            recent: Arc::default(),
             ranges: Arc::downgrade(self),
         };
         let leader = Arc::new(Leader::new(ground, self.budget.clone()));
@@ -371,6 +377,7 @@ impl Ranges {
             leaders: way::Leaders::default(),
             ahead: ahead::Ahead::default(),
             pins: pins::Pins::default(),
+            feeds: feed::Feeds::default(),
             decode_filter: std::sync::OnceLock::new(),
             splitting: Mutex::default(),
             reshaping: moves::Reshaping::default(),

@@ -123,6 +123,11 @@ pub trait Member: Send + Sync + 'static {
         false
     }
 
+    /// The name of a member that has announced less than a level. A member that has announced nothing to this process does not count.
+    fn member_below(&self, _level: Level) -> Option<String> {
+        None
+    }
+
     /// The settings of a group.
     ///
     /// # Errors

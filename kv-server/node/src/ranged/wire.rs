@@ -260,10 +260,12 @@ pub(super) struct Heard {
     end: Bytes,
     pub(super) replicas: Vec<ReplicaReport>,
     pub(super) drops: u64,
+    /// The whole response, for a caller that expects further fields.
+    pub(super) encoded: Bytes,
 }
 
 pub(super) fn hear(sent: Bytes) -> Option<Heard> {
-    let answer = RangeAnswer::decode(sent).ok()?;
+    let answer = RangeAnswer::decode(sent.clone()).ok()?;
     let kind = Kind::try_from(answer.kind).ok()?;
     let outcomes: Option<_> = answer.results.into_iter().map(wire::outcome).collect();
     Some(Heard {
@@ -273,6 +275,7 @@ pub(super) fn hear(sent: Bytes) -> Option<Heard> {
         end: answer.end,
         replicas: answer.replicas,
         drops: answer.drops,
+        encoded: sent,
     })
 }
 

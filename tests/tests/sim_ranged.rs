@@ -35,6 +35,9 @@ fn runs_under_faults_pass_all_checkers_and_reach_splits_moves_and_snapshots() {
         "requests in conflict",
         "requests below the floor",
         "requests that lost their coordinator",
+        "changes in feeds",
+        "fragments in feeds",
+        "feeds below the floor",
     ] {
         let count = total.get(thing).copied().unwrap_or_default();
         assert!(count > 0 || !is_complete(), "no run has any {thing}");

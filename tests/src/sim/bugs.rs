@@ -101,6 +101,8 @@ mod table {
         (kv::Bug::ReturnedUnguarded, 8),
         (kv::Bug::SweepTakesSibling, 1),
         (kv::Bug::BeginsByStaleMap, 2),
+        (kv::Bug::FeedIgnoresFloor, 31),
+        (kv::Bug::FeedIndexStartsEarly, 1),
     ];
 
     pub(super) fn of_ranges() -> Vec<(String, u64)> {

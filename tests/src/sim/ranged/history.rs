@@ -13,6 +13,7 @@ use flotilla_keyspace::ranged::{RangedError, Transaction};
 use multiraft::ranged::{Done, Expected, Keys, Operation, Outcome, Pairs, Refusal, Timestamp};
 use raft_log::vfs::sim::Rng;
 
+use super::feeds::Changes;
 use super::settings::pick;
 use super::workload::{audit, balance};
 use super::world::Tally;
@@ -120,9 +121,11 @@ impl History {
         }
     }
 
+    /// Returns the committed changes.
+    ///
     /// # Panics
     /// At the first violation.
-    pub(super) fn judge(&self, effects: &Effects, tally: &Tally) {
+    pub(super) fn judge(&self, effects: &Effects, tally: &Tally) -> Changes {
         for (number, request) in self.requests.iter().enumerate() {
             let effects = effects.get(&number).map_or(&[][..], Vec::as_slice);
             check_effects(number, request, effects);
@@ -153,6 +156,7 @@ impl History {
         for (number, request) in self.requests.iter().enumerate() {
             (request.answers()).for_each(|done| model.check_answer(number, request, done));
         }
+        model.changes()
     }
 }
 
@@ -279,6 +283,20 @@ impl Model {
                 self.0.entry(key).or_default().push((at, value));
             }
         }
+    }
+
+    /// All versions, except deletions of absent keys.
+    fn changes(&self) -> Changes {
+        let mut changes = Changes::new();
+        for (key, versions) in &self.0 {
+            let mut exists = false;
+            for (at, value) in versions {
+                if std::mem::replace(&mut exists, value.is_some()) || exists {
+                    changes.insert((*at, key.clone()), value.clone());
+                }
+            }
+        }
+        changes
     }
 
     fn holds(&self, request: &Request, keys: &Keys, expected: &Expected, at: Timestamp) -> bool {

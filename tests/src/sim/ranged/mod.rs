@@ -7,6 +7,7 @@
 //! - `world`: the queue of events. - `post`, `transfers`: messages and snapshots on the network.
 //! - `workload`: clients. - `operator`: splits, moves and the like. - `faults`: the trouble, and when it comes.
 //! - `history`: the checkers *order*, *bank* and *requests*. - `votes`: one vote and one leader in a term. - `rest`: the state in the end.
+//! - `feeds`: readers of the change feed, and their checker.
 //! - `scenarios`: tests of restores and of the expiry of history, on the same stores. - `sql`: tests of SQL sessions on them.
 //!
 //! A run has some seconds of clients and faults, then peace. A violation ends it in a panic, which [`run`] catches.
@@ -15,6 +16,7 @@
 
 mod engine;
 mod faults;
+mod feeds;
 mod history;
 mod operator;
 mod post;

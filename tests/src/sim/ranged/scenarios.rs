@@ -6,8 +6,8 @@ use bytes::Bytes;
 use flotilla_effort::pick;
 use flotilla_keyspace::ranged::{RangedAdmin as _, RangedError, RangedKeyspaces as _, Transaction};
 use kv_server::node::ranged::Ranges;
-use kv_server::pb_ranged::CreateRequest;
-use multiraft::ranged::{Done, Operation, Outcome, Refusal, Timestamp};
+use kv_server::pb_ranged::{CreateRequest, WatchResponse};
+use multiraft::ranged::{Done, Operation, Outcome, Refusal, Span, Timestamp};
 use raft_log::vfs::sim::{CrashKind, Rng};
 
 use super::SECOND;
@@ -47,6 +47,21 @@ impl World {
         self.spawn(|ranges| async move {
             let done = ranges.execute(transaction).await;
             *for_task.get() = Some(done.map(|(done, _)| done));
+        });
+        self.wait_for(|_| outcome.get().take().ok_or("no response".to_owned()))
+    }
+
+    /// The first response of a keyspace's feed, on a cluster without faults.
+    fn watch(
+        &mut self,
+        keyspace: &'static str,
+        from: Timestamp,
+    ) -> Result<WatchResponse, RangedError> {
+        let outcome = Shared::default();
+        let for_task: Shared<Option<_>> = outcome.clone();
+        self.spawn(|ranges| async move {
+            let first = ranges.watch(keyspace, Span::default(), from).next().await;
+            *for_task.get() = first.transpose();
         });
         self.wait_for(|_| outcome.get().take().ok_or("no response".to_owned()))
     }
@@ -94,6 +109,33 @@ fn history_expires_on_idle_stores_that_restart_more_often_than_it_lasts() {
         let late = world.execute(read);
         let has_expired = matches!(late, Err(RangedError::Refused(_, Refusal::History(_))));
         assert!(has_expired, "seed {seed}: {late:?}");
+        world.end();
+    }
+}
+
+#[test]
+fn idle_feed_outlasts_the_history_and_a_split_and_can_be_resumed() {
+    for seed in 1..=pick(1, 1, 10) {
+        // The history lasts 1.8 s.
+        let mut world = started(seed, 10);
+        let put = [Operation::Put("a".into(), "1".into())];
+        let written = world.execute(transaction(BANK, &put, Timestamp::ZERO));
+        let (written, position) = (written.unwrap().at, Shared::<Timestamp>::default());
+        let for_task = position.clone();
+        world.spawn(|ranges| async move {
+            let mut feed = ranges.watch(BANK, Span::default(), written);
+            while let Some(response) = feed.next().await.unwrap() {
+                *for_task.get() = Timestamp(response.next);
+            }
+        });
+        world.run_until(world.now + 4 * SECOND);
+        world.spawn(|ranges| async move { ranges.split(BANK, "a0".into()).await.unwrap() });
+        world.run_until(world.now + 2 * SECOND);
+        let position = *position.get();
+        assert_eq!(world.watch(BANK, position).unwrap().transactions, []);
+        let stale = world.watch(BANK, written);
+        let has_expired = matches!(stale, Err(RangedError::Refused(_, Refusal::History(_))));
+        assert!(has_expired, "seed {seed}: {stale:?}");
         world.end();
     }
 }
@@ -170,9 +212,21 @@ fn competing_restores_under_faults_never_serve_a_part_of_the_keys() {
             number += 1;
         }
         let read = [Operation::Get("a".into())];
-        let past = world.execute(transaction(COPY, &read, before.unwrap().at));
+        let before = before.unwrap().at;
+        let past = world.execute(transaction(COPY, &read, before));
         let is_refused = matches!(past, Err(RangedError::Refused(_, Refusal::History(_))));
         assert!(is_refused, "seed {seed}: {past:?}");
+        // The oldest feed starts after the restore's own writes.
+        let Err(RangedError::Refused(_, Refusal::History(oldest))) = world.watch(COPY, before)
+        else {
+            panic!("seed {seed}: a feed starts before the restore");
+        };
+        let transactions = world.watch(COPY, oldest).unwrap().transactions;
+        let mut changes = transactions.iter().flat_map(|one| &one.changes);
+        assert!(
+            changes.all(|change| change.value == OF_CLIENT),
+            "seed {seed}"
+        );
         world.end();
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use raft_log::vfs::sim::{CrashKind, Rng};
 
 use super::faults::{Crash, Fault};
+use super::feeds::{self, Feeds};
 use super::history::History;
 use super::operator::Operator;
 use super::post::{Jams, Letter};
@@ -75,6 +76,8 @@ pub(super) struct World {
     pub(super) has_trouble: bool,
     pub(super) operator: Operator,
     pub(super) history: Shared<History>,
+    /// None in a run without them.
+    pub(super) feeds: Option<Feeds>,
     pub(super) votes: Votes,
     pub(super) tally: Tally,
     pub(super) trace: Trace,
@@ -84,6 +87,7 @@ impl World {
     pub(super) fn new(plan: &Plan, tell: bool) -> Self {
         let mut rng = Rng::new(plan.seed);
         let mut world = Self::with_settings(Settings::draw(&mut rng), rng, tell);
+        world.feeds = feeds::is_in_run(plan.seed).then(Feeds::default);
         if plan.lsm {
             let mut seeds = Rng::new(!plan.seed);
             for store in &mut world.stores {
@@ -112,6 +116,7 @@ impl World {
             transfers: BTreeMap::new(),
             has_trouble: false,
             history: Shared::default(),
+            feeds: None,
             votes: Votes::default(),
             tally,
             trace: Trace::in_milliseconds(tell),
@@ -130,9 +135,13 @@ impl World {
         self.run_until(self.now + TROUBLE_MS);
         self.make_peace();
         self.ask_everywhere();
+        self.finish_feeds();
         let effects = self.come_to_rest();
         let history = self.history.clone();
-        history.get().judge(&effects, &self.tally);
+        let committed = history.get().judge(&effects, &self.tally);
+        if let Some(feeds) = &self.feeds {
+            feeds.check(&committed, &self.tally);
+        }
         self.trace
             .event(self.now, &effects, || "the end".to_owned());
         for (thing, count) in self.stores.iter().flat_map(|store| store.engine.counts()) {
@@ -228,7 +237,10 @@ impl World {
             Event::Transfer(number) => self.step_transfer(number),
             Event::Clients | Event::Copy(_) | Event::Trouble | Event::Fault(_)
                 if !self.has_trouble => {}
-            Event::Clients => self.send_requests(),
+            Event::Clients => {
+                self.send_requests();
+                self.follow_feeds();
+            }
             Event::Copy(request) => self.send_copy(request),
             Event::Trouble => self.draw_trouble(),
             Event::Fault(fault) => self.strike(fault),

@@ -131,25 +131,31 @@ struct Refusal<'a> {
     reason: Option<&'a str>,
 }
 
+fn reason(status: &Status) -> Option<&str> {
+    status.metadata().get("flotilla-reason")?.to_str().ok()
+}
+
 pub(super) fn from_status(status: &Status) -> String {
     let refusal = Refusal {
         error: status.message(),
         code: status.code() as i32,
         message: status.message(),
-        reason: (status.metadata().get("flotilla-reason")).and_then(|reason| reason.to_str().ok()),
+        reason: reason(status),
     };
     serde_json::to_string(&refusal).expect("texts and numbers are JSON")
 }
 
 #[derive(Serialize)]
-struct Broken {
+struct Broken<'a> {
     code: i32,
-    message: String,
+    message: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<&'a str>,
 }
 
 #[derive(Serialize)]
-struct LastLine {
-    error: Broken,
+struct LastLine<'a> {
+    error: Broken<'a>,
 }
 
 /// The last line of a stream that failed.
@@ -157,7 +163,8 @@ pub(super) fn line_of_status(status: &Status) -> Bytes {
     let line = LastLine {
         error: Broken {
             code: status.code() as i32,
-            message: status.message().to_owned(),
+            message: status.message(),
+            reason: reason(status),
         },
     };
     let mut line = serde_json::to_string(&line).expect("texts and numbers are JSON");

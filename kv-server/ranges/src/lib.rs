@@ -9,6 +9,7 @@ mod error;
 mod request;
 mod service;
 mod turn;
+mod watch;
 
 /// The generated service, and its messages.
 #[allow(

@@ -10,6 +10,7 @@ use flotilla_keyspace::mvcc::range::Answer;
 use flotilla_keyspace::ranged::RangedKeyspaces;
 use raft_log::{GroupId, NodeId};
 use tokio::sync::{Semaphore, SemaphorePermit};
+use tonic::codegen::BoxStream;
 use tonic::{Code, Request, Response, Status};
 
 use crate::error::{busy, invalid, of_error, status};
@@ -18,10 +19,11 @@ use crate::pb::execute_response::Status as Outcome;
 use crate::pb::ranged_server::Ranged;
 use crate::pb::{
     ChangeRequest, CreateRequest, ExecuteRequest, ExecuteResponse, ListRequest, MoveReplica,
-    RangedKeyspace, RangesResponse,
+    RangedKeyspace, RangesResponse, WatchRequest, WatchResponse,
 };
 use crate::request;
 use crate::turn::Turn;
+use crate::watch::WATCHES_MAX;
 
 /// Requests that one member carries out at a time.
 const REQUESTS_MAX: usize = 4_096;
@@ -36,8 +38,9 @@ pub type Identify = Arc<
 /// `flotilla.v1.Ranged` over the ranged keyspaces of a cluster.
 pub struct RangedService<R> {
     pub(crate) keyspaces: R,
-    identify: Identify,
+    pub(crate) identify: Identify,
     places: Semaphore,
+    pub(crate) watches: Arc<Semaphore>,
 }
 
 impl<R> RangedService<R> {
@@ -47,6 +50,7 @@ impl<R> RangedService<R> {
             keyspaces,
             identify,
             places: Semaphore::new(REQUESTS_MAX),
+            watches: Arc::new(Semaphore::new(WATCHES_MAX)),
         }
     }
 
@@ -138,6 +142,13 @@ impl<R: RangedKeyspaces> Ranged for RangedService<R> {
         request: Request<ExecuteRequest>,
     ) -> Result<Response<ExecuteResponse>, Status> {
         Ok(self.transact(request).await?.map(Into::into))
+    }
+
+    async fn watch(
+        &self,
+        request: Request<WatchRequest>,
+    ) -> Result<Response<BoxStream<WatchResponse>>, Status> {
+        self.open_watch(request).await.map(Response::new)
     }
 
     async fn create(

@@ -1,6 +1,7 @@
 //! The way to the members: which one is asked, and when a request is sent again.
 
 mod backup;
+mod watch;
 
 use std::fmt;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -20,6 +21,7 @@ use crate::pb::{self, operation::Op};
 use crate::retry::Backoff;
 use crate::turns::HotKeys;
 use crate::{Error, ErrorKind, Result};
+pub use watch::Watch;
 
 const EXECUTE: &str = "/flotilla.v1.Ranged/Execute";
 const CREATE: &str = "/flotilla.v1.Ranged/Create";
@@ -294,23 +296,24 @@ impl Client {
         }
     }
 
+    fn with_token<Q>(&self, message: Q) -> Request<Q> {
+        let mut request = Request::new(message);
+        let token = self.members.token.read();
+        if let Some(token) = &*token.unwrap_or_else(PoisonError::into_inner) {
+            request.metadata_mut().insert("token", token.clone());
+        }
+        request
+    }
+
     /// Sends one copy to one member.
     async fn call<Q, A>(&self, channel: &Channel, path: &'static str, message: Q) -> Result<A>
     where
         Q: Message + 'static,
         A: Message + Default + 'static,
     {
-        let mut request = Request::new(message);
+        let mut request = self.with_token(message);
         if self.options.timeout <= DEADLINE_MAX {
             request.set_timeout(self.options.timeout + DEADLINE_MARGIN);
-        }
-        if let Some(token) = &*self
-            .members
-            .token
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-        {
-            request.metadata_mut().insert("token", token.clone());
         }
         if let Some(turn) = &self.turn {
             request.metadata_mut().insert("flotilla-turn", turn.clone());

@@ -28,6 +28,8 @@
 //! its outcome in time, the error is [`ErrorKind::OutcomeUnknown`], and [`Client::resend`] can ask later. Dropping a future that commits
 //! leaves the outcome unknown as well.
 //!
+//! [`Client::watch`] follows the committed transactions of a keyspace.
+//!
 //! For TLS, give channels of your own to [`Client::with_channels`]. For a user, give a token to [`Client::set_token`].
 //!
 //! A layer that also runs inside a member, such as SQL, is written for [`traits`], which [`Client`] implements.
@@ -45,7 +47,7 @@ mod turns;
 mod txn;
 
 pub use bytes::Bytes;
-pub use client::{Client, Options};
+pub use client::{Client, Options, Watch};
 pub use error::{Error, ErrorKind, Result};
 pub use flotilla_proto::txn::{Page, Savepoint, traits};
 pub use flotilla_proto::v1 as pb;

@@ -80,7 +80,7 @@ pub use keys::{KeyRange, Keys, prefix};
 pub use lease::Lease;
 pub use options::{Keep, Options};
 pub use pending::Pending;
-pub use ranged::{Page, Ranged, RangedTxn, Savepoint, Spread};
+pub use ranged::{Page, Ranged, RangedChanges, RangedTxn, RangedWatch, Savepoint, Spread};
 #[cfg(feature = "serve")]
 pub use serve::Server;
 pub use snapshot::{Entries, Snapshot};

@@ -2,6 +2,7 @@
 
 mod layer;
 mod txn;
+mod watch;
 
 use std::fmt;
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use crate::{Db, Result};
 pub use flotilla_proto::txn::{Page, Savepoint};
 pub(crate) use layer::explain;
 pub use txn::RangedTxn;
+pub use watch::{RangedChanges, RangedWatch};
 
 /// The way in which a new keyspace spreads its keys over ranges.
 #[derive(Clone, Debug, PartialEq, Eq)]

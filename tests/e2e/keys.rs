@@ -168,7 +168,10 @@ fn every_kind_of_keyspace_has_the_same_keys_on_a_server_and_in_its_directory() {
         exports.push(sorted_export(&target));
         assert_eq!(exports.last().unwrap().len(), 201);
     }
-    server.keyspace("hashed").fails(&["watch"], "", 2, "ranged");
+    server
+        .keyspace("hashed")
+        .fails(&["watch", "--from-revision=2"], "", 2, "use --from");
+    server.fails(&["watch", "--from=2"], "", 2, "needs a ranged keyspace");
     server.keyspace("nil").fails(&["ls"], "", 1, "no keyspace");
     server.text(&["ranges", "create", "dc1"]);
     server
@@ -231,7 +234,11 @@ fn refused_input_writes_nothing_and_accepted_input_fits_low_limits() {
 #[test]
 fn watch_prints_changes_and_named_keyspace_needs_a_known_user() {
     let running = Running::with_keyspaces();
-    for name in ["default", "dc1"] {
+    running.target.text(&["ranges", "create", "ordered"]);
+    running
+        .target
+        .text(&["ranges", "create", "hashed", "--hashed"]);
+    for name in ["default", "dc1", "ordered", "hashed"] {
         let target = running.target.keyspace(name);
         target.text(&["put", "app/old", "1"]);
         let mut watch = target.spawn(&["watch", "app/", "--count=2"]);

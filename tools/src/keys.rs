@@ -29,7 +29,7 @@ use crate::text::escaped;
 use import::ImportArgs;
 use out::{Out, Progress, count_of_keys};
 use record::{HEADER, INCOMPLETE, Record, trailer};
-use store::{Event, Store, Visit, Watch};
+use store::{Event, Kind, Store, Visit, Watch};
 use target::{Access, TargetArgs};
 
 /// The exit code of `get` for a key that does not exist, so that scripts can tell it from a failure.
@@ -101,6 +101,9 @@ enum KeysCommand {
         /// Begin with the changes of this revision (etcd keyspaces only)
         #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
         from_revision: Option<i64>,
+        /// Begin with the transaction of this timestamp (ranged keyspaces only)
+        #[arg(long, value_name = "TIMESTAMP", conflicts_with = "from_revision", value_parser = clap::value_parser!(u64).range(1..))]
+        from: Option<u64>,
         /// Exit after this many changes
         #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
         count: Option<u64>,
@@ -204,6 +207,7 @@ pub(crate) fn run(matches: &ArgMatches) -> Result<(), Failure> {
             prefix,
             exact,
             from_revision,
+            from,
             count,
             json,
             target,
@@ -215,8 +219,14 @@ pub(crate) fn run(matches: &ArgMatches) -> Result<(), Failure> {
                 },
                 is_prefix: !exact,
                 from_revision,
+                from,
             };
             let store = target.open(flags, Access::Read)?;
+            if from.is_some() && store.kind() != Kind::Ranged {
+                let text =
+                    "--from needs a ranged keyspace; for an etcd keyspace, use --from-revision";
+                return Err(Failure::Usage(text.to_owned()));
+            }
             Out::print(&mut |out| watch(&*store, &request, count, json, out))
         }
         KeysCommand::Export {
@@ -290,7 +300,7 @@ fn watch(
     store.watch(request, &mut |event: Event| {
         let (revision, key) = (event.revision, escaped(&event.record.key));
         out.line(&match (json, event.is_delete) {
-            (true, _) => event.record.to_event_json(revision, event.is_delete),
+            (true, _) => (event.record).to_event_json(revision, event.is_delete, event.is_last),
             (false, true) => format!("{revision} del {key}"),
             (false, false) => format!("{revision} put {key} {}", escaped(&event.record.value)),
         })?;

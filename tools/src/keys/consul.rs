@@ -318,6 +318,7 @@ impl Store for Consul {
                 if known.remove(&record.key) != Some(revision) && index.is_some() {
                     events.push(Event {
                         revision,
+                        is_last: None,
                         is_delete: false,
                         record,
                     });
@@ -327,6 +328,7 @@ impl Store for Consul {
             let deleted = std::mem::replace(&mut known, present);
             events.extend(deleted.into_keys().map(|key| Event {
                 revision: newest,
+                is_last: None,
                 is_delete: true,
                 record: Record::new(key, Bytes::new()),
             }));

@@ -29,8 +29,8 @@ use crate::user::Caller;
 /// Keys of a page, from a server that has no `RangeStream`.
 const PAGE_KEYS: i64 = 256;
 /// Retries of a request that a busy server refused, and of a watch that lost its server.
-const RETRIES_MAX: u32 = 60;
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
+pub(super) const RETRIES_MAX: u32 = 60;
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Parts of the messages with which a server refuses a request for its size.
 const TOO_LARGE: [&str; 3] = ["too large", "too many operations", "larger than max"];
 
@@ -288,6 +288,7 @@ fn deliver(
         position.revision = kv.mod_revision + 1;
         let event = Event {
             revision: kv.mod_revision.unsigned_abs(),
+            is_last: None,
             is_delete,
             record: record(kv),
         };

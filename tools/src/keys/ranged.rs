@@ -1,7 +1,12 @@
 //! A ranged keyspace on a server, and the paging that it shares with one in a directory.
 
+mod watch;
+
+use std::time::Duration;
+
 use bytes::Bytes;
-use flotilla_client::{Client, Error, ErrorKind, Page};
+use flotilla_cli_common::connect::{Connection, Connector};
+use flotilla_client::{Client, Error, ErrorKind, Options, Page};
 use tokio::runtime::Runtime;
 
 use super::out::{Progress, count_of_keys};
@@ -16,7 +21,25 @@ pub(super) struct Ranged {
     pub(super) client: Client,
     pub(super) name: String,
     pub(super) is_hashed: bool,
+    pub(super) connector: Connector,
     pub(super) runtime: Runtime,
+}
+
+pub(super) fn client(
+    connection: &Connection,
+    timeout: Duration,
+    patience: Duration,
+) -> Result<Client, Failure> {
+    let options = Options {
+        timeout,
+        patience,
+        ..Options::default()
+    };
+    let client = Client::with_channels([connection.channel.clone()], options).map_err(failed)?;
+    if let Some(token) = connection.token.text() {
+        client.set_token(token).map_err(failed)?;
+    }
+    Ok(client)
 }
 
 pub(super) fn failed(error: Error) -> Failure {
@@ -143,10 +166,7 @@ impl Store for Ranged {
         Ok(self.runtime.block_on(committed).map_err(failed)?.value)
     }
 
-    fn watch(&self, _: &Watch, _: Notify<'_>) -> Result<(), Failure> {
-        Err(Failure::Usage(format!(
-            "{} is a ranged keyspace, which cannot be watched yet",
-            self.name
-        )))
+    fn watch(&self, request: &Watch, notify: Notify<'_>) -> Result<(), Failure> {
+        watch::run(self, request, notify)
     }
 }

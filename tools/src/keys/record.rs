@@ -43,6 +43,11 @@ pub(super) struct Record {
 pub(super) struct Line {
     #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
     revision: Option<u64>,
+    /// A string, because many JSON parsers round a number of this size.
+    #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
+    timestamp: Option<String>,
+    #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
+    last: Option<bool>,
     #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
     event: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -125,12 +130,21 @@ impl Record {
     }
 
     /// A line of `watch`.
-    pub(super) fn to_event_json(&self, revision: u64, is_delete: bool) -> String {
+    pub(super) fn to_event_json(
+        &self,
+        revision: u64,
+        is_delete: bool,
+        is_last: Option<bool>,
+    ) -> String {
         let (event, mut line) = match is_delete {
             true => ("del", Line::of_key(&self.key)),
             false => ("put", self.to_line()),
         };
-        (line.revision, line.event) = (Some(revision), Some(event.to_owned()));
+        match is_last {
+            Some(_) => line.timestamp = Some(revision.to_string()),
+            None => line.revision = Some(revision),
+        }
+        (line.last, line.event) = (is_last, Some(event.to_owned()));
         line.to_json()
     }
 

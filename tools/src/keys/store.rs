@@ -49,12 +49,16 @@ pub(super) struct Watch {
     pub(super) key: Bytes,
     pub(super) is_prefix: bool,
     pub(super) from_revision: Option<i64>,
+    /// A timestamp of a ranged keyspace.
+    pub(super) from: Option<u64>,
 }
 
 /// A change of one key.
 pub(super) struct Event {
-    /// etcd's revision, or Consul's index.
+    /// etcd's revision, Consul's index, or a transaction's timestamp.
     pub(super) revision: u64,
+    /// Whether it is the last change of its transaction. Only a ranged keyspace has this.
+    pub(super) is_last: Option<bool>,
     pub(super) is_delete: bool,
     pub(super) record: Record,
 }

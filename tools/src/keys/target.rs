@@ -10,7 +10,7 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command};
 use flotilla_cli_common::connect::{ConnectArgs, Connection, runtime};
 use flotilla_cli_common::endpoints::with_scheme;
-use flotilla_client::{Client, ErrorKind, Options, pb};
+use flotilla_client::{Client, ErrorKind, pb};
 use http::uri::PathAndQuery;
 use http::{HeaderValue, Uri};
 use kv_server::locate::{self, LocateRequest, LocateResponse};
@@ -136,7 +136,7 @@ impl TargetArgs {
         let located = located.filter(|found| {
             (self.kind).is_none_or(|kind| found.is_consul == (kind == Kind::Consul))
         });
-        let client = ranged_client(&connection, connector.timeout)?;
+        let client = ranged::client(&connection, connector.timeout, connector.timeout * 2)?;
         let is_hashed = match self.kind {
             Some(Kind::Etcd | Kind::Consul) => None,
             _ => runtime.block_on(find_ranged(&client, name))?,
@@ -147,6 +147,7 @@ impl TargetArgs {
                 client,
                 name: name.to_owned(),
                 is_hashed,
+                connector,
                 runtime,
             })),
             (Some(found), None) => {
@@ -252,20 +253,6 @@ async fn locate(
         Err(status) if status.code() == Code::Unimplemented => Ok(Err(Unlocated::Unsupported)),
         Err(status) => Err(connection.failed(&status)),
     }
-}
-
-fn ranged_client(connection: &Connection, timeout: Duration) -> Result<Client, Failure> {
-    let options = Options {
-        timeout,
-        patience: timeout * 2,
-        ..Options::default()
-    };
-    let client = Client::with_channels([connection.channel.clone()], options);
-    let client = client.map_err(ranged::failed)?;
-    if let Some(token) = connection.token.text() {
-        client.set_token(token).map_err(ranged::failed)?;
-    }
-    Ok(client)
 }
 
 /// Whether the ranged keyspace is hashed, if it exists.

@@ -9,6 +9,7 @@ use super::{KEYSPACE, create, reason};
 use crate::binary;
 use crate::consul::levels::member;
 use crate::consul::{level_of, until};
+use crate::gateway::http::post;
 
 #[test]
 fn first_keyspace_waits_for_a_member_of_an_older_version_which_is_named() {
@@ -34,6 +35,15 @@ fn first_keyspace_waits_for_a_member_of_an_older_version_which_is_named() {
         has_line("runs an older version: upgrade it")
     });
     assert!(levels().iter().all(|level| *level < Level::CONSUL));
+    let (_, feed) = post(
+        cluster.server(0),
+        "/v1/ranged/watch",
+        r#"{"keyspace": "bank"}"#,
+    );
+    let is_named = feed
+        .to_string()
+        .contains("runs an older version without change feeds");
+    assert!(feed["reason"] == "NOT_READY" && is_named, "{feed}");
     older.stop();
     let newer = member(&cluster, 2, Level::NEWEST.0);
     // It is asked now, and cannot answer.

@@ -11,6 +11,7 @@ mod client;
 mod corrupt;
 mod databases;
 mod endpoints;
+mod feeds;
 mod fields;
 mod fleet;
 mod frozen;

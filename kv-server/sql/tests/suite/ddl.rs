@@ -79,7 +79,8 @@ fn large_table_is_erased_without_deletions_once_its_history_has_passed() {
         }
         assert_eq!(member.query(&mut b, "SELECT count(*) FROM t"), "9000");
         member.store.expire();
-        assert_eq!((0..3).map(|_| keys_after_sweep(&member)).last(), Some(1));
+        (0..2).for_each(|_| member.sweep());
+        assert_eq!(keys_after_sweep(&member), 1);
         assert_eq!(member.store.counts().keys_written, written + 2);
         assert_eq!(member.query(&mut b, "SELECT count(*) FROM t"), "72000");
         assert!(member.store.take_tasks().is_empty());

@@ -85,6 +85,7 @@ pub(crate) fn protocol(
         Limits::default(),
         Box::new(move || Ok(Box::new(tempfile::tempfile_in(&directory)?))),
     );
+    engine.start_janitors();
     let server = Arc::new(Server::new(engine.clone(), Box::new(users), options));
     metrics.show_series("sql", server.series());
     (server.clone(), sql_page::routes(engine, server))

@@ -264,6 +264,10 @@ impl Store for MemoryStore {
         done(Ok(self.state().names.clone().into_iter().collect()))
     }
 
+    fn may_have_databases(&self) -> bool {
+        !self.state().names.is_empty()
+    }
+
     fn create_database<'a>(&'a self, name: &'a str) -> Reply<'a, DatabaseId> {
         let mut state = self.state();
         if state.names.contains_key(name) {

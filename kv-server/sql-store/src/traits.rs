@@ -28,6 +28,9 @@ pub trait Store: Send + Sync {
     /// All databases, sorted by name, as of now. This changes nothing on disk.
     fn databases(&self) -> Reply<'_, Vec<(String, DatabaseId)>>;
 
+    /// False if this member has never stored a database. Then it needs no background task.
+    fn may_have_databases(&self) -> bool;
+
     /// Creates an empty database.
     fn create_database<'a>(&'a self, name: &'a str) -> Reply<'a, DatabaseId>;
 

@@ -86,10 +86,13 @@ pub(super) async fn set_history(cx: &mut Context, name: &str, value: Option<&str
             format!("database \"{name}\" does not exist"),
         ));
     };
-    cx.store()
-        .set_history(database, seconds)
-        .await
-        .map_err(store_error)
+    let changed = cx.store().set_history(database, seconds).await;
+    changed.map_err(|error| match error.kind {
+        StoreErrorKind::Invalid => {
+            invalid_value("flotilla.history", value.unwrap_or_default()).detail(error.message)
+        }
+        _ => store_error(error),
+    })
 }
 
 /// Other sessions of the database do not prevent this. Their next statement fails.

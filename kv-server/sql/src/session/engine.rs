@@ -5,7 +5,7 @@ use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_sql_store::{DatabaseId, Store};
+use flotilla_sql_store::{DatabaseId, Store, StoreErrorKind};
 use flotilla_sql_types::{Result, code};
 
 use super::Session;
@@ -23,6 +23,9 @@ const JANITOR_PAUSES: [Duration; 3] = [
 
 /// The pause between the janitor's runs while a storage waits for the history to pass.
 const HISTORY_PAUSE: Duration = Duration::from_secs(60);
+
+/// The attempts to list the databases after a start.
+const LISTINGS_MAX: usize = 60;
 
 /// The pause before an automatic `ANALYZE`, which bounds their rate.
 const ANALYZE_PAUSE: Duration = Duration::from_secs(5);
@@ -93,6 +96,29 @@ impl Engine {
             has_swept: false,
             recent: super::Recent::default(),
         })
+    }
+
+    /// Runs the janitor in all databases after a pause, so that it resumes its work also where no client connects.
+    pub fn start_janitors(&self) {
+        if !self.0.store.may_have_databases() {
+            return;
+        }
+        let shared = self.0.clone();
+        self.0.store.spawn(Box::pin(async move {
+            for _ in 0..LISTINGS_MAX {
+                shared.store.sleep(HISTORY_PAUSE).await;
+                match shared.store.databases().await {
+                    Ok(all) => {
+                        return all
+                            .iter()
+                            .for_each(|(name, id)| request_sweep(&shared, *id, name));
+                    }
+                    Err(error) if error.kind == StoreErrorKind::Closed => return,
+                    Err(_) => {}
+                }
+            }
+            tracing::warn!("cannot list the SQL databases to erase their dropped tables");
+        }));
     }
 
     /// Creates a database unless it exists.

@@ -88,6 +88,20 @@ fn large_table_is_erased_without_deletions_once_its_history_has_passed() {
 }
 
 #[test]
+fn janitor_resumes_after_a_restart_without_any_session() {
+    let (member, mut a) = wide_table();
+    member.run(&mut a, "DROP TABLE t");
+    drop(member.store.take_tasks());
+    flotilla_sql::Engine::new(
+        std::sync::Arc::new(member.store.clone()),
+        flotilla_sql::Limits::default(),
+    )
+    .start_janitors();
+    member.sweep();
+    assert_eq!(keys_after_sweep(&member), 1);
+}
+
+#[test]
 fn janitor_erases_a_fill_that_was_rolled_back_or_abandoned() {
     for (fill, _) in FILLS {
         for end in ["ROLLBACK", "ROLLBACK TO s; COMMIT", ""] {

@@ -57,6 +57,10 @@ impl Store for RangedStore {
         })
     }
 
+    fn may_have_databases(&self) -> bool {
+        self.0.ranges.0.held(MAP_GROUP).is_some()
+    }
+
     fn create_database<'a>(&'a self, name: &'a str) -> Reply<'a, DatabaseId> {
         Box::pin(async move {
             let creation = self.0.ranges.add_database(name).await.map_err(of_error)?;

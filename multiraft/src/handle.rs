@@ -301,6 +301,23 @@ impl<S: StateMachine> HostHandle<S> {
         self.tell(group, Request::Hold { group, hold });
     }
 
+    /// Makes a leader defer proposals for 50 ms at most, or resume them. `reply` gets its term and last index. The leader may still append
+    /// entries of its own, so the caller has to compare both responses.
+    #[doc(hidden)]
+    pub fn pause(&self, group: GroupId, pause: bool, reply: Reply<(Term, Index)>) {
+        self.ask(group, reply, |reply| Request::Pause {
+            group,
+            pause,
+            reply,
+        });
+    }
+
+    /// Keeps a group's entries after an index for a minute, while they are within the newest GiB of the log and the disk has space.
+    #[doc(hidden)]
+    pub fn retain_log(&self, group: GroupId, after: Index) {
+        self.tell(group, Request::Retain { group, after });
+    }
+
     /// Hands over a snapshot that was received, its file durable, from a member that led in the term `sent_in`.
     ///
     /// `reply` is called once: without an error when the log begins after it durably, or has what it covers; then its

@@ -5,6 +5,7 @@
 //! timer: what arrives while the log syncs is stepped together in the next turn. Only groups with something to do are
 //! looked at.
 
+mod backups;
 mod forwarding;
 mod guard;
 mod roll;
@@ -31,6 +32,7 @@ use crate::snapshots::{HOLD_TICKS, Keeper};
 use crate::status::GroupStatus;
 use crate::transfer::SnapshotTransfer;
 use crate::{HostError, Promise};
+use backups::{Pauses, Readers};
 use forwarding::Forwarder;
 use guard::Guard;
 use slots::{Slot, Slots};
@@ -122,6 +124,8 @@ pub struct HostCore<S: StateMachine> {
     /// Groups that leave at the end of this turn.
     leaving: Vec<(GroupId, Promise<()>)>,
     taken: Vec<Request<S::Output>>,
+    pauses: Pauses<S::Output>,
+    readers: Readers,
     proposals: HashMap<u64, Proposal<S::Output>>,
     reads: HashMap<u64, Vec<Promise<()>>>,
     next_token: u64,
@@ -172,6 +176,8 @@ impl<S: StateMachine> HostCore<S> {
             newcomers: Arc::clone(&handle.newcomers),
             leaving: Vec::new(),
             taken: Vec::new(),
+            pauses: Pauses::default(),
+            readers: Readers::default(),
             proposals: HashMap::new(),
             reads: HashMap::new(),
             next_token: 1,
@@ -245,6 +251,7 @@ impl<S: StateMachine> HostCore<S> {
         self.send_forward();
         busy |= self.forward_deadline().is_some_and(|at| at <= now)
             || !self.inbox.is_empty()
+            || self.pauses.deadline().is_some_and(|at| at <= now)
             || self.inflight.front().is_some_and(|(ticket, _)| {
                 // An error is reported by the next turn.
                 self.log.is_durable(*ticket).unwrap_or(true)
@@ -293,6 +300,7 @@ impl<S: StateMachine> HostCore<S> {
         let forwarder = self.forwarder.as_ref();
         self.proposals.is_empty()
             && self.reads.is_empty()
+            && self.pauses.deadline().is_none()
             && self.inbox.is_empty()
             && forwarder.is_none_or(Forwarder::is_empty)
             && self.keeper.as_ref().is_none_or(Keeper::is_empty)
@@ -335,6 +343,7 @@ impl<S: StateMachine> HostCore<S> {
         self.inbox.stop();
         self.inbox.take(&mut self.taken);
         self.taken.clear();
+        self.pauses = Pauses::default();
         self.leaving.clear();
         drop(self.newcomers.take());
         self.forwarder = None;
@@ -371,7 +380,11 @@ impl<S: StateMachine> HostCore<S> {
     fn take_inbox(&mut self, now: u64) {
         let mut taken = std::mem::take(&mut self.taken);
         self.inbox.take(&mut taken);
+        self.pauses.release(now, &mut taken);
         for request in taken.drain(..) {
+            let Some(request) = self.pauses.defer(request) else {
+                continue;
+            };
             if (request.group()).is_some_and(|group| self.slots.place(group).is_none()) {
                 // The group has left since the request was queued.
                 request.refuse(HostError::NoGroup);
@@ -448,6 +461,12 @@ impl<S: StateMachine> HostCore<S> {
                     let matched = self.slots.get(group).map(|slot| slot.group.matched());
                     reply.answer(Ok(matched.unwrap_or_default()));
                 }
+                Request::Pause {
+                    group,
+                    pause,
+                    reply,
+                } => reply.answer(self.pause(now, group, pause)),
+                Request::Retain { group, after } => self.readers.add(now, group, after),
                 Request::Join => self.take_newcomers(),
                 Request::Leave { group, reply } => self.leaving.push((group, reply)),
                 Request::Work(work) => work(),
@@ -538,6 +557,8 @@ impl<S: StateMachine> HostCore<S> {
         for at in places {
             let slot = self.slots.at(at);
             let id = slot.group.id();
+            let reader = self.readers.of(now, id);
+            slot.group.keep_log_after(reader);
             // On a full disk the log gives back what it can.
             let due_at = if self.full {
                 1
@@ -552,7 +573,7 @@ impl<S: StateMachine> HostCore<S> {
             if !held {
                 slot.group.compact(batch, self.full);
             }
-            if held || slot.group.entries_not_durable() > 0 {
+            if held || reader.is_some() || slot.group.entries_not_durable() > 0 {
                 self.slots.keep_dirty(at);
             }
         }
@@ -567,6 +588,7 @@ impl<S: StateMachine> HostCore<S> {
         for slot in self.slots.all_mut() {
             let id = slot.group.id();
             let now = self.housekeeping_at;
+            slot.group.keep_log_after(self.readers.of(now, id));
             if !self.keeper.as_mut().is_some_and(|k| k.is_held(now, id)) {
                 slot.group.compact(&mut batch, false);
             }
@@ -750,6 +772,7 @@ impl<S: StateMachine> HostCore<S> {
         let forward = self.forward_deadline().map(|at| at.max(now + 1));
         let rests = self.keeper.as_ref().and_then(|k| k.rests.deadline());
         let own = groups.into_iter().chain(housekeeping).chain(rests);
+        let own = own.chain(self.pauses.deadline().map(|at| at.max(now + 1)));
         own.chain(forward).chain(beats).chain(leave).min()
     }
 

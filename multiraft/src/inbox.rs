@@ -105,6 +105,17 @@ pub(crate) enum Request<O> {
         group: GroupId,
         hold: bool,
     },
+    /// Proposals are to be deferred, or resumed.
+    Pause {
+        group: GroupId,
+        pause: bool,
+        reply: Promise<(Term, Index)>,
+    },
+    /// A reader needs the entries after an index.
+    Retain {
+        group: GroupId,
+        after: Index,
+    },
     /// The state is wrong, and is to be replaced.
     Replace {
         group: GroupId,
@@ -183,6 +194,8 @@ impl<O> Request<O> {
             | Self::Make { group, .. }
             | Self::Made { group, .. }
             | Self::Hold { group, .. }
+            | Self::Pause { group, .. }
+            | Self::Retain { group, .. }
             | Self::Replace { group, .. }
             | Self::Keep { group }
             | Self::Send { group, .. }
@@ -205,6 +218,7 @@ impl<O> Request<O> {
             | Self::Leave { reply, .. } => reply.answer(Err(error)),
             Self::Settled { reply, .. } => reply.answer(Err(error)),
             Self::Call { reply, .. } => reply.answer(Err(error)),
+            Self::Pause { reply, .. } => reply.answer(Err(error)),
             Self::Make { reply, .. } => reply.answer(Err(error)),
             Self::Matched { reply, .. } => reply.answer(Err(error)),
             Self::Send { reply, .. } => reply.answer(Err(error)),
@@ -299,6 +313,8 @@ impl<O> Inbox<O> {
             Request::Read { group, .. }
             | Request::Make { group, .. }
             | Request::Hold { group, .. }
+            | Request::Pause { group, .. }
+            | Request::Retain { group, .. }
             | Request::Matched { group, .. }
             | Request::Settled { group, .. }
             | Request::Leave { group, .. }

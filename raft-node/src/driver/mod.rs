@@ -141,6 +141,8 @@ pub struct Group<S: StateMachine> {
     catch_up_entries: u64,
     /// Size in bytes up to which the log is kept; `None` for a bound on the number of entries alone.
     log_bytes: Option<u64>,
+    /// A reader needs the entries after this index, as far as the newest so many bytes of the log have them.
+    reader: Option<(Index, u64)>,
     /// The log begins anew after a snapshot, or is going to, that the state machine has not taken up; or the state is
     /// being replaced by one.
     restore: Option<Restore>,
@@ -495,8 +497,22 @@ impl<S: StateMachine> Group<S> {
         self.log_bytes = Some(bytes);
     }
 
+    /// Keeps the entries after an index for a reader, as far as the newest so many bytes of the log have them. A full disk overrides it.
+    #[doc(hidden)]
+    pub fn keep_log_after(&mut self, reader: Option<(Index, u64)>) {
+        self.reader = reader;
+    }
+
     /// The last index that the log need not keep once the state machine has it durably.
     fn spare(&self, full: bool) -> Index {
+        let spare = self.spare_without_reader(full);
+        match self.reader.filter(|_| !full) {
+            Some((index, bytes)) => spare.min(index.max(self.log.last_before(self.id, bytes))),
+            None => spare,
+        }
+    }
+
+    fn spare_without_reader(&self, full: bool) -> Index {
         let alone = self.core.membership().members().len() == 1;
         // A want of file descriptors passes: it is not worth the log from which a damaged state is rebuilt.
         let needs_space = || {

@@ -238,6 +238,7 @@ impl<S: StateMachine> Group<S> {
             base: info.base,
             catch_up_entries: config.catch_up_entries,
             log_bytes: None,
+            reader: None,
             restore: None,
             held: false,
             snapshots_needed: Vec::new(),

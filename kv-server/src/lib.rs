@@ -3,6 +3,8 @@
 //! [`assembly`] wires a server together from its parts, which are packages of their own: `flotilla-engine`, `flotilla-keyspace`,
 //! `flotilla-node`, `flotilla-http` and `flotilla-etcd`. This package has all of them under one name.
 pub mod assembly;
+#[doc(hidden)]
+pub mod backup;
 pub mod consul;
 mod health;
 #[doc(hidden)]

@@ -1,6 +1,7 @@
 //! The `flotilla` binary: flags in, exit code out. Each subcommand has a module of its own; nothing here decides
 //! anything about data.
 
+mod backup;
 mod config;
 mod consul;
 mod demo;
@@ -38,6 +39,7 @@ use flotilla_load::{self as bench, BenchArgs};
 use rustix::fs::Mode;
 use rustix::process::umask;
 
+use crate::backup::BackupArgs;
 use crate::demo::DemoArgs;
 use crate::engine::EngineArgs;
 use crate::failure::{Failure, print};
@@ -75,8 +77,13 @@ fn command() -> Command {
                 .about("Inspect or verify the storage engine of a stopped data directory"),
         )
         .subcommand(
+            BackupArgs::augment_args(Command::new("backup")).about(
+                "Back up all keyspaces to a directory or to S3, and restore any saved moment",
+            ),
+        )
+        .subcommand(
             SnapshotArgs::augment_args(Command::new("snapshot"))
-                .about("Save and restore backups, and inspect Raft snapshots"),
+                .about("Save and restore one etcd keyspace as a file, and inspect Raft snapshots"),
         )
         .subcommand(
             StatusArgs::augment_args(Command::new("status"))
@@ -169,6 +176,11 @@ fn run(matches: &ArgMatches) -> Result<(), Failure> {
             let args = EngineArgs::from_arg_matches(flags)
                 .map_err(|error| Failure::Usage(error.to_string()))?;
             engine::run(&args)
+        }
+        Some(("backup", flags)) => {
+            let args = BackupArgs::from_arg_matches(flags)
+                .map_err(|error| Failure::Usage(error.to_string()))?;
+            backup::run(&args)
         }
         Some(("snapshot", flags)) => {
             let args = SnapshotArgs::from_arg_matches(flags)

@@ -4,7 +4,7 @@
 //! file chunk by chunk. None takes a lock or writes a byte. Backups, which leave and become data directories, are in
 //! `backup`.
 
-mod backup;
+pub(crate) mod backup;
 mod etcd;
 
 use std::collections::BTreeMap;
@@ -42,7 +42,7 @@ enum What {
     /// Save a backup of one etcd keyspace from a running server
     ///
     /// The backup holds the keys, history and leases of the keyspace that is served at --endpoints. A warning names the keyspaces that
-    /// it leaves out. Back up ranged keyspaces with `flotilla ranges backup`, and Consul keyspaces with `GET /v1/snapshot`.
+    /// it leaves out. `flotilla backup save` saves all keyspaces.
     Save(backup::SaveArgs),
     /// Verify a backup file from `snapshot save`, `ranges backup` or etcd, and print a summary
     Status(backup::StatusArgs),

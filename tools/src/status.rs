@@ -5,7 +5,7 @@
 //! is what it took to ask.
 
 mod ask;
-mod page;
+pub(crate) mod page;
 mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,12 +1,13 @@
-//! Backups: one file with all of a database, made while it is used.
+//! Backups that are made while the database is used: one keyspace as a file, or all keyspaces as an archive.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use flotilla_backup::{Archive, Directory, News, Plan, When, WriteOptions};
 use flotilla_keyspace::Cluster as _;
-use flotilla_node::{InitialCluster, RestoreOptions, restore_backup};
+use flotilla_node::{NodeConfig, RestoreOptions, restore_backup};
 use raft_log::vfs::{RealFs, SharedVfs};
 
 use crate::{Db, Error, ErrorKind, Result};
@@ -15,7 +16,7 @@ impl Db {
     /// Writes all keys with their history and leases, as of this moment. Reads and writes go on. `flotilla snapshot restore` reads it
     /// as well. Gives the revision of the moment.
     ///
-    /// Each [`Db::keyspace`] needs a backup of its own, and is the default one of the directory that is restored from it.
+    /// The file holds one keyspace, which is the default one of the directory that is restored from it. [`Db::backup_all`] saves all.
     ///
     /// A file that is cut short is refused by [`Db::restore`]. Sync it before you rely on it.
     ///
@@ -90,19 +91,94 @@ impl Db {
             file.rewind()?;
             Ok(Box::new(io::BufReader::new(file)))
         };
-        let peer_urls = vec!["http://localhost:2380".to_owned()];
-        let options = RestoreOptions {
-            data_dir: dir,
-            name: "default".to_owned(),
-            initial: InitialCluster::of_one("default", &peer_urls),
-            initial_token: "etcd-cluster".to_owned(),
-            peer_urls,
-            check_hash: true,
-            bump_revision: 0,
-            mark_compacted: false,
-        };
-        restore_backup(&vfs, &open, &options)?;
+        restore_backup(&vfs, &open, &restore_options(dir))?;
         Ok(())
+    }
+
+    /// Saves all keyspaces and SQL databases of the directory as of one moment, to an archive in another directory. Reads and writes
+    /// continue. Each call adds a moment, and saves only the changes if it can. `flotilla backup` reads the same archive.
+    ///
+    /// ```
+    /// # let dir = tempfile::tempdir().unwrap();
+    /// use flotilla::Db;
+    /// let db = Db::open(dir.path().join("first"))?;
+    /// db.keyspace("users")?.put("a", "1")?;
+    /// db.backup_all(dir.path().join("archive"))?;
+    /// Db::restore_all(dir.path().join("archive"), dir.path().join("second"))?;
+    /// let restored = Db::open(dir.path().join("second"))?;
+    /// assert_eq!(restored.keyspace("users")?.get("a")?.as_deref(), Some(&b"1"[..]));
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// [`ErrorKind::Invalid`] if the archive belongs to another database; [`ErrorKind::NoSpace`] or [`ErrorKind::Other`] if it cannot be
+    /// written; [`ErrorKind::NoLeader`] if a keyspace is unavailable for 10 seconds.
+    pub fn backup_all(&self, archive: impl AsRef<Path>) -> Result<()> {
+        let member = self.shared().with_node(|node| Ok(node.backups()))?;
+        let is_closed = || self.shared().check().is_err();
+        let saved = flotilla_backup::write(
+            &open(archive.as_ref()),
+            &member,
+            WriteOptions::default(),
+            &is_closed,
+            &log,
+        );
+        self.shared().check()?;
+        saved.map(drop).map_err(of_archive)
+    }
+
+    /// Makes a directory from the newest moment of an archive, with its revisions and their history. The directory must not hold a
+    /// database. After a crash, call it again: it continues, or its error names the files to remove.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Damaged`] for a damaged or missing object; [`ErrorKind::Invalid`] if there is no backup, or the directory holds a
+    /// database.
+    pub fn restore_all(archive: impl AsRef<Path>, dir: impl AsRef<Path>) -> Result<()> {
+        let archive = open(archive.as_ref());
+        let restore = || {
+            let plan = Plan::of_all(&archive, archive.select(When::Latest, false)?)?;
+            flotilla_backup::restore_directory(
+                &plan,
+                &restore_options(dir.as_ref().to_owned()),
+                &log,
+            )
+        };
+        restore().map(drop).map_err(of_archive)
+    }
+}
+
+fn restore_options(data_dir: PathBuf) -> RestoreOptions {
+    let alone = NodeConfig::alone(data_dir);
+    RestoreOptions {
+        data_dir: alone.data_dir,
+        name: alone.name,
+        initial: alone.initial,
+        initial_token: alone.initial_token,
+        peer_urls: alone.peer_urls,
+        check_hash: true,
+        bump_revision: 0,
+        mark_compacted: false,
+    }
+}
+
+fn open(archive: &Path) -> Archive {
+    Archive::new(Arc::new(Directory::new(archive)))
+}
+
+fn log(news: News<'_>) {
+    if let News::Warning(text) = news {
+        tracing::warn!("{text}");
+    }
+}
+
+fn of_archive(error: flotilla_backup::Error) -> Error {
+    use flotilla_backup::Error::{Damaged, Io, Node, Refused, Unavailable};
+    match error {
+        Damaged(text) => Error::new(ErrorKind::Damaged, text),
+        Unavailable(text) => Error::new(ErrorKind::NoLeader, text),
+        Refused(text) => Error::new(ErrorKind::Invalid, text),
+        Io(doing, error) => failed(&doing, &error),
+        Node(error) => error.into(),
     }
 }
 

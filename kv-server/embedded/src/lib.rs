@@ -60,8 +60,9 @@ mod snapshot;
 pub mod sql;
 mod stats;
 mod txn;
-mod wait;
 mod watch;
+
+use flotilla_node::wait;
 
 pub use batch::Batch;
 pub use bytes::Bytes;

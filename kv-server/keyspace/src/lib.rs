@@ -20,6 +20,8 @@ mod local;
 mod mistakes;
 pub mod mvcc;
 pub mod ranged;
+#[doc(hidden)]
+pub mod replay;
 mod replica;
 mod scan;
 #[doc(hidden)]

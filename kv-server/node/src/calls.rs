@@ -41,6 +41,8 @@ struct PeerCall {
     database: Option<flotilla_proto::peer::database_call::Op>,
     #[prost(message, optional, tag = "50")]
     changes: Option<ChangesRead>,
+    #[prost(oneof = "flotilla_proto::backup::peer_call::Op", tags = "60, 61")]
+    backup: Option<flotilla_proto::backup::peer_call::Op>,
 }
 
 #[cfg_attr(
@@ -116,6 +118,12 @@ impl Calls for NodeCalls {
         if call.hand_over != 0 {
             (self.hand_over)(NodeId(call.hand_over));
             return reply(Some(Bytes::new()));
+        }
+        if let Some(op) = call.backup {
+            return match self.ranges.get() {
+                Some(ranges) => super::backup::answer(ranges.handle(), group, op, reply),
+                None => reply(None),
+            };
         }
         if call.range.is_some()
             || call.database.is_some()

@@ -6,8 +6,8 @@ use std::time::Duration;
 use multiraft::forward::Outcomes;
 use multiraft::{HostHandle, Tasks, restore};
 use raft_log::snapshot::SnapshotStore;
+use raft_log::vfs::SharedVfs;
 use raft_log::{GroupId, Log, NodeId};
-use raft_node::TickContext;
 use raft_node::core::Membership;
 use raft_node::driver::{Group, GroupConfig, bootstrap};
 use tracing::info;
@@ -27,11 +27,12 @@ use flotilla_keyspace::auth::TokenTable;
 use flotilla_keyspace::key_readers::KeyReaders;
 use flotilla_keyspace::lease::{LeaseCalls, Lessor, StateReports};
 use flotilla_keyspace::mvcc::{
-    CommandOutput, KvOptions, KvStateMachine, LeaseInfo, LeaseSink, RangeCache, Sinks, Store,
-    first_members,
+    CommandOutput, KvOptions, KvStateMachine, RangeCache, Sinks, Store, first_members,
 };
+use flotilla_keyspace::replay::Nobody;
 use flotilla_keyspace::upkeep::StateChecks;
 use flotilla_keyspace::watch::WatchHub;
+use flotilla_proto::backup::Unfinished;
 use flotilla_proto::command::{self as pb, KeyspaceKind};
 
 /// The parts of a keyspace for front ends. Cheap to clone.
@@ -91,6 +92,11 @@ pub(super) struct NodeContext {
     pub(super) boot: u64,
     pub(super) memory: crate::options::Shares,
     pub(super) is_read_only: bool,
+    /// The member changes no keyspace by itself.
+    pub(super) is_frozen: bool,
+    /// The directory was restored from this moment, without its ranged keyspaces.
+    pub(super) unfinished: Option<Unfinished>,
+    pub(super) vfs: SharedVfs,
     /// Keys of all keyspaces that ranges find in memory.
     pub(super) ranges: Arc<RangeCache>,
     pub(super) engine: Arc<dyn Engine>,
@@ -116,23 +122,6 @@ pub(super) struct Opened {
     pub(super) cuts: Arc<Cuts>,
 }
 
-/// Takes the lessor's place after a read-only start, whose keys must stay as they are on disk.
-struct NoExpiry;
-
-impl LeaseSink for NoExpiry {
-    fn granted(&self, _: LeaseInfo) {}
-
-    fn revoked(&self, _: i64) {}
-
-    fn checkpointed(&self, _: i64, _: Option<i64>) {}
-
-    fn tick(&self, _: TickContext, _: &mut Vec<bytes::Bytes>) {}
-
-    fn next_deadline(&self) -> Option<u64> {
-        None
-    }
-}
-
 impl NodeContext {
     /// Joins log and state machine of a group; one that is not in the log begins there, durably.
     pub(super) fn open(
@@ -145,8 +134,8 @@ impl NodeContext {
         let lessor = Arc::new(Lessor::new());
         let sinks = Sinks {
             events: hub.clone(),
-            leases: match self.is_read_only {
-                true => Arc::new(NoExpiry),
+            leases: match self.is_frozen {
+                true => Arc::new(Nobody),
                 false => lessor.clone(),
             },
         };
@@ -201,18 +190,23 @@ impl NodeContext {
         })
     }
 
-    /// The same, of a keyspace beside the default one: with what its group begins is noted before its log begins.
+    /// The same, of a keyspace beside the default one: with what its group begins is noted before its log begins. `host` is
+    /// present if it runs already.
     pub(super) fn open_noted(
         &self,
         peers: &PeerBook,
         group: GroupId,
         beginning: Option<GroupBootstrap>,
+        host: Option<&HostHandle<KvStateMachine>>,
     ) -> Result<Opened, NodeError> {
         if let Some(beginning) = &beginning {
             peers.note_groups([(group, Some(beginning.clone()))])?;
         }
         // The state of the default keyspace, which knows the kinds too, may be older than the group's log.
         let noted = peers.beginning(group);
+        if let Some(noted) = &noted {
+            self.adopt_upload(group, noted, host)?;
+        }
         let kind = noted.map_or(KeyspaceKind::Etcd, |noted| noted.kind);
         self.open(group, kind, beginning)
     }
@@ -230,7 +224,7 @@ impl NodeContext {
             replica: replica.clone(),
             reports: Arc::clone(&keyspace.reports),
         });
-        if self.is_read_only {
+        if self.is_frozen {
             return;
         }
         let parts = upkeep::Parts {

@@ -106,6 +106,9 @@ impl Running {
             hasher: Arc::new(Hasher::new().expect("no thread yet")),
             events: Arc::new(Events::open(vfs, dir())),
             is_read_only: false,
+            is_frozen: false,
+            unfinished: None,
+            vfs: SharedVfs::clone(vfs),
         };
         let beginning = GroupBootstrap {
             creation: identity.cluster,
@@ -118,7 +121,7 @@ impl Running {
         let mut stores = BTreeMap::from([(DATA_GROUP, Arc::clone(&store))]);
         let mut groups = vec![default.group];
         for (group, beginning) in other_groups(&log, &store) {
-            let opened = context.open_noted(&peers, group, beginning)?;
+            let opened = context.open_noted(&peers, group, beginning, None)?;
             stores.insert(group, opened.keyspace.store);
             groups.push(opened.group);
         }
@@ -154,7 +157,7 @@ impl Running {
                 continue;
             }
             let beginning = Some(GroupBootstrap::of(known));
-            let opened = self.context.open_noted(&self.peers, group, beginning);
+            let opened = self.context.open_noted(&self.peers, group, beginning, None);
             let opened = opened.map_err(|error| error.to_string())?;
             self.stores.insert(group, opened.keyspace.store);
             self.handle.join(opened.group, Box::new(drop));

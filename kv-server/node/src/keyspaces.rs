@@ -357,7 +357,8 @@ impl Work {
                 continue;
             }
             let (peers, context) = (&self.parts.peers, &self.parts.context);
-            let opened = context.open_noted(peers, group, Some(beginning));
+            let opened =
+                context.open_noted(peers, group, Some(beginning), Some(&self.parts.handle));
             let Some(Opened {
                 keyspace,
                 group: opened,

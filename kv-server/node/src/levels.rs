@@ -40,8 +40,11 @@ impl Level {
     pub const SQL: Self = Self(6);
     /// The member serves the changes of its ranges. Feeds write nothing, so they do not need this level to be noted.
     pub const FEEDS: Self = Self(7);
+    /// The member takes part in the cuts of backups, and starts keyspaces that another member has restored. Only the latter needs this
+    /// level to be noted.
+    pub const BACKUPS: Self = Self(9);
     /// That of this version.
-    pub const NEWEST: Self = Self::FEEDS;
+    pub const NEWEST: Self = Self::BACKUPS;
 
     /// The one that a keyspace of a kind needs.
     pub(super) fn of(kind: KeyspaceKind) -> Self {

@@ -15,6 +15,8 @@
 
 mod ages;
 mod asking;
+#[doc(hidden)]
+pub mod backup;
 mod calls;
 mod checks;
 mod clock;
@@ -62,9 +64,13 @@ mod roster;
 mod running;
 mod snapshots;
 mod text;
+mod unfinished;
 mod upkeep;
+mod uploads;
 mod vacancy;
 mod view;
+#[doc(hidden)]
+pub mod wait;
 pub mod words;
 
 use std::sync::{Arc, Mutex, mpsc};
@@ -125,7 +131,11 @@ pub use recover::{
 pub use refusals::refusal;
 pub use restore::{OpenBackup, RestoreOptions, restore_backup};
 #[doc(hidden)]
-pub use restore::{WriteRestored, restore_from};
+pub use restore::{
+    RestoredKeyspace, WriteKeyspace, WriteRestored, check_restore, restore_from, restore_keyspaces,
+};
+#[doc(hidden)]
+pub use unfinished::{read as unfinished_restore, remove as end_restore};
 pub use upkeep::UpkeepConfig;
 pub use view::{GroupReplica, NodeView};
 
@@ -303,6 +313,9 @@ impl Node {
         let context = Arc::new(NodeContext {
             memory,
             is_read_only: options.read_only,
+            is_frozen: options.read_only || options.frozen,
+            unfinished: unfinished::read(vfs.as_ref(), dir)?,
+            vfs: SharedVfs::clone(&vfs),
             ranges: Arc::new(RangeCache::new(memory.ranges as usize)),
             config: config.clone(),
             member: identity.member,
@@ -347,7 +360,6 @@ impl Node {
                 context: Arc::clone(&context),
                 registry: Arc::clone(&keyspace.store),
                 peers: Arc::clone(&peers),
-                vfs: SharedVfs::clone(&vfs),
                 // A node that stops begins nothing more, and cannot fail any more.
                 want_map: Box::new(move || drop(to_map.send(keyspaces::Event::wanted_map()))),
                 fail: Box::new(move |why| drop(to_fail.send(keyspaces::Event::Failed(why)))),
@@ -365,7 +377,7 @@ impl Node {
                 of_ranges.push((group, store));
                 continue;
             }
-            let opened = context.open_noted(&peers, group, beginning)?;
+            let opened = context.open_noted(&peers, group, beginning, None)?;
             groups.push(opened.group);
             others.push((opened.keyspace, opened.cuts));
         }

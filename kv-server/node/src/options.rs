@@ -29,6 +29,7 @@ pub struct NodeOptions {
     memory: Option<u64>,
     alone: bool,
     pub(super) read_only: bool,
+    pub(super) frozen: bool,
     pub(super) joins: Option<String>,
     pub(super) history: Option<Wish>,
     pub(super) disk: Option<Disk>,
@@ -64,6 +65,14 @@ impl NodeOptions {
     #[must_use]
     pub fn memory(mut self, bytes: u64) -> Self {
         self.memory = Some(bytes);
+        self
+    }
+
+    /// No lease expires and no history is compacted: for a restore that runs the node only to fill it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn frozen(mut self) -> Self {
+        self.frozen = true;
         self
     }
 

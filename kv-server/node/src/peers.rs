@@ -315,10 +315,6 @@ impl PeerBook {
         noted.map_err(|error| error.to_string())
     }
 
-    #[cfg_attr(
-        not(feature = "net"),
-        expect(dead_code, reason = "only members with others need it")
-    )]
     /// Notes a level that another member has noted as that of all.
     pub(super) fn adopt_level(&self, level: Level) -> Result<(), IdentityError> {
         let mut content = self.lock();

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use multiraft::ranged::Timestamp;
-use raft_log::vfs::SharedVfs;
 use raft_log::{GroupId, NodeId};
 use raft_node::driver::GroupConfig;
 use tracing::warn;
@@ -28,7 +27,6 @@ pub(super) struct RangedMember {
     /// The default keyspace, which has the members, and in which the map is registered.
     pub(super) registry: Arc<mvcc::Store>,
     pub(super) peers: Arc<PeerBook>,
-    pub(super) vfs: SharedVfs,
     pub(super) want_map: Box<dyn Fn() + Send + Sync>,
     pub(super) fail: Box<dyn Fn(String) + Send + Sync>,
 }
@@ -119,6 +117,10 @@ impl Member for RangedMember {
         self.context.is_read_only
     }
 
+    fn is_restored_in_part(&self) -> bool {
+        self.context.unfinished.is_some()
+    }
+
     fn is_corrupt(&self) -> bool {
         self.registry.is_corrupt(self.context.member.0)
     }
@@ -128,16 +130,22 @@ impl Member for RangedMember {
     }
 
     fn save_ages(&self, ages: &[(Duration, Timestamp)]) {
-        if let Err(error) = ages::write(self.vfs.as_ref(), &self.context.config.data_dir, ages) {
+        if let Err(error) = ages::write(
+            self.context.vfs.as_ref(),
+            &self.context.config.data_dir,
+            ages,
+        ) {
             warn!(%error, "cannot save the age of the ranges' history; after a restart it is kept longer");
         }
     }
 
     fn load_ages(&self) -> Vec<(Duration, Timestamp)> {
-        ages::read(self.vfs.as_ref(), &self.context.config.data_dir).unwrap_or_else(|error| {
-            warn!(%error, "ignoring the saved age of the ranges' history; it is kept longer");
-            Vec::new()
-        })
+        ages::read(self.context.vfs.as_ref(), &self.context.config.data_dir).unwrap_or_else(
+            |error| {
+                warn!(%error, "ignoring the saved age of the ranges' history; it is kept longer");
+                Vec::new()
+            },
+        )
     }
 
     fn fail(&self, reason: String) {

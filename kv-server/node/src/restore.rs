@@ -10,23 +10,32 @@
 //! The cluster's id depends on the content of the backup, so that no member of the cluster that made it is taken for one
 //! of the new one, whatever the token and the URLs are.
 
+use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
 use raft_log::snapshot::{SnapshotMeta, SnapshotStore};
 use raft_log::vfs::{OpenMode, SharedVfs};
-use raft_log::{Base, HardState, IoMode, Log, LogOptions, NodeId, Record, StoreId, WriteBatch};
+use raft_log::{GroupId, Index, IoMode, Log, LogOptions, StoreId, Term};
 use raft_node::core::Membership;
+use raft_node::driver::bootstrap_after;
 
 use super::config::DATA_GROUP;
 use super::error::NodeError;
 use super::identity::{Identity, random_u64};
-use super::initial::InitialCluster;
+use super::initial::{FirstConfiguration, InitialCluster, InitialMember};
+use super::keyspace::GroupBootstrap;
+use super::keyspaces::cluster_of;
+use super::levels::Level;
 use super::owner::has_files;
 use super::peers::PeerBook;
+use super::unfinished;
 use super::vacancy::{self, RESTORING};
 use flotilla_keyspace::ids::restored_cluster_id;
 use flotilla_keyspace::mvcc::{BackupInfo, BackupReader, RestoreChange};
+use flotilla_keyspace::replay::NewCluster;
+use flotilla_proto::backup;
+use flotilla_proto::command::{self as pb, KeyspaceKind};
 
 /// What the temporary name ends in.
 const SUFFIX: &str = ".restoring";
@@ -86,33 +95,137 @@ pub fn restore_from<'a>(
     options: &RestoreOptions,
     verify: &mut dyn FnMut() -> io::Result<(BackupInfo, WriteRestored<'a>)>,
 ) -> Result<(Identity, BackupInfo), NodeError> {
-    let dir = &options.data_dir;
-    vacancy::refuse_other_programs(vfs, dir)?;
-    vacancy::refuse_member_files(vfs, dir)?;
-    let first = options
-        .initial
-        .first(&options.name, &options.peer_urls, &options.initial_token)
-        .map_err(NodeError::Initial)?;
+    check_restore(vfs, options)?;
     let (info, write) = verify().map_err(NodeError::Backup)?;
+    let default = RestoredKeyspace {
+        name: String::new(),
+        kind: KeyspaceKind::Etcd,
+        applied: (info.index, info.term),
+    };
+    let write: WriteKeyspace<'_> = &|_, new, _, out| write(&new.change, out);
+    let identity = restore_keyspaces(vfs, options, (&info.hash, &[], None), &[default], write)?;
+    Ok((identity, info))
+}
+
+/// Refuses options that do not fit, and a directory that holds data.
+#[doc(hidden)]
+pub fn check_restore(vfs: &SharedVfs, options: &RestoreOptions) -> Result<(), NodeError> {
+    vacancy::refuse_other_programs(vfs, &options.data_dir)?;
+    vacancy::refuse_member_files(vfs, &options.data_dir)?;
+    first_configuration(options).map(drop)
+}
+
+fn first_configuration(options: &RestoreOptions) -> Result<FirstConfiguration, NodeError> {
+    let first = (options.initial).first(&options.name, &options.peer_urls, &options.initial_token);
+    first.map_err(NodeError::Initial)
+}
+
+/// An etcd or Consul keyspace of a backup.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct RestoredKeyspace {
+    pub name: String,
+    pub kind: KeyspaceKind,
+    /// Its last log entry.
+    pub applied: (Index, Term),
+}
+
+/// Writes the snapshot's content for the keyspace at a place of the list. It may use the directory for temporary files.
+#[doc(hidden)]
+pub type WriteKeyspace<'a> =
+    &'a dyn Fn(usize, &NewCluster, &Path, &mut dyn Write) -> io::Result<()>;
+
+/// Makes a directory with several keyspaces, the default one first. Call [`check_restore`] before.
+///
+/// `hash` identifies the backup, `former` are the members of its cluster, and `unfinished` is present if it has ranged keyspaces too.
+#[doc(hidden)]
+pub fn restore_keyspaces(
+    vfs: &SharedVfs,
+    options: &RestoreOptions,
+    (hash, former, unfinished): (&[u8], &[backup::Member], Option<&backup::Unfinished>),
+    keyspaces: &[RestoredKeyspace],
+    write: WriteKeyspace<'_>,
+) -> Result<Identity, NodeError> {
+    let (dir, first) = (&options.data_dir, first_configuration(options)?);
     let identity = Identity {
         store: StoreId(random_u64()?),
-        cluster: restored_cluster_id(first.cluster, &info.hash),
+        cluster: restored_cluster_id(first.cluster, hash),
         member: first.me,
         name: options.name.clone(),
         boot: 0,
     };
+    let membership = Membership::of_voters(first.members.iter().map(|member| member.id));
+    let record = |(keyspace, group): (&RestoredKeyspace, u64)| pb::Keyspace {
+        name: keyspace.name.clone(),
+        group,
+        creation: match GroupId(group) {
+            DATA_GROUP => identity.cluster,
+            _ => cluster_of(identity.cluster, &keyspace.name),
+        },
+        voters: membership.voters.iter().map(|id| id.0).collect(),
+        learners: Vec::new(),
+        kind: keyspace.kind.into(),
+    };
+    let records: Vec<_> = keyspaces.iter().zip(DATA_GROUP.0..).map(record).collect();
+    let new_cluster = |place: usize| NewCluster {
+        change: RestoreChange {
+            membership: membership.clone(),
+            bump_revision: options.bump_revision,
+            mark_compacted: options.mark_compacted && keyspaces[place].kind == KeyspaceKind::Etcd,
+        },
+        keyspaces: records[1..]
+            .iter()
+            .filter(|_| place == 0)
+            .cloned()
+            .collect(),
+        successors: successors(former, &first.members),
+    };
     let fill = |dir: &Path| -> Result<(), NodeError> {
-        PeerBook::create(vfs, dir, &first.members)?;
-        let voters = first.members.iter().map(|member| member.id);
-        write_state(vfs, &write, options, dir, &identity, voters, &info)?;
-        Ok(identity.write(vfs.as_ref(), dir)?)
+        let peers = PeerBook::create(vfs, dir, &first.members)?;
+        let others = records[1..].iter();
+        peers.note_groups(others.map(|one| (GroupId(one.group), Some(GroupBootstrap::of(one)))))?;
+        let mut log_options = LogOptions::new(dir.join("log"), identity.store);
+        log_options.io = IoMode::Inline;
+        let (log, _) = Log::open(SharedVfs::clone(vfs), log_options)?;
+        let snapshots =
+            SnapshotStore::open(SharedVfs::clone(vfs), dir.join("snap"), identity.store)?;
+        snapshots.recover(&log)?;
+        for (place, record) in records.iter().enumerate() {
+            let (group, how) = (GroupId(record.group), GroupBootstrap::of(record));
+            start_group(
+                (&log, &snapshots),
+                group,
+                &how,
+                keyspaces[place].applied,
+                &mut |out| write(place, &new_cluster(place), dir, out),
+            )?;
+        }
+        log.close()?;
+        if let Some(moment) = unfinished {
+            unfinished::write(vfs.as_ref(), dir, moment)?;
+        }
+        identity.write(vfs.as_ref(), dir)?;
+        let level = keyspaces.iter().map(|one| Level::of(one.kind)).max();
+        Ok(peers.adopt_level(level.unwrap_or_default())?)
     };
     match vfs.list(dir) {
         Ok(_) => fill_in_place(vfs, dir, &fill)?,
         Err(error) if error.kind() == io::ErrorKind::NotFound => fill_beside(vfs, dir, &fill)?,
         Err(error) => return Err(NodeError::io("cannot list", dir, error)),
     }
-    Ok((identity, info))
+    Ok(identity)
+}
+
+/// A new member succeeds the old one of its name. If both clusters have one member, the names do not matter.
+fn successors(former: &[backup::Member], members: &[InitialMember]) -> BTreeMap<u64, u64> {
+    let is_single = former.len() == 1 && members.len() == 1;
+    let pair = |old: &backup::Member| {
+        let new = members
+            .iter()
+            .find(|new| is_single || new.name == old.name)?;
+        Some((old.id, new.id.0))
+    };
+    former.iter().filter_map(pair).collect()
 }
 
 /// Writes the member's files into a directory, `IDENTITY` last.
@@ -153,7 +266,7 @@ fn fill_in_place(vfs: &SharedVfs, dir: &Path, fill: Fill<'_>) -> Result<(), Node
     sync_dir(vfs, dir)
 }
 
-fn remove(vfs: &SharedVfs, file: &Path) -> Result<(), NodeError> {
+pub(super) fn remove(vfs: &SharedVfs, file: &Path) -> Result<(), NodeError> {
     match vfs.remove(file) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             Err(NodeError::io("cannot remove", file, error))
@@ -162,7 +275,7 @@ fn remove(vfs: &SharedVfs, file: &Path) -> Result<(), NodeError> {
     }
 }
 
-fn sync_dir(vfs: &SharedVfs, dir: &Path) -> Result<(), NodeError> {
+pub(super) fn sync_dir(vfs: &SharedVfs, dir: &Path) -> Result<(), NodeError> {
     vfs.sync_dir(dir)
         .map_err(|error| NodeError::io("cannot sync", dir, error))
 }
@@ -184,55 +297,26 @@ fn beside(dir: &Path) -> Result<(PathBuf, PathBuf), NodeError> {
     Ok((parent, temporary))
 }
 
-/// Writes log and snapshot: the file first, then the record that refers to it.
-fn write_state(
-    vfs: &SharedVfs,
-    write: &WriteRestored<'_>,
-    options: &RestoreOptions,
-    dir: &Path,
-    identity: &Identity,
-    voters: impl Iterator<Item = NodeId>,
-    info: &BackupInfo,
+/// Starts a group's log after a state: the snapshot's file comes first, then the records that refer to it. It can be repeated after a crash.
+pub(super) fn start_group(
+    (log, snapshots): (&Log, &SnapshotStore),
+    group: GroupId,
+    how: &GroupBootstrap,
+    (index, term): (Index, Term),
+    write: &mut dyn FnMut(&mut dyn Write) -> io::Result<()>,
 ) -> Result<(), NodeError> {
-    let membership = Membership::of_voters(voters);
-    let mut log_options = LogOptions::new(dir.join("log"), identity.store);
-    log_options.io = IoMode::Inline;
-    let (log, _) = Log::open(SharedVfs::clone(vfs), log_options)?;
-    let snapshots = SnapshotStore::open(SharedVfs::clone(vfs), dir.join("snap"), identity.store)?;
-    snapshots.recover(&log)?;
     let mut writer = snapshots.create(SnapshotMeta {
-        group: DATA_GROUP,
-        creation: identity.cluster,
-        index: info.index,
-        term: info.term,
-        membership: membership.encode(),
+        group,
+        creation: how.creation,
+        index,
+        term,
+        membership: how.first.encode(),
     })?;
-    let change = RestoreChange {
-        membership: membership.clone(),
-        bump_revision: options.bump_revision,
-        mark_compacted: options.mark_compacted,
-    };
-    write(&change, &mut writer).map_err(NodeError::Backup)?;
+    write(&mut writer).map_err(NodeError::Backup)?;
     let pending = writer.finish()?;
-    let mut batch = WriteBatch::new();
-    let base = Base {
-        index: info.index,
-        term: info.term,
-        creation: identity.cluster,
-        membership: membership.encode(),
-    };
-    batch.push(DATA_GROUP, Record::Compact(base));
-    let hard_state = HardState {
-        term: info.term,
-        vote: None,
-        commit: info.index,
-    };
-    batch.push(DATA_GROUP, Record::HardState(hard_state));
-    log.write(batch)?;
+    bootstrap_after(log, group, how.creation, &how.first, (index, term))?;
     // Nothing is older than it, so nothing is to be removed.
-    snapshots.install(&log, pending)?.retention?;
-    log.close()?;
-    Ok(())
+    Ok(snapshots.install(log, pending)?.retention?)
 }
 
 #[cfg(test)]

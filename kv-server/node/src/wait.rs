@@ -16,7 +16,7 @@ impl Wake for Unpark {
 }
 
 /// The future's output.
-pub(crate) fn block_on<F: Future>(future: F) -> F::Output {
+pub fn block_on<F: Future>(future: F) -> F::Output {
     let mut future = pin!(future);
     let waker = Waker::from(Arc::new(Unpark(thread::current())));
     let mut context = Context::from_waker(&waker);
@@ -33,7 +33,7 @@ pub(crate) fn block_on<F: Future>(future: F) -> F::Output {
     clippy::disallowed_methods,
     reason = "the caller says how long it waits; nothing that is stored depends on it"
 )]
-pub(crate) fn block_within<F: Future>(future: F, at_most: Duration) -> Option<F::Output> {
+pub fn block_within<F: Future>(future: F, at_most: Duration) -> Option<F::Output> {
     let mut future = pin!(future);
     let waker = Waker::from(Arc::new(Unpark(thread::current())));
     let mut context = Context::from_waker(&waker);

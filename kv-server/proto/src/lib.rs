@@ -63,6 +63,11 @@ pub use command::consul;
 
 /// As deep as its package, for the names of other packages in it.
 mod flotilla {
+    /// The calls of `flotilla backup`, and the content of its archives.
+    pub mod backup {
+        include!("messages/flotilla.backup.rs");
+    }
+
     /// What members ask of each other.
     pub mod peer {
         include!("messages/flotilla.peer.rs");
@@ -78,10 +83,35 @@ mod flotilla {
         include!("messages/flotilla.v1.rs");
     }
 }
+#[doc(hidden)]
+pub use flotilla::backup;
 pub use flotilla::{peer, range, v1};
 
 /// The .proto files as compiled, without comments: an encoded `FileDescriptorSet`.
 pub const DESCRIPTORS: &[u8] = include_bytes!("messages/descriptors.bin");
+
+impl v1::RangedKeyspace {
+    /// The request that creates a keyspace like this one, with at most 1,024 ranges.
+    #[doc(hidden)]
+    pub fn into_create_request(self) -> v1::CreateRequest {
+        let step = self.ranges.len().div_ceil(1_024).max(1);
+        let starts = self
+            .ranges
+            .into_iter()
+            .step_by(step)
+            .map(|range| range.start);
+        v1::CreateRequest {
+            name: self.name,
+            hashed: self.hashed,
+            ranges: u32::try_from(starts.len()).expect("they are few"),
+            split_keys: starts.skip(1).filter(|_| !self.hashed).collect(),
+            replicas: self.replicas,
+            history_seconds: self.history_seconds,
+            split_bytes: self.split_bytes,
+            split_requests: self.split_requests,
+        }
+    }
+}
 
 /// Shows a message without the fields that must not be shown.
 macro_rules! show_only {

@@ -9,6 +9,10 @@ pub const COMMIT_KEYS_MAX: usize = 100_000;
 /// The most bytes of keys and values that one commit writes.
 pub const COMMIT_BYTES_MAX: usize = 16 << 20;
 
+/// The keys that list a storage for erasing start with this. Erasing leaves no trace in a change feed, so the
+/// restore of a backup has to keep such a key even if the feed deletes it.
+pub const GARBAGE_STORAGE: u32 = 3;
+
 /// A position in the order of all transactions. A read at a timestamp sees the commits below it.
 pub type Timestamp = u64;
 

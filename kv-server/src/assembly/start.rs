@@ -99,6 +99,8 @@ pub(super) fn serve(
     let api = Arc::clone(&parts.api);
     let (ranged, admin, execute) = ranged(node.ranges().clone(), &api, &serving.setup.options);
     parts.services = parts.services.add_service(ranged).add_service(admin);
+    let backups = crate::backup::routes(node.backups(), Arc::clone(&api));
+    parts.services = parts.services.into_axum_router().merge(backups).into();
     if let Some(routes) = sql_page.filter(|_| serving.setup.page.show != ShowPage::Never) {
         let routes = routes.with_state(Arc::clone(&api));
         parts.services = parts.services.into_axum_router().merge(routes).into();

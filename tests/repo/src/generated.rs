@@ -17,7 +17,7 @@ const FOLDERS: [&str; 3] = [
 const TRANSPORT_FOLDERS: [&str; 2] = ["src/transport/pb/messages", "src/transport/pb/services"];
 /// Its services are in the last of `FOLDERS`.
 const RANGED: &str = "ranged.proto";
-const PROTO_FILES: [&str; 11] = [
+const PROTO_FILES: [&str; 12] = [
     "auth.proto",
     "kv.proto",
     "rpc.proto",
@@ -29,6 +29,7 @@ const PROTO_FILES: [&str; 11] = [
     "range.proto",
     RANGED,
     "peer.proto",
+    "backup.proto",
 ];
 /// Messages with passwords or tokens: `proto/src/lib.rs` has a `Debug` for each that leaves those out.
 const SECRET: [&str; 6] = [

@@ -95,7 +95,8 @@ fn library_without_features_adds_only_tempfile_to_the_node_and_has_no_build_scri
     let tree = tree("flotilla-db");
     assert_eq!(
         names(&tree),
-        &of_the_node() | &BTreeSet::from(["fastrand", "flotilla-db", "tempfile"])
+        &of_the_node()
+            | &BTreeSet::from(["fastrand", "flotilla-backup", "flotilla-db", "tempfile"])
     );
     for (_, ours) in tree.lines().filter_map(|line| line.split_once(" (/")) {
         let dir = ours.trim_end_matches(" (*)").trim_end_matches(')');

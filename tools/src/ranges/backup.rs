@@ -31,8 +31,6 @@ const PAGE_KEYS: u32 = 5_000;
 const RESTORED_BYTES: usize = 1 << 20;
 /// A page may end with a row of 8 MiB.
 const FRAME_BYTES_MAX: u32 = 12 << 20;
-/// Ranges with which a keyspace can be created.
-const NEW_RANGES_MAX: usize = 1_024;
 
 /// Frames of a file. The checksum of each covers all before it too, so none can be missing or out of place.
 struct Frames<F> {
@@ -182,26 +180,6 @@ async fn scan(
     }
 }
 
-/// The request that makes a keyspace like this one.
-fn settings(keyspace: pb::RangedKeyspace) -> pb::CreateRequest {
-    let step = keyspace.ranges.len().div_ceil(NEW_RANGES_MAX).max(1);
-    let starts = keyspace
-        .ranges
-        .into_iter()
-        .step_by(step)
-        .map(|range| range.start);
-    pb::CreateRequest {
-        name: keyspace.name,
-        hashed: keyspace.hashed,
-        ranges: u32::try_from(starts.len()).expect("they are few"),
-        split_keys: starts.skip(1).filter(|_| !keyspace.hashed).collect(),
-        replicas: keyspace.replicas,
-        history_seconds: keyspace.history_seconds,
-        split_bytes: keyspace.split_bytes,
-        split_requests: keyspace.split_requests,
-    }
-}
-
 pub(super) fn save(server: &ServerArgs, name: &str, path: &Path) -> Result<(), Failure> {
     let written = |error| Failure::failed(format!("writing {}", path.display()), error);
     let output = Output::open(path).map_err(written)?;
@@ -227,7 +205,13 @@ pub(super) fn save(server: &ServerArgs, name: &str, path: &Path) -> Result<(), F
         let header = database.as_ref().map_or(HEADER, |_| DATABASE_HEADER);
         frames.file.write_all(header).map_err(written)?;
         frames
-            .write(&settings(listed.keyspaces.pop().unwrap_or_default()))
+            .write(
+                &listed
+                    .keyspaces
+                    .pop()
+                    .unwrap_or_default()
+                    .into_create_request(),
+            )
             .map_err(written)?;
         if let Some(database) = &database {
             frames.write(database).map_err(written)?;

@@ -33,8 +33,7 @@ const NEXT_PART: Duration = Duration::from_secs(600);
 
 /// The response metadata in which the server lists the keyspaces that the backup leaves out.
 const OMITTED: &str = "flotilla-omitted-keyspaces";
-const OTHER_BACKUPS: &str = "save each etcd keyspace from its own URL, each Consul datacenter with `GET /v1/snapshot`, each ranged \
-    keyspace with `flotilla ranges backup`, and each SQL database with `flotilla ranges backup sql:NAME`";
+const OTHER_BACKUPS: &str = "`flotilla backup save` saves all keyspaces as of one moment";
 
 #[derive(Args, Debug)]
 pub(super) struct SaveArgs {
@@ -58,6 +57,22 @@ pub(super) struct StatusArgs {
 pub(super) struct RestoreArgs {
     /// The backup file
     file: PathBuf,
+    #[command(flatten)]
+    member: NewMemberArgs,
+    /// Accept a backup whose final checksum is missing or wrong, and a file of etcd that may lack writes
+    #[arg(long)]
+    skip_hash_check: bool,
+    /// Increase the revision by this amount; requires --mark-compacted
+    #[arg(long, default_value_t = 0, requires = "mark_compacted", value_parser = clap::value_parser!(i64).range(0..=1 << 48))]
+    bump_revision: i64,
+    /// Mark all revisions up to the latest as compacted, so that watchers resynchronize; requires --bump-revision
+    #[arg(long, requires = "bump_revision")]
+    mark_compacted: bool,
+}
+
+/// The member that a restore creates.
+#[derive(Args, Debug)]
+pub(crate) struct NewMemberArgs {
     /// The data directory to create; if it exists, it must not hold the data of Flotilla, etcd or Consul
     #[arg(long, default_value = "flotilla.data")]
     data_dir: PathBuf,
@@ -73,15 +88,41 @@ pub(super) struct RestoreArgs {
     /// Comma-separated peer URLs of the member
     #[arg(long, default_value = "http://127.0.0.1:2380")]
     initial_advertise_peer_urls: String,
-    /// Accept a backup whose final checksum is missing or wrong, and a file of etcd that may lack writes
-    #[arg(long)]
-    skip_hash_check: bool,
-    /// Increase the revision by this amount; requires --mark-compacted
-    #[arg(long, default_value_t = 0, requires = "mark_compacted", value_parser = clap::value_parser!(i64).range(0..=1 << 48))]
-    bump_revision: i64,
-    /// Mark all revisions up to the latest as compacted, so that watchers resynchronize; requires --bump-revision
-    #[arg(long, requires = "bump_revision")]
-    mark_compacted: bool,
+}
+
+impl NewMemberArgs {
+    /// Whether the new cluster has other members.
+    pub(crate) fn has_others(&self) -> bool {
+        let pairs = self.initial_cluster.iter().flat_map(|all| all.split(','));
+        pairs
+            .filter_map(|pair| pair.split_once('='))
+            .any(|(name, _)| name.trim() != self.name)
+    }
+
+    /// The options of a restore that keeps the revisions.
+    pub(crate) fn options(&self) -> Result<RestoreOptions, Failure> {
+        let urls = self.initial_advertise_peer_urls.split(',').map(str::trim);
+        let peer_urls: Vec<String> = urls.map(str::to_owned).collect();
+        let initial = match &self.initial_cluster {
+            None => InitialCluster::of_one(&self.name, &peer_urls),
+            Some(value) => InitialCluster::parse(value)
+                .map_err(|error| Failure::Usage(format!("--initial-cluster: {error}")))?,
+        };
+        if let Some(url) = initial.urls().chain(&peer_urls).find(|url| !is_url(url)) {
+            let text = format!("{url:?}: expected a URL such as http://127.0.0.1:2380");
+            return Err(Failure::Usage(text));
+        }
+        Ok(RestoreOptions {
+            data_dir: self.data_dir.clone(),
+            name: self.name.clone(),
+            initial,
+            initial_token: self.initial_cluster_token.clone(),
+            peer_urls,
+            check_hash: true,
+            bump_revision: 0,
+            mark_compacted: false,
+        })
+    }
 }
 
 /// Gets a backup from a server.
@@ -281,7 +322,8 @@ pub(super) fn status(args: &StatusArgs) -> Result<(), Failure> {
     let unread = |error: io::Error| Failure::of_file(&args.file, &error);
     if args.file.is_dir() {
         return Err(Failure::Failed(format!(
-            "{} is a directory, but this command reads a backup file; check a data directory with `flotilla snapshot verify`",
+            "{} is a directory, but this command reads a backup file; check a data directory with `flotilla snapshot verify`, and an \
+             archive with `flotilla backup verify`",
             args.file.display()
         )));
     }
@@ -371,26 +413,11 @@ fn hex(bytes: &[u8]) -> String {
 
 /// Makes a data directory from a backup.
 pub(super) fn restore(args: &RestoreArgs) -> Result<(), Failure> {
-    let urls = args.initial_advertise_peer_urls.split(',').map(str::trim);
-    let peer_urls: Vec<String> = urls.map(str::to_owned).collect();
-    let initial = match &args.initial_cluster {
-        None => InitialCluster::of_one(&args.name, &peer_urls),
-        Some(value) => InitialCluster::parse(value)
-            .map_err(|error| Failure::Usage(format!("--initial-cluster: {error}")))?,
-    };
-    if let Some(url) = initial.urls().chain(&peer_urls).find(|url| !is_url(url)) {
-        let text = format!("{url:?}: expected a URL such as http://127.0.0.1:2380");
-        return Err(Failure::Usage(text));
-    }
     let options = RestoreOptions {
-        data_dir: args.data_dir.clone(),
-        name: args.name.clone(),
-        initial,
-        initial_token: args.initial_cluster_token.clone(),
-        peer_urls,
         check_hash: !args.skip_hash_check,
         bump_revision: args.bump_revision,
         mark_compacted: args.mark_compacted,
+        ..args.member.options()?
     };
     let vfs: SharedVfs = Arc::new(RealFs::new());
     let database = args.file.join("member/snap/db");
@@ -405,7 +432,7 @@ pub(super) fn restore(args: &RestoreArgs) -> Result<(), Failure> {
     let restored = match etcd::is_etcd_file(&args.file) {
         false => restore_backup(&vfs, &|| open(&args.file), &options),
         true => restore_from(&vfs, &options, &mut || {
-            let (import, lock) = etcd::read(&args.file, &args.data_dir)?;
+            let (import, lock) = etcd::read(&args.file, &options.data_dir)?;
             etcd::accept(&import.report, args.skip_hash_check)?;
             (imported, _lock) = (
                 format!("imported {}", etcd::summary(&import.report)),
@@ -425,7 +452,7 @@ pub(super) fn restore(args: &RestoreArgs) -> Result<(), Failure> {
         "{imported}restored revision {} with {} keys to {}: member {:x} of cluster {:x}\n",
         info.revision + args.bump_revision,
         info.keys,
-        args.data_dir.display(),
+        options.data_dir.display(),
         identity.member.0,
         identity.cluster
     ))

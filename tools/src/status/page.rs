@@ -49,7 +49,7 @@ fn unknown() -> String {
     "–".to_owned()
 }
 
-fn size(bytes: u64) -> String {
+pub(crate) fn size(bytes: u64) -> String {
     let bytes = bytes as f64;
     for (unit, at) in [("GiB", 30), ("MiB", 20), ("KiB", 10)] {
         let unit_bytes = f64::from(1 << at);

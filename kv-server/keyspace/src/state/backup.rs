@@ -93,6 +93,19 @@ impl Backup {
         self.revision
     }
 
+    /// The index and the term of the last applied entry.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn applied(&self) -> (Index, Term) {
+        (self.cut.meta.index, self.cut.meta.term)
+    }
+
+    /// Writes only the content, which needs no length.
+    #[doc(hidden)]
+    pub fn write_content(&self, out: &mut dyn Write) -> io::Result<()> {
+        self.cut.write(out)
+    }
+
     /// Bytes of the content; takes as long as writing it.
     ///
     /// # Errors
@@ -368,17 +381,28 @@ impl BackupReader {
     /// # Errors
     /// Of the writer; `InvalidData` for a content that is damaged.
     pub fn write_restored(self, change: &RestoreChange, out: &mut dyn Write) -> io::Result<()> {
-        let limited = self.file.take(self.content_len);
-        let (mut content, mut meta) = Content::open(limited).map_err(io::Error::other)?;
-        change.apply(&mut meta);
-        let mut pairs = Pairs::begin(&meta, out)?;
-        while let Some((table, key, record)) = content.next().map_err(io::Error::other)? {
-            if TableKind::of(table) != Some(TableKind::Cluster) {
-                pairs.add(table, &key, &record)?;
-            }
-        }
-        pairs.end()
+        copy_restored(&mut self.file.take(self.content_len), change, out)
     }
+}
+
+/// As [`BackupReader::write_restored`], for a snapshot's content alone.
+///
+/// # Errors
+/// Of the reader and the writer, or the content is damaged.
+pub fn copy_restored(
+    from: &mut dyn Read,
+    change: &RestoreChange,
+    out: &mut dyn Write,
+) -> io::Result<()> {
+    let (mut content, mut meta) = Content::open(from).map_err(io::Error::other)?;
+    change.apply(&mut meta);
+    let mut pairs = Pairs::begin(&meta, out)?;
+    while let Some((table, key, record)) = content.next().map_err(io::Error::other)? {
+        if TableKind::of(table) != Some(TableKind::Cluster) {
+            pairs.add(table, &key, &record)?;
+        }
+    }
+    pairs.end()
 }
 
 fn count(from: impl Read, info: &mut BackupInfo) -> Result<(), EngineError> {

@@ -55,6 +55,31 @@ struct Whole {
     op: Option<Op>,
 }
 
+/// Removes the secret from an entry that assigns a login token. Applying the result changes the state in the same way.
+#[must_use]
+pub fn without_token(payload: Bytes) -> Bytes {
+    /// Skips the content of all other commands.
+    #[derive(Clone, PartialEq, Message)]
+    struct OnlyAuth {
+        #[prost(bytes = "bytes", optional, tag = "16")]
+        auth: Option<Bytes>,
+    }
+    if !OnlyAuth::decode(payload.clone()).is_ok_and(|only| only.auth.is_some()) {
+        return payload;
+    }
+    let Ok(mut whole) = Whole::decode(payload.clone()) else {
+        return payload;
+    };
+    let Some(Op::Auth(command::AuthCommand {
+        op: Some(command::auth_command::Op::AssignToken(assign)),
+    })) = &mut whole.op
+    else {
+        return payload;
+    };
+    assign.prefix.clear();
+    whole.encode_to_vec().into()
+}
+
 /// A command, and where it comes from.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Proposed {

@@ -93,7 +93,7 @@ impl Backups {
     }
 
     /// Records a backup that has just completed. Returns the text of its event.
-    pub(super) fn complete(&self, label: &str) -> String {
+    pub(crate) fn complete(&self, label: &str) -> String {
         self.raise(hash(label), today().as_secs());
         format!("a backup of {label} was completed")
     }
@@ -152,17 +152,6 @@ pub(crate) fn ranged_label(name: &str) -> String {
     }
 }
 
-/// The command that backs up the keyspace with this label. The operator replaces the words in capitals.
-fn command(label: &str) -> &'static str {
-    match label {
-        DEFAULT => "flotilla snapshot save backup.db",
-        _ if label.ends_with(CONSUL) => "curl -f -o backup.snap 'CONSUL_URL/v1/snapshot?dc=NAME'",
-        _ if label.ends_with(RANGED) => "flotilla ranges backup NAME backup.ranged",
-        _ if label.ends_with(SQL) => "flotilla ranges backup sql:NAME backup.ranged",
-        _ => "flotilla snapshot save backup.db --endpoint KEYSPACE_URL",
-    }
-}
-
 /// Identifies a keyspace in reports, so it must be the same in all versions.
 fn hash(label: &str) -> u64 {
     let mut hasher = Sha256::new();
@@ -183,13 +172,8 @@ pub(super) fn reported(sample: &Sample, second: u64) -> Vec<BackupTime> {
     part.unwrap_or_default().iter().map(time).collect()
 }
 
-/// Describes the keyspaces whose latest backup is older than `every`, and returns the command that backs up the first one. None if there
-/// are none.
-pub(super) fn overdue(
-    sample: &Sample,
-    now: Duration,
-    every: Duration,
-) -> Option<(String, &'static str)> {
+/// Describes the keyspaces whose latest backup is older than `every`. None if there are none.
+pub(super) fn overdue(sample: &Sample, now: Duration, every: Duration) -> Option<String> {
     // An older version reports one time for all keyspaces. It counts for the default one.
     let reports = sample.members.iter().filter_map(|one| one.heard.as_ref());
     let of_older = reports.filter(|(_, report)| report.backups.is_empty());
@@ -209,15 +193,13 @@ pub(super) fn overdue(
         names.push(format!("{} more", late.len() - NAMED_MAX));
     }
     let age = spell(now.saturating_sub(newest));
-    let text = format!("{} for {age}", listed(&names, "and"));
-    Some((text, command(late.first()?.0)))
+    Some(format!("{} for {age}", listed(&names, "and")))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::judge::Judge;
     use super::super::report::Report;
-    use super::super::sample::{MemberSample, Moment};
+    use super::super::sample::MemberSample;
     use super::*;
 
     const HOUR: Duration = Duration::from_secs(3_600);
@@ -267,38 +249,12 @@ mod tests {
         let of_there = sample(&there, &labels, None);
         let after = |second| {
             let sample = sample(&here, &labels, report(&of_there, second));
-            overdue(&sample, today(), HOUR).map(|(text, _)| text)
+            overdue(&sample, today(), HOUR)
         };
         let expected = "k16, k17, k18, k19, k20 and 19 more for 5 hours";
         assert_eq!(after(0).as_deref(), Some(expected));
         assert!(after(1).is_some());
         assert_eq!(after(2), None);
-    }
-
-    #[test]
-    fn overdue_keyspace_of_each_kind_gets_its_own_command_in_the_alert() {
-        let cases = [
-            (DEFAULT, "snapshot save backup.db"),
-            ("staging", "--endpoint KEYSPACE_URL"),
-            ("dc1 (Consul)", "/v1/snapshot?dc=NAME'"),
-            ("bank (ranged)", "ranges backup NAME backup.ranged"),
-            ("app (SQL)", "ranges backup sql:NAME backup.ranged"),
-        ];
-        let labels = cases.map(|(label, _)| label.to_owned());
-        let (backups, mut judge) = (old_member(), Judge::new("1"));
-        for (label, end) in cases {
-            let mut sample = sample(&backups, &labels, None);
-            sample.figures.backup_every = Some(HOUR);
-            let now = Moment {
-                up: HOUR,
-                date: today(),
-            };
-            let (_, alerts) = judge.look(now, sample);
-            let alert = alerts.iter().find(|alert| alert.name == "backup-old");
-            let command = alert.unwrap().command;
-            assert!(command.ends_with(end), "{label}: {command}");
-            backups.complete(label);
-        }
     }
 
     #[test]
@@ -324,7 +280,7 @@ mod tests {
             sample(&Backups::of_events(events.iter()), &labels, None),
             sample(&old_member(), &labels, Some(older)),
         ] {
-            let late = overdue(&sample, today(), HOUR).map(|(text, _)| text);
+            let late = overdue(&sample, today(), HOUR);
             assert_eq!(late.as_deref(), Some("bank (ranged) for 5 hours"));
         }
     }

@@ -200,6 +200,7 @@ impl Known {
             leaderless_ranges: self.leaderless_ranges(&census, &quorums),
             redundancy: self.redundancy(&census, &keyspaces, &quorums),
             restoring: self.sources.ranges.restoring(),
+            lacks_restored_keyspaces: self.sources.ranges.lacks_restored_keyspaces(),
             lagging: lagging.into_iter().collect(),
             members,
             keyspaces,

@@ -294,6 +294,10 @@ pub(super) fn restores(look: &Look<'_>) -> Vec<Measured> {
     names.map(|name| Measured::is(name, true, "")).collect()
 }
 
+pub(super) fn cluster_restore(look: &Look<'_>) -> Vec<Measured> {
+    vec![Measured::is("", look.sample.lacks_restored_keyspaces, "")]
+}
+
 pub(super) fn snapshots(look: &Look<'_>) -> Vec<Measured> {
     let members = look.sample.members.iter();
     members
@@ -331,11 +335,7 @@ pub(super) fn certificates(look: &Look<'_>) -> Vec<Measured> {
 pub(super) fn backup(look: &Look<'_>) -> Vec<Measured> {
     let measured = look.sample.figures.backup_every.map(|every| {
         let overdue = super::backups::overdue(look.sample, look.now.date, every);
-        let (detail, command) = overdue.unzip();
-        Measured {
-            command,
-            ..Measured::is("", detail.is_some(), detail.unwrap_or_default())
-        }
+        Measured::is("", overdue.is_some(), overdue.unwrap_or_default())
     });
     measured.into_iter().collect()
 }

@@ -388,6 +388,22 @@ pub const RULES: &[Rule] = &[
         measure: measure::missing_replicas,
     },
     Rule {
+        name: "restore-incomplete",
+        title: "A restored cluster lacks keyspaces",
+        grades: &[critical(
+            "the cluster was restored from a backup, and `flotilla backup restore --finish` has not completed",
+            SO,
+            Hold::AT_ONCE,
+        )],
+        what: "the ranged keyspaces and SQL databases of the backup have not been restored",
+        effect: "they are missing, and no others can be created",
+        advice: "finish the restore. If the backup is lost, remove the file UNFINISHED from each data directory, and restart the members",
+        command: "flotilla backup restore ARCHIVE --finish",
+        scope: Scope::All,
+        measure: measure::cluster_restore,
+        ..BASE
+    },
+    Rule {
         name: "restore-unfinished",
         title: "A restore has not finished",
         grades: &[warning(
@@ -440,9 +456,8 @@ pub const RULES: &[Rule] = &[
         )],
         what: "there has been no backup of {detail}",
         effect: "if a majority of the disks is lost at once, all writes since the last backup are lost",
-        advice: "check why the backup job fails, or back up each of these keyspaces now with the command that docs/OPERATIONS.md lists \
-                 for its kind, for example",
-        command: "flotilla snapshot save backup.db",
+        advice: "check why the backup job fails, or back up all keyspaces now",
+        command: "flotilla backup save ARCHIVE",
         scope: Scope::All,
         measure: measure::backup,
         ..BASE

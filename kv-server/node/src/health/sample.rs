@@ -48,6 +48,8 @@ pub struct Sample {
     pub(super) redundancy: Vec<Redundancy>,
     /// The ranged keyspaces whose restore has not finished.
     pub(super) restoring: Vec<String>,
+    /// The cluster was restored from a backup, and lacks its ranged keyspaces.
+    pub(super) lacks_restored_keyspaces: bool,
     /// The voters that this member knows to be catching up in some group, itself included.
     pub(super) lagging: Vec<NodeId>,
     /// How long syncs of the log took.

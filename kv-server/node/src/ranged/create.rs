@@ -94,6 +94,13 @@ impl Ranges {
             if database.is_some_and(|database| map.has_database(database)) {
                 return Err(RangedError::Exists(name.clone()));
             }
+            if !is_restore && self.lacks_restored_keyspaces() {
+                return Err(RangedError::Invalid(
+                    "the cluster was restored without its ranged keyspaces and SQL databases; run \"flotilla backup restore --finish\" before \
+                     you create others"
+                        .to_owned(),
+                ));
+            }
             map.check_room(starts.len())?;
             let mut places = self.places(&client, &map).await?;
             if places.clone().choose(1).is_empty() {

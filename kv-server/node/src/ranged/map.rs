@@ -10,6 +10,7 @@
 //! | `d/MEMBER` | empty: the member, as 8 bytes big-endian, is drained |
 //! | `e/MEMBER` | the epoch of a member that may hold locks, as 8 bytes big-endian, then one byte that is 1 if it is revoked |
 //! | `s/CREATION` | of a restored keyspace: the timestamp at which it opened, or 0 until then; both as 8 bytes big-endian |
+//! | `restored` | empty: the cluster was restored from a backup, and all ranged keyspaces of that backup were opened |
 //! | `gone` | how many keyspaces were dropped, big-endian |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -131,6 +132,7 @@ pub(super) struct Map {
     pub(super) pins: BTreeMap<(u64, NodeId), Timestamp>,
     /// How many keyspaces were dropped.
     pub(super) drops: u64,
+    pub(super) is_restored: bool,
 }
 
 const KEYSPACES: &str = "k/";
@@ -141,6 +143,8 @@ const EPOCHS: &str = "e/";
 const PINS: &str = "p/";
 const OPENED: &str = "s/";
 const NEXT: Bytes = Bytes::from_static(b"next");
+
+pub(super) const RESTORED: Bytes = Bytes::from_static(b"restored");
 
 fn keyspace_key(name: &str) -> Bytes {
     format!("{KEYSPACES}{name}").into()
@@ -336,6 +340,8 @@ impl Map {
             if let Some(row) = name.and_then(|name| self.keyspaces.get_mut(name)) {
                 row.opened = Some(opened);
             }
+        } else if *key == RESTORED {
+            self.is_restored = true;
         } else if *key == DROPS {
             self.drops = u64::from_be_bytes(value[..].try_into().map_err(|_| wrong())?);
         }

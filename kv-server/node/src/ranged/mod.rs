@@ -10,6 +10,7 @@
 mod admin;
 mod ahead;
 mod answers;
+mod backup;
 mod balance;
 mod changes;
 mod chore;
@@ -103,6 +104,7 @@ struct Inner {
     leaders: way::Leaders,
     ahead: ahead::Ahead,
     pins: pins::Pins,
+    backup_pins: pins::BackupPins,
     feeds: feed::Feeds,
     /// Set once this member runs SQL.
     decode_filter: std::sync::OnceLock<flotilla_sql_store::DecodeFilter>,
@@ -377,6 +379,7 @@ impl Ranges {
             leaders: way::Leaders::default(),
             ahead: ahead::Ahead::default(),
             pins: pins::Pins::default(),
+            backup_pins: pins::BackupPins::default(),
             feeds: feed::Feeds::default(),
             decode_filter: std::sync::OnceLock::new(),
             splitting: Mutex::default(),
@@ -408,6 +411,10 @@ impl Ranges {
     /// Serves the map, whose group has begun while the host runs.
     pub(crate) fn add_map(&self, store: Arc<RangeStore>) {
         self.0.add(MAP_GROUP, store);
+    }
+
+    pub(crate) fn handle(&self) -> &HostHandle<KvStateMachine> {
+        &self.0.handle
     }
 
     pub(crate) fn disk(&self) -> &Disk {

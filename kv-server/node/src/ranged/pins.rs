@@ -3,10 +3,12 @@
 //! A session pins its snapshot in this member's memory. Most pins end within a moment, and nobody else hears of them. Each round of
 //! `history` writes the oldest long-lived pin of each database to the range directory, well before the shortest history has passed. The
 //! leaders of the ranges do not trim past those rows. A pin that is lost makes a read fail, and never makes it wrong.
+//!
+//! The writer of a backup pins all ranged keyspaces in the same way, and renews its pin with each request.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use multiraft::ranged::Timestamp;
 use raft_log::GroupId;
@@ -18,6 +20,36 @@ use super::{Inner, map};
 const PUBLISH_SECONDS: u32 = 30;
 /// The age at which a pin stops counting.
 pub(super) const PIN_SECONDS_MAX: u32 = 24 * 3_600;
+
+/// A backup's pin ends this long after its last renewal.
+const BACKUP_PIN: Duration = Duration::from_secs(3_600);
+/// The backups that have a pin on one member. One more replaces the pin that would end first.
+const BACKUPS_MAX: usize = 64;
+
+/// The pins of backups with their ends, by writer.
+#[derive(Default)]
+pub(super) struct BackupPins(Mutex<BTreeMap<u64, (Instant, Timestamp)>>);
+
+impl BackupPins {
+    /// Zero removes the writer's pin.
+    pub(super) fn set(&self, writer: u64, at: Timestamp, now: Instant) {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.insert(writer, (now + BACKUP_PIN, at));
+        all.retain(|_, (_, at)| *at != Timestamp::ZERO);
+        let first = all.iter().map(|(writer, (end, _))| (*end, *writer)).min();
+        if let Some((_, writer)) = first.filter(|_| all.len() > BACKUPS_MAX) {
+            all.remove(&writer);
+        }
+    }
+
+    fn oldest(&self, now: Instant) -> Option<Timestamp> {
+        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.values()
+            .filter(|(end, _)| *end > now)
+            .map(|(_, at)| *at)
+            .min()
+    }
+}
 
 /// The snapshot of one session: the creation of its keyspace, and its timestamp.
 #[derive(Default)]
@@ -72,6 +104,12 @@ impl Inner {
     /// Brings this member's rows in the range directory up to date. True if it has pins or rows, so that another round has to follow.
     pub(super) async fn publish_pins(self: &Arc<Self>, notes: &Notes) -> bool {
         let (mut wanted, known) = (self.pins.oldest(), self.map());
+        if let Some(at) = self.backup_pins.oldest(self.runtime.now()) {
+            for row in known.keyspaces.values() {
+                let pin = wanted.entry(row.keyspace.creation).or_insert(at);
+                *pin = at.min(*pin);
+            }
+        }
         let has_pins = !wanted.is_empty();
         let old = notes.older_than(self.timing.history_second * PUBLISH_SECONDS);
         wanted.retain(|_, at| Some(*at) <= old);
@@ -122,6 +160,17 @@ mod tests {
         all.pop();
         *all[1].snapshot() = None;
         assert_eq!(pins.oldest(), BTreeMap::from([(1, Timestamp(5))]));
+    }
+
+    #[test]
+    fn pin_of_a_backup_counts_until_it_is_released_or_not_renewed() {
+        let (pins, now) = (BackupPins::default(), crate::clock::now());
+        pins.set(1, Timestamp(5), now);
+        pins.set(2, Timestamp(9), now + BACKUP_PIN / 2);
+        assert_eq!(pins.oldest(now), Some(Timestamp(5)));
+        assert_eq!(pins.oldest(now + BACKUP_PIN), Some(Timestamp(9)));
+        pins.set(2, Timestamp::ZERO, now);
+        assert_eq!(pins.oldest(now + BACKUP_PIN), None);
     }
 
     #[test]

@@ -145,6 +145,11 @@ pub trait Member: Send + Sync + 'static {
         false
     }
 
+    /// Whether the data directory was restored from a backup without that backup's ranged keyspaces.
+    fn is_restored_in_part(&self) -> bool {
+        false
+    }
+
     /// Whether the CORRUPT alarm of the default keyspace applies to this member. That keyspace has the users of all ranged keyspaces.
     fn is_corrupt(&self) -> bool {
         false

@@ -222,7 +222,8 @@ pub struct RegisterKeyspace {
     /// Told apart by it: groups of one number of different clusters.
     #[prost(uint64, tag = "2")]
     pub creation: u64,
-    /// The first voters of the default keyspace, which count while no entry has named others.
+    /// The first voters of the default keyspace, which count while no entry has named others. From the level BACKUPS on, a leading 0
+    /// means that the next member has the state of a restored keyspace and is its only first voter; the rest are learners.
     #[prost(uint64, repeated, tag = "3")]
     pub first_voters: ::prost::alloc::vec::Vec<u64>,
     #[prost(enumeration = "KeyspaceKind", tag = "4")]

@@ -11,7 +11,7 @@ pub(super) const DESCRIPTORS: u32 = 1;
 /// The state of sequences, by oid and generation.
 pub(super) const SEQUENCE_STATES: u32 = 2;
 /// The storages that the janitor may erase, by number.
-pub(crate) const GARBAGE: u32 = 3;
+pub(crate) const GARBAGE: u32 = flotilla_sql_store::GARBAGE_STORAGE;
 /// The *moved* keys of tables, by oid.
 pub(super) const MOVED: u32 = 4;
 

@@ -30,6 +30,9 @@ const FIRST_GROUP: u64 = 2;
 /// The name of the map of ranged keyspaces, which no keyspace can have.
 pub const MAP_NAME: &str = "@ranges";
 
+/// No member has this id. At the start of `first_voters` it says that only the following member votes at first, because it has the state.
+pub const ONLY_VOTER: u64 = 0;
+
 /// The group that holds a keyspace.
 #[must_use]
 pub fn group_of(keyspace: &Keyspace) -> GroupId {
@@ -74,9 +77,10 @@ impl Keyspaces {
             return Err(Error::Full(text));
         }
         let ids = |ids: &[NodeId]| ids.iter().map(|id| id.0).collect();
-        let (voters, learners) = match membership {
-            Some(membership) => (ids(&membership.voters), ids(&membership.learners)),
-            None => (request.first_voters, Vec::new()),
+        let (voters, learners) = match (&request.first_voters[..], membership) {
+            ([ONLY_VOTER, voter, learners @ ..], _) => (vec![*voter], learners.to_vec()),
+            (_, Some(membership)) => (ids(&membership.voters), ids(&membership.learners)),
+            (_, None) => (request.first_voters, Vec::new()),
         };
         // None is ever removed, so the largest number is the newest.
         let newest = self.table.values().map(|known| known.group).max();
@@ -92,13 +96,17 @@ impl Keyspaces {
             kind: request.kind,
         };
         let key = rows.keys.with_rest(KEYSPACE, keyspace.name.as_bytes());
-        let mut record = codec::record(keyspace.encoded_len());
-        record.put_slice(&keyspace.encode_to_vec());
-        rows.put(key, record.freeze());
+        rows.put(key, record_of(&keyspace));
         Arc::make_mut(&mut self.table).insert(keyspace.name.clone(), keyspace);
         self.changed = true;
         Ok(())
     }
+}
+
+pub(crate) fn record_of(keyspace: &Keyspace) -> bytes::Bytes {
+    let mut record = codec::record(keyspace.encoded_len());
+    record.put_slice(&keyspace.encode_to_vec());
+    record.freeze()
 }
 
 impl Table for Keyspaces {

@@ -1,0 +1,111 @@
+//! An archive in a directory.
+#![expect(
+    clippy::disallowed_methods,
+    reason = "`Vfs` cannot publish a file only if its name is free"
+)]
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, ErrorKind, Read, Write};
+use std::ops::Range;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+
+use crate::archive::{DATA, Storage};
+use crate::objects::OBJECT_BYTES_MAX;
+
+/// Its files have mode 0600, and the directories that it creates have 0700.
+#[derive(Debug)]
+pub struct Directory(PathBuf);
+
+impl Directory {
+    /// The first write creates the directory.
+    pub fn new(path: impl Into<PathBuf>) -> Self {
+        Self(path.into())
+    }
+}
+
+/// Creates a directory with its parents, durably.
+fn create(dir: &Path) -> io::Result<()> {
+    if dir.is_dir() {
+        return Ok(());
+    }
+    let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
+    let parent = parent.unwrap_or(Path::new("."));
+    create(parent)?;
+    match DirBuilder::new().mode(0o700).create(dir) {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists && !dir.is_dir() => {
+            Err(ErrorKind::NotADirectory.into())
+        }
+        Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
+        _ => File::open(parent)?.sync_all(),
+    }
+}
+
+fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+impl Storage for Directory {
+    fn location(&self) -> String {
+        self.0.display().to_string()
+    }
+
+    fn get(&self, name: &str) -> io::Result<Option<Bytes>> {
+        let Some(file) = unless_missing(File::open(self.0.join(name)))? else {
+            return Ok(None);
+        };
+        let length = file.metadata()?.len().min(OBJECT_BYTES_MAX);
+        let mut content = Vec::with_capacity(usize::try_from(length).unwrap_or(0));
+        file.take(OBJECT_BYTES_MAX).read_to_end(&mut content)?;
+        Ok(Some(content.into()))
+    }
+
+    fn put_new(&self, name: &str, content: Bytes) -> io::Result<bool> {
+        let (folder, file) = name.split_once('/').ok_or(ErrorKind::InvalidInput)?;
+        let (folder, data) = (self.0.join(folder), self.0.join(DATA));
+        create(&folder)?;
+        create(&data)?;
+        let publish = || {
+            // The name starts with a moment's number, so the writer of that moment removes a file that a crash has left.
+            let mut temporary = tempfile::Builder::new().prefix(file).tempfile_in(&data)?;
+            temporary.write_all(&content)?;
+            temporary.as_file().sync_all()?;
+            temporary
+                .persist_noclobber(self.0.join(name))
+                .map_err(|failed| failed.error)
+        };
+        // That writer may also remove the file of this one, which has lost the race but does not know it yet.
+        match unless_missing(publish())
+            .transpose()
+            .unwrap_or_else(publish)
+        {
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(false),
+            published => published
+                .and_then(|_| File::open(folder)?.sync_all())
+                .map(|()| true),
+        }
+    }
+
+    fn list(&self, folder: &str, names: Range<&str>) -> io::Result<Vec<String>> {
+        let mut found = Vec::new();
+        for entry in unless_missing(fs::read_dir(self.0.join(folder)))?
+            .into_iter()
+            .flatten()
+        {
+            let name = entry?.file_name().to_string_lossy().into_owned();
+            found.extend(names.contains(&name.as_str()).then_some(name));
+        }
+        found.sort_unstable();
+        Ok(found)
+    }
+
+    fn delete(&self, names: &[String]) -> io::Result<()> {
+        let delete = |name| unless_missing(fs::remove_file(self.0.join(name))).map(drop);
+        names.iter().try_for_each(delete)
+    }
+}

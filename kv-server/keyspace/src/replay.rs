@@ -1,0 +1,214 @@
+//! Rebuilds an etcd or Consul keyspace outside a running member, from a snapshot's content and the log entries after it.
+//!
+//! Entries go through the state machine itself, so the result has the revisions, leases and users that the cluster had.
+
+use std::collections::BTreeMap;
+use std::io::{self, Read, Write};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use multiraft::SnapshotState;
+use raft_log::{Entry, EntryKind, GroupId, Index, SnapshotRef, Term};
+use raft_node::core::Membership;
+use raft_node::{StateMachine, TickContext};
+
+use crate::consul::{Document, Item, Kind};
+use crate::state::backup::RestoreChange;
+pub use crate::state::backup::copy_restored;
+use crate::state::canonical;
+use crate::state::codec::{CATALOG, KEYSPACE, PREFIX, TABLES, TableKind};
+use crate::state::linear::LinearMachine;
+pub use crate::state::log_entry::without_token;
+use crate::state::options::KvOptions;
+use crate::state::snapshot::{Content, Pairs};
+use crate::state::store::Store;
+pub use crate::state::tables::keyspaces::ONLY_VOTER;
+use crate::state::tables::keyspaces::record_of;
+use crate::state::types::{EventSink, LeaseInfo, LeaseSink, RevisionEvents, Sinks};
+use flotilla_engine::Engine;
+use flotilla_proto::command::{Keyspace, KeyspaceKind};
+
+/// Bytes of the epoch at the start of a catalog row's key.
+const EPOCH_BYTES: usize = 4;
+
+/// Takes the place of the watch hub and the lessor: nobody watches, and no lease expires.
+#[derive(Debug)]
+pub struct Nobody;
+
+impl Nobody {
+    /// Both sinks.
+    #[must_use]
+    pub fn sinks() -> Sinks {
+        Sinks {
+            events: Arc::new(Self),
+            leases: Arc::new(Self),
+        }
+    }
+}
+
+impl EventSink for Nobody {
+    fn publish(&self, _: &[Arc<RevisionEvents>]) {}
+
+    fn compacted(&self, _: i64) {}
+}
+
+impl LeaseSink for Nobody {
+    fn granted(&self, _: LeaseInfo) {}
+
+    fn revoked(&self, _: i64) {}
+
+    fn checkpointed(&self, _: i64, _: Option<i64>) {}
+
+    fn tick(&self, _: TickContext, _: &mut Vec<Bytes>) {}
+
+    fn next_deadline(&self) -> Option<u64> {
+        None
+    }
+}
+
+/// The differences between the cluster of a backup and the one that restores it.
+#[derive(Debug)]
+pub struct NewCluster {
+    /// Members and revisions.
+    pub change: RestoreChange,
+    /// The keyspaces that this one registers, if it is the default one.
+    pub keyspaces: Vec<Keyspace>,
+    /// The members that take over Consul's nodes, by the ids of the old ones.
+    pub successors: BTreeMap<u64, u64>,
+}
+
+/// A keyspace in an engine of its own.
+#[derive(Debug)]
+pub struct Replay {
+    machine: LinearMachine,
+    store: Arc<Store>,
+    tick: u64,
+}
+
+impl Replay {
+    /// Loads a snapshot's content into an empty engine.
+    ///
+    /// # Errors
+    /// Of the engine and the reader, or the content is not of this kind, index and term.
+    pub fn open(
+        engine: Arc<dyn Engine>,
+        kind: KeyspaceKind,
+        (index, term): (Index, Term),
+        content: Box<dyn Read + Send>,
+    ) -> io::Result<Self> {
+        let options = KvOptions {
+            group: GroupId(1),
+            compaction_step: 16_384,
+            ..KvOptions::default()
+        };
+        let opened = LinearMachine::open_of(kind, engine, options, Nobody::sinks());
+        let (mut machine, store) = opened.map_err(io::Error::other)?;
+        let snapshot = SnapshotRef {
+            index,
+            term,
+            number: 1,
+            content_len: 0,
+            content_crc: 0,
+            membership: Bytes::new(),
+        };
+        (machine.begin_install(&snapshot, content)).map_err(io::Error::other)?;
+        while !machine.install_step().map_err(io::Error::other)? {}
+        Ok(Self {
+            machine,
+            store,
+            tick: 0,
+        })
+    }
+
+    /// The index and the term of the last applied entry.
+    #[must_use]
+    pub fn applied(&self) -> (Index, Term) {
+        let applied = self.machine.applied();
+        (applied.index, applied.term)
+    }
+
+    /// The revision, or the index of a Consul datacenter.
+    #[must_use]
+    pub fn revision(&self) -> i64 {
+        self.store.revision()
+    }
+
+    /// Applies the entries that follow [`Self::applied`], and removes the history that they compact.
+    ///
+    /// # Errors
+    /// Of the engine, or an entry cannot be decoded.
+    pub fn apply(&mut self, entries: &[Entry]) -> io::Result<()> {
+        // The machine takes one change of the members at a time.
+        for run in entries.split_inclusive(|entry| entry.kind == EntryKind::Config) {
+            let change = run.last().filter(|entry| entry.kind == EntryKind::Config);
+            let members = change.map(|entry| Membership::decode(&entry.payload));
+            let members = members.transpose().map_err(io::Error::other)?;
+            let applied = self.machine.apply(run, members.as_ref(), &mut Vec::new());
+            applied.map_err(io::Error::other)?;
+        }
+        // A deadline in the future means that the disk is full, which the next write reports.
+        while self.machine.next_deadline() == Some(self.tick + 1) {
+            self.tick += 1;
+            let (tick, leading) = (self.tick, None);
+            (self.machine).tick(TickContext { tick, leading }, &mut Vec::new());
+            if let Some(failure) = self.machine.take_failure() {
+                return Err(io::Error::other(failure));
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes the state as the content of a snapshot for a new group, without the members, alarms and keyspaces of the old cluster.
+    ///
+    /// # Errors
+    /// Of the engine and the writer.
+    pub fn write_restored(&self, new: &NewCluster, out: &mut dyn Write) -> io::Result<()> {
+        let state = self.store.open().map_err(io::Error::other)?;
+        let mut meta = state.meta.clone();
+        new.change.apply(&mut meta);
+        let mut pairs = Pairs::begin(&meta, out)?;
+        let registered: BTreeMap<_, _> = new.keyspaces.iter().map(|one| (&one.name, one)).collect();
+        for (table, kind) in TABLES {
+            for (name, keyspace) in registered.iter().filter(|_| table == KEYSPACE) {
+                pairs.add(table, name.as_bytes(), &record_of(keyspace))?;
+            }
+            if kind == TableKind::Cluster {
+                continue;
+            }
+            for row in canonical::rows(&state.snapshot, state.keys, state.meta.expired(), table) {
+                let (key, record) = row.map_err(io::Error::other)?;
+                let key = &key[PREFIX..];
+                let passed_on = (table == CATALOG).then(|| pass_on(key, &record, &new.successors));
+                pairs.add(
+                    table,
+                    key,
+                    passed_on.flatten().as_deref().unwrap_or(&record),
+                )?;
+            }
+        }
+        pairs.end()
+    }
+}
+
+/// The kind of a snapshot's content, and the index and term of its last entry.
+///
+/// # Errors
+/// Of the reader, or it is no such content.
+pub fn describe(content: impl Read) -> io::Result<(KeyspaceKind, (Index, Term))> {
+    let (_, meta) = Content::open(content).map_err(io::Error::other)?;
+    Ok((meta.kind(), (meta.index, meta.term)))
+}
+
+/// The record that gives a member's node to its successor; none for any other row of the catalog.
+fn pass_on(key: &[u8], record: &[u8], successors: &BTreeMap<u64, u64>) -> Option<Vec<u8>> {
+    let Item::Document(document) = Item::decode(key.get(EPOCH_BYTES..)?, record)? else {
+        return None;
+    };
+    let member = document.body[..].try_into().ok();
+    let member = u64::from_be_bytes(member.filter(|_| document.kind() == Kind::Member)?);
+    let document = Document {
+        body: Bytes::copy_from_slice(&successors.get(&member)?.to_be_bytes()),
+        ..Document::clone(&document)
+    };
+    Some(Item::Document(Arc::new(document)).record())
+}

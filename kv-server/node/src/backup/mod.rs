@@ -1,0 +1,202 @@
+//! A member's side of `flotilla backup`: it cuts all keyspaces at one instant, streams their bases and tails, and fills restored ones.
+//!
+//! `backup.proto` documents the requests. A call blocks its thread, and checks no permissions. Members keep no state about an archive
+//! except for pins and log holds, which expire.
+
+mod base;
+mod cut;
+mod restore;
+mod tail;
+
+use std::fmt;
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+use multiraft::ranged::{Refusal, Timestamp};
+use multiraft::{HostError, HostHandle, Reply};
+use raft_log::GroupId;
+
+pub(crate) use self::cut::answer;
+use crate::config::DATA_GROUP;
+use crate::health::backups::{DEFAULT, label, ranged_label};
+use crate::keyspace::NodeContext;
+use crate::keyspaces::Hosted;
+use crate::peers::PeerBook;
+use crate::wait::block_within;
+use crate::{Node, Ranges};
+use flotilla_keyspace::mvcc::{KvStateMachine, Store};
+use flotilla_keyspace::ranged::RangedError;
+use flotilla_proto::backup::record::Is;
+use flotilla_proto::backup::request::Op;
+use flotilla_proto::backup::{Keyspace, Kind, Position, Record, Report};
+
+/// The wait for one response of the host. A call without a leader ends sooner, with its own error.
+const HOST_WAIT: Duration = Duration::from_secs(10);
+
+/// Why a call failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CallError {
+    /// A retry may succeed, perhaps at another member.
+    Unavailable(String),
+    /// A retry would fail too.
+    Refused(String),
+}
+
+impl fmt::Display for CallError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (Self::Unavailable(text) | Self::Refused(text)) = self;
+        f.write_str(text)
+    }
+}
+
+impl From<RangedError> for CallError {
+    fn from(error: RangedError) -> Self {
+        match error {
+            RangedError::Refused(range, Refusal::NoLeader | Refusal::Unknown) => Self::Unavailable(
+                format!("range {} has no leader, or did not respond", range.0),
+            ),
+            RangedError::Refused(_, Refusal::Conflict(_)) | RangedError::NotReady(_) => {
+                Self::Unavailable(error.to_string())
+            }
+            RangedError::Refused(_, Refusal::Full(_)) => {
+                Self::Refused("the disk or the quota of the cluster is full".to_owned())
+            }
+            error => Self::Refused(error.to_string()),
+        }
+    }
+}
+
+type Result<T> = std::result::Result<T, CallError>;
+
+/// Takes the records of a response. An error ends the call.
+pub type Sink<'a> = &'a mut dyn FnMut(Record) -> Result<()>;
+
+/// Serves the calls. Cheap to clone.
+#[derive(Clone)]
+pub struct Backups {
+    cluster: u64,
+    store: u64,
+    context: Arc<NodeContext>,
+    handle: HostHandle<KvStateMachine>,
+    /// The default keyspace.
+    registry: Arc<Store>,
+    peers: Arc<PeerBook>,
+    hosted: Hosted,
+    ranges: Ranges,
+}
+
+impl Node {
+    /// This member's side of backups.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn backups(&self) -> Backups {
+        Backups {
+            cluster: self.identity.cluster,
+            store: self.identity.store.0,
+            context: Arc::clone(&self.context),
+            handle: self.handle.clone(),
+            registry: Arc::clone(&self.keyspace.store),
+            peers: Arc::clone(&self.peers),
+            hosted: self.running.hosted.clone(),
+            ranges: self.running.ranges.clone(),
+        }
+    }
+}
+
+fn record(stream: u64, is: Is) -> Record {
+    let is = Some(is);
+    Record { stream, is }
+}
+
+fn done(index: u64) -> Record {
+    let position = Position {
+        index,
+        ..Position::default()
+    };
+    record(0, Is::Done(position))
+}
+
+/// Sends a request to the host. The returned function waits for the response.
+fn ask<T: Send + 'static>(
+    send: impl FnOnce(Reply<T>),
+) -> impl FnOnce() -> std::result::Result<T, HostError> {
+    let (sender, receiver) = mpsc::channel();
+    // The caller may have given up.
+    send(Box::new(move |response| drop(sender.send(response))));
+    move || (receiver.recv_timeout(HOST_WAIT)).unwrap_or(Err(HostError::Timeout))
+}
+
+fn sleep(time: Duration) {
+    block_within(std::future::pending::<()>(), time);
+}
+
+fn unavailable(keyspace: &Keyspace, error: impl fmt::Display) -> CallError {
+    CallError::Unavailable(format!("the keyspace {:?}: {error}", keyspace.name))
+}
+
+impl Backups {
+    /// Executes a request.
+    ///
+    /// # Errors
+    /// Those of the cluster and of the sink.
+    pub fn call(&self, op: Op, sink: Sink<'_>) -> Result<()> {
+        match op {
+            Op::Cut(_) => sink(record(0, Is::Cut(self.cut()?))),
+            Op::Describe(_) => sink(record(0, Is::Cut(self.describe()?))),
+            Op::Tail(request) => self.tail(&request, sink),
+            Op::Base(keyspace) => self.base(&keyspace, sink),
+            Op::Release(writer) => {
+                self.ranges.pin(writer, Timestamp::ZERO);
+                Ok(())
+            }
+            Op::Report(report) => {
+                self.report(&report);
+                Ok(())
+            }
+            Op::Create(settings) => sink(done(self.create(settings)?)),
+            Op::Fill(fill) => sink(done(self.fill(fill)?)),
+            Op::Open(keyspace) => self.open(&keyspace),
+            Op::Upload(upload) => self.upload(upload),
+            Op::Finish(_) => self.finish(),
+        }
+    }
+
+    fn report(&self, report: &Report) {
+        let registered = self.registry.keyspaces();
+        for keyspace in &report.keyspaces {
+            let label = match keyspace.kind() {
+                Kind::Ranged if keyspace.database.is_empty() => Some(ranged_label(&keyspace.name)),
+                Kind::Ranged => Some(ranged_label(&format!("sql:{}", keyspace.database))),
+                _ if keyspace.id == DATA_GROUP.0 => Some(DEFAULT.to_owned()),
+                _ => registered.get(&keyspace.name).and_then(label),
+            };
+            match label {
+                Some(label) if report.is_quiet => {
+                    drop(self.context.events.backups.complete(&label))
+                }
+                Some(label) => self.context.events.backup_read(&label),
+                None => {}
+            }
+        }
+    }
+
+    /// The state of an etcd or Consul keyspace, unless it is known to be wrong.
+    fn state_of(&self, keyspace: &Keyspace) -> Result<Arc<Store>> {
+        let store = match GroupId(keyspace.id) {
+            DATA_GROUP => Some(Arc::clone(&self.registry)),
+            group => self.hosted.get(group).map(|hosted| hosted.store),
+        };
+        match store.ok_or_else(|| unavailable(keyspace, "this member has not started it yet"))? {
+            store if store.is_corrupt(self.context.member.0) => {
+                Err(unavailable(keyspace, RangedError::CORRUPT))
+            }
+            store => Ok(store),
+        }
+    }
+
+    /// Waits until this member has applied all that a keyspace has acknowledged.
+    fn catch_up(&self, keyspace: &Keyspace) -> Result<()> {
+        let barrier = ask(|done| self.handle.read_barrier(GroupId(keyspace.id), done));
+        barrier().map_err(|error| unavailable(keyspace, error))
+    }
+}

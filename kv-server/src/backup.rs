@@ -1,0 +1,121 @@
+//! The RPC of `flotilla backup`. It needs root, and runs each call on a thread of its own, as fast as the client reads.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::Request as HttpRequest;
+use flotilla_proto::backup::{Record, Request as Call};
+use tokio::runtime::Builder;
+use tokio::sync::{Semaphore, mpsc};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::codegen::BoxFuture;
+use tonic::server::{Grpc, ServerStreamingService};
+use tonic::{Request, Response, Status};
+use tonic_prost::ProstCodec;
+
+use crate::api::EtcdApi;
+use crate::node::backup::{Backups, CallError};
+use crate::node::{GroupReplica, NodeView};
+use crate::server::access_of;
+
+/// The gRPC path.
+pub const PATH: &str = "/flotilla.cli.Backup/Call";
+/// The metadata key that marks an error of the call itself, and not of the transport or the login.
+pub const FAILED: &str = "flotilla-backup-failed";
+/// The longest request: a fill with one row of a SQL database.
+const REQUEST_BYTES_MAX: usize = flotilla_ranges::RESTORE_BYTES_MAX + (2 << 20);
+/// Calls at a time; more are refused.
+const CALLS_MAX: usize = 16;
+/// Records that wait for the client.
+const RECORDS_QUEUED_MAX: usize = 4;
+/// How long a client may leave them waiting.
+const STALLED: Duration = Duration::from_secs(600);
+
+#[derive(Clone)]
+struct Service {
+    backups: Backups,
+    api: Arc<EtcdApi<GroupReplica, NodeView>>,
+    calls: Arc<Semaphore>,
+}
+
+fn status(error: CallError) -> Status {
+    let mut status = match error {
+        CallError::Unavailable(text) => Status::unavailable(text),
+        CallError::Refused(text) => Status::failed_precondition(text),
+    };
+    status.metadata_mut().insert(FAILED, 1.into());
+    status
+}
+
+type Records = ReceiverStream<Result<Record, Status>>;
+
+impl Service {
+    async fn start(self, request: Request<Call>) -> Result<Response<Records>, Status> {
+        let (metadata, extensions, Call { op }) = request.into_parts();
+        let access = access_of(&self.api, &Request::from_parts(metadata, extensions, ())).await?;
+        access.root().map_err(crate::ApiError::from)?;
+        let op =
+            op.ok_or_else(|| Status::unimplemented("the member does not know this request"))?;
+        let busy = |why: String| {
+            status(CallError::Unavailable(format!(
+                "the member cannot start the request: {why}"
+            )))
+        };
+        let permit = self.calls.try_acquire_owned();
+        let permit = permit.map_err(|_| busy(format!("it runs {CALLS_MAX} others")))?;
+        let (sender, receiver) = mpsc::channel(RECORDS_QUEUED_MAX);
+        let work = move || {
+            let _permit = permit;
+            let send = |timer: &tokio::runtime::Runtime, item| {
+                let sent = timer.block_on(sender.send_timeout(item, STALLED));
+                sent.map_err(|_| CallError::Unavailable("the client stopped reading".to_owned()))
+            };
+            let timer = match Builder::new_current_thread().enable_time().build() {
+                Ok(timer) => timer,
+                Err(error) => return drop(sender.try_send(Err(busy(error.to_string())))),
+            };
+            // A stream that just ends is a success, so a panic has to become an error too.
+            let call = || {
+                self.backups
+                    .call(op, &mut |record| send(&timer, Ok(record)))
+            };
+            let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(call));
+            let panicked = || CallError::Unavailable("the member failed; see its log".to_owned());
+            if let Err(error) = result.unwrap_or_else(|_| Err(panicked())) {
+                // A client that went away needs no reason.
+                drop(send(&timer, Err(status(error))));
+            }
+        };
+        let thread = std::thread::Builder::new().name("flotilla-backup".to_owned());
+        thread
+            .spawn(work)
+            .map_err(|error| busy(error.to_string()))?;
+        Ok(Response::new(ReceiverStream::new(receiver)))
+    }
+}
+
+impl ServerStreamingService<Call> for Service {
+    type Response = Record;
+    type ResponseStream = Records;
+    type Future = BoxFuture<Response<Records>, Status>;
+
+    fn call(&mut self, request: Request<Call>) -> Self::Future {
+        Box::pin(self.clone().start(request))
+    }
+}
+
+pub(crate) fn routes(backups: Backups, api: Arc<EtcdApi<GroupReplica, NodeView>>) -> axum::Router {
+    let calls = Arc::new(Semaphore::new(CALLS_MAX));
+    let service = Service {
+        backups,
+        api,
+        calls,
+    };
+    let serve = move |request: HttpRequest| async move {
+        let mut grpc = Grpc::new(ProstCodec::<Record, Call>::default())
+            .max_decoding_message_size(REQUEST_BYTES_MAX);
+        grpc.server_streaming(service, request).await.map(Body::new)
+    };
+    axum::Router::new().route(PATH, axum::routing::post(serve))
+}

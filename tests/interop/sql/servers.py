@@ -15,6 +15,7 @@ import time
 import urllib.request
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from functools import cached_property
 from http.client import HTTPException
 from pathlib import Path
 from typing import Any
@@ -105,7 +106,10 @@ class Server:
         self.directory = Path(tempfile.mkdtemp(prefix=f"{name}.", dir=work))
         self.log = self.directory / "log"
         self.process: subprocess.Popen[bytes] | None = None
-        self.client_environment = environment() | {"PGHOST": "127.0.0.1", "PGPORT": str(port), "PGUSER": "postgres"}
+
+    @cached_property
+    def client_environment(self) -> dict[str, str]:
+        return environment() | {"PGHOST": "127.0.0.1", "PGPORT": str(self.port), "PGUSER": "postgres"}
 
     def spawn(self, *command: str | Path, **options: Any) -> None:
         with self.log.open("ab") as log:

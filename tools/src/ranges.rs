@@ -64,8 +64,11 @@ enum RangesCommand {
         #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..))]
         history: Option<u32>,
         /// Replicas per range; the cluster adds or removes them in the background
-        #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..), required_unless_present = "history")]
+        #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..), required_unless_present_any = ["history", "quota_mib"])]
         replicas: Option<u32>,
+        /// Refuse puts once the keys and their current values reach this size; 0 removes the quota
+        #[arg(long, value_name = "MIB")]
+        quota_mib: Option<u32>,
         #[command(flatten)]
         server: ServerArgs,
     },
@@ -300,12 +303,14 @@ fn run_command(command: &RangesCommand) -> Result<(), Failure> {
             name,
             history,
             replicas,
+            quota_mib,
             server,
         } => {
             let request = pb::ConfigureRequest {
                 keyspace: server.keyspace(name)?,
                 history_seconds: history.unwrap_or(0),
                 replicas: replicas.unwrap_or(0),
+                quota_bytes: quota_mib.map(|mib| u64::from(mib) << 20),
             };
             return admin::configure(server, request);
         }

@@ -16,7 +16,7 @@ use super::error::NodeError;
 use super::text;
 
 /// The newest layout of a data directory that this version reads and writes.
-pub const FORMAT_VERSION: u32 = 6;
+pub const FORMAT_VERSION: u32 = 7;
 /// The layout of what this version writes into the engine.
 pub(super) const FORMAT_ENGINE: u32 = 5;
 /// The layout that every version reads.
@@ -268,7 +268,7 @@ mod tests {
         let text = sample().encode(FORMAT_VERSION + 1);
         let error = Identity::decode(text.as_bytes(), Path::new("IDENTITY")).unwrap_err();
         assert!(
-            matches!(error, IdentityError::Newer { found: 7, .. }),
+            matches!(error, IdentityError::Newer { found, .. } if found == FORMAT_VERSION + 1),
             "{error}"
         );
     }

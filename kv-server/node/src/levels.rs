@@ -40,6 +40,8 @@ impl Level {
     pub const SQL: Self = Self(6);
     /// The member serves the changes of its ranges. Feeds write nothing, so they do not need this level to be noted.
     pub const FEEDS: Self = Self(7);
+    /// The member obeys the quotas of ranged keyspaces and the zones of members, and compares and repairs the replicas of ranges.
+    pub const PARITY: Self = Self(8);
     /// The member takes part in the cuts of backups, and starts keyspaces that another member has restored. Only the latter needs this
     /// level to be noted.
     pub const BACKUPS: Self = Self(9);
@@ -58,6 +60,7 @@ impl Level {
     /// The format that a data directory needs once all members have this level, so that older versions do not open it.
     pub(super) fn format(self) -> u32 {
         match self {
+            level if level >= Self::PARITY => 7,
             level if level >= Self::SQL => 6,
             level if level >= Self::RESTORES => 3,
             level if level >= Self::CONSUL => 2,

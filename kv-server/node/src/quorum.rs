@@ -16,3 +16,10 @@ pub(crate) struct KeyspaceQuorums {
     pub(crate) wanted: Option<usize>,
     pub(crate) ranges: Vec<Quorum>,
 }
+
+/// The state of the ranged keyspaces, apart from their voters.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct RangedCondition {
+    /// The keyspaces that have reached their quota.
+    pub(crate) full: Vec<String>,
+}

@@ -11,8 +11,8 @@ use crate::pb::restore_request::Step;
 use crate::pb::{
     ConfigureRequest, ExecuteRequest, FinishUpgradeRequest, FinishUpgradeResponse,
     ListDatabasesRequest, ListDatabasesResponse, ListRestoresRequest, ListRestoresResponse,
-    MeasureRequest, MeasureResponse, Operation, RangesResponse, RestoreKeys, RestoreRequest,
-    RestoreResponse,
+    MeasureRequest, MeasureResponse, Operation, OverviewRequest, OverviewResponse, RangesResponse,
+    RestoreKeys, RestoreRequest, RestoreResponse,
 };
 use crate::request;
 use crate::service::{RangedService, denied};
@@ -88,6 +88,16 @@ impl<R: RangedAdmin> Admin for RangedService<R> {
         access.known().map_err(denied)?;
         let databases = self.keyspaces.databases().await.map_err(of_error)?;
         Ok(Response::new(ListDatabasesResponse { databases }))
+    }
+
+    async fn overview(
+        &self,
+        request: Request<OverviewRequest>,
+    ) -> Result<Response<OverviewResponse>, Status> {
+        let (_place, access, _) = self.admit(request).await?;
+        access.known().map_err(denied)?;
+        let overview = self.keyspaces.overview().await;
+        overview.map(Response::new).map_err(of_error)
     }
 
     async fn configure(

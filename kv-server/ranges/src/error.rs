@@ -33,6 +33,9 @@ pub(crate) fn of_error(error: RangedError) -> Status {
         RangedError::NoKeyspace(_) => status("NO_KEYSPACE", Code::NotFound, error),
         RangedError::Exists(_) => status("EXISTS", Code::AlreadyExists, error),
         RangedError::Invalid(_) => invalid(error),
+        RangedError::Beyond(ref text) if text == RangedError::OVER_QUOTA => {
+            status("NO_SPACE", Code::ResourceExhausted, error)
+        }
         RangedError::Beyond(_) => beyond(error),
         RangedError::Denied(_) => status("DENIED", Code::PermissionDenied, error),
         // This is the reason for which clients try another member.

@@ -4,6 +4,9 @@ use bytes::Bytes;
 
 /// The longest key.
 pub const KEY_BYTES_MAX: usize = 4 << 10;
+/// The lowest storage number of a table or an index. Each key starts with a storage number, in four big-endian bytes; the lower ones hold
+/// the schema and the janitor's list.
+pub const FIRST_STORAGE: u32 = 16384;
 /// The most keys that one commit writes.
 pub const COMMIT_KEYS_MAX: usize = 100_000;
 /// The most bytes of keys and values that one commit writes.
@@ -87,6 +90,15 @@ pub struct Commit {
     pub checks: Vec<Check>,
     /// Whether it writes schema, so that its timestamp becomes the stamp.
     pub changes_schema: bool,
+}
+
+impl Commit {
+    /// Whether it puts a row or an index entry. Only such a commit is subject to a quota, so that tables can still be dropped and erased.
+    #[must_use]
+    pub fn puts_rows(&self) -> bool {
+        let first = FIRST_STORAGE.to_be_bytes();
+        (self.writes.iter()).any(|(key, value)| value.is_some() && key[..] >= first[..])
+    }
 }
 
 /// A commit that took effect.

@@ -96,6 +96,17 @@ impl Admin {
         })
     }
 
+    /// An older member has neither quotas nor zones.
+    async fn overview(&mut self) -> Result<pb::OverviewResponse, Failure> {
+        match self.client.overview(pb::OverviewRequest {}).await {
+            Ok(response) => Ok(response.into_inner()),
+            Err(status) if status.code() == Code::Unimplemented => {
+                Ok(pb::OverviewResponse::default())
+            }
+            Err(status) => Err(self.failed(&status)),
+        }
+    }
+
     /// An older member has no such keyspaces.
     async fn restoring(&mut self) -> Result<Vec<String>, Failure> {
         match self.client.list_restores(pb::ListRestoresRequest {}).await {
@@ -126,45 +137,64 @@ pub(super) fn finish_upgrade(server: &ServerArgs) -> Result<(), Failure> {
 
 /// Runs `flotilla ranges set`.
 pub(super) fn configure(server: &ServerArgs, request: pb::ConfigureRequest) -> Result<(), Failure> {
-    let response = server.connected_to_admin(async |_: Client, mut admin: Admin| {
+    let (response, overview) = server.connected_to_admin(async |_: Client, mut admin: Admin| {
         let response = admin.client.configure(request).await;
-        Ok(response
-            .map_err(|status| admin.failed(&status))?
-            .into_inner())
+        let response = response.map_err(|status| admin.failed(&status))?;
+        Ok((response.into_inner(), admin.overview().await?))
     })?;
     let settings = |keyspace: &pb::RangedKeyspace| {
         let (name, history) = (&keyspace.name, keyspace.history_seconds);
+        let quota =
+            quota_of(&overview, keyspace).map(|quota| format!(", quota {}", size(quota.bytes)));
+        let quota = quota.unwrap_or_default();
         match keyspace.replicas {
-            0 => format!("{name}: history {history} s, replicas on all members\n"),
-            replicas => format!("{name}: history {history} s, replicas {replicas}\n"),
+            0 => format!("{name}: history {history} s, replicas on all members{quota}\n"),
+            replicas => format!("{name}: history {history} s, replicas {replicas}{quota}\n"),
         }
     };
     print(&match server.json {
-        true => line::keyspaces_as_json(&response),
+        true => as_json(&response, &overview, |_, _| {}),
         false => response.keyspaces.iter().map(settings).collect(),
     })
 }
 
+/// The output of `flotilla ranges list`.
+struct Listing {
+    listed: pb::RangesResponse,
+    restoring: Vec<String>,
+    databases: Vec<pb::Database>,
+    overview: pb::OverviewResponse,
+    /// By range; empty without `--sizes`.
+    sizes: BTreeMap<u64, u64>,
+}
+
 /// Runs `flotilla ranges list`.
 pub(super) fn list(server: &ServerArgs, keyspace: String, with_sizes: bool) -> Result<(), Failure> {
-    let (listed, mut restoring, mut databases, sizes) =
-        server.connected_to_admin(async |client: Client, mut admin: Admin| {
-            let listed = client.list(pb::ListRequest { keyspace }).await;
-            let listed = listed.map_err(|error| server.explain(error))?;
-            let restoring = admin.restoring().await?;
-            let mut sizes = BTreeMap::new();
-            for range in ranges(&listed).filter(|_| with_sizes) {
-                let response = admin.client.measure(pb::MeasureRequest { range }).await;
-                let response = response.map_err(|status| admin.failed(&status))?;
-                sizes.insert(range, response.into_inner().bytes);
-            }
-            Ok((listed, restoring, admin.databases().await?, sizes))
-        })?;
-    restoring.retain(|name| listed.keyspaces.iter().any(|one| one.name == *name));
-    databases.retain(|database| (listed.keyspaces.iter()).any(|one| one.name == database.keyspace));
+    let listing = server.connected_to_admin(async |client: Client, mut admin: Admin| {
+        let listed = client.list(pb::ListRequest { keyspace }).await;
+        let listed = listed.map_err(|error| server.explain(error))?;
+        let mut restoring = admin.restoring().await?;
+        let mut sizes = BTreeMap::new();
+        for range in ranges(&listed).filter(|_| with_sizes) {
+            let response = admin.client.measure(pb::MeasureRequest { range }).await;
+            let response = response.map_err(|status| admin.failed(&status))?;
+            sizes.insert(range, response.into_inner().bytes);
+        }
+        let (mut databases, overview) = (admin.databases().await?, admin.overview().await?);
+        let is_listed = |name: &String| listed.keyspaces.iter().any(|one| one.name == *name);
+        restoring.retain(is_listed);
+        databases.retain(|database| is_listed(&database.keyspace));
+        Ok(Listing {
+            listed,
+            restoring,
+            databases,
+            overview,
+            sizes,
+        })
+    })?;
     print(&match server.json {
-        true => list_as_json(&listed, &restoring, &databases, &sizes),
-        false => list_as_text(&listed, &restoring, &databases, &sizes, &server.names()?),
+        true => listing.json(),
+        false => listing.text(&server.names()?),
     })
 }
 
@@ -173,50 +203,100 @@ fn ranges(listed: &pb::RangesResponse) -> impl Iterator<Item = u64> {
     ranges.map(|range| range.number)
 }
 
-fn list_as_text(
-    listed: &pb::RangesResponse,
-    restoring: &[String],
-    databases: &[pb::Database],
-    sizes: &BTreeMap<u64, u64>,
-    names: &Names,
-) -> String {
-    // The first lines are those of the ranges, in their order.
-    let mut sizes = ranges(listed).map(|range| sizes.get(&range));
-    let with_size = |line: &str| match sizes.next().flatten() {
-        Some(bytes) => format!("{line}, {bytes} bytes\n"),
-        None => format!("{line}\n"),
-    };
-    let closed =
-        (restoring.iter()).map(|name| format!("{name} is being restored, and refuses requests\n"));
-    let database =
-        |one: &pb::Database| format!("{} is the SQL database {:?}\n", one.keyspace, one.name);
-    line::keyspaces(listed, names)
-        .lines()
-        .map(with_size)
-        .chain(closed)
-        .chain(databases.iter().map(database))
-        .collect()
+fn quota_of<'a>(
+    overview: &'a pb::OverviewResponse,
+    keyspace: &pb::RangedKeyspace,
+) -> Option<&'a pb::KeyspaceQuota> {
+    (overview.quotas.iter()).find(|quota| quota.keyspace == keyspace.name)
 }
 
-fn list_as_json(
+fn size(bytes: u64) -> String {
+    match bytes % (1 << 20) {
+        0 => format!("{} MiB", bytes >> 20),
+        _ => format!("{bytes} bytes"),
+    }
+}
+
+/// One line for each keyspace, with its quota and the fields that `complete` adds.
+fn as_json(
     listed: &pb::RangesResponse,
-    restoring: &[String],
-    databases: &[pb::Database],
-    sizes: &BTreeMap<u64, u64>,
+    overview: &pb::OverviewResponse,
+    complete: impl Fn(&mut Value, &pb::RangedKeyspace),
 ) -> String {
-    let complete = |(line, keyspace): (&str, &pb::RangedKeyspace)| {
+    let line = |(line, keyspace): (&str, &pb::RangedKeyspace)| {
         let mut line: Value = serde_json::from_str(line).expect("each line is a JSON object");
-        line["restoring"] = json!(restoring.contains(&keyspace.name));
-        if let Some(database) = databases.iter().find(|one| one.keyspace == keyspace.name) {
-            line["database"] = json!(database.name);
+        if let Some(quota) = quota_of(overview, keyspace) {
+            line["quota_bytes"] = json!(quota.bytes);
+            line["full"] = json!(quota.full);
         }
-        for (place, range) in keyspace.ranges.iter().enumerate() {
-            if let Some(bytes) = sizes.get(&range.number) {
-                line["ranges"][place]["bytes"] = json!(bytes);
-            }
-        }
+        complete(&mut line, keyspace);
         format!("{line}\n")
     };
     let lines = line::keyspaces_as_json(listed);
-    lines.lines().zip(&listed.keyspaces).map(complete).collect()
+    lines.lines().zip(&listed.keyspaces).map(line).collect()
+}
+
+impl Listing {
+    fn total(&self, keyspace: &pb::RangedKeyspace) -> Option<u64> {
+        (keyspace.ranges.iter())
+            .map(|range| self.sizes.get(&range.number))
+            .sum()
+    }
+
+    /// The total size and the quota of a keyspace, if either is known.
+    fn usage(&self, keyspace: &pb::RangedKeyspace) -> Option<String> {
+        let quota = quota_of(&self.overview, keyspace).map(|quota| match quota.full {
+            true => format!(
+                "a quota of {}; it is full, and refuses puts",
+                size(quota.bytes)
+            ),
+            false => format!("a quota of {}", size(quota.bytes)),
+        });
+        let total = self
+            .total(keyspace)
+            .map(|bytes| format!("{bytes} bytes in total"));
+        let facts: Vec<_> = total.into_iter().chain(quota).collect();
+        (!facts.is_empty()).then(|| format!("{} has {}\n", keyspace.name, facts.join(" and ")))
+    }
+
+    fn text(&self, names: &Names) -> String {
+        // The first lines are those of the ranges, in their order.
+        let mut sizes = ranges(&self.listed).map(|range| self.sizes.get(&range));
+        let with_size = |line: &str| match sizes.next().flatten() {
+            Some(bytes) => format!("{line}, {bytes} bytes\n"),
+            None => format!("{line}\n"),
+        };
+        let closed = (self.restoring.iter())
+            .map(|name| format!("{name} is being restored, and refuses requests\n"));
+        let database =
+            |one: &pb::Database| format!("{} is the SQL database {:?}\n", one.keyspace, one.name);
+        line::keyspaces(&self.listed, names)
+            .lines()
+            .map(with_size)
+            .chain(closed)
+            .chain(self.databases.iter().map(database))
+            .chain((self.listed.keyspaces.iter()).filter_map(|one| self.usage(one)))
+            .collect()
+    }
+
+    fn json(&self) -> String {
+        as_json(&self.listed, &self.overview, |line, keyspace| {
+            line["restoring"] = json!(self.restoring.contains(&keyspace.name));
+            if let Some(database) = self
+                .databases
+                .iter()
+                .find(|one| one.keyspace == keyspace.name)
+            {
+                line["database"] = json!(database.name);
+            }
+            if let Some(bytes) = self.total(keyspace) {
+                line["bytes"] = json!(bytes);
+            }
+            for (place, range) in keyspace.ranges.iter().enumerate() {
+                if let Some(bytes) = self.sizes.get(&range.number) {
+                    line["ranges"][place]["bytes"] = json!(bytes);
+                }
+            }
+        })
+    }
 }

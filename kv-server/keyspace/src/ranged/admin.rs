@@ -1,6 +1,8 @@
 //! The administration of ranged keyspaces as front ends see it. `ranged.proto` documents each call.
 
-use flotilla_proto::v1::{ConfigureRequest, CreateRequest, Database, RestoreResponse};
+use flotilla_proto::v1::{
+    ConfigureRequest, CreateRequest, Database, OverviewResponse, RestoreResponse,
+};
 use raft_log::GroupId;
 
 use super::{RangedError, RangedKeyspaces, Transaction};
@@ -34,6 +36,9 @@ pub trait RangedAdmin: RangedKeyspaces {
 
     /// The keyspaces that are SQL databases, as of now.
     fn databases(&self) -> impl Future<Output = Result<Vec<Database>, RangedError>> + Send;
+
+    /// The quotas of keyspaces and the zones of members, as of now.
+    fn overview(&self) -> impl Future<Output = Result<OverviewResponse, RangedError>> + Send;
 
     /// Changes the settings of a keyspace.
     fn configure(

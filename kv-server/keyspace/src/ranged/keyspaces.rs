@@ -114,6 +114,11 @@ impl RangedError {
     /// The text of [`Self::NotReady`] from a member under the CORRUPT alarm.
     #[doc(hidden)]
     pub const CORRUPT: &str = "the CORRUPT alarm is raised for this member; use another member";
+
+    /// The text of [`Self::Beyond`] for a put into a keyspace that has reached its quota.
+    #[doc(hidden)]
+    pub const OVER_QUOTA: &str = "the keyspace has reached its quota, so nothing was written; delete data, or raise the quota with \
+        \"flotilla ranges set --quota-mib\"";
 }
 
 impl fmt::Display for RangedError {

@@ -279,6 +279,9 @@ impl From<&RangedError> for TxnError {
                 RangedError::NoKeyspace(_) => TxnErrorKind::NoKeyspace,
                 RangedError::NotReady(_) => TxnErrorKind::Unavailable,
                 RangedError::Denied(_) => TxnErrorKind::Denied,
+                RangedError::Beyond(text) if text == RangedError::OVER_QUOTA => {
+                    TxnErrorKind::NoSpace
+                }
                 _ => TxnErrorKind::Invalid,
             };
             return Self::new(kind, error.to_string());

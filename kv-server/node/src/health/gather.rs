@@ -194,6 +194,7 @@ impl Known {
             members: &members,
         };
         let quorums = self.sources.ranges.quorums();
+        let ranged = self.sources.ranges.condition();
         Sample {
             me: context.member,
             election: Duration::from_millis(context.config.election_ms),
@@ -201,6 +202,7 @@ impl Known {
             redundancy: self.redundancy(&census, &keyspaces, &quorums),
             restoring: self.sources.ranges.restoring(),
             lacks_restored_keyspaces: self.sources.ranges.lacks_restored_keyspaces(),
+            ranged,
             lagging: lagging.into_iter().collect(),
             members,
             keyspaces,

@@ -298,6 +298,11 @@ pub(super) fn cluster_restore(look: &Look<'_>) -> Vec<Measured> {
     vec![Measured::is("", look.sample.lacks_restored_keyspaces, "")]
 }
 
+pub(super) fn full_keyspaces(look: &Look<'_>) -> Vec<Measured> {
+    let names = look.sample.ranged.full.iter();
+    names.map(|name| Measured::is(name, true, "")).collect()
+}
+
 pub(super) fn snapshots(look: &Look<'_>) -> Vec<Measured> {
     let members = look.sample.members.iter();
     members

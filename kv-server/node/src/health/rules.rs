@@ -420,6 +420,22 @@ pub const RULES: &[Rule] = &[
         ..BASE
     },
     Rule {
+        name: "quota-full",
+        title: "A ranged keyspace is full",
+        grades: &[critical(
+            "a ranged keyspace or a SQL database has reached its quota",
+            SO,
+            Hold::AT_ONCE,
+        )],
+        what: "the keyspace {subject} has reached its quota",
+        effect: "it refuses writes that add data; reads and deletions continue",
+        advice: "delete a tenth of its data, or raise the quota with `flotilla ranges set --quota-mib`. To see its size",
+        command: "flotilla ranges list --sizes",
+        scope: Scope::All,
+        measure: measure::full_keyspaces,
+        ..BASE
+    },
+    Rule {
         name: "snapshot-fails",
         title: "Snapshot transfers are failing",
         grades: &[critical(

@@ -9,6 +9,7 @@ use raft_log::{GroupId, NodeId};
 use super::backups::BackupSample;
 use super::redundancy::Redundancy;
 use super::report::Report;
+use crate::quorum::RangedCondition;
 
 /// A moment on two clocks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -50,6 +51,7 @@ pub struct Sample {
     pub(super) restoring: Vec<String>,
     /// The cluster was restored from a backup, and lacks its ranged keyspaces.
     pub(super) lacks_restored_keyspaces: bool,
+    pub(super) ranged: RangedCondition,
     /// The voters that this member knows to be catching up in some group, itself included.
     pub(super) lagging: Vec<NodeId>,
     /// How long syncs of the log took.

@@ -80,7 +80,7 @@ pub(super) fn of(sample: &Sample, alerts: &[Alert], early: &[Alert], spare: Stri
             let reason = format!("electing a leader, for {time}; writes wait for it");
             (Overall::Degraded, reason)
         }
-        Some(first) if waits.is_some() || first.name == "alarm" => (
+        Some(first) if waits.is_some() || matches!(first.name, "alarm" | "quota-full") => (
             Overall::Degraded,
             format!("{}; {}", first.what, first.effect),
         ),

@@ -5,22 +5,20 @@
 //! that timestamp are refused, because a backup has neither old versions nor request ids. A crash of the client leaves the keyspace
 //! closed, and the next restore replaces it.
 
-use std::time::Duration;
-
 use multiraft::ranged::{Refusal, Surroundings as _, Timestamp};
 use raft_log::GroupId;
 
 use super::map::{self, Map, Row};
+use super::size::{Count, MEASURE_WAIT};
 use super::upgrade::Confirmers;
-use super::{Ranges, create};
+use super::{Ranges, create, quota};
 use crate::levels::Level;
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_keyspace::ranged::{RangedAdmin, RangedError, Transaction};
 use flotilla_proto::range::Keyspace;
-use flotilla_proto::v1::{ConfigureRequest, CreateRequest, Database, RestoreResponse};
-
-/// The wait for the size of a range. The host gives up a call to another member at about the same time.
-const MEASURE_WAIT: Duration = Duration::from_secs(8);
+use flotilla_proto::v1::{
+    ConfigureRequest, CreateRequest, Database, KeyspaceQuota, OverviewResponse, RestoreResponse,
+};
 
 pub(super) fn being_restored(name: &str) -> RangedError {
     RangedError::NotReady(format!(
@@ -157,6 +155,21 @@ impl RangedAdmin for Ranges {
         Ok(all)
     }
 
+    async fn overview(&self) -> Result<OverviewResponse, RangedError> {
+        let map = self.fresh().await?;
+        let quotas = map.keyspaces.iter().filter_map(|(name, row)| {
+            Some(KeyspaceQuota {
+                keyspace: name.clone(),
+                bytes: row.quota?.bytes,
+                full: row.is_full(),
+            })
+        });
+        Ok(OverviewResponse {
+            quotas: quotas.collect(),
+            zones: Vec::new(),
+        })
+    }
+
     async fn configure(&self, request: ConfigureRequest) -> Result<(), RangedError> {
         let name = &request.keyspace;
         let asked = create::settings(&CreateRequest {
@@ -181,7 +194,17 @@ impl RangedAdmin for Ranges {
                 }
                 changed.replicas = asked.replicas;
             }
-            if self.commit(&client, row.configure(name, &changed)).await? {
+            let mut operations = row.configure(name, &changed);
+            if let Some(bytes) = request.quota_bytes {
+                if bytes != 0 {
+                    let settled = self.settle_level(Level::PARITY, Confirmers::Reachable);
+                    settled.await.map_err(|reason| {
+                        RangedError::NotReady(format!("all members must support quotas: {reason}"))
+                    })?;
+                }
+                operations.extend(row.set_quota(quota::resized(row.quota, bytes)));
+            }
+            if self.commit(&client, operations).await? {
                 return Ok(());
             }
             if !client.pause().await {
@@ -194,7 +217,7 @@ impl RangedAdmin for Ranges {
         if self.fresh().await?.of(range).is_none() {
             return Err(RangedError::Invalid(format!("{} is not a range", range.0)));
         }
-        let size = self.0.size_of(range, u64::MAX, MEASURE_WAIT).await;
+        let size = self.0.size_of(range, Count::EXACT, MEASURE_WAIT).await;
         size.ok_or_else(|| {
             RangedError::NotReady(format!(
                 "no replica of range {} reported its size; its member is unreachable, busy, or runs an older version",

@@ -12,7 +12,8 @@ use raft_log::{GroupId, NodeId};
 use tracing::info;
 
 use super::placement::{SMALL_MOVES_MAX, belongs_beside_oracle};
-use super::{Inner, history};
+use super::size::Count;
+use super::{Inner, history, quota};
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_proto::peer::range_call::Op;
 use flotilla_proto::range::{Move, Range};
@@ -46,6 +47,7 @@ async fn run(ranges: Arc<Inner>) {
     let (mut balance, mut seen) = (Balance::default(), BTreeMap::new());
     while ranges.balancing.next_round() {
         let map = ranges.map();
+        quota::wish(&ranges, &map);
         let is_here = |range: &Range| range.replicas.iter().all(|one| one.member == ranges.me.0);
         let is_alone = ranges.disk.member.stores().len() == 1;
         if map.placed().all(|(_, range)| is_alone && is_here(range)) {
@@ -128,7 +130,9 @@ impl Balance {
                 .filter(|group| !self.small.contains_key(group))
                 .collect();
             for group in unknown.into_iter().take(SMALL_MOVES_MAX) {
-                let size = ranges.size_of(group, SMALL_BYTES, SIZE_WAIT).await;
+                let size = ranges
+                    .size_of(group, Count::UpTo(SMALL_BYTES), SIZE_WAIT)
+                    .await;
                 self.small
                     .insert(group, size.is_some_and(|bytes| bytes <= SMALL_BYTES));
                 if size.is_none() {

@@ -1,7 +1,7 @@
 //! The groups of this store as the protocol uses them.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use multiraft::ranged::{
@@ -15,6 +15,7 @@ use super::Inner;
 use super::cleaning::Cleaning;
 use super::feed_recent::RecentWrites;
 use super::seam::Runtime;
+use super::size::Measured;
 use flotilla_keyspace::mvcc::range::{
     MAP_GROUP, RangeStore, RangeView, encode, encode_erase, encode_reservation,
 };
@@ -125,6 +126,8 @@ pub(super) struct RangePlace {
     /// Reads and parts that it has served.
     pub(super) requests: AtomicU64,
     pub(super) recent: Arc<RecentWrites>,
+    /// The last complete count of its bytes.
+    pub(super) measured: Mutex<Option<Measured>>,
     /// All ranges of this store.
     pub(super) ranges: Weak<Inner>,
 }

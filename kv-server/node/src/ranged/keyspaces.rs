@@ -215,6 +215,10 @@ impl RangedKeyspaces for Ranges {
                     "the keyspace {name:?} is the SQL database {database:?}; write to it with SQL"
                 )));
             }
+            let is_put = |one: &Operation| matches!(one, Operation::Put(..));
+            if row.is_full() && transaction.operations.iter().any(is_put) {
+                Box::pin(self.check_quota(row.keyspace.creation)).await?;
+            }
             if let Some(done) = self.execute_in(row, &transaction).await? {
                 return Ok(done);
             }

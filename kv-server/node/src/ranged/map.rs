@@ -3,6 +3,7 @@
 //! | key | value |
 //! |---|---|
 //! | `k/NAME` | the keyspace, as an encoded `flotilla.range.Keyspace` |
+//! | `l/CREATION` | the quota of a keyspace in bytes, both as 8 bytes big-endian, then one byte that is 1 while the keyspace is full |
 //! | `p/CREATION MEMBER` | the oldest snapshot that a member's sessions keep open in a keyspace; all three as 8 bytes big-endian |
 //! | `q/DATABASE` | the keyspace with this creation, as 8 bytes big-endian, is the SQL database of that name |
 //! | `r/NAME/FIRST KEY` | a range of it, as an encoded `flotilla.range.Range`; names have no slash |
@@ -32,6 +33,14 @@ use flotilla_sql_store::service::EpochRow;
 /// Ranges of all keyspaces together: `PEERS` has a line for each.
 const RANGES_MAX: usize = 4_096;
 
+/// The limit of a keyspace's keys and current values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Quota {
+    pub(super) bytes: u64,
+    /// The keyspace refuses puts.
+    pub(super) is_full: bool,
+}
+
 /// A keyspace with its ranges, by their first keys.
 #[derive(Debug, Default)]
 pub(super) struct Row {
@@ -42,6 +51,7 @@ pub(super) struct Row {
     pub(super) opened: Option<Timestamp>,
     /// Its name in SQL, if it is a database.
     pub(super) database: Option<String>,
+    pub(super) quota: Option<Quota>,
     starts: BTreeMap<GroupId, Bytes>,
 }
 
@@ -76,6 +86,27 @@ impl Row {
         vec![
             Operation::Check(Keys::One(key.clone()), Expected::Value(known.into())),
             Operation::Put(key, new.encode_to_vec().into()),
+        ]
+    }
+
+    /// Whether it has reached its quota.
+    pub(super) fn is_full(&self) -> bool {
+        self.quota.is_some_and(|quota| quota.is_full)
+    }
+
+    /// Replaces or removes its quota, unless that has changed since this map.
+    pub(super) fn set_quota(&self, new: Option<Quota>) -> Vec<Operation> {
+        let key = quota_key(self.keyspace.creation);
+        let value = |quota: Quota| {
+            Bytes::from([&quota.bytes.to_be_bytes()[..], &[u8::from(quota.is_full)]].concat())
+        };
+        let known = self
+            .quota
+            .map(value)
+            .map_or(Expected::Present(false), Expected::Value);
+        vec![
+            Operation::Check(Keys::One(key.clone()), known),
+            put_or_delete(key, new.map(value)),
         ]
     }
 
@@ -140,6 +171,7 @@ const RANGES: &str = "r/";
 const DATABASES: &str = "q/";
 const DRAINED: &str = "d/";
 const EPOCHS: &str = "e/";
+const QUOTAS: &str = "l/";
 const PINS: &str = "p/";
 const OPENED: &str = "s/";
 const NEXT: Bytes = Bytes::from_static(b"next");
@@ -148,6 +180,17 @@ pub(super) const RESTORED: Bytes = Bytes::from_static(b"restored");
 
 fn keyspace_key(name: &str) -> Bytes {
     format!("{KEYSPACES}{name}").into()
+}
+
+fn put_or_delete(key: Bytes, value: Option<Bytes>) -> Operation {
+    match value {
+        Some(value) => Operation::Put(key, value),
+        None => Operation::Delete(key),
+    }
+}
+
+fn quota_key(creation: u64) -> Bytes {
+    [QUOTAS.as_bytes(), &creation.to_be_bytes()].concat().into()
 }
 
 fn opened_key(creation: u64) -> Bytes {
@@ -262,6 +305,11 @@ impl Map {
         self.keyspaces.get(self.creations.get(&creation)?)
     }
 
+    /// Whether the keyspace of a creation has reached its quota.
+    pub(super) fn is_full(&self, creation: u64) -> bool {
+        self.created(creation).is_some_and(Row::is_full)
+    }
+
     /// The name of the keyspace of a creation.
     pub(super) fn name_of(&self, creation: u64) -> Option<&str> {
         self.creations.get(&creation).map(String::as_str)
@@ -342,6 +390,14 @@ impl Map {
             }
         } else if *key == RESTORED {
             self.is_restored = true;
+        } else if let Some(creation) = key.strip_prefix(QUOTAS.as_bytes()) {
+            let creation = u64::from_be_bytes(creation.try_into().map_err(|_| wrong())?);
+            let (bytes, flag) = value.split_first_chunk().ok_or_else(wrong)?;
+            let (bytes, is_full) = (u64::from_be_bytes(*bytes), flag == [1]);
+            let name = self.creations.get(&creation);
+            if let Some(row) = name.and_then(|name| self.keyspaces.get_mut(name)) {
+                row.quota = Some(Quota { bytes, is_full });
+            }
         } else if *key == DROPS {
             self.drops = u64::from_be_bytes(value[..].try_into().map_err(|_| wrong())?);
         }
@@ -424,6 +480,7 @@ impl Map {
             row.opened
                 .map(|_| Operation::Delete(opened_key(row.keyspace.creation))),
         );
+        operations.extend(row.quota.iter().flat_map(|_| row.set_quota(None)));
         // The end of a restore may have made it a database since this map.
         operations.extend(row.is_closed().then(|| row.still_closed()));
         let database = row.database.as_deref().map(database_key);

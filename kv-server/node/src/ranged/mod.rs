@@ -16,6 +16,7 @@ mod changes;
 mod chore;
 mod cleaning;
 mod client;
+mod condition;
 mod counts;
 mod create;
 mod databases;
@@ -41,6 +42,7 @@ mod pages;
 mod pins;
 mod placement;
 mod quorums;
+mod quota;
 mod seam;
 mod size;
 mod split;
@@ -125,6 +127,7 @@ struct Inner {
     sweeping: Chore,
     moving: Chore,
     balancing: Chore,
+    metering: Chore,
 }
 
 impl Inner {
@@ -277,6 +280,7 @@ impl Inner {
             cleaning: Arc::clone(&self.cleaning),
             requests: AtomicU64::new(0),
             recent: Arc::default(),
+            measured: Mutex::default(),
             ranges: Arc::downgrade(self),
         };
         let leader = Arc::new(Leader::new(ground, self.budget.clone()));
@@ -394,6 +398,7 @@ impl Ranges {
             sweeping: Chore::default(),
             moving: Chore::default(),
             balancing: Chore::default(),
+            metering: Chore::default(),
         });
         // The map comes last: its tasks, and its oracle, expect all ranges that the host has.
         opened.sort_by_key(|(group, _)| *group == MAP_GROUP);

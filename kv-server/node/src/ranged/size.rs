@@ -1,22 +1,55 @@
-//! Measures the size of a range on demand, on any member that holds it.
+//! Measures the size of a range on demand, on any member that holds it. A replica remembers its last count, so it reads an
+//! unchanged range only once.
 
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use multiraft::forward::CallReply;
 use multiraft::ranged::{Timestamp, View as _};
 use prost::Message;
-use raft_log::{GroupId, NodeId};
+use raft_log::{GroupId, Index, NodeId};
 
 use super::{Inner, Ranges};
 use flotilla_proto::peer::{MeasureAnswer, MeasureCall};
 
+/// The wait for the size of a range. The host gives up a call to another member at about the same time.
+pub(super) const MEASURE_WAIT: Duration = Duration::from_secs(8);
+
+/// How precise a size has to be.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Count {
+    /// Exact up to this many bytes. The count may stop above them.
+    UpTo(u64),
+    /// The replica's last count, plus all bytes that were written since.
+    UpperBound,
+}
+
+impl Count {
+    pub(super) const EXACT: Self = Self::UpTo(u64::MAX);
+
+    fn bytes_max(self) -> u64 {
+        match self {
+            Self::UpTo(bytes) => bytes,
+            Self::UpperBound => u64::MAX,
+        }
+    }
+}
+
+/// The size of a replica as of one entry.
+#[derive(Clone, Copy)]
+pub(super) struct Measured {
+    bytes: u64,
+    applied: Index,
+    /// The bytes that had ever been written to the range by then.
+    written: u64,
+}
+
 impl Inner {
-    /// The bytes of a range's keys and current values. The count stops above `bytes_max`. None if no replica responds within `wait`.
+    /// The bytes of a range's keys and current values. None if no replica responds within `wait`.
     pub(super) async fn size_of(
         &self,
         group: GroupId,
-        bytes_max: u64,
+        count: Count,
         wait: Duration,
     ) -> Option<u64> {
         let holder = self.leader(group).or_else(|| {
@@ -27,17 +60,28 @@ impl Inner {
             holders.find(|id| Some(*id) != target && self.is_heard(*id))
         })?;
         if holder == self.me {
-            return self.measure(group, bytes_max).await;
+            return self.measure(group, count).await;
         }
-        let range = group.0;
-        let call = MeasureCall { range, bytes_max }.encode_to_vec();
-        let mut called = self.call_store(holder, call.into());
+        let call = MeasureCall {
+            range: group.0,
+            bytes_max: count.bytes_max(),
+            estimate: count == Count::UpperBound,
+        };
+        let mut called = self.call_store(holder, call.encode_to_vec().into());
         let answer = self.answer_within(wait, &mut called).await??;
         MeasureAnswer::decode(answer).ok()?.bytes
     }
 
-    async fn measure(&self, group: GroupId, bytes_max: u64) -> Option<u64> {
-        let view = self.view(group)?;
+    async fn measure(&self, group: GroupId, count: Count) -> Option<u64> {
+        let held = self.held(group)?;
+        let last = *(held.ground().measured.lock()).unwrap_or_else(PoisonError::into_inner);
+        let view = held.ground().place.store.view().ok()?;
+        let (applied, written, bytes_max) = (view.applied(), view.written(), count.bytes_max());
+        if let Some(last) =
+            last.filter(|last| last.applied == applied || count == Count::UpperBound)
+        {
+            return Some(last.bytes + written.saturating_sub(last.written));
+        }
         let walk = move || {
             let mut bytes = 0;
             let walked = view.scan(&view.standing().bounds, Timestamp::MAX, &mut |found| {
@@ -46,7 +90,16 @@ impl Inner {
             });
             walked.ok().map(|()| bytes)
         };
-        self.runtime.run(walk).await?
+        let bytes = self.runtime.run(walk).await??;
+        if bytes <= bytes_max {
+            let mut last = (held.ground().measured.lock()).unwrap_or_else(PoisonError::into_inner);
+            *last = Some(Measured {
+                bytes,
+                applied,
+                written,
+            });
+        }
+        Some(bytes)
     }
 }
 
@@ -55,7 +108,11 @@ impl Ranges {
     pub(super) fn answer_measure(&self, call: MeasureCall, reply: CallReply) {
         let ranges = Arc::clone(&self.0);
         self.0.runtime.spawn(Box::pin(async move {
-            let bytes = ranges.measure(GroupId(call.range), call.bytes_max).await;
+            let count = match call.estimate {
+                true => Count::UpperBound,
+                false => Count::UpTo(call.bytes_max),
+            };
+            let bytes = ranges.measure(GroupId(call.range), count).await;
             reply(Some(MeasureAnswer { bytes }.encode_to_vec().into()));
         }));
     }

@@ -163,12 +163,49 @@ pub struct MeasureCall {
     /// The member stops counting above this size.
     #[prost(uint64, tag = "31")]
     pub bytes_max: u64,
+    /// An upper bound is enough, so the member may add the bytes written since its last count.
+    #[prost(bool, tag = "54")]
+    pub estimate: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MeasureAnswer {
     /// Of the keys and their current values. Absent if the member cannot tell.
     #[prost(uint64, optional, tag = "1")]
     pub bytes: ::core::option::Option<u64>,
+}
+/// Asks one member about its replica of a range, from the level PARITY on. No field of `op` has the number of one of the other calls.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckCall {
+    #[prost(uint64, tag = "29")]
+    pub range: u64,
+    #[prost(oneof = "check_call::Op", tags = "51, 52, 53")]
+    pub op: ::core::option::Option<check_call::Op>,
+}
+/// Nested message and enum types in `CheckCall`.
+pub mod check_call {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Op {
+        /// Its hash as of the `flotilla.range.Check` at this index.
+        #[prost(uint64, tag = "51")]
+        Hash(u64),
+        /// Of the leader: send a snapshot that replaces a corrupt replica.
+        #[prost(message, tag = "52")]
+        SendState(super::SendState),
+        /// Of the leader: compare the replicas soon.
+        #[prost(bool, tag = "53")]
+        Compare(bool),
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckAnswer {
+    #[prost(fixed64, optional, tag = "1")]
+    pub hash: ::core::option::Option<u64>,
+    /// The member has no hash yet, but will have one.
+    #[prost(bool, tag = "2")]
+    pub pending: bool,
+    /// The leader has started to send a snapshot.
+    #[prost(bool, tag = "3")]
+    pub sending: bool,
 }
 /// Asks for a `flotilla.range.Erase`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -154,6 +154,16 @@ pub struct Erase {
     #[prost(uint64, tag = "21")]
     pub floor: u64,
 }
+/// An entry in the place of a `Command`, from the level PARITY on. It changes nothing; each replica hashes its state as of this entry.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Check {
+    /// As in `Command`.
+    #[prost(uint64, tag = "1")]
+    pub term: u64,
+    /// Always true.
+    #[prost(bool, tag = "22")]
+    pub compare: bool,
+}
 /// The past is given up.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Trim {

@@ -460,7 +460,36 @@ pub struct Database {
     #[prost(string, tag = "2")]
     pub keyspace: ::prost::alloc::string::String,
 }
-/// A field that is 0 keeps its value.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OverviewRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct OverviewResponse {
+    /// Of the keyspaces that have one, sorted by name.
+    #[prost(message, repeated, tag = "1")]
+    pub quotas: ::prost::alloc::vec::Vec<KeyspaceQuota>,
+    /// Of the members that have one.
+    #[prost(message, repeated, tag = "2")]
+    pub zones: ::prost::alloc::vec::Vec<MemberZone>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyspaceQuota {
+    #[prost(string, tag = "1")]
+    pub keyspace: ::prost::alloc::string::String,
+    /// Of keys and their current values.
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
+    /// The keyspace refuses puts.
+    #[prost(bool, tag = "3")]
+    pub full: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MemberZone {
+    #[prost(uint64, tag = "1")]
+    pub member: u64,
+    #[prost(string, tag = "2")]
+    pub zone: ::prost::alloc::string::String,
+}
+/// `history_seconds` and `replicas` keep their values if they are 0.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConfigureRequest {
     #[prost(string, tag = "1")]
@@ -469,6 +498,9 @@ pub struct ConfigureRequest {
     pub history_seconds: u32,
     #[prost(uint32, tag = "3")]
     pub replicas: u32,
+    /// The limit of the keys and their current values; 0 removes it. Setting one finishes an upgrade, as `FinishUpgrade` does.
+    #[prost(uint64, optional, tag = "4")]
+    pub quota_bytes: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MeasureRequest {

@@ -53,7 +53,7 @@ pub(crate) fn number_in(key: &[u8]) -> Result<u32> {
 }
 
 /// The first oid of the objects that users create. Those below are built in.
-pub(crate) const FIRST_OID: u32 = 16384;
+pub(crate) const FIRST_OID: u32 = flotilla_sql_store::FIRST_STORAGE;
 /// The bit that marks the oids and storages of temporary relations. Alone, it is the oid of their schema.
 pub(crate) const TEMPORARY: u32 = 1 << 29;
 

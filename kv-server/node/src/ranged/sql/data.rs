@@ -297,7 +297,12 @@ impl Data {
         let writes = !commit.writes.is_empty();
         self.ranges.check_usable(writes).map_err(of_error)?;
         let bytes = check_writes(&commit.writes)?;
-        self.map_with(database).await?;
+        let map = self.map_with(database).await?;
+        if map.is_full(database.0) && commit.puts_rows() {
+            Box::pin(self.ranges.check_quota(database.0))
+                .await
+                .map_err(of_error)?;
+        }
         history::begin(&self.ranges.0);
         let mut client = self.client(database);
         client.terms.fence = Some(fence);

@@ -46,6 +46,7 @@ pub(super) fn of_error(error: RangedError) -> StoreError {
         RangedError::NoKeyspace(_) => return no_database(),
         RangedError::Exists(_) => Kind::Exists,
         RangedError::Invalid(_) | RangedError::Denied(_) => Kind::Invalid,
+        RangedError::Beyond(ref text) if text == RangedError::OVER_QUOTA => Kind::NoSpace,
         RangedError::Beyond(_) => Kind::TooLarge,
         RangedError::NotReady(_) => Kind::NotReady,
     };

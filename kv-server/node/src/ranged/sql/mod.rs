@@ -123,7 +123,7 @@ impl Store for RangedStore {
                 keyspace: map.name_of(database.0).ok_or_else(no_database)?.to_owned(),
                 // The request takes 0 for no change, and refuses 1.
                 history_seconds: seconds.map_or(history::HISTORY_SECONDS, |seconds| seconds.max(1)),
-                replicas: 0,
+                ..ConfigureRequest::default()
             };
             self.0.ranges.configure(request).await.map_err(of_error)
         })

@@ -38,6 +38,8 @@ fn runs_under_faults_pass_all_checkers_and_reach_splits_moves_and_snapshots() {
         "changes in feeds",
         "fragments in feeds",
         "feeds below the floor",
+        "checks that found equal replicas",
+        "checks that found a difference",
     ] {
         let count = total.get(thing).copied().unwrap_or_default();
         assert!(count > 0 || !is_complete(), "no run has any {thing}");

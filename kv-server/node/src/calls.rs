@@ -16,7 +16,9 @@ use super::levels::Level;
 use super::ranged::{LockOp, Ranges};
 use super::view::GroupReplica;
 use flotilla_keyspace::lease::LeaseCalls;
-use flotilla_proto::peer::{ChangesRead, MemberCall, lease_call, member_call, range_call};
+use flotilla_proto::peer::{
+    ChangesRead, MemberCall, check_call, lease_call, member_call, range_call,
+};
 
 /// A call as it is read: about a lease or a state, a change of the members, or about a level.
 #[derive(Clone, PartialEq, Message)]
@@ -43,6 +45,8 @@ struct PeerCall {
     changes: Option<ChangesRead>,
     #[prost(oneof = "flotilla_proto::backup::peer_call::Op", tags = "60, 61")]
     backup: Option<flotilla_proto::backup::peer_call::Op>,
+    #[prost(oneof = "check_call::Op", tags = "51, 52, 53")]
+    check: Option<check_call::Op>,
 }
 
 #[cfg_attr(
@@ -128,6 +132,7 @@ impl Calls for NodeCalls {
         if call.range.is_some()
             || call.database.is_some()
             || call.changes.is_some()
+            || call.check.is_some()
             || call.lock.is_some()
             || call.measure != 0
         {
@@ -147,8 +152,8 @@ impl Calls for NodeCalls {
 #[cfg(test)]
 mod tests {
     use flotilla_proto::peer::{
-        AddMember, ChangesCall, LeaseCall, LevelCall, RangeCall, RangePart, RangeQuestion,
-        RangeRead, SendState, StateHash, StateVerdict, lease_call::Op as LeaseOp,
+        AddMember, ChangesCall, CheckCall, LeaseCall, LevelCall, RangeCall, RangePart,
+        RangeQuestion, RangeRead, SendState, StateHash, StateVerdict, lease_call::Op as LeaseOp,
         member_call::Op as MemberOp, range_call::Op as RangeOp,
     };
 
@@ -204,6 +209,15 @@ mod tests {
         let read = Some(ChangesRead::default());
         let sent = ChangesCall { read, range: 9 }.encode_to_vec();
         assert!(PeerCall::decode(&sent[..]).unwrap().changes.is_some());
+        for op in [
+            check_call::Op::Hash(1),
+            check_call::Op::SendState(SendState::default()),
+            check_call::Op::Compare(true),
+        ] {
+            let op = Some(op);
+            let sent = CheckCall { op, range: 9 }.encode_to_vec();
+            assert_eq!(PeerCall::decode(&sent[..]).unwrap().check, op);
+        }
         let part = RangePart::default;
         let range_calls = [
             RangeOp::Draw(1),

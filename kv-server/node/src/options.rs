@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 #[cfg(feature = "net")]
 use multiraft::transport::Between;
@@ -21,6 +22,8 @@ const LOG_CACHE_MAX: u64 = 32 * MIB;
 const EVENTS_MAX: u64 = 16 * MIB;
 /// Holds what any crash leaves to replay, with room to spare.
 const OVERLAY_MIN: u64 = 256 * MIB;
+/// The default interval between corruption checks of a range.
+const RANGE_CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3_600);
 
 /// Settings of [`Node::start_with`](super::Node::start_with).
 #[derive(Clone, Debug, Default)]
@@ -28,6 +31,7 @@ const OVERLAY_MIN: u64 = 256 * MIB;
 pub struct NodeOptions {
     memory: Option<u64>,
     alone: bool,
+    range_check_interval: Option<Duration>,
     pub(super) read_only: bool,
     pub(super) frozen: bool,
     pub(super) joins: Option<String>,
@@ -110,6 +114,14 @@ impl NodeOptions {
         self
     }
 
+    /// Compare the replicas of each range that this member leads at this interval; never if it is zero. Default one day.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn check_ranges_every(mut self, interval: Duration) -> Self {
+        self.range_check_interval = Some(interval);
+        self
+    }
+
     /// Use another file system for all but the files of the engine, such as one with faults. It tells the observer how long its syncs
     /// take.
     #[doc(hidden)]
@@ -129,6 +141,11 @@ impl NodeOptions {
     pub fn on_network(mut self, between: impl Between) -> Self {
         self.network = Some(Network(Arc::new(between)));
         self
+    }
+
+    pub(super) fn range_check_interval(&self) -> Option<Duration> {
+        let interval = self.range_check_interval.unwrap_or(RANGE_CHECK_INTERVAL);
+        Some(interval).filter(|interval| !interval.is_zero() && !self.is_alone())
     }
 
     pub(super) fn is_alone(&self) -> bool {

@@ -22,4 +22,6 @@ pub(crate) struct KeyspaceQuorums {
 pub(crate) struct RangedCondition {
     /// The keyspaces that have reached their quota.
     pub(crate) full: Vec<String>,
+    /// The ranges whose replicas differ: a name for each, and the members that a majority has outvoted. Without a majority there are none.
+    pub(crate) mismatches: Vec<(String, Vec<NodeId>)>,
 }

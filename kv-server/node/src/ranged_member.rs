@@ -27,6 +27,7 @@ pub(super) struct RangedMember {
     /// The default keyspace, which has the members, and in which the map is registered.
     pub(super) registry: Arc<mvcc::Store>,
     pub(super) peers: Arc<PeerBook>,
+    pub(super) check_interval: Option<Duration>,
     pub(super) want_map: Box<dyn Fn() + Send + Sync>,
     pub(super) fail: Box<dyn Fn(String) + Send + Sync>,
 }
@@ -72,6 +73,14 @@ impl Member for RangedMember {
         let roster = Roster::of(&self.registry, &self.peers);
         self.peers.settle_level(level, &roster, self.id())?;
         Ok(is_new)
+    }
+
+    fn has_level(&self, level: Level) -> bool {
+        self.peers.level() >= level
+    }
+
+    fn check_interval(&self) -> Option<Duration> {
+        self.check_interval
     }
 
     fn all_support(&self, level: Level) -> bool {

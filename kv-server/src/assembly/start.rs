@@ -107,6 +107,7 @@ pub(super) fn serve(
     }
     metrics.show_ranges(node.ranges().counter());
     metrics.show_series("oracle", node.ranges().oracle_series());
+    metrics.show_series("range checks", node.ranges().check_series());
     let backup_every = Arc::<Expected>::default();
     let for_rules = Arc::clone(&api);
     let live = health::join(

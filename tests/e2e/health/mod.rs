@@ -11,6 +11,7 @@
 mod alone;
 mod clusters;
 mod live;
+mod ranged;
 mod slow_disk;
 
 use std::collections::BTreeSet;
@@ -278,6 +279,7 @@ fn every_rule_is_made_true_and_false_by_a_test() {
     let tests = [
         include_str!("alone.rs"),
         include_str!("clusters.rs"),
+        include_str!("ranged.rs"),
         include_str!("slow_disk.rs"),
     ]
     .concat();

@@ -16,7 +16,7 @@ use super::{alarm, alarms};
 use crate::binary;
 
 /// Changes the one value that contains `from`, as a bug of the product, or of the machine's memory, could have.
-fn change(engine: &Path, from: &[u8], to: &[u8]) {
+pub(crate) fn change(engine: &Path, from: &[u8], to: &[u8]) {
     let engine = LsmEngine::open(engine, LsmOptions::default()).unwrap();
     let snapshot = engine.snapshot();
     let mut changes = BTreeMap::new();

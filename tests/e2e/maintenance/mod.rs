@@ -6,7 +6,7 @@
 )]
 
 mod backup;
-mod corrupt;
+pub(crate) mod corrupt;
 mod directories;
 mod keyspaces;
 mod metrics;

@@ -21,11 +21,11 @@ pub(super) struct Fleet {
 }
 
 /// The exit code of a command, and all that it printed.
-pub(super) struct Ended(pub(super) i32, pub(super) String);
+pub(crate) struct Ended(pub(crate) i32, pub(crate) String);
 
 impl Ended {
     #[track_caller]
-    pub(super) fn with(self, code: i32, text: &str) -> String {
+    pub(crate) fn with(self, code: i32, text: &str) -> String {
         assert!(
             self.0 == code && self.1.contains(text),
             "{}: {}",
@@ -37,7 +37,7 @@ impl Ended {
 }
 
 /// Runs `flotilla` with the words of a line, and one more that may have blanks.
-pub(super) fn flotilla(line: &str, last: impl AsRef<std::ffi::OsStr>) -> Ended {
+pub(crate) fn flotilla(line: &str, last: impl AsRef<std::ffi::OsStr>) -> Ended {
     let mut command = Command::new(binary());
     let output = command.args(line.split(' ')).arg(last).output().unwrap();
     let told = String::from_utf8([output.stdout, output.stderr].concat());

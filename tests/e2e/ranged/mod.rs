@@ -13,7 +13,7 @@ mod databases;
 mod endpoints;
 mod feeds;
 mod fields;
-mod fleet;
+pub(crate) mod fleet;
 mod frozen;
 mod hot;
 mod levels;

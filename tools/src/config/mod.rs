@@ -143,6 +143,8 @@ pub(crate) struct ServerConfig {
     pub(crate) quota_bytes: u64,
     /// How often the states of the members are compared. Default ten minutes; none for never.
     pub(crate) check_interval: Option<Duration>,
+    /// How often the replicas of each range are compared. Default one day; 0 for never.
+    pub(crate) range_check_interval: Duration,
     /// How often a backup is expected; more rarely is an alert. Default 0: never.
     pub(crate) backup_every: Duration,
     /// Compare the state with the other members' before serving. Default false.
@@ -263,6 +265,7 @@ impl ServerConfig {
             auto_compaction: read.auto_compaction()?,
             quota_bytes: read.quota()?,
             check_interval: read.check_interval()?,
+            range_check_interval: read.duration("range-check-time")?,
             backup_every: read.duration("backup-expected-every")?,
             initial_check: read.initial_check()?,
             tls,

@@ -5,7 +5,7 @@ use super::forms::{Form, as_bool};
 use super::of_etcd::{ALIASES, OF_ETCD};
 
 /// etcd has no such options, and scripts use variables such as `ETCD_ADDRESS` for purposes of their own.
-const NOT_FROM_ETCD_VARIABLES: [&str; 8] = [
+const NOT_FROM_ETCD_VARIABLES: [&str; 9] = [
     "address",
     "ports",
     "join",
@@ -14,6 +14,7 @@ const NOT_FROM_ETCD_VARIABLES: [&str; 8] = [
     "no-sql",
     "max-sql-sessions",
     "cache-bytes",
+    "range-check-time",
 ];
 
 /// What a value looks like.
@@ -288,6 +289,11 @@ const WORKING: &[Opt] = &[
         "corrupt-check-time",
         "10m",
         "Interval between corruption checks, which compare the members' states; 0 disables them",
+    ),
+    duration(
+        "range-check-time",
+        "24h",
+        "Interval between corruption checks of each range of ranged keyspaces and SQL databases; 0 disables them",
     ),
     duration(
         "backup-expected-every",

@@ -122,6 +122,14 @@ pub fn encode_erase(term: Term, erased: Span, floor: Timestamp) -> Bytes {
     erase.encode_to_vec().into()
 }
 
+/// An entry at which each replica hashes its state.
+#[doc(hidden)]
+#[must_use]
+pub fn encode_check(term: Term) -> Bytes {
+    let (term, compare) = (term.0, true);
+    pb::Check { term, compare }.encode_to_vec().into()
+}
+
 fn whole(term: Term, op: Op) -> Bytes {
     let (term, op) = (term.0, Some(op));
     pb::Command { term, op }.encode_to_vec().into()

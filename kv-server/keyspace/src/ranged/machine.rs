@@ -21,7 +21,7 @@ use super::entry::to_split;
 use super::gaps::Gaps;
 use super::home::Rows;
 use super::store::RangeStore;
-use super::sweep::Sweep;
+use super::sweep::{Incoming, Sweep};
 use super::trim::Trimming;
 use super::versions::{self, Live, Splitter, Versions};
 use super::{AFTER_SPLIT, MAP_GROUP};
@@ -548,14 +548,14 @@ impl StateMachine for RangeMachine {
         );
         self.read_ahead(entries);
         let mut changes = Changes::new();
-        let split_at = self.meta.split_at;
+        let (split_at, mut has_written) = (self.meta.split_at, false);
         for entry in entries {
             assert_eq!(
                 entry.index,
                 self.meta.index.next(),
                 "entries are applied in order"
             );
-            let mut did = false;
+            let (mut did, mut is_check) = (false, false);
             if entry.kind == EntryKind::Config {
                 let membership = membership.expect("a membership comes with each change of it");
                 self.meta.membership = Some((entry.index, membership.clone()));
@@ -573,6 +573,12 @@ impl StateMachine for RangeMachine {
                 let is_in_time = command.term == entry.term.0 || bug(Bug::OtherTermApplies);
                 did = match command.op {
                     Some(op) => is_in_time && self.carry_out(op, &mut changes)?,
+                    None if pb::Check::decode(entry.payload.clone())
+                        .is_ok_and(|check| check.compare) =>
+                    {
+                        is_check = is_in_time;
+                        is_in_time
+                    }
                     None => {
                         let erase = pb::Erase::decode(entry.payload.clone()).unwrap_or_default();
                         let pb::Span { start, end } = erase
@@ -585,9 +591,16 @@ impl StateMachine for RangeMachine {
             }
             (self.meta.index, self.meta.term) = (entry.index, entry.term);
             outputs.push(Ok(CommandResult::Range(did)));
+            if is_check {
+                has_written |= !changes.is_empty();
+                self.write(std::mem::take(&mut changes)).map_err(failed)?;
+                self.store
+                    .check()
+                    .map_err(|error| ApplyError(error.to_string().into()))?;
+            }
         }
-        let is_told =
-            split_at != self.meta.split_at || (self.group == MAP_GROUP && !changes.is_empty());
+        has_written |= !changes.is_empty();
+        let is_told = split_at != self.meta.split_at || (self.group == MAP_GROUP && has_written);
         self.write(changes).map_err(failed)?;
         if is_told {
             self.store.tell();
@@ -659,6 +672,11 @@ impl SnapshotState for RangeMachine {
             })
         };
         self.install = Some(begin().map_err(failed)?);
+        self.store.announce(Incoming {
+            group: self.group,
+            index: snapshot.index,
+            number: snapshot.number,
+        });
         Ok(())
     }
 

@@ -17,7 +17,8 @@ use super::codec::RangeMeta;
 use super::deletions::Deletions;
 use super::gaps::Gaps;
 use super::reading::Reading;
-use super::{attempts, codec};
+use super::sweep::Incoming;
+use super::{attempts, codec, hash};
 use crate::mvcc::read::Read as _;
 use crate::state::codec::{Fields, Keys};
 use flotilla_engine::{Engine, EngineError, Snapshot};
@@ -37,6 +38,8 @@ pub struct RangeStore {
     parts: RwLock<Parts>,
     recent: Arc<Recent>,
     changed: OnceLock<Box<dyn Fn() + Send + Sync>>,
+    checked: OnceLock<Box<dyn Fn(RangeView) + Send + Sync>>,
+    incoming: Mutex<Option<Incoming>>,
 }
 
 impl fmt::Debug for RangeStore {
@@ -59,6 +62,8 @@ impl RangeStore {
             parts: RwLock::new(parts),
             recent: Arc::default(),
             changed: OnceLock::new(),
+            checked: OnceLock::new(),
+            incoming: Mutex::default(),
         }
     }
 
@@ -67,6 +72,31 @@ impl RangeStore {
     pub fn on_change(&self, changed: Box<dyn Fn() + Send + Sync>) {
         // A second one would have nobody to tell that it is not called.
         drop(self.changed.set(changed));
+    }
+
+    /// Passes the state as of each `Check` entry to `checked`, on the same terms as [`Self::on_change`].
+    #[doc(hidden)]
+    pub fn on_check(&self, checked: Box<dyn Fn(RangeView) + Send + Sync>) {
+        drop(self.checked.set(checked));
+    }
+
+    pub(super) fn check(&self) -> Result<(), StateError> {
+        if let Some(checked) = self.checked.get() {
+            checked(self.view()?);
+        }
+        Ok(())
+    }
+
+    /// The last snapshot whose install has started. The log does not refer to a snapshot that replaces a corrupt state, so a
+    /// [`Sweep`](super::Sweep) learns of its rows only from here.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn incoming(&self) -> Option<Incoming> {
+        *self.incoming.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn announce(&self, incoming: Incoming) {
+        *self.incoming.lock().unwrap_or_else(PoisonError::into_inner) = Some(incoming);
     }
 
     pub(super) fn deletions(&self) -> MutexGuard<'_, Deletions> {
@@ -166,6 +196,15 @@ impl RangeView {
     #[must_use]
     pub fn edge(&self) -> Timestamp {
         self.meta.edge
+    }
+
+    /// A hash that is equal for sound replicas at the same entry. It reads the whole range.
+    ///
+    /// # Errors
+    /// The engine's, and a row that cannot be decoded.
+    #[doc(hidden)]
+    pub fn hash(&self) -> Result<u64, EngineError> {
+        hash::of(&self.snapshot, &self.meta)
     }
 
     /// Visits the key and timestamp of each version of an interval that is above the floor, and of some older ones, in key order.

@@ -16,7 +16,7 @@ use crate::state::codec::Keys;
 use crate::testing::{Bug, bug};
 use flotilla_engine::{Change, Engine, EngineBatch, EngineError};
 
-/// The snapshot that the log of a range refers to. Until the range's mark has its index it is being installed, and its rows have no claim.
+/// A snapshot that a range has accepted. Until the range's mark has its index it is being installed, and its rows have no claim.
 #[derive(Clone, Copy, Debug)]
 pub struct Incoming {
     /// The range.

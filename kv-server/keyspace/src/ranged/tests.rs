@@ -1,5 +1,6 @@
 //! The machine and its store against maps that keep everything.
 
+mod hash;
 mod rows;
 mod split;
 
@@ -118,6 +119,10 @@ impl Range {
         view.scan_backward(span, below, &mut see).unwrap();
         assert_eq!(rest.next(), None, "backward");
         found
+    }
+
+    fn hash(&self) -> u64 {
+        self.store.view().unwrap().hash().unwrap()
     }
 
     /// Keys of the engine that belong to it.

@@ -303,6 +303,25 @@ pub(super) fn full_keyspaces(look: &Look<'_>) -> Vec<Measured> {
     names.map(|name| Measured::is(name, true, "")).collect()
 }
 
+pub(super) fn mismatches(look: &Look<'_>) -> Vec<Measured> {
+    let all = look.sample.ranged.mismatches.iter();
+    all.map(|(range, corrupt)| {
+        let names: Vec<_> = corrupt.iter().map(|id| look.sample.name(*id)).collect();
+        let detail = match names.is_empty() {
+            true => {
+                "no majority of them is equal, so none is repaired, and reads may return wrong data"
+                    .to_owned()
+            }
+            false => format!(
+                "the data on {} is corrupt; the majority serves the range, and repairs it",
+                listed(&names, "and")
+            ),
+        };
+        Measured::is(range, true, detail)
+    })
+    .collect()
+}
+
 pub(super) fn snapshots(look: &Look<'_>) -> Vec<Measured> {
     let members = look.sample.members.iter();
     members

@@ -436,6 +436,23 @@ pub const RULES: &[Rule] = &[
         ..BASE
     },
     Rule {
+        name: "replica-corrupt",
+        title: "The replicas of a range differ",
+        grades: &[critical(
+            "a corruption check has found different data in the replicas of a range",
+            SO,
+            Hold::AT_ONCE,
+        )],
+        what: "the replicas of {subject} differ",
+        effect: "{detail}",
+        advice: "check the memory and the disk of the corrupt member. If no majority is equal, choose the correct replica as \
+                 docs/RANGES.md describes. To see the replicas",
+        command: "flotilla ranges list",
+        scope: Scope::All,
+        measure: measure::mismatches,
+        ..BASE
+    },
+    Rule {
         name: "snapshot-fails",
         title: "Snapshot transfers are failing",
         grades: &[critical(

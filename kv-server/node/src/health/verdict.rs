@@ -80,10 +80,15 @@ pub(super) fn of(sample: &Sample, alerts: &[Alert], early: &[Alert], spare: Stri
             let reason = format!("electing a leader, for {time}; writes wait for it");
             (Overall::Degraded, reason)
         }
-        Some(first) if waits.is_some() || matches!(first.name, "alarm" | "quota-full") => (
-            Overall::Degraded,
-            format!("{}; {}", first.what, first.effect),
-        ),
+        Some(first)
+            if waits.is_some()
+                || matches!(first.name, "alarm" | "quota-full" | "replica-corrupt") =>
+        {
+            (
+                Overall::Degraded,
+                format!("{}; {}", first.what, first.effect),
+            )
+        }
         Some(first) => {
             let reason = format!("{}; reads and writes go on", first.what);
             (Overall::Degraded, reason)

@@ -15,7 +15,7 @@ use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_proto::peer::range_answer::Kind;
 use flotilla_proto::peer::range_call::Op;
 use flotilla_proto::peer::{
-    ChangesCall, DatabaseCall, MeasureCall, RangeAnswer, RangeCall, ReplicaReport,
+    ChangesCall, CheckCall, DatabaseCall, MeasureCall, RangeAnswer, RangeCall, ReplicaReport,
 };
 
 impl Calls for Ranges {
@@ -41,6 +41,13 @@ impl Calls for Ranges {
             }) = ChangesCall::decode(payload.clone())
             {
                 return self.answer_changes(group, range, read, reply);
+            }
+            if let Ok(CheckCall {
+                op: Some(op),
+                range,
+            }) = CheckCall::decode(payload.clone())
+            {
+                return self.answer_check(GroupId(range), op, reply);
             }
             return match MeasureCall::decode(payload) {
                 Ok(call) if call.range != 0 => self.answer_measure(call, reply),

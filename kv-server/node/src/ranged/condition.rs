@@ -12,7 +12,15 @@ impl Ranges {
         }
         let map = self.0.map();
         let full = map.keyspaces.iter().filter(|(_, row)| row.is_full());
+        let mismatches = map.mismatches.iter().map(|(range, corrupt)| {
+            let name = match map.name_around(*range) {
+                Some(keyspace) => format!("range {} of the keyspace {keyspace}", range.0),
+                None => "the range directory".to_owned(),
+            };
+            (name, corrupt.clone())
+        });
         RangedCondition {
+            mismatches: mismatches.collect(),
             full: full.map(|(name, _)| name.clone()).collect(),
         }
     }

@@ -17,7 +17,7 @@ use super::feed_recent::RecentWrites;
 use super::seam::Runtime;
 use super::size::Measured;
 use flotilla_keyspace::mvcc::range::{
-    MAP_GROUP, RangeStore, RangeView, encode, encode_erase, encode_reservation,
+    MAP_GROUP, RangeStore, RangeView, encode, encode_check, encode_erase, encode_reservation,
 };
 use flotilla_keyspace::mvcc::{CommandOutput, CommandResult, KvStateMachine};
 
@@ -59,11 +59,17 @@ impl Place {
 
     /// Proposes to erase an interval. True once that is applied.
     pub(super) async fn erase(&self, span: Span, floor: Timestamp) -> bool {
+        self.commit(encode_erase(self.term(), span, floor)).await
+    }
+
+    /// Proposes that all replicas hash their state. True once that is applied.
+    pub(super) async fn check(&self) -> bool {
+        self.commit(encode_check(self.term())).await
+    }
+
+    async fn commit(&self, payload: bytes::Bytes) -> bool {
         let (sender, fate) = reply::channel();
-        self.propose(
-            encode_erase(self.term(), span, floor),
-            Box::new(|fate| sender.send(fate)),
-        );
+        self.propose(payload, Box::new(|fate| sender.send(fate)));
         fate.await == Ok(Fate::Applied)
     }
 

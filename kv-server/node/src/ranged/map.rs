@@ -8,6 +8,7 @@
 //! | `q/DATABASE` | the keyspace with this creation, as 8 bytes big-endian, is the SQL database of that name |
 //! | `r/NAME/FIRST KEY` | a range of it, as an encoded `flotilla.range.Range`; names have no slash |
 //! | `next` | the number of the next range, big-endian |
+//! | `c/RANGE` | the replicas of the range differ: the members whose replicas are corrupt, or none without a majority; all as 8 bytes big-endian |
 //! | `d/MEMBER` | empty: the member, as 8 bytes big-endian, is drained |
 //! | `e/MEMBER` | the epoch of a member that may hold locks, as 8 bytes big-endian, then one byte that is 1 if it is revoked |
 //! | `s/CREATION` | of a restored keyspace: the timestamp at which it opened, or 0 until then; both as 8 bytes big-endian |
@@ -25,7 +26,7 @@ use multiraft::ranged::{
 use prost::Message;
 use raft_log::{GroupId, NodeId};
 
-use flotilla_keyspace::mvcc::range::{DROPS, FIRST_RANGE, RangeStore};
+use flotilla_keyspace::mvcc::range::{DROPS, FIRST_RANGE, MAP_GROUP, RangeStore};
 use flotilla_keyspace::ranged::RangedError;
 use flotilla_proto::range::{Keyspace, Move, Range, Replica};
 use flotilla_sql_store::service::EpochRow;
@@ -158,6 +159,8 @@ pub(super) struct Map {
     /// Ranges with a move under way.
     pub(super) moving: Vec<GroupId>,
     pub(super) drained: BTreeSet<NodeId>,
+    /// The ranges whose replicas differ, each with the members that a majority has outvoted. Without a majority there are none.
+    pub(super) mismatches: BTreeMap<GroupId, Vec<NodeId>>,
     pub(super) epochs: BTreeMap<u64, EpochRow>,
     /// The oldest open snapshots, by the creation of the keyspace and by member.
     pub(super) pins: BTreeMap<(u64, NodeId), Timestamp>,
@@ -169,6 +172,7 @@ pub(super) struct Map {
 const KEYSPACES: &str = "k/";
 const RANGES: &str = "r/";
 const DATABASES: &str = "q/";
+const MISMATCHES: &str = "c/";
 const DRAINED: &str = "d/";
 const EPOCHS: &str = "e/";
 const QUOTAS: &str = "l/";
@@ -187,6 +191,13 @@ fn put_or_delete(key: Bytes, value: Option<Bytes>) -> Operation {
         Some(value) => Operation::Put(key, value),
         None => Operation::Delete(key),
     }
+}
+
+/// Records or removes the result of a comparison in which the replicas of a range differed.
+pub(super) fn set_mismatch(range: GroupId, corrupt: Option<&[NodeId]>) -> Operation {
+    let key = [MISMATCHES.as_bytes(), &range.0.to_be_bytes()].concat();
+    let value = corrupt.map(|ids| ids.iter().flat_map(|id| id.0.to_be_bytes()).collect());
+    put_or_delete(key.into(), value)
 }
 
 fn quota_key(creation: u64) -> Bytes {
@@ -261,6 +272,8 @@ impl Map {
             row.layout = Arc::new(numbers.clone().collect());
             (self.names).extend(numbers.map(|(_, number)| (number, name.clone())));
         }
+        // A comparison may end after its keyspace was dropped.
+        (self.mismatches).retain(|range, _| *range == MAP_GROUP || self.names.contains_key(range));
         self
     }
 
@@ -298,6 +311,16 @@ impl Map {
     /// The keyspace that a range belongs to.
     pub(super) fn of(&self, range: GroupId) -> Option<&Row> {
         self.keyspaces.get(self.names.get(&range)?)
+    }
+
+    /// The name of the keyspace that a range belongs to.
+    pub(super) fn name_around(&self, range: GroupId) -> Option<&str> {
+        self.names.get(&range).map(String::as_str)
+    }
+
+    /// Whether a majority has outvoted a member's replica of a range.
+    pub(super) fn is_corrupt(&self, range: GroupId, member: NodeId) -> bool {
+        (self.mismatches.get(&range)).is_some_and(|corrupt| corrupt.contains(&member))
     }
 
     /// The keyspace of a creation.
@@ -398,6 +421,13 @@ impl Map {
             if let Some(row) = name.and_then(|name| self.keyspaces.get_mut(name)) {
                 row.quota = Some(Quota { bytes, is_full });
             }
+        } else if let Some(range) = key.strip_prefix(MISMATCHES.as_bytes()) {
+            let range = GroupId(u64::from_be_bytes(range.try_into().map_err(|_| wrong())?));
+            let (ids, []) = value.as_chunks() else {
+                return Err(wrong());
+            };
+            let corrupt = ids.iter().map(|id| NodeId(u64::from_be_bytes(*id)));
+            self.mismatches.insert(range, corrupt.collect());
         } else if *key == DROPS {
             self.drops = u64::from_be_bytes(value[..].try_into().map_err(|_| wrong())?);
         }
@@ -441,6 +471,9 @@ impl Map {
             Operation::Check(Keys::One(key.clone()), Expected::Present(false)),
             Operation::Put(key, right.encode_to_vec().into()),
         ]);
+        // The rows that differ may be in either half.
+        let inherited = self.mismatches.get(&left);
+        operations.extend(inherited.map(|corrupt| set_mismatch(split.range, Some(corrupt))));
         Some(operations)
     }
 
@@ -475,6 +508,12 @@ impl Map {
         for (start, range) in &row.ranges {
             let key = range_key(name, start);
             operations.extend([unchanged(key.clone(), range), Operation::Delete(key)]);
+            let group = GroupId(range.number);
+            operations.extend(
+                self.mismatches
+                    .get(&group)
+                    .map(|_| set_mismatch(group, None)),
+            );
         }
         operations.extend(
             row.opened

@@ -13,6 +13,7 @@ mod answers;
 mod backup;
 mod balance;
 mod changes;
+mod checks;
 mod chore;
 mod cleaning;
 mod client;
@@ -29,6 +30,7 @@ mod feed_recent;
 mod ground;
 mod growth;
 mod hashed;
+mod hashes;
 mod history;
 mod holding;
 mod keyspaces;
@@ -43,6 +45,7 @@ mod pins;
 mod placement;
 mod quorums;
 mod quota;
+mod repair;
 mod seam;
 mod size;
 mod split;
@@ -128,6 +131,9 @@ struct Inner {
     moving: Chore,
     balancing: Chore,
     metering: Chore,
+    hashes: hashes::Hashes,
+    checks: checks::Checks,
+    repairing: Chore,
 }
 
 impl Inner {
@@ -283,6 +289,7 @@ impl Inner {
             measured: Mutex::default(),
             ranges: Arc::downgrade(self),
         };
+        hashes::follow(self, group, &place.store);
         let leader = Arc::new(Leader::new(ground, self.budget.clone()));
         if group == MAP_GROUP {
             self.follow_map(place.clone());
@@ -302,6 +309,8 @@ impl Inner {
     fn forget(&self, group: GroupId) {
         let mut held = self.held.write().unwrap_or_else(PoisonError::into_inner);
         held.remove(&group);
+        drop(held);
+        self.hashes.forget(group);
     }
 
     fn follow_map(self: &Arc<Self>, place: Place) {
@@ -399,6 +408,9 @@ impl Ranges {
             moving: Chore::default(),
             balancing: Chore::default(),
             metering: Chore::default(),
+            hashes: hashes::Hashes::default(),
+            checks: checks::Checks::default(),
+            repairing: Chore::default(),
         });
         // The map comes last: its tasks, and its oracle, expect all ranges that the host has.
         opened.sort_by_key(|(group, _)| *group == MAP_GROUP);

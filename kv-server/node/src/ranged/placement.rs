@@ -316,7 +316,8 @@ impl Places {
         let choices = at_rest.flat_map(|(group, range, load)| {
             let sums = &sums;
             let after = move |to| Some(((sums.get(&to)? + load).max(most - load), group, to));
-            holders(range).filter_map(after)
+            let sound = holders(range).filter(move |id| !map.is_corrupt(group, *id));
+            sound.filter_map(after)
         });
         // A lead that only takes the load elsewhere would come back at the next look.
         let (_, group, to) = choices.min().filter(|(after, ..)| after * 20 < most * 19)?;
@@ -339,7 +340,8 @@ pub(super) fn belongs_beside_oracle(
         .range(group)?;
     let can_lead = range.r#move.is_none()
         && holders(range).any(|member| member == oracle)
-        && !map.drained.contains(&oracle);
+        && !map.drained.contains(&oracle)
+        && !map.is_corrupt(group, oracle);
     (can_lead && leader != oracle && load >= LOAD_MIN && load * 20 >= total * 19).then_some(group)
 }
 

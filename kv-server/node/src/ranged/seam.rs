@@ -118,6 +118,16 @@ pub trait Member: Send + Sync + 'static {
         Ok(false)
     }
 
+    /// Whether this member has recorded that all members have a level.
+    fn has_level(&self, _level: Level) -> bool {
+        false
+    }
+
+    /// The interval between two comparisons of a range's replicas. None if this member starts none.
+    fn check_interval(&self) -> Option<Duration> {
+        None
+    }
+
     /// Whether all members have announced a level. Unlike [`Self::note_level`], this records nothing.
     fn all_support(&self, _level: Level) -> bool {
         false

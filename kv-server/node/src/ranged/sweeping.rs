@@ -46,10 +46,10 @@ async fn run(ranges: Arc<Inner>) {
 }
 
 /// One walk. None when a thread had no room for it.
-async fn sweep(ranges: &Inner) -> Option<Result<(), EngineError>> {
+async fn sweep(ranges: &Arc<Inner>) -> Option<Result<(), EngineError>> {
     let mut sweep = Sweep::default();
     loop {
-        let disk = ranges.disk.clone();
+        let (disk, own) = (ranges.disk.clone(), Arc::clone(ranges));
         let step = move || {
             let incoming = || {
                 let groups = disk.log.groups().into_iter().filter(|id| is_range(*id));
@@ -62,7 +62,9 @@ async fn sweep(ranges: &Inner) -> Option<Result<(), EngineError>> {
                         number,
                     })
                 };
-                groups.filter_map(of).collect()
+                let held = own.all_held().into_iter();
+                let repairs = held.filter_map(|held| held.ground().place.store.incoming());
+                groups.filter_map(of).chain(repairs).collect()
             };
             let found = sweep.step(disk.engine.as_ref(), incoming, FOUND_MAX);
             found.map(|keys| (sweep, keys))

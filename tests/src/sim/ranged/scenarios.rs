@@ -230,3 +230,79 @@ fn competing_restores_under_faults_never_serve_a_part_of_the_keys() {
         world.end();
     }
 }
+
+/// A cluster with corruption checks, in which every range has three replicas.
+fn started_with_checks(seed: u64) -> World {
+    let mut rng = Rng::new(seed);
+    let mut settings = Settings::draw(&mut rng).checked();
+    (settings.replicas, settings.history_ms) = (3, SECOND);
+    let mut world = World::with_settings(settings, rng, false);
+    (0..world.stores.len()).for_each(|store| world.start(store));
+    world.create_keyspaces();
+    world
+}
+
+/// The first store from `first` on whose engine has a live row that ends in `value`, and that row.
+fn holder_of(world: &World, first: usize, value: &[u8]) -> Option<(usize, Bytes, Vec<u8>)> {
+    let stores = (0..world.stores.len()).map(|place| (first + place) % world.stores.len());
+    let mut rows = stores.filter_map(|store| {
+        let (key, record) =
+            world.find_row(store, |key, record| key[0] == 21 && record.ends_with(value))?;
+        Some((store, key, record))
+    });
+    rows.next()
+}
+
+/// The corrupt replica is a follower or the leader.
+#[test]
+fn changed_value_is_found_and_repaired_on_any_replica() {
+    for seed in 1..=pick(3, 9, 90) {
+        let mut world = started_with_checks(seed);
+        let put = [Operation::Put("a".into(), "sound".into())];
+        world
+            .execute(transaction(BANK, &put, Timestamp::ZERO))
+            .unwrap();
+        world.run_until(world.now + SECOND);
+        let (store, key, mut record) = holder_of(&world, seed as usize, b"sound").unwrap();
+        *record.last_mut().unwrap() = b'?';
+        world.corrupt(store, key, record);
+        world.wait_for(|world| {
+            let is_repaired = holder_of(world, 0, b"soun?").is_none()
+                && world
+                    .find_row(store, |_, record| record.ends_with(b"sound"))
+                    .is_some();
+            let is_cleared = world
+                .find_row(store, |key, _| key[0] == 21 && key[13..].starts_with(b"c/"))
+                .is_none();
+            (is_repaired && is_cleared)
+                .then_some(())
+                .ok_or(format!("seed {seed}: the replica is not repaired"))
+        });
+        assert!((0..world.stores.len()).any(|store| world.checks(store, "different") > 0));
+        world.end();
+    }
+}
+
+#[test]
+fn corrupt_range_directory_is_repaired() {
+    for seed in 1..=pick(2, 6, 60) {
+        let mut world = started_with_checks(seed);
+        world.run_until(world.now + SECOND);
+        let store = seed as usize % world.stores.len();
+        let is_next = |key: &[u8]| key[0] == 21 && &key[13..] == b"next";
+        let (key, sound) = world.find_row(store, |key, _| is_next(key)).unwrap();
+        let mut record = sound.clone();
+        *record.last_mut().unwrap() ^= 0x80;
+        world.corrupt(store, key, record);
+        world.wait_for(|world| {
+            let wrong = world.find_row(store, |key, record| {
+                (is_next(key) && record != sound) || (key[0] == 21 && key[13..].starts_with(b"c/"))
+            });
+            wrong.map_or(Ok(()), |(key, _)| {
+                Err(format!("seed {seed}: {key:?} remains"))
+            })
+        });
+        assert!(world.find_row(store, |key, _| is_next(key)).is_some());
+        world.end();
+    }
+}

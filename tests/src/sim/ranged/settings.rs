@@ -49,6 +49,8 @@ pub(super) struct Settings {
     pub(super) stalls: u64,
     /// The length of a second of history.
     pub(super) history_ms: u64,
+    /// The interval of the corruption checks, if there are any.
+    pub(super) check_ms: Option<u64>,
     balance_ms: u64,
     dead_ms: u64,
 }
@@ -86,8 +88,18 @@ impl Settings {
                 _ => pick(rng, &[0, 2, 20]),
             },
             history_ms: pick(rng, &[3, 10, SECOND]),
+            check_ms: None,
             balance_ms: pick(rng, &[300, SECOND, 5 * SECOND]),
             dead_ms: pick(rng, &[SECOND, 300 * SECOND]),
+        }
+    }
+
+    /// Turns the corruption checks on.
+    pub(super) fn checked(self) -> Self {
+        Self {
+            check_ms: Some(SECOND),
+            balance_ms: 300,
+            ..self
         }
     }
 

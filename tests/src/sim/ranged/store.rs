@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use kv_server::mvcc::range::MAP_GROUP;
 use kv_server::mvcc::{KvStateMachine, stamp};
-use kv_server::node::NodeError;
 use kv_server::node::ranged::{self, Beginning, Disk, Member, Ranges};
+use kv_server::node::{Level, NodeError};
 use multiraft::forward::{ForwardLimits, Forwarding, Outcomes};
 use multiraft::liveness::{Liveness, LivenessConfig};
 use multiraft::ranged::Timestamp;
@@ -105,6 +105,14 @@ impl Member for Cluster {
 
     fn check_level(&self) -> Result<(), String> {
         Ok(())
+    }
+
+    fn has_level(&self, _: Level) -> bool {
+        true
+    }
+
+    fn check_interval(&self) -> Option<Duration> {
+        self.settings.check_ms.map(Duration::from_millis)
     }
 
     fn group_config(&self, group: GroupId) -> Result<GroupConfig, NodeError> {

@@ -47,7 +47,9 @@ impl Transfer {
         self.stage = match std::mem::replace(&mut self.stage, failed) {
             Stage::Offered => {
                 let (disk, manifest) = (&at.disk, self.sender.manifest());
-                match begin_receive(&disk.log, &disk.snapshots, manifest, None)? {
+                let status = at.handle.status(manifest.group);
+                let above = status.and_then(|status| status.wants_state_above);
+                match begin_receive(&disk.log, &disk.snapshots, manifest, above)? {
                     Some(receiver) => Stage::Receiving(Box::new(receiver)),
                     None => Stage::Ended { is_taken: true },
                 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use raft_log::vfs::sim::{CrashKind, Rng};
 
+use super::corruption::{self, Corruption};
 use super::faults::{Crash, Fault};
 use super::feeds::{self, Feeds};
 use super::history::History;
@@ -78,6 +79,7 @@ pub(super) struct World {
     pub(super) history: Shared<History>,
     /// None in a run without them.
     pub(super) feeds: Option<Feeds>,
+    pub(super) corruption: Corruption,
     pub(super) votes: Votes,
     pub(super) tally: Tally,
     pub(super) trace: Trace,
@@ -86,7 +88,12 @@ pub(super) struct World {
 impl World {
     pub(super) fn new(plan: &Plan, tell: bool) -> Self {
         let mut rng = Rng::new(plan.seed);
-        let mut world = Self::with_settings(Settings::draw(&mut rng), rng, tell);
+        let (mut settings, corruption) = (Settings::draw(&mut rng), corruption::in_run(plan.seed));
+        if corruption.is_some() {
+            settings = settings.checked();
+        }
+        let mut world = Self::with_settings(settings, rng, tell);
+        world.corruption = corruption.unwrap_or(Corruption::Never);
         world.feeds = feeds::is_in_run(plan.seed).then(Feeds::default);
         if plan.lsm {
             let mut seeds = Rng::new(!plan.seed);
@@ -117,6 +124,7 @@ impl World {
             has_trouble: false,
             history: Shared::default(),
             feeds: None,
+            corruption: Corruption::Never,
             votes: Votes::default(),
             tally,
             trace: Trace::in_milliseconds(tell),
@@ -137,6 +145,7 @@ impl World {
         self.ask_everywhere();
         self.finish_feeds();
         let effects = self.come_to_rest();
+        (0..self.stores.len()).for_each(|store| self.count_checks(store));
         let history = self.history.clone();
         let committed = history.get().judge(&effects, &self.tally);
         if let Some(feeds) = &self.feeds {
@@ -240,6 +249,7 @@ impl World {
             Event::Clients => {
                 self.send_requests();
                 self.follow_feeds();
+                self.corrupt_if_due();
             }
             Event::Copy(request) => self.send_copy(request),
             Event::Trouble => self.draw_trouble(),
@@ -324,6 +334,7 @@ impl World {
         });
         (self.transfers).retain(|_, one| one.from != store && one.to != store);
         self.fuses.remove(&store);
+        self.count_checks(store);
         self.stores[store].crash(crash.kind, crash.keep);
         self.stores[store].loses_engine |= crash.loses_engine;
         self.at(self.now + crash.down_ms, Event::Start(store));

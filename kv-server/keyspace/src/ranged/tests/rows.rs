@@ -46,6 +46,9 @@ fn check(seed: u64) {
     let mut random = StdRng::seed_from_u64(seed);
     let mut range = Range::open(Arc::new(MemoryEngine::new()));
     range.apply(range.term, Command::Begin(Span::default()));
+    // A replica that applies the same entries one by one, and never trims.
+    let mut untrimmed = Range::open(Arc::new(MemoryEngine::new()));
+    untrimmed.apply(range.term, Command::Begin(Span::default()));
     let (mut history, mut floor, mut open) = (History::new(), Timestamp::ZERO, Vec::new());
     let mut free: Vec<u64> = (1..400).collect();
     for _ in 0..50 {
@@ -107,6 +110,9 @@ fn check(seed: u64) {
                 }
             });
         }
+        for command in commands.clone() {
+            untrimmed.apply(range.term, command);
+        }
         range.apply_all(range.term, commands);
         match random.random_range(0..30) {
             0..3 => range.rest(),
@@ -115,6 +121,7 @@ fn check(seed: u64) {
             5 => range = from_earlier_format(&range, &mut random),
             _ => {}
         }
+        assert_eq!(range.hash(), untrimmed.hash());
         let view = range.store.view().unwrap();
         for below in [
             random.random_range(floor.0 + 1..=free[0]),

@@ -1,0 +1,103 @@
+//! The rules about quotas, corrupt replicas and zones.
+
+use flotilla_tests::cluster::Cluster;
+use flotilla_tests::http::metrics;
+use kv_server::node::health::{Judge, Moment, Sample};
+
+use super::{STEP, VERSION, Watched, cluster};
+use crate::maintenance::corrupt::change;
+use crate::ranged::fleet::{Ended, flotilla};
+
+/// Waits for a sample for which a rule holds, or does not.
+fn when(rule: &'static str, is_so: bool) -> impl FnMut(&Watched) -> Sample {
+    let holds = move |sample: &Sample| {
+        let (mut judge, start) = (Judge::new(VERSION), Moment::default());
+        judge.look(start, sample.clone());
+        let (_, alerts) = judge.look(start.after(STEP), sample.clone());
+        alerts.iter().any(|alert| alert.name == rule)
+    };
+    move |watched| watched.when(rule, |sample| holds(sample) == is_so)
+}
+
+/// Runs a command against the first member until it succeeds.
+fn run(cluster: &Cluster, line: &str, last: &str) -> String {
+    let (line, mut output) = (
+        format!("{line} --endpoint {}", cluster.setups[0].url()),
+        String::new(),
+    );
+    cluster.wait(&line, || {
+        let Ended(code, text) = flotilla(&line, last);
+        output = text;
+        code == 0
+    });
+    output
+}
+
+#[test]
+fn full_keyspace_raises_an_alert_until_its_quota_is_removed() {
+    let (_dir, cluster, mut watched) = cluster(|_| ());
+    run(&cluster, "ranges create", "bank");
+    run(&cluster, "ranges set --quota-mib 1", "bank");
+    for key in 0..11 {
+        run(
+            &cluster,
+            "txn -k bank",
+            &format!("put {key} {}", "v".repeat(100_000)),
+        );
+    }
+    watched.begins("quota-full", when("quota-full", true));
+    run(&cluster, "ranges set --quota-mib 0", "bank");
+    watched.ends("quota-full", when("quota-full", false));
+    watched.server.stop().unwrap();
+}
+
+#[test]
+fn replicas_without_a_majority_raise_an_alert_and_with_one_are_repaired() {
+    let (_dir, mut cluster, mut watched) = cluster(|cluster| {
+        for setup in &mut cluster.setups {
+            setup.flags.push("--range-check-time=500ms".to_owned());
+        }
+    });
+    run(&cluster, "ranges create", "bank");
+    run(&cluster, "txn -k bank", "put key value-0");
+    let listed: serde_json::Value =
+        serde_json::from_str(&run(&cluster, "ranges list --json", "bank")).unwrap();
+    // The first member has the default interval, so another one has to lead. A leader has applied the value.
+    let lead = format!(
+        "ranges lead bank {}",
+        listed["ranges"][0]["range"].to_string().trim_matches('"')
+    );
+    let read_at = |cluster: &Cluster, member: usize| {
+        run(cluster, &lead, &cluster.setups[member].name);
+        run(cluster, "txn -k bank", "get key")
+    };
+    let stop = |cluster: &mut Cluster, member| {
+        read_at(cluster, member);
+        cluster.stop(member);
+    };
+    let start_with = |cluster: &mut Cluster, member: usize, from: &[u8], to: &[u8]| {
+        change(&cluster.data_dir(member).join("engine"), from, to);
+        cluster.spawn(member);
+    };
+    // With both down, neither is repaired before the other one differs too.
+    stop(&mut cluster, 1);
+    stop(&mut cluster, 2);
+    start_with(&mut cluster, 1, b"value-0", b"value-1");
+    start_with(&mut cluster, 2, b"value-0", b"value-2");
+    read_at(&cluster, 2);
+    watched.begins("replica-corrupt", when("replica-corrupt", true));
+    let url = cluster.setups[1].url();
+    cluster.wait("the status", || {
+        flotilla("status --endpoint", &url)
+            .1
+            .contains("of the keyspace bank differ")
+    });
+    assert!(metrics(&url).contains("flotilla_ranged_corrupt_replicas 1"));
+
+    stop(&mut cluster, 2);
+    start_with(&mut cluster, 2, b"value-2", b"value-0");
+    read_at(&cluster, 2);
+    watched.ends("replica-corrupt", when("replica-corrupt", false));
+    assert!(read_at(&cluster, 1).contains("value-0"));
+    watched.server.stop().unwrap();
+}

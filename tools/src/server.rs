@@ -207,7 +207,9 @@ fn serve_on(
         return told.unwrap_or(Ok(()));
     };
     let options = admission.node_options().memory(config.cache_bytes);
-    let options = options.check_ranges_every(config.range_check_interval);
+    let options = options
+        .check_ranges_every(config.range_check_interval)
+        .zone(config.zone.clone());
     let mut sql = SqlSetup::default();
     (sql.is_enabled, sql.sessions_max) = (config.serves_sql, config.sql_sessions_max);
     match Server::start_with_sql(

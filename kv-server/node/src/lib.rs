@@ -360,6 +360,7 @@ impl Node {
                 context: Arc::clone(&context),
                 registry: Arc::clone(&keyspace.store),
                 peers: Arc::clone(&peers),
+                zone: options.zone.clone(),
                 check_interval: options.range_check_interval(),
                 // A node that stops begins nothing more, and cannot fail any more.
                 want_map: Box::new(move || drop(to_map.send(keyspaces::Event::wanted_map()))),

@@ -32,6 +32,7 @@ pub struct NodeOptions {
     memory: Option<u64>,
     alone: bool,
     range_check_interval: Option<Duration>,
+    pub(super) zone: Option<String>,
     pub(super) read_only: bool,
     pub(super) frozen: bool,
     pub(super) joins: Option<String>,
@@ -119,6 +120,14 @@ impl NodeOptions {
     #[must_use]
     pub fn check_ranges_every(mut self, interval: Duration) -> Self {
         self.range_check_interval = Some(interval);
+        self
+    }
+
+    /// The failure domain of this member, over which the replicas of ranges are spread.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn zone(mut self, zone: Option<String>) -> Self {
+        self.zone = zone;
         self
     }
 

@@ -1,5 +1,7 @@
 //! The voters of ranges, as the runtime of ranges describes them to the health rules.
 
+use std::collections::BTreeMap;
+
 use raft_log::{GroupId, NodeId};
 
 /// A set of members of which a range needs a majority.
@@ -22,6 +24,8 @@ pub(crate) struct KeyspaceQuorums {
 pub(crate) struct RangedCondition {
     /// The keyspaces that have reached their quota.
     pub(crate) full: Vec<String>,
+    /// Of the members that have one.
+    pub(crate) zones: BTreeMap<NodeId, String>,
     /// The ranges whose replicas differ: a name for each, and the members that a majority has outvoted. Without a majority there are none.
     pub(crate) mismatches: Vec<(String, Vec<NodeId>)>,
 }

@@ -28,6 +28,7 @@ pub(super) struct RangedMember {
     pub(super) registry: Arc<mvcc::Store>,
     pub(super) peers: Arc<PeerBook>,
     pub(super) check_interval: Option<Duration>,
+    pub(super) zone: Option<String>,
     pub(super) want_map: Box<dyn Fn() + Send + Sync>,
     pub(super) fail: Box<dyn Fn(String) + Send + Sync>,
 }
@@ -77,6 +78,10 @@ impl Member for RangedMember {
 
     fn has_level(&self, level: Level) -> bool {
         self.peers.level() >= level
+    }
+
+    fn zone(&self) -> Option<&str> {
+        self.zone.as_deref()
     }
 
     fn check_interval(&self) -> Option<Duration> {

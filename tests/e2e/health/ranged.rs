@@ -101,3 +101,25 @@ fn replicas_without_a_majority_raise_an_alert_and_with_one_are_repaired() {
     assert!(read_at(&cluster, 1).contains("value-0"));
     watched.server.stop().unwrap();
 }
+
+#[test]
+fn zone_with_a_majority_raises_an_alert_until_a_member_leaves_it() {
+    let (_dir, mut cluster, mut watched) = cluster(|cluster| {
+        for setup in &mut cluster.setups {
+            setup.flags.push("--zone=eu-1a".to_owned());
+        }
+    });
+    // The first member runs in this process, without a zone.
+    let told = watched.begins("zone-vital", when("zone-vital", true));
+    let text = "losing the zone eu-1a stops the cluster: it has 2 of 3 voters";
+    assert!(
+        told.alerts.iter().any(|alert| alert.what == text),
+        "{:?}",
+        told.alerts
+    );
+    cluster.stop(2);
+    cluster.setups[2].flags.pop();
+    cluster.spawn(2);
+    watched.ends("zone-vital", when("zone-vital", false));
+    watched.server.stop().unwrap();
+}

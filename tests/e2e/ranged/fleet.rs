@@ -13,7 +13,7 @@ use super::{asked, execute, found, get, put};
 use crate::binary;
 use crate::cluster::members::grow;
 
-const QUICK: [&str; 4] = ["--heartbeat-interval", "50", "--election-timeout", "500"];
+pub(super) const QUICK: [&str; 4] = ["--heartbeat-interval", "50", "--election-timeout", "500"];
 
 pub(super) struct Fleet {
     pub(super) cluster: Cluster,

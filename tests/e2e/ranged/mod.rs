@@ -30,6 +30,7 @@ pub(crate) mod splits;
 mod teller;
 mod traits;
 mod transfers;
+mod zones;
 
 use flotilla_tests::cluster::Client;
 use flotilla_tests::process::PATIENCE;

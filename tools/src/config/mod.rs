@@ -87,6 +87,8 @@ pub(crate) struct ServerConfig {
     pub(crate) serves_sql: bool,
     /// SQL sessions at a time. Default 1,000, from 1 on.
     pub(crate) sql_sessions_max: usize,
+    /// The failure domain of this member. Default none.
+    pub(crate) zone: Option<String>,
     /// The memory of caches and memtables. Default 144 MiB, from 4 MiB on.
     pub(crate) cache_bytes: u64,
     /// Keyspaces beside the default one, each once, with where its clients connect. Default none.
@@ -236,6 +238,7 @@ impl ServerConfig {
             listen_sql: read.addresses_of("listen-sql-urls", &sql_urls)?,
             serves_sql: !read.flag("no-sql")?,
             sql_sessions_max: read.size("max-sql-sessions", 1, 1 << 20)?,
+            zone: read.zone()?,
             cache_bytes: read.number("cache-bytes", 4 << 20, 1 << 40)?,
             listen_http: read.addresses_of("listen-client-http-urls", &http_urls)?,
             advertise_client_urls,

@@ -5,7 +5,7 @@ use super::forms::{Form, as_bool};
 use super::of_etcd::{ALIASES, OF_ETCD};
 
 /// etcd has no such options, and scripts use variables such as `ETCD_ADDRESS` for purposes of their own.
-const NOT_FROM_ETCD_VARIABLES: [&str; 9] = [
+const NOT_FROM_ETCD_VARIABLES: [&str; 10] = [
     "address",
     "ports",
     "join",
@@ -15,6 +15,7 @@ const NOT_FROM_ETCD_VARIABLES: [&str; 9] = [
     "max-sql-sessions",
     "cache-bytes",
     "range-check-time",
+    "zone",
 ];
 
 /// What a value looks like.
@@ -279,6 +280,11 @@ const WORKING: &[Opt] = &[
         "quota-backend-bytes",
         "0",
         "Size limit per keyspace in bytes, above which writes that add data are refused; 0 or less means no limit",
+    ),
+    text(
+        "zone",
+        "",
+        "Failure domain of this member, such as an availability zone or a rack; the replicas of each range are spread over the zones",
     ),
     text(
         "cache-bytes",

@@ -334,6 +334,15 @@ impl Reader<'_> {
         Ok(u64::try_from(bytes).unwrap_or(0))
     }
 
+    pub(super) fn zone(&self) -> Result<Option<String>, String> {
+        let zone = &self.settings.get("zone").value;
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+        if zone.len() > 63 || !zone.chars().all(is_allowed) {
+            return Err(self.wrong("zone", "at most 63 letters, digits, \"-\", \"_\" and \".\""));
+        }
+        Ok(Some(zone.clone()).filter(|zone| !zone.is_empty()))
+    }
+
     pub(super) fn check_interval(&self) -> Result<Option<Duration>, String> {
         let option = "corrupt-check-time";
         let interval = duration::parse(&self.settings.get(option).value)

@@ -568,3 +568,13 @@ fn new_several_bad_values_are_all_reported_without_their_consequences() {
         "{error}"
     );
 }
+
+#[test]
+fn zone_is_a_short_name_or_none() {
+    let zone = |value: &str| config(&[&format!("--zone={value}")]).map(|config| config.zone);
+    assert_eq!(
+        (zone(""), zone("eu-1a")),
+        (Ok(None), Ok(Some("eu-1a".to_owned())))
+    );
+    assert!(zone("eu 1a").is_err() && zone(&"z".repeat(64)).is_err());
+}

@@ -270,12 +270,16 @@ impl Listing {
             .map(|name| format!("{name} is being restored, and refuses requests\n"));
         let database =
             |one: &pb::Database| format!("{} is the SQL database {:?}\n", one.keyspace, one.name);
+        let zone = |one: &pb::MemberZone| {
+            format!("{} is in the zone {}\n", names.label(one.member), one.zone)
+        };
         line::keyspaces(&self.listed, names)
             .lines()
             .map(with_size)
             .chain(closed)
             .chain(self.databases.iter().map(database))
             .chain((self.listed.keyspaces.iter()).filter_map(|one| self.usage(one)))
+            .chain(self.overview.zones.iter().map(zone))
             .collect()
     }
 

@@ -202,6 +202,7 @@ impl Known {
             redundancy: self.redundancy(&census, &keyspaces, &quorums),
             restoring: self.sources.ranges.restoring(),
             lacks_restored_keyspaces: self.sources.ranges.lacks_restored_keyspaces(),
+            vital_zones: census.vital_zones(&ranged.zones, &quorums),
             ranged,
             lagging: lagging.into_iter().collect(),
             members,

@@ -322,6 +322,13 @@ pub(super) fn mismatches(look: &Look<'_>) -> Vec<Measured> {
     .collect()
 }
 
+pub(super) fn vital_zones(look: &Look<'_>) -> Vec<Measured> {
+    let zones = look.sample.vital_zones.iter();
+    zones
+        .map(|(zone, stopped)| Measured::is(zone, true, stopped))
+        .collect()
+}
+
 pub(super) fn snapshots(look: &Look<'_>) -> Vec<Measured> {
     let members = look.sample.members.iter();
     members

@@ -3,6 +3,8 @@
 //! These groups follow a membership change with a delay, and a range has only some of the members. So the voters of the cluster alone do
 //! not tell how many failures it survives.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use raft_log::{GroupId, NodeId};
 
 use super::sample::MemberSample;
@@ -79,6 +81,39 @@ impl Census<'_> {
         }
     }
 
+    /// The zones whose loss would stop the cluster or a range, each with a sentence that says so. A cluster within one zone, and a group of
+    /// fewer than three voters, are not meant to survive that.
+    pub(super) fn vital_zones(
+        &self,
+        zones: &BTreeMap<NodeId, String>,
+        keyspaces: &[KeyspaceQuorums],
+    ) -> Vec<(String, String)> {
+        let voters = self.members.iter().filter(|member| member.votes);
+        let voters: Vec<_> = voters.map(|member| member.id).collect();
+        let names: BTreeSet<_> = (self.members.iter())
+            .filter_map(|member| zones.get(&member.id))
+            .collect();
+        let judge = |zone: &String| {
+            let within =
+                |ids: &[NodeId]| ids.iter().filter(|id| zones.get(id) == Some(zone)).count();
+            let stops = |ids: &[NodeId]| ids.len() >= 3 && 2 * within(ids) >= ids.len();
+            let ranges = keyspaces.iter().flat_map(|keyspace| &keyspace.ranges);
+            let ranges = ranges.filter(|range| stops(&range.voters[0])).count();
+            let (here, all) = (within(&voters), voters.len());
+            let text = match (stops(&voters), ranges) {
+                _ if (self.members.iter()).all(|member| zones.get(&member.id) == Some(zone)) => {
+                    return None;
+                }
+                (true, _) => format!("the cluster: it has {here} of {all} voters"),
+                (false, 0) => return None,
+                (false, 1) => "1 range".to_owned(),
+                (false, _) => format!("{ranges} ranges"),
+            };
+            Some((zone.clone(), text))
+        };
+        names.into_iter().filter_map(judge).collect()
+    }
+
     /// The ranges of which no majority answers.
     pub(super) fn lost(&self, keyspace: &KeyspaceQuorums) -> Vec<GroupId> {
         let is_lost = |voters: &Vec<NodeId>| {
@@ -87,5 +122,64 @@ impl Census<'_> {
         let ranges = keyspace.ranges.iter();
         let lost = ranges.filter(|range| range.voters.iter().all(is_lost));
         lost.map(|range| range.range).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::quorum::Quorum;
+
+    /// One letter for the zone of each voter, or a blank for none.
+    fn vital(zones: &str, range: &[u64]) -> Vec<String> {
+        let ids = || (1..).map(NodeId).zip(zones.chars());
+        let members: Vec<_> = ids()
+            .map(|(id, _)| MemberSample {
+                id,
+                votes: true,
+                ..MemberSample::default()
+            })
+            .collect();
+        let zones = ids()
+            .filter(|(_, zone)| *zone != ' ')
+            .map(|(id, zone)| (id, zone.into()));
+        let voters: Vec<_> = range.iter().copied().map(NodeId).collect();
+        let keyspace = KeyspaceQuorums {
+            name: String::new(),
+            wanted: None,
+            ranges: vec![Quorum {
+                range: GroupId(0),
+                voters: [voters.clone(), voters],
+            }],
+        };
+        let census = Census {
+            me: NodeId(1),
+            members: &members,
+        };
+        let vital = census
+            .vital_zones(&zones.collect(), &[keyspace])
+            .into_iter();
+        vital
+            .map(|(zone, text)| format!("{zone} stops {text}"))
+            .collect()
+    }
+
+    #[test]
+    fn zone_is_vital_if_a_group_has_no_majority_without_it() {
+        assert_eq!(
+            vital("aaab ", &[1, 4, 5]),
+            ["a stops the cluster: it has 3 of 5 voters"]
+        );
+        assert_eq!(vital("aabb", &[]).len(), 2);
+        assert_eq!(vital("aabbc", &[1, 2, 5]), ["a stops 1 range"]);
+        for (zones, range) in [
+            ("aabbc", &[1, 3, 5][..]),
+            ("aabbc", &[1, 2]),
+            ("aaa", &[1, 2, 3]),
+            ("   ", &[1, 2, 3]),
+            ("ab", &[]),
+        ] {
+            assert_eq!(vital(zones, range), [""; 0], "{zones}");
+        }
     }
 }

@@ -453,6 +453,23 @@ pub const RULES: &[Rule] = &[
         ..BASE
     },
     Rule {
+        name: "zone-vital",
+        title: "The cluster depends on one zone",
+        grades: &[warning(
+            "the cluster or a range has no majority without one of several zones",
+            SO,
+            Hold::minutes(5),
+        )],
+        what: "losing the zone {subject} stops {detail}",
+        effect: "no effect until that zone fails",
+        advice: "spread the members over at least three zones, each with fewer than half of the voters; the replicas of ranges then move \
+                 by themselves. To see the zones",
+        command: "flotilla ranges list",
+        scope: Scope::All,
+        is_told_early: true,
+        measure: measure::vital_zones,
+    },
+    Rule {
         name: "snapshot-fails",
         title: "Snapshot transfers are failing",
         grades: &[critical(

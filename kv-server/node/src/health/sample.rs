@@ -52,6 +52,8 @@ pub struct Sample {
     /// The cluster was restored from a backup, and lacks its ranged keyspaces.
     pub(super) lacks_restored_keyspaces: bool,
     pub(super) ranged: RangedCondition,
+    /// The zones without which a group has no majority, each with the groups that would stop.
+    pub(super) vital_zones: Vec<(String, String)>,
     /// The voters that this member knows to be catching up in some group, itself included.
     pub(super) lagging: Vec<NodeId>,
     /// How long syncs of the log took.

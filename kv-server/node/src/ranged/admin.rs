@@ -17,7 +17,8 @@ use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_keyspace::ranged::{RangedAdmin, RangedError, Transaction};
 use flotilla_proto::range::Keyspace;
 use flotilla_proto::v1::{
-    ConfigureRequest, CreateRequest, Database, KeyspaceQuota, OverviewResponse, RestoreResponse,
+    ConfigureRequest, CreateRequest, Database, KeyspaceQuota, MemberZone, OverviewResponse,
+    RestoreResponse,
 };
 
 pub(super) fn being_restored(name: &str) -> RangedError {
@@ -164,9 +165,14 @@ impl RangedAdmin for Ranges {
                 full: row.is_full(),
             })
         });
+        let zones = map.zones.iter().filter(|(id, _)| self.is_member(**id));
+        let zones = zones.map(|(id, zone)| MemberZone {
+            member: id.0,
+            zone: zone.clone(),
+        });
         Ok(OverviewResponse {
             quotas: quotas.collect(),
-            zones: Vec::new(),
+            zones: zones.collect(),
         })
     }
 

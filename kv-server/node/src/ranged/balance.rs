@@ -13,7 +13,7 @@ use tracing::info;
 
 use super::placement::{SMALL_MOVES_MAX, belongs_beside_oracle};
 use super::size::Count;
-use super::{Inner, checks, history, quota, repair};
+use super::{Inner, checks, history, quota, repair, zones};
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_proto::peer::range_call::Op;
 use flotilla_proto::range::{Move, Range};
@@ -50,6 +50,7 @@ async fn run(ranges: Arc<Inner>) {
         quota::wish(&ranges, &map);
         checks::wish(&ranges, &map);
         repair::wish(&ranges, &map);
+        zones::wish(&ranges, &map);
         let is_here = |range: &Range| range.replicas.iter().all(|one| one.member == ranges.me.0);
         let is_alone = ranges.disk.member.stores().len() == 1;
         if map.placed().all(|(_, range)| is_alone && is_here(range)) {

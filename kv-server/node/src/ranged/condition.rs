@@ -21,6 +21,7 @@ impl Ranges {
         });
         RangedCondition {
             mismatches: mismatches.collect(),
+            zones: map.zones.clone(),
             full: full.map(|(name, _)| name.clone()).collect(),
         }
     }

@@ -130,7 +130,7 @@ impl Ranges {
     }
 
     /// Waits until the map is there.
-    async fn begin_map(&self, client: &Client<'_>) -> Result<(), RangedError> {
+    pub(super) async fn begin_map(&self, client: &Client<'_>) -> Result<(), RangedError> {
         let member = &self.0.disk.member;
         if self.0.held(MAP_GROUP).is_none() {
             member.want_map();

@@ -13,6 +13,7 @@
 //! | `e/MEMBER` | the epoch of a member that may hold locks, as 8 bytes big-endian, then one byte that is 1 if it is revoked |
 //! | `s/CREATION` | of a restored keyspace: the timestamp at which it opened, or 0 until then; both as 8 bytes big-endian |
 //! | `restored` | empty: the cluster was restored from a backup, and all ranged keyspaces of that backup were opened |
+//! | `z/MEMBER` | the zone of the member, which is 8 bytes big-endian |
 //! | `gone` | how many keyspaces were dropped, big-endian |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -161,6 +162,7 @@ pub(super) struct Map {
     pub(super) drained: BTreeSet<NodeId>,
     /// The ranges whose replicas differ, each with the members that a majority has outvoted. Without a majority there are none.
     pub(super) mismatches: BTreeMap<GroupId, Vec<NodeId>>,
+    pub(super) zones: BTreeMap<NodeId, String>,
     pub(super) epochs: BTreeMap<u64, EpochRow>,
     /// The oldest open snapshots, by the creation of the keyspace and by member.
     pub(super) pins: BTreeMap<(u64, NodeId), Timestamp>,
@@ -178,6 +180,7 @@ const EPOCHS: &str = "e/";
 const QUOTAS: &str = "l/";
 const PINS: &str = "p/";
 const OPENED: &str = "s/";
+const ZONES: &str = "z/";
 const NEXT: Bytes = Bytes::from_static(b"next");
 
 pub(super) const RESTORED: Bytes = Bytes::from_static(b"restored");
@@ -198,6 +201,12 @@ pub(super) fn set_mismatch(range: GroupId, corrupt: Option<&[NodeId]>) -> Operat
     let key = [MISMATCHES.as_bytes(), &range.0.to_be_bytes()].concat();
     let value = corrupt.map(|ids| ids.iter().flat_map(|id| id.0.to_be_bytes()).collect());
     put_or_delete(key.into(), value)
+}
+
+/// Records or removes the zone of a member.
+pub(super) fn set_zone(member: NodeId, zone: Option<&str>) -> Operation {
+    let key = [ZONES.as_bytes(), &member.0.to_be_bytes()].concat();
+    put_or_delete(key.into(), zone.map(|zone| zone.to_owned().into()))
 }
 
 fn quota_key(creation: u64) -> Bytes {
@@ -428,6 +437,12 @@ impl Map {
             };
             let corrupt = ids.iter().map(|id| NodeId(u64::from_be_bytes(*id)));
             self.mismatches.insert(range, corrupt.collect());
+        } else if let Some(member) = key.strip_prefix(ZONES.as_bytes()) {
+            let member = NodeId(u64::from_be_bytes(member.try_into().map_err(|_| wrong())?));
+            self.zones.insert(
+                member,
+                String::from_utf8(value.to_vec()).map_err(|_| wrong())?,
+            );
         } else if *key == DROPS {
             self.drops = u64::from_be_bytes(value[..].try_into().map_err(|_| wrong())?);
         }

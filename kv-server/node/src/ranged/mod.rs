@@ -56,6 +56,7 @@ mod turns;
 mod upgrade;
 mod way;
 mod wire;
+mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -134,6 +135,7 @@ struct Inner {
     hashes: hashes::Hashes,
     checks: checks::Checks,
     repairing: Chore,
+    zoning: Chore,
 }
 
 impl Inner {
@@ -411,6 +413,7 @@ impl Ranges {
             hashes: hashes::Hashes::default(),
             checks: checks::Checks::default(),
             repairing: Chore::default(),
+            zoning: Chore::default(),
         });
         // The map comes last: its tasks, and its oracle, expect all ranges that the host has.
         opened.sort_by_key(|(group, _)| *group == MAP_GROUP);
@@ -422,6 +425,8 @@ impl Ranges {
             // Their history has to expire even if no client uses them.
             history::begin(&ranges);
         }
+        // There may be no directory yet.
+        zones::wish(&ranges, &Map::default());
         Self(ranges)
     }
 

@@ -52,6 +52,8 @@ struct Standing {
     is_open: bool,
     /// A move to it took too long.
     is_shunned: bool,
+    /// The member with the lowest id in its zone. A store without a zone is alone in its own.
+    zone: NodeId,
     /// Its replicas, once the moves under way have ended.
     replicas: usize,
 }
@@ -67,7 +69,13 @@ fn holders(range: &Range) -> impl Iterator<Item = NodeId> + Clone {
 impl Places {
     pub(super) fn new(map: &Map, stores: &[Store], silent: impl Fn(NodeId) -> Duration) -> Self {
         let has_learners = stores.iter().filter(|one| one.votes).count() >= VOTERS_BESIDE_LEARNERS;
+        let zone_of = |id: NodeId| {
+            let zone = map.zones.get(&id);
+            let first = map.zones.iter().find(|(_, other)| Some(*other) == zone);
+            first.map_or(id, |(first, _)| *first)
+        };
         let standing = |store: &Store| Standing {
+            zone: zone_of(store.id),
             silent: silent(store.id),
             is_open: (store.votes || has_learners) && !map.drained.contains(&store.id),
             is_shunned: false,
@@ -131,11 +139,28 @@ impl Places {
             || self.has_other_for(range)
     }
 
-    /// The first members of a new range, ascending: stores that answer before others, and then the emptiest.
+    /// How many other stores among some are in the zone of a store.
+    fn crowding(&self, id: NodeId, among: impl Iterator<Item = NodeId>) -> usize {
+        let zone = |id| self.0.get(&id).map_or(id, |store| store.zone);
+        among
+            .filter(|other| *other != id && zone(*other) == zone(id))
+            .count()
+    }
+
+    /// The first members of a new range, ascending: stores that answer before others, then those in the least used zone, then the emptiest.
     pub(super) fn choose(&mut self, count: usize) -> Vec<NodeId> {
-        let mut all: Vec<_> = self.open().collect();
-        all.sort_by_key(|(id, store)| (!self.is_heard(*id), store.replicas));
-        let mut chosen: Vec<_> = all.into_iter().take(count).map(|(id, _)| id).collect();
+        let mut chosen = Vec::new();
+        for _ in 0..count {
+            let others = self.open().filter(|(id, _)| !chosen.contains(id));
+            let best = others.min_by_key(|(id, store)| {
+                (
+                    !self.is_heard(*id),
+                    self.crowding(*id, chosen.iter().copied()),
+                    store.replicas,
+                )
+            });
+            chosen.extend(best.map(|(id, _)| id));
+        }
         chosen.sort_unstable();
         chosen.iter().for_each(|id| self.count(*id, 1));
         chosen
@@ -212,6 +237,7 @@ impl Places {
             Reason::Many,
             Reason::Dead,
             Reason::Closed,
+            Reason::Crowded,
             Reason::Uneven,
         ] {
             at_rest.retain(|(wanted, range)| {
@@ -248,6 +274,7 @@ impl Places {
     ) -> Option<(NodeId, NodeId)> {
         let is_free = |id: &NodeId| has_room(*id) || !self.is_heard(*id);
         let of = |id: &NodeId| self.0.get(id).copied();
+        let crowding = |id: &NodeId| self.crowding(*id, holders(range));
         let mut sources = holders(range).filter(is_free);
         let from = match reason {
             Reason::Removed => return Some((sources.find(|id| !self.has(*id))?, NodeId::ZERO)),
@@ -256,7 +283,12 @@ impl Places {
             Reason::Many => {
                 let rank = |id: &NodeId| {
                     let replicas = of(id).map(|one| one.replicas);
-                    (!self.is_heard(*id), !self.is_open(*id), replicas)
+                    (
+                        !self.is_heard(*id),
+                        !self.is_open(*id),
+                        crowding(id),
+                        replicas,
+                    )
                 };
                 let from = holders(range).max_by_key(rank).filter(is_free)?;
                 let is_safe = holders(range).all(|id| id == from || self.is_heard(id));
@@ -266,21 +298,50 @@ impl Places {
                 sources.find(|id| of(id).is_some_and(|one| one.silent >= dead_after))?
             }
             Reason::Closed => sources.find(|id| !self.is_open(*id))?,
-            Reason::Uneven if !holders(range).all(|id| self.is_heard(id)) => return None,
-            Reason::Uneven => sources.max_by_key(|id| of(id).map(|one| one.replicas))?,
+            Reason::Crowded | Reason::Uneven if !holders(range).all(|id| self.is_heard(id)) => {
+                return None;
+            }
+            Reason::Crowded | Reason::Uneven => {
+                let sources = sources.filter(|id| reason == Reason::Uneven || crowding(id) > 0);
+                let moves = sources.filter_map(|from| {
+                    let (to, crowding_after) = self.target(range, from, has_room)?;
+                    let is_worth = match reason {
+                        Reason::Crowded => crowding_after < crowding(&from),
+                        _ => {
+                            crowding_after <= crowding(&from)
+                                && self.is_uneven(of(&from)?, of(&to)?)
+                        }
+                    };
+                    is_worth.then_some((from, to))
+                });
+                return moves.max_by_key(|(from, _)| of(from).map(|one| one.replicas));
+            }
         };
         if reason == Reason::Closed && !self.has_other_for(range) {
             let mut others = holders(range).filter(|id| *id != from).peekable();
             let can_go = others.peek().is_some() && others.all(|id| self.is_heard(id));
             return can_go.then_some((from, NodeId::ZERO));
         }
-        let targets = self.open().filter(|(_, store)| !store.is_shunned);
-        let targets = targets.filter(|(id, _)| {
-            self.is_heard(*id) && is_free(id) && holders(range).all(|holder| holder != *id)
+        Some((from, self.target(range, from, has_room)?.0))
+    }
+
+    /// The emptiest store in the zones that a range uses least once `from` has left, and the replicas that the range has in that zone. The
+    /// range waits while those stores are busy, because it would have to move again from any other.
+    fn target(
+        &self,
+        range: &Range,
+        from: NodeId,
+        has_room: &dyn Fn(NodeId) -> bool,
+    ) -> Option<(NodeId, usize)> {
+        let targets = self.open().filter(|(id, store)| {
+            !store.is_shunned && self.is_heard(*id) && holders(range).all(|holder| holder != *id)
         });
-        let (to, target) = targets.min_by_key(|(_, store)| store.replicas)?;
-        let is_worth = reason != Reason::Uneven || self.is_uneven(of(&from)?, target);
-        is_worth.then_some((from, to))
+        let ranked = targets.map(|(id, store)| {
+            let crowding = self.crowding(id, holders(range).filter(|holder| *holder != from));
+            (crowding, !has_room(id), store.replicas, id)
+        });
+        let (crowding, is_busy, _, to) = ranked.min()?;
+        (!is_busy).then_some((to, crowding))
     }
 
     fn is_uneven(&self, fuller: Standing, emptier: Standing) -> bool {
@@ -358,6 +419,8 @@ enum Reason {
     Dead,
     /// Its member is drained. If all other stores hold the range, it has one replica less.
     Closed,
+    /// The range has more replicas in its member's zone than it would have in another one.
+    Crowded,
     /// Its member has many more than another one.
     Uneven,
 }

@@ -123,6 +123,11 @@ pub trait Member: Send + Sync + 'static {
         false
     }
 
+    /// The zone that this member was started with.
+    fn zone(&self) -> Option<&str> {
+        None
+    }
+
     /// The interval between two comparisons of a range's replicas. None if this member starts none.
     fn check_interval(&self) -> Option<Duration> {
         None

@@ -13,12 +13,21 @@ struct Cluster {
     stores: Vec<Store>,
     silent: BTreeMap<u64, u64>,
     drained: BTreeSet<NodeId>,
+    /// One letter for each store.
+    zones: &'static str,
 }
 
 impl Cluster {
     /// So many ranges of three replicas, created on so many voters.
     fn new(voters: u64, ranges: u64) -> Self {
-        let mut cluster = Self::default();
+        Self::in_zones(voters, ranges, "")
+    }
+
+    fn in_zones(voters: u64, ranges: u64, zones: &'static str) -> Self {
+        let mut cluster = Self {
+            zones,
+            ..Self::default()
+        };
         (1..=voters).for_each(|id| cluster.add(id, true));
         let mut places = cluster.places();
         let range = |number| Range {
@@ -36,7 +45,26 @@ impl Cluster {
     }
 
     fn map(&self) -> Map {
-        Map::of_ranges(3, &self.ranges, &self.drained)
+        let mut map = Map::of_ranges(3, &self.ranges, &self.drained);
+        map.zones = (1..)
+            .map(NodeId)
+            .zip(self.zones.chars().map(String::from))
+            .collect();
+        map
+    }
+
+    /// The fewest zones that a range is in.
+    fn spread(&self) -> usize {
+        let zones = |range| {
+            holders(range)
+                .map(|id| self.zones.as_bytes()[id.0 as usize - 1])
+                .collect::<BTreeSet<_>>()
+        };
+        self.ranges
+            .iter()
+            .map(|range| zones(range).len())
+            .min()
+            .unwrap()
     }
 
     fn places(&self) -> Places {
@@ -261,5 +289,63 @@ fn only_the_one_busy_range_of_a_database_goes_to_the_oracle() {
         [(1, 100), (2, 0)],
     ] {
         assert_eq!(moved(&map, loads), None);
+    }
+}
+
+#[test]
+fn new_ranges_use_all_zones_and_even_out_only_within_them() {
+    let mut cluster = Cluster::in_zones(6, 12, "aaabbc");
+    assert_eq!(cluster.settle(), (vec![4, 4, 4, 6, 6, 12], 0));
+    cluster.add(7, true);
+    cluster.zones = "aaabbcb";
+    assert_eq!(cluster.settle(), (vec![4, 4, 4, 4, 4, 12, 4], 4));
+    assert_eq!(cluster.spread(), 3);
+}
+
+#[test]
+fn ranges_spread_over_new_zones_and_return_to_one_that_was_lost() {
+    let mut cluster = Cluster::new(6, 12);
+    cluster.zones = "aabbcc";
+    assert_eq!(cluster.spread(), 2);
+    assert_eq!((cluster.settle().0, cluster.spread()), (vec![6; 6], 3));
+    cluster.silent = [(5, 300), (6, 300)].into();
+    assert_eq!(
+        (cluster.settle().0, cluster.spread()),
+        (vec![9, 9, 9, 9, 0, 0], 2)
+    );
+    cluster.silent.clear();
+    assert_eq!((cluster.settle().0, cluster.spread()), (vec![6; 6], 3));
+}
+
+#[test]
+fn drained_replicas_wait_for_the_busy_store_of_their_zone() {
+    let mut cluster = Cluster::in_zones(6, 12, "aabbcc");
+    cluster.drained.insert(NodeId(1));
+    assert_eq!(cluster.settle(), (vec![0, 12, 6, 6, 6, 6], 6));
+}
+
+#[test]
+fn surplus_replica_is_removed_from_the_crowded_zone() {
+    let mut cluster = Cluster::new(4, 1);
+    cluster.zones = "aabc";
+    (cluster.ranges[0].replicas).extend(first_replicas(&[NodeId(4)]));
+    assert_eq!((cluster.settle().1, cluster.spread()), (1, 3));
+}
+
+#[test]
+fn balancer_comes_to_rest_with_the_widest_spread_for_every_assignment_of_five_stores() {
+    for number in 0..3_usize.pow(5) {
+        let zones: String = (0..5)
+            .map(|place| ['a', 'b', 'c'][number / 3_usize.pow(place) % 3])
+            .collect();
+        let mut cluster = Cluster::new(5, 7);
+        cluster.zones = zones.leak();
+        cluster.settle();
+        assert_eq!(
+            cluster.spread(),
+            BTreeSet::from_iter(cluster.zones.chars()).len(),
+            "{}",
+            cluster.zones
+        );
     }
 }

@@ -157,6 +157,27 @@ groups:
         annotations:
           summary: A restore has not finished
           description: "a ranged keyspace is being restored, or its restore was interrupted. Run `flotilla status` for details and advice."
+      - alert: FlotillaQuotaFull
+        expr: max without (instance) (flotilla_alert_active{alert="quota-full", level="critical"}) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: A ranged keyspace is full
+          description: "a ranged keyspace or a SQL database has reached its quota. Run `flotilla status` for details and advice."
+      - alert: FlotillaReplicaCorrupt
+        expr: max without (instance) (flotilla_alert_active{alert="replica-corrupt", level="critical"}) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: The replicas of a range differ
+          description: "a corruption check has found different data in the replicas of a range. Run `flotilla status` for details and advice."
+      - alert: FlotillaZoneVital
+        expr: max without (instance) (flotilla_alert_active{alert="zone-vital", level="warning"}) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: The cluster depends on one zone
+          description: "the cluster or a range has no majority without one of several zones. Run `flotilla status` for details and advice."
       - alert: FlotillaSnapshotFails
         expr: max without (instance) (flotilla_alert_active{alert="snapshot-fails", level="critical"}) > 0
         labels:

@@ -355,8 +355,8 @@ fn fill(
     let filled = plan
         .replay_ranged(part, &mut filler, observer)
         .and_then(|()| filler.flush());
-    match filled.and_then(|()| retry(cluster, &Op::Open(filler.keyspace))) {
-        Err(Error::Unavailable(why)) => Err(Error::Unavailable(format!(
+    match filled.and_then(|()| retry(cluster, &Op::Open(filler.keyspace.clone()))) {
+        Err(Error::Unavailable(why)) if filler.since != 0 => Err(Error::Unavailable(format!(
             "{why}; {name} refuses requests until you run the restore again"
         ))),
         result => result.map(drop),

@@ -1,7 +1,7 @@
 //! The beginning of a keyspace beside the default one, with a crash at every operation of the file system: from the first
 //! start of a member that is alone, over the registration, to what is written in the new keyspace.
 //!
-//! One of Consul's kind is registered once the level that it needs is noted, so that no older version opens the directory.
+//! A restored one starts from an uploaded state. One of Consul's kind is registered once the level that it needs is noted, so that no older version opens the directory.
 //!
 //! The member is a node as a start makes it, in its order, on a simulated disk and the engine in memory. After each crash it
 //! starts again, and is never refused. It finds the group whole or begins it again, and all that was acknowledged.
@@ -44,6 +44,8 @@ const NAME: &str = "one";
 const GROUP: GroupId = GroupId(2);
 /// Values that are written in the keyspace, one after the other.
 const PUTS: u64 = 3;
+/// A key of the uploaded state.
+const UPLOADED: &str = "uploaded";
 const TURNS_MAX: u64 = 4_000;
 
 /// The group as a start found it.
@@ -193,6 +195,8 @@ struct World {
     kind: CrashKind,
     /// The keyspace's.
     holds: KeyspaceKind,
+    /// It starts from an upload.
+    is_restored: bool,
     disk: SimFs,
     engine: MemoryEngine,
     seed: u64,
@@ -205,13 +209,21 @@ struct World {
 }
 
 impl World {
-    fn new(holds: KeyspaceKind, kind: CrashKind, operation: u64, seed: u64) -> Self {
+    fn new(
+        (holds, is_restored): (KeyspaceKind, bool),
+        kind: CrashKind,
+        operation: u64,
+        seed: u64,
+    ) -> Self {
         let disk = SimFs::new(seed);
         disk.fail_after(operation);
         Self {
-            what: format!("{holds:?}, {kind:?}, operation {operation}, seed {seed}"),
+            what: format!(
+                "{holds:?}, restored: {is_restored}, {kind:?}, operation {operation}, seed {seed}"
+            ),
             kind,
             holds,
+            is_restored,
             disk,
             engine: MemoryEngine::new(),
             seed,
@@ -298,10 +310,51 @@ impl World {
         }
     }
 
+    /// Stores a copy of the default keyspace as the upload of the new one.
+    fn upload(&mut self) {
+        let put = PutRequest {
+            key: UPLOADED.into(),
+            ..PutRequest::default()
+        };
+        self.until_done(DATA_GROUP, |_| Op::Put(put.clone()));
+        loop {
+            if let Some(member) = self
+                .member
+                .as_ref()
+                .filter(|member| has(&member.stores[&DATA_GROUP], UPLOADED, ""))
+            {
+                let (vfs, mut state) = (self.disk.shared(), Vec::new());
+                member.stores[&DATA_GROUP]
+                    .backup()
+                    .unwrap()
+                    .write_content(&mut state)
+                    .unwrap();
+                let path = member
+                    .context
+                    .upload_path(cluster_of(member.identity.cluster, NAME));
+                let write = || {
+                    drop(vfs.remove(&path));
+                    let file = vfs.open(&path, raft_log::vfs::OpenMode::CreateNew)?;
+                    file.write_all_at(&state, 0)?;
+                    file.sync_data()?;
+                    vfs.sync_dir(dir())
+                };
+                match write() {
+                    Ok(()) => return,
+                    Err(_) => self.cut(),
+                }
+            }
+            self.turn();
+        }
+    }
+
     /// Registers the keyspace, and writes in it and beside it; true when nothing was cut short until all was done.
     fn run(&mut self) -> bool {
         if self.holds == KeyspaceKind::Consul {
             self.settle();
+        }
+        if self.is_restored {
+            self.upload();
         }
         let kind = self.holds as i32;
         self.until_done(DATA_GROUP, |member| {
@@ -342,12 +395,7 @@ impl World {
 
     fn has_all(&self) -> bool {
         let read = |store: &Arc<Store>| {
-            let request = RangeRequest {
-                key: "key".into(),
-                ..RangeRequest::default()
-            };
-            let found = store.range(&request).unwrap().kvs;
-            found.first().is_some_and(|kv| kv.value == PUTS.to_string())
+            has(store, "key", &PUTS.to_string()) && has(store, UPLOADED, "") == self.is_restored
         };
         self.member.as_ref().is_some_and(|member| {
             let written = self.written();
@@ -357,9 +405,22 @@ impl World {
     }
 }
 
+fn has(store: &Store, key: &'static str, value: &str) -> bool {
+    let request = RangeRequest {
+        key: key.into(),
+        ..RangeRequest::default()
+    };
+    let found = store.range(&request).unwrap().kvs;
+    found.first().is_some_and(|kv| kv.value == value)
+}
+
 #[test]
 fn crash_while_a_keyspace_begins_leaves_none_or_one_that_is_whole() {
-    let kinds = [KeyspaceKind::Etcd, KeyspaceKind::Consul];
+    let kinds = [
+        (KeyspaceKind::Etcd, false),
+        (KeyspaceKind::Etcd, true),
+        (KeyspaceKind::Consul, false),
+    ];
     let crashes = [CrashKind::Power, CrashKind::Process];
     for (holds, kind) in kinds
         .into_iter()

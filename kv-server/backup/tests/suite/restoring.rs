@@ -4,15 +4,21 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use flotilla_backup::{BUMP, News, Plan, When};
 use flotilla_keyspace::mvcc::group_of;
-use flotilla_keyspace::ranged::RangedKeyspaces;
+use flotilla_keyspace::ranged::{RangedAdmin, RangedKeyspaces};
 use flotilla_node::wait::block_on;
-use flotilla_proto::v1::CreateRequest;
+use flotilla_proto::v1::{ConfigureRequest, CreateRequest};
 
 use crate::fixtures::{Member, Memory, assert_sound, bank_at, keys_of, new_base, options};
 
 #[test]
 fn each_moment_is_restored_by_number_and_by_time_across_bases() {
     let (member, (_, archive)) = (Member::with_bank(), Memory::new());
+    let quota = ConfigureRequest {
+        keyspace: "bank".to_owned(),
+        quota_bytes: Some(1 << 30),
+        ..ConfigureRequest::default()
+    };
+    block_on(member.node.ranges().configure(quota)).unwrap();
     let save = |step| {
         member.step(step);
         match step {
@@ -38,6 +44,8 @@ fn each_moment_is_restored_by_number_and_by_time_across_bases() {
                 .len(),
             2
         );
+        let quotas = block_on(restored.node.ranges().overview()).unwrap().quotas;
+        assert_eq!(quotas[0].bytes, 1 << 30);
         let at = |time| {
             archive
                 .select(When::Time(time), false)

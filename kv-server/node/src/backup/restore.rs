@@ -22,7 +22,7 @@ use flotilla_keyspace::replay::{self, ONLY_VOTER};
 use flotilla_keyspace::sha256::Sha256;
 use flotilla_proto::backup::{Fill, Keyspace, Kind, Upload};
 use flotilla_proto::command::{Command, KeyspaceKind, RegisterKeyspace, command::Op};
-use flotilla_proto::v1::CreateRequest;
+use flotilla_proto::v1::{ConfigureRequest, CreateRequest};
 
 /// The wait for the other members to receive a restored keyspace: this, and a second for each so many bytes.
 const SPREAD: Duration = Duration::from_secs(60);
@@ -39,7 +39,8 @@ impl Backups {
         let name = settings.name.clone();
         match block_on(self.ranges.begin_restore(settings))? {
             begun if begun.restore != 0 => Ok(begun.restore),
-            begun => Err(refused(format!(
+            // Members that have just started may not have announced their versions yet.
+            begun => Err(CallError::Unavailable(format!(
                 "cannot restore {name:?}: {}",
                 begun.obstacle
             ))),
@@ -58,6 +59,13 @@ impl Backups {
                 "the backup is {} s ahead of the cluster's clock; correct the clock, or retry later",
                 (saved.ms() - now.ms()).div_ceil(1_000)
             )));
+        }
+        if keyspace.quota_bytes != 0 {
+            block_on(self.ranges.configure(ConfigureRequest {
+                keyspace: keyspace.name.clone(),
+                quota_bytes: Some(keyspace.quota_bytes),
+                ..ConfigureRequest::default()
+            }))?;
         }
         let database = Some(keyspace.database.as_str()).filter(|name| !name.is_empty());
         Ok(block_on(self.ranges.finish_restore(

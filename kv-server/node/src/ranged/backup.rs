@@ -39,6 +39,7 @@ impl Ranges {
                 ..self.describe(name, row).into_create_request()
             }),
             database: row.database.clone().unwrap_or_default(),
+            quota_bytes: row.quota.map_or(0, |quota| quota.bytes),
         };
         let open = map.keyspaces.iter().filter(|(_, row)| !row.is_closed());
         Ok(open.map(describe).collect())

@@ -72,6 +72,9 @@ pub struct Keyspace {
     /// Its name in SQL, if it is a database.
     #[prost(string, tag = "6")]
     pub database: ::prost::alloc::string::String,
+    /// Of a ranged keyspace; 0 for none.
+    #[prost(uint64, tag = "7")]
+    pub quota_bytes: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Member {

@@ -123,13 +123,8 @@ impl Calls for NodeCalls {
             (self.hand_over)(NodeId(call.hand_over));
             return reply(Some(Bytes::new()));
         }
-        if let Some(op) = call.backup {
-            return match self.ranges.get() {
-                Some(ranges) => super::backup::answer(ranges.handle(), group, op, reply),
-                None => reply(None),
-            };
-        }
         if call.range.is_some()
+            || call.backup.is_some()
             || call.database.is_some()
             || call.changes.is_some()
             || call.check.is_some()

@@ -97,7 +97,7 @@ def run(work: Path, env: dict[str, str]) -> None:
         for number, Proxy.faults in enumerate(faults, 1):
             for kind in KINDS:
                 member.put(kind, f"k{number}")
-            expect("the moment", backup(*save, env=env)["moment"], number)
+            expect("the defect of the moment", backup(*save, env=env)["partial"], None)
             expect("the faults that were not injected", Proxy.faults, [])
         with ThreadPoolExecutor() as pool:
             list(pool.map(lambda _: backup(*save, env=env), range(3)))

@@ -16,7 +16,6 @@ use multiraft::ranged::{Refusal, Timestamp};
 use multiraft::{HostError, HostHandle, Reply};
 use raft_log::GroupId;
 
-pub(crate) use self::cut::answer;
 use crate::config::DATA_GROUP;
 use crate::health::backups::{DEFAULT, label, ranged_label};
 use crate::keyspace::NodeContext;

@@ -67,7 +67,8 @@ impl Backups {
     fn hold(&self, tails: &[(&Tail, &Keyspace)]) {
         let (groups, indexes) = tails.iter().map(|(tail, one)| (one.id, tail.hold)).unzip();
         let op = peer_call::Op::Holds(Holds { groups, indexes });
-        super::answer(&self.handle, DATA_GROUP, op.clone(), Box::new(drop));
+        self.ranges
+            .answer_backup(DATA_GROUP, op.clone(), Box::new(drop));
         let call = bytes::Bytes::from(PeerCall { op: Some(op) }.encode_to_vec());
         let members = Roster::of(&self.registry, &self.peers).members;
         for member in members.iter().filter(|one| one.id != self.context.member) {

@@ -12,6 +12,7 @@ use raft_log::{GroupId, Index, NodeId};
 use super::locks::LockCall;
 use super::{Held, Inner, Ranges, history, wire};
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
+use flotilla_proto::backup::PeerCall;
 use flotilla_proto::peer::range_answer::Kind;
 use flotilla_proto::peer::range_call::Op;
 use flotilla_proto::peer::{
@@ -48,6 +49,9 @@ impl Calls for Ranges {
             }) = CheckCall::decode(payload.clone())
             {
                 return self.answer_check(GroupId(range), op, reply);
+            }
+            if let Ok(PeerCall { op: Some(op) }) = PeerCall::decode(payload.clone()) {
+                return self.answer_backup(group, op, reply);
             }
             return match MeasureCall::decode(payload) {
                 Ok(call) if call.range != 0 => self.answer_measure(call, reply),

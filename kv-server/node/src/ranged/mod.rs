@@ -20,6 +20,7 @@ mod client;
 mod condition;
 mod counts;
 mod create;
+mod cut;
 mod databases;
 mod disk;
 mod executor;
@@ -78,6 +79,8 @@ use ground::{Draws, MapPlace, Place, RangePlace};
 use map::Map;
 use placement::{Places, SILENCE_MAX};
 
+#[doc(hidden)]
+pub use cut::{Cut, CutError};
 pub use disk::Disk;
 pub(crate) use executor::Executor;
 pub(crate) use locks::LockOp;
@@ -433,10 +436,6 @@ impl Ranges {
     /// Serves the map, whose group has begun while the host runs.
     pub(crate) fn add_map(&self, store: Arc<RangeStore>) {
         self.0.add(MAP_GROUP, store);
-    }
-
-    pub(crate) fn handle(&self) -> &HostHandle<KvStateMachine> {
-        &self.0.handle
     }
 
     pub(crate) fn disk(&self) -> &Disk {

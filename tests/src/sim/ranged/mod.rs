@@ -8,6 +8,7 @@
 //! - `workload`: clients. - `operator`: splits, moves and the like. - `faults`: the trouble, and when it comes.
 //! - `history`: the checkers *order*, *bank* and *requests*. - `votes`: one vote and one leader in a term. - `rest`: the state in the end.
 //! - `feeds`: readers of the change feed, and their checker. - `corruption`: replicas that differ, and the checker of false alarms.
+//! - `cuts`: the cuts of backups, with two etcd keyspaces beside the ranged ones.
 //! - `scenarios`: tests of restores and of the expiry of history, on the same stores. - `sql`: tests of SQL sessions on them.
 //!
 //! A run has some seconds of clients and faults, then peace. A violation ends it in a panic, which [`run`] catches.
@@ -15,6 +16,8 @@
 //! Not simulated: the file `PEERS`, members that join or leave the cluster, full or damaged disks, and splits by size or load.
 
 mod corruption;
+#[cfg(test)]
+mod cuts;
 mod engine;
 mod faults;
 mod feeds;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use kv_server::node::ranged::Timing;
 use multiraft::TICK_MS;
-use raft_log::NodeId;
 use raft_log::vfs::sim::Rng;
+use raft_log::{GroupId, NodeId};
 
 use super::SECOND;
 
@@ -51,6 +51,8 @@ pub(super) struct Settings {
     pub(super) history_ms: u64,
     /// The interval of the corruption checks, if there are any.
     pub(super) check_ms: Option<u64>,
+    /// The groups of etcd keyspaces, which all stores hold too.
+    pub(super) linear: Vec<GroupId>,
     balance_ms: u64,
     dead_ms: u64,
 }
@@ -89,6 +91,7 @@ impl Settings {
             },
             history_ms: pick(rng, &[3, 10, SECOND]),
             check_ms: None,
+            linear: Vec::new(),
             balance_ms: pick(rng, &[300, SECOND, 5 * SECOND]),
             dead_ms: pick(rng, &[SECOND, 300 * SECOND]),
         }

@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use kv_server::mvcc::range::MAP_GROUP;
-use kv_server::mvcc::{KvStateMachine, stamp};
+use flotilla_keyspace::replay::Nobody;
+use kv_server::mvcc::range::{MAP_GROUP, is_range};
+use kv_server::mvcc::{CommandOutput, KvOptions, KvStateMachine, stamp};
 use kv_server::node::ranged::{self, Beginning, Disk, Member, Ranges};
 use kv_server::node::{Level, NodeError};
 use multiraft::forward::{ForwardLimits, Forwarding, Outcomes};
@@ -17,7 +18,7 @@ use raft_log::vfs::SimFs;
 use raft_log::vfs::sim::{CrashKind, Rng};
 use raft_log::{GroupId, Index, IoMode, Log, LogOptions, NodeId, StoreId};
 use raft_node::core::{Config, Membership};
-use raft_node::driver::GroupConfig;
+use raft_node::driver::{Group, GroupConfig, bootstrap};
 
 use super::engine::SlowEngine;
 use super::post::Wire;
@@ -191,7 +192,16 @@ impl Store {
         };
         disk.begin(&[(MAP_GROUP, self.beginning_of_map())])?;
         let (mut groups, mut opened) = (Vec::new(), Vec::new());
-        for group in disk.log.groups() {
+        let outcomes = Arc::new(Outcomes::new(self.id, self.boot));
+        for group in &self.settings.linear {
+            groups.push(self.open_linear(&disk, *group, &outcomes)?);
+        }
+        for group in disk
+            .log
+            .groups()
+            .into_iter()
+            .filter(|group| is_range(*group))
+        {
             let (joined, store) = disk.open_at_start(group)?;
             groups.push(joined);
             opened.push((group, store));
@@ -225,8 +235,32 @@ impl Store {
             is_syncing: false,
             executor,
         };
-        self.up.insert(process).equip_host(self.id, self.boot);
+        self.up
+            .insert(process)
+            .equip_host(self.id, self.boot, outcomes);
         Ok(rebuilds)
+    }
+
+    /// Its log stays whole, so that a test can look up the index of a write.
+    fn open_linear(
+        &self,
+        disk: &Disk,
+        group: GroupId,
+        outcomes: &Arc<Outcomes<CommandOutput>>,
+    ) -> Result<Group<KvStateMachine>, Stopped> {
+        let options = KvOptions {
+            group,
+            ..KvOptions::default()
+        };
+        let (mut machine, _) =
+            KvStateMachine::open(Arc::clone(&disk.engine), options, Nobody::sinks())?;
+        machine.report_forwarded(Arc::clone(outcomes));
+        bootstrap(&disk.log, group, 1, &self.beginning_of_map().first)?;
+        let config = GroupConfig {
+            catch_up_entries: u64::MAX,
+            ..disk.member.group_config(group)?
+        };
+        Ok(Group::open(group, config, disk.log.clone(), machine)?)
     }
 
     fn open_files(&self) -> Result<(Log, SnapshotStore), Stopped> {
@@ -282,9 +316,9 @@ fn can_rebuild(log: &Log, snapshots: &SnapshotStore) -> Result<bool, Stopped> {
 }
 
 impl Process {
-    fn equip_host(&mut self, id: NodeId, boot: u64) {
+    fn equip_host(&mut self, id: NodeId, boot: u64, outcomes: Arc<Outcomes<CommandOutput>>) {
         self.core.forward(Forwarding {
-            outcomes: Arc::new(Outcomes::new(id, boot)),
+            outcomes,
             stamp,
             calls: Arc::new(self.ranges.clone()),
             limits: ForwardLimits::new(ELECTION_TICKS),

@@ -23,13 +23,14 @@ use crate::failure::{Failure, print, warn};
 use crate::snapshot::backup::NewMemberArgs;
 
 /// The flags that only the restore of a new member takes.
-const OF_NEW_MEMBER: [&str; 6] = [
+const OF_NEW_MEMBER: [&str; 7] = [
     "data_dir",
     "name",
     "initial_cluster",
     "initial_cluster_token",
     "initial_advertise_peer_urls",
     "keep_revisions",
+    "bump_revision",
 ];
 
 /// Flags of `flotilla backup`.
@@ -116,6 +117,9 @@ struct RestoreArgs {
     /// Keep revisions and their history. By default they are raised and marked as compacted, so that old clients resynchronize
     #[arg(long)]
     keep_revisions: bool,
+    /// Raise the revisions by this much [default: by 10^12, and for a single node at least to the microseconds since 1970]
+    #[arg(long, value_name = "AMOUNT", conflicts_with = "keep_revisions", value_parser = clap::value_parser!(i64).range(1..=1 << 51))]
+    bump_revision: Option<i64>,
     #[command(flatten)]
     member: NewMemberArgs,
     #[command(flatten)]
@@ -159,10 +163,7 @@ pub(crate) fn run(args: &BackupArgs) -> Result<(), Failure> {
     match &args.what {
         What::Save(args) => write(args, None, &background, &reporter),
         What::Follow(args) => write(&args.save, Some(args.every), &background, &reporter),
-        What::List(args) => print(&report::list(
-            &args.open(&background)?.head().map_err(failure)?.moment,
-            args.json,
-        )),
+        What::List(args) => list(args, &background),
         What::Verify(args) => verify(args, &background, &reporter),
         What::Restore(args) => restore(args, &background, &reporter),
     }
@@ -202,6 +203,13 @@ fn write(
             "stopped before the first moment".to_owned(),
         )),
     }
+}
+
+fn list(args: &ArchiveArgs, background: &Background) -> Result<(), Failure> {
+    let archive = args.open(background)?;
+    let head = archive.head().map_err(failure)?;
+    print(&report::list(&head, args.json))?;
+    archive.check_listing(&head).map_err(failure)
 }
 
 fn verify(args: &ArchiveArgs, background: &Background, reporter: &Reporter) -> Result<(), Failure> {
@@ -250,11 +258,20 @@ fn restore(
         }
         let mut options = args.member.options()?;
         if !args.keep_revisions {
-            (options.bump_revision, options.mark_compacted) = (BUMP, true);
+            (options.bump_revision, options.mark_compacted) =
+                (args.bump_revision.unwrap_or(BUMP), true);
         }
+        // So each restore from an archive starts above all earlier ones. Several members could not agree on the time.
+        let is_timed =
+            !(args.keep_revisions || args.bump_revision.is_some() || args.member.has_others());
+        let floor = if is_timed {
+            jiff::Timestamp::now().as_microsecond()
+        } else {
+            0
+        };
         let plan = Plan::of_all(&archive, select(args, &archive)?).map_err(failure)?;
-        let restored =
-            flotilla_backup::restore_directory(&plan, &options, &observer).map_err(failure)?;
+        let restored = flotilla_backup::restore_directory(&plan, (&options, floor), &observer)
+            .map_err(failure)?;
         if !plan.omitted().is_empty() {
             warn(&format!(
                 "not restored, because the moment has no base of them: {}",

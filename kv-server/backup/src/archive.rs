@@ -155,7 +155,13 @@ impl Archive {
         let names = self.list(MOMENTS, &padded(after + 1)..ALL.end)?;
         let moments = names.iter().filter(|name| name.len() == 20);
         let number = moments.filter_map(|name| number_in(name)).next_back();
-        number.map(|number| self.moment(number)).transpose()
+        let with_advice = |number: u64| match self.moment(number) {
+            Err(Error::Damaged(text)) => Err(Error::Damaged(format!(
+                "{text}. It is the newest moment: delete that object, and the archive continues from the one before"
+            ))),
+            result => result,
+        };
+        number.map(with_advice).transpose()
     }
 
     /// The newest moment.
@@ -169,6 +175,23 @@ impl Archive {
                 self.location()
             ))
         })
+    }
+
+    /// Checks that no moment up to the newest one is missing, without reading them.
+    ///
+    /// # Errors
+    /// It names the last one that is.
+    pub fn check_listing(&self, head: &Moment) -> Result<()> {
+        let names = self.list(MOMENTS, &padded(head.first)..ALL.end)?;
+        match (head.first..head.number)
+            .rfind(|number| names.binary_search(&padded(*number)).is_err())
+        {
+            Some(number) => Err(self.damaged(
+                &moment_name(number),
+                "is missing, so later moments may not be restorable",
+            )),
+            None => Ok(()),
+        }
     }
 
     pub(crate) fn moment(&self, number: u64) -> Result<Stored> {

@@ -1,4 +1,4 @@
-//! An archive in a directory.
+//! An archive in a directory, and the other file operations that `Vfs` lacks.
 #![expect(
     clippy::disallowed_methods,
     reason = "`Vfs` cannot publish a file only if its name is free"
@@ -11,9 +11,11 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use raft_log::vfs::{RealFs, Vfs};
 
 use crate::archive::{DATA, Storage};
 use crate::objects::OBJECT_BYTES_MAX;
+use crate::replay::SCRATCH_PREFIX;
 
 /// Its files have mode 0600, and the directories that it creates have 0700.
 #[derive(Debug)]
@@ -27,7 +29,7 @@ impl Directory {
 }
 
 /// Creates a directory with its parents, durably.
-fn create(dir: &Path) -> io::Result<()> {
+pub(crate) fn create(dir: &Path) -> io::Result<()> {
     if dir.is_dir() {
         return Ok(());
     }
@@ -41,6 +43,33 @@ fn create(dir: &Path) -> io::Result<()> {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
         _ => File::open(parent)?.sync_all(),
     }
+}
+
+/// Removes the files of a restore that was interrupted before it had written `IDENTITY`, unless that restore still runs.
+pub(crate) fn clear_interrupted_restore(dir: &Path) -> io::Result<()> {
+    let marker = dir.join("RESTORING");
+    let Some(_lock) = marker
+        .exists()
+        .then(|| RealFs::new().lock(&dir.join("LOCK")))
+        .transpose()?
+    else {
+        return Ok(());
+    };
+    if dir.join("IDENTITY").exists() || !marker.exists() {
+        return Ok(());
+    }
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        match entry.file_name().to_str().unwrap_or_default() {
+            "UNFINISHED" => fs::remove_file(entry.path())?,
+            name if ["log", "snap"].contains(&name) || name.starts_with(SCRATCH_PREFIX) => {
+                fs::remove_dir_all(entry.path())?
+            }
+            _ => {}
+        }
+    }
+    File::open(dir)?.sync_all()?;
+    fs::remove_file(marker)
 }
 
 fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
@@ -67,6 +96,11 @@ impl Storage for Directory {
 
     fn put_new(&self, name: &str, content: Bytes) -> io::Result<bool> {
         let (folder, file) = name.split_once('/').ok_or(ErrorKind::InvalidInput)?;
+        if self.0.join("IDENTITY").exists() {
+            return Err(io::Error::other(
+                "that is a data directory; keep the archive elsewhere, best on another disk",
+            ));
+        }
         let (folder, data) = (self.0.join(folder), self.0.join(DATA));
         create(&folder)?;
         create(&data)?;

@@ -1,6 +1,8 @@
 //! The keyspaces of a restore, and the objects that they need.
 
-use crate::archive::{Archive, Stored};
+use std::collections::BTreeSet;
+
+use crate::archive::{ALL, Archive, DATA, Stored, padded};
 use crate::objects::{Fetcher, Records};
 use crate::pb::{Base, Keyspace, Kind, Object, Position, SavedKeyspace};
 use crate::{Error, News, Observer, Result};
@@ -125,9 +127,15 @@ impl Plan {
         };
         let uncovered = || {
             let unit = if is_ranged { "timestamp" } else { "revision" };
+            let oldest = archive.moment(head.spans.first().map_or(head.first, |span| span.first));
+            let oldest = oldest
+                .ok()
+                .and_then(|oldest| Some(Part::of(find(&oldest, name)?)?.start()));
+            let from = oldest.map_or_else(String::new, |oldest| format!(" from {oldest}"));
             Error::Refused(format!(
-                "{} does not have {name:?} at the {unit} {point}",
-                archive.location()
+                "{} does not have {name:?} at the {unit} {point}; apart from gaps, it reaches{from} to {}",
+                archive.location(),
+                end(&head).saturating_sub(is_ranged.into())
             ))
         };
         let before = archive.search(&head, &|moment| end(moment) < wanted)?;
@@ -180,7 +188,7 @@ impl Plan {
             Some(previous) if previous < first => archive.moment(previous).is_ok(),
             _ => false,
         };
-        let streams: std::collections::BTreeSet<_> = parts
+        let streams: BTreeSet<_> = parts
             .iter()
             .flat_map(|part| [part.base.stream, part.tail])
             .collect();
@@ -219,6 +227,25 @@ impl Plan {
             observer(News::Progress("checking the archive", done, Some(all)));
         }
         Ok(())
+    }
+
+    /// Checks that its objects exist, without reading them.
+    pub(crate) fn check_listing(&self) -> Result<()> {
+        let first = self
+            .parts
+            .iter()
+            .map(|part| part.base.first)
+            .min()
+            .unwrap_or(self.moment.number);
+        let names = self.archive.list(DATA, &padded(first)..ALL.end)?;
+        let names: BTreeSet<_> = names.iter().map(|name| format!("{DATA}/{name}")).collect();
+        let missing = self
+            .objects
+            .iter()
+            .find(|object| !names.contains(&object.name));
+        missing.map_or(Ok(()), |object| {
+            Err(self.archive.damaged(&object.name, "is missing"))
+        })
     }
 
     pub(crate) fn records(&self, stream: u64) -> Records {

@@ -18,6 +18,9 @@ use crate::pb::{Entries, Keyspace, Kind};
 use crate::plan::{Part, Plan, label};
 use crate::{Error, News, Observer, Result};
 
+/// The start of the name of a temporary engine's directory.
+pub(crate) const SCRATCH_PREFIX: &str = "flotilla-replay-";
+
 pub(crate) fn kind_of(keyspace: &Keyspace) -> KeyspaceKind {
     match keyspace.kind() {
         Kind::Consul => KeyspaceKind::Consul,
@@ -44,7 +47,7 @@ impl Plan {
     ) -> Result<T> {
         let doing = format!("replay {} in {}", label(&part.keyspace), scratch.display());
         let dir = tempfile::Builder::new()
-            .prefix("flotilla-replay-")
+            .prefix(SCRATCH_PREFIX)
             .tempdir_in(scratch);
         let dir = dir.map_err(Error::io(&doing))?;
         let engine = LsmEngine::open(dir.path(), LsmOptions::default());

@@ -21,7 +21,8 @@ use flotilla_proto::v1::{CreateRequest, KeyChange};
 use raft_log::vfs::{RealFs, SharedVfs};
 use raft_log::{Index, Term};
 
-use crate::archive::Archive;
+use crate::archive::{Archive, MOMENTS};
+use crate::directory::{clear_interrupted_restore, create};
 use crate::pb::record::Is;
 use crate::pb::request::Op;
 use crate::pb::{Fill, Keyspace, Kind, Unfinished, Upload};
@@ -59,13 +60,13 @@ fn retry(cluster: &dyn Cluster, op: &Op) -> Result<Option<Is>> {
     }
 }
 
-/// Creates the data directory of one member. It continues the restore of a single member that was interrupted while it filled ranged keyspaces.
+/// Creates the data directory of one member. No revision in it is below `floor`. It replaces or continues an interrupted restore.
 ///
 /// # Errors
 /// The archive is damaged, or the directory holds data or cannot be written.
 pub fn restore_directory(
     plan: &Plan,
-    options: &RestoreOptions,
+    (options, floor): (&RestoreOptions, i64),
     observer: Observer<'_>,
 ) -> Result<Restored> {
     let (vfs, dir): (SharedVfs, _) = (Arc::new(RealFs::new()), &options.data_dir);
@@ -88,14 +89,26 @@ pub fn restore_directory(
         moment: plan.moment.number,
         sha256: plan.moment.sha256.clone(),
     };
+    if dir.join(MOMENTS).exists() {
+        return Err(Error::Refused(format!(
+            "{} is an archive; restore into another directory",
+            dir.display()
+        )));
+    }
+    clear_interrupted_restore(dir).map_err(Error::io(format!(
+        "replace the interrupted restore in {}",
+        dir.display()
+    )))?;
     let is_single = || known_members(&vfs, dir).is_ok_and(|members| members == 1);
     let mut restored = Restored::default();
     match check_restore(&vfs, options) {
         Ok(()) => {
             plan.check(observer)?;
+            // In an existing directory a marker keeps servers from starting until the restore is complete.
+            create(dir).map_err(Error::io(format!("create {}", dir.display())))?;
             restored.keyspaces = write_directory(
                 plan,
-                (&vfs, options),
+                (&vfs, options, floor),
                 &linear,
                 (!ranged.is_empty()).then_some(&unfinished),
                 observer,
@@ -126,7 +139,7 @@ pub fn restore_directory(
 
 fn write_directory(
     plan: &Plan,
-    (vfs, options): (&SharedVfs, &RestoreOptions),
+    (vfs, options, floor): (&SharedVfs, &RestoreOptions, i64),
     parts: &[&Part],
     unfinished: Option<&Unfinished>,
     observer: Observer<'_>,
@@ -155,12 +168,14 @@ fn write_directory(
         &|place, new, scratch, out| {
             let part = parts[place];
             let written = plan.replay_log(part, scratch, observer, |replay| {
-                restored.borrow_mut().push((
-                    part.keyspace.clone(),
-                    Some(replay.revision() + options.bump_revision),
-                ));
+                let mut new = new.clone();
+                new.change.bump_revision = options.bump_revision.max(floor - replay.revision());
+                let revision = replay.revision() + new.change.bump_revision;
+                restored
+                    .borrow_mut()
+                    .push((part.keyspace.clone(), Some(revision)));
                 replay
-                    .write_restored(new, out)
+                    .write_restored(&new, out)
                     .map_err(Error::io("write the restored state"))
             });
             Ok(written?)

@@ -14,7 +14,7 @@ use crate::pb::request::Op;
 use crate::pb::{
     Base, Cut, Keyspace, Kind, Moment, Object, Position, Report, SavedKeyspace, Span, TailRequest,
 };
-use crate::plan::label;
+use crate::plan::{Plan, label};
 use crate::tails::{Tails, Track};
 use crate::{CallError, Cluster, Error, News, Observer, Result, cut_in, now, random, sleep};
 
@@ -74,6 +74,16 @@ pub fn write(
 ) -> Result<Option<Stored>> {
     let mut head = archive.newest(0)?;
     archive.probe()?;
+    if let Some(head) = &mut head {
+        match Plan::of_all(archive, head.clone()).and_then(|plan| plan.check_listing()) {
+            // New moments must not build on the damage.
+            Err(Error::Damaged(text)) => {
+                observer(News::Warning(&format!("{text}; saving new bases")));
+                head.moment.keyspaces.clear();
+            }
+            checked => checked?,
+        }
+    }
     let (id, mut first_cut, mut losses) = (random()?, Vec::new(), 0);
     let result = loop {
         let mut session = Session::new((archive, cluster, observer), options, id, head);

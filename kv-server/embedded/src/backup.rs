@@ -128,7 +128,7 @@ impl Db {
     }
 
     /// Makes a directory from the newest moment of an archive, with its revisions and their history. The directory must not hold a
-    /// database. After a crash, call it again: it continues, or its error names the files to remove.
+    /// database. After a crash, call it again.
     ///
     /// # Errors
     /// [`ErrorKind::Damaged`] for a damaged or missing object; [`ErrorKind::Invalid`] if there is no backup, or the directory holds a
@@ -139,7 +139,7 @@ impl Db {
             let plan = Plan::of_all(&archive, archive.select(When::Latest, false)?)?;
             flotilla_backup::restore_directory(
                 &plan,
-                &restore_options(dir.as_ref().to_owned()),
+                (&restore_options(dir.as_ref().to_owned()), 0),
                 &log,
             )
         };

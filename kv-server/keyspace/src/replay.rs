@@ -67,7 +67,7 @@ impl LeaseSink for Nobody {
 }
 
 /// The differences between the cluster of a backup and the one that restores it.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct NewCluster {
     /// Members and revisions.
     pub change: RestoreChange,

@@ -114,7 +114,7 @@ impl Me {
                 "cluster ID mismatch: member {:x} belongs to cluster {:x}, member {:x} to {:x}; if one of them was added with `member \
                  add` and started without --initial-cluster-state existing, it created its own cluster: stop it, remove its data \
                  directory, and start it with --initial-cluster-state existing; otherwise compare --initial-cluster and \
-                 --initial-cluster-token, which apply only at the first start",
+                 --initial-cluster-token, which apply only at the first start, and check that a restore used the same backup and moment on all members",
                 hello.member, hello.cluster, self.member.0, self.cluster
             )
             .into());

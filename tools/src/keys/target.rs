@@ -129,6 +129,9 @@ impl TargetArgs {
             }
             return Ok(Box::new(Etcd::new(runtime, connector, connection)));
         };
+        let of_database =
+            runtime.block_on(crate::ranges::keyspace_of_database(&connection, name))?;
+        let name = of_database.as_deref().unwrap_or(name);
         let located = match self.kind {
             Some(Kind::Ranged) => None,
             _ => runtime.block_on(locate(&connection, name))?.ok(),

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
-use super::ask::ServerArgs;
+use super::ask::{DATABASE_PREFIX, ServerArgs};
 use super::line;
 use super::names::Names;
 use crate::failure::{Failure, print};
@@ -114,6 +114,20 @@ impl Admin {
             Err(status) if status.code() == Code::Unimplemented => Ok(Vec::new()),
             Err(status) => Err(self.failed(&status)),
         }
+    }
+}
+
+/// The keyspace that a name such as `sql:shop` stands for; none for any other name.
+pub(crate) async fn keyspace_of_database(
+    connection: &Connection,
+    name: &str,
+) -> Result<Option<String>, Failure> {
+    match name.strip_prefix(DATABASE_PREFIX) {
+        Some(database) => Admin::new(connection, Duration::ZERO)
+            .keyspace_of(database)
+            .await
+            .map(Some),
+        None => Ok(None),
     }
 }
 

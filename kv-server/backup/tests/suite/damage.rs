@@ -51,3 +51,30 @@ fn any_wrong_object_is_named_by_verify_and_by_restore() {
         }
     }
 }
+
+#[test]
+fn writer_does_not_build_on_a_missing_object() {
+    let (member, (memory, archive)) = (Member::new(), Memory::new());
+    for value in ["1", "2", "3"] {
+        member.put("a", value);
+        member.save(&archive);
+    }
+    for name in memory.all().into_keys() {
+        let (copy, archive) = memory.copy();
+        copy.objects.lock().unwrap().remove(&name);
+        let is_listed = archive.check_listing(&archive.head().unwrap()).is_ok();
+        assert_eq!(
+            is_listed,
+            name.starts_with("data") || name == format!("moments/{:020}", 3),
+            "{name}"
+        );
+        member.save(&archive);
+        assert_eq!(
+            Member::restored(&archive, When::Latest)
+                .unwrap()
+                .default_keys(),
+            ["a=3"],
+            "{name}"
+        );
+    }
+}

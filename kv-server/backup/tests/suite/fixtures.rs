@@ -167,7 +167,8 @@ impl Member {
     pub(crate) fn restored(archive: &Archive, when: When) -> Result<Self> {
         let dir = tempfile::tempdir().unwrap();
         let plan = Plan::of_all(archive, archive.select(when, false)?)?;
-        let restored = flotilla_backup::restore_directory(&plan, &options(dir.path()), &|_| ());
+        let restored =
+            flotilla_backup::restore_directory(&plan, (&options(dir.path()), 0), &|_| ());
         if let Err(error) = restored {
             assert!(!dir.path().join("IDENTITY").exists(), "{error}");
             return Err(error);

@@ -131,7 +131,7 @@ fn interrupted_restore_refuses_new_keyspaces_and_continues_only_once() {
             memory.countdown.store(2, Relaxed);
         }
     };
-    flotilla_backup::restore_directory(&plan, &options, &fail).unwrap_err();
+    flotilla_backup::restore_directory(&plan, (&options, 0), &fail).unwrap_err();
     let partial = Member::open(&options.data_dir);
     let name = "bank".to_owned();
     let refusal = block_on(partial.node.ranges().create(CreateRequest {
@@ -149,8 +149,8 @@ fn interrupted_restore_refuses_new_keyspaces_and_continues_only_once() {
             .any(|alert| alert.name == "restore-incomplete")
     );
     drop(partial);
-    flotilla_backup::restore_directory(&plan, &options, &|_| ()).unwrap();
-    flotilla_backup::restore_directory(&plan, &options, &|_| ()).unwrap_err();
+    flotilla_backup::restore_directory(&plan, (&options, 0), &|_| ()).unwrap();
+    flotilla_backup::restore_directory(&plan, (&options, 0), &|_| ()).unwrap_err();
     let restored = Member::open(&options.data_dir);
     restored.assert_step(1);
     let store = &restored.node.keyspace.store;
@@ -158,4 +158,30 @@ fn interrupted_restore_refuses_new_keyspaces_and_continues_only_once() {
         (store.revision(), store.compact_revision()),
         (BUMP + 2, BUMP + 2)
     );
+}
+
+#[test]
+fn restore_with_any_failed_read_leaves_no_empty_store_and_can_be_run_again() {
+    let (member, (memory, archive)) = (Member::new(), Memory::new());
+    member.save(&archive);
+    member.put("a", "1");
+    let (plan, mut written) = (Plan::of_all(&archive, member.save(&archive)).unwrap(), 0);
+    for call in 1.. {
+        let dir = tempfile::tempdir().unwrap();
+        let options = options(&dir.path().join("new"));
+        let restore = || flotilla_backup::restore_directory(&plan, (&options, 70), &|_| ());
+        memory.countdown.store(call, Relaxed);
+        if restore().is_ok() {
+            break;
+        }
+        assert_eq!(
+            options.data_dir.exists(),
+            options.data_dir.join("RESTORING").exists(),
+            "{call}"
+        );
+        written += u32::from(options.data_dir.exists());
+        assert_eq!(restore().unwrap().keyspaces[0].1, Some(70));
+        assert_eq!(Member::open(&options.data_dir).default_keys(), ["a=1"]);
+    }
+    assert!(written > 0);
 }

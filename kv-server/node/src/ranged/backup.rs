@@ -17,6 +17,9 @@ use flotilla_proto::v1::{CreateRequest, Found, KeyChange, KeyValue};
 /// Keys of a page of a base.
 const PAGE_KEYS: usize = 5_000;
 
+pub(super) const UNFINISHED: &str = "the cluster was restored without its ranged keyspaces and SQL databases; run \"flotilla backup restore \
+    ARCHIVE --finish\" first";
+
 fn gone(keyspace: &Keyspace) -> RangedError {
     let name = &keyspace.name;
     RangedError::Invalid(format!(

@@ -1,6 +1,7 @@
 //! The facts from the range directory that the health rules need, apart from the voters of ranges.
 
 use super::Ranges;
+use super::names::backup_name;
 use crate::quorum::RangedCondition;
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 
@@ -22,7 +23,9 @@ impl Ranges {
         RangedCondition {
             mismatches: mismatches.collect(),
             zones: map.zones.clone(),
-            full: full.map(|(name, _)| name.clone()).collect(),
+            full: full
+                .map(|(name, row)| backup_name(name, row.database.as_deref()))
+                .collect(),
         }
     }
 }

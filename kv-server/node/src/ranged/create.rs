@@ -5,6 +5,7 @@ use multiraft::ranged::{Refusal, Surroundings as _};
 use raft_log::GroupId;
 
 use super::admin::being_restored;
+use super::backup::UNFINISHED;
 use super::client::Client;
 use super::split::KEY_BYTES_MAX;
 use super::{Ranges, hashed, history, map};
@@ -95,11 +96,7 @@ impl Ranges {
                 return Err(RangedError::Exists(name.clone()));
             }
             if !is_restore && self.lacks_restored_keyspaces() {
-                return Err(RangedError::Invalid(
-                    "the cluster was restored without its ranged keyspaces and SQL databases; run \"flotilla backup restore --finish\" before \
-                     you create others"
-                        .to_owned(),
-                ));
+                return Err(RangedError::Invalid(UNFINISHED.to_owned()));
             }
             map.check_room(starts.len())?;
             let mut places = self.places(&client, &map).await?;

@@ -12,6 +12,7 @@ use raft_log::{GroupId, NodeId};
 
 use super::admin::{being_restored, check_past};
 use super::ahead::Page;
+use super::backup::UNFINISHED;
 use super::create::Purpose;
 use super::map::{Map, Row};
 use super::names::backup_name;
@@ -126,6 +127,9 @@ impl Ranges {
         }
         match map.keyspaces.contains_key(name) {
             true => Ok(map),
+            false if self.lacks_restored_keyspaces() => {
+                Err(RangedError::NotReady(UNFINISHED.to_owned()))
+            }
             false => Err(RangedError::NoKeyspace(name.to_owned())),
         }
     }

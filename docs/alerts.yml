@@ -150,6 +150,13 @@ groups:
         annotations:
           summary: Replicas are missing
           description: "a keyspace or a range has fewer voting replicas than it should. Run `flotilla status` for details and advice."
+      - alert: FlotillaRestoreIncomplete
+        expr: max without (instance) (flotilla_alert_active{alert="restore-incomplete", level="critical"}) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: A restored cluster lacks keyspaces
+          description: "the cluster was restored from a backup, and `flotilla backup restore --finish` has not completed. Run `flotilla status` for details and advice."
       - alert: FlotillaRestoreUnfinished
         expr: max without (instance) (flotilla_alert_active{alert="restore-unfinished", level="warning"}) > 0
         labels:

@@ -185,7 +185,10 @@ impl Plan {
         // The previous moment shows whether this one belongs to the archive.
         let previous = Some(moment.number - 1).filter(|previous| *previous >= moment.first);
         let has_previous = match previous {
-            Some(previous) if previous < first => archive.moment(previous).is_ok(),
+            Some(previous) if previous < first => match archive.moment(previous) {
+                Err(Error::Damaged(_)) => false,
+                read => read.map(|_| true)?,
+            },
             _ => false,
         };
         let streams: BTreeSet<_> = parts

@@ -1,4 +1,4 @@
-//! Data objects: a header, then frames that each hold one record, compressed with LZ4. The moment that lists an object has its SHA-256.
+//! Data objects: a header, then frames that each hold one record, compressed with LZ4. The moment that lists an object has its checksum.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io::{self, Read};
@@ -9,7 +9,7 @@ use prost::Message;
 use crate::archive::Archive;
 use crate::pb::record::Is;
 use crate::pb::{Object, Record};
-use crate::{Error, Result, sha256};
+use crate::{Error, Result};
 
 const HEADER: &[u8; 8] = b"FLOTARC\x01";
 /// An object ends with the frame that reaches this size.
@@ -21,6 +21,12 @@ pub(crate) const OBJECT_BYTES_MAX: u64 = 128 << 20;
 /// A reader fetches this many objects at a time, within this many bytes.
 const FETCHED_MAX: usize = 16;
 const FETCHED_BYTES: u64 = 48 << 20;
+
+/// Nothing is signed, so a cryptographic hash would protect no better. SHA-256 takes 40 % of a writer's time on processors without
+/// instructions for it.
+fn checksum(content: &[u8]) -> Bytes {
+    Bytes::copy_from_slice(&xxhash_rust::xxh3::xxh3_128(content).to_be_bytes())
+}
 
 /// An object that is not stored yet, and has no name.
 pub(crate) struct Packed {
@@ -64,7 +70,7 @@ impl Packer {
             object: Object {
                 name: String::new(),
                 bytes: content.len() as u64,
-                sha256: sha256(&content),
+                checksum: checksum(&content),
                 streams: streams.into_iter().collect(),
             },
             content: content.into(),
@@ -111,9 +117,9 @@ impl Fetcher {
             let (found, expected) = (content.len(), object.bytes);
             return Err(damaged(&format!("has {found} bytes instead of {expected}")));
         }
-        if sha256(&content) != object.sha256 || !content.starts_with(HEADER) {
+        if checksum(&content) != object.checksum || !content.starts_with(HEADER) {
             return Err(damaged(
-                "is damaged, or belongs to another archive: its SHA-256 differs",
+                "is damaged, or belongs to another archive: its checksum differs",
             ));
         }
         Ok(content.slice(HEADER.len()..))

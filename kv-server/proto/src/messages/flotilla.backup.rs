@@ -300,8 +300,9 @@ pub struct Object {
     pub name: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
     pub bytes: u64,
+    /// XXH3 with 128 bits, big-endian.
     #[prost(bytes = "bytes", tag = "3")]
-    pub sha256: ::prost::bytes::Bytes,
+    pub checksum: ::prost::bytes::Bytes,
     /// Those of its records.
     #[prost(uint64, repeated, tag = "4")]
     pub streams: ::prost::alloc::vec::Vec<u64>,

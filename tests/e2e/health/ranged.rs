@@ -1,10 +1,10 @@
-//! The rules about quotas, corrupt replicas and zones.
+//! The rules about restored clusters, quotas, corrupt replicas and zones.
 
 use flotilla_tests::cluster::Cluster;
 use flotilla_tests::http::metrics;
 use kv_server::node::health::{Judge, Moment, Sample};
 
-use super::{STEP, VERSION, Watched, cluster};
+use super::{QUICK, STEP, VERSION, Watched, cluster};
 use crate::maintenance::corrupt::change;
 use crate::ranged::fleet::{Ended, flotilla};
 
@@ -31,6 +31,35 @@ fn run(cluster: &Cluster, line: &str, last: &str) -> String {
         code == 0
     });
     output
+}
+
+#[test]
+fn restored_cluster_raises_an_alert_until_its_ranged_keyspaces_are_filled() {
+    let (saved, archive) = (
+        Cluster::start(crate::binary(), 1, &QUICK),
+        tempfile::tempdir().unwrap(),
+    );
+    let archive = archive.path().to_str().unwrap();
+    run(&saved, "ranges create", "bank");
+    run(&saved, "backup save", archive);
+    let (_dir, cluster, mut watched) = cluster(|cluster| {
+        for setup in &cluster.setups {
+            let (name, members) = (&setup.name, setup.initial_cluster.as_ref().unwrap());
+            let own = members
+                .split(',')
+                .find_map(|member| member.strip_prefix(&format!("{name}=")))
+                .unwrap();
+            let line = format!(
+                "backup restore {archive} --name {name} --initial-cluster {members} --initial-advertise-peer-urls {own} --data-dir"
+            );
+            let Ended(code, text) = flotilla(&line, &setup.data_dir);
+            assert!(code == 0 && text.contains("--finish"), "{text}");
+        }
+    });
+    watched.begins("restore-incomplete", when("restore-incomplete", true));
+    run(&cluster, "backup restore --finish", archive);
+    watched.ends("restore-incomplete", when("restore-incomplete", false));
+    watched.server.stop().unwrap();
 }
 
 #[test]

@@ -108,6 +108,23 @@ fn backup_of_one_keyspace_names_the_others_and_the_alert_resolves_with_the_last_
 }
 
 #[test]
+fn backup_of_all_keyspaces_resolves_the_alert_at_once() {
+    let mixed = Mixed::start();
+    wait_for_overdue(
+        &mixed.server,
+        "default, dc1 (Consul), staging and bank (ranged)",
+    );
+    mixed.fine(&[
+        "backup",
+        "save",
+        "archive",
+        "--endpoint",
+        mixed.server.url(),
+    ]);
+    wait_for_overdue(&mixed.server, "");
+}
+
+#[test]
 fn snapshot_commands_recognise_the_files_and_ports_of_other_keyspaces() {
     let mixed = Mixed::start();
     let url = mixed.server.url();

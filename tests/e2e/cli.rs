@@ -141,7 +141,8 @@ fn help_says_what_each_command_is_for() {
     let text = String::from_utf8_lossy(&output.stdout);
     for wanted in [
         "Inspect, verify or salvage the Raft log",
-        "Save and restore backups, and inspect Raft snapshots",
+        "Back up all keyspaces",
+        "Save and restore one etcd keyspace as a file, and inspect Raft snapshots",
         "Benchmark a server",
     ] {
         assert!(text.contains(wanted), "{text}");

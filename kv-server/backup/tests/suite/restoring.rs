@@ -1,8 +1,9 @@
 //! Restores of whole directories, and of single keyspaces into a member that runs.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use flotilla_backup::{BUMP, News, Plan, When};
+use flotilla_backup::{Archive, BUMP, Directory, News, Plan, When};
 use flotilla_keyspace::mvcc::group_of;
 use flotilla_keyspace::ranged::{RangedAdmin, RangedKeyspaces};
 use flotilla_node::wait::block_on;
@@ -184,4 +185,21 @@ fn restore_with_any_failed_read_leaves_no_empty_store_and_can_be_run_again() {
         assert_eq!(Member::open(&options.data_dir).default_keys(), ["a=1"]);
     }
     assert!(written > 0);
+}
+
+/// `tests/golden` has version 1 of the format, with a base and a tail of each kind of keyspace. Never rewrite it.
+#[test]
+fn golden_archive_is_restored_at_both_moments() {
+    let dir = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden");
+    let archive = Archive::new(Arc::new(Directory::new(dir)));
+    assert_sound(&archive);
+    for step in [1, 2] {
+        let restored = Member::restored(&archive, When::Moment(step.into())).unwrap();
+        restored.assert_step(step);
+        let keyspaces = restored.node.keyspace.store.keyspaces();
+        let store = |name| restored.node.store_of(group_of(&keyspaces[name])).unwrap();
+        assert_eq!(keys_of(&store("extra"), 0), [format!("step={step}")]);
+        assert!(store("dc1").catalog().node("golden").is_some());
+        assert_eq!(restored.ranged("sql-1").len(), 4 + step as usize);
+    }
 }

@@ -332,6 +332,7 @@ mod tests {
             "listdatabases",
             "configure",
             "measure",
+            "overview",
             "finishupgrade",
         ];
         let own = [&own[..], &admin.map(|name| format!("/v1/admin/{name}"))].concat();

@@ -200,6 +200,7 @@ fn golden_archive_is_restored_at_both_moments() {
         let store = |name| restored.node.store_of(group_of(&keyspaces[name])).unwrap();
         assert_eq!(keys_of(&store("extra"), 0), [format!("step={step}")]);
         assert!(store("dc1").catalog().node("golden").is_some());
-        assert_eq!(restored.ranged("sql-1").len(), 4 + step as usize);
+        // The schema has two keys, and each step has inserted a row.
+        assert_eq!(restored.ranged("sql-1").len(), 2 + step as usize);
     }
 }

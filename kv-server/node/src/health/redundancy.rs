@@ -93,7 +93,7 @@ impl Census<'_> {
         let names: BTreeSet<_> = (self.members.iter())
             .filter_map(|member| zones.get(&member.id))
             .collect();
-        let judge = |zone: &String| {
+        let if_vital = |zone: &String| {
             let within =
                 |ids: &[NodeId]| ids.iter().filter(|id| zones.get(id) == Some(zone)).count();
             let stops = |ids: &[NodeId]| ids.len() >= 3 && 2 * within(ids) >= ids.len();
@@ -111,7 +111,7 @@ impl Census<'_> {
             };
             Some((zone.clone(), text))
         };
-        names.into_iter().filter_map(judge).collect()
+        names.into_iter().filter_map(if_vital).collect()
     }
 
     /// The ranges of which no majority answers.

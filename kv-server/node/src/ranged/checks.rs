@@ -66,7 +66,7 @@ fn comes_due(range: GroupId, interval: Duration, (before, now): (Duration, Durat
 }
 
 /// The outcome, and the record of the range after it. `known` is the record before. Members without a hash keep their verdicts.
-fn judge(
+fn evaluate(
     hashes: &BTreeMap<NodeId, u64>,
     voters: &[NodeId],
     members: &[NodeId],
@@ -221,7 +221,7 @@ impl Inner {
         self.catch_up(super::MAP_GROUP).await?;
         let map = self.map();
         let known = map.mismatches.get(&range).map(Vec::as_slice);
-        let (outcome, corrupt) = judge(&hashes, &status.voters, &members, known);
+        let (outcome, corrupt) = evaluate(&hashes, &status.voters, &members, known);
         self.checks.outcomes[outcome as usize].fetch_add(1, Ordering::Relaxed);
         match corrupt.as_deref() {
             corrupt if corrupt == known => return Some(()),
@@ -389,13 +389,13 @@ mod tests {
                 .into_iter()
                 .zip(hashes)
                 .filter(|(_, hash)| *hash != 0);
-            let judged = judge(
+            let result = evaluate(
                 &reported.collect(),
                 &members[..3],
                 &members,
                 ids(known).as_deref(),
             );
-            assert_eq!(judged, (outcome, ids(after)), "{hashes:?} after {known:?}");
+            assert_eq!(result, (outcome, ids(after)), "{hashes:?} after {known:?}");
         }
     }
 

@@ -47,6 +47,9 @@ struct PeerCall {
     backup: Option<flotilla_proto::backup::peer_call::Op>,
     #[prost(oneof = "check_call::Op", tags = "51, 52, 53")]
     check: Option<check_call::Op>,
+    /// The nodes of Consul's client agents that have sent heartbeats.
+    #[prost(string, repeated, tag = "55")]
+    agents: Vec<String>,
 }
 
 #[cfg_attr(
@@ -139,6 +142,9 @@ impl Calls for NodeCalls {
         let leases = self.leases.read().unwrap_or_else(PoisonError::into_inner);
         match (leases.get(&group), call.lease) {
             (Some(leases), Some(op)) => leases.answer(op, reply),
+            (Some(leases), None) if !call.agents.is_empty() => {
+                leases.renew_agents(call.agents, reply)
+            }
             _ => reply(None),
         }
     }

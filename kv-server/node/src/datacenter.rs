@@ -13,9 +13,10 @@ use std::time::Duration;
 use multiraft::GroupStatus;
 use raft_log::{Index, NodeId, Term};
 
+use flotilla_keyspace::consul::liveness::set_health;
 use flotilla_keyspace::consul::{
-    CRITICAL, Catalog, Check, CheckOperation, Document, DocumentOperation, Kind, Node,
-    NodeOperation, Op, PASSING, RestoreOperation, RestoreStep, SERF_HEALTH, Verb,
+    CRITICAL, Catalog, CheckOperation, Document, DocumentOperation, Kind, Node, NodeOperation, Op,
+    PASSING, RestoreOperation, RestoreStep, SERF_HEALTH, Verb,
 };
 
 /// A store that was silent for so long has its node critical, which ends the sessions on it. A restart takes less.
@@ -81,7 +82,7 @@ pub(super) fn judge(
             _ => PASSING,
         };
         if known.status != status {
-            ops.push(health(&node, status));
+            ops.push(set_health(&node, status));
         }
     }
     ops
@@ -122,11 +123,6 @@ impl Findings {
             .filter(lasts)
             .map(|(op, _)| op.clone())
             .collect()
-    }
-
-    /// Whether something has to be looked at again soon.
-    pub(super) fn is_open(&self) -> bool {
-        !self.known.is_empty()
     }
 }
 
@@ -174,8 +170,8 @@ impl Restores {
 fn members(catalog: &Catalog) -> impl Iterator<Item = (String, NodeId)> {
     let documents = catalog.documents(Kind::Member);
     documents.filter_map(|document| {
-        let name = String::from_utf8(document.name.to_vec()).ok()?;
-        Some((name, id_in(document)?))
+        let id = id_in(document)?;
+        Some((String::from_utf8(document.name.to_vec()).ok()?, id))
     })
 }
 
@@ -211,25 +207,6 @@ fn removal(node: &str, member: NodeId) -> [Op; 2] {
     ]
 }
 
-/// The check in the words of Consul, which clients show.
-fn health(node: &str, status: &str) -> Op {
-    let output = match status {
-        PASSING => "Agent alive and reachable",
-        _ => "Agent not live or unreachable",
-    };
-    Op::Check(CheckOperation {
-        verb: Verb::Set as i32,
-        check: Some(Check {
-            node: node.to_owned(),
-            id: SERF_HEALTH.to_owned(),
-            name: "Serf Health Status".to_owned(),
-            status: status.to_owned(),
-            output: output.to_owned(),
-            ..Check::default()
-        }),
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use flotilla_keyspace::consul::Row;
@@ -244,7 +221,7 @@ mod tests {
             name: node.to_owned(),
             ..Node::default()
         };
-        let Op::Check(CheckOperation { check, .. }) = health(node, status) else {
+        let Op::Check(CheckOperation { check, .. }) = set_health(node, status) else {
             panic!("it is a check");
         };
         [
@@ -296,7 +273,7 @@ mod tests {
     fn member_is_called_silent_only_if_it_stays_so_and_well_at_once() {
         let mut findings = Findings::default();
         let mut take = |millis, term, status: &str| {
-            let found = vec![health("b", status)];
+            let found = vec![set_health("b", status)];
             findings
                 .take(Duration::from_millis(millis), Term(term), found)
                 .len()
@@ -308,9 +285,9 @@ mod tests {
         assert_eq!(take(900, 2, CRITICAL), 0);
         assert_eq!(take(901, 2, PASSING), 1);
         assert_eq!(take(1_400, 2, CRITICAL), 0);
-        assert!(findings.is_open());
+        assert!(!findings.known.is_empty());
         findings.take(Duration::from_secs(2), Term(2), Vec::new());
-        assert!(!findings.is_open());
+        assert!(findings.known.is_empty());
     }
 
     #[test]

@@ -235,6 +235,7 @@ impl NodeContext {
             engine: Arc::clone(&self.engine),
             quota: Arc::clone(&keyspace.quota),
             reports: Arc::clone(&keyspace.reports),
+            lessor: Arc::clone(&keyspace.lessor),
         };
         self.upkeep.look_after(&self.config.upkeep, parts);
     }

@@ -29,6 +29,7 @@ use flotilla_engine::Engine;
 use flotilla_keyspace::Error;
 use flotilla_keyspace::Replica;
 use flotilla_keyspace::consul::{self, Operation, Operations};
+use flotilla_keyspace::lease::Lessor;
 use flotilla_keyspace::lease::{decode_answer, encode_call};
 use flotilla_keyspace::mvcc::{CommandOutput, Store};
 use flotilla_keyspace::upkeep::{
@@ -48,6 +49,8 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const PATIENCE_WHEN_LATE: Duration = Duration::from_millis(100);
 /// The pause between two looks where changes are not told of.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// The same while client agents may expire. An agent expires up to two such pauses late.
+const PAUSE_WITH_AGENTS: Duration = Duration::from_millis(250);
 /// The pause after a look that panicked.
 const PAUSE_AFTER_PANIC: Duration = Duration::from_secs(30);
 /// The shortest: whatever is asked for, a look costs next to nothing.
@@ -73,6 +76,7 @@ pub(super) struct Parts {
     pub(super) engine: Arc<dyn Engine>,
     pub(super) quota: Arc<Quota>,
     pub(super) reports: Arc<Reports>,
+    pub(super) lessor: Arc<Lessor>,
 }
 
 /// The thread.
@@ -240,6 +244,8 @@ impl Rounds {
         let now = self.begun.elapsed();
         let due = self.compaction.next().map(|due| due.saturating_sub(now));
         let pauses = due.into_iter().chain(self.polls().then_some(PAUSE_MAX));
+        let has_agents = self.parts.lessor.agents().has_agents();
+        let pauses = pauses.chain(has_agents.then_some(PAUSE_WITH_AGENTS));
         pauses.min().map(|pause| pause.max(PAUSE_MIN))
     }
 
@@ -256,12 +262,11 @@ impl Rounds {
         let is_alone = listed && status.learners.is_empty() && status.voters == [status.node];
         !is_alone
             || status.leader.is_none()
+            // A heartbeat or a restore may add a client agent.
+            || self.parts.kind == KeyspaceKind::Consul
             || self.parts.quota.limit > 0
             || !self.parts.store.alarms().is_empty()
             || self.proposals.is_open()
-            || self.findings.is_open()
-            || self.parts.store.has_leftovers()
-            || self.parts.store.unfinished_restore().is_some()
     }
 
     fn watch_quota(&mut self) {
@@ -324,7 +329,7 @@ impl Rounds {
         }
     }
 
-    /// Tells a datacenter that is led here which members are silent, and cleans up behind archives.
+    /// Tells a datacenter that is led here which members and client agents are silent, and cleans up behind archives.
     fn look_after_datacenter(&mut self) {
         if self.parts.kind != KeyspaceKind::Consul || self.proposals.is_open() {
             return;
@@ -333,10 +338,21 @@ impl Rounds {
         // Taken before the status, so that each member in it is one by then.
         let catalog = store.catalog();
         let status = self.status();
-        if status.leader != Some(status.node) {
+        let now = self.begun.elapsed();
+        let leading = (status.leader == Some(status.node)).then_some(status.term);
+        let expired = self.parts.lessor.agents().poll(now, leading, &catalog);
+        if leading.is_none() {
             return;
         }
-        let (now, handle) = (self.begun.elapsed(), &self.parts.replica.handle);
+        if !expired.is_empty() {
+            info!(
+                operations = expired.len(),
+                "marking silent client agents as failed, or removing them"
+            );
+            // The proposal may take long, so the rest waits for the next round.
+            return self.change_datacenter(expired);
+        }
+        let handle = &self.parts.replica.handle;
         let found = datacenter::judge(&catalog, &status, |id| handle.silent_for(id));
         let judged = self.findings.take(now, status.term, found);
         if !judged.is_empty() {

@@ -12,6 +12,8 @@ pub mod archive;
 mod catalog;
 mod changes;
 mod item;
+#[doc(hidden)]
+pub mod liveness;
 mod subject;
 
 use std::future::Future;
@@ -72,6 +74,23 @@ pub trait ConsulKeyspace: Keyspace {
 
     /// Gives a session's lease its full time again, as [`LinearKeyspace::keep_alive`](crate::LinearKeyspace::keep_alive).
     fn renew(&self, lease: i64) -> impl Future<Output = Result<Option<i64>, Error>> + Send;
+
+    /// Reports heartbeats of client agents to the leader, and passes a read barrier. Returns the nodes that the leader refuses, because
+    /// their expiry is in flight.
+    #[doc(hidden)]
+    fn renew_agents(
+        &self,
+        _nodes: Vec<String>,
+    ) -> impl Future<Output = Result<Vec<String>, Error>> + Send {
+        let text = "this keyspace does not support client agents";
+        std::future::ready(Err(Error::Invalid(text.to_owned())))
+    }
+
+    /// The URLs at which a member serves this keyspace.
+    #[doc(hidden)]
+    fn client_urls(&self, _member: raft_log::NodeId) -> Vec<String> {
+        Vec::new()
+    }
 }
 
 /// Which keys to read.

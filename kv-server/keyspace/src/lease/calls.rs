@@ -13,6 +13,7 @@ use prost::Message;
 use raft_log::{GroupId, Index, NodeId, Term};
 
 use super::{Lessor, Renewal};
+use crate::consul::liveness::AgentNodes;
 use crate::replica::Replica;
 use crate::upkeep::Verdict;
 use flotilla_proto::command::{Command, LeaseCheckpoint, command::Op, lease_checkpoint};
@@ -94,6 +95,17 @@ impl<R: Replica> LeaseCalls<R> {
             lessor,
             reports,
         }))
+    }
+
+    /// Records heartbeats of client agents that another member has received, if this member leads.
+    #[doc(hidden)]
+    pub fn renew_agents(&self, nodes: Vec<String>, reply: CallReply) {
+        let parts = Arc::clone(&self.0);
+        self.0.replica.read_barrier(Box::new(move |done| {
+            let renew = |()| parts.lessor.agents().renew_at(&parts.replica, nodes);
+            let refused = done.ok().and_then(renew);
+            reply(refused.map(|nodes| AgentNodes { nodes }.encode_to_vec().into()));
+        }));
     }
 
     /// Answers one call, if this member leads.

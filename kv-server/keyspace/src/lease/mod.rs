@@ -57,6 +57,7 @@ use bytes::Bytes;
 use raft_log::Term;
 use raft_node::TickContext;
 
+use crate::consul::liveness::Liveness;
 use crate::mvcc::{LeaseInfo, LeaseSink};
 pub use calls::clear_checkpoint;
 pub use calls::{LeaseCalls, StateReports, StateSent, decode_answer, encode_call};
@@ -70,6 +71,7 @@ pub const RECORD_RESTS_MAX: Duration = Duration::from_millis(500);
 #[derive(Default)]
 pub struct Lessor {
     deadlines: Mutex<Deadlines>,
+    agents: Liveness,
 }
 
 impl fmt::Debug for Lessor {
@@ -83,6 +85,13 @@ impl Lessor {
     #[must_use]
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// The heartbeats of Consul's client agents. Like deadlines, they exist only at the leader.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn agents(&self) -> &Liveness {
+        &self.agents
     }
 
     /// True when the deadlines count in `term`. A quorum contact says that nobody led in a later term; it may have been

@@ -3,7 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use multiraft::HostError;
+use prost::Message;
+use raft_log::NodeId;
+
 use super::LocalKeyspace;
+use crate::consul::liveness::AgentNodes;
 use crate::consul::{
     Answer, Archive, Catalog, Changes, ConsulKeyspace, KeyQuery, KeysRead, Operations,
 };
@@ -47,5 +52,28 @@ impl<R: Replica> ConsulKeyspace for LocalKeyspace<R> {
 
     async fn renew(&self, lease: i64) -> Result<Option<i64>, Error> {
         self.keep_alive(lease).await
+    }
+
+    async fn renew_agents(&self, nodes: Vec<String>) -> Result<Vec<String>, Error> {
+        self.check_sound()?;
+        if !self.other_leads()? {
+            self.fresh().await?;
+            let liveness = self.parts.state.lessor.agents();
+            let refused = liveness.renew_at(&self.parts.replica, nodes);
+            return Ok(refused.ok_or(HostError::LeaderChanged)?);
+        }
+        let call = AgentNodes { nodes }.encode_to_vec();
+        let refused = AgentNodes::decode(self.ask_leader(call.into()).await?);
+        let refused = refused.map_err(|error| {
+            Error::Internal(format!(
+                "cannot decode the leader's response to heartbeats: {error}"
+            ))
+        })?;
+        self.fresh().await?;
+        Ok(refused.nodes)
+    }
+
+    fn client_urls(&self, member: NodeId) -> Vec<String> {
+        self.store().member(member).unwrap_or_default().client_urls
     }
 }

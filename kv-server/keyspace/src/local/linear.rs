@@ -45,7 +45,7 @@ impl<R: Replica> LocalKeyspace<R> {
         lessor.leads_in(Term(self.parts.replica.term()))
     }
 
-    fn other_leads(&self) -> Result<bool, Error> {
+    pub(super) fn other_leads(&self) -> Result<bool, Error> {
         let group = self.parts.replica.status();
         let leader = group.leader.ok_or(multiraft::HostError::NotLeader(None))?;
         Ok(leader != group.node)

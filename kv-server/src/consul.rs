@@ -15,6 +15,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use flotilla_consul::client;
 pub use flotilla_consul::configuration::{self, Configuration};
 pub use flotilla_consul::{Agent, Limits, Ports, Scripts, log_layer};
 
@@ -22,7 +24,8 @@ use flotilla_consul::compiled::{self, Local, Process, Warnings};
 use flotilla_consul::configuration::Checked;
 use flotilla_consul::{Consul, dns};
 use flotilla_http::{Endpoint, Endpoints};
-use flotilla_keyspace::consul::{ConsulKeyspace as _, Operation, Operations};
+use flotilla_keyspace::consul::liveness::{agent_id, is_alive, release};
+use flotilla_keyspace::consul::{ConsulKeyspace as _, Kind, Operation, Operations};
 use flotilla_keyspace::mvcc::CommandResult;
 use flotilla_keyspace::sha256::Sha256;
 use flotilla_keyspace::{Keyspace as _, LocalState, ScanPool};
@@ -202,26 +205,7 @@ impl Datacenters {
             let host = beside.peer_urls.iter().find_map(|url| host_of(url));
             agent.address = host.unwrap_or("127.0.0.1").to_owned();
         }
-        for tag in tags_of(&agent.address) {
-            let address = agent.address.clone();
-            agent.tagged_addresses.entry(tag).or_insert(address);
-        }
-        let mut addresses = Vec::new();
-        for listener in listeners.iter().flatten() {
-            let address = local_addr(&listener.socket)?;
-            addresses.push(address);
-            let port = address.port();
-            let known = match listener.tls {
-                Some(_) => &mut agent.ports.https,
-                None => &mut agent.ports.http,
-            };
-            if *known == 0 {
-                *known = port;
-            }
-        }
-        if let Some(warning) = exposure(&agent, &addresses).map_err(io::Error::other)? {
-            warn!("{warning}");
-        }
+        complete(&mut agent, listeners.iter().flatten())?;
         let names = datacenters.iter().map(|one| one.name.clone());
         let files = prepared.files;
         let own = own_datacenter(&datacenters, &files.configuration);
@@ -470,6 +454,20 @@ impl Work {
                      serve Consul's clients: set a different node_name in a --consul-config file"
                 ))
             };
+            let catalog = keyspace.catalog();
+            let held = catalog.document(Kind::Member, node.as_bytes());
+            if let Some(held) = held.filter(|held| agent_id(held).is_some()) {
+                if is_alive(&catalog, node) {
+                    return Err(Unclaimed::Taken(format!(
+                        "a client agent uses the node name {node:?} in the datacenter {datacenter:?}, so this member does not serve \
+                         Consul's clients: stop that agent, or set a different node_name"
+                    )));
+                }
+                commit(keyspace, release(node, held).into()).await?;
+                return Err(Unclaimed::Failed(
+                    "removed a failed client agent of the same name".to_owned(),
+                ));
+            }
             let next = || claim(&keyspace.catalog(), node, self.member).map_err(taken);
             // Each command moves some services from a former node name, so the loop ends.
             while !next()?.is_empty() {
@@ -481,15 +479,7 @@ impl Work {
                     break;
                 }
                 let former = removed_node(&ops);
-                let operations = ops.into_iter().map(|op| Operation { op: Some(op) });
-                let operations = operations.collect();
-                let command = Op::Consul(Operations { operations });
-                match keyspace.commit(command).await {
-                    Ok(CommandResult::Consul(Ok(_))) => {}
-                    // Another member may have taken the name: the next attempt reports that.
-                    Ok(refused) => return Err(Unclaimed::Failed(format!("{refused:?}"))),
-                    Err(error) => return Err(Unclaimed::Failed(error.to_string())),
-                }
+                commit(keyspace, ops).await?;
                 if let Some(former) = former {
                     warn!(
                         datacenter,
@@ -574,6 +564,20 @@ impl Work {
     }
 }
 
+async fn commit(
+    keyspace: &Local,
+    ops: Vec<flotilla_keyspace::consul::Op>,
+) -> Result<(), Unclaimed> {
+    let operations = ops.into_iter().map(|op| Operation { op: Some(op) });
+    let operations = operations.collect();
+    match keyspace.commit(Op::Consul(Operations { operations })).await {
+        Ok(CommandResult::Consul(Ok(_))) => Ok(()),
+        // Another member may have taken the name: the next attempt reports that.
+        Ok(refused) => Err(Unclaimed::Failed(format!("{refused:?}"))),
+        Err(error) => Err(Unclaimed::Failed(error.to_string())),
+    }
+}
+
 /// The name of the node that these operations remove.
 fn removed_node(ops: &[flotilla_keyspace::consul::Op]) -> Option<String> {
     use flotilla_keyspace::consul::{Op, Verb};
@@ -589,6 +593,38 @@ enum Unclaimed {
     Taken(String),
     /// It can be tried again.
     Failed(String),
+}
+
+/// Fills in an agent's tagged addresses and ports, and validates where it listens.
+///
+/// # Errors
+/// Of the sockets; or other hosts could run programs on this one.
+#[doc(hidden)]
+pub fn complete<'a>(
+    agent: &mut Agent,
+    listeners: impl Iterator<Item = &'a Listener>,
+) -> io::Result<()> {
+    for tag in tags_of(&agent.address) {
+        let address = agent.address.clone();
+        agent.tagged_addresses.entry(tag).or_insert(address);
+    }
+    let mut addresses = Vec::new();
+    for listener in listeners {
+        let address = local_addr(&listener.socket)?;
+        addresses.push(address);
+        let port = address.port();
+        let known = match listener.tls {
+            Some(_) => &mut agent.ports.https,
+            None => &mut agent.ports.http,
+        };
+        if *known == 0 {
+            *known = port;
+        }
+    }
+    if let Some(warning) = exposure(agent, &addresses).map_err(io::Error::other)? {
+        warn!("{warning}");
+    }
+    Ok(())
 }
 
 /// Whether a request without a token is denied by default.

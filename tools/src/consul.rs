@@ -2,6 +2,7 @@
 //! which is started as Consul's program is.
 
 mod agent;
+mod client;
 mod flags;
 mod protection;
 mod settings;
@@ -37,7 +38,7 @@ pub(crate) fn named(args: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
 /// `flotilla consul`.
 pub(crate) fn command() -> Command {
     Command::new(NAME)
-        .about("Run a Consul-compatible server, using Consul's command line")
+        .about("Run a Consul-compatible server or client agent, using Consul's command line")
         .subcommand_required(true)
         .arg_required_else_help(true)
         .allow_external_subcommands(true)

@@ -34,11 +34,11 @@ use crate::systemd::Manager;
 
 /// Open files without which no client is served: those of a server at rest, and those that connections leave free.
 const FILES_NEEDED: u64 = 88;
-const SETTING_UP_TLS: &str = "setting up TLS";
+pub(crate) const SETTING_UP_TLS: &str = "setting up TLS";
 
 /// The kernel clears a huge page when it is first touched: 2 MiB, measured as 5 ms in the middle of a write. A kernel
 /// that knows no such pages is fine.
-fn refuse_huge_pages() {
+pub(crate) fn refuse_huge_pages() {
     #[cfg(target_os = "linux")]
     let _ = rustix::thread::disable_transparent_huge_pages(true);
 }
@@ -349,7 +349,7 @@ fn listeners_of(
 }
 
 /// What protects the client or the peer address protects the https ones of these.
-fn protect(
+pub(crate) fn protect(
     sockets: Vec<TcpListener>,
     addresses: &[ListenAddress],
     tls: &Option<ServerTls>,
@@ -449,7 +449,7 @@ fn node_config(config: &ServerConfig, peer_tls: Option<ClientTls>) -> NodeConfig
 }
 
 /// The names in all URLs that clients are told are the server's.
-fn browser_rules(config: &ServerConfig) -> BrowserRules {
+pub(crate) fn browser_rules(config: &ServerConfig) -> BrowserRules {
     let keyspaces = config.keyspaces.iter().chain(&config.consul.datacenters);
     let of_keyspaces = keyspaces.flat_map(|one| &one.urls);
     let own = config.advertise_client_urls.iter().chain(of_keyspaces);
@@ -461,7 +461,7 @@ fn browser_rules(config: &ServerConfig) -> BrowserRules {
 }
 
 /// SIGTERM and SIGINT, caught from its creation on; SIGHUP too, where it reloads.
-struct Signals {
+pub(crate) struct Signals {
     runtime: Runtime,
     term: Signal,
     int: Signal,
@@ -469,7 +469,7 @@ struct Signals {
 }
 
 impl Signals {
-    fn new(reloads: bool) -> Result<Self, Failure> {
+    pub(crate) fn new(reloads: bool) -> Result<Self, Failure> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
@@ -495,7 +495,10 @@ impl Signals {
     }
 
     /// What [`Signals::wait`] would return, if it would at once.
-    fn look(&mut self, failure: &mut mpsc::Receiver<String>) -> Option<Result<(), Failure>> {
+    pub(crate) fn look(
+        &mut self,
+        failure: &mut mpsc::Receiver<String>,
+    ) -> Option<Result<(), Failure>> {
         let (term, int) = (&mut self.term, &mut self.int);
         self.runtime.block_on(async {
             tokio::select! {
@@ -513,6 +516,15 @@ impl Signals {
 
     /// Blocks until a signal asks for a stop, or the node fails.
     fn wait(self, failure: &mut mpsc::Receiver<String>, reload: impl Fn()) -> Result<(), Failure> {
+        self.wait_for_signal(failure, reload).map(drop)
+    }
+
+    /// As [`Self::wait`], and returns the name of the signal.
+    pub(crate) fn wait_for_signal(
+        self,
+        failure: &mut mpsc::Receiver<String>,
+        reload: impl Fn(),
+    ) -> Result<&'static str, Failure> {
         let Self {
             runtime,
             mut term,
@@ -535,7 +547,7 @@ impl Signals {
             signal = name,
             "stopping: finishing requests in flight, refusing new ones"
         );
-        Ok(())
+        Ok(name)
     }
 }
 
@@ -547,7 +559,7 @@ async fn hung_up(signal: &mut Option<Signal>) {
 }
 
 /// Refuses a limit of open files that leaves none to clients.
-fn raise_file_limit() -> Result<(), Failure> {
+pub(crate) fn raise_file_limit() -> Result<(), Failure> {
     if let Err(error) = files::raise_limit() {
         warn!(%error, limit = files::limit(), "cannot raise the limit of open files");
     }

@@ -24,7 +24,7 @@ use crate::request::{Call, Consistency};
 use crate::server::{Consul, Datacenter};
 
 /// How long a query waits unless it says something else.
-const WAIT: Duration = Duration::from_secs(300);
+pub(crate) const WAIT: Duration = Duration::from_secs(300);
 /// How long it may wait.
 const WAIT_MAX: Duration = Duration::from_secs(600);
 /// The part of it that is added at most, so that clients do not all come back at once. Patroni relies on no more.
@@ -149,9 +149,14 @@ impl<K: ConsulKeyspace> Call<K> {
             asked => asked,
         };
         // Parameters are seldom, and needed by those alone that wait.
-        let key = since
-            .as_ref()
-            .map(|_| key(&self.parameters, &self.caller, self.style));
+        let key = since.as_ref().map(|_| {
+            key(
+                &self.parameters,
+                &self.caller,
+                self.style,
+                &self.owner().node,
+            )
+        });
         let question = Question {
             server: self.server,
             datacenter: self.datacenter,
@@ -175,8 +180,12 @@ impl<K: ConsulKeyspace> Call<K> {
 }
 
 /// Names a query: equal ones have equal answers.
-fn key(parameters: &Parameters, caller: &Caller, style: Style) -> String {
+fn key(parameters: &Parameters, caller: &Caller, style: Style, node: &str) -> String {
     let mut key = parameters.0.path().to_owned();
+    // The agents of all nodes share every other query.
+    if key.starts_with("/v1/agent/") || key.starts_with("/v1/event/") || parameters.has("near") {
+        let _ = write!(key, "\n{}:{node}", node.len());
+    }
     for (name, value) in parameters.iter() {
         if !matches!(&*name, "index" | "wait" | "token" | "hash") {
             // With lengths, so that no value looks like another parameter.

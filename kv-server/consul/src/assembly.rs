@@ -11,6 +11,7 @@ use flotilla_keyspace::consul::ConsulKeyspace;
 
 use crate::acl::Tokens;
 use crate::agent::Local;
+use crate::agent::heartbeats::Heartbeats;
 use crate::archive::Archives;
 use crate::configuration::Configuration;
 use crate::live::Live;
@@ -38,6 +39,7 @@ impl<K: ConsulKeyspace> Consul<K> {
                 keyspace,
                 relays: Relays::default(),
                 local: Local::new(&agent.node, &runner),
+                heartbeats: Heartbeats::default(),
                 node_meta: RwLock::default(),
             })
         });
@@ -61,6 +63,7 @@ impl<K: ConsulKeyspace> Consul<K> {
             live: Live::default(),
             waiting: AtomicUsize::new(0),
             archives: Archives::default(),
+            queries: Arc::default(),
             is_stopping: AtomicBool::new(false),
         })
     }

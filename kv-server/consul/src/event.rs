@@ -2,8 +2,6 @@
 //!
 //! An event is a document that all members have, not gossip that may get lost. Each lists those that are meant for its node.
 
-use std::sync::Arc;
-
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use flotilla_keyspace::consul::{
@@ -12,7 +10,7 @@ use flotilla_keyspace::consul::{
 use regex::Regex;
 use serde::{Deserialize, Serialize};
 
-use crate::agent::Local;
+use crate::agent::Owner;
 use crate::answer::{Answer, Failure, Outcome};
 use crate::pattern::Compiler;
 use crate::permission::{Access, Resource};
@@ -84,14 +82,14 @@ impl Target {
     }
 
     /// Whether an agent is meant, by its node and by what it has registered.
-    fn has(&self, local: &Local, catalog: &Catalog) -> bool {
+    fn has(&self, owner: &Owner, catalog: &Catalog) -> bool {
         let takes = |pattern: &Option<Regex>, text: &str| {
             pattern
                 .as_ref()
                 .is_none_or(|pattern| pattern.is_match(text))
         };
-        let mut services = local.services(catalog);
-        takes(&self.node, &local.node)
+        let mut services = owner.services(catalog);
+        takes(&self.node, &owner.node)
             && (self.service.is_none()
                 || services.any(|service| {
                     let mut tags = service.tags.iter();
@@ -181,7 +179,7 @@ async fn fire<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
 async fn list<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     let name = call.parameters.get("name").filter(|name| !name.is_empty());
     let name = name.map(|name| name.into_owned());
-    let datacenter = Arc::clone(&call.datacenter);
+    let owner = call.owner().clone();
     call.ask(Subject::Documents(Kind::Event), move |view| {
         let (mut events, mut index) = (Vec::new(), 1);
         for (number, document) in numbered(view.catalog) {
@@ -189,9 +187,8 @@ async fn list<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
                 continue;
             };
             let is_wanted = name.as_ref().is_none_or(|name| *name == event.name);
-            let is_for_us = || {
-                Target::of(&event).is_ok_and(|target| target.has(&datacenter.local, view.catalog))
-            };
+            let is_for_us =
+                || Target::of(&event).is_ok_and(|target| target.has(&owner, view.catalog));
             if is_wanted && is_for_us() && view.shows(Resource::Event, &event.name) {
                 index = number;
                 events.push(event);

@@ -4,6 +4,8 @@
 //!
 //! A request comes to [`Front`], which finds its handler in a table. Reads go through `ask`, which also waits for changes; writes
 //! are lists of operations that one log entry holds.
+//!
+//! `client` is the client agent: a process without a keyspace, which forwards requests to members.
 
 pub mod acl;
 mod agent;
@@ -13,6 +15,8 @@ mod ask;
 mod assembly;
 mod catalog;
 mod catalog_log;
+#[doc(hidden)]
+pub mod client;
 #[doc(hidden)]
 pub mod compiled;
 pub mod configuration;

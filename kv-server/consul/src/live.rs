@@ -88,7 +88,7 @@ pub(crate) struct Progress {
 }
 
 /// No call leaves a value half changed.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -135,6 +135,41 @@ impl Live {
         let mut state = lock(&self.state);
         state.unregistered = unregistered;
         self.publish(&state);
+    }
+
+    /// Adds the fields that describe the configuration to `DebugConfig` of `/v1/agent/self`.
+    pub(crate) fn debug_config(&self, agent: &Agent, mut fields: Value) -> Value {
+        let start = self.start.get();
+        let files = start.map(|(files, _)| &files.configuration);
+        let domain = files.and_then(|files| files.domain.as_deref());
+        let bind = files.and_then(|files| files.bind_address.as_ref());
+        let dns = start.map_or(&[][..], |(_, process)| &process.dns);
+        let urls = |scheme: &'static str| dns.iter().map(move |one| format!("{scheme}://{one}"));
+        let more = [
+            ("ACLsEnabled", json!(agent.acl.is_some())),
+            ("BindAddr", json!(bind.unwrap_or(&agent.address))),
+            ("ConnectEnabled", json!(false)),
+            ("DNSAddrs", urls("tcp").chain(urls("udp")).collect()),
+            ("DNSDomain", json!(domain.unwrap_or("consul."))),
+            ("EnableDebug", json!(false)),
+            ("GRPCPort", json!(-1)),
+            ("GRPCTLSPort", json!(-1)),
+        ];
+        for (name, value) in more {
+            fields[name] = value;
+        }
+        fields
+    }
+
+    /// Sets the configuration of a client agent at its start.
+    pub(crate) fn start_client(&self, files: &Arc<Checked>, process: Process) {
+        self.start.get_or_init(|| (Arc::clone(files), process));
+        self.block(files);
+    }
+
+    /// Applies `http_config.block_endpoints`.
+    pub(crate) fn block(&self, files: &Checked) {
+        replace(&self.blocked_endpoints, files.blocked_endpoints.clone());
     }
 
     fn publish(&self, state: &State) {
@@ -198,7 +233,7 @@ impl<K: ConsulKeyspace> Consul<K> {
     }
 
     fn adopt(&self, state: &mut State, next: Arc<Checked>) {
-        replace(&self.live.blocked_endpoints, next.blocked_endpoints.clone());
+        self.live.block(&next);
         let new = &next.configuration;
         let secret = |token: &Option<String>| token.clone().unwrap_or_default();
         match &state.current {
@@ -243,30 +278,6 @@ impl<K: ConsulKeyspace> Consul<K> {
             true => self.default_token(),
             false => own,
         }
-    }
-
-    /// Adds the fields that describe the configuration to `DebugConfig` of `/v1/agent/self`.
-    pub(crate) fn debug_config(&self, mut fields: Value) -> Value {
-        let start = self.live.start.get();
-        let files = start.map(|(files, _)| &files.configuration);
-        let domain = files.and_then(|files| files.domain.as_deref());
-        let bind = files.and_then(|files| files.bind_address.as_ref());
-        let dns = start.map_or(&[][..], |(_, process)| &process.dns);
-        let urls = |scheme: &'static str| dns.iter().map(move |one| format!("{scheme}://{one}"));
-        let more = [
-            ("ACLsEnabled", json!(self.authority.is_some())),
-            ("BindAddr", json!(bind.unwrap_or(&self.agent.address))),
-            ("ConnectEnabled", json!(false)),
-            ("DNSAddrs", urls("tcp").chain(urls("udp")).collect()),
-            ("DNSDomain", json!(domain.unwrap_or("consul."))),
-            ("EnableDebug", json!(false)),
-            ("GRPCPort", json!(-1)),
-            ("GRPCTLSPort", json!(-1)),
-        ];
-        for (name, value) in more {
-            fields[name] = value;
-        }
-        fields
     }
 }
 

@@ -42,6 +42,12 @@ impl Parameters {
         self.get(name).is_some()
     }
 
+    /// Whether they make a blocking query.
+    #[inline]
+    pub(crate) fn blocks(&self) -> bool {
+        self.has("index") || self.has("hash")
+    }
+
     /// A duration; none if it is not there, or empty.
     ///
     /// # Errors

@@ -14,6 +14,7 @@ use http_body_util::BodyExt;
 use hyper::body::Body;
 use serde::de::DeserializeOwned;
 
+use crate::agent::Owner;
 use crate::answer::{Failure, Style};
 use crate::json;
 use crate::parameters::Parameters;
@@ -21,9 +22,9 @@ use crate::permission::Caller;
 use crate::server::{Consul, Datacenter};
 
 /// A body of JSON where no option says otherwise.
-const JSON_MAX: usize = 1 << 20;
+pub(crate) const JSON_MAX: usize = 1 << 20;
 
-const TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
+pub(crate) const TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
 
 /// A request for a handler.
 pub(crate) struct Call<K: ConsulKeyspace> {
@@ -31,6 +32,8 @@ pub(crate) struct Call<K: ConsulKeyspace> {
     /// The one that `dc` names, or that of the listener.
     pub(crate) datacenter: Arc<Datacenter<K>>,
     pub(crate) caller: Caller,
+    /// The client agent that forwarded the request.
+    pub(crate) client: Option<Box<Owner>>,
     pub(crate) method: Method,
     pub(crate) headers: HeaderMap,
     pub(crate) parameters: Parameters,
@@ -51,16 +54,17 @@ pub(crate) enum Consistency {
 }
 
 impl<K: ConsulKeyspace> Call<K> {
+    /// The agent that the request acts for: the client agent that forwarded it, or else this member.
+    pub(crate) fn owner(&self) -> &Owner {
+        (self.client.as_deref()).unwrap_or(&self.datacenter.local.owner)
+    }
+
     /// The name in the path.
     ///
     /// # Errors
     /// 400 with the text if it is empty; or it is no text.
     pub(crate) fn name_or(&self, missing: &'static str) -> Result<&str, Failure> {
-        match from_utf8(&self.name) {
-            Ok("") => Err(Failure::bad(missing)),
-            Ok(name) => Ok(name),
-            Err(_) => Err(Failure::bad("the name in the path is not UTF-8")),
-        }
+        name_or(&self.name, missing)
     }
 
     /// How new the answer has to be.
@@ -109,7 +113,17 @@ impl<K: ConsulKeyspace> Call<K> {
     }
 }
 
-async fn body(body: &mut Received, bytes_max: usize) -> Result<Bytes, Failure> {
+/// As [`Call::name_or`].
+pub(crate) fn name_or<'a>(name: &'a [u8], missing: &'static str) -> Result<&'a str, Failure> {
+    match from_utf8(name) {
+        Ok("") => Err(Failure::bad(missing)),
+        Ok(name) => Ok(name),
+        Err(_) => Err(Failure::bad("the name in the path is not UTF-8")),
+    }
+}
+
+/// As [`Call::body`].
+pub(crate) async fn body(body: &mut Received, bytes_max: usize) -> Result<Bytes, Failure> {
     let declared = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
     let mut first: Option<Bytes> = None;
     let mut all = BytesMut::new();

@@ -47,7 +47,7 @@ impl Selection {
         let given = |text: &str| !text.is_empty();
         let near = parameters.get("near").filter(|near| given(near));
         let near = near.map(|near| match &*near {
-            "_agent" => call.server.agent.node.clone(),
+            "_agent" => call.owner().node.clone(),
             node => node.to_owned(),
         });
         let filter = parameters.get("filter").unwrap_or_default();

@@ -16,6 +16,7 @@ use tokio::time::timeout;
 
 use crate::acl;
 use crate::agent::Local;
+use crate::agent::heartbeats::Heartbeats;
 use crate::answer::{Answer, Failure};
 use crate::archive::Archives;
 use crate::catalog_log::Line;
@@ -151,6 +152,7 @@ pub(crate) struct Datacenter<K> {
     pub(crate) relays: Relays,
     /// What this member has registered there.
     pub(crate) local: Local,
+    pub(crate) heartbeats: Heartbeats,
     /// The metadata of this member's node, once a reload has changed it.
     pub(crate) node_meta: RwLock<Option<BTreeMap<String, String>>>,
 }
@@ -279,6 +281,8 @@ pub struct Consul<K: ConsulKeyspace> {
     pub(crate) live: crate::live::Live,
     pub(crate) waiting: AtomicUsize,
     pub(crate) archives: Archives,
+    /// For the DNS queries of client agents.
+    pub(crate) queries: Arc<crate::query::Cache>,
     /// Connections are to end with their next answer.
     pub(crate) is_stopping: AtomicBool,
 }

@@ -9,6 +9,7 @@ use flotilla_keyspace::consul::ConsulKeyspace;
 use http::header::{ALLOW, CONNECTION};
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version};
 
+use crate::agent::protocol::{self, Identity};
 use crate::answer::{Answer, Failure, Outcome, Stream, Style};
 use crate::parameters::{Parameters, decode};
 use crate::permission::{Caller, Nothing};
@@ -22,8 +23,10 @@ use crate::{
 
 /// Paths that are answered whatever token a request shows, and without looking it up: their clients find out with them whether there is a
 /// leader, or make the first token.
-const NEED_NO_TOKEN: [&str; 4] = [
+const NEED_NO_TOKEN: [&str; 5] = [
     "/",
+    // A DNS query does not wait for a leader.
+    protocol::DNS,
     "/v1/status/leader",
     "/v1/status/peers",
     "/v1/acl/bootstrap",
@@ -37,6 +40,7 @@ pub(crate) fn table<K: ConsulKeyspace>() -> Table<K> {
         agent::routes(),
         catalog::routes(),
         coordinate::routes(),
+        crate::dns::remote::routes(),
         event::routes(),
         health::routes(),
         archive::routes(),
@@ -75,15 +79,12 @@ impl<K: ConsulKeyspace> Service for Front<K> {
 
     /// Blocking queries do.
     fn waits(&self, target: &http::Uri) -> bool {
-        if target.query().is_none() {
-            return false;
-        }
-        let parameters = Parameters(target.clone());
-        parameters.has("index") || parameters.has("hash")
+        target.query().is_some() && Parameters(target.clone()).blocks()
     }
 
     async fn call(&self, request: Request<Received>) -> Response<Content<Stream>> {
         let version = request.version();
+        let is_of_agent = request.uri().path().starts_with(protocol::PREFIX);
         let parameters = Parameters(request.uri().clone());
         let style = Style::of(request.method(), request.headers(), &parameters);
         let answer = match self.answer(request, parameters, style).await {
@@ -91,6 +92,10 @@ impl<K: ConsulKeyspace> Service for Front<K> {
             failed => failed,
         };
         let mut response = answer.unwrap_or_else(Answer::from).into_response(style);
+        if is_of_agent {
+            let mark = HeaderValue::from_static("1");
+            response.headers_mut().insert(protocol::AGENT, mark);
+        }
         // HTTP/2 has its own way to say so.
         if self.server.is_stopping.load(Ordering::Relaxed) && version < Version::HTTP_2 {
             let close = HeaderValue::from_static("close");
@@ -127,7 +132,26 @@ impl<K: ConsulKeyspace> Front<K> {
             return Ok(other_method(&method, &path.allow()));
         };
         let name = decode(name).ok_or(Failure::bad("the path has an invalid escape"))?;
-        let named = self.datacenter(&parameters)?;
+        let identity = Identity::of(&parts.headers)?;
+        let (own, named) = match &identity {
+            Some(identity) => {
+                let own = agent::clients::datacenter(&self.server, identity)?;
+                // Like Consul's agents, these routes ignore `dc`.
+                let is_local = route.pattern.starts_with("/v1/agent/");
+                (
+                    own,
+                    if is_local {
+                        own
+                    } else {
+                        self.datacenter(own, &parameters)?
+                    },
+                )
+            }
+            None => (
+                &self.datacenter,
+                self.datacenter(&self.datacenter, &parameters)?,
+            ),
+        };
         // Tokens hold in all datacenters, so the rules of their home decide about them.
         let datacenter = Arc::clone(match route.pattern.starts_with("/v1/acl/") {
             true => self.server.home(),
@@ -140,6 +164,8 @@ impl<K: ConsulKeyspace> Front<K> {
         }
         let secret = match secret(&parts.headers, &parameters) {
             Some(secret) => secret.into(),
+            // A client agent has a default token of its own.
+            None if identity.is_some() => Arc::default(),
             None => self.server.default_token(),
         };
         let caller = match NEED_NO_TOKEN.contains(&parts.uri.path()) {
@@ -149,7 +175,16 @@ impl<K: ConsulKeyspace> Front<K> {
             },
             false => self.server.caller(secret, &datacenter.name).await?,
         };
+        let client = match identity {
+            // In a box, so that other requests stay small.
+            Some(identity) => {
+                let admit = agent::clients::admit(&self.server, own, identity, route.pattern);
+                Some(Box::new(Box::pin(admit).await?))
+            }
+            None => None,
+        };
         let call = Call {
+            client,
             server: Arc::clone(&self.server),
             datacenter,
             caller,
@@ -169,8 +204,12 @@ impl<K: ConsulKeyspace> Front<K> {
         }
     }
 
-    /// The datacenter that a request names.
-    fn datacenter(&self, parameters: &Parameters) -> Result<&Arc<Datacenter<K>>, Failure> {
+    /// The datacenter that a request names, or else `own`.
+    fn datacenter<'a>(
+        &'a self,
+        own: &'a Arc<Datacenter<K>>,
+        parameters: &Parameters,
+    ) -> Result<&'a Arc<Datacenter<K>>, Failure> {
         for only in ["ns", "partition"] {
             let other = parameters.get(only);
             if other.is_some_and(|other| !matches!(&*other, "" | "default")) {
@@ -180,7 +219,7 @@ impl<K: ConsulKeyspace> Front<K> {
             }
         }
         match parameters.get("dc").filter(|name| !name.is_empty()) {
-            None => Ok(&self.datacenter),
+            None => Ok(own),
             Some(name) => {
                 (self.server.datacenter(&name)).ok_or(Failure::internal("No path to datacenter"))
             }

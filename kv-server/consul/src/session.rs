@@ -139,8 +139,7 @@ fn ttl(text: &str, ttl_min: Duration) -> Result<Duration, Failure> {
 
 async fn create<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
     let body: Creation = call.json().await?;
-    let agent = &call.server.agent;
-    let session = body.session(&agent.node, agent.limits.session_ttl_min)?;
+    let session = body.session(&call.owner().node, call.server.agent.limits.session_ttl_min)?;
     call.caller
         .check(Resource::Session, &session.node, Access::Write)?;
     let id = session.id.clone();

@@ -47,7 +47,7 @@ impl<'a> NodeShape<'a> {
 }
 
 /// An address with its port.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub(crate) struct AddressShape {
     pub(crate) address: String,

@@ -19,7 +19,7 @@ use multiraft::reply::Lane;
 use multiraft_net::sockets::{Acceptor, Callers, local_addr, prepare};
 use multiraft_net::tls::{Connection, Listener, Refusals, ServerTls, ShownCertificate};
 use tokio::net::TcpStream;
-use tokio::runtime::{Builder as RuntimeBuilder, Runtime};
+use tokio::runtime::{Builder as RuntimeBuilder, Handle, Runtime};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval, sleep, timeout};
@@ -57,6 +57,8 @@ pub struct Server {
     endpoints: Endpoints,
     stop: watch::Sender<bool>,
     threads: Vec<JoinHandle<()>>,
+    /// Of the RPC threads.
+    runtimes: Vec<Handle>,
 }
 
 /// Lets more be served by the threads of a server that runs. Cheap to clone.
@@ -238,20 +240,21 @@ impl Server {
             endpoints,
             stop,
             threads: Vec::new(),
+            runtimes: Vec::new(),
         };
         let mut lanes = Vec::new();
         for n in 0..rpc_threads {
             let (lane, sockets) = mpsc::channel(LANE_SOCKETS_MAX);
             let work = lane_loop(sockets, stopped.clone(), drain);
-            server
-                .threads
-                .push(spawn(format!("flotilla-rpc-{n}"), work)?);
+            let (thread, runtime) = spawn(format!("flotilla-rpc-{n}"), work)?;
+            server.threads.push(thread);
+            server.runtimes.push(runtime);
             lanes.push(lane);
         }
         let work = accept_all(opened, lanes, stopped);
         server
             .threads
-            .push(spawn("flotilla-accept".to_owned(), work)?);
+            .push(spawn("flotilla-accept".to_owned(), work)?.0);
         Ok(server)
     }
 
@@ -259,6 +262,13 @@ impl Server {
     #[must_use]
     pub fn endpoints(&self) -> &Endpoints {
         &self.endpoints
+    }
+
+    /// The runtime of the first RPC thread. A task on it exchanges data with that thread's requests without waking another thread.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn runtime(&self) -> &Handle {
+        &self.runtimes[0]
     }
 
     /// Stops accepting, lets calls under way finish within the bound, and waits for the threads.
@@ -285,16 +295,15 @@ impl Drop for Server {
 fn spawn(
     name: String,
     work: impl Future<Output = ()> + Send + 'static,
-) -> io::Result<JoinHandle<()>> {
+) -> io::Result<(JoinHandle<()>, Handle)> {
     let runtime: Runtime = RuntimeBuilder::new_current_thread()
         .enable_all()
         .max_blocking_threads(BESIDE_MAX)
         .thread_name("flotilla-json")
         .build()?;
-    ThreadBuilder::new()
-        .name(name)
-        .stack_size(STACK_BYTES)
-        .spawn(move || runtime.block_on(work))
+    let handle = runtime.handle().clone();
+    let thread = ThreadBuilder::new().name(name).stack_size(STACK_BYTES);
+    Ok((thread.spawn(move || runtime.block_on(work))?, handle))
 }
 
 /// A connection that was accepted, and what is to protect it.

@@ -183,7 +183,11 @@ fn wrong_flags_are_refused_with_what_to_do() {
     let agent = |args: &[&str]| output(&[&["consul", "agent"], args].concat());
     for (args, expected) in [
         (&["-server"][..], "-data-dir"),
-        (&["-data-dir", "/nowhere"], "add -server"),
+        (&["-data-dir", "/nowhere"], "add -retry-join"),
+        (&["-retry-join=a"], "-data-dir"),
+        (&["-retry-join=provider=aws"], "cloud discovery"),
+        (&["-retry-join=a", "-bootstrap-expect=3"], "add -server"),
+        (&["-retry-join=a", "-recursor=a"], "not an IP address"),
         (&["-dev", "-retry-join", "10.0.0.1"], "--initial-cluster"),
         (&["-dev", "-bootstrap-expect=3"], "--initial-cluster"),
         (&["-dev", "-http-port=x"], "expected a number"),

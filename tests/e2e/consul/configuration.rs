@@ -278,7 +278,8 @@ fn every_flag_of_the_agent_is_obeyed_or_named_as_ignored() {
     for name in obeyed.iter().chain(&ignored) {
         let port = free_port().to_string();
         let value = match name.as_str() {
-            "config-file" | "config-dir" | "data-dir" | "pid-file" | "join" | "retry-join" => {
+            "config-file" | "config-dir" | "data-dir" | "pid-file" | "recursor" | "join"
+            | "retry-join" => {
                 continue;
             }
             "http-port" | "dns-port" | "server-port" => port.as_str(),

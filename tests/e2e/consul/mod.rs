@@ -5,6 +5,7 @@
 )]
 
 mod agent;
+mod clients;
 mod configuration;
 mod faults;
 mod guards;
@@ -15,7 +16,7 @@ mod rename;
 mod tokens;
 
 use std::fs;
-use std::net::TcpStream;
+use std::net::{TcpStream, UdpSocket};
 use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -174,6 +175,29 @@ pub(crate) fn write_and_read_back(ports: &[u16], round: usize) {
             }
         }
     }
+}
+
+/// An A query.
+fn question(name: &str) -> Vec<u8> {
+    let mut message = vec![0, 7, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
+    for label in name.split('.') {
+        message.push(u8::try_from(label.len()).unwrap());
+        message.extend(label.bytes());
+    }
+    message.extend([0, 0, 1, 0, 1]);
+    message
+}
+
+/// Sends an A query over UDP, and returns the response.
+fn resolve(port: u16, name: &str) -> Vec<u8> {
+    let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket
+        .send_to(&question(name), ("127.0.0.1", port))
+        .unwrap();
+    let mut response = [0; 512];
+    let length = socket.recv(&mut response).unwrap();
+    response[..length].to_vec()
 }
 
 /// Looks again and again until something is so.

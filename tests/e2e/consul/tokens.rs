@@ -1,13 +1,11 @@
 //! A token reaches no further than its rules: not to rows of other services, and not to other datacenters.
 
 use std::fs;
-use std::net::UdpSocket;
 use std::process::Command;
 
-use flotilla_tests::process::PATIENCE;
 use serde_json::{Value, json};
 
-use super::{Alone, read, try_ask, write};
+use super::{Alone, read, resolve, try_ask, write};
 use crate::binary;
 
 /// A server whose default token has one policy; `root` manages it.
@@ -93,19 +91,7 @@ fn token_that_hides_keys_fails_an_export_and_warns_in_a_listing() {
 
 /// Whether the DNS has an address for a name.
 fn resolves(server: &Alone, name: &str) -> bool {
-    // A header with one question; behind the name come the type A and the class IN.
-    let mut message = vec![0, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0];
-    for label in name.split('.') {
-        message.push(label.len().try_into().unwrap());
-        message.extend(label.bytes());
-    }
-    message.extend([0, 0, 1, 0, 1]);
-    let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
-    socket.send_to(&message, ("127.0.0.1", server.dns)).unwrap();
-    let mut answer = [0; 512];
-    socket.recv(&mut answer).unwrap();
-    answer[6..8] != [0, 0]
+    resolve(server.dns, name)[6..8] != [0, 0]
 }
 
 #[test]

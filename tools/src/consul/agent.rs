@@ -8,6 +8,7 @@ use clap::ArgMatches;
 use kv_server::consul::Configuration;
 use kv_server::consul::configuration::{Checked, address_to_advertise};
 
+use super::client::Client;
 use super::flags::{self, Order};
 use super::protection::{self, Interface};
 use super::settings::host_name;
@@ -30,7 +31,12 @@ pub(super) fn run(flags: &ArgMatches) -> Result<(), Failure> {
     if is_dev {
         files.configuration.disable_hostname.get_or_insert(true);
     }
-    check(&files.configuration, is_dev).map_err(Failure::Usage)?;
+    let is_client = !is_dev && files.configuration.server != Some(true);
+    let client = is_client.then(|| Client::prepare(&mut files)).transpose();
+    let client = client.map_err(Failure::Usage)?;
+    if !is_client {
+        check(&files.configuration, is_dev).map_err(Failure::Usage)?;
+    }
     choose_address(&mut files);
     let tls = Tls {
         https: Interface::Https.has_tls(&files),
@@ -72,6 +78,9 @@ pub(super) fn run(flags: &ArgMatches) -> Result<(), Failure> {
     let _pid = (files.configuration.pid_file.clone())
         .map(PidFile::write)
         .transpose()?;
+    if let Some(client) = client {
+        return client.run(&config, files);
+    }
     server::serve(&config, &settings, files, Hangup::Reloads)
 }
 

@@ -46,11 +46,12 @@ const OBEYED: &[(&str, &str, Kind, &str)] = &[
     ("enable-local-script-checks", "enable_local_script_checks", Switch, "Run script checks from files only"),
     ("log-level", "log_level", Text, "Log level: trace, debug, info, warn or error"),
     ("log-json", "log_json", Switch, "Log in JSON"),
-    ("server", "server", Switch, "Run as a server; client agents are not supported"),
+    ("server", "server", Switch, "Run as a server, not as a client agent"),
     ("bootstrap", "bootstrap", Switch, "No effect: a server without data always bootstraps a datacenter"),
     ("bootstrap-expect", "bootstrap_expect", Number, "Number of servers to bootstrap with; only 1 is supported"),
     ("retry-join", "retry_join", List, "Not supported; list the members with `flotilla server --initial-cluster`"),
     ("join", "start_join", List, "Not supported, like -retry-join"),
+    ("recursor", "recursors", List, "DNS server to which a client agent forwards names outside the domain; repeatable"),
     ("pid-file", "pid_file", Text, "File that holds the process id while the server runs"),
 ];
 
@@ -77,7 +78,6 @@ const IGNORED: &[(&str, &str, Kind)] = &[
     ("protocol", "protocol", Text),
     ("raft-protocol", "raft_protocol", Text),
     ("read-replica", "read_replica", Switch),
-    ("recursor", "recursors", List),
     ("rejoin", "rejoin_after_leave", Switch),
     ("retry-interval", "retry_interval", Text),
     ("retry-interval-wan", "retry_interval_wan", Text),
@@ -153,7 +153,7 @@ pub(super) fn agent() -> Command {
         arg(*name, *kind, "").help_heading("Consul's flags that are accepted but have no effect")
     });
     Command::new("agent")
-        .about("Run a single-node server with a built-in agent")
+        .about("Run a server, or a client agent")
         .args([
             switch(
                 "dev",

@@ -25,7 +25,7 @@ pub(super) enum Interface {
 
 impl Interface {
     /// The setting in force: the interface's own, or else the default, each also under its deprecated name.
-    fn setting<'a>(self, files: &'a Checked, field: &str) -> Option<&'a Setting> {
+    pub(super) fn setting<'a>(self, files: &'a Checked, field: &str) -> Option<&'a Setting> {
         let (block, suffix) = match self {
             Self::Https => ("https", "https"),
             Self::Rpc => ("internal_rpc", "rpc"),
@@ -41,7 +41,7 @@ impl Interface {
     }
 
     /// A boolean setting, if it is true.
-    fn demand<'a>(self, files: &'a Checked, field: &str) -> Option<&'a Setting> {
+    pub(super) fn demand<'a>(self, files: &'a Checked, field: &str) -> Option<&'a Setting> {
         let setting = self.setting(files, field);
         setting.filter(|setting| setting.value == "true")
     }
@@ -66,7 +66,7 @@ impl Interface {
 }
 
 /// The settings that ask for TLS on connections to other members.
-const OUTGOING: [&str; 2] = ["verify_outgoing", "verify_server_hostname"];
+pub(super) const OUTGOING: [&str; 2] = ["verify_outgoing", "verify_server_hostname"];
 
 fn suites(list: &str) -> Vec<&str> {
     let names = list.split(',').map(str::trim);

@@ -89,7 +89,7 @@ fn node_name(config: &ServerConfig, files: &Configuration) -> String {
 }
 
 /// This member as a node.
-fn node(config: &ServerConfig, given: Configuration) -> Agent {
+pub(super) fn node(config: &ServerConfig, given: Configuration) -> Agent {
     let node = node_name(config, &given);
     let usual = Agent::default();
     let version = given.version.unwrap_or(usual.version);

@@ -8,7 +8,7 @@ use serde::Deserialize;
 use tokio::time::timeout;
 
 use super::definition::CheckDefinition;
-use super::register::{self, Origin};
+use super::register::{self, Origin, Registrar};
 use crate::answer::{Answer, Failure, Outcome};
 use crate::catalog::remove_check;
 use crate::filter;
@@ -21,7 +21,7 @@ use crate::selection::Selection;
 use crate::shape::CheckShape;
 
 /// A client's word is heard at once. It waits so long at most until everybody else can know.
-const TOLD_WAIT: Duration = Duration::from_secs(1);
+pub(crate) const TOLD_WAIT: Duration = Duration::from_secs(1);
 
 pub(super) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
     vec![
@@ -35,7 +35,7 @@ pub(super) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
     ]
 }
 
-fn unknown(id: &str) -> Failure {
+pub(crate) fn unknown(id: &str) -> Failure {
     Failure::missing(format!(
         "Unknown check ID {id:?}. Ensure that the check ID is passed, not the check name."
     ))
@@ -44,7 +44,7 @@ fn unknown(id: &str) -> Failure {
 async fn list<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     let selection = Selection::of(&call, &filter::AGENT_CHECK)?;
     let catalog = call.datacenter.keyspace.catalog();
-    let mut checks = call.datacenter.local.checks(&catalog);
+    let mut checks = call.owner().checks(&catalog);
     checks.retain(|check| permit_check(&call.caller, check, Access::Read).is_ok());
     let shapes = checks
         .iter()
@@ -57,31 +57,22 @@ async fn list<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
 
 async fn register<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
     let definition: CheckDefinition = call.json().await?;
-    let (agent, datacenter) = (&call.server.agent, &call.datacenter);
-    let catalog = datacenter.keyspace.catalog();
-    let service = datacenter.local.service(&catalog, &definition.service_id);
-    let access = Access::Write;
-    match service {
-        Some(service) => call
-            .caller
-            .check(Resource::Service, &service.name, access)?,
-        None => call.caller.check(Resource::Node, &agent.node, access)?,
-    }
-    register::check(
-        agent,
-        datacenter,
-        definition,
-        Origin::default(),
-        &call.caller,
-    )
-    .await?;
+    let (owner, catalog) = (call.owner(), call.datacenter.keyspace.catalog());
+    let (resource, name) = match owner.service(&catalog, &definition.service_id) {
+        Some(service) => (Resource::Service, &service.name),
+        None => (Resource::Node, &owner.node),
+    };
+    call.caller.check(resource, name, Access::Write)?;
+    Registrar::of(&call)
+        .check(definition, Origin::default())
+        .await?;
     Ok(Answer::nothing())
 }
 
 async fn deregister<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     let id = call.name_or("Missing check ID")?;
     let catalog = call.datacenter.keyspace.catalog();
-    let check = call.datacenter.local.check(&catalog, id);
+    let check = call.owner().check(&catalog, id);
     let check = check.ok_or_else(|| unknown(id))?;
     permit_check(&call.caller, &check, Access::Write)?;
     let operations = vec![remove_check(&check.node, id)];
@@ -106,18 +97,28 @@ async fn note<K: ConsulKeyspace>(call: Call<K>, status: Status) -> Outcome {
     hear(&call, status, &note).await
 }
 
+/// The body of `/v1/agent/check/update`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-struct Update {
+pub(crate) struct Update {
     status: String,
-    output: String,
+    pub(crate) output: String,
+}
+
+impl Update {
+    pub(crate) fn status(&self) -> Result<Status, Failure> {
+        let wrong = || Failure::bad(format!("Invalid check status: '{}'", self.status));
+        Status::named(&self.status).ok_or_else(wrong)
+    }
 }
 
 async fn update<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
-    let Update { status, output } = call.json().await?;
-    let wrong = || Failure::bad(format!("Invalid check status: '{status}'"));
-    let status = Status::named(&status).ok_or_else(wrong)?;
-    hear(&call, status, &output).await
+    let update: Update = call.json().await?;
+    hear(&call, update.status()?, &update.output).await
+}
+
+pub(crate) fn without_ttl(id: &str) -> Failure {
+    Failure::missing(format!("CheckID {id:?} does not have associated TTL"))
 }
 
 /// Takes a client's word, also without a leader: the catalog has it as soon as it can.
@@ -125,14 +126,12 @@ async fn hear<K: ConsulKeyspace>(call: &Call<K>, status: Status, output: &str) -
     let id = call.name_or("Missing check ID")?;
     let local = &call.datacenter.local;
     let catalog = call.datacenter.keyspace.catalog();
-    let check = local.check(&catalog, id).ok_or_else(|| unknown(id))?;
+    let check = local.owner.check(&catalog, id).ok_or_else(|| unknown(id))?;
     permit_check(&call.caller, &check, Access::Write)?;
     let output = probe::text(output.as_bytes(), OUTPUT_MAX);
     let before = local.told.count();
     if check.r#type != "ttl" || !local.checks.hear(id, probe::Outcome::new(status, output)) {
-        return Err(Failure::missing(format!(
-            "CheckID {id:?} does not have associated TTL"
-        )));
+        return Err(without_ttl(id));
     }
     let after = local.told.count();
     if after != before {

@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::definition::CheckDefinition;
 use super::keeper::outdated;
-use super::register::{self, Origin, ServiceDefinition};
+use super::register::{self, Origin, Registrar, ServiceDefinition};
 use crate::answer::{Answer, Failure, Outcome};
 use crate::catalog::{remove_check, remove_service};
 use crate::configuration::{Checked, Registration, Subject};
@@ -24,7 +24,7 @@ use crate::request::Call;
 use crate::server::{Consul, Datacenter};
 
 /// Checks go only after all files are through: a check of a service may be defined apart from it.
-const ORIGIN: Origin = Origin {
+pub(crate) const ORIGIN: Origin = Origin {
     is_of_file: true,
     replaces_checks: false,
 };
@@ -171,14 +171,19 @@ async fn register_one<K: ConsulKeyspace>(
     one: &Registration,
     progress: &mut Progress,
 ) -> Result<(), Failure> {
-    let (agent, everybody) = (&server.agent, &Caller::default());
+    let registrar = Registrar {
+        agent: &server.agent,
+        datacenter,
+        owner: &datacenter.local.owner,
+        caller: &Caller::default(),
+    };
     match one.subject {
         Subject::Service => {
-            let checks = register::service(agent, datacenter, read(one)?, ORIGIN, everybody);
+            let checks = registrar.service(read(one)?, ORIGIN);
             progress.checks.extend(checks.await?);
             Ok(())
         }
-        Subject::Check => register::check(agent, datacenter, read(one)?, ORIGIN, everybody).await,
+        Subject::Check => registrar.check(read(one)?, ORIGIN).await,
     }
 }
 
@@ -188,8 +193,8 @@ async fn remove_undefined<K: ConsulKeyspace>(
     files: &Checked,
     progress: &Progress,
 ) -> Result<(), Failure> {
-    let (catalog, node) = (datacenter.keyspace.catalog(), &datacenter.local.node);
-    let (mut services, mut checks) = datacenter.local.of_files(&catalog);
+    let (catalog, node) = (datacenter.keyspace.catalog(), &datacenter.local.owner.node);
+    let (mut services, mut checks) = datacenter.local.owner.of_files(&catalog);
     let mut unchanged = BTreeSet::new();
     for (n, one) in files.registrations.iter().enumerate() {
         match one.subject {
@@ -216,7 +221,7 @@ async fn remove_undefined<K: ConsulKeyspace>(
 }
 
 /// The commands of all scripts that the files define. Wrong definitions are reported when they are registered.
-fn scripts(files: &Checked) -> impl Iterator<Item = Vec<String>> {
+pub(crate) fn scripts(files: &Checked) -> impl Iterator<Item = Vec<String>> {
     let of = |subject| {
         let all = files.registrations.iter();
         all.filter(move |one| one.subject == subject)
@@ -229,7 +234,7 @@ fn scripts(files: &Checked) -> impl Iterator<Item = Vec<String>> {
         .filter(|command| !command.is_empty())
 }
 
-fn read<T: DeserializeOwned>(one: &Registration) -> Result<T, Failure> {
+pub(crate) fn read<T: DeserializeOwned>(one: &Registration) -> Result<T, Failure> {
     let body = json::from_value(one.body.clone().unwrap_or(Value::Null));
     body.map_err(|error| Failure::bad(error.to_string()))
 }

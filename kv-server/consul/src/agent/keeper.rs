@@ -13,13 +13,11 @@ use flotilla_keyspace::consul::{
 use tokio::select;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::told::Batch;
+use super::told::{BATCH_MAX, Batch};
 use crate::catalog::{remove_service, set_check, set_node, set_service};
 use crate::probe::Status;
 use crate::server::{Agent, Datacenter};
 
-/// Results that one log entry holds at most.
-const BATCH_MAX: usize = 256;
 /// The pause after results could not be brought to the catalog.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// The catalog is looked at so often at most: also keys change it, thousands of times in a second. A registration here does not wait for
@@ -207,20 +205,13 @@ async fn tell<K: ConsulKeyspace>(datacenter: &Datacenter<K>) -> bool {
 /// A batch as operations on the rows that there are: checks that were removed meanwhile do not come back.
 fn operations<K: ConsulKeyspace>(datacenter: &Datacenter<K>, batch: &Batch) -> Vec<Op> {
     let catalog = datacenter.keyspace.catalog();
-    let node = &datacenter.local.node;
+    let node = &datacenter.local.owner.node;
     let changed = batch.changed.iter().filter_map(|(id, outcome)| {
-        let row = catalog.check(node, id)?;
-        let (status, output) = (outcome.status.name(), &*outcome.output);
-        if row.status == status && row.output == output {
-            return None;
-        }
-        let check = Some(Check {
-            status: status.to_owned(),
-            output: output.to_owned(),
-            ..(**row).clone()
-        });
-        let verb = Verb::Cas.into();
-        Some(Op::Check(CheckOperation { verb, check }))
+        set_result(
+            catalog.check(node, id)?,
+            outcome.status.name(),
+            &outcome.output,
+        )
     });
     let mut operations: Vec<_> = changed.collect();
     let mut services: Vec<&str> = Vec::new();
@@ -241,4 +232,18 @@ fn operations<K: ConsulKeyspace>(datacenter: &Datacenter<K>, batch: &Batch) -> V
     }
     operations.extend(services.into_iter().map(|id| remove_service(node, id)));
     operations
+}
+
+/// Writes the result of a check, unless its row has it already. The operation is refused if the row has changed.
+pub(super) fn set_result(row: &Check, status: &str, output: &str) -> Option<Op> {
+    if row.status == status && row.output == output {
+        return None;
+    }
+    let check = Some(Check {
+        status: status.to_owned(),
+        output: output.to_owned(),
+        ..row.clone()
+    });
+    let verb = Verb::Cas.into();
+    Some(Op::Check(CheckOperation { verb, check }))
 }

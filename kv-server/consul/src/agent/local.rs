@@ -1,44 +1,19 @@
-//! What this member has registered in one datacenter: its definitions, as applied state has them, and the checks that it runs by them.
-//!
-//! Definitions are documents of the catalog. Their names begin with the node, so that each member finds its own; a service or check that
-//! is removed takes its definition along. So nothing comes back by itself, and nothing has to be compared with other members.
+//! The checks that this member runs in one datacenter. It takes their definitions from applied state, so nothing has to be compared with
+//! other members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use bytes::Bytes;
-use flotilla_keyspace::consul::{
-    Catalog, Check, Document, DocumentOperation, Kind, Op, SERF_HEALTH, Service, Subject, Verb,
-};
-use serde::{Deserialize, Serialize};
+use flotilla_keyspace::consul::{Catalog, Check, Document, Kind, SERF_HEALTH, Subject};
 
-use super::definition::{Alias, CheckDefinition};
+use super::definition::Alias;
+use super::owner::{CHECK, Kept, Owner};
 use super::told::Told;
 use crate::probe::{Checks, Definition, Outcome, Runner, Status};
 
-/// What a definition is of, as its name says.
-const SERVICE: u8 = b's';
-const CHECK: u8 = b'c';
-
-/// Ids of definitions.
-pub(super) type Ids = BTreeSet<String>;
-
-/// A definition of a check as it is kept.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-pub(super) struct Kept {
-    /// It came from a file of this member, not from a request.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(super) is_of_file: bool,
-    /// None for a check that only somebody's word changes, as for maintenance.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) check: Option<CheckDefinition>,
-}
-
 /// The agent of this member in a datacenter.
 pub(crate) struct Local {
-    /// The name of the node.
-    pub(crate) node: String,
+    pub(crate) owner: Owner,
     pub(super) checks: Checks,
     pub(super) told: Arc<Told>,
     /// Held from finding the node's own rows outdated until their write is applied here, so that only one task writes them.
@@ -69,9 +44,10 @@ struct KnownCheck {
 impl Local {
     pub(crate) fn new(node: &str, runner: &Runner) -> Self {
         let told = Arc::new(Told::default());
+        let checks = runner.join(Arc::clone(&told) as _);
         Self {
-            node: node.to_owned(),
-            checks: runner.join(Arc::clone(&told) as _),
+            owner: Owner::member(node, checks.clone()),
+            checks,
             told,
             registering: tokio::sync::Mutex::new(()),
             known: Mutex::default(),
@@ -81,99 +57,6 @@ impl Local {
     /// No call leaves it half changed.
     fn lock(&self) -> MutexGuard<'_, Known> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn name(&self, kind: u8, id: &str) -> Bytes {
-        [self.node.as_bytes(), &[0, kind], id.as_bytes()]
-            .concat()
-            .into()
-    }
-
-    /// The ids of what this agent has registered.
-    fn ids<'a>(
-        &self,
-        catalog: &'a Catalog,
-        kind: u8,
-    ) -> impl Iterator<Item = (&'a str, &'a Document)> {
-        let prefix = self.name(kind, "");
-        let documents = catalog.documents_with_prefix(Kind::Definition, prefix.clone());
-        documents.filter_map(move |document| {
-            let id = document.name.strip_prefix(&prefix[..])?;
-            Some((std::str::from_utf8(id).ok()?, &**document))
-        })
-    }
-
-    /// The services that this agent has registered, by id.
-    pub(crate) fn services<'a>(&self, catalog: &'a Catalog) -> impl Iterator<Item = &'a Service> {
-        let ids = self.ids(catalog, SERVICE);
-        ids.filter_map(move |(id, _)| Some(&**catalog.service(&self.node, id)?))
-    }
-
-    /// A service, if this agent has registered it.
-    pub(super) fn service<'a>(&self, catalog: &'a Catalog, id: &str) -> Option<&'a Service> {
-        catalog.document(Kind::Definition, &self.name(SERVICE, id))?;
-        Some(catalog.service(&self.node, id)?)
-    }
-
-    /// The checks that this agent has registered, by id, each as it is now: the catalog may hear of it later.
-    pub(super) fn checks(&self, catalog: &Catalog) -> Vec<Check> {
-        let ids = self.ids(catalog, CHECK);
-        let rows = ids.filter_map(|(id, _)| catalog.check(&self.node, id));
-        rows.map(|row| self.now(row)).collect()
-    }
-
-    /// Those of [`Self::checks`] that determine the health of a service: its own, and the node's.
-    pub(super) fn health_of(&self, catalog: &Catalog, service: &Service) -> Vec<Check> {
-        let rows = catalog.health_of(service);
-        let mut checks: Vec<_> = rows
-            .filter_map(|row| self.check(catalog, &row.id))
-            .collect();
-        checks.sort_by(|one, other| one.id.cmp(&other.id));
-        checks
-    }
-
-    /// A check, if this agent has registered it.
-    pub(super) fn check(&self, catalog: &Catalog, id: &str) -> Option<Check> {
-        catalog.document(Kind::Definition, &self.name(CHECK, id))?;
-        Some(self.now(catalog.check(&self.node, id)?))
-    }
-
-    fn now(&self, row: &Check) -> Check {
-        let mut check = row.clone();
-        if let Some(Outcome { status, output }) = self.checks.current(&check.id) {
-            check.status = status.name().to_owned();
-            check.output = output.as_ref().to_owned();
-        }
-        check
-    }
-
-    /// The services and the checks that files have defined.
-    pub(super) fn of_files(&self, catalog: &Catalog) -> (Ids, Ids) {
-        let of = |kind: u8| {
-            let ids = self.ids(catalog, kind);
-            let ids = ids.filter(|(_, document)| {
-                let kept: Result<Kept, _> = serde_json::from_slice(&document.body);
-                kept.is_ok_and(|kept| kept.is_of_file)
-            });
-            ids.map(|(id, _)| id.to_owned()).collect()
-        };
-        (of(SERVICE), of(CHECK))
-    }
-
-    /// Notes that a service is this agent's.
-    pub(super) fn own_service(&self, id: &str, is_of_file: bool) -> Op {
-        let check = None;
-        self.own(SERVICE, id, &Kept { is_of_file, check })
-    }
-
-    /// Notes that a check is this agent's, and how it is done.
-    pub(super) fn own_check(&self, id: &str, kept: &Kept) -> Op {
-        self.own(CHECK, id, kept)
-    }
-
-    fn own(&self, kind: u8, id: &str, kept: &Kept) -> Op {
-        let body = serde_json::to_vec(kept).expect("keys are strings, and memory does not fail");
-        set(self.name(kind, id), body)
     }
 
     /// Gives the runner what has changed in the catalog. Cheap if nothing has.
@@ -189,7 +72,7 @@ impl Local {
         if definitions_index != known.definitions_index {
             known.definitions_index = definitions_index;
             let mut there = BTreeSet::new();
-            for (id, document) in self.ids(catalog, CHECK) {
+            for (id, document) in self.owner.ids(catalog, CHECK) {
                 self.define(&mut known, id, document);
                 there.insert(id);
             }
@@ -203,10 +86,10 @@ impl Local {
             // Rows may be older than their definitions.
             known.node_index = 0;
         }
-        let node_index = catalog.index_of(&Subject::Node(self.node.clone()));
+        let node_index = catalog.index_of(&Subject::Node(self.owner.node.clone()));
         if node_index != known.node_index {
             known.node_index = node_index;
-            for row in catalog.checks_of(&self.node) {
+            for row in catalog.checks_of(&self.owner.node) {
                 self.compare(&mut known, row, !is_first);
             }
         }
@@ -223,8 +106,9 @@ impl Local {
             return;
         }
         for id in checks.iter().map(|check| check.id.as_str()) {
-            let document = catalog.document(Kind::Definition, &self.name(CHECK, id));
-            let (Some(document), Some(row)) = (document, catalog.check(&self.node, id)) else {
+            let document = catalog.document(Kind::Definition, &self.owner.name(CHECK, id));
+            let (Some(document), Some(row)) = (document, catalog.check(&self.owner.node, id))
+            else {
                 continue;
             };
             self.define(&mut known, id, document);
@@ -269,20 +153,10 @@ impl Local {
 
     fn stand_in(&self, catalog: &Catalog, id: &str, check: &KnownCheck) {
         if let Some(alias) = &check.alias {
-            self.checks.hear(id, stand_in(alias, &self.node, catalog));
+            self.checks
+                .hear(id, stand_in(alias, &self.owner.node, catalog));
         }
     }
-}
-
-fn set(name: Bytes, body: Vec<u8>) -> Op {
-    let document = Document {
-        kind: Kind::Definition.into(),
-        name,
-        body: body.into(),
-        ..Document::default()
-    };
-    let (verb, document) = (Verb::Set.into(), Some(document));
-    Op::Document(DocumentOperation { verb, document })
 }
 
 /// None for a check that the runner has nothing to do with.
@@ -311,7 +185,7 @@ fn read(id: &str, document: &Document) -> Option<KnownCheck> {
 }
 
 /// The health of what an alias stands for: the worst of its checks.
-fn stand_in(alias: &Alias, own_node: &str, catalog: &Catalog) -> Outcome {
+pub(super) fn stand_in(alias: &Alias, own_node: &str, catalog: &Catalog) -> Outcome {
     let node = if alias.node.is_empty() {
         own_node
     } else {

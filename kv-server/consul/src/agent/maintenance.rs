@@ -2,15 +2,16 @@
 
 use flotilla_keyspace::consul::{CRITICAL, Check, ConsulKeyspace};
 
-use super::local::Kept;
+use super::owner::Kept;
 use super::register::{SERVICE_MAINTENANCE, apply};
 use super::service::unknown;
 use crate::answer::{Answer, Failure, Outcome};
 use crate::catalog::{remove_check, set_check};
+use crate::parameters::Parameters;
 use crate::permission::{Access, Resource};
 use crate::request::Call;
 
-const NODE_MAINTENANCE: &str = "_node_maintenance";
+pub(crate) const NODE_MAINTENANCE: &str = "_node_maintenance";
 
 /// Whether a check is for maintenance.
 pub(super) fn is_of(check: &Check) -> bool {
@@ -20,9 +21,9 @@ pub(super) fn is_of(check: &Check) -> bool {
 /// `PUT /v1/agent/service/maintenance/ID`
 pub(super) async fn service<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     let id = call.name_or("Missing service ID")?;
-    let is_on = is_on(&call)?;
+    let is_on = is_on(&call.parameters)?;
     let catalog = call.datacenter.keyspace.catalog();
-    let service = call.datacenter.local.service(&catalog, id);
+    let service = call.owner().service(&catalog, id);
     let service = service.ok_or_else(|| unknown(id))?;
     let access = Access::Write;
     call.caller
@@ -38,8 +39,8 @@ pub(super) async fn service<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
 
 /// `PUT /v1/agent/maintenance`
 pub(super) async fn node<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
-    let is_on = is_on(&call)?;
-    let node = &call.server.agent.node;
+    let is_on = is_on(&call.parameters)?;
+    let node = &call.owner().node;
     call.caller.check(Resource::Node, node, Access::Write)?;
     let check = Check {
         id: NODE_MAINTENANCE.to_owned(),
@@ -49,8 +50,8 @@ pub(super) async fn node<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     switch(&call, check, is_on, "node").await
 }
 
-fn is_on<K: ConsulKeyspace>(call: &Call<K>) -> Result<bool, Failure> {
-    match call.parameters.get("enable").as_deref() {
+pub(crate) fn is_on(parameters: &Parameters) -> Result<bool, Failure> {
+    match parameters.get("enable").as_deref() {
         None | Some("") => Err(Failure::bad("Missing value for enable")),
         Some("1" | "t" | "T" | "true" | "TRUE" | "True") => Ok(true),
         Some("0" | "f" | "F" | "false" | "FALSE" | "False") => Ok(false),
@@ -64,7 +65,7 @@ async fn switch<K: ConsulKeyspace>(
     is_on: bool,
     what: &str,
 ) -> Outcome {
-    let node = &call.server.agent.node;
+    let node = &call.owner().node;
     let reason = call
         .parameters
         .get("reason")
@@ -76,7 +77,7 @@ async fn switch<K: ConsulKeyspace>(
                 "Maintenance mode is enabled for this {what}, but no reason was provided. This is a default message."
             ),
         };
-        let own = call.datacenter.local.own_check(&check.id, &Kept::default());
+        let own = call.owner().own_check(&check.id, &Kept::default());
         let check = Check {
             node: node.clone(),
             status: CRITICAL.to_owned(),

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use flotilla_keyspace::consul::{Catalog, ConsulKeyspace, Node, PASSING, SERF_HEALTH};
+use flotilla_keyspace::consul::liveness::{agent_id, is_alive};
+use flotilla_keyspace::consul::{Catalog, ConsulKeyspace, Kind, Node, PASSING, SERF_HEALTH};
 use rustix::system::{sysinfo, uname};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -12,6 +13,7 @@ use super::keeper::{CONSUL, own_rows};
 use crate::answer::{Answer, Outcome};
 use crate::coordinate::Coordinate;
 use crate::filter;
+use crate::live::Live;
 use crate::permission::{Access, Resource};
 use crate::request::Call;
 use crate::route::{Route, get};
@@ -22,6 +24,7 @@ use crate::status::leader_of;
 /// States of members, in the numbers of the gossip that Consul's servers speak.
 const ALIVE: u8 = 1;
 const FAILED: u8 = 4;
+const GOSSIP_PORT: i64 = 8301;
 
 pub(super) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
     vec![
@@ -50,6 +53,16 @@ struct Member {
 }
 
 impl Member {
+    /// A client agent. It has no port for other members, so the list shows Consul's default.
+    fn client(node: &Node, status: u8, datacenter: &str, agent: &Agent) -> Self {
+        let mut member = Self::of(node, GOSSIP_PORT, status, datacenter, agent);
+        member.tags.insert("role", "node".to_owned());
+        member
+            .tags
+            .retain(|name, _| !["port", "raft_vsn"].contains(name));
+        member
+    }
+
     fn of(node: &Node, port: i64, status: u8, datacenter: &str, agent: &Agent) -> Self {
         let text = str::to_owned;
         let tags = [
@@ -93,6 +106,23 @@ fn all(catalog: &Catalog, datacenter: &str, agent: &Agent) -> Vec<Member> {
     members.collect()
 }
 
+/// The client agents, each with the leader's verdict on its health.
+fn clients(catalog: &Catalog, datacenter: &str, agent: &Agent) -> Vec<Member> {
+    let claims = catalog.documents(Kind::Member);
+    let clients = claims
+        .filter(|claim| agent_id(claim).is_some())
+        .filter_map(|claim| {
+            let node = catalog.node(std::str::from_utf8(&claim.name).ok()?)?;
+            let status = if is_alive(catalog, &node.name) {
+                ALIVE
+            } else {
+                FAILED
+            };
+            Some(Member::client(node, status, datacenter, agent))
+        });
+    clients.collect()
+}
+
 /// This member, also before it is in the catalog.
 fn own_member(catalog: &Catalog, datacenter: &str, agent: &Agent) -> Member {
     let members = all(catalog, datacenter, agent).into_iter();
@@ -117,6 +147,7 @@ async fn members<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     } else {
         let catalog = call.datacenter.keyspace.catalog();
         members = all(&catalog, &call.datacenter.name, &server.agent);
+        members.extend(clients(&catalog, &call.datacenter.name, &server.agent));
     }
     members.retain(|member| {
         call.caller.may(Resource::Node, &member.name, Access::Read) && selection.passes(member)
@@ -129,26 +160,55 @@ async fn own<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     let agent = &server.agent;
     call.caller
         .check(Resource::Agent, &agent.node, Access::Read)?;
-    let catalog = datacenter.keyspace.catalog();
+    let member = own_member(&datacenter.keyspace.catalog(), &datacenter.name, agent);
+    let (agent, stats) = (datacenter.current(agent), stats(server, datacenter));
+    Ok(describe(
+        &agent,
+        &datacenter.name,
+        &server.live,
+        Some(member),
+        stats,
+    ))
+}
+
+/// `/v1/agent/self` of a client agent.
+pub(crate) fn describe_client(
+    agent: &Agent,
+    datacenter: &str,
+    live: &Live,
+    stats: Value,
+) -> Answer {
+    describe(agent, datacenter, live, None, stats)
+}
+
+fn describe(
+    agent: &Agent,
+    datacenter: &str,
+    live: &Live,
+    server: Option<Member>,
+    stats: Value,
+) -> Answer {
+    let is_server = server.is_some();
+    let member =
+        server.unwrap_or_else(|| Member::client(&own_rows(agent).0, ALIVE, datacenter, agent));
     let shortest = u64::try_from(agent.limits.session_ttl_min.as_nanos()).unwrap_or(u64::MAX);
-    let member = own_member(&catalog, &datacenter.name, agent);
-    Ok(Answer::json(&json!({
+    Answer::json(&json!({
         "Config": {
-            "Datacenter": datacenter.name,
-            "PrimaryDatacenter": datacenter.name,
+            "Datacenter": datacenter,
+            "PrimaryDatacenter": datacenter,
             "NodeName": agent.node,
             "NodeID": agent.id,
             "Revision": "flotilla",
-            "Server": true,
+            "Server": is_server,
             "Version": agent.version,
             "BuildDate": "1970-01-01T00:00:00Z",
             "SessionTTLMin": shortest,
         },
-        "DebugConfig": server.debug_config(json!({
-            "Datacenter": datacenter.name,
+        "DebugConfig": live.debug_config(agent, json!({
+            "Datacenter": datacenter,
             "NodeName": agent.node,
             "NodeID": agent.id,
-            "ServerMode": true,
+            "ServerMode": is_server,
             "HTTPPort": agent.ports.http,
             "HTTPSPort": agent.ports.https,
             "DNSPort": agent.ports.dns,
@@ -159,10 +219,10 @@ async fn own<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
         })),
         "Coord": Coordinate::default(),
         "Member": member,
-        "Stats": stats(server, datacenter),
-        "Meta": datacenter.current(agent).meta,
+        "Stats": stats,
+        "Meta": agent.meta,
         "xDS": { "SupportedProxies": {}, "Port": -1, "Ports": { "Plaintext": -1, "TLS": -1 } },
-    })))
+    }))
 }
 
 /// Numbers for people, as texts.
@@ -173,8 +233,8 @@ fn stats<K: ConsulKeyspace>(server: &Consul<K>, datacenter: &Datacenter<K>) -> V
     let peers = status.voters.len().saturating_sub(1);
     json!({
         "agent": {
-            "checks": datacenter.local.checks(&catalog).len().to_string(),
-            "services": datacenter.local.services(&catalog).count().to_string(),
+            "checks": datacenter.local.owner.checks(&catalog).len().to_string(),
+            "services": datacenter.local.owner.services(&catalog).count().to_string(),
         },
         "build": { "version": server.agent.version, "revision": "flotilla" },
         "consul": {
@@ -201,6 +261,11 @@ async fn version<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
 
 async fn host<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     call.caller.check(Resource::Operator, "", Access::Read)?;
+    Ok(describe_host())
+}
+
+/// `/v1/agent/host`.
+pub(crate) fn describe_host() -> Answer {
     #[expect(
         clippy::disallowed_methods,
         reason = "the answer says when it was made; nothing depends on it"
@@ -209,7 +274,7 @@ async fn host<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     let nanos = u64::try_from(now.unwrap_or_default().as_nanos()).unwrap_or(u64::MAX);
     let (system, names) = (sysinfo(), uname());
     let text = |name: &std::ffi::CStr| name.to_string_lossy().into_owned();
-    Ok(Answer::json(&json!({
+    Answer::json(&json!({
         "Memory": {
             "total": system.totalram.saturating_mul(system.mem_unit.into()),
             "free": system.freeram.saturating_mul(system.mem_unit.into()),
@@ -226,5 +291,5 @@ async fn host<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
         "Disk": {},
         "CollectionTime": nanos,
         "Errors": null,
-    })))
+    }))
 }

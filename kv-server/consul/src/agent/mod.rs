@@ -1,23 +1,28 @@
 //! `/v1/agent`: this member as an agent, which registers services and runs their checks.
 //!
-//! - [`Local`] is what it has registered in one datacenter, as applied state has it: [`register`] writes it, and everybody sees it.
-//! - [`keeper`] has the checks run by it, and brings their results back.
+//! - [`Owner`] finds an agent's registrations in applied state, and [`register`] writes them.
+//! - [`Local`] and [`keeper`] run this member's checks, and write their results.
+//! - [`clients`] serves client agents, by the messages in [`protocol`].
 //! - `service.rs`, `check.rs`, `maintenance.rs`, `member.rs` and `leave.rs` have the routes.
 //!
-//! What is listed here is this member's own. Others have theirs, and see all of it in the catalog.
+//! The routes list only the registrations of this member, or of the client agent that forwarded the request.
 
-mod check;
+pub(crate) mod check;
+pub(crate) mod clients;
 pub(crate) mod definition;
-mod files;
+pub(crate) mod files;
 mod hash;
+pub(crate) mod heartbeats;
 mod keeper;
 mod leave;
 mod local;
-mod maintenance;
-mod member;
+pub(crate) mod maintenance;
+pub(crate) mod member;
+mod owner;
+pub(crate) mod protocol;
 pub(crate) mod register;
-mod service;
-mod told;
+pub(crate) mod service;
+pub(crate) mod told;
 
 use std::io;
 use std::pin::Pin;
@@ -27,6 +32,7 @@ use flotilla_keyspace::consul::ConsulKeyspace;
 
 pub(crate) use files::{load, load_all};
 pub(crate) use local::Local;
+pub(crate) use owner::Owner;
 
 use crate::route::{Route, put};
 use crate::server::Consul;
@@ -38,7 +44,13 @@ pub(crate) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
         put("/v1/agent/leave", leave::leave),
         put("/v1/agent/force-leave/NODE", leave::force_leave),
     ];
-    let all = [own, check::routes(), member::routes(), service::routes()];
+    let all = [
+        own,
+        check::routes(),
+        clients::routes(),
+        member::routes(),
+        service::routes(),
+    ];
     all.into_iter().flatten().collect()
 }
 

@@ -1,36 +1,41 @@
-//! Registers services and checks of this member: each in one log entry, with all that belongs to it. Requests and the files of the
+//! Registers services and checks of an agent: each in one log entry, with all that belongs to it. Requests and the files of the
 //! configuration come this way.
 
 use std::collections::BTreeMap;
 
-use flotilla_keyspace::consul::{CRITICAL, Check, ConsulKeyspace, Op, Row, SERF_HEALTH, Service};
-use serde::Deserialize;
+use flotilla_keyspace::consul::{
+    CRITICAL, Catalog, Check, ConsulKeyspace, Op, Row, SERF_HEALTH, Service,
+};
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::definition::CheckDefinition;
 use super::keeper::missing;
-use super::local::{Ids, Kept};
+use super::owner::{Ids, Kept, Owner};
 use crate::answer::Failure;
 use crate::catalog::{remove_check, set_check, set_service};
+use crate::json;
 use crate::owners::permit_check;
+use crate::parameters::Parameters;
 use crate::permission::{Access, Caller, Resource};
 use crate::probe::Status;
 use crate::refusal;
+use crate::request::Call;
 use crate::server::{Agent, Datacenter};
 use crate::shape::{AddressShape, ServiceBody, Weights};
 
 /// Checks of a service that are for maintenance begin so.
-pub(super) const SERVICE_MAINTENANCE: &str = "_service_maintenance:";
+pub(crate) const SERVICE_MAINTENANCE: &str = "_service_maintenance:";
 
 /// A service as its agent takes it.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub(crate) struct ServiceDefinition {
     kind: String,
     #[serde(rename = "ID")]
     id: String,
-    name: String,
-    tags: Vec<String>,
+    pub(crate) name: String,
+    pub(crate) tags: Vec<String>,
     meta: BTreeMap<String, String>,
     port: i64,
     ports: Value,
@@ -38,12 +43,12 @@ pub(crate) struct ServiceDefinition {
     socket_path: String,
     tagged_addresses: BTreeMap<String, AddressShape>,
     weights: Weights,
-    enable_tag_override: bool,
+    pub(crate) enable_tag_override: bool,
     proxy: Value,
     connect: Value,
     locality: Value,
-    pub(super) check: Option<CheckDefinition>,
-    pub(super) checks: Vec<CheckDefinition>,
+    pub(crate) check: Option<CheckDefinition>,
+    pub(crate) checks: Vec<CheckDefinition>,
 }
 
 /// Where a definition comes from, and what it does to others.
@@ -55,7 +60,27 @@ pub(crate) struct Origin {
     pub(crate) replaces_checks: bool,
 }
 
+impl Origin {
+    /// Of a request that registers a service.
+    pub(crate) fn of(parameters: &Parameters) -> Self {
+        let replaces = parameters.get("replace-existing-checks");
+        Self {
+            is_of_file: false,
+            replaces_checks: replaces.is_some_and(|value| !matches!(&*value, "false" | "0")),
+        }
+    }
+}
+
 impl ServiceDefinition {
+    /// Reads the body of a request.
+    ///
+    /// # Errors
+    /// 400 with the reason.
+    pub(crate) fn of(body: Value) -> Result<Self, Failure> {
+        json::refuse_misspelt_checks(&body)?;
+        json::decode(body)
+    }
+
     fn has_sidecar(&self) -> bool {
         let fields = self.connect.as_object().into_iter().flatten();
         let mut names = fields.filter(|(_, value)| !value.is_null());
@@ -66,7 +91,7 @@ impl ServiceDefinition {
     ///
     /// # Errors
     /// 400: what is wrong with it.
-    fn parts(self, node: &str) -> Result<(Service, Vec<CheckDefinition>), Failure> {
+    pub(crate) fn parts(self, node: &str) -> Result<(Service, Vec<CheckDefinition>), Failure> {
         if self.name.is_empty() {
             return Err(Failure::bad("Missing service name"));
         }
@@ -148,82 +173,141 @@ fn check_meta(meta: &BTreeMap<String, String>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Registers a service with its checks. Gives the ids of these.
-///
-/// # Errors
-/// 400: the definition is wrong. 403: the caller may not write the service, or a row that it replaces. 500: nobody leads.
-pub(crate) async fn service<K: ConsulKeyspace>(
-    agent: &Agent,
-    datacenter: &Datacenter<K>,
-    definition: ServiceDefinition,
-    origin: Origin,
-    caller: &Caller,
-) -> Result<Ids, Failure> {
-    let (service, checks) = definition.parts(&agent.node)?;
-    let ids: Ids = checks.iter().map(|check| check.check_id.clone()).collect();
-    let may = |service: &Service| caller.check(Resource::Service, &service.name, Access::Write);
-    may(&service)?;
-    let local = &datacenter.local;
-    let catalog = datacenter.keyspace.catalog();
-    caller.check_spellings(&catalog, &service.name)?;
-    // One that had the id until now is somebody's too.
-    if let Some(former) = catalog.service(&agent.node, &service.id) {
-        may(former)?;
-    }
-    let mut operations = missing(agent, &catalog);
-    let own = local.own_service(&service.id, origin.is_of_file);
-    if origin.replaces_checks {
-        let rows = catalog.checks_of_service(&agent.node, &service.id);
-        let gone =
-            rows.filter(|row| !row.id.starts_with(SERVICE_MAINTENANCE) && !ids.contains(&row.id));
-        operations.extend(gone.map(|row| remove_check(&agent.node, &row.id)));
-    }
-    operations.extend([set_service(service), own]);
-    for check in checks {
-        operations.extend(check_operations(agent, datacenter, check, origin, caller)?);
-    }
-    apply(datacenter, operations).await?;
-    Ok(ids)
+/// Writes the registrations of one agent, on behalf of a caller.
+pub(crate) struct Registrar<'a, K> {
+    /// This member.
+    pub(crate) agent: &'a Agent,
+    pub(crate) datacenter: &'a Datacenter<K>,
+    pub(crate) owner: &'a Owner,
+    pub(crate) caller: &'a Caller,
 }
 
-/// Registers a check of the node, or of a service that there is.
+impl<'a, K: ConsulKeyspace> Registrar<'a, K> {
+    pub(super) fn of(call: &'a Call<K>) -> Self {
+        Self {
+            agent: &call.server.agent,
+            datacenter: &call.datacenter,
+            owner: call.owner(),
+            caller: &call.caller,
+        }
+    }
+
+    /// Registers a service with its checks, and returns their ids.
+    ///
+    /// # Errors
+    /// 400: the definition is wrong. 403: the caller may not write the service, or a row that it replaces. 500: nobody leads.
+    pub(crate) async fn service(
+        &self,
+        definition: ServiceDefinition,
+        origin: Origin,
+    ) -> Result<Ids, Failure> {
+        let (node, caller) = (&self.owner.node, self.caller);
+        let (service, checks) = definition.parts(node)?;
+        let ids: Ids = checks.iter().map(|check| check.check_id.clone()).collect();
+        let may = |service: &Service| caller.check(Resource::Service, &service.name, Access::Write);
+        may(&service)?;
+        let catalog = self.datacenter.keyspace.catalog();
+        caller.check_spellings(&catalog, &service.name)?;
+        // One that had the id until now is somebody's too.
+        if let Some(former) = catalog.service(node, &service.id) {
+            may(former)?;
+        }
+        let mut operations = self.missing(&catalog);
+        let own = self.owner.own_service(&service.id, origin.is_of_file);
+        if origin.replaces_checks {
+            let rows = catalog.checks_of_service(node, &service.id);
+            let gone = rows
+                .filter(|row| !row.id.starts_with(SERVICE_MAINTENANCE) && !ids.contains(&row.id));
+            operations.extend(gone.map(|row| remove_check(node, &row.id)));
+        }
+        operations.extend([set_service(service), own]);
+        for check in checks {
+            operations.extend(self.check_operations(&catalog, check, origin)?);
+        }
+        apply(self.datacenter, operations).await?;
+        Ok(ids)
+    }
+
+    /// Registers a check of the node, or of an existing service.
+    ///
+    /// # Errors
+    /// As [`Self::service`].
+    pub(crate) async fn check(
+        &self,
+        definition: CheckDefinition,
+        origin: Origin,
+    ) -> Result<(), Failure> {
+        let definition = standalone(definition)?;
+        let catalog = self.datacenter.keyspace.catalog();
+        let service = &definition.service_id;
+        if !service.is_empty() && self.owner.service(&catalog, service).is_none() {
+            return Err(no_service(service));
+        }
+        let mut operations = self.missing(&catalog);
+        operations.extend(self.check_operations(&catalog, definition, origin)?);
+        apply(self.datacenter, operations).await
+    }
+
+    /// Writes this member's node again if somebody has removed it. A client agent's heartbeat does the same for its node.
+    fn missing(&self, catalog: &Catalog) -> Vec<Op> {
+        match self.owner.is_member() {
+            true => missing(self.agent, catalog),
+            false => Vec::new(),
+        }
+    }
+
+    /// Writes a check and its definition. An existing check keeps its status, so it does not flap when it is registered again.
+    fn check_operations(
+        &self,
+        catalog: &Catalog,
+        definition: CheckDefinition,
+        origin: Origin,
+    ) -> Result<[Op; 2], Failure> {
+        let (owner, is_of_file) = (self.owner, origin.is_of_file);
+        // A client agent applies its own setting.
+        let may_run = !owner.is_member() || self.agent.scripts.allow(is_of_file);
+        let mut row = check_row(&owner.node, &definition, may_run)?;
+        if let Some(replaced) = catalog.check(&owner.node, &row.id) {
+            permit_check(self.caller, replaced, Access::Write)?;
+        }
+        let is_same =
+            |former: &Check| former.service_id == row.service_id && former.r#type == row.r#type;
+        if let Some(former) = owner.check(catalog, &row.id).filter(is_same) {
+            (row.status, row.output) = (former.status, former.output);
+        }
+        let check = Some(definition);
+        let own = owner.own_check(&row.id, &Kept { is_of_file, check });
+        Ok([set_check(row), own])
+    }
+}
+
+/// The error for a check whose service the agent has not registered.
+pub(crate) fn no_service(id: &str) -> Failure {
+    Failure::missing(format!("ServiceID {id:?} does not exist"))
+}
+
+/// Gives its id to a check that is registered apart from a service.
 ///
 /// # Errors
-/// As [`service`].
-pub(crate) async fn check<K: ConsulKeyspace>(
-    agent: &Agent,
-    datacenter: &Datacenter<K>,
-    mut definition: CheckDefinition,
-    origin: Origin,
-    caller: &Caller,
-) -> Result<(), Failure> {
+/// 400 without a name.
+pub(crate) fn standalone(mut definition: CheckDefinition) -> Result<CheckDefinition, Failure> {
     if definition.name.is_empty() {
         return Err(Failure::bad("Missing check name"));
     }
     definition.check_id = definition.own_id().to_owned();
     definition.id = String::new();
-    let catalog = datacenter.keyspace.catalog();
-    let service = &definition.service_id;
-    if !service.is_empty() && datacenter.local.service(&catalog, service).is_none() {
-        return Err(Failure::missing(format!(
-            "ServiceID {service:?} does not exist"
-        )));
-    }
-    let mut operations = missing(agent, &catalog);
-    operations.extend(check_operations(
-        agent, datacenter, definition, origin, caller,
-    )?);
-    apply(datacenter, operations).await
+    Ok(definition)
 }
 
-/// Writes a check, and how it is done. One that is there already keeps its status: it does not flap when it is registered again.
-fn check_operations<K: ConsulKeyspace>(
-    agent: &Agent,
-    datacenter: &Datacenter<K>,
-    definition: CheckDefinition,
-    origin: Origin,
-    caller: &Caller,
-) -> Result<[Op; 2], Failure> {
+/// Validates a definition, and returns the row of a new check.
+///
+/// # Errors
+/// 400 with the reason.
+pub(crate) fn check_row(
+    node: &str,
+    definition: &CheckDefinition,
+    may_run_scripts: bool,
+) -> Result<Check, Failure> {
     // The runner and the leader would undo each other's status for ever.
     if definition.check_id == SERF_HEALTH {
         return Err(Failure::bad(
@@ -231,13 +315,12 @@ fn check_operations<K: ConsulKeyspace>(
         ));
     }
     let kind = definition.kind().map_err(Failure::bad)?;
-    let is_of_file = origin.is_of_file;
-    if kind == "script" && !agent.scripts.allow(is_of_file) {
+    if kind == "script" && !may_run_scripts {
         return Err(Failure::bad(
             "Scripts are disabled on this agent; to enable, configure 'enable_script_checks' or 'enable_local_script_checks' to true",
         ));
     }
-    definition.compile(is_of_file).map_err(Failure::bad)?;
+    definition.compile(false).map_err(Failure::bad)?;
     let status = match definition.status.as_str() {
         "" => CRITICAL,
         name => match Status::named(name) {
@@ -245,37 +328,19 @@ fn check_operations<K: ConsulKeyspace>(
             None => return Err(Failure::bad(format!("Invalid check status: {name:?}"))),
         },
     };
-    let catalog = datacenter.keyspace.catalog();
-    if let Some(replaced) = catalog.check(&agent.node, &definition.check_id) {
-        permit_check(caller, replaced, Access::Write)?;
-    }
-    let former = datacenter.local.check(&catalog, &definition.check_id);
-    let former =
-        former.filter(|former| former.service_id == definition.service_id && former.r#type == kind);
-    let (status, output) = match former {
-        Some(former) => (former.status, former.output),
-        None => (status.to_owned(), String::new()),
-    };
     let (interval, timeout) = definition.times();
-    let row = Check {
-        node: agent.node.clone(),
+    Ok(Check {
+        node: node.to_owned(),
         id: definition.check_id.clone(),
         name: definition.name.clone(),
-        status,
+        status: status.to_owned(),
         notes: definition.notes.clone(),
-        output,
         service_id: definition.service_id.clone(),
         r#type: kind.to_owned(),
         interval,
         timeout,
         ..Check::default()
-    };
-    let kept = Kept {
-        is_of_file,
-        check: Some(definition),
-    };
-    let own = datacenter.local.own_check(&row.id, &kept);
-    Ok([set_check(row), own])
+    })
 }
 
 /// Has all members apply operations, and this one run its checks by them before the caller goes on: the next request may be about one.

@@ -7,13 +7,13 @@ use http::StatusCode;
 use http::header::ACCEPT;
 use serde::Serialize;
 
-use super::register::{self, Origin, ServiceDefinition};
+use super::owner::Owner;
+use super::register::{self, Origin, Registrar, ServiceDefinition};
 use super::{hash, maintenance};
 use crate::answer::{Answer, Failure, Outcome};
 use crate::ask::{Asked, Read};
 use crate::catalog::remove_service;
 use crate::filter;
-use crate::json;
 use crate::permission::{Access, Resource};
 use crate::probe::Status;
 use crate::request::Call;
@@ -34,30 +34,23 @@ pub(super) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
 }
 
 /// Says that there is no such service here.
-pub(super) fn unknown(id: &str) -> Failure {
+pub(crate) fn unknown(id: &str) -> Failure {
     Failure::missing(format!(
         "Unknown service ID {id:?}. Ensure that the service ID is passed, not the service name."
     ))
 }
 
 async fn register<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
-    let sent = call.json_value().await?;
-    json::refuse_misspelt_checks(&sent)?;
-    let definition: ServiceDefinition = json::decode(sent)?;
-    let replaces = call.parameters.get("replace-existing-checks");
-    let origin = Origin {
-        is_of_file: false,
-        replaces_checks: replaces.is_some_and(|value| !matches!(&*value, "false" | "0")),
-    };
-    let (agent, datacenter) = (&call.server.agent, &call.datacenter);
-    register::service(agent, datacenter, definition, origin, &call.caller).await?;
+    let definition = ServiceDefinition::of(call.json_value().await?)?;
+    let origin = Origin::of(&call.parameters);
+    Registrar::of(&call).service(definition, origin).await?;
     Ok(Answer::nothing())
 }
 
 async fn deregister<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     let id = call.name_or("Missing service ID")?;
     let catalog = call.datacenter.keyspace.catalog();
-    let service = call.datacenter.local.service(&catalog, id);
+    let service = call.owner().service(&catalog, id);
     let service = service.ok_or_else(|| unknown(id))?;
     let access = Access::Write;
     call.caller
@@ -71,7 +64,7 @@ async fn list<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     let selection = Selection::of(&call, &filter::AGENT_SERVICE)?;
     let datacenter = &call.datacenter;
     let catalog = datacenter.keyspace.catalog();
-    let services = datacenter.local.services(&catalog);
+    let services = call.owner().services(&catalog);
     let may = |name: &str| call.caller.may(Resource::Service, name, Access::Read);
     let services = services.filter(|service| may(&service.name));
     let shapes = services.map(|service| {
@@ -93,14 +86,17 @@ struct Hashed<'a> {
     hash: &'a str,
 }
 
-struct One(String);
+struct One {
+    owner: Owner,
+    id: String,
+}
 
 impl<K: ConsulKeyspace> Read<K> for One {
     async fn read(&self, asked: Asked<'_, K>) -> Outcome {
         let datacenter = asked.datacenter;
         let catalog = datacenter.keyspace.catalog();
-        let service = datacenter.local.service(&catalog, &self.0);
-        let service = service.ok_or_else(|| unknown(&self.0))?;
+        let service = self.owner.service(&catalog, &self.id);
+        let service = service.ok_or_else(|| unknown(&self.id))?;
         let access = Access::Read;
         (asked.caller).check(Resource::Service, &service.name, access)?;
         let hash = hash::of(service);
@@ -116,8 +112,9 @@ impl<K: ConsulKeyspace> Read<K> for One {
 
 async fn one<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     let id = call.name_or("Missing service ID")?.to_owned();
-    let node = call.server.agent.node.clone();
-    call.ask_hashed(Subject::Node(node), One(id)).await
+    let owner = call.owner().clone();
+    call.ask_hashed(Subject::Node(owner.node.clone()), One { owner, id })
+        .await
 }
 
 /// A service with its health.
@@ -180,8 +177,8 @@ fn wants_text<K: ConsulKeyspace>(call: &Call<K>) -> bool {
 async fn health_of_id<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     let id = call.name_or("Missing serviceID")?;
     let catalog = call.datacenter.keyspace.catalog();
-    let service = call.datacenter.local.service(&catalog, id);
-    let checks = service.map(|service| call.datacenter.local.health_of(&catalog, service));
+    let service = call.owner().service(&catalog, id);
+    let checks = service.map(|service| call.owner().health_of(&catalog, service));
     let checks = checks.unwrap_or_default();
     let (health, code) = match service {
         Some(service) => {
@@ -206,13 +203,13 @@ async fn health_of_name<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     let name = call.name_or("Missing service Name")?;
     call.caller.check(Resource::Service, name, Access::Read)?;
     let catalog = call.datacenter.keyspace.catalog();
-    let local = &call.datacenter.local;
+    let owner = call.owner();
     let own = catalog
         .instances(name)
-        .filter(|service| service.node == local.node);
-    let own = own.filter_map(|service| local.service(&catalog, &service.id));
+        .filter(|service| service.node == owner.node);
+    let own = own.filter_map(|service| owner.service(&catalog, &service.id));
     let own: Vec<_> = own
-        .map(|service| (service, local.health_of(&catalog, service)))
+        .map(|service| (service, owner.health_of(&catalog, service)))
         .collect();
     let all = own
         .iter()

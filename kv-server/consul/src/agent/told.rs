@@ -7,12 +7,15 @@ use tokio::sync::{Notify, watch};
 
 use crate::probe::{Outcome, Results};
 
+/// Results that one log entry holds at most.
+pub(crate) const BATCH_MAX: usize = 256;
+
 /// See the module.
 #[derive(Debug, Default)]
-pub(super) struct Told {
+pub(crate) struct Told {
     waiting: Mutex<Waiting>,
     /// There is more.
-    pub(super) more: Notify,
+    pub(crate) more: Notify,
     /// All news up to this number are in the catalog.
     done: watch::Sender<u64>,
 }
@@ -28,12 +31,12 @@ struct Waiting {
 
 /// News that were taken together.
 #[derive(Debug, Default)]
-pub(super) struct Batch {
-    pub(super) changed: BTreeMap<Arc<str>, Outcome>,
-    pub(super) overdue: BTreeSet<Arc<str>>,
+pub(crate) struct Batch {
+    pub(crate) changed: BTreeMap<Arc<str>, Outcome>,
+    pub(crate) overdue: BTreeSet<Arc<str>>,
     count: u64,
     /// Whether there were more than fit.
-    pub(super) is_part: bool,
+    pub(crate) is_part: bool,
 }
 
 impl Told {
@@ -43,12 +46,12 @@ impl Told {
     }
 
     /// How many news there were until now.
-    pub(super) fn count(&self) -> u64 {
+    pub(crate) fn count(&self) -> u64 {
         self.lock().count
     }
 
     /// Takes news, at most so many.
-    pub(super) fn take(&self, max: usize) -> Batch {
+    pub(crate) fn take(&self, max: usize) -> Batch {
         let mut waiting = self.lock();
         let rest = match waiting.changed.keys().nth(max).cloned() {
             Some(key) => waiting.changed.split_off(&key),
@@ -64,7 +67,7 @@ impl Told {
     }
 
     /// Takes a batch back that has not reached the catalog.
-    pub(super) fn give_back(&self, batch: Batch) {
+    pub(crate) fn give_back(&self, batch: Batch) {
         let mut waiting = self.lock();
         for (check, outcome) in batch.changed {
             // There may be newer ones.
@@ -74,14 +77,14 @@ impl Told {
     }
 
     /// A batch is in the catalog.
-    pub(super) fn finish(&self, batch: &Batch) {
+    pub(crate) fn finish(&self, batch: &Batch) {
         if !batch.is_part {
             self.done.send_replace(batch.count);
         }
     }
 
     /// Waits until all news up to a number are in the catalog.
-    pub(super) async fn reached(&self, count: u64) {
+    pub(crate) async fn reached(&self, count: u64) {
         let mut done = self.done.subscribe();
         // It lasts as long as this.
         let _ = done.wait_for(|done| *done >= count).await;

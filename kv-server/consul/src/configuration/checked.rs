@@ -111,6 +111,10 @@ pub struct Checked {
     pub(crate) notes: Vec<Note>,
     /// The notes of the program that starts the server. They outlast a reload, like the settings that they are about.
     start_notes: Vec<Note>,
+    /// `recursors`.
+    pub(crate) recursors: Vec<String>,
+    /// Keys that the table lists as ignored, but that this program obeys.
+    obeyed: Vec<&'static str>,
     pub(super) settings: BTreeMap<&'static str, Setting>,
     /// False if a program built the configuration, so that `settings` is empty.
     pub(super) has_settings: bool,
@@ -173,6 +177,18 @@ impl Checked {
         self.note(Severity::Ignored, name, &format!("ignored, because {why}"));
     }
 
+    /// Withdraws the note that a key is ignored, also for later reloads.
+    #[doc(hidden)]
+    pub fn obey(&mut self, name: &'static str) {
+        self.obeyed.push(name);
+        if let Some(setting) = self.settings.get(name) {
+            let start = printable(&format!("{}: {name}: ignored", setting.place()));
+            self.notes.retain(|note| !note.text.starts_with(&start));
+            self.start_notes
+                .retain(|note| !note.text.starts_with(&start));
+        }
+    }
+
     /// Notes a problem with a key, if a source has it. `flotilla status` shows the note.
     pub fn warn(&mut self, name: &str, text: &str) {
         self.note(Severity::Problem, name, text);
@@ -210,6 +226,9 @@ impl Checked {
     pub(crate) fn read_again(&self) -> Result<Self, String> {
         let mut next = Self::read(self.sources.clone())?;
         next.start_notes.clone_from(&self.start_notes);
+        for name in &self.obeyed {
+            next.obey(name);
+        }
         let mut refusals = Vec::new();
         for (name, usage) in table::keys().filter(|_| self.has_settings) {
             let (old, new) = (self.settings.get(name), next.settings.get(name));
@@ -223,6 +242,13 @@ impl Checked {
             match usage {
                 Use::Guard => refusals.push(note.text),
                 Use::AtStart => next.notes.push(note),
+                // A reload applies tokens.
+                _ if self.obeyed.contains(&name)
+                    && !name.ends_with("token")
+                    && !name.starts_with("acl.tokens.") =>
+                {
+                    next.notes.push(note)
+                }
                 _ => {}
             }
         }

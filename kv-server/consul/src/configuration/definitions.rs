@@ -53,6 +53,8 @@ pub(crate) struct Registration {
     pub(crate) id: String,
     /// The body of the request that registers it; `None` if it is skipped.
     pub(crate) body: Option<Value>,
+    /// Its own `token`, with which a client agent registers it; may be empty.
+    pub(crate) token: String,
     /// The mistakes in its fields.
     pub(crate) notes: Vec<Note>,
     place: String,
@@ -76,6 +78,11 @@ impl Registration {
             .iter()
             .filter_map(|key| text(&body[*key]));
         let id = ids.find(|id| !id.is_empty()).unwrap_or_default();
+        let token = value
+            .as_object()
+            .into_iter()
+            .flatten()
+            .find(|(key, _)| is(key, "token"));
         let is_usable = !findings.iter().any(|finding| finding.is_fatal);
         let notes = findings.iter().map(|finding| {
             let line = line_of(Some(&finding.key)).or_else(|| line_of(None));
@@ -89,6 +96,7 @@ impl Registration {
             notes: notes.collect(),
             place: place(&definition.path, line_of(None)),
             body: is_usable.then_some(body),
+            token: token.and_then(|(_, token)| text(token)).unwrap_or_default(),
             subject,
             id,
         }

@@ -234,6 +234,7 @@ impl Reader {
             "acl_master_token" => legacy.initial_management = text()?,
             "acl_agent_master_token" => legacy.agent_recovery = text()?,
             "acl_token" => legacy.default = text()?,
+            "acl_agent_token" => legacy.agent = given.text().ok(),
             "http_config.allow_write_http_from" => {
                 let networks = given.list()?;
                 for network in &networks {
@@ -256,6 +257,14 @@ impl Reader {
     fn take_other(&mut self, given: Named<'_>, usage: Use) -> Result<Option<String>, String> {
         let name = given.name;
         let normal = match usage {
+            // A server ignores the key whatever its value is. A client agent refuses a value that is not an address.
+            _ if name == "recursors" => {
+                let list = given
+                    .list()
+                    .unwrap_or_else(|_| vec![given.value.to_string()]);
+                self.checked.recursors.extend(list);
+                return Ok(None);
+            }
             Use::Unneeded | Use::Ignored(_) => return Ok(None),
             _ if name == "http_config.block_endpoints" => {
                 self.checked.blocked_endpoints.extend(given.list()?);
@@ -294,6 +303,7 @@ impl Reader {
         acl.enable_key_list_policy = acl.enable_key_list_policy.or(legacy.enable_key_list_policy);
         acl.initial_management = acl.initial_management.take().or(legacy.initial_management);
         acl.agent_recovery = acl.agent_recovery.take().or(legacy.agent_recovery);
+        acl.agent = acl.agent.take().or(legacy.agent);
         acl.default = acl.default.take().or(legacy.default);
         let is_off = acl.enabled != Some(true);
         let recovery = acl.agent_recovery.as_ref().filter(|one| !one.is_empty());

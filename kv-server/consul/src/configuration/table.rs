@@ -101,7 +101,7 @@ const TABLE: &[(Use, &str)] = &[
          ports.sidecar_min_port ports.sidecar_max_port ports.expose_min_port ports.expose_max_port",
     ),
     (
-        Use::Ignored("there are no client agents, and no RPC protocol of Consul"),
+        Use::Ignored("client agents use the HTTP API without a cache, and there is no RPC protocol of Consul"),
         "auto_config auto_encrypt cache rpc use_streaming_backend http_config.use_cache server_name check_update_interval
          limits.rpc_handshake_timeout limits.rpc_client_timeout limits.rpc_max_conns_per_client limits.rpc_rate limits.rpc_max_burst",
     ),
@@ -124,7 +124,7 @@ const TABLE: &[(Use, &str)] = &[
         "log_file log_rotate_duration log_rotate_bytes log_rotate_max_files enable_syslog syslog_facility",
     ),
     (
-        Use::Ignored("the DNS server forwards no queries"),
+        Use::Ignored("only client agents forward DNS queries, to each of `recursors` in turn"),
         "recursors dns_config.recursor_strategy dns_config.recursor_timeout",
     ),
     (

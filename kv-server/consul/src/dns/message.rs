@@ -28,7 +28,7 @@ const RECORD_MIN: usize = 16;
 
 /// How a question came.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Way {
+pub(crate) enum Way {
     Tcp,
     Udp {
         /// From this machine.

@@ -9,12 +9,14 @@
 //! | `records` | the records that a thing has |
 //! | `resolver` | finds things in the catalogs |
 //! | `message` | a message for a message: sizes, errors, extensions |
+//! | `remote` | queries that a client agent forwards to a member |
 //! | `server` | sockets |
 //! | `udp` | the source address of UDP responses |
 
 mod message;
 mod question;
 mod records;
+pub(crate) mod remote;
 mod resolver;
 mod server;
 mod settings;
@@ -34,6 +36,7 @@ use hickory_proto::rr::Name;
 use crate::permission::Caller;
 use crate::server::Consul;
 
+pub(crate) use message::Way;
 pub use resolver::Resolver;
 pub use server::{Server, Sockets};
 
@@ -75,12 +78,20 @@ impl<K: ConsulKeyspace> Catalogs for Arc<Consul<K>> {
             "" => self.dns_token(),
             secret => secret.into(),
         };
-        // Only for a token that is not known here somebody else is asked. The DNS does not wait for that.
-        let looked_up = pin!(Consul::caller(self, secret, datacenter));
-        match looked_up.poll(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(caller) => caller.ok(),
-            Poll::Pending => None,
-        }
+        known_caller(self, secret, datacenter)
+    }
+}
+
+/// The rules of a token that this member knows. DNS queries do not wait for the leader, which an unknown token would need.
+fn known_caller<K: ConsulKeyspace>(
+    server: &Consul<K>,
+    secret: Arc<str>,
+    datacenter: &str,
+) -> Option<Caller> {
+    let looked_up = pin!(server.caller(secret, datacenter));
+    match looked_up.poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(caller) => caller.ok(),
+        Poll::Pending => None,
     }
 }
 

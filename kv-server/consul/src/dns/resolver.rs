@@ -30,7 +30,7 @@ const ADDITIONAL_MAX: usize = 16;
 pub struct Resolver {
     pub(super) options: Options,
     catalogs: Box<dyn Catalogs>,
-    queries: Cache,
+    pub(super) queries: Arc<Cache>,
 }
 
 impl std::fmt::Debug for Resolver {
@@ -65,7 +65,7 @@ impl Resolver {
         Self {
             options,
             catalogs: Box::new(catalogs),
-            queries: Cache::default(),
+            queries: Arc::default(),
         }
     }
 

@@ -3,6 +3,7 @@
 use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket as StdUdpSocket};
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::thread::{Builder as ThreadBuilder, JoinHandle};
 use std::time::Duration;
@@ -13,13 +14,13 @@ use rand::rngs::{StdRng, SysRng};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::runtime::Builder as RuntimeBuilder;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::message::{Way, answer};
 use super::resolver::Resolver;
-use super::udp::{BUFFER_BYTES, Bound};
+use super::udp::{BUFFER_BYTES, Bound, Ends, Socket};
 
 /// Bytes of a question at most. A name has up to 255, and extensions add little.
 const QUESTION_MAX: usize = 4_096;
@@ -31,6 +32,20 @@ const IDLE_MAX: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(50);
 /// Free ports of one kind that are tried, until one is free for the other too.
 const PORTS_TRIED: usize = 16;
+
+/// Forwarded UDP queries in flight per socket. The server drops further ones, and their clients retry.
+const FORWARDED_MAX: usize = 1_024;
+
+/// Has somebody else resolve a query. None for a message that gets no response.
+pub(crate) type Forward = Box<
+    dyn Fn(Vec<u8>, Way) -> Pin<Box<dyn Future<Output = Option<Vec<u8>>> + Send>> + Send + Sync,
+>;
+
+/// Where responses come from.
+enum Source {
+    Local(Box<Resolver>),
+    Remote(Forward),
+}
 
 /// A server of the DNS. It ends when it is dropped.
 #[derive(Debug)]
@@ -73,6 +88,15 @@ impl Server {
     /// # Errors
     /// As [`Self::start`].
     pub fn serve(listening: Sockets, resolver: Resolver) -> io::Result<Self> {
+        Self::serve_from(listening, Source::Local(Box::new(resolver)))
+    }
+
+    /// Serves a client agent's sockets.
+    pub(crate) fn forward(listening: Sockets, forward: Forward) -> io::Result<Self> {
+        Self::serve_from(listening, Source::Remote(forward))
+    }
+
+    fn serve_from(listening: Sockets, resolver: Source) -> io::Result<Self> {
         let mut sockets = Vec::new();
         let mut bound = Vec::new();
         for (udp, tcp) in listening.0 {
@@ -144,7 +168,12 @@ fn bind(address: SocketAddr) -> io::Result<(StdUdpSocket, TcpListener)> {
 }
 
 /// A message that finds a fault in a decoder must not end the DNS for all others.
-fn reply(resolver: &Resolver, message: &[u8], way: Way, random: &mut StdRng) -> Option<Vec<u8>> {
+pub(super) fn reply(
+    resolver: &Resolver,
+    message: &[u8],
+    way: Way,
+    random: &mut StdRng,
+) -> Option<Vec<u8>> {
     let answered = catch_unwind(AssertUnwindSafe(|| answer(resolver, message, way, random)));
     answered.unwrap_or_else(|_| {
         tracing::error!("cannot answer a DNS query because of a bug in this program");
@@ -152,11 +181,12 @@ fn reply(resolver: &Resolver, message: &[u8], way: Way, random: &mut StdRng) -> 
     })
 }
 
-async fn datagrams(socket: Bound, resolver: Arc<Resolver>, mut random: StdRng) {
+async fn datagrams(socket: Bound, resolver: Arc<Source>, mut random: StdRng) {
     let socket = match socket.register() {
-        Ok(socket) => socket,
+        Ok(socket) => Arc::new(socket),
         Err(error) => return tracing::error!(%error, "cannot poll a DNS socket"),
     };
+    let forwarded = Arc::new(Semaphore::new(FORWARDED_MAX));
     let mut buffer = vec![0; BUFFER_BYTES];
     loop {
         let (questions, ends) = match socket.receive(&mut buffer).await {
@@ -168,20 +198,38 @@ async fn datagrams(socket: Bound, resolver: Arc<Resolver>, mut random: StdRng) {
                 continue;
             }
         };
-        let from = ends.client;
-        let is_local = from.ip().to_canonical().is_loopback();
+        let is_local = ends.client.ip().to_canonical().is_loopback();
+        let way = Way::Udp { is_local };
         for question in questions {
             let question = &question[..question.len().min(QUESTION_MAX)];
-            if let Some(answer) = reply(&resolver, question, Way::Udp { is_local }, &mut random)
-                && let Err(error) = socket.send(&answer, ends).await
-            {
-                tracing::debug!(%error, %from, "cannot send a DNS response");
+            match &*resolver {
+                Source::Local(resolver) => {
+                    send(&socket, reply(resolver, question, way, &mut random), ends).await;
+                }
+                Source::Remote(forward) => {
+                    let Ok(permit) = Arc::clone(&forwarded).try_acquire_owned() else {
+                        continue;
+                    };
+                    let (socket, response) = (Arc::clone(&socket), forward(question.to_vec(), way));
+                    tokio::spawn(async move {
+                        send(&socket, response.await, ends).await;
+                        drop(permit);
+                    });
+                }
             }
         }
     }
 }
 
-async fn connections(socket: TcpListener, resolver: Arc<Resolver>, mut random: StdRng) {
+async fn send(socket: &Socket, response: Option<Vec<u8>>, ends: Ends) {
+    if let Some(response) = response
+        && let Err(error) = socket.send(&response, ends).await
+    {
+        tracing::debug!(%error, from = %ends.client, "cannot send a DNS response");
+    }
+}
+
+async fn connections(socket: TcpListener, resolver: Arc<Source>, mut random: StdRng) {
     let mut listener = match Acceptor::new(socket, Callers::Clients) {
         Ok(listener) => listener,
         Err(error) => return tracing::error!(%error, "cannot poll a DNS listener"),
@@ -225,7 +273,7 @@ async fn connections(socket: TcpListener, resolver: Arc<Resolver>, mut random: S
 /// Answers one question after the other, each with its length before it.
 async fn connection(
     mut socket: TcpStream,
-    resolver: &Resolver,
+    resolver: &Source,
     mut random: StdRng,
     idle_max: Duration,
     queried: watch::Sender<Instant>,
@@ -250,10 +298,14 @@ async fn connection(
             Ok(Err(error)) => return Err(error),
         }
         queried.send_replace(Instant::now());
-        let Some(answer) = reply(resolver, &question, Way::Tcp, &mut random) else {
+        let answer = match resolver {
+            Source::Local(resolver) => reply(resolver, &question, Way::Tcp, &mut random),
+            Source::Remote(forward) => forward(question.clone(), Way::Tcp).await,
+        };
+        let Some(answer) = answer else {
             return Ok(());
         };
-        let length = u16::try_from(answer.len()).expect("the encoder has a bound");
+        let length = u16::try_from(answer.len()).map_err(io::Error::other)?;
         // In one piece: a client may read both at once.
         let framed = [&length.to_be_bytes(), &answer[..]].concat();
         timeout(idle_max, socket.write_all(&framed)).await??;
@@ -327,7 +379,7 @@ mod tests {
         socket.set_nonblocking(true).unwrap();
         let socket = TcpStream::from_std(socket).unwrap();
         let idle_max = Duration::from_millis(20);
-        let resolver = resolver();
+        let resolver = Source::Local(Box::new(resolver()));
         let queried = watch::Sender::new(Instant::now());
         let served = connection(
             socket,
@@ -364,7 +416,7 @@ mod tests {
         let address = listener.local_addr().unwrap();
         tokio::spawn(connections(
             listener,
-            Arc::new(resolver()),
+            Arc::new(Source::Local(Box::new(resolver()))),
             StdRng::seed_from_u64(1),
         ));
         // The paused clock stands still during a blocking task, so no connection times out.

@@ -20,6 +20,7 @@ use rustix::system::uname;
 use serde::Serialize;
 
 use crate::answer::{Answer, Outcome};
+use crate::parameters::Parameters;
 use crate::permission::{Access, Resource};
 use crate::request::Call;
 use crate::route::{Route, get};
@@ -27,6 +28,7 @@ use crate::server::Consul;
 
 pub use tap::layer as log_layer;
 
+pub(crate) use monitor::stream as stream_log;
 pub(crate) use tap::close as close_logs;
 
 pub(crate) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
@@ -54,12 +56,13 @@ struct Labels<'a> {
     datacenter: &'a str,
 }
 
-fn gauges<K: ConsulKeyspace>(server: &Consul<K>) -> Vec<Gauge<'_>> {
+/// The gauges of servers and client agents alike.
+fn of_process<'a>(waiting: usize) -> Vec<Gauge<'a>> {
     let labels = Labels { datacenter: "" };
-    let mut gauges = vec![
+    vec![
         Gauge {
             name: "consul.rpc.queries_blocking".into(),
-            value: server.waiting.load(Ordering::Relaxed) as u64,
+            value: waiting as u64,
             labels,
             help: "Blocking queries that are waiting for a change.",
         },
@@ -69,7 +72,28 @@ fn gauges<K: ConsulKeyspace>(server: &Consul<K>) -> Vec<Gauge<'_>> {
             labels,
             help: "Memory used by this process.",
         },
-    ];
+    ]
+}
+
+/// The metrics of a client agent, with further gauges by name, value and help.
+pub(crate) fn of_client(
+    waiting: usize,
+    more: &[(&'static str, u64, &'static str)],
+    parameters: &Parameters,
+    names_host: bool,
+) -> Answer {
+    let mut gauges = of_process(waiting);
+    gauges.extend(more.iter().map(|&(name, value, help)| Gauge {
+        name: name.into(),
+        value,
+        labels: Labels { datacenter: "" },
+        help,
+    }));
+    report(gauges, parameters, names_host)
+}
+
+fn gauges<K: ConsulKeyspace>(server: &Consul<K>) -> Vec<Gauge<'_>> {
+    let mut gauges = of_process(server.waiting.load(Ordering::Relaxed));
     for datacenter in &server.datacenters {
         let group = datacenter.keyspace.status();
         let catalog = datacenter.keyspace.catalog();
@@ -150,6 +174,17 @@ fn memory_bytes() -> u64 {
 }
 
 async fn metrics<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+    let agent = &call.server.agent;
+    call.caller
+        .check(Resource::Agent, &agent.node, Access::Read)?;
+    Ok(report(
+        gauges(&call.server),
+        &call.parameters,
+        agent.names_host_in_gauges,
+    ))
+}
+
+fn report(mut gauges: Vec<Gauge<'_>>, parameters: &Parameters, names_host: bool) -> Answer {
     #[derive(Serialize)]
     #[serde(rename_all = "PascalCase")]
     struct Report<'a> {
@@ -160,17 +195,11 @@ async fn metrics<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
         samples: [(); 0],
     }
 
-    let node = &call.server.agent.node;
-    call.caller.check(Resource::Agent, node, Access::Read)?;
-    let mut gauges = gauges(&call.server);
-    if call.parameters.get("format").as_deref() == Some("prometheus") {
+    if parameters.get("format").as_deref() == Some("prometheus") {
         let text = exposition(&gauges);
-        return Ok(Answer::bytes(
-            "text/plain; version=0.0.4; charset=utf-8",
-            text,
-        ));
+        return Answer::bytes("text/plain; version=0.0.4; charset=utf-8", text);
     }
-    if call.server.agent.names_host_in_gauges {
+    if names_host {
         let host = uname().nodename().to_string_lossy().into_owned();
         for gauge in &mut gauges {
             let name = gauge
@@ -185,13 +214,13 @@ async fn metrics<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
         "{} +0000 UTC",
         now.split('.').next().unwrap_or_default().replace('T', " ")
     );
-    Ok(Answer::json(&Report {
+    Answer::json(&Report {
         timestamp,
         gauges,
         points: [],
         counters: [],
         samples: [],
-    }))
+    })
 }
 
 /// The text that Prometheus reads: lines of one name stand together.

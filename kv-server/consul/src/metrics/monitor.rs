@@ -13,6 +13,7 @@ use tracing::Level;
 
 use super::tap::{Following, follow};
 use crate::answer::{Answer, Failure, Outcome};
+use crate::parameters::Parameters;
 use crate::permission::{Access, Resource};
 use crate::request::Call;
 
@@ -32,7 +33,12 @@ impl Body for Following {
 pub(super) async fn monitor<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     let node = &call.server.agent.node;
     call.caller.check(Resource::Agent, node, Access::Read)?;
-    let wanted = call.parameters.get("loglevel").unwrap_or_default();
+    stream(call.server.number(), &call.parameters)
+}
+
+/// Follows the log until [`close`](super::tap::close) is called with the same number.
+pub(crate) fn stream(number: usize, parameters: &Parameters) -> Outcome {
+    let wanted = parameters.get("loglevel").unwrap_or_default();
     let level = match wanted.to_ascii_lowercase().as_str() {
         "" | "info" => Level::INFO,
         "trace" => Level::TRACE,
@@ -41,11 +47,10 @@ pub(super) async fn monitor<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
         "err" | "error" => Level::ERROR,
         _ => return Err(Failure::bad(format!("Unknown log level: {wanted}"))),
     };
-    let following =
-        follow(call.server.number(), level, call.parameters.has("logjson")).ok_or(Failure::new(
-            StatusCode::TOO_MANY_REQUESTS,
-            "flotilla: too many clients are already streaming the log",
-        ))?;
+    let following = follow(number, level, parameters.has("logjson")).ok_or(Failure::new(
+        StatusCode::TOO_MANY_REQUESTS,
+        "flotilla: too many clients are already streaming the log",
+    ))?;
     Ok(Answer::stream(
         "text/plain; charset=utf-8",
         following.boxed_unsync(),

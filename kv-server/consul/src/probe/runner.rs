@@ -177,6 +177,15 @@ impl Checks {
         self.shared.lock().book.current(&key).cloned()
     }
 
+    /// Reports the current result of a check again, in order with its other results.
+    pub(crate) fn report(&self, check: &str) {
+        let key = self.key(check);
+        self.change(|book, _, news| {
+            let current = book.current(&key).cloned();
+            news.extend(current.map(|outcome| News::Changed(key, outcome)));
+        });
+    }
+
     /// Takes a result from elsewhere; false if there is no such check, or if it is probed.
     pub(crate) fn hear(&self, check: &str, outcome: Outcome) -> bool {
         let key = self.key(check);

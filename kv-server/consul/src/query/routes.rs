@@ -257,6 +257,8 @@ struct Entry<'a> {
 
 /// Executes a query.
 struct Execution {
+    /// The node that `_agent` stands for.
+    node: String,
     name: String,
     /// A node, in place of the query's own choice; empty for that.
     near: String,
@@ -267,6 +269,7 @@ async fn execute<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     let limit = call.parameters.number("limit", "Invalid limit")?;
     let limit = limit.filter(|limit| *limit > 0).unwrap_or(u64::MAX);
     let execution = Execution {
+        node: call.owner().node.clone(),
         name: call.name_or("Missing query name")?.to_owned(),
         near: call.parameters.get("near").unwrap_or_default().into_owned(),
         limit: usize::try_from(limit).unwrap_or(usize::MAX),
@@ -282,7 +285,7 @@ impl<K: ConsulKeyspace> Read<K> for Execution {
         let run = Run {
             catalogs: asked.server,
             datacenter: &asked.datacenter.name,
-            node: &asked.server.agent.node,
+            node: &self.node,
             near: &self.near,
         };
         let random = StdRng::try_from_rng(&mut SysRng);

@@ -1,0 +1,406 @@
+//! A member's side of client agents: which node a forwarded request acts for, and the routes below `/v1/flotilla/agent`.
+//!
+//! An agent holds its node by a claim, the same kind of document by which a member holds its own. So a node has one holder, and a request
+//! with the agent's header can never act for a member's node.
+
+use std::sync::Arc;
+
+use flotilla_keyspace::consul::liveness::{AGENT_TTL, agent_id, is_alive, release, set_health};
+use flotilla_keyspace::consul::{
+    Catalog, Check, CheckOperation, ConsulKeyspace, Document, DocumentOperation, Kind, Node, Op,
+    PASSING, SERF_HEALTH, Subject, Verb,
+};
+use http::{Method, StatusCode};
+use prost::Message;
+use tokio::time::timeout;
+
+use super::definition::Alias;
+use super::heartbeats::HEARTBEAT_WAIT;
+use super::keeper::set_result;
+use super::local::stand_in;
+use super::owner::Owner;
+use super::protocol::{self, Changes, CheckResult, Heartbeat, Identity, PROTOBUF, Renewal, Rows};
+use crate::answer::{Answer, Failure, Outcome};
+use crate::catalog::{remove_check, remove_service, set_node};
+use crate::permission::{Access, Resource};
+use crate::probe::{self, OUTPUT_MAX, Status};
+use crate::refusal;
+use crate::request::Call;
+use crate::route::{Route, get, put, route};
+use crate::server::{Consul, Datacenter};
+
+/// The body of [`Changes`]: a full batch of results, each with the longest id and output.
+const CHANGES_BYTES_MAX: usize = 4 << 20;
+
+/// Routes below `/v1/agent/` that do not depend on the agent's node.
+const WITHOUT_NODE: [&str; 4] = ["members", "version", "force-leave/", "connect/"];
+/// Routes below `/v1/agent/` that act for the agent's node. The agent serves all others itself.
+const FOR_NODE: [&str; 6] = [
+    "service",
+    "checks",
+    "check/register",
+    "check/deregister/",
+    "health/",
+    "maintenance",
+];
+
+pub(super) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
+    vec![
+        put(protocol::ALIVE, alive),
+        route(Method::DELETE, protocol::ALIVE, leave),
+        get(protocol::ROWS, rows),
+        put(protocol::ROWS, change),
+        get(protocol::PERMIT, permit),
+        get(protocol::ALIAS, alias),
+    ]
+}
+
+/// The datacenter of an agent.
+///
+/// # Errors
+/// 421 if this member does not serve it.
+pub(crate) fn datacenter<'a, K: ConsulKeyspace>(
+    server: &'a Consul<K>,
+    identity: &Identity,
+) -> Result<&'a Arc<Datacenter<K>>, Failure> {
+    server.datacenter(&identity.datacenter).ok_or_else(|| {
+        let served: Vec<_> = server.datacenters.iter().map(|one| &one.name).collect();
+        let text = format!(
+            "flotilla: this server serves the datacenters {served:?}, not {:?}; set the agent's datacenter",
+            identity.datacenter
+        );
+        Failure::new(StatusCode::MISDIRECTED_REQUEST, text)
+    })
+}
+
+/// Admits a request that an agent has forwarded. A route that reads or writes the agent's registrations needs proof that the agent holds
+/// the node. Other routes use its name at most for sorting and filtering, which any caller can ask for.
+///
+/// # Errors
+/// 403 if the agent's token lacks `node:write`, or for a route that would act on this member. 500 if the agent does not hold the node.
+pub(crate) async fn admit<K: ConsulKeyspace>(
+    server: &Consul<K>,
+    datacenter: &Datacenter<K>,
+    identity: Identity,
+    pattern: &str,
+) -> Result<Owner, Failure> {
+    let is_in = |rest: &str, all: &[&str]| all.iter().any(|start| rest.starts_with(start));
+    let needs_node = match pattern.strip_prefix("/v1/agent/") {
+        Some(rest) if is_in(rest, &WITHOUT_NODE) => false,
+        Some(rest) if is_in(rest, &FOR_NODE) => true,
+        Some(_) => {
+            return Err(Failure::forbidden(
+                "flotilla: a client agent serves this route itself; send the request without X-Flotilla-Agent",
+            ));
+        }
+        None => ["/v1/session/create", protocol::ROWS].contains(&pattern),
+    };
+    if needs_node {
+        authorize(server, datacenter, &identity).await?;
+        if !holds(&datacenter.keyspace.catalog(), &identity) {
+            datacenter.fresh().await?;
+        }
+        let catalog = datacenter.keyspace.catalog();
+        if !holds(&catalog, &identity) {
+            return Err(Failure::internal(format!(
+                "flotilla: this agent has not registered the node {:?}, or another agent or a server holds that name; see the agent's log",
+                identity.node
+            )));
+        }
+    }
+    Ok(Owner::client(identity.node))
+}
+
+async fn authorize<K: ConsulKeyspace>(
+    server: &Consul<K>,
+    datacenter: &Datacenter<K>,
+    identity: &Identity,
+) -> Result<(), Failure> {
+    let agent = server
+        .caller(identity.token.as_str().into(), &datacenter.name)
+        .await;
+    let may = agent.and_then(|agent| agent.check(Resource::Node, &identity.node, Access::Write));
+    may.map_err(|failure| match failure.status {
+        StatusCode::FORBIDDEN => Failure::forbidden(format!(
+            "flotilla: the client agent needs a token with node:write on {:?} in acl.tokens.agent: {failure}",
+            identity.node
+        )),
+        _ => failure,
+    })
+}
+
+fn claim_of<'a>(catalog: &'a Catalog, node: &str) -> Option<&'a Document> {
+    catalog
+        .document(Kind::Member, node.as_bytes())
+        .map(|claim| &**claim)
+}
+
+fn holds(catalog: &Catalog, identity: &Identity) -> bool {
+    claim_of(catalog, &identity.node).and_then(agent_id) == Some(&identity.id)
+}
+
+/// The authorised agent of a request to one of its own routes.
+async fn agent_of<K: ConsulKeyspace>(call: &Call<K>) -> Result<Identity, Failure> {
+    let identity = Identity::of(&call.headers)?.ok_or_else(only_agents)?;
+    authorize(&call.server, &call.datacenter, &identity).await?;
+    Ok(identity)
+}
+
+fn only_agents() -> Failure {
+    Failure::bad("flotilla: only client agents call this route")
+}
+
+/// The node of a request that [`admit`] has verified.
+fn client_of<K: ConsulKeyspace>(call: &Call<K>) -> Result<&Owner, Failure> {
+    // The proof holds for the agent's own datacenter.
+    let client = call
+        .client
+        .as_deref()
+        .filter(|_| !call.parameters.has("dc"));
+    client.ok_or_else(only_agents)
+}
+
+async fn commit<K: ConsulKeyspace>(
+    datacenter: &Datacenter<K>,
+    operations: Vec<Op>,
+) -> Result<(), Failure> {
+    if operations.is_empty() {
+        return Ok(());
+    }
+    let done = datacenter.commit(operations).await?;
+    // Most often a row has changed meanwhile, so the agent retries.
+    done.map_err(|refusals| Failure::internal(refusal::failure(&refusals).text))?;
+    datacenter.fresh().await
+}
+
+async fn alive<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
+    let heartbeat: Heartbeat = call.json().await?;
+    let renewed = timeout(HEARTBEAT_WAIT, renew(&call, heartbeat)).await;
+    Ok(Answer::json(&renewed.map_err(|_| Failure::no_leader())??))
+}
+
+async fn renew<K: ConsulKeyspace>(
+    call: &Call<K>,
+    heartbeat: Heartbeat,
+) -> Result<Renewal, Failure> {
+    let (server, datacenter) = (&call.server, &call.datacenter);
+    let (identity, keyspace) = (agent_of(call).await?, &datacenter.keyspace);
+    let node = Node {
+        name: identity.node.clone(),
+        id: identity.id,
+        address: heartbeat.address,
+        tagged_addresses: heartbeat.tagged_addresses,
+        meta: heartbeat.meta,
+        ..Node::default()
+    };
+    // An agent that is refused must not keep the holder of the name alive.
+    if registration(&keyspace.catalog(), &node).is_err() {
+        datacenter.fresh().await?;
+        registration(&keyspace.catalog(), &node)?;
+    }
+    let renewed = datacenter
+        .heartbeats
+        .renew(keyspace, &server.cluster, &node.name)
+        .await?;
+    if renewed.refused.contains(&node.name) {
+        return Err(Failure::internal(
+            "flotilla: the leader is marking this node as failed, because its heartbeats were late",
+        ));
+    }
+    commit(datacenter, registration(&keyspace.catalog(), &node)?).await?;
+    let default_policy = server.authority.as_ref().map_or("", |authority| {
+        if authority.options().allows_by_default {
+            "allow"
+        } else {
+            "deny"
+        }
+    });
+    Ok(Renewal {
+        index: keyspace.catalog().index_of(&Subject::Node(identity.node)),
+        servers: renewed.servers.clone(),
+        default_policy: default_policy.to_owned(),
+    })
+}
+
+/// The operations that make the catalog show this node as alive and held by its agent; usually none.
+///
+/// # Errors
+/// 409 if a server or a live agent has the name or the id.
+fn registration(catalog: &Catalog, node: &Node) -> Result<Vec<Op>, Failure> {
+    let conflict = |text: String| Failure::new(StatusCode::CONFLICT, format!("flotilla: {text}"));
+    let (name, seconds) = (&node.name, AGENT_TTL.as_secs());
+    let mut operations = Vec::new();
+    let mut row = catalog.node(name);
+    let mut claim = claim_of(catalog, name);
+    if let Some(held) = claim {
+        let Some(id) = agent_id(held) else {
+            return Err(conflict(format!(
+                "a server has the node name {name:?}; give this agent another node_name"
+            )));
+        };
+        // A copy of a data directory has the same id, but its host has another address.
+        let other = row.filter(|row| id != node.id || row.address != node.address);
+        if let Some(other) = other.filter(|_| is_alive(catalog, name)) {
+            return Err(conflict(format!(
+                "the node name {name:?} is in use by a live agent at {} with the id {id}; give this agent another node_name. \
+                 If that agent has stopped, the name is free within {seconds} s",
+                other.address
+            )));
+        }
+        if id != node.id {
+            operations.extend(evict(catalog, name, held));
+            (row, claim) = (None, None);
+        }
+    }
+    let has_id =
+        |other: &&Arc<Node>| other.id.eq_ignore_ascii_case(&node.id) && other.name != *name;
+    if let Some(other) = catalog.node_by_name_or_id(&node.id).filter(has_id) {
+        let former = &other.name;
+        let held = claim_of(catalog, former).filter(|held| agent_id(held) == Some(&node.id));
+        let Some(held) = held.filter(|_| !is_alive(catalog, former)) else {
+            return Err(conflict(format!(
+                "the node {former:?} has this agent's id {}; if the data directory is a copy, start with an empty one. \
+                 If this agent was renamed, it registers within {seconds} s",
+                node.id
+            )));
+        };
+        operations.extend(evict(catalog, former, held));
+    }
+    if claim.is_none() {
+        let document = Some(Document {
+            kind: Kind::Member.into(),
+            name: name.clone().into(),
+            body: node.id.clone().into(),
+            ..Document::default()
+        });
+        // Without an index it is written only if there is none.
+        let verb = Verb::Cas.into();
+        operations.push(Op::Document(DocumentOperation { verb, document }));
+    }
+    let is_current = |row: &&Arc<Node>| {
+        (&row.id, &row.address, &row.tagged_addresses, &row.meta)
+            == (&node.id, &node.address, &node.tagged_addresses, &node.meta)
+    };
+    if row.filter(is_current).is_none() {
+        operations.push(set_node(node.clone()));
+    }
+    if row.is_none() || !is_alive(catalog, name) {
+        operations.push(set_health(name, PASSING));
+    }
+    Ok(operations)
+}
+
+/// Removes the node of a failed agent, unless that agent comes back first.
+pub(super) fn evict(catalog: &Catalog, node: &str, claim: &Document) -> Vec<Op> {
+    let unchanged = catalog.check(node, SERF_HEALTH).map(|health| {
+        let (verb, check) = (Verb::DeleteCas.into(), Some(Check::clone(health)));
+        Op::Check(CheckOperation { verb, check })
+    });
+    unchanged.into_iter().chain(release(node, claim)).collect()
+}
+
+async fn leave<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+    let (identity, datacenter) = (agent_of(&call).await?, &call.datacenter);
+    datacenter.fresh().await?;
+    let catalog = datacenter.keyspace.catalog();
+    if let Some(claim) = claim_of(&catalog, &identity.node).filter(|_| holds(&catalog, &identity)) {
+        commit(datacenter, release(&identity.node, claim).into()).await?;
+    }
+    Ok(Answer::nothing())
+}
+
+async fn rows<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+    let owner = client_of(&call)?;
+    call.datacenter.fresh().await?;
+    let catalog = call.datacenter.keyspace.catalog();
+    let mut rows = Rows::default();
+    for service in catalog.services_of(&owner.node) {
+        if owner.service(&catalog, &service.id).is_none() {
+            rows.foreign_services.push(service.id.clone());
+        }
+        rows.services.push((**service).clone());
+    }
+    for check in catalog
+        .checks_of(&owner.node)
+        .filter(|check| check.id != SERF_HEALTH)
+    {
+        if owner.check(&catalog, &check.id).is_none() {
+            rows.foreign_checks.push(check.id.clone());
+        }
+        rows.checks.push((**check).clone());
+    }
+    Ok(Answer::bytes(PROTOBUF, rows.encode_to_vec()))
+}
+
+/// The agent's token suffices. If results needed the token of their service, a failed service would stay passing once that token expired.
+async fn change<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
+    let changes: Changes = protocol::decode(&call.body(CHANGES_BYTES_MAX).await?)?;
+    let node = &client_of(&call)?.node;
+    let catalog = call.datacenter.keyspace.catalog();
+    let check = |id: &str| catalog.check(node, id).filter(|_| id != SERF_HEALTH);
+    let mut operations = Vec::new();
+    for result in &changes.results {
+        let status = Status::named(&result.status).unwrap_or(Status::Critical);
+        let output = probe::text(result.output.as_bytes(), OUTPUT_MAX);
+        operations
+            .extend(check(&result.id).and_then(|row| set_result(row, status.name(), &output)));
+    }
+    let checks = changes
+        .removed_checks
+        .iter()
+        .filter(|id| check(id).is_some());
+    operations.extend(checks.map(|id| remove_check(node, id)));
+    operations.extend(
+        changes
+            .removed_services
+            .iter()
+            .map(|id| remove_service(node, id)),
+    );
+    commit(&call.datacenter, operations).await?;
+    Ok(Answer::nothing())
+}
+
+async fn permit<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+    let given = |name| call.parameters.get(name).unwrap_or_default();
+    let resource = match &*given("resource") {
+        "agent" => Resource::Agent,
+        "node" => Resource::Node,
+        "operator" => Resource::Operator,
+        "service" => Resource::Service,
+        _ => return Err(only_agents()),
+    };
+    let access = match &*given("access") {
+        "read" => Access::Read,
+        _ => Access::Write,
+    };
+    call.caller.check(resource, &given("name"), access)?;
+    Ok(Answer::nothing())
+}
+
+async fn alias<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
+    let given = |name| call.parameters.get(name).unwrap_or_default().into_owned();
+    let alias = Alias {
+        node: given("node"),
+        service: given("service"),
+    };
+    let catalog = call.datacenter.keyspace.catalog();
+    let own = &call.owner().node;
+    let node = if alias.node.is_empty() {
+        own
+    } else {
+        &alias.node
+    };
+    match catalog.service(node, &alias.service) {
+        Some(service) => call
+            .caller
+            .check(Resource::Service, &service.name, Access::Read)?,
+        None => call.caller.check(Resource::Node, node, Access::Read)?,
+    }
+    let outcome = stand_in(&alias, own, &catalog);
+    let result = CheckResult {
+        id: String::new(),
+        status: outcome.status.name().to_owned(),
+        output: outcome.output.to_string(),
+    };
+    Ok(Answer::bytes(PROTOBUF, result.encode_to_vec()))
+}

@@ -1,6 +1,8 @@
 //! The URLs by which servers are called: `http://HOST:PORT` or `https://HOST:PORT`, and `unix://FILE` or `unixs://FILE`.
 //! Flags, files and requests that name one are judged here, so that all of them take the same.
 
+use std::net::IpAddr;
+
 use crate::sockets::file_of;
 
 /// The host of a URL with a port, without the brackets of an IPv6 address. `None` for a Unix socket, and for what is no such URL.
@@ -13,6 +15,15 @@ pub fn host_of(url: &str) -> Option<&str> {
     let host = host.trim_start_matches('[').trim_end_matches(']');
     let is_fine = !host.is_empty() && !host.contains('/') && port.parse::<u16>().is_ok();
     is_fine.then_some(host)
+}
+
+/// Whether the host of a URL is this machine's loopback interface.
+#[doc(hidden)]
+#[must_use]
+pub fn is_loopback(url: &str) -> bool {
+    host_of(url).is_some_and(|host| {
+        host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+    })
 }
 
 /// Whether a server can be called by it. It has no comma, which ends a URL in a list, and no blank, which ends one in a file of the

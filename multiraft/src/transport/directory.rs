@@ -63,6 +63,7 @@ pub(super) fn encode(view: ClusterView) -> pb::MembersResponse {
         creation: view.creation,
         index: view.index.0,
         members: view.members.into_iter().map(member).collect(),
+        ..pb::MembersResponse::default()
     }
 }
 
@@ -98,18 +99,37 @@ pub fn ask_members(
     tls: Option<&ClientTls>,
     patience: Duration,
 ) -> Result<ClusterView, String> {
+    decode(ask(url, tls, NodeId(0), patience)?)
+}
+
+/// The response of the server at `url` to the member `me`, or to a stranger if that is 0.
+pub(super) fn ask(
+    url: &str,
+    tls: Option<&ClientTls>,
+    me: NodeId,
+    patience: Duration,
+) -> Result<pb::MembersResponse, String> {
+    let request = pb::MembersRequest {
+        format: FORMAT,
+        member: me.0,
+    };
+    within(patience, async {
+        let response = connect(url, tls).await?.members(request).await;
+        Ok(response.map_err(|status| describe(&status))?.into_inner())
+    })
+}
+
+/// Runs a call on this thread, for a limited time.
+pub(super) fn within<T>(
+    patience: Duration,
+    call: impl Future<Output = Result<T, String>>,
+) -> Result<T, String> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .map_err(|error| error.to_string())?;
-    let ask = async {
-        let mut client = connect(url, tls).await?;
-        let request = pb::MembersRequest { format: FORMAT };
-        let response = client.members(request).await;
-        decode(response.map_err(|status| describe(&status))?.into_inner())
-    };
     runtime.block_on(async {
-        let asked = timeout(patience, ask).await;
-        asked.unwrap_or_else(|_| Err("no response in time".to_owned()))
+        let called = timeout(patience, call).await;
+        called.unwrap_or_else(|_| Err("no response in time".to_owned()))
     })
 }

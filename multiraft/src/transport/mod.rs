@@ -39,6 +39,8 @@ mod directory;
 #[cfg(test)]
 mod golden;
 mod hello;
+#[doc(hidden)]
+pub mod joining;
 mod link;
 mod outbox;
 mod queue;
@@ -68,6 +70,7 @@ use crate::sockets::prepare;
 use crate::tls::{self, ClientTls, Listener};
 use crate::{HostHandle, Outbox};
 
+use joining::Admit;
 use stats::{Counters, Strangers};
 
 pub use crate::error::REMOVED_ADVICE;
@@ -262,6 +265,8 @@ struct Shared {
     /// Who called and is not known.
     unknown: Strangers,
     trip_observer: OnceLock<TripObserver>,
+    /// Adds the servers that ask to join; without it they are refused.
+    admit: OnceLock<Admit>,
 }
 
 impl Shared {
@@ -323,6 +328,7 @@ impl Transport {
             strangers: Counters::default(),
             unknown: Strangers::default(),
             trip_observer: OnceLock::new(),
+            admit: OnceLock::new(),
             inbound: setup.inbound,
             gate: setup.gate,
             directory: setup.directory,
@@ -410,6 +416,12 @@ impl TransportWatcher {
     pub fn observe_trips(&self, observer: TripObserver) {
         // A second one would have nobody to tell that it is not called.
         drop(self.0.trip_observer.set(observer));
+    }
+
+    /// Passes requests to join the cluster to `admit` from now on. Only the first call has an effect.
+    #[doc(hidden)]
+    pub fn admit_with(&self, admit: Admit) {
+        drop(self.0.admit.set(admit));
     }
 }
 

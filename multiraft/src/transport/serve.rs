@@ -40,13 +40,18 @@ const SOCKETS_MAX: usize = 16;
 
 /// Serves one listener; returns why it cannot go on.
 pub(super) async fn listen(listener: Listener, shared: Arc<Shared>) -> String {
+    listen_with(listener, Service(shared)).await
+}
+
+/// As [`listen`], with any implementation of the service.
+pub(super) async fn listen_with(listener: Listener, service: impl Peer) -> String {
     let tls = listener.tls;
     let listener = match Acceptor::new(listener.socket, Callers::Members) {
         Ok(listener) => listener,
         Err(error) => return format!("cannot watch a peer listener: {error}"),
     };
     let (sockets, incoming) = mpsc::channel(SOCKETS_MAX);
-    let service = PeerServer::new(Service(shared)).max_decoding_message_size(FRAME_BYTES_MAX);
+    let service = PeerServer::new(service).max_decoding_message_size(FRAME_BYTES_MAX);
     let server = Server::builder()
         .http2_keepalive_interval(Some(KEEPALIVE))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
@@ -78,7 +83,7 @@ impl Peer for Service {
     ) -> Result<Response<Self::LinkStream>, Status> {
         let shared = &self.0;
         let address = request.extensions().get::<Address>();
-        let address = address.map(|address| address.0);
+        let address = address.map(|address| address.from);
         let mut inbound = request.into_inner();
         let first = timeout(HELLO_TIMEOUT, inbound.message())
             .await
@@ -143,12 +148,30 @@ impl Peer for Service {
 
     async fn members(
         &self,
-        _request: Request<pb::MembersRequest>,
+        request: Request<pb::MembersRequest>,
     ) -> Result<Response<pb::MembersResponse>, Status> {
         match &self.0.directory {
-            Some(directory) => Ok(Response::new(encode(directory.view()))),
+            Some(directory) => Ok(Response::new(pb::MembersResponse {
+                is_removed: self.0.links.is_removed(NodeId(request.get_ref().member)),
+                ..encode(directory.view())
+            })),
             None => Err(Status::unimplemented("this member has no list of members")),
         }
+    }
+
+    async fn join(
+        &self,
+        request: Request<pb::JoinRequest>,
+    ) -> Result<Response<pb::JoinResponse>, Status> {
+        let Some(admit) = self.0.admit.get() else {
+            return Err(Status::unavailable(
+                "it does not serve Consul's clients, or not yet; only such a member adds servers through its peer port",
+            ));
+        };
+        let address = request.extensions().get::<Address>();
+        let is_verified = address.is_some_and(|address| address.is_verified);
+        admit(request.into_inner(), is_verified).await?;
+        Ok(Response::new(pb::JoinResponse {}))
     }
 }
 

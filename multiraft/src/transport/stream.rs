@@ -25,7 +25,11 @@ pub(super) struct Stream(Box<dyn Connection>, Address);
 
 /// Where a connection comes from.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Address(pub(super) SocketAddr);
+pub(super) struct Address {
+    pub(super) from: SocketAddr,
+    /// The caller has presented a certificate of the trusted CA.
+    pub(super) is_verified: bool,
+}
 
 impl Connected for Stream {
     type ConnectInfo = Address;
@@ -105,8 +109,9 @@ pub(super) async fn accept(
         };
         match &tls {
             None => {
+                let is_verified = false;
                 if streams
-                    .send(Ok(Stream(Box::new(socket), Address(from))))
+                    .send(Ok(Stream(Box::new(socket), Address { from, is_verified })))
                     .await
                     .is_err()
                 {
@@ -128,10 +133,12 @@ async fn protect(
     streams: mpsc::Sender<io::Result<Stream>>,
 ) -> Option<String> {
     match tls.accept(socket, from).await {
-        Ok((stream, _)) => {
+        Ok((stream, certificate)) => {
+            // A listener without a CA asks for no certificate.
+            let is_verified = certificate.is_some();
             // It fails when nobody serves any more.
             let _ = streams
-                .send(Ok(Stream(Box::new(stream), Address(from))))
+                .send(Ok(Stream(Box::new(stream), Address { from, is_verified })))
                 .await;
             None
         }

@@ -1,0 +1,220 @@
+//! The calls of a server that is not a member yet: it finds out who is at a peer URL, asks a member to add it, and answers other such
+//! servers while it waits. This module only carries the messages; its callers decide.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use raft_log::NodeId;
+use tokio::sync::oneshot;
+use tokio::task::JoinSet;
+use tokio_stream::Empty;
+use tonic::{Code, Request, Response, Status, Streaming};
+
+use super::dial::{connect, describe};
+use super::directory::{ClusterView, ask, decode, within};
+use super::hello::FORMAT;
+use super::pb::peer_server::Peer;
+use super::serve::listen_with;
+use super::{hello_timeout, pb};
+use crate::sockets::prepare;
+use crate::tls::{ClientTls, Listener};
+
+pub use super::pb::{Candidate, Founder, JoinRequest};
+
+/// Longer than a member waits for its leader.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Adds a server to the cluster. The flag says whether the server has presented a verified certificate. The future runs on the transport's
+/// thread, so it must not block.
+pub type Admit = Box<dyn Fn(JoinRequest, bool) -> Admitting + Send + Sync>;
+/// The outcome of [`Admit`].
+pub type Admitting = Pin<Box<dyn Future<Output = Result<(), JoinError>> + Send>>;
+
+/// Why a member did not add a server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum JoinError {
+    /// The server needs other credentials.
+    Denied(String),
+    /// The same request may succeed later.
+    Later(String),
+}
+
+impl From<JoinError> for Status {
+    fn from(error: JoinError) -> Self {
+        match error {
+            JoinError::Denied(reason) => Self::permission_denied(reason),
+            JoinError::Later(reason) => Self::unavailable(reason),
+        }
+    }
+}
+
+/// The server at a peer URL.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Report {
+    /// It belongs to this cluster.
+    Member(ClusterView),
+    /// It has no cluster.
+    Candidate(Candidate),
+}
+
+/// Asks who is at `url`. Blocks for a few seconds at most.
+///
+/// # Errors
+/// Why there is no response.
+pub fn probe(url: &str, tls: Option<&ClientTls>) -> Result<Report, String> {
+    let mut response = ask(url, tls, NodeId(0), hello_timeout(url))?;
+    let candidate = response.candidate.take();
+    let view = decode(response)?;
+    Ok(candidate.map_or(Report::Member(view), Report::Candidate))
+}
+
+/// Whether the server at `url` confirms that `member` was removed from `cluster`. Blocks for a few seconds at most.
+#[must_use]
+pub fn confirms_removal(url: &str, tls: Option<&ClientTls>, cluster: u64, member: NodeId) -> bool {
+    let response = ask(url, tls, member, hello_timeout(url));
+    response.is_ok_and(|response| response.cluster == cluster && response.is_removed)
+}
+
+/// Asks the member at `url` to add this server. Blocks for ten seconds at most.
+///
+/// # Errors
+/// The member did not confirm the addition. It may have happened nevertheless.
+pub fn request_join(
+    url: &str,
+    tls: Option<&ClientTls>,
+    request: JoinRequest,
+) -> Result<(), JoinError> {
+    let call = async { Ok(connect(url, tls).await?.join(request).await) };
+    let response = within(JOIN_TIMEOUT, call).map_err(JoinError::Later)?;
+    response.map(drop).map_err(|status| match status.code() {
+        Code::PermissionDenied => JoinError::Denied(status.message().to_owned()),
+        Code::Unimplemented => JoinError::Later(
+            "it runs an older version, which cannot add servers through its peer port; upgrade it"
+                .to_owned(),
+        ),
+        _ => JoinError::Later(describe(&status)),
+    })
+}
+
+/// Serves the peer listeners of a server without a cluster, until it is dropped.
+pub struct Responder {
+    candidate: Arc<Mutex<Candidate>>,
+    stop: Option<oneshot::Sender<()>>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Responder {
+    /// Starts the thread that responds with `candidate`.
+    ///
+    /// # Errors
+    /// There is no thread, or a listener cannot be used.
+    pub fn start(listeners: Vec<Listener>, candidate: Candidate) -> io::Result<Self> {
+        for listener in &listeners {
+            prepare(&listener.socket)?;
+        }
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        let candidate = Arc::new(Mutex::new(candidate));
+        let service = Waiting(Arc::clone(&candidate));
+        let (stop, stopped) = oneshot::channel();
+        let serve = async move {
+            let mut tasks = JoinSet::new();
+            for listener in listeners {
+                tasks.spawn(listen_with(listener, service.clone()));
+            }
+            tokio::select! {
+                Some(ended) = tasks.join_next() => {
+                    let error = ended.unwrap_or_else(|error| error.to_string());
+                    tracing::error!(error, "other servers cannot reach this one any more; restart it");
+                }
+                _ = stopped => {}
+            }
+        };
+        let thread = std::thread::Builder::new()
+            .name("flotilla-forming".to_owned())
+            .spawn(move || runtime.block_on(serve))?;
+        Ok(Self {
+            candidate,
+            stop: Some(stop),
+            thread: Some(thread),
+        })
+    }
+
+    /// Replaces the response.
+    pub fn set(&self, candidate: Candidate) {
+        *self
+            .candidate
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = candidate;
+    }
+}
+
+impl Drop for Responder {
+    fn drop(&mut self) {
+        drop(self.stop.take());
+        if self
+            .thread
+            .take()
+            .is_some_and(|thread| thread.join().is_err())
+        {
+            tracing::error!("the thread that responds to other servers panicked");
+        }
+    }
+}
+
+#[derive(Clone)]
+struct Waiting(Arc<Mutex<Candidate>>);
+
+fn no_member<T>() -> Result<T, Status> {
+    Err(Status::unavailable(
+        "it is still waiting to form or join a cluster",
+    ))
+}
+
+#[tonic::async_trait]
+impl Peer for Waiting {
+    type LinkStream = Empty<Result<pb::Frame, Status>>;
+    type SnapshotStream = Empty<Result<pb::SnapshotFrame, Status>>;
+    type CollectStream = Self::SnapshotStream;
+
+    async fn members(
+        &self,
+        _: Request<pb::MembersRequest>,
+    ) -> Result<Response<pb::MembersResponse>, Status> {
+        let candidate = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        Ok(Response::new(pb::MembersResponse {
+            format: FORMAT,
+            candidate: Some(candidate.clone()),
+            ..pb::MembersResponse::default()
+        }))
+    }
+
+    async fn link(
+        &self,
+        _: Request<Streaming<pb::Frame>>,
+    ) -> Result<Response<Self::LinkStream>, Status> {
+        no_member()
+    }
+
+    async fn snapshot(
+        &self,
+        _: Request<Streaming<pb::SnapshotFrame>>,
+    ) -> Result<Response<Self::SnapshotStream>, Status> {
+        no_member()
+    }
+
+    async fn collect(
+        &self,
+        _: Request<Streaming<pb::SnapshotFrame>>,
+    ) -> Result<Response<Self::CollectStream>, Status> {
+        no_member()
+    }
+
+    async fn join(&self, _: Request<JoinRequest>) -> Result<Response<pb::JoinResponse>, Status> {
+        no_member()
+    }
+}

@@ -33,6 +33,15 @@ pub trait Cluster: Send + Sync + 'static {
         false
     }
 
+    /// Records durably that this member is about to request its own removal, or with `false` that the request was refused. Blocks.
+    ///
+    /// # Errors
+    /// The record cannot be written.
+    #[doc(hidden)]
+    fn note_leaving(&self, _is_leaving: bool) -> Result<(), Error> {
+        Ok(())
+    }
+
     /// The bytes of the keyspace on this member.
     fn data_size(&self) -> DataSize;
 

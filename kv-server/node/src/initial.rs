@@ -71,6 +71,12 @@ impl InitialCluster {
         Self(BTreeMap::from([(name.to_owned(), urls)]))
     }
 
+    /// Members by name, each with one peer URL.
+    #[cfg(feature = "net")]
+    pub(super) fn of(members: impl Iterator<Item = (String, String)>) -> Self {
+        Self(members.map(|(name, url)| (name, vec![url])).collect())
+    }
+
     /// The number of members.
     #[must_use]
     pub fn len(&self) -> usize {

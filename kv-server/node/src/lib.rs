@@ -24,6 +24,9 @@ mod config;
 mod datacenter;
 mod engine;
 mod error;
+#[cfg(feature = "net")]
+#[doc(hidden)]
+pub mod forming;
 pub mod health;
 mod history;
 mod identity;
@@ -36,6 +39,8 @@ mod keyspace;
 mod keyspace_crashes;
 mod keyspaces;
 mod leadership;
+#[cfg(feature = "net")]
+mod leaving;
 mod levels;
 #[cfg(feature = "net")]
 mod net;
@@ -268,6 +273,7 @@ impl Node {
         }
         let config = &config;
         let (mut identity, peers) = identify(&vfs, config, options.joins.as_deref())?;
+        vacancy::finish_forming(&vfs, dir)?;
         let peers = Arc::new(peers);
         if config.accept_suspect_tail && peers.ids().len() > 1 {
             return Err(NodeError::Initial(

@@ -177,6 +177,12 @@ impl PeerBook {
         })
     }
 
+    /// The data directory.
+    #[cfg(feature = "net")]
+    pub(super) fn directory(&self) -> (&SharedVfs, &Path) {
+        (&self.vfs, &self.dir)
+    }
+
     /// Everybody in the book.
     pub(super) fn ids(&self) -> Vec<NodeId> {
         self.lock().peers.keys().copied().collect()

@@ -13,11 +13,17 @@ use super::error::NodeError;
 
 /// Exists while a restore writes into a directory that existed before.
 pub(super) const RESTORING: &str = "RESTORING";
+/// Exists while a server waits to form or join a cluster.
+pub(super) const FORMING: &str = "FORMING";
+/// The start of the name of a folder with the data of a member that has left its cluster.
+pub(super) const LEFT: &str = "left-";
 const IDENTITY: &str = "IDENTITY";
 
 /// Names that need no warning: what a failed first start leaves behind, and what a new file system has.
-const EXPECTED: [&str; 10] = [
+const EXPECTED: [&str; 12] = [
     "EVENTS",
+    FORMING,
+    "FORMING.tmp",
     "HISTORY",
     "HISTORY.tmp",
     "IDENTITY.tmp",
@@ -127,7 +133,7 @@ pub(super) fn check_free(vfs: &SharedVfs, dir: &Path) -> Result<(), NodeError> {
             dir: dir.to_owned(),
         });
     }
-    top.retain(|name| !EXPECTED.contains(&name.as_str()));
+    top.retain(|name| !EXPECTED.contains(&name.as_str()) && !name.starts_with(LEFT));
     if !top.is_empty() {
         warn!(
             count = top.len(),
@@ -179,4 +185,15 @@ pub(super) fn finish_restore(vfs: &SharedVfs, dir: &Path) -> Result<(), NodeErro
     let marker = dir.join(RESTORING);
     vfs.remove(&marker)
         .map_err(|error| NodeError::io("cannot remove", &marker, error))
+}
+
+/// Removes the file `FORMING` once the directory has an identity, before the member votes. If it outlived the log, the server would start
+/// again as the same founder.
+pub(super) fn finish_forming(vfs: &SharedVfs, dir: &Path) -> Result<(), NodeError> {
+    if !has(&names(vfs, dir)?, FORMING) {
+        return Ok(());
+    }
+    let file = dir.join(FORMING);
+    let removed = vfs.remove(&file).and_then(|()| vfs.sync_dir(dir));
+    removed.map_err(|error| NodeError::io("cannot remove", &file, error))
 }

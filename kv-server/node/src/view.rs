@@ -12,6 +12,8 @@ use raft_log::{GroupId, Log, NodeId, Space};
 use super::config::DATA_GROUP;
 use super::health::{Events, backups};
 use super::keyspace::NodeContext;
+#[cfg(feature = "net")]
+use super::leaving::Leaving;
 use super::levels::Level;
 use super::peers::PeerBook;
 use super::quota::Quota;
@@ -210,6 +212,19 @@ impl NodeView {
 }
 
 impl Cluster for NodeView {
+    #[cfg(feature = "net")]
+    fn note_leaving(&self, is_leaving: bool) -> Result<(), Error> {
+        let Some(peers) = &self.peers else {
+            return Ok(());
+        };
+        let (vfs, dir) = peers.directory();
+        let noted = match is_leaving {
+            true => Leaving::begin(vfs, dir, NodeId(self.member)),
+            false => Leaving::remove(vfs, dir),
+        };
+        noted.map_err(|error| Error::Internal(error.to_string()))
+    }
+
     fn stores_verifiers(&self) -> bool {
         (self.peers.as_ref()).is_some_and(|peers| peers.level() >= Level::SQL)
     }

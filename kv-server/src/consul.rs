@@ -32,6 +32,7 @@ use flotilla_keyspace::{Keyspace as _, LocalState, ScanPool};
 use flotilla_proto::command::command::Op;
 use multiraft::sockets::local_addr;
 use multiraft::tls::Listener;
+use multiraft::transport::TransportWatcher;
 use multiraft::urls::host_of;
 use raft_log::{GroupId, NodeId};
 use tokio::runtime::Builder;
@@ -231,6 +232,7 @@ impl Datacenters {
             member: identity.member,
             members: node.view(),
             default: node.front(),
+            links: node.link_watcher(),
             agent,
             dns: prepared.dns,
             own,
@@ -343,6 +345,8 @@ struct Work {
     members: NodeView,
     /// The default keyspace, which has the members.
     default: Front,
+    /// Receives the requests of servers that want to join.
+    links: Option<TransportWatcher>,
     agent: Agent,
     dns: Option<(dns::Sockets, dns::Options)>,
     /// The datacenter of what the files define, and of names without one.
@@ -515,6 +519,15 @@ impl Work {
         );
         let consul =
             started.map_err(|error| format!("starting the thread of Consul's agent: {error}"))?;
+        if let Some(links) = &self.links {
+            let (store, by_certificate) = (
+                Arc::clone(&default.store),
+                self.beside.options.client_cert_auth,
+            );
+            links.admit_with(
+                consul.admission(Arc::new(move || by_certificate || store.auth_enabled())),
+            );
+        }
         let files = std::mem::take(&mut self.files);
         compiled::configure(&consul, &self.own, files, self.process.clone());
         Ok(consul)

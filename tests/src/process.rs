@@ -103,7 +103,8 @@ impl Setup {
         let peer = self.peer_url.as_ref().unwrap_or(&listen);
         let alone = format!("{}={peer}", self.name);
         let cluster = self.initial_cluster.as_ref().unwrap_or(&alone);
-        let mut child = Command::new(&self.program[0])
+        let mut command = Command::new(&self.program[0]);
+        command
             .args(&self.program[1..])
             .arg("--data-dir")
             .arg(&self.data_dir)
@@ -122,20 +123,8 @@ impl Setup {
                 cluster,
             ])
             .args(&self.flags)
-            .envs(self.env.iter().cloned())
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap_or_else(|error| panic!("starting {:?}: {error}", self.program));
-        let stderr = child.stderr.take().expect("it was asked to be a pipe");
-        let log = Arc::new(Log::default());
-        let collector = log.clone();
-        thread::Builder::new()
-            .name("server-log".into())
-            .spawn(move || collector.collect(stderr))
-            .expect("a thread can be started");
-        Server { child, log, url }
+            .envs(self.env.iter().cloned());
+        Server::spawn(&mut command, url)
     }
 
     /// Starts the process and waits until it serves.
@@ -238,6 +227,28 @@ pub struct Server {
 }
 
 impl Server {
+    /// Starts any command whose log is its standard error. `url` is the result of [`Self::url`].
+    ///
+    /// # Panics
+    /// When the program cannot be started at all.
+    #[must_use]
+    pub fn spawn(command: &mut Command, url: String) -> Self {
+        let mut child = command
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap_or_else(|error| panic!("starting {:?}: {error}", command.get_program()));
+        let stderr = child.stderr.take().expect("it was asked to be a pipe");
+        let log = Arc::new(Log::default());
+        let collector = log.clone();
+        thread::Builder::new()
+            .name("server-log".into())
+            .spawn(move || collector.collect(stderr))
+            .expect("a thread can be started");
+        Self { child, log, url }
+    }
+
     /// Where clients connect.
     #[must_use]
     pub fn url(&self) -> &str {

@@ -3,6 +3,7 @@
 
 mod agent;
 mod client;
+mod cluster;
 mod flags;
 mod protection;
 mod settings;
@@ -16,6 +17,7 @@ use serde_json::json;
 
 use crate::failure::{Failure, print};
 
+pub(crate) use cluster::plan_to_rejoin;
 pub(crate) use protection::SocketAccess;
 pub(crate) use settings::{read, setup};
 

@@ -7,7 +7,6 @@
 //! This module stores nothing. After a crash it finds the added member again by its peer URLs, and once the directory belongs to a cluster
 //! of several members it contacts nobody.
 
-use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,9 +20,9 @@ use kv_server::node::{
     Identity, InitialCluster, InitialState, NodeConfig, NodeOptions, known_members,
 };
 use kv_server::pb::etcdserverpb::Member;
-use kv_server::urls::host_of;
 use multiraft::tls::ClientTls;
 use multiraft::transport::{ListedMember, ask_members};
+use multiraft::urls::is_loopback;
 use raft_log::vfs::{RealFs, SharedVfs};
 use tokio::runtime::Runtime;
 use tonic::{Code, Status};
@@ -52,6 +51,14 @@ pub(crate) struct Admission {
 }
 
 impl Admission {
+    /// For a server that the member at this peer URL has added.
+    pub(crate) fn through(url: String) -> Self {
+        Self {
+            through: Some(url),
+            added: None,
+        }
+    }
+
     pub(crate) fn node_options(&self) -> NodeOptions {
         match &self.through {
             Some(url) => NodeOptions::default().join(url.as_str()),
@@ -400,10 +407,4 @@ impl Joiner<'_> {
             mine.join(",")
         ))
     }
-}
-
-fn is_loopback(url: &str) -> bool {
-    host_of(url).is_some_and(|host| {
-        host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
-    })
 }

@@ -7,6 +7,7 @@ mod consul;
 mod demo;
 mod engine;
 #[cfg(feature = "sim")]
+mod forming;
 mod hot_paths;
 mod join;
 mod keys;

@@ -13,6 +13,7 @@ use kv_server::api::VERSION;
 use kv_server::assembly::{FrontSetup, Listeners, Server, ServerSetup, SqlSetup, StartError};
 use kv_server::auth::{Jwt, JwtOptions, Tokens};
 use kv_server::consul::configuration::Checked;
+use kv_server::node::forming::Plan;
 use kv_server::node::{ChangeRules, NodeConfig, NodeError, UpkeepConfig, WantedKeyspace};
 use kv_server::server::{BrowserRules, Metrics, PageOptions, ServerOptions};
 use kv_server::urls::host_of;
@@ -27,7 +28,7 @@ use crate::config::{self, AuthToken, ServerConfig, Settings, TlsConfig};
 use crate::consul;
 use crate::failure::{Failure, print};
 use crate::files;
-use crate::join;
+use crate::forming::Membership;
 use crate::listen::{ListenAddress, SocketFiles};
 use crate::logging;
 use crate::systemd::Manager;
@@ -69,7 +70,15 @@ pub(crate) fn run(flags: &ArgMatches) -> Result<(), Failure> {
     let _temporary = config::temporary_directory(&mut settings).map_err(Failure::Usage)?;
     let config = ServerConfig::new(&settings).map_err(Failure::Usage)?;
     let configuration = consul::read(&config, &settings)?;
-    serve_on(files, &config, &settings, configuration, Hangup::Terminates)
+    let plan = consul::plan_to_rejoin(&configuration);
+    serve_on(
+        files,
+        &config,
+        &settings,
+        configuration,
+        plan,
+        Hangup::Terminates,
+    )
 }
 
 /// What SIGHUP does outside a service manager. Under one it always reloads.
@@ -81,23 +90,45 @@ pub(crate) enum Hangup {
     Reloads,
 }
 
-/// Serves until told to stop. `configuration` is for Consul's clients.
+/// Serves until told to stop. `configuration` is for Consul's clients, and `plan` finds the cluster of a new directory.
 pub(crate) fn serve(
     config: &ServerConfig,
     settings: &Settings,
     configuration: Checked,
+    plan: Plan,
     hangup: Hangup,
 ) -> Result<(), Failure> {
     let files = SocketFiles::default();
-    serve_on(files, config, settings, configuration, hangup)
+    serve_on(files, config, settings, configuration, plan, hangup)
 }
 
 /// As [`serve`], with sockets that may be reserved already.
 fn serve_on(
+    files: SocketFiles,
+    config: &ServerConfig,
+    settings: &Settings,
+    configuration: Checked,
+    plan: Plan,
+    hangup: Hangup,
+) -> Result<(), Failure> {
+    let mut membership = Membership::new(plan);
+    let outcome = start_and_serve(
+        files,
+        config,
+        settings,
+        configuration,
+        &mut membership,
+        hangup,
+    );
+    membership.conclude(&config.data_dir, outcome)
+}
+
+fn start_and_serve(
     mut files: SocketFiles,
     config: &ServerConfig,
     settings: &Settings,
     configuration: Checked,
+    membership: &mut Membership,
     hangup: Hangup,
 ) -> Result<(), Failure> {
     logging::init(config);
@@ -151,6 +182,17 @@ fn serve_on(
     // Before the data directory is touched, as far as that goes.
     let peer_tls = config.tls.open_calls().map_err(unusable)?;
     let opened = Protected::open(&config.tls).map_err(unusable)?;
+    let copies = peer_listeners.iter().map(TcpListener::try_clone);
+    let copies = copies.collect::<Result<Vec<_>, _>>();
+    let copies = copies.map_err(|error| Failure::failed("copying the peer sockets", error))?;
+    let for_forming = move || {
+        let tls = config
+            .tls
+            .peer
+            .open_in(&config.data_dir)
+            .map_err(unusable)?;
+        Ok(protect(copies, &config.listen_peer, &tls))
+    };
     let mut protected = None;
     let protect_all = |metrics: &Metrics| {
         let made = opened.or_made(&config.tls, &config.data_dir);
@@ -202,7 +244,8 @@ fn serve_on(
         data_dir: Some(config.data_dir.clone()),
     };
     let mut setup = setup(config, peer_tls, tokens, page);
-    let Some(admission) = join::admit(config, &mut setup.node, &mut is_told)? else {
+    let Some(admission) = membership.admit(config, &mut setup.node, for_forming, &mut is_told)?
+    else {
         info!("stopped before joining the cluster");
         return told.unwrap_or(Ok(()));
     };

@@ -99,17 +99,12 @@ fn members_serve_one_datacenter_and_go_on_without_the_leader() {
 }
 
 #[test]
-fn force_leave_removes_only_a_failed_member_and_leave_is_refused() {
+fn force_leave_removes_only_a_failed_member() {
     let (mut cluster, ports) = three();
     let name = cluster.setups[2].name.clone();
     let force_leave = format!("/v1/agent/force-leave/{name}");
-    for path in ["/v1/agent/leave", &force_leave] {
-        let (status, text) = ask(ports[0], "PUT", path, "");
-        assert!(
-            status == 500 && text.contains("remove-peer"),
-            "{path}: {text}"
-        );
-    }
+    let (status, text) = ask(ports[0], "PUT", &force_leave, "");
+    assert!(status == 500 && text.contains("remove-peer"), "{text}");
     cluster.kill(2);
     // The leader would mark the member only after ten seconds.
     let failed = format!(
@@ -120,4 +115,22 @@ fn force_leave_removes_only_a_failed_member_and_leave_is_refused() {
         ask(ports[0], "PUT", &force_leave, "");
         cluster.client(0).members().is_ok_and(|all| all.len() == 2)
     });
+}
+
+#[test]
+fn member_that_is_killed_while_it_leaves_joins_again_with_the_same_options() {
+    let (mut cluster, ports) = three();
+    put(ports[2], "before", "it");
+    let former = cluster.id(2);
+    assert_eq!(ask(ports[2], "PUT", "/v1/agent/leave", "").0, 200);
+    cluster.kill(2);
+    cluster.spawn(2);
+    cluster.server(2).wait_for_line("its former data is now in");
+    cluster.server(2).wait_for_line(SERVED);
+    assert_eq!(read(ports[2], "/v1/kv/before?raw").text(), "it");
+    let members = cluster.client(0).members().unwrap();
+    assert!(
+        members.len() == 3 && members.iter().all(|one| one.id != former),
+        "{members:?}"
+    );
 }

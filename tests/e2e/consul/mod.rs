@@ -8,6 +8,7 @@ mod agent;
 mod clients;
 mod configuration;
 mod faults;
+mod forming;
 mod guards;
 pub(crate) mod levels;
 mod members;

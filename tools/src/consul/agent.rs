@@ -9,6 +9,7 @@ use kv_server::consul::Configuration;
 use kv_server::consul::configuration::{Checked, address_to_advertise};
 
 use super::client::Client;
+use super::cluster;
 use super::flags::{self, Order};
 use super::protection::{self, Interface};
 use super::settings::host_name;
@@ -20,9 +21,6 @@ const HTTP_PORT: i32 = 8500;
 const DNS_PORT: i32 = 8600;
 const SERVER_PORT: i32 = 8300;
 const LOOPBACK: &str = "127.0.0.1";
-/// The way to several members.
-const CLUSTER: &str =
-    "start each member with `flotilla server --initial-cluster A=URL,B=URL,C=URL --consul URL`";
 
 /// Runs until it is told to stop.
 pub(super) fn run(flags: &ArgMatches) -> Result<(), Failure> {
@@ -36,6 +34,7 @@ pub(super) fn run(flags: &ArgMatches) -> Result<(), Failure> {
     let client = client.map_err(Failure::Usage)?;
     if !is_client {
         check(&files.configuration, is_dev).map_err(Failure::Usage)?;
+        cluster::choose_bind_address(&mut files.configuration);
     }
     choose_address(&mut files);
     let tls = Tls {
@@ -75,13 +74,14 @@ pub(super) fn run(flags: &ArgMatches) -> Result<(), Failure> {
         Failure::Usage(lines.join("\n"))
     })?;
     protection::check(&config, &settings, &mut files, true).map_err(Failure::Usage)?;
+    let plan = cluster::plan(&files, &config.peer_urls).map_err(Failure::Usage)?;
     let _pid = (files.configuration.pid_file.clone())
         .map(PidFile::write)
         .transpose()?;
     if let Some(client) = client {
         return client.run(&config, files);
     }
-    server::serve(&config, &settings, files, Hangup::Reloads)
+    server::serve(&config, &settings, files, plan, Hangup::Reloads)
 }
 
 /// Reads the files in the order of the command line, and then the flags.
@@ -133,7 +133,10 @@ fn read(flags: &ArgMatches) -> Result<Checked, String> {
             files.warn(name, &text);
         }
     }
-    if check(&files.configuration, false).is_err() && check(&former.configuration, false).is_ok() {
+    let is_server = |files: &Checked| {
+        files.configuration.server == Some(true) && check(&files.configuration, false).is_ok()
+    };
+    if !is_server(&files) && is_server(&former) {
         let (given, kept) = (&mut files.configuration, &former.configuration);
         (given.server, given.bootstrap_expect) = (kept.server, kept.bootstrap_expect);
         for name in ["server", "bootstrap_expect"] {
@@ -194,25 +197,11 @@ fn with_key(error: &str, files: &Checked) -> String {
 
 /// Refuses what there is not here, with the way to do it.
 fn check(configuration: &Configuration, is_dev: bool) -> Result<(), String> {
-    if !configuration.join.is_empty() {
-        return Err(format!(
-            "retry_join: Consul's gossip protocol is not supported; {CLUSTER}"
-        ));
-    }
-    if configuration.bootstrap_expect > Some(1) {
-        return Err(format!(
-            "bootstrap_expect: this command starts only a single-node server; for a cluster, {CLUSTER}"
-        ));
-    }
+    cluster::check(configuration, is_dev)?;
     if is_dev {
         return Ok(());
     }
-    if configuration.server != Some(true) {
-        return Err(
-            "client agents are not supported: add -server, or point applications directly at a server"
-                .to_owned(),
-        );
-    }
+
     match configuration.data_dir {
         Some(_) => Ok(()),
         None => Err(
@@ -421,25 +410,21 @@ mod tests {
         assert_eq!(check(&sound(), false), Ok(()));
         assert_eq!(check(&Configuration::default(), true), Ok(()));
         let joins = Configuration {
-            join: vec!["10.0.0.1".to_owned()],
+            join: vec!["provider=aws".to_owned()],
             ..sound()
         };
         let several = Configuration {
             bootstrap_expect: Some(3),
             ..sound()
         };
-        let client = Configuration {
-            server: None,
-            ..sound()
-        };
+
         let nowhere = Configuration {
             data_dir: None,
             ..sound()
         };
         for (wrong, expected) in [
-            (joins, "--initial-cluster"),
-            (several, "--initial-cluster"),
-            (client, "add -server"),
+            (joins, "cloud discovery"),
+            (several, "-retry-join"),
             (nowhere, "-data-dir"),
         ] {
             let error = check(&wrong, false).unwrap_err();

@@ -1,27 +1,101 @@
 //! `/v1/agent/leave` and `/v1/agent/force-leave`. Their callers expect a server to stop counting towards the majority, so neither
 //! reports success for a stopped member that remains a voter.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use flotilla_keyspace::consul::{ConsulKeyspace, SERF_HEALTH};
+use flotilla_proto::peer::member_call::Op;
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+use tracing::info;
 
 use super::files;
 use crate::answer::{Answer, Failure, Outcome};
-use crate::operator::remove_member;
 use crate::operator::servers::servers;
+use crate::operator::{change_members, remove_member};
 use crate::permission::{Access, Resource};
 use crate::request::Call;
+use crate::server::{Consul, LEADER_WAIT};
 
-/// Stops a single-node server. A member of a cluster refuses.
+/// The leader refuses a removal until the other voters have been connected for five seconds, so a leave retries a little longer.
+const ATTEMPTS: usize = 32;
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+
+/// Removes this member from its cluster; the node then stops by itself, once no group needs its vote. The last voter only stops.
 pub(super) async fn leave<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
-    let agent = &call.server.agent;
-    call.caller
-        .check(Resource::Agent, &agent.node, Access::Write)?;
-    if servers(&call.server, &call.datacenter).len() > 1 {
-        return Err(Failure::internal(format!(
-            "flotilla: a member cannot leave its cluster by itself: remove it with `consul operator raft remove-peer -id {}`, or stop it with SIGTERM to keep it a member",
-            agent.id
-        )));
+    let node = &call.server.agent.node;
+    call.caller.check(Resource::Agent, node, Access::Write)?;
+    // In a task of its own, so that a client that hangs up does not interrupt the steps.
+    let server = Arc::clone(&call.server);
+    let left = tokio::spawn(async move { remove_self(&server).await }).await;
+    match left.map_err(|error| Failure::internal(format!("flotilla: cannot leave: {error}")))?? {
+        true => Ok(Answer::nothing()),
+        false => {
+            wait_until_alone(&call.server).await?;
+            files::leave(call).await
+        }
     }
-    files::leave(call).await
+}
+
+/// Waits until no datacenter needs the vote of a member that has left. That member stops soon, and does not return with its data.
+async fn wait_until_alone<K: ConsulKeyspace>(server: &Consul<K>) -> Result<(), Failure> {
+    for _ in 0..ATTEMPTS {
+        let mut datacenters = server.datacenters.iter();
+        if datacenters.all(|one| one.keyspace.status().voters.len() <= 1) {
+            return Ok(());
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+    Err(Failure::internal(
+        "flotilla: another member is still joining or leaving; retry when it has finished",
+    ))
+}
+
+/// Returns false if this member is the last voter.
+async fn remove_self<K: ConsulKeyspace>(server: &Consul<K>) -> Result<bool, Failure> {
+    let me = server.membership.status().node;
+    let is_last = || server.membership.status().voters == [me];
+    if is_last() {
+        return Ok(false);
+    }
+    // Without a leader the request fails here, with a known outcome.
+    let fresh = timeout(LEADER_WAIT, server.membership.fresh()).await;
+    fresh.map_err(|_| Failure::no_leader())??;
+    note_leaving(server, true).await?;
+    info!("leaving the cluster");
+    let mut refusal = String::new();
+    for _ in 0..ATTEMPTS {
+        if is_last() {
+            return note_leaving(server, false).await.map(|()| false);
+        }
+        let changed = change_members(server, Op::Remove(me.0)).await;
+        let changed = changed.map_err(|failure| {
+            Failure::internal(format!(
+                "{}; this member may still be removed, and stops in that case",
+                failure.text
+            ))
+        })?;
+        match changed {
+            // An earlier or concurrent request may have removed it.
+            Err(text) if !text.ends_with("member not found") => refusal = text,
+            _ => return Ok(true),
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+    note_leaving(server, false).await?;
+    Err(Failure::internal(format!(
+        "flotilla: this member cannot leave now ({refusal}): start or remove the members that are down, or stop it with SIGTERM to keep it a member"
+    )))
+}
+
+async fn note_leaving<K: ConsulKeyspace>(
+    server: &Consul<K>,
+    is_leaving: bool,
+) -> Result<(), Failure> {
+    let cluster = Arc::clone(&server.cluster);
+    let noted = spawn_blocking(move || cluster.note_leaving(is_leaving)).await;
+    Ok(noted.map_err(|error| Failure::internal(format!("flotilla: cannot leave: {error}")))??)
 }
 
 /// Removes a failed member from the cluster. The leader then removes its node from the catalog, so `?prune` changes nothing.

@@ -4,10 +4,12 @@
 //! |---|---|
 //! | `servers` | the members of a datacenter's group, by the names that clients know |
 //! | `raft` | who leads, who votes, and changes of both |
+//! | `join` | adds the servers that ask for it at the peer port |
 //! | `autopilot` | settings that are kept, and the health of members |
 //! | `usage` | counts |
 
 mod autopilot;
+mod join;
 mod raft;
 pub(crate) mod servers;
 #[cfg(test)]
@@ -17,7 +19,7 @@ mod usage;
 use flotilla_keyspace::consul::ConsulKeyspace;
 use http::Method;
 
-pub(crate) use raft::remove_member;
+pub(crate) use raft::{change_members, remove_member};
 
 use crate::answer::{Failure, Outcome};
 use crate::request::Call;

@@ -169,25 +169,38 @@ pub(crate) async fn remove_member<K: ConsulKeyspace>(
     server: &Consul<K>,
     member: NodeId,
 ) -> Outcome {
-    let mut request = [0; 8];
-    let drawn = getrandom::fill(&mut request);
-    drawn.map_err(|error| Failure::internal(format!("cannot generate a random id: {error}")))?;
-    let removal = MemberCall {
-        request: u64::from_be_bytes(request).max(1),
-        op: Some(member_call::Op::Remove(member.0)),
+    let changed = change_members(server, member_call::Op::Remove(member.0)).await?;
+    changed
+        .map(|()| Answer::nothing())
+        .map_err(Failure::internal)
+}
+
+/// Asks the leader of the default keyspace for a change of the members. The inner error is the leader's refusal; after the outer one the
+/// outcome is unknown.
+pub(crate) async fn change_members<K: ConsulKeyspace>(
+    server: &Consul<K>,
+    op: member_call::Op,
+) -> Result<Result<(), String>, Failure> {
+    let call = MemberCall {
+        request: random_id()?,
+        op: Some(op),
     };
-    let asked = server.membership.ask_leader(removal.encode_to_vec().into());
+    let asked = server.membership.ask_leader(call.encode_to_vec().into());
     let answer: Bytes = timeout(LEADER_WAIT, asked).await.map_err(|_| {
         Failure::internal(
-            "flotilla: the leader of the default keyspace did not remove the member in time",
+            "flotilla: the leader of the default keyspace did not change the members in time",
         )
     })??;
-    let answer = MemberAnswer::decode(answer);
-    match answer.map(|answer| answer.error) {
-        Ok(None) => Ok(Answer::nothing()),
-        Ok(Some(error)) => Err(Failure::internal(error.text)),
-        Err(error) => Err(Failure::internal(format!(
+    let answer = MemberAnswer::decode(answer).map_err(|error| {
+        Failure::internal(format!(
             "flotilla: cannot decode the leader's response: {error}"
-        ))),
-    }
+        ))
+    })?;
+    Ok(answer.error.map_or(Ok(()), |error| Err(error.text)))
+}
+
+/// A random number other than 0.
+pub(super) fn random_id() -> Result<u64, Failure> {
+    let drawn = getrandom::u64().map(|id| id.max(1));
+    drawn.map_err(|error| Failure::internal(format!("cannot generate a random id: {error}")))
 }

@@ -1,0 +1,129 @@
+//! Servers that form a cluster by `-bootstrap-expect` and `-retry-join`, join it, and leave it.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+
+use flotilla_tests::process::{Server, free_port};
+use tempfile::TempDir;
+
+use super::{SERVED, ask, read, try_ask, until, write_and_read_back};
+use crate::binary;
+
+const ACL: &str = r#"-hcl=acl { enabled = true default_policy = "deny" }"#;
+const ROOT: &str = r#"-hcl=acl { tokens { agent = "unknown" initial_management = "root" } }"#;
+
+/// The ports and directories of three servers.
+struct Hosts {
+    dir: TempDir,
+    http: [u16; 3],
+    peer: [u16; 3],
+}
+
+impl Hosts {
+    fn new() -> Self {
+        Self {
+            dir: tempfile::tempdir().unwrap(),
+            http: [(); 3].map(|()| free_port()),
+            peer: [(); 3].map(|()| free_port()),
+        }
+    }
+
+    fn data(&self, at: usize) -> PathBuf {
+        self.dir.path().join(at.to_string())
+    }
+
+    /// Starts a server whose `retry_join` names the first `listed` hosts.
+    fn spawn(&self, at: usize, listed: usize, flags: &[&str]) -> Server {
+        let mut command = Command::new(binary());
+        command.args(["consul", "agent", "-server", "-dns-port=-1"]);
+        command.arg("-data-dir").arg(self.data(at)).args([
+            format!("-node=n{at}"),
+            format!("-http-port={}", self.http[at]),
+            format!("-server-port={}", self.peer[at]),
+        ]);
+        // A host name, so that a server does not recognize its own address by the text.
+        let addresses = self.peer[..listed].iter();
+        command.args(addresses.map(|port| format!("-retry-join=localhost:{port}")));
+        Server::spawn(command.args(flags), String::new())
+    }
+
+    fn wait_for_voters(&self, at: usize, count: usize) {
+        until("voters", || {
+            let all = read(self.http[at], "/v1/operator/raft/configuration?token=root").json();
+            let servers = all["Servers"].as_array().unwrap();
+            servers.len() == count && servers.iter().all(|one| one["Voter"] == true)
+        });
+    }
+
+    fn leave(&self, at: usize, server: &mut Server) {
+        let answer = ask(self.http[at], "PUT", "/v1/agent/leave?token=root", "");
+        assert_eq!(answer, (200, String::new()), "{}", server.log());
+        assert_eq!(server.wait_exit().code(), Some(0), "{}", server.log());
+    }
+
+    fn former_directories(&self, at: usize) -> usize {
+        let entries = fs::read_dir(self.data(at)).unwrap();
+        let paths = entries.map(|entry| entry.unwrap().path());
+        paths.filter(|path| path.join("IDENTITY").exists()).count()
+    }
+}
+
+#[test]
+fn three_servers_wait_for_each_other_and_one_without_its_disk_joins_only_as_a_new_member() {
+    let hosts = Hosts::new();
+    let spawn = |at| hosts.spawn(at, 3, &["-bootstrap-expect=3"]);
+    let (mut first, second) = (spawn(0), spawn(1));
+    first.wait_for_line(&format!("localhost:{} does not respond", hosts.peer[2]));
+    first.terminate();
+    assert_eq!(first.wait_exit().code(), Some(0));
+    assert!(!hosts.data(0).join("IDENTITY").exists());
+
+    let [first, third] = [0, 2].map(spawn);
+    for server in [&first, &second, &third] {
+        server.wait_for_line(SERVED);
+    }
+    write_and_read_back(&hosts.http, 0);
+
+    third.kill_9();
+    fs::remove_dir_all(hosts.data(2)).unwrap();
+    let third = spawn(2);
+    third.wait_for_line(&format!("remove-peer -address=127.0.0.1:{}", hosts.peer[2]));
+    assert!(!hosts.data(2).join("IDENTITY").exists());
+    let remove = format!("/v1/operator/raft/peer?address=127.0.0.1:{}", hosts.peer[2]);
+    until("removal", || {
+        try_ask(hosts.http[0], "DELETE", &remove, "").is_some_and(|reply| reply.status == 200)
+    });
+    third.wait_for_line(SERVED);
+    hosts.wait_for_voters(0, 3);
+    write_and_read_back(&hosts.http, 1);
+    assert!((0..3).all(|at| !hosts.data(at).join("FORMING").exists()));
+}
+
+#[test]
+fn server_joins_with_a_token_and_the_leader_leaves_and_returns() {
+    let hosts = Hosts::new();
+    // Without `retry_join`, it knows the others only from its data directory.
+    let mut first = hosts.spawn(0, 0, &[ACL, ROOT]);
+    first.wait_for_line(SERVED);
+    assert_eq!(ask(hosts.http[0], "PUT", "/v1/kv/a?token=root", "1").0, 200);
+
+    let mut denied = hosts.spawn(1, 2, &[ACL]);
+    assert_eq!(denied.wait_exit().code(), Some(2));
+    denied.wait_for_line("needs a token with operator:write");
+    let mut second = hosts.spawn(1, 2, &[ACL, ROOT]);
+    second.wait_for_line(SERVED);
+    hosts.wait_for_voters(1, 2);
+
+    hosts.leave(0, &mut first);
+    hosts.wait_for_voters(1, 1);
+    // The last voter only stops.
+    hosts.leave(1, &mut second);
+    let first = hosts.spawn(0, 0, &[ACL, ROOT]);
+    first.wait_for_line("this one only joins");
+    let _second = hosts.spawn(1, 2, &[ACL, ROOT]);
+    first.wait_for_line(SERVED);
+    hosts.wait_for_voters(0, 2);
+    assert_eq!(read(hosts.http[0], "/v1/kv/a?raw&token=root").text(), "1");
+    assert_eq!([0, 1].map(|at| hosts.former_directories(at)), [1, 0]);
+}

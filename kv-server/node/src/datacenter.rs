@@ -209,7 +209,7 @@ fn removal(node: &str, member: NodeId) -> [Op; 2] {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_keyspace::consul::Row;
+    use flotilla_keyspace::consul::{Check, Row};
 
     use super::*;
 

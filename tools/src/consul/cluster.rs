@@ -128,11 +128,7 @@ pub(super) fn plan(files: &Checked, own: &[String]) -> Result<Plan, String> {
 /// The plan of a server that only needs one after it has left its cluster.
 pub(crate) fn plan_to_rejoin(files: &Checked) -> Plan {
     let acl = &files.configuration.acl;
-    let legacy = || Some(files.setting("acl_agent_token")?.value.clone());
-    let tokens = [
-        acl.agent.clone().or_else(legacy),
-        acl.initial_management.clone(),
-    ];
+    let tokens = [acl.agent.clone(), acl.initial_management.clone()];
     Plan {
         tokens: tokens
             .into_iter()

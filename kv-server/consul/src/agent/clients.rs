@@ -291,12 +291,27 @@ fn registration(catalog: &Catalog, node: &Node) -> Result<Vec<Op>, Failure> {
 }
 
 /// Removes the node of a failed agent, unless that agent comes back first.
-pub(super) fn evict(catalog: &Catalog, node: &str, claim: &Document) -> Vec<Op> {
+fn evict(catalog: &Catalog, node: &str, claim: &Document) -> Vec<Op> {
     let unchanged = catalog.check(node, SERF_HEALTH).map(|health| {
         let (verb, check) = (Verb::DeleteCas.into(), Some(Check::clone(health)));
         Op::Check(CheckOperation { verb, check })
     });
     unchanged.into_iter().chain(release(node, claim)).collect()
+}
+
+/// Removes the node of a failed client agent. None if no client agent has that name.
+pub(super) async fn force_leave<K: ConsulKeyspace>(call: &Call<K>, node: &str) -> Option<Outcome> {
+    let catalog = call.datacenter.keyspace.catalog();
+    let claim = claim_of(&catalog, node).filter(|claim| agent_id(claim).is_some())?;
+    let done = match is_alive(&catalog, node) {
+        // As in Consul, where a running agent refutes the claim that it has left.
+        true if call.owner().node == node => Ok(()),
+        true => Err(Failure::internal(format!(
+            "flotilla: {node:?} is not marked as failed: retry once it is, or run `consul leave` on its host"
+        ))),
+        false => commit(&call.datacenter, evict(&catalog, node, claim)).await,
+    };
+    Some(done.map(|()| Answer::nothing()))
 }
 
 async fn leave<K: ConsulKeyspace>(call: Call<K>) -> Outcome {

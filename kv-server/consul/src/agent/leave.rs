@@ -98,12 +98,15 @@ async fn note_leaving<K: ConsulKeyspace>(
     Ok(noted.map_err(|error| Failure::internal(format!("flotilla: cannot leave: {error}")))??)
 }
 
-/// Removes a failed member from the cluster. The leader then removes its node from the catalog, so `?prune` changes nothing.
+/// Removes a failed client agent, or a failed member from the cluster. The leader then removes its node from the catalog, so `?prune` changes nothing.
 pub(super) async fn force_leave<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     call.caller.check(Resource::Operator, "", Access::Write)?;
     let name = call.name_or("Missing node name")?;
     let datacenter = &call.datacenter;
     datacenter.fresh().await?;
+    if let Some(outcome) = super::clients::force_leave(&call, name).await {
+        return outcome;
+    }
     let servers = servers(&call.server, datacenter);
     let named = |name: &str| servers.iter().find(|server| server.node == name);
     // In the list of WAN members, the datacenter follows the name.

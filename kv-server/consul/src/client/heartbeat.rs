@@ -3,7 +3,6 @@
 //! Requests go only to a server that has responded to a heartbeat, because an older server would ignore the agent's header and act for
 //! its own node.
 
-use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -12,7 +11,7 @@ use bytes::Bytes;
 use flotilla_http::Content;
 use http::uri::PathAndQuery;
 use http::{Method, StatusCode};
-use multiraft::urls::host_of;
+use multiraft::urls::{host_of, is_loopback};
 use serde::{Deserialize, Serialize};
 use tokio::select;
 use tokio::sync::{Notify, watch};
@@ -407,9 +406,4 @@ impl Client {
         warn!("{text}");
         Err(Failure::internal(format!("flotilla: {text}")))
     }
-}
-
-fn is_loopback(url: &str) -> bool {
-    let is_local = |ip: IpAddr| ip.is_loopback() || ip.is_unspecified();
-    host_of(url).is_some_and(|host| host == "localhost" || host.parse().is_ok_and(is_local))
 }

@@ -387,3 +387,52 @@ pub(super) async fn in_background(
             Failure::internal(format!("flotilla: {error}"))
         })
 }
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use raft_log::vfs::sim::{CrashKind, SimFs};
+
+    use super::*;
+    use crate::probe::Scripts;
+
+    /// A record of the first format, which every later version must read.
+    const WEB: &str = r#"{"ID":"web","Service":{"Kind":"","ID":"","Name":"web","Tags":["a"],"Meta":{"k":"v"},"Port":80,"Ports":null,"Address":"","SocketPath":"","TaggedAddresses":{},"Weights":{"Passing":2,"Warning":1},"EnableTagOverride":false,"Proxy":null,"Connect":null,"Locality":null,"Check":null,"Checks":[]},"Token":"secret","IsOfFile":false,"Checks":{"_service_maintenance:web":{"Definition":null,"Reason":"why","IsOfFile":false},"service:web":{"Definition":{"CheckID":"service:web","Name":"c","ServiceID":"web","TTL":"1h0m0s"},"Reason":"","IsOfFile":false}}}"#;
+
+    fn load(fs: &SimFs) -> Registry {
+        let (journal, found) = Journal::open(fs.shared(), Path::new("/agent")).unwrap();
+        Registry::load(Arc::new(journal), &found, &Runner::new(Scripts::Never))
+    }
+
+    #[test]
+    fn record_of_the_first_format_is_read_whole() {
+        let fs = SimFs::new(1);
+        drop(load(&fs));
+        let file = format!("flotilla-agent 1 cfb36c42a7f98906348e04320c12804ee365b8cf9ac6ecd373aa2b785a49b2c7\n{WEB}");
+        fs.write_file("/agent/service-4b5e57f6eb2f42b9039b3d1e13929295", file.as_bytes()).unwrap();
+        let registry = load(&fs);
+        assert_eq!(to_json(&*registry.service("web").unwrap()), WEB.as_bytes());
+        assert!(registry.hear("service:web", Outcome::new(Status::Passing, "")));
+    }
+
+    #[tokio::test]
+    async fn check_that_moves_between_services_is_in_exactly_one_after_a_power_loss() {
+        let web: Entry = serde_json::from_str(WEB).unwrap();
+        let db = Entry { id: "db".to_owned(), ..web.clone() };
+        for seed in 0..300 {
+            let fs = SimFs::new(seed);
+            let registry = load(&fs);
+            registry.store(web.clone()).await.unwrap();
+            fs.fail_after(seed % 30);
+            let has_moved = registry.store(db.clone()).await.is_ok();
+            drop(registry);
+            fs.crash(CrashKind::Power);
+            let owner = load(&fs).entry_of("service:web").unwrap().id.clone();
+            assert!(owner == "db" || !has_moved, "seed {seed}");
+            // The other service must not get it back.
+            load(&fs).remove(service_record(&owner)).await.unwrap();
+            assert!(load(&fs).entry_of("service:web").is_none(), "seed {seed}");
+        }
+    }
+}

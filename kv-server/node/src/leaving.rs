@@ -3,6 +3,7 @@
 //! A member that an operator removes must stay out, but one that has left joins again at its next start. The member writes this file before
 //! it sends the request, so that it can tell the two apart after a crash at any point.
 
+use std::io::ErrorKind;
 use std::path::Path;
 
 use raft_log::NodeId;
@@ -10,7 +11,7 @@ use raft_log::vfs::SharedVfs;
 
 use super::error::NodeError;
 use super::identity::random_u64;
-use super::{restore, text};
+use super::text;
 
 pub(super) const FILE_NAME: &str = "LEAVING";
 const KIND: &str = "flotilla-leaving";
@@ -77,7 +78,11 @@ impl Leaving {
 
     /// Removes the file, durably.
     pub(super) fn remove(vfs: &SharedVfs, dir: &Path) -> Result<(), NodeError> {
-        restore::remove(vfs, &dir.join(FILE_NAME))?;
-        restore::sync_dir(vfs, dir)
+        let file = dir.join(FILE_NAME);
+        let removed = match vfs.remove(&file) {
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
+            _ => vfs.sync_dir(dir),
+        };
+        removed.map_err(|error| NodeError::io("cannot remove", &file, error))
     }
 }

@@ -36,6 +36,11 @@ pub(super) fn run(flags: &ArgMatches) -> Result<(), Failure> {
         check(&files.configuration, is_dev).map_err(Failure::Usage)?;
         cluster::choose_bind_address(&mut files.configuration);
     }
+    // Servers and client agents join with this token.
+    if !files.configuration.join.is_empty() {
+        files.obey("acl.tokens.agent");
+        files.obey("acl_agent_token");
+    }
     choose_address(&mut files);
     let tls = Tls {
         https: Interface::Https.has_tls(&files),

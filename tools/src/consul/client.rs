@@ -22,10 +22,8 @@ use crate::server::{
 };
 use crate::systemd::Manager;
 
-/// Keys that servers ignore and client agents obey.
-const OBEYED: [&str; 7] = [
-    "acl.tokens.agent",
-    "acl_agent_token",
+/// Keys that only client agents obey.
+const OBEYED: [&str; 5] = [
     "acl.tokens.config_file_service_registration",
     "acl.enable_token_persistence",
     "leave_on_terminate",

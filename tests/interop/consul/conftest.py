@@ -64,6 +64,15 @@ def run_agent(directory: Path, settings: dict[str, Any]) -> Iterator[Agent]:
         assert process.wait(timeout=10) == 0
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    """Unlike `--deselect`, this option keeps the tests whose names only start with the given one."""
+    parser.addoption("--leave-out", action="append", default=[], help="the id of a test function that does not run")
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    items[:] = [item for item in items if item.nodeid.partition("[")[0] not in config.getoption("--leave-out")]
+
+
 @pytest.fixture(autouse=True)
 def _no_token(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("CONSUL_HTTP_TOKEN", raising=False)

@@ -1,6 +1,6 @@
 """Prints how many tests of a suite passed, failed and were skipped.
 
-Takes the output of `go test -json`, or pytest's JUnit file (`.xml`), and the list of tests that do not apply and were not started.
+Takes the output of `go test -json`, or pytest's JUnit file (`.xml`), and the lists of tests that do not apply and were not started.
 """
 
 import json
@@ -42,11 +42,15 @@ def of_python(path: Path) -> dict[str, str]:
     return results
 
 
-def main(path: Path, skip_list: Path) -> int:
+def count_tests(skip_list: Path) -> int:
+    return sum(not line.startswith("#") for line in skip_list.read_text(encoding="utf-8").splitlines())
+
+
+def main(path: Path, skip_lists: list[Path]) -> int:
     suite, results = ("py-consul", of_python(path)) if path.suffix == ".xml" else ("Go's client", of_go(path))
-    listed = sum(not line.startswith("#") for line in skip_list.read_text(encoding="utf-8").splitlines())
+    listed = ", ".join(f"{count_tests(skip_list)} by {skip_list.name}" for skip_list in skip_lists)
     count = Counter(results.values())
-    print(f"{suite}: {count['pass']} passed, {count['fail']} failed, {count['skip']} skipped by the suite, {listed} by {skip_list.name}")
+    print(f"{suite}: {count['pass']} passed, {count['fail']} failed, {count['skip']} skipped by the suite, {listed}")
     for test, result in sorted(results.items()):
         if result != "pass":
             print(f"  {result}: {test}")
@@ -54,4 +58,4 @@ def main(path: Path, skip_list: Path) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main(Path(sys.argv[1]), Path(sys.argv[2])))
+    sys.exit(main(Path(sys.argv[1]), [Path(name) for name in sys.argv[2:]]))

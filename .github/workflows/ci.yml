@@ -33,7 +33,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        name: [log, sim, state, faults, cluster, interop, dist, release, fuzz]
+        name: [log, sim, state, faults, cluster, interop, agents, dist, release, fuzz]
     steps:
       - uses: actions/checkout@v4
         with:

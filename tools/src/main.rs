@@ -258,7 +258,15 @@ fn run(matches: &ArgMatches) -> Result<(), Failure> {
     }
 }
 
+/// The kernel clears a huge page when it is first touched: 2 MiB, measured as 5 ms in the middle of a write. They also
+/// triple the private memory of an idle client agent. A kernel that knows no such pages is fine.
+fn refuse_huge_pages() {
+    #[cfg(target_os = "linux")]
+    let _ = rustix::thread::disable_transparent_huge_pages(true);
+}
+
 fn main() -> ExitCode {
+    refuse_huge_pages();
     let args = config::with_two_dashes(consul::named(std::env::args_os()));
     let matches = match command().try_get_matches_from(args) {
         Ok(matches) => matches,

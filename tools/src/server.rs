@@ -37,13 +37,6 @@ use crate::systemd::Manager;
 const FILES_NEEDED: u64 = 88;
 pub(crate) const SETTING_UP_TLS: &str = "setting up TLS";
 
-/// The kernel clears a huge page when it is first touched: 2 MiB, measured as 5 ms in the middle of a write. A kernel
-/// that knows no such pages is fine.
-pub(crate) fn refuse_huge_pages() {
-    #[cfg(target_os = "linux")]
-    let _ = rustix::thread::disable_transparent_huge_pages(true);
-}
-
 /// The version in the words of `etcd --version`, with our own below.
 fn version() -> String {
     // As Go names them.
@@ -151,7 +144,6 @@ fn start_and_serve(
     }
     configuration.log();
     raise_file_limit()?;
-    refuse_huge_pages();
     info!(version = crate::version::VERSION, data_dir = %config.data_dir.display(), "starting");
 
     let tokens = signed_tokens(&config.auth_token)?;

@@ -18,7 +18,7 @@ use crate::failure::Failure;
 use crate::listen::SocketFiles;
 use crate::logging;
 use crate::server::{
-    SETTING_UP_TLS, Signals, browser_rules, protect, raise_file_limit, refuse_huge_pages,
+    SETTING_UP_TLS, Signals, browser_rules, protect, raise_file_limit,
 };
 use crate::systemd::Manager;
 
@@ -111,7 +111,6 @@ impl Client {
         logging::init(config);
         files.log();
         raise_file_limit()?;
-        refuse_huge_pages();
         info!(version = crate::version::VERSION, data_dir = %config.data_dir.display(), "starting a client agent");
         let manager = Manager::from_env();
         manager.starting();

@@ -45,6 +45,8 @@ pub(crate) struct TlsConfig {
     pub(crate) peer: Protection,
     /// Of calls to other members.
     pub(crate) calls: Option<ClientTlsOptions>,
+    /// The name in the certificates of all members, if it replaces their addresses.
+    pub(crate) member_name: Option<String>,
 }
 
 impl Protection {
@@ -77,7 +79,11 @@ impl Protection {
 impl TlsConfig {
     /// What the calls to other members need.
     pub(crate) fn open_calls(&self) -> Result<Option<ClientTls>, String> {
-        self.calls.clone().map(ClientTls::open).transpose()
+        let tls = self.calls.clone().map(ClientTls::open).transpose()?;
+        Ok(match &self.member_name {
+            Some(name) => tls.map(|tls| tls.expecting(name)),
+            None => tls,
+        })
     }
 }
 
@@ -144,6 +150,7 @@ impl Reader<'_> {
         let calls_https = urls.members.iter().any(|url| is_https(url));
         let calls = self.calls(&peer, protocol, calls_https)?;
         Ok(TlsConfig {
+            member_name: None,
             client,
             peer,
             calls,

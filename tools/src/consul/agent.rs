@@ -74,10 +74,11 @@ pub(super) fn run(flags: &ArgMatches) -> Result<(), Failure> {
         |name: &str| std::env::var_os(name).filter(|_| name == "FLOTILLA_HOST_WHITELIST");
     let settings = gather(&flags, variable).map_err(Failure::Usage)?;
     let config = ServerConfig::new(&settings);
-    let config = config.map_err(|error| {
+    let mut config = config.map_err(|error| {
         let lines: Vec<String> = error.lines().map(|line| with_key(line, &files)).collect();
         Failure::Usage(lines.join("\n"))
     })?;
+    config.tls.member_name = protection::member_name(&files);
     protection::check(&config, &settings, &mut files, true).map_err(Failure::Usage)?;
     let plan = cluster::plan(&files, &config.peer_urls).map_err(Failure::Usage)?;
     let _pid = (files.configuration.pid_file.clone())

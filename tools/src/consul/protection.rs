@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use kv_server::consul::configuration::{Checked, Setting};
 use kv_server::urls::host_of;
+use multiraft::tls::ShownCertificate;
 
 use crate::config::{ServerConfig, Settings};
 use crate::listen::{ListenAddress, Place};
@@ -73,6 +74,24 @@ fn suites(list: &str) -> Vec<&str> {
     names.filter(|name| !name.is_empty()).collect()
 }
 
+/// The name that Consul's certificates for servers have, often instead of an address.
+pub(super) fn server_name(files: &Checked) -> String {
+    let given = &files.configuration;
+    let datacenter = given.datacenter.as_deref().unwrap_or("dc1");
+    let domain = given.domain.as_deref().unwrap_or("consul");
+    format!("server.{datacenter}.{}", domain.trim_matches('.')).to_ascii_lowercase()
+}
+
+/// [`server_name`], if this server's certificate has it. Members then require that name of each other instead of their addresses, which also
+/// keeps out the certificates of client agents.
+pub(super) fn member_name(files: &Checked) -> Option<String> {
+    let rpc = Some(Interface::Rpc).filter(|rpc| rpc.has_tls(files))?;
+    rpc.setting(files, "ca_file")?;
+    // The start reports a file that cannot be read.
+    let own = ShownCertificate::read(Path::new(&rpc.setting(files, "cert_file")?.value)).ok()?;
+    Some(server_name(files)).filter(|name| own.host_names.contains(name))
+}
+
 /// The options of `flotilla server` that implement the TLS settings.
 pub(super) fn options(files: &Checked) -> Vec<String> {
     let mut options = Vec::new();
@@ -102,6 +121,10 @@ pub(super) fn options(files: &Checked) -> Vec<String> {
             let both = allowed.get_or_insert_with(|| own.clone());
             both.retain(|name| own.contains(name));
         }
+    }
+    if let Some(name) = member_name(files) {
+        options.push(format!("--peer-cert-allowed-hostname={name}"));
+        options.push("--peer-skip-client-san-verification=true".to_owned());
     }
     options.extend(allowed.map(|names| format!("--cipher-suites={}", names.join(","))));
     options

@@ -46,7 +46,11 @@ pub struct ClientTlsOptions {
 
 /// Makes connections. Cheap to clone.
 #[derive(Clone)]
-pub struct ClientTls(Arc<Inner>);
+pub struct ClientTls {
+    inner: Arc<Inner>,
+    /// Replaces the host in every handshake.
+    server_name: Option<Arc<str>>,
+}
 
 struct Inner {
     names: NameRules,
@@ -73,7 +77,21 @@ impl ClientTls {
             .collect();
         let names = options.names.clone();
         let config = Reloaded::new(files, Box::new(move || config(&options)))?;
-        Ok(Self(Arc::new(Inner { names, config })))
+        Ok(Self {
+            inner: Arc::new(Inner { names, config }),
+            server_name: None,
+        })
+    }
+
+    /// Requires certificates for this name, whichever host it connects to.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn expecting(self, server_name: &str) -> Self {
+        let server_name = Some(server_name.into());
+        Self {
+            server_name,
+            ..self
+        }
     }
 
     /// Protects a connection to a host that the caller has made, for protocols by their names in ALPN.
@@ -86,9 +104,10 @@ impl ClientTls {
         socket: TcpStream,
         protocols: &[&[u8]],
     ) -> io::Result<Box<dyn Connection>> {
+        let host = self.server_name.as_deref().unwrap_or(host);
         let name = ServerName::try_from(host.to_owned())
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
-        let connector = TlsConnector::from(self.0.config.get());
+        let connector = TlsConnector::from(self.inner.config.get());
         let protocols = protocols.iter().map(|name| name.to_vec()).collect();
         let connected = connector.with_alpn(protocols).connect(name, socket).await;
         let stream = connected.map_err(|error| {
@@ -98,12 +117,12 @@ impl ClientTls {
                 None => error,
             }
         })?;
-        if self.0.names.are_given() {
+        if self.inner.names.are_given() {
             let chain = stream.get_ref().1.peer_certificates();
             let certificate = chain.and_then(|chain| chain.first());
             let checked = match certificate {
                 Some(certificate) => ShownCertificate::parse(certificate)
-                    .and_then(|shown| self.0.names.check(certificate, &shown)),
+                    .and_then(|shown| self.inner.names.check(certificate, &shown)),
                 None => Err("it presented no certificate".to_owned()),
             };
             checked.map_err(io::Error::other)?;

@@ -15,10 +15,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-#[doc(hidden)]
-pub use flotilla_consul::client;
 pub use flotilla_consul::configuration::{self, Configuration};
 pub use flotilla_consul::{Agent, Limits, Ports, Scripts, log_layer};
+#[doc(hidden)]
+pub use flotilla_consul::{client, compiled::serve_unformed};
 
 use flotilla_consul::compiled::{self, Local, Process, Warnings};
 use flotilla_consul::configuration::Checked;

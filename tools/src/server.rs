@@ -174,16 +174,28 @@ fn start_and_serve(
     // Before the data directory is touched, as far as that goes.
     let peer_tls = config.tls.open_calls().map_err(unusable)?;
     let opened = Protected::open(&config.tls).map_err(unusable)?;
-    let copies = peer_listeners.iter().map(TcpListener::try_clone);
-    let copies = copies.collect::<Result<Vec<_>, _>>();
-    let copies = copies.map_err(|error| Failure::failed("copying the peer sockets", error))?;
-    let for_forming = move || {
-        let tls = config
-            .tls
-            .peer
-            .open_in(&config.data_dir)
-            .map_err(unusable)?;
-        Ok(protect(copies, &config.listen_peer, &tls))
+    let of_peers = copies(peer_listeners.iter())?;
+    let of_consul = copies(datacenters.iter().flatten())?;
+    let mut unformed = None;
+    let for_forming = || {
+        let open = |side: &config::Protection| side.open_in(&config.data_dir).map_err(unusable);
+        let places = config
+            .consul
+            .datacenters
+            .iter()
+            .flat_map(|one| one.listen.clone());
+        let listeners = protect(
+            of_consul,
+            &Vec::from_iter(places),
+            &open(&config.tls.client)?,
+        );
+        let served = kv_server::consul::serve_unformed(listeners, browser_rules(config));
+        unformed = Some(served.map_err(|error| Failure::failed("serving Consul's API", error))?);
+        Ok(protect(
+            of_peers,
+            &config.listen_peer,
+            &open(&config.tls.peer)?,
+        ))
     };
     let mut protected = None;
     let protect_all = |metrics: &Metrics| {
@@ -241,6 +253,7 @@ fn start_and_serve(
         info!("stopped before joining the cluster");
         return told.unwrap_or(Ok(()));
     };
+    drop(unformed);
     let options = admission.node_options().memory(config.cache_bytes);
     let options = options
         .check_ranges_every(config.range_check_interval)
@@ -294,6 +307,12 @@ fn start_and_serve(
     }
     info!("stopped");
     Ok(())
+}
+
+/// Further handles of sockets, which a server uses while it waits for its cluster.
+fn copies<'a>(sockets: impl Iterator<Item = &'a TcpListener>) -> Result<Vec<TcpListener>, Failure> {
+    let copies: Result<_, _> = sockets.map(TcpListener::try_clone).collect();
+    copies.map_err(|error| Failure::failed("copying the listening sockets", error))
 }
 
 fn listen_for_sql(

@@ -6,13 +6,17 @@
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
+use flotilla_http::{BrowserRules, Endpoint, Server};
 use flotilla_keyspace::{Cluster, LocalKeyspace, Replica};
+use multiraft::tls::Listener;
 
 use crate::configuration::{Checked, Configuration};
 use crate::dns::{Options, Resolver};
 pub use crate::live::{Process, Warnings};
 use crate::server::{Agent, Consul};
+use crate::status::Unformed;
 
 /// A local keyspace over any replica.
 pub type Local = LocalKeyspace<Arc<dyn Replica>>;
@@ -30,6 +34,18 @@ pub fn start(
     let consul = Consul::new(agent, datacenters, cluster, membership);
     consul.start()?;
     Ok(consul)
+}
+
+/// Responds on `listeners` that there is no cluster yet, until the result is dropped.
+///
+/// # Errors
+/// Of the sockets, and of starting threads.
+pub fn serve_unformed(listeners: Vec<Listener>, browsers: BrowserRules) -> io::Result<Server> {
+    let server = Server::start(1, Duration::from_secs(1), browsers)?;
+    server
+        .endpoints()
+        .open(listeners, Endpoint::new(Unformed))?;
+    Ok(server)
 }
 
 /// [`Consul::load`].

@@ -1,6 +1,9 @@
 //! `/v1/status`: who leads a datacenter, and who may.
 
+use flotilla_http::{Content, Received, Service};
 use flotilla_keyspace::consul::ConsulKeyspace;
+use http::header::CONTENT_TYPE;
+use http::{Request, Response, StatusCode};
 use raft_log::NodeId;
 
 use crate::answer::{Answer, Outcome};
@@ -13,6 +16,34 @@ pub(crate) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
         get("/v1/status/leader", leader),
         get("/v1/status/peers", peers),
     ]
+}
+
+/// The API of a server that waits to form or join a cluster. Without it, requests would wait in the backlog for as long.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Unformed;
+
+impl Service for Unformed {
+    type Body = Received;
+
+    async fn call(&self, request: Request<Received>) -> Response<Content<Received>> {
+        let (status, kind, text) = match request.uri().path() {
+            "/v1/status/leader" => (StatusCode::OK, "application/json", "\"\""),
+            "/v1/status/peers" => (StatusCode::OK, "application/json", "[]"),
+            _ => (
+                StatusCode::INTERNAL_SERVER_ERROR,
+                "text/plain; charset=utf-8",
+                "No cluster leader: this server is waiting to form or join a cluster; its log has the reason",
+            ),
+        };
+        let response = Response::builder()
+            .status(status)
+            .header(CONTENT_TYPE, kind);
+        // A client agent then reports the text.
+        let response = response.header(crate::agent::protocol::AGENT, "1");
+        response
+            .body(Content::Whole(text.into(), None))
+            .expect("the headers are valid")
+    }
 }
 
 async fn leader<K: ConsulKeyspace>(call: Call<K>) -> Outcome {

@@ -4,7 +4,9 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
+use flotilla_tests::pki::Authority;
 use flotilla_tests::process::{Server, free_port};
+use serde_json::json;
 use tempfile::TempDir;
 
 use super::{SERVED, ask, read, try_ask, until, write_and_read_back};
@@ -75,6 +77,9 @@ fn three_servers_wait_for_each_other_and_one_without_its_disk_joins_only_as_a_ne
     let spawn = |at| hosts.spawn(at, 3, &["-bootstrap-expect=3"]);
     let (mut first, second) = (spawn(0), spawn(1));
     first.wait_for_line(&format!("localhost:{} does not respond", hosts.peer[2]));
+    let (status, text) = ask(hosts.http[0], "GET", "/v1/kv/a", "");
+    assert!(status == 500 && text.contains("waiting to form"), "{text}");
+    assert_eq!(ask(hosts.http[0], "GET", "/v1/status/leader", "").1, "\"\"");
     first.terminate();
     assert_eq!(first.wait_exit().code(), Some(0));
     assert!(!hosts.data(0).join("IDENTITY").exists());
@@ -126,4 +131,35 @@ fn server_joins_with_a_token_and_the_leader_leaves_and_returns() {
     hosts.wait_for_voters(0, 2);
     assert_eq!(read(hosts.http[0], "/v1/kv/a?raw&token=root").text(), "1");
     assert_eq!([0, 1].map(|at| hosts.former_directories(at)), [1, 0]);
+}
+
+#[test]
+fn servers_know_each_other_by_the_name_in_consuls_certificates_and_refuse_those_of_clients() {
+    let hosts = Hosts::new();
+    let authority = Authority::new(hosts.dir.path(), "authority");
+    let spawn = |at: usize, names: &[&str], expect: &str| {
+        let own = authority.issue(&format!("n{at}"), 1 + at as u64, names);
+        let tls = json!({"tls": {"defaults": {
+            "ca_file": authority.file(), "cert_file": own.cert, "key_file": own.key,
+            "verify_incoming": true, "verify_outgoing": true, "verify_server_hostname": true,
+        }}});
+        hosts.spawn(at, 2, &[expect, "-hcl", &tls.to_string()])
+    };
+    // The second one also has its host name, so that the third one accepts it and shows its own certificate.
+    let first = spawn(0, &["server.dc1.consul"], "-bootstrap-expect=2");
+    let second = spawn(
+        1,
+        &["server.dc1.consul", "localhost"],
+        "-bootstrap-expect=2",
+    );
+    first.wait_for_line(SERVED);
+    second.wait_for_line(SERVED);
+    write_and_read_back(&hosts.http[..2], 0);
+    let _client = spawn(
+        2,
+        &["client.dc1.consul", "localhost", "127.0.0.1"],
+        "-bootstrap-expect=0",
+    );
+    second.wait_for_line("not valid for any of the allowed hosts");
+    hosts.wait_for_voters(0, 2);
 }

@@ -69,11 +69,11 @@ impl Client {
             }
             Change::RegisterCheck => self.with_check(json::read(&sent.body)?, false, token)?,
             Change::DeregisterService(id) => {
-                self.pass_removal(sent, registry.service(&id)).await?;
+                self.pass_or_defer(sent, registry.service(&id)).await?;
                 return registry.remove(service_record(&id)).await;
             }
             Change::DeregisterCheck(id) => {
-                self.pass_removal(sent, registry.entry_of(&id)).await?;
+                self.pass_or_defer(sent, registry.entry_of(&id)).await?;
                 return self.remove_check(&id).await;
             }
             Change::Maintenance(of) => {
@@ -99,7 +99,12 @@ impl Client {
                     ),
                     false => entry.checks.remove(&id),
                 };
-                entry
+                // No token has registered the node.
+                let owner = registry
+                    .service(entry.service_id())
+                    .unwrap_or_else(|| Arc::new(node_entry("", true, "")));
+                self.pass_or_defer(sent, Some(owner)).await?;
+                return registry.store(entry).await;
             }
         };
         // The server checks the rows that are replaced, but may lack those of the journal, as after a restore.
@@ -118,8 +123,9 @@ impl Client {
             .map(drop)
     }
 
-    /// A removal also succeeds if the catalog lacks the row or no server responds. Otherwise `repair` would register it again.
-    async fn pass_removal(&self, sent: &Sent, entry: Option<Arc<Entry>>) -> Result<(), Failure> {
+    /// Removals and maintenance need no validation, so they also succeed if the catalog lacks the row or no server responds. `repair` then
+    /// applies them.
+    async fn pass_or_defer(&self, sent: &Sent, entry: Option<Arc<Entry>>) -> Result<(), Failure> {
         match (self.pass(sent).await, entry) {
             (Err(failure), Some(entry)) if failure.status != StatusCode::FORBIDDEN => {
                 self.permit_entry(&sent.token, &entry).await?;

@@ -9,6 +9,7 @@
 //! | `heartbeat` | keeps the node alive, and chooses the server |
 //! | `changes`, `registry`, `journal` | registrations: requests and files, memory and the runner, the disk |
 //! | `repair` | anti-entropy, and the results of checks |
+//! | `results` | saves the results of TTL checks for the next start |
 //! | `tokens` | the agent's tokens, and permission checks |
 //! | `dns` | DNS and `recursors` |
 //!
@@ -23,6 +24,7 @@ mod link;
 mod proxy;
 mod registry;
 mod repair;
+mod results;
 mod tokens;
 
 use std::collections::BTreeMap;
@@ -153,7 +155,8 @@ impl Client {
             self.servers.expire(),
             self.repair_forever(),
             self.report_forever(),
-            self.follow_aliases()
+            self.follow_aliases(),
+            self.registry.save_results_forever()
         );
     }
 
@@ -401,7 +404,7 @@ impl ClientAgent {
         if let Err(error) = self.client.registry.save_results() {
             warn!(
                 error,
-                "TTL checks will be critical after the next start, until they are updated"
+                "TTL checks may be critical after the next start, until they are updated"
             );
         }
     }

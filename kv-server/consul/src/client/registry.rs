@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tracing::{error, warn};
@@ -19,8 +19,6 @@ use crate::probe::{Checks, Kind, Outcome, Runner, Status};
 
 const SERVICE: &str = "service-";
 const CHECK: &str = "check-";
-/// The record of the results of TTL checks. It exists only between a clean stop and the next start.
-const RESULTS: &str = "results";
 
 /// The name of a service's record. An id may be too long for a file name.
 pub(super) fn service_record(id: &str) -> String {
@@ -76,26 +74,6 @@ impl Entry {
     }
 }
 
-/// The results of TTL checks at a stop. A stop removes the node, so the catalog no longer has them.
-#[derive(Default, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-struct Results {
-    unix_seconds: u64,
-    /// Status and output, by check.
-    checks: BTreeMap<String, (String, String)>,
-}
-
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the age of results spans two processes"
-)]
-fn unix_seconds() -> u64 {
-    SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default()
-        .as_secs()
-}
-
 /// All registrations.
 pub(super) struct Registry {
     pub(super) journal: Arc<Journal>,
@@ -112,7 +90,7 @@ pub(super) struct State {
     records: BTreeMap<String, String>,
     /// Records that cannot be read.
     pub(super) damaged: BTreeSet<String>,
-    /// Checks from before this start that no client has updated since. They continue with the status that the catalog has.
+    /// Checks from before this start that no client has updated since. The catalog may have a newer result of them.
     pub(super) inherited: BTreeSet<String>,
 }
 
@@ -156,55 +134,19 @@ impl Registry {
                 "cannot read a registration: its checks do not run, and stay critical in the catalog; register or deregister it again"
             );
         }
-        let results = found.records.get(RESULTS);
-        registry.inherit(
-            &mut state,
-            results.and_then(|json| serde_json::from_slice(json).ok()),
-        );
+        for (id, kept) in state.entries.values().flat_map(|entry| &entry.checks) {
+            registry.restart(id, kept, no_result());
+        }
+        state.inherited = state.records.keys().cloned().collect();
         // A crash has interrupted the move of a check between two records.
-        changed.extend(results.map(|_| RESULTS.to_owned()));
         for name in changed {
             if let Err(error) = write(&registry.journal, &name, state.entries.get(&name)) {
                 warn!("{error}");
             }
         }
         drop(state);
+        registry.resume_results(found);
         registry
-    }
-
-    fn inherit(&self, state: &mut State, results: Option<Results>) {
-        let results = results.unwrap_or_default();
-        let age = Duration::from_secs(unix_seconds().abs_diff(results.unix_seconds));
-        for (id, kept) in state.entries.values().flat_map(|entry| &entry.checks) {
-            let is_recent = |_: &&(String, String)| kept.ttl().is_some_and(|ttl| age < ttl);
-            let saved = results.checks.get(id).filter(is_recent);
-            let saved = saved
-                .and_then(|(status, output)| Some(Outcome::new(Status::named(status)?, &**output)));
-            if saved.is_none() {
-                state.inherited.insert(id.clone());
-            }
-            self.restart(id, kept, saved.unwrap_or_else(no_result));
-        }
-    }
-
-    /// Saves the results of TTL checks for the next start.
-    pub(super) fn save_results(&self) -> Result<(), String> {
-        let state = self.state();
-        let all = state.entries.values().flat_map(|entry| &entry.checks);
-        let checks = all
-            .filter(|(_, kept)| kept.ttl().is_some())
-            .filter_map(|(id, _)| {
-                let Outcome { status, output } = self.checks.current(id)?;
-                Some((id.clone(), (status.name().to_owned(), output.to_string())))
-            });
-        let results = Results {
-            unix_seconds: unix_seconds(),
-            checks: checks.collect(),
-        };
-        match results.checks.is_empty() {
-            true => Ok(()),
-            false => self.journal.put(RESULTS, &to_json(&results)),
-        }
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
@@ -344,7 +286,7 @@ impl Kept {
         self.definition.as_ref()?.kind().ok()
     }
 
-    fn ttl(&self) -> Option<Duration> {
+    pub(super) fn ttl(&self) -> Option<Duration> {
         match self.definition.as_ref()?.compile(false).ok()?.kind {
             Kind::Heard { ttl } => ttl,
             Kind::Probed { .. } => None,
@@ -409,8 +351,14 @@ mod tests {
     fn record_of_the_first_format_is_read_whole() {
         let fs = SimFs::new(1);
         drop(load(&fs));
-        let file = format!("flotilla-agent 1 cfb36c42a7f98906348e04320c12804ee365b8cf9ac6ecd373aa2b785a49b2c7\n{WEB}");
-        fs.write_file("/agent/service-4b5e57f6eb2f42b9039b3d1e13929295", file.as_bytes()).unwrap();
+        let file = format!(
+            "flotilla-agent 1 cfb36c42a7f98906348e04320c12804ee365b8cf9ac6ecd373aa2b785a49b2c7\n{WEB}"
+        );
+        fs.write_file(
+            "/agent/service-4b5e57f6eb2f42b9039b3d1e13929295",
+            file.as_bytes(),
+        )
+        .unwrap();
         let registry = load(&fs);
         assert_eq!(to_json(&*registry.service("web").unwrap()), WEB.as_bytes());
         assert!(registry.hear("service:web", Outcome::new(Status::Passing, "")));
@@ -419,7 +367,10 @@ mod tests {
     #[tokio::test]
     async fn check_that_moves_between_services_is_in_exactly_one_after_a_power_loss() {
         let web: Entry = serde_json::from_str(WEB).unwrap();
-        let db = Entry { id: "db".to_owned(), ..web.clone() };
+        let db = Entry {
+            id: "db".to_owned(),
+            ..web.clone()
+        };
         for seed in 0..300 {
             let fs = SimFs::new(seed);
             let registry = load(&fs);

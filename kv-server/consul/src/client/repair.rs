@@ -13,11 +13,12 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use prost::Message;
 use serde_json::json;
 use tokio::select;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};
 
 use super::Client;
 use super::registry::{Entry, Kept, check_record, no_result, service_record, to_json};
+use crate::agent::check::TOLD_WAIT;
 use crate::agent::definition::CheckDefinition;
 use crate::agent::protocol::{self, Changes, CheckResult, Rows};
 use crate::agent::register::check_row;
@@ -66,6 +67,11 @@ impl Client {
                 }
             }
             if answer.is_some() {
+                // Clients must not see statuses from before the start that the agent has corrected.
+                if !*self.is_ready.borrow() {
+                    let told = &self.registry.told;
+                    let _ = timeout(TOLD_WAIT, told.reached(told.count())).await;
+                }
                 self.is_ready.send_replace(true);
             }
             select! {
@@ -148,7 +154,17 @@ impl Client {
                 Status::named(&row.status).unwrap_or(Status::Critical),
                 &*row.output,
             );
-            match inherited.contains(id) && self.registry.checks.current(id) == Some(no_result()) {
+            let current = self
+                .registry
+                .checks
+                .current(id)
+                .filter(|_| inherited.contains(id));
+            // A saved result of a TTL check may be a moment older than the row, but the row knows no deadline.
+            let is_newer = current.is_some_and(|current| match kept.ttl() {
+                Some(_) => known.status > current.status,
+                None => current == no_result(),
+            });
+            match is_newer {
                 true => self.registry.restart(id, kept, known),
                 false => self.registry.compare(id, kept, known),
             }

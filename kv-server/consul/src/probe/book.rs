@@ -177,6 +177,19 @@ impl Book {
         self.entries.get(key).map(|entry| &entry.current)
     }
 
+    /// When a TTL check expires; none if it has expired, or has no TTL.
+    pub(super) fn expiry(&self, key: &Key) -> Option<Duration> {
+        self.entries.get(key)?.silent_at
+    }
+
+    /// Makes a TTL check expire earlier.
+    pub(super) fn expire_by(&mut self, key: &Key, at: Duration) {
+        if let Some(entry) = self.entries.get_mut(key) {
+            entry.silent_at = entry.silent_at.map(|own| own.min(at));
+            self.plan(key);
+        }
+    }
+
     /// Takes a result from elsewhere; false if there is no such check, or if it is probed.
     pub(super) fn hear(
         &mut self,

@@ -177,6 +177,24 @@ impl Checks {
         self.shared.lock().book.current(&key).cloned()
     }
 
+    /// The result of a TTL check with the time that it has left; none if it has expired, or has no TTL.
+    pub(crate) fn unexpired(&self, check: &str) -> Option<(Outcome, Duration)> {
+        let key = self.key(check);
+        self.change(|book, now, _| {
+            Some((
+                book.current(&key)?.clone(),
+                book.expiry(&key)?.checked_sub(now)?,
+            ))
+        })
+    }
+
+    /// Leaves a TTL check at most this time.
+    pub(crate) fn expire_within(&self, check: &str, rest: Duration) {
+        let key = self.key(check);
+        self.change(|book, now, _| book.expire_by(&key, now + rest));
+        self.shared.changed.notify_one();
+    }
+
     /// Reports the current result of a check again, in order with its other results.
     pub(crate) fn report(&self, check: &str) {
         let key = self.key(check);

@@ -7,7 +7,7 @@ use flotilla_tests::process::{SmallDisk, free_port};
 use serde_json::json;
 
 use super::super::members::three;
-use super::super::{Alone, HOST, ask, park, put, read, receive, resolve, try_ask, until};
+use super::super::{Alone, HOST, ask, park, put, read, receive, resolve, try_ask, until, write};
 use super::{Host, checks, has_session, passing, services, session, stop};
 
 #[test]
@@ -66,6 +66,7 @@ fn outage_fails_blocking_queries_and_ends_no_session() {
     );
     host.put("check/warn/service:web", json!({}));
     host.put("service/deregister/gone", json!({}));
+    host.put("maintenance?enable=true", json!({}));
     assert_eq!(
         read(host.port, "/v1/agent/self").json()["Stats"]["consul"]["registered"],
         "false"
@@ -74,7 +75,12 @@ fn outage_fails_blocking_queries_and_ends_no_session() {
 
     cluster.start_all();
     until("result from the outage", || {
-        checks(host.port, "a") == ["serfHealth=passing", "service:web=warning"]
+        checks(host.port, "a")
+            == [
+                "_node_maintenance=critical",
+                "serfHealth=passing",
+                "service:web=warning",
+            ]
     });
     assert_eq!(services(host.port, "a"), ["web"]);
     assert!(has_session(host.port, &id));
@@ -99,6 +105,7 @@ fn name_is_refused_until_its_agent_has_failed_which_ends_its_sessions() {
     let own_id = read(first.port, "/v1/agent/self").json()["Config"]["NodeID"].clone();
     for (node, more, expected) in [
         ("node", json!({}), "a server has the node name"),
+        ("A", json!({}), "differs only in letter case"),
         ("b", json!({"node_id": own_id}), "has this agent's id"),
         (
             "a",
@@ -143,6 +150,7 @@ fn damaged_file_is_restored_from_its_copy_and_without_one_its_service_stays_crit
     ["db", "web"]
         .into_iter()
         .for_each(|name| host.register(name));
+    host.wait_for_saved("service:web");
     agent.kill_9();
     for file in fs::read_dir(host.journal()).unwrap() {
         let path = file.unwrap().path();
@@ -219,4 +227,31 @@ fn agent_without_a_usable_server_says_why() {
         assert_eq!(agent.wait_exit().code(), Some(code));
         agent.wait_for_line(expected);
     }
+}
+
+#[test]
+fn ttl_check_keeps_its_deadline_across_a_crash() {
+    let server = Alone::start(json!({}));
+    let host = Host::new("a", server.port, json!({}));
+    let agent = host.start();
+    for (name, ttl) in [("long", "1h"), ("short", "3s")] {
+        host.put(
+            "check/register",
+            json!({"Name": name, "TTL": ttl, "Status": "passing"}),
+        );
+    }
+    host.wait_for_saved("short");
+    agent.kill_9();
+    // The expiry of a check at the server measures the outage.
+    let clock = json!({"Name": "clock", "TTL": "3s", "Status": "passing"});
+    assert_eq!(write(server.port, "/v1/agent/check/register", &clock), 200);
+    until("three seconds", || {
+        checks(server.port, "node")[0] == "clock=critical"
+    });
+    let _agent = host.start();
+    let own = read(host.port, "/v1/agent/checks").json();
+    assert_eq!(
+        [&own["long"]["Status"], &own["short"]["Status"]],
+        ["passing", "critical"]
+    );
 }

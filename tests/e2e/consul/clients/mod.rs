@@ -12,7 +12,7 @@ use flotilla_tests::process::{Server, free_port};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::{Answer, SERVED, ask, read};
+use super::{Answer, SERVED, ask, read, until};
 use crate::binary;
 
 /// The files and ports of a client agent.
@@ -67,6 +67,14 @@ impl Host {
 
     fn journal(&self) -> PathBuf {
         Path::new(self.settings["data_dir"].as_str().unwrap()).join("client-agent")
+    }
+
+    /// Waits until the journal has the result of a TTL check.
+    fn wait_for_saved(&self, check: &str) {
+        let saved = || fs::read_to_string(self.journal().join("results.copy"));
+        until("saved result", || {
+            saved().is_ok_and(|json| json.contains(check))
+        });
     }
 
     /// Puts something below `/v1/agent/`.

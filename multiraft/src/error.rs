@@ -8,7 +8,8 @@ use raft_node::core::ChangeError;
 
 /// What a member that was removed tells its operator, in etcd's words and with what to do.
 pub const REMOVED_ADVICE: &str = "the member has been permanently removed from the cluster; to bring it back, empty its data \
-    directory and start it again with --join; or empty it, add the member again, and start it with --initial-cluster-state existing";
+    directory and start it again with --join; or empty it, add the member again, and start it with --initial-cluster-state existing; \
+    after its own `consul leave`, just start it again";
 
 /// Why a proposal or a read did not get an answer of the state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]

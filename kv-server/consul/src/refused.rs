@@ -55,6 +55,7 @@ const REMOVED: [&str; 6] = [
 pub(crate) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
     let mut routes = vec![
         get("/v1/agent/connect/ca/roots", roots),
+        route(Method::PUT, "/v1/agent/join/ADDRESS", join),
         route(Method::POST, "/v1/acl/login", log_in),
         route(Method::POST, "/v1/acl/logout", log_in),
     ];
@@ -72,6 +73,12 @@ async fn empty<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     let nothing: [(); 0] = [];
     call.ask(Subject::Service(name), move |_| Ok(Answer::json(&nothing)))
         .await
+}
+
+async fn join<K: ConsulKeyspace>(_: Call<K>) -> Outcome {
+    Err(Failure::missing(
+        "flotilla: `consul join` is not supported; set retry_join on the agent or server that is to join, and restart it",
+    ))
 }
 
 async fn mesh<K: ConsulKeyspace>(_: Call<K>) -> Outcome {

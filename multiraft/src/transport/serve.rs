@@ -315,7 +315,7 @@ async fn receive(
                         one,
                         other,
                         "two processes are connecting as the same member: a copy of its data directory is running alongside the \
-                         original, and both vote and acknowledge writes; stop the copy, and never start it again"
+                         original, and both vote and acknowledge writes; stop the copy, never start it again, and restart the original"
                     );
                 }
             }

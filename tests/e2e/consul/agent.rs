@@ -185,6 +185,10 @@ fn wrong_flags_are_refused_with_what_to_do() {
         (&["-server"][..], "-data-dir"),
         (&["-data-dir", "/nowhere"], "add -retry-join"),
         (&["-retry-join=a"], "-data-dir"),
+        (
+            &["-retry-join=a", "-data-dir=/nowhere", "-bind=192.0.2.1"],
+            "not an address of this machine",
+        ),
         (&["-retry-join=provider=aws"], "cloud discovery"),
         (&["-retry-join=a", "-bootstrap-expect=3"], "add -server"),
         (&["-retry-join=a", "-recursor=a"], "not an IP address"),

@@ -1,6 +1,6 @@
 //! `flotilla consul agent` without `-server` or `-dev`: from Consul's settings to a running client agent.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::path::Path;
 
 use kv_server::consul::client::{ClientAgent, Setup, Tls, recursors, server_url};
@@ -11,15 +11,13 @@ use raft_log::vfs::RealFs;
 use tokio::sync::mpsc;
 use tracing::info;
 
-use super::protection::{Interface, OUTGOING, SocketAccess};
+use super::protection::{Interface, OUTGOING, SocketAccess, server_name};
 use super::settings;
 use crate::config::ServerConfig;
 use crate::failure::Failure;
 use crate::listen::SocketFiles;
 use crate::logging;
-use crate::server::{
-    SETTING_UP_TLS, Signals, browser_rules, protect, raise_file_limit,
-};
+use crate::server::{SETTING_UP_TLS, Signals, browser_rules, protect, raise_file_limit};
 use crate::systemd::Manager;
 
 /// Keys that only client agents obey.
@@ -83,6 +81,12 @@ impl Client {
             return Err(format!("node_id: {id:?} is not a UUID"));
         }
         let bind = given.bind_address.take();
+        // The agent never listens there, so nothing else would notice the address of another machine.
+        if let Some(ip) = bind.as_ref().and_then(|text| text.parse::<IpAddr>().ok()) {
+            UdpSocket::bind((ip, 0)).map_err(|error| {
+                format!("bind_addr: {ip} is not an address of this machine ({error}); correct it, or use advertise_addr")
+            })?;
+        }
         let address = match given.advertise_address.take().or(bind) {
             Some(address) if !["0.0.0.0", "::", "[::]"].contains(&address.as_str()) => address,
             // As in Consul. Other hosts could not reach the services of this one at a loopback address.
@@ -107,7 +111,7 @@ impl Client {
             .datacenters
             .first()
             .expect("the agent has an HTTP listener");
-        let tls = self.tls(config, &own.name, &mut files)?;
+        let tls = self.tls(config, &mut files)?;
         logging::init(config);
         files.log();
         raise_file_limit()?;
@@ -175,12 +179,7 @@ impl Client {
     }
 
     /// TLS to the servers, from the settings for Consul's RPC.
-    fn tls(
-        &self,
-        config: &ServerConfig,
-        datacenter: &str,
-        files: &mut Checked,
-    ) -> Result<Option<Tls>, Failure> {
+    fn tls(&self, config: &ServerConfig, files: &mut Checked) -> Result<Option<Tls>, Failure> {
         if !self.servers.iter().any(|url| url.starts_with("https://")) {
             return Ok(None);
         }
@@ -204,8 +203,7 @@ impl Client {
         let client =
             ClientTls::open(options).map_err(|error| Failure::failed(SETTING_UP_TLS, error))?;
         // Consul's certificates for servers have this name, and often not the server's address.
-        let domain = files.configuration.domain.as_deref().unwrap_or("consul");
-        let mut names = vec![format!("server.{datacenter}.{}", domain.trim_matches('.'))];
+        let mut names = vec![server_name(files)];
         if Interface::Rpc
             .demand(files, "verify_server_hostname")
             .is_none()

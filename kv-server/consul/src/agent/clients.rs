@@ -33,7 +33,7 @@ use crate::server::{Consul, Datacenter};
 const CHANGES_BYTES_MAX: usize = 4 << 20;
 
 /// Routes below `/v1/agent/` that do not depend on the agent's node.
-const WITHOUT_NODE: [&str; 4] = ["members", "version", "force-leave/", "connect/"];
+const WITHOUT_NODE: [&str; 5] = ["members", "version", "join/", "force-leave/", "connect/"];
 /// Routes below `/v1/agent/` that act for the agent's node. The agent serves all others itself.
 const FOR_NODE: [&str; 6] = [
     "service",
@@ -251,6 +251,18 @@ fn registration(catalog: &Catalog, node: &Node) -> Result<Vec<Op>, Failure> {
             operations.extend(evict(catalog, name, held));
             (row, claim) = (None, None);
         }
+    }
+    // Reads ignore letter case, so they would show one of the two nodes only.
+    let twin = catalog
+        .node_in_any_case(name)
+        .filter(|other| other.name != *name && other.id != node.id);
+    if let Some(twin) =
+        twin.filter(|twin| claim_of(catalog, &twin.name).is_some() && is_alive(catalog, &twin.name))
+    {
+        return Err(conflict(format!(
+            "the node name {name:?} differs only in letter case from that of the live node {:?}; give this agent another node_name",
+            twin.name
+        )));
     }
     let has_id =
         |other: &&Arc<Node>| other.id.eq_ignore_ascii_case(&node.id) && other.name != *name;

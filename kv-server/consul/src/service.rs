@@ -175,14 +175,13 @@ impl<K: ConsulKeyspace> Front<K> {
             },
             false => self.server.caller(secret, &datacenter.name).await?,
         };
-        let client = match identity {
+        if let Some(identity) = &identity
+            && agent::clients::needs_node(route.pattern)?
+        {
             // In a box, so that other requests stay small.
-            Some(identity) => {
-                let admit = agent::clients::admit(&self.server, own, identity, route.pattern);
-                Some(Box::new(Box::pin(admit).await?))
-            }
-            None => None,
-        };
+            Box::pin(agent::clients::verify(&self.server, own, identity)).await?;
+        }
+        let client = identity.map(|identity| Box::new(agent::Owner::client(identity.node)));
         let call = Call {
             client,
             server: Arc::clone(&self.server),

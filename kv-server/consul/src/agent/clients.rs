@@ -22,10 +22,11 @@ use super::owner::Owner;
 use super::protocol::{self, Changes, CheckResult, Heartbeat, Identity, PROTOBUF, Renewal, Rows};
 use crate::answer::{Answer, Failure, Outcome};
 use crate::catalog::{remove_check, remove_service, set_node};
+use crate::json;
 use crate::permission::{Access, Resource};
 use crate::probe::{self, OUTPUT_MAX, Status};
 use crate::refusal;
-use crate::request::Call;
+use crate::request::{Call, JSON_MAX};
 use crate::route::{Route, get, put, route};
 use crate::server::{Consul, Datacenter};
 
@@ -73,42 +74,44 @@ pub(crate) fn datacenter<'a, K: ConsulKeyspace>(
     })
 }
 
-/// Admits a request that an agent has forwarded. A route that reads or writes the agent's registrations needs proof that the agent holds
-/// the node. Other routes use its name at most for sorting and filtering, which any caller can ask for.
+/// Whether a route needs proof that the agent holds its node. Other routes use its name at most for sorting and filtering, which any caller
+/// can ask for.
 ///
 /// # Errors
-/// 403 if the agent's token lacks `node:write`, or for a route that would act on this member. 500 if the agent does not hold the node.
-pub(crate) async fn admit<K: ConsulKeyspace>(
+/// 403 for a route that would act on this member.
+pub(crate) fn needs_node(pattern: &str) -> Result<bool, Failure> {
+    let is_in = |rest: &str, all: &[&str]| all.iter().any(|start| rest.starts_with(start));
+    match pattern.strip_prefix("/v1/agent/") {
+        Some(rest) if is_in(rest, &WITHOUT_NODE) => Ok(false),
+        Some(rest) if is_in(rest, &FOR_NODE) => Ok(true),
+        Some(_) => Err(Failure::forbidden(
+            "flotilla: a client agent serves this route itself; send the request without X-Flotilla-Agent",
+        )),
+        None => Ok(["/v1/session/create", protocol::ROWS].contains(&pattern)),
+    }
+}
+
+/// Verifies that an agent holds its node.
+///
+/// # Errors
+/// 403 if the agent's token lacks `node:write`. 500 if the agent does not hold the node.
+pub(crate) async fn verify<K: ConsulKeyspace>(
     server: &Consul<K>,
     datacenter: &Datacenter<K>,
-    identity: Identity,
-    pattern: &str,
-) -> Result<Owner, Failure> {
-    let is_in = |rest: &str, all: &[&str]| all.iter().any(|start| rest.starts_with(start));
-    let needs_node = match pattern.strip_prefix("/v1/agent/") {
-        Some(rest) if is_in(rest, &WITHOUT_NODE) => false,
-        Some(rest) if is_in(rest, &FOR_NODE) => true,
-        Some(_) => {
-            return Err(Failure::forbidden(
-                "flotilla: a client agent serves this route itself; send the request without X-Flotilla-Agent",
-            ));
-        }
-        None => ["/v1/session/create", protocol::ROWS].contains(&pattern),
-    };
-    if needs_node {
-        authorize(server, datacenter, &identity).await?;
-        if !holds(&datacenter.keyspace.catalog(), &identity) {
-            datacenter.fresh().await?;
-        }
-        let catalog = datacenter.keyspace.catalog();
-        if !holds(&catalog, &identity) {
-            return Err(Failure::internal(format!(
-                "flotilla: this agent has not registered the node {:?}, or another agent or a server holds that name; see the agent's log",
-                identity.node
-            )));
-        }
+    identity: &Identity,
+) -> Result<(), Failure> {
+    authorize(server, datacenter, identity).await?;
+    if holds(&datacenter.keyspace.catalog(), identity) {
+        return Ok(());
     }
-    Ok(Owner::client(identity.node))
+    datacenter.fresh().await?;
+    match holds(&datacenter.keyspace.catalog(), identity) {
+        true => Ok(()),
+        false => Err(Failure::internal(format!(
+            "flotilla: this agent has not registered the node {:?}, or another agent or a server holds that name; see the agent's log",
+            identity.node
+        ))),
+    }
 }
 
 async fn authorize<K: ConsulKeyspace>(
@@ -150,7 +153,7 @@ fn only_agents() -> Failure {
     Failure::bad("flotilla: only client agents call this route")
 }
 
-/// The node of a request that [`admit`] has verified.
+/// The node of a request that [`verify`] has verified.
 fn client_of<K: ConsulKeyspace>(call: &Call<K>) -> Result<&Owner, Failure> {
     // The proof holds for the agent's own datacenter.
     let client = call
@@ -174,40 +177,47 @@ async fn commit<K: ConsulKeyspace>(
 }
 
 async fn alive<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
-    let heartbeat: Heartbeat = call.json().await?;
-    let renewed = timeout(HEARTBEAT_WAIT, renew(&call, heartbeat)).await;
+    let body = call.body(JSON_MAX).await?;
+    let renewed = timeout(HEARTBEAT_WAIT, renew(&call, &body)).await;
     Ok(Answer::json(&renewed.map_err(|_| Failure::no_leader())??))
 }
 
-async fn renew<K: ConsulKeyspace>(
-    call: &Call<K>,
-    heartbeat: Heartbeat,
-) -> Result<Renewal, Failure> {
+async fn renew<K: ConsulKeyspace>(call: &Call<K>, body: &[u8]) -> Result<Renewal, Failure> {
     let (server, datacenter) = (&call.server, &call.datacenter);
     let (identity, keyspace) = (agent_of(call).await?, &datacenter.keyspace);
-    let node = Node {
-        name: identity.node.clone(),
-        id: identity.id,
-        address: heartbeat.address,
-        tagged_addresses: heartbeat.tagged_addresses,
-        meta: heartbeat.meta,
-        ..Node::default()
+    let known = call.parameters.number("unchanged", "Invalid index")?;
+    let register = || {
+        let heartbeat: Heartbeat = json::read(body)?;
+        let node = Node {
+            name: identity.node.clone(),
+            id: identity.id.clone(),
+            address: heartbeat.address,
+            tagged_addresses: heartbeat.tagged_addresses,
+            meta: heartbeat.meta,
+            ..Node::default()
+        };
+        registration(&keyspace.catalog(), &node)
     };
-    // An agent that is refused must not keep the holder of the name alive.
-    if registration(&keyspace.catalog(), &node).is_err() {
+    // An agent that is refused must not keep the holder of the name alive. It sends no index.
+    if known.is_none() && register().is_err() {
         datacenter.fresh().await?;
-        registration(&keyspace.catalog(), &node)?;
+        register()?;
     }
     let renewed = datacenter
         .heartbeats
-        .renew(keyspace, &server.cluster, &node.name)
+        .renew(keyspace, &server.cluster, &identity.node)
         .await?;
-    if renewed.refused.contains(&node.name) {
+    if renewed.refused.contains(&identity.node) {
         return Err(Failure::internal(
             "flotilla: the leader is marking this node as failed, because its heartbeats were late",
         ));
     }
-    commit(datacenter, registration(&keyspace.catalog(), &node)?).await?;
+    let (subject, catalog) = (Subject::Node(identity.node.clone()), keyspace.catalog());
+    let index = catalog.index_of(&subject);
+    if known != Some(index) || !holds(&catalog, &identity) {
+        // The index is from before the comparison, so the next heartbeat compares again if anything has changed since.
+        commit(datacenter, register()?).await?;
+    }
     let default_policy = server.authority.as_ref().map_or("", |authority| {
         if authority.options().allows_by_default {
             "allow"
@@ -216,7 +226,7 @@ async fn renew<K: ConsulKeyspace>(
         }
     });
     Ok(Renewal {
-        index: keyspace.catalog().index_of(&Subject::Node(identity.node)),
+        index,
         servers: renewed.servers.clone(),
         default_policy: default_policy.to_owned(),
     })

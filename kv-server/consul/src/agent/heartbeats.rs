@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use crate::answer::Failure;
 
 /// The shortest time between two batches.
-const BATCH_PAUSE: Duration = Duration::from_millis(50);
+const BATCH_PAUSE: Duration = Duration::from_millis(100);
 /// How long a heartbeat waits for the leader. It is shorter than the agent's timeout, so the agent learns that this member is reachable.
 pub(super) const HEARTBEAT_WAIT: Duration = Duration::from_millis(1_500);
 

@@ -16,6 +16,9 @@ pub(crate) const AGENT: HeaderName = HeaderName::from_static("x-flotilla-agent")
 /// The routes that only client agents call. An agent never forwards them.
 pub(crate) const PREFIX: &str = "/v1/flotilla/";
 /// PUT sends a [`Heartbeat`] and returns a [`Renewal`]. DELETE removes the node.
+///
+/// With `?unchanged=INDEX` the agent says that it sent the same heartbeat for the renewal with that index. If the node still has that index,
+/// the server skips the comparison.
 pub(crate) const ALIVE: &str = "/v1/flotilla/agent/alive";
 /// GET returns the [`Rows`] of the node. PUT sends [`Changes`].
 pub(crate) const ROWS: &str = "/v1/flotilla/agent/rows";

@@ -202,9 +202,10 @@ impl Servers {
 impl Client {
     /// Sends heartbeats until the agent stops.
     pub(super) async fn beat(&self) {
+        let mut renewed = None;
         while !self.servers.is_stopping.load(Ordering::Relaxed) {
             let begun = Instant::now();
-            let next = match self.round().await {
+            let next = match self.round(&mut renewed).await {
                 true => begun + INTERVAL,
                 false => Instant::now() + RETRY_PAUSE,
             };
@@ -216,14 +217,20 @@ impl Client {
         }
     }
 
-    /// Tries the servers until one answers, and returns whether one did.
-    async fn round(&self) -> bool {
+    /// Tries the servers until one answers, and returns whether one did. `renewed` has the body and the index of the last renewal.
+    async fn round(&self, renewed: &mut Option<(Bytes, u64)>) -> bool {
         let (servers, agent) = (&self.servers, self.agent());
         let body = Bytes::from(to_json(&Heartbeat {
             address: agent.address,
             tagged_addresses: agent.tagged_addresses,
             meta: agent.meta,
         }));
+        let mut target = match renewed.take() {
+            Some((former, index)) if former == body => {
+                format!("{}?unchanged={index}", protocol::ALIVE)
+            }
+            _ => protocol::ALIVE.to_owned(),
+        };
         let (mut problems, mut has_link) = (Vec::new(), false);
         for url in servers.candidates() {
             let _beating = servers.beating.lock().await;
@@ -232,7 +239,7 @@ impl Client {
             }
             let sent = Instant::now();
             let problem = match self
-                .attempt(&url, &Method::PUT, body.clone(), ATTEMPT_TIMEOUT)
+                .attempt(&url, &Method::PUT, &target, body.clone())
                 .await
             {
                 // It has no leader, but can serve stale reads.
@@ -245,6 +252,7 @@ impl Client {
                 Ok((link, answer)) => {
                     servers.set_link(Some(&link));
                     let renewal = answer.and_then(|body| crate::json::read::<Renewal>(&body));
+                    *renewed = renewal.as_ref().ok().map(|renewal| (body, renewal.index));
                     self.answered(&url, sent, renewal);
                     return true;
                 }
@@ -258,6 +266,7 @@ impl Client {
             problems.push(format!("{url}: {problem}"));
             // The cluster may have been rebuilt, with an equal index by chance.
             self.needs_repair.store(true, Ordering::Relaxed);
+            protocol::ALIVE.clone_into(&mut target);
         }
         problems.sort();
         let problem = problems.join("; ");
@@ -278,15 +287,13 @@ impl Client {
         &self,
         url: &str,
         method: &Method,
+        target: &str,
         body: Bytes,
-        limit: Duration,
     ) -> Result<(Arc<Link>, Result<Bytes, Failure>), String> {
         let attempt = async {
             let link = self.servers.link_to(url).await?;
-            let (target, token) = (
-                PathAndQuery::from_static(protocol::ALIVE),
-                self.tokens.agent(),
-            );
+            let target = PathAndQuery::try_from(target).map_err(|error| error.to_string())?;
+            let token = self.tokens.agent();
             let headers = self
                 .headers(&token)
                 .map_err(|failure| failure.to_string())?;
@@ -308,8 +315,13 @@ impl Client {
                 answer => Ok((link, answer)),
             }
         };
-        let late = |_| Err(format!("no response within {} s", limit.as_secs()));
-        timeout(limit, attempt).await.unwrap_or_else(late)
+        let late = |_| {
+            Err(format!(
+                "no response within {} s",
+                ATTEMPT_TIMEOUT.as_secs()
+            ))
+        };
+        timeout(ATTEMPT_TIMEOUT, attempt).await.unwrap_or_else(late)
     }
 
     fn answered(&self, url: &str, sent: Instant, renewal: Result<Renewal, Failure>) {
@@ -386,7 +398,7 @@ impl Client {
         let leave = async {
             for url in servers.candidates() {
                 match self
-                    .attempt(&url, &Method::DELETE, Bytes::new(), ATTEMPT_TIMEOUT)
+                    .attempt(&url, &Method::DELETE, protocol::ALIVE, Bytes::new())
                     .await
                 {
                     Ok((_, Ok(_))) => return true,

@@ -202,21 +202,24 @@ impl Table {
 }
 
 fn expire(catalog: &Catalog, node: &str, silence: Duration) -> Vec<Op> {
-    if silence >= REMOVE_AFTER || catalog.node(node).is_none() {
-        let claim = catalog.document(Kind::Member, node.as_bytes());
-        return claim
-            .into_iter()
-            .flat_map(|claim| release(node, claim))
-            .collect();
-    }
     match catalog.check(node, SERF_HEALTH) {
-        Some(check) if check.status == CRITICAL => Vec::new(),
-        _ => vec![set_health(node, CRITICAL)],
+        Some(check) if silence < REMOVE_AFTER && check.status == CRITICAL => Vec::new(),
+        Some(_) if silence < REMOVE_AFTER => vec![set_health(node, CRITICAL)],
+        // Also if somebody has removed the check. A full datacenter would refuse a new one, and with it the expiry of all other agents.
+        _ => {
+            let claim = catalog.document(Kind::Member, node.as_bytes());
+            claim
+                .into_iter()
+                .flat_map(|claim| release(node, claim))
+                .collect()
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::super::Row;
     use super::*;
 
@@ -298,5 +301,12 @@ mod tests {
         let (liveness, failed) = (Liveness::default(), catalog(CRITICAL));
         let removed = first_expiry(&liveness, 0..300_000, TERM, &failed);
         assert_eq!(removed, Some(REMOVE_AFTER.as_secs()));
+    }
+
+    #[test]
+    fn silent_node_without_its_health_check_is_removed() {
+        let claim = Arc::clone(catalog(PASSING).document(Kind::Member, b"a").unwrap());
+        let without = Catalog::with([Row::Document(Arc::clone(&claim))]);
+        assert_eq!(expire(&without, "a", AGENT_TTL), release("a", &claim));
     }
 }

@@ -136,12 +136,12 @@ impl Front {
             || (parameters.has("cached")
                 && starts(&["/v1/health/service/", "/v1/catalog/service/"]));
         Ok(Outgoing {
+            is_idempotent: is_read || path.starts_with("/v1/session/renew/"),
             target: target_of(&parts),
             method: parts.method,
             headers,
             body,
             needs_leader: !(is_read && is_stale),
-            is_read,
         })
     }
 

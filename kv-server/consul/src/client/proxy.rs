@@ -1,7 +1,8 @@
 //! Forwards requests from the client agent to its current server.
 //!
-//! A read moves to the next server when the heartbeat does, with the rest of its `wait`. A write is retried only if the server has
-//! certainly not executed it, because a second `cas` or `session/create` is not harmless.
+//! A read moves to the next server when the heartbeat does, with the rest of its `wait`. So do renewals of sessions and results of checks.
+//! Any other write is retried only if the server has certainly not executed it, because a second `cas`
+//! or `session/create` is not harmless.
 
 use std::future::pending;
 use std::pin::Pin;
@@ -45,8 +46,8 @@ pub(super) struct Outgoing {
     pub(super) body: Content<Stream>,
     /// It fails when the agent loses contact with the leader.
     pub(super) needs_leader: bool,
-    /// It changes nothing.
-    pub(super) is_read: bool,
+    /// Executing it twice is harmless.
+    pub(super) is_idempotent: bool,
 }
 
 impl Client {
@@ -81,13 +82,14 @@ impl Client {
         let target =
             PathAndQuery::try_from(target).map_err(|error| Failure::bad(error.to_string()))?;
         let is_read = method == Method::GET || target.path() == protocol::DNS;
+        let is_idempotent = is_read || target.path() == protocol::ROWS;
         Ok(Outgoing {
             method,
             target,
             headers: self.headers(token)?,
             body: Content::Whole(body.into(), None),
             needs_leader: !is_read,
-            is_read,
+            is_idempotent,
         })
     }
 
@@ -119,7 +121,7 @@ impl Client {
         mut request: Outgoing,
     ) -> Result<Response<Content<Stream>>, Failure> {
         let (begun, given) = (Instant::now(), request.target.clone());
-        let (needs_leader, is_read) = (request.needs_leader, request.is_read);
+        let (needs_leader, is_idempotent) = (request.needs_leader, request.is_idempotent);
         let mut route = self.servers.route.subscribe();
         let mut attempts = 0;
         loop {
@@ -139,7 +141,7 @@ impl Client {
                     pending::<()>().await;
                 }
                 // The server may still respond to a write.
-                if !is_read {
+                if !is_idempotent {
                     sleep(LEADER_WAIT).await;
                 }
             };
@@ -150,11 +152,11 @@ impl Client {
                 () = left, if can_retry => None,
             };
             match outcome {
-                None if is_read => {}
+                None if is_idempotent => {}
                 None => return Err(uncertain(&link, "no response in time")),
                 // A server that stops, or has lost its leader, responds with 500.
                 Some(Ok(response))
-                    if is_read && response.status() == StatusCode::INTERNAL_SERVER_ERROR =>
+                    if is_idempotent && response.status() == StatusCode::INTERNAL_SERVER_ERROR =>
                 {
                     attempts += 1;
                     if is_current(&route.borrow(), &link) {
@@ -165,7 +167,7 @@ impl Client {
                     }
                 }
                 Some(Ok(response)) => return Ok(response),
-                Some(Err(broken)) if !(is_read || (broken.is_unsent && can_retry)) => {
+                Some(Err(broken)) if !(is_idempotent || (broken.is_unsent && can_retry)) => {
                     self.servers.wake.notify_one();
                     return Err(uncertain(&link, &broken.text));
                 }

@@ -23,6 +23,8 @@ fn reads_move_to_the_next_server_and_writes_are_not_repeated() {
     });
     let waiter = park(host.port, "/v1/kv/news?raw");
     cluster.server(0).pause(true);
+    let renewal = format!("PUT /v1/session/renew/{id}");
+    let renewal = send(host.port, &renewal, HOST, b"").unwrap();
     let writer = send(host.port, "PUT /v1/kv/once", HOST, b"1").unwrap();
     let (status, text) = receive(writer)
         .map(|reply| (reply.status, reply.text()))
@@ -32,6 +34,7 @@ fn reads_move_to_the_next_server_and_writes_are_not_repeated() {
         "{text}"
     );
     assert_eq!(read(ports[1], "/v1/kv/once").status, 404);
+    assert_eq!(receive(renewal).unwrap().status, 200);
     put(host.port, "news", "frozen");
     assert_eq!(receive(waiter).unwrap().text(), "frozen");
 

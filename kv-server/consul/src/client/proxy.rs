@@ -1,8 +1,8 @@
 //! Forwards requests from the client agent to its current server.
 //!
 //! A read moves to the next server when the heartbeat does, with the rest of its `wait`. So do renewals of sessions and results of checks.
-//! Any other write is retried only if the server has certainly not executed it, because a second `cas`
-//! or `session/create` is not harmless.
+//! Any other write is retried only if the server has certainly not executed it, because a second `cas` or `session/create` is not
+//! harmless.
 
 use std::future::pending;
 use std::pin::Pin;

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::definition::CheckDefinition;
 use crate::probe::{Checks, Outcome};
 
-/// What a definition is of, as its name says.
+/// The byte in a definition's name that marks a service or a check.
 pub(super) const SERVICE: u8 = b's';
 pub(super) const CHECK: u8 = b'c';
 

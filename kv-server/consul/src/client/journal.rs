@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use flotilla_keyspace::sha256::Sha256;
-use raft_log::vfs::{OpenMode, SharedVfs, VfsLock, is_out_of_space, never_began};
+use raft_log::vfs::{OpenMode, SharedVfs, VfsLock, is_out_of_files, is_out_of_space, never_began};
 use tracing::{error, warn};
 
 use crate::live::lock;
@@ -71,7 +71,10 @@ impl Journal {
                 "another agent is using {}; stop it, or set another data_dir",
                 dir.display()
             ),
-            _ => format!("cannot open {}: {error}", dir.display()),
+            _ => format!(
+                "cannot open {}: {error}; check the disk, the permissions and data_dir",
+                dir.display()
+            ),
         };
         vfs.create_dir_all(dir).map_err(failed)?;
         let journal = Self {
@@ -140,7 +143,10 @@ impl Journal {
         let bytes = match read {
             Ok(bytes) => bytes,
             Err(error) if error.kind() != io::ErrorKind::NotFound && never_began(&error) => {
-                return Err(format!("cannot read {}: {error}", path.display()));
+                return Err(format!(
+                    "cannot read {}: {error}; check its permissions and the limit of open files",
+                    path.display()
+                ));
             }
             Err(_) => return Ok(None),
         };
@@ -227,9 +233,12 @@ impl Journal {
                 .inspect_err(|_| state.has_failed = true)
         };
         change().and_then(sync).map_err(|error| {
-            let remedy = match is_out_of_space(&error) {
-                true => "free space on the agent's disk and retry",
-                false => "check the agent's disk and permissions",
+            let remedy = if is_out_of_space(&error) {
+                "free space on the agent's disk and retry"
+            } else if is_out_of_files(&error) {
+                "raise the agent's limit of open files and retry"
+            } else {
+                "check the agent's disk and permissions"
             };
             format!("cannot write {}: {error}; {remedy}", path.display())
         })
@@ -328,6 +337,25 @@ mod tests {
                 .unwrap_err()
                 .contains("restart the agent")
         );
+    }
+
+    #[test]
+    fn spent_descriptors_fail_only_the_changes_meanwhile() {
+        let fs = SimFs::new(1);
+        let (journal, _) = open(&fs);
+        journal.put("a", b"old").unwrap();
+        fs.set_out_of_files(true);
+        assert!(
+            journal
+                .put("a", b"new")
+                .unwrap_err()
+                .contains("limit of open files")
+        );
+        fs.set_out_of_files(false);
+        journal.put("a", b"new").unwrap();
+        drop(journal);
+        fs.crash(CrashKind::Power);
+        assert_eq!(content(&fs, "a").as_deref(), Some("new"));
     }
 
     #[test]

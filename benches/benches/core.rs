@@ -4,7 +4,7 @@
 //! `cargo bench -p benches --bench core`
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use flotilla_tests::leader::Leader;
+use flotilla_sim::leader::Leader;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

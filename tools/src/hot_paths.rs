@@ -2,7 +2,7 @@
 //! program so that a release has one link.
 
 use clap::Args;
-use flotilla_tests::hot_paths;
+use flotilla_sim::hot_paths;
 
 use crate::failure::{Failure, print};
 

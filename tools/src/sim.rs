@@ -8,11 +8,11 @@ use std::panic;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use flotilla_tests::sim::world::Plan;
-use flotilla_tests::sim::world::fault::SECOND;
-use flotilla_tests::sim::world::run::{self, Failure as Failed, Report};
-use flotilla_tests::sim::world::what_if::Change;
-use flotilla_tests::sim::{bugs, ranged};
+use flotilla_sim::world::Plan;
+use flotilla_sim::world::fault::SECOND;
+use flotilla_sim::world::run::{self, Failure as Failed, Report};
+use flotilla_sim::world::what_if::Change;
+use flotilla_sim::{bugs, ranged};
 use rand::TryRng as _;
 use rand::rngs::SysRng;
 use serde::de::Error as _;
@@ -288,7 +288,7 @@ fn once(plan: &Plan, tell: bool, twice: bool) -> Result<Report, Box<Failed>> {
 }
 
 fn faults(plan: &Plan) -> String {
-    let line = |scheduled: &flotilla_tests::sim::world::fault::Scheduled| {
+    let line = |scheduled: &flotilla_sim::world::fault::Scheduled| {
         format!(
             "{:>8.2}s  fault {}: {:?}\n",
             scheduled.at as f64 / SECOND as f64,

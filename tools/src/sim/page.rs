@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::thread;
 
 use bytes::Bytes;
-use flotilla_tests::sim::world::Plan;
-use flotilla_tests::sim::world::run::film;
+use flotilla_sim::world::Plan;
+use flotilla_sim::world::run::film;
 use http::{Method, Request, StatusCode};
 use kv_server::http::{Received, Service};
 use tokio::sync::{Mutex, Semaphore, oneshot};

@@ -1,9 +1,9 @@
 //! A film as the page gets it: `kv-server/page/reel.d.ts` says how it looks there. Times are ticks.
 
 use bytes::Bytes;
-use flotilla_tests::sim::world::Plan;
-use flotilla_tests::sim::world::fault::SECOND;
-use flotilla_tests::sim::world::film::{Film, Kind, Phase, Shown, State, Track, name};
+use flotilla_sim::world::Plan;
+use flotilla_sim::world::fault::SECOND;
+use flotilla_sim::world::film::{Film, Kind, Phase, Shown, State, Track, name};
 use multiraft::tap::Message;
 use serde::Serialize;
 

@@ -18,6 +18,8 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use http::{Request, Response};
+use http_body_util::BodyExt;
+use http_body_util::combinators::UnsyncBoxBody;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
@@ -37,10 +39,10 @@ const OWED: u8 = 1;
 const BUFFERED: u8 = 2;
 
 /// Wraps both sides of a connection for hyper.
-pub(super) fn adapt<T, S>(socket: T, client: Client<S>) -> (Lenient<T>, Http1<S>) {
+pub(super) fn adapt<T>(socket: T, client: Arc<dyn Handler>) -> (Lenient<T>, Http1) {
     let response = Arc::new(AtomicU8::new(SETTLED));
     let service = Http1 {
-        client: Arc::new(client),
+        client,
         response: Arc::clone(&response),
     };
     let socket = Lenient {
@@ -166,12 +168,12 @@ impl Drop for Owed {
 }
 
 /// The body of a response.
-pub(super) struct Sent<B> {
-    content: Content<B>,
+pub(super) struct Sent {
+    content: Content<UnsyncBoxBody<Bytes, BoxError>>,
     _owed: Option<Owed>,
 }
 
-impl<B: Body<Data = Bytes, Error: Into<BoxError>> + Unpin> Body for Sent<B> {
+impl Body for Sent {
     type Data = Bytes;
     type Error = BoxError;
 
@@ -191,28 +193,43 @@ impl<B: Body<Data = Bytes, Error: Into<BoxError>> + Unpin> Body for Sent<B> {
     }
 }
 
-type Answering<B> = Pin<Box<dyn Future<Output = Result<Response<Sent<B>>, Infallible>> + Send>>;
+type Answering = Pin<Box<dyn Future<Output = Result<Response<Sent>, Infallible>> + Send>>;
 
 /// The service of one connection.
-pub(super) struct Http1<S> {
-    client: Arc<Client<S>>,
+pub(super) struct Http1 {
+    client: Arc<dyn Handler>,
     response: Arc<AtomicU8>,
 }
 
-impl<S: Service> hyper::service::Service<Request<Incoming>> for Http1<S> {
-    type Response = Response<Sent<S::Body>>;
+impl hyper::service::Service<Request<Incoming>> for Http1 {
+    type Response = Response<Sent>;
     type Error = Infallible;
-    type Future = Answering<S::Body>;
+    type Future = Answering;
 
-    fn call(&self, request: Request<Incoming>) -> Answering<S::Body> {
-        let client = Arc::clone(&self.client);
-        let owed = (!client.waits(request.uri())).then(|| {
-            self.response.store(OWED, Ordering::Relaxed);
-            Owed(Arc::clone(&self.response))
+    fn call(&self, request: Request<Incoming>) -> Answering {
+        Arc::clone(&self.client).respond(request, &self.response)
+    }
+}
+
+/// A [`Client`] without the type of its service, so that hyper compiles once for all services.
+pub(super) trait Handler: Send + Sync {
+    /// `state` is the connection's [`Lenient::response`].
+    fn respond(self: Arc<Self>, request: Request<Incoming>, state: &Arc<AtomicU8>) -> Answering;
+}
+
+impl<S: Service> Handler for Client<S> {
+    fn respond(self: Arc<Self>, request: Request<Incoming>, state: &Arc<AtomicU8>) -> Answering {
+        let owed = (!self.waits(request.uri())).then(|| {
+            state.store(OWED, Ordering::Relaxed);
+            Owed(Arc::clone(state))
         });
         Box::pin(async move {
-            let response = client.call(request.map(Received::from)).await;
+            let response = self.call(request.map(Received::from)).await;
             Ok(response.map(|content| {
+                let content = match content {
+                    Content::Whole(bytes, trailers) => Content::Whole(bytes, trailers),
+                    stream @ Content::Stream(_) => Content::Stream(stream.boxed_unsync()),
+                };
                 // A stream of unknown length may never end.
                 let _owed = owed.filter(|_| content.size_hint().exact().is_some());
                 Sent { content, _owed }

@@ -65,6 +65,27 @@ impl Default for ConnectionOptions {
     }
 }
 
+type Responding = Pin<Box<dyn Future<Output = ()> + Send>>;
+
+/// A [`Client`] without the type of its service, so that h2 compiles once for all services.
+pub(super) trait Handler: Send + Sync {
+    fn respond(
+        self: Arc<Self>,
+        request: Request<RecvStream>,
+        respond: SendResponse<Bytes>,
+    ) -> Responding;
+}
+
+impl<S: Service> Handler for Client<S> {
+    fn respond(
+        self: Arc<Self>,
+        request: Request<RecvStream>,
+        respond: SendResponse<Bytes>,
+    ) -> Responding {
+        Box::pin(answer(self, request, respond))
+    }
+}
+
 /// What happens next on a connection.
 enum Next {
     Calls,
@@ -78,17 +99,15 @@ enum Next {
 ///
 /// # Errors
 /// What the client did wrong, or the socket.
-pub(super) async fn serve<T, S>(
+pub(super) async fn serve<T>(
     socket: T,
-    client: Client<S>,
+    client: Arc<dyn Handler>,
     options: ConnectionOptions,
     mut stopped: watch::Receiver<bool>,
 ) -> Result<(), h2::Error>
 where
     T: AsyncRead + AsyncWrite + Unpin,
-    S: Service,
 {
-    let client = Arc::new(client);
     let socket = Gathered::new(socket);
     let policed = Policed::new(
         socket.clone(),
@@ -99,7 +118,7 @@ where
         shaken = socket.drive(builder(options.streams_max).handshake(policed)) => shaken,
         _ = stopped.changed() => return Ok(()),
     };
-    let mut connection: Connection<Policed<Gathered<T>, Client<S>>, Bytes> = shaken?;
+    let mut connection: Connection<Policed<Gathered<T>, dyn Handler>, Bytes> = shaken?;
     let ping_pong = connection
         .ping_pong()
         .expect("nobody else has asked for it");
@@ -132,7 +151,7 @@ where
         });
         let next = socket.drive(next).await;
         for (request, respond) in calls.drain(..) {
-            begin(&client, request, respond);
+            begin(Arc::clone(&client).respond(request, respond));
         }
         match next {
             Next::Calls => {}
@@ -185,12 +204,7 @@ async fn silence(mut ping_pong: PingPong, options: ConnectionOptions) {
 }
 
 /// Begins a call, and ends it too if it need not wait.
-fn begin<S: Service>(
-    client: &Arc<Client<S>>,
-    request: Request<RecvStream>,
-    respond: SendResponse<Bytes>,
-) {
-    let mut call = Box::pin(answer(Arc::clone(client), request, respond));
+fn begin(mut call: Responding) {
     // A task looks again at once, so that nothing is missed that comes in between.
     let mut context = Context::from_waker(Waker::noop());
     match catch_unwind(AssertUnwindSafe(|| call.as_mut().poll(&mut context))) {

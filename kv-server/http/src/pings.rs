@@ -26,7 +26,7 @@ const STRIKES_MAX: u32 = 2;
 const TOO_MANY_PINGS: &[u8] = b"too_many_pings";
 
 /// A socket; see the module.
-pub(super) struct Policed<S, C> {
+pub(super) struct Policed<S, C: ?Sized> {
     socket: S,
     received: FrameWalk,
     sent: FrameWalk,
@@ -35,7 +35,7 @@ pub(super) struct Policed<S, C> {
     farewell: Option<Vec<u8>>,
 }
 
-struct Policy<C> {
+struct Policy<C: ?Sized> {
     /// The shortest time between two pings of a client that has a call under way.
     min_time: Duration,
     /// Held by the connection once, and by each call that is under way.
@@ -50,7 +50,7 @@ struct Policy<C> {
     strikes: u32,
 }
 
-impl<S, C> Policed<S, C> {
+impl<S, C: ?Sized> Policed<S, C> {
     /// Of a socket on which the client is about to send the preface.
     pub(super) fn new(socket: S, min_time: Duration, calls: Weak<C>) -> Self {
         Self {
@@ -71,7 +71,7 @@ impl<S, C> Policed<S, C> {
     }
 }
 
-impl<C> Policy<C> {
+impl<C: ?Sized> Policy<C> {
     fn received(&mut self, head: &FrameHead) {
         match head.kind {
             HEADERS => {
@@ -123,7 +123,7 @@ impl<C> Policy<C> {
     }
 }
 
-impl<S: AsyncRead + Unpin, C> AsyncRead for Policed<S, C> {
+impl<S: AsyncRead + Unpin, C: ?Sized> AsyncRead for Policed<S, C> {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -145,7 +145,7 @@ impl<S: AsyncRead + Unpin, C> AsyncRead for Policed<S, C> {
     }
 }
 
-impl<S: AsyncWrite + Unpin, C> Policed<S, C> {
+impl<S: AsyncWrite + Unpin, C: ?Sized> Policed<S, C> {
     /// Sends the last frame, if it can follow what was sent; then it is an error to send anything.
     fn poll_farewell<T>(&mut self, context: &mut Context<'_>) -> Poll<io::Result<T>> {
         let farewell = self.farewell.get_or_insert_with(|| {
@@ -168,7 +168,7 @@ impl<S: AsyncWrite + Unpin, C> Policed<S, C> {
 }
 
 /// h2 flushes after whole frames.
-impl<S: AsyncWrite + Unpin, C> AsyncWrite for Policed<S, C> {
+impl<S: AsyncWrite + Unpin, C: ?Sized> AsyncWrite for Policed<S, C> {
     fn poll_write(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,

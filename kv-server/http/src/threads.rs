@@ -111,10 +111,19 @@ struct Behind {
     serve: Serve,
 }
 
+/// Responds to the requests of one connection, in either version of HTTP.
+trait Handler: super::http1::Handler + http2::Handler {}
+
+impl<S: Service> Handler for Client<S> {}
+
+/// Makes the handler of a connection; see [`Client::new`] and [`Client::at`].
+type NewHandler = dyn Fn(ConnectionInfo, Option<SocketAddr>, Option<ClientAddress>) -> Arc<dyn Handler>
+    + Send
+    + Sync;
+
 /// What the connections of some listeners share.
-struct Shared<S> {
-    service: Arc<S>,
-    browsers: Arc<BrowserRules>,
+struct Shared {
+    new_handler: Box<NewHandler>,
     traffic: Traffic,
     client_cert_auth: bool,
     tells_address: bool,
@@ -123,7 +132,7 @@ struct Shared<S> {
     other: Option<Arc<dyn Protocol>>,
 }
 
-impl<S> Shared<S> {
+impl Shared {
     fn log_refusal(&self, from: SocketAddr, reason: &str) {
         // The port is another one each time.
         let reason = format!("{}: {reason}", from.ip());
@@ -177,9 +186,12 @@ impl Endpoints {
         listeners: Vec<Listener>,
         endpoint: Endpoint<S>,
     ) -> io::Result<Vec<SocketAddr>> {
+        let (service, browsers) = (Arc::new(endpoint.service), Arc::clone(&self.browsers));
         let shared = Arc::new(Shared {
-            service: Arc::new(endpoint.service),
-            browsers: Arc::clone(&self.browsers),
+            new_handler: Box::new(move |info, at, address| {
+                let client = Client::new(Arc::clone(&service), info, Arc::clone(&browsers), at);
+                Arc::new(client.at(address))
+            }),
             traffic: endpoint.traffic,
             client_cert_auth: endpoint.client_cert_auth,
             tells_address: endpoint.tells_address,
@@ -187,11 +199,7 @@ impl Endpoints {
             refusals: Refusals::default(),
             other: self.other.clone(),
         });
-        let serve = move |accepted: Accepted, stopped: watch::Receiver<bool>| {
-            let served = connection(Arc::clone(&shared), accepted, stopped);
-            Box::pin(served) as Served
-        };
-        self.listen(listeners, endpoint.callers, Arc::new(serve))
+        self.listen(listeners, endpoint.callers, serve_http(shared))
     }
 
     fn listen(
@@ -405,11 +413,13 @@ fn register(socket: StdStream) -> Option<TcpStream> {
         .ok()
 }
 
-async fn connection<S: Service>(
-    shared: Arc<Shared<S>>,
-    accepted: Accepted,
-    mut stopped: watch::Receiver<bool>,
-) {
+/// Not generic and not inlined, so that only this crate compiles the code of a connection.
+#[inline(never)]
+fn serve_http(shared: Arc<Shared>) -> Serve {
+    Arc::new(move |accepted, stopped| Box::pin(connection(Arc::clone(&shared), accepted, stopped)))
+}
+
+async fn connection(shared: Arc<Shared>, accepted: Accepted, mut stopped: watch::Receiver<bool>) {
     let from = accepted.from;
     // A Unix socket has none.
     let at = accepted.socket.local_addr().ok();
@@ -443,14 +453,11 @@ async fn connection<S: Service>(
     let socket = Counted::new(socket, shared.traffic.clone());
     let address = ClientAddress(from.ip());
     let address = shared.tells_address.then_some(address);
-    let client = |info, at| {
-        let (service, browsers) = (Arc::clone(&shared.service), Arc::clone(&shared.browsers));
-        Client::new(service, info, browsers, at).at(address)
-    };
+    let client = |info, at| (shared.new_handler)(info, at, address);
     let Some(tls) = accepted.tls else {
         // A connection in plain text has no certificate that names its other end.
         let client = client(ConnectionInfo::default(), at);
-        return serve(socket, client, shared.options, stopped).await;
+        return serve(Box::new(socket), client, shared.options, stopped).await;
     };
     // In a box: the state of TLS takes kilobytes, and else each connection in plain text would have room for it.
     Box::pin(async {
@@ -463,7 +470,13 @@ async fn connection<S: Service>(
                 let info = ConnectionInfo {
                     common_name: shown.and_then(|shown| user_of(shown, shared.client_cert_auth)),
                 };
-                serve(stream, client(info, None), shared.options, stopped).await;
+                serve(
+                    Box::new(stream),
+                    client(info, None),
+                    shared.options,
+                    stopped,
+                )
+                .await;
             }
             Err(reason) => shared.log_refusal(from, &reason),
         }
@@ -477,9 +490,9 @@ fn user_of(shown: ShownCertificate, client_cert_auth: bool) -> Option<Arc<str>> 
     (client_cert_auth && !name.is_empty()).then(|| name.into())
 }
 
-async fn serve<S: Service>(
-    socket: impl Connection + 'static,
-    client: Client<S>,
+async fn serve(
+    socket: Box<dyn Connection>,
+    client: Arc<dyn Handler>,
     options: ConnectionOptions,
     mut stopped: watch::Receiver<bool>,
 ) {
@@ -502,9 +515,9 @@ async fn serve<S: Service>(
     }
 }
 
-async fn serve_http1<S: Service>(
+async fn serve_http1(
     socket: impl Connection + 'static,
-    client: Client<S>,
+    client: Arc<dyn Handler>,
     idle_max: Duration,
     mut stopped: watch::Receiver<bool>,
 ) -> Result<(), String> {
@@ -552,7 +565,7 @@ mod tests {
         let pages = Client::new(Arc::new(Pages), info, browsers, None);
         let (_running, stopped) = watch::channel(false);
         let idle_max = Duration::from_millis(20);
-        let serving = tokio::spawn(serve_http1(socket, pages, idle_max, stopped));
+        let serving = tokio::spawn(serve_http1(socket, Arc::new(pages), idle_max, stopped));
         let request = b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n";
         client.write_all(request).await.unwrap();
         let mut answer = String::new();

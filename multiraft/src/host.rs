@@ -198,6 +198,8 @@ impl<S: StateMachine> HostCore<S> {
     }
 
     /// One round at tick `now` (never less than before): inputs, persistence, applying, answers.
+    // Crates share the instances of a generic function only if it is never inlined.
+    #[inline(never)]
     pub fn turn(&mut self, now: u64) -> Result<Turn, GroupError> {
         self.complete()?;
         if let Some(keeper) = &self.keeper {

@@ -6,3 +6,6 @@ mod resolver;
 pub mod sockets;
 pub mod tls;
 pub mod urls;
+
+/// A future that only this crate compiles, if the function that returns it is not inlined. An `async fn` compiles in each crate that awaits it.
+type Boxed<'a, T> = std::pin::Pin<Box<dyn Future<Output = T> + Send + 'a>>;

@@ -17,6 +17,7 @@ use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
+use crate::Boxed;
 use crate::endpoints::{self, nobody_answers};
 use crate::failure::{Failure, chain, warn};
 use crate::tls::TlsArgs;
@@ -127,21 +128,28 @@ struct Reached {
 impl Connector {
     /// Connects to the first endpoint that answers, and logs in. Uses a learner or a member without a leader only if no other answers.
     pub async fn connect(&self) -> Result<Connection, Failure> {
-        for url in self.urls.iter().filter(|url| file_of(url).is_none()) {
-            Endpoint::from_shared(url.clone()).map_err(|error| {
-                Failure::Usage(format!("--endpoints {url:?}: {}", chain(&error)))
-            })?;
-        }
-        let (url, channel) = self.select().await?;
-        let token = timeout(self.timeout, log_in(&channel, self.user.as_ref())).await;
-        let doing = format!("logging in at {url}");
-        let token = token
-            .map_err(|_| Failure::failed(&doing, self.silence()))?
-            .map_err(|status| Failure::failed(&doing, explain(&status)))?;
-        Ok(Connection {
-            url,
-            channel,
-            token,
+        self.connect_boxed().await
+    }
+
+    #[inline(never)]
+    fn connect_boxed(&self) -> Boxed<'_, Result<Connection, Failure>> {
+        Box::pin(async move {
+            for url in self.urls.iter().filter(|url| file_of(url).is_none()) {
+                Endpoint::from_shared(url.clone()).map_err(|error| {
+                    Failure::Usage(format!("--endpoints {url:?}: {}", chain(&error)))
+                })?;
+            }
+            let (url, channel) = self.select().await?;
+            let token = timeout(self.timeout, log_in(&channel, self.user.as_ref())).await;
+            let doing = format!("logging in at {url}");
+            let token = token
+                .map_err(|_| Failure::failed(&doing, self.silence()))?
+                .map_err(|status| Failure::failed(&doing, explain(&status)))?;
+            Ok(Connection {
+                url,
+                channel,
+                token,
+            })
         })
     }
 

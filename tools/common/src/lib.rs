@@ -10,3 +10,6 @@ pub mod text;
 pub mod tls;
 pub mod user;
 pub mod version;
+
+/// A future that only this crate compiles, if the function that returns it is not inlined.
+type Boxed<'a, T> = std::pin::Pin<Box<dyn Future<Output = T> + Send + 'a>>;

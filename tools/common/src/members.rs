@@ -3,19 +3,27 @@
 use kv_server::pb::etcdserverpb::cluster_client::ClusterClient;
 use kv_server::pb::etcdserverpb::{Member, MemberListRequest};
 
+use crate::Boxed;
 use crate::connect::Connection;
 use crate::failure::Failure;
 
 /// The members that the connected member knows. This needs no leader, so the list may lag.
 pub async fn list(connection: &Connection) -> Result<Vec<Member>, Failure> {
-    let request = MemberListRequest {
-        linearizable: false,
-    };
-    let mut client = ClusterClient::new(connection.caller());
-    match client.member_list(request).await {
-        Ok(response) => Ok(response.into_inner().members),
-        Err(status) => Err(connection.failed(&status)),
-    }
+    list_boxed(connection).await
+}
+
+#[inline(never)]
+fn list_boxed(connection: &Connection) -> Boxed<'_, Result<Vec<Member>, Failure>> {
+    Box::pin(async move {
+        let request = MemberListRequest {
+            linearizable: false,
+        };
+        let mut client = ClusterClient::new(connection.caller());
+        match client.member_list(request).await {
+            Ok(response) => Ok(response.into_inner().members),
+            Err(status) => Err(connection.failed(&status)),
+        }
+    })
 }
 
 /// Reads a hexadecimal member id.

@@ -14,6 +14,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
+use crate::Boxed;
 use crate::failure::Failure;
 
 /// The environment variables of client commands. The server does not report them as unknown.
@@ -138,27 +139,37 @@ fn ask_password() -> Result<String, Failure> {
 
 /// Logs in at a server, if there is a user. Where no call needs one the token is none, as etcdctl has it.
 pub async fn log_in(channel: &Channel, user: Option<&User>) -> Result<Token, Status> {
-    let Some(user) = user else {
-        return Ok(Token::default());
-    };
-    let request = AuthenticateRequest {
-        name: user.name.clone(),
-        password: user.password.0.clone(),
-    };
-    let token = match AuthClient::new(channel.clone()).authenticate(request).await {
-        Ok(answer) => answer.into_inner().token,
-        Err(status)
-            if status.code() == Code::FailedPrecondition
-                && status.message().ends_with("authentication is not enabled") =>
-        {
+    log_in_boxed(channel, user).await
+}
+
+#[inline(never)]
+fn log_in_boxed<'a>(
+    channel: &'a Channel,
+    user: Option<&'a User>,
+) -> Boxed<'a, Result<Token, Status>> {
+    Box::pin(async move {
+        let Some(user) = user else {
             return Ok(Token::default());
-        }
-        Err(status) => return Err(status),
-    };
-    let token = token
-        .parse()
-        .map_err(|_| Status::internal("the server's token is not valid gRPC metadata"))?;
-    Ok(Token(Some(token)))
+        };
+        let request = AuthenticateRequest {
+            name: user.name.clone(),
+            password: user.password.0.clone(),
+        };
+        let token = match AuthClient::new(channel.clone()).authenticate(request).await {
+            Ok(answer) => answer.into_inner().token,
+            Err(status)
+                if status.code() == Code::FailedPrecondition
+                    && status.message().ends_with("authentication is not enabled") =>
+            {
+                return Ok(Token::default());
+            }
+            Err(status) => return Err(status),
+        };
+        let token = token
+            .parse()
+            .map_err(|_| Status::internal("the server's token is not valid gRPC metadata"))?;
+        Ok(Token(Some(token)))
+    })
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Transaction blocks and savepoints.
 
+use flotilla_sql_store::Pending;
 use flotilla_sql_syntax::ast::{self, StatementKind, TransactionModes};
 use flotilla_sql_types::{Error, Result, code};
 
@@ -27,20 +28,27 @@ fn outside_block(command: &str) -> String {
 impl Session {
     /// Aborts the transaction after an error. Its locks, or those since its last savepoint, are released at once.
     pub async fn fail(&mut self) {
-        self.cx.notices.clear();
-        match self.block {
-            Block::None => self.end_portals(false),
-            Block::Implicit => self.roll_back().await,
-            Block::Explicit => {
-                match self.savepoints.last() {
-                    Some((_, savepoint)) => self.cx.roll_back_to(savepoint),
-                    None => self.cx.roll_back().await,
+        self.fail_boxed().await
+    }
+
+    #[inline(never)]
+    fn fail_boxed(&mut self) -> Pending<'_, ()> {
+        Box::pin(async move {
+            self.cx.notices.clear();
+            match self.block {
+                Block::None => self.end_portals(false),
+                Block::Implicit => self.roll_back().await,
+                Block::Explicit => {
+                    match self.savepoints.last() {
+                        Some((_, savepoint)) => self.cx.roll_back_to(savepoint),
+                        None => self.cx.roll_back().await,
+                    }
+                    self.block = Block::Failed;
                 }
-                self.block = Block::Failed;
+                Block::Failed => {}
             }
-            Block::Failed => {}
-        }
-        self.report_idle();
+            self.report_idle();
+        })
     }
 
     /// In a failed block, fails for every statement that does not end the failure.

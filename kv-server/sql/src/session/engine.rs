@@ -5,7 +5,7 @@ use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_sql_store::{DatabaseId, Store, StoreErrorKind};
+use flotilla_sql_store::{DatabaseId, Pending, Store, StoreErrorKind};
 use flotilla_sql_types::{Result, code};
 
 use super::Session;
@@ -71,30 +71,37 @@ impl Engine {
 
     /// Opens a session. It fails with 3D000 if the database does not exist.
     pub async fn connect(&self, startup: Startup<'_>) -> Result<Session> {
-        let mut cx = Context::new(
-            self.0.clone(),
-            startup.user,
-            startup.database,
-            startup.process_id,
-        );
-        cx.access = startup.access;
-        for (name, value) in startup.settings {
-            cx.set(name, Some(value), false)?;
-        }
-        cx.keep_settings();
-        cx.find_database().await?;
-        Ok(Session {
-            activity: cx.publish(),
-            cx,
-            block: Block::None,
-            savepoints: Vec::new(),
-            statements: BTreeMap::new(),
-            statement_bytes: 0,
-            portals: BTreeMap::new(),
-            reported: Vec::new(),
-            reported_state: None,
-            has_swept: false,
-            recent: super::Recent::default(),
+        self.connect_boxed(startup).await
+    }
+
+    #[inline(never)]
+    fn connect_boxed<'a>(&'a self, startup: Startup<'a>) -> Pending<'a, Result<Session>> {
+        Box::pin(async move {
+            let mut cx = Context::new(
+                self.0.clone(),
+                startup.user,
+                startup.database,
+                startup.process_id,
+            );
+            cx.access = startup.access;
+            for (name, value) in startup.settings {
+                cx.set(name, Some(value), false)?;
+            }
+            cx.keep_settings();
+            cx.find_database().await?;
+            Ok(Session {
+                activity: cx.publish(),
+                cx,
+                block: Block::None,
+                savepoints: Vec::new(),
+                statements: BTreeMap::new(),
+                statement_bytes: 0,
+                portals: BTreeMap::new(),
+                reported: Vec::new(),
+                reported_state: None,
+                has_swept: false,
+                recent: super::Recent::default(),
+            })
         })
     }
 
@@ -123,11 +130,18 @@ impl Engine {
 
     /// Creates a database unless it exists.
     pub async fn ensure_database(&self, name: &str) -> Result<()> {
-        let mut cx = Context::new(self.0.clone(), "root", name, 0);
-        match cx.find_database().await {
-            Err(error) if error.code != code::INVALID_CATALOG_NAME => Err(error),
-            _ => cx.ensure_database().await.map(drop),
-        }
+        self.ensure_database_boxed(name).await
+    }
+
+    #[inline(never)]
+    fn ensure_database_boxed<'a>(&'a self, name: &'a str) -> Pending<'a, Result<()>> {
+        Box::pin(async move {
+            let mut cx = Context::new(self.0.clone(), "root", name, 0);
+            match cx.find_database().await {
+                Err(error) if error.code != code::INVALID_CATALOG_NAME => Err(error),
+                _ => cx.ensure_database().await.map(drop),
+            }
+        })
     }
 }
 

@@ -1,4 +1,6 @@
 //! Sessions: the calls of the simple and the extended query protocol, without their encoding.
+//!
+//! Each public `async fn` awaits a boxed future, so that its callers do not compile the executor again.
 
 mod block;
 mod commands;
@@ -14,7 +16,7 @@ use std::sync::Arc;
 use std::task::{self, Poll};
 use std::time::Duration;
 
-use flotilla_sql_store::{Connection, Event};
+use flotilla_sql_store::{Connection, Event, Pending};
 use flotilla_sql_syntax::ast::StatementKind;
 use flotilla_sql_types::{self as types, Error, Result, Type, Value, code};
 
@@ -76,82 +78,107 @@ pub struct Session {
 impl Session {
     /// Runs the statements of a text, and stops at the first error. Unless they control transactions themselves, they are one transaction.
     pub async fn simple(&mut self, text: &str, client: &mut dyn Client) -> Result<()> {
-        self.close_statement("");
-        self.close_portal("");
-        let statements = parse_statements(text)?;
-        let count = statements.len();
-        if count == 0 {
-            self.sync(client).await?;
-            client.complete("");
-        }
-        for (statement, number) in statements.into_iter().zip(1..) {
-            let prepared = Arc::new(Prepared::unplanned(statement, text));
-            let mut portal = Portal::new(prepared, Vec::new());
-            let call = run::Call {
-                rows_max: usize::MAX,
-                is_last: number == count,
-                is_simple: true,
-                has_others: count > 1,
-            };
-            let result = self.run(&mut portal, call, client).await;
-            self.send_notices(client);
-            result.map_err(|error| self.with_names(error))?;
-        }
-        self.report_idle();
-        Ok(())
+        self.simple_boxed(text, client).await
+    }
+
+    #[inline(never)]
+    fn simple_boxed<'a>(
+        &'a mut self,
+        text: &'a str,
+        client: &'a mut dyn Client,
+    ) -> Pending<'a, Result<()>> {
+        Box::pin(async move {
+            self.close_statement("");
+            self.close_portal("");
+            let statements = parse_statements(text)?;
+            let count = statements.len();
+            if count == 0 {
+                self.sync(client).await?;
+                client.complete("");
+            }
+            for (statement, number) in statements.into_iter().zip(1..) {
+                let prepared = Arc::new(Prepared::unplanned(statement, text));
+                let mut portal = Portal::new(prepared, Vec::new());
+                let call = run::Call {
+                    rows_max: usize::MAX,
+                    is_last: number == count,
+                    is_simple: true,
+                    has_others: count > 1,
+                };
+                let result = self.run(&mut portal, call, client).await;
+                self.send_notices(client);
+                result.map_err(|error| self.with_names(error))?;
+            }
+            self.report_idle();
+            Ok(())
+        })
     }
 
     /// Prepares a statement. An oid of 0 leaves the type of that parameter to the statement. The empty name is reused.
     pub async fn parse(&mut self, name: &str, text: &str, parameter_oids: &[u32]) -> Result<()> {
-        if name.is_empty() {
-            self.close_statement("");
-        }
-        if let Some(known) = self.recent.find(text, parameter_oids) {
-            self.check_block(known.kind())?;
+        self.parse_boxed(name, text, parameter_oids).await
+    }
+
+    #[inline(never)]
+    fn parse_boxed<'a>(
+        &'a mut self,
+        name: &'a str,
+        text: &'a str,
+        parameter_oids: &'a [u32],
+    ) -> Pending<'a, Result<()>> {
+        Box::pin(async move {
+            if name.is_empty() {
+                self.close_statement("");
+            }
+            if let Some(known) = self.recent.find(text, parameter_oids) {
+                self.check_block(known.kind())?;
+                self.cx.start_statement();
+                if known.is_current(&mut self.cx).await? {
+                    return self.add_statement(name, known);
+                }
+            }
+            let mut statements = parse_statements(text)?;
+            if statements.len() > 1 {
+                let text = "cannot insert multiple commands into a prepared statement";
+                return Err(Error::new(code::SYNTAX_ERROR, text));
+            }
+            let statement = statements.pop();
+            self.check_block(statement.as_ref().map(|statement| &statement.kind))?;
+            let types = parameter_oids.iter().map(|&oid| match Type::from_oid(oid) {
+                None if oid != 0 => {
+                    Err(Error::unsupported(format_args!("the type with oid {oid}")))
+                }
+                ty => Ok(ty.filter(|ty| *ty != Type::UNKNOWN)),
+            });
+            let types = types.collect::<Result<_>>()?;
             self.cx.start_statement();
-            if known.is_current(&mut self.cx).await? {
-                return self.add_statement(name, known);
+            let mut prepared = Prepared::new(statement, text, types, &mut self.cx)
+                .await
+                .map_err(|error| self.with_names(error))?;
+            match prepared.kind() {
+                Some(StatementKind::Execute { name, .. }) => {
+                    let columns = self
+                        .statements
+                        .get(&name.text)
+                        .and_then(|p| p.description.columns.clone());
+                    prepared.describe(columns);
+                }
+                Some(StatementKind::Fetch {
+                    cursor,
+                    is_move: false,
+                    ..
+                }) => {
+                    let columns = self.portal_columns(&cursor.text).ok().flatten();
+                    prepared.describe(columns);
+                }
+                _ => {}
             }
-        }
-        let mut statements = parse_statements(text)?;
-        if statements.len() > 1 {
-            let text = "cannot insert multiple commands into a prepared statement";
-            return Err(Error::new(code::SYNTAX_ERROR, text));
-        }
-        let statement = statements.pop();
-        self.check_block(statement.as_ref().map(|statement| &statement.kind))?;
-        let types = parameter_oids.iter().map(|&oid| match Type::from_oid(oid) {
-            None if oid != 0 => Err(Error::unsupported(format_args!("the type with oid {oid}"))),
-            ty => Ok(ty.filter(|ty| *ty != Type::UNKNOWN)),
-        });
-        let types = types.collect::<Result<_>>()?;
-        self.cx.start_statement();
-        let mut prepared = Prepared::new(statement, text, types, &mut self.cx)
-            .await
-            .map_err(|error| self.with_names(error))?;
-        match prepared.kind() {
-            Some(StatementKind::Execute { name, .. }) => {
-                let columns = self
-                    .statements
-                    .get(&name.text)
-                    .and_then(|p| p.description.columns.clone());
-                prepared.describe(columns);
+            let prepared = Arc::new(prepared);
+            if name.is_empty() {
+                self.recent.add(text, parameter_oids, &prepared);
             }
-            Some(StatementKind::Fetch {
-                cursor,
-                is_move: false,
-                ..
-            }) => {
-                let columns = self.portal_columns(&cursor.text).ok().flatten();
-                prepared.describe(columns);
-            }
-            _ => {}
-        }
-        let prepared = Arc::new(prepared);
-        if name.is_empty() {
-            self.recent.add(text, parameter_oids, &prepared);
-        }
-        self.add_statement(name, prepared)
+            self.add_statement(name, prepared)
+        })
     }
 
     fn add_statement(&mut self, name: &str, prepared: Arc<Prepared>) -> Result<()> {
@@ -230,25 +257,38 @@ impl Session {
         is_last: bool,
         client: &mut dyn Client,
     ) -> Result<Progress> {
-        let missing = || portal::missing("portal", portal);
-        let (name, mut portal) = self.portals.remove_entry(portal).ok_or_else(missing)?;
-        let rows_max = if rows_max == 0 { usize::MAX } else { rows_max };
-        let call = run::Call {
-            rows_max,
-            is_last,
-            is_simple: false,
-            has_others: false,
-        };
-        let result = self.run(&mut portal, call, client).await;
-        self.send_notices(client);
-        if result.is_err() {
-            portal.state = PortalState::Failed;
-        }
-        if self.block != Block::None || portal.is_held {
-            self.portals.insert(name, portal);
-        }
-        // The client has not sent a text with this call.
-        result.map_err(|error| self.with_names(error).without_position())
+        self.execute_boxed(portal, rows_max, is_last, client).await
+    }
+
+    #[inline(never)]
+    fn execute_boxed<'a>(
+        &'a mut self,
+        portal: &'a str,
+        rows_max: usize,
+        is_last: bool,
+        client: &'a mut dyn Client,
+    ) -> Pending<'a, Result<Progress>> {
+        Box::pin(async move {
+            let missing = || portal::missing("portal", portal);
+            let (name, mut portal) = self.portals.remove_entry(portal).ok_or_else(missing)?;
+            let rows_max = if rows_max == 0 { usize::MAX } else { rows_max };
+            let call = run::Call {
+                rows_max,
+                is_last,
+                is_simple: false,
+                has_others: false,
+            };
+            let result = self.run(&mut portal, call, client).await;
+            self.send_notices(client);
+            if result.is_err() {
+                portal.state = PortalState::Failed;
+            }
+            if self.block != Block::None || portal.is_held {
+                self.portals.insert(name, portal);
+            }
+            // The client has not sent a text with this call.
+            result.map_err(|error| self.with_names(error).without_position())
+        })
     }
 
     /// Removes a prepared statement, if it exists. Its portals remain.
@@ -265,17 +305,24 @@ impl Session {
 
     /// Commits the implicit transaction, if there is one.
     pub async fn sync(&mut self, client: &mut dyn Client) -> Result<()> {
-        let result = match self.block {
-            Block::Implicit => self.commit().await,
-            Block::None => {
-                self.end_portals(true);
-                Ok(())
-            }
-            Block::Explicit | Block::Failed => Ok(()),
-        };
-        self.send_notices(client);
-        self.report_idle();
-        result
+        self.sync_boxed(client).await
+    }
+
+    #[inline(never)]
+    fn sync_boxed<'a>(&'a mut self, client: &'a mut dyn Client) -> Pending<'a, Result<()>> {
+        Box::pin(async move {
+            let result = match self.block {
+                Block::Implicit => self.commit().await,
+                Block::None => {
+                    self.end_portals(true);
+                    Ok(())
+                }
+                Block::Explicit | Block::Failed => Ok(()),
+            };
+            self.send_notices(client);
+            self.report_idle();
+            result
+        })
     }
 
     fn with_names(&self, mut error: Error) -> Error {

@@ -20,6 +20,7 @@ use super::reload::Reloaded;
 use super::revoked::Revoked;
 use super::verifier::Verifier;
 use super::{Connection, KeyPairFiles, Protocol};
+use crate::Boxed;
 use crate::resolver::Resolver;
 
 /// Looks up the hosts of outgoing connections.
@@ -104,30 +105,42 @@ impl ClientTls {
         socket: TcpStream,
         protocols: &[&[u8]],
     ) -> io::Result<Box<dyn Connection>> {
-        let host = self.server_name.as_deref().unwrap_or(host);
-        let name = ServerName::try_from(host.to_owned())
-            .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
-        let connector = TlsConnector::from(self.inner.config.get());
-        let protocols = protocols.iter().map(|name| name.to_vec()).collect();
-        let connected = connector.with_alpn(protocols).connect(name, socket).await;
-        let stream = connected.map_err(|error| {
-            let inner = error.get_ref().and_then(|inner| inner.downcast_ref());
-            match inner.map(reason) {
-                Some(reason) => io::Error::new(error.kind(), reason),
-                None => error,
+        self.protect_boxed(host, socket, protocols).await
+    }
+
+    #[inline(never)]
+    fn protect_boxed<'a>(
+        &'a self,
+        host: &'a str,
+        socket: TcpStream,
+        protocols: &'a [&'a [u8]],
+    ) -> Boxed<'a, io::Result<Box<dyn Connection>>> {
+        Box::pin(async move {
+            let host = self.server_name.as_deref().unwrap_or(host);
+            let name = ServerName::try_from(host.to_owned())
+                .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
+            let connector = TlsConnector::from(self.inner.config.get());
+            let protocols = protocols.iter().map(|name| name.to_vec()).collect();
+            let connected = connector.with_alpn(protocols).connect(name, socket).await;
+            let stream = connected.map_err(|error| {
+                let inner = error.get_ref().and_then(|inner| inner.downcast_ref());
+                match inner.map(reason) {
+                    Some(reason) => io::Error::new(error.kind(), reason),
+                    None => error,
+                }
+            })?;
+            if self.inner.names.are_given() {
+                let chain = stream.get_ref().1.peer_certificates();
+                let certificate = chain.and_then(|chain| chain.first());
+                let checked = match certificate {
+                    Some(certificate) => ShownCertificate::parse(certificate)
+                        .and_then(|shown| self.inner.names.check(certificate, &shown)),
+                    None => Err("it presented no certificate".to_owned()),
+                };
+                checked.map_err(io::Error::other)?;
             }
-        })?;
-        if self.inner.names.are_given() {
-            let chain = stream.get_ref().1.peer_certificates();
-            let certificate = chain.and_then(|chain| chain.first());
-            let checked = match certificate {
-                Some(certificate) => ShownCertificate::parse(certificate)
-                    .and_then(|shown| self.inner.names.check(certificate, &shown)),
-                None => Err("it presented no certificate".to_owned()),
-            };
-            checked.map_err(io::Error::other)?;
-        }
-        Ok(Box::new(stream))
+            Ok(Box::new(stream) as Box<dyn Connection>)
+        })
     }
 }
 
@@ -136,19 +149,29 @@ impl ClientTls {
 /// # Errors
 /// Also when there is nothing to protect it with.
 pub async fn open(uri: &Uri, tls: Option<&ClientTls>) -> io::Result<Box<dyn Connection>> {
-    let invalid = |text: String| io::Error::new(io::ErrorKind::InvalidInput, text);
-    let host = uri
-        .host()
-        .ok_or_else(|| invalid(format!("{uri} has no host")))?;
-    // An IPv6 address is in brackets there.
-    let host = host.trim_start_matches('[').trim_end_matches(']');
-    let protects = uri.scheme_str() == Some("https");
-    let port = uri.port_u16().unwrap_or(if protects { 443 } else { 80 });
-    let tls = protection(protects, tls)?;
-    let addresses = RESOLVER.resolve(host, port).await?;
-    let socket = TcpStream::connect(&addresses[..]).await?;
-    socket.set_nodelay(true)?;
-    begin(socket, host, tls).await
+    open_boxed(uri, tls).await
+}
+
+#[inline(never)]
+fn open_boxed<'a>(
+    uri: &'a Uri,
+    tls: Option<&'a ClientTls>,
+) -> Boxed<'a, io::Result<Box<dyn Connection>>> {
+    Box::pin(async move {
+        let invalid = |text: String| io::Error::new(io::ErrorKind::InvalidInput, text);
+        let host = uri
+            .host()
+            .ok_or_else(|| invalid(format!("{uri} has no host")))?;
+        // An IPv6 address is in brackets there.
+        let host = host.trim_start_matches('[').trim_end_matches(']');
+        let protects = uri.scheme_str() == Some("https");
+        let port = uri.port_u16().unwrap_or(if protects { 443 } else { 80 });
+        let tls = protection(protects, tls)?;
+        let addresses = RESOLVER.resolve(host, port).await?;
+        let socket = TcpStream::connect(&addresses[..]).await?;
+        socket.set_nodelay(true)?;
+        begin(socket, host, tls).await
+    })
 }
 
 /// Whether connections to a URL are protected.
@@ -185,12 +208,7 @@ pub async fn connect(
     endpoint: &Endpoint,
     tls: Option<&ClientTls>,
 ) -> Result<Channel, tonic::transport::Error> {
-    let tls = tls.cloned();
-    let connector = service_fn(move |uri: Uri| {
-        let tls = tls.clone();
-        async move { open(&uri, tls.as_ref()).await.map(TokioIo::new) }
-    });
-    endpoint.connect_with_connector(connector).await
+    channel(endpoint, None, tls.cloned()).await
 }
 
 /// Connects a channel for gRPC to a URL, also to a Unix socket, which `unix://PATH` names, or `unixs://PATH` if it is protected. Its
@@ -208,17 +226,29 @@ pub async fn connect_url(
         return connect(&configure(endpoint), tls).await;
     };
     let endpoint = configure(Endpoint::from_static("http://localhost"));
-    let protects = is_protected(url);
-    let (path, tls) = (path.to_owned(), tls.cloned());
-    let connector = service_fn(move |_: Uri| {
-        let (path, tls) = (path.clone(), tls.clone());
+    let file = (path.to_owned(), is_protected(url));
+    channel(&endpoint, Some(file), tls.cloned()).await
+}
+
+/// Connects to the endpoint's URL, or to `file`: the path of a Unix socket, and whether it needs TLS.
+#[inline(never)]
+fn channel(
+    endpoint: &Endpoint,
+    file: Option<(PathBuf, bool)>,
+    tls: Option<ClientTls>,
+) -> Boxed<'_, Result<Channel, tonic::transport::Error>> {
+    let connector = service_fn(move |uri: Uri| {
+        let (file, tls) = (file.clone(), tls.clone());
         async move {
+            let Some((path, protects)) = file else {
+                return open(&uri, tls.as_ref()).await.map(TokioIo::new);
+            };
             let tls = protection(protects, tls.as_ref())?;
             let socket = connect_to(&path).await?;
             begin(socket, "localhost", tls).await.map(TokioIo::new)
         }
     });
-    endpoint.connect_with_connector(connector).await
+    Box::pin(endpoint.connect_with_connector(connector))
 }
 
 fn config(options: &ClientTlsOptions) -> Result<ClientConfig, String> {

@@ -21,6 +21,7 @@ use super::reload::Reloaded;
 use super::revoked::Revoked;
 use super::verifier::Verifier;
 use super::{KeyPairFiles, Protocol};
+use crate::Boxed;
 
 /// How long a handshake may take: who connects and says nothing holds a descriptor no longer.
 const HANDSHAKE: Duration = Duration::from_secs(10);
@@ -217,53 +218,56 @@ fn expires(identity: &KeyPairFiles) -> Result<Duration, String> {
 
 /// As etcd's: a certificate without hosts and addresses is good from everywhere. Others are for the address that calls, for a
 /// host that has it, or for a name that the address has.
-async fn check_address(
-    shown: &ShownCertificate,
+#[inline(never)]
+fn check_address<'a>(
+    shown: &'a ShownCertificate,
     from: IpAddr,
-    callers: &Names,
-) -> Result<(), String> {
-    if shown.addresses.is_empty() && shown.host_names.is_empty() {
-        return Ok(());
-    }
-    if shown.addresses.contains(&from) {
-        return Ok(());
-    }
-    let wildcard = |host: &String| host.starts_with("*.");
-    for host in shown.host_names.iter().filter(|host| !wildcard(host)) {
-        if has(host, from).await {
+    callers: &'a Names,
+) -> Boxed<'a, Result<(), String>> {
+    Box::pin(async move {
+        if shown.addresses.is_empty() && shown.host_names.is_empty() {
             return Ok(());
         }
-    }
-    let found = match shown.host_names.is_empty() {
-        true => Ok(Vec::new()),
-        false => callers.of(from).await,
-    };
-    let names = found.as_deref().unwrap_or_default();
-    let fits = |host: &String| {
-        let host = host.to_lowercase();
-        names.iter().any(|name| match host.strip_prefix('*') {
-            Some(domain) if domain.starts_with('.') => name.ends_with(domain),
-            _ => *name == host,
-        })
-    };
-    if shown.host_names.iter().any(fits) {
-        return Ok(());
-    }
-    let named = match &found {
-        Ok(names) if names.is_empty() => String::new(),
-        Ok(names) => format!(" ({})", names.join(", ")),
-        Err(error) => format!(" (its names cannot be looked up: {error})"),
-    };
-    Err(format!(
-        "it connected from {from}{named}, but its certificate is for {}; --peer-skip-client-san-verification skips this verification",
-        shown
-            .addresses
-            .iter()
-            .map(IpAddr::to_string)
-            .chain(shown.host_names.iter().cloned())
-            .collect::<Vec<_>>()
-            .join(", ")
-    ))
+        if shown.addresses.contains(&from) {
+            return Ok(());
+        }
+        let wildcard = |host: &String| host.starts_with("*.");
+        for host in shown.host_names.iter().filter(|host| !wildcard(host)) {
+            if has(host, from).await {
+                return Ok(());
+            }
+        }
+        let found = match shown.host_names.is_empty() {
+            true => Ok(Vec::new()),
+            false => callers.of(from).await,
+        };
+        let names = found.as_deref().unwrap_or_default();
+        let fits = |host: &String| {
+            let host = host.to_lowercase();
+            names.iter().any(|name| match host.strip_prefix('*') {
+                Some(domain) if domain.starts_with('.') => name.ends_with(domain),
+                _ => *name == host,
+            })
+        };
+        if shown.host_names.iter().any(fits) {
+            return Ok(());
+        }
+        let named = match &found {
+            Ok(names) if names.is_empty() => String::new(),
+            Ok(names) => format!(" ({})", names.join(", ")),
+            Err(error) => format!(" (its names cannot be looked up: {error})"),
+        };
+        Err(format!(
+            "it connected from {from}{named}, but its certificate is for {}; --peer-skip-client-san-verification skips this verification",
+            shown
+                .addresses
+                .iter()
+                .map(IpAddr::to_string)
+                .chain(shown.host_names.iter().cloned())
+                .collect::<Vec<_>>()
+                .join(", ")
+        ))
+    })
 }
 
 #[cfg(test)]

@@ -13,8 +13,8 @@ use tracing::info;
 
 use crate::config::ServerConfig;
 use crate::failure::Failure;
+use crate::failure::failure_of;
 use crate::join::{self, Admission};
-use crate::server::failure_of;
 
 /// The way of one run into its cluster and out of it.
 pub(crate) struct Membership {

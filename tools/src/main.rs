@@ -1,29 +1,22 @@
 //! The `flotilla` binary: flags in, exit code out. Each subcommand has a module of its own; nothing here decides
 //! anything about data.
+//!
+//! A release build does not optimise this package. Code that runs for each key, row or request belongs in `tools/data` or below.
 
-mod backup;
 mod config;
 mod consul;
 mod demo;
-mod engine;
-#[cfg(feature = "sim")]
 mod forming;
+#[cfg(feature = "sim")]
 mod hot_paths;
 mod join;
-mod keys;
 mod listen;
-mod log;
-mod logging;
 mod manual;
 mod member;
 mod page;
-mod ranges;
-mod recover;
 mod server;
 #[cfg(feature = "sim")]
 mod sim;
-mod snapshot;
-mod sql;
 mod status;
 mod systemd;
 mod words;
@@ -34,32 +27,120 @@ use std::process::ExitCode;
 #[cfg(not(feature = "sim"))]
 use clap::Arg;
 use clap::error::{ContextKind, ContextValue};
-use clap::{ArgMatches, Args, Command, FromArgMatches};
-use flotilla_cli_common::{failure, files, output, text, user, version};
-use flotilla_load::{self as bench, BenchArgs};
+use clap::{ArgMatches, Args, Command};
+use flotilla_cli_common::{failure, files, logging, output, text, user, version};
+use flotilla_cli_data::{backup, engine, keys, log, ranges, recover, snapshot, sql};
 use rustix::fs::Mode;
 use rustix::process::umask;
 
-use crate::backup::BackupArgs;
-use crate::demo::DemoArgs;
-use crate::engine::EngineArgs;
 use crate::failure::{Failure, print};
-use crate::log::LogArgs;
-use crate::member::MemberArgs;
-use crate::ranges::{RangesArgs, TxnArgs, UpgradeArgs};
-use crate::recover::RecoverArgs;
-use crate::snapshot::SnapshotArgs;
-use crate::sql::SqlArgs;
-use crate::status::StatusArgs;
 use crate::version::VERSION;
 
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+type Run = Box<dyn Fn(&ArgMatches) -> Result<(), Failure>>;
+
+/// A subcommand whose flags are one derived struct.
+struct Derived {
+    add_flags: fn(Command) -> Command,
+    run: Run,
+}
+
+fn derived<A: Args + 'static>(run: fn(&A) -> Result<(), Failure>) -> Derived {
+    Derived {
+        add_flags: A::augment_args,
+        run: Box::new(move |flags| {
+            run(&A::from_arg_matches(flags).map_err(|error| Failure::Usage(error.to_string()))?)
+        }),
+    }
+}
+
+/// The derived subcommands with their names and summaries, in the order of the help.
+fn subcommands() -> impl Iterator<Item = (&'static str, &'static str, Derived)> {
+    [
+        (
+            "log",
+            "Inspect, verify or salvage the Raft log of a data directory",
+            derived(log::run),
+        ),
+        (
+            "engine",
+            "Inspect or verify the storage engine of a stopped data directory",
+            derived(engine::run),
+        ),
+        (
+            "backup",
+            "Back up all keyspaces to a directory or to S3, and restore any saved moment",
+            derived(backup::run),
+        ),
+        (
+            "snapshot",
+            "Save and restore one etcd keyspace as a file, and inspect Raft snapshots",
+            derived(snapshot::run),
+        ),
+        (
+            "status",
+            "Show the members of a cluster and its health",
+            derived(status::run),
+        ),
+        (
+            "member",
+            "List, add, remove or replace the members of a cluster",
+            derived(member::run),
+        ),
+        (
+            "sql",
+            "Run SQL statements, from a script or in an interactive shell",
+            derived(sql::run),
+        ),
+        (
+            "txn",
+            "Run a transaction on a ranged keyspace",
+            derived(ranges::run_txn),
+        ),
+        (
+            "ranges",
+            "Manage ranged (sharded) keyspaces and their ranges",
+            derived(ranges::run),
+        ),
+        (
+            "upgrade",
+            "Finish the rolling upgrade of a cluster",
+            derived(ranges::run_upgrade),
+        ),
+        (
+            "recover",
+            "Recover a cluster that has permanently lost its majority",
+            derived(recover::run),
+        ),
+        (
+            "bench",
+            "Benchmark a server through etcd's or Consul's API, or compare two servers",
+            derived(flotilla_load::run),
+        ),
+        (
+            "demo",
+            "Run a local three-member cluster and inject faults into it",
+            derived(demo::run),
+        ),
+        #[cfg(feature = "sim")]
+        (
+            "sim",
+            "Run deterministic cluster simulations with fault injection",
+            derived(sim::run),
+        ),
+        #[cfg(feature = "sim")]
+        (
+            "hot-paths",
+            "Run a hot code path repeatedly, to count its instructions",
+            derived(hot_paths::run),
+        ),
+    ]
+    .into_iter()
+}
 
 fn command() -> Command {
     let command = Command::new("flotilla")
         .version(VERSION)
-        .about("A replicated key-value store with the APIs of etcd and Consul")
+        .about("A replicated key-value store with the APIs of etcd, Consul and PostgreSQL")
         .after_help("etcdctl and other clients of etcd and Consul work too.")
         .max_term_width(100)
         .subcommand_required(true)
@@ -68,60 +149,11 @@ fn command() -> Command {
     let command = keys::add_commands(command)
         .subcommand(config::config_command())
         .subcommand(consul::command())
-        // After the flags, which bring a text of their own.
-        .subcommand(
-            LogArgs::augment_args(Command::new("log"))
-                .about("Inspect, verify or salvage the Raft log of a data directory"),
-        )
-        .subcommand(
-            EngineArgs::augment_args(Command::new("engine"))
-                .about("Inspect or verify the storage engine of a stopped data directory"),
-        )
-        .subcommand(
-            BackupArgs::augment_args(Command::new("backup")).about(
-                "Back up all keyspaces to a directory or to S3, and restore any saved moment",
-            ),
-        )
-        .subcommand(
-            SnapshotArgs::augment_args(Command::new("snapshot"))
-                .about("Save and restore one etcd keyspace as a file, and inspect Raft snapshots"),
-        )
-        .subcommand(
-            StatusArgs::augment_args(Command::new("status"))
-                .about("Show the members of a cluster and its health"),
-        )
-        .subcommand(
-            MemberArgs::augment_args(Command::new("member"))
-                .about("List, add, remove or replace the members of a cluster"),
-        )
-        .subcommand(
-            SqlArgs::augment_args(Command::new("sql"))
-                .about("Run SQL statements, from a script or in an interactive shell"),
-        )
-        .subcommand(
-            TxnArgs::augment_args(Command::new("txn"))
-                .about("Run a transaction on a ranged keyspace"),
-        )
-        .subcommand(
-            RangesArgs::augment_args(Command::new("ranges"))
-                .about("Manage ranged (sharded) keyspaces and their ranges"),
-        )
-        .subcommand(
-            UpgradeArgs::augment_args(Command::new("upgrade"))
-                .about("Finish the rolling upgrade of a cluster"),
-        )
-        .subcommand(
-            RecoverArgs::augment_args(Command::new("recover"))
-                .about("Recover a cluster that has permanently lost its majority"),
-        )
-        .subcommand(
-            BenchArgs::augment_args(Command::new("bench"))
-                .about("Benchmark a server through etcd's or Consul's API, or compare two servers"),
-        )
-        .subcommand(
-            DemoArgs::augment_args(Command::new("demo"))
-                .about("Run a local three-member cluster and inject faults into it"),
-        )
+        .subcommands(subcommands().map(|(name, about, derived)| {
+            // After the flags, which bring a text of their own.
+            let command = (derived.add_flags)(Command::new(name)).about(about);
+            command.hide(name == "hot-paths")
+        }))
         .subcommand(demo::member_command())
         .subcommand(manual::man_command())
         .subcommand(manual::completions_command())
@@ -136,17 +168,6 @@ fn command() -> Command {
                 .allow_hyphen_values(true),
         ),
     );
-    #[cfg(feature = "sim")]
-    let command = command
-        .subcommand(
-            sim::SimArgs::augment_args(Command::new("sim"))
-                .about("Run deterministic cluster simulations with fault injection"),
-        )
-        .subcommand(
-            hot_paths::HotPathsArgs::augment_args(Command::new("hot-paths"))
-                .about("Run a hot code path repeatedly, to count its instructions")
-                .hide(true),
-        );
     command
 }
 
@@ -168,93 +189,21 @@ fn run(matches: &ArgMatches) -> Result<(), Failure> {
             _ => unreachable!("clap requires one of the subcommands of config"),
         },
         Some((consul::NAME, matches)) => consul::run(matches),
-        Some(("log", flags)) => {
-            let args = LogArgs::from_arg_matches(flags)
-                .map_err(|error| Failure::Usage(error.to_string()))?;
-            log::run(&args)
-        }
-        Some(("engine", flags)) => {
-            let args = EngineArgs::from_arg_matches(flags)
-                .map_err(|error| Failure::Usage(error.to_string()))?;
-            engine::run(&args)
-        }
-        Some(("backup", flags)) => {
-            let args = BackupArgs::from_arg_matches(flags)
-                .map_err(|error| Failure::Usage(error.to_string()))?;
-            backup::run(&args)
-        }
-        Some(("snapshot", flags)) => {
-            let args = SnapshotArgs::from_arg_matches(flags)
-                .map_err(|error| Failure::Usage(error.to_string()))?;
-            snapshot::run(&args)
-        }
-        Some(("status", flags)) => {
-            let args = StatusArgs::from_arg_matches(flags)
-                .map_err(|error| Failure::Usage(error.to_string()))?;
-            status::run(&args)
-        }
-        Some(("member", flags)) => {
-            let args = MemberArgs::from_arg_matches(flags)
-                .map_err(|error| Failure::Usage(error.to_string()))?;
-            member::run(&args)
-        }
-        Some(("sql", flags)) => {
-            let args = SqlArgs::from_arg_matches(flags)
-                .map_err(|error| Failure::Usage(error.to_string()))?;
-            sql::run(&args)
-        }
-        Some(("txn", flags)) => {
-            let args = TxnArgs::from_arg_matches(flags)
-                .map_err(|error| Failure::Usage(error.to_string()))?;
-            ranges::run_txn(&args)
-        }
-        Some(("ranges", flags)) => {
-            let args = RangesArgs::from_arg_matches(flags)
-                .map_err(|error| Failure::Usage(error.to_string()))?;
-            ranges::run(&args)
-        }
-        Some(("upgrade", flags)) => {
-            let args = UpgradeArgs::from_arg_matches(flags)
-                .map_err(|error| Failure::Usage(error.to_string()))?;
-            ranges::run_upgrade(&args)
-        }
-        Some(("recover", flags)) => {
-            let args = RecoverArgs::from_arg_matches(flags)
-                .map_err(|error| Failure::Usage(error.to_string()))?;
-            recover::run(&args)
-        }
-        Some(("bench", flags)) => {
-            let args = BenchArgs::from_arg_matches(flags)
-                .map_err(|error| Failure::Usage(error.to_string()))?;
-            bench::run(&args)
-        }
-        Some(("demo", flags)) => {
-            let args = DemoArgs::from_arg_matches(flags)
-                .map_err(|error| Failure::Usage(error.to_string()))?;
-            demo::run(&args)
-        }
         Some((demo::MEMBER, flags)) => demo::run_member(flags),
         #[cfg(not(feature = "sim"))]
         Some(("sim", _)) => Err(Failure::Usage(
             "this build does not include the simulator; build it from source: cargo build --release -p flotilla --features sim"
                 .to_owned(),
         )),
-        #[cfg(feature = "sim")]
-        Some(("sim", flags)) => {
-            let args = sim::SimArgs::from_arg_matches(flags)
-                .map_err(|error| Failure::Usage(error.to_string()))?;
-            sim::run(&args)
-        }
-        #[cfg(feature = "sim")]
-        Some(("hot-paths", flags)) => {
-            let args = hot_paths::HotPathsArgs::from_arg_matches(flags)
-                .map_err(|error| Failure::Usage(error.to_string()))?;
-            hot_paths::run(&args)
-        }
         Some(("man", flags)) => manual::man(command(), flags),
         Some(("completions", flags)) => manual::completions(&command(), flags),
         Some(("version", _)) => print(&format!("flotilla {VERSION}\n")),
-        _ => unreachable!("clap requires one of the subcommands"),
+        Some((name, flags)) => {
+            let found = subcommands().find(|(known, ..)| *known == name);
+            let (.., derived) = found.expect("clap accepts only known subcommands");
+            (derived.run)(flags)
+        }
+        None => unreachable!("clap requires one of the subcommands"),
     }
 }
 

@@ -3,10 +3,12 @@
 //! Sockets are bound first: a port in use must not touch the data directory. They are served last: whoever connects
 //! meanwhile waits in the backlog until the node has replayed its log.
 
+mod certificates;
+mod signals;
+
 use std::net::TcpListener;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use clap::ArgMatches;
 use kv_server::api::VERSION;
@@ -14,24 +16,25 @@ use kv_server::assembly::{FrontSetup, Listeners, Server, ServerSetup, SqlSetup, 
 use kv_server::auth::{Jwt, JwtOptions, Tokens};
 use kv_server::consul::configuration::Checked;
 use kv_server::node::forming::Plan;
-use kv_server::node::{ChangeRules, NodeConfig, NodeError, UpkeepConfig, WantedKeyspace};
+use kv_server::node::{ChangeRules, NodeConfig, UpkeepConfig, WantedKeyspace};
 use kv_server::server::{BrowserRules, Metrics, PageOptions, ServerOptions};
 use kv_server::urls::host_of;
 use multiraft::sockets::FILES_MIN;
-use multiraft::tls::{ClientTls, Listener, ServerTls};
-use tokio::runtime::Runtime;
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use multiraft::tls::{ClientTls, Listener};
 use tokio::sync::mpsc;
 use tracing::{info, warn};
 
-use crate::config::{self, AuthToken, ServerConfig, Settings, TlsConfig};
+use crate::config::{self, AuthToken, ServerConfig, Settings};
 use crate::consul;
-use crate::failure::{Failure, print};
+use crate::failure::{Failure, failure_of, print};
 use crate::files;
 use crate::forming::Membership;
 use crate::listen::{ListenAddress, SocketFiles};
 use crate::logging;
 use crate::systemd::Manager;
+pub(crate) use certificates::protect;
+use certificates::{Protected, listeners_of};
+pub(crate) use signals::Signals;
 
 /// Open files without which no client is served: those of a server at rest, and those that connections leave free.
 const FILES_NEEDED: u64 = 88;
@@ -124,7 +127,7 @@ fn start_and_serve(
     membership: &mut Membership,
     hangup: Hangup,
 ) -> Result<(), Failure> {
-    logging::init(config);
+    logging::init(config.log_level, config.log_format, config.log_output);
     for name in config::unknown_variables(std::env::vars_os().map(|(name, _)| name)) {
         warn!(
             name,
@@ -350,71 +353,6 @@ fn not_started(error: StartError) -> Failure {
     }
 }
 
-/// What protects the two addresses, where something does.
-struct Protected {
-    client: Option<ServerTls>,
-    peer: Option<ServerTls>,
-}
-
-impl Protected {
-    /// With the certificates that there are.
-    fn open(config: &TlsConfig) -> Result<Self, String> {
-        Ok(Self {
-            client: config.client.open()?,
-            peer: config.peer.open()?,
-        })
-    }
-
-    /// And those that the data directory keeps.
-    fn or_made(self, config: &TlsConfig, data_dir: &Path) -> Result<Self, String> {
-        let made = |opened: Option<ServerTls>, protection: &config::Protection| match opened {
-            Some(opened) => Ok(Some(opened)),
-            None => protection.open_in(data_dir),
-        };
-        Ok(Self {
-            client: made(self.client, &config.client)?,
-            peer: made(self.peer, &config.peer)?,
-        })
-    }
-
-    /// Looks for files that changed now, not when the next client connects; the log says which were read.
-    fn look(&self) {
-        for tls in [&self.client, &self.peer].into_iter().flatten() {
-            let _ = tls.expires();
-        }
-        info!(
-            "received SIGHUP and checked for changed certificates; changing an option requires a restart"
-        );
-    }
-}
-
-fn listeners_of(
-    sockets: Vec<TcpListener>,
-    addresses: &[ListenAddress],
-    tls: &Option<ServerTls>,
-) -> Vec<Listener> {
-    if tls.is_some() && !addresses.iter().any(|address| address.is_protected) {
-        warn!(
-            addresses = ?addresses.iter().map(|listen| &listen.place).collect::<Vec<_>>(),
-            "certificates are configured, but no listen URL uses https: connections are not encrypted"
-        );
-    }
-    protect(sockets, addresses, tls)
-}
-
-/// What protects the client or the peer address protects the https ones of these.
-pub(crate) fn protect(
-    sockets: Vec<TcpListener>,
-    addresses: &[ListenAddress],
-    tls: &Option<ServerTls>,
-) -> Vec<Listener> {
-    let protect = |(socket, address): (TcpListener, &ListenAddress)| Listener {
-        socket,
-        tls: tls.clone().filter(|_| address.is_protected),
-    };
-    sockets.into_iter().zip(addresses).map(protect).collect()
-}
-
 /// Reads the keys of signed tokens; none for simple ones, which the node remembers.
 fn signed_tokens(config: &AuthToken) -> Result<Option<Tokens>, Failure> {
     let AuthToken::Jwt {
@@ -514,104 +452,6 @@ pub(crate) fn browser_rules(config: &ServerConfig) -> BrowserRules {
     )
 }
 
-/// SIGTERM and SIGINT, caught from its creation on; SIGHUP too, where it reloads.
-pub(crate) struct Signals {
-    runtime: Runtime,
-    term: Signal,
-    int: Signal,
-    hup: Option<Signal>,
-}
-
-impl Signals {
-    pub(crate) fn new(reloads: bool) -> Result<Self, Failure> {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .map_err(|error| {
-                Failure::failed("starting the runtime that waits for signals", error)
-            })?;
-        let catch = |kind| {
-            let _inside = runtime.enter();
-            signal(kind).map_err(|error| Failure::failed("installing a signal handler", error))
-        };
-        let (term, int) = (
-            catch(SignalKind::terminate())?,
-            catch(SignalKind::interrupt())?,
-        );
-        let hup = reloads.then(|| catch(SignalKind::hangup()));
-        let hup = hup.transpose()?;
-        Ok(Self {
-            runtime,
-            term,
-            int,
-            hup,
-        })
-    }
-
-    /// What [`Signals::wait`] would return, if it would at once.
-    pub(crate) fn look(
-        &mut self,
-        failure: &mut mpsc::Receiver<String>,
-    ) -> Option<Result<(), Failure>> {
-        let (term, int) = (&mut self.term, &mut self.int);
-        self.runtime.block_on(async {
-            tokio::select! {
-                biased;
-                _ = term.recv() => Some(Ok(())),
-                _ = int.recv() => Some(Ok(())),
-                Some(error) = failure.recv() => {
-                    Some(Err(Failure::failed("the server cannot continue", error)))
-                }
-                // Signals are seen by a runtime that rests.
-                () = tokio::time::sleep(Duration::from_millis(1)) => None,
-            }
-        })
-    }
-
-    /// Blocks until a signal asks for a stop, or the node fails.
-    fn wait(self, failure: &mut mpsc::Receiver<String>, reload: impl Fn()) -> Result<(), Failure> {
-        self.wait_for_signal(failure, reload).map(drop)
-    }
-
-    /// As [`Self::wait`], and returns the name of the signal.
-    pub(crate) fn wait_for_signal(
-        self,
-        failure: &mut mpsc::Receiver<String>,
-        reload: impl Fn(),
-    ) -> Result<&'static str, Failure> {
-        let Self {
-            runtime,
-            mut term,
-            mut int,
-            mut hup,
-        } = self;
-        let name = runtime.block_on(async {
-            loop {
-                tokio::select! {
-                    _ = term.recv() => return Ok("SIGTERM"),
-                    _ = int.recv() => return Ok("SIGINT"),
-                    _ = hung_up(&mut hup) => reload(),
-                    Some(error) = failure.recv() => {
-                        return Err(Failure::failed("the server cannot continue", error));
-                    }
-                }
-            }
-        })?;
-        info!(
-            signal = name,
-            "stopping: finishing requests in flight, refusing new ones"
-        );
-        Ok(name)
-    }
-}
-
-async fn hung_up(signal: &mut Option<Signal>) {
-    match signal {
-        Some(signal) => drop(signal.recv().await),
-        None => std::future::pending().await,
-    }
-}
-
 /// Refuses a limit of open files that leaves none to clients.
 pub(crate) fn raise_file_limit() -> Result<(), Failure> {
     if let Err(error) = files::raise_limit() {
@@ -630,13 +470,5 @@ pub(crate) fn raise_file_limit() -> Result<(), Failure> {
             Ok(())
         }
         _ => Ok(()),
-    }
-}
-
-pub(crate) fn failure_of(error: NodeError) -> Failure {
-    match error {
-        NodeError::Config(_) | NodeError::Initial(_) => Failure::Usage(error.to_string()),
-        _ if error.is_damage() => Failure::Damaged(error.to_string()),
-        _ => Failure::Failed(error.to_string()),
     }
 }

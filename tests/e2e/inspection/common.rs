@@ -6,6 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+pub(crate) use flotilla_tests::process::block_on;
 use flotilla_tests::process::{Server, Setup};
 use kv_server::pb::etcdserverpb as pb;
 use pb::kv_client::KvClient;
@@ -18,14 +19,6 @@ pub(crate) fn setup() -> (TempDir, Setup) {
     let dir = tempfile::tempdir().unwrap();
     let setup = Setup::new(binary(), &dir.path().join("data"));
     (dir, setup)
-}
-
-pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
-    runtime.block_on(future)
 }
 
 pub(crate) async fn kv(server: &Server) -> KvClient<Channel> {

@@ -10,6 +10,8 @@ use std::process::ExitCode;
 
 use kv_server::words::plain;
 
+use kv_server::node::NodeError;
+
 use crate::text::harmless;
 
 /// Why a subcommand did not succeed.
@@ -104,6 +106,15 @@ pub fn chain(error: &dyn Error) -> String {
         texts.retain(|text| text != "transport error");
     }
     texts.join(": ")
+}
+
+/// The failure, and so the exit code, for an error of a node.
+pub fn failure_of(error: NodeError) -> Failure {
+    match error {
+        NodeError::Config(_) | NodeError::Initial(_) => Failure::Usage(error.to_string()),
+        _ if error.is_damage() => Failure::Damaged(error.to_string()),
+        _ => Failure::Failed(error.to_string()),
+    }
 }
 
 /// Writes a warning to standard error.

@@ -30,6 +30,7 @@ use multiraft::tls::ClientTlsOptions;
 use tracing::Level;
 
 use crate::listen::ListenAddress;
+use crate::logging::{LogFormat, LogOutput};
 pub(crate) use auth::AuthToken;
 pub(crate) use consul::ConsulConfig;
 pub(crate) use dashes::with_two_dashes;
@@ -45,26 +46,6 @@ pub(crate) use tls::{Protection, TlsConfig};
 /// The most that `--max-request-bytes` allows. Requests that a member accepts before any is committed go to the log as one
 /// record, of at most 64 MiB; up to 32 MiB of them wait when the last is taken.
 const REQUEST_BYTES_MAX: u64 = 16 << 20;
-
-/// How log lines look.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LogFormat {
-    /// For people.
-    Text,
-    /// One JSON object per line.
-    Json,
-    /// The same with the keys of etcd's log.
-    Etcd,
-}
-
-/// Where log lines go.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LogOutput {
-    /// Standard error.
-    Stderr,
-    /// Standard output.
-    Stdout,
-}
 
 /// What the server needs to know, valid.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -112,7 +112,7 @@ impl Client {
             .first()
             .expect("the agent has an HTTP listener");
         let tls = self.tls(config, &mut files)?;
-        logging::init(config);
+        logging::init(config.log_level, config.log_format, config.log_output);
         files.log();
         raise_file_limit()?;
         info!(version = crate::version::VERSION, data_dir = %config.data_dir.display(), "starting a client agent");

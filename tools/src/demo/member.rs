@@ -28,7 +28,7 @@ use super::home::Home;
 use super::protocol::{Order, Told};
 use super::watcher::{REFUSED, Watcher};
 use crate::config::{self, ServerConfig};
-use crate::failure::Failure;
+use crate::failure::{Failure, failure_of};
 use crate::listen::SocketFiles;
 use crate::{logging, server};
 
@@ -74,7 +74,7 @@ pub(crate) fn run(flags: &ArgMatches) -> Result<(), Failure> {
     // The environment is the demo's, and may name another cluster.
     let settings = config::gather(flags, |_| None).map_err(Failure::Usage)?;
     let config = ServerConfig::new(&settings).map_err(Failure::Usage)?;
-    logging::init(&config);
+    logging::init(config.log_level, config.log_format, config.log_output);
     let home = Home::of_member(&config.data_dir);
     let home = home.map_err(|error| Failure::failed("locking the demo's directory", error))?;
     let teller = Teller::start();
@@ -132,7 +132,7 @@ pub(crate) fn run(flags: &ArgMatches) -> Result<(), Failure> {
         }
     };
     let node = Node::start_with(&setup.node, options, Box::new(failed), observers);
-    let node = node.map_err(server::failure_of)?;
+    let node = node.map_err(failure_of)?;
     let watcher = Watcher::new(&node, &config.name, tap, teller.clone(), sync_us);
     thread::spawn(move || watcher.watch());
 

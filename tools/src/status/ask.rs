@@ -1,12 +1,9 @@
 //! One member's own view: two calls, and its pages of metrics and health.
 
-use bytes::Bytes;
 use flotilla_cli_common::connect::{Connector, explain};
-use http_body_util::{BodyExt, Empty, Limited};
-use hyper::Request;
-use hyper::client::conn::http1::handshake;
-use hyper::header::HOST;
-use hyper_util::rt::TokioIo;
+use http::Request;
+use http::header::HOST;
+use http_body_util::{BodyExt, Full, Limited};
 use kv_server::pb::etcdserverpb as pb;
 use multiraft::tls::{self, ClientTls};
 use pb::cluster_client::ClusterClient;
@@ -165,13 +162,10 @@ pub(super) async fn events(url: &str, access: &Connector) -> Option<String> {
 /// A page. A server without it is healthy all the same.
 async fn page(url: &str, path: &str, tls: Option<&ClientTls>) -> Option<String> {
     let uri = format!("{url}{path}").parse().ok()?;
-    let stream = tls::open(&uri, tls).await.ok()?;
-    let (mut sender, connection) = handshake(TokioIo::new(stream)).await.ok()?;
-    // It ends with the sender.
-    tokio::spawn(connection);
+    let mut sender = flotilla_cli_common::http::connect(&uri, tls).await.ok()?;
     let request = Request::get(path)
         .header(HOST, uri.authority()?.as_str())
-        .body(Empty::<Bytes>::new())
+        .body(Full::default())
         .ok()?;
     let page = sender.send_request(request).await.ok()?;
     let body = Limited::new(page.into_body(), PAGE_BYTES_MAX);

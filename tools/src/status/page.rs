@@ -7,9 +7,8 @@ use serde_json::{Value, json};
 
 use super::ask::{Alert, Answer, Health};
 use super::{Report, Row};
-use crate::log::INTO_STRING;
-use crate::log::table::columns;
 use crate::text::one_line;
+use flotilla_cli_common::table::{INTO_STRING, columns, size};
 
 const HEALTHY: &str = "healthy";
 const UNAVAILABLE: &str = "unavailable";
@@ -47,17 +46,6 @@ fn millis(seconds: Option<f64>) -> String {
 
 fn unknown() -> String {
     "–".to_owned()
-}
-
-pub(crate) fn size(bytes: u64) -> String {
-    let bytes = bytes as f64;
-    for (unit, at) in [("GiB", 30), ("MiB", 20), ("KiB", 10)] {
-        let unit_bytes = f64::from(1 << at);
-        if bytes >= unit_bytes {
-            return format!("{:.1} {unit}", bytes / unit_bytes);
-        }
-    }
-    format!("{bytes} B")
 }
 
 /// A number with its thousands apart.
@@ -257,22 +245,13 @@ pub(super) fn events(lines: &str) -> String {
 
 /// Seconds since 1970 as a date and a time in UTC.
 fn date(seconds: u64) -> String {
-    // The calendar begins anew every 400 years, counted from the first of March, so that a leap day is the last of its year.
-    const ERA_DAYS: u64 = 146_097;
-    let days = seconds / 86_400 + 719_468;
-    let (era, day) = (days / ERA_DAYS, days % ERA_DAYS);
-    let year = (day - day / 1_460 + day / 36_524 - day / (ERA_DAYS - 1)) / 365;
-    let day = day - (365 * year + year / 4 - year / 100);
-    let month = (5 * day + 2) / 153;
-    let day = day - (153 * month + 2) / 5 + 1;
-    let (month, next) = if month < 10 {
-        (month + 3, 0)
-    } else {
-        (month - 9, 1)
-    };
-    let (year, time) = (400 * era + year + next, seconds % 86_400);
-    let (hour, minute, second) = (time / 3_600, time / 60 % 60, time % 60);
-    format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02}Z")
+    let moment = i64::try_from(seconds)
+        .ok()
+        .and_then(|seconds| jiff::Timestamp::from_second(seconds).ok());
+    moment
+        .unwrap_or(jiff::Timestamp::MAX)
+        .strftime("%F %TZ")
+        .to_string()
 }
 
 pub(super) fn to_json(report: &Report) -> String {

@@ -15,7 +15,7 @@ use crate::demo::picture::{Cut, Member, Picture};
 use crate::demo::protocol::{Cell, Order};
 use crate::demo::running::Demo;
 use crate::demo::view::grouped;
-use crate::sql::connection::Connection;
+use flotilla_cli_data::sql::connection::Connection;
 
 /// How long a read waits that should get no answer.
 const NO_ANSWER: Duration = Duration::from_millis(1_500);

@@ -9,7 +9,7 @@ use super::orders::Who;
 use super::run::Run;
 use crate::demo::acts::PATIENCE;
 use crate::demo::bytes::Row;
-use crate::sql::connection::Target;
+use flotilla_cli_data::sql::connection::Target;
 
 const DATABASE: &str = "lesson";
 const ASK_EVERY: Duration = Duration::from_millis(100);

@@ -13,9 +13,9 @@ use raft_log::vfs::{RealFs, SharedVfs};
 use raft_log::{ErrorKind, GroupId, LogOptions, StoreId};
 use serde_json::{Value, json};
 
-use super::table::columns;
 use super::{Dir, INTO_STRING, failure_of, segments};
 use crate::failure::{Failure, print};
+use flotilla_cli_common::table::columns;
 
 /// Longer than a write takes on a disk that works.
 const PAUSE: Duration = Duration::from_millis(100);

@@ -11,7 +11,6 @@ mod operations;
 mod salvage;
 mod show;
 mod stat;
-pub(crate) mod table;
 mod timeline;
 mod verify;
 pub(crate) mod walk;
@@ -26,13 +25,11 @@ use raft_log::{ErrorKind, LogError};
 use crate::failure::Failure;
 
 pub(crate) use self::salvage::lock;
-
-/// Why these writes do not fail.
-pub(crate) const INTO_STRING: &str = "writing to a string does not fail";
+pub(crate) use flotilla_cli_common::table::INTO_STRING;
 
 /// Flags of `flotilla log`.
 #[derive(Args, Debug)]
-pub(crate) struct LogArgs {
+pub struct LogArgs {
     #[command(subcommand)]
     what: What,
 }
@@ -70,7 +67,7 @@ impl Dir {
 }
 
 /// Runs the subcommand.
-pub(crate) fn run(args: &LogArgs) -> Result<(), Failure> {
+pub fn run(args: &LogArgs) -> Result<(), Failure> {
     match &args.what {
         What::Ls(args) => ls::run(args),
         What::Show(args) => show::run(args),

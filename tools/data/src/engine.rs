@@ -13,13 +13,13 @@ use raft_log::vfs::{RealFs, SharedVfs};
 use serde_json::json;
 
 use crate::failure::{Failure, print};
-use crate::log::table::columns;
 use crate::log::{Dir, INTO_STRING, lock};
 use crate::text::one_line;
+use flotilla_cli_common::table::columns;
 
 /// Flags of `flotilla engine`.
 #[derive(Args, Debug)]
-pub(crate) struct EngineArgs {
+pub struct EngineArgs {
     #[command(subcommand)]
     what: What,
 }
@@ -42,7 +42,7 @@ struct Flags {
 }
 
 /// Runs the subcommand.
-pub(crate) fn run(args: &EngineArgs) -> Result<(), Failure> {
+pub fn run(args: &EngineArgs) -> Result<(), Failure> {
     let (What::Stats(flags) | What::Verify(flags)) = &args.what;
     let verifies = matches!(args.what, What::Verify(_));
     let data_dir = &flags.dir.data_dir;

@@ -21,11 +21,11 @@ use raft_log::vfs::{RealFs, SharedVfs};
 use raft_log::{GroupId, Index, LogOptions, SnapshotRef};
 use serde_json::json;
 
-use super::table::columns;
 use super::verify::Owner;
 use super::{Dir, INTO_STRING, failure_of, segments};
 use crate::failure::{Failure, print};
 use crate::output;
+use flotilla_cli_common::table::columns;
 
 /// Flags of `flotilla log salvage`.
 #[derive(Args, Debug)]

@@ -13,8 +13,8 @@ use serde_json::{Value, json};
 use super::RestoreArgs;
 use super::times::{At, show};
 use crate::failure::{print, warn};
-use crate::log::table::columns;
-use crate::status::page::size;
+use flotilla_cli_common::table::columns;
+use flotilla_cli_common::table::size;
 
 /// Work that takes longer than this reports its progress, this often.
 const PROGRESS_EVERY: Duration = Duration::from_secs(2);

@@ -9,10 +9,10 @@ use raft_log::log::inspect::{BatchInfo, DiskRecord};
 use raft_log::{GroupId, Record};
 use serde_json::json;
 
-use super::table::columns;
 use super::walk::{Groups, Walk};
 use super::{Dir, INTO_STRING};
 use crate::failure::{Failure, print};
+use flotilla_cli_common::table::columns;
 
 /// More than any batch has.
 const BYTES_MAX: u64 = 1 << 40;

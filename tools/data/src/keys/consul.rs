@@ -11,9 +11,7 @@ use http::header::HOST;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
-use hyper::client::conn::http1::handshake;
-use hyper_util::rt::TokioIo;
-use multiraft::tls::{self, ClientTls};
+use multiraft::tls::ClientTls;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
@@ -114,11 +112,8 @@ impl Consul {
             false => self.failed(reason),
         };
         let exchange = async {
-            let stream = tls::open(&self.uri, self.tls.as_ref()).await;
-            let stream = stream.map_err(|error| self.failed(&chain(&error)))?;
-            let opened = handshake(TokioIo::new(stream)).await;
-            let (mut sender, connection) = opened.map_err(|error| self.failed(&chain(&error)))?;
-            tokio::spawn(connection);
+            let opened = flotilla_cli_common::http::connect(&self.uri, self.tls.as_ref()).await;
+            let mut sender = opened.map_err(|reason| self.failed(&reason))?;
             let response = sender.send_request(request).await;
             response.map_err(|error| interrupted(&chain(&error)))
         };

@@ -20,13 +20,13 @@ use raft_log::{GroupId, SnapshotRef, StoreId};
 use serde_json::{Value, json};
 
 use crate::failure::{Failure, print};
-use crate::log::table::columns;
 use crate::log::walk::{Groups, Walk};
 use crate::log::{Dir, INTO_STRING};
+use flotilla_cli_common::table::columns;
 
 /// Flags of `flotilla snapshot`.
 #[derive(Args, Debug)]
-pub(crate) struct SnapshotArgs {
+pub struct SnapshotArgs {
     #[command(subcommand)]
     what: What,
 }
@@ -72,7 +72,7 @@ struct ShowArgs {
 }
 
 /// Runs the subcommand.
-pub(crate) fn run(args: &SnapshotArgs) -> Result<(), Failure> {
+pub fn run(args: &SnapshotArgs) -> Result<(), Failure> {
     match &args.what {
         What::Ls(args) => ls(args),
         What::Verify(args) => verify(args),

@@ -18,9 +18,28 @@ use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
-use crate::config::{LogFormat, LogOutput, ServerConfig};
 use crate::failure::Failure;
 use queue::Queue;
+
+/// How log lines look.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LogFormat {
+    /// For people.
+    Text,
+    /// One JSON object per line.
+    Json,
+    /// The same with the keys of etcd's log.
+    Etcd,
+}
+
+/// Where log lines go.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LogOutput {
+    /// Standard error.
+    Stderr,
+    /// Standard output.
+    Stdout,
+}
 
 /// The queues of this process.
 struct Outputs {
@@ -28,6 +47,9 @@ struct Outputs {
     /// Standard error. It is the same queue as `log`, unless the log goes to standard output.
     errors: Arc<Queue>,
 }
+
+/// The field `target` of this module's lines, which filters may match.
+const TARGET: &str = "flotilla::logging";
 
 static OUTPUTS: OnceLock<Outputs> = OnceLock::new();
 
@@ -45,17 +67,18 @@ impl Outputs {
 /// An error, so that it is logged at every level.
 fn report_dropped(lines: u64) {
     tracing::error!(
+        target: TARGET,
         lines,
         "dropped log lines because the output did not accept them"
     );
 }
 
 /// Installs the subscriber. Called once, before anything is logged.
-pub(crate) fn init(config: &ServerConfig) {
-    let filter = LevelFilter::from_level(config.log_level);
-    let outputs = Outputs::start(config.log_output);
+pub fn init(level: tracing::Level, format: LogFormat, output: LogOutput) {
+    let filter = LevelFilter::from_level(level);
+    let outputs = Outputs::start(output);
     let outputs = outputs.map(|outputs| OUTPUTS.get_or_init(|| outputs));
-    let writer = match (&outputs, config.log_output) {
+    let writer = match (&outputs, output) {
         (Ok(outputs), _) => BoxMakeWriter::new(Arc::clone(&outputs.log)),
         (Err(_), LogOutput::Stderr) => BoxMakeWriter::new(io::stderr),
         (Err(_), LogOutput::Stdout) => BoxMakeWriter::new(io::stdout),
@@ -63,7 +86,7 @@ pub(crate) fn init(config: &ServerConfig) {
     let lines = tracing_subscriber::fmt::layer()
         .with_writer(writer)
         .with_ansi(false);
-    let lines = match config.log_format {
+    let lines = match format {
         LogFormat::Text => lines.boxed(),
         LogFormat::Json => lines.json().flatten_event(true).boxed(),
         LogFormat::Etcd => lines.event_format(etcd::EtcdFormat).boxed(),
@@ -78,7 +101,9 @@ pub(crate) fn init(config: &ServerConfig) {
             // The process may abort next.
             flush();
         })),
-        Err(error) => tracing::warn!(%error, "cannot start the thread that writes the log"),
+        Err(error) => {
+            tracing::warn!(target: TARGET, %error, "cannot start the thread that writes the log")
+        }
     }
 }
 
@@ -96,7 +121,7 @@ fn describe(panic: &PanicHookInfo<'_>) -> String {
 }
 
 /// Waits until all lines are written, for a few seconds at most. Call it before the process exits.
-pub(crate) fn flush() {
+pub fn flush() {
     if let Some(outputs) = OUTPUTS.get() {
         outputs.log.drain();
         outputs.errors.drain();
@@ -104,7 +129,7 @@ pub(crate) fn flush() {
 }
 
 /// As [`Failure::report`], but the message follows the log's last line and does not wait for a stalled reader.
-pub(crate) fn report(failure: &Failure) -> ExitCode {
+pub fn report(failure: &Failure) -> ExitCode {
     let Some(outputs) = OUTPUTS.get() else {
         return failure.report();
     };
@@ -120,7 +145,6 @@ mod tests {
     use std::process::Command;
 
     use super::*;
-    use crate::config::{gather, server_command};
 
     /// Names the log output in the child process. The subscriber and the panic hook are global, so the test needs a process of its own.
     const CHILD: &str = "FLOTILLA_TEST_LOG_OUTPUT";
@@ -128,9 +152,11 @@ mod tests {
 
     /// Exits right after the panic, without a flush, as a process does that aborts.
     fn log_and_panic(output: &str) -> ! {
-        let flags = server_command().get_matches_from(["server", "--log-outputs", output]);
-        let settings = gather(&flags, |_| None).unwrap();
-        init(&ServerConfig::new(&settings).unwrap());
+        let output = match output {
+            "stdout" => LogOutput::Stdout,
+            _ => LogOutput::Stderr,
+        };
+        init(tracing::Level::INFO, LogFormat::Text, output);
         for number in 0..LINES {
             tracing::info!("queued line {number:1000}");
         }

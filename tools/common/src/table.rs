@@ -2,11 +2,13 @@
 
 use std::fmt::Write;
 
-use super::INTO_STRING;
 use crate::text::one_line;
 
+/// Why these writes do not fail.
+pub const INTO_STRING: &str = "writing to a string does not fail";
+
 /// Left-aligned columns, as wide as their longest cell.
-pub(crate) fn columns(out: &mut String, header: &[&str], mut rows: Vec<Vec<String>>) {
+pub fn columns(out: &mut String, header: &[&str], mut rows: Vec<Vec<String>>) {
     for cell in rows.iter_mut().flatten() {
         *cell = one_line(cell).into_owned();
     }
@@ -29,4 +31,16 @@ pub(crate) fn columns(out: &mut String, header: &[&str], mut rows: Vec<Vec<Strin
         let line = cells.collect::<Vec<_>>().join("  ");
         writeln!(out, "{}", line.trim_end()).expect(INTO_STRING);
     }
+}
+
+/// Bytes in the unit that fits.
+pub fn size(bytes: u64) -> String {
+    let bytes = bytes as f64;
+    for (unit, at) in [("GiB", 30), ("MiB", 20), ("KiB", 10)] {
+        let unit_bytes = f64::from(1 << at);
+        if bytes >= unit_bytes {
+            return format!("{:.1} {unit}", bytes / unit_bytes);
+        }
+    }
+    format!("{bytes} B")
 }

@@ -1,6 +1,6 @@
 //! `flotilla sql`: a shell for people without psql. It uses PostgreSQL's simple query protocol, and leaves all SQL to the server.
 
-pub(crate) mod connection;
+pub mod connection;
 mod input;
 mod output;
 
@@ -44,7 +44,7 @@ End each statement with a semicolon.
 /// The flags of `flotilla sql`.
 #[derive(Args, Debug)]
 #[command(after_help = AFTER_HELP)]
-pub(crate) struct SqlArgs {
+pub struct SqlArgs {
     /// Run this SQL and exit; may be repeated. The statements of one -c are one transaction
     #[arg(
         long,
@@ -73,7 +73,8 @@ pub(crate) struct SqlArgs {
     timeout: u64,
 }
 
-pub(crate) fn run(args: &SqlArgs) -> Result<(), Failure> {
+/// Runs `flotilla sql`.
+pub fn run(args: &SqlArgs) -> Result<(), Failure> {
     let input = match &args.file {
         Some(path) if path.as_os_str() != "-" => {
             let file =

@@ -133,16 +133,17 @@ enum KeysCommand {
 }
 
 /// Adds the key commands to the binary's.
-pub(crate) fn add_commands(command: Command) -> Command {
+pub fn add_commands(command: Command) -> Command {
     KeysCommand::augment_subcommands(command)
 }
 
-pub(crate) fn has_command(name: &str) -> bool {
+/// Whether `name` is a key command.
+pub fn has_command(name: &str) -> bool {
     KeysCommand::has_subcommand(name)
 }
 
 /// Runs the key command that `matches`, those of the whole command line, name.
-pub(crate) fn run(matches: &ArgMatches) -> Result<(), Failure> {
+pub fn run(matches: &ArgMatches) -> Result<(), Failure> {
     let command = KeysCommand::from_arg_matches(matches);
     let command = command.map_err(|error| Failure::Usage(error.to_string()))?;
     let (_, flags) = matches.subcommand().expect("it was parsed above");

@@ -35,7 +35,7 @@ const OF_NEW_MEMBER: [&str; 7] = [
 
 /// Flags of `flotilla backup`.
 #[derive(Args, Debug)]
-pub(crate) struct BackupArgs {
+pub struct BackupArgs {
     #[command(subcommand)]
     what: What,
 }
@@ -129,7 +129,7 @@ struct RestoreArgs {
 fn failure(error: Error) -> Failure {
     match error {
         Error::Damaged(text) => Failure::Damaged(text),
-        Error::Node(error) => crate::server::failure_of(error),
+        Error::Node(error) => crate::failure::failure_of(error),
         error => Failure::Failed(error.to_string()),
     }
 }
@@ -158,7 +158,7 @@ impl ArchiveArgs {
 }
 
 /// Runs the subcommand.
-pub(crate) fn run(args: &BackupArgs) -> Result<(), Failure> {
+pub fn run(args: &BackupArgs) -> Result<(), Failure> {
     let (background, reporter) = (Background::start()?, Reporter::default());
     match &args.what {
         What::Save(args) => write(args, None, &background, &reporter),

@@ -22,7 +22,7 @@ pub(crate) use backup::summarize_backup;
 
 /// Flags of `flotilla ranges`.
 #[derive(Args, Debug)]
-pub(crate) struct RangesArgs {
+pub struct RangesArgs {
     #[command(subcommand)]
     command: RangesCommand,
 }
@@ -160,7 +160,7 @@ enum RangesCommand {
 /// Flags of `flotilla txn`.
 #[derive(Args, Debug)]
 #[command(after_help = line::HELP)]
-pub(crate) struct TxnArgs {
+pub struct TxnArgs {
     /// A keyspace created with `flotilla ranges create`; etcd and Consul keyspaces are not supported
     #[arg(long, short)]
     keyspace: String,
@@ -179,7 +179,7 @@ pub(crate) struct TxnArgs {
 
 /// Flags of `flotilla upgrade`.
 #[derive(Args, Debug)]
-pub(crate) struct UpgradeArgs {
+pub struct UpgradeArgs {
     #[command(subcommand)]
     command: UpgradeCommand,
 }
@@ -194,13 +194,13 @@ enum UpgradeCommand {
 }
 
 /// Runs `flotilla upgrade`.
-pub(crate) fn run_upgrade(args: &UpgradeArgs) -> Result<(), Failure> {
+pub fn run_upgrade(args: &UpgradeArgs) -> Result<(), Failure> {
     let UpgradeCommand::Finish { server } = &args.command;
     admin::finish_upgrade(server)
 }
 
 /// Runs `flotilla ranges`.
-pub(crate) fn run(args: &RangesArgs) -> Result<(), Failure> {
+pub fn run(args: &RangesArgs) -> Result<(), Failure> {
     run_command(&args.command).map_err(|failure| match &args.command {
         RangesCommand::Set { name, server, .. }
         | RangesCommand::Split { name, server, .. }
@@ -331,7 +331,7 @@ fn run_command(command: &RangesCommand) -> Result<(), Failure> {
 }
 
 /// Runs `flotilla txn`. A check that does not hold ends it with an error, after what was found.
-pub(crate) fn run_txn(args: &TxnArgs) -> Result<(), Failure> {
+pub fn run_txn(args: &TxnArgs) -> Result<(), Failure> {
     let mut operations = Vec::new();
     for text in &args.operations {
         let operation = match args.quoted {

@@ -19,13 +19,13 @@ use raft_node::core::Membership;
 use serde_json::{Value, json};
 
 use crate::failure::{Failure, print};
-use crate::log::table::columns;
 use crate::log::walk::{Groups, Walk};
 use crate::log::{Dir, INTO_STRING};
+use flotilla_cli_common::table::columns;
 
 /// Flags of `flotilla recover`.
 #[derive(Args, Debug)]
-pub(crate) struct RecoverArgs {
+pub struct RecoverArgs {
     /// Data directories of the surviving members; without --force-new-cluster they are only compared
     #[arg(required = true)]
     dirs: Vec<PathBuf>,
@@ -41,7 +41,7 @@ pub(crate) struct RecoverArgs {
 }
 
 /// Runs the subcommand.
-pub(crate) fn run(args: &RecoverArgs) -> Result<(), Failure> {
+pub fn run(args: &RecoverArgs) -> Result<(), Failure> {
     if !args.force_new_cluster {
         return look(args);
     }

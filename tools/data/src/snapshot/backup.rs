@@ -21,10 +21,10 @@ use tokio::runtime::Runtime;
 use tonic::Streaming;
 
 use super::etcd;
+use crate::failure::failure_of;
 use crate::failure::{Failure, print};
-use crate::log::table::columns;
 use crate::output::Output;
-use crate::server::failure_of;
+use flotilla_cli_common::table::columns;
 
 /// How long connecting may take, and then logging in.
 const CONNECT: Duration = Duration::from_secs(10);

@@ -27,14 +27,17 @@ const NOT_SQL: &str = "this address does not serve SQL; specify a client URL of 
 type Stream = Box<dyn tls::Connection>;
 
 /// Where and as whom to connect.
-pub(crate) struct Target {
-    pub(crate) connector: Connector,
-    pub(crate) user: String,
-    pub(crate) database: String,
+pub struct Target {
+    /// The endpoints, TLS and password.
+    pub connector: Connector,
+    /// The name of the user.
+    pub user: String,
+    /// The name of the database.
+    pub database: String,
 }
 
 /// A session on one member.
-pub(crate) struct Connection {
+pub struct Connection {
     pub(super) url: String,
     reader: ReadHalf<Stream>,
     writer: WriteHalf<Stream>,
@@ -140,7 +143,7 @@ impl From<io::Error> for Refusal {
 
 impl Target {
     /// Logs in at the first endpoint that is available.
-    pub(crate) async fn connect(&self) -> Result<Connection, Failure> {
+    pub async fn connect(&self) -> Result<Connection, Failure> {
         let (limit, mut errors) = (self.connector.timeout, Vec::new());
         for url in &self.connector.urls {
             match timeout(limit, self.log_in(url)).await {
@@ -353,7 +356,7 @@ impl Connection {
     }
 
     /// Runs one statement. Returns its rows as `psql -At` prints them, or its command tag if it has none.
-    pub(crate) async fn query(&mut self, statement: &str) -> io::Result<Vec<String>> {
+    pub async fn query(&mut self, statement: &str) -> io::Result<Vec<String>> {
         self.send(b'Q', format!("{statement}\0").as_bytes());
         let (mut lines, mut error) = (Vec::new(), None);
         loop {

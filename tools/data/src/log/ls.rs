@@ -9,10 +9,10 @@ use raft_log::log::inspect::{GroupCheckpoint, SegmentInfo, Tail};
 use raft_log::vfs::RealFs;
 use serde_json::{Value, json};
 
-use super::table::columns;
 use super::walk::{Groups, Walk};
 use super::{Dir, INTO_STRING};
 use crate::failure::{Failure, print};
+use flotilla_cli_common::table::columns;
 
 /// Flags of `flotilla log ls`.
 #[derive(Args, Debug)]

@@ -79,6 +79,9 @@ enum What {
 
 /// Runs what the flags ask for. An error that a server returned makes it fail, after the report.
 pub fn run(args: &BenchArgs) -> Result<(), Failure> {
+    if let Some(warning) = flotilla_cli_common::version::UNOPTIMISED {
+        flotilla_cli_common::failure::warn(warning);
+    }
     let (kind, load) = match &args.what {
         What::Put(load) => (Kind::Put, load),
         What::Get(load) => (Kind::Get, load),

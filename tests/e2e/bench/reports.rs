@@ -135,9 +135,12 @@ fn progress_is_told_on_standard_error_and_only_if_asked_for() {
             "1",
         ];
         let quiet = bench(&flags);
+        let errors = text(&quiet.stderr);
         assert_eq!(
-            text(&quiet.stderr),
-            "",
+            errors
+                .lines()
+                .find(|line| !line.starts_with("warning: this development build")),
+            None,
             "standard error is no terminal here"
         );
         let told = bench(&[&flags[..], &["--progress"]].concat());

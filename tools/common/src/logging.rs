@@ -105,6 +105,9 @@ pub fn init(level: tracing::Level, format: LogFormat, output: LogOutput) {
             tracing::warn!(target: TARGET, %error, "cannot start the thread that writes the log")
         }
     }
+    if let Some(warning) = crate::version::UNOPTIMISED {
+        tracing::warn!(target: TARGET, "{warning}");
+    }
 }
 
 /// A panic, in the form of the default hook.

@@ -1,27 +1,68 @@
 //! Smoke test of the `flotilla` binary: acknowledged writes survive `kill -9` and the loss of a leader.
 //!
-//! These are the only tests with real servers that `cargo test --workspace` runs. The others are in `tests/e2e`.
+//! These are the only tests with real servers that `cargo test` runs. The others are in `tests/e2e`.
 
-use flotilla_tests::cluster::{Client, Cluster};
-use flotilla_tests::process::{PATIENCE, Setup};
+use std::process::Command;
+
+use flotilla_tests::cluster::Cluster;
+use flotilla_tests::http;
+use flotilla_tests::process::{Setup, free_port};
 
 const FLOTILLA: &str = env!("CARGO_BIN_EXE_flotilla");
 /// Writes before the leader is killed, and again afterwards.
 const WRITES: usize = 10;
 
+/// Runs a client command that must succeed, and returns its standard output and error.
+fn flotilla(setup: &Setup, args: &[&str]) -> String {
+    let mut command = Command::new(FLOTILLA);
+    command
+        .args(args)
+        .env_clear()
+        .env("FLOTILLA_ENDPOINTS", setup.url());
+    let output = command.output().expect("the binary starts");
+    assert!(output.status.success(), "{args:?}: {output:?}");
+    String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+}
+
 #[test]
-fn single_server_keeps_a_write_after_kill_9() {
+fn single_server_keeps_a_write_of_each_front_end_after_kill_9() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut setup = Setup::new(FLOTILLA, &dir.path().join("data"));
+    let consul = format!("http://127.0.0.1:{}", free_port());
+    setup.flags = vec!["--consul".to_owned(), consul.clone()];
+    let run = |args: &[&str]| flotilla(&setup, args);
+
+    let server = setup.start();
+    run(&["put", "key", "etcd"]);
+    run(&["put", "--consul-url", &consul, "key", "consul"]);
+    run(&["ranges", "create", "bank"]);
+    run(&["put", "-k", "bank", "key", "ranged"]);
+    run(&["sql", "-c", "CREATE TABLE boats (name text PRIMARY KEY)"]);
+    run(&["sql", "-c", "INSERT INTO boats VALUES ('Hispaniola')"]);
+    server.kill_9();
+
+    let _server = setup.start();
+    assert_eq!(run(&["get", "key"]), "etcd");
+    assert_eq!(run(&["get", "--consul-url", &consul, "key"]), "consul");
+    assert_eq!(run(&["get", "-k", "bank", "key"]), "ranged");
+    let rows = run(&["sql", "-c", "SELECT name FROM boats"]);
+    assert!(rows.contains("Hispaniola"), "{rows}");
+    let page = http::get(setup.port, "/ui/").unwrap();
+    assert!(page.starts_with("HTTP/1.1 200 "), "{page}");
+}
+
+#[test]
+fn only_a_development_build_names_the_install_command_and_only_once() {
     let dir = tempfile::tempdir().unwrap();
     let setup = Setup::new(FLOTILLA, &dir.path().join("data"));
     let server = setup.start();
-    let client = Client::new(server.url(), PATIENCE);
-    client.put("greeting", "hello").unwrap();
-    server.kill_9();
-
-    let server = setup.start();
-    let client = Client::new(server.url(), PATIENCE);
-    let found = client.get("greeting", false).unwrap();
-    assert_eq!(found.as_deref(), Some("hello"));
+    let bench = flotilla(&setup, &["bench", "put", "--clients", "1", "--total", "10"]);
+    for output in [server.log(), bench] {
+        let count = output
+            .matches("`cargo install --locked --path tools`")
+            .count();
+        assert_eq!(count, usize::from(cfg!(debug_assertions)), "{output}");
+    }
 }
 
 /// Writes one key through a member. Retries, because a busy machine can cause an election at any time.

@@ -1,4 +1,4 @@
-//! The dependencies that a program gets from our libraries when it needs no network.
+//! The dependencies that a program gets from our libraries when it needs no network, and the features that builds share.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -60,9 +60,17 @@ const OF_MULTIRAFT: &[&str] = &[
 
 /// One line for each package that building `package` without its features compiles.
 fn tree(package: &str) -> String {
-    let args = "tree --locked --no-default-features -e normal,build --prefix none -p";
+    cargo_tree(&format!(
+        "--no-default-features -e normal,build -p {package}"
+    ))
+}
+
+fn cargo_tree(args: &str) -> String {
     let mut cargo = Command::new(env!("CARGO"));
-    let output = cargo.args(args.split(' ')).arg(package).output().unwrap();
+    cargo
+        .current_dir(crate::workspace())
+        .args(["tree", "--locked", "--prefix", "none"]);
+    let output = cargo.args(args.split_whitespace()).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
@@ -103,4 +111,26 @@ fn library_without_features_adds_only_tempfile_to_the_node_and_has_no_build_scri
         let build = Path::new("/").join(dir).join("build.rs");
         assert!(!build.exists(), "{}", build.display());
     }
+}
+
+/// Each package that a selection builds, with its features.
+fn features(selection: &str) -> BTreeSet<String> {
+    let tree = cargo_tree(&format!("--format {{p}}:{{f}} {selection}"));
+    tree.lines().map(|line| line.replace(" (*)", "")).collect()
+}
+
+#[test]
+fn default_members_and_workspace_share_one_test_build() {
+    let different = &features("") - &features("--workspace");
+    assert!(
+        different.is_empty(),
+        "enable the other features of these in the dev-dependencies of tools/Cargo.toml: {different:#?}"
+    );
+}
+
+#[test]
+fn binary_of_cargo_run_is_the_installed_one_and_has_no_seeded_bugs() {
+    let installed = features("-e normal,build -p flotilla");
+    assert_eq!(&installed - &features("-e normal,build"), BTreeSet::new());
+    assert!(!installed.iter().any(|line| line.contains("seeded-bugs")));
 }

@@ -1,4 +1,7 @@
-"""Runs the files of a sqllogictest corpus whose answers come from PostgreSQL. FLOTILLA_SQL_CORPUS names their folder."""
+"""Runs the sqllogictest files in the folder FLOTILLA_SQL_CORPUS.
+
+Files `*.slt.gz` have PostgreSQL's recorded answers. Files `*.test` are the originals, with SQLite's answers, so PostgreSQL runs them too.
+"""
 
 import gzip
 import hashlib
@@ -39,20 +42,34 @@ def difference(session: Session, head: list[str], lines: list[str]) -> str | Non
     return None if (types, found) == (head[1], lines[end + 1 :]) else f"{types} {found}"
 
 
-def check(server: Server) -> str:
-    files = sorted(Path(os.environ.get("FLOTILLA_SQL_CORPUS") or "/nonexistent").glob("*.slt.gz"))
+def live_difference(session: Session, reference: Session, lines: list[str]) -> str | None:
+    statement = "\n".join(lines).split("\n----")[0]
+    found, wanted = (result.code or answer(result, "rowsort") for result in (session.attempt(statement), reference.attempt(statement)))
+    return None if found == wanted else f"{found}\nPostgreSQL: {wanted}"
+
+
+def check(postgres: Server, server: Server) -> str:
+    folder = Path(os.environ.get("FLOTILLA_SQL_CORPUS") or "/nonexistent")
+    files = sorted([*folder.glob("*.slt.gz"), *folder.glob("*.test")])
     if not files:
-        raise Failed("FLOTILLA_SQL_CORPUS must name a folder with files *.slt.gz; see docs/TESTING.md")
+        raise Failed("FLOTILLA_SQL_CORPUS must name a folder with files *.test or *.slt.gz; docs/TESTING.md says how to get them")
     queries = 0
     differences = []
     for path in files:
+        is_recorded = path.suffix == ".gz"
+        text = gzip.decompress(path.read_bytes()).decode() if is_recorded else path.read_text()
+        postgres.psql("CREATE DATABASE corpus")
         server.psql("CREATE DATABASE corpus")
-        with Session(server, "corpus") as session:
-            for record in gzip.decompress(path.read_bytes()).decode().split("\n\n"):
-                if lines := [line for line in record.splitlines() if line and not line.startswith(("#", "hash-threshold 12"))]:
-                    queries += lines[0].startswith("query")
-                    if found := difference(session, lines[0].split(), lines[1:]):
+        with Session(server, "corpus") as session, Session(postgres, "corpus") as reference:
+            for record in text.split("\n\n"):
+                if lines := [line for line in record.splitlines() if line and not line.startswith(("#", "hash-threshold"))]:
+                    head, body = lines[0].split(), lines[1:]
+                    if head[0] not in ("statement", "query"):
+                        raise Failed(f"{path.name}: records of the kind {head[0]!r} are not supported")
+                    queries += head[0] == "query"
+                    if found := difference(session, head, body) if is_recorded else live_difference(session, reference, body):
                         differences.append(f"{path.name}: {record}\nFlotilla: {found}")
+        postgres.psql("DROP DATABASE corpus")
         server.psql("DROP DATABASE corpus")
     if differences:
         raise Failed("\n\n".join([*differences[:10], f"{len(differences)} records differ"]))

@@ -49,7 +49,7 @@ def main() -> int:
     }
     # These run only by name. All but the first need `.ci/downloads DIRECTORY applications`.
     named: dict[str, tuple[int, Callable[[list[Member]], str]]] = {
-        "corpus": (1, lambda members: corpus.check(members[0])),
+        "corpus": (1, lambda members: corpus.check(reference(), members[0])),
         "libraries": (1, lambda members: catalogs.check_libraries(reference(), members[0])),
         "gitea": (3, lambda members: gitea.check(members, work, size("issues"))),
         "tasks": (1, lambda members: tasks.check(members[0], size("tasks"))),

@@ -2,8 +2,15 @@
 # Shared by .ci/run and .ci/long: build settings, background jobs and downloads.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
-# shellcheck disable=SC2034 # for the scripts that source this one
-target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+
+# Downloads and built dependencies outlive a checkout. It is safe to delete this directory between runs.
+cache=${XDG_CACHE_HOME:-$HOME/.cache}/flotilla-ci
+mkdir -p "$cache"
+# Each run touches the directories that it uses. The others belong to older toolchains or downloads.
+find "$cache" -mindepth 1 -maxdepth 1 -mtime +30 -exec rm -rf {} +
+
+# Prints a short hash of standard input.
+digest() { sha256sum | cut -c1-12; }
 
 work=$(mktemp -d)
 clean_up() {
@@ -14,9 +21,11 @@ clean_up() {
 trap clean_up EXIT
 trap 'exit 130' INT TERM
 
-# One optimised test build serves all steps. A test that cannot run fails instead of skipping.
-export CARGO_INCREMENTAL=0 CARGO_PROFILE_TEST_OPT_LEVEL=1 CARGO_PROFILE_TEST_CODEGEN_UNITS=1 CARGO_PROFILE_DEV_DEBUG=false
-export FLOTILLA_NO_SKIP=1 DOWNLOADS=${DOWNLOADS:-$work/downloads}
+# A test that cannot run fails instead of skipping.
+export CARGO_INCREMENTAL=0 FLOTILLA_NO_SKIP=1
+export DOWNLOADS=${DOWNLOADS:-$cache/downloads-$({
+    cat .ci/downloads tests/interop/{consul/node,etcd-3.6}/*.* && grep '^rust-version' Cargo.toml && python3 --version
+} | digest)}
 
 fail() {
     echo "FAILED: $*" >&2
@@ -34,32 +43,39 @@ in_background() {
 }
 finished() {
     local status=0
+    [ -n "${background[$1]}" ] || return 0
     wait "${background[$1]}" || status=$?
+    background[$1]=''
     cat "$work/$1.out"
     [ "$status" = 0 ] || fail "$1"
 }
 
-# download NAME...: see .ci/downloads. Fetches each name once.
+# download NAME...: see .ci/downloads. Fetches each name once, but always checks the system's packages, which are not in the cache.
 download() {
     local name
+    mkdir -p "$DOWNLOADS" && touch "$DOWNLOADS"
     for name; do
-        [ -e "$DOWNLOADS/$name.done" ] || .ci/downloads "$DOWNLOADS" "$name" || fail "downloading $name"
-        touch "$DOWNLOADS/$name.done"
+        (
+            # Another run may be fetching the same name.
+            flock 9
+            [ -e "$DOWNLOADS/$name.done" ] || .ci/downloads "$DOWNLOADS" "$name" 9>&- || fail "downloading $name"
+            [ "$name" = system ] || touch "$DOWNLOADS/$name.done"
+        ) 9>"$DOWNLOADS/$name.lock"
     done
 }
 
-# The first shell block under "## Test it" in README.md: CI runs what we tell people to run.
-readme_test_command() {
-    awk '/^## / { here = ($0 == "## Test it") }
+# readme_command HEADING: the first code block under this heading of README.md. CI runs what we tell people to run.
+readme_command() {
+    awk -v heading="## $1" '/^## / { here = ($0 == heading) }
          here && /^```/ { if (inside) exit; inside = 1; next }
-         here && inside { print; found = 1 }
-         END { exit !found }' README.md || fail "README.md has no test command under '## Test it'"
+         here && inside { sub(/ +#.*/, ""); print; found = 1 }
+         END { exit !found }' README.md || fail "README.md has no command under '## $1'"
 }
 
 # some_tests TARGET FILTER [ARGUMENT...]: runs the matching tests of a test program, and fails if none matches.
 some_tests() {
     local log
     log=$(mktemp -p "$work")
-    cargo test --quiet --workspace --test "$1" -- "${@:2}" 2>&1 | tee "$log"
+    cargo test --quiet --profile "$FLOTILLA_PROFILE" --workspace --test "$1" -- "${@:2}" 2>&1 | tee "$log"
     grep -qE '^test result: ok\. [1-9]' "$log" || fail "no test of $1 matches $2"
 }

@@ -23,17 +23,32 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - uses: ./.github/actions/toolchains
+      - run: echo "RUST=$(rustc -V)" >>"$GITHUB_ENV"
+      - uses: actions/cache@v4
+        with:
+          path: ~/.cache/flotilla-ci/target-*
+          key: ci-${{ env.RUST }}-${{ hashFiles('Cargo.lock', 'Cargo.toml') }}
       - run: .ci/run
 
-  long:
+  list:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-latest
+    outputs:
+      names: ${{ steps.list.outputs.names }}
+    steps:
+      - uses: actions/checkout@v4
+      - id: list
+        run: names=$(.ci/long --list) && echo "names=$names" >>"$GITHUB_OUTPUT"
+
+  long:
+    needs: list
+    runs-on: ubuntu-latest
     container: *container
-    timeout-minutes: 180
+    timeout-minutes: 360
     strategy:
       fail-fast: false
       matrix:
-        name: [log, sim, state, faults, cluster, interop, agents, dist, release, fuzz]
+        name: ${{ fromJSON(needs.list.outputs.names) }}
     steps:
       - uses: actions/checkout@v4
         with:
@@ -44,4 +59,8 @@ jobs:
         run: rustup toolchain install nightly --profile minimal
       - if: matrix.name == 'interop'
         run: apt-get -qq install -y --no-install-recommends default-jdk-headless maven
+      - if: matrix.name == 'sql'
+        run: |
+          git clone --quiet --depth 1 https://github.com/gregrahn/sqllogictest "$RUNNER_TEMP/sqllogictest"
+          echo "FLOTILLA_SQL_CORPUS=$RUNNER_TEMP/sqllogictest/test" >>"$GITHUB_ENV"
       - run: .ci/long ${{ matrix.name }}

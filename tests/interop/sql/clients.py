@@ -20,7 +20,7 @@ def build_pgx(work: Path) -> Path:
     shutil.copy(DRIVERS / "pgx.go", module)
     if unformatted := output("gofmt", "-d", "pgx.go", cwd=module):
         raise Failed(unformatted)
-    output("go", "build", "-o", "pgx", ".", cwd=module, env=os.environ | {"GOFLAGS": "-mod=mod", "GOPROXY": "off"}, timeout=600)
+    output("go", "build", "-o", "pgx", ".", cwd=module, env=os.environ | {"GOFLAGS": "-mod=mod"}, timeout=600)
     return module / "pgx"
 
 

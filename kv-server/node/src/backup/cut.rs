@@ -1,4 +1,4 @@
-//! Lists the keyspaces, and cuts them at one instant. `ranged/cut.rs` has the protocol.
+//! Lists the keyspaces, and cuts them at one instant. `ranged/keyspaces/cut.rs` has the protocol.
 
 use std::time::Duration;
 

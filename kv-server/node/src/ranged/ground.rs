@@ -13,7 +13,7 @@ use raft_log::{GroupId, Term};
 
 use super::Inner;
 use super::cleaning::Cleaning;
-use super::feed_recent::RecentWrites;
+use super::feed::recent::RecentWrites;
 use super::seam::Runtime;
 use super::size::Measured;
 use flotilla_keyspace::mvcc::range::{

@@ -17,7 +17,7 @@ use prost::Message;
 use raft_log::{NodeId, Term};
 
 use super::chore::Chore;
-use super::client::{self, PATIENCE};
+use super::routing::{self, PATIENCE};
 use super::seam::Timing;
 use super::{Inner, Ranges, map};
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
@@ -150,7 +150,7 @@ pub(super) fn wish(ranges: &Arc<Inner>) {
 /// revoke their epochs when it is back in contact.
 struct OwnTerm<'a>(&'a Inner, Term);
 
-impl client::Fence for OwnTerm<'_> {
+impl routing::Fence for OwnTerm<'_> {
     fn draw(&self) -> Pending<'_, Option<Timestamp>> {
         Box::pin(async {
             let drawn = self.0.draws.oracle.get()?.draw(1).await;

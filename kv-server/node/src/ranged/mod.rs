@@ -6,89 +6,64 @@
 //! Changes flow one way. The leader of the map decides where replicas should be (`balance`), the leader of each range changes its members
 //! (`moves`), and each store follows the map (`holding`). All of it reaches time and threads through [`Runtime`], and the cluster through
 //! [`Member`], so a simulator runs this very code.
+//!
+//! `Inner` holds the state of all folders, and their tasks use `Inner`. To avoid import cycles, each folder keeps its state in files that do
+//! not import `Inner`, and `start` connects the tasks. The lock service is beside `Inner`, because `Inner` holds sessions that point back to it.
 
-mod admin;
-mod ahead;
-mod answers;
-mod backup;
-mod balance;
-mod changes;
 mod checks;
 mod chore;
 mod cleaning;
-mod client;
-mod condition;
 mod counts;
-mod create;
-mod cut;
-mod databases;
 mod disk;
 mod executor;
 mod feed;
-mod feed_merge;
-mod feed_page;
-mod feed_recent;
 mod ground;
-mod growth;
-mod hashed;
-mod hashes;
 mod history;
-mod holding;
 mod keyspaces;
 mod lock_session;
 mod locks;
 mod map;
-mod moves;
-mod names;
-mod notes;
-mod pages;
-mod pins;
 mod placement;
-mod quorums;
-mod quota;
-mod repair;
+mod routing;
 mod seam;
 mod size;
-mod split;
 mod sql;
+mod start;
 mod survivor;
-mod sweeping;
 mod turns;
 mod upgrade;
-mod way;
-mod wire;
-mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
-use bytes::Bytes;
-use multiraft::ranged::{Layout, Leader, MarkBudget, Numbers, Oracle, StateError, Timestamp};
+use multiraft::ranged::{Layout, Leader, MarkBudget, StateError};
 use multiraft::{HostHandle, Reply, reply};
 use raft_log::{GroupId, NodeId};
 
+use checks::state::{Checks, Hashes};
 use chore::Chore;
+use feed::recent::Feeds;
 use flotilla_engine::Engine;
 use flotilla_keyspace::mvcc::KvStateMachine;
-use flotilla_keyspace::mvcc::range::{MAP_GROUP, RangeStore, RangeView};
-use flotilla_proto::peer::range_call::Op;
+use flotilla_keyspace::mvcc::range::{MAP_GROUP, RangeView};
 use flotilla_proto::range::Range;
-use ground::{Draws, MapPlace, Place, RangePlace};
+use ground::{Draws, RangePlace};
+use history::pins::{BackupPins, Pins};
 use map::Map;
+use placement::reshaping::Reshaping;
 use placement::{Places, SILENCE_MAX};
+use routing::ahead::Ahead;
+use routing::leaders::Leaders;
 
-#[doc(hidden)]
-pub use cut::{Cut, CutError};
 pub use disk::Disk;
 pub(crate) use executor::Executor;
+#[doc(hidden)]
+pub use keyspaces::cut::{Cut, CutError};
 pub(crate) use locks::LockOp;
 pub use seam::{Beginning, Member, Runtime, Store, Task, Timing};
 pub(crate) use survivor::missing_ranges;
-
-/// Ranges that have marks of single keys at a time, at 64 KiB each.
-const MARKED_RANGES: usize = 512;
 
 /// A range on this store. It serves while the store leads it.
 type Held = Arc<Leader<RangePlace>>;
@@ -110,16 +85,16 @@ struct Inner {
     budget: MarkBudget,
     cleaning: Arc<cleaning::Cleaning>,
     held: RwLock<BTreeMap<GroupId, Held>>,
-    leaders: way::Leaders,
-    ahead: ahead::Ahead,
-    pins: pins::Pins,
-    backup_pins: pins::BackupPins,
-    feeds: feed::Feeds,
+    leaders: Leaders,
+    ahead: Ahead,
+    pins: Pins,
+    backup_pins: BackupPins,
+    feeds: Feeds,
     /// Set once this member runs SQL.
     decode_filter: std::sync::OnceLock<flotilla_sql_store::DecodeFilter>,
     /// Ranges that may have an open split, for each of which a task runs.
     splitting: Mutex<BTreeSet<GroupId>>,
-    reshaping: moves::Reshaping,
+    reshaping: Reshaping,
     map: RwLock<Option<Arc<Map>>>,
     /// The one range of the map.
     of_map: Arc<Layout>,
@@ -135,8 +110,8 @@ struct Inner {
     moving: Chore,
     balancing: Chore,
     metering: Chore,
-    hashes: hashes::Hashes,
-    checks: checks::Checks,
+    hashes: Hashes,
+    checks: Checks,
     repairing: Chore,
     zoning: Chore,
 }
@@ -238,12 +213,6 @@ impl Inner {
         GroupId(last.map_or(0, |last| last.0 + 1))
     }
 
-    fn history_of(&self, range: GroupId) -> u32 {
-        let map = self.map();
-        let row = map.of(range);
-        row.map_or(history::HISTORY_SECONDS, |row| row.keyspace.history_seconds)
-    }
-
     /// The answer of the host; none for an error.
     async fn asked<T: Send + 'static>(
         &self,
@@ -276,168 +245,9 @@ impl Inner {
         self.handle.between_applies(Box::new(work));
         receiver.await.ok()
     }
-
-    /// Serves a range, or the map, whose group has joined the host.
-    fn add(self: &Arc<Self>, group: GroupId, store: Arc<RangeStore>) {
-        let place = Place {
-            handle: self.handle.clone(),
-            group,
-            store,
-        };
-        let ground = RangePlace {
-            place: place.clone(),
-            draws: self.draws.clone(),
-            runtime: Arc::clone(&self.runtime),
-            cleaning: Arc::clone(&self.cleaning),
-            requests: AtomicU64::new(0),
-            recent: Arc::default(),
-            measured: Mutex::default(),
-            ranges: Arc::downgrade(self),
-        };
-        hashes::follow(self, group, &place.store);
-        let leader = Arc::new(Leader::new(ground, self.budget.clone()));
-        if group == MAP_GROUP {
-            self.follow_map(place.clone());
-        }
-        let mut held = self.held.write().unwrap_or_else(PoisonError::into_inner);
-        held.insert(group, leader);
-        drop(held);
-        if group != MAP_GROUP {
-            Ranges(Arc::clone(self)).follow_splits(group, &place.store);
-        }
-        if self.held(MAP_GROUP).is_some() {
-            self.look_at_map();
-        }
-    }
-
-    /// A range has left the host.
-    fn forget(&self, group: GroupId) {
-        let mut held = self.held.write().unwrap_or_else(PoisonError::into_inner);
-        held.remove(&group);
-        drop(held);
-        self.hashes.forget(group);
-    }
-
-    fn follow_map(self: &Arc<Self>, place: Place) {
-        let weak = Arc::downgrade(self);
-        let newest = move || {
-            let held = weak.upgrade().map(|ranges| ranges.all_held());
-            let views = held.iter().flatten();
-            let views = views.flat_map(|held| held.ground().place.store.view());
-            views.map(|view| view.newest()).max().unwrap_or_default()
-        };
-        let weak = Arc::downgrade(self);
-        place.store.on_change(Box::new(move || {
-            if let Some(ranges) = weak.upgrade() {
-                ranges.is_map_old.store(true, Ordering::Release);
-                ranges.look_at_map();
-            }
-        }));
-        let oracle = Oracle::new(MapPlace {
-            place,
-            newest: Box::new(newest),
-            has_caught_up: AtomicBool::new(false),
-            runtime: Arc::clone(&self.runtime),
-            began: (self.runtime.today(), self.runtime.now()),
-        });
-        // The map joins the host once.
-        let _ = self.draws.oracle.set(Arc::new(oracle));
-    }
-
-    /// Wakes the tasks that go by the map and by the ranges of this store. Does not block.
-    fn look_at_map(self: &Arc<Self>) {
-        holding::wish(self);
-        sweeping::wish(self);
-        moves::wish(self);
-        balance::wish(self);
-        locks::wish(self);
-    }
 }
 
 impl Ranges {
-    /// For a host that runs, with the ranges that it has.
-    #[must_use]
-    pub fn start(
-        handle: &HostHandle<KvStateMachine>,
-        disk: Disk,
-        runtime: Arc<dyn Runtime>,
-        timing: Timing,
-        mut opened: Vec<(GroupId, Arc<RangeStore>)>,
-    ) -> Self {
-        let drops = Arc::new(AtomicU64::new(0));
-        let (for_numbers, heard_drops) = (handle.clone(), Arc::clone(&drops));
-        let ask = move |count, reply: Box<dyn FnOnce(Option<Timestamp>) + Send>| {
-            let drops = Arc::clone(&heard_drops);
-            let answered = move |answer: Result<Bytes, _>| {
-                let first = answer.ok().and_then(wire::hear).map(|heard| {
-                    drops.fetch_max(heard.drops, Ordering::AcqRel);
-                    heard.at
-                });
-                reply(first.filter(|first| *first > Timestamp::ZERO));
-            };
-            for_numbers.call_leader(MAP_GROUP, wire::call(Op::Draw(count)), Box::new(answered));
-        };
-        let ranges = Arc::new(Inner {
-            me: disk.member.id(),
-            locks: locks::Locks::new(disk.member.id(), &timing),
-            disk,
-            turns: turns::Turns::default(),
-            handle: handle.clone(),
-            runtime,
-            timing,
-            counts: counts::Counts::default(),
-            draws: Draws {
-                numbers: Arc::new(Numbers::new(Box::new(ask))),
-                oracle: Arc::new(OnceLock::new()),
-                drops,
-            },
-            budget: MarkBudget::new(MARKED_RANGES),
-            cleaning: Arc::default(),
-            held: RwLock::default(),
-            leaders: way::Leaders::default(),
-            ahead: ahead::Ahead::default(),
-            pins: pins::Pins::default(),
-            backup_pins: pins::BackupPins::default(),
-            feeds: feed::Feeds::default(),
-            decode_filter: std::sync::OnceLock::new(),
-            splitting: Mutex::default(),
-            reshaping: moves::Reshaping::default(),
-            map: RwLock::default(),
-            of_map: Arc::new([(Bytes::new(), MAP_GROUP)].into_iter().collect()),
-            is_map_old: AtomicBool::new(true),
-            is_trimming: AtomicBool::new(false),
-            is_used: AtomicBool::new(false),
-            has_drawn: AtomicBool::new(false),
-            holding: Chore::default(),
-            sweeping: Chore::default(),
-            moving: Chore::default(),
-            balancing: Chore::default(),
-            metering: Chore::default(),
-            hashes: hashes::Hashes::default(),
-            checks: checks::Checks::default(),
-            repairing: Chore::default(),
-            zoning: Chore::default(),
-        });
-        // The map comes last: its tasks, and its oracle, expect all ranges that the host has.
-        opened.sort_by_key(|(group, _)| *group == MAP_GROUP);
-        let has_ranges = !opened.is_empty();
-        for (group, store) in opened {
-            ranges.add(group, store);
-        }
-        if has_ranges {
-            // Their history has to expire even if no client uses them.
-            history::begin(&ranges);
-        }
-        // There may be no directory yet.
-        zones::wish(&ranges, &Map::default());
-        Self(ranges)
-    }
-
-    /// Serves the map, whose group has begun while the host runs.
-    pub(crate) fn add_map(&self, store: Arc<RangeStore>) {
-        self.0.add(MAP_GROUP, store);
-    }
-
     pub(crate) fn disk(&self) -> &Disk {
         &self.0.disk
     }

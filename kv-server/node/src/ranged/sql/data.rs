@@ -17,8 +17,9 @@ use multiraft::ranged::{
 
 use super::errors::{no_database, of_error, of_refusal, stalled};
 use super::stalls::Stalls;
-use crate::ranged::client::{Client, Fence};
 use crate::ranged::map::Map;
+use crate::ranged::routing::Fence;
+use crate::ranged::routing::client::Client;
 use crate::ranged::{Ranges, history};
 use flotilla_sql_store::{
     COMMIT_BYTES_MAX, COMMIT_KEYS_MAX, Check, Commit, Committed, DatabaseId, Direction, Found,

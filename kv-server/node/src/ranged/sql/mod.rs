@@ -3,6 +3,7 @@
 //! Reads and commits run on the task of their session. On the member that leads the range, a short read changes no thread.
 
 mod data;
+mod databases;
 mod errors;
 mod stalls;
 
@@ -14,10 +15,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use multiraft::ranged as protocol;
 
-use super::client::Fence;
+use super::history::pins::Pin;
 use super::locks::{self, LockSession};
-use super::pins::Pin;
-use super::{Ranges, history, split};
+use super::placement::split;
+use super::routing::Fence;
+use super::{Ranges, history};
 use data::Data;
 use errors::{no_database, of_error};
 use flotilla_keyspace::mvcc::range::MAP_GROUP;

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use multiraft::reply;
 
 use crate::ranged::Inner;
-use crate::ranged::client::PATIENCE;
+use crate::ranged::routing::PATIENCE;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 

@@ -1,0 +1,407 @@
+//! Corruption checks of ranges, including the range directory.
+//!
+//! The leader of a range proposes a `Check` entry, collects the hashes that the replicas compute at it (`hashes`), and records any
+//! difference in the directory. There it outlasts restarts and leader changes, every member's health status shows it, and the corrupt
+//! replica's member finds it (`repair`). Only a later comparison removes the record. A store compares one of its ranges at a time.
+//!
+//! Each range is due at a fixed point of the interval by the wall clock. So the checks are spread out, and restarts do not postpone them.
+
+mod condition;
+pub(super) mod hashes;
+mod quorums;
+pub(super) mod repair;
+pub(super) mod state;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use multiraft::forward::CallReply;
+use prost::Message;
+use raft_log::{GroupId, Index, NodeId};
+use tracing::{debug, error, warn};
+
+use super::map::{self, Map};
+use super::routing::client::pause_after;
+use super::upgrade::Confirmers;
+use super::{Inner, Ranges};
+use crate::levels::Level;
+use flotilla_keyspace::series::{Series, SeriesSource, Value};
+use flotilla_keyspace::upkeep::{StateChecks, Verdict};
+use flotilla_proto::peer::check_call::Op;
+use flotilla_proto::peer::{CheckAnswer, CheckCall, SendState};
+
+/// In units of `Timing::note_every`, so ten minutes: the wait for the hashes, and the longest time between two checks of a range whose
+/// replicas differ.
+const PATIENCE_NOTES: u32 = 60;
+/// The wait for one response.
+const CALL_WAIT: Duration = Duration::from_millis(750);
+
+/// The result of a comparison.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Outcome {
+    Equal,
+    Different,
+    /// Hashes are missing, and the others do not prove a difference.
+    Incomplete,
+}
+
+/// Whether the point of the interval at which a range is due lies between two times of the wall clock.
+fn comes_due(range: GroupId, interval: Duration, (before, now): (Duration, Duration)) -> bool {
+    let interval = interval.as_nanos().max(1);
+    // Multiples of the golden ratio spread consecutive numbers evenly.
+    let offset = (interval * u128::from(range.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48)) >> 16;
+    (before.as_nanos() + offset) / interval < (now.as_nanos() + offset) / interval
+}
+
+/// The outcome, and the record of the range after it. `known` is the record before. Members without a hash keep their verdicts.
+fn evaluate(
+    hashes: &BTreeMap<NodeId, u64>,
+    voters: &[NodeId],
+    members: &[NodeId],
+    known: Option<&[NodeId]>,
+) -> (Outcome, Option<Vec<NodeId>>) {
+    let mut comparison = StateChecks::new(None, Duration::ZERO);
+    for (member, hash) in hashes {
+        comparison.report(*member, Index(1), *hash);
+    }
+    let verdict = |member: &NodeId| comparison.verdict(*member, Index::ZERO, voters);
+    let any = |wanted| members.iter().any(|member| verdict(member) == wanted);
+    let have_reported = |ids: &[NodeId]| ids.iter().all(|id| hashes.contains_key(id));
+    if !any(Verdict::Right) {
+        return match any(Verdict::Differs) && have_reported(voters) {
+            true => (Outcome::Different, Some(Vec::new())),
+            false => (Outcome::Incomplete, known.map(<[_]>::to_vec)),
+        };
+    }
+    let outcome = match (any(Verdict::Wrong), have_reported(members)) {
+        (true, _) => Outcome::Different,
+        (false, true) => Outcome::Equal,
+        (false, false) => Outcome::Incomplete,
+    };
+    let corrupt = members
+        .iter()
+        .copied()
+        .filter(|member| match verdict(member) {
+            Verdict::Unknown => {
+                known.is_some_and(|known| known.is_empty() || known.contains(member))
+            }
+            verdict => verdict == Verdict::Wrong,
+        });
+    (
+        outcome,
+        Some(corrupt.collect::<Vec<_>>()).filter(|corrupt| !corrupt.is_empty()),
+    )
+}
+
+fn has_work(ranges: &Inner, map: &Map) -> bool {
+    let member = &ranges.disk.member;
+    let is_scheduled = member.check_interval().is_some()
+        && !map.keyspaces.is_empty()
+        && member.stores().len() != 1;
+    (is_scheduled || !map.mismatches.is_empty()) && !member.is_read_only()
+}
+
+/// Starts the rounds if there is anything to compare.
+pub(super) fn wish(ranges: &Arc<Inner>, map: &Map) {
+    if has_work(ranges, map) && ranges.checks.running.wish() {
+        ranges.runtime.spawn(Box::pin(run(Arc::clone(ranges))));
+    }
+}
+
+async fn run(ranges: Arc<Inner>) {
+    let (mut scheduled_to, mut level) = (ranges.runtime.today(), LevelWait::default());
+    while ranges.checks.running.next_round() {
+        let map = ranges.map();
+        if !has_work(&ranges, &map) {
+            continue;
+        }
+        let now = ranges.runtime.today();
+        ranges.schedule(&map, (std::mem::replace(&mut scheduled_to, now), now));
+        let due: Vec<_> = ranges.checks.due().keys().copied().collect();
+        if level.is_over(&ranges).await {
+            for range in due {
+                // A range stays due until its replica has applied a `Check`.
+                ranges.compare(range).await;
+            }
+        }
+        ranges.checks.running.wish();
+        if !ranges.runtime.sleep(ranges.timing.balance_every).await {
+            return;
+        }
+    }
+}
+
+/// The wait for the protocol level that `Check` entries need.
+#[derive(Default)]
+struct LevelWait {
+    /// Since when all members have announced it.
+    since: Option<Instant>,
+    is_settled: bool,
+}
+
+impl LevelWait {
+    /// If no command has finished the upgrade, this does so once all members have had the level for a whole interval.
+    async fn is_over(&mut self, ranges: &Arc<Inner>) -> bool {
+        if self.is_settled {
+            return true;
+        }
+        let member = &ranges.disk.member;
+        let since = self.since.unwrap_or_else(|| ranges.runtime.now());
+        self.since = member.all_support(Level::PARITY).then_some(since);
+        let waited = self.since.map(|since| ranges.runtime.since(since));
+        let has_waited = waited
+            .zip(member.check_interval())
+            .is_some_and(|(waited, interval)| waited >= interval);
+        if has_waited || member.has_level(Level::PARITY) {
+            match Ranges(Arc::clone(ranges))
+                .settle_level(Level::PARITY, Confirmers::Reachable)
+                .await
+            {
+                Ok(_) => self.is_settled = true,
+                Err(reason) => debug!(
+                    reason,
+                    "cannot start the corruption checks of ranges yet; retrying"
+                ),
+            }
+        }
+        self.is_settled
+    }
+}
+
+impl Inner {
+    /// Updates the ranges that are due. Followers do so too, in case they lead before the check is done.
+    fn schedule(&self, map: &Map, passed: (Duration, Duration)) {
+        let (now, interval) = (self.runtime.now(), self.disk.member.check_interval());
+        let held: BTreeSet<_> = (self.all_held().iter())
+            .map(|held| held.ground().place.group)
+            .collect();
+        let checked_at = |range| self.hashes.last(range).map(|(_, at)| at);
+        let is_older =
+            |range, age| checked_at(range).is_none_or(|at| self.runtime.since(at) >= age);
+        let mut due = self.checks.due();
+        due.retain(|range, since| {
+            held.contains(range) && checked_at(*range).is_none_or(|at| at < *since)
+        });
+        for range in held {
+            // The leader's clock may be ahead of this one.
+            let is_regular = interval.is_some_and(|interval| {
+                comes_due(range, interval, passed) && is_older(range, interval / 2)
+            });
+            let is_repeated = map.mismatches.contains_key(&range)
+                && is_older(range, PATIENCE_NOTES * self.timing.note_every);
+            if is_regular || is_repeated {
+                due.entry(range).or_insert(now);
+            }
+        }
+    }
+
+    /// Compares the replicas of a range if this store leads it, and records the result.
+    async fn compare(self: &Arc<Self>, range: GroupId) -> Option<()> {
+        let (leader, status) = (self.led(range)?, self.handle.status(range)?);
+        let members = [&status.voters[..], &status.learners].concat();
+        if members.len() < 2 && !self.map().mismatches.contains_key(&range) {
+            self.checks.due().remove(&range);
+            return None;
+        }
+        leader.ground().place.check().await.then_some(())?;
+        let (index, _) = self.hashes.last(range)?;
+        let hashes = self.collect_hashes(range, index, members.clone()).await?;
+        self.catch_up(super::MAP_GROUP).await?;
+        let map = self.map();
+        let known = map.mismatches.get(&range).map(Vec::as_slice);
+        let (outcome, corrupt) = evaluate(&hashes, &status.voters, &members, known);
+        self.checks.outcomes[outcome as usize].fetch_add(1, Ordering::Relaxed);
+        match corrupt.as_deref() {
+            corrupt if corrupt == known => return Some(()),
+            None => warn!(%range, %index, "the replicas of a range are equal again"),
+            Some([]) => {
+                error!(%range, %index, "the replicas of a range differ, and none has a majority; see \"Corruption checks\" in docs/RANGES.md")
+            }
+            Some(corrupt) => {
+                for member in corrupt {
+                    error!(%range, %index, %member, "a replica of a range differs from the majority");
+                }
+            }
+        }
+        let recorded = self
+            .put_rows(vec![map::set_mismatch(range, corrupt.as_deref())])
+            .await;
+        if recorded.is_none() {
+            self.checks.due().insert(range, self.runtime.now());
+        }
+        recorded
+    }
+
+    /// Polls the reachable members until each has a hash or cannot get one. None if the runtime has stopped.
+    async fn collect_hashes(
+        &self,
+        range: GroupId,
+        index: Index,
+        mut missing: Vec<NodeId>,
+    ) -> Option<BTreeMap<NodeId, u64>> {
+        let (began, mut hashes) = (self.runtime.now(), BTreeMap::new());
+        loop {
+            for member in std::mem::take(&mut missing) {
+                let answer = match member {
+                    _ if member == self.me => Some(self.hash_at(range, index)),
+                    _ if self.is_heard(member) => {
+                        self.call_check(member, range, Op::Hash(index.0)).await
+                    }
+                    _ => continue,
+                };
+                hashes.extend(answer.and_then(|answer| Some((member, answer.hash?))));
+                missing.extend(answer.is_none_or(|answer| answer.pending).then_some(member));
+            }
+            // A member that has left the range never applies the entry.
+            let status = self.handle.status(range).unwrap_or_default();
+            missing.retain(|id| status.voters.contains(id) || status.learners.contains(id));
+            let waited = self.runtime.since(began);
+            if missing.is_empty() || waited >= PATIENCE_NOTES * self.timing.note_every {
+                return Some(hashes);
+            }
+            self.runtime
+                .sleep(pause_after(waited))
+                .await
+                .then_some(())?;
+        }
+    }
+
+    /// None if the member does not respond in time.
+    pub(super) async fn call_check(
+        &self,
+        to: NodeId,
+        range: GroupId,
+        op: Op,
+    ) -> Option<CheckAnswer> {
+        let call = CheckCall {
+            op: Some(op),
+            range: range.0,
+        };
+        let mut called = self.call_store(to, call.encode_to_vec().into());
+        CheckAnswer::decode(self.answer_within(CALL_WAIT, &mut called).await??).ok()
+    }
+
+    async fn serve_check(&self, range: GroupId, op: Op) -> Option<CheckAnswer> {
+        match op {
+            Op::Hash(index) => Some(self.hash_at(range, Index(index))),
+            Op::SendState(SendState { member, above }) => {
+                // A corrupt leader is about to step down, and must not spread its state meanwhile.
+                self.led(range)
+                    .filter(|_| !self.map().is_corrupt(range, self.me))?;
+                let sent = self.asked(|handle, reply| {
+                    handle.send_state(range, NodeId(member), Index(above), reply)
+                });
+                Some(CheckAnswer {
+                    sending: sent.await?,
+                    ..CheckAnswer::default()
+                })
+            }
+            Op::Compare(_) => {
+                self.led(range)?;
+                self.checks.due().insert(range, self.runtime.now());
+                Some(CheckAnswer::default())
+            }
+        }
+    }
+}
+
+impl Ranges {
+    /// Responds to another member's [`Inner::call_check`].
+    pub(super) fn answer_check(&self, range: GroupId, op: Op, reply: CallReply) {
+        let ranges = Arc::clone(&self.0);
+        self.0.runtime.spawn(Box::pin(async move {
+            let answer = ranges.serve_check(range, op).await;
+            reply(answer.map(|answer| answer.encode_to_vec().into()));
+        }));
+    }
+
+    /// The metrics of the corruption checks.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn check_series(&self) -> SeriesSource {
+        let weak = Arc::downgrade(&self.0);
+        Box::new(move || {
+            let Some(ranges) = weak
+                .upgrade()
+                .filter(|ranges| ranges.held(super::MAP_GROUP).is_some())
+            else {
+                return Vec::new();
+            };
+            let counts = (ranges.checks.outcomes.iter()).map(|count| count.load(Ordering::Relaxed));
+            let outcomes = ["equal", "different", "incomplete"].into_iter().zip(counts);
+            let map = ranges.map();
+            let suspect = map.mismatches.iter().filter(|(range, corrupt)| {
+                (corrupt.is_empty() || corrupt.contains(&ranges.me)) && ranges.handle.has(**range)
+            });
+            vec![
+                Series {
+                    name: "flotilla_ranged_checks_total",
+                    help: "Corruption checks of the ranges that this member leads.",
+                    value: Value::Counters("outcome", outcomes.collect()),
+                },
+                Series {
+                    name: "flotilla_ranged_corrupt_replicas",
+                    help: "This member's replicas that differ from the majority of their range, or whose range has no majority of equal replicas.",
+                    value: Value::Gauge(suspect.count() as i64),
+                },
+            ]
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_majority_finds_a_replica_corrupt_and_only_its_own_hash_clears_it() {
+        use Outcome::{Different, Equal, Incomplete};
+        // Members 1 to 3 vote, and 4 is a learner. A hash of 0 is missing.
+        let members = [1, 2, 3, 4].map(NodeId);
+        let ids = |ids: Option<&[u64]>| {
+            ids.map(|ids| ids.iter().copied().map(NodeId).collect::<Vec<_>>())
+        };
+        for (hashes, known, outcome, after) in [
+            ([7, 7, 7, 7], None, Equal, None),
+            ([8, 7, 7, 7], None, Different, Some(&[1][..])),
+            ([7, 7, 0, 8], None, Different, Some(&[4])),
+            ([7, 8, 9, 7], None, Different, Some(&[])),
+            ([7, 8, 0, 7], None, Incomplete, None),
+            ([7, 7, 0, 7], None, Incomplete, None),
+            ([7, 7, 0, 7], Some(&[3][..]), Incomplete, Some(&[3])),
+            ([7, 7, 0, 7], Some(&[]), Incomplete, Some(&[3])),
+            ([7, 0, 0, 0], Some(&[3]), Incomplete, Some(&[3])),
+            ([7, 7, 7, 7], Some(&[3, 9]), Equal, None),
+        ] {
+            let reported = members
+                .into_iter()
+                .zip(hashes)
+                .filter(|(_, hash)| *hash != 0);
+            let result = evaluate(
+                &reported.collect(),
+                &members[..3],
+                &members,
+                ids(known).as_deref(),
+            );
+            assert_eq!(result, (outcome, ids(after)), "{hashes:?} after {known:?}");
+        }
+    }
+
+    #[test]
+    fn each_range_comes_due_once_a_day_and_the_hours_have_equal_shares() {
+        let hour = |count: u64| Duration::from_secs(1_800_000_000 + count * 3_600);
+        let mut shares = [0; 24];
+        for range in (1 << 32..).take(2_400).map(GroupId) {
+            let is_due = |at: &u64| comes_due(range, hour(24) - hour(0), (hour(*at), hour(at + 1)));
+            let due: Vec<_> = (0..24).filter(is_due).collect();
+            assert_eq!(due.len(), 1);
+            shares[due[0] as usize] += 1;
+        }
+        assert!(
+            shares.iter().all(|share| (95..=105).contains(share)),
+            "{shares:?}"
+        );
+    }
+}

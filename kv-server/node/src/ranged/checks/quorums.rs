@@ -1,0 +1,53 @@
+//! Lists the voters of each range for the health rules.
+//!
+//! The range directory is the source, because a member holds only some of the ranges. It also covers ranges whose leader is unreachable.
+
+use raft_log::{GroupId, NodeId};
+
+use crate::quorum::{KeyspaceQuorums, Quorum};
+use crate::ranged::Ranges;
+use flotilla_keyspace::mvcc::range::MAP_GROUP;
+use flotilla_proto::range::Range;
+
+fn voters_of(range: &Range) -> [Vec<NodeId>; 2] {
+    let wish = range.r#move.unwrap_or_default();
+    let without = |left_out: u64| {
+        let members = range.replicas.iter().map(|replica| replica.member);
+        members.filter(|id| *id != left_out).map(NodeId).collect()
+    };
+    let has_target = wish.to == 0 || range.replicas.iter().any(|one| one.member == wish.to);
+    let after = if has_target { wish.from } else { wish.to };
+    [without(wish.to), without(after)]
+}
+
+impl Ranges {
+    /// The voters of all ranges, by keyspace.
+    pub(crate) fn quorums(&self) -> Vec<KeyspaceQuorums> {
+        if self.0.held(MAP_GROUP).is_none() {
+            return Vec::new();
+        }
+        let map = self.0.map();
+        let stores = self.0.places(&map).map_or(0, |places| places.open_count());
+        let quorum = |range: &Range| {
+            let group = GroupId(range.number);
+            let voters = match range.replicas.is_empty() {
+                false => voters_of(range),
+                true => {
+                    let voters = self.0.handle.status(group).unwrap_or_default().voters;
+                    [voters.clone(), voters]
+                }
+            };
+            Quorum {
+                range: group,
+                voters,
+            }
+        };
+        let keyspaces = map.keyspaces.iter().map(|(name, row)| KeyspaceQuorums {
+            name: name.clone(),
+            wanted: (row.keyspace.replicas != 0)
+                .then_some(stores.min(row.keyspace.replicas as usize)),
+            ranges: row.ranges.values().map(quorum).collect(),
+        });
+        keyspaces.collect()
+    }
+}

@@ -1,0 +1,242 @@
+//! Restores ranged keyspaces, and changes their settings.
+//!
+//! A restore creates its keyspace *closed*, in one transaction on the range directory, so no member ever sees the keyspace without that
+//! mark. The last step replaces the mark with a new timestamp, from which the keyspace serves. Reads and retried requests from before
+//! that timestamp are refused, because a backup has neither old versions nor request ids. A crash of the client leaves the keyspace
+//! closed, and the next restore replaces it.
+
+use multiraft::ranged::{Refusal, Surroundings as _, Timestamp};
+use raft_log::GroupId;
+
+use super::{create, quota};
+use crate::levels::Level;
+use crate::ranged::Ranges;
+use crate::ranged::map::{self, Map, Row};
+use crate::ranged::size::{Count, MEASURE_WAIT};
+use crate::ranged::upgrade::Confirmers;
+use flotilla_keyspace::mvcc::range::MAP_GROUP;
+use flotilla_keyspace::ranged::{RangedAdmin, RangedError, Transaction};
+use flotilla_proto::range::Keyspace;
+use flotilla_proto::v1::{
+    ConfigureRequest, CreateRequest, Database, KeyspaceQuota, MemberZone, OverviewResponse,
+    RestoreResponse,
+};
+
+pub(in crate::ranged) fn being_restored(name: &str) -> RangedError {
+    RangedError::NotReady(format!(
+        "the keyspace {name:?} is being restored; if the restore was interrupted, run it again or drop the keyspace"
+    ))
+}
+
+fn superseded(name: &str) -> RangedError {
+    RangedError::Invalid(format!(
+        "this restore of {name:?} has ended: the keyspace was dropped or opened, or another restore replaced it"
+    ))
+}
+
+fn no_leader() -> RangedError {
+    RangedError::Refused(MAP_GROUP, Refusal::NoLeader)
+}
+
+/// The keyspace that a restore created.
+fn row_of<'a>(map: &'a Map, name: &str, restore: u64) -> Result<&'a Row, RangedError> {
+    let row = map.keyspaces.get(name);
+    let row = row.filter(|row| row.keyspace.creation == restore && row.opened.is_some());
+    row.ok_or_else(|| superseded(name))
+}
+
+/// Refuses a request about a time before the keyspace existed, or before its restore finished.
+pub(super) fn check_past(row: &Row, transaction: &Transaction) -> Result<(), Refusal> {
+    let start = row.history_start();
+    if transaction.at != Timestamp::ZERO && transaction.at <= start {
+        return Err(Refusal::History(start));
+    }
+    match (row.opened, transaction.id) {
+        (Some(opened), Some(id)) if id.since <= opened => Err(Refusal::Expired),
+        _ => Ok(()),
+    }
+}
+
+impl RangedAdmin for Ranges {
+    async fn begin_restore(&self, request: CreateRequest) -> Result<RestoreResponse, RangedError> {
+        create::validate(&request)?;
+        let name = &request.name;
+        let obstructed = |obstacle| RestoreResponse {
+            obstacle,
+            ..RestoreResponse::default()
+        };
+        let is_open = |map: &Map| map.keyspaces.get(name).is_some_and(|row| !row.is_closed());
+        if is_open(&*self.fresh().await?) {
+            return Ok(obstructed("the keyspace exists already".to_owned()));
+        }
+        let settled = self.settle_level(Level::RESTORES, Confirmers::Reachable);
+        let finished_upgrade = match settled.await {
+            Ok(is_new) => is_new,
+            Err(reason) => return Ok(obstructed(reason)),
+        };
+        let client = self.0.client(None);
+        while let Some(operations) = self.fresh().await?.drop_closed(name) {
+            if !self.commit(&client, operations).await? && !client.pause().await {
+                return Err(no_leader());
+            }
+        }
+        let (_, restore) = self.add_keyspace(request, create::Purpose::Restore).await?;
+        Ok(RestoreResponse {
+            restore,
+            finished_upgrade,
+            ..RestoreResponse::default()
+        })
+    }
+
+    async fn fill(&self, restore: u64, transaction: Transaction) -> Result<(), RangedError> {
+        let (name, map) = (&transaction.keyspace, self.fresh().await?);
+        let row = row_of(&map, name, restore)?;
+        if !row.is_closed() {
+            return Err(superseded(name));
+        }
+        let done = self.execute_in(row, &transaction).await?;
+        done.map(drop).ok_or_else(|| superseded(name))
+    }
+
+    async fn finish_restore(
+        &self,
+        name: &str,
+        restore: u64,
+        database: Option<&str>,
+    ) -> Result<(), RangedError> {
+        if let Some(database) = database {
+            self.prepare_database(database).await?;
+        }
+        let client = self.0.client(None);
+        loop {
+            let map = self.fresh().await?;
+            let row = row_of(&map, name, restore)?;
+            if !row.is_closed() {
+                let is_same = row.database.as_deref() == database;
+                return is_same.then_some(()).ok_or_else(|| superseded(name));
+            }
+            let mut mark = Vec::new();
+            if let Some(database) = database {
+                if map.has_database(database) || row.keyspace.hashed {
+                    return Err(RangedError::Invalid(format!(
+                        "cannot open {name:?} as the database {database:?}: that name is taken, or the keyspace is hashed"
+                    )));
+                }
+                mark.extend(map::mark_database(&row.keyspace, database));
+            }
+            let is_opened = match client.draw().await {
+                Some(now) => self.commit(&client, [row.open(now), mark].concat()).await?,
+                None => false,
+            };
+            if is_opened {
+                return Ok(());
+            }
+            if !client.pause().await {
+                return Err(no_leader());
+            }
+        }
+    }
+
+    fn restoring(&self) -> Vec<String> {
+        if self.0.held(MAP_GROUP).is_none() {
+            return Vec::new();
+        }
+        let map = self.0.map();
+        let closed = map.keyspaces.iter().filter(|(_, row)| row.is_closed());
+        closed.map(|(name, _)| name.clone()).collect()
+    }
+
+    async fn databases(&self) -> Result<Vec<Database>, RangedError> {
+        let map = self.fresh().await?;
+        let all = map.databases().map(|(name, keyspace, _)| Database {
+            name: name.to_owned(),
+            keyspace: keyspace.to_owned(),
+        });
+        let mut all: Vec<_> = all.collect();
+        all.sort_by(|one, other| one.name.cmp(&other.name));
+        Ok(all)
+    }
+
+    async fn overview(&self) -> Result<OverviewResponse, RangedError> {
+        let map = self.fresh().await?;
+        let quotas = map.keyspaces.iter().filter_map(|(name, row)| {
+            Some(KeyspaceQuota {
+                keyspace: name.clone(),
+                bytes: row.quota?.bytes,
+                full: row.is_full(),
+            })
+        });
+        let zones = map.zones.iter().filter(|(id, _)| self.is_member(**id));
+        let zones = zones.map(|(id, zone)| MemberZone {
+            member: id.0,
+            zone: zone.clone(),
+        });
+        Ok(OverviewResponse {
+            quotas: quotas.collect(),
+            zones: zones.collect(),
+        })
+    }
+
+    async fn configure(&self, request: ConfigureRequest) -> Result<(), RangedError> {
+        let name = &request.keyspace;
+        let asked = create::settings(&CreateRequest {
+            history_seconds: request.history_seconds,
+            replicas: request.replicas,
+            ..CreateRequest::default()
+        })?;
+        let client = self.0.client(None);
+        loop {
+            let map = self.fresh().await?;
+            let row = map.keyspaces.get(name);
+            let row = row.ok_or_else(|| RangedError::NoKeyspace(name.clone()))?;
+            let mut changed: Keyspace = row.keyspace;
+            if request.history_seconds != 0 {
+                changed.history_seconds = asked.history_seconds;
+            }
+            if request.replicas != 0 {
+                if changed.replicas == 0 {
+                    return Err(RangedError::Invalid(format!(
+                        "the ranges of {name:?} are replicated on every member; to use fewer replicas, restore a backup of the keyspace"
+                    )));
+                }
+                changed.replicas = asked.replicas;
+            }
+            let mut operations = row.configure(name, &changed);
+            if let Some(bytes) = request.quota_bytes {
+                if bytes != 0 {
+                    let settled = self.settle_level(Level::PARITY, Confirmers::Reachable);
+                    settled.await.map_err(|reason| {
+                        RangedError::NotReady(format!("all members must support quotas: {reason}"))
+                    })?;
+                }
+                operations.extend(row.set_quota(quota::resized(row.quota, bytes)));
+            }
+            if self.commit(&client, operations).await? {
+                return Ok(());
+            }
+            if !client.pause().await {
+                return Err(no_leader());
+            }
+        }
+    }
+
+    async fn measure(&self, range: GroupId) -> Result<u64, RangedError> {
+        if self.fresh().await?.of(range).is_none() {
+            return Err(RangedError::Invalid(format!("{} is not a range", range.0)));
+        }
+        let size = self.0.size_of(range, Count::EXACT, MEASURE_WAIT).await;
+        size.ok_or_else(|| {
+            RangedError::NotReady(format!(
+                "no replica of range {} reported its size; its member is unreachable, busy, or runs an older version",
+                range.0
+            ))
+        })
+    }
+
+    async fn finish_upgrade(&self) -> Result<u32, RangedError> {
+        let settled = self.settle_level(Level::NEWEST, Confirmers::All).await;
+        settled
+            .map(|_| Level::NEWEST.0)
+            .map_err(|reason| RangedError::NotReady(format!("cannot finish the upgrade: {reason}")))
+    }
+}

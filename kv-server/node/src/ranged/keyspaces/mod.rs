@@ -1,0 +1,315 @@
+//! Ranged keyspaces as front ends see them.
+
+pub(super) mod admin;
+mod backup;
+pub(super) mod create;
+pub(super) mod cut;
+pub(super) mod names;
+pub(super) mod quota;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use multiraft::ranged::{
+    Done, Operation, Refusal, Request, Span, Surroundings as _, Timestamp, execute,
+};
+use raft_log::{GroupId, NodeId};
+
+use super::map::{Map, Row};
+use super::placement::split;
+use super::routing::ahead::Page;
+use super::routing::hashed;
+use super::{Inner, Ranges, feed, history};
+use admin::{being_restored, check_past};
+use backup::UNFINISHED;
+use create::Purpose;
+use flotilla_keyspace::mvcc::range::MAP_GROUP;
+use flotilla_keyspace::ranged::{Feed, RangedError, RangedKeyspaces, Transaction};
+use flotilla_proto::range::Range;
+use flotilla_proto::v1::{self as pb, CreateRequest, RangedKeyspace};
+use names::backup_name;
+
+impl Inner {
+    /// Asks the stores for their leads, if this one does not hold all ranges.
+    pub(super) async fn learn_leaders(&self, map: &Map) {
+        let is_here = |range: &Range| super::map::replica(range, self.me).is_some();
+        if !(map.placed()).all(|(_, range)| is_here(range) && range.r#move.is_none()) {
+            self.survey().await;
+        }
+    }
+}
+
+impl Ranges {
+    /// Waits until this store has the map as it is now; there is none before the first keyspace.
+    pub(super) async fn fresh(&self) -> Result<Arc<Map>, RangedError> {
+        let no_leader = || RangedError::Refused(MAP_GROUP, Refusal::NoLeader);
+        if self.0.held(MAP_GROUP).is_none() {
+            // Another member may just have made the first keyspace.
+            self.0.catch_up_with_members().await.ok_or_else(no_leader)?;
+            if !self.0.disk.member.is_map_registered() {
+                return Ok(Arc::default());
+            }
+            let client = self.0.client(None);
+            while self.0.held(MAP_GROUP).is_none() {
+                if !client.pause().await {
+                    return Err(no_leader());
+                }
+            }
+        }
+        self.0.catch_up(MAP_GROUP).await.ok_or_else(no_leader)?;
+        Ok(self.0.map())
+    }
+
+    /// Refuses clients under the CORRUPT alarm, and writes to a read-only data directory.
+    pub(super) fn check_usable(&self, writes: bool) -> Result<(), RangedError> {
+        if self.0.disk.member.is_corrupt() {
+            return Err(RangedError::NotReady(RangedError::CORRUPT.to_owned()));
+        }
+        if writes && self.0.disk.member.is_read_only() {
+            let text = "the data directory is open read-only; open it for writing";
+            return Err(RangedError::Invalid(text.to_owned()));
+        }
+        Ok(())
+    }
+
+    pub(super) fn describe(&self, name: &str, row: &Row) -> RangedKeyspace {
+        let range = |(start, range): (&Bytes, &Range)| {
+            let wish = range.r#move.unwrap_or_default();
+            pb::Range {
+                number: range.number,
+                start: start.clone(),
+                end: range.end.clone(),
+                epoch: range.epoch,
+                leader: self.0.leader(GroupId(range.number)).map_or(0, |id| id.0),
+                replicas: self.0.holders(range).iter().map(|id| id.0).collect(),
+                moving_from: wish.from,
+                moving_to: wish.to,
+            }
+        };
+        RangedKeyspace {
+            name: name.to_owned(),
+            hashed: row.keyspace.hashed,
+            history_seconds: row.keyspace.history_seconds,
+            split_bytes: row.keyspace.split_bytes,
+            split_requests: row.keyspace.split_requests,
+            replicas: row.keyspace.replicas,
+            ranges: row.ranges.iter().map(range).collect(),
+        }
+    }
+
+    /// The ranges that hold what operations are about.
+    fn affected(&self, row: &Row, operations: &[Operation]) -> Vec<pb::AffectedRange> {
+        let mut counts = BTreeMap::<GroupId, (u32, u32)>::new();
+        for piece in operations
+            .iter()
+            .flat_map(|operation| row.layout.pieces(operation))
+        {
+            let (reads, writes) = counts.entry(piece.range).or_default();
+            *reads += u32::from(piece.operation.reads().is_some());
+            *writes += u32::from(piece.operation.writes_from().is_some());
+        }
+        let affected = counts.into_iter().filter_map(|(group, (reads, writes))| {
+            let (start, range) = row.range(group)?;
+            Some(pb::AffectedRange {
+                range: range.number,
+                start: start.clone(),
+                end: range.end.clone(),
+                epoch: range.epoch,
+                leader: self.0.leader(group).map_or(0, |leader| leader.0),
+                reads,
+                writes,
+            })
+        });
+        let mut affected: Vec<_> = affected.collect();
+        affected.sort_by(|one, other| one.start.cmp(&other.start));
+        affected
+    }
+
+    /// A map that has a keyspace.
+    pub(super) async fn map_with(&self, name: &str) -> Result<Arc<Map>, RangedError> {
+        let mut map = self.0.map();
+        if !map.keyspaces.contains_key(name) {
+            // It may be new.
+            map = Box::pin(self.fresh()).await?;
+        }
+        match map.keyspaces.contains_key(name) {
+            true => Ok(map),
+            false if self.lacks_restored_keyspaces() => {
+                Err(RangedError::NotReady(UNFINISHED.to_owned()))
+            }
+            false => Err(RangedError::NoKeyspace(name.to_owned())),
+        }
+    }
+
+    /// None when the keyspace was dropped, and the transaction has done nothing.
+    pub(super) async fn execute_in(
+        &self,
+        row: &Row,
+        transaction: &Transaction,
+    ) -> Result<Option<(Done, Vec<pb::AffectedRange>)>, RangedError> {
+        let Transaction {
+            operations, id, at, ..
+        } = transaction;
+        let is_hashed = row.keyspace.hashed;
+        let operations = match is_hashed {
+            true => {
+                if !transaction.may_use_all && operations.iter().any(Operation::is_about_many) {
+                    return Err(RangedError::Denied(
+                        "an interval in a hashed keyspace requires permission for all of its keys"
+                            .to_owned(),
+                    ));
+                }
+                hashed::to_places(operations)?
+            }
+            false => Arc::clone(operations),
+        };
+        let (id, at) = (*id, *at);
+        let request = Request { operations, id, at };
+        history::begin(&self.0);
+        let client = self
+            .0
+            .client(Some(row.keyspace.creation))
+            .filling(row.is_closed());
+        let done = match (
+            check_past(row, transaction),
+            Page::of(row.keyspace.creation, &request),
+        ) {
+            (Err(refusal), _) => Err(refusal),
+            (Ok(()), Some(page)) => Box::pin(self.0.scan(page)).await,
+            (Ok(()), None) => execute(&client, &request).await,
+        };
+        self.0.counts.ended(&done);
+        let done = if is_hashed {
+            hashed::to_keys(done)
+        } else {
+            done
+        };
+        // A split may have come meanwhile.
+        let map = self.0.map();
+        let row = client.row(&map);
+        let affected = row.map_or_else(Vec::new, |row| self.affected(row, &request.operations));
+        match done {
+            Ok(done) => Ok(Some((done, affected))),
+            Err(Refusal::NoLeader) if row.is_none() => Ok(None),
+            Err(refusal) => {
+                let leaderless = affected.iter().find(|range| range.leader == 0);
+                let range = leaderless.or(affected.first());
+                let range = range.map_or(MAP_GROUP, |range| GroupId(range.range));
+                Err(RangedError::Refused(range, refusal))
+            }
+        }
+    }
+}
+
+impl RangedKeyspaces for Ranges {
+    async fn execute(
+        &self,
+        transaction: Transaction,
+    ) -> Result<(Done, Vec<pb::AffectedRange>), RangedError> {
+        let writes = (transaction.operations.iter()).any(|one| one.writes_from().is_some());
+        self.check_usable(writes)?;
+        // Each further round takes another drop and another keyspace of that name.
+        loop {
+            let name = &transaction.keyspace;
+            let map = self.map_with(name).await?;
+            let row = &map.keyspaces[name];
+            if row.is_closed() {
+                // Another member may just have finished the restore.
+                let fresh = Box::pin(self.fresh()).await?;
+                match fresh.keyspaces.get(name).is_some_and(Row::is_closed) {
+                    true => return Err(being_restored(name)),
+                    false => continue,
+                }
+            }
+            if let Some(database) = row.database.as_ref().filter(|_| writes) {
+                return Err(RangedError::Invalid(format!(
+                    "the keyspace {name:?} is the SQL database {database:?}; write to it with SQL"
+                )));
+            }
+            let is_put = |one: &Operation| matches!(one, Operation::Put(..));
+            if row.is_full() && transaction.operations.iter().any(is_put) {
+                Box::pin(self.check_quota(row.keyspace.creation)).await?;
+            }
+            if let Some(done) = self.execute_in(row, &transaction).await? {
+                return Ok(done);
+            }
+        }
+    }
+
+    async fn create(&self, request: CreateRequest) -> Result<RangedKeyspace, RangedError> {
+        Ok(self.add_keyspace(request, Purpose::Plain).await?.0)
+    }
+
+    async fn split(&self, name: &str, key: Bytes) -> Result<(), RangedError> {
+        if key.is_empty() || key.len() > split::KEY_BYTES_MAX {
+            let text = format!("a split key must have 1 to {} bytes", split::KEY_BYTES_MAX);
+            return Err(RangedError::Invalid(text));
+        }
+        let is_hashed = self.map_with(name).await?.keyspaces[name].keyspace.hashed;
+        let key = if is_hashed { hashed::place(&key) } else { key };
+        self.split_at(name, key).await.map(drop)
+    }
+
+    async fn lead(&self, name: &str, range: GroupId, to: NodeId) -> Result<(), RangedError> {
+        self.hand_over(name, range, to).await
+    }
+
+    async fn move_replica(
+        &self,
+        name: &str,
+        range: GroupId,
+        from: NodeId,
+        to: NodeId,
+    ) -> Result<(), RangedError> {
+        self.move_range(name, range, (from, to)).await
+    }
+
+    async fn drain(&self, member: NodeId, is_drained: bool) -> Result<(), RangedError> {
+        self.set_drained(member, is_drained).await
+    }
+
+    async fn take_turn(&self, name: &str, holder: u128, keys: &[Bytes], wait: Duration) {
+        self.0.take_turn(name, holder, keys, wait).await;
+    }
+
+    fn end_turn(&self, holder: u128) {
+        self.0.turns.end(holder);
+    }
+
+    fn watch(&self, name: &str, span: Span, from: Timestamp) -> Feed {
+        self.watch_within(name, span, from, feed::BUFFER_BYTES)
+    }
+
+    fn backup_read(&self, name: &str) {
+        let name = backup_name(name, self.database_of(name).as_deref());
+        self.0.disk.member.backup_read(&name);
+    }
+
+    fn database_of(&self, keyspace: &str) -> Option<String> {
+        self.0.map().keyspaces.get(keyspace)?.database.clone()
+    }
+
+    fn drained(&self) -> Vec<NodeId> {
+        let drained = self.0.map().drained.clone().into_iter();
+        drained.filter(|id| self.is_member(*id)).collect()
+    }
+
+    async fn drop_keyspace(&self, name: &str) -> Result<(), RangedError> {
+        self.remove_keyspace(name, None).await
+    }
+
+    async fn list(&self, name: &str) -> Result<Vec<RangedKeyspace>, RangedError> {
+        let map = self.fresh().await?;
+        if !name.is_empty() && !map.keyspaces.contains_key(name) {
+            return Err(RangedError::NoKeyspace(name.to_owned()));
+        }
+        self.0.learn_leaders(&map).await;
+        let rows = map
+            .keyspaces
+            .iter()
+            .filter(|(known, _)| name.is_empty() || name == *known);
+        Ok(rows.map(|(name, row)| self.describe(name, row)).collect())
+    }
+}

@@ -1,0 +1,286 @@
+//! The changes that operators ask for: another leader, another replica, a member without ranges, a keyspace less.
+
+use raft_log::{GroupId, NodeId};
+
+use multiraft::ranged::{Operation, Refusal, Surroundings as _};
+
+use super::{Places, balance};
+use crate::ranged::Ranges;
+use crate::ranged::map::{self, Map};
+use crate::ranged::routing::client::Client;
+use flotilla_keyspace::mvcc::range::MAP_GROUP;
+use flotilla_keyspace::ranged::RangedError;
+use flotilla_proto::peer::range_call::Op;
+use flotilla_proto::range::{Move, Range};
+
+fn invalid<T>(text: String) -> Result<T, RangedError> {
+    Err(RangedError::Invalid(text))
+}
+
+fn see_list(name: &str) -> String {
+    format!("\"flotilla ranges list {name}\" lists them")
+}
+
+fn range_of<'a>(map: &'a Map, name: &str, range: GroupId) -> Result<&'a Range, RangedError> {
+    let row = map.keyspaces.get(name);
+    let row = row.ok_or_else(|| RangedError::NoKeyspace(name.to_owned()))?;
+    match row.range(range) {
+        Some((_, found)) => Ok(found),
+        None => invalid(format!(
+            "{} is not a range of {name:?}; {}",
+            range.0,
+            see_list(name)
+        )),
+    }
+}
+
+fn silent(member: NodeId) -> RangedError {
+    let text = format!("member {:x} does not respond; start it first", member.0);
+    RangedError::NotReady(text)
+}
+
+fn no_member<T>(member: NodeId) -> Result<T, RangedError> {
+    invalid(format!(
+        "{:x} is not a member, or has never started; \"flotilla member list\" lists the members",
+        member.0
+    ))
+}
+
+impl Ranges {
+    pub(in crate::ranged) async fn hand_over(
+        &self,
+        name: &str,
+        group: GroupId,
+        to: NodeId,
+    ) -> Result<(), RangedError> {
+        let map = self.fresh().await?;
+        let voters = match self.0.handle.status(MAP_GROUP) {
+            Some(directory) if group == MAP_GROUP && map.keyspaces.contains_key(name) => {
+                directory.voters
+            }
+            _ => self.0.holders(range_of(&map, name, group)?),
+        };
+        if !voters.contains(&to) {
+            let list = see_list(name);
+            return invalid(format!("{:x} is not a voter of the range; {list}", to.0));
+        }
+        let client = self.0.client(None);
+        loop {
+            self.0.doubt_leader(group);
+            if !client.reach(group).await {
+                break;
+            }
+            if self.0.leader(group) == Some(to) {
+                return Ok(());
+            }
+            // The range takes no writes while it waits for the member, so one that is silent is not tried.
+            if !self.0.is_heard(to) {
+                return Err(silent(to));
+            }
+            self.0.call(group, Op::Lead(to.0)).await;
+            if !client.pause().await {
+                break;
+            }
+        }
+        Err(RangedError::Refused(group, Refusal::NoLeader))
+    }
+
+    pub(in crate::ranged) async fn move_range(
+        &self,
+        name: &str,
+        group: GroupId,
+        (from, to): (NodeId, NodeId),
+    ) -> Result<(), RangedError> {
+        let wish = Move {
+            from: from.0,
+            to: to.0,
+            called_off: false,
+        };
+        let (client, mut is_ordered) = (self.0.client(None), false);
+        loop {
+            let map = self.fresh().await?;
+            let range = range_of(&map, name, group)?;
+            let holds = |member| map::replica(range, member).is_some();
+            match range.r#move {
+                Some(known) => is_ordered |= known == wish,
+                None if holds(to) && !holds(from) && self.is_member(from) => return Ok(()),
+                None if is_ordered => {
+                    return Err(RangedError::NotReady(format!(
+                        "the move was cancelled: member {:x} was unreachable or took too long",
+                        to.0
+                    )));
+                }
+                None => {
+                    check_move(name, range, &self.places(&client, &map).await?, (from, to))?;
+                    let operations = map.set_move(group, wish).unwrap_or_default();
+                    is_ordered = self.commit(&client, operations).await?;
+                }
+            }
+            if !client.pause().await {
+                let text = format!("range {} is still moving; try again", group.0);
+                return Err(RangedError::NotReady(text));
+            }
+        }
+    }
+
+    pub(in crate::ranged) async fn set_drained(
+        &self,
+        member: NodeId,
+        is_drained: bool,
+    ) -> Result<(), RangedError> {
+        let (client, map) = (self.0.client(None), self.fresh().await?);
+        let places = self.places(&client, &map).await?;
+        if !places.has(member) {
+            return no_member(member);
+        }
+        if map.drained.contains(&member) == is_drained || !self.0.handle.has(MAP_GROUP) {
+            return Ok(());
+        }
+        let held = map.placed().map(|(_, range)| range);
+        let held = held.filter(|range| map::replica(range, member).is_some());
+        let (free, stuck): (Vec<&Range>, Vec<&Range>) =
+            held.partition(|range| places.can_spare(member, range));
+        // Beside ranges that can move, one that all stores hold loses a replica: as it would by the removal, which the others wait for.
+        let mut stuck = stuck.into_iter();
+        let stuck = stuck.find(|range| free.is_empty() || range.replicas.len() == 1);
+        if let Some(range) = stuck.filter(|_| is_drained) {
+            return Err(RangedError::NotReady(format!(
+                "no other member can host range {}: add one first, or remove this member without draining it",
+                range.number
+            )));
+        }
+        self.commit(&client, map::drain(member, is_drained)).await?;
+        self.fresh().await.map(drop)
+    }
+
+    /// With a creation, a later keyspace of that name stays.
+    pub(in crate::ranged) async fn remove_keyspace(
+        &self,
+        name: &str,
+        creation: Option<u64>,
+    ) -> Result<(), RangedError> {
+        let client = self.0.client(None);
+        loop {
+            let map = self.fresh().await?;
+            let is_meant = creation.is_none_or(|creation| map.created(creation).is_some());
+            let operations = map.drop_keyspace(name).filter(|_| is_meant);
+            let operations = operations.ok_or_else(|| RangedError::NoKeyspace(name.to_owned()))?;
+            if self.commit(&client, operations).await? {
+                return self.fresh().await.map(drop);
+            }
+            // A range was split or moved meanwhile.
+            if !client.pause().await {
+                return Err(RangedError::Refused(MAP_GROUP, Refusal::NoLeader));
+            }
+        }
+    }
+
+    /// Whether a member may be removed from the cluster as far as ranges go. A range that all other stores hold has nowhere to move,
+    /// so it only has to keep a majority.
+    ///
+    /// # Errors
+    /// The advice to drain it.
+    pub fn check_removal(&self, member: NodeId) -> Result<(), String> {
+        let map = self.0.map();
+        let Some(places) = self.0.places(&map) else {
+            return Ok(());
+        };
+        let all = map.placed().map(|(_, range)| range);
+        let needed: Vec<&Range> = all.filter(|one| places.is_needed(member, one)).collect();
+        if let Some(stuck) = needed.iter().find(|range| !places.has_majority(range)) {
+            return Err(format!(
+                "the member holds range {}, which has no majority: start the range's members, or drop its keyspace and restore a \
+                 backup; \"flotilla ranges list\" lists the members",
+                stuck.number
+            ));
+        }
+        match needed.len() {
+            0 => Ok(()),
+            count => Err(format!(
+                "the member holds {count} ranges; move them away first with \"flotilla ranges drain {:x}\"",
+                member.0
+            )),
+        }
+    }
+
+    /// The members of the cluster may have changed.
+    pub fn members_changed(&self) {
+        if self.0.held(MAP_GROUP).is_some() {
+            balance::wish(&self.0);
+        }
+    }
+
+    pub(in crate::ranged) fn is_member(&self, id: NodeId) -> bool {
+        self.0.disk.member.stores().iter().any(|one| one.id == id)
+    }
+
+    /// The members as a majority has them, once they are not changing.
+    pub(in crate::ranged) async fn places(
+        &self,
+        client: &Client<'_>,
+        map: &Map,
+    ) -> Result<Places, RangedError> {
+        loop {
+            if self.0.catch_up_with_members().await.is_some()
+                && let Some(places) = self.0.places(map)
+            {
+                return Ok(places);
+            }
+            if !client.pause().await {
+                let text = "the membership is changing, or the cluster has no leader; try again";
+                return Err(RangedError::NotReady(text.to_owned()));
+            }
+        }
+    }
+
+    /// False when the map is not as the checks among the operations say.
+    pub(in crate::ranged) async fn commit(
+        &self,
+        client: &Client<'_>,
+        operations: Vec<Operation>,
+    ) -> Result<bool, RangedError> {
+        let done = client.change_map(operations).await;
+        let done = done.map_err(|refusal| RangedError::Refused(MAP_GROUP, refusal))?;
+        Ok(done.is_committed)
+    }
+}
+
+fn check_move(
+    name: &str,
+    range: &Range,
+    places: &Places,
+    (from, to): (NodeId, NodeId),
+) -> Result<(), RangedError> {
+    let holds = |member| map::replica(range, member).is_some();
+    let (list, number) = (see_list(name), range.number);
+    if range.replicas.is_empty() {
+        invalid(format!(
+            "the ranges of {name:?} are replicated on every member; to use fewer replicas, restore a backup of the keyspace"
+        ))
+    } else if !holds(from) {
+        invalid(format!(
+            "{:x} does not hold a replica of range {number}; {list}",
+            from.0
+        ))
+    } else if holds(to) {
+        invalid(format!(
+            "{:x} already holds a replica of range {number}; {list}",
+            to.0
+        ))
+    } else if !places.has(to) {
+        no_member(to)
+    } else if !places.is_open(to) {
+        invalid(format!(
+            "member {:x} cannot accept ranges: it is drained, or it is a learner in a cluster with fewer than three voters",
+            to.0
+        ))
+    } else if !places.is_heard(to) {
+        Err(silent(to))
+    } else if !places.has_majority(range) {
+        Err(RangedError::NotReady(format!(
+            "range {number} has no majority, and cannot move: start its members; {list}"
+        )))
+    } else {
+        Ok(())
+    }
+}

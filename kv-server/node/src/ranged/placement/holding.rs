@@ -1,0 +1,318 @@
+//! Makes this store hold the replicas that the map names for it, and no others. `docs/DURABILITY.md` says what a crash after each step leaves.
+//!
+//! It acts only on a map that a majority has confirmed: the one that a start finds may be older than the logs, and would bring back a replica
+//! that has left, or destroy one that has come.
+//!
+//! A replica is known by the creation of its log. One that the map does not expect here goes: off the host, out of the log, and then its mark is
+//! emptied, which leaves its rows to the sweep.
+//!
+//! The right half of a split begins with the state that its parent gave it, so it waits while the parent is here and has not come to the split.
+//! If a snapshot took the parent beyond the split, or the parent is not here, the half begins empty and gets a snapshot too. An empty member
+//! cannot be elected, since a split ends only after a majority has an entry of the new log.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use multiraft::ranged::{Split, View as _};
+use raft_log::{ErrorKind, GroupId, NodeId, Record, WriteBatch};
+use raft_node::core::Membership;
+use tracing::{info, warn};
+
+use super::sweeping;
+use crate::error::NodeError;
+use crate::identity::IdentityError;
+use crate::ranged::Inner;
+use crate::ranged::map::{self, Map};
+use crate::ranged::seam::Beginning;
+use flotilla_engine::{EngineError, Trouble};
+use flotilla_keyspace::mvcc::range::{FIRST_RANGE, MAP_GROUP, marks};
+use flotilla_keyspace::testing::{Bug, is_on};
+
+/// Until work that could not be done is tried again.
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// The ranges on this store, as of one look.
+struct Look {
+    /// The creation of each log.
+    logs: BTreeMap<GroupId, u64>,
+    /// The home of each state.
+    homes: BTreeMap<GroupId, GroupId>,
+    /// The open splits, by their left halves.
+    splits: Vec<(GroupId, Split)>,
+}
+
+/// The difference between that and a map.
+#[derive(Default)]
+struct Plan {
+    /// Their logs and their states go.
+    gone: Vec<GroupId>,
+    /// They begin, as far as they have not, and join the host.
+    new: Vec<(GroupId, Beginning)>,
+    /// Some of those need their marks durable first.
+    needs_marks: bool,
+}
+
+/// Why a round ends early.
+enum Halt {
+    /// It is tried again.
+    Later,
+    Failed(NodeError),
+}
+
+impl<E: Into<NodeError>> From<E> for Halt {
+    fn from(error: E) -> Self {
+        let error = error.into();
+        let passes = match &error {
+            NodeError::Identity(error) => !matches!(error, IdentityError::Unsynced { .. }),
+            NodeError::Log(error) => error.kind() == ErrorKind::Full,
+            NodeError::Engine(error) => matches!(error.trouble(), Trouble::Full | Trouble::Passing),
+            _ => false,
+        };
+        if !passes {
+            return Self::Failed(error);
+        }
+        warn!(%error, "cannot start or remove a replica yet; retrying");
+        Self::Later
+    }
+}
+
+/// The map or the ranges of this store have changed.
+pub(in crate::ranged) fn wish(ranges: &Arc<Inner>) {
+    // Without the map everything would seem to be gone.
+    if ranges.held(MAP_GROUP).is_some() && ranges.holding.wish() {
+        let task = run(Arc::clone(ranges));
+        ranges.runtime.spawn(Box::pin(task));
+    }
+}
+
+async fn run(ranges: Arc<Inner>) {
+    while ranges.holding.next_round() {
+        let mut pause = PAUSE;
+        while let Err(halt) = ranges.hold().await {
+            if let Halt::Failed(error) = halt {
+                let reason = format!("cannot start or remove a replica: {error}");
+                return ranges.disk.member.fail(reason);
+            }
+            if !ranges.runtime.sleep(pause).await {
+                return;
+            }
+            pause = (2 * pause).min(10 * PAUSE);
+        }
+    }
+}
+
+fn members(voters: Vec<NodeId>, learners: Vec<NodeId>) -> Membership {
+    Membership {
+        learners,
+        ..Membership::of_voters(voters)
+    }
+}
+
+impl Inner {
+    async fn hold(self: &Arc<Self>) -> Result<(), Halt> {
+        // The look comes first: then the map is no older than anything that it found.
+        let held = self.look()?;
+        let plan = self.plan(&held, &self.map());
+        if plan.gone.is_empty() && plan.new.is_empty() {
+            return Ok(());
+        }
+        if !is_on(Bug::BeginsByStaleMap) {
+            self.catch_up(MAP_GROUP).await.ok_or(Halt::Later)?;
+        }
+        let map = self.applied_map().map_err(|_| Halt::Later)?;
+        let mut plan = self.plan(&held, &map);
+        let busy = self.leave(&plan.gone).await;
+        plan.gone.retain(|group| !busy.contains(group));
+        plan.new.retain(|(group, _)| !busy.contains(group));
+        self.destroy(plan.gone).await?;
+        self.begin(plan.new, plan.needs_marks).await?;
+        busy.is_empty().then_some(()).ok_or(Halt::Later)
+    }
+
+    fn look(&self) -> Result<Look, EngineError> {
+        let log = &self.disk.log;
+        let ranges = log.groups().into_iter().filter(|id| *id >= FIRST_RANGE);
+        let logs = ranges.filter_map(|id| Some((id, log.group(id)?.base.creation)));
+        let splitting = self.splitting().clone().into_iter();
+        let open = |left| Some((left, self.view(left)?.standing().split.clone()?));
+        Ok(Look {
+            logs: logs.collect(),
+            splits: splitting.filter_map(open).collect(),
+            homes: (marks::states(self.disk.engine.as_ref())?.into_iter()).collect(),
+        })
+    }
+
+    fn plan(&self, held: &Look, map: &Map) -> Plan {
+        let (me, mut plan) = (self.me, Plan::default());
+        let stays = |group: GroupId, creation: u64| match map.of(group) {
+            Some(row) => row.creation_on(group, me) == Some(creation),
+            // The right half of an open split, unless its keyspace was dropped.
+            None => (map.keyspaces.values()).any(|row| row.creation(group) == creation),
+        };
+        for (group, creation) in &held.logs {
+            if !stays(*group, *creation) {
+                plan.gone.push(*group);
+            }
+        }
+        let is_shared = |home| held.logs.keys().any(|id| held.homes.get(id) == Some(home));
+        for (group, home) in &held.homes {
+            let is_awaited = || match map.of(*group) {
+                Some(row) => row.creation_on(*group, me) == Some(row.creation(*group)),
+                // Its parent has the split open, or applies it again after a crash.
+                None => is_shared(home),
+            };
+            if !held.logs.contains_key(group) && !is_awaited() {
+                plan.gone.push(*group);
+            }
+        }
+        let ids = |ids: &[u64]| ids.iter().copied().map(NodeId).collect();
+        for row in map.keyspaces.values() {
+            for (start, range) in &row.ranges {
+                let group = GroupId(range.number);
+                let Some(creation) = row.creation_on(group, me) else {
+                    continue;
+                };
+                let later = map::replica(range, me).filter(|replica| replica.number != 0);
+                let is_there = self.handle.has(group) && held.logs.get(&group) == Some(&creation);
+                if is_there || (later.is_none() && self.will_split(range.parent, start)) {
+                    continue;
+                }
+                plan.needs_marks |= later.is_some() || range.parent != 0;
+                let first = members(ids(&range.voters), ids(&range.learners));
+                let beginning = Beginning {
+                    creation,
+                    first,
+                    later,
+                };
+                plan.new.push((group, beginning));
+            }
+        }
+        for (left, split) in &held.splits {
+            let first = members(split.voters.clone(), split.learners.clone());
+            let is_new = !self.handle.has(split.range) && map.of(split.range).is_none();
+            if let Some(row) = map.of(*left).filter(|_| is_new && first.contains(me)) {
+                let beginning = Beginning {
+                    creation: row.creation(split.range),
+                    first,
+                    later: None,
+                };
+                plan.needs_marks = true;
+                plan.new.push((split.range, beginning));
+            }
+        }
+        plan
+    }
+
+    /// Whether the parent of a range is here, and still has the range's first key.
+    fn will_split(&self, parent: u64, start: &Bytes) -> bool {
+        let view = (parent != 0).then(|| self.view(GroupId(parent))).flatten();
+        view.is_some_and(|view| view.standing().has_begun && view.standing().bounds.contains(start))
+    }
+
+    /// Takes ranges off the host. Returns those that a snapshot keeps there for now.
+    async fn leave(&self, groups: &[GroupId]) -> Vec<GroupId> {
+        let mut busy = Vec::new();
+        for group in groups.iter().copied().filter(|id| self.handle.has(*id)) {
+            match self.asked(|handle, reply| handle.leave(group, reply)).await {
+                Some(()) => {
+                    self.forget(group);
+                    info!(%group, "removed a replica from this member");
+                }
+                None => busy.push(group),
+            }
+        }
+        busy
+    }
+
+    async fn destroy(self: &Arc<Self>, groups: Vec<GroupId>) -> Result<(), Halt> {
+        if groups.is_empty() {
+            return Ok(());
+        }
+        let mut batch = WriteBatch::new();
+        for group in groups
+            .iter()
+            .filter(|id| self.disk.log.group(**id).is_some())
+        {
+            batch.push(*group, Record::Destroy);
+        }
+        if !batch.is_empty() {
+            let ticket = self.disk.log.submit(batch)?;
+            // The log shows the groups as gone already, so no other round may come before that is durable.
+            loop {
+                let log = self.disk.log.clone();
+                match self.work(move || Ok(log.wait(ticket)?)).await {
+                    Err(Halt::Later) if self.runtime.sleep(PAUSE).await => {}
+                    waited => break waited?,
+                }
+            }
+        }
+        let (disk, gone) = (self.disk.clone(), groups.clone());
+        // The rows go also if that fails: on a full disk they are the room that is needed.
+        let forgotten = self.work(move || disk.forget(&gone)).await;
+        let cleared = self.write_engine(move |engine| {
+            (groups.into_iter()).try_for_each(|group| marks::clear(engine, group, group))
+        });
+        cleared.await.ok_or(Halt::Later)??;
+        sweeping::wish(self);
+        // A right half may have waited for one of them.
+        wish(self);
+        forgotten
+    }
+
+    async fn begin(
+        self: &Arc<Self>,
+        new: Vec<(GroupId, Beginning)>,
+        needs_marks: bool,
+    ) -> Result<(), Halt> {
+        if new.is_empty() {
+            return Ok(());
+        }
+        if needs_marks {
+            self.settle_marks(&new).await?;
+        }
+        let disk = self.disk.clone();
+        let opened = self.work(move || {
+            disk.begin(&new)?;
+            let groups = new.iter().map(|(group, _)| disk.open(*group));
+            groups.collect::<Result<Vec<_>, _>>()
+        });
+        for (opened, store) in opened.await? {
+            let group = opened.id();
+            let joined = self.asked(|handle, reply| handle.join(opened, reply));
+            joined.await.ok_or(Halt::Later)?;
+            info!(%group, "started a replica");
+            self.add(group, store);
+        }
+        Ok(())
+    }
+
+    /// Sees to it that no crash and no split changes the state with which a log begins.
+    async fn settle_marks(&self, new: &[(GroupId, Beginning)]) -> Result<(), Halt> {
+        if self.disk.engine.out_of_space() {
+            return Err(Halt::Later);
+        }
+        let home = |how: &Beginning| how.later.map(|later| GroupId(later.number));
+        let homes: Vec<_> = new.iter().map(|(id, how)| (*id, home(how))).collect();
+        let written = self.write_engine(move |engine| {
+            homes.into_iter().try_for_each(|(group, home)| match home {
+                Some(home) => marks::clear(engine, group, home),
+                None => marks::reserve(engine, group),
+            })
+        });
+        written.await.ok_or(Halt::Later)??;
+        if is_on(Bug::RangeBeginsBeforePersist) {
+            return Ok(());
+        }
+        let engine = Arc::clone(&self.disk.engine);
+        self.work(move || Ok(engine.persist()?)).await
+    }
+
+    async fn work<T: Send + 'static>(
+        &self,
+        job: impl FnOnce() -> Result<T, NodeError> + Send + 'static,
+    ) -> Result<T, Halt> {
+        Ok(self.runtime.run(job).await.ok_or(Halt::Later)??)
+    }
+}

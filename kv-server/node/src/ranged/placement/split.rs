@@ -1,0 +1,239 @@
+//! Carries a split from the request to its end. `docs/DURABILITY.md` says what a crash after each step leaves.
+//!
+//! 1. The leader takes a number from the map, and proposes the split. It is *open* from then on: the range keeps its log and makes no snapshot.
+//! 2. Each member applies it, and begins the right half (`holding.rs`). The leader of the left half stands for its lead at once.
+//! 3. Once the right half has committed an entry, a majority has its state. The leader of the left half enters it in the map.
+//! 4. It ends the split by another entry.
+//!
+//! The open split is in the state of the left half, so any later leader goes on. Before its entry there is nothing to undo.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use multiraft::ranged::{Fate, Full, Leader, Refusal, Split, Surroundings as _, View as _};
+use raft_log::{GroupId, Index};
+use raft_node::core::Membership;
+use tracing::info;
+
+use super::{holding, sweeping};
+use crate::ranged::ground::RangePlace;
+use crate::ranged::routing::client::pause_after;
+use crate::ranged::{Inner, Ranges, map};
+use flotilla_keyspace::mvcc::range::{AFTER_SPLIT, MAP_GROUP, RangeStore};
+use flotilla_keyspace::ranged::RangedError;
+use flotilla_proto::peer::range_answer::Kind;
+use flotilla_proto::peer::range_call::Op;
+
+/// Bytes of a key at which a range begins: each batch of the engine has the bounds.
+pub(in crate::ranged) const KEY_BYTES_MAX: usize = 1_024;
+/// Entries that a voter may lack. One that needs a snapshot would get none while the split is open.
+const LAG_MAX: u64 = 500;
+/// The wait for a flush before a split, in pauses of a millisecond.
+const FLUSH_LOOKS_MAX: u32 = 1_000;
+
+impl Inner {
+    pub(in crate::ranged) fn splitting(&self) -> MutexGuard<'_, BTreeSet<GroupId>> {
+        self.splitting
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Ranges {
+    /// Returns the range that begins at a key, once the map has one.
+    pub(in crate::ranged) async fn split_at(
+        &self,
+        name: &str,
+        key: Bytes,
+    ) -> Result<GroupId, RangedError> {
+        let client = self.0.client(None);
+        loop {
+            let map = self.map_with(name).await?;
+            let row = &map.keyspaces[name];
+            if let Some(right) = row.ranges.get(&key).map(|right| GroupId(right.number)) {
+                // The split is made also if this member is slow to hear who leads.
+                client.reach(right).await;
+                return Ok(right);
+            }
+            map.check_room(1)?;
+            let range = row
+                .layout
+                .holder(&key)
+                .expect("the ranges of a keyspace hold all keys");
+            let heard = self.0.call(range, Op::Split(key.clone())).await;
+            let text = match heard.map(|heard| heard.kind) {
+                Some(Kind::FullDisk) => {
+                    return Err(RangedError::Refused(range, Refusal::Full(Full::Disk)));
+                }
+                _ if client.pause().await => continue,
+                Some(Kind::Lags) => {
+                    "a member is behind on the range's log; start or remove that member"
+                }
+                _ => "the split may still be in progress; try again",
+            };
+            return Err(RangedError::NotReady(format!(
+                "range {} has not been split: {text}",
+                range.0
+            )));
+        }
+    }
+
+    /// Step 1, at the leader.
+    pub(in crate::ranged) async fn divide(&self, leader: &Leader<RangePlace>, key: Bytes) -> Kind {
+        let group = leader.ground().place.group;
+        let may_split = (self.0.view(group)).is_some_and(|view| view.standing().may_split(&key));
+        let turn = self.0.reshaping.turn(group);
+        if !may_split
+            || group == MAP_GROUP
+            || turn.is_none()
+            || self.0.map().moving.contains(&group)
+        {
+            return Kind::Nothing;
+        }
+        if self.are_voters_near(group).await != Some(true) {
+            return Kind::Lags;
+        }
+        let range = match self.take_number().await {
+            Ok(range) => range,
+            Err(Refusal::Full(Full::Disk)) => return Kind::FullDisk,
+            Err(_) => return Kind::Nothing,
+        };
+        // Clients of the right half will wait for a flush: this one leaves little to it. An error stops the member at its next write.
+        let engine = &self.0.disk.engine;
+        let applied = self.0.handle.status(group).unwrap_or_default().applied;
+        let _ = engine.request_persist();
+        for _ in (0..FLUSH_LOOKS_MAX).take_while(|_| engine.durable_index(group) < applied) {
+            self.0.runtime.sleep(Duration::from_millis(1)).await;
+        }
+        if engine.out_of_space() {
+            return Kind::FullDisk;
+        }
+        if self.are_voters_near(group).await != Some(true) {
+            return Kind::Lags;
+        }
+        let settled = self
+            .0
+            .asked(|handle, reply| handle.settled_members(group, reply));
+        let Some((
+            _,
+            Membership {
+                voters, learners, ..
+            },
+        )) = settled.await
+        else {
+            return Kind::Nothing;
+        };
+        // The right half would wait for the vote of a member that is leaving. A learner of a placed range belongs to a move.
+        let is_moving = self.0.is_placed(group) && !learners.is_empty();
+        if is_moving || !voters.iter().all(|voter| self.is_member(*voter)) {
+            return Kind::Nothing;
+        }
+        match leader
+            .split(Split {
+                key,
+                range,
+                voters,
+                learners,
+            })
+            .await
+        {
+            Fate::Applied => Kind::Yes,
+            Fate::Full(Full::Disk) => Kind::FullDisk,
+            _ => Kind::Nothing,
+        }
+    }
+
+    /// Whether the other voters of a range that is led here can get the split from its log.
+    async fn are_voters_near(&self, group: GroupId) -> Option<bool> {
+        let status = self.0.handle.status(group)?;
+        let matched = self.0.asked(|handle, reply| handle.matched(group, reply));
+        let matched = matched.await?;
+        let near = Index(status.commit.0.saturating_sub(LAG_MAX));
+        let near = near.max(self.0.disk.log.group(group)?.base.index);
+        let mut voters = matched
+            .iter()
+            .filter(|(id, _)| *id != status.node && status.voters.contains(id));
+        Some(voters.all(|(_, index)| *index >= near))
+    }
+
+    async fn take_number(&self) -> Result<GroupId, Refusal> {
+        let client = self.0.client(None);
+        let looked = client.change_map(map::look_at_next()).await?;
+        let (number, operations) = map::take_numbers(1, self.0.unused_number(), &looked);
+        match client.change_map(operations).await?.is_committed {
+            true => Ok(GroupId(number)),
+            false => Err(Refusal::NoLeader),
+        }
+    }
+
+    /// Carries the splits of a range to their ends: one that a start finds open, and all that it applies from now on.
+    pub(in crate::ranged) fn follow_splits(&self, left: GroupId, store: &RangeStore) {
+        let weak = Arc::downgrade(&self.0);
+        let changed = move || {
+            let Some(ranges) = weak.upgrade() else {
+                return;
+            };
+            if ranges.splitting().insert(left) {
+                let task = Self(Arc::clone(&ranges)).finish(left);
+                ranges.runtime.spawn(Box::pin(task));
+            }
+            holding::wish(&ranges);
+            sweeping::wish(&ranges);
+        };
+        store.on_change(Box::new(changed.clone()));
+        if store
+            .view()
+            .is_ok_and(|view| view.standing().split.is_some())
+        {
+            changed();
+        }
+    }
+
+    async fn finish(self, left: GroupId) {
+        let (mut right, mut began) = (None, self.0.runtime.now());
+        while let Some(split) = self.open_split(left) {
+            if right.replace(split.range) != Some(split.range) {
+                began = self.0.runtime.now();
+            }
+            if let Some(leader) = self.0.led(left) {
+                self.advance(&leader, &split).await;
+            }
+            // Clients wait for this task, so it looks more often than they do.
+            let pause = pause_after(self.0.runtime.since(began) / 8);
+            if !self.0.runtime.sleep(pause).await {
+                return;
+            }
+        }
+    }
+
+    /// Without one the task of the range ends; under the lock, so that the next split finds the task or begins another.
+    fn open_split(&self, left: GroupId) -> Option<Split> {
+        let mut splitting = self.0.splitting();
+        let split = self
+            .0
+            .view(left)
+            .and_then(|view| view.standing().split.clone());
+        if split.is_none() {
+            splitting.remove(&left);
+        }
+        split
+    }
+
+    /// The next of steps 2 to 4. One that fails is found undone at the next look.
+    async fn advance(&self, leader: &Leader<RangePlace>, split: &Split) {
+        let (left, right, map) = (leader.ground().place.group, split.range, self.0.map());
+        if map.of(right).is_some() {
+            return leader.end_split(right).await;
+        }
+        if (self.0.handle.status(right)).is_none_or(|status| status.commit <= AFTER_SPLIT.0) {
+            return self.0.handle.hasten_election(right);
+        }
+        if let Some(operations) = map.split(left, split)
+            && self.0.put_rows(operations).await.is_some()
+        {
+            info!(%left, %right, "split a range");
+        }
+    }
+}

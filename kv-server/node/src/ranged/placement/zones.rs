@@ -1,0 +1,67 @@
+//! Keeps this member's zone in the range directory equal to the one that it was started with.
+//!
+//! A member with a zone starts the directory even before the first ranged keyspace. So that keyspace is placed by zones from the start,
+//! and the health rules know the zones of a cluster without any.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tracing::{info, warn};
+
+use crate::levels::Level;
+use crate::ranged::map::{self, Map};
+use crate::ranged::upgrade::Confirmers;
+use crate::ranged::{Inner, Ranges};
+
+/// Between two attempts: the first pause, which doubles, and the longest.
+const PAUSE: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+
+fn is_recorded(ranges: &Inner, map: &Map) -> bool {
+    map.zones.get(&ranges.me).map(String::as_str) == ranges.disk.member.zone()
+}
+
+/// Starts to record the zone, unless the directory has it.
+pub(in crate::ranged) fn wish(ranges: &Arc<Inner>, map: &Map) {
+    if !is_recorded(ranges, map) && !ranges.disk.member.is_read_only() && ranges.zoning.wish() {
+        ranges
+            .runtime
+            .spawn(Box::pin(run(Ranges(Arc::clone(ranges)))));
+    }
+}
+
+async fn run(ranges: Ranges) {
+    while ranges.0.zoning.next_round() {
+        let (mut pause, mut logged) = (PAUSE, String::new());
+        while let Err(reason) = ranges.record_zone().await {
+            // The first attempts usually fail, because the other members are still starting.
+            if pause == PAUSE_MAX && reason != logged {
+                warn!(reason, "cannot record this member's zone yet; retrying");
+                logged = reason;
+            }
+            if !ranges.0.runtime.sleep(pause).await {
+                return;
+            }
+            pause = (2 * pause).min(PAUSE_MAX);
+        }
+    }
+}
+
+impl Ranges {
+    async fn record_zone(&self) -> Result<(), String> {
+        let map = self.fresh().await.map_err(|error| error.to_string())?;
+        if is_recorded(&self.0, &map) {
+            return Ok(());
+        }
+        self.settle_level(Level::PARITY, Confirmers::Reachable)
+            .await?;
+        let (client, zone) = (self.0.client(None), self.0.disk.member.zone());
+        self.begin_map(&client)
+            .await
+            .map_err(|error| error.to_string())?;
+        let recorded = self.commit(&client, vec![map::set_zone(self.0.me, zone)]);
+        recorded.await.map_err(|error| error.to_string())?;
+        info!(zone, "recorded this member's zone");
+        Ok(())
+    }
+}

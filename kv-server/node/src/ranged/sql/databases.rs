@@ -1,0 +1,78 @@
+//! Creates SQL databases, which are keyspaces with a mark in the range directory.
+//!
+//! The mark has the SQL name, because the name of a keyspace allows only a few characters. One transaction on the directory writes the mark
+//! with the keyspace, or with the end of its restore. All members have the level `SQL` before that, so none takes other writes for it.
+
+use multiraft::ranged::{Refusal, Surroundings as _};
+use raft_log::GroupId;
+
+use crate::levels::Level;
+use crate::ranged::Ranges;
+use crate::ranged::keyspaces::create::Purpose;
+use crate::ranged::upgrade::Confirmers;
+use flotilla_keyspace::mvcc::range::MAP_GROUP;
+use flotilla_keyspace::ranged::RangedError;
+use flotilla_proto::v1::CreateRequest;
+
+/// PostgreSQL's limit of an identifier.
+const NAME_BYTES_MAX: usize = 63;
+
+impl Ranges {
+    /// Checks the name of a new database, and makes all members record the level `SQL`.
+    pub(in crate::ranged) async fn prepare_database(&self, name: &str) -> Result<(), RangedError> {
+        if name.is_empty() || name.len() > NAME_BYTES_MAX || name.contains(['/', '\0']) {
+            return Err(RangedError::Invalid(format!(
+                "the name of a database must have 1 to {NAME_BYTES_MAX} bytes, and no \"/\""
+            )));
+        }
+        self.check_usable(true)?;
+        let client = self.0.client(None);
+        // Members that have just started may not have told their levels yet.
+        while let Err(reason) = self.settle_level(Level::SQL, Confirmers::Reachable).await {
+            if !client.pause().await {
+                return Err(RangedError::NotReady(format!(
+                    "all members must support SQL before the first database is created: {reason}"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the creation of the new keyspace; none if a database has that name.
+    pub(super) async fn add_database(&self, name: &str) -> Result<Option<u64>, RangedError> {
+        self.prepare_database(name).await?;
+        let client = self.0.client(None);
+        loop {
+            let map = self.fresh().await?;
+            if map.has_database(name) {
+                return Ok(None);
+            }
+            let mut names = (1..=map.keyspaces.len() + 1).map(|number| format!("sql-{number}"));
+            let free = names.find(|name| !map.keyspaces.contains_key(name));
+            let request = CreateRequest {
+                name: free.expect("there are more names than keyspaces"),
+                ..CreateRequest::default()
+            };
+            match self.add_keyspace(request, Purpose::Database(name)).await {
+                // Another request has taken one of the two names.
+                Err(RangedError::Exists(_)) if client.pause().await => {}
+                Err(RangedError::Exists(_)) => {
+                    return Err(RangedError::Refused(MAP_GROUP, Refusal::NoLeader));
+                }
+                added => {
+                    let (keyspace, creation) = added?;
+                    if let Some((range, oracle)) =
+                        keyspace.ranges.first().zip(self.0.leader(MAP_GROUP))
+                        && range.leader != oracle.0
+                    {
+                        // Statements are faster with the range's leader beside the oracle, but work with any other.
+                        let _ = self
+                            .hand_over(&keyspace.name, GroupId(range.number), oracle)
+                            .await;
+                    }
+                    return Ok(Some(creation));
+                }
+            }
+        }
+    }
+}

@@ -14,7 +14,7 @@ use raft_log::{GroupId, NodeId};
 
 use super::levels::Level;
 use super::ranged::{LockOp, Ranges};
-use super::view::GroupReplica;
+use super::replica::GroupReplica;
 use flotilla_keyspace::lease::LeaseCalls;
 use flotilla_proto::peer::{
     ChangesRead, MemberCall, check_call, lease_call, member_call, range_call,

@@ -10,7 +10,7 @@ use multiraft::HostError;
 use raft_log::{Index, NodeId};
 use tracing::{debug, error, warn};
 
-use super::view::GroupReplica;
+use super::replica::GroupReplica;
 use flotilla_keyspace::lease::{StateReports, StateSent, encode_call};
 use flotilla_keyspace::mvcc::{CheckSink, KEYSPACES_MAX, StateCut, Store};
 use flotilla_keyspace::upkeep::{StateChecks, Verdict};

@@ -29,9 +29,10 @@ use super::identity::IdentityError;
 use super::keyspace::{GroupBootstrap, Keyspace, NodeContext, Opened};
 use super::peers::PeerBook;
 use super::ranged::Ranges;
+use super::replica::GroupReplica;
 use super::rests;
 use super::roster::Roster;
-use super::view::{GroupReplica, NodeView};
+use super::view::NodeView;
 use flotilla_keyspace::mvcc::range::is_range;
 use flotilla_keyspace::mvcc::{
     CommandOutput, KvStateMachine, MAP_NAME, Store, check_kind, group_of,

@@ -60,6 +60,7 @@ mod ranged_member;
 mod recover;
 mod refusals;
 mod repair;
+mod replica;
 #[cfg(test)]
 #[cfg(feature = "net")]
 mod restarts;
@@ -134,6 +135,7 @@ pub use recover::{
     RecoverOptions, RecoveredGroup, Recovery, pending as pending_recovery, recover, recover_with,
 };
 pub use refusals::refusal;
+pub use replica::GroupReplica;
 pub use restore::{OpenBackup, RestoreOptions, restore_backup};
 #[doc(hidden)]
 pub use restore::{
@@ -142,7 +144,7 @@ pub use restore::{
 #[doc(hidden)]
 pub use unfinished::{read as unfinished_restore, remove as end_restore};
 pub use upkeep::UpkeepConfig;
-pub use view::{GroupReplica, NodeView};
+pub use view::NodeView;
 
 /// A node that runs. Front ends use the parts; [`Node::stop`] ends it. So does dropping it, which tells nobody of failures: either
 /// way its threads have ended then, and the data directory can be opened again, also by this process.

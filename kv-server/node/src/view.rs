@@ -1,11 +1,10 @@
-//! The parts of a node for front ends: the group's handle as a [`Replica`], and the cluster around a keyspace as a [`Cluster`].
+//! The cluster around a keyspace as a [`Cluster`], for front ends.
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
-use multiraft::{GroupStatus, HostError, HostHandle, Reply, reply};
+use multiraft::{HostError, reply};
 use prost::Message;
 use raft_log::{GroupId, Log, NodeId, Space};
 
@@ -17,67 +16,14 @@ use super::leaving::Leaving;
 use super::levels::Level;
 use super::peers::PeerBook;
 use super::quota::Quota;
+use super::replica::GroupReplica;
 use super::roster::Roster;
 use flotilla_engine::{Engine, EngineError};
 use flotilla_keyspace::lease::Lessor;
-use flotilla_keyspace::mvcc::{CommandOutput, KvStateMachine, Store};
+use flotilla_keyspace::mvcc::{CommandOutput, Store};
 use flotilla_keyspace::{Cluster, DataSize, Error, LocalState, Replica};
 use flotilla_proto::command::{Command, SetAlarm, command::Op};
 use flotilla_proto::etcdserverpb as pb;
-
-/// One group of a host.
-#[derive(Clone)]
-pub struct GroupReplica {
-    /// The host.
-    pub handle: HostHandle<KvStateMachine>,
-    /// The group.
-    pub group: GroupId,
-}
-
-impl Replica for GroupReplica {
-    fn propose(&self, payload: Bytes, reply: Reply<CommandOutput>) {
-        self.handle.propose(self.group, payload, reply);
-    }
-
-    fn read_barrier(&self, done: Reply<()>) {
-        self.handle.read_barrier(self.group, done);
-    }
-
-    fn read_now(&self) -> bool {
-        self.handle.read_now(self.group)
-    }
-
-    fn call_leader(&self, payload: Bytes, reply: Reply<Bytes>) {
-        self.handle.call_leader(self.group, payload, reply);
-    }
-
-    fn hand_over(&self, to: NodeId) {
-        self.handle.transfer(self.group, to);
-    }
-
-    fn learns(&self) -> bool {
-        self.handle.learns(self.group)
-    }
-
-    fn last_contact(&self) -> Duration {
-        let status = self.status();
-        let silence = |id: &NodeId| self.handle.silent_for(*id).unwrap_or_default();
-        match status.leader {
-            Some(leader) if leader == status.node => Duration::ZERO,
-            Some(leader) => silence(&leader),
-            // The one that led is among those that are silent.
-            None => status.voters.iter().map(silence).max().unwrap_or_default(),
-        }
-    }
-
-    fn status(&self) -> GroupStatus {
-        self.handle.status(self.group).unwrap_or_default()
-    }
-
-    fn term(&self) -> u64 {
-        self.handle.term(self.group).unwrap_or_default().0
-    }
-}
 
 /// Lists the state and the group of each Consul datacenter on this member.
 pub(super) type Datacenters = Arc<dyn Fn() -> Vec<(Arc<Store>, GroupReplica)> + Send + Sync>;

@@ -69,6 +69,7 @@ mod rests;
 mod roster;
 mod running;
 mod snapshots;
+mod start;
 mod text;
 mod unfinished;
 mod upkeep;
@@ -80,40 +81,21 @@ pub mod wait;
 pub mod words;
 
 use std::sync::{Arc, Mutex, mpsc};
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
-use multiraft::forward::{ForwardLimits, Forwarding, Outcomes};
-use multiraft::{Host, HostHandle, HostOptions, Pace, Proposer, SnapshotSetup, TaskThread, Tasks};
+use multiraft::{HostHandle, Proposer};
 use raft_log::Log;
-use raft_log::log::renewal;
 use raft_log::snapshot::SnapshotStore;
-use raft_log::vfs::real::is_open_to_others;
-use raft_log::vfs::{RealFs, SharedVfs, VfsLock};
-use tracing::{debug, warn};
+use raft_log::vfs::VfsLock;
+use tracing::debug;
 
 use calls::NodeCalls;
-use checks::Hasher;
-use config::{election_ticks, liveness, log_options};
 use flotilla_engine::Engine;
-use flotilla_engine::lsm::{FlushObserver, LsmOptions};
-use flotilla_keyspace::key_readers::KeyReaders;
-use flotilla_keyspace::mvcc::range::is_range;
-use flotilla_keyspace::mvcc::{self, KvStateMachine, RangeCache, Survey};
-use flotilla_keyspace::upkeep::AutoCompaction;
-use health::{Counters, Events, Health, Monitor, Sources};
-use keyspace::{GroupBootstrap, NodeContext, Opened};
-use keyspaces::{Hosted, other_groups};
-use net::Network;
-use overlay::Overlay;
-use owner::identify;
-use pacer::{Pacer, SNAPSHOT_MADE_BYTES_PER_SECOND};
-use quota::SharedDirectory;
-use ranged::{Disk, Executor, Timing};
-use ranged_member::RangedMember;
-use roster::{Roster, check_members};
+use flotilla_keyspace::mvcc::{self, KvStateMachine};
+use health::{Events, Health, Monitor};
+use keyspace::NodeContext;
+use roster::Roster;
 use running::Running;
-use snapshots::open_snapshots;
-use upkeep::Upkeep;
 
 pub use datacenter::{NameTaken, claim};
 pub use flotilla_proto::command::KeyspaceKind;
@@ -218,292 +200,6 @@ impl Node {
             }
             started => started,
         }
-    }
-
-    fn start_once(
-        config: &NodeConfig,
-        options: NodeOptions,
-        on_failure: Box<dyn FnOnce(&str) + Send>,
-        observers: Observers,
-    ) -> Result<Self, NodeError> {
-        let counters = Arc::<Counters>::default();
-        let observers = observed(observers, &counters);
-        let vfs: SharedVfs = match &options.disk {
-            _ if options.read_only => Arc::new(Overlay::new(options.overlay_bytes(), u64::MAX)),
-            Some(disk) => (disk.0)(observers.sync),
-            None => Arc::new(RealFs::with_observer(observers.sync)),
-        };
-        let data_dir = vfs.absolute(&config.data_dir);
-        // The process may change its working directory while the node runs.
-        let mut config = NodeConfig {
-            data_dir: data_dir
-                .map_err(|error| NodeError::io("cannot find", &config.data_dir, error))?,
-            ..config.clone()
-        };
-        let dir = &config.data_dir.clone();
-        vfs.create_dir_all(dir)
-            .map_err(|error| NodeError::io("cannot create", dir, error))?;
-        vacancy::refuse_other_programs(&vfs, dir)?;
-        let lock_path = dir.join("LOCK");
-        let lock = vfs
-            .lock(&lock_path)
-            .map_err(|error| NodeError::lock(dir, error))?;
-        if !options.read_only && is_open_to_others(dir).unwrap_or(false) {
-            warn!(
-                "other users of this machine may be able to read the data: restrict access with `chmod -R go= '{}'`",
-                dir.display()
-            );
-        }
-        if let Some(finished) = recover::finish(&vfs, dir)? {
-            warn!(
-                from = format!("{:x}", finished.from),
-                to = format!("{:x}", finished.to),
-                "finished an interrupted recovery: this member is the only member of a new cluster"
-            );
-        }
-        let not_alone = || NodeError::NotAlone { dir: dir.clone() };
-        if options.is_alone() && known_members(&vfs, dir)? > 1 {
-            return Err(not_alone());
-        }
-        let mut kept_revisions = 0;
-        if let Some(wish) = options.history {
-            kept_revisions = wish.settle(&vfs, dir)?;
-            config.upkeep.auto_compaction = match kept_revisions {
-                0 => AutoCompaction::Off,
-                kept => AutoCompaction::Revision(kept),
-            };
-        }
-        let config = &config;
-        let (mut identity, peers) = identify(&vfs, config, options.joins.as_deref())?;
-        vacancy::finish_forming(&vfs, dir)?;
-        let peers = Arc::new(peers);
-        if config.accept_suspect_tail && peers.ids().len() > 1 {
-            return Err(NodeError::Initial(
-                "--accept-suspect-tail is only for a single-node server: the other members rely on the entries that this member \
-                 acknowledged, so they must not be dropped; keep this member stopped until you can remove it and add it again"
-                    .to_owned(),
-            ));
-        }
-        // Looked at before the log is opened: a new one in the place of the old would pass for it from then on.
-        if identity.boot > 0 && !renewal::exists(vfs.as_ref(), &dir.join("log"))? {
-            return Err(NodeError::LogLost { dir: dir.clone() });
-        }
-        let memory = options.shares();
-        let for_log = log_options(config, identity.store, memory.log);
-        let log = repair::open_log(&vfs, (config, &for_log), &identity, &peers)?;
-        let snapshots = open_snapshots(&vfs, config, &log, identity.store)?;
-        let check_log = |log: &Log| match identity.boot > 0 && log.group(DATA_GROUP).is_none() {
-            true => Err(NodeError::LogLost { dir: dir.clone() }),
-            false => Ok(()),
-        };
-        // Before the engine is opened, so that a start that is refused does not migrate it.
-        check_log(&log)?;
-        let for_engine = LsmOptions {
-            observe_flush: FlushObserver(Some(observers.flush)),
-            ..memory.engine()
-        };
-        let engine = match options.read_only {
-            true => engine::open_read_only(dir, options.overlay_bytes(), for_engine)?,
-            false => engine::open(&vfs, config, &log, &snapshots, for_engine)?,
-        };
-        let survey = Survey::of(engine.as_ref())?;
-        let log = repair::reach(&vfs, (config, &for_log), &identity, &peers, log, &survey)?;
-        check_log(&log)?;
-        let events = Arc::new(Events::open(&vfs, dir));
-        let tasks = TaskThread::start()
-            .map_err(|error| NodeError::io("cannot start the task thread for", dir, error))?;
-        let tasks: Arc<dyn Tasks> = Arc::new(tasks);
-        let no_thread =
-            |error| NodeError::io("cannot start the maintenance threads for", dir, error);
-        // The number of the run that begins.
-        let boot = identity.boot + 1;
-        let outcomes = Arc::new(Outcomes::new(identity.member, boot));
-        let context = Arc::new(NodeContext {
-            memory,
-            is_read_only: options.read_only,
-            is_frozen: options.read_only || options.frozen,
-            unfinished: unfinished::read(vfs.as_ref(), dir)?,
-            vfs: SharedVfs::clone(&vfs),
-            ranges: Arc::new(RangeCache::new(memory.ranges as usize)),
-            config: config.clone(),
-            member: identity.member,
-            boot,
-            engine: Arc::clone(&engine),
-            directory: SharedDirectory::new(Arc::clone(&engine), &vfs, dir),
-            log: log.clone(),
-            snapshots: snapshots.clone(),
-            tasks: Arc::clone(&tasks),
-            outcomes: Arc::clone(&outcomes),
-            gets: Arc::new(KeyReaders::start("flotilla-get").map_err(no_thread)?),
-            ahead: Arc::new(KeyReaders::start("flotilla-ahead").map_err(no_thread)?),
-            upkeep: Arc::new(Upkeep::start().map_err(no_thread)?),
-            hasher: Arc::new(Hasher::new().map_err(no_thread)?),
-            events: Arc::clone(&events),
-        });
-        // Later, ranges are opened beside the thread that writes.
-        flotilla_keyspace::ranged::convert(engine.as_ref())?;
-        let beginning = GroupBootstrap {
-            // The same on every member that began with the cluster, down to the id of its creation.
-            creation: peers.creation().unwrap_or(identity.cluster),
-            first: peers.first(),
-            kind: KeyspaceKind::Etcd,
-        };
-        let Opened {
-            keyspace,
-            group,
-            cuts,
-        } = context.open(DATA_GROUP, KeyspaceKind::Etcd, Some(beginning))?;
-        let roster = Roster::of(&keyspace.store, &peers);
-        check_members(&roster, &peers, identity.member, dir)?;
-        if options.is_alone() && !peers.is_ahead_of(roster.table.index) && roster.has_others() {
-            return Err(not_alone());
-        }
-        let (for_others, others_received) = mpsc::channel();
-        let (to_map, to_fail) = (for_others.clone(), for_others.clone());
-        let disk = Disk {
-            log: log.clone(),
-            engine: Arc::clone(&engine),
-            snapshots: snapshots.clone(),
-            member: Arc::new(RangedMember {
-                context: Arc::clone(&context),
-                registry: Arc::clone(&keyspace.store),
-                peers: Arc::clone(&peers),
-                zone: options.zone.clone(),
-                check_interval: options.range_check_interval(),
-                // A node that stops begins nothing more, and cannot fail any more.
-                want_map: Box::new(move || drop(to_map.send(keyspaces::Event::wanted_map()))),
-                fail: Box::new(move |why| drop(to_fail.send(keyspaces::Event::Failed(why)))),
-            }),
-        };
-        let executor = Arc::new(Executor::new().map_err(no_thread)?);
-        let mut groups = vec![group];
-        let (mut others, mut of_ranges) = (Vec::new(), Vec::new());
-        for (group, beginning) in other_groups(&log, &keyspace.store) {
-            if is_range(group) {
-                context.directory.share_with_ranges();
-                disk.begin(beginning.map(|how| (group, how.of_range())).as_slice())?;
-                let (opened, store) = disk.open_at_start(group)?;
-                groups.push(opened);
-                of_ranges.push((group, store));
-                continue;
-            }
-            let opened = context.open_noted(&peers, group, beginning, None)?;
-            groups.push(opened.group);
-            others.push((opened.keyspace, opened.cuts));
-        }
-        let network = Network::new(&options);
-        let changed = [network.changed(), context.upkeep.changed(DATA_GROUP)];
-        let to_others = for_others.clone();
-        keyspace.store.on_members_changed(Box::new(move || {
-            changed.iter().for_each(|changed| changed());
-            // A node that stops follows nobody.
-            let _ = to_others.send(keyspaces::Event::Changed);
-        }));
-        // Nothing can refuse the start for what is on disk any more: a refused one does not count as a run.
-        identity.boot = boot;
-        identity.write(vfs.as_ref(), dir)?;
-        if let Some(wish) = options.history {
-            wish.note(&vfs, dir, kept_revisions)?;
-        }
-        let for_host = HostOptions {
-            snapshot_entries: config.snapshot_entries,
-            ..HostOptions::default()
-        };
-        let to_hand_over = for_others.clone();
-        // A node that stops leads nothing.
-        let hand_over = Box::new(move |to| drop(to_hand_over.send(keyspaces::Event::HandOver(to))));
-        let calls = Arc::new(NodeCalls::new(network.member_calls(), hand_over));
-        let pacer = Arc::new(Pacer::new(SNAPSHOT_MADE_BYTES_PER_SECOND));
-        let host = Host::start_with(
-            log.clone(),
-            groups,
-            for_host,
-            network.outbox(),
-            |core, handle| {
-                for one in others.iter().map(|(one, _)| one).chain([&keyspace]) {
-                    calls.add(one.group, one.lease_calls(identity.member, handle));
-                }
-                core.forward(Forwarding {
-                    outcomes,
-                    stamp: mvcc::stamp,
-                    calls: Arc::<NodeCalls>::clone(&calls),
-                    limits: ForwardLimits::new(election_ticks(config)),
-                });
-                core.watch_stores(liveness(config, &identity));
-                let on_same_disk = Arc::clone(&engine);
-                core.share_disk(Box::new(move || on_same_disk.out_of_space()));
-                core.take_on_full_disk(mvcc::gives_space);
-                let files = snapshots.clone();
-                let pacer = Arc::clone(&pacer);
-                let pace: Option<Pace> = Some(Arc::new(move |bytes| pacer.pass(bytes)));
-                core.keep_snapshots(SnapshotSetup {
-                    store: files,
-                    tasks,
-                    pace,
-                });
-            },
-            on_failure,
-        )
-        .map_err(|error| NodeError::io("cannot start the host thread for", dir, error))?;
-        let handle = host.handle();
-        events.note(
-            "start",
-            format!("started version {}", env!("CARGO_PKG_VERSION")),
-        );
-        let timing = Timing::new(Duration::from_millis(config.election_ms));
-        let ranges = Ranges::start(&handle, disk, executor.clone(), timing, of_ranges);
-        events.backups.list_ranged_by(ranges.names());
-        calls.serve(ranges.clone());
-        // From here on whatever fails ends what runs.
-        let running = Running {
-            peers: Arc::clone(&peers),
-            host: Some(host),
-            log: log.clone(),
-            engine: Arc::clone(&engine),
-            store: Arc::clone(&keyspace.store),
-            context: Arc::clone(&context),
-            hosted: Hosted::default(),
-            ranges,
-            executor,
-            pacer,
-            network,
-            publisher: None,
-            reconciler: None,
-            keeper: None,
-            events: Arc::clone(&events),
-        };
-        context.look_after(&keyspace, &cuts, &handle);
-        for (one, cuts) in others {
-            context.look_after(&one, &cuts, &handle);
-            running.hosted.insert(one);
-        }
-        events.write();
-        let sources = Sources {
-            context: Arc::clone(&context),
-            handle: handle.clone(),
-            keyspace: keyspace.clone(),
-            hosted: running.hosted.clone(),
-            ranges: running.ranges.clone(),
-            peers: Arc::clone(&peers),
-        };
-        Ok(Self {
-            monitor: Arc::new(Monitor::new(sources, counters, Arc::clone(&events))),
-            events,
-            identity,
-            handle,
-            keyspace,
-            engine,
-            log,
-            snapshots,
-            peers,
-            config: config.clone(),
-            kept_revisions,
-            running,
-            context,
-            calls,
-            others: (for_others, Some(others_received)),
-            _lock: lock,
-        })
     }
 
     /// The default keyspace, for who answers requests.
@@ -612,21 +308,5 @@ impl Node {
     /// Finishes what is under way, makes the engine durable, closes the log.
     pub fn stop(mut self) -> Result<(), NodeError> {
         self.running.end()
-    }
-}
-
-/// Lets the rules of health see how long the disk takes, too.
-fn observed(observers: Observers, counters: &Arc<Counters>) -> Observers {
-    let Observers { sync, flush } = observers;
-    let (syncs, flushes) = (Arc::clone(counters), Arc::clone(counters));
-    Observers {
-        sync: Arc::new(move |took| {
-            syncs.syncs.observe(took);
-            sync(took);
-        }),
-        flush: Arc::new(move |took| {
-            flushes.flushes.observe(took);
-            flush(took);
-        }),
     }
 }

@@ -38,6 +38,7 @@ use crate::api::Api;
 use crate::codec::with_written_keys;
 use crate::pb::health::health_server::HealthServer;
 use flotilla_http::{Content, Received, Refusal, Service};
+use flotilla_proto::SELF_LIMITED_PATHS;
 
 /// The reply to a call where only pages are served.
 fn only_pages() -> Status {
@@ -284,10 +285,9 @@ impl Dispatch {
         };
         let call = Call::of(request.uri().path());
         let is_stream = matches!(call, Some(Call::Watch | Call::LeaseKeepAlive));
-        let bytes_max = match request.uri().path() {
-            // Its service has a limit of its own, because it has to accept any row of a backup.
-            "/flotilla.v1.Admin/Restore" => usize::MAX,
-            _ => self.message_bytes_max,
+        let bytes_max = match SELF_LIMITED_PATHS.contains(&request.uri().path()) {
+            true => usize::MAX,
+            false => self.message_bytes_max,
         };
         let limited = |body| Limited::new(body, bytes_max).streaming(is_stream);
         let request = request.map(|body| Body::new(limited(body)));

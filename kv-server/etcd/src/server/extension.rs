@@ -1,6 +1,7 @@
 //! What another front end needs to share etcd's port: its users, and its fast path for unary RPCs.
 //!
 //! `Metrics::show_series` adds its metrics. The JSON gateway needs no registration: it serves every method of the package `flotilla.v1`.
+//! A method with its own limit on requests is listed in `flotilla_proto::SELF_LIMITED_PATHS`.
 
 use std::time::Duration;
 

@@ -93,7 +93,8 @@ pub const DESCRIPTORS: &[u8] = include_bytes!("messages/descriptors.bin");
 /// The gRPC paths whose services limit their requests themselves, because they must accept any row of a backup. A server does not apply
 /// its own limit to them.
 #[doc(hidden)]
-pub const SELF_LIMITED_PATHS: &[&str] = &["/flotilla.v1.Admin/Restore"];
+pub const SELF_LIMITED_PATHS: &[&str] =
+    &["/flotilla.cli.Backup/Call", "/flotilla.v1.Admin/Restore"];
 
 impl v1::RangedKeyspace {
     /// The request that creates a keyspace like this one, with at most 1,024 ranges.

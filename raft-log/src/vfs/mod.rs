@@ -3,6 +3,8 @@
 //! It is as small as the log allows: files are read and written by position, and directories are a name space with
 //! explicit syncs, because the durability of a name is not the durability of the file behind it.
 
+#[cfg(any(feature = "sim", feature = "slow"))]
+mod hooks;
 pub mod real;
 #[cfg(feature = "sim")]
 pub mod sim;
@@ -15,6 +17,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+#[cfg(any(feature = "sim", feature = "slow"))]
+#[doc(hidden)]
+pub use hooks::Hooks;
 pub use real::RealFs;
 #[cfg(feature = "sim")]
 pub use sim::SimFs;

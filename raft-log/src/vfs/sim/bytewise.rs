@@ -6,9 +6,9 @@
 //! [`SimFs`](super::SimFs) for those.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use crate::vfs::{OpenMode, SharedVfs, Vfs, VfsFile, VfsLock};
+use crate::vfs::{Hooks, OpenMode, SharedVfs, Vfs, VfsFile};
 
 /// Every byte is stored as itself plus this, so that zeros differ too.
 const SHIFT: u8 = 0x5b;
@@ -27,42 +27,14 @@ impl BytewiseFs {
     }
 }
 
-impl Vfs for BytewiseFs {
-    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn VfsFile>> {
+impl Hooks for BytewiseFs {
+    fn inner(&self) -> &dyn Vfs {
+        &*self.inner
+    }
+
+    fn on_open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn VfsFile>> {
         let inner = self.inner.open(path, mode)?;
         Ok(Box::new(BytewiseFile { inner }))
-    }
-
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.inner.rename(from, to)
-    }
-
-    fn remove(&self, path: &Path) -> io::Result<()> {
-        self.inner.remove(path)
-    }
-
-    fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        self.inner.create_dir_all(path)
-    }
-
-    fn list(&self, path: &Path) -> io::Result<Vec<String>> {
-        self.inner.list(path)
-    }
-
-    fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        self.inner.sync_dir(path)
-    }
-
-    fn absolute(&self, path: &Path) -> io::Result<PathBuf> {
-        self.inner.absolute(path)
-    }
-
-    fn available(&self, path: &Path) -> io::Result<u64> {
-        self.inner.available(path)
-    }
-
-    fn lock(&self, path: &Path) -> io::Result<Box<dyn VfsLock>> {
-        self.inner.lock(path)
     }
 }
 

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 
 use raft_log::snapshot::{Compression, SnapshotError, SnapshotStore};
 use raft_log::vfs::sim::Fault;
-use raft_log::vfs::{OpenMode, SharedVfs, SimFs, Vfs, VfsFile, VfsLock};
+use raft_log::vfs::{Hooks, SharedVfs, SimFs, Vfs, VfsFile};
 use raft_log::{GroupId, IoMode, Log, SnapshotRef};
 
 use super::common::*;
@@ -39,73 +39,24 @@ impl Syncs {
 #[derive(Clone, Debug)]
 struct Watched(Arc<Syncs>);
 
-impl Vfs for Watched {
-    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn VfsFile>> {
-        Ok(Box::new(WatchedFile {
-            inner: self.0.inner.open(path, mode)?,
-            path: path.to_owned(),
-            fs: self.clone(),
-        }))
+impl Hooks for Watched {
+    fn inner(&self) -> &dyn Vfs {
+        &self.0.inner
     }
 
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.0.inner.rename(from, to)
-    }
-
-    fn remove(&self, path: &Path) -> io::Result<()> {
-        self.0.inner.remove(path)
-    }
-
-    fn create_dir_all(&self, path: &Path) -> io::Result<()> {
+    fn on_create_dir_all(&self, path: &Path) -> io::Result<()> {
         self.0.note(path)?;
         self.0.inner.create_dir_all(path)
     }
 
-    fn list(&self, path: &Path) -> io::Result<Vec<String>> {
-        self.0.inner.list(path)
-    }
-
-    fn sync_dir(&self, path: &Path) -> io::Result<()> {
+    fn on_sync_dir(&self, path: &Path) -> io::Result<()> {
         self.0.note(path)?;
         self.0.inner.sync_dir(path)
     }
 
-    fn available(&self, path: &Path) -> io::Result<u64> {
-        self.0.inner.available(path)
-    }
-
-    fn lock(&self, path: &Path) -> io::Result<Box<dyn VfsLock>> {
-        self.0.inner.lock(path)
-    }
-}
-
-#[derive(Debug)]
-struct WatchedFile {
-    inner: Box<dyn VfsFile>,
-    path: std::path::PathBuf,
-    fs: Watched,
-}
-
-impl VfsFile for WatchedFile {
-    fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
-        self.inner.read_at(buf, offset)
-    }
-
-    fn write_all_at(&self, buf: &[u8], offset: u64) -> io::Result<()> {
-        self.inner.write_all_at(buf, offset)
-    }
-
-    fn len(&self) -> io::Result<u64> {
-        self.inner.len()
-    }
-
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.inner.set_len(len)
-    }
-
-    fn sync_data(&self) -> io::Result<()> {
-        self.fs.0.note(&self.path)?;
-        self.inner.sync_data()
+    fn on_sync(&self, file: &dyn VfsFile, path: &Path) -> io::Result<()> {
+        self.0.note(path)?;
+        file.sync_data()
     }
 }
 

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use raft_log::vfs::sim::Rng;
-use raft_log::vfs::{OpenMode, SimFs, Vfs, VfsFile, VfsLock};
+use raft_log::vfs::{Hooks, OpenMode, SimFs, Vfs, VfsFile};
 
 use super::*;
 use crate::Change;
@@ -87,11 +87,8 @@ struct Counts {
     written_bytes: AtomicU64,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct CountingFs(SharedVfs, Arc<Counts>);
-
-#[derive(Debug)]
-struct CountingFile(Box<dyn VfsFile>, Arc<Counts>);
 
 fn open_counted(fs: &SimFs, options: LsmOptions) -> (LsmEngine, Arc<Counts>) {
     let counts = Arc::new(Counts::default());
@@ -100,73 +97,34 @@ fn open_counted(fs: &SimFs, options: LsmOptions) -> (LsmEngine, Arc<Counts>) {
     (engine, counts)
 }
 
-impl Vfs for CountingFs {
-    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn VfsFile>> {
+fn is_table(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == "tab")
+}
+
+impl Hooks for CountingFs {
+    fn inner(&self) -> &dyn Vfs {
+        &*self.0
+    }
+
+    fn on_open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn VfsFile>> {
         let is_new = matches!(mode, OpenMode::CreateNew);
         let file = self.0.open(path, mode)?;
-        if path.extension().is_none_or(|extension| extension != "tab") {
-            return Ok(file);
+        if is_table(path) {
+            self.1.opened.fetch_add(1, Relaxed);
+            self.1.created.fetch_add(u64::from(is_new), Relaxed);
         }
-        self.1.opened.fetch_add(1, Relaxed);
-        self.1.created.fetch_add(u64::from(is_new), Relaxed);
-        Ok(Box::new(CountingFile(file, Arc::clone(&self.1))))
+        Ok(file)
     }
 
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.0.rename(from, to)
+    fn on_write(&self, file: &dyn VfsFile, path: &Path, buf: &[u8], offset: u64) -> io::Result<()> {
+        if is_table(path) {
+            self.1.written_bytes.fetch_add(buf.len() as u64, Relaxed);
+        }
+        file.write_all_at(buf, offset)
     }
 
-    fn remove(&self, path: &Path) -> io::Result<()> {
-        self.0.remove(path)
-    }
-
-    fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        self.0.create_dir_all(path)
-    }
-
-    fn list(&self, path: &Path) -> io::Result<Vec<String>> {
-        self.0.list(path)
-    }
-
-    fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        self.0.sync_dir(path)
-    }
-
-    fn available(&self, path: &Path) -> io::Result<u64> {
-        self.0.available(path)
-    }
-
-    fn lock(&self, path: &Path) -> io::Result<Box<dyn VfsLock>> {
-        self.0.lock(path)
-    }
-}
-
-impl VfsFile for CountingFile {
-    fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
-        self.0.read_at(buf, offset)
-    }
-
-    fn write_all_at(&self, buf: &[u8], offset: u64) -> io::Result<()> {
-        self.1.written_bytes.fetch_add(buf.len() as u64, Relaxed);
-        self.0.write_all_at(buf, offset)
-    }
-
-    fn len(&self) -> io::Result<u64> {
-        self.0.len()
-    }
-
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.0.set_len(len)
-    }
-
-    fn sync_data(&self) -> io::Result<()> {
-        self.0.sync_data()
-    }
-}
-
-impl Drop for CountingFile {
-    fn drop(&mut self) {
-        self.1.closed.fetch_add(1, Relaxed);
+    fn on_close(&self, path: &Path) {
+        self.1.closed.fetch_add(u64::from(is_table(path)), Relaxed);
     }
 }
 

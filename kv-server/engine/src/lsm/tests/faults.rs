@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use flotilla_effort::pick;
 use raft_log::vfs::sim::{CrashKind, Fault};
-use raft_log::vfs::{OpenMode, VfsFile, VfsLock};
+use raft_log::vfs::{Hooks, OpenMode, VfsFile};
 use rustix::io::Errno;
 
 use super::crash::{
@@ -464,81 +464,26 @@ fn scan_repeats_an_interrupted_read_and_reports_a_failed_one() {
 }
 
 /// A file system with a limit on open files.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct LimitedFs {
     inner: SimFs,
     files_max: usize,
     /// Each open file holds a reference.
     open: Arc<()>,
-    refusals: AtomicUsize,
+    refusals: Arc<AtomicUsize>,
 }
 
-#[derive(Debug)]
-struct CountedFile {
-    inner: Box<dyn VfsFile>,
-    _open: Arc<()>,
-}
+impl Hooks for LimitedFs {
+    fn inner(&self) -> &dyn Vfs {
+        &self.inner
+    }
 
-impl Vfs for LimitedFs {
-    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn VfsFile>> {
+    fn on_open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn VfsFile>> {
         if Arc::strong_count(&self.open) > self.files_max {
             self.refusals.fetch_add(1, Ordering::Relaxed);
             return Err(Errno::MFILE.into());
         }
-        Ok(Box::new(CountedFile {
-            inner: self.inner.open(path, mode)?,
-            _open: Arc::clone(&self.open),
-        }))
-    }
-
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.inner.rename(from, to)
-    }
-
-    fn remove(&self, path: &Path) -> io::Result<()> {
-        self.inner.remove(path)
-    }
-
-    fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        self.inner.create_dir_all(path)
-    }
-
-    fn list(&self, path: &Path) -> io::Result<Vec<String>> {
-        self.inner.list(path)
-    }
-
-    fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        self.inner.sync_dir(path)
-    }
-
-    fn available(&self, path: &Path) -> io::Result<u64> {
-        self.inner.available(path)
-    }
-
-    fn lock(&self, path: &Path) -> io::Result<Box<dyn VfsLock>> {
-        self.inner.lock(path)
-    }
-}
-
-impl VfsFile for CountedFile {
-    fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
-        self.inner.read_at(buf, offset)
-    }
-
-    fn write_all_at(&self, buf: &[u8], offset: u64) -> io::Result<()> {
-        self.inner.write_all_at(buf, offset)
-    }
-
-    fn len(&self) -> io::Result<u64> {
-        self.inner.len()
-    }
-
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.inner.set_len(len)
-    }
-
-    fn sync_data(&self) -> io::Result<()> {
-        self.inner.sync_data()
+        self.inner.open(path, mode)
     }
 }
 
@@ -554,7 +499,7 @@ fn reads_of_many_tables_keep_the_limit_on_open_files_and_close_tables_when_none_
             inner: crashed(&fs, CrashKind::Process, 0),
             files_max,
             open: Arc::new(()),
-            refusals: AtomicUsize::new(0),
+            refusals: Arc::default(),
         });
         let options = LsmOptions {
             open_files_max: 8,

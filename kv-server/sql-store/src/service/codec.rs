@@ -5,6 +5,8 @@
 
 use std::sync::Arc;
 
+use bytes::Buf;
+
 use super::protocol::{Command, Message, Request, Response};
 use crate::error::StoreErrorKind as Kind;
 use crate::messages::{Block, DatabaseId, LockRequest, Mode, Name, Notification, Scope, Wait};
@@ -156,30 +158,24 @@ impl Writer<'_> {
 struct Reader<'a>(&'a [u8]);
 
 impl Reader<'_> {
-    fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
-        let (array, rest) = self.0.split_first_chunk()?;
-        self.0 = rest;
-        Some(*array)
-    }
-
     fn u8(&mut self) -> Option<u8> {
-        self.array().map(u8::from_be_bytes)
+        self.0.try_get_u8().ok()
     }
 
     fn u32(&mut self) -> Option<u32> {
-        self.array().map(u32::from_be_bytes)
+        self.0.try_get_u32().ok()
     }
 
     fn u64(&mut self) -> Option<u64> {
-        self.array().map(u64::from_be_bytes)
+        self.0.try_get_u64().ok()
     }
 
     fn i64(&mut self) -> Option<i64> {
-        self.array().map(i64::from_be_bytes)
+        self.0.try_get_i64().ok()
     }
 
     fn name(&mut self) -> Option<Name> {
-        self.array().map(Name::from_be_bytes)
+        self.0.try_get_u128().ok()
     }
 
     fn flag(&mut self) -> Option<bool> {

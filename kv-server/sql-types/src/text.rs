@@ -141,7 +141,7 @@ pub fn to_text(ty: Type, value: &Value, cx: &Context) -> String {
     String::from_utf8(out).expect("text forms are UTF-8")
 }
 
-fn hex(byte: u8) -> [u8; 2] {
+pub(crate) fn hex(byte: u8) -> [u8; 2] {
     [byte >> 4, byte & 15].map(|digit| b"0123456789abcdef"[usize::from(digit)])
 }
 

@@ -2,6 +2,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use multiraft::transport::ClusterView;
+use raft_log::vfs::sim::Rng;
 use raft_log::vfs::{OpenMode, SimFs};
 use raft_log::{NodeId, StoreId};
 
@@ -30,20 +31,8 @@ fn new_server(host: usize, store: u64, expect: u64) -> Candidate {
     }
 }
 
-/// SplitMix64.
-struct Random(u64);
-
-impl Random {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
-    }
-
-    fn below(&mut self, bound: usize) -> usize {
-        usize::try_from(self.next() % bound as u64).unwrap()
-    }
+fn below(random: &mut Rng, bound: usize) -> usize {
+    usize::try_from(random.next_u64() % bound as u64).unwrap()
 }
 
 struct Host {
@@ -61,7 +50,7 @@ struct Host {
 
 struct World {
     seed: u64,
-    random: Random,
+    random: Rng,
     hosts: Vec<Host>,
     /// The disk that has started as each founder of each cluster.
     founders: BTreeMap<(u64, usize), u64>,
@@ -69,10 +58,10 @@ struct World {
 
 impl World {
     fn new(seed: u64, hosts: usize, expect: u64) -> Self {
-        let mut random = Random(seed);
+        let mut random = Rng::new(seed);
         let host = |at| Host {
             list: (0..hosts).collect(),
-            me: new_server(at, random.next(), expect),
+            me: new_server(at, random.next_u64(), expect),
             is_up: true,
             probes: Vec::new(),
             decided: None,
@@ -177,7 +166,7 @@ impl World {
     fn lose_disk(&mut self, at: usize) {
         self.crash(at);
         let host = &mut self.hosts[at];
-        host.me = new_server(at, self.random.next(), host.me.expect);
+        host.me = new_server(at, self.random.next_u64(), host.me.expect);
         host.cluster = None;
     }
 
@@ -186,7 +175,7 @@ impl World {
         self.crash(at);
         let mut list = vec![at];
         while (list.len() as u64) < self.hosts[at].me.expect {
-            let other = self.random.below(self.hosts.len());
+            let other = below(&mut self.random, self.hosts.len());
             list.extend((!list.contains(&other)).then_some(other));
         }
         self.hosts[at].list = list;
@@ -194,14 +183,14 @@ impl World {
 
     /// Hosts run in bursts, so that some stall for many rounds of the others.
     fn run_with_faults(&mut self, reconfigures: bool, check: impl Fn(&Self)) {
-        let calm = 20 + self.random.below(150);
+        let calm = 20 + below(&mut self.random, 150);
         for _ in 0..STEPS {
-            let at = self.random.below(self.hosts.len());
-            match self.random.below(calm) {
+            let at = below(&mut self.random, self.hosts.len());
+            match below(&mut self.random, calm) {
                 0 | 1 => self.crash(at),
                 2 => self.lose_disk(at),
                 3..=5 if reconfigures => self.reconfigure(at),
-                fault => (0..=self.random.below(6)).for_each(|_| self.step(at, fault == 6)),
+                fault => (0..=below(&mut self.random, 6)).for_each(|_| self.step(at, fault == 6)),
             }
             check(self);
         }

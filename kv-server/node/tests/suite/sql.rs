@@ -8,6 +8,7 @@ use std::thread;
 
 use bytes::Bytes;
 use flotilla_keyspace::ranged::{RangedAdmin, RangedError, RangedKeyspaces, RangedTransactions};
+use flotilla_node::wait::block_on;
 use flotilla_node::{InitialCluster, Node, NodeConfig, NodeOptions, Observers};
 use flotilla_proto::txn::traits::{RequestId, Transaction, Transactions};
 use flotilla_proto::v1::CreateRequest;
@@ -16,8 +17,6 @@ use flotilla_sql_store::{
     COMMIT_BYTES_MAX, COMMIT_KEYS_MAX, Check, Commit, Connection, DatabaseId, Direction,
     KEY_BYTES_MAX, LockRequest, Mode, Scope, Span, Store, StoreError, Wait,
 };
-
-use super::transactions::block_on;
 
 type Writes = Vec<(Bytes, Option<Bytes>)>;
 

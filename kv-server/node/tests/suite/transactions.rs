@@ -1,12 +1,10 @@
 //! `RangedTransactions` on a single node, used as a front end would use it: without `flotilla-db` and without a runtime.
 
-use std::pin::pin;
 use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll, Wake, Waker};
-use std::thread::{self, Thread};
 
 use bytes::Bytes;
 use flotilla_keyspace::ranged::{self, RangedError, RangedKeyspaces, RangedTransactions};
+use flotilla_node::wait::block_on;
 use flotilla_node::{Node, NodeConfig, NodeOptions, Observers, Ranges};
 use flotilla_proto::txn::traits::{
     PageLimit, RequestId, Span, Transaction, Transactions, TxnError, TxnErrorKind,
@@ -16,25 +14,6 @@ use multiraft::ranged::{Done, Refusal};
 use raft_log::{GroupId, NodeId};
 
 const KEYSPACE: &str = "jobs";
-
-struct Unpark(Thread);
-
-impl Wake for Unpark {
-    fn wake(self: Arc<Self>) {
-        self.0.unpark();
-    }
-}
-
-pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
-    let mut future = pin!(future);
-    let waker = Waker::from(Arc::new(Unpark(thread::current())));
-    loop {
-        match future.as_mut().poll(&mut Context::from_waker(&waker)) {
-            Poll::Ready(output) => return output,
-            Poll::Pending => thread::park(),
-        }
-    }
-}
 
 /// Runs `test` on a new node. Its keyspace has two ranges, split at "m".
 fn on_node(test: impl AsyncFnOnce(Ranges) -> Result<(), TxnError>) {

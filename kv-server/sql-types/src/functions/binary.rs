@@ -141,10 +141,8 @@ fn check_utf8(c: &Call<'_>) -> Result<()> {
 }
 
 fn hex(bytes: &[u8]) -> String {
-    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-    digits
-        .map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)]))
-        .collect()
+    let digits = bytes.iter().copied().flat_map(crate::text::hex);
+    digits.map(char::from).collect()
 }
 
 fn encode(c: &Call<'_>) -> Result<Value> {

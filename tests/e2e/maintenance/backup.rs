@@ -328,3 +328,57 @@ fn backup_comes_in_the_parts_of_etcds() {
     assert!(body.len() >= 4, "it is more than one part");
     stop(server);
 }
+
+#[test]
+fn keyspace_larger_than_the_request_limit_is_restored_into_a_running_server() {
+    let (dir, setup) = setup(&[]);
+    let server = setup.start();
+    let client = client_of(&server);
+    for key in 0..6 {
+        // Random, so that compression leaves it large.
+        let value = (0..1 << 16).map(|_| format!("{:016x}", rand::random::<u64>()));
+        client
+            .put(&key.to_string(), &String::from_iter(value))
+            .unwrap();
+    }
+    let run = |args: &[&str]| {
+        let mut command = Command::new(binary());
+        let output = command
+            .args(args)
+            .env("FLOTILLA_ENDPOINTS", server.url())
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{args:?}: {output:?}");
+        output.stdout
+    };
+    let archive = dir.path().join("archive");
+    run(&["backup", "save", text(&archive)]);
+    run(&[
+        "backup",
+        "restore",
+        text(&archive),
+        "--keyspace",
+        "default",
+        "--as",
+        "copy",
+    ]);
+    let expected = run(&["get", "5"]);
+    stop(server);
+    let mut get = Command::new(binary());
+    let found = get
+        .args([
+            "get",
+            "5",
+            "-k",
+            "copy",
+            "--data-dir",
+            text(&setup.data_dir),
+        ])
+        .output()
+        .unwrap();
+    assert!(
+        found.stdout == expected,
+        "{}",
+        String::from_utf8_lossy(&found.stderr)
+    );
+}

@@ -11,6 +11,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
+use flotilla_sql_store::Pending;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use super::Inner;
@@ -63,54 +64,57 @@ impl Drop for Lease {
 
 impl Inner {
     /// Locks keys of a keyspace for a transaction, or gives up after `wait`.
-    pub(super) async fn take_turn(
-        self: &Arc<Self>,
-        keyspace: &str,
+    #[inline(never)]
+    pub(super) fn take_turn<'a>(
+        self: &'a Arc<Self>,
+        keyspace: &'a str,
         holder: u128,
-        keys: &[Bytes],
+        keys: &'a [Bytes],
         wait: Duration,
-    ) {
-        let map = self.map();
-        let Some(row) = map
-            .keyspaces
-            .get(keyspace)
-            .filter(|row| row.database.is_none())
-        else {
-            return;
-        };
-        // A lock records no level, so members can still be downgraded. Older versions ignore the epoch rows.
-        if !self.disk.member.all_support(Level::SQL) {
-            return;
-        }
-        let Some((session, lease)) = self.lease(holder) else {
-            return;
-        };
-        let lock = |key: &Bytes| {
-            (
-                xxh3_128_with_seed(key, row.keyspace.creation),
-                Mode::Exclusive,
-            )
-        };
-        let mut locks: Vec<_> = keys.iter().map(lock).collect();
-        // One order for all transactions avoids deadlocks.
-        locks.sort_unstable();
-        let mut granted = pin!(session.lock(LockRequest {
-            locks,
-            scope: Scope::Session,
-            wait: Wait::Queue,
-            is_advisory: false,
-        }));
-        let mut timeout = pin!(self.runtime.sleep(wait));
-        let is_granted = poll_fn(|context| match granted.as_mut().poll(context) {
-            Poll::Ready(grant) => Poll::Ready(grant.is_ok()),
-            Poll::Pending => timeout.as_mut().poll(context).map(|_| false),
-        });
-        if is_granted.await {
-            self.runtime.spawn(Box::pin(async move {
-                lease.ranges.runtime.sleep(HOLD).await;
-                drop(lease);
+    ) -> Pending<'a, ()> {
+        Box::pin(async move {
+            let map = self.map();
+            let Some(row) = map
+                .keyspaces
+                .get(keyspace)
+                .filter(|row| row.database.is_none())
+            else {
+                return;
+            };
+            // A lock records no level, so members can still be downgraded. Older versions ignore the epoch rows.
+            if !self.disk.member.all_support(Level::SQL) {
+                return;
+            }
+            let Some((session, lease)) = self.lease(holder) else {
+                return;
+            };
+            let lock = |key: &Bytes| {
+                (
+                    xxh3_128_with_seed(key, row.keyspace.creation),
+                    Mode::Exclusive,
+                )
+            };
+            let mut locks: Vec<_> = keys.iter().map(lock).collect();
+            // One order for all transactions avoids deadlocks.
+            locks.sort_unstable();
+            let mut granted = pin!(session.lock(LockRequest {
+                locks,
+                scope: Scope::Session,
+                wait: Wait::Queue,
+                is_advisory: false,
             }));
-        }
+            let mut timeout = pin!(self.runtime.sleep(wait));
+            let is_granted = poll_fn(|context| match granted.as_mut().poll(context) {
+                Poll::Ready(grant) => Poll::Ready(grant.is_ok()),
+                Poll::Pending => timeout.as_mut().poll(context).map(|_| false),
+            });
+            if is_granted.await {
+                self.runtime.spawn(Box::pin(async move {
+                    lease.ranges.runtime.sleep(HOLD).await;
+                    drop(lease);
+                }));
+            }
+        })
     }
 
     fn lease(self: &Arc<Self>, holder: u128) -> Option<(LockSession, Lease)> {

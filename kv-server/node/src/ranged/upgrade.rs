@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use flotilla_sql_store::Pending;
 use multiraft::ranged::Surroundings as _;
 use multiraft::{HostError, reply};
 use prost::Message;
@@ -21,41 +22,51 @@ pub(super) enum Confirmers {
 impl Ranges {
     /// Makes the members record that all of them have a level. True if this member had not recorded it before. The error says what
     /// prevents it.
-    pub(super) async fn settle_level(&self, level: Level, who: Confirmers) -> Result<bool, String> {
-        let member = &self.0.disk.member;
-        let Some(registry) = member.registry() else {
-            return Ok(false);
-        };
-        let (client, mut asked) = (self.0.client(None), BTreeSet::from([self.0.me]));
-        let mut is_new = false;
-        loop {
-            let is_current = self.0.catch_up(registry).await.is_some();
-            let stores = member.stores();
-            if !is_current || stores.is_empty() {
-                if client.pause().await {
-                    continue;
+    #[inline(never)]
+    pub(super) fn settle_level(
+        &self,
+        level: Level,
+        who: Confirmers,
+    ) -> Pending<'_, Result<bool, String>> {
+        Box::pin(async move {
+            let member = &self.0.disk.member;
+            let Some(registry) = member.registry() else {
+                return Ok(false);
+            };
+            let (client, mut asked) = (self.0.client(None), BTreeSet::from([self.0.me]));
+            let mut is_new = false;
+            loop {
+                let is_current = self.0.catch_up(registry).await.is_some();
+                let stores = member.stores();
+                if !is_current || stores.is_empty() {
+                    if client.pause().await {
+                        continue;
+                    }
+                    return Err(
+                        "the membership is changing, or the cluster has no leader".to_owned()
+                    );
                 }
-                return Err("the membership is changing, or the cluster has no leader".to_owned());
-            }
-            is_new |= member.note_level(level)?;
-            let ids = stores.iter().map(|store| store.id);
-            let ids = ids.filter(|id| who == Confirmers::All || self.0.is_heard(*id));
-            let missing: Vec<_> = ids.filter(|id| asked.insert(*id)).collect();
-            if missing.is_empty() {
-                return Ok(is_new);
-            }
-            for id in missing {
-                let (sender, answer) = reply::channel();
-                let call = LevelCall { settle: level.0 }.encode_to_vec();
-                let done = Box::new(move |answer| sender.send(answer));
-                self.0.handle.call_member(registry, id, call.into(), done);
-                if let Err(reason) = understood(answer.await.unwrap_or(Err(HostError::Stopped))) {
-                    return Err(format!(
-                        "member {:x}: {reason}; member {:x} has recorded the new protocol version, and cannot be downgraded",
-                        id.0, self.0.me.0
-                    ));
+                is_new |= member.note_level(level)?;
+                let ids = stores.iter().map(|store| store.id);
+                let ids = ids.filter(|id| who == Confirmers::All || self.0.is_heard(*id));
+                let missing: Vec<_> = ids.filter(|id| asked.insert(*id)).collect();
+                if missing.is_empty() {
+                    return Ok(is_new);
+                }
+                for id in missing {
+                    let (sender, answer) = reply::channel();
+                    let call = LevelCall { settle: level.0 }.encode_to_vec();
+                    let done = Box::new(move |answer| sender.send(answer));
+                    self.0.handle.call_member(registry, id, call.into(), done);
+                    if let Err(reason) = understood(answer.await.unwrap_or(Err(HostError::Stopped)))
+                    {
+                        return Err(format!(
+                            "member {:x}: {reason}; member {:x} has recorded the new protocol version, and cannot be downgraded",
+                            id.0, self.0.me.0
+                        ));
+                    }
                 }
             }
-        }
+        })
     }
 }

@@ -1,6 +1,7 @@
 //! Makes a ranged keyspace: one transaction on the map, by which members begin its ranges.
 
 use bytes::Bytes;
+use flotilla_sql_store::Pending;
 use multiraft::ranged::{Refusal, Surroundings as _};
 use raft_log::GroupId;
 
@@ -41,90 +42,96 @@ pub(in crate::ranged) enum Purpose<'a> {
 
 impl Ranges {
     /// Returns the keyspace and its creation.
-    pub(in crate::ranged) async fn add_keyspace(
-        &self,
+    #[inline(never)]
+    pub(in crate::ranged) fn add_keyspace<'a>(
+        &'a self,
         request: CreateRequest,
-        purpose: Purpose<'_>,
-    ) -> Result<(RangedKeyspace, u64), RangedError> {
-        let (starts, settings) = (starts(&request)?, settings(&request)?);
-        let (name, is_restore) = (&request.name, purpose == Purpose::Restore);
-        let database = match purpose {
-            Purpose::Database(database) => Some(database),
-            Purpose::Plain | Purpose::Restore => None,
-        };
-        let client = self.0.client(None);
-        self.begin_map(&client).await?;
-        let refused = |refusal| RangedError::Refused(MAP_GROUP, refusal);
-        let mut proposed = None;
-        loop {
-            let looked = client.change_map(map::look_at_next()).await;
-            let (looked, map) = (looked.map_err(refused)?, self.fresh().await?);
-            if let Some(row) = map.keyspaces.get(name) {
-                let creation = row.keyspace.creation;
-                if proposed != Some(creation) && (database.is_some() || row.database.is_some()) {
-                    return Err(RangedError::Exists(name.clone()));
-                }
-                if proposed != Some(creation) && row.is_closed() {
-                    return Err(being_restored(name));
-                }
-                if proposed != Some(creation) && is_restore {
-                    return Err(RangedError::Invalid(format!(
-                        "another client created {name:?} just now; restore under another name"
-                    )));
-                }
-                let known = Keyspace {
-                    creation: 0,
-                    ..row.keyspace
-                };
-                let first = row.ranges.iter().filter(|(_, range)| range.parent == 0);
-                if known != settings || !first.map(|(start, _)| start).eq(&starts) {
-                    return Err(RangedError::Exists(name.clone()));
-                }
-                // Their groups begin as soon as their stores have the row.
-                let groups = row.ranges.values().map(|range| GroupId(range.number));
-                let mut leaderless: Vec<_> = groups.collect();
-                loop {
-                    self.0.learn_leaders(&map).await;
-                    leaderless.retain(|range| self.0.leader(*range).is_none());
-                    match leaderless.first() {
-                        None => return Ok((self.describe(name, row), creation)),
-                        Some(_) if client.pause().await => {}
-                        Some(range) => return Err(RangedError::Refused(*range, Refusal::NoLeader)),
+        purpose: Purpose<'a>,
+    ) -> Pending<'a, Result<(RangedKeyspace, u64), RangedError>> {
+        Box::pin(async move {
+            let (starts, settings) = (starts(&request)?, settings(&request)?);
+            let (name, is_restore) = (&request.name, purpose == Purpose::Restore);
+            let database = match purpose {
+                Purpose::Database(database) => Some(database),
+                Purpose::Plain | Purpose::Restore => None,
+            };
+            let client = self.0.client(None);
+            self.begin_map(&client).await?;
+            let refused = |refusal| RangedError::Refused(MAP_GROUP, refusal);
+            let mut proposed = None;
+            loop {
+                let looked = client.change_map(map::look_at_next()).await;
+                let (looked, map) = (looked.map_err(refused)?, self.fresh().await?);
+                if let Some(row) = map.keyspaces.get(name) {
+                    let creation = row.keyspace.creation;
+                    if proposed != Some(creation) && (database.is_some() || row.database.is_some())
+                    {
+                        return Err(RangedError::Exists(name.clone()));
+                    }
+                    if proposed != Some(creation) && row.is_closed() {
+                        return Err(being_restored(name));
+                    }
+                    if proposed != Some(creation) && is_restore {
+                        return Err(RangedError::Invalid(format!(
+                            "another client created {name:?} just now; restore under another name"
+                        )));
+                    }
+                    let known = Keyspace {
+                        creation: 0,
+                        ..row.keyspace
+                    };
+                    let first = row.ranges.iter().filter(|(_, range)| range.parent == 0);
+                    if known != settings || !first.map(|(start, _)| start).eq(&starts) {
+                        return Err(RangedError::Exists(name.clone()));
+                    }
+                    // Their groups begin as soon as their stores have the row.
+                    let groups = row.ranges.values().map(|range| GroupId(range.number));
+                    let mut leaderless: Vec<_> = groups.collect();
+                    loop {
+                        self.0.learn_leaders(&map).await;
+                        leaderless.retain(|range| self.0.leader(*range).is_none());
+                        match leaderless.first() {
+                            None => return Ok((self.describe(name, row), creation)),
+                            Some(_) if client.pause().await => {}
+                            Some(range) => {
+                                return Err(RangedError::Refused(*range, Refusal::NoLeader));
+                            }
+                        }
                     }
                 }
+                if database.is_some_and(|database| map.has_database(database)) {
+                    return Err(RangedError::Exists(name.clone()));
+                }
+                if !is_restore && self.lacks_restored_keyspaces() {
+                    return Err(RangedError::Invalid(UNFINISHED.to_owned()));
+                }
+                map.check_room(starts.len())?;
+                let mut places = self.places(&client, &map).await?;
+                if places.clone().choose(1).is_empty() {
+                    let text =
+                        "all members are drained; undo that with \"flotilla ranges drain --undo\"";
+                    return Err(RangedError::NotReady(text.to_owned()));
+                }
+                let keyspace = Keyspace {
+                    // Drawn once, so no other group has it.
+                    creation: looked.at.0,
+                    ..settings
+                };
+                let choose = || places.choose(keyspace.replicas as usize);
+                let numbers = (self.0.unused_number(), &looked);
+                let mut added = map::add((name, &keyspace), &starts, numbers, choose);
+                added.extend(is_restore.then(|| map::close(&keyspace)));
+                if let Some(database) = database {
+                    added.extend(map::mark_database(&keyspace, database));
+                }
+                proposed = Some(keyspace.creation);
+                match client.change_map(added).await {
+                    // Another one was added meanwhile, perhaps this one.
+                    Ok(_) | Err(Refusal::Conflict(_)) => {}
+                    Err(refusal) => return Err(refused(refusal)),
+                }
             }
-            if database.is_some_and(|database| map.has_database(database)) {
-                return Err(RangedError::Exists(name.clone()));
-            }
-            if !is_restore && self.lacks_restored_keyspaces() {
-                return Err(RangedError::Invalid(UNFINISHED.to_owned()));
-            }
-            map.check_room(starts.len())?;
-            let mut places = self.places(&client, &map).await?;
-            if places.clone().choose(1).is_empty() {
-                let text =
-                    "all members are drained; undo that with \"flotilla ranges drain --undo\"";
-                return Err(RangedError::NotReady(text.to_owned()));
-            }
-            let keyspace = Keyspace {
-                // Drawn once, so no other group has it.
-                creation: looked.at.0,
-                ..settings
-            };
-            let choose = || places.choose(keyspace.replicas as usize);
-            let numbers = (self.0.unused_number(), &looked);
-            let mut added = map::add((name, &keyspace), &starts, numbers, choose);
-            added.extend(is_restore.then(|| map::close(&keyspace)));
-            if let Some(database) = database {
-                added.extend(map::mark_database(&keyspace, database));
-            }
-            proposed = Some(keyspace.creation);
-            match client.change_map(added).await {
-                // Another one was added meanwhile, perhaps this one.
-                Ok(_) | Err(Refusal::Conflict(_)) => {}
-                Err(refusal) => return Err(refused(refusal)),
-            }
-        }
+        })
     }
 
     /// Waits until the map is there.

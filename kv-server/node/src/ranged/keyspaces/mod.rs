@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use flotilla_sql_store::Pending;
 use multiraft::ranged::{
     Done, Operation, Refusal, Request, Span, Surroundings as _, Timestamp, execute,
 };
@@ -31,35 +32,44 @@ use flotilla_proto::range::Range;
 use flotilla_proto::v1::{self as pb, CreateRequest, RangedKeyspace};
 use names::backup_name;
 
+/// The result of a transaction, and the ranges that it touched.
+type Executed = (Done, Vec<pb::AffectedRange>);
+
 impl Inner {
     /// Asks the stores for their leads, if this one does not hold all ranges.
-    pub(super) async fn learn_leaders(&self, map: &Map) {
-        let is_here = |range: &Range| super::map::replica(range, self.me).is_some();
-        if !(map.placed()).all(|(_, range)| is_here(range) && range.r#move.is_none()) {
-            self.survey().await;
-        }
+    #[inline(never)]
+    pub(super) fn learn_leaders<'a>(&'a self, map: &'a Map) -> Pending<'a, ()> {
+        Box::pin(async move {
+            let is_here = |range: &Range| super::map::replica(range, self.me).is_some();
+            if !(map.placed()).all(|(_, range)| is_here(range) && range.r#move.is_none()) {
+                self.survey().await;
+            }
+        })
     }
 }
 
 impl Ranges {
     /// Waits until this store has the map as it is now; there is none before the first keyspace.
-    pub(super) async fn fresh(&self) -> Result<Arc<Map>, RangedError> {
-        let no_leader = || RangedError::Refused(MAP_GROUP, Refusal::NoLeader);
-        if self.0.held(MAP_GROUP).is_none() {
-            // Another member may just have made the first keyspace.
-            self.0.catch_up_with_members().await.ok_or_else(no_leader)?;
-            if !self.0.disk.member.is_map_registered() {
-                return Ok(Arc::default());
-            }
-            let client = self.0.client(None);
-            while self.0.held(MAP_GROUP).is_none() {
-                if !client.pause().await {
-                    return Err(no_leader());
+    #[inline(never)]
+    pub(super) fn fresh(&self) -> Pending<'_, Result<Arc<Map>, RangedError>> {
+        Box::pin(async move {
+            let no_leader = || RangedError::Refused(MAP_GROUP, Refusal::NoLeader);
+            if self.0.held(MAP_GROUP).is_none() {
+                // Another member may just have made the first keyspace.
+                self.0.catch_up_with_members().await.ok_or_else(no_leader)?;
+                if !self.0.disk.member.is_map_registered() {
+                    return Ok(Arc::default());
+                }
+                let client = self.0.client(None);
+                while self.0.held(MAP_GROUP).is_none() {
+                    if !client.pause().await {
+                        return Err(no_leader());
+                    }
                 }
             }
-        }
-        self.0.catch_up(MAP_GROUP).await.ok_or_else(no_leader)?;
-        Ok(self.0.map())
+            self.0.catch_up(MAP_GROUP).await.ok_or_else(no_leader)?;
+            Ok(self.0.map())
+        })
     }
 
     /// Refuses clients under the CORRUPT alarm, and writes to a read-only data directory.
@@ -132,7 +142,7 @@ impl Ranges {
         let mut map = self.0.map();
         if !map.keyspaces.contains_key(name) {
             // It may be new.
-            map = Box::pin(self.fresh()).await?;
+            map = self.fresh().await?;
         }
         match map.keyspaces.contains_key(name) {
             true => Ok(map),
@@ -144,62 +154,65 @@ impl Ranges {
     }
 
     /// None when the keyspace was dropped, and the transaction has done nothing.
-    pub(super) async fn execute_in(
-        &self,
-        row: &Row,
-        transaction: &Transaction,
-    ) -> Result<Option<(Done, Vec<pb::AffectedRange>)>, RangedError> {
-        let Transaction {
-            operations, id, at, ..
-        } = transaction;
-        let is_hashed = row.keyspace.hashed;
-        let operations = match is_hashed {
-            true => {
-                if !transaction.may_use_all && operations.iter().any(Operation::is_about_many) {
-                    return Err(RangedError::Denied(
+    #[inline(never)]
+    pub(super) fn execute_in<'a>(
+        &'a self,
+        row: &'a Row,
+        transaction: &'a Transaction,
+    ) -> Pending<'a, Result<Option<Executed>, RangedError>> {
+        Box::pin(async move {
+            let Transaction {
+                operations, id, at, ..
+            } = transaction;
+            let is_hashed = row.keyspace.hashed;
+            let operations = match is_hashed {
+                true => {
+                    if !transaction.may_use_all && operations.iter().any(Operation::is_about_many) {
+                        return Err(RangedError::Denied(
                         "an interval in a hashed keyspace requires permission for all of its keys"
                             .to_owned(),
                     ));
+                    }
+                    hashed::to_places(operations)?
                 }
-                hashed::to_places(operations)?
+                false => Arc::clone(operations),
+            };
+            let (id, at) = (*id, *at);
+            let request = Request { operations, id, at };
+            history::begin(&self.0);
+            let client = self
+                .0
+                .client(Some(row.keyspace.creation))
+                .filling(row.is_closed());
+            let done = match (
+                check_past(row, transaction),
+                Page::of(row.keyspace.creation, &request),
+            ) {
+                (Err(refusal), _) => Err(refusal),
+                (Ok(()), Some(page)) => Box::pin(self.0.scan(page)).await,
+                (Ok(()), None) => execute(&client, &request).await,
+            };
+            self.0.counts.ended(&done);
+            let done = if is_hashed {
+                hashed::to_keys(done)
+            } else {
+                done
+            };
+            // A split may have come meanwhile.
+            let map = self.0.map();
+            let row = client.row(&map);
+            let affected = row.map_or_else(Vec::new, |row| self.affected(row, &request.operations));
+            match done {
+                Ok(done) => Ok(Some((done, affected))),
+                Err(Refusal::NoLeader) if row.is_none() => Ok(None),
+                Err(refusal) => {
+                    let leaderless = affected.iter().find(|range| range.leader == 0);
+                    let range = leaderless.or(affected.first());
+                    let range = range.map_or(MAP_GROUP, |range| GroupId(range.range));
+                    Err(RangedError::Refused(range, refusal))
+                }
             }
-            false => Arc::clone(operations),
-        };
-        let (id, at) = (*id, *at);
-        let request = Request { operations, id, at };
-        history::begin(&self.0);
-        let client = self
-            .0
-            .client(Some(row.keyspace.creation))
-            .filling(row.is_closed());
-        let done = match (
-            check_past(row, transaction),
-            Page::of(row.keyspace.creation, &request),
-        ) {
-            (Err(refusal), _) => Err(refusal),
-            (Ok(()), Some(page)) => Box::pin(self.0.scan(page)).await,
-            (Ok(()), None) => execute(&client, &request).await,
-        };
-        self.0.counts.ended(&done);
-        let done = if is_hashed {
-            hashed::to_keys(done)
-        } else {
-            done
-        };
-        // A split may have come meanwhile.
-        let map = self.0.map();
-        let row = client.row(&map);
-        let affected = row.map_or_else(Vec::new, |row| self.affected(row, &request.operations));
-        match done {
-            Ok(done) => Ok(Some((done, affected))),
-            Err(Refusal::NoLeader) if row.is_none() => Ok(None),
-            Err(refusal) => {
-                let leaderless = affected.iter().find(|range| range.leader == 0);
-                let range = leaderless.or(affected.first());
-                let range = range.map_or(MAP_GROUP, |range| GroupId(range.range));
-                Err(RangedError::Refused(range, refusal))
-            }
-        }
+        })
     }
 }
 
@@ -217,7 +230,7 @@ impl RangedKeyspaces for Ranges {
             let row = &map.keyspaces[name];
             if row.is_closed() {
                 // Another member may just have finished the restore.
-                let fresh = Box::pin(self.fresh()).await?;
+                let fresh = self.fresh().await?;
                 match fresh.keyspaces.get(name).is_some_and(Row::is_closed) {
                     true => return Err(being_restored(name)),
                     false => continue,
@@ -230,7 +243,7 @@ impl RangedKeyspaces for Ranges {
             }
             let is_put = |one: &Operation| matches!(one, Operation::Put(..));
             if row.is_full() && transaction.operations.iter().any(is_put) {
-                Box::pin(self.check_quota(row.keyspace.creation)).await?;
+                self.check_quota(row.keyspace.creation).await?;
             }
             if let Some(done) = self.execute_in(row, &transaction).await? {
                 return Ok(done);

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use flotilla_sql_store::Pending;
 use raft_log::GroupId;
 use tracing::{info, warn};
 
@@ -120,11 +121,17 @@ impl Inner {
 
 impl Ranges {
     /// Refuses a put into a keyspace that is full. It reads the current directory, because another member may just have raised the quota.
-    pub(in crate::ranged) async fn check_quota(&self, creation: u64) -> Result<(), RangedError> {
-        match self.fresh().await?.is_full(creation) {
-            true => Err(RangedError::Beyond(RangedError::OVER_QUOTA.to_owned())),
-            false => Ok(()),
-        }
+    #[inline(never)]
+    pub(in crate::ranged) fn check_quota(
+        &self,
+        creation: u64,
+    ) -> Pending<'_, Result<(), RangedError>> {
+        Box::pin(async move {
+            match self.fresh().await?.is_full(creation) {
+                true => Err(RangedError::Beyond(RangedError::OVER_QUOTA.to_owned())),
+                false => Ok(()),
+            }
+        })
     }
 }
 

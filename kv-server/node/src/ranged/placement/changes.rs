@@ -1,5 +1,6 @@
 //! The changes that operators ask for: another leader, another replica, a member without ranges, a keyspace less.
 
+use flotilla_sql_store::Pending;
 use raft_log::{GroupId, NodeId};
 
 use multiraft::ranged::{Operation, Refusal, Surroundings as _};
@@ -47,132 +48,145 @@ fn no_member<T>(member: NodeId) -> Result<T, RangedError> {
 }
 
 impl Ranges {
-    pub(in crate::ranged) async fn hand_over(
-        &self,
-        name: &str,
+    #[inline(never)]
+    pub(in crate::ranged) fn hand_over<'a>(
+        &'a self,
+        name: &'a str,
         group: GroupId,
         to: NodeId,
-    ) -> Result<(), RangedError> {
-        let map = self.fresh().await?;
-        let voters = match self.0.handle.status(MAP_GROUP) {
-            Some(directory) if group == MAP_GROUP && map.keyspaces.contains_key(name) => {
-                directory.voters
+    ) -> Pending<'a, Result<(), RangedError>> {
+        Box::pin(async move {
+            let map = self.fresh().await?;
+            let voters = match self.0.handle.status(MAP_GROUP) {
+                Some(directory) if group == MAP_GROUP && map.keyspaces.contains_key(name) => {
+                    directory.voters
+                }
+                _ => self.0.holders(range_of(&map, name, group)?),
+            };
+            if !voters.contains(&to) {
+                let list = see_list(name);
+                return invalid(format!("{:x} is not a voter of the range; {list}", to.0));
             }
-            _ => self.0.holders(range_of(&map, name, group)?),
-        };
-        if !voters.contains(&to) {
-            let list = see_list(name);
-            return invalid(format!("{:x} is not a voter of the range; {list}", to.0));
-        }
-        let client = self.0.client(None);
-        loop {
-            self.0.doubt_leader(group);
-            if !client.reach(group).await {
-                break;
+            let client = self.0.client(None);
+            loop {
+                self.0.doubt_leader(group);
+                if !client.reach(group).await {
+                    break;
+                }
+                if self.0.leader(group) == Some(to) {
+                    return Ok(());
+                }
+                // The range takes no writes while it waits for the member, so one that is silent is not tried.
+                if !self.0.is_heard(to) {
+                    return Err(silent(to));
+                }
+                self.0.call(group, Op::Lead(to.0)).await;
+                if !client.pause().await {
+                    break;
+                }
             }
-            if self.0.leader(group) == Some(to) {
-                return Ok(());
-            }
-            // The range takes no writes while it waits for the member, so one that is silent is not tried.
-            if !self.0.is_heard(to) {
-                return Err(silent(to));
-            }
-            self.0.call(group, Op::Lead(to.0)).await;
-            if !client.pause().await {
-                break;
-            }
-        }
-        Err(RangedError::Refused(group, Refusal::NoLeader))
+            Err(RangedError::Refused(group, Refusal::NoLeader))
+        })
     }
 
-    pub(in crate::ranged) async fn move_range(
-        &self,
-        name: &str,
+    #[inline(never)]
+    pub(in crate::ranged) fn move_range<'a>(
+        &'a self,
+        name: &'a str,
         group: GroupId,
         (from, to): (NodeId, NodeId),
-    ) -> Result<(), RangedError> {
-        let wish = Move {
-            from: from.0,
-            to: to.0,
-            called_off: false,
-        };
-        let (client, mut is_ordered) = (self.0.client(None), false);
-        loop {
-            let map = self.fresh().await?;
-            let range = range_of(&map, name, group)?;
-            let holds = |member| map::replica(range, member).is_some();
-            match range.r#move {
-                Some(known) => is_ordered |= known == wish,
-                None if holds(to) && !holds(from) && self.is_member(from) => return Ok(()),
-                None if is_ordered => {
-                    return Err(RangedError::NotReady(format!(
-                        "the move was cancelled: member {:x} was unreachable or took too long",
-                        to.0
-                    )));
+    ) -> Pending<'a, Result<(), RangedError>> {
+        Box::pin(async move {
+            let wish = Move {
+                from: from.0,
+                to: to.0,
+                called_off: false,
+            };
+            let (client, mut is_ordered) = (self.0.client(None), false);
+            loop {
+                let map = self.fresh().await?;
+                let range = range_of(&map, name, group)?;
+                let holds = |member| map::replica(range, member).is_some();
+                match range.r#move {
+                    Some(known) => is_ordered |= known == wish,
+                    None if holds(to) && !holds(from) && self.is_member(from) => return Ok(()),
+                    None if is_ordered => {
+                        return Err(RangedError::NotReady(format!(
+                            "the move was cancelled: member {:x} was unreachable or took too long",
+                            to.0
+                        )));
+                    }
+                    None => {
+                        check_move(name, range, &self.places(&client, &map).await?, (from, to))?;
+                        let operations = map.set_move(group, wish).unwrap_or_default();
+                        is_ordered = self.commit(&client, operations).await?;
+                    }
                 }
-                None => {
-                    check_move(name, range, &self.places(&client, &map).await?, (from, to))?;
-                    let operations = map.set_move(group, wish).unwrap_or_default();
-                    is_ordered = self.commit(&client, operations).await?;
+                if !client.pause().await {
+                    let text = format!("range {} is still moving; try again", group.0);
+                    return Err(RangedError::NotReady(text));
                 }
             }
-            if !client.pause().await {
-                let text = format!("range {} is still moving; try again", group.0);
-                return Err(RangedError::NotReady(text));
-            }
-        }
+        })
     }
 
-    pub(in crate::ranged) async fn set_drained(
+    #[inline(never)]
+    pub(in crate::ranged) fn set_drained(
         &self,
         member: NodeId,
         is_drained: bool,
-    ) -> Result<(), RangedError> {
-        let (client, map) = (self.0.client(None), self.fresh().await?);
-        let places = self.places(&client, &map).await?;
-        if !places.has(member) {
-            return no_member(member);
-        }
-        if map.drained.contains(&member) == is_drained || !self.0.handle.has(MAP_GROUP) {
-            return Ok(());
-        }
-        let held = map.placed().map(|(_, range)| range);
-        let held = held.filter(|range| map::replica(range, member).is_some());
-        let (free, stuck): (Vec<&Range>, Vec<&Range>) =
-            held.partition(|range| places.can_spare(member, range));
-        // Beside ranges that can move, one that all stores hold loses a replica: as it would by the removal, which the others wait for.
-        let mut stuck = stuck.into_iter();
-        let stuck = stuck.find(|range| free.is_empty() || range.replicas.len() == 1);
-        if let Some(range) = stuck.filter(|_| is_drained) {
-            return Err(RangedError::NotReady(format!(
-                "no other member can host range {}: add one first, or remove this member without draining it",
-                range.number
-            )));
-        }
-        self.commit(&client, map::drain(member, is_drained)).await?;
-        self.fresh().await.map(drop)
+    ) -> Pending<'_, Result<(), RangedError>> {
+        Box::pin(async move {
+            let (client, map) = (self.0.client(None), self.fresh().await?);
+            let places = self.places(&client, &map).await?;
+            if !places.has(member) {
+                return no_member(member);
+            }
+            if map.drained.contains(&member) == is_drained || !self.0.handle.has(MAP_GROUP) {
+                return Ok(());
+            }
+            let held = map.placed().map(|(_, range)| range);
+            let held = held.filter(|range| map::replica(range, member).is_some());
+            let (free, stuck): (Vec<&Range>, Vec<&Range>) =
+                held.partition(|range| places.can_spare(member, range));
+            // Beside ranges that can move, one that all stores hold loses a replica: as it would by the removal, which the others wait for.
+            let mut stuck = stuck.into_iter();
+            let stuck = stuck.find(|range| free.is_empty() || range.replicas.len() == 1);
+            if let Some(range) = stuck.filter(|_| is_drained) {
+                return Err(RangedError::NotReady(format!(
+                    "no other member can host range {}: add one first, or remove this member without draining it",
+                    range.number
+                )));
+            }
+            self.commit(&client, map::drain(member, is_drained)).await?;
+            self.fresh().await.map(drop)
+        })
     }
 
     /// With a creation, a later keyspace of that name stays.
-    pub(in crate::ranged) async fn remove_keyspace(
-        &self,
-        name: &str,
+    #[inline(never)]
+    pub(in crate::ranged) fn remove_keyspace<'a>(
+        &'a self,
+        name: &'a str,
         creation: Option<u64>,
-    ) -> Result<(), RangedError> {
-        let client = self.0.client(None);
-        loop {
-            let map = self.fresh().await?;
-            let is_meant = creation.is_none_or(|creation| map.created(creation).is_some());
-            let operations = map.drop_keyspace(name).filter(|_| is_meant);
-            let operations = operations.ok_or_else(|| RangedError::NoKeyspace(name.to_owned()))?;
-            if self.commit(&client, operations).await? {
-                return self.fresh().await.map(drop);
+    ) -> Pending<'a, Result<(), RangedError>> {
+        Box::pin(async move {
+            let client = self.0.client(None);
+            loop {
+                let map = self.fresh().await?;
+                let is_meant = creation.is_none_or(|creation| map.created(creation).is_some());
+                let operations = map.drop_keyspace(name).filter(|_| is_meant);
+                let operations =
+                    operations.ok_or_else(|| RangedError::NoKeyspace(name.to_owned()))?;
+                if self.commit(&client, operations).await? {
+                    return self.fresh().await.map(drop);
+                }
+                // A range was split or moved meanwhile.
+                if !client.pause().await {
+                    return Err(RangedError::Refused(MAP_GROUP, Refusal::NoLeader));
+                }
             }
-            // A range was split or moved meanwhile.
-            if !client.pause().await {
-                return Err(RangedError::Refused(MAP_GROUP, Refusal::NoLeader));
-            }
-        }
+        })
     }
 
     /// Whether a member may be removed from the cluster as far as ranges go. A range that all other stores hold has nowhere to move,
@@ -234,14 +248,17 @@ impl Ranges {
     }
 
     /// False when the map is not as the checks among the operations say.
-    pub(in crate::ranged) async fn commit(
-        &self,
-        client: &Client<'_>,
+    #[inline(never)]
+    pub(in crate::ranged) fn commit<'a>(
+        &'a self,
+        client: &'a Client<'a>,
         operations: Vec<Operation>,
-    ) -> Result<bool, RangedError> {
-        let done = client.change_map(operations).await;
-        let done = done.map_err(|refusal| RangedError::Refused(MAP_GROUP, refusal))?;
-        Ok(done.is_committed)
+    ) -> Pending<'a, Result<bool, RangedError>> {
+        Box::pin(async move {
+            let done = client.change_map(operations).await;
+            let done = done.map_err(|refusal| RangedError::Refused(MAP_GROUP, refusal))?;
+            Ok(done.is_committed)
+        })
     }
 }
 

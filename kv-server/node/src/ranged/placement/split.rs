@@ -12,6 +12,7 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use flotilla_sql_store::Pending;
 use multiraft::ranged::{Fate, Full, Leader, Refusal, Split, Surroundings as _, View as _};
 use raft_log::{GroupId, Index};
 use raft_node::core::Membership;
@@ -43,41 +44,44 @@ impl Inner {
 
 impl Ranges {
     /// Returns the range that begins at a key, once the map has one.
-    pub(in crate::ranged) async fn split_at(
-        &self,
-        name: &str,
+    #[inline(never)]
+    pub(in crate::ranged) fn split_at<'a>(
+        &'a self,
+        name: &'a str,
         key: Bytes,
-    ) -> Result<GroupId, RangedError> {
-        let client = self.0.client(None);
-        loop {
-            let map = self.map_with(name).await?;
-            let row = &map.keyspaces[name];
-            if let Some(right) = row.ranges.get(&key).map(|right| GroupId(right.number)) {
-                // The split is made also if this member is slow to hear who leads.
-                client.reach(right).await;
-                return Ok(right);
+    ) -> Pending<'a, Result<GroupId, RangedError>> {
+        Box::pin(async move {
+            let client = self.0.client(None);
+            loop {
+                let map = self.map_with(name).await?;
+                let row = &map.keyspaces[name];
+                if let Some(right) = row.ranges.get(&key).map(|right| GroupId(right.number)) {
+                    // The split is made also if this member is slow to hear who leads.
+                    client.reach(right).await;
+                    return Ok(right);
+                }
+                map.check_room(1)?;
+                let range = row
+                    .layout
+                    .holder(&key)
+                    .expect("the ranges of a keyspace hold all keys");
+                let heard = self.0.call(range, Op::Split(key.clone())).await;
+                let text = match heard.map(|heard| heard.kind) {
+                    Some(Kind::FullDisk) => {
+                        return Err(RangedError::Refused(range, Refusal::Full(Full::Disk)));
+                    }
+                    _ if client.pause().await => continue,
+                    Some(Kind::Lags) => {
+                        "a member is behind on the range's log; start or remove that member"
+                    }
+                    _ => "the split may still be in progress; try again",
+                };
+                return Err(RangedError::NotReady(format!(
+                    "range {} has not been split: {text}",
+                    range.0
+                )));
             }
-            map.check_room(1)?;
-            let range = row
-                .layout
-                .holder(&key)
-                .expect("the ranges of a keyspace hold all keys");
-            let heard = self.0.call(range, Op::Split(key.clone())).await;
-            let text = match heard.map(|heard| heard.kind) {
-                Some(Kind::FullDisk) => {
-                    return Err(RangedError::Refused(range, Refusal::Full(Full::Disk)));
-                }
-                _ if client.pause().await => continue,
-                Some(Kind::Lags) => {
-                    "a member is behind on the range's log; start or remove that member"
-                }
-                _ => "the split may still be in progress; try again",
-            };
-            return Err(RangedError::NotReady(format!(
-                "range {} has not been split: {text}",
-                range.0
-            )));
-        }
+        })
     }
 
     /// Step 1, at the leader.

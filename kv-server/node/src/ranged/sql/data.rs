@@ -75,7 +75,7 @@ impl Data {
             return Ok(map);
         }
         // It may be new.
-        let map = Box::pin(self.ranges.fresh()).await.map_err(of_error)?;
+        let map = self.ranges.fresh().await.map_err(of_error)?;
         has_it(&map).then_some(map).ok_or_else(no_database)
     }
 
@@ -300,7 +300,8 @@ impl Data {
         let bytes = check_writes(&commit.writes)?;
         let map = self.map_with(database).await?;
         if map.is_full(database.0) && commit.puts_rows() {
-            Box::pin(self.ranges.check_quota(database.0))
+            self.ranges
+                .check_quota(database.0)
                 .await
                 .map_err(of_error)?;
         }

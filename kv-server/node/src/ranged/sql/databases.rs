@@ -3,6 +3,7 @@
 //! The mark has the SQL name, because the name of a keyspace allows only a few characters. One transaction on the directory writes the mark
 //! with the keyspace, or with the end of its restore. All members have the level `SQL` before that, so none takes other writes for it.
 
+use flotilla_sql_store::Pending;
 use multiraft::ranged::{Refusal, Surroundings as _};
 use raft_log::GroupId;
 
@@ -19,23 +20,29 @@ const NAME_BYTES_MAX: usize = 63;
 
 impl Ranges {
     /// Checks the name of a new database, and makes all members record the level `SQL`.
-    pub(in crate::ranged) async fn prepare_database(&self, name: &str) -> Result<(), RangedError> {
-        if name.is_empty() || name.len() > NAME_BYTES_MAX || name.contains(['/', '\0']) {
-            return Err(RangedError::Invalid(format!(
-                "the name of a database must have 1 to {NAME_BYTES_MAX} bytes, and no \"/\""
-            )));
-        }
-        self.check_usable(true)?;
-        let client = self.0.client(None);
-        // Members that have just started may not have told their levels yet.
-        while let Err(reason) = self.settle_level(Level::SQL, Confirmers::Reachable).await {
-            if !client.pause().await {
-                return Err(RangedError::NotReady(format!(
-                    "all members must support SQL before the first database is created: {reason}"
+    #[inline(never)]
+    pub(in crate::ranged) fn prepare_database<'a>(
+        &'a self,
+        name: &'a str,
+    ) -> Pending<'a, Result<(), RangedError>> {
+        Box::pin(async move {
+            if name.is_empty() || name.len() > NAME_BYTES_MAX || name.contains(['/', '\0']) {
+                return Err(RangedError::Invalid(format!(
+                    "the name of a database must have 1 to {NAME_BYTES_MAX} bytes, and no \"/\""
                 )));
             }
-        }
-        Ok(())
+            self.check_usable(true)?;
+            let client = self.0.client(None);
+            // Members that have just started may not have told their levels yet.
+            while let Err(reason) = self.settle_level(Level::SQL, Confirmers::Reachable).await {
+                if !client.pause().await {
+                    return Err(RangedError::NotReady(format!(
+                        "all members must support SQL before the first database is created: {reason}"
+                    )));
+                }
+            }
+            Ok(())
+        })
     }
 
     /// Returns the creation of the new keyspace; none if a database has that name.

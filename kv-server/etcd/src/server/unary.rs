@@ -170,9 +170,9 @@ impl Asked {
         }
     }
 
-    /// Reads the first message of any other body, and adds its trailers to the headers. Boxed, so that it is compiled once and the
-    /// futures of short calls stay small.
-    fn read(&mut self) -> Pin<Box<dyn Future<Output = Result<Bytes, Status>> + Send + '_>> {
+    /// Reads the first message of any other body, adds its trailers to the headers, and continues with `respond`.
+    #[inline(never)]
+    fn read(mut self, respond: Box<dyn FnOnce(Self, Bytes) -> Answer + Send>) -> Answer {
         Box::pin(async move {
             let body = match std::mem::replace(&mut self.message, Given::Whole(Bytes::new())) {
                 Given::Whole(body) => Body::new(Full::new(body)),
@@ -185,16 +185,26 @@ impl Asked {
             if let Some(trailers) = messages.trailers().await? {
                 self.head.headers.extend(trailers.into_headers());
             }
-            Ok(message)
+            respond(self, message).await
         })
     }
 
-    fn decode<Q: Message + Default>(self, message: Bytes) -> Result<Request<Q>, Status> {
-        items::check_message(self.head.uri.path(), &message, self.items_max)?;
-        let message = Q::decode(message).map_err(|error| Status::internal(error.to_string()))?;
+    /// Checks the size of the message, and returns the request without it.
+    fn check(self, message: &Bytes) -> Result<Request<()>, Status> {
+        items::check_message(self.head.uri.path(), message, self.items_max)?;
         let metadata = MetadataMap::from_headers(self.head.headers);
-        Ok(Request::from_parts(metadata, self.head.extensions, message))
+        Ok(Request::from_parts(metadata, self.head.extensions, ()))
     }
+}
+
+#[inline(never)]
+fn refused(status: Status) -> Answer {
+    Box::pin(std::future::ready(Err(status)))
+}
+
+#[inline(never)]
+fn undecodable(error: prost::DecodeError) -> Answer {
+    refused(Status::internal(error.to_string()))
 }
 
 /// Lets tonic find the messages of a body without decoding them.
@@ -217,8 +227,9 @@ fn only_message(body: &Bytes, bytes_max: usize) -> Option<Bytes> {
     (compressed == 0 && is_whole && message.len() <= bytes_max).then(|| body.slice(HEAD_BYTES..))
 }
 
+/// Each method has an instance of this function, so it leaves all that does not depend on the messages to others.
 pub(super) fn answer<Q, P, F>(
-    mut asked: Asked,
+    asked: Asked,
     call: impl FnOnce(Request<Q>) -> F + Send + 'static,
 ) -> Answer
 where
@@ -226,16 +237,25 @@ where
     P: Message,
     F: Future<Output = calls::Answer<P>> + Send,
 {
-    Box::pin(async move {
-        let message = match asked.whole() {
-            Some(message) => message,
-            None => asked.read().await?,
+    let respond = |asked: Asked, message: Bytes| -> Answer {
+        let request = match asked.check(&message) {
+            Ok(request) => request,
+            Err(status) => return refused(status),
         };
-        let answer = call(asked.decode(message)?).await?;
-        let (metadata, message, extensions) = answer.into_parts();
-        let frame = codec::frame(&message)?;
-        Ok(Response::from_parts(metadata, frame, extensions))
-    })
+        let request = match Q::decode(message) {
+            Ok(message) => request.map(|()| message),
+            Err(error) => return undecodable(error),
+        };
+        Box::pin(async move {
+            let (metadata, message, extensions) = call(request).await?.into_parts();
+            let frame = codec::frame(&message)?;
+            Ok(Response::from_parts(metadata, frame, extensions))
+        })
+    };
+    match asked.whole() {
+        Some(message) => respond(asked, message),
+        None => asked.read(Box::new(respond)),
+    }
 }
 
 /// The trailers of a call that succeeded.

@@ -10,8 +10,8 @@ use flotilla_keyspace::Cluster;
 use flotilla_keyspace::consul::ConsulKeyspace;
 
 use crate::acl::Tokens;
-use crate::agent::Local;
-use crate::agent::heartbeats::Heartbeats;
+use crate::agent_state::heartbeats::Heartbeats;
+use crate::agent_state::local::Local;
 use crate::archive::Archives;
 use crate::configuration::Configuration;
 use crate::live::Live;

@@ -10,7 +10,7 @@ use flotilla_keyspace::consul::{
 use regex::Regex;
 use serde::{Deserialize, Serialize};
 
-use crate::agent::Owner;
+use crate::agent_state::owner::Owner;
 use crate::answer::{Answer, Failure, Outcome};
 use crate::pattern::Compiler;
 use crate::permission::{Access, Resource};

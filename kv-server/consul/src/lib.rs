@@ -8,13 +8,16 @@
 //! `client` is the client agent: a process without a keyspace, which forwards requests to members.
 
 pub mod acl;
+mod acl_options;
 mod agent;
+mod agent_state;
 mod answer;
 mod archive;
 mod ask;
 mod assembly;
 mod catalog;
 mod catalog_log;
+mod catalogs;
 #[doc(hidden)]
 pub mod client;
 #[doc(hidden)]
@@ -38,8 +41,10 @@ mod parameters;
 mod pattern;
 mod permission;
 mod probe;
+mod protocol;
 mod quarantine;
 mod query;
+mod query_routes;
 mod quoted;
 mod refusal;
 mod refused;
@@ -52,15 +57,17 @@ mod server;
 mod service;
 mod session;
 mod shape;
+mod snapshot;
 mod spelling;
 mod status;
 mod tags;
+mod tap;
 #[cfg(test)]
 mod tests;
 mod txn;
 mod uuid;
 
-pub use metrics::log_layer;
 pub use probe::Scripts;
 pub use server::{Agent, Consul, Limits, Ports};
 pub use service::Front;
+pub use tap::layer as log_layer;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use flotilla_keyspace::consul::Catalog;
 
-use crate::acl;
+use crate::acl_options;
 use crate::answer::Failure;
 
 /// A kind of things that rules are about. Some have names, to which rules of exact names and of prefixes apply.
@@ -59,7 +59,7 @@ pub(crate) trait Authority: Send + Sync {
     fn rules<'a>(&'a self, secret: &'a str, datacenter: &'a str) -> Looking<'a>;
 
     /// The settings that it decides by.
-    fn options(&self) -> &acl::Options;
+    fn options(&self) -> &acl_options::Options;
 
     /// Takes another secret with which this member's agent can always be managed; an empty one for none.
     fn set_agent_recovery(&self, secret: &str);

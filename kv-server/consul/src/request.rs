@@ -14,7 +14,7 @@ use http_body_util::BodyExt;
 use hyper::body::Body;
 use serde::de::DeserializeOwned;
 
-use crate::agent::Owner;
+use crate::agent_state::owner::Owner;
 use crate::answer::{Failure, Style};
 use crate::json;
 use crate::parameters::Parameters;

@@ -14,9 +14,9 @@ use flotilla_proto::command::command::Op as Command;
 use http::{HeaderName, HeaderValue};
 use tokio::time::timeout;
 
-use crate::acl;
-use crate::agent::Local;
-use crate::agent::heartbeats::Heartbeats;
+use crate::acl_options;
+use crate::agent_state::heartbeats::Heartbeats;
+use crate::agent_state::local::Local;
 use crate::answer::{Answer, Failure};
 use crate::archive::Archives;
 use crate::catalog_log::Line;
@@ -58,7 +58,7 @@ pub struct Agent {
     /// Which health checks may run programs; default none.
     pub scripts: Scripts,
     /// Who may do what; none while everybody may do everything.
-    pub acl: Option<acl::Options>,
+    pub acl: Option<acl_options::Options>,
     /// Whether the names of gauges have that of the machine in them, as Consul's have by default; default no.
     pub names_host_in_gauges: bool,
     /// The networks whose clients may write, such as `10.0.0.0/8`; empty for all.
@@ -338,7 +338,7 @@ impl<K: ConsulKeyspace> Consul<K> {
 
     /// All connections are to end, and no query waits any longer.
     pub(crate) fn stop(&self) {
-        crate::metrics::close_logs(self.number());
+        crate::tap::close(self.number());
         self.is_stopping.store(true, Ordering::Relaxed);
     }
 }

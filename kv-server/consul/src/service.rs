@@ -9,16 +9,17 @@ use flotilla_keyspace::consul::ConsulKeyspace;
 use http::header::{ALLOW, CONNECTION};
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version};
 
-use crate::agent::protocol::{self, Identity};
+use crate::agent_state::owner::Owner;
 use crate::answer::{Answer, Failure, Outcome, Stream, Style};
 use crate::parameters::{Parameters, decode};
 use crate::permission::{Caller, Nothing};
+use crate::protocol::{self, Identity};
 use crate::request::{Call, secret};
 use crate::route::{Table, get};
 use crate::server::{Consul, Datacenter};
 use crate::{
-    acl, agent, archive, catalog, coordinate, event, health, kv, metrics, network, operator, query,
-    refused, session, status, txn,
+    acl, agent, catalog, coordinate, event, health, kv, metrics, network, operator, query_routes,
+    refused, session, snapshot, status, txn,
 };
 
 /// Paths that are answered whatever token a request shows, and without looking it up: their clients find out with them whether there is a
@@ -43,11 +44,11 @@ pub(crate) fn table<K: ConsulKeyspace>() -> Table<K> {
         crate::dns::remote::routes(),
         event::routes(),
         health::routes(),
-        archive::routes(),
+        snapshot::routes(),
         kv::routes(),
         metrics::routes(),
         operator::routes(),
-        query::routes(),
+        query_routes::routes(),
         refused::routes(),
         session::routes(),
         status::routes(),
@@ -181,7 +182,7 @@ impl<K: ConsulKeyspace> Front<K> {
             // In a box, so that other requests stay small.
             Box::pin(agent::clients::verify(&self.server, own, identity)).await?;
         }
-        let client = identity.map(|identity| Box::new(agent::Owner::client(identity.node)));
+        let client = identity.map(|identity| Box::new(Owner::client(identity.node)));
         let call = Call {
             client,
             server: Arc::clone(&self.server),

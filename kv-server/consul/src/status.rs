@@ -39,7 +39,7 @@ impl Service for Unformed {
             .status(status)
             .header(CONTENT_TYPE, kind);
         // A client agent then reports the text.
-        let response = response.header(crate::agent::protocol::AGENT, "1");
+        let response = response.header(crate::protocol::AGENT, "1");
         response
             .body(Content::Whole(text.into(), None))
             .expect("the headers are valid")

@@ -3,6 +3,8 @@
 //! A file imports another one if it names an item that is defined there. Re-exports are followed, and import nothing by themselves. A
 //! module's first file belongs to the module's folder, whether it is `a/mod.rs` or `a.rs`. Code for tests is left out.
 //!
+//! Consul's front end has a stricter rule, under which all files of a folder count as one: no folder is part of a circle.
+//!
 //! The source is read as tokens, so paths in macros count too. Types are unknown here: a call of a method imports nothing.
 
 mod modules;
@@ -15,6 +17,14 @@ use modules::Crate;
 
 /// For each file the files that it imports, with the names of the items.
 type Imports<'a> = BTreeMap<&'a Path, BTreeMap<&'a Path, BTreeSet<String>>>;
+
+/// What counts as one step of a circle.
+#[derive(Clone, Copy, PartialEq)]
+enum Unit {
+    File,
+    /// A module of the crate's root, with all its files.
+    Module,
+}
 
 /// The shortest way of imports from one file to another, with both of them.
 fn way<'a>(imports: &Imports<'a>, from: &'a Path, to: &Path) -> Option<Vec<&'a Path>> {
@@ -33,10 +43,13 @@ fn way<'a>(imports: &Imports<'a>, from: &'a Path, to: &Path) -> Option<Vec<&'a P
 }
 
 /// One line for each circle, the shortest first. Every import across folders that is part of a circle is in one of them.
-fn circles(root: &Path) -> Vec<String> {
+fn circles(root: &Path, unit: Unit) -> Vec<String> {
     let source = Crate::read(root);
     let mut imports = Imports::new();
-    for (from, to, name) in source.imports() {
+    for (mut from, mut to, name) in source.imports() {
+        if unit == Unit::Module {
+            (from, to) = (source.outermost(from), source.outermost(to));
+        }
         let names = imports.entry(from).or_default().entry(to).or_default();
         names.insert(name);
     }
@@ -89,7 +102,7 @@ fn no_circle_of_imports_spans_folders() {
     assert!(roots.iter().any(|root| root.ends_with("tools/src/main.rs")));
     let mut told = String::new();
     for root in roots {
-        for circle in circles(&root) {
+        for circle in circles(&root, Unit::File) {
             told.push_str(&format!("{}: {circle}\n", root.display()));
         }
     }
@@ -99,27 +112,42 @@ fn no_circle_of_imports_spans_folders() {
     );
 }
 
+#[test]
+fn no_folder_of_consul_is_in_a_circle() {
+    let root = crate::workspace().join("kv-server/consul/src/lib.rs");
+    let circles = circles(&root, Unit::Module).join("\n");
+    assert!(
+        circles.is_empty(),
+        "keep the server's state out of the folders that have routes:\n{circles}"
+    );
+}
+
 /// The circles of a crate whose file `a/low.rs` has this text. `high.rs` imports that file by a re-export, and `a/side.rs` directly.
-fn circles_with(low: &str) -> Vec<String> {
+fn circles_with(low: &str, unit: Unit) -> Vec<String> {
     let dir = tempfile::tempdir().expect("a directory can be made");
     fs::create_dir(dir.path().join("a")).expect("a directory can be made");
     let low = format!("pub struct Low; {low}");
     for (name, text) in [
-        ("lib.rs", "mod a; mod high; pub use high::High as Tall;"),
+        (
+            "lib.rs",
+            "mod a; mod base; mod high; pub use high::High as Tall;",
+        ),
         (
             "high.rs",
             "pub struct High(crate::a::Low); pub fn high() {}",
         ),
         (
             "a.rs",
-            "mod low; mod side; pub use low::*; pub struct First(Low);",
+            "pub mod leaf; mod low; mod side; pub use low::*; pub struct First(Low);",
         ),
         ("a/side.rs", "pub struct Side(super::low::Low);"),
         ("a/low.rs", &low),
+        ("base.rs", "pub struct Base(crate::a::leaf::Leaf);"),
+        ("a/leaf.rs", "pub struct Leaf;"),
     ] {
         fs::write(dir.path().join(name), text).expect("it can be written");
     }
-    circles(&dir.path().join("lib.rs"))
+    circles(&dir.path().join("lib.rs"), unit)
 }
 
 #[test]
@@ -139,7 +167,7 @@ fn circle_is_found_however_the_import_is_written() {
         "struct Fields { #[cfg(test)] one: u8, two: crate::Tall }",
     ] {
         let expected = ["a/low.rs -> high.rs (High) -> a/low.rs (Low)"];
-        assert_eq!(circles_with(low), expected, "{low}");
+        assert_eq!(circles_with(low, Unit::File), expected, "{low}");
     }
 }
 
@@ -155,6 +183,14 @@ fn circle_within_a_folder_or_through_tests_is_allowed() {
         "/// [`crate::Tall`]\nconst TEXT: &str = \"crate::Tall\";",
         "use crate::high::*; fn body() { other.high(); }",
     ] {
-        assert_eq!(circles_with(low), [""; 0], "{low}");
+        assert_eq!(circles_with(low, Unit::File), [""; 0], "{low}");
     }
+}
+
+#[test]
+fn circle_through_different_files_of_a_folder_is_found_between_modules() {
+    let low = "use crate::base::Base;";
+    assert_eq!(circles_with(low, Unit::File), [""; 0]);
+    let expected = ["a.rs -> base.rs (Base) -> a.rs (Leaf)"];
+    assert_eq!(circles_with(low, Unit::Module), expected);
 }

@@ -8,7 +8,6 @@
 mod agent;
 mod authority;
 mod named;
-mod options;
 mod policies;
 mod record;
 mod reset;
@@ -35,8 +34,8 @@ use crate::request::Call;
 use crate::route::{Route, get, put, route};
 use crate::uuid;
 
+pub use crate::acl_options::Options;
 pub(crate) use authority::Tokens;
-pub use options::Options;
 use record::Token;
 use reset::Reset;
 use store::{Store, Stored};

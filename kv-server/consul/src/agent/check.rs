@@ -7,8 +7,8 @@ use flotilla_keyspace::consul::ConsulKeyspace;
 use serde::Deserialize;
 use tokio::time::timeout;
 
-use super::definition::CheckDefinition;
 use super::register::{self, Origin, Registrar};
+use crate::agent_state::definition::CheckDefinition;
 use crate::answer::{Answer, Failure, Outcome};
 use crate::catalog::remove_check;
 use crate::filter;

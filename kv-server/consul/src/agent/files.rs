@@ -11,9 +11,9 @@ use rustix::process::{Signal, getpid, kill_process};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::definition::CheckDefinition;
 use super::keeper::outdated;
 use super::register::{self, Origin, Registrar, ServiceDefinition};
+use crate::agent_state::definition::CheckDefinition;
 use crate::answer::{Answer, Failure, Outcome};
 use crate::catalog::{remove_check, remove_service};
 use crate::configuration::{Checked, Registration, Subject};

@@ -13,7 +13,7 @@ use flotilla_keyspace::consul::{
 use tokio::select;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::told::{BATCH_MAX, Batch};
+use crate::agent_state::told::{BATCH_MAX, Batch};
 use crate::catalog::{remove_service, set_check, set_node, set_service};
 use crate::probe::Status;
 use crate::server::{Agent, Datacenter};

@@ -2,9 +2,9 @@
 
 use flotilla_keyspace::consul::{CRITICAL, Check, ConsulKeyspace};
 
-use super::owner::Kept;
 use super::register::{SERVICE_MAINTENANCE, apply};
 use super::service::unknown;
+use crate::agent_state::owner::Kept;
 use crate::answer::{Answer, Failure, Outcome};
 use crate::catalog::{remove_check, set_check};
 use crate::parameters::Parameters;

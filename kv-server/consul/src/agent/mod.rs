@@ -1,28 +1,22 @@
 //! `/v1/agent`: this member as an agent, which registers services and runs their checks.
 //!
-//! - [`Owner`] finds an agent's registrations in applied state, and [`register`] writes them.
-//! - [`Local`] and [`keeper`] run this member's checks, and write their results.
-//! - [`clients`] serves client agents, by the messages in [`protocol`].
+//! - [`register`] writes an agent's registrations.
+//! - [`keeper`] writes the results of this member's checks.
+//! - [`clients`] serves client agents, by the messages in [`protocol`](crate::protocol).
 //! - `service.rs`, `check.rs`, `maintenance.rs`, `member.rs` and `leave.rs` have the routes.
 //!
 //! The routes list only the registrations of this member, or of the client agent that forwarded the request.
 
 pub(crate) mod check;
 pub(crate) mod clients;
-pub(crate) mod definition;
 pub(crate) mod files;
 mod hash;
-pub(crate) mod heartbeats;
 mod keeper;
 mod leave;
-mod local;
 pub(crate) mod maintenance;
 pub(crate) mod member;
-mod owner;
-pub(crate) mod protocol;
 pub(crate) mod register;
 pub(crate) mod service;
-pub(crate) mod told;
 
 use std::io;
 use std::pin::Pin;
@@ -31,8 +25,6 @@ use std::sync::Arc;
 use flotilla_keyspace::consul::ConsulKeyspace;
 
 pub(crate) use files::{load, load_all};
-pub(crate) use local::Local;
-pub(crate) use owner::Owner;
 
 use crate::route::{Route, put};
 use crate::server::Consul;

@@ -9,9 +9,9 @@ use flotilla_keyspace::consul::{
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::definition::CheckDefinition;
 use super::keeper::missing;
-use super::owner::{Ids, Kept, Owner};
+use crate::agent_state::definition::CheckDefinition;
+use crate::agent_state::owner::{Ids, Kept, Owner};
 use crate::answer::Failure;
 use crate::catalog::{remove_check, set_check, set_service};
 use crate::json;

@@ -7,9 +7,9 @@ use http::StatusCode;
 use http::header::ACCEPT;
 use serde::Serialize;
 
-use super::owner::Owner;
 use super::register::{self, Origin, Registrar, ServiceDefinition};
 use super::{hash, maintenance};
+use crate::agent_state::owner::Owner;
 use crate::answer::{Answer, Failure, Outcome};
 use crate::ask::{Asked, Read};
 use crate::catalog::remove_service;

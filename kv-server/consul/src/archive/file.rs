@@ -28,16 +28,16 @@ const FORMAT: &str = "flotilla 1";
 /// Where a state stands. Most fields are those of Consul, whose clients show them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(super) struct Meta {
-    pub(super) version: u32,
+pub(crate) struct Meta {
+    pub(crate) version: u32,
     #[serde(rename = "ID")]
-    pub(super) id: String,
-    pub(super) index: u64,
-    pub(super) term: u64,
+    pub(crate) id: String,
+    pub(crate) index: u64,
+    pub(crate) term: u64,
     /// Bytes of the state.
-    pub(super) size: u64,
+    pub(crate) size: u64,
     /// Archives of Consul have none.
-    pub(super) format: String,
+    pub(crate) format: String,
 }
 
 /// Hashes and counts what passes.
@@ -75,7 +75,7 @@ fn hex(hash: [u8; 32]) -> String {
 }
 
 /// Writes an archive. The state is written twice, and has to be the same both times: a tar begins with the size.
-pub(super) fn write(
+pub(crate) fn write(
     state: impl Fn(&mut dyn Write) -> io::Result<()>,
     index: u64,
     term: u64,
@@ -135,7 +135,7 @@ fn short(file: impl Read, name: &str) -> io::Result<Vec<u8>> {
 }
 
 /// Reads all of an archive, and compares both hashes. An upload that broke off, has further files or lacks one is wrong.
-pub(super) fn verify(file: impl Read) -> io::Result<Meta> {
+pub(crate) fn verify(file: impl Read) -> io::Result<Meta> {
     let mut gzip = GzDecoder::new(file);
     let (mut meta, mut sums) = (None, None);
     let mut found: Vec<(String, &str)> = Vec::new();
@@ -192,7 +192,7 @@ pub(super) fn verify(file: impl Read) -> io::Result<Meta> {
 }
 
 /// Reads the state of an archive that was verified.
-pub(super) fn read_state<T>(
+pub(crate) fn read_state<T>(
     file: impl Read,
     read: impl FnOnce(&mut dyn Read) -> io::Result<T>,
 ) -> io::Result<T> {

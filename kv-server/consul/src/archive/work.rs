@@ -26,7 +26,7 @@ use super::file::{Meta, read_state};
 use crate::answer::Failure;
 
 /// Archives that are written or read at a time.
-pub(super) const ARCHIVES_MAX: usize = 2;
+pub(crate) const ARCHIVES_MAX: usize = 2;
 /// How long one more waits for room: a client can have all of an archive before its thread has ended.
 const ROOM_WAIT: Duration = Duration::from_secs(5);
 /// Bytes of a part on its way to a client.
@@ -61,7 +61,7 @@ impl Default for Archives {
 }
 
 impl Archives {
-    pub(super) async fn room(&self) -> Result<OwnedSemaphorePermit, Failure> {
+    pub(crate) async fn room(&self) -> Result<OwnedSemaphorePermit, Failure> {
         let room = Arc::clone(&self.room).acquire_owned();
         let text = "flotilla: too many snapshot saves or restores are in progress";
         let full = || Failure::new(StatusCode::TOO_MANY_REQUESTS, text);
@@ -70,7 +70,7 @@ impl Archives {
     }
 
     /// Writes an archive on a thread of its own, as fast as the client reads.
-    pub(super) async fn begin(
+    pub(crate) async fn begin(
         &self,
         write: impl FnOnce(&mut Parts) -> io::Result<()> + Send + 'static,
     ) -> Result<Sent, Failure> {
@@ -97,7 +97,7 @@ impl Archives {
     }
 
     /// Writes an upload to disk, and verifies it.
-    pub(super) async fn spool(
+    pub(crate) async fn spool(
         &self,
         body: &mut Received,
         verify: fn(&File) -> io::Result<Meta>,
@@ -170,15 +170,15 @@ async fn receive(body: &mut Received, parts: mpsc::Sender<Bytes>) -> Result<(), 
 
 /// An archive on disk.
 #[derive(Debug)]
-pub(super) struct Upload {
+pub(crate) struct Upload {
     file: File,
-    pub(super) meta: Meta,
+    pub(crate) meta: Meta,
     room: OwnedSemaphorePermit,
 }
 
 impl Upload {
     /// Its rows, in pieces that fit into log entries.
-    pub(super) fn chunks(self) -> Result<mpsc::Receiver<io::Result<Bytes>>, Failure> {
+    pub(crate) fn chunks(self) -> Result<mpsc::Receiver<io::Result<Bytes>>, Failure> {
         let (sender, chunks) = mpsc::channel(1);
         spawn(move || {
             let _room = self.room;
@@ -200,7 +200,7 @@ impl Upload {
 }
 
 /// Gathers parts for a client, and sends each when it is full.
-pub(super) struct Parts {
+pub(crate) struct Parts {
     part: BytesMut,
     sender: mpsc::Sender<Result<Bytes, BoxError>>,
     runtime: Runtime,
@@ -208,7 +208,7 @@ pub(super) struct Parts {
 
 impl Parts {
     /// Sends the rest, and waits until the client has taken every part. Returns false if it disconnects or stalls first.
-    pub(super) fn are_all_taken(&mut self) -> io::Result<bool> {
+    pub(crate) fn are_all_taken(&mut self) -> io::Result<bool> {
         self.flush()?;
         let empty = async { timeout(STALLED, self.sender.reserve_many(PARTS_MAX)).await };
         Ok(matches!(self.runtime.block_on(empty), Ok(Ok(_))))
@@ -245,7 +245,7 @@ impl Write for Parts {
 }
 
 /// An archive on its way to a client.
-pub(super) struct Sent(mpsc::Receiver<Result<Bytes, BoxError>>);
+pub(crate) struct Sent(mpsc::Receiver<Result<Bytes, BoxError>>);
 
 impl Body for Sent {
     type Data = Bytes;

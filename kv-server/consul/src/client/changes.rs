@@ -13,13 +13,13 @@ use http::{Method, StatusCode};
 
 use super::Client;
 use super::registry::{Entry, Kept, check_record, service_record};
-use crate::agent::definition::CheckDefinition;
 use crate::agent::files::{ORIGIN, read, scripts};
 use crate::agent::maintenance::{NODE_MAINTENANCE, is_on};
 use crate::agent::register::{
     Origin, SERVICE_MAINTENANCE, ServiceDefinition, check_row, no_service, standalone,
 };
 use crate::agent::service;
+use crate::agent_state::definition::CheckDefinition;
 use crate::answer::Failure;
 use crate::configuration::{Checked, Registration, Subject};
 use crate::json;

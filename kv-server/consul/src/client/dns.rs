@@ -14,9 +14,9 @@ use tokio::time::timeout;
 use tracing::debug;
 
 use super::Client;
-use crate::agent::protocol;
 use crate::dns::remote::Query;
 use crate::dns::{Options, Way};
+use crate::protocol;
 
 /// For the server, and for each recursor. Resolvers give up after five seconds.
 const TIMEOUT: Duration = Duration::from_secs(2);

@@ -22,11 +22,11 @@ use super::registry::{in_background, to_json};
 use super::tokens::{TOKENS, token_name};
 use crate::agent::check::{self, TOLD_WAIT, Update};
 use crate::agent::member::{describe_client, describe_host};
-use crate::agent::protocol;
 use crate::answer::{Answer, Failure, Outcome, Stream, Style};
 use crate::live::lock;
 use crate::parameters::{Parameters, decode};
 use crate::probe::{self, OUTPUT_MAX, Status};
+use crate::protocol;
 use crate::request::{JSON_MAX, body, name_or, secret};
 use crate::{json, metrics, network};
 

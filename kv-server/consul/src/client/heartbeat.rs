@@ -22,9 +22,9 @@ use super::Client;
 use super::link::{Link, Tls, shuffle};
 use super::proxy::{buffer, collect};
 use super::registry::{in_background, to_json};
-use crate::agent::protocol::{self, Heartbeat, Renewal};
 use crate::answer::Failure;
 use crate::live::lock;
+use crate::protocol::{self, Heartbeat, Renewal};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// For one server, including the connection.

@@ -399,7 +399,7 @@ impl ClientAgent {
         let _ = self
             .spawn(|client| async move { client.disconnect(leaves).await })
             .recv();
-        crate::metrics::close_logs(self.client.number());
+        crate::tap::close(self.client.number());
         self.http.shutdown();
         if let Err(error) = self.client.registry.save_results() {
             warn!(

@@ -23,10 +23,10 @@ use tokio::time::{Instant, sleep, timeout};
 use super::Client;
 use super::heartbeat::{CONTACT_TTL, Route};
 use super::link::{Broken, Link, Plain, explain};
-use crate::agent::protocol::{self, Identity};
 use crate::answer::{Failure, Stream};
 use crate::ask::WAIT;
 use crate::parameters::Parameters;
+use crate::protocol::{self, Identity};
 use crate::request::TOKEN;
 use crate::server::LEADER_WAIT;
 

@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 use tracing::{error, warn};
 
 use super::journal::{Found, Journal, digest};
-use crate::agent::definition::CheckDefinition;
 use crate::agent::register::{SERVICE_MAINTENANCE, ServiceDefinition};
-use crate::agent::told::Told;
+use crate::agent_state::definition::CheckDefinition;
+use crate::agent_state::told::Told;
 use crate::answer::Failure;
 use crate::live::lock;
 use crate::probe::{Checks, Kind, Outcome, Runner, Status};

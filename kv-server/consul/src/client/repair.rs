@@ -19,13 +19,13 @@ use tracing::{debug, info, warn};
 use super::Client;
 use super::registry::{Entry, Kept, check_record, no_result, service_record, to_json};
 use crate::agent::check::TOLD_WAIT;
-use crate::agent::definition::CheckDefinition;
-use crate::agent::protocol::{self, Changes, CheckResult, Rows};
 use crate::agent::register::check_row;
-use crate::agent::told::{BATCH_MAX, Batch};
+use crate::agent_state::definition::CheckDefinition;
+use crate::agent_state::told::{BATCH_MAX, Batch};
 use crate::answer::Failure;
 use crate::live::lock;
 use crate::probe::{Outcome, Status};
+use crate::protocol::{self, Changes, CheckResult, Rows};
 
 /// The pause after results could not be sent.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);

@@ -10,10 +10,10 @@ use tokio::time::timeout;
 use super::Client;
 use super::journal::digest;
 use super::registry::Entry;
-use crate::agent::protocol;
 use crate::answer::Failure;
 use crate::configuration::Acl;
 use crate::live::lock;
+use crate::protocol;
 
 /// The name of the record of tokens that were set through the API.
 pub(super) const TOKENS: &str = "tokens";

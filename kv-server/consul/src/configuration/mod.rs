@@ -34,7 +34,7 @@ pub use definitions::Definition;
 pub(crate) use definitions::{Registration, Subject};
 pub use interfaces::address_to_advertise;
 
-use crate::acl;
+use crate::acl_options;
 
 /// A file that cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -250,9 +250,9 @@ pub fn parse(text: &str) -> Result<Configuration, String> {
 impl Acl {
     /// The settings of access control; none while it is off.
     #[must_use]
-    pub fn options(&self) -> Option<acl::Options> {
+    pub fn options(&self) -> Option<acl_options::Options> {
         let text = |token: &Option<String>| token.clone().unwrap_or_default();
-        self.enabled.unwrap_or(false).then(|| acl::Options {
+        self.enabled.unwrap_or(false).then(|| acl_options::Options {
             allows_by_default: self.allows_by_default.unwrap_or(true),
             enable_key_list_policy: self.enable_key_list_policy.unwrap_or(false),
             initial_management: text(&self.initial_management),

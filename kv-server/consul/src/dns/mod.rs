@@ -33,29 +33,13 @@ use std::time::Duration;
 use flotilla_keyspace::consul::{Catalog, ConsulKeyspace};
 use hickory_proto::rr::Name;
 
+use crate::catalogs::Catalogs;
 use crate::permission::Caller;
 use crate::server::Consul;
 
 pub(crate) use message::Way;
 pub use resolver::Resolver;
 pub use server::{Server, Sockets};
-
-/// Where answers come from.
-pub(crate) trait Catalogs: Send + Sync + 'static {
-    /// The catalog of a datacenter as last applied here; none if there is no such datacenter.
-    fn catalog(&self, datacenter: &str) -> Option<Arc<Catalog>>;
-
-    /// Whether the CORRUPT alarm applies to any datacenter on this member. A response can draw on all of them.
-    fn is_corrupt(&self) -> bool {
-        false
-    }
-
-    /// The names of all datacenters, in order.
-    fn datacenters(&self) -> Vec<String>;
-
-    /// The rules of a token in a datacenter, as far as this member knows; an empty one is the DNS token. None for an unknown one.
-    fn caller(&self, secret: &str, datacenter: &str) -> Option<Caller>;
-}
 
 impl<K: ConsulKeyspace> Catalogs for Arc<Consul<K>> {
     fn is_corrupt(&self) -> bool {

@@ -1,14 +1,10 @@
 //! `/v1/agent/metrics`: where the groups of this member stand, and how much is in them, as Consul names it.
 //!
-//! | module | its part |
-//! |---|---|
-//! | `tap` | log lines of this process, for clients that follow them |
-//! | `monitor` | `/v1/agent/monitor`, the stream of those lines |
+//! `monitor` serves `/v1/agent/monitor`, the stream of this process's log lines.
 //!
 //! Everything else that this process counts is at `/metrics` of the port of etcd's clients.
 
 mod monitor;
-mod tap;
 
 use std::borrow::Cow;
 use std::fmt::Write;
@@ -26,10 +22,7 @@ use crate::request::Call;
 use crate::route::{Route, get};
 use crate::server::Consul;
 
-pub use tap::layer as log_layer;
-
 pub(crate) use monitor::stream as stream_log;
-pub(crate) use tap::close as close_logs;
 
 pub(crate) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
     vec![
@@ -208,7 +201,7 @@ fn report(mut gauges: Vec<Gauge<'_>>, parameters: &Parameters, names_host: bool)
             gauge.name = name.into();
         }
     }
-    let now = tap::now();
+    let now = crate::tap::now();
     // As Go writes a time.
     let timestamp = format!(
         "{} +0000 UTC",

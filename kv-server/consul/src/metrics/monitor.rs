@@ -11,11 +11,11 @@ use http_body_util::BodyExt;
 use hyper::body::{Body, Frame};
 use tracing::Level;
 
-use super::tap::{Following, follow};
 use crate::answer::{Answer, Failure, Outcome};
 use crate::parameters::Parameters;
 use crate::permission::{Access, Resource};
 use crate::request::Call;
+use crate::tap::{Following, follow};
 
 impl Body for Following {
     type Data = Bytes;
@@ -36,7 +36,7 @@ pub(super) async fn monitor<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     stream(call.server.number(), &call.parameters)
 }
 
-/// Follows the log until [`close`](super::tap::close) is called with the same number.
+/// Follows the log until [`close`](crate::tap::close) is called with the same number.
 pub(crate) fn stream(number: usize, parameters: &Parameters) -> Outcome {
     let wanted = parameters.get("loglevel").unwrap_or_default();
     let level = match wanted.to_ascii_lowercase().as_str() {

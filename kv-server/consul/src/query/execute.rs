@@ -8,7 +8,7 @@ use rand::seq::SliceRandom;
 
 use super::definition::{Definition, Wanted};
 use super::instance::{Instance, Status};
-use crate::dns::Catalogs;
+use crate::catalogs::Catalogs;
 
 /// Stands for the node of the member that answers.
 const AGENT: &str = "_agent";

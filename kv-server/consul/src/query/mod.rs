@@ -5,20 +5,17 @@
 //! | `definition` | a query as clients write it, and its rules |
 //! | `template` | queries for all names that begin alike |
 //! | `stored` | the queries of a datacenter, found by id and by name |
-//! | `routes` | `/v1/query` |
 //! | `execute` | the instances that a query picks, also those of other datacenters |
 //! | `instance` | a service on its node, with its health |
 
-mod definition;
+pub(crate) mod definition;
 mod execute;
 mod instance;
-mod routes;
-mod stored;
+pub(crate) mod stored;
 mod template;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use execute::Run;
 pub(crate) use instance::{Instance, Status};
-pub(crate) use routes::routes;
 pub(crate) use stored::Cache;

@@ -278,6 +278,13 @@ impl Crate {
         all
     }
 
+    /// The first file of the outermost module that contains a file.
+    pub(super) fn outermost(&self, file: &Path) -> &Path {
+        let found = self.0.iter().find(|(_, module)| module.file == file);
+        let (at, _) = found.expect("the file is in the crate");
+        &self.0[&at[..at.len().min(1)]].file
+    }
+
     /// The folder that a file belongs to: `a` for `a.rs` if that has modules there, else the one that it is in.
     pub(super) fn folder(&self, file: &Path) -> PathBuf {
         let own = file.with_extension("");

@@ -91,13 +91,13 @@ where
 }
 
 /// A client that follows. It ends with the value.
-pub(super) struct Following {
+pub(crate) struct Following {
     id: u64,
-    pub(super) lines: mpsc::Receiver<Bytes>,
+    pub(crate) lines: mpsc::Receiver<Bytes>,
 }
 
 /// Follows lines from a level on. None if too many follow already.
-pub(super) fn follow(server: usize, level: Level, is_json: bool) -> Option<Following> {
+pub(crate) fn follow(server: usize, level: Level, is_json: bool) -> Option<Following> {
     let (sender, lines) = mpsc::channel(LINES_MAX);
     let mut followers = followers();
     if followers.all.len() >= FOLLOWERS_MAX {
@@ -141,7 +141,7 @@ pub(crate) fn close(server: usize) {
 }
 
 /// The time as RFC 3339 has it, in UTC.
-pub(super) fn now() -> String {
+pub(crate) fn now() -> String {
     let mut text = String::new();
     // It fails only if the text does, which has no bound.
     let _ = SystemTime.format_time(&mut Writer::new(&mut text));

@@ -9,12 +9,12 @@ use rand::SeedableRng;
 use rand::rngs::{StdRng, SysRng};
 use serde::Serialize;
 
-use super::definition::{Definition, Dns};
-use super::execute::Run;
-use super::stored::{Queries, Stored};
 use crate::answer::{Answer, Failure, Outcome};
 use crate::ask::{Asked, Read, View};
 use crate::permission::{Access, Caller, Resource};
+use crate::query::Run;
+use crate::query::definition::{Definition, Dns};
+use crate::query::stored::{Queries, Stored};
 use crate::request::Call;
 use crate::route::{Route, get, put, route};
 use crate::shape::{CheckShape, NodeShape, ServiceShape};

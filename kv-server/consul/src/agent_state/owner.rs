@@ -15,22 +15,22 @@ use super::definition::CheckDefinition;
 use crate::probe::{Checks, Outcome};
 
 /// The byte in a definition's name that marks a service or a check.
-pub(super) const SERVICE: u8 = b's';
-pub(super) const CHECK: u8 = b'c';
+pub(crate) const SERVICE: u8 = b's';
+pub(crate) const CHECK: u8 = b'c';
 
 /// Ids of definitions.
-pub(super) type Ids = BTreeSet<String>;
+pub(crate) type Ids = BTreeSet<String>;
 
 /// A definition of a check as it is kept.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(super) struct Kept {
+pub(crate) struct Kept {
     /// It came from a file of this member, not from a request.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(super) is_of_file: bool,
+    pub(crate) is_of_file: bool,
     /// None for a check that only somebody's word changes, as for maintenance.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) check: Option<CheckDefinition>,
+    pub(crate) check: Option<CheckDefinition>,
 }
 
 /// An agent in a datacenter.
@@ -43,7 +43,7 @@ pub(crate) struct Owner {
 }
 
 impl Owner {
-    pub(super) fn member(node: &str, checks: Checks) -> Self {
+    pub(crate) fn member(node: &str, checks: Checks) -> Self {
         let (node, checks) = (node.to_owned(), Some(checks));
         Self { node, checks }
     }
@@ -56,14 +56,14 @@ impl Owner {
         self.checks.is_some()
     }
 
-    pub(super) fn name(&self, kind: u8, id: &str) -> Bytes {
+    pub(crate) fn name(&self, kind: u8, id: &str) -> Bytes {
         [self.node.as_bytes(), &[0, kind], id.as_bytes()]
             .concat()
             .into()
     }
 
     /// The ids of what this agent has registered.
-    pub(super) fn ids<'a>(
+    pub(crate) fn ids<'a>(
         &self,
         catalog: &'a Catalog,
         kind: u8,
@@ -83,20 +83,20 @@ impl Owner {
     }
 
     /// A service, if this agent has registered it.
-    pub(super) fn service<'a>(&self, catalog: &'a Catalog, id: &str) -> Option<&'a Service> {
+    pub(crate) fn service<'a>(&self, catalog: &'a Catalog, id: &str) -> Option<&'a Service> {
         catalog.document(Kind::Definition, &self.name(SERVICE, id))?;
         Some(catalog.service(&self.node, id)?)
     }
 
     /// The checks that this agent has registered, by id, each as it is now: the catalog may hear of it later.
-    pub(super) fn checks(&self, catalog: &Catalog) -> Vec<Check> {
+    pub(crate) fn checks(&self, catalog: &Catalog) -> Vec<Check> {
         let ids = self.ids(catalog, CHECK);
         let rows = ids.filter_map(|(id, _)| catalog.check(&self.node, id));
         rows.map(|row| self.now(row)).collect()
     }
 
     /// Those of [`Self::checks`] that determine the health of a service: its own, and the node's.
-    pub(super) fn health_of(&self, catalog: &Catalog, service: &Service) -> Vec<Check> {
+    pub(crate) fn health_of(&self, catalog: &Catalog, service: &Service) -> Vec<Check> {
         let rows = catalog.health_of(service);
         let mut checks: Vec<_> = rows
             .filter_map(|row| self.check(catalog, &row.id))
@@ -106,7 +106,7 @@ impl Owner {
     }
 
     /// A check, if this agent has registered it.
-    pub(super) fn check(&self, catalog: &Catalog, id: &str) -> Option<Check> {
+    pub(crate) fn check(&self, catalog: &Catalog, id: &str) -> Option<Check> {
         catalog.document(Kind::Definition, &self.name(CHECK, id))?;
         Some(self.now(catalog.check(&self.node, id)?))
     }
@@ -125,7 +125,7 @@ impl Owner {
     }
 
     /// The services and the checks that files have defined.
-    pub(super) fn of_files(&self, catalog: &Catalog) -> (Ids, Ids) {
+    pub(crate) fn of_files(&self, catalog: &Catalog) -> (Ids, Ids) {
         let of = |kind: u8| {
             let ids = self.ids(catalog, kind);
             let ids = ids.filter(|(_, document)| {
@@ -138,13 +138,13 @@ impl Owner {
     }
 
     /// Notes that a service is this agent's.
-    pub(super) fn own_service(&self, id: &str, is_of_file: bool) -> Op {
+    pub(crate) fn own_service(&self, id: &str, is_of_file: bool) -> Op {
         let check = None;
         self.own(SERVICE, id, &Kept { is_of_file, check })
     }
 
     /// Notes that a check is this agent's, and how it is done.
-    pub(super) fn own_check(&self, id: &str, kept: &Kept) -> Op {
+    pub(crate) fn own_check(&self, id: &str, kept: &Kept) -> Op {
         match self.is_member() {
             true => self.own(CHECK, id, kept),
             // A client agent keeps the definition in its journal, so no member can ever run it.

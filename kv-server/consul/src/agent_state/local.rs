@@ -14,10 +14,10 @@ use crate::probe::{Checks, Definition, Outcome, Runner, Status};
 /// The agent of this member in a datacenter.
 pub(crate) struct Local {
     pub(crate) owner: Owner,
-    pub(super) checks: Checks,
-    pub(super) told: Arc<Told>,
+    pub(crate) checks: Checks,
+    pub(crate) told: Arc<Told>,
     /// Held from finding the node's own rows outdated until their write is applied here, so that only one task writes them.
-    pub(super) registering: tokio::sync::Mutex<()>,
+    pub(crate) registering: tokio::sync::Mutex<()>,
     known: Mutex<Known>,
 }
 
@@ -100,7 +100,7 @@ impl Local {
 
     /// Gives the runner some checks that were just registered. It does not look at all the others, of which there may be thousands:
     /// [`look`](Self::look) does that soon, and has the last word.
-    pub(super) fn look_at(&self, catalog: &Catalog, checks: &[Arc<Check>]) {
+    pub(crate) fn look_at(&self, catalog: &Catalog, checks: &[Arc<Check>]) {
         let mut known = self.lock();
         if catalog.index() <= known.index {
             return;
@@ -185,7 +185,7 @@ fn read(id: &str, document: &Document) -> Option<KnownCheck> {
 }
 
 /// The health of what an alias stands for: the worst of its checks.
-pub(super) fn stand_in(alias: &Alias, own_node: &str, catalog: &Catalog) -> Outcome {
+pub(crate) fn stand_in(alias: &Alias, own_node: &str, catalog: &Catalog) -> Outcome {
     let node = if alias.node.is_empty() {
         own_node
     } else {

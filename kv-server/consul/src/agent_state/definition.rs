@@ -83,7 +83,7 @@ pub(crate) struct CheckDefinition {
         alias = "ScriptArgs",
         skip_serializing_if = "Vec::is_empty"
     )]
-    pub(super) args: Vec<String>,
+    pub(crate) args: Vec<String>,
     #[serde(skip_serializing_if = "String::is_empty")]
     alias_node: String,
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -136,7 +136,7 @@ pub(crate) struct Alias {
 
 impl CheckDefinition {
     /// The id that it gets when it is registered by itself.
-    pub(super) fn own_id(&self) -> &str {
+    pub(crate) fn own_id(&self) -> &str {
         let names = [&self.id, &self.check_id];
         let given = names.into_iter().find(|name| !name.is_empty());
         given.unwrap_or(&self.name)

@@ -16,14 +16,14 @@ use crate::answer::Failure;
 /// The shortest time between two batches.
 const BATCH_PAUSE: Duration = Duration::from_millis(100);
 /// How long a heartbeat waits for the leader. It is shorter than the agent's timeout, so the agent learns that this member is reachable.
-pub(super) const HEARTBEAT_WAIT: Duration = Duration::from_millis(1_500);
+pub(crate) const HEARTBEAT_WAIT: Duration = Duration::from_millis(1_500);
 
 /// The result of a batch.
-pub(super) struct Renewed {
+pub(crate) struct Renewed {
     /// The nodes whose expiry is in flight.
-    pub(super) refused: Vec<String>,
+    pub(crate) refused: Vec<String>,
     /// The URLs of all servers.
-    pub(super) servers: Vec<String>,
+    pub(crate) servers: Vec<String>,
 }
 
 type Done = Option<Result<Arc<Renewed>, Failure>>;
@@ -51,7 +51,7 @@ impl Heartbeats {
     ///
     /// # Errors
     /// 500 without a leader.
-    pub(super) async fn renew<K: ConsulKeyspace>(
+    pub(crate) async fn renew<K: ConsulKeyspace>(
         &self,
         keyspace: &K,
         cluster: &Arc<dyn Cluster>,

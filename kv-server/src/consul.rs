@@ -6,9 +6,12 @@
 //! The sockets are bound before the start, and served after the definitions of the files are registered. A client that connects earlier
 //! waits in the backlog. Without a leader they are served all the same, and the definitions follow.
 
+mod node_name;
+mod setup;
+
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,31 +22,30 @@ pub use flotilla_consul::configuration::{self, Configuration};
 pub use flotilla_consul::{Agent, Limits, Ports, Scripts, log_layer};
 #[doc(hidden)]
 pub use flotilla_consul::{client, compiled::serve_unformed};
+#[doc(hidden)]
+pub use setup::complete;
+pub use setup::{ConsulSetup, PreparedConsul};
 
 use flotilla_consul::compiled::{self, Local, Process, Warnings};
 use flotilla_consul::configuration::Checked;
 use flotilla_consul::{Consul, dns};
 use flotilla_http::{Endpoint, Endpoints};
-use flotilla_keyspace::consul::liveness::{agent_id, is_alive, release};
-use flotilla_keyspace::consul::{ConsulKeyspace as _, Kind, Operation, Operations};
-use flotilla_keyspace::mvcc::CommandResult;
-use flotilla_keyspace::sha256::Sha256;
-use flotilla_keyspace::{Keyspace as _, LocalState, ScanPool};
-use flotilla_proto::command::command::Op;
-use multiraft::sockets::local_addr;
+use flotilla_keyspace::{LocalState, ScanPool};
 use multiraft::tls::Listener;
 use multiraft::transport::TransportWatcher;
 use multiraft::urls::host_of;
-use raft_log::{GroupId, NodeId};
+use raft_log::NodeId;
 use tokio::runtime::Builder;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tracing::{error, info, warn};
 
-use crate::node::{Front, KeyspaceKind, NameTaken, Node, NodeView, WantedKeyspace, claim};
+use crate::node::{Front, KeyspaceKind, Node, NodeView, WantedKeyspace};
 use crate::server::ServerOptions;
 use crate::services::Services;
+use node_name::{Fronts, Unclaimed, claim_name};
+use setup::{is_protected, node_id, own_datacenter};
 
 /// How often it is looked whether the name of the node is still this member's, and tried again what failed.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -56,81 +58,7 @@ const DATACENTERS_WAIT: Duration = Duration::from_secs(30);
 /// How long a caller waits for a reload, which then continues in the background.
 const RELOAD_WAIT: Duration = Duration::from_secs(10);
 
-/// What Consul's clients are served.
-pub struct ConsulSetup {
-    /// The datacenters, with the URLs that clients are told.
-    pub datacenters: Vec<WantedKeyspace>,
-    /// This member as a node of them. An empty id or address, and ports of listeners, are filled in.
-    pub agent: Agent,
-    /// Where the DNS is served, by UDP and TCP.
-    pub dns: Vec<SocketAddr>,
-    /// Consul's own configuration: its services and checks, which belong to the datacenter that it names or to the first one, and the
-    /// settings of the DNS.
-    pub configuration: Configuration,
-}
-
-/// A [`ConsulSetup`] with its validated files, and with the sockets of its DNS server bound.
-pub struct PreparedConsul {
-    setup: ConsulSetup,
-    files: Checked,
-    dns: Option<(dns::Sockets, dns::Options)>,
-}
-
-impl PreparedConsul {
-    /// Binds the sockets of the DNS server. The server obeys `files` in place of [`ConsulSetup::configuration`], and reloads their sources.
-    ///
-    /// # Errors
-    /// A socket cannot be bound, or the domain is not a name.
-    pub fn new(setup: ConsulSetup, files: Checked) -> Result<Self, String> {
-        let mut dns = None;
-        if !setup.dns.is_empty() {
-            let own = own_datacenter(&setup.datacenters, &files.configuration);
-            let options = dns::Options::of(&files.configuration, &own, &setup.agent.node)?;
-            let sockets = dns::Sockets::bind(&setup.dns);
-            let sockets =
-                sockets.map_err(|error| format!("cannot serve Consul's DNS at {error}"))?;
-            dns = Some((sockets, options));
-        }
-        Ok(Self { setup, files, dns })
-    }
-
-    /// The datacenters that this member serves, in the order of their listeners.
-    pub(crate) fn datacenters(&self) -> &[WantedKeyspace] {
-        &self.setup.datacenters
-    }
-
-    /// The node id that this member will have.
-    pub(crate) fn node_id(&self, cluster: u64, member: NodeId) -> String {
-        match self.setup.agent.id.as_str() {
-            "" => node_id(cluster, member),
-            id => id.to_owned(),
-        }
-    }
-
-    /// The domain of Consul's DNS names.
-    pub(crate) fn domain(&self) -> &str {
-        let configured = self.files.configuration.domain.as_deref();
-        configured.unwrap_or("consul")
-    }
-
-    /// For a program that has only a [`Configuration`].
-    pub(crate) fn of(setup: ConsulSetup) -> Result<Self, String> {
-        let files = Checked::of(setup.configuration.clone(), &setup.agent.files);
-        files.log();
-        Self::new(setup, files)
-    }
-}
-
-/// The datacenter of what the files define, and of DNS names without one.
-fn own_datacenter(served: &[WantedKeyspace], files: &Configuration) -> String {
-    let named = served
-        .iter()
-        .find(|one| Some(&one.name) == files.datacenter.as_ref());
-    let own = named.or(served.first());
-    own.map(|one| one.name.clone()).unwrap_or_default()
-}
-
-/// The same with the listeners of each datacenter.
+/// A [`PreparedConsul`] with the listeners of each datacenter.
 pub(crate) type Listening = (PreparedConsul, Vec<Vec<Listener>>);
 
 /// The parts of the server that serve them.
@@ -141,9 +69,6 @@ pub(crate) struct Beside {
     pub(crate) peer_urls: Vec<String>,
     pub(crate) data_dir: PathBuf,
 }
-
-/// Datacenters by name, each with its group.
-type Fronts = BTreeMap<String, (GroupId, Local)>;
 
 enum Event {
     /// A datacenter is there.
@@ -386,7 +311,7 @@ impl Work {
         let mut wrong = None;
         let mut reloading = None;
         loop {
-            let claimed = self.claim(&fronts).await;
+            let claimed = claim_name(&fronts, &self.agent.node, self.member).await;
             let is_new = claimed.is_ok() && consul.is_none();
             if is_new {
                 consul = Some(self.start(&fronts)?);
@@ -446,55 +371,6 @@ impl Work {
                 Ok(None) => return Ok(()),
             }
         }
-    }
-
-    /// Makes the node's name this member's in all datacenters.
-    async fn claim(&self, fronts: &Fronts) -> Result<(), Unclaimed> {
-        let node = &self.agent.node;
-        for (datacenter, (_, keyspace)) in fronts {
-            let taken = |NameTaken(other)| {
-                Unclaimed::Taken(format!(
-                    "member {other} already uses the node name {node:?} in the datacenter {datacenter:?}, so this member does not \
-                     serve Consul's clients: set a different node_name in a --consul-config file"
-                ))
-            };
-            let catalog = keyspace.catalog();
-            let held = catalog.document(Kind::Member, node.as_bytes());
-            if let Some(held) = held.filter(|held| agent_id(held).is_some()) {
-                if is_alive(&catalog, node) {
-                    return Err(Unclaimed::Taken(format!(
-                        "a client agent uses the node name {node:?} in the datacenter {datacenter:?}, so this member does not serve \
-                         Consul's clients: stop that agent, or set a different node_name"
-                    )));
-                }
-                commit(keyspace, release(node, held).into()).await?;
-                return Err(Unclaimed::Failed(
-                    "removed a failed client agent of the same name".to_owned(),
-                ));
-            }
-            let next = || claim(&keyspace.catalog(), node, self.member).map_err(taken);
-            // Each command moves some services from a former node name, so the loop ends.
-            while !next()?.is_empty() {
-                // The log may not be replayed yet, and a service that the catalog lacks would be deleted with the former node.
-                let fresh = keyspace.fresh().await;
-                fresh.map_err(|error| Unclaimed::Failed(error.to_string()))?;
-                let ops = next()?;
-                if ops.is_empty() {
-                    break;
-                }
-                let former = removed_node(&ops);
-                commit(keyspace, ops).await?;
-                if let Some(former) = former {
-                    warn!(
-                        datacenter,
-                        former,
-                        node,
-                        "the node name has changed: its services and checks were moved, and its sessions were invalidated"
-                    );
-                }
-            }
-        }
-        Ok(())
     }
 
     /// Starts the front end, which serves no listener yet.
@@ -574,167 +450,5 @@ impl Work {
         );
         local.read_keys_with(Arc::clone(&front.keyspace.readers));
         local
-    }
-}
-
-async fn commit(
-    keyspace: &Local,
-    ops: Vec<flotilla_keyspace::consul::Op>,
-) -> Result<(), Unclaimed> {
-    let operations = ops.into_iter().map(|op| Operation { op: Some(op) });
-    let operations = operations.collect();
-    match keyspace.commit(Op::Consul(Operations { operations })).await {
-        Ok(CommandResult::Consul(Ok(_))) => Ok(()),
-        // Another member may have taken the name: the next attempt reports that.
-        Ok(refused) => Err(Unclaimed::Failed(format!("{refused:?}"))),
-        Err(error) => Err(Unclaimed::Failed(error.to_string())),
-    }
-}
-
-/// The name of the node that these operations remove.
-fn removed_node(ops: &[flotilla_keyspace::consul::Op]) -> Option<String> {
-    use flotilla_keyspace::consul::{Op, Verb};
-    ops.iter().find_map(|op| match op {
-        Op::Node(op) if op.verb() == Verb::Delete => Some(op.node.as_ref()?.name.clone()),
-        _ => None,
-    })
-}
-
-/// Why this member does not have the name of its node.
-enum Unclaimed {
-    /// Another one has it; the text says what to do.
-    Taken(String),
-    /// It can be tried again.
-    Failed(String),
-}
-
-/// Fills in an agent's tagged addresses and ports, and validates where it listens.
-///
-/// # Errors
-/// Of the sockets; or other hosts could run programs on this one.
-#[doc(hidden)]
-pub fn complete<'a>(
-    agent: &mut Agent,
-    listeners: impl Iterator<Item = &'a Listener>,
-) -> io::Result<()> {
-    for tag in tags_of(&agent.address) {
-        let address = agent.address.clone();
-        agent.tagged_addresses.entry(tag).or_insert(address);
-    }
-    let mut addresses = Vec::new();
-    for listener in listeners {
-        let address = local_addr(&listener.socket)?;
-        addresses.push(address);
-        let port = address.port();
-        let known = match listener.tls {
-            Some(_) => &mut agent.ports.https,
-            None => &mut agent.ports.http,
-        };
-        if *known == 0 {
-            *known = port;
-        }
-    }
-    if let Some(warning) = exposure(agent, &addresses).map_err(io::Error::other)? {
-        warn!("{warning}");
-    }
-    Ok(())
-}
-
-/// Whether a request without a token is denied by default.
-fn is_protected(agent: &Agent) -> bool {
-    agent.acl.as_ref().is_some_and(|acl| !acl.allows_by_default)
-}
-
-/// Judges the addresses of the API at a start. Gives a warning if other hosts can use it without a token.
-///
-/// # Errors
-/// They could run programs here.
-fn exposure(agent: &Agent, addresses: &[SocketAddr]) -> Result<Option<String>, String> {
-    let is_protected = is_protected(agent);
-    agent.scripts.check_exposure(is_protected, addresses)?;
-    let open = addresses.iter().find(|address| !address.ip().is_loopback());
-    Ok(open.filter(|_| !is_protected).map(|address| {
-        format!(
-            "Consul's API at {address} needs no token, so its clients can read all keys and register checks that call other hosts: \
-             set acl.enabled and acl.default_policy = \"deny\", or listen on loopback only"
-        )
-    }))
-}
-
-/// The tags under which clients look for an address, which all stand for the same one here.
-fn tags_of(address: &str) -> impl Iterator<Item = String> + use<> {
-    let kind = match address.parse() {
-        Ok(IpAddr::V4(_)) => Some("ipv4"),
-        Ok(IpAddr::V6(_)) => Some("ipv6"),
-        Err(_) => None,
-    };
-    ["lan", "wan"].into_iter().flat_map(move |place| {
-        let precise = kind.map(|kind| format!("{place}_{kind}"));
-        [place.to_owned()].into_iter().chain(precise)
-    })
-}
-
-/// A UUID that stays the same for a member, and is no other one's.
-fn node_id(cluster: u64, member: NodeId) -> String {
-    let mut hasher = Sha256::new();
-    hasher.update(&cluster.to_be_bytes());
-    hasher.update(&member.0.to_be_bytes());
-    let digest = hasher.finalize();
-    let mut id: [u8; 16] = *digest.first_chunk().expect("a digest has 32 bytes");
-    // The marks of a random one, which is what clients expect.
-    id[6] = (id[6] & 0x0f) | 0x40;
-    id[8] = (id[8] & 0x3f) | 0x80;
-    let id = u128::from_be_bytes(id);
-    let hex = format!("{id:032x}");
-    let parts = [
-        &hex[..8],
-        &hex[8..12],
-        &hex[12..16],
-        &hex[16..20],
-        &hex[20..],
-    ];
-    parts.join("-")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn addresses_have_the_tags_of_consul() {
-        let tags = |address| tags_of(address).collect::<Vec<_>>();
-        assert_eq!(tags("10.0.0.1"), ["lan", "lan_ipv4", "wan", "wan_ipv4"]);
-        assert_eq!(tags("::1"), ["lan", "lan_ipv6", "wan", "wan_ipv6"]);
-        assert_eq!(tags("a.example"), ["lan", "wan"]);
-    }
-
-    #[test]
-    fn open_listener_without_need_of_a_token_is_warned_of_and_refused_with_scripts() {
-        let addresses = ["127.0.0.1:1", "0.0.0.0:2"].map(|text| text.parse().unwrap());
-        for (allows, is_open) in [(None, true), (Some(true), true), (Some(false), false)] {
-            let acl = allows.map(|allows_by_default| flotilla_consul::acl::Options {
-                allows_by_default,
-                ..Default::default()
-            });
-            let mut agent = Agent {
-                acl,
-                ..Agent::default()
-            };
-            assert_eq!(exposure(&agent, &addresses).unwrap().is_some(), is_open);
-            agent.scripts = Scripts::Always;
-            assert_eq!(exposure(&agent, &addresses).is_err(), is_open);
-            assert_eq!(exposure(&agent, &addresses[..1]), Ok(None));
-        }
-    }
-
-    #[test]
-    fn node_id_is_a_uuid_of_the_member_alone() {
-        let id = node_id(1, NodeId(2));
-        let lengths: Vec<_> = id.split('-').map(str::len).collect();
-        assert_eq!(lengths, [8, 4, 4, 4, 12], "{id}");
-        assert_eq!(&id[14..15], "4", "{id}");
-        assert_eq!(id, node_id(1, NodeId(2)));
-        assert_ne!(id, node_id(2, NodeId(2)));
-        assert_ne!(id, node_id(1, NodeId(3)));
     }
 }

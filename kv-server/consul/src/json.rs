@@ -6,13 +6,14 @@
 //! As Go's decoder does, it replaces invalid UTF-8 and unpaired surrogates with U+FFFD, and ignores what follows the first value.
 
 use std::borrow::Cow;
-use std::fmt::Display;
+use std::convert::Infallible;
+use std::fmt::{self, Display};
 
 use serde::Deserialize;
 use serde::de::value::StrDeserializer;
 use serde::de::{
-    DeserializeOwned, DeserializeSeed, Deserializer, IntoDeserializer, MapAccess, SeqAccess,
-    Visitor,
+    DeserializeOwned, DeserializeSeed, Deserializer, Error as _, Expected, IntoDeserializer,
+    MapAccess, SeqAccess, Visitor,
 };
 use serde::forward_to_deserialize_any;
 use serde_json::{Error, Map, Value};
@@ -137,14 +138,59 @@ pub(crate) fn from_value<T: DeserializeOwned>(value: Value) -> Result<T, Error> 
 
 /// Whether a key of a request names a field.
 fn is_same(key: &str, field: &str) -> bool {
-    let letters = |text: &str| {
-        let bytes: Vec<u8> = text.bytes().filter(|byte| *byte != b'_').collect();
-        bytes.to_ascii_lowercase()
-    };
-    key == field || letters(key) == letters(field)
+    fn letters(text: &str) -> impl Iterator<Item = u8> {
+        let bytes = text.bytes().filter(|byte| *byte != b'_');
+        bytes.map(|byte| byte.to_ascii_lowercase())
+    }
+    key == field || letters(key).eq(letters(field))
 }
 
+/// Each method calls only those methods of a visitor that can succeed, because every call is compiled for every type.
 struct Lenient(Value);
+
+impl Lenient {
+    /// The fields of a struct, or without `names` the entries of a map.
+    #[inline(never)]
+    fn fields(
+        self,
+        names: &'static [&'static str],
+        expected: &dyn Expected,
+    ) -> Result<Fields, Error> {
+        match self.0 {
+            Value::Object(object) => Ok(Fields::of(object, names)),
+            Value::Null => Ok(Fields::of(Map::new(), names)),
+            Value::Array(_) if !names.is_empty() => {
+                Err(Error::custom("expected an object, found a list"))
+            }
+            _ => Err(self.invalid_type(expected)),
+        }
+    }
+
+    #[inline(never)]
+    fn items(self, expected: &dyn Expected) -> Result<Items, Error> {
+        match self.0 {
+            Value::Array(items) => Ok(Items(items.into_iter())),
+            Value::Null => Ok(Items(Vec::new().into_iter())),
+            _ => Err(self.invalid_type(expected)),
+        }
+    }
+
+    /// The error of a visitor that accepts nothing.
+    fn invalid_type(self, expected: &dyn Expected) -> Error {
+        struct Nothing<'a>(&'a dyn Expected);
+
+        impl Visitor<'_> for Nothing<'_> {
+            type Value = Infallible;
+
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                Expected::fmt(self.0, f)
+            }
+        }
+
+        let Err(error) = self.deserialize_any(Nothing(expected));
+        error
+    }
+}
 
 macro_rules! or_default {
     ($($method:ident $visit:ident $default:expr;)*) => {
@@ -164,7 +210,10 @@ impl<'de> Deserializer<'de> for Lenient {
         match self.0 {
             Value::Array(items) => visitor.visit_seq(Items(items.into_iter())),
             Value::Object(fields) => visitor.visit_map(Fields::of(fields, &[])),
-            simple => simple.deserialize_any(visitor),
+            Value::String(text) => visitor.visit_string(text),
+            Value::Number(number) => number.deserialize_any(visitor),
+            Value::Bool(is_true) => visitor.visit_bool(is_true),
+            Value::Null => visitor.visit_unit(),
         }
     }
 
@@ -174,13 +223,17 @@ impl<'de> Deserializer<'de> for Lenient {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        match self.0 {
-            Value::Object(object) => visitor.visit_map(Fields::of(object, fields)),
-            Value::Null => visitor.visit_map(Fields::of(Map::new(), fields)),
-            // An array would be read as the fields in their order.
-            Value::Array(_) => Err(serde::de::Error::custom("expected an object, found a list")),
-            _ => self.deserialize_any(visitor),
-        }
+        let fields = self.fields(fields, &visitor)?;
+        visitor.visit_map(fields)
+    }
+
+    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        self.deserialize_struct("", &[], visitor)
+    }
+
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        let items = self.items(&visitor)?;
+        visitor.visit_seq(items)
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -205,7 +258,7 @@ impl<'de> Deserializer<'de> for Lenient {
         visitor: V,
     ) -> Result<V::Value, Error> {
         let Value::String(text) = self.0 else {
-            return Err(serde::de::Error::custom("expected a string"));
+            return Err(Error::custom("expected a string"));
         };
         let variant = variants.iter().find(|variant| is_same(&text, variant));
         let name = variant.map_or(text.as_str(), |variant| variant);
@@ -220,8 +273,6 @@ impl<'de> Deserializer<'de> for Lenient {
         deserialize_u64 visit_u64 0;
         deserialize_i64 visit_i64 0;
         deserialize_f64 visit_f64 0.0;
-        deserialize_seq visit_seq Items(Vec::new().into_iter());
-        deserialize_map visit_map Fields::of(Map::new(), &[]);
     }
 
     forward_to_deserialize_any! {
@@ -280,6 +331,19 @@ impl Fields {
             name: None,
         }
     }
+
+    /// Moves to the next field, and returns its key.
+    #[inline(never)]
+    fn advance(&mut self) -> Option<String> {
+        let (key, value) = self.fields.next()?;
+        self.value = Some(value);
+        self.name = self
+            .names
+            .iter()
+            .copied()
+            .find(|name| *name == key.as_str());
+        Some(key)
+    }
 }
 
 impl<'de> MapAccess<'de> for Fields {
@@ -289,18 +353,11 @@ impl<'de> MapAccess<'de> for Fields {
         &mut self,
         seed: T,
     ) -> Result<Option<T::Value>, Error> {
-        let Some((key, value)) = self.fields.next() else {
-            return Ok(None);
-        };
-        self.value = Some(value);
-        self.name = self
-            .names
-            .iter()
-            .copied()
-            .find(|name| *name == key.as_str());
-        seed.deserialize(Lenient(Value::String(key))).map(Some)
+        let key = self.advance().map(String::into_deserializer);
+        key.map(|key| seed.deserialize(key)).transpose()
     }
 
+    #[inline(never)]
     fn next_value_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<T::Value, Error> {
         let value = self.value.take().expect("a key comes before its value");
         let name = self.name;
@@ -313,7 +370,7 @@ impl<'de> MapAccess<'de> for Fields {
 fn in_field(name: Option<&str>, error: Error) -> Error {
     let text = error.to_string();
     match name.filter(|_| text.starts_with("invalid ") || text.starts_with("expected ")) {
-        Some(name) => serde::de::Error::custom(format!("field {name}: {text}")),
+        Some(name) => Error::custom(format!("field {name}: {text}")),
         None => error,
     }
 }
@@ -403,6 +460,19 @@ mod tests {
             let text = read::<Outer>(body.as_bytes()).unwrap_err().to_string();
             let expected = format!("Request decode failed: field {name}: invalid type");
             assert!(text.starts_with(&expected), "{text}");
+        }
+    }
+
+    #[test]
+    fn wrong_type_for_a_list_or_an_object_is_refused_with_both_types() {
+        for (body, expected) in [
+            ("[]", "expected an object, found a list"),
+            ("-1", "integer `-1`, expected struct Outer"),
+            (r#"{"Tags": {}}"#, "map, expected a sequence"),
+            (r#"{"Meta": []}"#, "sequence, expected a map"),
+        ] {
+            let text = read::<Outer>(body.as_bytes()).unwrap_err().to_string();
+            assert!(text.ends_with(expected), "{text}");
         }
     }
 

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use std::fmt;
 use std::io::Write;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use flotilla_http::{BoxError, Content};
@@ -81,10 +81,10 @@ impl Answer {
 
     /// A value as JSON.
     pub(crate) fn json(value: &(impl Serialize + ?Sized)) -> Self {
-        let mut text = BytesMut::with_capacity(256).writer();
+        let mut text = Vec::with_capacity(256);
         serde_json::to_writer(&mut text, value)
             .expect("keys are strings, and memory does not fail");
-        Self::written(text.into_inner().freeze())
+        Self::written(text.into())
     }
 
     /// Compact JSON that was written already.

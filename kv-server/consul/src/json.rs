@@ -136,6 +136,15 @@ pub(crate) fn from_value<T: DeserializeOwned>(value: Value) -> Result<T, Error> 
     T::deserialize(Lenient(value))
 }
 
+/// Reads stored JSON of a type that requests have too, so that the type is compiled for one deserializer. It builds a tree first, so
+/// frequent reads use `serde_json` itself.
+///
+/// # Errors
+/// It is not JSON, or has another shape.
+pub(crate) fn from_stored<T: DeserializeOwned>(json: &[u8]) -> Result<T, Error> {
+    from_value(serde_json::from_slice(json)?)
+}
+
 /// Whether a key of a request names a field.
 fn is_same(key: &str, field: &str) -> bool {
     fn letters(text: &str) -> impl Iterator<Item = u8> {

@@ -339,5 +339,6 @@ fn write(json: &mut BytesMut, kind: &str, shape: &impl Serialize) {
     json.put_slice(b"{\"");
     json.put_slice(kind.as_bytes());
     json.put_slice(b"\":");
-    serde_json::to_writer(json.writer(), shape).expect("memory does not fail");
+    // The other routes write to a `Vec`, and each further writer compiles the shapes again.
+    json.put_slice(&serde_json::to_vec(shape).expect("memory does not fail"));
 }

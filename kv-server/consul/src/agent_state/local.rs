@@ -161,7 +161,7 @@ impl Local {
 
 /// None for a check that the runner has nothing to do with.
 fn read(id: &str, document: &Document) -> Option<KnownCheck> {
-    let kept: Result<Kept, _> = serde_json::from_slice(&document.body);
+    let kept: Result<Kept, _> = crate::json::from_stored(&document.body);
     let kept = kept.map_err(|error| error.to_string());
     let compiled = kept.and_then(|kept| {
         let Some(check) = kept.check else {

@@ -129,7 +129,7 @@ impl Owner {
         let of = |kind: u8| {
             let ids = self.ids(catalog, kind);
             let ids = ids.filter(|(_, document)| {
-                let kept: Result<Kept, _> = serde_json::from_slice(&document.body);
+                let kept: Result<Kept, _> = crate::json::from_stored(&document.body);
                 kept.is_ok_and(|kept| kept.is_of_file)
             });
             ids.map(|(id, _)| id.to_owned()).collect()

@@ -121,7 +121,7 @@ impl Registry {
         state.damaged = found.damaged.iter().filter(is_entry).cloned().collect();
         let mut changed = Vec::new();
         for (name, content) in found.records.iter().filter(|(name, _)| is_entry(name)) {
-            match serde_json::from_slice::<Entry>(content) {
+            match crate::json::from_stored::<Entry>(content) {
                 Ok(entry) if entry.record() == *name => {
                     changed.extend(registry.insert(&mut state, entry))
                 }

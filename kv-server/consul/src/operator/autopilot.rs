@@ -81,7 +81,7 @@ async fn read<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     call.ask(Subject::Documents(Kind::Setting), |view| {
         let stored = view.catalog.document(Kind::Setting, NAME);
         let settings = stored.and_then(|document| {
-            let settings: Settings = serde_json::from_slice(&document.body).ok()?;
+            let settings: Settings = crate::json::from_stored(&document.body).ok()?;
             Some(Settings {
                 create_index: document.create_index,
                 modify_index: document.modify_index,

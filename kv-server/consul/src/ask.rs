@@ -65,12 +65,10 @@ pub(crate) trait Read<K: ConsulKeyspace>: Send + Sync + 'static {
     fn read(&self, asked: Asked<'_, K>) -> impl Future<Output = Outcome> + Send;
 }
 
-struct OfCatalog<F>(F);
+/// Boxed, so that all routes of the catalog share one copy of the code below.
+type OfCatalog = Box<dyn Fn(&View<'_>) -> Outcome + Send + Sync>;
 
-impl<K: ConsulKeyspace, F> Read<K> for OfCatalog<F>
-where
-    F: Fn(&View<'_>) -> Outcome + Send + Sync + 'static,
-{
+impl<K: ConsulKeyspace> Read<K> for OfCatalog {
     async fn read(&self, asked: Asked<'_, K>) -> Outcome {
         let catalog = asked.datacenter.keyspace.catalog();
         let view = View {
@@ -79,7 +77,7 @@ where
             datacenter: &asked.datacenter.name,
             is_filtered: Cell::new(false),
         };
-        let mut answer = (self.0)(&view)?;
+        let mut answer = self(&view)?;
         if view.is_filtered.get() {
             answer = answer.filtered();
         }
@@ -95,12 +93,12 @@ impl<K: ConsulKeyspace> Call<K> {
     ///
     /// # Errors
     /// Those of the parameters and of the function; 500 without a leader, unless the client wants any answer; 429 if too many wait.
-    pub(crate) async fn ask(
+    pub(crate) fn ask(
         self,
         subject: Subject,
         read: impl Fn(&View<'_>) -> Outcome + Send + Sync + 'static,
-    ) -> Outcome {
-        self.ask_with(subject, OfCatalog(read)).await
+    ) -> impl Future<Output = Outcome> + Send {
+        self.ask_with(subject, Box::new(read) as OfCatalog)
     }
 
     /// The same for answers that are not in the catalog alone.

@@ -222,11 +222,14 @@ impl<K: ConsulKeyspace> Datacenter<K> {
     ///
     /// # Errors
     /// 500: nobody leads, or there is no room. They may take effect all the same.
-    pub(crate) async fn commit(
+    pub(crate) fn commit(
         &self,
         operations: impl IntoIterator<Item = Op>,
-    ) -> Result<Done, Failure> {
-        let list = list(operations);
+    ) -> impl Future<Output = Result<Done, Failure>> + Send {
+        self.commit_list(list(operations))
+    }
+
+    async fn commit_list(&self, list: Operations) -> Result<Done, Failure> {
         // Writes of keys are the most frequent, and need no catalog.
         let rows = list.operations.iter().filter_map(|one| one.op.as_ref());
         let rows = rows.filter(|op| !matches!(op, Op::Key(_)));

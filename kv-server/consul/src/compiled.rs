@@ -12,11 +12,11 @@ use flotilla_http::{BrowserRules, Endpoint, Server};
 use flotilla_keyspace::{Cluster, LocalKeyspace, Replica};
 use multiraft::tls::Listener;
 
+use crate::client::Stateless;
 use crate::configuration::{Checked, Configuration};
 use crate::dns::{Options, Resolver};
 pub use crate::live::{Process, Warnings};
 use crate::server::{Agent, Consul};
-use crate::status::Unformed;
 
 /// A local keyspace over any replica.
 pub type Local = LocalKeyspace<Arc<dyn Replica>>;
@@ -44,7 +44,7 @@ pub fn serve_unformed(listeners: Vec<Listener>, browsers: BrowserRules) -> io::R
     let server = Server::start(1, Duration::from_secs(1), browsers)?;
     server
         .endpoints()
-        .open(listeners, Endpoint::new(Unformed))?;
+        .open(listeners, Endpoint::new(Stateless::Unformed))?;
     Ok(server)
 }
 

@@ -1,12 +1,12 @@
 //! `/v1/status`: who leads a datacenter, and who may.
 
-use flotilla_http::{Content, Received, Service};
+use flotilla_http::Content;
 use flotilla_keyspace::consul::ConsulKeyspace;
 use http::header::CONTENT_TYPE;
-use http::{Request, Response, StatusCode};
+use http::{Response, StatusCode};
 use raft_log::NodeId;
 
-use crate::answer::{Answer, Outcome};
+use crate::answer::{Answer, Outcome, Stream};
 use crate::request::Call;
 use crate::route::{Route, get};
 use crate::server::{Consul, Datacenter};
@@ -19,31 +19,24 @@ pub(crate) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
 }
 
 /// The API of a server that waits to form or join a cluster. Without it, requests would wait in the backlog for as long.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Unformed;
-
-impl Service for Unformed {
-    type Body = Received;
-
-    async fn call(&self, request: Request<Received>) -> Response<Content<Received>> {
-        let (status, kind, text) = match request.uri().path() {
-            "/v1/status/leader" => (StatusCode::OK, "application/json", "\"\""),
-            "/v1/status/peers" => (StatusCode::OK, "application/json", "[]"),
-            _ => (
-                StatusCode::INTERNAL_SERVER_ERROR,
-                "text/plain; charset=utf-8",
-                "No cluster leader: this server is waiting to form or join a cluster; its log has the reason",
-            ),
-        };
-        let response = Response::builder()
-            .status(status)
-            .header(CONTENT_TYPE, kind);
-        // A client agent then reports the text.
-        let response = response.header(crate::protocol::AGENT, "1");
-        response
-            .body(Content::Whole(text.into(), None))
-            .expect("the headers are valid")
-    }
+pub(crate) fn unformed(path: &str) -> Response<Content<Stream>> {
+    let (status, kind, text) = match path {
+        "/v1/status/leader" => (StatusCode::OK, "application/json", "\"\""),
+        "/v1/status/peers" => (StatusCode::OK, "application/json", "[]"),
+        _ => (
+            StatusCode::INTERNAL_SERVER_ERROR,
+            "text/plain; charset=utf-8",
+            "No cluster leader: this server is waiting to form or join a cluster; its log has the reason",
+        ),
+    };
+    let response = Response::builder()
+        .status(status)
+        .header(CONTENT_TYPE, kind);
+    // A client agent then reports the text.
+    let response = response.header(crate::protocol::AGENT, "1");
+    response
+        .body(Content::Whole(text.into(), None))
+        .expect("the headers are valid")
 }
 
 async fn leader<K: ConsulKeyspace>(call: Call<K>) -> Outcome {

@@ -33,7 +33,7 @@ use crate::{json, metrics, network};
 /// The agent buffers a request body up to this size, so that it can retry. It streams a body that is declared to be longer.
 const BUFFERED_MAX: usize = 8 << 20;
 
-pub(super) struct Front(pub(super) Arc<Client>);
+pub(crate) struct Front(pub(super) Arc<Client>);
 
 /// A request that has passed the agent's guards.
 struct Incoming {
@@ -418,7 +418,7 @@ impl Front {
 
 /// Runs work that must finish even if its client disconnects.
 async fn to_the_end(work: impl Future<Output = Result<(), Failure>> + Send + 'static) -> Outcome {
-    let done = tokio::spawn(work).await;
+    let done = tokio::spawn(super::boxed(work)).await;
     done.unwrap_or_else(|_| Err(Failure::internal("flotilla: the agent is stopping")))?;
     Ok(Answer::nothing())
 }

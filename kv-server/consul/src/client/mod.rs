@@ -25,12 +25,14 @@ mod proxy;
 mod registry;
 mod repair;
 mod results;
+mod stateless;
 mod tokens;
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::sync::{Arc, Mutex};
@@ -50,6 +52,7 @@ use self::heartbeat::{LEARNED, Servers};
 use self::journal::{Found, Journal};
 pub use self::link::{Tls, server_url};
 use self::registry::{Registry, in_background, to_json};
+pub(crate) use self::stateless::Stateless;
 use self::tokens::{TOKENS, Tokens};
 use crate::answer::Failure;
 use crate::configuration::Checked;
@@ -266,7 +269,7 @@ impl ClientAgent {
             client.define(&client.start).await;
             let mut is_ready = client.is_ready.subscribe();
             let working = Arc::clone(&client);
-            let work = tokio::spawn(async move { working.work().await });
+            let work = tokio::spawn(boxed(async move { working.work().await }));
             tokio::spawn(async move {
                 if work.await.is_err_and(|error| error.is_panic()) {
                     on_failure("the task that sends heartbeats and results has panicked");
@@ -297,7 +300,7 @@ impl ClientAgent {
         let client = &agent.client;
         let endpoint = Endpoint {
             tells_address: !client.agent.allow_write_http_from.is_empty(),
-            ..Endpoint::new(Front(Arc::clone(client)))
+            ..Endpoint::new(Stateless::ClientAgent(Front(Arc::clone(client))))
         };
         for address in agent
             .http
@@ -379,10 +382,10 @@ impl ClientAgent {
     ) -> Receiver<()> {
         let (done, finished) = sync_channel(0);
         let work = work(Arc::clone(&self.client));
-        self.http.runtime().spawn(async move {
+        self.http.runtime().spawn(boxed(async move {
             work.await;
             drop(done);
-        });
+        }));
         finished
     }
 
@@ -408,6 +411,13 @@ impl ClientAgent {
             );
         }
     }
+}
+
+/// Erases the type of a task, because tokio compiles several kilobytes for each one.
+fn boxed<T>(
+    task: impl Future<Output = T> + Send + 'static,
+) -> Pin<Box<dyn Future<Output = T> + Send>> {
+    Box::pin(task)
 }
 
 /// The addresses of `recursors`.

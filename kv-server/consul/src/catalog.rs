@@ -13,6 +13,7 @@ use serde_json::Value;
 use crate::answer::{Answer, Failure, Outcome};
 use crate::filter;
 use crate::json;
+use crate::object::Object;
 use crate::owners::Owners;
 use crate::permission::{Access, Resource};
 use crate::refusal;
@@ -75,8 +76,7 @@ async fn services<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
         let mut names = view.catalog.service_names();
         names.retain(|(name, _)| view.shows(Resource::Service, name));
         if !asks_more {
-            let names: BTreeMap<_, _> = names.into_iter().collect();
-            return Ok(Answer::json(&names));
+            return Ok(Answer::json(&Object(names)));
         }
         let mut found: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
         for (name, _) in names {
@@ -183,7 +183,7 @@ struct NodeServices<N, S> {
 async fn node<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     services_of(call, |found| {
         let found = found.map(|(node, services)| {
-            let services: BTreeMap<_, _> = services.into_iter().collect();
+            let services = Object(services);
             NodeServices { node, services }
         });
         Answer::json(&found)

@@ -35,6 +35,7 @@ mod kv;
 mod live;
 mod metrics;
 mod network;
+mod object;
 mod operator;
 mod owners;
 mod parameters;

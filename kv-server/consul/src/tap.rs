@@ -201,7 +201,8 @@ impl Line {
             ("@timestamp", &self.time),
         ];
         let named = named.map(|(name, text)| (name.to_owned(), Value::from(text.as_str())));
-        let mut fields: Map<String, Value> = named.into_iter().collect();
+        let mut fields = Map::new();
+        fields.extend(named);
         let own = self.fields.iter();
         fields.extend(own.map(|(name, value)| ((*name).to_owned(), Value::from(value.as_str()))));
         let mut text = Value::Object(fields).to_string();

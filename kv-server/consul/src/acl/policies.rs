@@ -8,6 +8,7 @@ use super::store::{Store, Stored, built_in_policies};
 use super::{Shown, begin, templates};
 use crate::answer::{Answer, Failure, Outcome};
 use crate::json;
+use crate::object::Object;
 use crate::permission::Access;
 use crate::request::Call;
 use crate::route::Route;
@@ -82,7 +83,7 @@ pub(super) async fn templates<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
     let all = templates::ALL
         .iter()
         .map(|template| (template.name, template));
-    let all: std::collections::BTreeMap<_, _> = all.collect();
+    let all = Object(all.collect());
     Ok(Answer::json(&all))
 }
 

@@ -1,6 +1,5 @@
 //! `/v1/agent/check` and `/v1/agent/checks`: the checks that this member has registered, and the word of clients about them.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use flotilla_keyspace::consul::ConsulKeyspace;
@@ -12,6 +11,7 @@ use crate::agent_state::definition::CheckDefinition;
 use crate::answer::{Answer, Failure, Outcome};
 use crate::catalog::remove_check;
 use crate::filter;
+use crate::object::Object;
 use crate::owners::permit_check;
 use crate::permission::{Access, Resource};
 use crate::probe::{self, OUTPUT_MAX, Status};
@@ -48,11 +48,9 @@ async fn list<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     checks.retain(|check| permit_check(&call.caller, check, Access::Read).is_ok());
     let shapes = checks
         .iter()
-        .map(|check| (&check.id, CheckShape::of(check)));
-    let shapes: BTreeMap<_, _> = shapes
-        .filter(|(_, shape)| selection.passes(shape))
-        .collect();
-    Ok(Answer::json(&shapes))
+        .map(|check| (check.id.as_str(), CheckShape::of(check)));
+    let shapes = shapes.filter(|(_, shape)| selection.passes(shape));
+    Ok(Answer::json(&Object(shapes.collect())))
 }
 
 async fn register<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {

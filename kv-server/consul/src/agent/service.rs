@@ -1,7 +1,5 @@
 //! `/v1/agent/service` and its relatives: the services that this member has registered.
 
-use std::collections::BTreeMap;
-
 use flotilla_keyspace::consul::{Check, ConsulKeyspace, Service, Subject};
 use http::StatusCode;
 use http::header::ACCEPT;
@@ -14,6 +12,7 @@ use crate::answer::{Answer, Failure, Outcome};
 use crate::ask::{Asked, Read};
 use crate::catalog::remove_service;
 use crate::filter;
+use crate::object::Object;
 use crate::permission::{Access, Resource};
 use crate::probe::Status;
 use crate::request::Call;
@@ -69,12 +68,10 @@ async fn list<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     let services = services.filter(|service| may(&service.name));
     let shapes = services.map(|service| {
         let shape = ServiceShape::of(service).of_agent(&datacenter.name);
-        (&service.id, shape)
+        (service.id.as_str(), shape)
     });
-    let shapes: BTreeMap<_, _> = shapes
-        .filter(|(_, shape)| selection.passes(shape))
-        .collect();
-    Ok(Answer::json(&shapes))
+    let shapes = shapes.filter(|(_, shape)| selection.passes(shape));
+    Ok(Answer::json(&Object(shapes.collect())))
 }
 
 /// A service with a hash of it, for which clients wait in place of an index.

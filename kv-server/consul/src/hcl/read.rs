@@ -147,7 +147,11 @@ impl<'a> Reader<'a> {
             }
             if self.take("{") {
                 let entries = self.entries(inner, Some('}'))?;
-                let around = |value, label| Value::Object(Map::from_iter([(label, value)]));
+                let around = |value, label| {
+                    let mut block = Map::new();
+                    block.insert(label, value);
+                    Value::Object(block)
+                };
                 let block = labels.into_iter().rev().fold(entries.into(), around);
                 return Ok((name, block));
             }

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize, Serializer};
 use super::servers::{Server, servers};
 use crate::answer::{Answer, Outcome};
 use crate::duration::{self, Span};
+use crate::object::Object;
 use crate::permission::{Access, Resource};
 use crate::refusal;
 use crate::request::{Call, Consistency};
@@ -222,7 +223,7 @@ async fn state<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
         healthy: bool,
         failure_tolerance: usize,
         optimistic_failure_tolerance: usize,
-        servers: BTreeMap<&'a str, OfServer<'a>>,
+        servers: Object<'a, OfServer<'a>>,
         leader: &'a str,
         voters: Vec<&'a str>,
     }
@@ -280,7 +281,7 @@ async fn state<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
         healthy: health.is_healthy,
         failure_tolerance: health.tolerance,
         optimistic_failure_tolerance: health.tolerance,
-        servers: servers.collect(),
+        servers: Object(servers.collect()),
         leader: leader.map_or("", |leader| &leader.id),
         voters: voters.map(|server| server.id.as_str()).collect(),
     }))

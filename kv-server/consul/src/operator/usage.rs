@@ -7,6 +7,7 @@ use serde::Serialize;
 
 use crate::answer::{Answer, Outcome};
 use crate::ask::{Asked, Read};
+use crate::object::Object;
 use crate::permission::{Access, Resource};
 use crate::request::Call;
 use crate::route::{Route, get};
@@ -92,7 +93,7 @@ impl<K: ConsulKeyspace> Read<K> for Usage {
         #[derive(Serialize)]
         #[serde(rename_all = "PascalCase")]
         struct Report<'a> {
-            usage: BTreeMap<&'a str, Counts>,
+            usage: Object<'a, Counts>,
             index: u64,
             known_leader: bool,
             last_contact: u64,
@@ -105,7 +106,7 @@ impl<K: ConsulKeyspace> Read<K> for Usage {
         let keyspace = &asked.datacenter.keyspace;
         let contact = keyspace.last_contact().as_millis();
         let report = Report {
-            usage: counted.collect(),
+            usage: Object(counted.collect()),
             index,
             known_leader: keyspace.status().leader.is_some(),
             last_contact: u64::try_from(contact).unwrap_or(u64::MAX),

@@ -35,6 +35,7 @@ use multiraft::tls::Listener;
 use multiraft::transport::TransportWatcher;
 use multiraft::urls::host_of;
 use raft_log::NodeId;
+use raft_log::sort::ColdSort;
 use tokio::runtime::Builder;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
@@ -377,7 +378,7 @@ impl Work {
     fn start(&mut self, fronts: &Fronts) -> Result<Arc<Consul<Local>>, String> {
         // The first one that was registered has the tokens of all.
         let mut fronts: Vec<_> = fronts.iter().collect();
-        fronts.sort_by_key(|(_, (group, _))| *group);
+        fronts.cold_sort_by_key(|(_, (group, _))| *group);
         let datacenters = fronts.into_iter();
         let datacenters = datacenters.map(|(name, (_, keyspace))| (name.clone(), keyspace.clone()));
         let default: &LocalState = self.default.view.as_ref();

@@ -141,6 +141,8 @@
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod snapshot;
+#[doc(hidden)]
+pub mod sort;
 #[cfg(feature = "seeded-bugs")]
 #[doc(hidden)]
 pub mod testing;

@@ -15,6 +15,7 @@ use std::time::Duration;
 use flotilla_keyspace::consul::{Change, ConsulKeyspace, Follower, News};
 use flotilla_keyspace::watch::{Interests, KeyRange, Token};
 use http::StatusCode;
+use raft_log::sort::ColdSort;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
@@ -284,7 +285,7 @@ impl Relay {
                 .matches(topic, &mut |token| found.push(token));
         }
         // Several topics may concern one query, which is looked at once.
-        found.sort_unstable();
+        found.cold_sort();
         found.dedup();
         found.retain(|token| state.wants_look(*token));
         found

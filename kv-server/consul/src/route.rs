@@ -10,6 +10,7 @@ use std::pin::Pin;
 
 use flotilla_keyspace::consul::ConsulKeyspace;
 use http::Method;
+use raft_log::sort::ColdSort;
 
 use crate::answer::Outcome;
 use crate::request::Call;
@@ -147,7 +148,7 @@ impl<K: ConsulKeyspace> Table<K> {
             path.routes.push(route);
         }
         for paths in areas.values_mut() {
-            paths.sort_by_key(|path| std::cmp::Reverse(path.pattern.rank()));
+            paths.cold_sort_by_key(|path| std::cmp::Reverse(path.pattern.rank()));
         }
         Self { areas }
     }

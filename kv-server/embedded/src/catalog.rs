@@ -8,6 +8,7 @@ use flotilla_keyspace::ranged::RangedKeyspaces;
 use flotilla_node::KeyspaceKind as Registered;
 use flotilla_proto::command::command::Op;
 use flotilla_proto::etcdserverpb::LeaseRevokeRequest;
+use raft_log::sort::ColdSort;
 
 use crate::keyspaces::DEFAULT;
 use crate::ranged::{explain, ranges};
@@ -90,7 +91,7 @@ impl Db {
         for known in block_on(ranges(&shared)?.list("")).map_err(explain)? {
             add(&known.name, KeyspaceKind::Ranged);
         }
-        all.sort();
+        all.cold_sort();
         Ok(all)
     }
 

@@ -7,6 +7,7 @@ use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use raft_log::sort::ColdSort;
 use raft_log::{GroupId, Index};
 
 use super::{Change, Cursor, Engine, EngineBatch, EngineError, Mark, Pair, Snapshot};
@@ -373,7 +374,7 @@ pub(crate) fn mark_is_that_of_its_batch(setup: &impl Setup) {
     drop(held);
     let marks = |engine: &_| {
         let mut marks = Engine::marks(engine);
-        marks.sort_by_key(|mark| mark.group);
+        marks.cold_sort_by_key(|mark| mark.group);
         marks
     };
     assert_eq!(marks(&engine), [mark(GROUP, 2), mark(GroupId(9), 70)]);

@@ -1,13 +1,14 @@
 //! Member and cluster ids, derived as etcd derives them, so that each node of a new cluster finds the same ones without
 //! talking. Called when a data directory is new. Source: etcd's documented bootstrap rules.
 
+use raft_log::sort::ColdSort;
 use sha1_smol::Sha1;
 
 /// The first eight bytes, big-endian, of the SHA-1 of the sorted peer URLs followed by the cluster token.
 #[must_use]
 pub fn member_id(peer_urls: &[String], token: &str) -> u64 {
     let mut sorted: Vec<&str> = peer_urls.iter().map(String::as_str).collect();
-    sorted.sort_unstable();
+    sorted.cold_sort();
     let mut hash = Sha1::new();
     for url in sorted {
         hash.update(url.as_bytes());
@@ -20,7 +21,7 @@ pub fn member_id(peer_urls: &[String], token: &str) -> u64 {
 #[must_use]
 pub fn cluster_id(members: &[u64]) -> u64 {
     let mut sorted = members.to_vec();
-    sorted.sort_unstable();
+    sorted.cold_sort();
     let mut hash = Sha1::new();
     for id in sorted {
         hash.update(&id.to_be_bytes());

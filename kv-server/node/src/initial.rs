@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
 use raft_log::NodeId;
+use raft_log::sort::ColdSort;
 
 use flotilla_keyspace::ids::{cluster_id, member_id};
 
@@ -58,7 +59,7 @@ impl InitialCluster {
                 .push(url.to_owned());
         }
         for urls in members.values_mut() {
-            urls.sort_unstable();
+            urls.cold_sort();
         }
         Ok(Self(members))
     }
@@ -67,7 +68,7 @@ impl InitialCluster {
     #[must_use]
     pub fn of_one(name: &str, peer_urls: &[String]) -> Self {
         let mut urls = peer_urls.to_vec();
-        urls.sort_unstable();
+        urls.cold_sort();
         Self(BTreeMap::from([(name.to_owned(), urls)]))
     }
 

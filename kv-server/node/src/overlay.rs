@@ -12,6 +12,7 @@ use std::sync::{
     Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak,
 };
 
+use raft_log::sort::ColdSort;
 use raft_log::vfs::{OpenMode, RealFs, Vfs, VfsFile, VfsLock};
 
 const PAGE_BYTES: u64 = 4096;
@@ -112,7 +113,7 @@ impl Overlay {
                 children.extend(child.file_name().map(|name| name.to_string_lossy().into()));
             }
         }
-        children.sort_unstable();
+        children.cold_sort();
         Ok(children)
     }
 }

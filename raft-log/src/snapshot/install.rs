@@ -13,6 +13,7 @@ use super::error::SnapshotError;
 use super::format::Header;
 use super::pending::PendingSnapshot;
 use super::{SnapshotStore, pins};
+use crate::sort::ColdSort;
 use crate::vfs::OpenMode;
 use crate::{Base, GroupId, Index, Log, Record, SnapshotRef, WriteBatch};
 
@@ -220,7 +221,7 @@ impl SnapshotStore {
         newest: &SnapshotRef,
     ) -> Result<Vec<PathBuf>, SnapshotError> {
         let mut files = self.0.catalog.list_group(group)?;
-        files.sort_by_key(|file| std::cmp::Reverse(file.number));
+        files.cold_sort_by_key(|file| std::cmp::Reverse(file.number));
         let older = files.iter().filter(|file| file.number < newest.number);
         let kept: BTreeSet<u64> = older
             .filter(|file| file.creation == Some(creation) && file.state.is_ok())

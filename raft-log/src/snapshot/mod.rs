@@ -159,6 +159,7 @@ pub use sender::{SnapshotManifest, SnapshotSender};
 use shared::Shared;
 pub use writer::SnapshotWriter;
 
+use crate::sort::ColdSort;
 use crate::vfs::{OpenMode, SharedVfs};
 use crate::{GroupId, SnapshotRef, StoreId};
 
@@ -366,7 +367,7 @@ impl SnapshotStore {
                 }
             }
         }
-        parts.sort_unstable();
+        parts.cold_sort();
         let surplus = (used + parts.len() + 1).saturating_sub(self.0.options.receives_max);
         for (_, path) in parts.into_iter().take(surplus) {
             pins::remove(&self.0.catalog.vfs, &path)?;

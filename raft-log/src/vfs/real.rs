@@ -25,6 +25,7 @@ use std::time::{Duration, Instant};
 use rustix::fs::OFlags;
 
 use super::{OpenMode, Vfs, VfsFile, VfsLock};
+use crate::sort::ColdSort;
 
 /// Called after each successful [`VfsFile::sync_data`] with the time that it took, on the thread
 /// that synced.
@@ -184,7 +185,7 @@ impl Vfs for RealFs {
             // either.
             names.push(entry?.file_name().to_string_lossy().into_owned());
         }
-        names.sort_unstable();
+        names.cold_sort();
         Ok(names)
     }
 

@@ -6,6 +6,7 @@
 use std::borrow::Cow;
 
 use flotilla_keyspace::consul::{Catalog, Document, DocumentOperation, Kind, Op, Verb};
+use raft_log::sort::ColdSort;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -119,7 +120,7 @@ impl Store<'_> {
         }
         let now = time::now();
         tokens.retain(|token| !token.record.is_over(now));
-        tokens.sort_by(|a, b| a.id.cmp(&b.id));
+        tokens.cold_sort_by(|a, b| a.id.cmp(&b.id));
         Ok(tokens)
     }
 
@@ -133,7 +134,7 @@ impl Store<'_> {
     pub(super) fn all_named<T: Named>(self) -> Result<Vec<Stored<T>>, Failure> {
         let stored = self.all::<T>(T::KIND)?.into_iter().map(decoded);
         let mut all: Vec<_> = stored.chain(T::built_in()).collect();
-        all.sort_by(|a, b| a.id.cmp(&b.id));
+        all.cold_sort_by(|a, b| a.id.cmp(&b.id));
         Ok(all)
     }
 

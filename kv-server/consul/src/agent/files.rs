@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use flotilla_keyspace::consul::ConsulKeyspace;
+use raft_log::sort::ColdSort;
 use rustix::process::{Signal, getpid, kill_process};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -137,7 +138,7 @@ async fn advance<K: ConsulKeyspace>(
     }
     // Services come first, because a check may name one.
     let mut pending: Vec<_> = progress.pending.iter().copied().collect();
-    pending.sort_by_key(|n| files.registrations[*n].subject);
+    pending.cold_sort_by_key(|n| files.registrations[*n].subject);
     for n in pending {
         let one = &files.registrations[n];
         let Err(failure) = register_one(server, datacenter, one, progress).await else {

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use flotilla_keyspace::consul::{
     Catalog, Check, Document, DocumentOperation, Kind, Op, Service, Verb,
 };
+use raft_log::sort::ColdSort;
 use serde::{Deserialize, Serialize};
 
 use super::definition::CheckDefinition;
@@ -101,7 +102,7 @@ impl Owner {
         let mut checks: Vec<_> = rows
             .filter_map(|row| self.check(catalog, &row.id))
             .collect();
-        checks.sort_by(|one, other| one.id.cmp(&other.id));
+        checks.cold_sort_by(|one, other| one.id.cmp(&other.id));
         checks
     }
 

@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use http::uri::PathAndQuery;
 use http::{Method, StatusCode};
+use raft_log::sort::ColdSort;
 
 use super::Client;
 use super::registry::{Entry, Kept, check_record, service_record};
@@ -236,7 +237,7 @@ impl Client {
         self.registry.checks.allow_scripts(scripts(files));
         let mut all: Vec<_> = files.registrations.iter().collect();
         // Services come first, because a check may name one.
-        all.sort_by_key(|one| one.subject);
+        all.cold_sort_by_key(|one| one.subject);
         let (mut problems, mut defined) = (Vec::new(), Defined::default());
         for one in all {
             defined.all.insert((one.subject, one.id.clone()));

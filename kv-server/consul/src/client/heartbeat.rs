@@ -12,6 +12,7 @@ use flotilla_http::Content;
 use http::uri::PathAndQuery;
 use http::{Method, StatusCode};
 use multiraft::urls::{host_of, is_loopback};
+use raft_log::sort::ColdSort;
 use serde::{Deserialize, Serialize};
 use tokio::select;
 use tokio::sync::{Notify, watch};
@@ -91,7 +92,7 @@ impl Servers {
         stored: Option<Learned>,
         tls: Option<Tls>,
     ) -> Self {
-        configured.sort();
+        configured.cold_sort();
         let stored = stored.filter(|stored| stored.configured == configured);
         Self {
             tls,
@@ -111,7 +112,7 @@ impl Servers {
     fn candidates(&self) -> Vec<String> {
         let learned = lock(&self.learned).clone();
         let mut urls = [learned.configured, learned.servers].concat();
-        urls.sort();
+        urls.cold_sort();
         urls.dedup();
         shuffle(&mut urls);
         if let Some(link) = &self.route.borrow().link {
@@ -268,7 +269,7 @@ impl Client {
             self.needs_repair.store(true, Ordering::Relaxed);
             protocol::ALIVE.clone_into(&mut target);
         }
-        problems.sort();
+        problems.cold_sort();
         let problem = problems.join("; ");
         servers.beats.send_modify(|beats| {
             if beats.problem != problem {

@@ -5,6 +5,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use super::Error;
+use raft_log::sort::ColdSort;
 
 /// Bytes of a file. Real ones have a few thousand.
 const BYTES_MAX: u64 = 16 << 20;
@@ -35,7 +36,7 @@ pub(super) fn files(path: &Path, takes_all: bool) -> Result<Vec<PathBuf>, Error>
         (takes_all || extension == "json" || extension == "hcl") && !path.is_dir()
     };
     paths.retain(is_one);
-    paths.sort();
+    paths.cold_sort();
     Ok(paths)
 }
 

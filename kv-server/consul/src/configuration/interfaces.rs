@@ -9,6 +9,7 @@ use std::io::{self, Read};
 use std::net::IpAddr;
 use std::time::Duration;
 
+use raft_log::sort::ColdSort;
 use socket2::{Domain, Socket, Type};
 
 use crate::network::Network;
@@ -114,7 +115,7 @@ pub(super) fn addresses() -> io::Result<Vec<Address>> {
         })
     };
     let mut all: Vec<_> = dump(RTM_GETADDR, 8)?.iter().filter_map(address).collect();
-    all.sort_by_key(|one| (!one.is_default, one.ip.is_ipv6(), one.prefix_bits));
+    all.cold_sort_by_key(|one| (!one.is_default, one.ip.is_ipv6(), one.prefix_bits));
     Ok(all)
 }
 

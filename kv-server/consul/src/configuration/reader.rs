@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use raft_log::sort::ColdSort;
 use serde_json::Value;
 
 use super::checked::{Checked, Note, Setting, Severity, place};
@@ -82,7 +83,7 @@ impl Reader {
         let file = File { path, lines };
         let mut found = Vec::new();
         self.walk(file, "", entries.iter().collect(), &mut found);
-        found.sort_by_key(|(key, _)| key.rank);
+        found.cold_sort_by_key(|(key, _)| key.rank);
         for (key, value) in found {
             self.key(file, key, value);
         }

@@ -4,6 +4,7 @@
 
 use std::net::IpAddr;
 
+use raft_log::sort::ColdSort;
 use regex::Regex;
 
 use super::interfaces::{self, Address};
@@ -168,8 +169,8 @@ fn sort(selected: &mut [&Address], keys: &str) -> Option<()> {
                 _ => return None,
             };
         match key.starts_with('-') {
-            true => selected.sort_by(|a, b| order(b, a)),
-            false => selected.sort_by(|a, b| order(a, b)),
+            true => selected.cold_sort_by(|a, b| order(b, a)),
+            false => selected.cold_sort_by(|a, b| order(a, b)),
         }
     }
     Some(())

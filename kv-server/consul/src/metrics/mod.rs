@@ -12,6 +12,7 @@ use std::fs;
 use std::sync::atomic::Ordering;
 
 use flotilla_keyspace::consul::ConsulKeyspace;
+use raft_log::sort::ColdSort;
 use rustix::system::uname;
 use serde::Serialize;
 
@@ -219,7 +220,7 @@ fn report(mut gauges: Vec<Gauge<'_>>, parameters: &Parameters, names_host: bool)
 /// The text that Prometheus reads: lines of one name stand together.
 fn exposition(gauges: &[Gauge<'_>]) -> String {
     let mut sorted: Vec<&Gauge<'_>> = gauges.iter().collect();
-    sorted.sort_by(|one, other| one.name.cmp(&other.name));
+    sorted.cold_sort_by(|one, other| one.name.cmp(&other.name));
     let mut text = String::new();
     let mut last = "";
     for gauge in sorted {

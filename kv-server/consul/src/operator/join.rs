@@ -13,6 +13,7 @@ use http::StatusCode;
 use multiraft::transport::joining::{Admit, JoinError, JoinRequest};
 use multiraft::urls::{is_loopback, is_url};
 use raft_log::NodeId;
+use raft_log::sort::ColdSort;
 use tokio::time::timeout;
 use tracing::info;
 
@@ -61,7 +62,7 @@ async fn admit<K: ConsulKeyspace>(
     is_verified: bool,
     guards_etcd: bool,
 ) -> Result<(), JoinError> {
-    request.peer_urls.sort_unstable();
+    request.peer_urls.cold_sort();
     request.peer_urls.dedup();
     if request.peer_urls.is_empty() || !request.peer_urls.iter().all(|url| is_url(url)) {
         return Err(JoinError::Later("the peer URLs are not valid".to_owned()));

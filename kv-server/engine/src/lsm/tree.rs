@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use raft_log::sort::ColdSort;
 
 use super::keys::{Fences, compare};
 use super::sample::Sample;
@@ -279,7 +280,7 @@ impl NamedTables {
                 unnamed.push(Arc::clone(table));
             }
         }
-        unnamed.sort_by_key(|table| table.id);
+        unnamed.cold_sort_by_key(|table| table.id);
         unnamed
     }
 }

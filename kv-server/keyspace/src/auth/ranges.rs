@@ -2,6 +2,7 @@
 //! request is within the set exactly if one range holds all of it, however many permissions that range came from.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use raft_log::sort::ColdSort;
 
 /// Where a range ends. The order is that of the ends.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,7 +43,7 @@ impl KeySet {
         let mut sorted: Vec<_> = permitted
             .filter(|(key, end)| End::Before(key.clone()) < *end)
             .collect();
-        sorted.sort_unstable();
+        sorted.cold_sort();
         let mut ranges: Vec<(Bytes, End)> = Vec::with_capacity(sorted.len());
         for (start, end) in sorted {
             match ranges.last_mut() {

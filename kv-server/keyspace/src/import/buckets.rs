@@ -16,6 +16,7 @@ use std::io;
 
 use bytes::{BufMut, BytesMut};
 use prost::Message;
+use raft_log::sort::ColdSort;
 use raft_log::{Index, Term};
 
 use super::bolt::{Bolt, Item};
@@ -200,7 +201,7 @@ impl Scan {
         let user = user.filter(|user| user.name == item.key);
         let mut user = user.ok_or_else(|| item.not("a user with the name in its key"))?;
         check_name("user", &item.key)?;
-        user.roles.sort();
+        user.roles.cold_sort();
         report.users += 1;
         self.add(USER, &item.key, &encode(&user), spill)
     }
@@ -212,7 +213,7 @@ impl Scan {
         check_name("role", &item.key)?;
         // etcd sorts permissions by their keys alone, but a grant searches for the key and the end.
         role.key_permission
-            .sort_by_key(|held| (held.key.clone(), held.range_end.clone()));
+            .cold_sort_by_key(|held| (held.key.clone(), held.range_end.clone()));
         report.roles += 1;
         self.add(ROLE, &item.key, &encode(&role), spill)
     }

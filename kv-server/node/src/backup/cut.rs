@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use raft_log::GroupId;
+use raft_log::sort::ColdSort;
 
 use super::{Backups, CallError, Result, sleep, unavailable};
 use crate::clock::today;
@@ -42,7 +43,7 @@ impl Backups {
                 ..Keyspace::default()
             })
         }));
-        keyspaces.sort_by_key(|one| one.id);
+        keyspaces.cold_sort_by_key(|one| one.id);
         keyspaces.extend(block_on(self.ranges.open_keyspaces())?);
         let members = Roster::of(&self.registry, &self.peers).members.into_iter();
         let members = members.map(|one| Member {

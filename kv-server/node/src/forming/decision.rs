@@ -17,6 +17,7 @@ use std::collections::BTreeSet;
 use flotilla_keyspace::ids::{cluster_id, member_id};
 use multiraft::transport::joining::{Candidate, Founder, Report};
 use multiraft::urls::is_loopback;
+use raft_log::sort::ColdSort;
 
 /// A peer URL, and the report of its server or the reason why there is none.
 pub(super) type Probe = (String, Result<Report, String>);
@@ -58,7 +59,7 @@ fn candidates(probes: &[Probe]) -> impl Iterator<Item = (&String, &Candidate)> {
 pub(super) fn seen(me: &Candidate, probes: &[Probe]) -> Vec<Founder> {
     let all = candidates(probes).map(|(_, other)| other).chain([me]);
     let mut seen: Vec<_> = all.filter_map(|one| one.server.clone()).collect();
-    seen.sort_by(|a, b| (a.store, &a.peer_url).cmp(&(b.store, &b.peer_url)));
+    seen.cold_sort_by(|a, b| (a.store, &a.peer_url).cmp(&(b.store, &b.peer_url)));
     seen.dedup();
     seen
 }
@@ -207,6 +208,6 @@ fn flaw(me: &Candidate) -> Option<String> {
 
 fn names(servers: &[Founder]) -> String {
     let mut names: Vec<_> = servers.iter().map(|one| one.name.as_str()).collect();
-    names.sort_unstable();
+    names.cold_sort();
     format!("[{}]", names.join(", "))
 }

@@ -18,6 +18,7 @@ use multiraft::tls::{ClientTls, Listener};
 use multiraft::transport::joining::{
     Candidate, Founder, JoinError, JoinRequest, Report, Responder, probe, request_join,
 };
+use raft_log::sort::ColdSort;
 use raft_log::vfs::{RealFs, SharedVfs, VfsLock};
 use tracing::{info, warn};
 
@@ -250,7 +251,7 @@ fn candidate(config: &NodeConfig, plan: &Plan, record: &Record) -> Candidate {
 fn others(config: &NodeConfig, urls: &[String]) -> Vec<String> {
     let mut urls = urls.to_vec();
     urls.retain(|url| !config.peer_urls.contains(url));
-    urls.sort_unstable();
+    urls.cold_sort();
     urls.dedup();
     urls
 }

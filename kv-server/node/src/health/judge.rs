@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use raft_log::NodeId;
+use raft_log::sort::ColdSort;
 
 use super::measures::{Look, Measured, NO_SPACE};
 use super::report::ToldAlert;
@@ -239,7 +240,7 @@ impl Judge {
         self.cases
             .retain(|_, case| !case.held.iter().all(Held::is_nothing));
         alerts.extend(of_others(sample, now, &spare, &alerts));
-        alerts.sort_by_key(|one| {
+        alerts.cold_sort_by_key(|one| {
             let is_stop = stops_writes(one);
             (!is_stop, std::cmp::Reverse(one.severity), one.since)
         });

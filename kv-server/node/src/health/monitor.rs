@@ -22,6 +22,7 @@ use super::{
 };
 use crate::clock::{now, today};
 use flotilla_keyspace::durations::{Durations, Spread};
+use raft_log::sort::ColdSort;
 
 /// The pause between two looks of a member that is looked after.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -282,7 +283,7 @@ fn describe(
         }
     });
     let mut members: Vec<_> = members.collect();
-    members.sort_by(|a, b| (&a.name, a.id).cmp(&(&b.name, b.id)));
+    members.cold_sort_by(|a, b| (&a.name, a.id).cmp(&(&b.name, b.id)));
     let answer = sample
         .members
         .iter()

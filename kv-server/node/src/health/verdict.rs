@@ -4,6 +4,7 @@ use super::judge::stops_writes;
 use super::sample::Sample;
 use super::sentences::listed;
 use super::{Alert, Overall};
+use raft_log::sort::ColdSort;
 
 /// Members that are named one by one.
 const NAMED_MAX: usize = 4;
@@ -33,7 +34,7 @@ pub(super) fn spare(sample: &Sample) -> String {
             let left = sample.members.iter();
             let left = left.filter(|one| one.votes && !one.is_silent(sample.me));
             let mut names: Vec<_> = left.map(|one| one.name.clone()).collect();
-            names.sort_unstable();
+            names.cold_sort();
             let more = if here == all { "" } else { " as well" };
             format!(
                 "if {} fails{more}, nothing can be written",

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use multiraft::tls::ClientTls;
 use multiraft::transport::{ClusterView, ListedMember, ask_members};
+use raft_log::sort::ColdSort;
 use raft_log::vfs::SharedVfs;
 use raft_log::{NodeId, StoreId};
 use tracing::{info, warn};
@@ -196,7 +197,7 @@ pub(super) fn judge(
     }
     let same = |member: &ListedMember, urls: &[String]| {
         let mut listed = member.peer_urls.clone();
-        listed.sort_unstable();
+        listed.cold_sort();
         listed == urls
     };
     let me = view.members.iter().find(|member| same(member, mine));

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use multiraft::GroupStatus;
 use multiraft::transport::PeerStatus;
+use raft_log::sort::ColdSort;
 use raft_log::{NodeId, Term};
 
 use crate::health::listed;
@@ -97,7 +98,7 @@ impl News {
         let mut line = format!("{} leads in term {term}", (look.name)(leader));
         if leader == node && !look.elected_by.is_empty() {
             let mut names: Vec<_> = look.elected_by.iter().map(|id| (look.name)(*id)).collect();
-            names.sort_unstable();
+            names.cold_sort();
             line.push_str(&format!(", with the votes of {}", listed(&names, "and")));
         }
         // At a start nobody was missed.

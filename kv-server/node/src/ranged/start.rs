@@ -7,6 +7,7 @@ use bytes::Bytes;
 use multiraft::HostHandle;
 use multiraft::ranged::{Leader, MarkBudget, Numbers, Oracle, Timestamp};
 use raft_log::GroupId;
+use raft_log::sort::ColdSort;
 
 use super::checks::hashes;
 use super::checks::state::{Checks, Hashes};
@@ -171,7 +172,7 @@ impl Ranges {
             zoning: Chore::default(),
         });
         // The map comes last: its tasks, and its oracle, expect all ranges that the host has.
-        opened.sort_by_key(|(group, _)| *group == MAP_GROUP);
+        opened.cold_sort_by_key(|(group, _)| *group == MAP_GROUP);
         let has_ranges = !opened.is_empty();
         for (group, store) in opened {
             ranges.add(group, store);

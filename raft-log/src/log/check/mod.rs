@@ -18,6 +18,7 @@ use super::format::GroupCheckpoint;
 use super::manifest::Found;
 use super::segment::segment_path;
 use super::{LogOptions, RecoveryReport, inspect, manifest, recovery, votes};
+use crate::sort::ColdSort;
 use crate::vfs::SharedVfs;
 use crate::{Difference, ErrorKind, GroupId, Index, LogError};
 
@@ -202,7 +203,7 @@ impl Check {
 
     fn decide(&mut self) {
         self.findings
-            .sort_by_key(|finding| std::cmp::Reverse(finding.severity));
+            .cold_sort_by_key(|finding| std::cmp::Reverse(finding.severity));
         let mut damage = self.findings.iter().filter(|finding| {
             finding.severity == Severity::Damage
                 && !matches!(finding.kind, ErrorKind::Io | ErrorKind::NewerFormat)

@@ -4,6 +4,7 @@
 use std::time::SystemTime;
 
 use prost::Message;
+use raft_log::sort::ColdSort;
 use rand::TryRng;
 use rand::rngs::SysRng;
 use tokio::time::timeout;
@@ -95,7 +96,7 @@ fn check_urls(mut urls: Vec<String>) -> Result<Vec<String>, ApiError> {
     if urls.is_empty() || !urls.iter().all(|url| is_url(url)) {
         return Err(ApiError::BadMemberUrls);
     }
-    urls.sort_unstable();
+    urls.cold_sort();
     urls.dedup();
     Ok(urls)
 }

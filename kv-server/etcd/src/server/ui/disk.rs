@@ -10,6 +10,7 @@ use std::fs::{Metadata, read_dir};
 use std::path::Path;
 use std::time::SystemTime;
 
+use raft_log::sort::ColdSort;
 use serde::Serialize;
 
 /// Files of a kind that are told one by one, the newest.
@@ -58,7 +59,7 @@ fn newest(folder: &Path, end: &str) -> (Vec<File>, usize, u64) {
     let mut files = below(folder);
     files.retain(|file| file.name.ends_with(end));
     let (count, bytes) = (files.len(), files.iter().map(|file| file.bytes).sum());
-    files.sort_by(|one, other| (other.changed, &other.name).cmp(&(one.changed, &one.name)));
+    files.cold_sort_by(|one, other| (other.changed, &other.name).cmp(&(one.changed, &one.name)));
     files.truncate(TOLD_MAX);
     (files, count, bytes)
 }

@@ -11,6 +11,7 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use raft_log::sort::ColdSort;
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -178,7 +179,7 @@ impl SlowCalls {
             .flat_map(|(_, calls)| calls.iter().cloned())
             .collect();
         drop(kept);
-        calls.sort_by_key(|call| std::cmp::Reverse(call.took));
+        calls.cold_sort_by_key(|call| std::cmp::Reverse(call.took));
         let millis = |took: Duration| took.as_micros() as f64 / 1e3;
         let time = time
             .duration_since(SystemTime::UNIX_EPOCH)

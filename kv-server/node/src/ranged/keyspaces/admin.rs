@@ -7,6 +7,7 @@
 
 use multiraft::ranged::{Refusal, Surroundings as _, Timestamp};
 use raft_log::GroupId;
+use raft_log::sort::ColdSort;
 
 use super::{create, quota};
 use crate::levels::Level;
@@ -153,7 +154,7 @@ impl RangedAdmin for Ranges {
             keyspace: keyspace.to_owned(),
         });
         let mut all: Vec<_> = all.collect();
-        all.sort_by(|one, other| one.name.cmp(&other.name));
+        all.cold_sort_by(|one, other| one.name.cmp(&other.name));
         Ok(all)
     }
 

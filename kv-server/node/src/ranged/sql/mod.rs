@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use multiraft::ranged as protocol;
+use raft_log::sort::ColdSort;
 
 use super::history::pins::Pin;
 use super::locks::{self, LockSession};
@@ -54,7 +55,7 @@ impl Store for RangedStore {
             let all =
                 all.map(|(name, _, row)| (name.to_owned(), DatabaseId(row.keyspace.creation)));
             let mut all: Vec<_> = all.collect();
-            all.sort();
+            all.cold_sort();
             Ok(all)
         })
     }

@@ -7,71 +7,40 @@
 The directories name fixed ports, so run this in a network namespace of its own, as `run` does.
 Use `make` only for a new release: the files of a release are never rewritten.
 """
-import base64
 import gzip
 import hashlib
 import json
+import os
 import shutil
 import subprocess
 import sys
-import tarfile
 import tempfile
-import time
-import urllib.request
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from servers import b64, pack, patiently, print_logs, ranged_pairs, request, spawn, stop, unpack, url, web_instance
+
 FIRST_PORT = 37340  # Member i has the client, peer and Consul ports FIRST_PORT + 3 i, + 1 and + 2.
-running: list[subprocess.Popen[bytes]] = []
-urllib.request.install_opener(urllib.request.build_opener(urllib.request.ProxyHandler({})))  # Ignores $http_proxy.
-
-
-def b64(text: str) -> str:
-    return base64.b64encode(text.encode()).decode()
 
 
 def http(port: int, path: str, body: Any = None, method: str | None = None) -> bytes:
-    data = body if body is None or isinstance(body, bytes) else json.dumps(body).encode()
-    request = urllib.request.Request(f"http://127.0.0.1:{port}{path}", data, method=method)
-    with urllib.request.urlopen(request, timeout=60) as answer:
-        return bytes(answer.read())
+    with request(port, path, body, method, {}) as response:
+        return bytes(response.read())
 
 
 def call(port: int, path: str, body: Any = None, method: str | None = None) -> Any:
     return json.loads(http(port, path, body, method) or "null")
 
 
-def patiently(work: Callable[[], Any]) -> Any:
-    deadline = time.time() + 120
-    while True:
-        try:
-            return work()
-        except OSError:
-            if time.time() > deadline or any(member.poll() is not None for member in running):
-                raise
-            time.sleep(0.3)
-
-
 def start(flotilla: str, folder: Path, members: int) -> None:
-    url = "http://127.0.0.1:{}".format
     cluster = ",".join(f"m{i}={url(FIRST_PORT + 3 * i + 1)}" for i in range(members))
     for i in range(members):
         client, peer, consul = (url(FIRST_PORT + 3 * i + n) for n in range(3))
-        with open(folder / f"m{i}.log", "ab") as log:
-            running.append(subprocess.Popen(
-                [flotilla, "server", "--name", f"m{i}", "--data-dir", str(folder / f"m{i}"), "--initial-cluster", cluster,
-                 "--listen-client-urls", client, "--advertise-client-urls", client, "--listen-peer-urls", peer,
-                 "--initial-advertise-peer-urls", peer, "--consul", consul], stdout=log, stderr=log))
+        spawn(folder, f"m{i}", flotilla, "server", "--name", f"m{i}", "--data-dir", f"m{i}", "--initial-cluster", cluster,
+              "--listen-client-urls", client, "--advertise-client-urls", client, "--listen-peer-urls", peer,
+              "--initial-advertise-peer-urls", peer, "--consul", consul)
     patiently(lambda: call(FIRST_PORT, "/v3/kv/range", {"key": b64("x")}))
     patiently(lambda: call(FIRST_PORT + 2, "/v1/catalog/nodes?consistent"))
-
-
-def stop(kill: bool) -> None:
-    for member in running:
-        member.kill() if kill else member.terminate()
-    while running:
-        running.pop().wait()
 
 
 def execute(keyspace: str, operations: list[Any]) -> Any:
@@ -85,10 +54,7 @@ def fill(bulk: int) -> None:
         call(consul, f"/v1/kv/config/{i % 20}?flags={i}", f"setting {i}".encode(), "PUT")
     call(consul, "/v1/kv/config/3", method="DELETE")
     for i in range(3):
-        call(consul, "/v1/catalog/register", {
-            "Node": f"host{i}", "Address": f"127.0.1.{i + 1}", "NodeMeta": {"rack": str(i)},
-            "Service": {"ID": f"web{i}", "Service": "web", "Port": 8080 + i, "Tags": ["v2"], "Meta": {"build": "7"}},
-            "Check": {"CheckID": f"alive{i}", "Name": "alive", "ServiceID": f"web{i}", "Status": "warning" if i else "passing"}}, "PUT")
+        call(consul, "/v1/catalog/register", web_instance(i), "PUT")
     session = call(consul, "/v1/session/create", {"Name": "holder", "Node": "host0", "NodeChecks": [], "Checks": []}, "PUT")["ID"]
     assert call(consul, f"/v1/kv/lock?acquire={session}", b"mine", "PUT")
     call(consul, "/v1/query", {"Name": "near-web", "Service": {"Service": "web"}})
@@ -104,14 +70,8 @@ def fill(bulk: int) -> None:
 
 
 def look_ranged(keyspace: str) -> dict[str, str]:
-    pairs: dict[str, str] = {}
-    scan: dict[str, str] = {}
-    while True:
-        found = patiently(lambda: execute(keyspace, [{"scan": scan}]))["results"][0]["found"]
-        pairs |= {pair["key"]: hashlib.sha256(pair["value"].encode()).hexdigest()[:8] for pair in found.get("pairs", [])}
-        if not found.get("next"):
-            return pairs
-        scan["start"] = found["next"]
+    pairs = ranged_pairs(lambda operation: execute(keyspace, [operation]))
+    return {key: hashlib.sha256(value.encode()).hexdigest()[:8] for key, value in pairs}
 
 
 def look_consul() -> dict[str, Any]:
@@ -135,10 +95,6 @@ def look() -> dict[str, Any]:
         "bank": look_ranged("bank"), "docs": look_ranged("docs")}
 
 
-def pack(work: Path, members: int, to: Path) -> None:
-    subprocess.run(["tar", "-C", work, "--sparse", "-cJf", to, *(f"m{i}" for i in range(members))], check=True)
-
-
 def ranges_command(flotilla: str, *words: str | Path) -> None:
     subprocess.run([flotilla, "ranges", *words, "--endpoint", f"http://127.0.0.1:{FIRST_PORT}"], check=True, capture_output=True)
 
@@ -146,7 +102,7 @@ def ranges_command(flotilla: str, *words: str | Path) -> None:
 def make(flotilla: str, out: Path, scratch: Path) -> None:
     out.mkdir(parents=True, exist_ok=True)
     for name, members, bulk in ("one", 1, 24_000), ("three", 3, 600):
-        work = scratch / name
+        work, folders = scratch / name, [f"m{i}" for i in range(members)]
         work.mkdir()
         start(flotilla, work, members)
         fill(bulk)
@@ -155,11 +111,11 @@ def make(flotilla: str, out: Path, scratch: Path) -> None:
             (out / "kinds-one.consul-archive").write_bytes(http(FIRST_PORT + 2, "/v1/snapshot"))
             ranges_command(flotilla, "backup", "bank", out / "kinds-one.bank-backup")
         stop(kill=True)
-        pack(work, members, out / f"kinds-{name}.killed.tar.xz")
+        pack(work, out / f"kinds-{name}.killed.tar.xz", *folders)
         if members == 1:
             start(flotilla, work, members)
             stop(kill=False)
-            pack(work, members, out / f"kinds-{name}.stopped.tar.xz")
+            pack(work, out / f"kinds-{name}.stopped.tar.xz", *folders)
 
 
 def check(flotilla: str, out: Path, scratch: Path) -> None:
@@ -167,8 +123,7 @@ def check(flotilla: str, out: Path, scratch: Path) -> None:
     expected = {name: json.loads(gzip.decompress((out / f"kinds-{name}.json.gz").read_bytes())) for name in ("one", "three")}
     for name, members, end in ("one", 1, "killed"), ("one", 1, "stopped"), ("three", 3, "killed"):
         work = scratch / f"{name}.{end}"
-        with tarfile.open(out / f"kinds-{name}.{end}.tar.xz") as archive:
-            archive.extractall(work)
+        unpack(out / f"kinds-{name}.{end}.tar.xz", work)
         start(flotilla, work, members)
         equal |= {f"{name}.{end} {part}": found == expected[name][part] for part, found in look().items()}
         stop(kill=True)
@@ -184,12 +139,12 @@ def check(flotilla: str, out: Path, scratch: Path) -> None:
 
 
 if __name__ == "__main__":
+    program = os.path.abspath(shutil.which(sys.argv[2]) or sys.argv[2])
     with tempfile.TemporaryDirectory() as folder:
         try:
-            {"make": make, "check": check}[sys.argv[1]](sys.argv[2], Path(sys.argv[3]).resolve(), Path(folder))
+            {"make": make, "check": check}[sys.argv[1]](program, Path(sys.argv[3]).resolve(), Path(folder))
         except Exception:
-            for path in sorted(Path(folder).rglob("m?.log")):
-                print(f"== {path.relative_to(folder)}", *path.read_text().splitlines()[-20:], sep="\n", file=sys.stderr)
+            print_logs(Path(folder))
             raise
         finally:
             stop(kill=True)

@@ -1,5 +1,5 @@
 //! Members of a version that was released are replaced by today's, one after the other, while clients write. A release
-//! refuses a directory that today's version has used.
+//! refuses a directory that today's version has raised to a format that the release does not know.
 //!
 //! `FLOTILLA_OLD` names the binary of a release. If that release reads format 2, the tests also use Consul and ranged keyspaces.
 
@@ -28,18 +28,35 @@ fn release() -> Option<String> {
     Some(old)
 }
 
-/// Whether a release reads format 2. The command `ranges` came with that format.
-fn reads_format_2(program: &str) -> bool {
-    let help = Command::new(program).args(["ranges", "--help"]).output();
+fn has_command(program: &str, name: &str) -> bool {
+    let help = Command::new(program).args([name, "--help"]).output();
     help.unwrap().status.success()
 }
 
+/// Whether a release reads format 2. The command `ranges` came with that format.
+fn reads_format_2(program: &str) -> bool {
+    has_command(program, "ranges")
+}
+
+/// The newest format that a release reads. The command `backup` came in the same release as format 7.
+fn newest_format(release: &str) -> u32 {
+    if has_command(release, "backup") {
+        7
+    } else if reads_format_2(release) {
+        2
+    } else {
+        1
+    }
+}
+
+/// Downgrades are not supported, but only the format stops one. So a change that a release would misread must raise the format.
 #[test]
-fn release_refuses_a_new_or_migrated_directory_by_its_format() {
+fn release_refuses_a_directory_of_a_newer_format_and_reads_any_other() {
     let Some(old) = release() else { return };
     for first in [old.as_str(), binary()] {
         let dir = tempfile::tempdir().unwrap();
-        let mut setup = Setup::new(first, &dir.path().join("data"));
+        let data_dir = dir.path().join("data");
+        let mut setup = Setup::new(first, &data_dir);
         let has_ranges = reads_format_2(first);
         // Returns the value that the run before has written.
         let run = |setup: &Setup, round: usize| {
@@ -61,11 +78,21 @@ fn release_refuses_a_new_or_migrated_directory_by_its_format() {
         assert_eq!(run(&setup, 1).unwrap(), "0");
 
         setup.program[0].clone_from(&old);
-        let mut refusing = setup.spawn();
-        refusing.wait_for_line("format version 5, but this version of flotilla reads up to");
-        assert!(!refusing.wait_exit().success(), "{refusing}");
+        let header = consul::format_of(&data_dir);
+        let format: u32 = header.rsplit(' ').next().unwrap().parse().unwrap();
+        let last_round = if format > newest_format(&old) {
+            let mut refusing = setup.spawn();
+            refusing.wait_for_line(&format!(
+                "format version {format}, but this version of flotilla reads up to"
+            ));
+            assert!(!refusing.wait_exit().success(), "{refusing}");
+            1
+        } else {
+            assert_eq!(run(&setup, 2).unwrap(), "1");
+            2
+        };
         setup.program[0] = binary().to_owned();
-        assert_eq!(run(&setup, 2).unwrap(), "1");
+        assert_eq!(run(&setup, last_round + 1), Some(last_round.to_string()));
     }
 }
 

@@ -1,6 +1,7 @@
 """Compares the public API of the libraries with that of a release. The script `semver` calls it.
 
-    semver.py manifest CHECKOUT RELEASE              prints a package that depends on all libraries of CHECKOUT
+    semver.py manifest CHECKOUT RELEASE              prints a package that depends on the libraries of CHECKOUT
+    semver.py checked CHECKOUT                       prints the crates whose API later versions must keep
     semver.py compare EXCEPTIONS CURRENT RELEASE...  compares directories of rustdoc JSON
 
 It closes two gaps of cargo-semver-checks. The tool does not follow re-exports from other crates, so `Libraries` merges the crates of a
@@ -22,19 +23,39 @@ Json = Any
 
 # Packages in these directories are not for users.
 INTERNAL_DIRECTORIES = {"benches", "tests", "tools"}
-INTERNAL_FEATURES = {"default", "fuzzing", "seeded-bugs"}
+INTERNAL_FEATURES = {"default", "fuzzing", "processes", "seeded-bugs"}
 # The keys of rustdoc JSON whose numbers are item ids.
 ID_KEYS = {"id", "parent", "items", "fields", "tuple", "variants", "impls", "implementations"}
 
 
+def is_checked(package: Json, checkout: Path) -> bool:
+    # The simulator ships in the binary. It is checked in the releases in which a feature separates the test harness from it.
+    if package["name"] == "flotilla-tests":
+        return "processes" in package["features"]
+    return Path(package["manifest_path"]).relative_to(checkout).parts[0] not in INTERNAL_DIRECTORIES
+
+
 def library_packages(checkout: Path) -> dict[str, Json]:
+    """The checked libraries, and the internal ones that they depend on and may re-export."""
     command = ["cargo", "metadata", "--no-deps", "--format-version=1", f"--manifest-path={checkout}/Cargo.toml"]
-    return {
-        package["name"]: package
+    libraries = {
+        package["name"]: package | {"crate": target["name"]}
         for package in json.loads(subprocess.check_output(command))["packages"]
-        if any("lib" in target["kind"] for target in package["targets"])
-        and Path(package["manifest_path"]).relative_to(checkout).parts[0] not in INTERNAL_DIRECTORIES
+        for target in package["targets"]
+        if "lib" in target["kind"]
     }
+    found: dict[str, Json] = {}
+    pending = [name for name, package in libraries.items() if is_checked(package, checkout)]
+    while pending:
+        name = pending.pop()
+        if name in libraries and name not in found:
+            found[name] = libraries[name]
+            pending += [dependency["name"] for dependency in found[name]["dependencies"] if dependency["kind"] is None]
+    return dict(sorted(found.items()))
+
+
+def print_checked(checkout: Path) -> None:
+    print(*(package["crate"] for package in library_packages(checkout).values() if is_checked(package, checkout)), sep="\n")
 
 
 def print_manifest(checkout: Path, release: Path) -> None:
@@ -84,6 +105,8 @@ class Libraries:
         self.ids: dict[tuple[object, ...], int] = {}
         for name, crate in crates.items():
             self.add(name, crate, set(crates))
+        # An item of an internal crate counts only where a checked crate re-exports it.
+        self.roots = {name: self.roots[name] for name in (directory / "checked").read_text().split()}
         self.header = next(iter(crates.values()))
         self.public = {path: id for name, root in self.roots.items() for path, id in self.walk(name, root, (root,))}
 
@@ -351,7 +374,8 @@ def compare(exceptions_file: Path, current_directory: Path, release_directories:
             found |= tool_breaks(library, release, current, current_directory.parent)
         breaks |= {f"{directory.name} {name}": detail for name, detail in found.items()}
 
-    exceptions = [line for line in exceptions_file.read_text().splitlines() if line and not line.startswith("#")]
+    compared = tuple(f"{directory.name} " for directory in release_directories)
+    exceptions = [line for line in exceptions_file.read_text().splitlines() if line.startswith(compared)]
     unexpected = [name for name in sorted(breaks) if not any(fnmatchcase(name, pattern) for pattern in exceptions)]
     unused = [pattern for pattern in exceptions if not any(fnmatchcase(name, pattern) for name in breaks)]
     for name in unexpected:
@@ -366,6 +390,8 @@ if __name__ == "__main__":
     match sys.argv[1:]:
         case ["manifest", checkout, release]:
             print_manifest(Path(checkout), Path(release))
+        case ["checked", checkout]:
+            print_checked(Path(checkout))
         case ["compare", exceptions, current, *releases] if releases:
             sys.exit(0 if compare(Path(exceptions), Path(current), [Path(release) for release in releases]) else 1)
         case _:

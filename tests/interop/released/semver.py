@@ -10,6 +10,7 @@ checkout and gives the tool one self-contained crate for each library. The tool 
 Neither compares behaviour, the values of constants, or the versions of dependencies whose types appear in signatures.
 """
 
+import gc
 import json
 import re
 import subprocess
@@ -387,6 +388,8 @@ def compare(exceptions_file: Path, current_directory: Path, release_directories:
 
 
 if __name__ == "__main__":
+    # The JSON has millions of objects and no cycles, so the collector only costs time.
+    gc.disable()
     match sys.argv[1:]:
         case ["manifest", checkout, release]:
             print_manifest(Path(checkout), Path(release))

@@ -128,7 +128,17 @@ async fn hear<K: ConsulKeyspace>(call: &Call<K>, status: Status, output: &str) -
     permit_check(&call.caller, &check, Access::Write)?;
     let output = probe::text(output.as_bytes(), OUTPUT_MAX);
     let before = local.told.count();
-    if check.r#type != "ttl" || !local.checks.hear(id, probe::Outcome::new(status, output)) {
+    let report = || {
+        local
+            .checks
+            .hear(id, probe::Outcome::new(status, output.as_str()))
+    };
+    // The runner lags behind the catalog after a start, a restore, or a registration that timed out.
+    let report_after_sync = || {
+        local.look(&catalog);
+        report()
+    };
+    if check.r#type != "ttl" || !(report() || report_after_sync()) {
         return Err(without_ttl(id));
     }
     let after = local.told.count();

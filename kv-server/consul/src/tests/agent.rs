@@ -419,3 +419,19 @@ async fn services_of_files_come_and_go_with_them() {
     assert_eq!(names(&services), ["own"]);
     assert_eq!(checks(&client).await, json!({}));
 }
+
+#[tokio::test(start_paused = true)]
+async fn restarted_agent_accepts_ttl_updates_before_its_background_task_runs() {
+    let mut client = Client::new().await;
+    registered(&client, json!({"Name": "web", "Check": {"TTL": "1h"}})).await;
+    for verb in ["pass", "warn", "fail", "update"] {
+        let keyspace = client.server.datacenters[0].keyspace.clone();
+        let datacenters = [("dc1".to_owned(), keyspace.clone())];
+        let cluster = std::sync::Arc::new(super::NoCluster);
+        let restarted = crate::Consul::new(crate::Agent::default(), datacenters, cluster, keyspace);
+        client.front = restarted.front("dc1").unwrap();
+        let path = format!("/v1/agent/check/{verb}/service:web");
+        let reply = client.put(&path, r#"{"Status": "passing"}"#).await;
+        assert_eq!(reply.status, 200, "{verb}: {}", reply.text());
+    }
+}

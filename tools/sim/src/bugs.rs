@@ -94,7 +94,7 @@ mod table {
 
     /// The bugs of [ranges on stores](crate::ranged), each with a seed that finds it. `sim_ranged` prints today's with `-- --nocapture`.
     const OF_RANGES: &[(kv::Bug, u64)] = &[
-        (kv::Bug::OtherTermApplies, 32),
+        (kv::Bug::OtherTermApplies, 67),
         (kv::Bug::RangeBeginsBeforePersist, 170),
         (kv::Bug::SnapshotOverOpenSplit, 4),
         (kv::Bug::ReturnedForgetsTerm, 17),

@@ -122,12 +122,17 @@ class Libraries:
             return new
 
         def is_blanket_copy(id: int) -> bool:
-            return bool(crate["index"][str(id)]["inner"]["impl"]["blanket_impl"])
+            # Those of the crate's own traits stay: a blanket impl may take the place of a released impl.
+            impl = crate["index"][str(id)]["inner"]["impl"]
+            return bool(impl["blanket_impl"]) and crate["paths"][str(impl["trait"]["id"])]["crate_id"] != 0
 
         for item in crate["index"].values():
             kind, inner = tagged(item["inner"])
-            if item["crate_id"] != 0 or (kind == "impl" and inner["blanket_impl"]):
+            if item["crate_id"] != 0 or (kind == "impl" and is_blanket_copy(item["id"])):
                 continue
+            if kind == "impl" and inner["blanket_impl"]:
+                # The parameter of the blanket impl is this type, which meets its bounds.
+                inner["generics"] = {"params": [], "where_predicates": []}
             # Rustdoc repeats every blanket impl for every type. These copies are most of the file.
             for key in ("impls", "implementations"):
                 if isinstance(inner, dict) and key in inner:

@@ -1,6 +1,6 @@
 //! The server's log: to standard error or output, as text or JSON.
 //!
-//! Threads that log never write to the output themselves, because its reader may stall. They hand their lines to a [`Queue`]. So do
+//! Threads that log never write to the output themselves, because its reader may stall. They hand their lines to a queue. So do
 //! panics and the error that ends the process.
 
 mod etcd;

@@ -1,4 +1,4 @@
-# Prometheus alerting rules for Flotilla, generated from the servers' own rule table. docs/ALERTS.md explains each
+# Prometheus alerting rules for Flotilla, generated from the servers' own rule table. docs/reference/alerts.md explains each
 # rule. A server reports an alert only after its condition has held long enough, so those rules need no `for` clause.
 groups:
   - name: flotilla

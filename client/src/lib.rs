@@ -52,3 +52,7 @@ pub use error::{Error, ErrorKind, Result};
 pub use flotilla_proto::txn::{Page, Savepoint, traits};
 pub use flotilla_proto::v1 as pb;
 pub use txn::{Committed, Transaction, Txn};
+
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct Readme;

@@ -67,3 +67,7 @@ pub type Reply<T> = Box<dyn FnOnce(Result<T, HostError>) + Send>;
 
 /// Milliseconds of one tick.
 pub const TICK_MS: u64 = 10;
+
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct Readme;

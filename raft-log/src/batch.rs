@@ -1,6 +1,6 @@
 //! What is written to the log: entries, hard state and marks, gathered into an atomic [`WriteBatch`].
 //!
-//! This module is plain data. How it is laid out on disk is in `docs/FORMAT.md`.
+//! This module is plain data. How it is laid out on disk is in `docs/internals/format.md`.
 
 use bytes::Bytes;
 

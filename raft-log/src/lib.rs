@@ -135,7 +135,7 @@
 //!
 //! Every file access goes through [`vfs::Vfs`]: the real file system, or, with the feature `sim`, a simulated one that
 //! loses, tears and corrupts writes on command from one seed. `vfs::sim` says how to test a store of your own with it;
-//! how this crate is tested is in `docs/TESTING.md`, what lies on disk in `docs/FORMAT.md`.
+//! how this crate is tested is in `docs/internals/testing.md`, what lies on disk in `docs/internals/format.md`.
 
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
@@ -161,3 +161,7 @@ pub use error::{Difference, ErrorKind, LogError};
 pub use ids::{GroupId, Index, NodeId, StoreId, Term};
 pub use log::{GroupInfo, IoMode, Log, LogOptions, LogStats, RecoveryReport, Space, Ticket};
 pub use snapshot::{SnapshotError, SnapshotStore};
+
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct Readme;

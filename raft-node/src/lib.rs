@@ -10,3 +10,7 @@ mod testing;
 
 pub use raft_log::{Entry, EntryKind, GroupId, HardState, Index, NodeId, Term};
 pub use state_machine::{Applied, ApplyError, StateMachine, TickContext};
+
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct Readme;

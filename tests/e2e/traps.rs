@@ -4,7 +4,7 @@
 //! `server/tests/auth.rs`), 24 and 29 (backups and quotas: `maintenance`), 25 (etcdctl: `tests/interop/clients`), 27 (`kv-server`'s
 //! `server/watch_tests.rs`), and 26 and 30, which need a cluster without a leader: the simulated cluster and the api's own
 //! tests. `FLOTILLA_TEST_SERVER=etcd` runs all of them
-//! against etcd, which passes them: see docs/TESTING.md.
+//! against etcd, which passes them: see docs/internals/testing.md.
 #![expect(
     clippy::unwrap_used,
     reason = "a test stops at the first thing that is not as it must be"

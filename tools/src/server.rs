@@ -140,7 +140,7 @@ fn start_and_serve(
     for dir in config::default_directories_of_etcd(settings, Path::new(".")) {
         warn!(
             "{} is a data directory of etcd, on which Flotilla cannot run: this member uses {} and has none of etcd's keys or users; \
-             see \"Moving from etcd\" in docs/OPERATIONS.md, and set --data-dir to turn this warning off",
+             see \"Moving from etcd\" in docs/manual/migrate.md, and set --data-dir to turn this warning off",
             dir.display(),
             config.data_dir.display()
         );

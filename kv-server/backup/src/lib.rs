@@ -1,7 +1,7 @@
 //! Backups of all keyspaces as of one moment: the archive, its writer, and restores. `flotilla backup` and the library share this code.
 //!
 //! An archive has a *base* of each keyspace, the *tail* of its changes since then, and a chain of *moments* that name both. All code here is
-//! a client of a [`Cluster`] and of a [`Storage`]. `docs/BACKUP.md` is the manual, and `docs/FORMAT.md` has the layout.
+//! a client of a [`Cluster`] and of a [`Storage`]. `docs/manual/backup.md` is the manual, and `docs/internals/format.md` has the layout.
 //!
 //! This crate is an internal part of Flotilla: its interface may change in any release.
 

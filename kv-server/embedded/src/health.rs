@@ -1,6 +1,6 @@
 //! Whether a database is well, and what happened to it.
 //!
-//! The rules are those of a server, and `docs/ALERTS.md` lists them. A database that is alone looks when it is asked and costs nothing
+//! The rules are those of a server, and `docs/reference/alerts.md` lists them. A database that is alone looks when it is asked and costs nothing
 //! until then: a condition that has to hold for a while, such as a slow disk for ten minutes, counts from the first question on. A member
 //! of several looks once a second, and knows of the others.
 

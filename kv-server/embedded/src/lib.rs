@@ -88,3 +88,7 @@ pub use snapshot::{Entries, Snapshot};
 pub use stats::Stats;
 pub use txn::{Txn, TxnEntries};
 pub use watch::{History, Watch};
+
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct Readme;

@@ -207,7 +207,7 @@ impl fmt::Display for NodeError {
             Self::Inconsistent { member } => write!(
                 f,
                 "{:x} found data inconsistency with peers: if the other members agree with each other, starting this member replaces \
-                 its data with the leader's, which takes a moment; otherwise compare the members as described in docs/OPERATIONS.md",
+                 its data with the leader's, which takes a moment; otherwise compare the members as described in docs/manual/recover.md",
                 member.0
             ),
             Self::Open(error) => error.fmt(f),

@@ -4,7 +4,7 @@
 //! back later, and nobody can say whose that is; so that quotas bound the disk as well, the directory may take as much as
 //! all quotas together: a keyspace counts an equal share of it, where that is more than its own. Ranged keyspaces have no quota, so the
 //! share leaves out the engine's memory and every file that may hold their keys. Only deleted data can escape the count that way;
-//! `docs/OPERATIONS.md` states how much.
+//! `docs/reference/disk.md` states how much.
 //!
 //! The front end asks for each request that grows; the thread that looks after the member raises the alarm, and clears it.
 

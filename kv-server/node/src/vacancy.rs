@@ -55,10 +55,10 @@ impl Program {
     fn advice(self) -> &'static str {
         match self {
             Self::Etcd => {
-                "import etcd's snapshot or its file `member/snap/db` with `flotilla snapshot restore`; see \"Moving from etcd\" in docs/OPERATIONS.md"
+                "import etcd's snapshot or its file `member/snap/db` with `flotilla snapshot restore`; see \"Moving from etcd\" in docs/manual/migrate.md"
             }
             Self::Consul => {
-                "copy the keys with `consul kv export` and `consul kv import`, and register the services again; see docs/CONSUL.md"
+                "copy the keys with `consul kv export` and `consul kv import`, and register the services again; see docs/manual/migrate.md"
             }
         }
     }

@@ -1,5 +1,5 @@
 //! Values in keys. The bytes sort as [`compare`](crate::compare) does, equal values have equal
-//! bytes, and no encoding is a prefix of another. `docs/FORMAT.md` describes them.
+//! bytes, and no encoding is a prefix of another. `docs/internals/format.md` describes them.
 
 use crate::calendar::DAY_US;
 use crate::error::{Error, Result};

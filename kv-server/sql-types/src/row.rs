@@ -1,5 +1,5 @@
 //! Stored rows. A column is read without its neighbors, and without knowing their types.
-//! `docs/FORMAT.md` describes the bytes.
+//! `docs/internals/format.md` describes the bytes.
 
 use crate::binary;
 use crate::error::{Error, Result};

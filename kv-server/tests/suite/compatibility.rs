@@ -1,4 +1,4 @@
-//! Holds docs/COMPATIBILITY.md against the .proto files, the code, and the paths of the gateway: every call has a row, no row
+//! Holds docs/reference/etcd.md against the .proto files, the code, and the paths of the gateway: every call has a row, no row
 //! speaks of what is not there, and a field without a row works as in etcd.
 #![expect(
     clippy::unwrap_used,
@@ -12,7 +12,7 @@ use kv_server::pb::DESCRIPTORS;
 use kv_server::server::JSON_ROUTES;
 use prost_reflect::{DescriptorPool, Kind, MessageDescriptor};
 
-const PAGE: &str = include_str!("../../../docs/COMPATIBILITY.md");
+const PAGE: &str = include_str!("../../../docs/reference/etcd.md");
 /// Packages of etcd's API; others are not for its clients, or have no fields to speak of.
 const PACKAGES: [&str; 3] = ["etcdserverpb", "v3lockpb", "v3electionpb"];
 /// Fields with values that etcd takes and this server refuses. Each needs a row that says so.

@@ -1,4 +1,4 @@
-//! The bytes of segments, batches and records, as `docs/FORMAT.md` specifies them.
+//! The bytes of segments, batches and records, as `docs/internals/format.md` specifies them.
 //!
 //! Pure functions over slices: no IO and no policy. Whoever decodes learns what does not verify, and `recovery`
 //! decides what that means.
@@ -657,7 +657,7 @@ mod tests {
     use super::super::{footer, manifest, votes};
     use super::*;
 
-    const SPECIFICATION: &str = include_str!("../../../docs/FORMAT.md");
+    const SPECIFICATION: &str = include_str!("../../../docs/internals/format.md");
 
     #[test]
     fn specification_has_the_constants_of_the_code() {
@@ -713,7 +713,7 @@ mod tests {
         ];
         wanted.extend(kinds.map(|(kind, name)| format!("| {kind} | {name} |")));
         for line in wanted {
-            assert!(SPECIFICATION.contains(&line), "not in FORMAT.md: {line}");
+            assert!(SPECIFICATION.contains(&line), "not in format.md: {line}");
         }
     }
 

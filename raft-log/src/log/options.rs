@@ -29,7 +29,7 @@ pub struct LogOptions {
     /// Recent entries of all groups kept in memory, in bytes. Default 32 MiB.
     pub cache_bytes: usize,
     /// Contents of entries from so many bytes on are stored as LZ4 where that saves an eighth. Default none. It pays for
-    /// large batches of text, and takes the processor 0.3 to 0.5 ms for a MiB; `docs/BENCHMARKS.md` has the times.
+    /// large batches of text, and takes the processor 0.3 to 0.5 ms for a MiB; `benches/results/log.md` has the times.
     pub lz4_bytes_min: Option<usize>,
     /// Who writes. Default [`IoMode::Thread`].
     pub io: IoMode,

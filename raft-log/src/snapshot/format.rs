@@ -1,4 +1,4 @@
-//! Header and footer of a snapshot file, as `docs/FORMAT.md` specifies them.
+//! Header and footer of a snapshot file, as `docs/internals/format.md` specifies them.
 //!
 //! Between the two lie the chunks, which are `chunk`'s. Nothing here allocates by a length that was
 //! not checked first.
@@ -324,7 +324,7 @@ mod tests {
     use super::*;
     use crate::lz4::LZ4_RATIO_MAX;
 
-    const SPECIFICATION: &str = include_str!("../../../docs/FORMAT.md");
+    const SPECIFICATION: &str = include_str!("../../../docs/internals/format.md");
 
     #[test]
     fn specification_has_the_constants_of_the_code() {
@@ -359,7 +359,7 @@ mod tests {
                 number::COPY_LEN - CRC_LEN
             ),
         ] {
-            assert!(SPECIFICATION.contains(&line), "not in FORMAT.md: {line}");
+            assert!(SPECIFICATION.contains(&line), "not in format.md: {line}");
         }
     }
 }

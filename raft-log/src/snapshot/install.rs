@@ -2,7 +2,7 @@
 //!
 //! The order is always file, then record, then removal of what the record supersedes; so a crash
 //! leaves a file without a record, which the next start removes, or an old file too many, which it
-//! removes as well, but never a record without its file. `docs/DURABILITY.md` has the table.
+//! removes as well, but never a record without its file. `docs/internals/durability.md` has the table.
 
 use std::collections::BTreeSet;
 use std::fmt;

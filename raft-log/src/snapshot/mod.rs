@@ -108,8 +108,8 @@
 //! sending go on.
 //!
 //! What this module does not do: decide when to make a snapshot or when the log may be compacted,
-//! interpret content, or speak a protocol. The layout is in `docs/FORMAT.md`, what each crash
-//! leaves in `docs/DURABILITY.md`.
+//! interpret content, or speak a protocol. The layout is in `docs/internals/format.md`, what each crash
+//! leaves in `docs/internals/durability.md`.
 
 mod catalog;
 mod chunk;

@@ -2,7 +2,7 @@
 //!
 //! The order is fixed by what a crash leaves: the file, then the log's base with the reference to it, then the state
 //! machine. A crash between the last two leaves a log that begins after what is applied, and the next start takes the
-//! state from the file. `docs/DURABILITY.md` has the table.
+//! state from the file. `docs/internals/durability.md` has the table.
 //!
 //! A state that is wrong while the log is right is replaced without the log: the snapshot lies ahead of what is applied,
 //! and what follows it is applied from the log as it was. A crash leaves the old state or the new one, as the state machine

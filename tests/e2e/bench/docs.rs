@@ -1,4 +1,4 @@
-//! The commands of docs/BENCHMARKS.md, section "The load generator", run as they are shown.
+//! The commands of docs/reference/performance.md, section "The load generator", run as they are shown.
 
 use std::path::Path;
 
@@ -8,7 +8,7 @@ use crate::binary;
 #[test]
 fn commands_of_the_documentation_run_as_they_are_shown() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let page = std::fs::read_to_string(root.join("docs/BENCHMARKS.md")).unwrap();
+    let page = std::fs::read_to_string(root.join("docs/reference/performance.md")).unwrap();
     let section = page.split("\n## The load generator\n").nth(1).unwrap();
     let section = section.split("\n## ").next().unwrap();
     let mut commands = Vec::new();

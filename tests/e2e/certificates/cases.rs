@@ -22,7 +22,7 @@ pub(crate) enum Ours {
     Trusted,
     /// With words of the reason that is told.
     Refused(&'static str),
-    /// The same where etcd does not refuse it, and words of `docs/COMPATIBILITY.md` that say so.
+    /// The same where etcd does not refuse it, and words of `docs/reference/etcd.md` that say so.
     Different(&'static str, &'static str),
 }
 

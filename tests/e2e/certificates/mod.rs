@@ -1,5 +1,5 @@
 //! Certificates as `openssl` and others make them, shown to etcd 3.6 and to this server: the same verdict, or a refusal of ours
-//! that names its reason and stands in `docs/COMPATIBILITY.md`.
+//! that names its reason and stands in `docs/reference/etcd.md`.
 //!
 //! `FLOTILLA_JUDGE` names the program that `tests/interop/certificates` builds from `tests/interop/etcd-3.6`. Without it our verdicts are held against
 //! the table all the same, and the test says that etcd was not asked.
@@ -126,7 +126,7 @@ fn faults(case: &Case, ask: Ask, judge: Option<&str>, documented: &str) -> Vec<S
         Ours::Refused(reason) => Some(reason),
         Ours::Different(reason, text) => {
             if !documented.contains(text) {
-                faults.push(format!("docs/COMPATIBILITY.md does not have {text:?}"));
+                faults.push(format!("docs/reference/etcd.md does not have {text:?}"));
             }
             Some(reason)
         }
@@ -154,7 +154,7 @@ fn compare(cases: &[Case], ask: Ask) {
         return skip("OpenSSL 3 is not installed");
     }
     let judge = judge();
-    let documented = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/COMPATIBILITY.md");
+    let documented = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/etcd.md");
     let documented = fs::read_to_string(documented).unwrap();
     let faults: Vec<_> = cases
         .iter()

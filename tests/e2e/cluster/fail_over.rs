@@ -2,7 +2,7 @@
 //! meanwhile.
 //!
 //! `FLOTILLA_FAIL_OVERS=100 cargo test --workspace --test e2e cluster::fail_over -- --nocapture --test-threads 1`
-//! prints the figures that docs/BENCHMARKS.md has.
+//! prints the figures that benches/results/server.md has.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;

@@ -71,7 +71,7 @@ fn rolling_restart_under_load_loses_nothing_and_hands_over_each_time() {
             assert!(server.wait_exit().success(), "{server}");
             load.wait_for_writes(50);
             cluster.start_all();
-            // The next one only when this one is a member again, as docs/OPERATIONS.md says.
+            // The next one only when this one is a member again, as docs/manual/members.md says.
             cluster.wait("member that serves", || {
                 cluster.client(member).get("key-0", false).is_ok()
             });

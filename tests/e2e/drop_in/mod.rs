@@ -169,7 +169,7 @@ const OLDER: &[(&str, &str)] = &[
     ("proxy-refresh-interval", "30000"),
     ("proxy-write-timeout", "5000"),
 ];
-const PAGE: &str = include_str!("../../../docs/COMPATIBILITY.md");
+const PAGE: &str = include_str!("../../../docs/reference/etcd.md");
 
 /// A process that is killed at the end.
 struct Etcd {
@@ -207,7 +207,7 @@ impl Etcd {
     }
 }
 
-/// A script under the name of etcd, written as docs/OPERATIONS.md has it.
+/// A script under the name of etcd, written as docs/manual/migrate.md has it.
 ///
 /// A shell writes it: a process that another test starts while this one had it open for writing would hold it open too,
 /// and Linux executes no file that is open for writing.

@@ -1,4 +1,4 @@
-//! The screens in `docs/INSPECTION.md` are what the commands print, numbers aside. `UPDATE=1` writes them anew.
+//! The screens in `docs/reference/inspection.md` are what the commands print, numbers aside. `UPDATE=1` writes them anew.
 
 use std::fs;
 use std::path::Path;
@@ -9,7 +9,10 @@ use super::snapshot::with_snapshot;
 use super::verify::copy;
 use crate::binary;
 
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/INSPECTION.md");
+const PAGE: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/../docs/reference/inspection.md"
+);
 
 /// What a command prints, errors behind the rest.
 fn output(command: &str, dir: &Path) -> String {

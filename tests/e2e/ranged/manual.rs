@@ -1,4 +1,4 @@
-//! The commands of docs/RANGES.md, as they are typed there.
+//! The commands of the two pages on ranged keyspaces, as they are typed there.
 
 use std::process::Command;
 
@@ -8,7 +8,10 @@ use flotilla_tests::process::{Server, Setup};
 
 use crate::binary;
 
-const PAGE: &str = include_str!("../../../docs/RANGES.md");
+const PAGE: &str = concat!(
+    include_str!("../../../docs/manual/ranges.md"),
+    include_str!("../../../docs/reference/ranges.md")
+);
 
 /// Where the page has its server.
 const URL: &str = "http://127.0.0.1:2379";

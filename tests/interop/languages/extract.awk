@@ -1,4 +1,4 @@
-# Extracts the examples of docs/CLIENTS.md into the directory `out`, with `port` in place of 2379, and prints their names.
+# Extracts the examples of docs/reference/clients.md into the directory `out`, with `port` in place of 2379, and prints their names.
 # An example is a section with code blocks. NAME is its heading in lower case.
 #
 # - An `sh` block has commands whose output is not checked. They go to NAME.sh.

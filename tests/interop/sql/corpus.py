@@ -52,7 +52,7 @@ def check(postgres: Server, server: Server) -> str:
     folder = Path(os.environ.get("FLOTILLA_SQL_CORPUS") or "/nonexistent")
     files = sorted([*folder.glob("*.slt.gz"), *folder.glob("*.test")])
     if not files:
-        raise Failed("FLOTILLA_SQL_CORPUS must name a folder with files *.test or *.slt.gz; docs/TESTING.md says how to get them")
+        raise Failed("FLOTILLA_SQL_CORPUS must name a folder with files *.test or *.slt.gz; docs/internals/testing.md says how to get them")
     queries = 0
     differences = []
     for path in files:

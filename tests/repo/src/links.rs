@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// The lines of a page outside its code blocks.
 fn prose(page: &str) -> impl Iterator<Item = &str> {
@@ -49,19 +49,20 @@ fn broken(path: &Path) -> Vec<String> {
 #[test]
 fn links_in_the_documents_lead_somewhere() {
     let folders = [
-        crate::workspace().to_owned(),
-        crate::workspace().join("docs"),
+        "",
+        "benches/results",
+        "client",
+        "docs",
+        "docs/internals",
+        "docs/manual",
+        "docs/reference",
+        "kv-server",
+        "kv-server/embedded",
+        "multiraft",
+        "raft-log",
+        "raft-node",
     ];
-    let files = folders.iter().flat_map(|dir| fs::read_dir(dir).unwrap());
-    let files = files.map(|entry| entry.unwrap().path());
-    let pages: Vec<PathBuf> = files
-        .filter(|path| path.extension() == Some("md".as_ref()))
-        .collect();
-    assert!(
-        pages
-            .iter()
-            .any(|page| page.ends_with("docs/OPERATIONS.md"))
-    );
+    let pages = folders.map(crate::pages).concat();
     let broken: Vec<_> = pages.iter().flat_map(|page| broken(page)).collect();
     assert!(broken.is_empty(), "{broken:#?}");
 }

@@ -3,10 +3,11 @@
 
 mod circles;
 mod generated;
+mod limits;
 mod links;
 mod packages;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The root of the workspace.
 fn workspace() -> &'static Path {
@@ -14,4 +15,27 @@ fn workspace() -> &'static Path {
         .ancestors()
         .nth(2)
         .unwrap()
+}
+
+/// The Markdown files in a folder of the workspace, which must have some.
+fn pages(folder: &str) -> Vec<PathBuf> {
+    let files = std::fs::read_dir(workspace().join(folder)).unwrap();
+    let mut pages: Vec<PathBuf> = files.map(|entry| entry.unwrap().path()).collect();
+    pages.retain(|path| path.extension() == Some("md".as_ref()));
+    assert!(!pages.is_empty(), "{folder} has no pages");
+    pages
+}
+
+#[test]
+fn manual_stays_short() {
+    let texts = pages("docs/manual")
+        .into_iter()
+        .map(std::fs::read_to_string);
+    let words: usize = texts
+        .map(|text| text.unwrap().split_whitespace().count())
+        .sum();
+    assert!(
+        words <= 12_000,
+        "{words} words: move details to docs/reference"
+    );
 }

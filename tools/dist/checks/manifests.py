@@ -91,7 +91,7 @@ first, *others = start([pod(ordinal) for ordinal in range(spec["replicas"])])
 for name in ("startupProbe", "livenessProbe", "readinessProbe"):
     eventually(name, lambda: passes(name))
 
-# As docs/OPERATIONS.md advises: change to --join, and then replace a member that has lost its volume.
+# As docs/reference/server.md advises: change to --join, and then replace a member that has lost its volume.
 stop([first, *others])
 container["args"] = ["--join=flotilla:2379" if arg.startswith("--initial-cluster=") else arg for arg in container["args"]]
 first, second, third = start([pod(ordinal) for ordinal in range(3)])

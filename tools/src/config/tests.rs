@@ -229,7 +229,7 @@ fn new_flag_of_etcd_without_meaning_is_accepted_and_told() {
 /// A flag of etcd without a row works as in etcd.
 #[test]
 fn page_says_of_each_flag_what_becomes_of_it() {
-    let page = include_str!("../../../docs/COMPATIBILITY.md");
+    let page = include_str!("../../../docs/reference/etcd.md");
     let rows = page.lines().filter_map(|line| line.strip_prefix("| `--"));
     let mut named = Vec::new();
     for row in rows.filter(|row| !row.starts_with("config-file`")) {

@@ -1,6 +1,6 @@
 //! One write as it lies on a member's disk, each field with its name; and a copy of that with a bit that flipped.
 //!
-//! The fields are those of `docs/FORMAT.md`, from "Batches" on.
+//! The fields are those of `docs/internals/format.md`, from "Batches" on.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;

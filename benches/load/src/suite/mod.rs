@@ -1,5 +1,5 @@
 //! `flotilla bench suite`: two running servers beside each other at everything that one table asks for, as far as a load
-//! generator can drive it by itself. Prints the table for `docs/BENCHMARKS.md`.
+//! generator can drive it by itself. Prints the table for `benches/results/server.md`.
 
 mod rows;
 mod table;

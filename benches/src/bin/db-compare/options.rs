@@ -45,7 +45,7 @@ usage: db-compare [OPTION]...
   --limit-s N         seconds after which slow peers stop a workload    [default: 2]
   --dir DIR           an existing directory on the disk to measure      [default: target]
   --write FILE        a file that gets the tables between its markers
-                      [default: docs/BENCHMARKS.md if all databases run the default parts; '' for none]";
+                      [default: benches/results/library.md if all databases run the default parts; '' for none]";
 
 pub(crate) struct Options {
     parts: Vec<&'static str>,
@@ -115,7 +115,7 @@ impl Options {
             .filter(|name| *name == OURS || engines.contains(name));
         (found.engines, found.left_out) = selected.partition(|name| is_built(name));
         if found.write.is_none() && found.parts == usual && found.engines == NAMES {
-            found.write = Some("docs/BENCHMARKS.md".into());
+            found.write = Some("benches/results/library.md".into());
         }
         found.write.take_if(|path| path.as_os_str().is_empty());
         Ok(found)

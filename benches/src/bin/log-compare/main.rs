@@ -35,7 +35,7 @@ usage: log-compare [--only NAME,NAME] [--rounds N] [--slice-ms N] [--dir DIR] [-
   --rounds N      slices of each engine and workload                          [default: 9]
   --slice-ms N    length of a slice in milliseconds                           [default: 500]
   --dir DIR       an existing directory on the disk to measure                [default: target]
-  --write FILE    where the table goes, between its markers                   [default: docs/BENCHMARKS.md;
+  --write FILE    where the table goes, between its markers                   [default: benches/results/log.md;
                   an empty name, and a run of only some workloads, write none]";
 
 struct Options {
@@ -52,7 +52,7 @@ fn options() -> Result<Options, Failure> {
         rounds: 9,
         slice: Duration::from_millis(500),
         dir: "target".into(),
-        write: "docs/BENCHMARKS.md".into(),
+        write: "benches/results/log.md".into(),
     };
     let mut args = std::env::args().skip(1);
     while let Some(name) = args.next() {

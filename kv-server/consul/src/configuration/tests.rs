@@ -271,7 +271,7 @@ fn with_key(name: &str, value: &Value) -> Result<Checked, String> {
 
 #[test]
 fn every_key_of_the_table_is_obeyed_or_named_or_refused() {
-    let page = include_str!("../../../../docs/CONSUL.md");
+    let page = include_str!("../../../../docs/reference/consul.md");
     let texts = ["deny", "1s", "10.0.0.0/8", "TLSv1_3"].map(Value::from);
     let others = [json!(true), json!(7), json!({"name": "1s"})];
     let mut seen = BTreeSet::new();

@@ -1,11 +1,14 @@
-//! The table of endpoints in docs/CONSUL.md is held against the router.
+//! The table of endpoints in docs/reference/consul.md is held against the router.
 
 use std::collections::BTreeSet;
 
 use super::{Client, Keyspace};
 use crate::service::table;
 
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/CONSUL.md");
+const PAGE: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/../../docs/reference/consul.md"
+);
 const ANY: &str = "GET PUT POST DELETE";
 
 /// The endpoints of the table, each as `METHOD /v1/PATH` with its state.

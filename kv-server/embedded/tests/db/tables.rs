@@ -69,5 +69,5 @@ fn table_in_a_transaction_sees_its_writes_and_conflicts_with_a_new_row() {
 fn program_in_the_manual_is_the_example() {
     let example = include_str!("../../examples/queue.rs");
     let program = &example[example.find("use flotilla").unwrap()..];
-    assert!(include_str!("../../../../docs/EMBEDDED.md").contains(program));
+    assert!(include_str!("../../../../docs/reference/library.md").contains(program));
 }

@@ -13,7 +13,7 @@
 //! | `memtable`, `view`, `cursor`, `notes`, `cache` | reads |
 //! | `worker`, `planner`, `sample`, `pacing`, `copy`, `reaper`, `reserve` | background work |
 //!
-//! `docs/FORMAT.md` describes the files, and `docs/DURABILITY.md` what a crash or a failed call leaves.
+//! `docs/internals/format.md` describes the files, and `docs/internals/durability.md` what a crash or a failed call leaves.
 //!
 //! # Who waits for whom
 //!

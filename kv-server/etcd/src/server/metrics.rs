@@ -239,7 +239,7 @@ impl Metrics {
         registry.register(Box::new(handled.clone())).expect(VALID);
         let active_alerts = Opts::new(
             "flotilla_alert_active",
-            "1 while this member reports an alert about itself or its cluster; docs/ALERTS.md lists all alerts.",
+            "1 while this member reports an alert about itself or its cluster; docs/reference/alerts.md lists all alerts.",
         );
         let active_alerts = IntGaugeVec::new(active_alerts, &["alert", "level"]).expect(VALID);
         registry

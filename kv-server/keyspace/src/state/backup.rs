@@ -2,7 +2,7 @@
 //!
 //! A header of 64 bytes, the content of a keyspace's snapshot (`snapshot.rs`), zeros up to a multiple of 512 bytes, and
 //! the SHA-256 of all before it. So its length leaves 32 when it is divided by 512, which is how etcd's tools know that a
-//! checksum is there. `docs/FORMAT.md` has the table.
+//! checksum is there. `docs/internals/format.md` has the table.
 //!
 //! The length has to be known before the first byte is sent. So the state is walked twice, and nothing is held in memory
 //! or on disk meanwhile but the view of it.

@@ -90,7 +90,7 @@ pub(crate) enum TableKind {
     Cluster,
 }
 
-/// All tables, in the order in which a snapshot has them. `docs/FORMAT.md` lists the numbers, of which none is given out twice.
+/// All tables, in the order in which a snapshot has them. `docs/internals/format.md` lists the numbers, of which none is given out twice.
 pub(crate) const TABLES: [(u8, TableKind); 16] = [
     (VERSION, TableKind::History),
     (REVISION, TableKind::History),

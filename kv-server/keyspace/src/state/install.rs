@@ -3,7 +3,7 @@
 //! The new state is written beside the old, under a generation of its own: the number of the snapshot's reference record,
 //! which no other snapshot of the store ever has. One engine batch then makes it the state. What a crash leaves is the
 //! old state with parts of a generation that nobody reads, or the new state with the old generation still there; either
-//! is removed by a [`Sweep`], which an open begins that finds some. `docs/DURABILITY.md` has the table of crash points.
+//! is removed by a [`Sweep`], which an open begins that finds some. `docs/internals/durability.md` has the table of crash points.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

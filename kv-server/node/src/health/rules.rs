@@ -1,4 +1,4 @@
-//! The rules by which a member judges itself and its cluster: one table. `docs/ALERTS.md` and the rules for Prometheus are written
+//! The rules by which a member judges itself and its cluster: one table. `docs/reference/alerts.md` and the rules for Prometheus are written
 //! from it. `measures` has the conditions, `judge` the times.
 //!
 //! Thresholds and times of the first 13 are those of etcd's own alerts, where they have them. In sentences `{subject}` stands for the
@@ -348,7 +348,7 @@ pub const RULES: &[Rule] = &[
         what: "the alarm {subject} is raised",
         effect: "{detail}",
         advice: "for NOSPACE, free disk space, or compact and then delete keys. A CORRUPT member is repaired automatically if other \
-                 members have its data. For CORRUPT of the cluster, choose the correct data as docs/OPERATIONS.md describes. Then run \
+                 members have its data. For CORRUPT of the cluster, choose the correct data as docs/manual/recover.md describes. Then run \
                  `etcdctl alarm disarm`, against the default keyspace if the alarm is a Consul datacenter's. To see the alarms",
         command: "etcdctl alarm list",
         scope: Scope::All,
@@ -446,7 +446,7 @@ pub const RULES: &[Rule] = &[
         what: "the replicas of {subject} differ",
         effect: "{detail}",
         advice: "check the memory and the disk of the corrupt member. If no majority is equal, choose the correct replica as \
-                 docs/RANGES.md describes. To see the replicas",
+                 docs/reference/ranges.md describes. To see the replicas",
         command: "flotilla ranges list",
         scope: Scope::All,
         measure: measure::mismatches,

@@ -69,7 +69,7 @@ impl Rounds {
                     error!(
                         %index,
                         %group,
-                        "the states of members differ, and none has a majority; see \"When members differ\" in docs/OPERATIONS.md"
+                        "the states of members differ, and none has a majority; see \"When members differ\" in docs/manual/recover.md"
                     );
                     self.set_corrupt(NodeId(0), AlarmAction::Activate);
                 }

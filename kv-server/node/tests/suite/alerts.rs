@@ -1,4 +1,4 @@
-//! `docs/ALERTS.md`, and the rules for Prometheus beside it, are written from the table of rules.
+//! `docs/reference/alerts.md` and `docs/alerts.yml` are written from the table of rules.
 //! `UPDATE=1 cargo test -p flotilla-node --test suite alerts` writes them anew.
 #![expect(
     clippy::unwrap_used,
@@ -14,8 +14,8 @@ use flotilla_node::health::{Grade, Hold, RULES, Rule, Severity, spell};
 const PAGE: &str = "# Alerts
 
 Each server checks itself and its cluster against these rules. You can see the result in `flotilla status` and on the
-[web page](OPERATIONS.md#see-it-in-a-browser). Programs can read it from `/health?detail`, the metric `flotilla_alert_active` or the
-library's `Db::health`. [alerts.yml](alerts.yml) has the same rules for Prometheus.
+[web page](../manual/monitor.md#see-it-in-a-browser). Programs can read it from `/health?detail`, the metric `flotilla_alert_active` or the
+library's `Db::health`. [alerts.yml](../alerts.yml) has the same rules for Prometheus.
 
 | health status | meaning |
 |---|---|
@@ -28,7 +28,7 @@ when its condition has held for the time in the column “for”. It resolves wh
 time if it is shorter.
 ";
 
-const RULES_FOR_PROMETHEUS: &str = "# Prometheus alerting rules for Flotilla, generated from the servers' own rule table. docs/ALERTS.md explains each
+const RULES_FOR_PROMETHEUS: &str = "# Prometheus alerting rules for Flotilla, generated from the servers' own rule table. docs/reference/alerts.md explains each
 # rule. A server reports an alert only after its condition has held long enough, so those rules need no `for` clause.
 groups:
   - name: flotilla
@@ -150,7 +150,7 @@ fn rules() -> String {
 #[test]
 fn documents_say_what_the_table_says() {
     let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs");
-    for (name, expected) in [("ALERTS.md", page()), ("alerts.yml", rules())] {
+    for (name, expected) in [("reference/alerts.md", page()), ("alerts.yml", rules())] {
         let path = docs.join(name);
         let found = std::fs::read_to_string(&path).unwrap_or_default();
         if found == expected {

@@ -223,7 +223,7 @@ fn each_day_of_two_cycles_follows_the_one_before() {
     }
 }
 
-/// These bytes are on disks. See `docs/FORMAT.md`.
+/// These bytes are on disks. See `docs/internals/format.md`.
 #[test]
 fn stored_forms_keep_their_bytes() {
     let cx = context();

@@ -1,4 +1,4 @@
-//! The table of supported features in `docs/SQL.md`.
+//! The table of supported features in `docs/reference/sql.md`.
 
 use crate::harness::Member;
 
@@ -10,8 +10,11 @@ const SETUP: &str = "create table t (id serial primary key, v text, n int); inse
     reason = "the manual is a file of the repository"
 )]
 fn each_example_of_the_manual_runs_or_is_refused_as_unsupported() {
-    let manual =
-        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/SQL.md")).unwrap();
+    let manual = std::fs::read_to_string(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../docs/reference/sql.md"
+    ))
+    .unwrap();
     let (mut count, mut wrong) = (0, Vec::new());
     for line in manual.lines() {
         let [_, _, supported @ ("yes" | "no"), examples, _] =

@@ -7,7 +7,7 @@ use super::ranges::Ranges;
 use super::schedule::Schedule;
 use super::store::Client;
 
-/// As docs/RANGES.md says.
+/// As docs/reference/limits.md says.
 const UNDECIDED_MAX: usize = 4_096;
 
 #[test]

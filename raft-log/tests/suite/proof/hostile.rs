@@ -1,7 +1,7 @@
 //! Bytes that no log ever wrote: the decoders refuse them or make sense of them, and never panic.
 //!
 //! Mutations of valid files, as a fuzzer makes them, from a seed: random bytes, moved and repeated ranges, cut and
-//! grown files. Half of them get their checksums repaired as `docs/FORMAT.md` lays them out, so that what lies behind
+//! grown files. Half of them get their checksums repaired as `docs/internals/format.md` lays them out, so that what lies behind
 //! the checksums is reached. And the other way round: whatever can be written reads back.
 
 use std::path::Path;

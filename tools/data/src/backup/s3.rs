@@ -69,7 +69,7 @@ impl Bucket {
             .iter()
             .all(|name| std::env::var_os(name).is_none_or(|value| value.is_empty()))
         {
-            let text = "no credentials; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or see docs/BACKUP.md for roles";
+            let text = "no credentials; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or see docs/reference/backup.md for roles";
             return Err(wrong(text.to_owned()));
         }
         // It fails only if a provider is installed already.

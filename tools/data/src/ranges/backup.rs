@@ -3,7 +3,7 @@
 //! Both are clients. A backup reads page after page at one timestamp, so it has to end within the keyspace's history. A restore uses the
 //! administration service, which keeps the keyspace closed until it is complete.
 //! The backup of a SQL database has its name too, and the end of its restore makes the keyspace a database.
-//! `docs/FORMAT.md` has the file.
+//! `docs/internals/format.md` has the file.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek, Write};

@@ -16,7 +16,7 @@ use prost::Message;
 use crate::checkers::linearizable::Action;
 use crate::world::client::{KEYS, name};
 
-/// The number of the table of keys, as `docs/FORMAT.md` has it.
+/// The number of the table of keys, as `docs/internals/format.md` has it.
 const KEY_TABLE: u8 = 24;
 /// Rows of one step: few, so that much happens between the first and the last.
 const ROWS: usize = 12;

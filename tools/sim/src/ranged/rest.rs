@@ -3,7 +3,7 @@
 //! No range has an undecided value, a record, an open split or a move. Each store holds the groups that the map gives it, and nothing of any
 //! other: no log, snapshot or row. The replicas of a range have the same rows.
 //!
-//! Rows are read by the layout of `docs/FORMAT.md`, and given to ranges by their keys. So the claims that the product keeps have no say.
+//! Rows are read by the layout of `docs/internals/format.md`, and given to ranges by their keys. So the claims that the product keeps have no say.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;

@@ -19,7 +19,7 @@ const FAILED_READS: usize = 2;
 const SECTOR: usize = 512;
 
 /// Returns `mask`, or another one if `mask` would turn the sector of byte `at` into zeros. In the last batch of a log, such a sector is
-/// what a torn write leaves, so no recovery can tell them apart: see "Damage in the log" in `docs/DURABILITY.md`.
+/// what a torn write leaves, so no recovery can tell them apart: see "Damage in the log" in `docs/internals/durability.md`.
 fn detectable_mask(content: &[u8], at: usize, mask: u8) -> u8 {
     let sector = content.chunks(SECTOR).nth(at / SECTOR).unwrap_or_default();
     let is_alone = sector.iter().filter(|byte| **byte != 0).count() == 1;

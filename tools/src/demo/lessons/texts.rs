@@ -391,7 +391,7 @@ pub(in crate::demo) const LESSONS: [Lesson; 11] = [
     },
     Lesson {
         title: "What exactly is on the disk?",
-        closer: "docs/FORMAT.md; raft-log/src/log/check",
+        closer: "docs/internals/format.md; raft-log/src/log/check",
         steps: &[
             Step {
                 orders: &[
@@ -463,7 +463,7 @@ pub(in crate::demo) const LESSONS: [Lesson; 11] = [
     },
     Lesson {
         title: "Does a SQL transfer survive a leader's death?",
-        closer: "docs/SQL.md; docs/LOCKS.md",
+        closer: "docs/manual/sql.md; docs/internals/transactions.md",
         steps: &[
             Step {
                 orders: &[

@@ -1,4 +1,4 @@
-//! Numbers of tables and commands, which are on disk: each is given out once, and `docs/FORMAT.md` lists them.
+//! Numbers of tables and commands, which are on disk: each is given out once, and `docs/internals/format.md` lists them.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use prost::encoding::{WireType, encode_key};
 use super::*;
 use crate::state::log_entry::Proposed;
 
-const FORMAT: &str = include_str!("../../../../../docs/FORMAT.md");
+const FORMAT: &str = include_str!("../../../../../docs/internals/format.md");
 
 /// The numbers in the first column of a list, and whether each is used.
 fn listed(heading: &str) -> BTreeMap<u8, bool> {

@@ -217,7 +217,7 @@ impl Inner {
             corrupt if corrupt == known => return Some(()),
             None => warn!(%range, %index, "the replicas of a range are equal again"),
             Some([]) => {
-                error!(%range, %index, "the replicas of a range differ, and none has a majority; see \"Corruption checks\" in docs/RANGES.md")
+                error!(%range, %index, "the replicas of a range differ, and none has a majority; see \"Corruption checks\" in docs/reference/ranges.md")
             }
             Some(corrupt) => {
                 for member in corrupt {

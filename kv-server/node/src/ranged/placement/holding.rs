@@ -1,4 +1,4 @@
-//! Makes this store hold the replicas that the map names for it, and no others. `docs/DURABILITY.md` says what a crash after each step leaves.
+//! Makes this store hold the replicas that the map names for it, and no others. `docs/internals/durability.md` says what a crash after each step leaves.
 //!
 //! It acts only on a map that a majority has confirmed: the one that a start finds may be older than the logs, and would bring back a replica
 //! that has left, or destroy one that has come.

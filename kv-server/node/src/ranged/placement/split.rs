@@ -1,4 +1,4 @@
-//! Carries a split from the request to its end. `docs/DURABILITY.md` says what a crash after each step leaves.
+//! Carries a split from the request to its end. `docs/internals/durability.md` says what a crash after each step leaves.
 //!
 //! 1. The leader takes a number from the map, and proposes the split. It is *open* from then on: the range keeps its log and makes no snapshot.
 //! 2. Each member applies it, and begins the right half (`holding.rs`). The leader of the left half stands for its lead at once.

@@ -28,6 +28,7 @@ mod logging;
 mod maintenance;
 mod manual;
 mod memory;
+mod metrics_page;
 mod ranged;
 mod recipes;
 mod releases;

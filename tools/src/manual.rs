@@ -1,5 +1,9 @@
 //! `flotilla man` and `flotilla completions`: manual pages and shell completions, generated from the definition of the command line.
 
+#[cfg(test)]
+#[cfg(feature = "sim")]
+mod flags_page;
+
 use std::fs;
 use std::path::PathBuf;
 

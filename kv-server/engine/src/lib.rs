@@ -242,8 +242,20 @@ pub trait Engine: Send + Sync + 'static {
         Ok(false)
     }
 
-    /// True while the engine cannot write to disk because there is no space.
+    /// True while the disk is full, apart from the space that the engine needs for deletions.
     fn out_of_space(&self) -> bool;
+
+    /// The bytes that one write may still add to the disk; none if that is unknown. It makes a system call.
+    #[doc(hidden)]
+    fn room_for_writes(&self) -> Option<u64> {
+        None
+    }
+
+    /// The same for a deletion, which may use more of the disk. On a full disk the engine releases its reserve for it.
+    #[doc(hidden)]
+    fn room_for_deletes(&self) -> Option<u64> {
+        None
+    }
 
     /// Says that [`Engine::close`] comes soon: from now on a call that would wait for a full disk ends with an error, and so does
     /// [`Engine::is_reclaiming`].

@@ -143,8 +143,13 @@ impl Files {
 
     /// Whether the disk is known to have less room. Some file systems report no size.
     pub(super) fn lacks(&self, bytes: u64) -> bool {
-        self.vfs.available(&self.dir).is_ok_and(|free| free < bytes)
-            && self.vfs.capacity(&self.dir).is_ok_and(|all| all > 0)
+        self.free_bytes().is_some_and(|free| free < bytes)
+    }
+
+    /// None if the file system reports no sizes.
+    pub(super) fn free_bytes(&self) -> Option<u64> {
+        self.vfs.capacity(&self.dir).ok().filter(|all| *all > 0)?;
+        self.vfs.available(&self.dir).ok()
     }
 }
 

@@ -11,7 +11,7 @@
 //! | `page`, `filter`, `table`, `output` | the format of tables; reading and writing them |
 //! | `tree`, `manifest`, `directory` | runs and extents; their commit; the open and the migration |
 //! | `memtable`, `view`, `cursor`, `notes`, `cache` | reads |
-//! | `worker`, `planner`, `sample`, `pacing`, `copy`, `reaper`, `reserve` | background work |
+//! | `worker`, `planner`, `sample`, `pacing`, `copy`, `reaper`, `space`, `reserve` | background work |
 //!
 //! `docs/internals/format.md` describes the files, and `docs/internals/durability.md` what a crash or a failed call leaves.
 //!
@@ -20,7 +20,7 @@
 //! Readers wait only for the disk. A write waits when memtables fill faster than they are flushed: for at most 5 ms while they hold less than
 //! [`LsmOptions::unpersisted_bytes_max`], and beyond that until a flush ends.
 //!
-//! While a flush finds no space, [`Engine::out_of_space`] is true, and the front ends refuse proposals. Writes go on into memory, without
+//! While free space is short, [`Engine::out_of_space`] is true, and the front ends refuse proposals. Writes go on into memory, without
 //! waiting, up to [`LsmOptions::full_disk_bytes_max`]; beyond that they fail. [`Engine::persist`] waits for space, and [`Engine::close`] leaves
 //! the rest to the log. [`Engine::request_reclaim`] then releases the reserve, so that deletions can be flushed and tables merged.
 //!
@@ -58,6 +58,7 @@ mod retries;
 mod run_cursor;
 mod sample;
 mod shared;
+mod space;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -443,6 +444,7 @@ impl Engine for LsmEngine {
         state.reclaims.after_flushes = self.shared.request_flush(&mut state);
         state.reclaims.requested += 1;
         state.reclaims.failure = None;
+        state.space.renew_overdraft(&self.shared.files.options);
         self.shared.files.signal.notify();
         Ok(())
     }
@@ -461,6 +463,22 @@ impl Engine for LsmEngine {
 
     fn out_of_space(&self) -> bool {
         self.shared.is_out_of_space()
+    }
+
+    fn room_for_writes(&self) -> Option<u64> {
+        let mut state = self.shared.lock();
+        self.shared.measure_space(&mut state);
+        state.space.room_for_writes()
+    }
+
+    fn room_for_deletes(&self) -> Option<u64> {
+        let mut state = self.shared.lock();
+        self.shared.measure_space(&mut state);
+        let room = state.space.room_for_deletes();
+        if state.space.wants_release {
+            self.shared.files.signal.notify();
+        }
+        room
     }
 
     fn begin_close(&self) {

@@ -215,6 +215,11 @@ impl Output {
         }
     }
 
+    /// Bytes in all its files.
+    pub(super) fn file_bytes(&self) -> u64 {
+        self.finished_bytes + self.table.as_ref().map_or(0, |table| table.written)
+    }
+
     /// Bytes in finished tables.
     pub(super) fn finished_bytes(&self) -> u64 {
         self.finished_bytes

@@ -2,8 +2,9 @@
 //!
 //! A full disk is emptied by removals. These have to be flushed first, behind the memtables that wait already, and merged tables
 //! stand beside the old ones until their commit. So a file takes an eighth of what the tables take, 24 to 256 MiB. It is
-//! emptied when the engine is asked to give space back while the disk is full; until there is room for it again no more data should
-//! come. The empty file says so to the next start. A small store, or a file system that cannot allocate without writing, has none.
+//! emptied when keys are deleted or space is reclaimed while the disk is full; until there is room for it again no more data should
+//! come. The empty file says so to the next start. A small store has one only on a tight disk; see `space`. A file system that cannot
+//! allocate without writing has none.
 //!
 //! A start also takes a disk for full that has no room for a flush. The flush that found none before may not come for long.
 
@@ -57,6 +58,10 @@ impl Reserve {
         }
     }
 
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
     pub(super) fn is_kept(&self) -> bool {
         self.bytes > 0
     }
@@ -66,9 +71,9 @@ impl Reserve {
         self.is_released || self.is_full
     }
 
-    /// Keeps back what tables of so many bytes ask for, if the disk has twice as much.
-    pub(super) fn keep(&mut self, tables_bytes: u64) {
-        let wanted = share(tables_bytes);
+    /// Keeps back what tables of so many bytes ask for, if the disk has twice as much. A small store keeps up to `small_bytes`.
+    pub(super) fn keep(&mut self, tables_bytes: u64, small_bytes: u64) {
+        let wanted = share(tables_bytes).max(small_bytes.min(BYTES_MIN));
         if wanted == 0 && self.is_kept() {
             self.release();
         }
@@ -170,9 +175,9 @@ mod tests {
         let of = |flush_bytes| open(dir.path(), flush_bytes);
         let mut reserve = of(1);
         assert!(!reserve.is_awaited());
-        reserve.keep(TABLES_MIN - 1);
+        reserve.keep(TABLES_MIN - 1, 0);
         assert!(!reserve.is_kept(), "a small store has none");
-        reserve.keep(TABLES_MIN);
+        reserve.keep(TABLES_MIN, 0);
         assert!(of(1).is_kept() && !of(1).is_awaited());
         reserve.release();
         assert!(reserve.is_awaited());
@@ -180,12 +185,12 @@ mod tests {
         assert!(!reserve.is_kept());
         assert!(reserve.is_awaited(), "a restart forgets no release");
         for is_released in [true, false] {
-            reserve.keep(TABLES_MIN);
+            reserve.keep(TABLES_MIN, 0);
             assert!(reserve.is_kept() && !reserve.is_awaited());
             if is_released {
                 reserve.release();
             }
-            reserve.keep(0);
+            reserve.keep(0, 0);
             assert!(!reserve.is_awaited() && !of(1).is_awaited());
             assert!(!dir.path().join(RESERVE).exists(), "the data is gone");
         }
@@ -195,10 +200,10 @@ mod tests {
     fn start_without_room_for_a_flush_is_one_on_a_full_disk_until_a_flush_works() {
         let dir = tempfile::tempdir().unwrap();
         let mut reserve = open(dir.path(), u64::MAX);
-        reserve.keep(0);
+        reserve.keep(0, 0);
         assert!(reserve.is_awaited());
         reserve.end_full();
-        reserve.keep(0);
+        reserve.keep(0, 0);
         assert!(!reserve.is_awaited());
     }
 }

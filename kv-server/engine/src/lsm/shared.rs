@@ -15,6 +15,7 @@ use super::bugs::{Bug, bug};
 use super::files::{Files, lock};
 use super::manifest::{Contents, Marks};
 use super::memtable::{Active, Memtable};
+use super::space::{Space, Usage};
 use super::tree::{Run, file_bytes};
 use super::view::{Base, View};
 use crate::{Encoded, EngineError, Mark};
@@ -84,6 +85,7 @@ pub(super) struct State {
     pub(super) table_bytes: u64,
     pub(super) checkpoint_bytes: u64,
     pub(super) reclaims: Reclaims,
+    pub(super) space: Space,
     /// The last attempt to flush or to commit has failed, and will be repeated.
     pub(super) is_stalled: bool,
     pub(super) is_closing_soon: bool,
@@ -130,7 +132,7 @@ pub(super) struct Shared {
     state: Mutex<State>,
     /// The worker has committed something or failed to, or the phase has changed.
     pub(super) progress: Condvar,
-    pub(super) out_of_space: AtomicBool,
+    out_of_space: AtomicBool,
 }
 
 impl Shared {
@@ -163,6 +165,7 @@ impl Shared {
             table_bytes: file_bytes(&contents.runs),
             checkpoint_bytes: 0,
             reclaims: Reclaims::default(),
+            space: Space::default(),
             is_stalled: false,
             is_closing_soon: false,
             phase: Phase::Open,
@@ -184,6 +187,25 @@ impl Shared {
 
     pub(super) fn is_out_of_space(&self) -> bool {
         self.out_of_space.load(Ordering::Acquire)
+    }
+
+    /// Measures the free space, and publishes whether the disk is full.
+    #[cold]
+    pub(super) fn measure_space(&self, state: &mut State) {
+        let usage = Usage {
+            tables: state.table_bytes,
+            memtables: state.memtable_bytes(),
+            checkpoints: state.checkpoint_bytes,
+            written: state.written_bytes,
+        };
+        let (space, files) = (&mut state.space, &self.files);
+        let before = (space.is_low, space.small_reserve());
+        space.update(files.free_bytes(), usage, &files.options);
+        self.out_of_space.store(space.is_full(), Ordering::Release);
+        if before != (space.is_low, space.small_reserve()) {
+            space.wants_resize = true;
+            files.signal.notify();
+        }
     }
 
     /// Shows readers what the state holds, together with a new mark.
@@ -226,6 +248,9 @@ impl Shared {
             .marks
             .extend(mark.clone().map(|mark| (mark.group, mark)));
         self.publish(state, mark);
+        if state.written_bytes >= state.space.measure_at {
+            self.measure_space(state);
+        }
         let is_full = state.active.memtable.bytes >= self.files.options.memtable_bytes;
         if is_full && state.sealed.len() < SEALED_MAX {
             self.seal(state, None);

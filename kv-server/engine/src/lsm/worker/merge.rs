@@ -23,6 +23,12 @@ pub(super) struct Merging {
     step: Step,
 }
 
+impl Merging {
+    pub(super) fn file_bytes(&self) -> u64 {
+        self.copier.output.file_bytes()
+    }
+}
+
 /// One pass over all runs for a request to reclaim space.
 pub(super) struct Reclaim {
     requests: u64,
@@ -40,6 +46,14 @@ impl Worker {
         match merging.copier.step(&mut self.next_id)? {
             Progress::Unfinished => {
                 self.copied = merging.copier.step_bytes;
+                // A step may free nothing yet, so it must not take the space that the next deletions need.
+                let kept = self.shared.lock().space.floor / 2;
+                if merging.turn == Turn::Reclaim
+                    && merging.file_bytes() > kept
+                    && self.files.lacks(kept)
+                {
+                    return Err(disk_full("merge tables", "the disk is almost full"));
+                }
                 return Ok(true);
             }
             Progress::StoppedAt(key) => merging.step.to = key,

@@ -213,13 +213,14 @@ impl Worker {
 
     /// Removes unused files, and releases or restores the reserve. Returns when to look again.
     fn manage_space(&mut self, now: Duration) -> Option<Duration> {
-        let (is_used, is_reclaim_wanted, requests) = {
+        let (is_used, is_reclaim_wanted, requests, is_tight) = {
             let state = self.shared.lock();
             let is_used = state.is_dirty() || state.sealed_count > 0;
             (
                 is_used,
                 state.reclaims.is_wanted(),
                 state.reclaims.requested,
+                state.space.is_tight(),
             )
         };
         let is_full = self.shared.is_out_of_space();
@@ -231,15 +232,29 @@ impl Worker {
         if std::mem::replace(&mut self.hurried, requests) < requests {
             self.hurry();
         }
-        let reaper_at = self
-            .reaper
-            .step(&self.files, now, is_full || is_reclaim_wanted);
-        if is_full && is_reclaim_wanted && self.reserve.is_kept() {
+        let reaper_at =
+            self.reaper
+                .step(&self.files, now, is_full || is_reclaim_wanted || is_tight);
+        let (wants_release, wants_resize, is_low) = {
+            let space = &mut self.shared.lock().space;
+            let (save, merging) = (self.save.as_ref(), self.merging.as_ref());
+            space.unfinished =
+                save.map_or(0, Save::file_bytes) + merging.map_or(0, Merging::file_bytes);
+            (
+                std::mem::take(&mut space.wants_release),
+                std::mem::take(&mut space.wants_resize),
+                space.is_low,
+            )
+        };
+        if (wants_release || (is_full && is_reclaim_wanted)) && self.reserve.is_kept() {
             tracing::warn!(dir = %self.files.dir.display(), "the disk is full: releasing the reserved space so that deletions can proceed");
             self.reserve.release();
+            self.report_space();
             self.hurry();
+        } else if wants_resize {
+            self.keep_reserve();
         }
-        if !self.reserve.is_awaited() || is_reclaim_wanted {
+        if !is_low && (!self.reserve.is_awaited() || is_reclaim_wanted) {
             return reaper_at;
         }
         if self.reserve_retry.pause_end(now).is_none() {
@@ -251,21 +266,26 @@ impl Worker {
 
     /// Reserves disk space, unless a reclaim needs it now.
     fn keep_reserve(&mut self) {
-        let (is_needed, bytes) = {
+        let (is_needed, bytes, small_bytes) = {
             let state = self.shared.lock();
-            (state.reclaims.is_wanted(), state.table_bytes)
+            (
+                state.reclaims.is_wanted(),
+                state.table_bytes,
+                state.space.small_reserve(),
+            )
         };
         if !is_needed {
-            self.reserve.keep(bytes);
+            self.reserve.keep(bytes, small_bytes);
         }
         self.report_space();
     }
 
     /// Until there is room for a released reserve, the disk counts as full: more data would take the space that the next deletions need.
     fn report_space(&self) {
-        let is_full = self.is_blocked || self.reserve.is_awaited();
         let mut state = self.shared.lock();
-        self.shared.out_of_space.store(is_full, Ordering::Release);
+        state.space.is_blocked = self.is_blocked || self.reserve.is_awaited();
+        state.space.reserved = self.reserve.bytes();
+        self.shared.measure_space(&mut state);
         state.is_stalled = self.save_retry.has_failed();
         self.shared.progress.notify_all();
     }

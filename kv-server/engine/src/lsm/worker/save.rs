@@ -30,6 +30,12 @@ pub(super) struct Save {
     begun: Duration,
 }
 
+impl Save {
+    pub(super) fn file_bytes(&self) -> u64 {
+        self.copier.output.file_bytes()
+    }
+}
+
 #[derive(Clone)]
 pub(super) enum Saved {
     Flush {
@@ -67,7 +73,11 @@ impl Worker {
         let skips_sealed = bug(Bug::CheckpointSkipsSealed) && state.wants_checkpoint;
         let oldest = state.sealed.front().filter(|_| !skips_sealed);
         let (memtable, since, tombstones, what) = match oldest {
-            Some(sealed) if self.is_blocked && !self.checkpoints.is_empty() => {
+            Some(sealed)
+                if !self.checkpoints.is_empty()
+                    && (self.is_blocked
+                        || self.files.lacks(sealed.memtable.bytes + state.space.floor)) =>
+            {
                 let what = Saved::Flush {
                     sealed: Arc::clone(sealed),
                     keeps_checkpoints: true,

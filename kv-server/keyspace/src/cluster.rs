@@ -53,6 +53,12 @@ pub trait Cluster: Send + Sync + 'static {
         None
     }
 
+    /// Whether this member's disk is full, whatever the quota says.
+    #[doc(hidden)]
+    fn has_full_disk(&self) -> bool {
+        false
+    }
+
     /// A client has read a backup of this keyspace to its end.
     fn backup_read(&self) {}
 

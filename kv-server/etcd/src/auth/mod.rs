@@ -101,6 +101,12 @@ impl Authenticator {
     fn look(&self, token: &str, state: &AuthState) -> Sight {
         match &self.tokens {
             Tokens::Simple(table) => match (table.user(token), index_of(token)) {
+                (Some(_), None)
+                    if TokenTable::local_revision(token)
+                        .is_some_and(|at| at != state.revision()) =>
+                {
+                    Sight::Invalid
+                }
                 (Some(user), _) => Sight::Known(Identity {
                     user,
                     revision: state.revision(),

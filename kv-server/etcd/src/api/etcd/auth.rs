@@ -176,31 +176,49 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
                 return Err(ApiError::AuthFailed);
             }
             let revision = state.revision();
-            if let Tokens::Jwt(jwt) = authenticator.tokens() {
-                let (jwt, user) = (jwt.clone(), name.clone());
-                let signed = authenticator
-                    .passwords()
-                    .run(move || jwt.sign(&user, revision));
-                return Ok(pb::AuthenticateResponse {
-                    token: signed.await?,
-                    header: self.header(),
-                });
-            }
+            let table = match authenticator.tokens() {
+                Tokens::Simple(table) => table,
+                Tokens::Jwt(jwt) => {
+                    let (jwt, user) = (jwt.clone(), name.clone());
+                    let signed = authenticator
+                        .passwords()
+                        .run(move || jwt.sign(&user, revision));
+                    return Ok(pb::AuthenticateResponse {
+                        token: signed.await?,
+                        header: self.header(),
+                    });
+                }
+            };
             let assign = AssignToken {
                 user: name.clone(),
                 prefix: draw_prefix()?,
                 revision,
             };
-            match self
-                .nobody()
-                .propose_auth(AuthOp::AssignToken(assign))
-                .await
-            {
-                Err(ApiError::AuthOldRevision) => {}
-                outcome => return outcome,
+            if self.logs_tokens() {
+                match self
+                    .nobody()
+                    .propose_auth(AuthOp::AssignToken(assign))
+                    .await
+                {
+                    Err(ApiError::AuthOldRevision) => continue,
+                    Err(ApiError::NoSpace) => {}
+                    outcome => return outcome,
+                }
             }
+            return Ok(pb::AuthenticateResponse {
+                token: table.assign_local(&draw_prefix()?, &name, revision),
+                header: self.header(),
+            });
         }
         Err(ApiError::AuthOldRevision)
+    }
+
+    /// Whether a login goes through the log. On a full disk a follower might never apply that entry, and a single node keeps the space
+    /// for deletions. Their tokens are then valid only at this member.
+    fn logs_tokens(&self) -> bool {
+        let group = self.keyspace().status();
+        let leads_others = group.leader == Some(group.node) && group.voters.len() > 1;
+        leads_others || !self.cluster.has_full_disk()
     }
 
     /// For what is asked by who has no token yet, or one that counts no more.

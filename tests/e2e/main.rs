@@ -14,6 +14,7 @@ mod demo;
 mod differential;
 mod drop_in;
 mod embedded;
+mod full_disk;
 mod gateway;
 mod health;
 mod history;

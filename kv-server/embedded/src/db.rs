@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use flotilla_keyspace::Error as Refusal;
-use flotilla_keyspace::mvcc::{CommandResult, Store, check_put, may_put};
+use flotilla_keyspace::mvcc::{CommandResult, SpaceClaim, Store, check_put, may_put};
 use flotilla_keyspace::watch::WatchHub;
 use flotilla_keyspace::{LocalKeyspace, reply};
 use flotilla_node::{
@@ -32,6 +32,7 @@ use crate::keys::KeyRange;
 use crate::keyspaces::{Keyspace, Keyspaces};
 use crate::options::{Keep, Options};
 use crate::pending::Pending;
+use crate::room::{PAUSE, PAUSES_MAX};
 use crate::shared::{Failing, Shared, Syncs, is_any_closing};
 use crate::snapshot::{Entries, Snapshot};
 use crate::wait::block_on;
@@ -632,7 +633,7 @@ impl Db {
 
     /// A command as the log has it, if it may have so many bytes, and there is room for what it adds. With `may_block` it waits while
     /// room is being made.
-    fn payload(&self, command: &Command, may_block: bool) -> Result<Bytes> {
+    fn payload(&self, command: &Command, may_block: bool) -> Result<(Bytes, Option<SpaceClaim>)> {
         self.shared.check_writable()?;
         self.keyspace.check_sound()?;
         let payload = self.keyspace.encode(command);
@@ -657,17 +658,46 @@ impl Db {
             }
             self.keyspace.check(bytes)?;
         }
-        Ok(payload)
+        let claim = match &command.op {
+            Some(op) if self.store().may_lack_space(op) => Some(self.store().claim_space(op)?),
+            _ => None,
+        };
+        Ok((payload, claim))
     }
 
     /// Runs a command, on this thread as far as it can be.
+    ///
+    /// It waits while other writes fill the queue, and while a compaction is about to free the disk space that it lacks.
     pub(crate) fn run(&self, op: Op) -> Result<CommandResult> {
+        let command = Command { op: Some(op) };
+        let mut pauses = 0..PAUSES_MAX;
+        let mut pause = || {
+            pauses
+                .next()
+                .map(|_| std::thread::park_timeout(PAUSE))
+                .is_some()
+        };
+        let mut has_waited_for_space = false;
+        loop {
+            match self.try_run(&command) {
+                Err(error) if error.kind() == ErrorKind::Busy && pause() => {}
+                Err(error) if error.kind() == ErrorKind::NoSpace && !has_waited_for_space => {
+                    has_waited_for_space = true;
+                    while self.store().is_freeing_space() && pause() {
+                        self.shared.check()?;
+                    }
+                }
+                result => return result,
+            }
+        }
+    }
+
+    fn try_run(&self, command: &Command) -> Result<CommandResult> {
         self.shared.check()?;
         let keyspace = &self.keyspace;
-        let command = Command { op: Some(op) };
         let mut may_retry_for_room = keyspace.makes_room();
         for _ in 0..ROLE_CHANGES_MAX {
-            let payload = self.payload(&command, true)?;
+            let (payload, _claim) = self.payload(command, true)?;
             let (output, took) = timed(|| keyspace.proposer.propose(keyspace.group, payload));
             self.shared.puts.observe(took);
             match output.map_err(|error| self.shared.explain(error))? {
@@ -700,9 +730,16 @@ impl Db {
         Ok(self.propose(payload, committed))
     }
 
-    fn propose<T>(&self, payload: Bytes, finish: fn(CommandResult) -> T) -> Pending<T> {
+    fn propose<T>(
+        &self,
+        (payload, claim): (Bytes, Option<SpaceClaim>),
+        finish: fn(CommandResult) -> T,
+    ) -> Pending<T> {
         let (sender, answer) = reply::channel();
-        let reply = Box::new(move |output| sender.send(output));
+        let reply = Box::new(move |output| {
+            drop(claim);
+            sender.send(output);
+        });
         let keyspace = &self.keyspace;
         keyspace.handle.propose(keyspace.group, payload, reply);
         keyspace.trim();

@@ -1,18 +1,11 @@
 //! Bulk loading: writes any number of keys in batches of a bounded size.
 
-use std::thread;
-use std::time::Duration;
-
-use crate::{Batch, Db, ErrorKind, Result};
+use crate::{Batch, Db, Result};
 
 /// A batch of this size amortises its disk sync, and does not delay other writers for long.
 const BATCH_BYTES: usize = 1 << 20;
 /// More than the bytes that a put takes in a command beside its key and value.
 const PUT_BYTES: usize = 64;
-/// The pause before a batch is retried after `Busy`.
-const PAUSE: Duration = Duration::from_millis(5);
-/// A minute of such pauses.
-const PAUSES_MAX: usize = 12_000;
 
 impl Db {
     /// Writes any number of keys in bounded memory, and returns the number of pairs. All of them are on disk when it returns. It waits
@@ -71,18 +64,12 @@ impl Loader<'_> {
     }
 
     fn flush(&mut self) -> Result<()> {
-        let mut pauses = 0;
-        while let Err(error) = self.db.write(self.batch.clone()) {
-            if error.kind() != ErrorKind::Busy || pauses == PAUSES_MAX {
-                return Err(match self.written {
-                    0 => error,
-                    count => error.after(&format!("the first {count} pairs were written")),
-                });
-            }
-            pauses += 1;
-            thread::park_timeout(PAUSE);
-        }
-        (self.batch, self.bytes, self.written) = (Batch::new(), 0, self.taken);
+        let written = self.db.write(std::mem::take(&mut self.batch));
+        written.map_err(|error| match self.written {
+            0 => error,
+            count => error.after(&format!("the first {count} pairs were written")),
+        })?;
+        (self.bytes, self.written) = (0, self.taken);
         Ok(())
     }
 }

@@ -15,9 +15,9 @@ use crate::Result;
 use crate::keyspaces::Keyspace;
 
 /// The pause between two steps of a write that waits.
-const PAUSE: Duration = Duration::from_millis(5);
+pub(crate) const PAUSE: Duration = Duration::from_millis(5);
 /// A minute of such pauses.
-const PAUSES_MAX: usize = 12_000;
+pub(crate) const PAUSES_MAX: usize = 12_000;
 /// Rounds that a write waits for: one that began before it, and its own.
 const ROUNDS_MAX: u64 = 2;
 /// The pause before a round is repeated at the same revision.

@@ -17,7 +17,7 @@ use multiraft::{GroupStatus, HostError};
 use prost::Message;
 use raft_log::NodeId;
 
-use crate::auth::{Access, AuthState};
+use crate::auth::{Access, AuthState, check_delete, check_txn};
 use crate::key_readers::KeyReaders;
 use crate::lease::Lessor;
 use crate::mvcc::{self, CommandResult, Store};
@@ -116,6 +116,16 @@ impl<R: Replica> LocalKeyspace<R> {
         &self.parts.state.store
     }
 
+    /// Permissions come first, because a refusal tells how many keys there are.
+    async fn claim_space(&self, op: Op) -> Result<mvcc::SpaceClaim, Error> {
+        self.access.check(|state, who| match &op {
+            Op::DeleteRange(delete) => check_delete(state, who, delete),
+            Op::Txn(txn) => check_txn(state, who, txn),
+            _ => Ok(()),
+        })?;
+        self.read(move |store| store.claim_space(&op)).await
+    }
+
     /// The command as the log has it. One that the server gives by itself too always says that a caller gave this one.
     fn encode(&self, command: &Command) -> Bytes {
         let is_named = matches!(
@@ -157,9 +167,18 @@ impl<R: Replica> Keyspace for LocalKeyspace<R> {
             return Err(Error::TooLarge);
         }
         let payload = self.encode(&command);
+        let claim = match command.op {
+            Some(op) if self.store().may_lack_space(&op) => {
+                Some(Box::pin(self.claim_space(op)).await?)
+            }
+            _ => None,
+        };
         let (sender, receiver) = reply::channel();
         // A caller that went away needs no answer.
-        let reply = Box::new(move |output| sender.send(output));
+        let reply = Box::new(move |output| {
+            drop(claim);
+            sender.send(output);
+        });
         self.parts.replica.propose(payload, reply);
         let output = receiver.await.unwrap_or(Err(HostError::OutcomeUnknown));
         output?

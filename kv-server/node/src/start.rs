@@ -316,7 +316,7 @@ impl<'a> Start<'a> {
                 core.watch_stores(liveness(config, &identity));
                 let on_same_disk = Arc::clone(&engine);
                 core.share_disk(Box::new(move || on_same_disk.out_of_space()));
-                core.take_on_full_disk(mvcc::gives_space);
+                core.take_on_full_disk(mvcc::passes_full_disk);
                 let files = snapshots.clone();
                 let pacer = Arc::clone(&pacer);
                 let pace: Option<Pace> = Some(Arc::new(move |bytes| pacer.pass(bytes)));

@@ -250,6 +250,10 @@ impl Cluster for NodeView {
         self.quota.as_ref()?.room()
     }
 
+    fn has_full_disk(&self) -> bool {
+        self.is_disk_full()
+    }
+
     fn backup_read(&self) {
         if let Some((events, group)) = &self.events
             && let Some(label) = label_of_group(&self.state.members, *group)
@@ -278,7 +282,9 @@ impl Cluster for NodeView {
     }
 
     fn check_space(&self, bytes: usize) -> Result<(), Error> {
-        if self.is_disk_full() {
+        if self.log.space() == Space::Full
+            || !flotilla_keyspace::mvcc::write_fits(self.engine.as_ref(), bytes)
+        {
             return Err(Error::NoSpace);
         }
         self.quota

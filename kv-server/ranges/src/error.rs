@@ -87,7 +87,7 @@ fn of_refusal(range: GroupId, refusal: Refusal) -> Status {
         Refusal::Full(Full::Disk) => status(
             "NO_SPACE",
             Code::ResourceExhausted,
-            "there is no space left; nothing was done",
+            "there is no space left; nothing was done. Free disk space, drop a keyspace, or delete in smaller parts",
         ),
         Refusal::NoLeader => status(
             "NO_LEADER",

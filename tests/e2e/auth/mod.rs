@@ -16,7 +16,7 @@ use pb::kv_client::KvClient;
 use tonic::{Code, Request, Status};
 
 /// A message with a token; none without one.
-fn by<T>(token: &str, message: T) -> Request<T> {
+pub(crate) fn by<T>(token: &str, message: T) -> Request<T> {
     let mut request = Request::new(message);
     if !token.is_empty() {
         let token = token.parse().unwrap();
@@ -51,7 +51,7 @@ fn get(client: &Client, token: &str, key: &str, serializable: bool) -> Result<()
     call.map(drop)
 }
 
-fn log_in(client: &Client, name: &str, password: &str) -> Result<String, Status> {
+pub(crate) fn log_in(client: &Client, name: &str, password: &str) -> Result<String, Status> {
     let (name, password) = (name.to_owned(), password.to_owned());
     let request = pb::AuthenticateRequest { name, password };
     let call = client.run(async |channel| AuthClient::new(channel).authenticate(request).await);
@@ -77,7 +77,7 @@ fn hold(client: &Client, token: &str, user: &str, role: &str) {
 }
 
 /// Adds root, and alice who reads and writes keys from `a` up to `d`; then everybody needs to be one of them.
-fn enable(client: &Client) {
+pub(crate) fn enable(client: &Client) {
     add_user(client, "", "root", "top");
     hold(client, "", "root", "root");
     add_user(client, "", "alice", "secret");

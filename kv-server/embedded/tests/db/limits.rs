@@ -153,3 +153,21 @@ fn program_is_told_why_its_database_stopped_and_can_open_it_again() {
         "{count} of {written}"
     );
 }
+
+#[test]
+fn blocking_writes_wait_while_others_fill_the_queue() {
+    let db = Db::temporary().unwrap();
+    let (value, start) = (vec![7; 6_000_000], std::sync::Barrier::new(8));
+    std::thread::scope(|scope| {
+        for writer in 0..8_u8 {
+            let (db, value, start) = (&db, &value, &start);
+            scope.spawn(move || {
+                start.wait();
+                for round in 0..2 {
+                    db.put([1, writer, round], value).unwrap();
+                }
+            });
+        }
+    });
+    assert_eq!(db.count(..).unwrap(), 16);
+}

@@ -20,10 +20,14 @@ pub(crate) mod walk;
 pub(crate) mod write;
 
 pub use crate::ranged as range;
+#[doc(hidden)]
+pub use crate::state::admission::{SpaceClaim, reclaim_if_short, write_fits};
 pub use crate::state::backup::{
     Backup, BackupInfo, BackupReader, BackupSource, RestoreChange, backup_len,
 };
 pub use crate::state::full_disk::gives_space;
+#[doc(hidden)]
+pub use crate::state::full_disk::passes_full_disk;
 pub use crate::state::linear::LinearMachine;
 pub use crate::state::log_entry::{call, stamp};
 pub use crate::state::machine::KvStateMachine;

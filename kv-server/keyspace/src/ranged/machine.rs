@@ -58,6 +58,8 @@ pub struct RangeMachine {
     install_step_bytes: usize,
     last_tick: u64,
     upkeep_from: u64,
+    /// Rows were removed, and the engine has not been asked for their space yet.
+    has_removed: bool,
     failure: Option<EngineError>,
 }
 
@@ -153,6 +155,7 @@ impl RangeMachine {
             install_step_bytes: INSTALL_STEP_BYTES,
             last_tick: 0,
             upkeep_from: 0,
+            has_removed: false,
             failure: None,
         };
         Ok((machine, store))
@@ -459,9 +462,18 @@ impl RangeMachine {
         };
         let snapshot = self.engine.snapshot();
         let step = trimming.step(&snapshot, self.meta.keys(), &self.meta.standing, STEP_KEYS)?;
+        self.has_removed |= !step.deletes.is_empty();
         Sweep::remove(self.engine.as_ref(), step.deletes)?;
         self.trimming = step.next;
+        self.reclaim();
         Ok(())
+    }
+
+    fn reclaim(&mut self) {
+        if self.has_removed {
+            self.has_removed = self.trimming.is_some();
+            crate::state::admission::reclaim_if_short(self.engine.as_ref(), !self.has_removed);
+        }
     }
 
     /// Writes a part of a snapshot. True once it is the state.
@@ -585,6 +597,7 @@ impl StateMachine for RangeMachine {
                             .span
                             .ok_or_else(|| unknown("it has no operation".to_owned()))?;
                         let (span, floor) = (Span { start, end }, Timestamp(erase.floor));
+                        self.has_removed = true;
                         is_in_time && self.erase(&span, floor, &mut changes).map_err(failed)?
                     }
                 };
@@ -602,6 +615,7 @@ impl StateMachine for RangeMachine {
         has_written |= !changes.is_empty();
         let is_told = split_at != self.meta.split_at || (self.group == MAP_GROUP && has_written);
         self.write(changes).map_err(failed)?;
+        self.reclaim();
         if is_told {
             self.store.tell();
         }

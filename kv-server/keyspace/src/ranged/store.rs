@@ -20,7 +20,9 @@ use super::reading::Reading;
 use super::sweep::Incoming;
 use super::{attempts, codec, hash};
 use crate::mvcc::read::Read as _;
-use crate::state::codec::{Fields, Keys};
+use crate::state::admission::{SMALL_BYTES, delete_cost};
+use crate::state::codec::{Fields, Keys, RANGE_LIVE};
+use crate::state::live::INLINE_BYTES_MAX;
 use flotilla_engine::{Engine, EngineError, Snapshot};
 
 /// The state that the machine keeps in memory for readers.
@@ -127,6 +129,37 @@ impl RangeStore {
         write()?;
         *known = parts.clone();
         Ok(())
+    }
+
+    /// Whether the disk has room for the deletions among these changes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn deletes_fit(&self, changes: &[multiraft::ranged::Change]) -> bool {
+        let cost = |former: &dyn Fn(&Bytes) -> usize| -> u64 {
+            let deleted = changes.iter().filter(|change| change.value.is_none());
+            deleted
+                .map(|change| delete_cost(change.key.len(), former(&change.key)))
+                .sum()
+        };
+        let at_most = cost(&|_| INLINE_BYTES_MAX);
+        if at_most < SMALL_BYTES && !self.engine.out_of_space() {
+            return true;
+        }
+        let Some(room) = self
+            .engine
+            .room_for_deletes()
+            .filter(|room| *room <= at_most)
+        else {
+            return true;
+        };
+        self.view().is_ok_and(|view| {
+            let live = |key: &Bytes| {
+                view.keys
+                    .with_key(RANGE_LIVE, key, |row| self.engine.get(row))
+            };
+            cost(&|key| live(key).map_or(INLINE_BYTES_MAX, |row| row.map_or(0, |row| row.len())))
+                < room
+        })
     }
 
     /// All that is applied now.

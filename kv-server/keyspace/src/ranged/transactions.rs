@@ -306,7 +306,7 @@ impl From<&RangedError> for TxnError {
             ),
             Refusal::Full(Full::Disk) => (
                 TxnErrorKind::NoSpace,
-                "there is no space left; nothing was done",
+                "there is no space left; nothing was done. Free disk space, drop a keyspace, or delete in smaller parts",
             ),
             Refusal::NoLeader => (
                 TxnErrorKind::Unavailable,

@@ -4,8 +4,9 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::consul::{KeyVerb, Op as Remove, Operation, RestoreStep, Verb};
+use crate::mvcc::may_put;
 use crate::ranged::DROPS;
-use flotilla_proto::command::{Command, command::Op};
+use flotilla_proto::command::{Command, auth_command, command::Op};
 use flotilla_proto::range;
 
 /// True for a command that gives space back, whichever member it comes from: a compaction of the history, and where there is none a list
@@ -26,6 +27,22 @@ pub fn gives_space(payload: &Bytes) -> bool {
         }
         _ => false,
     }
+}
+
+/// True for a command that the host accepts on a full disk: those of [`gives_space`], those that logins and lease renewals need, and those
+/// that their proposer has checked against the free space (see `admission`).
+#[must_use]
+pub fn passes_full_disk(payload: &Bytes) -> bool {
+    use range::command::Op::{Fail, Stage, Write};
+    let passes = match Command::decode(payload.clone()).map(|command| command.op) {
+        Ok(Some(Op::DeleteRange(_) | Op::LeaseRevoke(_) | Op::LeaseCheckpoint(_))) => true,
+        Ok(Some(Op::Txn(txn))) => !may_put(&txn),
+        Ok(Some(Op::Auth(auth))) => matches!(auth.op, Some(auth_command::Op::AssignToken(_))),
+        Ok(_) => false,
+        Err(_) => range::Command::decode(payload.clone())
+            .is_ok_and(|command| matches!(command.op, Some(Write(_) | Stage(_) | Fail(_)))),
+    };
+    passes || gives_space(payload)
 }
 
 fn is_needed_by_range(op: range::command::Op) -> bool {

@@ -248,6 +248,7 @@ impl LinearMachine {
         }
         self.meta.shrink(step.bytes);
         self.write(step.changes)?;
+        super::admission::reclaim_if_short(self.engine.as_ref(), step.finished);
         self.audience.store.publish(&self.meta);
         self.removed_revision_bytes += step.revision_bytes;
         if self.removed_revision_bytes >= DROP_WORTH_BYTES {
@@ -255,11 +256,6 @@ impl LinearMachine {
             let task = compact::drop_tables(Arc::clone(&self.engine), self.keys, next);
             // Without room for it the tables stay until the next time.
             drop(self.tasks.run(task));
-        }
-        if step.finished && self.engine.out_of_space() {
-            // Operators compact to free a full disk, so the space is given back at once. If the request fails, the next write
-            // returns the same error.
-            let _ = self.engine.request_reclaim();
         }
         Ok(step.finished)
     }
@@ -412,7 +408,7 @@ impl LinearMachine {
         let shrinks = meta.consul.is_some() && meta.bytes < self.meta.bytes;
         self.meta = meta;
         let (store, engine) = (&self.audience.store, &self.engine);
-        if shrinks && engine.out_of_space() && !matches!(engine.is_reclaiming(), Ok(true)) {
+        if shrinks && engine.out_of_space() {
             // As at the end of a compaction.
             let _ = engine.request_reclaim();
         }

@@ -64,6 +64,8 @@ pub struct Store {
     /// Counts what [`Store::publish_auth`] was called for.
     auth_changes: AtomicU64,
     counters: Counters,
+    /// The disk space that deletes in flight will take.
+    pub(super) claimed: Arc<AtomicU64>,
 }
 
 /// What a keyspace of Consul's kind has in memory.
@@ -118,6 +120,7 @@ impl Store {
             auth_enabled: AtomicBool::new(false),
             auth_changes: AtomicU64::new(0),
             counters: Counters::default(),
+            claimed: Arc::default(),
         }
     }
 

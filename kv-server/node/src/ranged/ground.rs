@@ -198,6 +198,14 @@ impl Ground for RangePlace {
     }
 
     fn propose(&self, term: Term, command: Command, settled: Settled) {
+        if let Command::Write { changes, .. } | Command::Stage { changes, .. } = &command
+            && self
+                .ranges
+                .upgrade()
+                .is_some_and(|ranges| !ranges.has_space_for(&self.place, changes))
+        {
+            return settled(Fate::Full(Full::Disk));
+        }
         self.recent.record(&command);
         let payload = encode(term, command);
         if self.cleaning.is_empty() {

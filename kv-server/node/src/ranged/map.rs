@@ -185,6 +185,14 @@ const NEXT: Bytes = Bytes::from_static(b"next");
 
 pub(super) const RESTORED: Bytes = Bytes::from_static(b"restored");
 
+/// Whether drops, locks or backups have to put this row.
+pub(super) fn is_needed_on_full_disk(key: &[u8]) -> bool {
+    key == DROPS
+        || [EPOCHS, PINS]
+            .iter()
+            .any(|prefix| key.starts_with(prefix.as_bytes()))
+}
+
 fn keyspace_key(name: &str) -> Bytes {
     format!("{KEYSPACES}{name}").into()
 }

@@ -10,6 +10,7 @@
 //! `Inner` holds the state of all folders, and their tasks use `Inner`. To avoid import cycles, each folder keeps its state in files that do
 //! not import `Inner`, and `start` connects the tasks. The lock service is beside `Inner`, because `Inner` holds sessions that point back to it.
 
+mod admission;
 mod checks;
 mod chore;
 mod cleaning;

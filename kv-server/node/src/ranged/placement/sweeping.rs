@@ -47,7 +47,7 @@ async fn run(ranges: Arc<Inner>) {
 
 /// One walk. None when a thread had no room for it.
 async fn sweep(ranges: &Arc<Inner>) -> Option<Result<(), EngineError>> {
-    let mut sweep = Sweep::default();
+    let (mut sweep, mut has_removed) = (Sweep::default(), false);
     loop {
         let (disk, own) = (ranges.disk.clone(), Arc::clone(ranges));
         let step = move || {
@@ -71,10 +71,15 @@ async fn sweep(ranges: &Arc<Inner>) -> Option<Result<(), EngineError>> {
         };
         let keys;
         (sweep, keys) = match ranges.runtime.run(step).await? {
-            Ok((_, keys)) if keys.is_empty() => return Some(Ok(())),
             Ok(found) => found,
             Err(error) => return Some(Err(error)),
         };
+        if std::mem::replace(&mut has_removed, true) {
+            flotilla_keyspace::mvcc::reclaim_if_short(ranges.disk.engine.as_ref(), keys.is_empty());
+        }
+        if keys.is_empty() {
+            return Some(Ok(()));
+        }
         for keys in keys.chunks(REMOVED_MAX).map(<[_]>::to_vec) {
             let removed = ranges.write_engine(|engine| Sweep::remove(engine, keys));
             if let Err(error) = removed.await? {

@@ -30,7 +30,10 @@ pub(super) fn of_refusal(refusal: Refusal) -> StoreError {
         ),
         Refusal::Future => (Kind::Invalid, "the timestamp is in the future"),
         Refusal::Beyond(_) => (Kind::TooLarge, "the response would be too long"),
-        Refusal::Full(Full::Disk) => (Kind::NoSpace, "the disk is full"),
+        Refusal::Full(Full::Disk) => (
+            Kind::NoSpace,
+            "the disk is full; free disk space, drop a table or a database, or delete in smaller parts",
+        ),
         Refusal::Full(Full::Queue) => (Kind::Unavailable, "the server is overloaded"),
         Refusal::NoLeader => (
             Kind::Unavailable,

@@ -31,7 +31,7 @@ mod text;
 pub use error::SyntaxError;
 pub use parser::MAX_DEPTH;
 use parser::Parser;
-pub use text::{is_blank, quote_identifier, rename_column, statement_length};
+pub use text::{declares_no_scroll, is_blank, quote_identifier, rename_column, statement_length};
 
 /// Parses statements with semicolons between them. Empty ones are left out.
 ///

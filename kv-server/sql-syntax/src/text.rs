@@ -88,3 +88,13 @@ pub fn statement_length(script: &str) -> Option<usize> {
 pub fn is_blank(text: &str) -> bool {
     Lexer::new(text).next().is_none()
 }
+
+/// Whether the text of a `DECLARE` has `NO SCROLL`, which its syntax tree does not record.
+#[doc(hidden)]
+pub fn declares_no_scroll(text: &str) -> bool {
+    let words = Lexer::new(text).map(|token| &text[token.start..token.end]);
+    let mut options = words
+        .skip(2)
+        .take_while(|word| !word.eq_ignore_ascii_case("cursor"));
+    options.any(|word| word.eq_ignore_ascii_case("no"))
+}

@@ -236,8 +236,7 @@ impl Parser<'_> {
                         is_nullable = true;
                     }
                     self.expect("null")?;
-                    let conflicts = is_nullable && column.is_not_null;
-                    conflicts.then_some("conflicting NULL/NOT NULL declarations")
+                    None
                 }
                 "default" | "generated" => self.column_value(&mut column)?,
                 _ if name.is_some() => return self.unexpected(),
@@ -247,7 +246,10 @@ impl Parser<'_> {
                 }
                 _ => return Ok(column),
             };
-            if let Some(problem) = problem {
+            let conflicts = is_nullable && (column.is_not_null || column.identity.is_some());
+            if let Some(problem) =
+                problem.or(conflicts.then_some("conflicting NULL/NOT NULL declarations"))
+            {
                 let name = &column.name.text;
                 let message = format!("{problem} for column \"{name}\" of table \"{table}\"");
                 return fail(SYNTAX_ERROR, &message, offset);

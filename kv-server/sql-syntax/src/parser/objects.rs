@@ -28,11 +28,13 @@ impl Parser<'_> {
     pub(super) fn refresh(&mut self) -> Result<StatementKind> {
         self.expect_all("materialized view")?;
         // Readers never wait for a refresh.
-        self.eat("concurrently");
-        Ok(StatementKind::Refresh {
-            view: self.qualified_name()?,
-            with_data: self.with_data()?,
-        })
+        let (offset, is_concurrent) = (self.offset(), self.eat("concurrently"));
+        let (view, with_data) = (self.qualified_name()?, self.with_data()?);
+        if is_concurrent && !with_data {
+            let message = "CONCURRENTLY and WITH NO DATA options cannot be used together";
+            return fail(SYNTAX_ERROR, message, offset);
+        }
+        Ok(StatementKind::Refresh { view, with_data })
     }
 
     fn role(&mut self) -> Result<Option<Name>> {

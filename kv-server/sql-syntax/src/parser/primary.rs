@@ -73,6 +73,7 @@ impl Parser<'_> {
 
     /// Subscripts and fields after a value.
     fn indirection(&mut self, mut expr: Expr) -> Result<Expr> {
+        let (mut brackets, mut has_slice) = (0, false);
         while matches!(self.word, "[" | ".") {
             self.wrap()?;
             let (offset, value) = (expr.offset, Box::new(expr));
@@ -85,6 +86,15 @@ impl Parser<'_> {
                     name: self.label()?.text,
                 }
             };
+            (brackets, has_slice) = match kind {
+                ExprKind::Slice { .. } => (brackets + 1, true),
+                ExprKind::Subscript { .. } => (brackets + 1, has_slice),
+                _ => (0, false),
+            };
+            // The tree could not tell `a[1:2][1]` from `(a[1:2])[1]`.
+            if has_slice && brackets > 1 {
+                return self.unsupported("a slice of several dimensions");
+            }
             expr = Expr { kind, offset };
         }
         Ok(expr)

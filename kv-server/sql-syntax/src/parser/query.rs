@@ -14,6 +14,9 @@ impl Parser<'_> {
     pub(super) fn query(&mut self) -> Result<Box<Query>> {
         let outer = self.enter(2)?;
         let with = self.after("with", Self::with)?;
+        if with.is_some() {
+            self.refuse_write("after a nested WITH")?;
+        }
         let query = self.query_after(with)?;
         self.leave(outer);
         Ok(query)

@@ -187,6 +187,13 @@ impl Parser<'_> {
             let message = "assigning several columns from anything but a row is not supported";
             return fail(FEATURE_NOT_SUPPORTED, message, offset);
         };
+        if let Some(star) = values
+            .iter()
+            .find(|it| matches!(it.kind, ExprKind::Star(_)))
+        {
+            let message = "assigning columns from a row with * is not supported";
+            return fail(FEATURE_NOT_SUPPORTED, message, star.offset);
+        }
         if values.len() != columns.len() {
             return fail(
                 SYNTAX_ERROR,

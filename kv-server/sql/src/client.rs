@@ -15,7 +15,7 @@ pub struct Column {
     pub ty: Type,
     /// The modifier of its type; -1 if there is none.
     pub modifier: Modifier,
-    /// The oid of the table from which it comes unchanged; otherwise 0.
+    /// The oid of the table from which it comes unchanged, or whose whole row it is; otherwise 0.
     pub table: u32,
     /// Its number in that table, from 1; otherwise 0.
     pub number: i16,

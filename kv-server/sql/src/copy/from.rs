@@ -333,7 +333,7 @@ pub(super) async fn run(
     options: &Options<'_>,
     client: &mut dyn Client,
 ) -> Result<u64> {
-    cx.check_writable("COPY FROM")?;
+    cx.check_relation_writable(table.oid, "COPY FROM")?;
     let names: Vec<&str> = positions.iter().map(|p| &*table.columns[*p].name).collect();
     let is_never_null = options.forced("force_not_null", &names)?;
     let is_null_if_quoted = options.forced("force_null", &names)?;

@@ -1,5 +1,7 @@
 //! `ALTER TABLE`. Its actions change a copy of the descriptor, and then one pass adapts the rows.
 
+use std::sync::Arc;
+
 use flotilla_sql_store::Mode;
 use flotilla_sql_syntax::ast::{
     self, AlterAction, AlterTable, ColumnChange, ColumnDefinition, ConstraintKind, ObjectKind,
@@ -15,7 +17,9 @@ use super::expressions::{self, Usage};
 use super::{columns, create, foreign_keys, indexes, names, options, rename, sequences, storages};
 use crate::query::{Binder, Scope, Typed};
 use crate::schema::keys::PREFIX_BYTES;
-use crate::schema::{Kind, Object, Source, Table, Timing, wrong_kind};
+use crate::schema::{
+    Expression, Kind, Object, Source, Table, Timing, refuse_system_column, wrong_kind,
+};
 use crate::txn::{Cause, Context, store_error};
 
 /// PostgreSQL runs the actions of one statement in this order.
@@ -75,6 +79,10 @@ pub(super) async fn table(cx: &mut Context, alter: &AlterTable) -> Result<()> {
     };
     for action in &actions {
         let table = current(cx)?;
+        if let AlterAction::DropColumn { name, .. } | AlterAction::AlterColumn { name, .. } = action
+        {
+            refuse_system_column(&name.text)?;
+        }
         let (item, if_exists, is_cascade) = match action {
             AlterAction::DropColumn {
                 name,
@@ -98,12 +106,22 @@ pub(super) async fn table(cx: &mut Context, alter: &AlterTable) -> Result<()> {
             ),
             _ => continue,
         };
+        if let Ok(Item::Part(_, oid)) = item
+            && let Some(key) = table.foreign_key(oid)
+            && let Some(parent) = cx.catalog().table_by_oid(key.parent)
+        {
+            check_no_pending(cx, parent, "ALTER TABLE")?;
+        }
         match item {
             Ok(item) => dependencies::remove(cx, &[item], *is_cascade).await?,
             Err(error) => names::skip_missing(cx, *if_exists, error)?,
         }
     }
     let (mut change, mut orphans) = (Change::new(current(cx)?), Vec::new());
+    // `USING` may read the columns that the statement drops.
+    Arc::make_mut(&mut change.old)
+        .columns
+        .clone_from(&old.columns);
     for action in actions {
         cx.checkpoint().await?;
         let table = &mut change.table;
@@ -159,6 +177,15 @@ pub(super) async fn table(cx: &mut Context, alter: &AlterTable) -> Result<()> {
                 rename::constraint(cx, table, &name.text, &to.text).await?;
             }
         }
+    }
+    let is_dropped = |at: usize| change.table.columns.get(at).is_some_and(|it| it.is_dropped);
+    // Dropping the primary key has rewritten the rows without them.
+    if change.old.storage != old.storage && change.computed.iter().any(|it| it.1.reads(&is_dropped))
+    {
+        return Err(
+            Error::unsupported("USING a dropped column while dropping the primary key")
+                .hint("Change the type first, in a statement of its own."),
+        );
     }
     columns::check_generated(&change.table)?;
     Box::pin(change.apply(cx)).await?;
@@ -249,6 +276,9 @@ async fn alter_column(
     let subject = format!("column \"{}\" of relation \"{}\"", column.name, table.name);
     let error = |code, problem: &str| Error::new(code, format!("{subject} {problem}"));
     let is_identity = column.identity.is_some();
+    if let AddIdentity(_) = how {
+        columns::check_identity_type(column.ty)?;
+    }
     match how {
         SetDefault(_) | DropDefault | DropNotNull if is_identity => {
             let error = error(code::SYNTAX_ERROR, "is an identity column");
@@ -302,14 +332,18 @@ async fn alter_column(
             (changed.identity, changed.default) = (None, None);
             return Ok(Some(Item::Object(oid)));
         }
+        SetType { using: Some(_), .. } if column.generated.is_some() => {
+            let text = "cannot specify USING when altering type of generated column";
+            return Err(Error::new(code::INVALID_COLUMN_DEFINITION, text));
+        }
         SetType {
             ty,
             collation,
             using,
         } => {
+            table.columns[position].collation =
+                options::collation(collation.as_ref(), cx.catalog().named_type(ty)?.0)?;
             set_type(cx, change, position, ty, using.as_ref()).await?;
-            let column = &mut change.table.columns[position];
-            column.collation = options::collation(collation.as_ref(), column.ty)?;
         }
     }
     Ok(None)
@@ -398,27 +432,35 @@ async fn set_type(
 
     let mut rewrites = !is_plain || !is_widening((old.ty, old.modifier), (ty, modifier));
     let typed_table = table.clone();
+    // The new type or collation may change the type of an expression, and the rules that it needs.
+    let bind_again = |expression: &mut Expression, usage| -> Result<Type> {
+        let bound = expressions::define(cx, &typed_table, &expression.ast, usage);
+        let (stored, _, ty) = bound.map_err(Error::without_position)?;
+        if stored.has_current_rules {
+            *expression = stored;
+        }
+        Ok(ty)
+    };
     for index in table.primary_key.iter_mut().chain(&mut table.indexes) {
-        rewrites |= indexes::expressions_of(index).any(|e| e.reads(name));
+        rewrites |= index.expressions().any(|e| e.reads(name));
         for part in &mut index.parts {
-            part.ty = match &part.source {
+            part.ty = match &mut part.source {
                 Source::Column(position) => typed_table.columns[*position].ty,
-                Source::Expression(expression) => {
-                    let (catalog, ast) = (cx.catalog(), &expression.ast);
-                    let bound =
-                        expressions::bind(catalog, &cx.types, &typed_table, ast, Usage::Index);
-                    bound.map_err(Error::without_position)?.2
+                Source::Expression(expression) if expression.reads(name) => {
+                    bind_again(expression, Usage::Index)?
                 }
+                Source::Expression(_) => part.ty,
             };
             indexes::check_ordered(part.ty)?;
         }
-        if let Some(predicate) = &index.predicate {
-            let (catalog, ast) = (cx.catalog(), &predicate.ast);
-            let bound = expressions::bind(catalog, &cx.types, &typed_table, ast, Usage::Predicate);
-            bound.map_err(Error::without_position)?;
+        if let Some(predicate) = index.predicate.as_mut().filter(|e| e.reads(name)) {
+            bind_again(predicate, Usage::Predicate)?;
         }
     }
-    change.validates |= (table.checks.iter()).any(|c| c.expression.reads(name));
+    for check in table.checks.iter_mut().filter(|c| c.expression.reads(name)) {
+        bind_again(&mut check.expression, Usage::Check)?;
+        change.validates = true;
+    }
     if rewrites {
         table.columns[position].missing = Value::Null;
         change.computed.push((position, value));

@@ -6,13 +6,11 @@ use flotilla_sql_types::{Error, NO_MODIFIER, Result, Type, code};
 use super::expressions::{self, Usage};
 use super::{options, sequences};
 use crate::query::Expr;
-use crate::schema::{Column, Identity, Table};
+use crate::schema::{Column, Identity, SYSTEM_COLUMNS, Table};
 use crate::txn::Context;
 
 /// The most columns of a table, the dropped ones included.
 const COLUMNS_MAX: usize = 1600;
-/// PostgreSQL's system columns.
-const RESERVED: [&str; 6] = ["cmax", "cmin", "ctid", "tableoid", "xmax", "xmin"];
 
 /// The integer type behind `serial` and its relatives.
 fn serial_type(name: &TypeName) -> Result<Option<Type>> {
@@ -39,7 +37,7 @@ fn serial_type(name: &TypeName) -> Result<Option<Type>> {
 
 /// Fails for the name of a system column.
 pub(super) fn check_name(name: &str) -> Result<()> {
-    if RESERVED.contains(&name) {
+    if SYSTEM_COLUMNS.contains(&name) {
         let text = format!("column name \"{name}\" conflicts with a system column name");
         return Err(Error::new(code::DUPLICATE_COLUMN, text));
     }
@@ -121,6 +119,14 @@ pub(super) async fn define(
     if let Some(generated) = &definition.generated {
         let usage = Usage::Generated(&table.columns[position]);
         let (expression, ..) = expressions::define(cx, table, &generated.expr, usage)?;
+        if expression
+            .columns()
+            .iter()
+            .any(|name| table.position(name).is_none())
+        {
+            let text = "cannot use whole-row variable in column generation expression";
+            return Err(Error::new(code::INVALID_OBJECT_DEFINITION, text));
+        }
         table.columns[position].generated = Some(expression);
     }
     Ok(())
@@ -134,7 +140,16 @@ pub(super) fn set_default(
 ) -> Result<()> {
     let usage = Usage::Default(&table.columns[position]);
     let (expression, ..) = expressions::define(cx, table, default, usage)?;
-    let is_null = matches!(expression.ast.kind, ast::ExprKind::Null);
+    // PostgreSQL omits a null, unless a function must convert it or apply a modifier.
+    let column = &table.columns[position];
+    let is_null = (column.modifier == NO_MODIFIER || column.ty == Type::INTERVAL)
+        && match &default.kind {
+            ast::ExprKind::Cast { value, to } => {
+                matches!(value.kind, ast::ExprKind::Null)
+                    && cx.catalog().named_type(to)? == (column.ty, column.modifier)
+            }
+            kind => matches!(kind, ast::ExprKind::Null),
+        };
     table.columns[position].default = (!is_null).then_some(expression);
     Ok(())
 }

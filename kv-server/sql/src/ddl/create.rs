@@ -8,7 +8,7 @@ use flotilla_sql_syntax::ast::{
     Constraint, ConstraintKind, CreateIndex, CreateTable, CreateTableAs, NamedOption, OnCommit,
     QualifiedName,
 };
-use flotilla_sql_types::{Error, Result, code};
+use flotilla_sql_types::{Error, Result, Type, code, names_to_numbers};
 
 use super::change::Change;
 use super::fill::{Filler, Task};
@@ -145,7 +145,11 @@ pub(super) fn merged(cx: &Context, constraints: &[Constraint]) -> Result<Vec<Con
 }
 
 /// Returns the command tag.
-pub(super) async fn table_as(cx: &mut Context, create: &CreateTableAs) -> Result<String> {
+pub(super) async fn table_as(
+    cx: &mut Context,
+    create: &CreateTableAs,
+    parameters: &[Type],
+) -> Result<String> {
     let tag = if create.is_view {
         "CREATE MATERIALIZED VIEW"
     } else {
@@ -162,7 +166,17 @@ pub(super) async fn table_as(cx: &mut Context, create: &CreateTableAs) -> Result
         kind,
         ..Table::default()
     };
-    let plan = views::define(cx, &mut defined, &create.query, &create.columns)?;
+    let plan = views::define(
+        cx,
+        &mut defined,
+        &create.query,
+        &create.columns,
+        parameters,
+        create.with_data,
+    )?;
+    for (ty, value) in parameters.iter().zip(&mut cx.parameters) {
+        names_to_numbers(*ty, value, &cx.types)?;
+    }
     let Some(table) = new_table(
         cx,
         &create.name,

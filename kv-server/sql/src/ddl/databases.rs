@@ -1,11 +1,12 @@
 //! `CREATE`, `ALTER` and `DROP DATABASE`. They take effect at once, outside any transaction.
 
-use flotilla_sql_store::StoreErrorKind;
+use flotilla_sql_store::{DatabaseId, Mode, StoreErrorKind};
 use flotilla_sql_syntax::ast::{NamedOption, OptionValue};
 use flotilla_sql_types::{Error, Result, code};
 
 use super::names;
 use super::options::{orders_by_bytes, simplified};
+use crate::schema::Locale;
 use crate::txn::settings::{duration_ms, invalid_value};
 use crate::txn::{Access, Context, store_error};
 
@@ -59,10 +60,52 @@ pub(super) async fn create(cx: &mut Context, name: &str, options: &[NamedOption]
         return Err(exists);
     }
     match cx.store().create_database(name).await {
-        Ok(_) => Ok(()),
+        Ok(database) => match Box::pin(store_locale(cx, name, database, options)).await {
+            Err(error) if cx.store().drop_database(database).await.is_err() => {
+                Err(error.hint("The database may lack its locale. Drop it, and create it again."))
+            }
+            stored => stored,
+        },
         Err(error) if error.kind == StoreErrorKind::Exists => Err(exists),
         Err(error) => Err(store_error(error)),
     }
+}
+
+async fn store_locale(
+    cx: &Context,
+    name: &str,
+    database: DatabaseId,
+    options: &[NamedOption],
+) -> Result<()> {
+    let given = |name: &str| {
+        options.iter().find_map(|option| match &option.value {
+            OptionValue::Text(value) if option.name.text == name => {
+                Some(if value == "POSIX" { "C" } else { value })
+            }
+            _ => None,
+        })
+    };
+    let mut locale = Locale::default();
+    for (name, value) in [
+        ("lc_collate", &mut locale.collate),
+        ("lc_ctype", &mut locale.ctype),
+    ] {
+        if let Some(given) = given(name).or(given("locale")) {
+            given.clone_into(value);
+        }
+    }
+    if locale == Locale::default() {
+        return Ok(());
+    }
+    let mut within = Context::new(cx.shared.clone(), &cx.user, name, 0);
+    within.database = Some(database);
+    within.begin();
+    within.open_view().await?;
+    names::lock_oid(&mut within, Locale::OID, Mode::AccessExclusive).await?;
+    within
+        .write_descriptor(Locale::OID, Some(&locale.into_descriptor()))
+        .await?;
+    within.commit().await
 }
 
 /// Sets how long old versions stay readable. A number without a unit is in seconds.

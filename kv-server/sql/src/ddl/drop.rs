@@ -125,6 +125,17 @@ pub(crate) async fn before_commit(cx: &mut Context) -> Result<()> {
     {
         match table.on_commit {
             Some(OnCommit::Drop) => dropped.push(Item::Object(table.oid)),
+            Some(OnCommit::DeleteRows)
+                if catalog
+                    .references(table.oid)
+                    .any(|it| it.0.on_commit != table.on_commit) =>
+            {
+                let text = "unsupported ON COMMIT and foreign key combination";
+                return Err(Error::new(code::FEATURE_NOT_SUPPORTED, text).hint(format!(
+                    "Give the tables that refer to \"{}\" ON COMMIT DELETE ROWS too.",
+                    table.name
+                )));
+            }
             Some(OnCommit::DeleteRows) => table
                 .storages()
                 .for_each(|storage| drop(cx.take_writes(&storage_span(storage)))),

@@ -98,6 +98,9 @@ pub(super) async fn add(
     constraint: &Constraint,
     key: &ast::ForeignKey,
 ) -> Result<()> {
+    for name in key.columns.iter().chain(&key.referenced) {
+        crate::schema::refuse_system_column(&name.text)?;
+    }
     let is_new = cx.catalog().object(table.oid).is_none();
     let is_in_schema = key
         .table

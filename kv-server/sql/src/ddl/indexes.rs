@@ -7,8 +7,10 @@ use flotilla_sql_types::key::Order;
 use flotilla_sql_types::{Error, Result, Type, code};
 
 use super::expressions::{self, Usage};
-use super::{foreign_keys, names, options, rename, storages};
-use crate::schema::{Check, Expression, Index, Part, Source, Table, Timing, system};
+use super::{columns, foreign_keys, names, options, rename, storages};
+use crate::schema::{
+    Check, Expression, Index, Part, Source, Table, Timing, refuse_system_column, system,
+};
 use crate::txn::{Context, Severity};
 
 const PARTS_MAX: usize = 32;
@@ -64,10 +66,12 @@ fn part(cx: &Context, table: &Table, element: &IndexElement) -> Result<Part> {
         && let [name] = &names[..]
         && table.position(name).is_none()
     {
+        refuse_system_column(name)?;
         let text = format!("column \"{name}\" does not exist");
         return Err(Error::new(code::UNDEFINED_COLUMN, text));
     }
     let (expression, bound, ty) = expressions::define(cx, table, &element.key.expr, Usage::Index)?;
+    columns::check_type(element.key.expr.label().unwrap_or("expr"), ty)?;
     let operator_class = element
         .operator_class
         .as_ref()
@@ -253,10 +257,15 @@ async fn adopt(
     };
     let index = &mut table.indexes[position];
     let is_plain = index.expressions().next().is_none()
-        && index
-            .parts
-            .iter()
-            .all(|part| part.order == Order::ASCENDING);
+        && index.parts.iter().all(|part| {
+            let class = |name| system::operator_class(part.ty, name);
+            let declared = part
+                .column()
+                .and_then(|at| table.columns[at].collation.as_ref());
+            part.order == Order::ASCENDING
+                && class(part.operator_class.as_deref()) == class(None)
+                && part.collation.as_ref().or(declared) == declared
+        });
     if !index.is_unique || index.is_constraint || index.is_filling || !is_plain {
         let text = format!("index \"{name}\" cannot become a constraint");
         return Err(Error::new(code::WRONG_OBJECT_TYPE, text)
@@ -305,6 +314,7 @@ fn key_parts(table: &Table, columns: &[Name], is_primary: bool) -> Result<Vec<Pa
     let mut parts: Vec<Part> = Vec::new();
     for Name { text: name, .. } in columns {
         let Some(position) = table.position(name) else {
+            refuse_system_column(name)?;
             let text = format!("column \"{name}\" named in key does not exist");
             return Err(Error::new(code::UNDEFINED_COLUMN, text));
         };

@@ -5,7 +5,7 @@ use flotilla_sql_syntax::ast::{Like, ObjectKind, SequenceOption};
 use flotilla_sql_types::{Error, Result, code};
 
 use super::{columns, names, sequences, storages};
-use crate::schema::{Check, Column, Index, Object, Source, Table, wrong_kind};
+use crate::schema::{CONSTRAINT, Check, Column, Index, Object, Source, Table, wrong_kind};
 use crate::txn::Context;
 
 /// Appends the columns of another table, with what the options include.
@@ -23,6 +23,12 @@ pub(super) async fn copy(cx: &mut Context, table: &mut Table, like: &Like) -> Re
         .map(|found| found.object)
     else {
         return Err(wrong_kind(&like.table.name, "a table"));
+    };
+    let copy_comment = |table: &mut Table, from, to| {
+        let comment = source.comments.get(&from).filter(|_| includes("comments"));
+        table
+            .comments
+            .extend(comment.map(|text| (to, text.clone())));
     };
     let mut positions = vec![0; source.columns.len()];
     for (position, old) in source.live_columns() {
@@ -47,16 +53,12 @@ pub(super) async fn copy(cx: &mut Context, table: &mut Table, like: &Like) -> Re
             ];
             sequences::create_for_column(cx, table, at, &options).await?;
         }
-        let comment = source
-            .comments
-            .get(&(source.oid, position as u32 + 1))
-            .filter(|_| includes("comments"));
-        table
-            .comments
-            .extend(comment.map(|text| ((table.oid, at as u32 + 1), text.clone())));
+        let to = (table.oid, at as u32 + 1);
+        copy_comment(table, (source.oid, position as u32 + 1), to);
     }
     for check in source.checks.iter().filter(|_| includes("constraints")) {
         let oid = storages::new_id(cx, table.schema).await?;
+        copy_comment(table, (check.oid, CONSTRAINT), (oid, CONSTRAINT));
         table.checks.push(Check {
             oid,
             ..check.clone()
@@ -69,6 +71,7 @@ pub(super) async fn copy(cx: &mut Context, table: &mut Table, like: &Like) -> Re
             is_filling: false,
             ..old.clone()
         };
+        copy_comment(table, (old.oid, 0), (index.oid, 0));
         let mut labels = Vec::new();
         for part in &mut index.parts {
             labels.push(match &mut part.source {

@@ -56,7 +56,8 @@ impl Load {
         lines: &[u64],
     ) -> Result<bool, RowError> {
         self.rows += rows.len();
-        if self.filler.is_none() {
+        // A read-only transaction can write to a temporary table, but cannot allocate storages.
+        if self.filler.is_none() && !cx.is_read_only() {
             let is_new = storages::is_new(cx, &self.table);
             let is_needed = !self.has_room(cx, rows);
             let is_wanted = is_needed || (is_new && self.rows > NEW_TABLE_ROWS);

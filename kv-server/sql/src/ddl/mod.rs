@@ -35,7 +35,7 @@ mod views;
 
 use flotilla_sql_store::Pending;
 use flotilla_sql_syntax::ast::{ObjectKind, Statement, StatementKind};
-use flotilla_sql_types::{Error, Result};
+use flotilla_sql_types::{Error, Result, Type};
 
 pub(crate) use drop::{before_commit, discard_temporary};
 pub(crate) use fill::RowError;
@@ -60,12 +60,18 @@ pub(crate) fn forbids_block(statement: &Statement) -> Option<&'static str> {
 }
 
 /// Runs a statement, and returns its command tag.
-pub(crate) async fn run(cx: &mut Context, statement: &Statement) -> Result<String> {
+pub(crate) async fn run(
+    cx: &mut Context,
+    statement: &Statement,
+    parameters: &[Type],
+) -> Result<String> {
     use StatementKind as Kind;
     let about =
         |verb: &str, kind: ObjectKind| format!("{verb} {}", kind.words().to_ascii_uppercase());
     let tag = match &statement.kind {
-        Kind::CreateTableAs(create) => return Box::pin(create::table_as(cx, create)).await,
+        Kind::CreateTableAs(create) => {
+            return Box::pin(create::table_as(cx, create, parameters)).await;
+        }
         Kind::CreateTable(_) => "CREATE TABLE",
         Kind::CreateIndex(_) => "CREATE INDEX",
         Kind::CreateSequence(_) => "CREATE SEQUENCE",

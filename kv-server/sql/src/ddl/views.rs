@@ -2,7 +2,7 @@
 
 use flotilla_sql_store::Mode;
 use flotilla_sql_syntax::ast::{self, CreateView, ObjectKind, QualifiedName};
-use flotilla_sql_types::{Error, Result, code};
+use flotilla_sql_types::{Error, Result, Type, code};
 
 use super::{columns, create, names, storages};
 use crate::query::{Binder, Plan};
@@ -16,13 +16,26 @@ pub(super) fn define(
     table: &mut Table,
     query: &ast::Query,
     names: &[ast::Name],
+    parameters: &[Type],
+    with_data: bool,
 ) -> Result<Plan> {
-    let mut binder = Binder::new(cx.catalog(), &cx.types, Vec::new());
+    let mut binder = Binder::new(
+        cx.catalog(),
+        &cx.types,
+        parameters.iter().copied().map(Some).collect(),
+    );
+    binder.is_dry_run = !with_data;
     if table.kind != Kind::Table {
         binder = binder.with_notes();
     }
     let bound = binder.query(query, &[])?;
-    if binder.has_parameters() {
+    if binder.has_parameters() && parameters.is_empty() {
+        return Err(Error::new(
+            code::UNDEFINED_PARAMETER,
+            "there is no parameter $1",
+        ));
+    }
+    if binder.has_parameters() && table.kind != Kind::Table {
         return Err(Error::unsupported(format_args!(
             "a parameter in the query of a new {}",
             table.noun()
@@ -38,7 +51,12 @@ pub(super) fn define(
     }
     for (position, output) in bound.columns.iter().enumerate() {
         let name = names.get(position).map_or(&output.name, |name| &name.text);
-        columns::push(table, Column::new(name, output.ty, output.modifier))?;
+        if output.ty == Type::RECORD && output.table != 0 {
+            return Err(Error::unsupported("a column of a table's row type"));
+        }
+        let mut column = Column::new(name, output.ty, output.modifier);
+        column.collation = binder.result_collation(position).map(str::to_owned);
+        columns::push(table, column)?;
     }
     if table.kind == Kind::Table {
         return Ok(bound.plan);
@@ -49,10 +67,16 @@ pub(super) fn define(
     if table.kind == Kind::View {
         binder = binder.with_notes();
     }
-    Ok(binder
-        .query(&*table.query()?, &[])
-        .map_err(Error::without_position)?
-        .plan)
+    binder.is_dry_run = !with_data;
+    match binder.query(&*table.query()?, &[]) {
+        Ok(bound) => Ok(bound.plan),
+        Err(error) if error.code == code::AMBIGUOUS_COLUMN => Err(Error::unsupported(
+            "a view that selects a column without a unique name",
+        )
+        .detail(error.message.clone())
+        .hint("List the columns instead of *, or give them aliases.")),
+        Err(error) => Err(error.without_position()),
+    }
 }
 
 /// `CREATE OR REPLACE` can only add columns at the end.
@@ -73,6 +97,11 @@ fn check_replacement(old: &Table, new: &Table) -> Result<()> {
                 "cannot change data type of view column \"{}\" from {from} to {to}",
                 old.name
             ));
+        } else if old.collation.is_some() && old.collation != new.collation {
+            return invalid(format!(
+                "cannot change collation of view column \"{}\"",
+                old.name
+            ));
         }
     }
     Ok(())
@@ -84,7 +113,7 @@ pub(super) async fn create(cx: &mut Context, create: &CreateView) -> Result<()> 
         kind: Kind::View,
         ..Table::default()
     };
-    define(cx, &mut view, &create.query, &create.columns)?;
+    define(cx, &mut view, &create.query, &create.columns, &[], false)?;
     view.schema = names::creation_schema(cx, &create.name)?;
     if create.name.schema.is_none()
         && view
@@ -117,7 +146,7 @@ pub(super) async fn create(cx: &mut Context, create: &CreateView) -> Result<()> 
     }
     // The locks have advanced the catalog.
     view.columns.clear();
-    define(cx, &mut view, &create.query, &create.columns)?;
+    define(cx, &mut view, &create.query, &create.columns, &[], false)?;
     if let Some(Object::Table(old)) = old.map(|old| old.object) {
         check_replacement(&old, &view)?;
         (view.oid, view.comments) = (old.oid, old.comments.clone());
@@ -143,7 +172,8 @@ pub(super) async fn refresh(cx: &mut Context, name: &QualifiedName, with_data: b
     };
     storages::renew(cx, &mut view).await?;
     if with_data {
-        let query = Binder::new(cx.catalog(), &cx.types, Vec::new()).query(&*view.query()?, &[]);
+        let query =
+            Binder::new(cx.catalog(), &cx.types, Vec::new()).view_query(&view, &*view.query()?);
         create::fill(cx, &view, &query.map_err(Error::without_position)?.plan).await?;
     }
     storages::save(cx, &view).await.map(drop)

@@ -69,12 +69,11 @@ impl TableRules {
         };
         for (position, column) in table.live_columns() {
             if let Some(default) = &column.default {
-                let typed = binder.expression(&default.ast, &empty, "DEFAULT expressions")?;
+                let typed = binder.stored(default, &empty)?;
                 rules.defaults[position] = Some(binder.assign(typed, column)?);
             }
             if let Some(generated) = &column.generated {
-                let typed =
-                    binder.expression(&generated.ast, &scope, "column generation expressions")?;
+                let typed = binder.stored(generated, &scope)?;
                 rules
                     .generated
                     .push((position, binder.assign(typed, column)?));
@@ -83,7 +82,7 @@ impl TableRules {
         for check in &table.checks {
             rules
                 .checks
-                .push(binder.condition(&check.expression.ast, &scope, "CHECK")?);
+                .push(binder.stored_condition(&check.expression, &scope)?);
         }
         for index in &table.indexes {
             let mut parts = Vec::with_capacity(index.parts.len());
@@ -91,14 +90,14 @@ impl TableRules {
                 parts.push(match &part.source {
                     Source::Column(position) => Expr::column(*position),
                     Source::Expression(stored) => {
-                        let typed = binder.expression(&stored.ast, &scope, "index expressions")?;
+                        let typed = binder.stored(stored, &scope)?;
                         binder.resolved(typed)?.expr
                     }
                 });
             }
             let predicate = index.predicate.as_ref();
             let predicate = predicate
-                .map(|p| binder.condition(&p.ast, &scope, "WHERE"))
+                .map(|p| binder.stored_condition(p, &scope))
                 .transpose()?;
             rules.indexes.push(IndexRules { parts, predicate });
         }

@@ -9,7 +9,7 @@ use flotilla_sql_types::{ENUM_PREFIX, Error, Modifier, NO_MODIFIER, Names, Resul
 
 use super::keys::TEMPORARY;
 use super::system::{self, INFORMATION_SCHEMA, PG_CATALOG};
-use super::{Kind, Object, Objects, Sequence, Space, Table};
+use super::{Kind, Locale, Object, Objects, Sequence, Space, Table};
 
 /// In this pseudo-schema the name of an object is its oid. Stored expressions use it.
 pub(crate) const BY_OID: &str = "pg_oid";
@@ -38,6 +38,7 @@ pub(crate) struct Catalog {
     pub(crate) search_path: Arc<[String]>,
     /// The schemas of that setting that exist.
     pub(crate) path: Vec<u32>,
+    pub(crate) has_ascii_locale: bool,
     pub(crate) user: String,
     database: String,
 }
@@ -66,6 +67,7 @@ impl Catalog {
         database: &str,
     ) -> Self {
         let mut catalog = Self {
+            has_ascii_locale: Locale::of(&objects).is_ascii(),
             objects,
             search_path: search_path.clone(),
             path: Vec::new(),
@@ -295,6 +297,12 @@ impl Catalog {
         Ok((ty, NO_MODIFIER))
     }
 
+    /// The name of the row type of a user's table or view, which shares its oid.
+    pub(crate) fn row_type_name(&self, oid: u32) -> Option<String> {
+        let table = self.table_by_oid(oid).filter(|table| !table.is_system())?;
+        Some(self.shown(Space::Relations, table.schema, &table.name))
+    }
+
     /// The name of a type in SQL.
     pub(crate) fn format_type(&self, ty: Type, modifier: Modifier) -> String {
         match (ty.is_user_defined(), ty.element()) {
@@ -396,7 +404,9 @@ impl Names for Catalog {
             Type::REGCLASS => self
                 .relation_name(oid)
                 .map(|(schema, name)| self.shown(Space::Relations, schema, name)),
-            Type::REGTYPE => Type::from_oid(oid).map(|ty| self.format_type(ty, NO_MODIFIER)),
+            Type::REGTYPE => Type::from_oid(oid)
+                .map(|ty| self.format_type(ty, NO_MODIFIER))
+                .or_else(|| self.row_type_name(oid)),
             Type::REGNAMESPACE => self
                 .object(oid)
                 .map(|schema| quote_identifier(schema.name()).into_owned()),

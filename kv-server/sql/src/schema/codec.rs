@@ -94,7 +94,7 @@ fields!(Index: oid, name, storage, parts, is_unique, nulls_are_equal, is_constra
 fields!(Check: oid, name, expression, is_valid);
 fields!(ForeignKey: oid, name, columns, parent, index, referenced, is_match_full, on_delete, on_update,
     timing, is_valid);
-fields!(View: text, uses);
+fields!(View: text, uses; has_legacy_rules);
 fields!(Table: oid, schema, name, kind, storage, columns, primary_key, indexes, checks, foreign_keys,
     references, view, comments, options, on_commit; version, statistics);
 fields!(Statistics: rows, distinct);

@@ -10,6 +10,7 @@ mod codec;
 mod constraint;
 mod format_1;
 pub(crate) mod keys;
+mod locale;
 mod named;
 mod objects;
 mod sequence;
@@ -21,9 +22,11 @@ mod tests;
 pub(crate) use catalog::{BY_OID, Catalog, Relation, wrong_kind};
 pub(crate) use constraint::{Check, ForeignKey, Timing};
 pub(crate) use keys::{is_temporary, storage_span};
+pub(crate) use locale::Locale;
 pub(crate) use named::{Definition, Named};
 pub(crate) use objects::{Object, Objects, Space};
 pub(crate) use sequence::{Sequence, SequenceState};
 pub(crate) use table::{
-    CONSTRAINT, Column, Expression, Identity, Index, Kind, Part, Source, Statistics, Table, View,
+    CONSTRAINT, Column, Expression, Identity, Index, Kind, Part, SYSTEM_COLUMNS, Source,
+    Statistics, Table, View, refuse_system_column,
 };

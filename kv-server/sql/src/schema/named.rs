@@ -19,7 +19,7 @@ pub(crate) enum Definition {
     Enum(Vec<(i64, String)>),
     /// Its functions are built in. The descriptor makes them visible.
     Extension,
-    /// Hides a built-in object: the schema `public` was dropped.
+    /// Hides a built-in object: the schema `public` was dropped, or the database has another [`super::Locale`].
     Dropped,
 }
 

@@ -1,6 +1,7 @@
 //! The descriptors of a table and its indexes, and the keys and values that they define.
 
 use std::collections::BTreeMap;
+use std::sync::OnceLock;
 
 use bytes::Bytes;
 use flotilla_sql_store::{KEY_BYTES_MAX, Span};
@@ -21,6 +22,18 @@ const KEY_IN_VALUE: u8 = 0;
 /// The key of an index entry ends with the row's key, and the value continues with its length.
 const KEY_IN_KEY: u8 = 1;
 
+/// PostgreSQL's system columns.
+pub(crate) const SYSTEM_COLUMNS: [&str; 6] = ["cmax", "cmin", "ctid", "tableoid", "xmax", "xmin"];
+
+pub(crate) fn refuse_system_column(name: &str) -> Result<()> {
+    match SYSTEM_COLUMNS.contains(&name) {
+        true => Err(Error::unsupported(format_args!(
+            "this use of system column \"{name}\""
+        ))),
+        false => Ok(()),
+    }
+}
+
 /// An expression in a descriptor. Its text names other objects by their oids, so it does not depend on names or settings.
 #[derive(Clone, Debug)]
 pub(crate) struct Expression {
@@ -29,13 +42,30 @@ pub(crate) struct Expression {
     pub(crate) ast: ast::Expr,
     /// The oids of those objects.
     pub(crate) uses: Vec<u32>,
+    /// Whether `text` is a call of [`Self::CURRENT_RULES`] around `ast`.
+    pub(crate) has_current_rules: bool,
 }
 
 impl Expression {
+    /// Marks an expression to which the binder's legacy rules would give another meaning. A member that knows only those refuses it.
+    pub(crate) const CURRENT_RULES: &str = "pg_oid.rules_2";
+
     pub(crate) fn parse(text: &str, uses: Vec<u32>) -> Result<Self> {
-        let ast = parse_expression(text).map_err(|e| Error::new(e.code, e.message))?;
+        let mut ast = parse_expression(text).map_err(|e| Error::new(e.code, e.message))?;
+        let has_current_rules = text.starts_with(Self::CURRENT_RULES);
+        if has_current_rules
+            && let ast::ExprKind::Call(call) = &mut ast.kind
+            && let Some(inner) = call.arguments.pop()
+        {
+            ast = inner;
+        }
         let text = text.to_owned();
-        Ok(Self { text, ast, uses })
+        Ok(Self {
+            text,
+            ast,
+            uses,
+            has_current_rules,
+        })
     }
 
     /// The names of the columns that it reads, in the order of the text.
@@ -91,6 +121,19 @@ pub(crate) struct Column {
 }
 
 impl Column {
+    /// Whether two of its values are stored alike. `1.0` and `1.00` are equal, but not identical.
+    pub(crate) fn is_identical(&self, a: &Value, b: &Value) -> bool {
+        if let Value::Null | Value::Int(_) | Value::Text(_) = a {
+            return a == b;
+        }
+        let [a, b] = [a, b].map(|value| {
+            let mut bytes = Vec::new();
+            row::write(&[self.ty], std::slice::from_ref(value), &mut bytes);
+            bytes
+        });
+        a == b
+    }
+
     /// A nullable column without a default.
     pub(crate) fn new(name: &str, ty: Type, modifier: Modifier) -> Self {
         Self {
@@ -266,11 +309,13 @@ pub(crate) enum Kind {
 }
 
 /// The query of a view. Like an [`Expression`], it names other objects by their oids.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct View {
     pub(crate) text: String,
     /// Each object, with 0 or the number of one of its columns; or a primary key, with [`CONSTRAINT`].
     pub(crate) uses: Vec<(u32, u32)>,
+    /// The binder decides this at the view's first use. It is not stored.
+    pub(crate) has_legacy_rules: OnceLock<bool>,
 }
 
 /// In the key of a comment, it stands for the constraint with that oid.

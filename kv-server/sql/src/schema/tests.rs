@@ -128,6 +128,7 @@ fn table() -> Table {
         view: Some(View {
             text: "q".to_owned(),
             uses: vec![(0x4009, 5)],
+            ..View::default()
         }),
         references: 6,
         comments: [((0x4000, 1), "n".to_owned())].into(),

@@ -138,17 +138,15 @@ impl Session {
             self.cx
                 .notice(Severity::Warning, code::NO_ACTIVE_SQL_TRANSACTION, text);
         }
-        let (isolation, is_read_only) = (self.cx.isolation(), self.cx.is_read_only());
+        let previous = is_chained.then(|| Box::new(self.cx.mark_statement()));
         if is_commit {
             self.commit().await?;
         } else {
             self.roll_back().await;
         }
-        if is_chained {
-            self.cx.begin();
+        if let Some(previous) = previous {
+            self.cx.begin_chained(&previous);
             self.block = Block::Explicit;
-            self.cx.set_isolation(isolation)?;
-            self.cx.set_read_only(is_read_only)?;
         }
         Ok(tag)
     }
@@ -232,6 +230,7 @@ impl Session {
 
     pub(super) fn release_savepoint(&mut self, name: &str) -> Result<()> {
         let at = self.find_savepoint("RELEASE SAVEPOINT", name)?;
+        self.cx.release(&self.savepoints[at].1);
         self.savepoints.truncate(at);
         for portal in self.portals.values_mut() {
             portal.depth = portal.depth.map(|depth| depth.min(at));

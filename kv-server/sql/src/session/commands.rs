@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use flotilla_sql_syntax::ast::{self, Discard, FetchDirection, StatementKind};
-use flotilla_sql_syntax::quote_identifier;
+use flotilla_sql_syntax::{declares_no_scroll, quote_identifier};
 use flotilla_sql_types::{Error, Result, Value, code};
 
 use super::Session;
@@ -87,7 +87,12 @@ impl Session {
     ) -> Result<Option<Outcome>> {
         use StatementKind as S;
         let tag = match kind {
-            S::Show(name) => return self.show(name.as_deref()).map(Some),
+            S::Show(name) => {
+                if matches!(name.as_deref(), None | Some("lc_collate" | "lc_ctype")) {
+                    self.cx.catalog_for_parse().await?;
+                }
+                return self.show(name.as_deref()).map(Some);
+            }
             S::Execute { name, arguments } => {
                 return self.execute_prepared(&name.text, arguments).await.map(Some);
             }
@@ -339,6 +344,7 @@ impl Session {
         direction: FetchDirection,
         is_move: bool,
     ) -> Result<Outcome> {
+        self.start_portal(name).await?;
         let portal = self
             .portals
             .get_mut(name)
@@ -367,6 +373,12 @@ impl Session {
             }
             _ => {
                 portal.state = PortalState::Rows(rows);
+                // PostgreSQL lets most cursors scroll even without `SCROLL`.
+                if matches!(portal.prepared.kind(), Some(StatementKind::Declare(_)))
+                    && !declares_no_scroll(&portal.prepared.text)
+                {
+                    return Err(Error::unsupported("moving a cursor backward"));
+                }
                 return Err(Error::new(
                     code::OBJECT_NOT_IN_PREREQUISITE_STATE,
                     "cursor can only scan forward",

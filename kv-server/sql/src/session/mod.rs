@@ -4,6 +4,7 @@
 
 mod block;
 mod commands;
+mod early;
 mod engine;
 mod explain;
 mod portal;

@@ -131,6 +131,14 @@ impl Prepared {
                 plan = Some(planned);
                 (parameters, columns)
             }
+            Some(StatementKind::CreateTableAs(create)) => {
+                cx.check_access(Access::Read)?;
+                cx.catalog_for_parse().await?;
+                let mut binder = Binder::new(cx.catalog(), &cx.types, types);
+                binder.is_dry_run = true;
+                binder.query(&create.query, &[])?;
+                (binder.parameter_types()?, None)
+            }
             kind => {
                 let parameters = Binder::new(cx.catalog(), &cx.types, types).parameter_types()?;
                 match kind {
@@ -273,7 +281,7 @@ fn bind_steps(
         return Ok((Vec::new(), None));
     };
     let mut steps = Vec::new();
-    for table in &with.tables {
+    for table in binder.binding_order(with)? {
         match &table.query {
             CommonQuery::Query(_) => drop(binder.define_query(table, with.is_recursive)?),
             CommonQuery::Write(statement) => {

@@ -224,6 +224,7 @@ impl Session {
         };
         let is_first = self.block == Block::None;
         self.cx.is_in_block = call.has_others || self.block == Block::Explicit;
+        self.cx.has_savepoints = !self.savepoints.is_empty();
         let alone = runs_alone(statement);
         if let Some(name) = alone.filter(|_| call.has_others || !is_first) {
             let text = format!("{name} cannot run inside a transaction block");
@@ -316,7 +317,14 @@ impl Session {
                 "COPY {}",
                 Box::pin(copy::run(&mut self.cx, copy, client)).await?
             ),
-            _ => Box::pin(ddl::run(&mut self.cx, statement)).await?,
+            _ => {
+                Box::pin(ddl::run(
+                    &mut self.cx,
+                    statement,
+                    &prepared.description.parameters,
+                ))
+                .await?
+            }
         }))
     }
 

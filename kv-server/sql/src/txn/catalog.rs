@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flotilla_sql_store::{Direction, Moment, Timestamp};
+use flotilla_sql_store::{DatabaseId, Direction, Moment, StoreErrorKind, Timestamp};
 use flotilla_sql_types::Result;
 
 use super::context::{Context, Isolation};
 use super::locks::concurrent_update;
+use super::shared::store_error;
 use super::writes::Writes;
-use crate::schema::{Catalog, Object, Objects, Statistics, Table, keys, system};
+use crate::schema::{Catalog, Locale, Object, Objects, Statistics, Table, keys, system};
 
 const PAGE_KEYS: usize = 1024;
 
@@ -147,6 +148,30 @@ impl Context {
         (self.txn.state.schema.objects, self.txn.state.changes_schema) = (objects, true);
         self.refresh_catalog();
         self.advance().await
+    }
+
+    /// The locale of any database. One that is gone, or is still being restored, has the default.
+    pub(super) async fn locale_of(&self, database: Option<DatabaseId>) -> Result<Locale> {
+        let Some(database) = database else {
+            return Ok(Locale::default());
+        };
+        let keys = [keys::descriptor(Locale::OID)];
+        let now = self.cancel.interruptible(self.connection.now(), 0).await?;
+        let reply = self
+            .connection
+            .get(database, &keys, now.map_err(store_error)?.timestamp);
+        match self.cancel.interruptible(reply, 0).await? {
+            Ok(found) => Locale::decode(found[0].value.as_deref()),
+            Err(error)
+                if matches!(
+                    error.kind,
+                    StoreErrorKind::NoDatabase | StoreErrorKind::NotReady
+                ) =>
+            {
+                Ok(Locale::default())
+            }
+            Err(error) => Err(store_error(error)),
+        }
     }
 
     /// Writes the statistics of a table, which the transaction has locked. Statements use them after the commit.

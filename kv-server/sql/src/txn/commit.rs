@@ -46,8 +46,21 @@ impl Context {
         let state = &mut self.txn.state;
         state.isolation = state.settings.default_isolation;
         state.is_read_only = state.settings.is_default_read_only;
+        state.is_deferrable = state.settings.is_default_deferrable;
+        state.is_uncommitted = state.settings.is_default_uncommitted;
         self.start = state.clone();
         self.types.transaction_us = self.types.statement_us;
+    }
+
+    /// Starts a transaction with the characteristics that another had. They remain after an error.
+    pub(crate) fn begin_chained(&mut self, previous: &Savepoint) {
+        self.begin();
+        for state in [&mut self.txn.state, &mut self.start] {
+            state.isolation = previous.state.isolation;
+            state.is_read_only = previous.state.is_read_only;
+            state.is_deferrable = previous.state.is_deferrable;
+            state.is_uncommitted = previous.state.is_uncommitted;
+        }
     }
 
     /// Whether a new transaction would be READ COMMITTED.
@@ -60,11 +73,11 @@ impl Context {
     }
 
     pub(crate) fn set_isolation(&mut self, isolation: Isolation) -> Result<()> {
-        let problem = match (self.txn.snapshot, self.txn.mark) {
+        let problem = match (self.txn.snapshot, self.has_savepoints) {
             _ if isolation == self.isolation() => return Ok(()),
             (Some(_), _) => "must be called before any query",
-            (None, 1..) => "must not be called in a subtransaction",
-            (None, 0) => {
+            (None, true) => "must not be called in a subtransaction",
+            (None, false) => {
                 self.txn.state.isolation = isolation;
                 return Ok(());
             }
@@ -74,11 +87,26 @@ impl Context {
     }
 
     pub(crate) fn set_read_only(&mut self, is_read_only: bool) -> Result<()> {
-        if !is_read_only && self.is_read_only() && self.txn.snapshot.is_some() {
-            let text = "transaction read-write mode must be set before any query";
+        if !is_read_only
+            && self.is_read_only()
+            && (self.has_savepoints || self.txn.snapshot.is_some())
+        {
+            let text = match self.has_savepoints {
+                true => "cannot set transaction read-write mode inside a read-only transaction",
+                false => "transaction read-write mode must be set before any query",
+            };
             return Err(Error::new(code::ACTIVE_SQL_TRANSACTION, text));
         }
         self.txn.state.is_read_only = is_read_only;
+        Ok(())
+    }
+
+    pub(super) fn set_deferrable(&mut self, is_deferrable: bool) -> Result<()> {
+        if self.txn.snapshot.is_some() {
+            let text = "SET TRANSACTION [NOT] DEFERRABLE must be called before any query";
+            return Err(Error::new(code::ACTIVE_SQL_TRANSACTION, text));
+        }
+        self.txn.state.is_deferrable = is_deferrable;
         Ok(())
     }
 
@@ -121,6 +149,11 @@ impl Context {
             mark: self.txn.mark,
             notifications: self.txn.notifications.len(),
         }
+    }
+
+    /// `READ ONLY` ends with the savepoint under which it was set.
+    pub(crate) fn release(&mut self, savepoint: &Savepoint) {
+        self.txn.state.is_read_only = savepoint.state.is_read_only;
     }
 
     /// Undoes the writes, settings and notifications since a savepoint, and releases the locks. Its reads still count.

@@ -20,7 +20,7 @@ use super::memory::Reservation;
 use super::settings::Settings;
 use super::shared::{Shared, store_error};
 use super::writes::Writes;
-use crate::schema::{Catalog, Table};
+use crate::schema::{Catalog, Table, is_temporary};
 
 /// The database that exists, empty, before anything has been stored.
 pub(super) const DEFAULT_DATABASE: &str = "postgres";
@@ -83,6 +83,10 @@ impl View {
 pub(super) struct State {
     pub(super) isolation: Isolation,
     pub(super) is_read_only: bool,
+    /// It has no effect, since a transaction that only reads never conflicts.
+    pub(super) is_deferrable: bool,
+    /// Whether the client calls its level READ UNCOMMITTED.
+    pub(super) is_uncommitted: bool,
     pub(super) writes: Writes,
     pub(super) changes_schema: bool,
     pub(super) schema: Schema,
@@ -139,6 +143,7 @@ pub(crate) struct Context {
     pub(crate) database: Option<DatabaseId>,
     /// Whether the client has opened a transaction block, or has sent several statements in one message.
     pub(crate) is_in_block: bool,
+    pub(crate) has_savepoints: bool,
     pub(super) txn: Transaction,
     pub(super) catalog: Arc<Catalog>,
     /// Accounts for the committed rows of temporary tables.
@@ -179,6 +184,8 @@ impl Context {
         let state = State {
             isolation: Isolation::ReadCommitted,
             is_read_only: false,
+            is_deferrable: false,
+            is_uncommitted: false,
             writes: Writes::default(),
             changes_schema: false,
             schema: Schema::empty(),
@@ -216,6 +223,7 @@ impl Context {
             database_name: database.to_owned(),
             database: None,
             is_in_block: false,
+            has_savepoints: false,
             txn: Transaction {
                 state: state.clone(),
                 snapshot: None,
@@ -342,6 +350,14 @@ impl Context {
             return Err(Error::new("25006", text));
         }
         Ok(())
+    }
+
+    /// Like [`Self::check_writable`], for the content of a relation. A read-only transaction may change a temporary one.
+    pub(crate) fn check_relation_writable(&self, oid: u32, command: &str) -> Result<()> {
+        match is_temporary(oid) {
+            true => self.check_access(Access::Write),
+            false => self.check_writable(command),
+        }
     }
 
     /// Fails with 42501 unless the user has a permission.

@@ -164,6 +164,7 @@ impl Context {
             F::LastValue => {
                 let value = self
                     .last_sequence
+                    .filter(|oid| self.catalog().sequence_by_oid(*oid).is_some())
                     .and_then(|oid| self.sequence_values.get(&oid));
                 let text = "lastval is not yet defined in this session".to_owned();
                 Value::Int(*value.ok_or_else(|| undefined(text))?)

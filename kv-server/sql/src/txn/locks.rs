@@ -193,7 +193,7 @@ impl Context {
     }
 
     /// Locks rows that the statement's view has, and their table, and reads them again. With `Wait::Skip(n)` it stops after `n` locks.
-    /// Above READ COMMITTED a changed row is 40001. It checks the permission to write.
+    /// Above READ COMMITTED a changed row is 40001; `FOR KEY SHARE` minds only its keys. It checks the permission to write.
     pub(crate) async fn lock_rows(
         &mut self,
         table: &Table,
@@ -201,7 +201,7 @@ impl Context {
         mode: Mode,
         wait: Wait,
     ) -> Result<Vec<Locked>> {
-        self.check_writable("SELECT FOR UPDATE")?;
+        self.check_relation_writable(table.oid, "SELECT FOR UPDATE")?;
         let writer = (self.hash(LockName::Relation(table.oid)), Mode::RowExclusive);
         if self.txn.held.contains_key(&writer) {
             self.check_table(table).await?;
@@ -238,8 +238,12 @@ impl Context {
         for (position, change) in positions.into_iter().zip(changes) {
             match change {
                 None => {}
-                Some(_) if self.isolation() != Isolation::ReadCommitted => {
-                    return Err(concurrent_update());
+                Some(row) if self.isolation() != Isolation::ReadCommitted => {
+                    if mode != Mode::AccessShare
+                        || !Box::pin(self.keeps_keys(table, &keys[position], row)).await?
+                    {
+                        return Err(concurrent_update());
+                    }
                 }
                 Some(Some(row)) => states[position] = Locked::Changed(row),
                 Some(None) => {
@@ -256,6 +260,21 @@ impl Context {
             }
         }
         Ok(states)
+    }
+
+    /// Whether a row's new version equals that of the view in all columns to which a foreign key could refer.
+    async fn keeps_keys(&mut self, table: &Table, key: &Bytes, new: Option<Bytes>) -> Result<bool> {
+        let old = self.get(std::slice::from_ref(key)).await?.pop().flatten();
+        let (Some(old), Some(new)) = (old, new) else {
+            return Ok(false);
+        };
+        let (old, new) = (table.read_row(&old)?, table.read_row(&new)?);
+        let keys = table.all_indexes().filter(|index| {
+            (index.is_unique || index.is_constraint) && index.expressions().next().is_none()
+        });
+        Ok(keys
+            .flat_map(|index| index.columns())
+            .all(|at| table.columns[at].is_identical(&old[at], &new[at])))
     }
 
     /// For each key of one storage that another transaction has written between the statement's view and the newest grant, its new value.

@@ -48,7 +48,7 @@ fn following(sequence: &Sequence, state: Option<Bytes>) -> Result<(i64, i128)> {
 impl Context {
     /// `nextval`.
     pub(crate) async fn next_value(&mut self, sequence: &Sequence) -> Result<i64> {
-        self.check_writable("nextval()")?;
+        self.check_relation_writable(sequence.oid, "nextval()")?;
         let key = self.open_sequence(sequence).await?;
         let value = if let Some(state) = self.txn.state.writes.map.get(&key) {
             let (value, _) = following(sequence, state.clone())?;
@@ -76,7 +76,7 @@ impl Context {
         value: i64,
         is_called: bool,
     ) -> Result<()> {
-        self.check_writable("setval()")?;
+        self.check_relation_writable(sequence.oid, "setval()")?;
         let Sequence { name, min, max, .. } = sequence;
         if !(*min..=*max).contains(&value) {
             let text = format!(

@@ -150,6 +150,8 @@ pub(crate) struct Settings {
     values: BTreeMap<String, String>,
     pub(super) default_isolation: Isolation,
     pub(super) is_default_read_only: bool,
+    pub(super) is_default_deferrable: bool,
+    pub(super) is_default_uncommitted: bool,
     pub(super) statement_timeout_ms: u32,
     pub(super) lock_timeout_ms: u32,
     pub(super) is_tracing: bool,
@@ -170,6 +172,8 @@ impl Default for Settings {
             values: BTreeMap::new(),
             default_isolation: Isolation::ReadCommitted,
             is_default_read_only: false,
+            is_default_deferrable: false,
+            is_default_uncommitted: false,
             statement_timeout_ms: 0,
             lock_timeout_ms: 0,
             is_tracing: false,
@@ -197,8 +201,12 @@ impl Settings {
     fn store(&mut self, name: &str, value: &str) -> Result<()> {
         let milliseconds = || milliseconds(value).unwrap_or(0);
         match name {
-            "default_transaction_isolation" => self.default_isolation = isolation(value),
+            "default_transaction_isolation" => {
+                self.default_isolation = isolation(value);
+                self.is_default_uncommitted = value == "read uncommitted";
+            }
             "default_transaction_read_only" => self.is_default_read_only = value == "on",
+            "default_transaction_deferrable" => self.is_default_deferrable = value == "on",
             "statement_timeout" => self.statement_timeout_ms = milliseconds(),
             "lock_timeout" => self.lock_timeout_ms = milliseconds(),
             "idle_in_transaction_session_timeout" => {
@@ -402,8 +410,14 @@ impl Context {
             return value.cloned().ok_or_else(|| unknown(name));
         };
         Ok(match name {
+            "transaction_isolation" if self.txn.state.is_uncommitted => {
+                "read uncommitted".to_owned()
+            }
             "transaction_isolation" => LEVELS[self.isolation() as usize].to_owned(),
             "transaction_read_only" => on_off(self.is_read_only()),
+            "transaction_deferrable" => on_off(self.txn.state.is_deferrable),
+            "lc_collate" => crate::schema::Locale::of(self.catalog()).collate,
+            "lc_ctype" => crate::schema::Locale::of(self.catalog()).ctype,
             "session_authorization" => self.user.clone(),
             "is_superuser" => on_off(self.access == Access::Root),
             _ => values.get(name).map_or(default, String::as_str).to_owned(),
@@ -430,8 +444,12 @@ impl Context {
         let value = value.or(initial.map(String::as_str)).unwrap_or(default);
         let value = normalize(name, default, kind, value)?;
         match name {
-            "transaction_isolation" => return self.set_isolation(isolation(&value)),
+            "transaction_isolation" => {
+                self.txn.state.is_uncommitted = value == "read uncommitted";
+                return self.set_isolation(isolation(&value));
+            }
             "transaction_read_only" => return self.set_read_only(value == "on"),
+            "transaction_deferrable" => return self.set_deferrable(value == "on"),
             _ => {}
         }
         let state = &mut self.txn.state;

@@ -13,7 +13,7 @@ use super::settings;
 use super::shared::store_error;
 use crate::schema::keys::FIRST_OID;
 use crate::schema::system::{DATABASE_OWNER, OWNER, Pairs, Rows, row};
-use crate::schema::{Table, storage_span};
+use crate::schema::{Locale, Table, storage_span};
 
 /// A database has no oid of its own, so the catalog derives one from its name.
 pub(super) fn database_oid(name: &str) -> u32 {
@@ -54,12 +54,19 @@ impl Context {
         match &*rows.table.name {
             "pg_database" => {
                 let all = self.store().databases().await.map_err(store_error)?;
-                let others = all
-                    .iter()
-                    .map(|(name, _)| &**name)
-                    .filter(|name| *name != DEFAULT_DATABASE);
-                for name in others.chain([DEFAULT_DATABASE]) {
-                    row!(rows, pg_database, oid = database_oid(name), datname = name);
+                let mut all: Vec<_> = all.into_iter().map(|it| (it.0, Some(it.1))).collect();
+                all.retain(|it| it.0 != DEFAULT_DATABASE);
+                all.push((DEFAULT_DATABASE.to_owned(), None));
+                for (name, id) in &all {
+                    let Locale { collate, ctype } = self.locale_of(*id).await?;
+                    row!(
+                        rows,
+                        pg_database,
+                        oid = database_oid(name),
+                        datname = name,
+                        datcollate = collate,
+                        datctype = ctype
+                    );
                 }
             }
             "pg_roles" => {

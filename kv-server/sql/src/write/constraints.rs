@@ -12,7 +12,7 @@ use flotilla_sql_store::{Direction, KEY_BYTES_MAX, Mode, Span, Wait};
 use flotilla_sql_syntax::ast::{ReferentialAction, StatementKind};
 use flotilla_sql_syntax::{parse, quote_identifier};
 use flotilla_sql_types::cast::Cast;
-use flotilla_sql_types::{Error, Result, Type, Value, code, compare};
+use flotilla_sql_types::{Error, Result, Type, Value, code};
 
 use super::{BATCH_ROWS, Row, Write};
 use crate::ddl::Pages;
@@ -61,7 +61,7 @@ pub(super) fn checks_for(
         old.zip(new).is_some_and(|(old, new)| {
             positions
                 .iter()
-                .all(|&at| compare(table.columns[at].ty, &old[at], &new[at]).is_eq())
+                .all(|&at| table.columns[at].is_identical(&old[at], &new[at]))
         })
     };
     for key in rules

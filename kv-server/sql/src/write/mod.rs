@@ -158,7 +158,7 @@ impl Write {
 
     /// Locks the table. [`Self::run`] follows.
     pub(crate) async fn lock(&self, cx: &mut Context) -> Result<()> {
-        cx.check_writable(self.command())?;
+        cx.check_relation_writable(self.rules.table.oid, self.command())?;
         cx.lock_table(&self.rules.table, table_mode(), Wait::Queue)
             .await?;
         if cx.isolation() == Isolation::ReadCommitted {

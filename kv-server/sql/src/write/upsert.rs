@@ -115,7 +115,14 @@ impl Upsert {
         binder: &mut Binder<'_>,
     ) -> Result<Self> {
         let mut scope = Scope::table(&rules.table, alias);
-        let arbiters = arbiters(&clause.target, &scope, rules, binder)?;
+        let find = |binder: &mut Binder<'_>| arbiters(&clause.target, &scope, rules, binder);
+        let arbiters = match find(binder) {
+            // The index may have the legacy rules.
+            Err(error) if error.code == code::INVALID_COLUMN_REFERENCE => {
+                binder.with_rules(true, find)
+            }
+            found => found,
+        }?;
         let update = match &clause.action {
             ConflictAction::Nothing => None,
             ConflictAction::Update {

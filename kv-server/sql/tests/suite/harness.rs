@@ -36,9 +36,13 @@ impl Member {
     }
 
     pub(crate) fn connect(&self) -> Session {
+        self.connect_to("postgres")
+    }
+
+    pub(crate) fn connect_to(&self, database: &str) -> Session {
         let startup = Startup {
             user: "postgres",
-            database: "postgres",
+            database,
             process_id: 1,
             access: Access::Root,
             settings: &[],

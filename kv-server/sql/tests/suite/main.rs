@@ -2,6 +2,7 @@
 
 #![cfg(test)]
 
+mod compatibility;
 mod concurrency;
 mod copy;
 mod ddl;

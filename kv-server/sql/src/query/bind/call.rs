@@ -1,20 +1,21 @@
 //! Calls of functions, aggregates and set-returning functions.
 
-use std::sync::Arc;
-
 use flotilla_sql_syntax::ast::{self, ExprKind};
 use flotilla_sql_types::cast::{self, Coercion};
 use flotilla_sql_types::functions::{self, Function, Volatility};
 use flotilla_sql_types::key::Order;
 use flotilla_sql_types::{Error, Result, Shape, Type, Value, code};
 
+use super::scope::Kind;
 use super::window::builtin;
-use super::{Binder, Typed, fail, unsupported};
-use crate::query::plan::{AggregateCall, Callee, Expr, Key, Op, Position, SetCall, SetFunction};
+use super::{Binder, Collation, RowType, Typed, fail, unsupported};
+use crate::query::plan::{AggregateCall, Expr, Key, Op, Position, SetCall, SetFunction, ascii};
 use crate::schema::BY_OID;
 use crate::txn::session_function;
 
 const ARGUMENTS_MAX: usize = 100;
+/// The deepest nesting of aggregates of outer queries. Each one binds its arguments twice.
+const OUTER_AGGREGATES_MAX: usize = 3;
 const RANGES_FUNCTION: &str = "flotilla_ranges";
 const ORDERED_SETS: [&str; 3] = ["mode", "percentile_cont", "percentile_disc"];
 const RANGES_COLUMNS: [(Option<&str>, Type); 5] = [
@@ -25,8 +26,8 @@ const RANGES_COLUMNS: [(Option<&str>, Type); 5] = [
     (Some("replicas"), Type::TEXT),
 ];
 
-/// The names and types of the columns of a set-returning function.
-pub(super) type SetColumns = Vec<(Option<&'static str>, Type)>;
+/// The names and types of the columns of a set-returning function, and their collation.
+pub(super) type SetColumns = (Vec<(Option<&'static str>, Type)>, Collation);
 
 pub(super) fn returns_set(call: &ast::Call) -> bool {
     call.name.name == RANGES_FUNCTION || functions::is_table_function(&call.name.name)
@@ -155,8 +156,11 @@ impl Binder<'_> {
             return Ok(Typed::new(expr, signature.result, offset));
         }
         if let ("pg_typeof", [ty]) = (name, &types[..]) {
+            let row = self
+                .row_type(*ty, values[0].modifier)
+                .filter(|row| row.table != 0);
             return Ok(Typed::new(
-                Expr::Constant(Value::Int(ty.0.into())),
+                Expr::Constant(Value::Int(row.map_or(ty.0, |row| row.table).into())),
                 Type::REGTYPE,
                 offset,
             ));
@@ -181,6 +185,10 @@ impl Binder<'_> {
         }
         match (functions::function(name, &types), &types[..]) {
             (Ok(function), _) => self.call_function(function, values, offset),
+            // The name of a field selects it.
+            (Err(error), [Type::RECORD]) if self.uses_current_rule() => {
+                self.field_of(values.remove(0), name).map_err(|_| error)
+            }
             // The name of a type casts to it.
             (Err(error), [from]) => match Type::by_name(name, &[]) {
                 Ok(to) if cast::find(*from, to.0, Coercion::Explicit).is_some() => {
@@ -199,15 +207,13 @@ impl Binder<'_> {
         offset: usize,
     ) -> Result<Typed> {
         self.volatile_calls += usize::from(function.volatility == Volatility::Volatile);
+        let collation = self.common_collation(&values)?;
         let (ty, operands) = (
             function.result,
             self.implicit_all(values, &function.arguments)?,
         );
-        Ok(Typed::new(
-            self.apply(Op::Call(Callee(Arc::new(function))), operands),
-            ty,
-            offset,
-        ))
+        let op = self.collated_call(function, operands.get(1..).unwrap_or_default(), collation)?;
+        Ok(Typed::new(self.apply(op, operands), ty, offset).collated(collation))
     }
 
     pub(super) fn set_call(
@@ -217,6 +223,7 @@ impl Binder<'_> {
     ) -> Result<(SetCall, SetColumns)> {
         let (name, values) = (&call.name.name, self.arguments(call, at)?);
         check_plain(call, at)?;
+        let collation = self.common_collation(&values)?;
         let types = types_of(&values);
         if name == RANGES_FUNCTION {
             functions::choose(name, &[&[Type::REGCLASS]], &types).map_err(|error| error.at(at))?;
@@ -227,12 +234,15 @@ impl Binder<'_> {
                     arguments,
                     shape: None,
                 },
-                RANGES_COLUMNS.to_vec(),
+                (RANGES_COLUMNS.to_vec(), collation),
             ));
         }
         let function = functions::table_function(name, &types).map_err(|error| error.at(at))?;
         let arguments = self.implicit_all(values, &function.arguments)?;
-        let columns = function.columns.clone();
+        if self.is_ascii_call(name, arguments.get(1..).unwrap_or_default(), collation)? {
+            return Err(ascii::unsupported_regex().at(at));
+        }
+        let columns = (function.columns.clone(), collation);
         Ok((
             SetCall {
                 function: SetFunction::Builtin(function),
@@ -245,7 +255,7 @@ impl Binder<'_> {
 
     /// A set-returning function outside of `FROM`.
     fn set_in_list(&mut self, call: &ast::Call, offset: usize) -> Result<Typed> {
-        let (mut set, columns) = self.set_call(call, offset)?;
+        let (mut set, (columns, collation)) = self.set_call(call, offset)?;
         let shape: Option<Shape> = (columns.len() > 1).then(|| {
             columns
                 .iter()
@@ -272,8 +282,15 @@ impl Binder<'_> {
         };
         let expr = Expr::Column(slot, Position(offset));
         Ok(match shape {
-            Some(shape) => self.shaped(expr, shape, offset),
-            None => Typed::new(expr, columns[0].1, offset),
+            Some(shape) => self.shaped(
+                expr,
+                RowType {
+                    shape,
+                    ..RowType::default()
+                },
+                offset,
+            ),
+            None => Typed::new(expr, columns[0].1, offset).collated(collation),
         })
     }
 
@@ -300,21 +317,56 @@ impl Binder<'_> {
         })
     }
 
+    /// Adds an aggregate to the innermost level whose columns it reads.
     fn aggregate(&mut self, call: &ast::Call, offset: usize) -> Result<Typed> {
-        let captured: Vec<usize> = self
+        let before: Vec<_> = self
             .levels
             .iter()
-            .map(|level| level.captures.len())
+            .map(|level| (level.reads, level.captures.len()))
             .collect();
-        let bound = self.aggregate_call(call, offset)?;
-        self.add_aggregate(bound, &captured, offset)
+        let (mut bound, collation) = self.aggregate_call(call, offset)?;
+        let current = self.levels.len() - 1;
+        let is_read = |depth: &usize| self.levels[*depth].reads > before[*depth].0;
+        let stays = self.has_legacy_rules && bound.exprs().any(Expr::may_wait);
+        let depth = (0..=current)
+            .rfind(is_read)
+            .filter(|_| !stays)
+            .unwrap_or(current);
+        if depth < current {
+            self.levels[depth].captures.truncate(before[depth].1);
+            bound = self.outer_aggregate_call(call, depth, offset)?;
+        }
+        Ok(self
+            .add_aggregate(*bound, depth, offset)?
+            .collated(collation))
+    }
+
+    /// Binds a call again, as if it stood in the query at `depth`.
+    fn outer_aggregate_call(
+        &mut self,
+        call: &ast::Call,
+        depth: usize,
+        offset: usize,
+    ) -> Result<Box<AggregateCall>> {
+        if self.outer_aggregates.len() == OUTER_AGGREGATES_MAX {
+            return unsupported("this nesting of aggregates of outer queries", offset);
+        }
+        let inner = self.levels.split_off(depth + 1);
+        let captures = std::mem::take(&mut self.level().captures);
+        let visible = self.commons.partition_point(|common| common.depth <= depth);
+        self.outer_aggregates.push(visible..self.commons.len());
+        let (bound, _) = self.aggregate_call(call, offset)?;
+        self.outer_aggregates.pop();
+        self.level().captures = captures;
+        self.levels.extend(inner);
+        Ok(bound)
     }
 
     pub(super) fn aggregate_call(
         &mut self,
         call: &ast::Call,
         offset: usize,
-    ) -> Result<Box<AggregateCall>> {
+    ) -> Result<(Box<AggregateCall>, Collation)> {
         let mut values = self.arguments(call, offset)?;
         if call.is_within_group
             && values.iter().any(|value| {
@@ -346,7 +398,9 @@ impl Binder<'_> {
             }
             order.push(self.sort_key(value, item)?);
         }
+        let collation = self.common_collation(&values)?;
         self.resolve_aggregate(call, values, filter, order)
+            .map(|bound| (bound, collation))
             .map_err(|error| error.at(offset))
     }
 
@@ -384,47 +438,18 @@ impl Binder<'_> {
         }))
     }
 
-    /// Adds an aggregate to the innermost level whose columns it reads. `captured` has the number of
-    /// captures of each level before its arguments were bound.
-    fn add_aggregate(
-        &mut self,
-        mut call: Box<AggregateCall>,
-        captured: &[usize],
-        offset: usize,
-    ) -> Result<Typed> {
-        let mut depth = self.levels.len() - 1;
-        let reads = |id| {
-            call.exprs()
-                .any(|expr| expr.any(&mut |e| *e == Expr::Outer(id)))
-        };
-        if !call.exprs().any(|expr| expr.reads(&|_| true))
-            && let Some(outer) = self
-                .levels
-                .iter()
-                .rposition(|l| l.captures.iter().any(|c| reads(c.0)))
-        {
-            if call.exprs().any(Expr::may_wait) {
-                return unsupported("a subquery within an aggregate of an outer query", offset);
-            }
-            depth = outer;
-            let captures = &mut self.levels[depth].captures;
-            let keys = call.order.iter_mut().map(|key| &mut key.expr);
-            for expr in call
-                .arguments
-                .iter_mut()
-                .chain(&mut call.filter)
-                .chain(keys)
-            {
-                expr.replace(&mut |expr| {
-                    captures
-                        .iter()
-                        .find(|c| *expr == Expr::Outer(c.0))
-                        .map(|c| c.1.clone())
-                });
-            }
-            captures.truncate(captured[depth]);
-        }
+    fn add_aggregate(&mut self, call: AggregateCall, depth: usize, offset: usize) -> Result<Typed> {
         let level = &mut self.levels[depth];
+        if !self.has_legacy_rules
+            && level
+                .relations
+                .iter()
+                .any(|it| matches!(it.kind, Kind::WorkTable))
+        {
+            let message =
+                "aggregate functions are not allowed in a recursive query's recursive term";
+            return fail(code::INVALID_RECURSION, message, offset);
+        }
         let find = |test: &dyn Fn(usize) -> bool| call.exprs().find_map(|e| e.find_column(test));
         if let Some(inner) = find(&|slot| level.is_aggregate(slot)) {
             return fail(
@@ -455,7 +480,7 @@ impl Binder<'_> {
             Some(known) => known.slot,
             None => {
                 let slot = level.allocate_call()?;
-                level.aggregates.push(AggregateCall { slot, ..*call });
+                level.aggregates.push(AggregateCall { slot, ..call });
                 slot
             }
         };

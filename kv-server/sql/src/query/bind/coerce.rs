@@ -5,7 +5,7 @@ use flotilla_sql_types::{
     Category, Error, Interval, Modifier, NO_MODIFIER, Result, Type, Value, code, from_text,
 };
 
-use super::{Binder, Typed, fail};
+use super::{Binder, Collation, Typed, fail};
 use crate::query::plan::{Expr, Op};
 use crate::schema::Column;
 
@@ -152,10 +152,11 @@ impl Binder<'_> {
         &mut self,
         construct: &str,
         values: Vec<Typed>,
-    ) -> Result<(Vec<Expr>, Type, Modifier)> {
+    ) -> Result<(Vec<Expr>, Type, Modifier, Collation)> {
+        let collation = self.common_collation(&values)?;
         let (ty, modifier) = common_type(construct, &values.iter().collect::<Vec<_>>())?;
         let exprs = values.into_iter().map(|value| self.implicit(value, ty));
-        Ok((exprs.collect::<Result<_>>()?, ty, modifier))
+        Ok((exprs.collect::<Result<_>>()?, ty, modifier, collation))
     }
 
     /// `CAST`, whose keyword or operator is at `offset`.
@@ -169,13 +170,11 @@ impl Binder<'_> {
         if ty == Type::UNKNOWN && from != Type::UNKNOWN {
             return super::unsupported("a cast to type unknown", offset);
         }
+        let collation = self.common_collation([&value])?;
         match self.convert_and_fit(value, (ty, modifier), Coercion::Explicit)? {
             Some(expr) => Ok(Typed {
-                expr,
-                ty,
                 modifier,
-                offset: start,
-                node: None,
+                ..Typed::new(expr, ty, start).collated(collation)
             }),
             None => fail(code::CANNOT_COERCE, cannot_cast(from, ty), offset),
         }
@@ -211,12 +210,8 @@ impl Binder<'_> {
         if value.ty != Type::UNKNOWN {
             return Ok(value);
         }
-        let offset = value.offset;
-        Ok(Typed::new(
-            self.implicit(value, Type::TEXT)?,
-            Type::TEXT,
-            offset,
-        ))
+        let (offset, collation) = (value.offset, value.collation);
+        Ok(Typed::new(self.implicit(value, Type::TEXT)?, Type::TEXT, offset).collated(collation))
     }
 }
 

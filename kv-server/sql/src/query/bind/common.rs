@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use flotilla_sql_syntax::ast::{self, CommonQuery, QueryBody, SetOperator};
-use flotilla_sql_types::{Error, Result, code};
+use flotilla_sql_types::{Error, Result, Type, code};
 
-use super::query::Rows;
-use super::{Binder, OutputColumn, Scope, fail};
+use super::query::{Rows, computed_column};
+use super::{Binder, Collation, OutputColumn, Scope, fail};
+use crate::client;
 use crate::query::plan::{Common, Node, Recursive};
 
 /// A name that `WITH` defines.
@@ -17,6 +18,8 @@ pub(super) struct CommonTable {
     node: Result<Node, (&'static str, String)>,
     /// The outermost level on which its rows depend.
     reach: Option<usize>,
+    /// The number of levels around its `WITH`.
+    pub(super) depth: usize,
 }
 
 impl Binder<'_> {
@@ -45,16 +48,8 @@ impl Binder<'_> {
 
     /// Defines names, and returns the ids of the tables that depend on an enclosing query.
     fn define(&mut self, with: &ast::With) -> Result<Vec<usize>> {
-        let (visible, mut correlated) = (self.commons.len(), Vec::new());
-        for table in &with.tables {
-            let name = &table.name.text;
-            if self.commons[visible..]
-                .iter()
-                .any(|common| common.name == *name)
-            {
-                let message = format!("WITH query name \"{name}\" specified more than once");
-                return fail(code::DUPLICATE_ALIAS, message, table.name.offset);
-            }
+        let mut correlated = Vec::new();
+        for table in self.binding_order(with)? {
             correlated.extend(self.define_query(table, with.is_recursive)?);
         }
         Ok(correlated)
@@ -85,8 +80,15 @@ impl Binder<'_> {
     pub(crate) fn define_write(
         &mut self,
         table: &ast::CommonTable,
-        columns: &[OutputColumn],
+        columns: &[client::Column],
     ) -> Result<usize> {
+        let column = |(at, column): (usize, &client::Column)| OutputColumn {
+            collation: Collation::declared(self.result_collation(at)),
+            table: column.table,
+            number: column.number,
+            ..computed_column(&column.name, column.ty, column.modifier)
+        };
+        let columns = &columns.iter().enumerate().map(column).collect::<Vec<_>>()[..];
         let id = self.add_common(table, Node::Append([].into()), columns, None)?;
         if let ([], Some(common)) = (columns, self.commons.last_mut()) {
             common.node = Err((
@@ -122,6 +124,7 @@ impl Binder<'_> {
             columns,
             node,
             reach,
+            depth: self.levels.len(),
         });
         self.has_subqueries = true;
         Ok(id)
@@ -137,6 +140,7 @@ impl Binder<'_> {
                 columns: Vec::new(),
                 node,
                 reach: None,
+                depth: self.levels.len(),
             });
         };
         let is_bare = query.order_by.is_empty()
@@ -201,6 +205,7 @@ impl Binder<'_> {
             columns,
             node,
             reach,
+            depth: self.levels.len(),
         };
         self.enter(Scope::empty(), "UNION");
         let step = self.rows(right)?;
@@ -211,11 +216,15 @@ impl Binder<'_> {
         let declared = first.outputs.clone();
         let (first, step) = self.match_columns("UNION", !is_all, first, step)?;
         for ((ours, overall), number) in declared.iter().zip(&first.columns).zip(1..) {
-            if ours.ty != overall.ty {
+            let is_record = ours.ty.element().unwrap_or(ours.ty) == Type::RECORD;
+            let fits = ours.modifier == overall.modifier || is_record || self.has_legacy_rules;
+            if ours.ty != overall.ty || !fits {
                 let message = format!(
                     "recursive query \"{}\" column {number} has type {} in non-recursive term but \
                      type {} overall",
-                    table.name.text, ours.ty, overall.ty
+                    table.name.text,
+                    ours.ty.format(ours.modifier),
+                    overall.ty.format(overall.modifier)
                 );
                 return Err(Error::new(code::DATATYPE_MISMATCH, message)
                     .hint("Cast the output of the non-recursive term to the correct type.")
@@ -240,11 +249,19 @@ impl Binder<'_> {
         &mut self,
         name: &ast::QualifiedName,
     ) -> Result<Option<(Node, Vec<OutputColumn>)>> {
-        let is_meant =
-            |common: &&mut CommonTable| name.schema.is_none() && common.name == name.name;
-        let Some(common) = self.commons.iter_mut().rfind(is_meant) else {
+        let is_meant = |common: &CommonTable| name.schema.is_none() && common.name == name.name;
+        let Some(at) = self.commons.iter().rposition(is_meant) else {
             return Ok(None);
         };
+        if self
+            .outer_aggregates
+            .iter()
+            .any(|hidden| hidden.contains(&at))
+        {
+            let message = "outer-level aggregate cannot use a nested CTE";
+            return fail(code::FEATURE_NOT_SUPPORTED, message, name.offset);
+        }
+        let common = &mut self.commons[at];
         let node = common
             .node
             .clone()
@@ -260,7 +277,7 @@ impl Binder<'_> {
     }
 }
 
-fn misplaced(name: &str, place: &str) -> String {
+pub(super) fn misplaced(name: &str, place: &str) -> String {
     format!("recursive reference to query \"{name}\" must not appear {place}")
 }
 

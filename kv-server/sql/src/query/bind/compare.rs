@@ -1,26 +1,15 @@
 //! Operators, and the comparisons that are built of them: rows, `BETWEEN`, `IN`, `ANY` and `ALL`.
 
 use std::cmp::Ordering;
-use std::sync::Arc;
 
 use flotilla_sql_syntax::ast::{self, ExprKind};
-use flotilla_sql_types::functions::{self, Function};
+use flotilla_sql_types::functions;
 use flotilla_sql_types::{NO_MODIFIER, Result, Type, Value, code};
 
 use super::coerce::{array_of, common_type};
 use super::expression::{boolean, can_copy, hold, with_held};
 use super::{Binder, Typed, fail, unsupported};
-use crate::client::Column;
-use crate::query::plan::{Callee, Comparison, Expr, Op, SubqueryKind, key_family};
-
-/// The operation of a binary operator. Indexes and hash tables can answer an [`Op::Compare`].
-fn operation(function: Function) -> Op {
-    let [left, right] = [0, 1].map(|at| key_family(function.arguments[at]));
-    match Comparison::by_name(function.name) {
-        Some(comparison) if left == right => Op::Compare(comparison, left),
-        _ => Op::Call(Callee(Arc::new(function))),
-    }
-}
+use crate::query::plan::{Comparison, Expr, Op, SubqueryKind, key_family};
 
 impl Binder<'_> {
     pub(super) fn prefix(&mut self, name: &str, value: &ast::Expr, offset: usize) -> Result<Typed> {
@@ -37,7 +26,7 @@ impl Binder<'_> {
         offset: usize,
     ) -> Result<Typed> {
         if let (ExprKind::Row(ours), ExprKind::Row(theirs)) = (&left.kind, &right.kind) {
-            let (ours, theirs) = (self.bind_all(ours)?, self.bind_all(theirs)?);
+            let (ours, theirs) = (self.bind_fields(ours)?, self.bind_fields(theirs)?);
             return Ok(boolean(
                 self.compare_rows(name, ours, theirs, offset)?,
                 false,
@@ -45,15 +34,20 @@ impl Binder<'_> {
             ));
         }
         if let (ExprKind::Row(ours), ExprKind::Subquery(query)) = (&left.kind, &right.kind)
-            && ours.len() > 1
+            && (ours.len() > 1 || !self.has_legacy_rules)
         {
-            let (ours, bound) = (self.bind_all(ours)?, self.subquery(query)?);
+            let (ours, bound) = (self.bind_fields(ours)?, self.subquery(query)?);
             check_widths(&ours, &bound.0.outputs, offset)?;
-            let field = |(column, number): (&Column, i64)| {
+            let field = |(output, number): (&Typed, i64)| {
                 let operands = vec![Expr::Held, Expr::Constant(Value::Int(number))];
-                Typed::new(Expr::Apply(Op::Subscript, operands), column.ty, offset)
+                let expr = if ours.len() == 1 {
+                    Expr::Held
+                } else {
+                    Expr::Apply(Op::Subscript, operands)
+                };
+                Typed::new(expr, output.ty, offset)
             };
-            let theirs = bound.0.columns.iter().zip(1..).map(field).collect();
+            let theirs = bound.0.outputs.iter().zip(1..).map(field).collect();
             let row = self.run_subquery(bound, SubqueryKind::Scalar, Vec::new());
             let test = self.compare_rows(name, ours, theirs, offset)?;
             return Ok(boolean(with_held(Some(row), test), false, left.offset));
@@ -87,9 +81,10 @@ impl Binder<'_> {
         mut right: Typed,
         offset: usize,
     ) -> Result<Typed> {
+        let collation = self.common_collation([&left, &right])?;
         let (op, ty) = self.resolve_operator(name, &mut left, &mut right, offset)?;
         let expr = self.apply(op, vec![left.expr, right.expr]);
-        Ok(Typed::new(expr, ty, left.offset.min(offset)))
+        Ok(Typed::new(expr, ty, left.offset.min(offset)).collated(collation))
     }
 
     /// Chooses a binary operator, and converts the operands for it.
@@ -111,7 +106,19 @@ impl Binder<'_> {
         }
         let function = functions::operator(name, Some(left.ty), right.ty);
         let function = function.map_err(|error| error.at(offset))?;
-        for (value, &ty) in [left, right].into_iter().zip(&function.arguments) {
+        if let Some(ours) = self.row_type(left.ty, left.modifier)
+            && let Some(theirs) = self.row_type(right.ty, right.modifier)
+            && ours
+                .shape
+                .iter()
+                .map(|it| it.1)
+                .ne(theirs.shape.iter().map(|it| it.1))
+            && !self.has_legacy_rules
+        {
+            return unsupported("comparing records whose fields differ in type", offset);
+        }
+        let collation = self.common_collation([&*left, &*right])?;
+        for (value, &ty) in [left, &mut *right].into_iter().zip(&function.arguments) {
             if value.ty != ty {
                 let expr = std::mem::replace(&mut value.expr, Expr::Held);
                 value.expr = self.implicit(Typed { expr, ..*value }, ty)?;
@@ -119,7 +126,13 @@ impl Binder<'_> {
             }
         }
         let ty = function.result;
-        Ok((operation(function), ty))
+        let [ours, theirs] = [0, 1].map(|at| key_family(function.arguments[at]));
+        let op = match Comparison::by_name(function.name) {
+            // Indexes and hash tables can answer this operation.
+            Some(comparison) if ours == theirs => Op::Compare(comparison, ours),
+            _ => self.collated_call(function, std::slice::from_ref(&right.expr), collation)?,
+        };
+        Ok((op, ty))
     }
 
     /// Like [`Self::resolve_operator`], for an operator that must return a boolean.
@@ -189,7 +202,9 @@ impl Binder<'_> {
         offset: usize,
     ) -> Result<Typed> {
         let (ours, theirs) = match (&left.kind, &right.kind) {
-            (ExprKind::Row(ours), ExprKind::Row(theirs)) => (&ours[..], &theirs[..]),
+            (ExprKind::Row(ours), ExprKind::Row(theirs)) => {
+                (self.bind_fields(ours)?, self.bind_fields(theirs)?)
+            }
             (_, ExprKind::Null) | (ExprKind::Null, _) => {
                 let value = self.bind(if let ExprKind::Null = right.kind {
                     left
@@ -199,9 +214,8 @@ impl Binder<'_> {
                 let is_null = self.apply(Op::IsNull, vec![value.expr]);
                 return Ok(boolean(is_null, !is_negated, value.offset.min(left.offset)));
             }
-            _ => (std::slice::from_ref(left), std::slice::from_ref(right)),
+            _ => (vec![self.bind(left)?], vec![self.bind(right)?]),
         };
-        let (ours, theirs) = (self.bind_all(ours)?, self.bind_all(theirs)?);
         check_lengths(&ours, &theirs, offset)?;
         let (start, mut tests) = (ours[0].offset, Vec::new());
         for (mut a, mut b) in ours.into_iter().zip(theirs) {
@@ -226,6 +240,13 @@ impl Binder<'_> {
         is_symmetric: bool,
         offset: usize,
     ) -> Result<Typed> {
+        if let [ExprKind::Row(row), ExprKind::Row(low), ExprKind::Row(high)] =
+            [&value.kind, &low.kind, &high.kind]
+            && self.uses_current_rule()
+        {
+            let test = self.between_rows([row, low, high], is_symmetric, offset)?;
+            return Ok(boolean(test, is_negated, value.offset));
+        }
         let mut value = self.bind(value)?;
         let bounds = [self.bind(low)?, self.bind(high)?];
         let held = hold(&mut value);
@@ -245,6 +266,23 @@ impl Binder<'_> {
         ))
     }
 
+    fn between_rows(
+        &mut self,
+        [row, low, high]: [&[ast::Expr]; 3],
+        is_symmetric: bool,
+        offset: usize,
+    ) -> Result<Expr> {
+        let (row, mut ranges) = (self.bind_fields(row)?, Vec::new());
+        let mut bounds = [self.bind_fields(low)?, self.bind_fields(high)?];
+        for _ in 0..=usize::from(is_symmetric) {
+            let above = self.compare_rows(">=", row.clone(), bounds[0].clone(), offset)?;
+            let below = self.compare_rows("<=", row.clone(), bounds[1].clone(), offset)?;
+            ranges.push(self.apply(Op::And, vec![above, below]));
+            bounds.reverse();
+        }
+        Ok(self.any_of(ranges))
+    }
+
     pub(super) fn in_list(
         &mut self,
         value: &ast::Expr,
@@ -261,14 +299,14 @@ impl Binder<'_> {
     }
 
     fn in_rows(&mut self, fields: &[ast::Expr], list: &[ast::Expr], offset: usize) -> Result<Expr> {
-        let fields = self.bind_all(fields)?;
+        let fields = self.bind_fields(fields)?;
         check_copies(&fields, offset)?;
         let mut tests = Vec::with_capacity(list.len());
         for row in list {
             let ExprKind::Row(values) = &row.kind else {
                 return unsupported("a composite value", row.offset);
             };
-            let values = self.bind_all(values)?;
+            let values = self.bind_fields(values)?;
             tests.push(self.compare_rows("=", fields.clone(), values, offset)?);
         }
         Ok(self.any_of(tests))
@@ -349,7 +387,7 @@ impl Binder<'_> {
             let message = "op ANY/ALL (array) requires array on right side";
             return fail(code::WRONG_OBJECT_TYPE, message, offset);
         };
-        let mut element = Typed::new(Expr::Constant(Value::Null), ty, offset);
+        let mut element = Typed::new(Expr::Held, ty, offset).collated(array.collation);
         let (test, Type::BOOL) = self.resolve_operator(name, &mut left, &mut element, offset)?
         else {
             let message = "op ANY/ALL (array) requires operator to yield boolean";
@@ -372,7 +410,7 @@ impl Binder<'_> {
     ) -> Result<Typed> {
         let (mut rows, dependencies) = self.subquery(query)?;
         let mut values = match &left.kind {
-            ExprKind::Row(fields) => self.bind_all(fields)?,
+            ExprKind::Row(fields) => self.bind_fields(fields)?,
             _ => vec![self.bind(left)?],
         };
         check_widths(&values, &rows.outputs, offset)?;

@@ -4,7 +4,8 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 use flotilla_sql_syntax::ast::{self, ExprKind, IsTest};
-use flotilla_sql_types::{Category, Error, NO_MODIFIER, Numeric, Result, Type, Value, code};
+use flotilla_sql_types::cast::{self, Coercion};
+use flotilla_sql_types::{Error, NO_MODIFIER, Numeric, Result, Type, Value, code};
 
 use super::call::SET_HINT;
 use super::coerce::array_of;
@@ -14,8 +15,6 @@ use crate::query::plan::{Expr, Op, Subquery, SubqueryKind};
 
 /// The most nodes of an expression that is copied, rather than evaluated once and held.
 const COPIED_NODES_MAX: usize = 32;
-/// The collations that order by code point.
-const COLLATIONS: [&str; 6] = ["C", "POSIX", "default", "ucs_basic", "C.utf8", "C.UTF-8"];
 
 /// Whether an expression may be evaluated more than once.
 pub(super) fn can_copy(expr: &Expr) -> bool {
@@ -121,7 +120,7 @@ impl Binder<'_> {
             K::Subscript { value, index } => self.subscript(value, index),
             K::Slice { value, low, high } => self.slice(value, low.as_deref(), high.as_deref()),
             K::Cast { value, to } => self.cast(value, to, at),
-            K::Collate { value, collation } => self.collate(value, collation, at),
+            K::Collate { value, collation } => self.with_collation(value, collation, at),
             K::Case {
                 operand,
                 branches,
@@ -200,7 +199,7 @@ impl Binder<'_> {
     fn is(&mut self, value: &ast::Expr, test: IsTest, is_negated: bool) -> Result<Typed> {
         if let (ExprKind::Row(fields), IsTest::Null) = (&value.kind, test) {
             let tests = self
-                .bind_all(fields)?
+                .bind_fields(fields)?
                 .into_iter()
                 .map(|field| boolean(self.apply(Op::IsNull, vec![field.expr]), is_negated, 0).expr);
             return Ok(boolean(
@@ -210,21 +209,11 @@ impl Binder<'_> {
             ));
         }
         let value = self.bind(value)?;
-        if let (Some(shape), IsTest::Null) = (self.shape_of(&value), test) {
-            let field = |position| Expr::Apply(Op::Field(position), vec![Expr::Held]);
-            let tests = (0..shape.len()).map(|position| {
-                boolean(
-                    Expr::Apply(Op::IsNull, vec![field(position)]),
-                    is_negated,
-                    0,
-                )
-                .expr
-            });
-            return Ok(boolean(
-                with_held(Some(value.expr), Expr::Apply(Op::And, tests.collect())),
-                false,
-                value.offset,
-            ));
+        if (value.ty, test) == (Type::RECORD, IsTest::Null)
+            && (value.modifier != NO_MODIFIER || self.uses_current_rule())
+        {
+            let test = Expr::Apply(Op::FieldsAreNull(!is_negated), vec![value.expr]);
+            return Ok(boolean(test, false, value.offset));
         }
         let (offset, not) = (value.offset, if is_negated { "NOT " } else { "" });
         let operand = |binder: &mut Self, value, name: &str| {
@@ -254,17 +243,8 @@ impl Binder<'_> {
         self.explicit(value, to, offset)
     }
 
-    fn collate(&mut self, value: &ast::Expr, collation: &str, offset: usize) -> Result<Typed> {
-        let value = self.bind(value)?;
-        let ty = value.ty.element().unwrap_or(value.ty);
-        if !matches!(ty.category(), Category::String | Category::Unknown) {
-            let message = format!("collations are not supported by type {}", value.ty);
-            return fail(code::DATATYPE_MISMATCH, message, offset);
-        }
-        if !COLLATIONS.contains(&collation) {
-            return unsupported(&format!("collation \"{collation}\""), offset);
-        }
-        Ok(value)
+    fn with_collation(&mut self, value: &ast::Expr, name: &str, offset: usize) -> Result<Typed> {
+        Self::collate(self.bind(value)?, name, offset)
     }
 
     fn case(
@@ -295,7 +275,7 @@ impl Binder<'_> {
         if let Some(otherwise) = otherwise {
             results[0] = self.bind(otherwise)?;
         }
-        let (mut results, ty, modifier) = self.unify("CASE", results)?;
+        let (mut results, ty, modifier, collation) = self.unify("CASE", results)?;
         let default = results.remove(0);
         let pairs = tests.into_iter().zip(results).flat_map(<[Expr; 2]>::from);
         let expr = with_held(held, self.apply(Op::Case, pairs.chain([default]).collect()));
@@ -304,6 +284,7 @@ impl Binder<'_> {
             expr,
             ty,
             modifier,
+            collation,
             offset,
             node: None,
         })
@@ -318,7 +299,7 @@ impl Binder<'_> {
         offset: usize,
     ) -> Result<Typed> {
         let values = self.bind_all(values)?;
-        let (operands, ty, modifier) = self.unify(name, values)?;
+        let (operands, ty, modifier, collation) = self.unify(name, values)?;
         let expr = match wanted {
             Some(_) if !ty.is_ordered() => {
                 let message = format!("could not identify a comparison function for type {ty}");
@@ -335,6 +316,7 @@ impl Binder<'_> {
             expr,
             ty,
             modifier,
+            collation,
             offset,
             node: None,
         })
@@ -355,6 +337,7 @@ impl Binder<'_> {
     fn null_if(&mut self, left: &ast::Expr, right: &ast::Expr, offset: usize) -> Result<Typed> {
         let (mut left, mut right) = (self.bind(left)?, self.bind(right)?);
         let equal = self.comparison("=", &mut left, &mut right, offset)?;
+        left.collation = self.common_collation([&left, &right])?;
         let held = hold(&mut left);
         let test = self.apply(equal, vec![left.expr.clone(), right.expr]);
         let case = self.apply(Op::Case, vec![test, Expr::Constant(Value::Null), left.expr]);
@@ -371,9 +354,10 @@ impl Binder<'_> {
         if values.iter().any(|value| value.ty.element().is_some()) {
             return unsupported("a multidimensional array", offset);
         }
-        let (operands, ty, modifier) = match ty {
+        let (operands, ty, modifier, collation) = match ty {
             Some(ty) => {
                 let to = (ty, NO_MODIFIER);
+                let collation = self.common_collation(&values)?;
                 let cast = |value: Typed| {
                     let offset = value.offset;
                     Ok(self.explicit(value, to, offset)?.expr)
@@ -382,6 +366,7 @@ impl Binder<'_> {
                     values.into_iter().map(cast).collect::<Result<_>>()?,
                     ty,
                     to.1,
+                    collation,
                 )
             }
             None if values.is_empty() => {
@@ -394,19 +379,19 @@ impl Binder<'_> {
         };
         let (expr, ty) = (self.apply(Op::Array, operands), array_of(ty, offset)?);
         Ok(Typed {
-            expr,
-            ty,
             modifier,
-            offset,
-            node: None,
+            ..Typed::new(expr, ty, offset).collated(collation)
         })
     }
 
     fn subscript(&mut self, value: &ast::Expr, index: &ast::Expr) -> Result<Typed> {
+        let is_nested = matches!(value.kind, ExprKind::Subscript { .. });
         let (mut value, mut index) = (self.bind(value)?, self.bind(index)?);
         if value.ty == Type::JSONB {
-            let offset = index.offset;
-            return self.operate("->", value, index, offset);
+            return self.json_subscript(value, index);
+        }
+        if is_nested && value.ty != Type::NAME && value.ty.element().is_none() {
+            return unsupported("a multidimensional array", value.offset);
         }
         let (offset, one) = (
             index.offset,
@@ -426,6 +411,31 @@ impl Binder<'_> {
             ty,
             ..value
         })
+    }
+
+    /// A subscript of `jsonb` is a step of a path: the container decides whether it is a key or a position.
+    fn json_subscript(&mut self, value: Typed, index: Typed) -> Result<Typed> {
+        let offset = index.offset;
+        let is_key = matches!(&index.expr, Expr::Constant(Value::Text(key)) if key.trim().parse::<i64>().is_err());
+        if is_key || !self.uses_current_rule() {
+            return self.operate("->", value, index, offset);
+        }
+        let is_valid = [Type::INT4, Type::TEXT]
+            .into_iter()
+            .any(|to| cast::find(index.ty, to, Coercion::Implicit).is_some());
+        if !is_valid && index.ty != Type::UNKNOWN {
+            let message = format!("subscript type {} is not supported", index.ty);
+            return Err(Error::new(code::DATATYPE_MISMATCH, message)
+                .hint("jsonb subscript must be coercible to either integer or text.")
+                .at(offset));
+        }
+        let step = self.explicit(index, (Type::TEXT, NO_MODIFIER), offset)?;
+        let path = Typed::new(
+            self.apply(Op::Array, vec![step.expr]),
+            array_of(Type::TEXT, offset)?,
+            offset,
+        );
+        self.operate("#>", value, path, offset)
     }
 
     fn slice(
@@ -503,12 +513,11 @@ impl Binder<'_> {
                 );
             }
         };
+        let collation = self.common_collation(bound.0.outputs.first())?.implicit();
+        let expr = self.run_subquery(bound, kind, Vec::new());
         Ok(Typed {
-            expr: self.run_subquery(bound, kind, Vec::new()),
-            ty,
             modifier,
-            offset: at,
-            node: None,
+            ..Typed::new(expr, ty, at).collated(collation)
         })
     }
 }

@@ -11,7 +11,7 @@ use super::coerce::common_type;
 use super::names::column_name;
 use super::query::computed_column;
 use super::scope::{Entry, Field, Kind, Relation, open_fields};
-use super::{Binder, OutputColumn, Scope, fail};
+use super::{Binder, OutputColumn, Scope, Typed, fail, unsupported};
 use crate::query::plan::{Expr, Node, Op, Source};
 use crate::query::planner::{BoundIndex, Group, Item, OuterJoin, TableItem};
 use crate::schema::{self, BY_OID, Table};
@@ -72,8 +72,13 @@ impl Binder<'_> {
         let own_name = alias.map(|alias| &*alias.name.text);
         let renamed = alias.map_or(&[][..], |alias| &alias.columns);
         if let Some((node, columns)) = self.common_table(name)? {
+            let kind = if let Node::WorkTable(_) = node {
+                Kind::WorkTable
+            } else {
+                Kind::Common
+            };
             let source = Source::new(node, own_name.unwrap_or(&name.name), 0);
-            return self.add_source(source, Kind::Common, columns, renamed);
+            return self.add_source(source, kind, columns, renamed);
         }
         self.catalog.check_database(name)?;
         let (schema, shown) = (name.schema.as_deref(), own_name.unwrap_or(&name.name));
@@ -102,7 +107,7 @@ impl Binder<'_> {
                 }
                 match table.kind {
                     schema::Kind::View => self.view_source(table, shown)?,
-                    schema::Kind::Unpopulated if self.notes.is_none() => {
+                    schema::Kind::Unpopulated if !self.is_dry_run => {
                         let text = format!(
                             "materialized view \"{}\" has not been populated",
                             table.name
@@ -155,26 +160,24 @@ impl Binder<'_> {
             width: base,
         };
         scope.push_table(table, None);
-        self.enter(scope, "index expressions");
         let notes = self.notes.take();
         let mut indexes = Vec::new();
         for index in &table.indexes {
             let parts = index.parts.iter().map(|part| match &part.source {
                 schema::Source::Column(position) => Ok(Expr::column(base + position)),
-                schema::Source::Expression(stored) => Ok(self.bind(&stored.ast)?.expr),
+                schema::Source::Expression(stored) => Ok(self.stored(stored, &scope)?.expr),
             });
             let parts = parts.collect::<Result<_>>()?;
             let predicate = index
                 .predicate
                 .as_ref()
-                .map(|stored| self.test(&stored.ast, "WHERE"));
+                .map(|stored| self.stored_condition(stored, &scope));
             indexes.push(BoundIndex {
                 parts,
                 predicate: predicate.transpose()?,
             });
         }
         self.notes = notes;
-        self.leave();
         Ok(indexes)
     }
 
@@ -216,11 +219,18 @@ impl Binder<'_> {
         visible: &[Entry],
     ) -> Result<Sources> {
         self.level().scope.entries = visible.to_vec();
-        let ((node, columns), dependencies) =
+        let ((node, (columns, collation)), dependencies) =
             self.capturing(|binder| binder.function_rows(call))?;
+        if !self.has_legacy_rules && columns.iter().any(|column| column.1 == Type::RECORD) {
+            return unsupported("a function in FROM that returns records", call.offset);
+        }
         let name = alias.map_or(column_name(call), |alias| &alias.name.text);
-        let column =
-            |(own, ty): (Option<&str>, _)| computed_column(own.unwrap_or(name), ty, NO_MODIFIER);
+        let column = |(own, ty): (Option<&str>, _)| OutputColumn {
+            collation: Typed::column(0, ty, NO_MODIFIER)
+                .collated(collation)
+                .collation,
+            ..computed_column(own.unwrap_or(name), ty, NO_MODIFIER)
+        };
         let mut columns: Vec<_> = columns.into_iter().map(column).collect();
         let mut source = Source {
             captures: dependencies.captures,
@@ -249,7 +259,7 @@ impl Binder<'_> {
                 let value = self.bind(expr)?;
                 (
                     Node::Values([vec![value.expr]].into()),
-                    vec![(None, value.ty)],
+                    (vec![(None, value.ty)], value.collation),
                 )
             }
         };
@@ -260,13 +270,17 @@ impl Binder<'_> {
     /// Gives slots to the columns of a source.
     pub(super) fn add_source(
         &mut self,
-        source: Source,
+        mut source: Source,
         kind: Kind,
         columns: Vec<OutputColumn>,
         renamed: &[ast::Name],
     ) -> Result<Sources> {
-        let count = columns.len().max(1);
+        let needs_witness = self.level().is_in_outer_join && source.ordinality.is_none();
+        let count = (columns.len() + usize::from(needs_witness)).max(1);
         let base = self.level().allocate(count);
+        if needs_witness {
+            source.ordinality = Some(base + count - 1);
+        }
         let field = |(column, slot)| Field {
             column,
             expr: Expr::column(slot),
@@ -295,6 +309,10 @@ impl Binder<'_> {
         names: &[ast::Name],
     ) -> Result<Sources> {
         relation.rename(names)?;
+        if self.level().is_in_outer_join {
+            // The last slot has the row's key or its number.
+            self.level().witnesses.push(relation.slots.end - 1);
+        }
         self.add_group(
             Group {
                 items: vec![item],
@@ -408,6 +426,12 @@ impl Binder<'_> {
             JoinCondition::Cross | JoinCondition::On(_) => Vec::new(),
         };
         if let Some(notes) = &mut self.notes {
+            for (item, entries) in [(&join.left, left), (&join.right, right)] {
+                let names = open_fields(entries).map(|field| field.column.name.clone());
+                notes
+                    .joined
+                    .insert(std::ptr::from_ref(item).addr(), names.collect());
+            }
             notes.pins_names |= !names.is_empty() || join.alias.is_some();
             notes.merged.insert(
                 std::ptr::from_ref(join).addr(),
@@ -458,6 +482,7 @@ impl Binder<'_> {
     ) -> Result<(Field, Expr)> {
         let (ours, theirs) = (left.typed(0), right.typed(0));
         let (ty, modifier) = common_type("JOIN/USING", &[&ours, &theirs])?;
+        let collation = self.common_collation([&ours, &theirs])?;
         let condition = self.operate("=", ours.clone(), theirs.clone(), 0)?.expr;
         let (ours, theirs) = (self.implicit(ours, ty)?, self.implicit(theirs, ty)?);
         let is_right_exact = left.column.ty != ty && right.column.ty == ty;
@@ -469,7 +494,10 @@ impl Binder<'_> {
         };
         let column = match origin {
             Some(column) if (column.ty, column.modifier) == (ty, modifier) => column.clone(),
-            _ => computed_column(&left.column.name, ty, modifier),
+            _ => OutputColumn {
+                collation,
+                ..computed_column(&left.column.name, ty, modifier)
+            },
         };
         Ok((Field { column, expr }, condition))
     }

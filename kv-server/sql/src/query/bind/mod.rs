@@ -5,6 +5,7 @@
 
 mod call;
 mod coerce;
+mod collation;
 mod common;
 mod compare;
 mod expression;
@@ -14,6 +15,8 @@ mod names;
 mod notes;
 mod query;
 mod records;
+mod recursion;
+mod rules;
 mod scope;
 mod select;
 mod target;
@@ -25,15 +28,17 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use flotilla_sql_syntax::ast;
-use flotilla_sql_types::{self as types, Error, Modifier, NO_MODIFIER, Result, Shape, Type, code};
+use flotilla_sql_types::{self as types, Error, Modifier, NO_MODIFIER, Result, Type, code};
 
 use super::plan::{AggregateCall, Expr, Plan, SetCall, Window};
-use crate::client::Column as OutputColumn;
+use crate::client;
 use crate::schema::Catalog;
 pub(super) use call::labels_of;
+use collation::Collation;
 use common::CommonTable;
 pub(super) use names::column_name;
 pub(super) use notes::{ColumnNote, NodeId, Notes, node_id};
+use records::RowType;
 use scope::Relation;
 pub(crate) use scope::Scope;
 pub(crate) use target::{Point, TargetRows};
@@ -45,6 +50,7 @@ pub(crate) struct Typed {
     /// [`Type::UNKNOWN`] for a string literal, a null, or a parameter that has no type yet.
     pub(crate) ty: Type,
     pub(crate) modifier: Modifier,
+    collation: Collation,
     /// The byte offset of its first token.
     pub(crate) offset: usize,
     /// The node of the syntax tree whose value it is.
@@ -57,6 +63,7 @@ impl Typed {
             expr,
             ty,
             modifier: NO_MODIFIER,
+            collation: Collation::DEFAULT,
             offset,
             node: None,
         }
@@ -64,19 +71,27 @@ impl Typed {
 
     pub(crate) fn column(slot: usize, ty: Type, modifier: Modifier) -> Self {
         Self {
-            expr: Expr::column(slot),
-            ty,
             modifier,
-            offset: 0,
-            node: None,
+            ..Self::new(Expr::column(slot), ty, 0)
         }
     }
+}
+
+/// A [`client::Column`] with its collation.
+#[derive(Clone)]
+struct OutputColumn {
+    name: String,
+    ty: Type,
+    modifier: Modifier,
+    collation: Collation,
+    table: u32,
+    number: i16,
 }
 
 /// A planned query.
 pub(crate) struct Query {
     pub(crate) plan: Plan,
-    pub(crate) columns: Vec<OutputColumn>,
+    pub(crate) columns: Vec<client::Column>,
 }
 
 /// The state of one `SELECT`, or of one expression outside of any.
@@ -88,6 +103,8 @@ struct Level {
     relations: Vec<Arc<Relation>>,
     /// The slots that an outer join can fill with nulls.
     nullable: Vec<Range<usize>>,
+    /// For each item within an outer join, a slot that is null only where the item has no row.
+    witnesses: Vec<usize>,
     /// Whether the item of `FROM` that is being bound is a part of an outer join.
     is_in_outer_join: bool,
     /// The clause that is being bound, as errors name it.
@@ -101,6 +118,8 @@ struct Level {
     sets: Vec<(usize, SetCall)>,
     /// The values of this level that the subquery being bound reads, each with its id.
     captures: Vec<(usize, Expr)>,
+    /// The number of references to its columns so far.
+    reads: usize,
 }
 
 impl Level {
@@ -149,8 +168,17 @@ pub(crate) struct Binder<'a> {
     pub(super) catalog: &'a Catalog,
     pub(super) types: &'a types::Context,
     pub(super) notes: Option<Box<Notes>>,
-    /// The shapes of records. The modifier of a `record` is a position here.
-    shapes: Vec<Shape>,
+    /// The modifier of a `record` is a position here.
+    row_types: Vec<Arc<RowType>>,
+    /// The positions and collations of the last result's columns, except those with the default.
+    result_collations: Vec<(usize, Collation)>,
+    /// For each aggregate of an outer query that is being bound, the positions in `commons` that it must not read.
+    outer_aggregates: Vec<Range<usize>>,
+    /// See [`rules`].
+    has_legacy_rules: bool,
+    pub(super) needs_current_rules: bool,
+    /// Whether the plan will never run.
+    pub(crate) is_dry_run: bool,
     /// The height of the syntax tree down to the current node, through all views.
     depth: usize,
     /// The views that have been expanded.
@@ -187,7 +215,12 @@ impl<'a> Binder<'a> {
             types,
             parameters,
             notes: None,
-            shapes: Vec::new(),
+            row_types: Vec::new(),
+            result_collations: Vec::new(),
+            outer_aggregates: Vec::new(),
+            has_legacy_rules: false,
+            needs_current_rules: false,
+            is_dry_run: false,
             depth: 0,
             views: 0,
             levels: Vec::new(),
@@ -227,8 +260,7 @@ impl<'a> Binder<'a> {
     /// Plans a query. Outputs of unknown type take those of `targets`, or else become text.
     pub(crate) fn query(&mut self, query: &ast::Query, targets: &[Type]) -> Result<Query> {
         let rows = self.rows(query)?;
-        let mut rows = self.resolve_outputs(rows, targets)?;
-        records::hide_shapes(&mut rows.columns);
+        let rows = self.resolve_outputs(rows, targets)?;
         let (locks_rows, has_side_effects) = (self.locks_rows, self.has_side_effects);
         let plan = Plan {
             root: rows.node,
@@ -237,8 +269,34 @@ impl<'a> Binder<'a> {
         };
         Ok(Query {
             plan,
-            columns: rows.columns,
+            columns: self.result_columns(rows.columns),
         })
+    }
+
+    /// Removes from the columns what means nothing outside of this binder.
+    fn result_columns(&mut self, columns: Vec<OutputColumn>) -> Vec<client::Column> {
+        self.result_collations.clear();
+        let convert = |(at, mut column): (usize, OutputColumn)| {
+            if column.collation != Collation::DEFAULT {
+                self.result_collations.push((at, column.collation));
+            }
+            if column.modifier != NO_MODIFIER
+                && column.ty.element().unwrap_or(column.ty) == Type::RECORD
+            {
+                column.table = self
+                    .row_type(column.ty, column.modifier)
+                    .map_or(0, |row| row.table);
+                (column.modifier, column.number) = (NO_MODIFIER, 0);
+            }
+            client::Column {
+                name: column.name,
+                ty: column.ty,
+                modifier: column.modifier,
+                table: column.table,
+                number: column.number,
+            }
+        };
+        columns.into_iter().enumerate().map(convert).collect()
     }
 
     /// Binds an expression outside of a query. Errors call its place `clause`.
@@ -270,7 +328,7 @@ impl<'a> Binder<'a> {
         &mut self,
         items: &[ast::SelectItem],
         scope: &Scope,
-    ) -> Result<(Vec<Expr>, Vec<OutputColumn>)> {
+    ) -> Result<(Vec<Expr>, Vec<client::Column>)> {
         self.enter(scope.clone(), "RETURNING");
         let (outputs, mut columns) = self.outputs(items)?;
         self.leave();
@@ -280,8 +338,7 @@ impl<'a> Binder<'a> {
             column.ty = output.ty;
             exprs.push(output.expr);
         }
-        records::hide_shapes(&mut columns);
-        Ok((exprs, columns))
+        Ok((exprs, self.result_columns(columns)))
     }
 
     fn enter(&mut self, scope: Scope, clause: &'static str) {
@@ -334,6 +391,7 @@ impl<'a> Binder<'a> {
 
     /// An expression over the row of the level at `depth`, as the current level reads it.
     fn capture(&mut self, depth: usize, expr: Expr) -> Expr {
+        self.levels[depth].reads += 1;
         if depth + 1 == self.levels.len() {
             return expr;
         }

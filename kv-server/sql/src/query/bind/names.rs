@@ -12,7 +12,7 @@ pub(crate) fn column_name(expr: &Expr) -> &str {
 fn name(expr: &Expr) -> Option<(&str, bool)> {
     use ExprKind as K;
     let strong = match &expr.kind {
-        K::Column(names) => names.last()?.as_str(),
+        K::Column(names) | K::Star(names) => names.last()?.as_str(),
         K::Field { name, .. } => name,
         K::Call(call) => &call.name.name,
         K::Subscript { value, .. } | K::Slice { value, .. } | K::Collate { value, .. } => {

@@ -30,6 +30,8 @@ pub(crate) struct Notes {
     pub(crate) tables: BTreeMap<usize, Arc<Table>>,
     /// By its address, the columns that a join merges.
     pub(crate) merged: BTreeMap<usize, Vec<String>>,
+    /// By its address, the columns of each side of a join.
+    pub(crate) joined: BTreeMap<usize, Vec<String>>,
     /// Whether a join relies on the names of columns.
     pub(crate) pins_names: bool,
     pub(crate) has_renamed_columns: bool,
@@ -48,6 +50,7 @@ pub(crate) struct ColumnNote {
 impl Binder<'_> {
     pub(crate) fn with_notes(mut self) -> Self {
         self.notes = Some(Box::default());
+        self.is_dry_run = true;
         self
     }
 

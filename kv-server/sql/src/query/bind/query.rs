@@ -7,7 +7,7 @@ use flotilla_sql_types::{Error, Modifier, Result, Type, code};
 
 use super::call::check_equality;
 use super::coerce::common_type;
-use super::{Binder, OutputColumn, Scope, Typed, fail};
+use super::{Binder, Collation, OutputColumn, Scope, Typed, fail};
 use crate::query::plan::{Expr, Node, SetOperation, Source};
 
 /// The most columns of a result, as in PostgreSQL.
@@ -43,6 +43,7 @@ impl Rows {
     pub(super) fn converted(mut self) -> Self {
         for (column, output) in self.columns.iter_mut().zip(&self.outputs) {
             (column.ty, column.modifier) = (output.ty, output.modifier);
+            column.collation = output.collation;
         }
         if self
             .outputs
@@ -75,6 +76,7 @@ pub(super) fn computed_column(name: &str, ty: Type, modifier: Modifier) -> Outpu
         name: name.to_owned(),
         ty,
         modifier,
+        collation: Collation::DEFAULT,
         table: 0,
         number: 0,
     }
@@ -136,13 +138,16 @@ impl Binder<'_> {
 
     fn values(&mut self, rows: &[Vec<ast::Expr>]) -> Result<Rows> {
         check_column_count(rows[0].len())?;
-        let mut by_column = vec![Vec::new(); rows[0].len()];
+        let mut by_column = Vec::new();
         self.enter(Scope::empty(), "VALUES");
-        for row in rows {
-            let values = self.bind_all(row)?;
-            if values.len() != by_column.len() {
+        for (at, row) in rows.iter().enumerate() {
+            let values = self.bind_fields(row)?;
+            if at == 0 {
+                by_column.resize(values.len(), Vec::new());
+            } else if values.len() != by_column.len() {
                 let message = "VALUES lists must all be the same length";
-                return fail(code::SYNTAX_ERROR, message, values[0].offset);
+                let offset = values.first().map_or(row[0].offset, |value| value.offset);
+                return fail(code::SYNTAX_ERROR, message, offset);
             }
             by_column
                 .iter_mut()
@@ -154,7 +159,7 @@ impl Binder<'_> {
         let (mut columns, mut outputs) = (Vec::new(), Vec::new());
         for (at, values) in by_column.into_iter().enumerate() {
             let offset = values[0].offset;
-            let (exprs, ty, modifier) = self.unify("VALUES", values)?;
+            let (exprs, ty, modifier, collation) = self.unify("VALUES", values)?;
             by_row
                 .iter_mut()
                 .zip(exprs)
@@ -162,6 +167,7 @@ impl Binder<'_> {
             columns.push(computed_column(&format!("column{}", at + 1), ty, modifier));
             outputs.push(Typed {
                 offset,
+                collation: collation.implicit(),
                 ..Typed::column(at, ty, modifier)
             });
         }
@@ -293,7 +299,9 @@ impl Binder<'_> {
         }
         for (ours, theirs) in left.outputs.iter_mut().zip(&mut right.outputs) {
             let (ty, modifier) = common_type(name, &[ours, theirs])?;
+            let collation = self.common_collation([&*ours, &*theirs])?.implicit();
             for output in [&mut *ours, theirs] {
+                output.collation = collation;
                 output.expr = self.implicit(output.clone(), ty)?;
                 (output.ty, output.modifier) = (ty, modifier);
             }

@@ -1,57 +1,96 @@
 //! Composite values: `ROW(...)`, whole rows, and their fields.
 
-use flotilla_sql_syntax::ast;
-use flotilla_sql_types::{Modifier, NO_MODIFIER, Result, Shape, Type, Value, code};
+use std::sync::Arc;
 
+use flotilla_sql_syntax::ast::{self, ExprKind};
+use flotilla_sql_types::{Modifier, Result, Shape, Type, Value, code};
+
+use super::query::check_column_count;
 use super::scope::Kind;
-use super::{Binder, OutputColumn, Typed, fail};
+use super::{Binder, Collation, Typed, fail, unsupported};
 use crate::query::plan::{Expr, Op};
 
-/// The modifier of a record means nothing outside of its binder.
-pub(super) fn hide_shapes(columns: &mut [OutputColumn]) {
-    for column in columns
-        .iter_mut()
-        .filter(|column| column.ty.element().unwrap_or(column.ty) == Type::RECORD)
-    {
-        column.modifier = NO_MODIFIER;
-    }
+/// The type of a record whose fields are known.
+#[derive(Default, PartialEq)]
+pub(super) struct RowType {
+    pub(super) shape: Shape,
+    /// The oid of the table or view whose row it is; otherwise 0.
+    pub(super) table: u32,
+    /// The name in this statement, the modifier and the collation of each field, if they are known.
+    pub(super) fields: Vec<(String, Modifier, Collation)>,
 }
 
 impl Binder<'_> {
-    /// A record whose fields are known.
-    pub(super) fn shaped(&mut self, expr: Expr, shape: Shape, offset: usize) -> Typed {
-        self.shapes.push(shape);
+    /// A record of a type. Equal types share a modifier, so that it survives `UNION` and `CASE`.
+    pub(super) fn shaped(&mut self, expr: Expr, row: RowType, offset: usize) -> Typed {
+        const SEARCHED_MAX: usize = 64;
+        let mut recent = self.row_types.iter().enumerate().rev().take(SEARCHED_MAX);
+        let known = recent.find(|known| **known.1 == row).map(|known| known.0);
+        let position = known.unwrap_or_else(|| {
+            self.row_types.push(Arc::new(row));
+            self.row_types.len() - 1
+        });
         Typed {
-            modifier: self.shapes.len() as Modifier - 1,
+            modifier: position as Modifier,
             ..Typed::new(expr, Type::RECORD, offset)
         }
     }
 
-    pub(super) fn shape_of(&self, value: &Typed) -> Option<Shape> {
-        let position = usize::try_from(value.modifier)
+    pub(super) fn row_type(&self, ty: Type, modifier: Modifier) -> Option<Arc<RowType>> {
+        let position = usize::try_from(modifier)
             .ok()
-            .filter(|_| value.ty == Type::RECORD);
-        self.shapes.get(position?).cloned()
+            .filter(|_| ty == Type::RECORD);
+        self.row_types.get(position?).cloned()
     }
 
-    pub(super) fn row(&mut self, fields: &[ast::Expr], offset: usize) -> Result<Typed> {
-        let (mut shape, mut operands) = (Vec::new(), Vec::new());
-        for value in self.bind_all(fields)? {
-            let value = self.resolved(value)?;
-            shape.push((format!("f{}", shape.len() + 1), value.ty));
+    /// Binds the fields of `ROW(...)`, or a row of `VALUES`. There `t.*` stands for the columns of `t`.
+    pub(super) fn bind_fields(&mut self, fields: &[ast::Expr]) -> Result<Vec<Typed>> {
+        let mut values = Vec::with_capacity(fields.len());
+        for field in fields {
+            match &field.kind {
+                ExprKind::Star(qualifier) if !self.has_legacy_rules => {
+                    self.expand_star(qualifier, field.offset, &mut values, &mut Vec::new())?;
+                    check_column_count(values.len())?;
+                }
+                _ => values.push(self.bind(field)?),
+            }
+        }
+        Ok(values)
+    }
+
+    pub(super) fn row(&mut self, exprs: &[ast::Expr], offset: usize) -> Result<Typed> {
+        let (mut shape, mut fields, mut operands) = (Vec::new(), Vec::new(), Vec::new());
+        for value in self.bind_fields(exprs)? {
+            let (value, name) = (self.resolved(value)?, format!("f{}", shape.len() + 1));
+            shape.push((name.clone(), value.ty));
+            fields.push((name, value.modifier, value.collation));
             operands.push(value.expr);
         }
         let shape = Shape::from(shape);
+        let expr = Expr::Apply(Op::Record(shape.clone()), operands);
         Ok(self.shaped(
-            Expr::Apply(Op::Record(shape.clone()), operands),
-            shape,
+            expr,
+            RowType {
+                shape,
+                table: 0,
+                fields,
+            },
             offset,
         ))
     }
 
+    /// The row of a relation. That of a function with a scalar result is the result itself.
     pub(super) fn whole_row(&mut self, qualifier: &[String], offset: usize) -> Result<Typed> {
         let (depth, relation) = self.relation(qualifier, offset)?;
         let relation = relation.clone();
+        if let (Kind::Function, [only], false) =
+            (&relation.kind, &relation.fields[..], self.has_legacy_rules)
+        {
+            self.note_fields(offset, depth, &relation.fields);
+            let mut value = only.typed(offset);
+            value.expr = self.capture(depth, value.expr);
+            return Ok(value);
+        }
         if let Some(notes) = &mut self.notes {
             notes.pins_names = true;
             notes.uses.extend(
@@ -61,26 +100,52 @@ impl Binder<'_> {
                     .map(|field| (field.column.table, field.column.number as u32)),
             );
         }
-        let shape: Shape = relation
-            .fields
-            .iter()
-            .map(|field| (field.column.name.clone(), field.column.ty))
+        let (table, declared) = match &relation.kind {
+            Kind::Table(table) | Kind::View(table) => (
+                if table.is_system() { 0 } else { table.oid },
+                &table.columns[..],
+            ),
+            Kind::Target(oid) => (*oid, &[][..]),
+            _ => (0, &[][..]),
+        };
+        let columns = relation.fields.iter().map(|field| &field.column);
+        // Aliases do not rename the fields of a table's row type.
+        let shape: Shape = columns
+            .clone()
+            .map(|column| {
+                let declared = declared.get((column.number as usize).wrapping_sub(1));
+                (
+                    declared.map_or(&column.name, |it| &it.name).clone(),
+                    column.ty,
+                )
+            })
             .collect();
+        let row = RowType {
+            shape: shape.clone(),
+            table,
+            fields: columns
+                .map(|it| (it.name.clone(), it.modifier, it.collation))
+                .collect(),
+        };
         let fields: Vec<Expr> = relation
             .fields
             .iter()
             .map(|field| field.typed(offset).expr)
             .collect();
-        let mut expr = Expr::Apply(Op::Record(shape.clone()), fields.clone());
+        let mut expr = Expr::Apply(Op::Record(shape), fields);
         if self.levels[depth]
             .nullable
             .iter()
             .any(|slots| slots.contains(&relation.slots.start))
         {
-            // An outer join without a match leaves the row's key null. Without a key, only the columns tell.
-            let witnesses = match relation.kind {
-                Kind::Table(_) => vec![Expr::column(relation.slots.end - 1)],
-                _ => fields,
+            let slots = self.levels[depth].witnesses.iter().copied();
+            let witnesses = match self.has_legacy_rules && !matches!(relation.kind, Kind::Table(_))
+            {
+                true => expr.operands().to_vec(),
+                false => slots
+                    .filter(|slot| relation.slots.contains(slot))
+                    .map(Expr::column)
+                    .collect(),
             };
             let nulls = witnesses
                 .into_iter()
@@ -95,11 +160,15 @@ impl Binder<'_> {
             );
         }
         let expr = self.capture(depth, expr);
-        Ok(self.shaped(expr, shape, offset))
+        Ok(self.shaped(expr, row, offset))
     }
 
     pub(super) fn field(&mut self, value: &ast::Expr, name: &str) -> Result<Typed> {
         let value = self.bind(value)?;
+        self.field_of(value, name)
+    }
+
+    pub(super) fn field_of(&self, value: Typed, name: &str) -> Result<Typed> {
         if value.ty != Type::RECORD {
             let message = format!(
                 "column notation .{name} applied to type {}, which is not a composite type",
@@ -107,18 +176,24 @@ impl Binder<'_> {
             );
             return fail(code::WRONG_OBJECT_TYPE, message, value.offset);
         }
-        let shape = self.shape_of(&value).unwrap_or_default();
-        let Some(position) = shape.iter().position(|field| field.0 == name) else {
+        let Some(row) = self.row_type(value.ty, value.modifier) else {
+            return unsupported("a field of a record whose type is not known", value.offset);
+        };
+        let by_alias = row.fields.iter().position(|field| field.0 == name);
+        let Some(position) =
+            by_alias.or_else(|| row.shape.iter().position(|field| field.0 == name))
+        else {
             return fail(
                 code::UNDEFINED_COLUMN,
                 format!("could not identify column \"{name}\" in record data type"),
                 value.offset,
             );
         };
-        Ok(Typed::new(
-            Expr::Apply(Op::Field(position), vec![value.expr]),
-            shape[position].1,
-            value.offset,
-        ))
+        let expr = Expr::Apply(Op::Field(position), vec![value.expr]);
+        let mut field = Typed::new(expr, row.shape[position].1, value.offset);
+        if let Some((_, modifier, collation)) = row.fields.get(position) {
+            (field.modifier, field.collation) = (*modifier, collation.implicit());
+        }
+        Ok(field)
     }
 }

@@ -4,13 +4,13 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use flotilla_sql_syntax::ast;
-use flotilla_sql_types::{Error, Result, Type, Value, code};
+use flotilla_sql_types::{Error, Result, Type, Value, code, functions};
 
-use super::{Binder, OutputColumn, Typed, fail, unsupported};
+use super::query::computed_column;
+use super::{Binder, Collation, OutputColumn, Typed, fail, unsupported};
 use crate::query::plan::{Expr, Op, Position};
-use crate::schema::Table;
+use crate::schema::{SYSTEM_COLUMNS, Table};
 
-const SYSTEM_COLUMNS: [&str; 6] = ["ctid", "xmin", "xmax", "cmin", "cmax", "tableoid"];
 /// The most edits by which a column that a hint suggests differs from the misspelled name.
 const EDITS_MAX: usize = 3;
 
@@ -31,6 +31,7 @@ impl Field {
             expr,
             ty: self.column.ty,
             modifier: self.column.modifier,
+            collation: self.column.collation.implicit(),
             offset,
             node: None,
         }
@@ -45,6 +46,10 @@ pub(super) enum Kind {
     Subquery,
     Function,
     Common,
+    /// A recursive query within its own definition.
+    WorkTable,
+    /// The table with this oid, outside of a query.
+    Target(u32),
     Join,
     Other,
 }
@@ -67,6 +72,7 @@ impl Relation {
                 name: column.name.clone(),
                 ty: column.ty,
                 modifier: column.modifier,
+                collation: Collation::declared(column.collation.as_deref()),
                 table: table.oid,
                 number: position as i16 + 1,
             },
@@ -88,6 +94,29 @@ impl Relation {
             name.map(|name| field.column.name.clone_from(&name.text))
                 .is_some()
         });
+        let Kind::Table(table) = &self.kind else {
+            return;
+        };
+        // A column that was dropped later keeps its place, because the aliases of a join count by position.
+        for (position, (column, name)) in table.columns.iter().zip(names).enumerate() {
+            if column.is_dropped && name.text != "?" {
+                let number = position as i16 + 1;
+                let at = self
+                    .fields
+                    .partition_point(|field| field.column.number < number);
+                let column = OutputColumn {
+                    number,
+                    ..computed_column("", column.ty, column.modifier)
+                };
+                self.fields.insert(
+                    at,
+                    Field {
+                        column,
+                        expr: Expr::Constant(Value::Null),
+                    },
+                );
+            }
+        }
     }
 
     /// Gives the first columns the names of an alias.
@@ -148,7 +177,7 @@ impl Scope {
 
     /// Adds a table. Its slots are its columns by position, then its row's key.
     pub(crate) fn push_table(&mut self, table: &Table, alias: Option<&str>) {
-        let relation = Relation::table(table, alias, self.width, Kind::Other);
+        let relation = Relation::table(table, alias, self.width, Kind::Target(table.oid));
         self.width = relation.slots.end;
         self.entries.push(Entry::new(Arc::new(relation)));
     }
@@ -242,6 +271,12 @@ impl Binder<'_> {
                 Type::OID,
                 offset,
             ));
+        }
+        if !qualifier.is_empty() && functions::function(name, &[Type::RECORD]).is_ok() {
+            return unsupported(
+                &format!("calling {name} with the syntax of a column"),
+                offset,
+            );
         }
         Err(self.missing_column(qualifier.last(), name).at(offset))
     }

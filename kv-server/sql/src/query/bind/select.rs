@@ -131,6 +131,7 @@ impl Binder<'_> {
                     columns.push(OutputColumn {
                         table,
                         number,
+                        collation: value.collation,
                         ..column
                     });
                     values.push(value);
@@ -240,7 +241,10 @@ impl Binder<'_> {
         plan: &mut Select,
     ) -> Result<()> {
         for item in items {
-            if let ExprKind::Row(fields) = &item.kind {
+            if let ExprKind::Row(fields) = &item.kind
+                && (self.has_legacy_rules
+                    || !fields.iter().any(|it| matches!(it.kind, ExprKind::Star(_))))
+            {
                 self.group_by(fields, targets, plan)?;
                 continue;
             }
@@ -317,6 +321,9 @@ impl Binder<'_> {
     }
 
     fn limits(&mut self, query: &ast::Query, plan: &mut Select) -> Result<()> {
+        if query.has_ties && !self.has_legacy_rules {
+            check_ties(query)?;
+        }
         plan.offset = query
             .offset
             .as_ref()
@@ -371,10 +378,14 @@ impl Binder<'_> {
             if let Some((_, obstacle)) = obstacles.iter().find(|obstacle| obstacle.0) {
                 return Err(cannot_lock(locking, obstacle));
             }
-            plan.locks = lock_targets(&level, &query.locking)?;
+            plan.locks = lock_targets(&level, &query.locking, self.has_legacy_rules)?;
             self.locks_rows |= !plan.locks.is_empty();
         }
         if !plan.grouping.is_empty() || plan.having.is_some() || !level.aggregates.is_empty() {
+            if plan.grouping.is_empty() && level.aggregates.is_empty() {
+                // The one group does not depend on any row.
+                plan.group.conditions = vec![Expr::bool(false)];
+            }
             let keys = plan.grouping.iter().map(|at| &values[*at].expr).collect();
             let grouping = Grouping {
                 level: &level,
@@ -407,8 +418,32 @@ impl Binder<'_> {
     }
 }
 
+fn check_ties(query: &ast::Query) -> Result<()> {
+    if query
+        .locking
+        .iter()
+        .any(|it| it.wait == ast::LockWait::SkipLocked)
+    {
+        let message = "SKIP LOCKED and WITH TIES options cannot be used together";
+        return Err(Error::new(code::SYNTAX_ERROR, message));
+    }
+    if query
+        .limit
+        .iter()
+        .any(|it| matches!(it.kind, ExprKind::Null))
+    {
+        let message = "row count cannot be null in FETCH FIRST ... WITH TIES clause";
+        return Err(Error::new(code::INVALID_ROW_COUNT_IN_LIMIT_CLAUSE, message));
+    }
+    Ok(())
+}
+
 /// The tables that clauses such as `FOR UPDATE` lock, each in the strongest of its modes.
-fn lock_targets(level: &Level, clauses: &[ast::Locking]) -> Result<Vec<LockTarget>> {
+fn lock_targets(
+    level: &Level,
+    clauses: &[ast::Locking],
+    is_legacy: bool,
+) -> Result<Vec<LockTarget>> {
     for locking in clauses {
         for table in &locking.tables {
             let (name, clause) = (&table.text, lock_name(locking));
@@ -419,7 +454,7 @@ fn lock_targets(level: &Level, clauses: &[ast::Locking]) -> Result<Vec<LockTarge
                 .map(|r| &r.kind)
             {
                 Some(Kind::Function) => "a function",
-                Some(Kind::Common) => "a WITH query",
+                Some(Kind::Common | Kind::WorkTable) => "a WITH query",
                 Some(_) => continue,
                 None => {
                     let message =
@@ -444,6 +479,10 @@ fn lock_targets(level: &Level, clauses: &[ast::Locking]) -> Result<Vec<LockTarge
         let table = match &relation.kind {
             Kind::Table(table) if table.is_system() => {
                 return Err(system::is_read_only(&table.name));
+            }
+            Kind::Table(table) if table.view.is_some() && !is_legacy => {
+                let message = format!("cannot lock rows in materialized view \"{}\"", table.name);
+                return Err(Error::new(code::WRONG_OBJECT_TYPE, message));
             }
             Kind::Table(table) => table.clone(),
             Kind::Subquery | Kind::View(_) => {

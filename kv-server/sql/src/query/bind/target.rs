@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flotilla_sql_store::{KEY_BYTES_MAX, Mode};
 use flotilla_sql_syntax::ast::{self, LockWait};
-use flotilla_sql_types::{Result, Type, Value};
+use flotilla_sql_types::{Error, Result, Type, Value, code};
 
 use super::{Binder, Scope};
 use crate::query::plan::{Expr, LockTarget, Plan, Probe};
@@ -41,6 +41,11 @@ impl Binder<'_> {
         self.enter(Scope::empty(), "FROM");
         let target = self.add_table(table, alias)?;
         let mut group = self.sources(target, from)?;
+        if !from.is_empty() && group.reads(&(0..table.columns.len() + 1)) {
+            let name = alias.unwrap_or(&table.name);
+            let message = format!("invalid reference to FROM-clause entry for table \"{name}\"");
+            return Err(Error::new(code::INVALID_COLUMN_REFERENCE, message));
+        }
         if let Some(filter) = filter {
             self.clause(filter, "WHERE")?
                 .split_into(&mut group.conditions);

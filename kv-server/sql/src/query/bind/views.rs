@@ -38,16 +38,30 @@ impl Binder<'_> {
             let text = format!("a statement can use views at most {VIEWS_MAX} times");
             return Err(Error::new(code::STATEMENT_TOO_COMPLEX, text));
         }
-        let (query, commons) = (view.query()?, std::mem::take(&mut self.commons));
+        let query = view.query()?;
+        let outer_aggregates = std::mem::take(&mut self.outer_aggregates);
+        let sources = self.with_rules(self.is_legacy_view(view, &query)?, |binder| {
+            binder.expand_view(view, &query, name)
+        });
+        self.outer_aggregates = outer_aggregates;
+        sources
+    }
+
+    fn expand_view(
+        &mut self,
+        view: &Arc<Table>,
+        query: &ast::Query,
+        name: &str,
+    ) -> Result<Sources> {
+        let commons = std::mem::take(&mut self.commons);
         let declare = |(column, position): (&mut OutputColumn, usize)| {
             (column.table, column.number) = (view.oid, position as i16 + 1);
             if let Some(declared) = view.columns.get(position) {
                 column.name.clone_from(&declared.name);
             }
         };
-        if let Some((group, mut relation)) = self
-            .flatten(&query, name)
-            .map_err(Error::without_position)?
+        if let Some((group, mut relation)) =
+            self.flatten(query, name).map_err(Error::without_position)?
         {
             relation
                 .fields
@@ -64,7 +78,7 @@ impl Binder<'_> {
             self.notes.take(),
             self.reach,
         );
-        let rows = self.resolved_rows(&query).map_err(Error::without_position);
+        let rows = self.resolved_rows(query).map_err(Error::without_position);
         (self.levels, self.commons, self.notes, self.reach) = outer;
         let mut rows = rows?;
         rows.columns.iter_mut().zip(0..).for_each(declare);

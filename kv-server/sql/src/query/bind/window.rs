@@ -1,13 +1,16 @@
 //! Calls with `OVER`, and the definitions of their windows.
 
 use flotilla_sql_syntax::ast::{self, Exclusion, FrameBound, FrameUnit};
+use flotilla_sql_types::cast::{self, Coercion};
 use flotilla_sql_types::functions;
 use flotilla_sql_types::{Category, Error, Result, Type, Value, code};
 
 use super::call::{check_equality, check_plain, place, types_of};
 use super::coerce::common_type;
-use super::{Binder, Typed, fail};
-use crate::query::plan::{Builtin, Expr, Frame, Key, Position, Window, WindowCall, WindowFunction};
+use super::{Binder, Collation, Typed, fail};
+use crate::query::plan::{
+    Builtin, Expr, Frame, Key, Op, Position, Window, WindowCall, WindowFunction,
+};
 
 /// Each window adds two steps to the depth of a plan.
 const WINDOWS_MAX: usize = 16;
@@ -87,7 +90,7 @@ impl Binder<'_> {
         }
         let window = complete(window, &level.named_windows)?;
         let frame = self.frame(&window, offset)?;
-        let (bound, ty) = self
+        let (bound, ty, collation) = self
             .window_function(call, frame, offset)
             .map_err(|e| e.at(offset))?;
         let clause = std::mem::replace(&mut self.level().clause, "window definitions");
@@ -107,7 +110,7 @@ impl Binder<'_> {
             order,
             calls: vec![bound],
         })?;
-        Ok(Typed::new(Expr::Column(slot, Position(offset)), ty, offset))
+        Ok(Typed::new(Expr::Column(slot, Position(offset)), ty, offset).collated(collation))
     }
 
     /// Adds a window with one call to the level, and returns the slot of the call.
@@ -151,7 +154,7 @@ impl Binder<'_> {
         call: &ast::Call,
         frame: Frame,
         offset: usize,
-    ) -> Result<(WindowCall, Type)> {
+    ) -> Result<(WindowCall, Type, Collation)> {
         let name = &call.name.name;
         if call.is_distinct || !call.order_by.is_empty() {
             let clause = if call.is_distinct {
@@ -162,8 +165,10 @@ impl Binder<'_> {
             let message = format!("{clause} is not implemented for window functions");
             return fail(code::FEATURE_NOT_SUPPORTED, message, offset);
         }
+        let collation;
         let (function, arguments, filter, ty) = if functions::is_aggregate(name) {
-            let call = self.aggregate_call(call, offset)?;
+            let (call, common) = self.aggregate_call(call, offset)?;
+            collation = common;
             let ty = call.function.result;
             (
                 WindowFunction::Aggregate(call.function),
@@ -174,9 +179,14 @@ impl Binder<'_> {
         } else if let Some(function) = builtin(name) {
             check_plain(call, offset)?;
             let values = self.arguments(call, offset)?;
+            collation = self.common_collation(&values)?;
             let (arguments, ty) = self.builtin_arguments(name, function, values)?;
             (WindowFunction::Builtin(function), arguments, None, ty)
         } else {
+            if !super::call::returns_set(call) {
+                let values = self.arguments(call, offset)?;
+                self.scalar(name, values, offset)?;
+            }
             let message = format!(
                 "OVER specified, but {name} is not a window function nor an aggregate function"
             );
@@ -191,6 +201,7 @@ impl Binder<'_> {
                 frame,
             },
             ty,
+            collation,
         ))
     }
 
@@ -248,7 +259,8 @@ impl Binder<'_> {
                 FrameBound::Following(distance) => (distance, 1),
             };
             if frame.unit == FrameUnit::Range {
-                let (distance, limit) = self.range_limit(window, distance, sign, offset)?;
+                let (distance, limit) =
+                    self.range_limit(window, distance, sign, at == 1, offset)?;
                 limits[at] = Some(limit);
                 return Ok(Some((distance, sign)));
             }
@@ -268,6 +280,7 @@ impl Binder<'_> {
         window: &ast::Window,
         distance: &ast::Expr,
         sign: i64,
+        is_end: bool,
         offset: usize,
     ) -> Result<(Expr, (Key, Expr))> {
         let [item] = &window.order_by[..] else {
@@ -306,6 +319,23 @@ impl Binder<'_> {
                 offset,
             );
         }
+        let wanted = if key.ty.is_integer() {
+            Type::INT8
+        } else {
+            step
+        };
+        if distance.ty != Type::UNKNOWN
+            && !matches!(distance.expr, Expr::Parameter(_))
+            && cast::find(distance.ty, wanted, Coercion::Implicit).is_none()
+            && !self.has_legacy_rules
+        {
+            let message = format!(
+                "RANGE with offset PRECEDING/FOLLOWING is not supported for column type {} and offset type {}",
+                key.ty, distance.ty
+            );
+            return fail(code::FEATURE_NOT_SUPPORTED, message, distance.offset);
+        }
+        let has_infinity = step != Type::INTERVAL && !key.ty.is_integer();
         // These casts are not part of the query's definition.
         let typed = |value: Typed| Typed {
             node: None,
@@ -315,7 +345,7 @@ impl Binder<'_> {
             Typed::new(self.implicit(typed(key), ty)?, ty, offset),
             Typed::new(self.coerce(typed(distance), step, "RANGE")?, step, offset),
         );
-        let limit = self.operate(
+        let mut limit = self.operate(
             if (sign < 0) == item.is_descending {
                 "+"
             } else {
@@ -325,8 +355,28 @@ impl Binder<'_> {
             distance.clone(),
             offset,
         )?;
-        let zero = self.operate("-", distance.clone(), distance.clone(), offset)?;
-        let is_valid = self.operate(">=", distance, zero, offset)?;
+        let literal = |text| Typed::new(Expr::Constant(Value::text(text)), Type::UNKNOWN, offset);
+        let mut is_valid = self.operate(">=", distance.clone(), literal("0"), offset)?;
+        if step != Type::INTERVAL {
+            let is_number = self.operate("<>", distance, literal("NaN"), offset)?;
+            is_valid.expr = self.apply(Op::And, vec![is_valid.expr, is_number.expr]);
+        }
+        if has_infinity {
+            // Every number is within an infinite distance of infinity.
+            let tests = vec![
+                self.operate("=", limit.clone(), literal("NaN"), offset)?
+                    .expr,
+                self.operate("<>", key.clone(), literal("NaN"), offset)?
+                    .expr,
+            ];
+            let edge = if is_end == item.is_descending {
+                "-Infinity"
+            } else {
+                "Infinity"
+            };
+            let edge = self.implicit(literal(edge), ty)?;
+            limit.expr = self.apply(Op::Case, vec![self.apply(Op::And, tests), edge, limit.expr]);
+        }
         let is_valid = self.explicit(is_valid, (Type::INT4, -1), offset)?;
         let sign = self.operate(
             "-",

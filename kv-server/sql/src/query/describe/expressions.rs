@@ -412,7 +412,12 @@ impl Printer<'_> {
                 Some(note) => self.column(note),
                 None => dotted(names),
             },
-            K::Star(names) => dotted(names) + ".*",
+            K::Star(names) => match self.notes.columns.get(&expr.offset) {
+                Some(notes) if !notes.is_empty() => {
+                    self.list(notes, ", ", |printer, note| printer.column(note))
+                }
+                _ => dotted(names) + ".*",
+            },
             K::AnyQuery {
                 left,
                 operator,

@@ -131,7 +131,12 @@ static FUNCTIONS: &[CatalogFunction] = &[
                 c.cx.catalog()
                     .format_type(ty, modifier.map_or(NO_MODIFIER, |modifier| modifier as i32))
             }
-            (None, _) => if c.oid() == 0 { "-" } else { "???" }.to_owned(),
+            (None, _) if c.oid() == 0 => "-".to_owned(),
+            (None, _) => {
+                c.cx.catalog()
+                    .row_type_name(c.oid())
+                    .unwrap_or_else(|| "???".to_owned())
+            }
         };
         Ok(name.cell())
     }),
@@ -239,10 +244,10 @@ static FUNCTIONS: &[CatalogFunction] = &[
         Ok(
             match catalog
                 .object(ty.element().unwrap_or(ty).0)
-                .filter(|_| ty.is_user_defined())
+                .filter(|_| ty.is_user_defined() || catalog.row_type_name(ty.0).is_some())
             {
                 Some(it) => catalog
-                    .is_visible(Space::Types, it.schema(), it.name())
+                    .is_visible(it.space(), it.schema(), it.name())
                     .cell(),
                 None => Type::from_oid(ty.0).map(|ty| !ty.is_user_defined()).cell(),
             },

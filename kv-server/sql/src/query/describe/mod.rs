@@ -3,6 +3,7 @@
 //! Both are printed from a syntax tree and the binder's [`Notes`] on it. The stored form names objects by their oids, and spells out each
 //! literal that depends on the session. So it means the same after any rename, under any search path, and in any time zone.
 
+mod aliases;
 mod definitions;
 mod expressions;
 mod functions;
@@ -92,7 +93,10 @@ impl Binder<'_> {
     /// The stored form of the one expression that this binder has bound.
     pub(crate) fn stored_expression(&self, expr: &ast::Expr) -> Result<Expression> {
         let mut printer = self.printer(Style::Stored, false)?;
-        let text = printer.top(expr);
+        let mut text = printer.top(expr);
+        if self.needs_current_rules {
+            text = format!("{}({text})", Expression::CURRENT_RULES);
+        }
         Expression::parse(
             &text,
             printer
@@ -115,6 +119,7 @@ impl Binder<'_> {
         Ok(View {
             text,
             uses: uses.filter(|used| used.0 >= FIRST_OID).collect(),
+            ..View::default()
         })
     }
 }
@@ -127,9 +132,16 @@ pub(crate) fn show_expression(
     column: Option<&Column>,
     style: Style,
 ) -> Result<String> {
-    let mut binder = Binder::new(cx.catalog(), &cx.types, Vec::new()).with_notes();
-    let value = binder.expression(expr, &Scope::table(table, None), "stored expressions");
-    let value = value.map_err(Error::without_position)?;
+    let bind = |is_legacy| {
+        let mut binder = Binder::new(cx.catalog(), &cx.types, Vec::new()).with_notes();
+        let value = binder.with_rules(is_legacy, |binder| {
+            binder.expression(expr, &Scope::table(table, None), "stored expressions")
+        });
+        value.map(|value| (binder, value))
+    };
+    let (mut binder, value) = bind(false)
+        .or_else(|_| bind(true))
+        .map_err(Error::without_position)?;
     match column {
         Some(column) => binder.assign(value, column).map(drop)?,
         None => binder.resolved(value).map(drop)?,
@@ -142,7 +154,9 @@ fn show_view(cx: &Context, view: &Table, style: Style) -> Result<String> {
         view.query()?,
         Binder::new(cx.catalog(), &cx.types, Vec::new()).with_notes(),
     );
-    binder.query(&query, &[]).map_err(Error::without_position)?;
+    binder
+        .view_query(view, &query)
+        .map_err(Error::without_position)?;
     let names: Vec<&str> = view.columns.iter().map(|column| &*column.name).collect();
     Ok(binder.printer(style, true)?.query(&query, &names) + ";")
 }

@@ -6,7 +6,7 @@ use flotilla_sql_syntax::ast::{
 use flotilla_sql_syntax::quote_identifier;
 
 use super::expressions::direction;
-use super::{Printer, Style, names};
+use super::{Printer, Style, aliases, names};
 use crate::query::bind::column_name;
 use crate::schema::{BY_OID, Space};
 
@@ -378,16 +378,11 @@ impl Printer<'_> {
         let shown = self
             .catalog
             .shown(Space::Relations, table.schema, &table.name);
-        if self.pins_names {
-            let live = table
-                .columns
-                .iter()
-                .zip(given_names)
-                .filter(|(column, _)| !column.is_dropped);
+        if let (columns, true) = self.table_columns(table, given) {
             format!(
-                "{shown} {}({})",
+                "{shown} {}{}",
                 quote_identifier(own),
-                names(live.map(|(_, name)| name))
+                aliases::list(&columns)
             )
         } else if *own == table.name {
             shown
@@ -421,6 +416,11 @@ impl Printer<'_> {
         let text = format!("{left}{}{kind}JOIN {right}{condition}", self.line(5));
         if is_pretty && join.alias.is_none() {
             text
+        } else if let Some(alias) = join.alias.as_ref().filter(|_| self.style != Style::Stored)
+            && let (columns, true) = self.join_columns(join)
+        {
+            let name = quote_identifier(&alias.name.text);
+            format!("({text}) {name}{}", aliases::list(&columns))
         } else {
             format!("({text}){}", alias(join.alias.as_ref()))
         }

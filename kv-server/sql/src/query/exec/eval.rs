@@ -11,7 +11,7 @@ use flotilla_sql_types::functions::Volatility;
 use flotilla_sql_types::{self as types, Error, Record, Result, Value, code, compare, fit};
 
 use super::{scratch, subquery};
-use crate::query::plan::{Expr, Op};
+use crate::query::plan::{Expr, Op, ascii};
 use crate::txn::Context;
 
 /// The most bytes of the computed operands of one operation.
@@ -90,6 +90,7 @@ fn needs_session() -> Error {
 pub(super) fn test(op: &Op, a: &Value, b: &Value, types: &types::Context) -> Result<Value> {
     match op {
         Op::Call(callee) => callee.0.call(&[a.clone(), b.clone()], types),
+        Op::AsciiCall(callee) => ascii::call(&callee.0, &[a.clone(), b.clone()], types),
         Op::Compare(comparison, ty) if !a.is_null() && !b.is_null() => {
             Ok(Value::Bool(comparison.holds(compare(*ty, a, b))))
         }
@@ -269,12 +270,17 @@ fn compute(op: &Op, values: &[Value], types: &types::Context) -> Result<Value> {
         (Op::Compare(..), [a, b]) => test(op, a, b, types)?,
         (Op::Call(callee), _) => callee.0.call(values, types)?,
         (Op::Fail(error), _) => return Err(error.clone()),
+        (Op::AsciiCall(callee), _) => ascii::call(&callee.0, values, types)?,
         (Op::Cast(cast), [value]) => cast.apply(value.clone(), types)?,
         (Op::Fit(ty, modifier, is_explicit), [value]) => {
             fit(*ty, *modifier, value.clone(), *is_explicit)?
         }
         (Op::Not, [Value::Bool(value)]) => Value::Bool(!value),
         (Op::IsNull, [value]) => Value::Bool(value.is_null()),
+        (Op::FieldsAreNull(wanted), [value]) => Value::Bool(match value {
+            Value::Record(record) => record.values.iter().all(|it| it.is_null() == *wanted),
+            _ => *wanted,
+        }),
         (Op::Distinct(equal), [a, b]) => Value::Bool(match (a.is_null(), b.is_null()) {
             (false, false) => test(equal, a, b, types)?.as_bool() != Some(true),
             (a, b) => a != b,

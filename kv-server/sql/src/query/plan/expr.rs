@@ -49,6 +49,8 @@ impl PartialEq for Expr {
 #[derive(Clone, PartialEq)]
 pub(crate) enum Op {
     Call(Callee),
+    /// A call under the collation C, by [`super::ascii::call`].
+    AsciiCall(Callee),
     /// Compares two values that have the key encoding of the type.
     Compare(Comparison, Type),
     Session(SessionFunction, Volatility),
@@ -62,6 +64,8 @@ pub(crate) enum Op {
     Or,
     Not,
     IsNull,
+    /// Whether all fields of a record are null, or with `false` none.
+    FieldsAreNull(bool),
     /// `IS DISTINCT FROM`, given the operator `=`.
     Distinct(Box<Op>),
     /// Pairs of a condition and a result, then the default.

@@ -1,5 +1,6 @@
 //! Plans: immutable trees that the binder and the planner build, and that the executor runs.
 
+pub(super) mod ascii;
 mod catalog;
 mod explain;
 mod expr;

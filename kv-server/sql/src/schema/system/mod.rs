@@ -130,6 +130,7 @@ fn view((text, oid): (&str, u32)) -> Option<Object> {
     let view = Some(View {
         text: text.to_owned(),
         uses: Vec::new(),
+        ..View::default()
     });
     Some(Object::Table(Arc::new(Table {
         oid,

@@ -206,6 +206,7 @@ fn table(table: &Table, rows: &mut Rows) -> Result<()> {
         pg_class,
         oid = oid,
         relname = &table.name,
+        reltype = if table.is_system() { 0 } else { oid },
         relnamespace = table.schema,
         relkind = kind,
         relam = method,
@@ -226,6 +227,22 @@ fn table(table: &Table, rows: &mut Rows) -> Result<()> {
         relreplident = if method == 0 { "n" } else { "d" },
         reloptions = options(&table.options)
     );
+    if !table.is_system() {
+        row!(
+            rows,
+            pg_type,
+            oid = oid,
+            typname = &table.name,
+            typnamespace = table.schema,
+            typlen = -1,
+            typtype = "c",
+            typcategory = "C",
+            typrelid = oid,
+            typalign = "d",
+            typstorage = "x"
+        );
+        depend(rows, (TYPE, oid, 0), own, "i")?;
+    }
     for (column, number) in table.columns.iter().zip(1..) {
         attribute(rows, oid, number, column)?;
         let element = column.ty.element().unwrap_or(column.ty);

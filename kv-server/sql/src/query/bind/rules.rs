@@ -1,0 +1,74 @@
+//! Chooses the rules by which a stored definition is bound.
+//!
+//! Under the *legacy rules*, collations have no effect, a subscript of `jsonb` is `->`, `t.*` in a row is one field, the alias of a
+//! function is a record, and some queries are valid that PostgreSQL refuses. Stored definitions may rely on them:
+//!
+//! - A table's expression must keep its meaning, because index entries and rows were computed from it. So it has the legacy rules
+//!   unless its text asks for the current ones, which the binder notes wherever the two differ.
+//! - A view has the current rules, unless they refuse it or change the types of its columns.
+
+use flotilla_sql_syntax::ast;
+use flotilla_sql_types::{Result, Type};
+
+use super::{Binder, Query, Scope, Typed};
+use crate::query::plan::Expr;
+use crate::schema::{Expression, Table};
+
+impl Binder<'_> {
+    pub(crate) fn with_rules<T>(
+        &mut self,
+        is_legacy: bool,
+        bind: impl FnOnce(&mut Self) -> T,
+    ) -> T {
+        let outer = std::mem::replace(&mut self.has_legacy_rules, is_legacy);
+        let bound = bind(self);
+        self.has_legacy_rules = outer;
+        bound
+    }
+
+    /// Whether the current rule applies to a construct to which the legacy rules give another meaning.
+    pub(super) fn uses_current_rule(&mut self) -> bool {
+        self.needs_current_rules = true;
+        !self.has_legacy_rules
+    }
+
+    /// Binds an expression of a table.
+    pub(crate) fn stored(&mut self, stored: &Expression, scope: &Scope) -> Result<Typed> {
+        self.with_rules(!stored.has_current_rules, |binder| {
+            binder.expression(&stored.ast, scope, "stored expressions")
+        })
+    }
+
+    pub(crate) fn stored_condition(&mut self, stored: &Expression, scope: &Scope) -> Result<Expr> {
+        let typed = self.stored(stored, scope)?;
+        self.coerce(typed, Type::BOOL, "CHECK")
+    }
+
+    /// Plans the query of a view.
+    pub(crate) fn view_query(&mut self, view: &Table, query: &ast::Query) -> Result<Query> {
+        self.with_rules(self.is_legacy_view(view, query)?, |binder| {
+            binder.query(query, &[])
+        })
+    }
+
+    pub(super) fn is_legacy_view(&self, view: &Table, query: &ast::Query) -> Result<bool> {
+        let Some(definition) = view.view.as_ref().filter(|_| !view.is_system()) else {
+            return Ok(false);
+        };
+        if let Some(known) = definition.has_legacy_rules.get() {
+            return Ok(*known);
+        }
+        let mut trial = Box::new(Binder::new(self.catalog, self.types, Vec::new()));
+        (trial.depth, trial.views, trial.is_dry_run) = (self.depth, self.views, true);
+        let is_legacy = match trial.query(query, &[]) {
+            Ok(bound) => {
+                let types = bound.columns.iter().map(|column| column.ty);
+                types.ne(view.columns.iter().map(|column| column.ty))
+            }
+            // A limit or a cancel says nothing about the view.
+            Err(error) if error.code.starts_with('5') => return Err(error),
+            Err(_) => true,
+        };
+        Ok(*definition.has_legacy_rules.get_or_init(|| is_legacy))
+    }
+}

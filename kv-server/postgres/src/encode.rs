@@ -126,7 +126,9 @@ impl Output {
                 put_text(out, &column.name);
                 out.put_u32(column.table);
                 out.put_i16(column.number);
-                out.put_u32(column.ty.0);
+                // The row type of a table has the table's oid.
+                let is_row = column.ty == types::Type::RECORD && column.table != 0;
+                out.put_u32(if is_row { column.table } else { column.ty.0 });
                 out.put_i16(column.ty.size());
                 out.put_i32(column.modifier);
                 out.put_u16(is_binary(formats, at).into());

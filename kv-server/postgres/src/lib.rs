@@ -10,6 +10,7 @@ mod decode;
 mod encode;
 mod events;
 mod login;
+mod lookahead;
 mod queries;
 mod registry;
 mod results;

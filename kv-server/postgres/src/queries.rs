@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep};
 use crate::decode::{self, Bind, HEADER_BYTES, MESSAGE_BYTES_MAX, Message, Target, violation};
 use crate::encode::Output;
 use crate::events::Events;
+use crate::lookahead;
 use crate::registry::Registry;
 use crate::results::{OUTPUT_BYTES_MAX, Results};
 use crate::slow::{SLOW, Texts};
@@ -55,6 +56,8 @@ pub(crate) struct Queries<'a> {
     changes: Option<u64>,
     phase: Phase,
     is_due: bool,
+    /// Whether the next message describes the statement that was just parsed.
+    is_describe_next: bool,
     /// Which result columns are binary, for the portals that have such columns.
     formats: BTreeMap<String, Vec<bool>>,
     texts: Texts,
@@ -80,6 +83,7 @@ impl<'a> Queries<'a> {
             changes: None,
             phase: Phase::Ready,
             is_due: false,
+            is_describe_next: false,
             formats: BTreeMap::new(),
             texts: Texts::default(),
             events: Arc::new(events),
@@ -256,10 +260,23 @@ impl<'a> Queries<'a> {
                 self.session.parse(name, text, &types).await?;
                 let exists = |name: &str| self.session.statement(name).is_ok();
                 self.texts.parsed(name, text, exists);
+                self.is_describe_next = self.socket.peek(|input| lookahead::describes(input, name));
                 self.output.raw(b'1', &[]);
             }
-            Message::Bind(bind) => self.bind(&bind)?,
+            Message::Bind(bind) => {
+                self.bind(&bind)?;
+                if !self
+                    .socket
+                    .peek(|input| lookahead::executes(input, bind.portal))
+                {
+                    self.session.take_snapshot(bind.portal).await?;
+                }
+                self.output.raw(b'2', &[]);
+            }
             Message::Describe(Target::Statement, name) => {
+                if !std::mem::take(&mut self.is_describe_next) {
+                    self.session.revalidate(name).await?;
+                }
                 let description = self.session.statement(name)?;
                 self.output.parameter_description(&description.parameters);
                 self.output
@@ -360,7 +377,6 @@ impl<'a> Queries<'a> {
         } else {
             self.formats.remove(bind.portal);
         }
-        self.output.raw(b'2', &[]);
         Ok(())
     }
 }

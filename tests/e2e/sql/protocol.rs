@@ -118,6 +118,59 @@ fn extended_protocol_has_binary_values_portals_and_one_transaction_until_sync() 
 }
 
 #[test]
+fn bind_takes_the_snapshot_and_describe_validates_the_plan() {
+    let running = alone(&[]);
+    let [mut client, mut other] = [(); 2].map(|()| Client::connect(running.setup.port));
+    let create = [
+        parse("CREATE TABLE t AS SELECT $1::int a"),
+        bind(false, &[b"7"]),
+        execute(0),
+        sync(),
+    ];
+    assert_eq!(client.ask(&create.concat()).body(b'C'), b"SELECT 1\0");
+
+    client.run("BEGIN");
+    for (portal, text) in [
+        (b"p", "SELECT sum(a) FROM t"),
+        (b"q", "TABLE t"),
+        (b"r", "TABLE t FOR SHARE"),
+    ] {
+        let bind = frame(b'B', &[&portal[..], &[0; 8]].concat());
+        assert_eq!(
+            client.ask(&[parse(text), bind, sync()].concat()).kinds(),
+            "12Z"
+        );
+    }
+    assert_eq!(client.value("FETCH 2 FROM r"), "7");
+    client.run("INSERT INTO t VALUES (1)");
+    other.run("INSERT INTO t VALUES (2)");
+    assert_eq!(
+        client
+            .ask(&[frame(b'E', b"p\0\0\0\0\0"), sync()].concat())
+            .value(),
+        b"7"
+    );
+    assert_eq!(client.run("FETCH 2 FROM q").body(b'C'), b"FETCH 1\0");
+    client.run("COMMIT");
+
+    let row_type: u32 = client
+        .value("SELECT reltype FROM pg_class WHERE relname = 't'")
+        .parse()
+        .unwrap();
+    assert_eq!(
+        client.run("SELECT t FROM t").body(b'T')[10..14],
+        row_type.to_be_bytes()
+    );
+
+    let describe = [frame(b'D', b"S\0"), sync()].concat();
+    client.ask(&[parse("TABLE t"), describe.clone()].concat());
+    other.run("CREATE INDEX ON t (a)");
+    assert_eq!(client.ask(&describe).kinds(), "tTZ");
+    other.run("ALTER TABLE t ADD b int");
+    assert_eq!(client.ask(&describe).code(), Some("0A000"));
+}
+
+#[test]
 fn copy_takes_data_in_any_pieces_and_a_failed_one_leaves_nothing() {
     let running = alone(&[]);
     let mut client = Client::connect(running.setup.port);

@@ -144,7 +144,7 @@ pub(super) fn open_read_only(
     let dir = data_dir.join("engine");
     let overlay = Arc::new(overlay_of(&dir, limit, &options));
     match LsmEngine::open_in(overlay, &dir, options, &mut || Ok(())) {
-        Ok(engine) => Ok(Arc::new(engine)),
+        Ok(engine) => Ok(Arc::new(engine.without_headroom())),
         Err(error) if error.trouble() == Trouble::Damage => {
             let text = format!(
                 "{error}; open the directory, or a copy of it, for writing, which rebuilds the engine if the log allows it"
@@ -269,6 +269,19 @@ mod tests {
         let overlay = overlay_of(dir.path(), 1 << 20, &LsmOptions::default());
         assert!(overlay.list(dir.path()).unwrap().is_empty());
         assert_eq!(disk.list(dir.path()).unwrap(), [RESERVE]);
+    }
+
+    #[test]
+    fn read_only_engine_with_little_memory_reports_no_full_disk() {
+        let data = tempfile::tempdir().unwrap();
+        survey(&data.path().join("engine")).unwrap();
+        let options = LsmOptions {
+            memtable_bytes: 1 << 20,
+            ..LsmOptions::default()
+        };
+        let engine = open_read_only(data.path(), 64 << 20, options).unwrap();
+        assert!(!engine.out_of_space());
+        assert_eq!(engine.room_for_writes(), None);
     }
 
     /// A data directory of the first format, without an engine.

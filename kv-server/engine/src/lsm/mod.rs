@@ -267,6 +267,18 @@ impl LsmEngine {
         }
     }
 
+    /// Keeps no disk space free for deletions, for an owner that accepts no writes. Merges still respect the free space.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without_headroom(self) -> Self {
+        {
+            let mut state = self.shared.lock();
+            state.space.is_unmeasured = true;
+            self.shared.measure_space(&mut state);
+        }
+        self
+    }
+
     /// Stops the worker, which leaves its work undone.
     fn stop(&self) {
         self.shared.enter(Phase::Stopped);

@@ -39,6 +39,8 @@ pub(super) struct Space {
     pub(super) wants_resize: bool,
     /// The value of [`Usage::written`] at which the next measurement is due.
     pub(super) measure_at: u64,
+    /// The engine keeps no headroom, as if the file system reported no sizes.
+    pub(super) is_unmeasured: bool,
     pub(super) floor: u64,
     headroom: u64,
     /// Negative if the memtables do not fit. None if the file system reports no sizes.
@@ -58,7 +60,7 @@ impl Space {
         let for_merges = ((usage.tables + usage.memtables) / 2).min(table + self.floor * 2);
         self.headroom = for_merges.saturating_sub(self.reserved).max(self.floor);
         let unflushed = usage.memtables.saturating_sub(usage.checkpoints);
-        self.spare = free.map(|free| {
+        self.spare = free.filter(|_| !self.is_unmeasured).map(|free| {
             let free = i64::try_from(free.saturating_add(self.unfinished)).unwrap_or(i64::MAX);
             free.saturating_sub_unsigned(unflushed)
         });

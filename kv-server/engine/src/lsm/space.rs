@@ -67,6 +67,9 @@ impl Space {
         // The margin keeps the state from changing with every write.
         let margin = if self.is_low { self.floor / 2 } else { 0 };
         self.is_low = self.spare_above(self.headroom + margin) == Some(0);
+        if self.spare_above(self.floor + self.floor / 2) != Some(0) {
+            self.overdrawn_at = None;
+        }
     }
 
     fn spare_above(&self, bytes: u64) -> Option<u64> {
@@ -155,6 +158,16 @@ mod tests {
             measure(&mut space, [free, tables, memtables, 0]);
             let found = (space.is_full(), space.room_for_deletes());
             assert_eq!(found, (is_full, Some(for_deletes * MIB)), "{free} MiB free");
+        }
+    }
+
+    #[test]
+    fn disk_that_fills_a_second_time_accepts_deletions_again() {
+        let mut space = Space::default();
+        for written in [1, 50] {
+            measure(&mut space, [100, 1, 1, written]);
+            measure(&mut space, [0, 1, 1, written]);
+            assert_eq!(space.room_for_deletes(), Some(MIB));
         }
     }
 

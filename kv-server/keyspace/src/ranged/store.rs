@@ -142,7 +142,7 @@ impl RangeStore {
                 .sum()
         };
         let at_most = cost(&|_| INLINE_BYTES_MAX);
-        if at_most < SMALL_BYTES && !self.engine.out_of_space() {
+        if at_most == 0 || (at_most < SMALL_BYTES && !self.engine.out_of_space()) {
             return true;
         }
         let Some(room) = self

@@ -185,7 +185,7 @@ impl Store {
             let cost = cost.map_err(Fail::Engine)?;
             claim.bytes += cost;
             if self.claimed.fetch_add(cost, Ordering::Relaxed) + cost > room {
-                return Err(Error::Full(self.refusal(fitting)));
+                return Err(Error::Full(self.refusal(op, fitting)));
             }
         }
         Ok(claim)
@@ -198,11 +198,15 @@ impl Store {
             || matches!(self.engine().is_reclaiming(), Ok(true))
     }
 
-    fn refusal(&self, fitting: usize) -> String {
+    fn refusal(&self, op: &Op, fitting: usize) -> String {
         // The free space may be a little less by the time of the next request.
         let part = fitting.div_ceil(2);
         let compact = "compact the history up to the newest revision (`etcdctl compaction`, or `Db::compact`)";
         let advice = match (part, self.is_consul()) {
+            // The caller may have no permission for the lease's keys, so it does not learn their number.
+            _ if matches!(op, Op::LeaseRevoke(_)) => {
+                format!("first delete the lease's keys in parts, and after each part {compact}")
+            }
             (0, _) if self.is_freeing_space() => {
                 "space is being reclaimed, so retry in a moment, and delete in parts".to_owned()
             }

@@ -8,6 +8,7 @@
 mod backups;
 mod forwarding;
 mod guard;
+mod probe;
 mod roll;
 mod slots;
 mod snapshotting;
@@ -144,6 +145,7 @@ pub struct HostCore<S: StateMachine> {
     also_full: Box<dyn Fn() -> bool + Send>,
     /// When it is next tried to lead nothing on a full disk.
     leave_at: u64,
+    probe: probe::Probe,
 }
 
 impl<S: StateMachine> HostCore<S> {
@@ -192,6 +194,7 @@ impl<S: StateMachine> HostCore<S> {
             log_is_full: false,
             also_full: Box::new(|| false),
             leave_at: 0,
+            probe: probe::Probe::default(),
         };
         host.publish();
         (host, handle)
@@ -201,6 +204,7 @@ impl<S: StateMachine> HostCore<S> {
     // Crates share the instances of a generic function only if it is never inlined.
     #[inline(never)]
     pub fn turn(&mut self, now: u64) -> Result<Turn, GroupError> {
+        self.probe.run_if_due(now)?;
         self.complete()?;
         if let Some(keeper) = &self.keeper {
             // A leader that can make no snapshot would never bring a member that lags back.

@@ -254,6 +254,8 @@ pub(crate) struct Inbox<O> {
     full: AtomicBool,
     /// Says which commands a full disk takes; without it none.
     gives_space: OnceLock<fn(&Bytes) -> bool>,
+    /// Why the host has failed. It is set before any caller gets an error for that reason.
+    pub(crate) failure: OnceLock<String>,
     wake: Box<dyn Fn() + Send + Sync>,
 }
 
@@ -271,6 +273,7 @@ impl<O> Inbox<O> {
             limits,
             full: AtomicBool::new(false),
             gives_space: OnceLock::new(),
+            failure: OnceLock::new(),
             wake,
         }
     }

@@ -135,6 +135,9 @@ fn run<S: StateMachine>(seat: &Seat<S>, mut writer: Writer) -> Result<HostCore<S
         let mut core = core.take().expect("it was there just now");
         seat.open(false);
         drop(held);
+        if let Err(cause) = &result {
+            seat.handle.inbox.failure.get_or_init(|| cause.clone());
+        }
         core.fail();
         return result.map(|_| core);
     }

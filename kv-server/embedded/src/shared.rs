@@ -7,8 +7,9 @@ use std::thread;
 use std::time::Duration;
 
 use flotilla_keyspace::durations::Durations;
+use flotilla_keyspace::mvcc::KvStateMachine;
 use flotilla_node::Node;
-use multiraft::HostError;
+use multiraft::{HostError, HostHandle};
 use tempfile::TempDir;
 
 use crate::held::Held;
@@ -19,6 +20,7 @@ use crate::{Error, ErrorKind, Result};
 /// The node ends with the last handle.
 pub(crate) struct Shared {
     node: Mutex<Option<Node>>,
+    host: HostHandle<KvStateMachine>,
     pub(crate) dir: PathBuf,
     /// Removes the directory of a temporary database, after the node has ended.
     temporary: Mutex<Option<TempDir>>,
@@ -98,6 +100,7 @@ impl Shared {
     ) -> Self {
         Self {
             puts: node.monitor().puts(),
+            host: node.handle.clone(),
             node: Mutex::new(Some(node)),
             dir,
             temporary: Mutex::new(temporary),
@@ -156,9 +159,15 @@ impl Shared {
         temporary.unwrap_or_else(PoisonError::into_inner).take()
     }
 
+    /// The first failure. Callers that were waiting for the host get here before the host reports its own.
+    fn failure(&self) -> Option<&str> {
+        let reported = self.failing.first.get().map(String::as_str);
+        reported.or_else(|| self.host.failure())
+    }
+
     fn ended(&self) -> Error {
         let dir = self.dir.display();
-        match self.failing.first.get() {
+        match self.failure() {
             Some(cause) => Error::new(
                 ErrorKind::Failed,
                 format!("{dir} stopped after an error: {cause}"),
@@ -179,7 +188,7 @@ impl Shared {
         match error {
             HostError::Stopped | HostError::NoGroup => self.ended(),
             HostError::OutcomeUnknown => {
-                let cause = self.failing.first.get().map(|cause| format!(": {cause}"));
+                let cause = self.failure().map(|cause| format!(": {cause}"));
                 let text = "the write may or may not have been applied; read the key to find out";
                 let text = format!("{text}{}", cause.unwrap_or_default());
                 Error::new(ErrorKind::OutcomeUnknown, text)

@@ -1,10 +1,5 @@
 //! Opens the engine, migrates one of an older format, or rebuilds one that is damaged.
-#![expect(
-    clippy::disallowed_methods,
-    reason = "the engine directory is the engine's own and is moved aside as a whole"
-)]
 
-use std::fs;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -15,6 +10,7 @@ use raft_log::{Index, Log};
 use tracing::warn;
 
 use super::config::NodeConfig;
+use super::directory::Disks;
 use super::error::NodeError;
 use super::identity::{FORMAT_ENGINE, IdentityError, raise_format};
 use super::overlay::Overlay;
@@ -33,19 +29,19 @@ const KEPT: &str = "cannot rebuild the storage engine; starting with its suspect
 ///
 /// An engine that opens is rebuilt too if a table in which an earlier run found damage is still damaged, unless there is an [`obstacle`].
 pub(super) fn open(
-    vfs: &SharedVfs,
+    disks: &Disks,
     config: &NodeConfig,
     log: &Log,
     snapshots: &SnapshotStore,
     options: LsmOptions,
 ) -> Result<Arc<dyn Engine>, NodeError> {
     let dir = config.data_dir.join("engine");
-    let (error, is_usable) = match open_lsm(vfs, &config.data_dir, options.clone()) {
+    let (error, is_usable) = match open_lsm(disks, &config.data_dir, options.clone()) {
         Ok(engine) => {
             let Err(error) = engine.verify_suspects() else {
                 return Ok(Arc::new(engine));
             };
-            if let Some(reason) = obstacle(&error, &engine, vfs, &dir, log, snapshots) {
+            if let Some(reason) = obstacle(&error, &engine, &disks.vfs, &dir, log, snapshots) {
                 warn!(%error, %reason, "{KEPT}");
                 return Ok(Arc::new(engine));
             }
@@ -56,14 +52,14 @@ pub(super) fn open(
             (rebuildable(error, &dir, restorable)?, false)
         }
     };
-    match move_aside(&config.data_dir, &dir) {
+    match move_aside(&disks.engine, &config.data_dir, &dir) {
         Ok(aside) => {
             warn!(%error, moved_to = %aside, "the storage engine is damaged; rebuilding it from the log, or from a snapshot and the log");
         }
         Err(reason) if is_usable && dir.exists() => warn!(%error, %reason, "{KEPT}"),
         Err(reason) => return Err(reason),
     }
-    Ok(open_claimed(vfs, &config.data_dir, options)?)
+    Ok(open_claimed(disks, &config.data_dir, options)?)
 }
 
 /// Adds advice to the error of a start that has found damage in the engine twice.
@@ -127,9 +123,9 @@ fn obstacle(
 }
 
 /// The file system of a read-only engine in `dir`.
-fn overlay_of(dir: &Path, limit: u64, options: &LsmOptions) -> Overlay {
+fn overlay_of(disk: &RealFs, dir: &Path, limit: u64, options: &LsmOptions) -> Overlay {
     // With this much free space the engine accepts the log's tail, but starts no large merge.
-    let overlay = Overlay::new(limit, options.memtable_bytes);
+    let overlay = Overlay::new(limit, options.memtable_bytes).on(disk);
     // An empty reserve makes the engine count as full until there is room to refill it, and here there never is. The file may not exist.
     let _ = overlay.remove(&dir.join(RESERVE));
     overlay
@@ -137,12 +133,13 @@ fn overlay_of(dir: &Path, limit: u64, options: &LsmOptions) -> Overlay {
 
 /// Opens the engine on an overlay of at most `limit` bytes, where it also migrates an older format. A damaged engine is not rebuilt.
 pub(super) fn open_read_only(
+    disk: &RealFs,
     data_dir: &Path,
     limit: u64,
     options: LsmOptions,
 ) -> Result<Arc<dyn Engine>, NodeError> {
     let dir = data_dir.join("engine");
-    let overlay = Arc::new(overlay_of(&dir, limit, &options));
+    let overlay = Arc::new(overlay_of(disk, &dir, limit, &options));
     match LsmEngine::open_in(overlay, &dir, options, &mut || Ok(())) {
         Ok(engine) => Ok(Arc::new(engine.without_headroom())),
         Err(error) if error.trouble() == Trouble::Damage => {
@@ -160,24 +157,19 @@ pub(super) fn open_read_only(
 
 /// Opens the engine of a locked data directory, and creates or migrates it if necessary. `IDENTITY` gets the engine's format before
 /// the new files count, so older versions refuse the directory by its format.
-///
-/// Only `IDENTITY` is written through `vfs`. That file system reports its syncs as the log's, and may be slowed down on purpose.
 pub(super) fn open_claimed(
-    vfs: &SharedVfs,
+    disks: &Disks,
     data_dir: &Path,
     options: LsmOptions,
 ) -> Result<Arc<dyn Engine>, EngineError> {
-    Ok(Arc::new(open_lsm(vfs, data_dir, options)?))
+    Ok(Arc::new(open_lsm(disks, data_dir, options)?))
 }
 
-fn open_lsm(
-    vfs: &SharedVfs,
-    data_dir: &Path,
-    options: LsmOptions,
-) -> Result<LsmEngine, EngineError> {
-    let mut claim = || raise_format(vfs.as_ref(), data_dir, FORMAT_ENGINE).map_err(claim_failed);
+fn open_lsm(disks: &Disks, data_dir: &Path, options: LsmOptions) -> Result<LsmEngine, EngineError> {
+    let mut claim =
+        || raise_format(disks.vfs.as_ref(), data_dir, FORMAT_ENGINE).map_err(claim_failed);
     let dir = data_dir.join("engine");
-    let engine = LsmEngine::open_in(Arc::new(RealFs::new()), &dir, options, &mut claim)?;
+    let engine = LsmEngine::open_in(Arc::new(disks.engine.clone()), &dir, options, &mut claim)?;
     // An engine of format 4 needs no migration, and `LsmEngine::open` migrates one without a claim.
     claim()?;
     Ok(engine)
@@ -210,8 +202,8 @@ pub fn survey(dir: &Path) -> Result<Survey, EngineError> {
 ///
 /// # Errors
 /// It cannot be read, and may be whole.
-pub(super) fn survey_at_start(vfs: &SharedVfs, data_dir: &Path) -> Result<Survey, String> {
-    let engine = open_claimed(vfs, data_dir, LsmOptions::default());
+pub(super) fn survey_at_start(disks: &Disks, data_dir: &Path) -> Result<Survey, String> {
+    let engine = open_claimed(disks, data_dir, LsmOptions::default());
     match engine.and_then(|engine| Survey::of(engine.as_ref())) {
         Ok(survey) => Ok(survey),
         Err(error) if error.trouble() == Trouble::Damage => Ok(Survey::default()),
@@ -231,17 +223,17 @@ fn rebuildable(error: EngineError, dir: &Path, complete: bool) -> Result<EngineE
     }
 }
 
-fn move_aside(data_dir: &Path, dir: &Path) -> Result<String, NodeError> {
+fn move_aside(disk: &RealFs, data_dir: &Path, dir: &Path) -> Result<String, NodeError> {
     for number in 1..=ASIDE_MAX {
         let aside = data_dir.join(format!("engine.damaged-{number}"));
         if aside.exists() {
             continue;
         }
         // Up to 256 MiB without data. Where it cannot be removed, it goes along.
-        let _ = fs::remove_file(dir.join(RESERVE));
-        fs::rename(dir, &aside).map_err(|error| NodeError::io("cannot move aside", dir, error))?;
-        fs::File::open(data_dir)
-            .and_then(|parent| parent.sync_all())
+        let _ = disk.remove(&dir.join(RESERVE));
+        disk.rename(dir, &aside)
+            .map_err(|error| NodeError::io("cannot move aside", dir, error))?;
+        disk.sync_dir(data_dir)
             .map_err(|error| NodeError::io("cannot sync", data_dir, error))?;
         return Ok(aside.display().to_string());
     }
@@ -253,7 +245,9 @@ fn move_aside(data_dir: &Path, dir: &Path) -> Result<String, NodeError> {
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "the tests prepare directories")]
 mod tests {
+    use std::fs;
     use std::io::{Error, ErrorKind};
 
     use raft_log::{NodeId, StoreId};
@@ -266,7 +260,7 @@ mod tests {
         let (dir, disk) = (tempfile::tempdir().unwrap(), RealFs::new());
         let create = raft_log::vfs::OpenMode::CreateNew;
         disk.open(&dir.path().join(RESERVE), create).unwrap();
-        let overlay = overlay_of(dir.path(), 1 << 20, &LsmOptions::default());
+        let overlay = overlay_of(&disk, dir.path(), 1 << 20, &LsmOptions::default());
         assert!(overlay.list(dir.path()).unwrap().is_empty());
         assert_eq!(disk.list(dir.path()).unwrap(), [RESERVE]);
     }
@@ -308,7 +302,7 @@ mod tests {
             }
             let format = || read_format(vfs.as_ref(), data.path()).unwrap();
             assert_eq!(format(), Some(1));
-            survey_at_start(&vfs, data.path()).unwrap();
+            survey_at_start(&Disks::unpinned(&vfs), data.path()).unwrap();
             assert_eq!(format(), Some(FORMAT_ENGINE));
         }
     }
@@ -318,7 +312,8 @@ mod tests {
         let (data, vfs) = directory();
         let obstacle = data.path().join("IDENTITY.tmp");
         fs::create_dir(&obstacle).unwrap();
-        let open = || open_claimed(&vfs, data.path(), LsmOptions::default()).map(drop);
+        let open =
+            || open_claimed(&Disks::unpinned(&vfs), data.path(), LsmOptions::default()).map(drop);
         let error = open().unwrap_err();
         assert_eq!(error.trouble(), Trouble::Final, "{error}");
         assert!(error.to_string().contains("IDENTITY"), "{error}");
@@ -342,7 +337,7 @@ mod tests {
         for name in ["version", RESERVE] {
             fs::write(dir.join(name), "x").unwrap();
         }
-        let aside = move_aside(data.path(), &dir).unwrap();
+        let aside = move_aside(&RealFs::new(), data.path(), &dir).unwrap();
         let left = fs::read_dir(aside).unwrap();
         let names: Vec<_> = left.map(|file| file.unwrap().file_name()).collect();
         assert_eq!(names, ["version"]);

@@ -22,6 +22,7 @@ mod checks;
 mod clock;
 mod config;
 mod datacenter;
+mod directory;
 mod engine;
 mod error;
 #[cfg(feature = "net")]

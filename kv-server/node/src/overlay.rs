@@ -69,6 +69,12 @@ impl Overlay {
         }
     }
 
+    /// Reads the files of this disk.
+    pub(super) fn on(self, disk: &RealFs) -> Self {
+        let disk = disk.clone();
+        Self { disk, ..self }
+    }
+
     fn names(&self) -> MutexGuard<'_, Names> {
         self.names.lock().unwrap_or_else(PoisonError::into_inner)
     }

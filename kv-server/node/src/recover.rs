@@ -34,6 +34,7 @@ use raft_node::core::Membership;
 use raft_node::driver::newest_membership;
 
 use super::config::DATA_GROUP;
+use super::directory::Disks;
 use super::engine::open_claimed;
 use super::error::NodeError;
 use super::identity::{Identity, IdentityError, random_u64};
@@ -246,12 +247,13 @@ fn lacked_ranges(
         return Ok(Vec::new());
     }
     let snapshots = SnapshotStore::open(SharedVfs::clone(vfs), dir.join("snap"), identity.store)?;
-    let engine: Arc<dyn Engine> = match open_claimed(vfs, dir, LsmOptions::default()) {
-        Ok(engine) => engine,
-        // The next start rebuilds it from snapshots and the log.
-        Err(error) if error.trouble() == Trouble::Damage => Arc::new(MemoryEngine::new()),
-        Err(error) => return Err(error.into()),
-    };
+    let engine: Arc<dyn Engine> =
+        match open_claimed(&Disks::unpinned(vfs), dir, LsmOptions::default()) {
+            Ok(engine) => engine,
+            // The next start rebuilds it from snapshots and the log.
+            Err(error) if error.trouble() == Trouble::Damage => Arc::new(MemoryEngine::new()),
+            Err(error) => return Err(error.into()),
+        };
     missing_ranges(identity.member, log, engine, &snapshots)
 }
 

@@ -18,6 +18,7 @@ use raft_node::driver::repair::{covered, newest_membership};
 use tracing::{debug, error, info, warn};
 
 use super::config::{DATA_GROUP, NodeConfig};
+use super::directory::Disks;
 use super::engine::survey_at_start;
 use super::error::NodeError;
 use super::identity::Identity;
@@ -29,15 +30,16 @@ use flotilla_proto::command::KeyspaceKind;
 
 /// Opens the log, or the one that takes its place.
 pub(super) fn open_log(
-    vfs: &SharedVfs,
+    disks: &Disks,
     (config, options): (&NodeConfig, &LogOptions),
     identity: &Identity,
     peers: &PeerBook,
 ) -> Result<Log, NodeError> {
+    let vfs = &disks.vfs;
     if peers.ids().len() < 2 {
         return open(vfs, (config, options), identity);
     }
-    let survey = || survey_at_start(vfs, &config.data_dir);
+    let survey = || survey_at_start(disks, &config.data_dir);
     let repair = Repair {
         vfs,
         config,

@@ -17,6 +17,7 @@ use tracing::warn;
 use super::calls::NodeCalls;
 use super::checks::Hasher;
 use super::config::{DATA_GROUP, NodeConfig, Observers, election_ticks, liveness, log_options};
+use super::directory::{Disks, check_attached};
 use super::error::NodeError;
 use super::health::{Counters, Events, Monitor, Sources};
 use super::identity::Identity;
@@ -73,6 +74,8 @@ struct Start<'a> {
     peers: Arc<PeerBook>,
     lock: Box<dyn VfsLock>,
     vfs: SharedVfs,
+    /// Pinned to the directory.
+    disk: RealFs,
 }
 
 impl<'a> Start<'a> {
@@ -82,11 +85,19 @@ impl<'a> Start<'a> {
         options: &'a NodeOptions,
         observe_sync: SyncObserver,
     ) -> Result<Self, NodeError> {
-        let vfs: SharedVfs = match &options.disk {
-            _ if options.read_only => Arc::new(Overlay::new(options.overlay_bytes(), u64::MAX)),
-            Some(disk) => (disk.0)(observe_sync),
-            None => Arc::new(RealFs::with_observer(observe_sync)),
+        let custom = options.disk.as_ref().filter(|_| !options.read_only);
+        let custom = custom.map(|disk| (disk.0)(Arc::clone(&observe_sync)));
+        let on = |disk: &RealFs| -> SharedVfs {
+            match &custom {
+                Some(custom) => Arc::clone(custom),
+                None if options.read_only => {
+                    Arc::new(Overlay::new(options.overlay_bytes(), u64::MAX).on(disk))
+                }
+                None => Arc::new(disk.observed(Arc::clone(&observe_sync))),
+            }
         };
+        let mut disk = RealFs::new();
+        let mut vfs = on(&disk);
         let data_dir = vfs.absolute(&config.data_dir);
         // The process may change its working directory while the node runs.
         let mut config = NodeConfig {
@@ -97,6 +108,12 @@ impl<'a> Start<'a> {
         let dir = &config.data_dir.clone();
         vfs.create_dir_all(dir)
             .map_err(|error| NodeError::io("cannot create", dir, error))?;
+        match disk.pinned(dir) {
+            Ok(pinned) => (vfs, disk) = (on(&pinned), pinned),
+            // An overlay or a simulated file system has created it only in memory.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(NodeError::io("cannot open", dir, error)),
+        }
         vacancy::refuse_other_programs(&vfs, dir)?;
         let lock_path = dir.join("LOCK");
         let lock = vfs
@@ -145,7 +162,13 @@ impl<'a> Start<'a> {
             peers,
             lock,
             vfs,
+            disk,
         })
+    }
+
+    fn disks(&self) -> Disks {
+        let (vfs, engine) = (Arc::clone(&self.vfs), self.disk.clone());
+        Disks { vfs, engine }
     }
 
     /// Phase 2: opens the log, or rebuilds a damaged one.
@@ -155,7 +178,12 @@ impl<'a> Start<'a> {
         if identity.boot > 0 && !renewal::exists(vfs.as_ref(), &dir.join("log"))? {
             return Err(NodeError::LogLost { dir: dir.clone() });
         }
-        repair::open_log(vfs, (&self.config, &self.for_log), identity, &self.peers)
+        repair::open_log(
+            &self.disks(),
+            (&self.config, &self.for_log),
+            identity,
+            &self.peers,
+        )
     }
 
     /// Phase 3: opens the snapshots, and compares them with the log.
@@ -178,8 +206,13 @@ impl<'a> Start<'a> {
             ..options.shares().engine()
         };
         match options.read_only {
-            true => engine::open_read_only(&config.data_dir, options.overlay_bytes(), for_engine),
-            false => engine::open(&self.vfs, config, log, snapshots, for_engine),
+            true => engine::open_read_only(
+                &self.disk,
+                &config.data_dir,
+                options.overlay_bytes(),
+                for_engine,
+            ),
+            false => engine::open(&self.disks(), config, log, snapshots, for_engine),
         }
     }
 
@@ -313,6 +346,10 @@ impl<'a> Start<'a> {
                     calls: Arc::<NodeCalls>::clone(&calls),
                     limits: ForwardLimits::new(election_ticks(config)),
                 });
+                if !options.read_only && options.disk.is_none() {
+                    let (disk, dir) = (self.disk.clone(), dir.clone());
+                    core.probe_with(Box::new(move || check_attached(&disk, &dir)));
+                }
                 core.watch_stores(liveness(config, &identity));
                 let on_same_disk = Arc::clone(&engine);
                 core.share_disk(Box::new(move || on_same_disk.out_of_space()));

@@ -50,6 +50,10 @@ impl Log {
         })?;
         let dir = &options.dir;
         let lock = Self::lock(&vfs, dir)?;
+        let pinned = vfs.pin(dir);
+        let vfs = pinned
+            .map_err(|error| LogError::io("cannot open the log's directory", dir, error))?
+            .unwrap_or(vfs);
         let found = recovery::recover(&vfs, &options)?;
         let writer = Writer {
             vfs: Arc::clone(&vfs),

@@ -69,6 +69,14 @@ pub trait Vfs: fmt::Debug + Send + Sync + 'static {
         Ok(path.to_owned())
     }
 
+    /// A file system in which the paths below an existing directory keep leading into it, even if another directory gets its name.
+    /// `None` if this one is to be used as it is.
+    #[doc(hidden)]
+    fn pin(&self, dir: &Path) -> io::Result<Option<SharedVfs>> {
+        let _ = dir;
+        Ok(None)
+    }
+
     /// About how many more bytes the disk under a directory takes. Only a hint: others write to it as well.
     fn available(&self, path: &Path) -> io::Result<u64>;
 

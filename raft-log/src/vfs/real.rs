@@ -15,16 +15,18 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
+use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
+use std::os::fd::{AsFd, BorrowedFd};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
-use rustix::fs::OFlags;
+use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, Stat, StatVfs};
+use rustix::io::retry_on_intr;
 
-use super::{OpenMode, Vfs, VfsFile, VfsLock};
+use super::{OpenMode, SharedVfs, Vfs, VfsFile, VfsLock};
 use crate::sort::ColdSort;
 
 /// Called after each successful [`VfsFile::sync_data`] with the time that it took, on the thread
@@ -37,6 +39,8 @@ pub struct RealFs {
     observer: Option<SyncObserver>,
     /// Directories that stay open while somebody holds a lock in them, under the names by which they were found.
     held: Arc<Mutex<BTreeMap<PathBuf, Weak<File>>>>,
+    /// Paths below this name are resolved from the open directory, by `openat` and its relatives.
+    pinned: Option<(PathBuf, Arc<File>)>,
 }
 
 /// Options for a file that only its owner can read and write, if they make it.
@@ -72,12 +76,80 @@ impl RealFs {
         }
     }
 
+    /// As [`Vfs::pin`].
+    ///
+    /// # Errors
+    /// The directory cannot be opened.
+    #[doc(hidden)]
+    pub fn pinned(&self, dir: &Path) -> io::Result<Self> {
+        Ok(Self {
+            pinned: Some((dir.to_owned(), self.hold(dir)?)),
+            ..self.clone()
+        })
+    }
+
+    /// This file system with an observer, as in [`RealFs::with_observer`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn observed(&self, observer: SyncObserver) -> Self {
+        Self {
+            observer: Some(observer),
+            ..self.clone()
+        }
+    }
+
+    /// Whether a path below the pinned directory is missing, or leads other programs to a different file. False if that cannot be
+    /// determined.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_detached(&self, path: &Path) -> bool {
+        use rustix::io::Errno;
+        match (self.stat(path), rustix::fs::stat(path)) {
+            (Ok(ours), Ok(named)) => !is_same(&ours, &named),
+            (Err(error), _) | (_, Err(error)) => matches!(error, Errno::NOENT | Errno::NOTDIR),
+        }
+    }
+
+    /// The directory from which a path is resolved, and the rest of the path.
+    fn resolve<'a>(&'a self, path: &'a Path) -> (BorrowedFd<'a>, &'a Path) {
+        let Some((name, dir)) = &self.pinned else {
+            return (CWD, path);
+        };
+        match path.strip_prefix(name) {
+            Ok(rest) if rest.as_os_str().is_empty() => (dir.as_fd(), Path::new(".")),
+            Ok(rest) => (dir.as_fd(), rest),
+            Err(_) => (CWD, path),
+        }
+    }
+
+    fn open_with(&self, path: &Path, flags: OFlags) -> io::Result<File> {
+        let ((dir, rest), mode) = (self.resolve(path), Mode::RUSR | Mode::WUSR);
+        let open = || rustix::fs::openat(dir, rest, flags | OFlags::CLOEXEC, mode);
+        Ok(retry_on_intr(open)?.into())
+    }
+
+    fn open_dir(&self, path: &Path) -> io::Result<File> {
+        self.open_with(path, OFlags::RDONLY | OFlags::DIRECTORY)
+    }
+
+    fn stat(&self, path: &Path) -> rustix::io::Result<Stat> {
+        let (dir, rest) = self.resolve(path);
+        rustix::fs::statat(dir, rest, AtFlags::empty())
+    }
+
+    /// Prefers the path, because a subdirectory may be on another disk, and opening it would need a descriptor.
+    fn disk_of(&self, path: &Path) -> io::Result<StatVfs> {
+        Ok(match (rustix::fs::statvfs(path), &self.pinned) {
+            (Err(rustix::io::Errno::NOENT), Some((_, dir))) => rustix::fs::fstatvfs(dir)?,
+            (disk, _) => disk?,
+        })
+    }
+
     /// The directory, if it is held open and still the one of that name.
     fn held(&self, path: &Path) -> Option<Arc<File>> {
         let held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
         let dir = held.get(path)?.upgrade()?;
-        let (ours, named) = (dir.metadata().ok()?, fs::metadata(path).ok()?);
-        (ours.dev() == named.dev() && ours.ino() == named.ino()).then_some(dir)
+        is_same(&rustix::fs::fstat(&dir).ok()?, &self.stat(path).ok()?).then_some(dir)
     }
 
     /// Opens a directory, or takes the one that is open, for as long as the returned value lives.
@@ -85,7 +157,7 @@ impl RealFs {
         if let Some(dir) = self.held(path) {
             return Ok(dir);
         }
-        let dir = Arc::new(open_dir(path)?);
+        let dir = Arc::new(self.open_dir(path)?);
         let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
         held.retain(|_, dir| dir.strong_count() > 0);
         held.insert(path.to_owned(), Arc::downgrade(&dir));
@@ -93,9 +165,8 @@ impl RealFs {
     }
 }
 
-fn open_dir(path: &Path) -> io::Result<File> {
-    let flags = OFlags::DIRECTORY.bits().cast_signed();
-    OpenOptions::new().read(true).custom_flags(flags).open(path)
+fn is_same(one: &Stat, other: &Stat) -> bool {
+    (one.st_dev, one.st_ino) == (other.st_dev, other.st_ino)
 }
 
 impl fmt::Debug for RealFs {
@@ -108,18 +179,12 @@ impl fmt::Debug for RealFs {
 
 impl Vfs for RealFs {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn VfsFile>> {
-        let mut options = private_file();
-        options.read(true);
-        match mode {
-            OpenMode::Read => {}
-            OpenMode::ReadWrite => {
-                options.write(true);
-            }
-            OpenMode::CreateNew => {
-                options.write(true).create_new(true);
-            }
-        }
-        let file = options.open(path)?;
+        let flags = match mode {
+            OpenMode::Read => OFlags::RDONLY,
+            OpenMode::ReadWrite => OFlags::RDWR,
+            OpenMode::CreateNew => OFlags::RDWR | OFlags::CREATE | OFlags::EXCL,
+        };
+        let file = self.open_with(path, flags)?;
         if mode == OpenMode::Read && file.metadata()?.is_dir() {
             return Err(io::ErrorKind::IsADirectory.into());
         }
@@ -130,23 +195,26 @@ impl Vfs for RealFs {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        fs::rename(from, to)
+        let (from, to) = (self.resolve(from), self.resolve(to));
+        Ok(rustix::fs::renameat(from.0, from.1, to.0, to.1)?)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        fs::remove_file(path)
+        let (dir, rest) = self.resolve(path);
+        Ok(rustix::fs::unlinkat(dir, rest, AtFlags::empty())?)
     }
 
     fn remove_dir(&self, path: &Path) -> io::Result<()> {
-        fs::remove_dir(path)
+        let (dir, rest) = self.resolve(path);
+        Ok(rustix::fs::unlinkat(dir, rest, AtFlags::REMOVEDIR)?)
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
         let mut missing = Vec::new();
         let mut existing = None;
         for ancestor in path.ancestors().filter(|p| !p.as_os_str().is_empty()) {
-            match fs::metadata(ancestor) {
-                Ok(meta) if meta.is_dir() => {
+            match self.stat(ancestor).map_err(io::Error::from) {
+                Ok(meta) if FileType::from_raw_mode(meta.st_mode).is_dir() => {
                     existing = Some(ancestor);
                     break;
                 }
@@ -168,9 +236,10 @@ impl Vfs for RealFs {
             // Opened first. A retry would take an existing directory in a parent that it cannot open for somebody else's, and not sync it.
             let parent = match self.held(parent_of(dir)) {
                 Some(parent) => parent,
-                None => Arc::new(open_dir(parent_of(dir))?),
+                None => Arc::new(self.open_dir(parent_of(dir))?),
             };
-            match DirBuilder::new().mode(0o700).create(dir) {
+            let (above, rest) = self.resolve(dir);
+            match rustix::fs::mkdirat(above, rest, Mode::RWXU).map_err(io::Error::from) {
                 Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
                 _ => parent.sync_all()?,
             }
@@ -180,11 +249,12 @@ impl Vfs for RealFs {
 
     fn list(&self, path: &Path) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
-        for entry in fs::read_dir(path)? {
+        for entry in Dir::new(self.open_dir(path)?)? {
             // A name that is not UTF-8 is none of ours; shown lossily, it cannot be taken for one
             // either.
             names.push(entry?.file_name().to_string_lossy().into_owned());
         }
+        names.retain(|name| name != "." && name != "..");
         names.cold_sort();
         Ok(names)
     }
@@ -192,7 +262,7 @@ impl Vfs for RealFs {
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
         match self.held(path) {
             Some(dir) => dir.sync_all(),
-            None => open_dir(path)?.sync_all(),
+            None => self.open_dir(path)?.sync_all(),
         }
     }
 
@@ -200,23 +270,25 @@ impl Vfs for RealFs {
         std::path::absolute(path)
     }
 
+    fn pin(&self, dir: &Path) -> io::Result<Option<SharedVfs>> {
+        Ok(match &self.pinned {
+            Some((name, _)) if dir.starts_with(name) => None,
+            _ => Some(Arc::new(self.pinned(dir)?)),
+        })
+    }
+
     fn available(&self, path: &Path) -> io::Result<u64> {
-        let disk = rustix::fs::statvfs(path)?;
+        let disk = self.disk_of(path)?;
         Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
     }
 
     fn capacity(&self, path: &Path) -> io::Result<u64> {
-        let disk = rustix::fs::statvfs(path)?;
+        let disk = self.disk_of(path)?;
         Ok(disk.f_blocks.saturating_mul(disk.f_frsize))
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn VfsLock>> {
-        let file = private_file()
-            .read(true)
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .open(path)?;
+        let file = self.open_with(path, OFlags::RDWR | OFlags::CREATE)?;
         match file.try_lock() {
             Ok(()) => Ok(Box::new(RealLock {
                 file,
@@ -467,6 +539,36 @@ mod tests {
         assert!(fs.held(&here).is_some());
         drop(fs.lock(&here.join("OTHER")).unwrap());
         assert!(fs.held(&here).is_some(), "one of two locks is still held");
+    }
+
+    #[test]
+    fn pinned_directory_gets_every_call_after_another_has_taken_its_name() {
+        let dir = tempfile::tempdir().unwrap();
+        let (plain, here, away) = (RealFs::new(), dir.path().join("a"), dir.path().join("b"));
+        let fill = || {
+            plain.create_dir_all(&here.join("empty")).unwrap();
+            for name in ["removed", "renamed"] {
+                plain.open(&here.join(name), OpenMode::CreateNew).unwrap();
+            }
+        };
+        fill();
+        let fs = plain.pinned(&here).unwrap();
+        assert!(!fs.is_detached(&here));
+        plain.rename(&here, &away).unwrap();
+        assert!(fs.is_detached(&here) && fs.available(&here).is_ok());
+        fill();
+        assert!(fs.is_detached(&here));
+
+        fs.create_dir_all(&here.join("sub/deep")).unwrap();
+        fs.open(&here.join("new"), OpenMode::CreateNew).unwrap();
+        fs.rename(&here.join("renamed"), &here.join("to")).unwrap();
+        fs.remove(&here.join("removed")).unwrap();
+        fs.remove_dir(&here.join("empty")).unwrap();
+        fs.lock(&here.join("LOCK")).unwrap();
+        fs.sync_dir(&here.join("sub")).unwrap();
+        assert_eq!(fs.list(&here).unwrap(), ["LOCK", "new", "sub", "to"]);
+        assert_eq!(plain.list(&away).unwrap(), fs.list(&here).unwrap());
+        assert_eq!(plain.list(&here).unwrap(), ["empty", "removed", "renamed"]);
     }
 
     #[test]

@@ -253,9 +253,10 @@ impl Output {
             None => {
                 let id = *next_id;
                 *next_id += 1;
+                // A file that exists already is somebody else's, and must not be removed.
+                let table = TableWriter::create(&self.files, id, key)?;
                 self.created.push(id);
-                self.table
-                    .insert(TableWriter::create(&self.files, id, key)?)
+                self.table.insert(table)
             }
         };
         table.push(key, value)

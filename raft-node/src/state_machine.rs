@@ -79,6 +79,14 @@ pub trait StateMachine: Send + 'static {
         let _ = entries;
     }
 
+    /// Called in a group of one member after [`StateMachine::apply`] has failed for these entries. If other entries may still succeed,
+    /// it discards the unfinished step, and returns the output for a command that is rejected for this error.
+    #[doc(hidden)]
+    fn roll_back(&mut self, error: &ApplyError, entries: &[Entry]) -> Option<Self::Output> {
+        let _ = (error, entries);
+        None
+    }
+
     /// Called once per tick that is not skipped. Pushes the commands that the leader should propose now, such as the
     /// expiry of leases; they are dropped when this member does not lead, or a full disk has no room for them.
     fn tick(&mut self, context: TickContext, proposals: &mut Vec<Bytes>);

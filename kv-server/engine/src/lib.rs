@@ -82,6 +82,13 @@ impl EngineError {
         Self::new(context, std::io::Error::other(text.into()))
     }
 
+    /// Whether a part of one table is damaged. The engine keeps running, and serves all other rows.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_table_damage(&self) -> bool {
+        self.source.is::<trouble::TableDamage>()
+    }
+
     /// What to make of it.
     #[must_use]
     pub fn trouble(&self) -> Trouble {
@@ -254,6 +261,17 @@ pub trait Engine: Send + Sync + 'static {
     /// The same for a deletion, which may use more of the disk. On a full disk the engine releases its reserve for it.
     #[doc(hidden)]
     fn room_for_deletes(&self) -> Option<u64> {
+        None
+    }
+
+    /// From now on, a read that meets a damaged page tries to correct it, which may take a second for each page. For a caller that
+    /// cannot do without the page.
+    #[doc(hidden)]
+    fn correct_pages(&self) {}
+
+    /// Describes the damage that this run has found in a table that is still in use.
+    #[doc(hidden)]
+    fn damage(&self) -> Option<String> {
         None
     }
 

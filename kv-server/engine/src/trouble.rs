@@ -4,6 +4,7 @@
 //! that has to treat a sync differently from other calls says so itself.
 
 use std::error::Error;
+use std::fmt;
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
@@ -51,6 +52,21 @@ impl Trouble {
         }
     }
 }
+
+/// The source of an error that concerns only one table.
+#[derive(Debug)]
+pub(crate) struct TableDamage {
+    pub(crate) table: u64,
+    pub(crate) text: String,
+}
+
+impl fmt::Display for TableDamage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+impl Error for TableDamage {}
 
 /// How often something is repeated; with the pauses between, that takes a second. The thread that decides for all groups reads too,
 /// when it applies: others may lead meanwhile, where giving up would end the member.

@@ -68,10 +68,25 @@ pub(super) fn not_rebuilt(error: NodeError) -> NodeError {
         return error;
     };
     let text = format!(
-        "{source}; the engine was not rebuilt: run `flotilla engine verify`, then replace the member or restore a backup"
+        "{source}; the engine was not rebuilt: run `flotilla engine verify`, then replace the member, restore a backup, or copy the \
+         intact data with `flotilla log salvage`"
     );
     NodeError::Engine(EngineError {
         context: context.clone(),
+        source: text.into(),
+    })
+}
+
+/// The error of a start whose host has failed for this cause.
+pub(super) fn replay_failed(engine: &dyn Engine, cause: String) -> NodeError {
+    if engine.damage().is_none() {
+        return NodeError::Host(cause);
+    }
+    let text = format!(
+        "{cause}; the next start rebuilds the engine if it can; otherwise restore a backup, or copy the intact data with `flotilla log salvage`"
+    );
+    NodeError::Engine(EngineError {
+        context: "replay the log".to_owned(),
         source: text.into(),
     })
 }
@@ -141,7 +156,12 @@ pub(super) fn open_read_only(
     let dir = data_dir.join("engine");
     let overlay = Arc::new(overlay_of(disk, &dir, limit, &options));
     match LsmEngine::open_in(overlay, &dir, options, &mut || Ok(())) {
-        Ok(engine) => Ok(Arc::new(engine.without_headroom())),
+        Ok(engine) => {
+            if engine.verify_suspects().is_err() {
+                engine.correct_pages();
+            }
+            Ok(Arc::new(engine.without_headroom()))
+        }
         Err(error) if error.trouble() == Trouble::Damage => {
             let text = format!(
                 "{error}; open the directory, or a copy of it, for writing, which rebuilds the engine if the log allows it"

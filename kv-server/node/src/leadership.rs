@@ -63,7 +63,13 @@ impl Node {
                 Err(HostError::NotLeader(_) | HostError::LeaderChanged) => {
                     std::thread::park_timeout(LEADER_POLL);
                 }
-                Err(error) => return Err(NodeError::Host(error.to_string())),
+                Err(error) => {
+                    let cause = self
+                        .handle
+                        .failure()
+                        .map_or_else(|| error.to_string(), str::to_owned);
+                    return Err(super::engine::replay_failed(self.engine.as_ref(), cause));
+                }
             }
         }
         Ok(Some(false))

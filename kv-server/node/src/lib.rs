@@ -185,19 +185,21 @@ impl Node {
         observers: Observers,
     ) -> Result<Self, NodeError> {
         let on_failure = Arc::new(Mutex::new(Some(on_failure)));
-        let attempt = || {
+        let attempt = |corrects_pages| {
+            let mut options = options.clone();
+            options.corrects_pages = corrects_pages;
             let on_failure = Arc::clone(&on_failure);
             let report = move |cause: &str| {
                 if let Some(report) = on_failure.lock().ok().and_then(|mut once| once.take()) {
                     report(cause);
                 }
             };
-            Self::start_once(config, options.clone(), Box::new(report), observers.clone())
+            Self::start_once(config, options, Box::new(report), observers.clone())
         };
-        match attempt() {
-            // The failed read has marked its table as suspect, so the next attempt rebuilds the engine if it can.
-            Err(error) if !options.read_only && error.engine_damage().is_some() => {
-                attempt().map_err(engine::not_rebuilt)
+        match attempt(false) {
+            // The failed read has marked its table as suspect, so the next attempt rebuilds the engine, or corrects the page.
+            Err(error) if error.engine_damage().is_some() => {
+                attempt(true).map_err(engine::not_rebuilt)
             }
             started => started,
         }

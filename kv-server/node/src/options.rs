@@ -35,6 +35,8 @@ pub struct NodeOptions {
     pub(super) zone: Option<String>,
     pub(super) read_only: bool,
     pub(super) frozen: bool,
+    /// An earlier attempt to start has met damage.
+    pub(super) corrects_pages: bool,
     pub(super) joins: Option<String>,
     pub(super) history: Option<Wish>,
     pub(super) disk: Option<Disk>,

@@ -58,6 +58,9 @@ impl Node {
         let log = start.open_log()?;
         let snapshots = start.compare_snapshots(&log)?;
         let engine = start.open_engine(&log, &snapshots, FlushObserver(Some(observers.flush)))?;
+        if options.corrects_pages || engine.damage().is_some() {
+            engine.correct_pages();
+        }
         let survey = Survey::of(engine.as_ref())?;
         let log = start.reach_engine(log, &survey)?;
         start.run_groups(snapshots, engine, log, counters, on_failure)

@@ -42,6 +42,7 @@ pub(crate) fn of_error(error: RangedError) -> Status {
         RangedError::NotReady(ref text) if text == RangedError::CORRUPT => {
             status("NO_LEADER", Code::Unavailable, error)
         }
+        RangedError::NotReady(_) if error.is_damage() => status("DAMAGED", Code::DataLoss, error),
         RangedError::NotReady(_) => status("NOT_READY", Code::FailedPrecondition, error),
         RangedError::Refused(range, refusal) => of_refusal(range, refusal),
     }

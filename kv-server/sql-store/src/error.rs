@@ -36,6 +36,8 @@ pub enum StoreErrorKind {
     Invalid,
     /// The store has stopped.
     Closed,
+    /// The request needs rows of a damaged file, which the message names.
+    Damaged,
 }
 
 /// The reason why a call of a store failed.

@@ -19,6 +19,7 @@
 //! index that this log has on disk.
 
 mod open;
+mod reject;
 pub mod repair;
 mod restore;
 
@@ -427,9 +428,9 @@ impl<S: StateMachine> Group<S> {
             membership = Some(decoded);
         }
         self.outputs.clear();
-        self.machine
-            .apply(&entries, membership.as_ref(), &mut self.outputs)
-            .map_err(GroupError::Apply)?;
+        if let Err(error) = (self.machine).apply(&entries, membership.as_ref(), &mut self.outputs) {
+            self.apply_or_reject(error, &entries, membership.as_ref())?;
+        }
         assert_eq!(
             self.outputs.len(),
             entries.len(),

@@ -41,7 +41,11 @@ impl Tombstones {
         };
         let (hash, mut hides) = (xxh3_64(key), false);
         for extent in older.iter().filter_map(|run| run.find(key)) {
-            if extent.table.may_contain(key, hash)? {
+            let may_contain = match extent.table.may_contain(key, hash) {
+                Err(error) if error.is_table_damage() => true,
+                known => known?,
+            };
+            if may_contain {
                 hides = true;
                 if !charges {
                     break;

@@ -6,6 +6,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use raft_log::vfs::{OpenMode, Vfs};
 use tracing::{info, warn};
@@ -163,6 +164,9 @@ pub(super) fn verify_suspects(files: &Files, runs: &Runs) -> Result<(), EngineEr
     let ids = names.iter().filter_map(|name| id_of(name, SUSPECT_SUFFIX));
     for table in ids.filter_map(|id| named.get(&id)) {
         match verify_table(table, &mut 0) {
+            Ok(()) if table.is_corrected.load(Relaxed) => {
+                return Err(damaged(&table.path(), "a block has a wrong byte"));
+            }
             Ok(()) => {
                 result = result.and(remove(&*files.vfs, &files.path(table.id, SUSPECT_SUFFIX)))
             }

@@ -82,6 +82,8 @@ pub(super) struct Files {
     pub(super) has_paid: AtomicBool,
     /// An engine is running on the directory. An inspection, or a snapshot that outlives its engine, must not create files.
     pub(super) is_running: AtomicBool,
+    /// See [`Engine::correct_pages`](crate::Engine::correct_pages).
+    pub(super) corrects_pages: AtomicBool,
     /// Tables with an open file, in the order in which they were opened.
     open: Mutex<VecDeque<Weak<Table>>>,
 }
@@ -101,6 +103,7 @@ impl Files {
             signal: Signal::default(),
             has_paid: AtomicBool::new(false),
             is_running: AtomicBool::new(false),
+            corrects_pages: AtomicBool::new(false),
             open: Mutex::default(),
         })
     }
@@ -203,6 +206,11 @@ impl Buffer {
     #[inline]
     pub(super) fn bytes(&self) -> &[u8] {
         &self.0
+    }
+
+    #[inline]
+    pub(super) fn bytes_mut(&mut self) -> &mut [u8] {
+        &mut self.0
     }
 }
 

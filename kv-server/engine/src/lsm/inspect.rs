@@ -216,7 +216,7 @@ pub(super) fn verify_table(table: &Arc<Table>, offset: &mut u64) -> Result<(), E
             *offset = block.offset;
             bytes.resize(block.len as usize, 0);
             table.read(&mut bytes, block.offset)?;
-            table.verify_page(*block, &bytes)?;
+            table.verify_page(*block, &mut bytes)?;
             let page = Page::new(&bytes);
             for row in 0..page.rows {
                 let key = [page.prefix(), page.row(row).0].concat();

@@ -33,6 +33,7 @@ mod bugs;
 mod cache;
 mod codec;
 mod copy;
+mod correction;
 mod cursor;
 mod digest;
 mod directory;
@@ -491,6 +492,15 @@ impl Engine for LsmEngine {
             self.shared.files.signal.notify();
         }
         room
+    }
+
+    fn correct_pages(&self) {
+        self.shared.files.corrects_pages.store(true, Relaxed);
+    }
+
+    fn damage(&self) -> Option<String> {
+        let view = self.shared.view.load();
+        extents(&view.base.runs).find_map(|extent| extent.table.damage.get().cloned())
     }
 
     fn begin_close(&self) {

@@ -9,6 +9,7 @@
 //! | the newer runs have half the bytes of the oldest, or tombstones for a quarter of its rows | all runs |
 //! | reads or deletions have paid for an extent | the newer runs into that extent |
 //! | half of a table is unused, has expired, or is tombstones that hide nothing | its extents, each by itself |
+//! | a read has corrected a block of a table | the same |
 //! | a request to reclaim space | all runs, and every extent with garbage |
 
 use std::collections::BTreeMap;
@@ -208,6 +209,8 @@ pub(super) struct Planner {
     turns: usize,
     /// Nothing was to do at the last look, and the runs have not changed since.
     is_settled: bool,
+    /// Runs with lower ids are not merged, because a merge cannot pass the damage in the newest of them.
+    first_mergeable: u64,
 }
 
 impl Planner {
@@ -217,10 +220,30 @@ impl Planner {
 
     /// Starts a merge that frees all space that can be freed. No step may be running.
     pub(super) fn start_reclaim(&mut self, runs: &Runs) {
+        self.abandon_merges();
+        self.reclaim = Merge::of(self.mergeable(runs), true);
+    }
+
+    pub(super) fn abandon_merges(&mut self) {
         *self = Self {
-            reclaim: Merge::of(runs, true),
+            first_mergeable: self.first_mergeable,
             ..Self::default()
         };
+    }
+
+    /// Merges only runs that are newer than a damaged table from now on. False if that changes nothing.
+    pub(super) fn avoid(&mut self, table: u64, runs: &Runs) -> bool {
+        let has_it = |run: &&Arc<Run>| run.extents.iter().any(|extent| extent.table.id == table);
+        let Some(run) = self.mergeable(runs).iter().find(has_it) else {
+            return false;
+        };
+        self.first_mergeable = run.id + 1;
+        self.abandon_merges();
+        true
+    }
+
+    fn mergeable<'a>(&self, runs: &'a Runs) -> &'a Runs {
+        &runs[..runs.partition_point(|run| run.id >= self.first_mergeable)]
     }
 
     pub(super) fn is_reclaiming(&self) -> bool {
@@ -230,7 +253,8 @@ impl Planner {
     /// The runs that the largest merge does not cover. Its own runs stay until its last step, so a flush must not wait for them.
     pub(super) fn backlog(&self, runs: &Runs) -> usize {
         let largest = self.reclaim.as_ref().or(self.tiers.first());
-        runs.partition_point(|run| largest.is_none_or(|merge| run.id > merge.newest))
+        self.mergeable(runs)
+            .partition_point(|run| largest.is_none_or(|merge| run.id > merge.newest))
     }
 
     fn merge(&mut self, turn: Turn) -> Option<&mut Merge> {
@@ -253,6 +277,7 @@ impl Planner {
         files: &Files,
         is_flushing: bool,
     ) -> Result<Option<(Turn, Step)>, EngineError> {
+        let (all, runs) = (runs, self.mergeable(runs));
         self.is_settled &= !files.has_paid.swap(false, Ordering::AcqRel);
         while !self.is_settled {
             self.start_merges(runs, files);
@@ -260,7 +285,8 @@ impl Planner {
             if self.extent.is_none() && self.reclaim.is_none() && !is_flushing {
                 // A merge of whole runs leaves partly used tables behind it until it is complete.
                 let is_quiet = self.tiers.is_empty();
-                self.extent = paid(runs).or_else(|| is_quiet.then(|| wasteful(runs, files))?);
+                self.extent =
+                    paid(runs).or_else(|| is_quiet.then(|| wasteful(all, runs.len(), files))?);
             }
             let smallest = Turn::Tier(self.tiers.len().saturating_sub(1));
             let turns = [
@@ -338,14 +364,14 @@ fn paid(runs: &Runs) -> Option<Merge> {
     })
 }
 
-/// A rewrite of an extent whose table is mostly garbage.
-fn wasteful(runs: &Runs, files: &Files) -> Option<Merge> {
+/// A rewrite of an extent whose table is mostly garbage or was corrected, in one of the newest `count` runs.
+fn wasteful(runs: &Runs, count: usize, files: &Files) -> Option<Merge> {
     let mut used = BTreeMap::<u64, u64>::new();
     for extent in extents(runs) {
         let used = used.entry(extent.table.id).or_default();
         *used = used.saturating_add(extent.size.bytes);
     }
-    (0..runs.len()).find_map(|at| {
+    (0..count).find_map(|at| {
         let extent = runs[at].extents.iter().find(|extent| {
             let (all, used) = (extent.table.file_bytes(), used[&extent.table.id]);
             let is_unused = all.saturating_sub(used) > used.max(files.small_bytes() / 2);
@@ -355,6 +381,7 @@ fn wasteful(runs: &Runs, files: &Files) -> Option<Merge> {
             };
             is_unused
                 || extent.is_half_expired()
+                || extent.table.is_corrected.load(Ordering::Relaxed)
                 || (extent.size.tombstones > extent.size.rows / 2 && hides_nothing())
         })?;
         Merge::into_extent(&runs[at..=at], extent)

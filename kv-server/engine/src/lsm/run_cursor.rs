@@ -154,7 +154,7 @@ impl Window {
         }
         let start = (block.offset - self.range.start) as usize;
         let place = start..start + block.len as usize;
-        table.verify_page(block, &self.buffer.bytes()[place.clone()])?;
+        table.verify_page(block, &mut self.buffer.bytes_mut()[place.clone()])?;
         Ok(place)
     }
 }

@@ -22,13 +22,16 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::bugs::{Bug, bug};
 use super::cache::{Cache, PageSlot, PageSlots};
 use super::codec::Reader;
+use super::correction::Corrections;
 use super::files::{Buffer, Files, SUSPECT_SUFFIX, TABLE_SUFFIX, damaged};
 use super::filter::Filter;
 use super::keys::Fences;
 use super::page::Page;
+use crate::trouble::TableDamage;
 use crate::{EngineError, Patience, Trouble};
 
 pub(super) const MAGIC: &[u8; 8] = b"FLOTTAB4";
+const PAGE: &str = "page";
 /// After so many gets in a row have found their keys in a section, the next one skips the filter, which would cost it a load from main
 /// memory. So at most one get in 17 reads a page that the filter would have saved.
 const HITS_WITHOUT_FILTER: u8 = 16;
@@ -170,7 +173,11 @@ pub(super) struct Table {
     pub(super) least_until: AtomicU64,
     directory: OnceLock<Directory>,
     file: ArcSwapOption<Box<dyn VfsFile>>,
-    is_damaged: AtomicBool,
+    /// The first damage that a read has found.
+    pub(super) damage: OnceLock<String>,
+    corrections: Corrections,
+    /// A block had to be corrected, so the table should be rewritten.
+    pub(super) is_corrected: AtomicBool,
     has_failed: AtomicBool,
 }
 
@@ -184,7 +191,9 @@ impl Table {
             least_until: AtomicU64::new(0),
             directory: OnceLock::new(),
             file: ArcSwapOption::empty(),
-            is_damaged: AtomicBool::new(false),
+            damage: OnceLock::new(),
+            corrections: Corrections::default(),
+            is_corrected: AtomicBool::new(false),
             has_failed: AtomicBool::new(false),
         })
     }
@@ -250,10 +259,15 @@ impl Table {
             // The file may exist already. After any other failure, the next read of the damage tries again.
             let _ = self.files.vfs.open(&path, OpenMode::CreateNew);
         }
-        if !self.is_damaged.swap(true, Relaxed) {
+        let (table, text) = (self.id, error.source.to_string());
+        if self
+            .damage
+            .set(format!("{}: {text}", self.path().display()))
+            .is_ok()
+        {
             tracing::error!(%error, "a table is damaged: restart the member, which rebuilds the storage engine if it can");
         }
-        error
+        EngineError::new(error.context, TableDamage { table, text })
     }
 
     #[cold]
@@ -268,25 +282,41 @@ impl Table {
     }
 
     #[inline]
-    fn verify(&self, what: &str, block: Block, bytes: &[u8]) -> Result<(), EngineError> {
-        let (expected, found) = (block.checksum, xxh3_64(bytes));
-        if found == expected {
-            return Ok(());
+    fn verify(&self, what: &str, block: Block, bytes: &mut [u8]) -> Result<(), EngineError> {
+        match xxh3_64(bytes) == block.checksum {
+            true => Ok(()),
+            false => self.correct(what, block, bytes),
         }
-        let offset = block.offset;
+    }
+
+    /// Reports a wrong checksum, and tries to correct the block. A running engine always tries that for an index or a directory, because
+    /// they hide many undamaged pages.
+    #[cold]
+    fn correct(&self, what: &str, block: Block, bytes: &mut [u8]) -> Result<(), EngineError> {
+        let (offset, expected, found) = (block.offset, block.checksum, xxh3_64(bytes));
         let text = format!(
             "the {what} at offset {offset} is damaged: expected checksum {expected:016x}, found {found:016x}"
         );
-        Err(self.damaged(text))
+        let error = self.damaged(text);
+        let may_correct = self.files.corrects_pages.load(Relaxed)
+            || (what != PAGE && self.files.is_running.load(Relaxed));
+        if !may_correct || !self.corrections.apply(offset, bytes, expected) {
+            return Err(error);
+        }
+        if !self.is_corrected.swap(true, Relaxed) {
+            tracing::warn!(%error, "corrected one wrong byte by the checksum: check the disk and the memory");
+            self.files.report_paid();
+        }
+        Ok(())
     }
 
-    pub(super) fn verify_page(&self, block: Block, bytes: &[u8]) -> Result<(), EngineError> {
+    pub(super) fn verify_page(&self, block: Block, bytes: &mut [u8]) -> Result<(), EngineError> {
         if !bug(Bug::PageNotVerified) {
-            self.verify("page", block, bytes)?;
+            self.verify(PAGE, block, bytes)?;
         }
         match Page::is_valid(bytes) {
             true => Ok(()),
-            false => Err(self.malformed("page", block)),
+            false => Err(self.malformed(PAGE, block)),
         }
     }
 

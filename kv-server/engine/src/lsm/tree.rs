@@ -85,6 +85,7 @@ impl Extent {
         self.size.tombstones > 0
             || self.size.bytes < self.table.file_bytes()
             || self.may_have_expired()
+            || self.table.is_corrected.load(Relaxed)
     }
 
     pub(super) fn may_have_expired(&self) -> bool {
@@ -98,8 +99,11 @@ impl Extent {
     }
 
     fn part(&self, from: &Bytes, to: &Bytes) -> Result<Arc<Self>, EngineError> {
-        let (first, last) = (self.table.page_of(from)?, self.table.page_of(to)?);
-        let bytes = last.end().saturating_sub(first.offset).min(self.size.bytes);
+        let bytes = match (self.table.page_of(from), self.table.page_of(to)) {
+            (Ok(first), Ok(last)) => last.end().saturating_sub(first.offset).min(self.size.bytes),
+            (Err(error), _) | (_, Err(error)) if !error.is_table_damage() => return Err(error),
+            _ => self.size.bytes,
+        };
         let share = |all: u64| {
             let scaled = u128::from(all) * u128::from(bytes.max(1));
             scaled.div_ceil(self.size.bytes.max(1).into()) as u64

@@ -384,11 +384,15 @@ impl Deadlines {
             self.change(id, |lease| {
                 lease.proposed = round;
                 lease.checkpoint_at = None;
-                lease.retry_at = Some(clock + RETRY);
-                items.push(lease_expire::Item {
-                    id,
-                    granted_index: lease.info.granted.0,
-                });
+                let is_retry = lease.retry_at.replace(clock + RETRY).is_some();
+                let granted_index = lease.info.granted.0;
+                let item = lease_expire::Item { id, granted_index };
+                if is_retry && clock.saturating_sub(lease.deadline) >= 2 * RETRY {
+                    // One damaged key gets a whole command rejected, and must not keep other leases alive.
+                    proposals.push(encode(Op::LeaseExpire(LeaseExpire { items: vec![item] })));
+                } else {
+                    items.push(item);
+                }
             });
         }
         if !items.is_empty() {

@@ -111,6 +111,17 @@ pub enum RangedError {
 }
 
 impl RangedError {
+    /// The start of the text of [`Self::NotReady`] for a request that needs damaged rows.
+    #[doc(hidden)]
+    pub const DAMAGED: &str = "the request needs damaged data";
+
+    /// Whether the request needs damaged rows, so that a retry is useless.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_damage(&self) -> bool {
+        matches!(self, Self::NotReady(text) if text.starts_with(Self::DAMAGED))
+    }
+
     /// The text of [`Self::NotReady`] from a member under the CORRUPT alarm.
     #[doc(hidden)]
     pub const CORRUPT: &str = "the CORRUPT alarm is raised for this member; use another member";

@@ -30,6 +30,7 @@ use crate::mvcc::read::Read as _;
 use crate::state::codec::{
     PREFIX, RANGE_LIVE, RANGE_PAST, RANGE_TABLES, RANGE_VERSION, RANGE_WRITTEN, damaged, record,
 };
+use crate::state::damage;
 use crate::state::install::PAIR_OVERHEAD_BYTES;
 use crate::state::linear::{INSTALL_STEP_BYTES, UPKEEP_PAUSE};
 use crate::state::snapshot::{Content, Pairs};
@@ -637,8 +638,21 @@ impl StateMachine for RangeMachine {
                 }
                 self.upkeep_from = context.tick + UPKEEP_PAUSE;
             }
+            Err(error) if error.is_table_damage() => {
+                self.upkeep_from = damage::postpone(self.engine.as_ref(), &error, context.tick);
+            }
             Err(error) => self.failure = Some(error),
         }
+    }
+
+    fn roll_back(&mut self, error: &ApplyError, _: &[Entry]) -> Option<CommandOutput> {
+        let text = damage::rejection(self.engine.as_ref(), error)?;
+        let (written, _) = Self::open(Arc::clone(&self.engine), self.group).ok()?;
+        (self.meta, self.attempts) = (written.meta, written.attempts);
+        self.store.note_damage(&text);
+        // A split may be among the entries that were written.
+        self.store.tell();
+        Some(Err(crate::Error::Damaged(text)))
     }
 
     fn take_failure(&mut self) -> Option<ApplyError> {

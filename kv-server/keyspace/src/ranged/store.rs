@@ -22,14 +22,22 @@ use super::{attempts, codec, hash};
 use crate::mvcc::read::Read as _;
 use crate::state::admission::{SMALL_BYTES, delete_cost};
 use crate::state::codec::{Fields, Keys, RANGE_LIVE};
+use crate::state::damage;
 use crate::state::live::INLINE_BYTES_MAX;
 use flotilla_engine::{Engine, EngineError, Snapshot};
 
 /// The state that the machine keeps in memory for readers.
-#[derive(Default)]
 struct Recent {
+    engine: Arc<dyn Engine>,
     deletions: Mutex<Deletions>,
     gaps: Mutex<Gaps>,
+    damage: Mutex<Option<Arc<str>>>,
+}
+
+impl Recent {
+    fn damage(&self) -> MutexGuard<'_, Option<Arc<str>>> {
+        self.damage.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 /// The read side of a range.
@@ -58,11 +66,17 @@ fn unreadable(error: EngineError) -> StateError {
 
 impl RangeStore {
     pub(super) fn new(engine: Arc<dyn Engine>, group: GroupId, parts: Parts) -> Self {
+        let recent = Recent {
+            engine: Arc::clone(&engine),
+            deletions: Mutex::default(),
+            gaps: Mutex::default(),
+            damage: Mutex::default(),
+        };
         Self {
             engine,
             group,
             parts: RwLock::new(parts),
-            recent: Arc::default(),
+            recent: Arc::new(recent),
             changed: OnceLock::new(),
             checked: OnceLock::new(),
             incoming: Mutex::default(),
@@ -99,6 +113,17 @@ impl RangeStore {
 
     pub(super) fn announce(&self, incoming: Incoming) {
         *self.incoming.lock().unwrap_or_else(PoisonError::into_inner) = Some(incoming);
+    }
+
+    /// The message of the last read or command that has met a damaged table. Each failure has its own allocation.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn damage(&self) -> Option<Arc<str>> {
+        self.recent.damage().clone()
+    }
+
+    pub(super) fn note_damage(&self, text: &str) {
+        *self.recent.damage() = Some(text.into());
     }
 
     pub(super) fn deletions(&self) -> MutexGuard<'_, Deletions> {
@@ -250,7 +275,7 @@ impl RangeView {
         span: &Span,
         see: &mut dyn FnMut(&[u8], Timestamp) -> ControlFlow<()>,
     ) -> Result<(), StateError> {
-        (self.reading(Timestamp::MAX).written(span, see)).map_err(unreadable)
+        (self.reading(Timestamp::MAX).written(span, see)).map_err(|error| self.failed(error))
     }
 
     /// The change of a key at exactly a timestamp above the floor: its new value, or none for a deletion. Deleting an absent key is no
@@ -260,10 +285,22 @@ impl RangeView {
     /// The engine's.
     #[doc(hidden)]
     pub fn change(&self, key: &Bytes, at: Timestamp) -> Result<Option<Option<Bytes>>, StateError> {
-        match self.reading(at).exact(key).map_err(unreadable)? {
+        match self
+            .reading(at)
+            .exact(key)
+            .map_err(|error| self.failed(error))?
+        {
             Some(None) if self.get(key, at)?.is_none() => Ok(None),
             found => Ok(found),
         }
+    }
+
+    #[cold]
+    fn failed(&self, error: EngineError) -> StateError {
+        if let Some(text) = damage::explain(self.recent.engine.as_ref(), &error) {
+            *self.recent.damage() = Some(text.into());
+        }
+        unreadable(error)
     }
 
     fn reading(&self, at: Timestamp) -> Reading<'_> {
@@ -284,7 +321,9 @@ impl View for RangeView {
     }
 
     fn get(&self, key: &Bytes, below: Timestamp) -> Result<Option<Version>, StateError> {
-        self.reading(below).get(key).map_err(unreadable)
+        self.reading(below)
+            .get(key)
+            .map_err(|error| self.failed(error))
     }
 
     fn scan(
@@ -293,7 +332,7 @@ impl View for RangeView {
         below: Timestamp,
         see: &mut dyn FnMut(Version<&[u8]>) -> bool,
     ) -> Result<(), StateError> {
-        (self.reading(below).scan(span, false, see)).map_err(unreadable)
+        (self.reading(below).scan(span, false, see)).map_err(|error| self.failed(error))
     }
 
     fn scan_backward(
@@ -302,7 +341,7 @@ impl View for RangeView {
         below: Timestamp,
         see: &mut dyn FnMut(Version<&[u8]>) -> bool,
     ) -> Result<(), StateError> {
-        (self.reading(below).scan(span, true, see)).map_err(unreadable)
+        (self.reading(below).scan(span, true, see)).map_err(|error| self.failed(error))
     }
 
     fn has(&self, key: &Bytes, at: Timestamp) -> Result<bool, StateError> {
@@ -310,13 +349,15 @@ impl View for RangeView {
         if at > self.meta.newest {
             return Ok(false);
         }
-        self.reading(at).has(key).map_err(unreadable)
+        self.reading(at)
+            .has(key)
+            .map_err(|error| self.failed(error))
     }
 
     fn request(&self, name: &RequestName) -> Result<Option<RequestRow>, StateError> {
         let found = self.snapshot.get(&codec::request(self.keys, name));
         let row = found.and_then(|record| record.map(codec::decode_request).transpose());
-        let row = row.map_err(unreadable)?;
+        let row = row.map_err(|error| self.failed(error))?;
         // Members remove them at their own pace.
         Ok(row.filter(|row| row.at > self.meta.standing.forgotten))
     }
@@ -332,13 +373,14 @@ impl View for RangeView {
     fn record(&self, attempt: &Attempt) -> Result<Option<Record>, StateError> {
         let found = self.snapshot.get(&codec::attempt(self.keys, attempt));
         let found = found.and_then(|record| record.map(codec::decode_message).transpose());
-        Ok(found.map_err(unreadable)?.map(to_record))
+        Ok(found.map_err(|error| self.failed(error))?.map(to_record))
     }
 
     fn attempts(&self) -> Result<Vec<(Attempt, Record)>, StateError> {
         let all = codec::all_records(&self.snapshot, self.meta.rows());
         let all = all.map(|found| found.map(|(attempt, record)| (attempt, to_record(record))));
-        all.collect::<Result<_, _>>().map_err(unreadable)
+        all.collect::<Result<_, _>>()
+            .map_err(|error| self.failed(error))
     }
 }
 

@@ -277,6 +277,7 @@ impl From<&RangedError> for TxnError {
         let RangedError::Refused(range, refusal) = error else {
             let kind = match error {
                 RangedError::NoKeyspace(_) => TxnErrorKind::NoKeyspace,
+                _ if error.is_damage() => TxnErrorKind::Other,
                 RangedError::NotReady(_) => TxnErrorKind::Unavailable,
                 RangedError::Denied(_) => TxnErrorKind::Denied,
                 RangedError::Beyond(text) if text == RangedError::OVER_QUOTA => {

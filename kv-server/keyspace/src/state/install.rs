@@ -177,8 +177,11 @@ impl Sweep {
         engine: &Arc<dyn Engine>,
         keys: Keys,
     ) -> Result<Option<Self>, EngineError> {
-        let found = leftovers(engine, keys, 1)?;
-        Ok((!found.is_empty()).then(Self::new))
+        match leftovers(engine, keys, 1) {
+            // The search reads the pages with the first and the last key, which an open does not need.
+            Err(error) if error.is_table_damage() => Ok(None),
+            found => Ok((!found?.is_empty()).then(Self::new)),
+        }
     }
 
     /// True while the engine drops tables, and nothing new may be written where it does.

@@ -14,6 +14,7 @@ use raft_node::{Applied, ApplyError, Entry, Index, StateMachine, TickContext};
 use super::batch::Batch;
 use super::canonical;
 use super::codec::{Keys, Meta, damaged};
+use super::damage;
 use super::expiry::{self, Expiry};
 use super::install::{Install, Sweep};
 use super::log_entry::{Content, Decoded, Proposed};
@@ -581,8 +582,20 @@ impl StateMachine for LinearMachine {
                 }
                 self.upkeep_from = context.tick + UPKEEP_PAUSE;
             }
+            Err(error) if error.is_table_damage() => {
+                self.upkeep_from = damage::postpone(self.engine.as_ref(), &error, context.tick);
+            }
             Err(error) => self.failure = Some(error),
         }
+    }
+
+    fn roll_back(&mut self, error: &ApplyError, entries: &[Entry]) -> Option<CommandOutput> {
+        let text = damage::rejection(self.engine.as_ref(), error)?;
+        (self
+            .tables
+            .roll_back(&decode(entries).ok()?, &self.audience.store))
+        .ok()?;
+        Some(Err(crate::Error::Damaged(text)))
     }
 
     fn take_failure(&mut self) -> Option<ApplyError> {

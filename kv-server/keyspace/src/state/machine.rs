@@ -153,6 +153,10 @@ impl StateMachine for KvStateMachine {
         each!(self, machine => machine.tick(context, proposals));
     }
 
+    fn roll_back(&mut self, error: &ApplyError, entries: &[Entry]) -> Option<CommandOutput> {
+        each!(self, machine => machine.roll_back(error, entries))
+    }
+
     fn take_failure(&mut self) -> Option<ApplyError> {
         each!(self, machine => machine.take_failure())
     }

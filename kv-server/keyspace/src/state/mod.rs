@@ -9,6 +9,7 @@ pub(crate) mod backup;
 pub(crate) mod batch;
 pub(crate) mod canonical;
 pub(crate) mod codec;
+pub(crate) mod damage;
 pub(crate) mod expiry;
 pub(crate) mod full_disk;
 pub(crate) mod groups;

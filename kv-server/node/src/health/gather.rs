@@ -201,6 +201,7 @@ impl Known {
             leaderless_ranges: self.leaderless_ranges(&census, &quorums),
             redundancy: self.redundancy(&census, &keyspaces, &quorums),
             restoring: self.sources.ranges.restoring(),
+            damage: context.engine.damage(),
             lacks_restored_keyspaces: self.sources.ranges.lacks_restored_keyspaces(),
             vital_zones: census.vital_zones(&ranged.zones, &quorums),
             ranged,

@@ -303,6 +303,11 @@ pub(super) fn full_keyspaces(look: &Look<'_>) -> Vec<Measured> {
     names.map(|name| Measured::is(name, true, "")).collect()
 }
 
+pub(super) fn damage(look: &Look<'_>) -> Vec<Measured> {
+    let damage = look.sample.damage.iter();
+    damage.map(|text| Measured::is("", true, text)).collect()
+}
+
 pub(super) fn mismatches(look: &Look<'_>) -> Vec<Measured> {
     let all = look.sample.ranged.mismatches.iter();
     all.map(|(range, corrupt)| {

@@ -453,6 +453,22 @@ pub const RULES: &[Rule] = &[
         ..BASE
     },
     Rule {
+        name: "table-damaged",
+        title: "A table of the storage engine is damaged",
+        grades: &[critical(
+            "a read has found damage in a table that is still in use",
+            SO,
+            Hold::AT_ONCE,
+        )],
+        what: "a table is damaged: {detail}",
+        effect: "requests that need its damaged rows may fail",
+        advice: "check the disk, and restart the member, which repairs the engine if it can. If the alert returns, replace the member, \
+                 restore a backup, or run `flotilla log salvage`. To check the stopped member",
+        command: "flotilla engine verify",
+        measure: measure::damage,
+        ..BASE
+    },
+    Rule {
         name: "zone-vital",
         title: "The cluster depends on one zone",
         grades: &[warning(

@@ -56,6 +56,8 @@ pub struct Sample {
     pub(super) vital_zones: Vec<(String, String)>,
     /// The voters that this member knows to be catching up in some group, itself included.
     pub(super) lagging: Vec<NodeId>,
+    /// Damage in a table of the engine.
+    pub(super) damage: Option<String>,
     /// How long syncs of the log took.
     pub syncs: Spread,
     /// How long flushes of the engine took.

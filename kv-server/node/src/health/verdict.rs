@@ -83,7 +83,10 @@ pub(super) fn of(sample: &Sample, alerts: &[Alert], early: &[Alert], spare: Stri
         }
         Some(first)
             if waits.is_some()
-                || matches!(first.name, "alarm" | "quota-full" | "replica-corrupt") =>
+                || matches!(
+                    first.name,
+                    "alarm" | "quota-full" | "replica-corrupt" | "table-damaged"
+                ) =>
         {
             (
                 Overall::Degraded,

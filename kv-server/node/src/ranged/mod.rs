@@ -171,7 +171,9 @@ impl Inner {
         let Some(held) = self.held(MAP_GROUP) else {
             return Ok(Arc::default());
         };
-        let map = Map::read(&held.ground().place.store);
+        // A read that meets a damaged page turns its correction on.
+        let read = || Map::read(&held.ground().place.store);
+        let map = read().or_else(|_| read());
         let map = map.inspect_err(|_| self.is_map_old.store(true, Ordering::Release))?;
         self.leaders.retain(|range| map.of(range).is_some());
         Ok(Arc::clone(known.insert(Arc::new(map))))

@@ -127,6 +127,7 @@ pub(crate) fn store_error(error: StoreError) -> Error {
         StoreErrorKind::TooLarge => "54000",
         StoreErrorKind::Invalid => "22023",
         StoreErrorKind::Closed => "57P01",
+        StoreErrorKind::Damaged => "XX001",
         _ => "XX000",
     };
     Error::new(code, message)

@@ -160,30 +160,53 @@ fn swapped_pages_give_an_error_or_the_right_answer() {
 }
 
 #[test]
-fn merge_that_meets_damage_stops_the_engine_and_copies_none_of_it() {
-    let fs = SimFs::new(1);
-    let engine = open(&fs, small()).unwrap();
-    for index in 1..=2 {
-        engine.write(batch(index, [put("a", "1")])).unwrap();
-        engine.persist().unwrap();
+fn merge_corrects_one_wrong_byte_and_avoids_wider_damage_while_writes_continue() {
+    for wrong_bytes in [1, 2] {
+        let (fs, engine, path, _) = with_damaged_table(false);
+        if wrong_bytes == 2 {
+            fs.corrupt(&path, 11, 1).unwrap();
+        }
+        for index in 3..80 {
+            let rows = [put("0", "1"), put("b", &index.to_string())];
+            engine.write(batch(index, rows)).unwrap();
+            engine.persist().unwrap();
+            settle(&engine, Duration::ZERO);
+        }
+        engine.request_reclaim().unwrap();
+        settle(&engine, Duration::ZERO);
+        assert!(!engine.is_reclaiming().unwrap());
+        assert!(engine.shared.lock().base.runs.len() <= 2);
+        assert_eq!(engine.damage().is_some(), wrong_bytes == 2);
+        engine.close().unwrap();
+
+        let engine = open(&fs, small()).unwrap();
+        assert_eq!(engine.get(b"b").unwrap().unwrap(), "79");
+        assert_eq!(engine.verify_suspects().is_ok(), wrong_bytes == 1);
+        match engine.get(b"a") {
+            Ok(value) => assert_eq!((wrong_bytes, value), (1, Some("1".into()))),
+            Err(error) => {
+                assert!(wrong_bytes == 2 && error.to_string().contains(path.to_str().unwrap()));
+            }
+        }
     }
-    let before = names(&fs);
-    let path = path_of(before.iter().find(|name| name.ends_with(".tab")).unwrap());
-    fs.corrupt(&path, 10, 1).unwrap();
-    let error = (0..100)
-        .find_map(|_| engine.step(Duration::ZERO).err())
-        .unwrap();
-    assert!(
-        error.to_string().contains(path.to_str().unwrap()),
-        "{error}"
-    );
-    assert_eq!(error.trouble(), Trouble::Damage);
-    assert!(engine.write(batch(3, [])).is_err() && engine.close().is_err());
-    let mut after = names(&fs);
-    after.retain(|name| !name.ends_with(".suspect"));
-    assert_eq!(after, before);
-    let found = open(&fs, small()).unwrap().verify_suspects().unwrap_err();
-    assert_eq!(found.to_string(), error.to_string());
+}
+
+#[test]
+fn wrong_byte_anywhere_in_a_table_is_corrected() {
+    let (fs, engine, path, whole) = with_damaged_table(false);
+    drop(engine);
+    for offset in 0..whole.len() {
+        fs.write_file(&path, &whole).unwrap();
+        fs.corrupt(&path, offset as u64, [1, 0x80, 3][offset % 3])
+            .unwrap();
+        let engine = open(&fs, small()).unwrap();
+        if let Err(error) = engine.get(b"a") {
+            assert!(error.to_string().contains("the page"), "{error}");
+            engine.correct_pages();
+        }
+        assert_eq!(engine.get(b"a").unwrap().unwrap(), "1", "offset {offset}");
+        assert!(engine.verify_suspects().is_err(), "offset {offset}");
+    }
 }
 
 /// An engine with two tables. The one with the key `a` is damaged; its path and former bytes come along.

@@ -1,6 +1,7 @@
 //! Executes the planner's merge steps, and the requests to reclaim space.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,10 +11,11 @@ use crate::lsm::bugs::{Bug, bug};
 use crate::lsm::copy::{Copier, Progress, Tombstones};
 use crate::lsm::cursor::Cursor;
 use crate::lsm::options::LsmOptions;
-use crate::lsm::planner::{Action, Planner, Step, Turn};
+use crate::lsm::planner::{Action, Step, Turn};
 use crate::lsm::sample::Sample;
 use crate::lsm::shared::disk_full;
 use crate::lsm::tree::{Extent, Run, Size};
+use crate::trouble::TableDamage;
 use crate::{EngineError, Trouble};
 
 /// A merge step in progress.
@@ -197,6 +199,16 @@ impl Worker {
     ) -> Result<(), EngineError> {
         let step = (self.merging.as_ref()).map(|merging| (merging.turn, merging.step.to.clone()));
         self.discard_merging();
+        if let Some(TableDamage { table, .. }) = error.source.downcast_ref() {
+            self.files.corrects_pages.store(true, Relaxed);
+            if !std::mem::replace(&mut self.has_met_damage, true) {
+                return Ok(());
+            }
+            if self.planner.avoid(*table, &self.runs) {
+                tracing::error!(%error, "merges leave out this table and older ones, so the space of their deleted rows is not freed");
+                return Ok(());
+            }
+        }
         let trouble = self.retryable(error, &self.merge_retry)?;
         match (&mut self.reclaim, step) {
             (Some(pass), Some((Turn::Reclaim, to))) if trouble == Trouble::Full => {
@@ -206,7 +218,7 @@ impl Worker {
             (Some(pass), None) if trouble == Trouble::Full => {
                 // Not even the manifest has room, so the pass ends.
                 pass.has_skipped = true;
-                self.planner = Planner::default();
+                self.planner.abandon_merges();
             }
             _ => self.merge_retry.fail(now),
         }

@@ -4,7 +4,7 @@
 //! a merge. At most one flush or checkpoint and one merge step are in progress.
 //!
 //! Work that fails for lack of space or for a temporary reason is discarded and starts again with new files, so no sync is repeated over
-//! the same pages. Every other error stops the engine.
+//! the same pages. A merge corrects a damaged table or avoids it. Every other error stops the engine.
 
 mod merge;
 mod save;
@@ -92,6 +92,8 @@ pub(super) struct Worker {
     is_blocked: bool,
     /// [`Files::floors`] are those of the committed marks.
     has_floors: bool,
+    /// A merge has met a damaged table, and has been retried with correction.
+    has_met_damage: bool,
     steps: u64,
     /// The bytes that the last step has copied into an unfinished table.
     pub(super) copied: u64,
@@ -132,6 +134,7 @@ impl Worker {
             reserve_retry: Retry::default(),
             is_blocked: false,
             has_floors: false,
+            has_met_damage: false,
             steps: 0,
             copied: 0,
         };

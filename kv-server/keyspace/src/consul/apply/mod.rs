@@ -27,6 +27,7 @@ use raft_log::Index;
 use crate::consul::{Catalog, Change, Item};
 use crate::mvcc::read::Read;
 use crate::state::codec::{CATALOG, Keys, Meta, PREFIX, damaged};
+use crate::state::opened::Opened;
 use crate::state::tables::table::{Audience, Table};
 use flotilla_engine::EngineError;
 
@@ -67,6 +68,20 @@ impl Consul {
     /// Whether the keyspace is of this kind.
     pub(crate) fn is_kept(&self) -> bool {
         self.0.is_some()
+    }
+
+    /// Returns to the published state, without waking blocking queries.
+    pub(crate) fn roll_back(
+        &mut self,
+        state: &Opened,
+        catalog: &Catalog,
+    ) -> Result<(), EngineError> {
+        self.prepare(catalog.clone());
+        self.load(&state.snapshot, state.keys, &state.meta)?;
+        if let Some(state) = &mut self.0 {
+            state.news.clear();
+        }
+        Ok(())
     }
 
     /// Names the catalog that the next [`Table::load`] finds, so that it need not read all rows at once.

@@ -267,8 +267,11 @@ impl State {
         meta: &Meta,
     ) -> Result<(), EngineError> {
         let consul = meta.consul.expect(KIND);
-        let found = leftovers(read, keys, consul, &Bytes::new(), 1)?;
-        self.has_leftovers = !found.is_empty();
+        self.has_leftovers = match leftovers(read, keys, consul, &Bytes::new(), 1) {
+            // The search reads the pages with the first and the last key, which an open does not need.
+            Err(error) if error.is_table_damage() => false,
+            found => !found?.is_empty(),
+        };
         // One row is the mark.
         let filled = [(consul.filling, consul.filling + 1)];
         let has_begun = consul.filling != 0

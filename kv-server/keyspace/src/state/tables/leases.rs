@@ -63,6 +63,15 @@ impl Leases {
         self.news.push(LeaseNews::Revoked(id));
     }
 
+    /// Returns to the published leases. Unlike a load, this does not restart their TTLs.
+    pub(crate) fn roll_back(&mut self, published: Vec<LeaseInfo>) {
+        self.known = published
+            .into_iter()
+            .map(|lease| (lease.id, lease))
+            .collect();
+        self.news.clear();
+    }
+
     /// Records what leases have left.
     pub(crate) fn checkpoint(&mut self, request: &LeaseCheckpoint, rows: &mut Rows) {
         for item in &request.items {

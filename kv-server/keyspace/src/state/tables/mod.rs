@@ -13,6 +13,8 @@ use raft_node::core::Membership;
 
 use super::batch::{Batch, Rows};
 use super::codec::{Keys, Meta};
+use super::log_entry::{Content, Decoded};
+use super::store::Store;
 use super::types::CommandResult;
 use crate::Error;
 use crate::consul::apply::Consul;
@@ -63,6 +65,37 @@ impl Tables {
     ) -> Result<(), EngineError> {
         let mut all = self.all().into_iter();
         all.try_for_each(|table| table.load(read, keys, meta))
+    }
+
+    /// Returns to the published state after the batch of these entries has failed. A table is loaded again only if an entry may have
+    /// changed it, because loading the users ends all logins.
+    pub(crate) fn roll_back(
+        &mut self,
+        entries: &[Decoded],
+        store: &Store,
+    ) -> Result<(), EngineError> {
+        let state = store.open()?;
+        let load = |table: &mut dyn Table| table.load(&state.snapshot, state.keys, &state.meta);
+        self.leases.roll_back(store.leases());
+        self.consul.roll_back(&state, &store.consul().catalog())?;
+        for entry in entries {
+            let command = match &entry.content {
+                Content::Nothing => continue,
+                Content::Members(_) => return self.load(&state.snapshot, state.keys, &state.meta),
+                Content::Command(command) => command,
+            };
+            if command.origin.is_some() {
+                load(&mut self.duplicates)?;
+            }
+            match command.op {
+                Op::Auth(_) => load(&mut self.auth)?,
+                Op::SetAlarm(_) => load(&mut self.alarms)?,
+                Op::RegisterKeyspace(_) => load(&mut self.keyspaces)?,
+                Op::PublishMember(_) | Op::UpdateMember(_) => load(&mut self.members)?,
+                _ => {}
+            }
+        }
+        Ok(())
     }
 
     /// Adds the rows that a batch has once to it.

@@ -68,7 +68,9 @@ impl Ranges {
                 }
             }
             self.0.catch_up(MAP_GROUP).await.ok_or_else(no_leader)?;
-            Ok(self.0.map())
+            (self.0.applied_map()).map_err(|error| {
+                RangedError::NotReady(format!("cannot read the range directory: {error}"))
+            })
         })
     }
 
@@ -209,7 +211,12 @@ impl Ranges {
                     let leaderless = affected.iter().find(|range| range.leader == 0);
                     let range = leaderless.or(affected.first());
                     let range = range.map_or(MAP_GROUP, |range| GroupId(range.range));
-                    Err(RangedError::Refused(range, refusal))
+                    // A page is read by a client of its own.
+                    for one in &affected {
+                        client.damage.check(&self.0, GroupId(one.range));
+                    }
+                    let damage = client.damage.explain(&refusal);
+                    Err(damage.unwrap_or(RangedError::Refused(range, refusal)))
                 }
             }
         })

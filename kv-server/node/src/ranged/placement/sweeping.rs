@@ -36,6 +36,10 @@ async fn run(ranges: Arc<Inner>) {
                 }
                 wish(&ranges);
             }
+            Some(Err(error)) if error.is_table_damage() => {
+                ranges.disk.engine.correct_pages();
+                warn!(%error, "cannot remove rows that belong to no range; the next sweep retries");
+            }
             Some(Err(error)) => return ranges.disk.member.fail(error.to_string()),
             None => wish(&ranges),
         }

@@ -11,6 +11,7 @@ use multiraft::ranged::{
 use raft_log::GroupId;
 
 use super::ahead::{self, KEPT_FOR, Page};
+use super::damage::Damage;
 use super::{Fence, PATIENCE, wire};
 use crate::ranged::Inner;
 use crate::ranged::map::{Map, Row};
@@ -35,6 +36,7 @@ pub(in crate::ranged) struct Client<'a> {
     is_filling: bool,
     began: Instant,
     pub(in crate::ranged) terms: Terms<'a>,
+    pub(in crate::ranged) damage: Damage,
 }
 
 /// How the request of a SQL session differs from others.
@@ -59,6 +61,7 @@ impl Inner {
             is_filling: false,
             began: self.runtime.now(),
             terms: Terms::default(),
+            damage: Damage::default(),
         }
     }
 
@@ -134,7 +137,11 @@ impl Surroundings for Client<'_> {
         operations: Arc<[Operation]>,
     ) -> Option<Told> {
         if let Some(leader) = self.ranges.serving(range) {
-            return Some(leader.read(at, operations).await);
+            let told = leader.read(at, operations).await;
+            if matches!(told, Told::Nothing) {
+                self.damage.check(&self.ranges, range);
+            }
+            return Some(told);
         }
         let heard = Box::pin(self.ranges.call(range, wire::read(at, &operations))).await?;
         Some(wire::to_told(heard))
@@ -148,6 +155,11 @@ impl Surroundings for Client<'_> {
             ),
         };
         self.ranges.counts.sent(&taken);
+        match taken {
+            Taken::Nothing => self.damage.check(&self.ranges, range),
+            Taken::No(_) => {}
+            _ => self.damage.has_written.store(true, Ordering::Relaxed),
+        }
         if self.terms.fence.is_some() && taken == Taken::Yes(None) {
             // A session needs no outcomes, so the coordinator need not read them again.
             return Some(Taken::Yes(Some(Vec::new())));
@@ -216,7 +228,7 @@ impl Surroundings for Client<'_> {
         if self.keyspace.is_some() && self.row(&self.ranges.map()).is_none() {
             return false;
         }
-        if self.terms.fence.is_some_and(Fence::is_broken) {
+        if self.terms.fence.is_some_and(Fence::is_broken) || self.damage.is_lasting() {
             return false;
         }
         let waited = self.ranges.runtime.since(self.began);

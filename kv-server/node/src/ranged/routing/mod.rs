@@ -3,6 +3,7 @@
 pub(super) mod ahead;
 mod answers;
 pub(super) mod client;
+mod damage;
 pub(super) mod hashed;
 pub(super) mod leaders;
 mod pages;

@@ -88,7 +88,9 @@ impl Data {
     fn refused(&self, client: &Client<'_>, refusal: Refusal) -> StoreError {
         match refusal {
             Refusal::NoLeader if client.row(&self.ranges.0.map()).is_none() => no_database(),
-            refusal => of_refusal(refusal),
+            refusal => {
+                (client.damage.explain(&refusal)).map_or_else(|| of_refusal(refusal), of_error)
+            }
         }
     }
 
@@ -278,7 +280,11 @@ impl Data {
                 }
                 Some(Told::History(floor)) => return Err(of_refusal(Refusal::History(floor))),
                 Some(Told::Beyond(limit)) => return Err(of_refusal(Refusal::Beyond(limit))),
-                Some(Told::Moved | Told::Nothing) | None => {}
+                Some(Told::Moved | Told::Nothing) | None => {
+                    client
+                        .damage
+                        .check(&self.ranges.0, raft_log::GroupId(range.number));
+                }
             }
             if !client.pause().await {
                 return Err(self.refused(&client, Refusal::NoLeader));

@@ -51,6 +51,7 @@ pub(super) fn of_error(error: RangedError) -> StoreError {
         RangedError::Invalid(_) | RangedError::Denied(_) => Kind::Invalid,
         RangedError::Beyond(ref text) if text == RangedError::OVER_QUOTA => Kind::NoSpace,
         RangedError::Beyond(_) => Kind::TooLarge,
+        RangedError::NotReady(_) if error.is_damage() => Kind::Damaged,
         RangedError::NotReady(_) => Kind::NotReady,
     };
     StoreError::new(kind, error.to_string())

@@ -52,6 +52,7 @@ mod options;
 mod pending;
 mod ranged;
 mod room;
+mod salvage;
 #[cfg(feature = "serve")]
 mod serve;
 mod shared;
@@ -74,6 +75,8 @@ pub use cluster::{Certificates, Cluster, Member};
 pub use db::Db;
 pub use entry::{Change, Changes, Entry};
 pub use error::{Error, ErrorKind, Result};
+#[doc(inline)]
+pub use flotilla_node::salvage::Loss;
 pub use flotilla_proto::txn::traits;
 #[cfg(feature = "json")]
 pub use json::{Key, Table, TxnTable};

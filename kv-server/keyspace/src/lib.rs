@@ -23,6 +23,8 @@ pub mod ranged;
 #[doc(hidden)]
 pub mod replay;
 mod replica;
+#[doc(hidden)]
+pub mod salvage;
 mod scan;
 #[doc(hidden)]
 pub mod series;

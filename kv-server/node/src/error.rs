@@ -193,7 +193,7 @@ impl fmt::Display for NodeError {
             Self::EngineLost { dir, cause } => write!(
                 f,
                 "{cause}; the log does not reach back to the first entry and no snapshot covers the gap, so {} cannot be rebuilt: \
-                 restore the data directory from a backup",
+                 restore the data directory from a backup, or copy the intact data with `flotilla log salvage`",
                 dir.display()
             ),
             Self::SnapshotsLost { dir } => write!(

@@ -34,10 +34,19 @@ impl Node {
         &self,
         is_told: &mut dyn FnMut() -> bool,
     ) -> Result<Option<bool>, NodeError> {
+        self.wait_for_group(DATA_GROUP, is_told)
+    }
+
+    /// The same for any group of this member.
+    pub(super) fn wait_for_group(
+        &self,
+        group: GroupId,
+        is_told: &mut dyn FnMut() -> bool,
+    ) -> Result<Option<bool>, NodeError> {
         for _ in 0..LEADER_POLLS_MAX {
             let (sender, receiver) = mpsc::channel();
             self.handle
-                .read_barrier(DATA_GROUP, Box::new(move |done| drop(sender.send(done))));
+                .read_barrier(group, Box::new(move |done| drop(sender.send(done))));
             let answer = loop {
                 match receiver.recv_timeout(STOP_POLL) {
                     Ok(answer) => break answer,

@@ -69,6 +69,8 @@ mod restore;
 mod rests;
 mod roster;
 mod running;
+#[doc(hidden)]
+pub mod salvage;
 mod snapshots;
 mod start;
 mod text;

@@ -200,7 +200,7 @@ fn report(cause: &dyn std::error::Error, renewal: &Renewal) {
 }
 
 /// Lets the log of a member alone begin where its state ends, with nothing in it.
-fn restart(
+pub(super) fn restart(
     log: &Log,
     group: GroupId,
     base: Base,

@@ -18,6 +18,7 @@ use pb::{CompactionRequest, DeleteRangeRequest};
 
 use super::{Watched, client, put_many, start};
 use crate::binary;
+use crate::inspection::common::{damage_table, put_pages};
 use crate::memory;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -265,5 +266,26 @@ fn watcher_that_does_not_read_is_told_of_until_it_does() {
             Ok(())
         })
         .unwrap();
+    watched.server.stop().unwrap();
+}
+
+#[test]
+fn damaged_table_raises_an_alert_until_a_merge_has_rewritten_it() {
+    let dir = memory::tempdir().unwrap();
+    let setup = Setup::new(binary(), &dir.path().join("data"));
+    let server = start(&setup, 0, |_| Ok(()));
+    put_pages(&client(&setup));
+    server.stop().unwrap();
+    damage_table(&setup.data_dir, "value-15", 1);
+    let mut watched = Watched::new(start(&setup, 0, |_| Ok(())));
+    client(&setup).get("key-15", false).unwrap_err();
+    let told = watched.begins("table-damaged", Watched::sample);
+    assert_eq!(told.overall, Overall::Degraded);
+    client(&setup).put("key-15", "new").unwrap();
+    watched.ends("table-damaged", |watched| {
+        watched.when("rewritten table", |sample| {
+            format!("{sample:?}").contains("damage: None")
+        })
+    });
     watched.server.stop().unwrap();
 }

@@ -134,6 +134,30 @@ pub(crate) fn flip(path: &Path, offset: u64) {
     file.write_all_at(&[byte[0] ^ 0x10], offset).unwrap();
 }
 
+/// Flips a bit in so many bytes of a text in the engine's tables.
+pub(crate) fn damage_table(data_dir: &Path, text: &str, wrong_bytes: usize) {
+    for (path, bytes) in files(&data_dir.join("engine/4")) {
+        let found = bytes
+            .windows(text.len())
+            .position(|part| part == text.as_bytes());
+        for at in found.into_iter().flat_map(|at| at..at + wrong_bytes) {
+            flip(&path, at as u64);
+        }
+    }
+}
+
+/// Writes thirty keys that fill several pages. The value of `key-15` starts with `value-15`.
+pub(crate) fn put_pages(client: &flotilla_tests::cluster::Client) {
+    for number in 0..30 {
+        client
+            .put(
+                &format!("key-{number:02}"),
+                &format!("value-{number:.<900}"),
+            )
+            .unwrap();
+    }
+}
+
 /// Where the last batch of a segment ends, as `log ls` says.
 pub(crate) fn used(segment: &Path) -> u64 {
     let data_dir = segment.parent().unwrap().parent().unwrap();

@@ -4,7 +4,7 @@
     reason = "a test stops at the first thing that is not as it must be"
 )]
 
-mod common;
+pub(crate) mod common;
 mod engine;
 mod page;
 mod salvage;

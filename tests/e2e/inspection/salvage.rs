@@ -2,10 +2,12 @@
 
 use std::fs;
 
-use flotilla_tests::process::Setup;
+use flotilla_tests::cluster::Client;
+use flotilla_tests::process::{PATIENCE, Setup};
 
 use super::common::{
-    Found, count, files, fill, flip, inspect, put_many, segments, setup, stop, written,
+    Found, count, damage_table, files, fill, flip, inspect, put_many, put_pages, segments, setup,
+    stop, written,
 };
 
 /// Salvages to a new directory; the setup of a server on it.
@@ -171,6 +173,56 @@ fn salvage_of_rot_in_what_the_engine_holds_loses_nothing() {
     verified(&new);
     let server = new.start();
     assert_eq!(count(&server), 200);
+    stop(server);
+}
+
+#[test]
+fn server_survives_a_put_on_a_lost_page_and_salvage_lists_its_keys() {
+    let (_dir, setup) = setup();
+    let server = setup.start();
+    put_pages(&Client::new(server.url(), PATIENCE));
+    fill(&server);
+    stop(server);
+    damage_table(&setup.data_dir, "value-15", 2);
+    let server = setup.start();
+    let client = Client::new(server.url(), PATIENCE);
+    let rejected = client.put("key-15", "new").unwrap_err();
+    assert!(rejected.message().contains(".tab"), "{rejected}");
+    client.put("key-29", "new").unwrap();
+    stop(server);
+    assert_eq!(salvage(&setup, "from-log").0.value["loss"], false);
+
+    // Now the log cannot replace the engine.
+    let path = segments(&setup).remove(0);
+    let content = fs::read(&path).unwrap();
+    flip(
+        &path,
+        content
+            .windows(8)
+            .position(|part| part == b"value-15")
+            .unwrap() as u64,
+    );
+    let (found, new) = salvage(&setup, "new");
+    assert!(
+        found.code == 0 && found.stderr.contains("DATA WAS LOST"),
+        "{}",
+        found.stderr
+    );
+    let lost = found.value["lost"].as_array().unwrap().iter();
+    let keys: Vec<_> = lost.filter(|loss| loss["what"] == "lost").collect();
+    assert!(
+        keys.iter().any(|loss| loss["from"] == "key-15"),
+        "{}",
+        found.value
+    );
+    let server = new.start();
+    assert_eq!(count(&server), 30 - keys.len() as i64);
+    assert_eq!(
+        Client::new(server.url(), PATIENCE)
+            .put("key-15", "new")
+            .unwrap(),
+        None
+    );
     stop(server);
 }
 

@@ -104,7 +104,7 @@ fn outcome(report: &Report, dir: &Path) -> Result<(), Failure> {
         (Some(first), _) => Err(Failure::Damaged(format!(
             "damaged files: {}; the first error is: {}; to rebuild the engine from the log and its snapshots, move {} elsewhere and \
              start the server; if they do not reach back far enough, the start fails: put the directory back in place of the \
-             new, empty one, and replace the member or restore a backup",
+             new, empty one, and replace the member, restore a backup, or run `flotilla log salvage`",
             damaged.len(),
             message(first),
             dir.display()

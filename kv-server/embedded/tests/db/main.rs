@@ -11,6 +11,7 @@ mod catalog;
 #[cfg(feature = "cluster")]
 mod clusters;
 mod crashes;
+mod damage;
 mod directories;
 mod history;
 mod limits;

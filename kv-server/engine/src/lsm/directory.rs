@@ -109,7 +109,7 @@ pub(super) fn has_version(vfs: &dyn Vfs, dir: &Path) -> Result<bool, EngineError
     }
 }
 
-fn write_version(vfs: &dyn Vfs, dir: &Path) -> Result<(), EngineError> {
+pub(super) fn write_version(vfs: &dyn Vfs, dir: &Path) -> Result<(), EngineError> {
     let path = dir.join(VERSION_TEMPORARY);
     remove(vfs, &path)?;
     let written = vfs.open(&path, OpenMode::CreateNew).and_then(|file| {

@@ -123,6 +123,12 @@ impl Fences {
         self.prefix.len() + 16 * self.heads.len() + self.rests.len()
     }
 
+    /// The fence between the intervals `at` and `at + 1`.
+    pub(super) fn get(&self, at: usize) -> Option<Bytes> {
+        let rest = &self.rests[*self.starts.get(at)?..*self.starts.get(at + 1)?];
+        Some([&self.prefix[..], rest].concat().into())
+    }
+
     /// The interval of a key: the number of fences at or below it.
     #[inline]
     pub(super) fn interval(&self, key: &[u8]) -> usize {

@@ -57,6 +57,8 @@ mod reaper;
 mod reserve;
 mod retries;
 mod run_cursor;
+#[doc(hidden)]
+pub mod salvage;
 mod sample;
 mod shared;
 mod space;

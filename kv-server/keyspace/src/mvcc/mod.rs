@@ -16,6 +16,7 @@ pub(crate) mod history;
 pub(crate) mod list;
 pub(crate) mod order;
 pub(crate) mod read;
+pub(crate) mod salvage;
 pub(crate) mod walk;
 pub(crate) mod write;
 

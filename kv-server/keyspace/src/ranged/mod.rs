@@ -20,6 +20,7 @@ mod keyspaces;
 mod machine;
 pub mod marks;
 mod reading;
+pub(crate) mod salvage;
 mod store;
 mod sweep;
 #[cfg(test)]

@@ -21,6 +21,7 @@ pub(crate) mod machine;
 pub(crate) mod opened;
 pub(crate) mod options;
 mod prepared;
+pub(crate) mod repair;
 pub(crate) mod size;
 pub(crate) mod snapshot;
 pub(crate) mod state_check;

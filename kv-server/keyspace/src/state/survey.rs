@@ -7,7 +7,7 @@ use raft_node::Applied;
 
 use super::codec::Meta;
 use crate::ranged::{RangeMeta, is_range};
-use flotilla_engine::{Engine, EngineError};
+use flotilla_engine::{Engine, EngineError, Mark};
 
 /// What an engine holds.
 #[derive(Clone, Debug, Default)]
@@ -22,8 +22,14 @@ impl Survey {
     /// # Errors
     /// The engine's, and a record that cannot be decoded.
     pub fn of(engine: &dyn Engine) -> Result<Self, EngineError> {
+        Self::of_marks(engine.marks())
+    }
+
+    /// The same for an engine that is not open.
+    #[doc(hidden)]
+    pub fn of_marks(marks: Vec<Mark>) -> Result<Self, EngineError> {
         let mut survey = Self::default();
-        for mark in engine.marks() {
+        for mark in marks {
             let applied = if is_range(mark.group) {
                 RangeMeta::decode(mark.record)?.applied()
             } else {

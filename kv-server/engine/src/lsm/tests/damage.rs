@@ -209,6 +209,43 @@ fn wrong_byte_anywhere_in_a_table_is_corrected() {
     }
 }
 
+#[test]
+fn salvage_copies_exactly_the_rows_that_lookups_return_and_reports_the_others() {
+    let (mut lost, copy) = (0, Path::new("/data/copy"));
+    for (path, bytes) in all_files(&closed()) {
+        if path.extension() != Some("tab".as_ref()) {
+            continue;
+        }
+        for offset in sampled(bytes.len() - 1, 2, 40).chain([bytes.len() - 2]) {
+            let fs = closed();
+            for at in [offset, offset + 1] {
+                fs.corrupt(&path, at as u64, 1).unwrap();
+            }
+            let holes = salvage::copy(&fs.shared(), Path::new(DIR), copy).unwrap();
+            let old = open(&fs, small()).unwrap();
+            old.correct_pages();
+            let new = LsmEngine::open_stepped(fs.shared(), copy, small()).unwrap();
+            assert_eq!(new.marks(), old.marks());
+            let mut rows = contents(&*new.snapshot()).unwrap();
+            for (key, value) in &last_state().rows {
+                match rows.remove(key) {
+                    Some(found) => assert_eq!(found, value, "{path:?} at {offset}"),
+                    None => {
+                        let is_listed = holes.iter().any(|hole| hole.from <= key && hole.to > key);
+                        assert!(is_listed && old.get(key).is_err(), "{path:?} at {offset}");
+                        lost += 1;
+                    }
+                }
+            }
+            assert!(
+                rows.is_empty(),
+                "{path:?} at {offset}: deleted rows are back"
+            );
+        }
+    }
+    assert!(lost > 0);
+}
+
 /// An engine with two tables. The one with the key `a` is damaged; its path and former bytes come along.
 fn with_damaged_table(is_truncated: bool) -> (SimFs, LsmEngine, PathBuf, Vec<u8>) {
     let fs = SimFs::new(1);

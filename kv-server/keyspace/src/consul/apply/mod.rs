@@ -16,6 +16,7 @@ mod leftovers;
 mod read;
 mod registry;
 mod restore;
+pub(crate) mod salvage;
 mod sessions;
 mod work;
 

@@ -9,7 +9,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use multiraft::ranged::Refusal;
 use raft_log::GroupId;
 
-use crate::ranged::Inner;
+use crate::ranged::{Inner, Ranges};
+use flotilla_engine::EngineError;
 use flotilla_keyspace::ranged::RangedError;
 
 /// The first failure turns correction on, and some may be those of other requests.
@@ -58,5 +59,15 @@ impl Damage {
             "{}: {text}",
             RangedError::DAMAGED
         )))
+    }
+}
+
+impl Ranges {
+    /// For a salvaged copy: reads a whole range, and returns the name of its keyspace and whether that is a SQL database.
+    pub(crate) fn verify(&self, range: GroupId) -> Result<Option<(String, bool)>, EngineError> {
+        self.0.view(range).map(|view| view.hash()).transpose()?;
+        let map = self.0.map();
+        let is_sql = map.of(range).is_some_and(|row| row.database.is_some());
+        Ok(map.name_around(range).map(|name| (name.to_owned(), is_sql)))
     }
 }

@@ -1,0 +1,82 @@
+//! Makes an etcd keyspace consistent after it has lost rows. The live rows count, and all other tables follow them.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use super::read::Read;
+use crate::state::codec::{self, Keys, LEASE, LEASE_KEY, LIVE, Meta, PREFIX, REVISION, VERSION};
+use crate::state::live::Live;
+use crate::state::repair::{Loss, Repair};
+use crate::state::types::EventKind;
+use flotilla_engine::{Change, EngineError};
+
+pub(crate) fn repair(
+    repair: &mut Repair<'_>,
+    keys: Keys,
+    meta: &mut Meta,
+) -> Result<(), EngineError> {
+    if !repair.lacks_rows(keys, &[LIVE, VERSION, REVISION, LEASE, LEASE_KEY]) {
+        return Ok(());
+    }
+    let (engine, snapshot) = (repair.engine, repair.engine.snapshot());
+    let rows = |table| snapshot.scan(&keys.first(table), &keys.end(table));
+    repair.list_holes(&keys.first(LIVE), &(keys.first(LIVE), keys.end(LIVE)));
+    for pair in rows(LEASE_KEY) {
+        repair.set(&pair?.0, Change::Delete)?;
+    }
+    for pair in rows(LIVE) {
+        let (row, record) = pair?;
+        let (key, Live { latest, inline }) = (&row[PREFIX..], Live::decode(record)?);
+        if inline.is_none() && engine.get(&keys.version(key, latest.modified))?.is_none() {
+            repair.lost.push(Loss::of_key(key, "lost"));
+            repair.set(&row, Change::Delete)?;
+        } else if latest.lease != 0 {
+            repair.keep_lease(keys, latest.lease)?;
+            repair.set(
+                &keys.lease_key(latest.lease, key),
+                Change::Put(Bytes::new()),
+            )?;
+        }
+    }
+    if repair.lacks_rows(keys, &[LIVE, VERSION, REVISION]) {
+        drop_history(repair, &snapshot, keys)?;
+        (meta.compact, meta.compact_finished) = (meta.revision, meta.revision);
+        repair.lost.push(Loss::of(format!(
+            "the history up to revision {} is compacted",
+            meta.revision
+        )));
+    }
+    Ok(())
+}
+
+/// A history with gaps would return an older version in place of a lost one. Before it goes, it names the lost keys that it knows.
+fn drop_history(repair: &mut Repair<'_>, read: &dyn Read, keys: Keys) -> Result<(), EngineError> {
+    let mut written = BTreeSet::new();
+    for pair in read.scan(&keys.first(REVISION), &keys.end(REVISION)) {
+        let (row, record) = pair?;
+        let revisions = codec::decode_revisions(record)?.into_iter();
+        for change in revisions.flat_map(|(_, changes)| changes) {
+            if change.kind == EventKind::Delete {
+                written.remove(&change.key[..]);
+            } else if repair.is_in_hole(&keys.live(&change.key)) {
+                written.insert(change.key.to_vec());
+            }
+        }
+        repair.set(&row, Change::Delete)?;
+    }
+    for key in written {
+        if read.get(&keys.live(&key))?.is_none() {
+            repair.lost.push(Loss::of_key(&key, "lost"));
+        }
+    }
+    for pair in read.scan(&keys.first(VERSION), &keys.end(VERSION)) {
+        let (row, _) = pair?;
+        let (key, modified) = codec::split_version(&row)?;
+        let live = read.get(&keys.live(&key))?.map(Live::decode).transpose()?;
+        if !live.is_some_and(|live| live.inline.is_none() && live.latest.modified == modified) {
+            repair.set(&row, Change::Delete)?;
+        }
+    }
+    Ok(())
+}

@@ -45,6 +45,8 @@ struct PeerCall {
     changes: Option<ChangesRead>,
     #[prost(oneof = "flotilla_proto::backup::peer_call::Op", tags = "60, 61")]
     backup: Option<flotilla_proto::backup::peer_call::Op>,
+    #[prost(uint64, tag = "62")]
+    advance: u64,
     #[prost(oneof = "check_call::Op", tags = "51, 52, 53")]
     check: Option<check_call::Op>,
     /// The nodes of Consul's client agents that have sent heartbeats.
@@ -128,6 +130,7 @@ impl Calls for NodeCalls {
         }
         if call.range.is_some()
             || call.backup.is_some()
+            || call.advance != 0
             || call.database.is_some()
             || call.changes.is_some()
             || call.check.is_some()

@@ -22,6 +22,9 @@ const KEPT_MS: u64 = AHEAD_MS / 4;
 /// A clock that is further ahead of the last reservation is not believed beyond this in one term: the numbers would be used up.
 const JUMP_MS_MAX: u64 = 24 * 3_600_000;
 
+/// [`Oracle::advance`] goes no further, so that half of all numbers remain. No clock reaches it before the year 3000.
+const ADVANCE_MAX: Timestamp = Timestamp(1 << 63);
+
 /// Reservations that one question waits for. One that fails is tried again by the next question.
 const RESERVATIONS_MAX: usize = 2;
 
@@ -145,6 +148,30 @@ impl<S: Source> Oracle<S> {
         let (term, first) = self.draw_unconfirmed(count).await?;
         let is_confirmed = bug(Bug::OracleWithoutRound) || self.source.confirm(term).await;
         is_confirmed.then_some(first)
+    }
+
+    /// Makes all later numbers greater than `past`, in all terms and whatever the clock says. False while this store does not lead.
+    #[doc(hidden)]
+    pub async fn advance(self: &Arc<Self>, past: Timestamp) -> bool {
+        let Some(term) = self.prepare().await.filter(|_| past < ADVANCE_MAX) else {
+            return false;
+        };
+        let (edge, (sender, fate)) = (
+            Timestamp::at_ms(past.ms() + AHEAD_MS),
+            crate::reply::channel(),
+        );
+        self.source
+            .reserve(edge, Box::new(|fate| sender.send(fate)));
+        if fate.await != Ok(Fate::Applied) || self.source.term() != term {
+            return false;
+        }
+        let mut state = self.state();
+        let Some(window) = state.window.as_mut().filter(|window| window.term == term) else {
+            return false;
+        };
+        window.edge = window.edge.max(edge);
+        window.next = window.next.max(past.plus(1));
+        true
     }
 
     fn count_draw(&self) {

@@ -54,11 +54,12 @@ impl Backups {
     /// Clients may still have timestamps of the old cluster. The keyspace refuses those only if it opens after them.
     pub(super) fn open(&self, keyspace: &Keyspace) -> Result<()> {
         let saved = multiraft::ranged::Timestamp(keyspace.at.unwrap_or_default().index);
-        if let Some(now) = block_on(self.ranges.timestamp()).filter(|now| *now <= saved) {
-            return Err(CallError::Unavailable(format!(
-                "the backup is {} s ahead of the cluster's clock; correct the clock, or retry later",
-                (saved.ms() - now.ms()).div_ceil(1_000)
-            )));
+        if block_on(self.ranges.timestamp()).is_none_or(|now| now <= saved) {
+            block_on(self.ranges.advance_past(saved)).map_err(|error| {
+                CallError::Unavailable(format!(
+                    "cannot advance the cluster's timestamps past those of the backup: {error}; upgrade any member that runs an older version"
+                ))
+            })?;
         }
         if keyspace.quota_bytes != 0 {
             block_on(self.ranges.configure(ConfigureRequest {

@@ -11,6 +11,7 @@
 //! not import `Inner`, and `start` connects the tasks. The lock service is beside `Inner`, because `Inner` holds sessions that point back to it.
 
 mod admission;
+mod advance;
 mod checks;
 mod chore;
 mod cleaning;

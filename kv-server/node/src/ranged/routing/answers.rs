@@ -10,6 +10,7 @@ use prost::Message;
 use raft_log::{GroupId, Index, NodeId};
 
 use super::wire;
+use crate::ranged::advance::AdvanceCall;
 use crate::ranged::locks::LockCall;
 use crate::ranged::{Held, Inner, Ranges, history};
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
@@ -53,6 +54,9 @@ impl Calls for Ranges {
             }
             if let Ok(PeerCall { op: Some(op) }) = PeerCall::decode(payload.clone()) {
                 return self.answer_backup(group, op, reply);
+            }
+            if let Ok(AdvanceCall { past: past @ 1.. }) = AdvanceCall::decode(payload.clone()) {
+                return self.answer_advance(Timestamp(past), reply);
             }
             return match MeasureCall::decode(payload) {
                 Ok(call) if call.range != 0 => self.answer_measure(call, reply),

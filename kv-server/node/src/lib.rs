@@ -66,6 +66,8 @@ mod replica;
 #[cfg(feature = "net")]
 mod restarts;
 mod restore;
+#[doc(hidden)]
+pub mod restored_name;
 mod rests;
 mod roster;
 mod running;

@@ -338,8 +338,7 @@ fn target(name: &str, saved: Option<String>) -> Result<(String, Option<String>),
         let text = "the name of a database must have 1 to 63 bytes, and no \"/\"";
         return Err(Failure::Usage(text.to_owned()));
     }
-    // A restore that is run again has to find the keyspace of the interrupted one.
-    let keyspace = format!("sql-r{:08x}", crc32fast::hash(database.as_bytes()));
+    let keyspace = kv_server::node::restored_name::of_database(database);
     Ok((keyspace, Some(database.to_owned())))
 }
 

@@ -4,6 +4,7 @@
 //! from the file `EVENTS`, and learns the rest from the others again.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, SystemTime};
 
@@ -37,7 +38,7 @@ type RangedNames = Box<dyn Fn() -> Vec<String> + Send + Sync>;
 /// What a member knows about backups. Times are seconds since 1970.
 pub(crate) struct Backups {
     /// The member's first event. The age of a keyspace without a backup counts from here.
-    since: u64,
+    since: AtomicU64,
     /// By the hash of the keyspace's label.
     times: Mutex<BTreeMap<u64, u64>>,
     ranged: OnceLock<RangedNames>,
@@ -63,7 +64,7 @@ impl Backups {
         let date = |event: &Event| event.at.duration_since(SystemTime::UNIX_EPOCH).ok();
         let first = events.clone().next().and_then(date);
         let backups = Self {
-            since: first.unwrap_or_else(today).as_secs(),
+            since: AtomicU64::new(first.unwrap_or_else(today).as_secs()),
             times: Mutex::default(),
             ranged: OnceLock::new(),
         };
@@ -72,7 +73,9 @@ impl Backups {
             let label = label.and_then(|rest| rest.strip_suffix(" was completed"));
             // Events of older versions name no keyspace.
             let at = date(event).unwrap_or_default();
-            backups.raise(hash(label.unwrap_or(DEFAULT)), at.as_secs());
+            if at <= today() {
+                backups.raise(hash(label.unwrap_or(DEFAULT)), at.as_secs());
+            }
         }
         backups
     }
@@ -116,7 +119,7 @@ impl Backups {
         BackupSample {
             label: label.to_owned(),
             at,
-            since: Duration::from_secs(at.unwrap_or(self.since)),
+            since: Duration::from_secs(at.unwrap_or(self.since.load(Ordering::Relaxed))),
         }
     }
 
@@ -124,9 +127,11 @@ impl Backups {
     pub(super) fn fill(&self, sample: &mut Sample, labels: &[String]) {
         let reports = sample.members.iter().filter_map(|one| one.heard.as_ref());
         let now = today().as_secs();
+        // A clock that is ahead, here or on another member, must not silence the alert for longer than it is wrong.
+        self.since.fetch_min(now, Ordering::Relaxed);
+        self.times().values_mut().for_each(|at| *at = now.min(*at));
         for time in reports.flat_map(|(_, report)| &report.backups) {
             if time.at > 0 {
-                // A clock that is ahead must not silence the alert for longer than it is wrong.
                 self.raise(time.keyspace, time.at.min(now));
             }
         }
@@ -255,6 +260,17 @@ mod tests {
         assert_eq!(after(0).as_deref(), Some(expected));
         assert!(after(1).is_some());
         assert_eq!(after(2), None);
+    }
+
+    #[test]
+    fn backup_or_start_with_a_date_in_the_future_does_not_silence_the_alert() {
+        let (mut start, running) = (event(Duration::ZERO, "start", ""), old_member());
+        start.at += 9_000 * HOUR;
+        running.raise(hash(DEFAULT), (today() + 9_000 * HOUR).as_secs());
+        for backups in [running, Backups::of_events([start].iter())] {
+            let sample = sample(&backups, &[DEFAULT.to_owned()], None);
+            assert!(overdue(&sample, today() + 2 * HOUR, HOUR).is_some());
+        }
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use flotilla_keyspace::consul::Catalog;
+use flotilla_keyspace::consul::{Catalog, Op};
 
 use crate::acl_options;
 use crate::answer::Failure;
@@ -63,6 +63,9 @@ pub(crate) trait Authority: Send + Sync {
 
     /// Takes another secret with which this member's agent can always be managed; an empty one for none.
     fn set_agent_recovery(&self, secret: &str);
+
+    /// The operations that remove some expired tokens.
+    fn removals(&self) -> Result<Vec<Op>, Failure>;
 }
 
 /// The rules of a token that nobody knows, for the few calls that need none.

@@ -6,12 +6,13 @@
 
 use std::collections::HashMap;
 use std::fmt;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
-use flotilla_keyspace::consul::{Catalog, ConsulKeyspace, Kind};
+use flotilla_keyspace::consul::{Catalog, ConsulKeyspace, Kind, Op};
 use flotilla_proto::command::command::Op as Command;
 use tokio::time::timeout;
 
+use super::ages::Ages;
 use super::record::{Grants, Policy, Role, Token};
 use super::store::{self, Store};
 use super::{Options, templates, time};
@@ -36,6 +37,7 @@ pub(crate) struct Tokens<K> {
     /// In place of the one in the options.
     agent_recovery: RwLock<String>,
     kept: RwLock<Kept>,
+    ages: Mutex<Ages>,
 }
 
 /// Rules by datacenter and secret, as of one version of everything.
@@ -109,6 +111,7 @@ impl<K: ConsulKeyspace> Tokens<K> {
             agent_recovery: RwLock::new(options.agent_recovery.clone()),
             options,
             kept: RwLock::default(),
+            ages: Mutex::default(),
         }
     }
 
@@ -248,6 +251,11 @@ impl<K: ConsulKeyspace> Authority for Tokens<K> {
 
     fn options(&self) -> &Options {
         &self.options
+    }
+
+    fn removals(&self) -> Result<Vec<Op>, Failure> {
+        let mut ages = self.ages.lock().unwrap_or_else(PoisonError::into_inner);
+        Store(&self.home.catalog()).over(&mut ages)
     }
 
     fn set_agent_recovery(&self, secret: &str) {

@@ -6,6 +6,7 @@
 //! Secrets are stored as they are, since the API gives them back. They are never logged: no type that has one shows it.
 
 mod agent;
+mod ages;
 mod authority;
 mod named;
 mod policies;

@@ -10,6 +10,7 @@ use raft_log::sort::ColdSort;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::ages::Ages;
 use super::named::Named;
 use super::record::{Grants, Link, Policy, Token};
 use super::time;
@@ -189,9 +190,14 @@ impl Store<'_> {
     }
 
     /// Removals of tokens that are over: writes of tokens take some along, so that they do not pile up.
-    pub(super) fn over(self) -> Result<Vec<Op>, Failure> {
+    pub(super) fn over(self, ages: &mut Ages) -> Result<Vec<Op>, Failure> {
         const AT_ONCE: usize = 16;
-        let now = time::now();
+        let (now, instant) = (time::now(), tokio::time::Instant::now());
+        ages.note(self.version()[0], instant);
+        let is_over = |token: &Stored<Token>| {
+            token.record.is_over(now)
+                && ages.has_outlived(&token.record, token.create_index, instant)
+        };
         let rows = self.0.documents(Kind::Token);
         let rows = rows.take_while(|row| row.name.first() == Some(&b'!'));
         let mut removals = Vec::new();
@@ -199,10 +205,7 @@ impl Store<'_> {
             let accessor = String::from_utf8_lossy(&row.body);
             let token: Option<Stored<Token>> = self.one(Kind::Token, &accessor)?;
             // In order of time.
-            if token
-                .as_ref()
-                .is_some_and(|token| !token.record.is_over(now))
-            {
+            if token.as_ref().is_some_and(|token| !is_over(token)) {
                 break;
             }
             match token {

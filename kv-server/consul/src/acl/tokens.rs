@@ -143,7 +143,9 @@ async fn save_new<K: ConsulKeyspace>(call: &Call<K>, accessor: String, token: To
         return Err(Failure::bad("Invalid Token: AccessorID is already in use"));
     }
     let mut operations = store::set_token(&token);
-    operations.extend(Store(&call.datacenter.keyspace.catalog()).over()?);
+    if let Some(authority) = &call.server.authority {
+        operations.extend(authority.removals()?);
+    }
     let late = [
         Failure::bad("Invalid Token: SecretID is already in use"),
         Failure::bad("Invalid Token: AccessorID is already in use"),

@@ -171,6 +171,22 @@ async fn token_past_its_time_holds_no_longer_and_is_removed_by_the_next_one() {
             .unwrap()
             .is_none()
     );
+
+    // A new token with an hour to live looks like this one after the clock has jumped ahead.
+    let mut young = old;
+    young.record.create_time = "2000-12-31T23:00:00Z".to_owned();
+    home.commit(store::set_token(&young))
+        .await
+        .unwrap()
+        .unwrap();
+    for (minutes, is_kept) in [(1, true), (30, true), (31, false)] {
+        tokio::time::pause();
+        tokio::time::advance(std::time::Duration::from_secs(60 * minutes)).await;
+        tokio::time::resume();
+        put(&client, "/v1/acl/token", json!({})).await;
+        let found = Store(&home.keyspace.catalog()).token(&young.id).unwrap();
+        assert_eq!(found.is_some(), is_kept, "{minutes}");
+    }
 }
 
 #[tokio::test]

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use raft_log::vfs::{RealFs, Vfs};
 
-use crate::archive::{DATA, Storage};
+use crate::archive::{DATA, Sizes, Storage};
 use crate::objects::OBJECT_BYTES_MAX;
 use crate::replay::SCRATCH_PREFIX;
 
@@ -136,6 +136,19 @@ impl Storage for Directory {
         }
         found.sort_unstable();
         Ok(found)
+    }
+
+    fn list_sizes(&self, folder: &str, names: Range<&str>) -> io::Result<Sizes> {
+        let with_size = |name: String| {
+            // A size of zero makes the caller read the object, which reports the error.
+            let size = fs::metadata(self.0.join(folder).join(&name)).map_or(0, |file| file.len());
+            (name, Some(size))
+        };
+        Ok(self
+            .list(folder, names)?
+            .into_iter()
+            .map(with_size)
+            .collect())
     }
 
     fn delete(&self, names: &[String]) -> io::Result<()> {

@@ -23,7 +23,21 @@ pub enum Error {
 /// The result of a backup or a restore.
 pub type Result<T> = std::result::Result<T, Error>;
 
+/// None for damage. Any other error passes.
+pub(crate) fn unless_damaged<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(Error::Damaged(_)) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
 impl Error {
+    /// Whether the storage has refused a write for lack of space.
+    pub(crate) fn is_full(&self) -> bool {
+        use io::ErrorKind::{QuotaExceeded, StorageFull};
+        matches!(self, Self::Io(_, error) if matches!(error.kind(), StorageFull | QuotaExceeded))
+    }
+
     /// For `map_err`. It unwraps an error of this type that has passed through an interface of `io`.
     pub(crate) fn io(doing: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
         |error| {

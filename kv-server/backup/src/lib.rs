@@ -7,25 +7,37 @@
 
 mod archive;
 mod bases;
+mod dates;
 mod directory;
 mod error;
+mod inventory;
 mod objects;
 mod plan;
 mod replay;
 mod restore;
+mod retention;
+mod select;
 mod tails;
 mod verify;
 mod writer;
 
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
+#[doc(hidden)]
+pub use archive::Sizes;
 pub use archive::{Archive, Storage, Stored, When};
 pub use directory::Directory;
 pub use error::{Error, Result};
 pub use flotilla_node::backup::{CallError, Sink};
 pub use flotilla_proto::backup as pb;
+#[doc(hidden)]
+pub use inventory::{Listing, list};
 pub use plan::{Plan, label};
 pub use restore::{BUMP, Restored, finish, restore_directory, restore_keyspace};
+#[doc(hidden)]
+pub use retention::{Keep, prune};
+#[doc(hidden)]
+pub use verify::verify_and_list;
 pub use verify::{Verified, verify};
 pub use writer::{WriteOptions, write};
 
@@ -95,6 +107,20 @@ fn random() -> Result<u64> {
 )]
 fn now() -> Instant {
     Instant::now()
+}
+
+#[expect(
+    clippy::disallowed_methods,
+    reason = "moments have dates; `dates` limits what a wrong one can do"
+)]
+fn today_ms() -> u64 {
+    ms(SystemTime::now()
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .unwrap_or_default())
+}
+
+fn ms(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 fn sleep(time: Duration) {

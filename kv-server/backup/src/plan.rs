@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::archive::{ALL, Archive, DATA, Stored, padded};
+use crate::archive::{Archive, Stored};
 use crate::objects::{Fetcher, Records};
 use crate::pb::{Base, Keyspace, Kind, Object, Position, SavedKeyspace};
 use crate::{Error, News, Observer, Result};
@@ -113,7 +113,8 @@ impl Plan {
     /// # Errors
     /// The same, or the archive does not cover that point.
     pub fn of_point(archive: &Archive, name: &str, point: u64) -> Result<Self> {
-        let head = archive.head()?;
+        let tip = archive.existing_tip()?;
+        let head = tip.readable()?.clone();
         let is_ranged = find(&head, name)
             .and_then(|saved| saved.keyspace.as_ref())
             .is_none_or(|one| one.kind() == Kind::Ranged);
@@ -127,7 +128,7 @@ impl Plan {
         };
         let uncovered = || {
             let unit = if is_ranged { "timestamp" } else { "revision" };
-            let oldest = archive.moment(head.spans.first().map_or(head.first, |span| span.first));
+            let oldest = archive.moment(head.oldest());
             let oldest = oldest
                 .ok()
                 .and_then(|oldest| Some(Part::of(find(&oldest, name)?)?.start()));
@@ -138,16 +139,23 @@ impl Plan {
                 end(&head).saturating_sub(is_ranged.into())
             ))
         };
-        let before = archive.search(&head, &|moment| end(moment) < wanted)?;
-        let number = before.as_ref().map_or(
-            head.spans.first().map_or(head.first, |span| span.first),
-            |one| one.number + 1,
-        );
-        if number > head.number {
+        let before = archive.search(head.oldest()..=head.number, &|moment| end(moment) < wanted)?;
+        let number = before.as_ref().map_or(head.oldest(), |one| one.number + 1);
+        if number > tip.number {
             part_in(&head, name)?;
             return Err(uncovered());
         }
-        let moment = archive.moment(number)?;
+        // A moment after damaged ones serves if its own base is early enough.
+        let is_usable = |one: &Stored| {
+            one.number == number || part_in(one, name).is_ok_and(|part| part.start() <= wanted)
+        };
+        let moment = match archive
+            .first_readable(&mut (number..=head.number))?
+            .filter(is_usable)
+        {
+            Some(moment) => moment,
+            None => archive.own_moment(number)?,
+        };
         let mut part = part_in(&moment, name)?;
         part.keyspace.at = find(&moment, name).and_then(|saved| saved.end);
         // The moment may have a new base after the point.
@@ -173,46 +181,34 @@ impl Plan {
     }
 
     pub(crate) fn load(archive: &Archive, moment: Stored, parts: Vec<Part>) -> Result<Self> {
-        if moment.cluster().level > flotilla_node::Level::NEWEST.0 {
-            let text = "the cluster ran a newer version of flotilla, whose data this one may misread; restore with that version";
-            return Err(Error::Refused(text.to_owned()));
-        }
+        moment.check_level()?;
         let first = parts
             .iter()
             .map(|part| part.base.first)
             .min()
             .unwrap_or(moment.number);
-        // The previous moment shows whether this one belongs to the archive.
-        let previous = Some(moment.number - 1).filter(|previous| *previous >= moment.first);
-        let has_previous = match previous {
-            Some(previous) if previous < first => match archive.moment(previous) {
-                Err(Error::Damaged(_)) => false,
-                read => read.map(|_| true)?,
-            },
-            _ => false,
-        };
+        // Otherwise the chain shows whether the moment belongs to the archive.
+        if first == moment.number {
+            archive.own_moment(first)?;
+        }
         let streams: BTreeSet<_> = parts
             .iter()
             .flat_map(|part| [part.base.stream, part.tail])
             .collect();
         let mut objects = Vec::new();
-        archive.chain(
-            first - u64::from(has_previous)..=moment.number,
-            &mut |stored| {
-                let stored = stored?.moment;
-                let is_needed = |object: &Object| {
-                    stored.number >= first && object.streams.iter().any(|one| streams.contains(one))
-                };
-                objects.extend(
-                    stored
-                        .objects
-                        .iter()
-                        .filter(|object| is_needed(object))
-                        .cloned(),
-                );
-                Ok(())
-            },
-        )?;
+        archive.chain(first..=moment.number, &mut |stored| {
+            let stored = stored?.moment;
+            let is_needed =
+                |object: &Object| object.streams.iter().any(|one| streams.contains(one));
+            objects.extend(
+                stored
+                    .objects
+                    .iter()
+                    .filter(|object| is_needed(object))
+                    .cloned(),
+            );
+            Ok(())
+        })?;
         Ok(Self {
             archive: archive.clone(),
             moment,
@@ -232,23 +228,10 @@ impl Plan {
         Ok(())
     }
 
-    /// Checks that its objects exist, without reading them.
+    /// Checks that its objects exist and have their sizes.
     pub(crate) fn check_listing(&self) -> Result<()> {
-        let first = self
-            .parts
-            .iter()
-            .map(|part| part.base.first)
-            .min()
-            .unwrap_or(self.moment.number);
-        let names = self.archive.list(DATA, &padded(first)..ALL.end)?;
-        let names: BTreeSet<_> = names.iter().map(|name| format!("{DATA}/{name}")).collect();
-        let missing = self
-            .objects
-            .iter()
-            .find(|object| !names.contains(&object.name));
-        missing.map_or(Ok(()), |object| {
-            Err(self.archive.damaged(&object.name, "is missing"))
-        })
+        let sizes = self.archive.data_sizes(self.moment.needs_from())?;
+        self.archive.check_sizes(&sizes, &self.objects)
     }
 
     pub(crate) fn records(&self, stream: u64) -> Records {

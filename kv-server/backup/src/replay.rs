@@ -1,11 +1,14 @@
 //! Turns the base and the tail of one keyspace into its state.
 
+use std::collections::BTreeMap;
+use std::io::Write;
 use std::path::Path;
 use std::sync::Arc;
 
 use flotilla_engine::Engine;
 use flotilla_engine::lsm::{LsmEngine, LsmOptions};
-use flotilla_keyspace::replay::Replay;
+use flotilla_keyspace::mvcc::RestoreChange;
+use flotilla_keyspace::replay::{NewCluster, Replay};
 use flotilla_proto::command::KeyspaceKind;
 use flotilla_proto::v1::{CreateRequest, KeyChange};
 use flotilla_sql_store::GARBAGE_STORAGE;
@@ -26,6 +29,23 @@ pub(crate) fn kind_of(keyspace: &Keyspace) -> KeyspaceKind {
         Kind::Consul => KeyspaceKind::Consul,
         _ => KeyspaceKind::Etcd,
     }
+}
+
+/// Writes a replayed state with its revisions, and without members.
+pub(crate) fn write_unchanged(replay: &Replay, out: &mut dyn Write) -> Result<()> {
+    let unchanged = NewCluster {
+        change: RestoreChange {
+            membership: Default::default(),
+            bump_revision: 0,
+            mark_compacted: false,
+        },
+        keyspaces: Vec::new(),
+        successors: BTreeMap::new(),
+    };
+    let written = replay
+        .write_restored(&unchanged, out)
+        .and_then(|()| out.flush());
+    written.map_err(Error::io("read the replayed state"))
 }
 
 /// Receives a ranged keyspace.

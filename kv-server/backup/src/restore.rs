@@ -10,8 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use flotilla_keyspace::mvcc::RestoreChange;
-use flotilla_keyspace::replay::{NewCluster, Replay};
+use flotilla_keyspace::replay::Replay;
 use flotilla_keyspace::sha256::Sha256;
 use flotilla_node::{
     Node, NodeConfig, NodeError, NodeOptions, Observers, RestoreOptions, RestoredKeyspace,
@@ -27,7 +26,7 @@ use crate::pb::record::Is;
 use crate::pb::request::Op;
 use crate::pb::{Fill, Keyspace, Kind, Unfinished, Upload};
 use crate::plan::{Part, Plan, label};
-use crate::replay::{RangedTarget, kind_of};
+use crate::replay::{RangedTarget, kind_of, write_unchanged};
 use crate::{Cluster, Error, News, Observer, Result, cut_in, now, random, sha256, sleep};
 
 /// A restore adds this to all revisions, so that it never repeats one that a client of the old cluster has seen.
@@ -316,12 +315,7 @@ pub fn restore_keyspace(
                     "the name of a database must have 1 to 63 bytes, and no \"/\"".to_owned(),
                 ));
             }
-            // A restore that is run again has to find the keyspace of the interrupted one.
-            let hash = sha256(keyspace.database.as_bytes());
-            keyspace.name = format!(
-                "sql-r{:08x}",
-                u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]])
-            );
+            keyspace.name = flotilla_node::restored_name::of_database(&keyspace.database);
         }
     }
     let (name, present) = (
@@ -449,22 +443,11 @@ fn upload(
         offset: 0,
         hash: Sha256::new(),
     };
-    // The member replaces the membership.
-    let unchanged = NewCluster {
-        change: RestoreChange {
-            membership: Default::default(),
-            bump_revision: 0,
-            mark_compacted: false,
-        },
-        keyspaces: Vec::new(),
-        successors: BTreeMap::new(),
-    };
     let mut out = BufWriter::with_capacity(PIECE_BYTES, uploader);
-    let written = replay
-        .write_restored(&unchanged, &mut out)
-        .and_then(|()| out.flush());
+    // The member replaces the membership.
+    let written = write_unchanged(replay, &mut out);
     let (uploader, _) = out.into_parts();
-    written.map_err(Error::io("read the replayed state"))?;
+    written?;
     uploader.send(
         Bytes::new(),
         Bytes::copy_from_slice(&uploader.hash.clone().finalize()),

@@ -1,5 +1,7 @@
 //! The writer's knowledge of each keyspace: how far its tail is saved, and which base it continues.
 
+use std::ops::Range;
+
 use crate::pb::record::Is;
 use crate::pb::{Base, Cut, Keyspace, Kind, Moment, Position, Record, SavedKeyspace, Tail};
 use crate::plan::label;
@@ -25,8 +27,12 @@ impl Track {
         self.keyspace.at.unwrap_or_default()
     }
 
-    pub(crate) fn needs_base(&self, older_than_ms: u64) -> bool {
-        self.wants_base || self.base.is_none_or(|base| base.time_ms <= older_than_ms)
+    /// `recent_ms` has the dates of bases that may stay. The age of one from the future is unknown.
+    pub(crate) fn needs_base(&self, recent_ms: &Range<u64>) -> bool {
+        self.wants_base
+            || self
+                .base
+                .is_none_or(|base| !recent_ms.contains(&base.time_ms))
     }
 }
 

@@ -1,15 +1,16 @@
 //! Checks a whole archive: the chain of its moments, every object, and that each base replays with its tail.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use flotilla_proto::v1::{CreateRequest, KeyChange};
 
-use crate::archive::{ALL, Archive, DATA, MOMENTS, number_in};
+use crate::archive::{ALL, Archive, DATA, MOMENTS, Start, number_in};
+use crate::inventory::{Inventory, moment_of};
 use crate::objects::Fetcher;
-use crate::pb::Kind;
-use crate::plan::{Part, Plan};
-use crate::replay::RangedTarget;
+use crate::pb::{Kind, Span};
+use crate::plan::Plan;
+use crate::replay::{RangedTarget, write_unchanged};
 use crate::{Error, News, Observer, Result};
 
 /// The result of a verification.
@@ -29,19 +30,6 @@ pub struct Verified {
     pub strays: Vec<String>,
 }
 
-impl Verified {
-    /// Notes damage, and passes any other error on.
-    fn note<T>(&mut self, result: Result<T>) -> Result<Option<T>> {
-        match result {
-            Err(Error::Damaged(text)) => {
-                self.damage.push(text);
-                Ok(None)
-            }
-            result => result.map(Some),
-        }
-    }
-}
-
 struct Discard;
 
 impl RangedTarget for Discard {
@@ -57,32 +45,36 @@ impl RangedTarget for Discard {
 /// Reads the whole archive. It replays in a temporary directory below `scratch`.
 ///
 /// # Errors
-/// Of the storage and of that directory; the newest moment is damaged. Other damage is in the result.
+/// Of the storage and of that directory; no moment is readable, or none is complete. Other damage is in the result.
 pub fn verify(archive: &Archive, scratch: &Path, observer: Observer<'_>) -> Result<Verified> {
-    let (head, mut found) = (archive.head()?, Verified::default());
-    let oldest = head.spans.first().map_or(head.first, |span| span.first);
-    // The last moment of each base has the longest tail.
-    let (mut objects, mut bases) = (Vec::new(), BTreeMap::new());
-    archive.chain(head.first..=head.number, &mut |stored| {
-        let Some(stored) = found.note(stored)? else {
-            return Ok(());
-        };
-        found.moments += 1;
-        let parts = stored
-            .keyspaces
-            .iter()
-            .filter(|_| stored.number >= oldest)
-            .filter_map(Part::of);
-        bases.extend(parts.map(|part| (part.base.stream, part)));
-        objects.extend(stored.moment.objects);
-        Ok(())
-    })?;
+    Ok(verify_and_list(archive, scratch, observer)?.0)
+}
+
+/// As [`verify`], and also returns the moments that the damage does not affect.
+///
+/// # Errors
+/// The same.
+pub fn verify_and_list(
+    archive: &Archive,
+    scratch: &Path,
+    observer: Observer<'_>,
+) -> Result<(Verified, Vec<Span>)> {
+    let (tip, mut found) = (archive.existing_tip()?, Verified::default());
+    let head = tip.readable()?;
+    head.check_level()?;
+    let mut inventory = Inventory::read(archive, &tip)?;
+    let objects = std::mem::take(&mut inventory.objects);
     let (is_whole, all) = (
-        found.damage.is_empty(),
+        inventory.damage.is_empty(),
         objects.iter().map(|object| object.bytes).sum(),
     );
     for (object, frames) in Fetcher::new(archive, objects.iter().cloned()) {
-        found.note(frames)?;
+        match frames {
+            Err(Error::Damaged(text)) => {
+                inventory.mark(&object.streams, moment_of(&object.name), text)
+            }
+            frames => drop(frames?),
+        }
         (found.objects, found.bytes) = (found.objects + 1, found.bytes + object.bytes);
         observer(News::Progress(
             "checking the archive",
@@ -95,7 +87,7 @@ pub fn verify(archive: &Archive, scratch: &Path, observer: Observer<'_>) -> Resu
         for name in archive.list(folder, ALL)? {
             let is_ours = match number_in(&name) {
                 None => false,
-                Some(_) if folder == MOMENTS => name.len() == 20,
+                Some(_) if folder == MOMENTS => name.len() == 20 || Start::parse(&name).is_some(),
                 // A writer may be at work, or may not have removed old data yet.
                 Some(number) => {
                     !is_whole
@@ -108,21 +100,38 @@ pub fn verify(archive: &Archive, scratch: &Path, observer: Observer<'_>) -> Resu
                 .extend((!is_ours).then(|| format!("{folder}/{name}")));
         }
     }
-    if !found.damage.is_empty() {
-        return Ok(found);
-    }
-    let plan = Plan {
-        archive: archive.clone(),
-        moment: head,
-        parts: bases.into_values().collect(),
-        objects,
-    };
-    for part in &plan.parts {
-        found.note(match part.keyspace.kind() {
-            Kind::Ranged => plan.replay_ranged(part, &mut Discard, observer),
-            _ => plan.replay_log(part, scratch, observer, |_| Ok(())),
-        })?;
+    for (number, part) in std::mem::take(&mut inventory.bases).into_values() {
+        if !inventory.is_intact(&part, number) {
+            continue;
+        }
+        // The same objects as a restore of that moment reads.
+        let place = |number| objects.partition_point(|object| moment_of(&object.name) < number);
+        let plan = Plan {
+            archive: archive.clone(),
+            moment: archive.moment(number)?,
+            parts: Vec::new(),
+            objects: objects[place(part.base.first.min(number))..place(number + 1)].to_vec(),
+        };
+        let replayed = match part.keyspace.kind() {
+            Kind::Ranged => plan.replay_ranged(&part, &mut Discard, observer),
+            _ => plan.replay_log(&part, scratch, observer, |replay| {
+                write_unchanged(replay, &mut std::io::sink())
+            }),
+        };
+        match replayed {
+            Err(Error::Damaged(text)) => inventory.mark(&[part.base.stream], part.base.first, text),
+            replayed => replayed?,
+        }
         found.bases += 1;
     }
-    Ok(found)
+    let restorable = inventory.restorable(&head.spans);
+    (found.moments, found.damage) = (inventory.moments, inventory.damage);
+    if restorable.is_empty() && found.damage.is_empty() {
+        return Err(Error::Refused(format!(
+            "{} has only partial moments, because {}; run `flotilla backup save`",
+            archive.location(),
+            head.defect
+        )));
+    }
+    Ok((found, restorable))
 }

@@ -2,21 +2,25 @@
 //!
 //! The writer reads all tails each second, reads the bases that are due one after the other, and stores a moment at each interval. It
 //! resumes from the newest moment, whoever wrote that. If another writer stores the next moment first, it discards its work and starts again.
+//! It also starts again after it has found damage in the objects that it builds on, and after it has pruned a full archive.
 
 use std::sync::mpsc::RecvTimeoutError;
 use std::thread::Scope;
 use std::time::{Duration, Instant};
 
-use crate::archive::{Archive, Stored};
+use crate::archive::{Archive, Start, Stored};
 use crate::bases::{Job, Step};
+use crate::dates::{self, JITTER_MS, SKEW_MAX_MS};
+use crate::inventory::{Patrol, resume};
 use crate::objects::{Packed, Packer};
 use crate::pb::request::Op;
 use crate::pb::{
-    Base, Cut, Keyspace, Kind, Moment, Object, Position, Report, SavedKeyspace, Span, TailRequest,
+    Base, Cut, Keyspace, Kind, Moment, Object, Position, Report, SavedKeyspace, TailRequest,
 };
-use crate::plan::{Plan, label};
+use crate::plan::label;
+use crate::retention::{free_space, newest_of_age};
 use crate::tails::{Tails, Track};
-use crate::{CallError, Cluster, Error, News, Observer, Result, cut_in, now, random, sleep};
+use crate::{CallError, Cluster, Error, News, Observer, Result, cut_in, ms, now, random, sleep};
 
 const TAIL_EVERY: Duration = Duration::from_secs(1);
 /// The writer of an idle cluster stores a moment this often.
@@ -27,8 +31,6 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const FAILURES_MAX: u32 = 5;
 /// The time between two searches for moments that are too old.
 const PRUNE_EVERY: Duration = Duration::from_secs(3_600);
-/// A moment lists this many spans. Beyond that the oldest are joined.
-const SPANS_MAX: usize = 1_000;
 
 /// The settings of a writer.
 #[derive(Clone, Copy, Debug)]
@@ -57,10 +59,6 @@ impl Default for WriteOptions {
     }
 }
 
-fn ms(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
-}
-
 /// Writes until a moment is complete or, if the options say so, until `is_stopped`. Returns the newest moment.
 ///
 /// # Errors
@@ -72,21 +70,36 @@ pub fn write(
     is_stopped: &dyn Fn() -> bool,
     observer: Observer<'_>,
 ) -> Result<Option<Stored>> {
-    let mut head = archive.newest(0)?;
-    archive.probe()?;
-    if let Some(head) = &mut head {
-        match Plan::of_all(archive, head.clone()).and_then(|plan| plan.check_listing()) {
-            // New moments must not build on the damage.
-            Err(Error::Damaged(text)) => {
-                observer(News::Warning(&format!("{text}; saving new bases")));
-                head.moment.keyspaces.clear();
-            }
-            checked => checked?,
-        }
-    }
-    let (id, mut first_cut, mut losses) = (random()?, Vec::new(), 0);
+    let id = random()?;
     let result = loop {
-        let mut session = Session::new((archive, cluster, observer), options, id, head);
+        match write_as(id, (archive, cluster, observer), options, is_stopped) {
+            // Each round removes objects, so the loop ends when no more have expired.
+            Err(error) if error.is_full() => {
+                if let Err(error) = free_space(archive, options.keep, error, observer) {
+                    break Err(error);
+                }
+            }
+            result => break result,
+        }
+    };
+    if !options.follows {
+        // A pin that stays only keeps history for an hour longer.
+        drop(cluster.ask(Op::Release(id)));
+    }
+    result
+}
+
+fn write_as(
+    id: u64,
+    (archive, cluster, observer): (&Archive, &dyn Cluster, Observer<'_>),
+    options: WriteOptions,
+    is_stopped: &dyn Fn() -> bool,
+) -> Result<Option<Stored>> {
+    let (mut head, mut needed) = resume(archive, observer)?;
+    archive.probe()?;
+    let (mut first_cut, mut losses) = (Vec::new(), 0);
+    loop {
+        let mut session = Session::new((archive, cluster, observer), options, id, head, needed);
         let ended = std::thread::scope(|scope| {
             let ended = session.run(scope, is_stopped);
             session.job = None;
@@ -96,24 +109,37 @@ pub fn write(
             first_cut = std::mem::take(&mut session.first_cut);
         }
         match ended {
-            Ok(End::Overtaken) => {}
-            ended => break ended.map(|_| session.head),
+            Ok(End::Done) => return Ok(session.head),
+            Ok(End::Overtaken) => {
+                session.discard();
+                if options.follows {
+                    stand_by(
+                        archive,
+                        session.number() - 1,
+                        options.every,
+                        is_stopped,
+                        observer,
+                    )?;
+                }
+            }
+            Err(Error::Damaged(text))
+                if !is_stopped() && (options.follows || losses + 1 < FAILURES_MAX) =>
+            {
+                observer(News::Warning(&format!(
+                    "{text}; checking the archive again"
+                )));
+                session.discard();
+                sleep(options.every.min(TAIL_EVERY));
+            }
+            Err(error) => {
+                if error.is_full() {
+                    session.discard();
+                }
+                return Err(error);
+            }
         }
-        // The winner or a later prune removes the objects if this fails.
-        drop(
-            archive.delete(
-                &session
-                    .objects
-                    .into_iter()
-                    .map(|object| object.name)
-                    .collect::<Vec<_>>(),
-            ),
-        );
-        head = archive.newest(0)?;
+        (head, needed) = resume(archive, observer)?;
         losses += 1;
-        if options.follows {
-            stand_by(archive, &mut head, options.every, is_stopped, observer)?;
-        }
         let is_done = !options.follows
             && !options.new_base
             && head.as_ref().is_some_and(|head| covers(head, &first_cut));
@@ -126,12 +152,7 @@ pub fn write(
                 archive.location()
             )));
         }
-    };
-    if !options.follows {
-        // A pin that stays only keeps history for an hour longer.
-        drop(cluster.ask(Op::Release(id)));
     }
-    result
 }
 
 /// Whether a complete moment has everything that a cut has.
@@ -150,12 +171,13 @@ fn covers(moment: &Moment, cut: &[Keyspace]) -> bool {
 /// Waits for as long as another follower adds moments.
 fn stand_by(
     archive: &Archive,
-    head: &mut Option<Stored>,
+    after: u64,
     every: Duration,
     is_stopped: &dyn Fn() -> bool,
     observer: Observer<'_>,
 ) -> Result<()> {
-    let Some(head) = head.as_mut().filter(|head| head.is_followed) else {
+    let head = archive.tip(after)?.and_then(|tip| tip.head);
+    let Some(mut newest) = head.filter(|head| head.is_followed).map(|head| head.number) else {
         return Ok(());
     };
     observer(News::Warning(
@@ -164,8 +186,8 @@ fn stand_by(
     let mut heard = now();
     while now() - heard < every + every.min(Duration::from_secs(4)) && !is_stopped() {
         sleep(every.min(TAIL_EVERY));
-        if let Some(newer) = archive.newest(head.number)? {
-            (*head, heard) = (newer, now());
+        if let Some(newer) = archive.tip(newest)? {
+            (newest, heard) = (newer.number, now());
         }
     }
     Ok(())
@@ -189,6 +211,7 @@ struct Session<'a> {
     packer: Packer,
     /// Stored for the next moment.
     objects: Vec<Object>,
+    patrol: Patrol,
     job: Option<Job>,
     /// The newest cut, without its keyspaces, and when it was made.
     cut: Option<(Cut, Instant)>,
@@ -204,6 +227,8 @@ struct Session<'a> {
     failing_since: Option<Instant>,
     failed_bases: u32,
     warning: String,
+    /// The clocks disagreed at the newest cut.
+    is_skewed: bool,
 }
 
 impl<'a> Session<'a> {
@@ -212,6 +237,7 @@ impl<'a> Session<'a> {
         options: WriteOptions,
         id: u64,
         head: Option<Stored>,
+        needed: Vec<Object>,
     ) -> Self {
         Self {
             archive,
@@ -227,6 +253,7 @@ impl<'a> Session<'a> {
             head,
             packer: Packer::default(),
             objects: Vec::new(),
+            patrol: Patrol::new(needed),
             job: None,
             cut: None,
             first_cut: Vec::new(),
@@ -238,6 +265,7 @@ impl<'a> Session<'a> {
             failing_since: None,
             failed_bases: 0,
             warning: String::new(),
+            is_skewed: false,
         }
     }
 
@@ -245,7 +273,20 @@ impl<'a> Session<'a> {
         self.head.as_ref().map_or(1, |head| head.number + 1)
     }
 
-    /// The cluster's time.
+    /// Removes the objects of the next moment, unless a write of that moment has succeeded despite its error.
+    fn discard(&mut self) {
+        let is_unlisted = match self.archive.moment(self.number()) {
+            Ok(stored) => stored.objects != self.objects,
+            Err(_) => matches!(self.archive.has_moment(self.number()), Ok(false)),
+        };
+        if is_unlisted {
+            let names: Vec<_> = self.objects.drain(..).map(|object| object.name).collect();
+            // The writer of that moment or a later prune removes the objects if this fails.
+            drop(self.archive.delete(&names));
+        }
+    }
+
+    /// The date, as counted from the newest cut.
     fn time_ms(&self) -> u64 {
         self.cut
             .as_ref()
@@ -300,7 +341,8 @@ impl<'a> Session<'a> {
             return Err(Error::Refused(text.to_owned()));
         }
         let known = self.cut.as_ref().map(|(cut, _)| cut.clone());
-        if let Some(known) = known.or_else(|| self.head.as_ref().map(Stored::cluster)) {
+        let known = known.or_else(|| self.head.as_ref()?.cut.clone());
+        if let Some(known) = &known {
             // Cluster ids repeat with URLs and token, and store ids do not.
             let is_known =
                 |store| store != 0 && known.members.iter().any(|member| member.store == store);
@@ -313,12 +355,59 @@ impl<'a> Session<'a> {
                 )));
             }
         }
+        cut.time_ms = self.date(cut.time_ms, known.map(|known| known.time_ms));
+        self.began_ms = self.began_ms.min(cut.time_ms);
         if self.first_cut.is_empty() {
             (self.first_cut, self.began_ms) = (cut.keyspaces.clone(), cut.time_ms);
         }
         self.tails.follow(&mut cut)?;
         self.cut = Some((cut, now()));
         Ok(())
+    }
+
+    /// Chooses the date of a cut, and warns about clocks that look wrong.
+    fn date(&mut self, server_ms: u64, previous_ms: Option<u64>) -> u64 {
+        let (local_ms, observer) = (self.archive.now_ms(), self.observer);
+        let (date, skew) = (
+            dates::choose(server_ms, local_ms, previous_ms),
+            server_ms.abs_diff(local_ms),
+        );
+        let was_skewed = std::mem::replace(&mut self.is_skewed, skew > SKEW_MAX_MS);
+        if self.is_skewed && !was_skewed {
+            let side = if server_ms > local_ms {
+                "ahead of"
+            } else {
+                "behind"
+            };
+            let whose = if date == local_ms {
+                "this machine"
+            } else {
+                "the server"
+            };
+            observer(News::Warning(&format!(
+                "the server's clock is {} s {side} this machine's; moments get the date of {whose} until you correct the wrong one",
+                skew / 1_000
+            )));
+        }
+        let previous_ms = previous_ms.unwrap_or(date);
+        let (step, is_back) = (date.abs_diff(previous_ms), date < previous_ms);
+        if step > SKEW_MAX_MS && (is_back || self.options.keep.is_some_and(|keep| step > ms(keep)))
+        {
+            let side = if is_back { "before" } else { "after" };
+            observer(News::Warning(&format!(
+                "the date is {} s {side} that of the previous backup; a clock may have jumped, so old moments may stay longer",
+                step / 1_000
+            )));
+        }
+        date
+    }
+
+    /// Whether a date follows that of the newest complete cut without a gap or a jump.
+    fn is_close(&self, time_ms: u64) -> bool {
+        let latest = self
+            .covered_ms
+            .saturating_add(ms(2 * self.options.every + PATIENCE));
+        (self.covered_ms.saturating_sub(JITTER_MS)..=latest).contains(&time_ms)
     }
 
     fn store(&mut self, packed: Packed) -> Result<()> {
@@ -415,17 +504,18 @@ impl<'a> Session<'a> {
     /// Keyspaces without a base go first, and a failing one does not block the others.
     fn due_base(&self) -> Option<(u64, Keyspace)> {
         self.cut.as_ref()?;
-        let older_than = self.time_ms().saturating_sub(ms(self.options.base_every));
+        let older_than = (self.time_ms() + 1).saturating_sub(ms(self.options.base_every));
         // One `save` reads each base once, however short the interval is.
         let older_than = match self.options.follows {
             true => older_than,
-            false => older_than.min(self.began_ms.saturating_sub(1)),
+            false => older_than.min(self.began_ms),
         };
+        let recent = older_than..self.time_ms().saturating_add(SKEW_MAX_MS);
         let due = self
             .tails
             .0
             .iter()
-            .filter(|track| track.stream != 0 && track.needs_base(older_than));
+            .filter(|track| track.stream != 0 && track.needs_base(&recent));
         let track = due.min_by_key(|track| (track.problem.is_some(), track.base.is_some()))?;
         let at = Some(track.end);
         Some((
@@ -468,6 +558,12 @@ impl<'a> Session<'a> {
 
     /// Cuts, and stores the moment if it is worth storing. The flag is false if the writer should try again soon.
     fn take_moment(&mut self, is_last: bool) -> Result<(Option<End>, bool)> {
+        if let Some(head) = &self.head
+            && self.has_stored
+            && (is_last || self.patrol.is_due())
+        {
+            self.patrol.check(self.archive, head)?;
+        }
         let mut failure = self.cut().err().map(retried).transpose()?;
         if self.cut.is_some() {
             let tracks = self.tails.0.iter_mut().filter(|track| track.base.is_some());
@@ -485,12 +581,14 @@ impl<'a> Session<'a> {
             .as_ref()
             .map(|_| self.failing_since.unwrap_or_else(now));
         if let Some((failure, since)) = failure.zip(self.failing_since) {
-            if self.cut.is_none() && (is_last || now() - since >= PATIENCE)
-                || !self.options.follows && now() - since >= PATIENCE
-            {
+            if self.cut.is_none() && is_last || !self.options.follows && now() - since >= PATIENCE {
                 return Err(Error::Unavailable(failure));
             }
             if now() - since < PATIENCE && !is_last {
+                return Ok((None, false));
+            }
+            if self.cut.is_none() {
+                self.warn(format!("waiting for the cluster: {failure}"));
                 return Ok((None, false));
             }
             self.warn(format!(
@@ -501,15 +599,21 @@ impl<'a> Session<'a> {
         let is_done =
             is_complete && !self.options.follows && self.job.is_none() && self.due_base().is_none();
         let is_due = now() - self.stored_at >= self.options.every || is_last;
+        let cut_ms = self.cut.as_ref().map_or(0, |(cut, _)| cut.time_ms);
         let is_wanted = match is_complete && self.options.follows {
-            true => !self.has_stored || self.has_news(true) || now() - self.stored_at >= IDLE_EVERY,
+            true => {
+                !self.has_stored
+                    || self.has_news(true)
+                    || !self.is_close(cut_ms)
+                    || now() - self.stored_at >= IDLE_EVERY
+            }
             false => is_done || is_due && self.has_news(is_complete),
         };
         if is_wanted && !self.store_moment(defect)? {
             return Ok((Some(End::Overtaken), true));
         }
         if is_complete && (is_wanted || self.options.follows) {
-            self.covered_ms = self.cut.as_ref().map_or(0, |(cut, _)| cut.time_ms);
+            self.covered_ms = cut_ms;
             self.warning.clear();
             self.report();
         }
@@ -562,7 +666,10 @@ impl<'a> Session<'a> {
         } else {
             self.time_ms()
         };
-        cut.time_ms = time_ms.max(head.map_or(0, |head| head.time_ms() + 1));
+        cut.time_ms = match head.map_or(0, |head| head.time_ms() + 1) {
+            next if next.saturating_sub(time_ms) <= JITTER_MS => next.max(time_ms),
+            _ => time_ms,
+        };
         let mut moment = Moment {
             number: self.number(),
             previous: head.map(|head| head.sha256.clone()).unwrap_or_default(),
@@ -575,9 +682,12 @@ impl<'a> Session<'a> {
             cut: None,
         };
         if is_complete {
-            let is_close = cut.time_ms.saturating_sub(self.covered_ms)
-                <= ms(2 * self.options.every + PATIENCE);
-            extend(&mut moment.spans, moment.number, cut.time_ms, is_close);
+            dates::extend(
+                &mut moment.spans,
+                moment.number,
+                cut.time_ms,
+                self.is_close(time_ms),
+            );
         }
         let is_pruned = is_complete && self.prune(&mut moment, cut.time_ms)?;
         moment.cut = Some(cut);
@@ -585,6 +695,7 @@ impl<'a> Session<'a> {
             return Ok(false);
         };
         self.objects.clear();
+        self.patrol.add(&stored);
         self.tails.mark_stored();
         (self.observer)(News::Stored(&stored));
         if !self.has_stored {
@@ -592,6 +703,7 @@ impl<'a> Session<'a> {
         }
         if is_pruned || !self.has_stored && stored.first > 1 {
             self.archive.remove_before(stored.first)?;
+            self.archive.remove_starts(&stored)?;
         }
         (self.head, self.stored_at, self.has_stored) = (Some(stored), now(), true);
         Ok(true)
@@ -609,28 +721,15 @@ impl<'a> Session<'a> {
             return Ok(false);
         }
         self.pruned_at = Some(now());
-        let old = self.archive.search(head, &|old| {
-            old.time_ms().saturating_add(ms(keep)) <= time_ms
-        })?;
-        let Some(old) = old
-            .map(|old| self.archive.complete_at(old))
-            .transpose()?
-            .flatten()
-        else {
-            return Ok(false);
-        };
-        let first = old
-            .keyspaces
-            .iter()
-            .filter_map(|saved| Some(saved.base?.first))
-            .min();
-        let Some(first) = first.filter(|first| *first > moment.first) else {
-            return Ok(false);
-        };
-        moment.first = first;
-        moment.spans.retain(|span| span.last >= old.number);
-        (moment.spans[0].first, moment.spans[0].first_ms) = (old.number, old.time_ms());
-        Ok(true)
+        // `backup prune` may have run beside this writer.
+        let current = self.archive.tip(0)?.and_then(|tip| tip.head);
+        let oldest = newest_of_age(
+            self.archive,
+            current.as_ref().unwrap_or(head),
+            time_ms,
+            keep,
+        )?;
+        Ok(oldest.is_some_and(|oldest| Start::at(&oldest).apply(moment)))
     }
 
     /// A follower adds an event to the cluster's list once an hour.
@@ -660,24 +759,5 @@ fn retried(error: Error) -> Result<String> {
     match error {
         Error::Unavailable(why) => Ok(why),
         error => Err(error),
-    }
-}
-
-/// Adds a complete moment to the spans.
-fn extend(spans: &mut Vec<Span>, number: u64, time_ms: u64, is_close: bool) {
-    match spans.last_mut() {
-        Some(span) if is_close && span.last + 1 == number => {
-            (span.last, span.last_ms) = (number, time_ms)
-        }
-        _ => spans.push(Span {
-            first: number,
-            last: number,
-            first_ms: time_ms,
-            last_ms: time_ms,
-        }),
-    }
-    if spans.len() > SPANS_MAX {
-        let oldest = spans.remove(0);
-        (spans[0].first, spans[0].first_ms) = (oldest.first, oldest.first_ms);
     }
 }

@@ -31,6 +31,8 @@ pub(crate) struct Memory {
     pub(crate) overwrites: AtomicBool,
     /// Each write reports a conflict with itself, as after a retry whose first attempt succeeded.
     pub(crate) repeats: AtomicBool,
+    /// The bytes that fit. Once they are used, not even an empty object does.
+    pub(crate) capacity: Mutex<Option<usize>>,
     /// Runs once, before the next moment is written.
     pub(crate) before_moment: Mutex<Option<Hook>>,
 }
@@ -49,6 +51,10 @@ impl Memory {
 
     pub(crate) fn all(&self) -> BTreeMap<String, Bytes> {
         self.objects.lock().unwrap().clone()
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.all().values().map(Bytes::len).sum()
     }
 
     fn call<T>(&self, work: impl FnOnce(&mut BTreeMap<String, Bytes>) -> T) -> io::Result<T> {
@@ -77,6 +83,14 @@ impl Storage for Memory {
             .unwrap()
             .take_if(|_| name.starts_with("moments/"));
         hook.into_iter().for_each(|hook| hook());
+        if self
+            .capacity
+            .lock()
+            .unwrap()
+            .is_some_and(|capacity| self.bytes() + content.len() >= capacity)
+        {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
         self.call(|objects| {
             let is_free = !objects.contains_key(name) || self.overwrites.load(Ordering::Relaxed);
             objects.extend(is_free.then(|| (name.to_owned(), content)));
@@ -94,6 +108,15 @@ impl Storage for Memory {
                 .map(str::to_owned)
                 .collect()
         })
+    }
+
+    fn list_sizes(&self, folder: &str, names: Range<&str>) -> io::Result<flotilla_backup::Sizes> {
+        let (names, all) = (self.list(folder, names)?, self.all());
+        let size = |name: &String| Some(all.get(&format!("{folder}/{name}"))?.len() as u64);
+        Ok(names
+            .iter()
+            .map(|name| (name.clone(), size(name)))
+            .collect())
     }
 
     fn delete(&self, names: &[String]) -> io::Result<()> {
@@ -287,6 +310,18 @@ pub(crate) fn new_base() -> WriteOptions {
 
 pub(crate) fn verify(archive: &Archive) -> Result<flotilla_backup::Verified> {
     flotilla_backup::verify(archive, &std::env::temp_dir(), &|_| ())
+}
+
+pub(crate) fn numbers(spans: &[flotilla_backup::pb::Span]) -> Vec<u64> {
+    spans
+        .iter()
+        .flat_map(|span| span.first..=span.last)
+        .collect()
+}
+
+/// The moments that `list` shows.
+pub(crate) fn listed(archive: &Archive) -> Vec<u64> {
+    numbers(&flotilla_backup::list(archive).unwrap().head.spans)
 }
 
 #[track_caller]

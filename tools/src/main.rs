@@ -69,12 +69,12 @@ fn subcommands() -> impl Iterator<Item = (&'static str, &'static str, Derived)> 
         (
             "backup",
             "Back up all keyspaces to a directory or to S3, and restore any saved moment",
-            derived(backup::run),
+            derived(|args| backup::run(args, config::of_restored_member)),
         ),
         (
             "snapshot",
             "Save and restore one etcd keyspace as a file, and inspect Raft snapshots",
-            derived(snapshot::run),
+            derived(|args| snapshot::run(args, config::of_restored_member)),
         ),
         (
             "status",

@@ -5,6 +5,8 @@ mod remote;
 mod report;
 #[cfg(feature = "s3")]
 mod s3;
+#[cfg(feature = "s3")]
+mod s3_settings;
 mod times;
 
 use std::path::PathBuf;
@@ -12,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use flotilla_backup::{Archive, BUMP, Directory, Error, News, Plan, When, WriteOptions};
+use flotilla_backup::{Archive, BUMP, Directory, Error, Keep, News, Plan, When, WriteOptions};
 use flotilla_cli_common::connect::ConnectArgs;
 
 use self::background::Background;
@@ -20,10 +22,13 @@ use self::remote::Remote;
 use self::report::Reporter;
 use self::times::At;
 use crate::failure::{Failure, print, warn};
-use crate::snapshot::backup::NewMemberArgs;
+use crate::new_member::{NewMemberArgs, ServerSettings};
 
 /// The flags that only the restore of a new member takes.
-const OF_NEW_MEMBER: [&str; 7] = [
+const OF_NEW_MEMBER: [&str; 10] = [
+    "config_file",
+    "address",
+    "ports",
     "data_dir",
     "name",
     "initial_cluster",
@@ -32,6 +37,9 @@ const OF_NEW_MEMBER: [&str; 7] = [
     "keep_revisions",
     "bump_revision",
 ];
+
+/// The date raises revisions no further, which it reaches in 2112. Clients in JavaScript misread revisions above 2^53.
+const TIMED_REVISION_MAX: i64 = 1 << 52;
 
 /// Flags of `flotilla backup`.
 #[derive(Args, Debug)]
@@ -52,6 +60,8 @@ enum What {
     List(ArchiveArgs),
     /// Read and replay the whole archive; exits with 3 if it is damaged
     Verify(ArchiveArgs),
+    /// Remove old moments; needs neither the cluster nor free space
+    Prune(PruneArgs),
     /// Restore a moment as a member of a new cluster, or one keyspace into a running cluster
     Restore(Box<RestoreArgs>),
 }
@@ -89,6 +99,19 @@ struct FollowArgs {
     /// The time between two moments
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = times::interval)]
     every: Duration,
+}
+
+#[derive(Args, Debug)]
+struct PruneArgs {
+    #[command(flatten)]
+    archive: ArchiveArgs,
+    /// Remove the moments that are older than this, such as 14d. An irregular pause between backups does not count, because a wrong clock
+    /// looks the same
+    #[arg(long, value_name = "AGE", value_parser = times::duration, required_unless_present = "before")]
+    keep: Option<Duration>,
+    /// Remove the moments before the one with this number, whatever their dates, unless it needs them
+    #[arg(long, value_name = "MOMENT", conflicts_with = "keep")]
+    before: Option<u64>,
 }
 
 #[derive(Args, Debug)]
@@ -134,10 +157,24 @@ fn failure(error: Error) -> Failure {
     }
 }
 
+/// Whether a path is a mistyped URL, such as `s3:/bucket`.
+fn resembles_url(path: &str) -> bool {
+    let is_scheme = |(scheme, _): (&str, &str)| {
+        scheme.starts_with(char::is_alphabetic) && scheme.chars().all(char::is_alphanumeric)
+    };
+    let path = path.trim_start().to_ascii_lowercase();
+    path.starts_with("s3:")
+        || path.starts_with("s3//")
+        || path.split_once(":/").is_some_and(is_scheme)
+}
+
 impl ArchiveArgs {
     fn open(&self, background: &Background) -> Result<Archive, Failure> {
         let text = self.archive.to_string_lossy();
         match text.split_once("://") {
+            None if resembles_url(&text) => Err(Failure::Usage(format!(
+                "{text:?}: expected s3://BUCKET/PREFIX; for a directory of this name, start with ./"
+            ))),
             None => Ok(Archive::new(Arc::new(Directory::new(&self.archive)))),
             #[cfg(feature = "s3")]
             Some(("s3", rest)) => Ok(Archive::new(Arc::new(s3::Bucket::open(rest, background)?))),
@@ -158,14 +195,15 @@ impl ArchiveArgs {
 }
 
 /// Runs the subcommand.
-pub fn run(args: &BackupArgs) -> Result<(), Failure> {
+pub fn run(args: &BackupArgs, settings: ServerSettings) -> Result<(), Failure> {
     let (background, reporter) = (Background::start()?, Reporter::default());
     match &args.what {
         What::Save(args) => write(args, None, &background, &reporter),
         What::Follow(args) => write(&args.save, Some(args.every), &background, &reporter),
         What::List(args) => list(args, &background),
         What::Verify(args) => verify(args, &background, &reporter),
-        What::Restore(args) => restore(args, &background, &reporter),
+        What::Prune(args) => prune(args, &background, &reporter),
+        What::Restore(args) => restore(args, settings, &background, &reporter),
     }
 }
 
@@ -177,7 +215,7 @@ fn write(
     reporter: &Reporter,
 ) -> Result<(), Failure> {
     let (archive, json) = (args.archive.open(background)?, args.archive.json);
-    let cluster = Remote::connect(&args.server, background)?;
+    let cluster = Remote::new(&args.server, background)?;
     let options = WriteOptions {
         follows: every.is_some(),
         every: every.unwrap_or(WriteOptions::default().every),
@@ -191,6 +229,7 @@ fn write(
         news => reporter.show(news),
     };
     let is_stopped = || is_stopped.as_ref().is_some_and(|is_stopped| is_stopped());
+    let cluster = cluster.connect(&|| every.is_none() || is_stopped())?;
     let newest = flotilla_backup::write(&archive, &cluster, options, &is_stopped, &observer);
     match newest.map_err(failure)? {
         Some(moment) if every.is_none() => print(&report::saved(&moment, json)),
@@ -207,18 +246,34 @@ fn write(
 
 fn list(args: &ArchiveArgs, background: &Background) -> Result<(), Failure> {
     let archive = args.open(background)?;
-    let head = archive.head().map_err(failure)?;
-    print(&report::list(&head, args.json))?;
-    archive.check_listing(&head).map_err(failure)
+    let found = flotilla_backup::list(&archive).map_err(failure)?;
+    print(&report::list(&found, args.json))?;
+    damaged(&found.damage)
 }
 
 fn verify(args: &ArchiveArgs, background: &Background, reporter: &Reporter) -> Result<(), Failure> {
     let archive = args.open(background)?;
-    let found =
-        flotilla_backup::verify(&archive, &std::env::temp_dir(), &|news| reporter.show(news));
-    let found = found.map_err(failure)?;
-    print(&report::verified(&found, args.json))?;
-    match found.damage.first() {
+    let found = flotilla_backup::verify_and_list(&archive, &std::env::temp_dir(), &|news| {
+        reporter.show(news)
+    });
+    let (found, restorable) = found.map_err(failure)?;
+    print(&report::verified(&found, &restorable, args.json))?;
+    damaged(&found.damage)
+}
+
+fn prune(args: &PruneArgs, background: &Background, reporter: &Reporter) -> Result<(), Failure> {
+    let archive = args.archive.open(background)?;
+    let keep = args.keep.map(Keep::Age).or(args.before.map(Keep::From));
+    let removed = flotilla_backup::prune(
+        &archive,
+        keep.expect("clap requires one of the two"),
+        &|news| reporter.show(news),
+    );
+    print(&report::pruned(removed.map_err(failure)?, args))
+}
+
+fn damaged(damage: &[String]) -> Result<(), Failure> {
+    match damage.first() {
         None => Ok(()),
         Some(first) => Err(Failure::Damaged(format!(
             "{first}; moments that do not need it can still be restored, and `flotilla backup save --new-base` writes one"
@@ -228,19 +283,21 @@ fn verify(args: &ArchiveArgs, background: &Background, reporter: &Reporter) -> R
 
 fn restore(
     args: &RestoreArgs,
+    settings: ServerSettings,
     background: &Background,
     reporter: &Reporter,
 ) -> Result<(), Failure> {
     let (archive, observer) = (args.archive.open(background)?, |news: News<'_>| {
         reporter.show(news)
     });
-    let connect = || Remote::connect(&args.server, background);
+    let connect = || Remote::new(&args.server, background)?.connect(&|| true);
+    let mut has_others = false;
     let (plan, restored) = if args.finish {
         flotilla_backup::finish(&archive, &connect()?, &observer).map_err(failure)?
     } else if let Some(keyspace) = &args.keyspace {
         let plan = match args.at {
             Some(At::Point(point)) => Plan::of_point(&archive, keyspace, point),
-            _ => Plan::of_keyspace(&archive, select(args, &archive)?, keyspace),
+            _ => Plan::of_keyspace(&archive, select(args, &archive, reporter)?, keyspace),
         };
         let (plan, name) = (plan.map_err(failure)?, args.new_name.as_deref());
         let restored = flotilla_backup::restore_keyspace(
@@ -256,20 +313,22 @@ fn restore(
             let text = "this restore creates a data directory, and uses no --endpoints; add --keyspace or --finish to restore into a cluster";
             return Err(Failure::Usage(text.to_owned()));
         }
-        let mut options = args.member.options()?;
+        let mut options = args.member.options(settings)?;
+        has_others = options.initial.len() > 1;
         if !args.keep_revisions {
             (options.bump_revision, options.mark_compacted) =
                 (args.bump_revision.unwrap_or(BUMP), true);
         }
         // So each restore from an archive starts above all earlier ones. Several members could not agree on the time.
-        let is_timed =
-            !(args.keep_revisions || args.bump_revision.is_some() || args.member.has_others());
+        let is_timed = !(args.keep_revisions || args.bump_revision.is_some() || has_others);
         let floor = if is_timed {
-            jiff::Timestamp::now().as_microsecond()
+            jiff::Timestamp::now()
+                .as_microsecond()
+                .min(TIMED_REVISION_MAX)
         } else {
             0
         };
-        let plan = Plan::of_all(&archive, select(args, &archive)?).map_err(failure)?;
+        let plan = Plan::of_all(&archive, select(args, &archive, reporter)?).map_err(failure)?;
         let restored = flotilla_backup::restore_directory(&plan, (&options, floor), &observer)
             .map_err(failure)?;
         if !plan.omitted().is_empty() {
@@ -283,10 +342,14 @@ fn restore(
     if !plan.moment.defect.is_empty() && !matches!(args.at, Some(At::Point(_))) {
         warn(&format!("the moment is partial: {}", plan.moment.defect));
     }
-    print(&report::restored(args, &plan.moment, &restored))
+    print(&report::restored(args, &plan.moment, &restored, has_others))
 }
 
-fn select(args: &RestoreArgs, archive: &Archive) -> Result<flotilla_backup::Stored, Failure> {
+fn select(
+    args: &RestoreArgs,
+    archive: &Archive,
+    reporter: &Reporter,
+) -> Result<flotilla_backup::Stored, Failure> {
     let when = match (args.moment, args.at) {
         (Some(number), _) => When::Moment(number),
         (None, None) => When::Latest,
@@ -296,5 +359,7 @@ fn select(args: &RestoreArgs, archive: &Archive) -> Result<flotilla_backup::Stor
             return Err(Failure::Usage(text.to_owned()));
         }
     };
-    archive.select(when, args.accept_partial).map_err(failure)
+    archive
+        .select_with(when, args.accept_partial, &|news| reporter.show(news))
+        .map_err(failure)
 }

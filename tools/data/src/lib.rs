@@ -6,6 +6,7 @@ pub mod backup;
 pub mod engine;
 pub mod keys;
 pub mod log;
+pub mod new_member;
 pub mod ranges;
 pub mod recover;
 pub mod snapshot;

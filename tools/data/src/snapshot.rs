@@ -22,6 +22,7 @@ use serde_json::{Value, json};
 use crate::failure::{Failure, print};
 use crate::log::walk::{Groups, Walk};
 use crate::log::{Dir, INTO_STRING};
+use crate::new_member::ServerSettings;
 use flotilla_cli_common::table::columns;
 
 /// Flags of `flotilla snapshot`.
@@ -72,14 +73,14 @@ struct ShowArgs {
 }
 
 /// Runs the subcommand.
-pub fn run(args: &SnapshotArgs) -> Result<(), Failure> {
+pub fn run(args: &SnapshotArgs, settings: ServerSettings) -> Result<(), Failure> {
     match &args.what {
         What::Ls(args) => ls(args),
         What::Verify(args) => verify(args),
         What::Show(args) => show(args),
         What::Save(args) => backup::save(args),
         What::Status(args) => backup::status(args),
-        What::Restore(args) => backup::restore(args),
+        What::Restore(args) => backup::restore(args, settings),
     }
 }
 

@@ -16,6 +16,7 @@ mod options;
 mod reader;
 mod shorthand;
 mod tls;
+mod volume;
 mod yaml;
 
 use std::ffi::OsString;
@@ -319,7 +320,22 @@ pub(crate) fn load(flags: &ArgMatches) -> Result<Settings, String> {
 pub(crate) fn load_with(flags: &ArgMatches, choose: ChoosePort<'_>) -> Result<Settings, String> {
     let mut settings = gather(flags, |name| std::env::var_os(name))?;
     shorthand::expand(&mut settings, choose)?;
+    volume::locate(&mut settings)?;
     Ok(settings)
+}
+
+/// The settings of the member that a restore with these flags creates.
+pub(crate) fn of_restored_member(
+    flags: Vec<String>,
+) -> Result<flotilla_cli_data::new_member::Lookup, String> {
+    let flags = server_command()
+        .no_binary_name(true)
+        .try_get_matches_from(flags);
+    let mut settings = gather(&flags.map_err(|error| error.to_string())?, |name| {
+        std::env::var_os(name)
+    })?;
+    shorthand::expand(&mut settings, &mut Ok)?;
+    Ok(Box::new(move |name| settings.get(name).value.clone()))
 }
 
 /// Options that were given and change nothing, each with the reason. Their values stay out of the log: one may be a password.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use flotilla_backup::pb::request::Op;
 use flotilla_backup::pb::{Record, Request};
 use flotilla_backup::{CallError, Cluster, Sink};
-use flotilla_cli_common::connect::{ConnectArgs, Connection, Connector, explain};
+use flotilla_cli_common::connect::{ConnectArgs, Connection, Connector, OTHER_SERVICE, explain};
 use http::uri::PathAndQuery;
 use kv_server::backup::{FAILED, PATH};
 use tokio::runtime::Handle;
@@ -15,9 +15,12 @@ use tonic::{Code, Status};
 use tonic_prost::ProstCodec;
 
 use super::background::Background;
-use crate::failure::Failure;
+use crate::failure::{Failure, warn};
 
 const CONNECT: Duration = Duration::from_secs(5);
+/// A follower that waits for a slow login doubles its timeout up to this.
+const LOGIN_MAX: Duration = Duration::from_secs(40);
+const CONNECT_PAUSE: Duration = Duration::from_secs(1);
 /// A record may hold a log entry of the greatest size.
 const RECORD_BYTES_MAX: usize = 80 << 20;
 
@@ -62,23 +65,52 @@ fn error_of(url: &str, status: &Status) -> CallError {
     }
 }
 
+/// Whether another attempt to connect would fail in the same way.
+fn is_permanent(failure: &Failure) -> bool {
+    let causes = [
+        "authentication failed",
+        "invalid peer certificate",
+        OTHER_SERVICE,
+    ];
+    !matches!(failure, Failure::Failed(_))
+        || causes.iter().any(|cause| failure.text().contains(cause))
+}
+
 impl Remote {
-    /// Connects at once, so that a wrong address or password is not retried.
-    pub(super) fn connect(args: &ConnectArgs, background: &Background) -> Result<Self, Failure> {
-        let connector = Connector {
-            call_timeout: None,
-            ..args.open(CONNECT)?
-        };
-        let runtime = background.handle.clone();
-        let first = Slot {
-            connection: Some(runtime.block_on(connector.connect())?),
-            failed: None,
-        };
+    /// Reads the TLS files and the password, and does not connect yet.
+    pub(super) fn new(args: &ConnectArgs, background: &Background) -> Result<Self, Failure> {
         Ok(Self {
-            runtime,
-            connector,
-            connections: [Mutex::new(first), Mutex::default()],
+            runtime: background.handle.clone(),
+            connector: Connector {
+                call_timeout: None,
+                ..args.open(CONNECT)?
+            },
+            connections: Default::default(),
         })
+    }
+
+    /// Connects, and retries an unavailable cluster until `gives_up`. A wrong password is not retried.
+    pub(super) fn connect(mut self, gives_up: &dyn Fn() -> bool) -> Result<Self, Failure> {
+        let mut warning = String::new();
+        let connection = loop {
+            let failure = match self.runtime.block_on(self.connector.connect()) {
+                Err(failure) if !is_permanent(&failure) && !gives_up() => failure,
+                connection => break connection?,
+            };
+            if failure.text() != warning {
+                failure.text().clone_into(&mut warning);
+                warn(&format!("waiting for the cluster: {warning}"));
+            }
+            if warning.starts_with("logging in") {
+                self.connector.timeout = LOGIN_MAX.min(2 * self.connector.timeout);
+            }
+            std::thread::sleep(CONNECT_PAUSE);
+        };
+        self.connections[0] = Mutex::new(Slot {
+            connection: Some(connection),
+            failed: None,
+        });
+        Ok(self)
     }
 
     fn reconnect(&self, failed: Option<&String>) -> Result<Connection, CallError> {

@@ -6,12 +6,12 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use flotilla_backup::pb::{Keyspace, Kind, Moment, Span};
-use flotilla_backup::{News, Restored, Verified, label};
+use flotilla_backup::{Listing, News, Restored, Verified, label};
 use flotilla_cli_common::text::one_line;
 use serde_json::{Value, json};
 
-use super::RestoreArgs;
 use super::times::{At, show};
+use super::{PruneArgs, RestoreArgs};
 use crate::failure::{print, warn};
 use flotilla_cli_common::table::columns;
 use flotilla_cli_common::table::size;
@@ -135,24 +135,26 @@ pub(super) fn saved(moment: &Moment, as_json: bool) -> String {
     }
 }
 
-pub(super) fn list(head: &Moment, as_json: bool) -> String {
-    if as_json {
-        let span = |span: &Span| json!({"from": show(span.first_ms), "to": show(span.last_ms), "first": span.first, "last": span.last});
-        let spans: Vec<_> = head.spans.iter().map(span).collect();
-        return format!(
-            "{}\n",
-            json!({"restorable": spans, "newest": moment_json(head)})
-        );
-    }
+fn spans_json(spans: &[Span]) -> Value {
+    let span = |span: &Span| json!({"from": show(span.first_ms), "to": show(span.last_ms), "first": span.first, "last": span.last});
+    spans.iter().map(span).collect()
+}
+
+fn span_lines(spans: &[Span]) -> Vec<String> {
     let (mut lines, mut previous) = (Vec::new(), None::<&Span>);
-    for span in &head.spans {
+    for span in spans {
         let (from, to) = (show(span.first_ms), show(span.last_ms));
-        // The time between two single saves is no failure.
-        if let Some(previous) =
-            previous.filter(|previous| previous.first < previous.last || span.first < span.last)
-        {
-            lines.push(format!("gap from {} to {from}\n", show(previous.last_ms)));
-        }
+        lines.extend(previous.and_then(|previous| {
+            let end = show(previous.last_ms);
+            match span.first_ms < previous.last_ms {
+                true => Some(format!(
+                    "the date goes back from {end} to {from}: a clock was wrong\n"
+                )),
+                // The time between two single saves is no failure.
+                false => (previous.first < previous.last || span.first < span.last)
+                    .then(|| format!("gap from {end} to {from}\n")),
+            }
+        }));
         lines.push(match span.first == span.last {
             true => format!("restorable at {from} (moment {})\n", span.first),
             false => format!(
@@ -162,6 +164,26 @@ pub(super) fn list(head: &Moment, as_json: bool) -> String {
         });
         previous = Some(span);
     }
+    lines
+}
+
+pub(super) fn pruned(removed: usize, args: &PruneArgs) -> String {
+    match removed {
+        _ if args.archive.json => format!("{}\n", json!({ "removed": removed })),
+        0 if args.keep.is_some() => {
+            "removed nothing: the kept moments need all objects; --before MOMENT removes moments whatever their dates\n".to_owned()
+        }
+        0 => "removed nothing: the kept moments need all objects\n".to_owned(),
+        _ => format!("removed {}\n", count(removed, "object")),
+    }
+}
+
+pub(super) fn list(Listing { head, damage, .. }: &Listing, as_json: bool) -> String {
+    if as_json {
+        let value = json!({"restorable": spans_json(&head.spans), "newest": moment_json(head), "damage": damage});
+        return format!("{value}\n");
+    }
+    let mut lines = span_lines(&head.spans);
     if !head.defect.is_empty() {
         lines.push(format!(
             "the newest moment, {} at {}, is partial: {}\n",
@@ -173,7 +195,7 @@ pub(super) fn list(head: &Moment, as_json: bool) -> String {
     table(head) + &lines.concat()
 }
 
-pub(super) fn verified(found: &Verified, as_json: bool) -> String {
+pub(super) fn verified(found: &Verified, restorable: &[Span], as_json: bool) -> String {
     let Verified {
         moments,
         objects,
@@ -183,7 +205,8 @@ pub(super) fn verified(found: &Verified, as_json: bool) -> String {
         strays,
     } = found;
     if as_json {
-        let value = json!({"moments": moments, "objects": objects, "bytes": bytes, "bases": bases, "damage": damage, "strays": strays});
+        let mut value = json!({"moments": moments, "objects": objects, "bytes": bytes, "bases": bases, "damage": damage, "strays": strays});
+        value["restorable"] = spans_json(restorable);
         return format!("{value}\n");
     }
     let damage_lines = damage
@@ -206,11 +229,20 @@ pub(super) fn verified(found: &Verified, as_json: bool) -> String {
     );
     damage_lines
         .chain(strays)
-        .chain(damage.is_empty().then_some(summary))
+        .chain(if damage.is_empty() {
+            vec![summary]
+        } else {
+            span_lines(restorable)
+        })
         .collect()
 }
 
-pub(super) fn restored(args: &RestoreArgs, moment: &Moment, restored: &Restored) -> String {
+pub(super) fn restored(
+    args: &RestoreArgs,
+    moment: &Moment,
+    restored: &Restored,
+    has_others: bool,
+) -> String {
     let pending: Vec<_> = restored.pending.iter().map(label).collect();
     if args.archive.json {
         let one = |(keyspace, revision): &(Keyspace, _)| json!({"name": label(keyspace), "kind": kind(keyspace), "revision": revision});
@@ -258,7 +290,7 @@ pub(super) fn restored(args: &RestoreArgs, moment: &Moment, restored: &Restored)
                     Kind::Ranged => None,
                 }),
         );
-    } else if !args.finish && args.member.has_others() {
+    } else if has_others {
         out += &format!("restore the other members with --moment {number}, and start all\n");
     }
     if !pending.is_empty() {

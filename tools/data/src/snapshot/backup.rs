@@ -11,10 +11,9 @@ use clap::Args;
 use flotilla_cli_common::connect::{ConnectArgs, Connector, OTHER_SERVICE, explain, runtime};
 use kv_server::api::STORAGE_VERSION;
 use kv_server::mvcc::{BackupInfo, BackupReader};
-use kv_server::node::{InitialCluster, RestoreOptions, restore_backup, restore_from};
+use kv_server::node::{RestoreOptions, restore_backup, restore_from};
 use kv_server::pb::etcdserverpb::maintenance_client::MaintenanceClient;
 use kv_server::pb::etcdserverpb::{SnapshotRequest, SnapshotResponse};
-use kv_server::urls::is_url;
 use raft_log::vfs::{RealFs, SharedVfs};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
@@ -23,6 +22,7 @@ use tonic::Streaming;
 use super::etcd;
 use crate::failure::failure_of;
 use crate::failure::{Failure, print};
+use crate::new_member::{NewMemberArgs, ServerSettings};
 use crate::output::Output;
 use flotilla_cli_common::table::columns;
 
@@ -68,61 +68,6 @@ pub(super) struct RestoreArgs {
     /// Mark all revisions up to the latest as compacted, so that watchers resynchronize; requires --bump-revision
     #[arg(long, requires = "bump_revision")]
     mark_compacted: bool,
-}
-
-/// The member that a restore creates.
-#[derive(Args, Debug)]
-pub(crate) struct NewMemberArgs {
-    /// The data directory to create; if it exists, it must not hold the data of Flotilla, etcd or Consul
-    #[arg(long, default_value = "flotilla.data")]
-    data_dir: PathBuf,
-    /// Name of the member
-    #[arg(long, default_value = "default")]
-    name: String,
-    /// Members of the new cluster, as comma-separated NAME=URL pairs [default: only this member]
-    #[arg(long)]
-    initial_cluster: Option<String>,
-    /// Token that distinguishes the new cluster from others; do not reuse the old one
-    #[arg(long, default_value = "etcd-cluster")]
-    initial_cluster_token: String,
-    /// Comma-separated peer URLs of the member
-    #[arg(long, default_value = "http://127.0.0.1:2380")]
-    initial_advertise_peer_urls: String,
-}
-
-impl NewMemberArgs {
-    /// Whether the new cluster has other members.
-    pub(crate) fn has_others(&self) -> bool {
-        let pairs = self.initial_cluster.iter().flat_map(|all| all.split(','));
-        pairs
-            .filter_map(|pair| pair.split_once('='))
-            .any(|(name, _)| name.trim() != self.name)
-    }
-
-    /// The options of a restore that keeps the revisions.
-    pub(crate) fn options(&self) -> Result<RestoreOptions, Failure> {
-        let urls = self.initial_advertise_peer_urls.split(',').map(str::trim);
-        let peer_urls: Vec<String> = urls.map(str::to_owned).collect();
-        let initial = match &self.initial_cluster {
-            None => InitialCluster::of_one(&self.name, &peer_urls),
-            Some(value) => InitialCluster::parse(value)
-                .map_err(|error| Failure::Usage(format!("--initial-cluster: {error}")))?,
-        };
-        if let Some(url) = initial.urls().chain(&peer_urls).find(|url| !is_url(url)) {
-            let text = format!("{url:?}: expected a URL such as http://127.0.0.1:2380");
-            return Err(Failure::Usage(text));
-        }
-        Ok(RestoreOptions {
-            data_dir: self.data_dir.clone(),
-            name: self.name.clone(),
-            initial,
-            initial_token: self.initial_cluster_token.clone(),
-            peer_urls,
-            check_hash: true,
-            bump_revision: 0,
-            mark_compacted: false,
-        })
-    }
 }
 
 /// Gets a backup from a server.
@@ -412,12 +357,12 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 /// Makes a data directory from a backup.
-pub(super) fn restore(args: &RestoreArgs) -> Result<(), Failure> {
+pub(super) fn restore(args: &RestoreArgs, settings: ServerSettings) -> Result<(), Failure> {
     let options = RestoreOptions {
         check_hash: !args.skip_hash_check,
         bump_revision: args.bump_revision,
         mark_compacted: args.mark_compacted,
-        ..args.member.options()?
+        ..args.member.options(settings)?
     };
     let vfs: SharedVfs = Arc::new(RealFs::new());
     let database = args.file.join("member/snap/db");

@@ -1,0 +1,39 @@
+//! Finds the data on a volume. A restore and the systemd unit use the volume itself, and the image uses `flotilla.data` in it.
+//!
+//! A server must not start empty in one of the two while the other has data.
+
+use std::path::Path;
+
+use super::layers::{Origin, Settings};
+
+const NESTED: &str = "flotilla.data";
+
+/// Other databases have a file `IDENTITY` too.
+fn has_data(dir: &Path) -> bool {
+    let has = |name: &str| dir.join(name).exists();
+    has("RESTORING") || has("IDENTITY") && (has("log") || has("PEERS"))
+}
+
+/// Makes the working directory the default data directory if it has data, and refuses settings that would pass over data.
+pub(super) fn locate(settings: &mut Settings) -> Result<(), String> {
+    let setting = settings.get("data-dir");
+    let dir = Path::new(&setting.value);
+    if setting.origin != Origin::Default {
+        let nested = dir.join(NESTED);
+        if !has_data(dir) && has_data(&nested) {
+            return Err(format!(
+                "--data-dir: {} has no data, but {} has; name that directory, or move it away",
+                dir.display(),
+                nested.display()
+            ));
+        }
+    } else if has_data(Path::new(".")) && settings.get("dev").value != "true" {
+        if has_data(dir) {
+            return Err(format!(
+                "both the working directory and {NESTED} in it hold a member's data; choose one with --data-dir or FLOTILLA_DATA_DIR"
+            ));
+        }
+        settings.set("data-dir", ".".to_owned(), &Origin::Default);
+    }
+    Ok(())
+}

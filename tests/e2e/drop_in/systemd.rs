@@ -97,3 +97,8 @@ fn unit_of_type_notify_hears_when_the_server_serves_reloads_and_stops() {
         assert_eq!(server.child.wait().unwrap().code(), Some(0));
     }
 }
+
+#[test]
+fn our_unit_does_not_restart_a_server_that_has_left_its_cluster() {
+    assert_eq!(values(OF_OURS, "Restart"), ["on-failure"]);
+}

@@ -2,8 +2,9 @@
 
 import { html, useMemo, useState } from "./others/preact.js";
 import { NONE, bytes, count, exactly, millis, moment, rate, sentence, span } from "./format.js";
+import { about, ask } from "./gateway.js";
 import { Quota } from "./keyspaces.js";
-import { Command, Panel, Wide, useCluster } from "./parts.js";
+import { Command, Panel, Wide, useAnswer, useCluster, useEvery } from "./parts.js";
 import { Plot } from "./plot.js";
 import { Slowest } from "./requests.js";
 
@@ -161,11 +162,30 @@ function Feed({ of }) {
     })}</ol><//>`;
 }
 
-/** @param {{ of: Cluster }} props */
-const SomeKeyspaces = ({ of }) => html`<${Panel} title="Keyspaces" more=${html`<a href="#/keyspaces">All ${of.keyspaces.length}</a>`}>
-  <table><thead><tr><th>Name</th><th>Leader</th><th class="num">Size</th><th class="num">Quota</th></tr></thead>
-    <tbody>${of.keyspaces.slice(0, 5).map((one) => html`<tr key=${one.name}><td><b>${one.name}</b></td><td>${one.leader ?? NONE}</td><td class="num">${bytes(one.size_bytes)}</td>
-      <td class="num q"><${Quota} of=${one} /></td></tr>`)}</tbody></table><//>`;
+/** The ranged keyspaces and SQL databases. @param {AbortSignal} signal @returns {Promise<{ name: string, ranges: number }[]>} */
+async function rangedKeyspaces(signal) {
+  /** @type {import("./ranges.js").Ranged[]} */
+  const all = (await about).ranges ? ((await ask("ranges", {}, signal)).keyspaces ?? []) : [];
+  /** @type {{ name: string, keyspace: string }[]} */
+  const databases = all.length > 0 ? ((await ask("sql", {}, signal).catch(() => ({}))).databases ?? []) : [];
+  const names = new Map(databases.map((one) => [one.keyspace, `sql:${one.name}`]));
+  return all.map((one) => ({ name: names.get(one.name) ?? one.name, ranges: one.ranges?.length ?? 0 }));
+}
+
+/** The total is unknown to a user who may not list the ranged keyspaces. @param {{ of: Cluster }} props */
+function SomeKeyspaces({ of }) {
+  const { answer, error, isAsking, again } = useAnswer(rangedKeyspaces, []);
+  useEvery(() => error || isAsking || again(), 10_000);
+  const rows = [
+    ...of.keyspaces.map((one) => html`<tr key=${one.name}><td><b>${one.name}</b></td><td>${one.leader ?? NONE}</td><td class="num">${bytes(one.size_bytes)}</td>
+      <td class="num q"><${Quota} of=${one} /></td></tr>`),
+    ...(answer ?? []).map((one) => html`<tr key=${`ranged:${one.name}`}><td><b>${one.name}</b></td>
+      <td class="dim" colspan="3">${count(one.ranges)} ${one.ranges === 1 ? "range" : "ranges"}</td></tr>`),
+  ];
+  return html`<${Panel} title="Keyspaces" more=${html`<a href="#/keyspaces">${answer ? `All ${rows.length}` : "All"}</a>`}>
+    <table><thead><tr><th>Name</th><th>Leader</th><th class="num">Size</th><th class="num">Quota</th></tr></thead>
+      <tbody>${rows.slice(0, 5)}</tbody></table><//>`;
+}
 
 export function Overview() {
   const { cluster, isConnected, age } = useCluster();

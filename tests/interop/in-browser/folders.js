@@ -93,6 +93,10 @@ export async function ranges_show_their_keys_and_sizes_without_a_write(browser) 
   const { page, close } = await visit(browser, server.url, { viewport: { width: 390, height: 740 }, deviceScaleFactor: 2, colorScheme: "dark" });
   const operations = new Set();
   page.on("request", (request) => request.url().endsWith("/execute") && operations.add(request.postDataJSON().operations.flatMap(Object.keys).join()));
+  server.sql("CREATE TABLE boats (id int PRIMARY KEY)");
+  await open(page, server.url, "overview");
+  await page.getByRole("link", { name: "All 4" }).waitFor();
+  await page.getByRole("cell", { name: "sql:postgres" }).waitFor();
   await open(page, server.url, "keyspaces");
   await page.getByRole("button", { name: "Measure sizes" }).first().click();
   await page.getByRole("cell", { name: "21 bytes" }).waitFor();

@@ -86,6 +86,12 @@ pub trait Outbox: Send + 'static {
     fn send_snapshot(&mut self, transfer: SnapshotTransfer) {
         drop(transfer);
     }
+
+    /// Whether a member should lead instead of this one, whose links to the majority are lossy.
+    #[doc(hidden)]
+    fn is_better_connected(&self, _member: NodeId) -> bool {
+        false
+    }
 }
 
 /// For hosts without peers.

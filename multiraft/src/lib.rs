@@ -28,6 +28,9 @@ mod proposer;
 pub mod ranged;
 pub mod reply;
 mod rests;
+#[cfg(feature = "net")]
+#[doc(hidden)]
+pub mod routes;
 mod seat;
 mod silence;
 mod snapshots;

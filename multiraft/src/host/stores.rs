@@ -11,9 +11,12 @@ use raft_node::core::Membership;
 
 use raft_node::core::Role;
 
-use super::{HOUSEKEEPING_TICKS, HostCore};
+use super::{HOUSEKEEPING_TICKS, HostCore, Outbox};
 use crate::liveness::{Beat, Health, Liveness};
 use crate::silence::Silences;
+
+/// The ticks between two attempts to transfer leaderships over lossy links. Writes wait during each attempt.
+const YIELD_TICKS: u64 = 3 * HOUSEKEEPING_TICKS;
 
 /// What is known of the stores.
 pub(super) struct Stores {
@@ -27,6 +30,8 @@ pub(super) struct Stores {
     /// The tick at which each store was heard last, or was first watched.
     heard: BTreeMap<NodeId, u64>,
     published_at: Option<u64>,
+    /// The earliest tick for the next leadership transfers because of lossy links.
+    yield_at: u64,
 }
 
 impl Stores {
@@ -119,6 +124,7 @@ impl<S: StateMachine> HostCore<S> {
             told: BTreeMap::new(),
             heard: BTreeMap::new(),
             published_at: None,
+            yield_at: 0,
         };
         for slot in self.slots.all() {
             let me = slot.group.status().id;
@@ -150,10 +156,17 @@ impl<S: StateMachine> HostCore<S> {
         };
         let changed = stores.changes(now);
         stores.publish(now, &self.silences);
+        let mut yields = false;
         for (to, beat) in stores.liveness.take_due(now) {
             self.outbox.beat(to, beat);
+            yields |= now >= stores.yield_at && self.outbox.is_better_connected(to);
         }
         if changed.is_empty() {
+            if yields {
+                stores.yield_at = now + YIELD_TICKS;
+                let reason = "the links to the majority are lossy";
+                self.transfer_all(now, reason, |outbox, id| outbox.is_better_connected(id));
+            }
             return;
         }
         for at in 0..self.slots.len() {
@@ -174,6 +187,11 @@ impl<S: StateMachine> HostCore<S> {
     /// On a full disk: hands the groups that are led here to members whose disks are not, as far as one knows. With nobody
     /// to lead elsewhere this member goes on, and serves reads.
     pub(super) fn leave_full_disk(&mut self, now: u64) {
+        self.transfer_all(now, "the disk is full", |_, _| true);
+    }
+
+    /// Transfers each leadership to a voter that is alive, has free space, and `is_fit`.
+    fn transfer_all(&mut self, now: u64, reason: &str, is_fit: fn(&dyn Outbox, NodeId) -> bool) {
         let Some(stores) = &self.stores else {
             return;
         };
@@ -185,11 +203,11 @@ impl<S: StateMachine> HostCore<S> {
             }
             let voters = group.membership().voters.iter().copied();
             let others = voters.filter(|id| *id != status.id && stores.liveness.has_room(now, *id));
-            let others: Vec<_> = others.collect();
+            let others: Vec<_> = others.filter(|id| is_fit(&*self.outbox, *id)).collect();
             // One that lags does not take over in time; then it is another one's turn.
             let turn = usize::try_from(now / HOUSEKEEPING_TICKS).unwrap_or_default();
             if let Some(to) = others.get(turn % others.len().max(1)) {
-                tracing::info!(group = %group.id(), %to, "transferring leadership: the disk is full");
+                tracing::info!(group = %group.id(), %to, "transferring leadership: {reason}");
                 self.slots.wake_at(at).group.transfer(*to);
             }
         }

@@ -41,12 +41,12 @@ impl Inbound for Deaf {
     fn beat(&self, _: NodeId, _: Beat) {}
 }
 
-/// Knows two disks.
-struct Disks;
+/// Knows the disk of each member, except of this one.
+struct Disks(Option<NodeId>);
 
 impl StoreGate for Disks {
     fn admit(&self, member: NodeId, store: StoreId, _: Option<u64>) -> Result<(), String> {
-        let same = store == StoreId(member.0);
+        let same = store == StoreId(member.0) && self.0 != Some(member);
         same.then_some(()).ok_or_else(|| "another disk".to_owned())
     }
 }
@@ -127,8 +127,25 @@ fn start_to(
     snapshots: Option<Arc<dyn SnapshotInbound>>,
     bytes_per_second: u64,
 ) -> (Box<dyn Outbox>, Transport) {
+    let urls = BTreeMap::from([(other, vec![url])]);
+    start_among(
+        me,
+        listener,
+        (urls, Disks(None)),
+        snapshots,
+        bytes_per_second,
+    )
+}
+
+fn start_among(
+    me: NodeId,
+    listener: TcpListener,
+    (urls, disks): (BTreeMap<NodeId, Vec<String>>, Disks),
+    snapshots: Option<Arc<dyn SnapshotInbound>>,
+    bytes_per_second: u64,
+) -> (Box<dyn Outbox>, Transport) {
     let members = Members {
-        urls: BTreeMap::from([(other, vec![url])]),
+        urls,
         ..Members::default()
     };
     let links = Links::new(&members, QueueLimits::default());
@@ -141,7 +158,7 @@ fn start_to(
             log_incarnation: 0,
         },
         inbound: Arc::new(Deaf),
-        gate: Arc::new(Disks),
+        gate: Arc::new(disks),
         directory: None,
         snapshots,
         snapshot_bytes_per_second: bytes_per_second,
@@ -325,6 +342,64 @@ fn snapshot_to_a_member_with_another_disk_or_nobody_has_failed() {
     assert_eq!(world.end(), SnapshotReport::Failed, "nobody listens");
 }
 
+fn beat(of: NodeId) -> Beat {
+    Beat {
+        store: StoreId(of.0),
+        epoch: 1,
+        number: 1,
+        heard: 0,
+        full: false,
+    }
+}
+
+#[test]
+fn chain_of_relays_carries_a_snapshot_and_admits_no_refused_member() {
+    const CHAIN: [NodeId; 4] = [A, NodeId(0xc), NodeId(0xd), B];
+    // Nobody serves this listener.
+    let (mut world, _silent) = world(SNAPSHOT_BYTES_PER_SECOND);
+    let (taker, got) = world.taker();
+    let taker: Arc<dyn SnapshotInbound> = Arc::new(taker);
+    let (listeners, addresses): (Vec<_>, Vec<_>) = CHAIN.iter().map(|_| bind()).unzip();
+    let start = |(at, listener): (usize, _)| {
+        let urls = (0..CHAIN.len()).filter(|to| *to != at).map(|to| {
+            let address = if at.abs_diff(to) == 1 {
+                addresses[to]
+            } else {
+                world.b_address
+            };
+            (CHAIN[to], vec![format!("http://{address}")])
+        });
+        let is_b = CHAIN[at] == B;
+        let peers = (urls.collect(), Disks(is_b.then_some(CHAIN[1])));
+        start_among(
+            CHAIN[at],
+            listener,
+            peers,
+            is_b.then(|| Arc::clone(&taker)),
+            SNAPSHOT_BYTES_PER_SECOND,
+        )
+    };
+    let mut members: Vec<_> = listeners.into_iter().enumerate().map(start).collect();
+    let mut linked_rounds = 0;
+    let report = (0..400).find_map(|_| {
+        for ((outbox, _), from) in members.iter_mut().zip(CHAIN) {
+            CHAIN.into_iter().for_each(|to| outbox.beat(to, beat(from)));
+        }
+        assert!(!members[3].1.status()[1].linked, "B admits another disk");
+        if members[0].1.status()[0].linked {
+            linked_rounds += 1;
+            if linked_rounds == 6 {
+                members[0].0.send_snapshot(world.transfer());
+            }
+        }
+        let news = world.news.1.recv_timeout(PATIENCE / 400).ok()?;
+        Some(news.report).filter(|report| *report != SnapshotReport::Moving)
+    });
+    assert_eq!(report, Some(SnapshotReport::Taken(Index(90))));
+    assert!(matches!(next(&got), Got::Begin(0)));
+    assert!(matches!(next(&got), Got::Whole(A, _, content) if content == world.content));
+}
+
 /// As while a cluster moves to `https`: its sender has no certificates yet.
 #[test]
 fn member_that_cannot_be_called_comes_for_its_snapshot() {
@@ -336,13 +411,6 @@ fn member_that_cannot_be_called_comes_for_its_snapshot() {
     let (taker, got) = world.taker();
     let snapshots: Arc<dyn SnapshotInbound> = Arc::new(taker);
     let mut b = start(B, at_b, (A, a_address), Some(snapshots), 1);
-    let beat = |of: NodeId| Beat {
-        store: StoreId(of.0),
-        epoch: 1,
-        number: 1,
-        heard: 0,
-        full: false,
-    };
     while !world.a.1.status()[0].linked {
         b.0.beat(A, beat(B));
         std::thread::park_timeout(Duration::from_millis(1));

@@ -5,13 +5,14 @@ use std::fmt;
 
 use bytes::Bytes;
 use prost::Message as _;
-use raft_log::{Entry, EntryKind, GroupId, Index, StoreId, Term};
+use raft_log::{Entry, EntryKind, GroupId, Index, NodeId, StoreId, Term};
 use raft_node::core::{Body, Message};
 
 use super::pb;
 use super::trips::Echo;
 use crate::forward::{Answer, ForwardMessage, Question};
 use crate::liveness::Beat;
+use crate::routes::{Advert, Grade};
 
 /// A frame that cannot be understood.
 #[derive(Debug)]
@@ -27,11 +28,12 @@ fn bad<T>(what: impl Into<String>) -> Result<T, BadFrame> {
     Err(BadFrame(what.into()))
 }
 
-/// One message of one group.
+/// One message of one group, or a batch on a detour.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Item {
     Raft(GroupId, Message),
     Forward(GroupId, ForwardMessage),
+    Relayed(Box<pb::Envelope>),
 }
 
 /// What an item counts for beside its payload.
@@ -46,6 +48,7 @@ impl Item {
                 _ => 0,
             },
             Self::Forward(_, message) => message.cost(),
+            Self::Relayed(envelope) => envelope.batch.len(),
         };
         ITEM_BYTES + payload
     }
@@ -60,24 +63,30 @@ pub(super) struct Beside {
     pub(super) beat: Option<Echoed>,
     /// How the sender is; empty for none.
     pub(super) report: Bytes,
+    pub(super) adverts: Vec<Advert>,
 }
 
 impl From<Echoed> for Beside {
     fn from(beat: Echoed) -> Self {
         Self {
             beat: Some(beat),
-            report: Bytes::new(),
+            ..Self::default()
         }
     }
 }
 
 /// A frame with messages, and how many bytes its batch has.
 pub(super) fn encode_batch(items: Vec<Item>, beside: Beside) -> (pb::Frame, usize) {
-    let batch = pb::Batch {
-        items: items.into_iter().map(encode_item).collect(),
+    let mut batch = pb::Batch {
+        items: Vec::with_capacity(items.len()),
         beat: beside.beat.map(|(beat, echo)| encode_beat(beat, echo)),
         report: beside.report,
+        adverts: beside.adverts.iter().map(encode_advert).collect(),
+        envelopes: Vec::new(),
     };
+    for item in items {
+        encode_item(item, &mut batch);
+    }
     let batch = Bytes::from(batch.encode_to_vec());
     let (crc, bytes) = (crc32fast::hash(&batch), batch.len());
     let frame = pb::Frame {
@@ -99,12 +108,36 @@ pub(super) fn decode_batch(frame: pb::Frame) -> Result<(Vec<Item>, Beside), BadF
         ));
     }
     let batch = pb::Batch::decode(frame.batch).or_else(|error| bad(error.to_string()))?;
-    let items: Result<_, _> = batch.items.into_iter().map(decode_item).collect();
+    let items: Result<Vec<_>, _> = batch.items.into_iter().map(decode_item).collect();
+    let mut items = items?;
+    items.extend(batch.envelopes.into_iter().map(Box::new).map(Item::Relayed));
     let beside = Beside {
         beat: batch.beat.map(decode_beat),
         report: batch.report,
+        adverts: batch.adverts.iter().map(decode_advert).collect(),
     };
-    Ok((items?, beside))
+    Ok((items, beside))
+}
+
+fn encode_advert(advert: &Advert) -> pb::Advert {
+    let links = advert.links.iter().map(|(peer, grade)| pb::LinkGrade {
+        peer: peer.0,
+        is_up: grade.is_up,
+        is_lossy: grade.is_lossy,
+    });
+    pb::Advert {
+        member: advert.member.0,
+        version: advert.version,
+        links: links.collect(),
+    }
+}
+
+fn decode_advert(advert: &pb::Advert) -> Advert {
+    let links = advert.links.iter().map(|link| {
+        let (is_up, is_lossy) = (link.is_up, link.is_lossy);
+        (NodeId(link.peer), Grade { is_up, is_lossy })
+    });
+    Advert::new(NodeId(advert.member), advert.version, links)
 }
 
 fn encode_beat(beat: Beat, echo: Echo) -> pb::Beat {
@@ -134,16 +167,17 @@ fn decode_beat(beat: pb::Beat) -> Echoed {
     (beat, echo)
 }
 
-fn encode_item(item: Item) -> pb::Item {
+fn encode_item(item: Item, batch: &mut pb::Batch) {
     use pb::item::Message as Kind;
     let (group, message) = match item {
         Item::Raft(group, message) => (group, Kind::Raft(encode_raft(message))),
         Item::Forward(group, message) => (group, Kind::Forward(encode_forward(message))),
+        Item::Relayed(envelope) => return batch.envelopes.push(*envelope),
     };
-    pb::Item {
+    batch.items.push(pb::Item {
         group: group.0,
         message: Some(message),
-    }
+    });
 }
 
 fn decode_item(item: pb::Item) -> Result<Item, BadFrame> {
@@ -547,7 +581,12 @@ pub(super) mod tests {
             number: 5,
             held_us: 6,
         };
+        let grade = Grade {
+            is_up: false,
+            is_lossy: true,
+        };
         let beside = Beside {
+            adverts: vec![Advert::new(NodeId(7), 8, [(NodeId(9), grade)])],
             beat: Some((beat, echo)),
             report: Bytes::from_static(b"well"),
         };

@@ -102,6 +102,7 @@ pub(super) async fn keep(
                     reason,
                     "the link to a member is down"
                 );
+                shared.routes.lock().disconnected(to);
                 was_linked = true;
                 pauses.reset();
                 strange = Strangeness::default();
@@ -209,7 +210,7 @@ async fn open(
     let shake = async {
         let client = connect(url, shared.tls.as_ref()).await;
         let mut client = client.map_err(Refusal::Unreached)?;
-        let outgoing = Outgoing::new(shared.hello(to), peer, link);
+        let outgoing = Outgoing::new(shared, peer, link);
         let response = client.link(outgoing).await;
         let response = response.map_err(|status| refusal(&status))?;
         let mut inbound = response.into_inner();

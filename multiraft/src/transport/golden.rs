@@ -97,6 +97,7 @@ fn kind(item: &Item) -> &'static str {
             Body::ReadIndex { .. } => "read-index",
             Body::ReadIndexReply { .. } => "read-index-reply",
         },
+        Item::Relayed(_) => "relayed",
         Item::Forward(_, message) => match message {
             ForwardMessage::Propose { .. } => "propose",
             ForwardMessage::NotProposed { .. } => "not-proposed",

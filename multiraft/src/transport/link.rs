@@ -10,6 +10,7 @@ use tokio_stream::Stream;
 use super::codec::{BadFrame, Beside, Item, decode_batch, encode_batch};
 use super::outbox::Peer;
 use super::queue::Link;
+use super::relay::{self, Routes};
 use super::{REPORT_BYTES_MAX, Shared, pb};
 
 /// A link that is up. When it is dropped, queued messages go to another open link; without one they are lost, and the
@@ -22,6 +23,7 @@ pub(super) struct Held<'a> {
 
 impl<'a> Held<'a> {
     pub(super) fn new(shared: &'a Shared, peer: &'a Peer, link: Link) -> Self {
+        shared.routes.lock().resend(peer.id);
         if peer.queue.open(link) {
             peer.counters.linked(true);
         }
@@ -31,6 +33,7 @@ impl<'a> Held<'a> {
 
 impl Drop for Held<'_> {
     fn drop(&mut self) {
+        self.shared.routes.lock().resend(self.peer.id);
         let Some(left) = self.peer.queue.close(self.link) else {
             return;
         };
@@ -46,18 +49,20 @@ impl Drop for Held<'_> {
 /// What is sent on a link: the hello, and from then on the queue, as fast as the network takes it.
 pub(super) struct Outgoing {
     hello: Option<pb::Frame>,
+    routes: Routes,
     peer: Arc<Peer>,
     link: Link,
 }
 
 impl Outgoing {
-    pub(super) fn new(hello: pb::Hello, peer: &Arc<Peer>, link: Link) -> Self {
+    pub(super) fn new(shared: &Shared, peer: &Arc<Peer>, link: Link) -> Self {
         let hello = pb::Frame {
-            hello: Some(hello),
+            hello: Some(shared.hello(peer.id)),
             ..pb::Frame::default()
         };
         Self {
             hello: Some(hello),
+            routes: shared.routes.clone(),
             peer: Arc::clone(peer),
             link,
         }
@@ -81,6 +86,7 @@ impl Stream for Outgoing {
         let beside = Beside {
             beat: beat.map(|beat| (beat, self.peer.trips.sent(beat.number))),
             report: self.peer.queue.take_report(),
+            adverts: beat.map_or_else(Vec::new, |_| self.routes.lock().take_adverts(self.peer.id)),
         };
         let (mut frame, bytes) = encode_batch(items, beside);
         frame.snapshot_waits = self.peer.meeting.is_awaited();
@@ -100,24 +106,38 @@ pub(super) fn deliver(
     if frame.snapshot_waits {
         peer.meeting.invited.notify_one();
     }
-    let (items, Beside { beat, report }) = decode_batch(frame)?;
-    if let Some((beat, echo)) = beat {
-        if let Some(took) = peer.trips.received(beat.number, echo) {
-            peer.counters.trip(took);
-            if let Some(observer) = shared.trip_observer.get() {
-                observer(from, took);
-            }
+    let (items, mut beside) = decode_batch(frame)?;
+    let mut router = shared.routes.lock();
+    router.received(from, beside.beat.map(|(beat, _)| beat.epoch));
+    for advert in beside.adverts.drain(..) {
+        router.learn(advert);
+    }
+    drop(router);
+    if let Some((beat, echo)) = beside.beat
+        && let Some(took) = peer.trips.received(beat.number, echo)
+    {
+        peer.counters.trip(took);
+        if let Some(observer) = shared.trip_observer.get() {
+            observer(from, took);
         }
+    }
+    hand_over(shared, from, items, beside);
+    Ok(())
+}
+
+/// Passes a batch to the host, whether it came directly or on a detour.
+pub(super) fn hand_over(shared: &Shared, from: NodeId, items: Vec<Item>, beside: Beside) {
+    if let Some((beat, _)) = beside.beat {
         shared.inbound.beat(from, beat);
     }
-    if (1..=REPORT_BYTES_MAX).contains(&report.len()) {
-        shared.inbound.report(from, report);
+    if (1..=REPORT_BYTES_MAX).contains(&beside.report.len()) {
+        shared.inbound.report(from, beside.report);
     }
     for item in items {
         match item {
             Item::Raft(group, message) => shared.inbound.deliver(group, from, message),
             Item::Forward(group, message) => shared.inbound.forward(group, from, message),
+            Item::Relayed(envelope) => relay::receive(shared, envelope),
         }
     }
-    Ok(())
 }

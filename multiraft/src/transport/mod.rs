@@ -22,6 +22,7 @@
 //!   opens; the transport of the member that hears this of itself ends.
 //! - Beats of [`crate::liveness`] ride on the same streams; of one that waits the next one takes the place. They show how
 //!   long a round trip takes (`trips.rs`).
+//! - While a link is down or lossy, other members relay its messages and snapshots (`relay.rs`).
 //!
 //! Make [`Links`] before the host, which needs their outbox. Then [`Transport::start`] listens and dials, and hands what comes to an
 //! [`Inbound`], which a [`HostHandle`] is, and snapshots to a [`SnapshotInbound`].
@@ -45,6 +46,7 @@ mod link;
 mod outbox;
 mod queue;
 mod receiving;
+mod relay;
 mod sending;
 mod serve;
 mod stats;
@@ -66,11 +68,13 @@ use tokio::task::JoinSet;
 
 use crate::forward::ForwardMessage;
 use crate::liveness::Beat;
+use crate::routes::BadLink;
 use crate::sockets::prepare;
 use crate::tls::{self, ClientTls, Listener};
 use crate::{HostHandle, Outbox};
 
 use joining::Admit;
+use relay::Routes;
 use stats::{Counters, Strangers};
 
 pub use crate::error::REMOVED_ADVICE;
@@ -254,6 +258,7 @@ const BLOCKING_THREADS_MAX: usize = 8;
 struct Shared {
     me: Me,
     links: Links,
+    routes: Routes,
     inbound: Arc<dyn Inbound>,
     gate: Arc<dyn StoreGate>,
     directory: Option<Arc<dyn Directory>>,
@@ -325,6 +330,7 @@ impl Transport {
         let shared = Arc::new(Shared {
             me: setup.me,
             links,
+            routes: Routes::new(setup.me.member),
             strangers: Counters::default(),
             unknown: Strangers::default(),
             trip_observer: OnceLock::new(),
@@ -344,11 +350,12 @@ impl Transport {
             .spawn(move || {
                 let failed = runtime.block_on(async {
                     tokio::select! {
-                        failed = run(for_thread, listeners, seed) => Some(failed),
+                        failed = run(Arc::clone(&for_thread), listeners, seed) => Some(failed),
                         // Stopped, or its owner is gone.
                         _ = stopped => None,
                     }
                 });
+                relay::stop(&for_thread);
                 if let Some(error) = failed {
                     tracing::error!(error, "the transport stopped");
                     on_failure(&error);
@@ -400,7 +407,7 @@ impl TransportWatcher {
     pub fn status(&self) -> Vec<PeerStatus> {
         let peers = self.0.links.all().into_iter();
         peers
-            .map(|(id, peer)| peer.counters.status(id, peer.queue.waiting()))
+            .map(|(id, peer)| peer.counters.status(id, peer.route().waiting()))
             .collect()
     }
 
@@ -409,6 +416,13 @@ impl TransportWatcher {
     pub fn figures(&self) -> Vec<PeerFigures> {
         let peers = self.0.links.all().into_iter();
         peers.map(|(id, peer)| peer.counters.figures(id)).collect()
+    }
+
+    /// The links between running members that are down or lossy, in the whole cluster.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn bad_links(&self) -> Vec<BadLink> {
+        self.0.routes.lock().bad_links().collect()
     }
 
     /// Tells `observer` of each round trip from now on; only the first one that is named. There is one with each beat
@@ -432,8 +446,12 @@ async fn run(shared: Arc<Shared>, listeners: Vec<Listener>, seed: u64) -> String
         let shared = Arc::clone(&shared);
         tasks.spawn(async move { Some(serve::listen(listener, shared).await) });
     }
+    let mut rounds = relay::rounds();
     loop {
-        for (id, peer) in shared.links.all() {
+        let peers = shared.links.all();
+        let ids: Vec<_> = peers.iter().map(|(id, _)| *id).collect();
+        shared.routes.lock().set_peers(&ids);
+        for (id, peer) in peers {
             if peer.is_served.swap(true, Ordering::Relaxed) {
                 continue;
             }
@@ -441,11 +459,16 @@ async fn run(shared: Arc<Shared>, listeners: Vec<Listener>, seed: u64) -> String
             tasks.spawn(async move { sending::keep(for_snapshots, id, to).await });
             let (for_collecting, from) = (Arc::clone(&shared), Arc::clone(&peer));
             tasks.spawn(async move { collecting::keep(for_collecting, id, from).await });
+            tasks.spawn(relay::keep(Arc::clone(&shared), id, Arc::clone(&peer)));
             let shared = Arc::clone(&shared);
             tasks.spawn(async move { dial::keep(shared, id, peer, seed ^ id.0).await });
         }
         let ended = tokio::select! {
             () = shared.links.changed.notified() => continue,
+            _ = rounds.tick(), if !ids.is_empty() => {
+                relay::tick(&shared);
+                continue;
+            }
             Some(ended) = tasks.join_next() => ended,
         };
         match ended {

@@ -13,6 +13,7 @@ use super::callers::Callers;
 use super::codec::Item;
 use super::collecting::Meeting;
 use super::queue::{Link, Queue, Way};
+use super::relay::Detour;
 use super::stats::Counters;
 use super::trips::Trips;
 use super::{Inbound, QueueLimits, REPORT_BYTES_MAX};
@@ -34,7 +35,10 @@ pub struct Members {
 
 /// One member as seen from here.
 pub(super) struct Peer {
+    pub(super) id: NodeId,
+    /// Of the direct link.
     pub(super) queue: Queue,
+    pub(super) detour: Detour,
     pub(super) counters: Counters,
     pub(super) trips: Trips,
     pub(super) transfers: mpsc::Sender<SnapshotTransfer>,
@@ -58,7 +62,9 @@ impl Peer {
     fn new(id: NodeId, urls: Vec<String>, limits: QueueLimits) -> Self {
         let (transfers, carried) = mpsc::channel(TRANSFERS_MAX);
         Self {
+            id,
             queue: Queue::new(id, limits),
+            detour: Detour::new(id, limits),
             counters: Counters::default(),
             trips: Trips::default(),
             transfers,
@@ -69,6 +75,14 @@ impl Peer {
             links: AtomicU64::new(0),
             callers: Callers::default(),
             meeting: Meeting::default(),
+        }
+    }
+
+    /// The queue for this member's messages to it.
+    pub(super) fn route(&self) -> &Queue {
+        match self.detour.is_confirmed.load(Ordering::Relaxed) {
+            true => &self.detour.queue,
+            false => &self.queue,
         }
     }
 
@@ -149,7 +163,7 @@ impl Links {
     pub fn report(&self, report: &Bytes) {
         if report.len() <= REPORT_BYTES_MAX {
             for (_, peer) in self.all() {
-                peer.queue.report(report.clone());
+                peer.route().report(report.clone());
             }
         }
     }
@@ -176,12 +190,18 @@ impl Links {
         table.removed.contains(&id)
     }
 
-    fn push(&self, to: NodeId, item: Item) {
+    /// The URLs of the first member on a path; none if it is unknown.
+    pub(super) fn urls_of_first(&self, hops: &[NodeId]) -> Vec<String> {
+        let peer = hops.first().and_then(|id| self.get(*id));
+        peer.map_or_else(Vec::new, |peer| peer.urls.borrow().clone())
+    }
+
+    pub(super) fn push(&self, to: NodeId, item: Item) {
         // A member that is none of ours cannot be reached, and who sent to it will look again.
         let Some(peer) = self.get(to) else {
             return;
         };
-        if let Err(item) = peer.queue.push(item) {
+        if let Err(item) = peer.route().push(item) {
             peer.counters.dropped();
             let inbound = self.inbound.get().map(AsRef::as_ref);
             peer.queue.bounce(inbound, item);
@@ -201,7 +221,13 @@ impl Outbox for Links {
     fn beat(&mut self, to: NodeId, beat: Beat) {
         if let Some(peer) = self.get(to) {
             peer.queue.beat(beat);
+            peer.detour.queue.beat(beat);
         }
+    }
+
+    fn is_better_connected(&self, member: NodeId) -> bool {
+        let peer = self.get(member);
+        peer.is_some_and(|peer| peer.detour.is_better_connected.load(Ordering::Relaxed))
     }
 
     fn send_snapshot(&mut self, transfer: SnapshotTransfer) {

@@ -19,7 +19,7 @@ use tonic::{Response, Status, Streaming};
 use super::dial::{connect, describe};
 use super::outbox::Peer;
 use super::pb::snapshot_frame::Body;
-use super::{Shared, hello_timeout, pb};
+use super::{Shared, hello_timeout, pb, relay};
 use crate::SnapshotTransfer;
 
 /// Bytes on their way that the receiver has not answered: what a slow network takes in less time than a connection may
@@ -48,9 +48,8 @@ pub(super) async fn keep(shared: Arc<Shared>, to: NodeId, peer: Arc<Peer>) -> Op
             continue;
         }
         let (group, snapshot) = (transfer.group(), transfer.snapshot().clone());
-        let urls = peer.urls.borrow().clone();
         let carried = tokio::select! {
-            carried = carry(&shared, transfer, &peer, &urls) => carried,
+            carried = carry(&shared, transfer, &peer) => carried,
             _ = moved.wait_for(Vec::is_empty) => return None,
         };
         peer.counters.carried(carried.is_ok());
@@ -66,12 +65,7 @@ pub(super) async fn keep(shared: Arc<Shared>, to: NodeId, peer: Arc<Peer>) -> Op
 }
 
 /// Carries one; dropped before it is taken, it has failed.
-async fn carry(
-    shared: &Shared,
-    transfer: SnapshotTransfer,
-    peer: &Peer,
-    urls: &[String],
-) -> Result<(), String> {
+async fn carry(shared: &Shared, transfer: SnapshotTransfer, peer: &Peer) -> Result<(), String> {
     let gone = |error| format!("the thread that reads the snapshot exited: {error}");
     let opening = spawn_blocking(move || {
         let opened = transfer.open();
@@ -80,10 +74,19 @@ async fn carry(
     let (transfer, opened) = opening.await.map_err(gone)?;
     let sender = opened.map_err(|error| error.to_string())?;
     let mut reasons = Vec::new();
-    for url in urls {
-        match call(shared, &transfer, &sender, url).await {
-            Ok(call) => return send(shared, transfer, sender, call).await,
-            Err(reason) => reasons.push(reason),
+    let detour = shared
+        .routes
+        .lock()
+        .confirmed_detour(peer.id)
+        .map(<[_]>::to_vec);
+    for (attempt, hops) in detour.into_iter().chain([vec![peer.id]]).enumerate() {
+        for url in shared.links.urls_of_first(&hops) {
+            match call(shared, &transfer, &sender, &url, &hops).await {
+                // The detour has just failed, so the transfer stays on the direct link.
+                Ok(call) if attempt > 0 => return send(shared, transfer, sender, call, &[]).await,
+                Ok(call) => return send(shared, transfer, sender, call, &hops).await,
+                Err(reason) => reasons.push(reason),
+            }
         }
     }
     if peer.queue.is_answered() {
@@ -92,7 +95,7 @@ async fn carry(
                 let offer = frame(Body::Offer(offer(&transfer, &sender)));
                 // Where it is gone already, that is what comes next from there.
                 let _ = call.outgoing.send(offer).await;
-                return send(shared, transfer, sender, call).await;
+                return send(shared, transfer, sender, call, &[]).await;
             }
             Err(reason) => reasons.push(reason),
         }
@@ -138,19 +141,21 @@ fn offer(transfer: &SnapshotTransfer, sender: &SnapshotSender) -> pb::SnapshotOf
     }
 }
 
-/// Connects, shakes hands and makes the offer.
+/// Connects to the first of `hops` at `url`, shakes hands and makes the offer.
 async fn call(
     shared: &Shared,
     transfer: &SnapshotTransfer,
     sender: &SnapshotSender,
     url: &str,
+    hops: &[NodeId],
 ) -> Result<Call, String> {
     let to = transfer.to();
     let offer = offer(transfer, sender);
     let shake = async {
         let mut client = connect(url, shared.tls.as_ref()).await?;
-        let (outgoing, frames) = mpsc::channel(2);
-        for body in [Body::Hello(shared.hello(to)), Body::Offer(offer)] {
+        let (outgoing, frames) = mpsc::channel(3);
+        let relay = relay::request(shared, hops).into_iter();
+        for body in relay.chain([Body::Hello(shared.hello(to)), Body::Offer(offer)]) {
             // The channel is new and has room.
             let _ = outgoing.try_send(frame(body));
         }
@@ -242,11 +247,13 @@ impl Course {
     }
 }
 
+/// Fails early if a link on `hops` turns bad. The next transfer resumes on the detour.
 async fn send(
     shared: &Shared,
     transfer: SnapshotTransfer,
     sender: SnapshotSender,
     call: Call,
+    hops: &[NodeId],
 ) -> Result<(), String> {
     let Call {
         outgoing,
@@ -266,6 +273,9 @@ async fn send(
     loop {
         if !course.transfer.is_wanted() {
             return Err("another snapshot is in flight".to_owned());
+        }
+        if shared.routes.lock().should_leave(hops) {
+            return Err("its link is lossy; it will resume through other members".to_owned());
         }
         let may_send = course.may_send();
         tokio::select! {

@@ -27,7 +27,7 @@ use super::stats::Begun;
 use super::stream::{self, Address};
 use super::{
     CONNECTION_WINDOW_BYTES, FRAME_BYTES_MAX, HELLO_TIMEOUT, KEEPALIVE, KEEPALIVE_TIMEOUT,
-    STREAM_WINDOW_BYTES, Shared, pb,
+    STREAM_WINDOW_BYTES, Shared, pb, relay,
 };
 use crate::sockets::{Acceptor, Callers};
 use crate::tls::Listener;
@@ -94,7 +94,7 @@ impl Peer for Service {
         peer.counters.refused(Begun::There, None);
         peer.heard.notify_one();
         let link = peer.next_link(Way::Answer);
-        let outgoing = Outgoing::new(shared.hello(from), &peer, link);
+        let outgoing = Outgoing::new(shared, &peer, link);
         let (end, ended) = oneshot::channel();
         let shared = Arc::clone(shared);
         tokio::spawn(async move {
@@ -119,15 +119,18 @@ impl Peer for Service {
         Ok(Response::new(Answers { outgoing, ended }))
     }
 
-    type SnapshotStream = ReceiverStream<Result<pb::SnapshotFrame, Status>>;
+    type SnapshotStream = Self::CollectStream;
 
     async fn snapshot(
         &self,
         request: Request<Streaming<pb::SnapshotFrame>>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
         let mut inbound = request.into_inner();
-        let (from, _) = greet(&self.0, &mut inbound).await?;
-        Ok(Response::new(take_in(&self.0, from, inbound)))
+        let responses: Self::SnapshotStream = match first_frame(&mut inbound).await? {
+            Some(Body::Relay(relay)) => Box::pin(relay::snapshot(&self.0, relay, inbound).await?),
+            first => Box::pin(take_in(&self.0, greet(&self.0, first)?.0, inbound)),
+        };
+        Ok(Response::new(responses))
     }
 
     type CollectStream = Pin<Box<dyn Stream<Item = Result<pb::SnapshotFrame, Status>> + Send>>;
@@ -137,7 +140,7 @@ impl Peer for Service {
         request: Request<Streaming<pb::SnapshotFrame>>,
     ) -> Result<Response<Self::CollectStream>, Status> {
         let mut inbound = request.into_inner();
-        let (from, peer) = greet(&self.0, &mut inbound).await?;
+        let (from, peer) = greet(&self.0, first_frame(&mut inbound).await?)?;
         let (call, frames) = answer(&self.0, from, inbound);
         if !peer.meeting.meet(call) {
             return Err(Status::unavailable("no snapshot is waiting to be fetched"));
@@ -213,15 +216,16 @@ struct Call {
     answer: Option<Link>,
 }
 
-/// Admits a member that calls about a snapshot, by its first frame.
-async fn greet(
-    shared: &Shared,
-    inbound: &mut Streaming<pb::SnapshotFrame>,
-) -> Result<(NodeId, Arc<Other>), Status> {
+async fn first_frame(inbound: &mut Streaming<pb::SnapshotFrame>) -> Result<Option<Body>, Status> {
     let first = timeout(HELLO_TIMEOUT, inbound.message())
         .await
         .map_err(|_| Status::deadline_exceeded("no hello message arrived in time"))??;
-    let hello = match first.and_then(|frame| frame.body) {
+    Ok(first.and_then(|frame| frame.body))
+}
+
+/// Admits a member that calls about a snapshot, by its first frame.
+fn greet(shared: &Shared, first: Option<Body>) -> Result<(NodeId, Arc<Other>), Status> {
+    let hello = match first {
         Some(Body::Hello(hello)) => Some(hello),
         _ => None,
     };
@@ -229,7 +233,10 @@ async fn greet(
 }
 
 /// Who called, if it may.
-fn admit(shared: &Shared, hello: Option<pb::Hello>) -> Result<(NodeId, Arc<Other>), Status> {
+pub(super) fn admit(
+    shared: &Shared,
+    hello: Option<pb::Hello>,
+) -> Result<(NodeId, Arc<Other>), Status> {
     let judged = shared.me.judge(hello, &shared.links, shared.gate.as_ref());
     let judged = judged.and_then(|from| {
         // It may have left meanwhile.

@@ -9,8 +9,7 @@ use tokio::time::Instant;
 
 #[derive(Debug, Default)]
 pub(super) struct Counters {
-    /// Since when messages can be sent.
-    linked: Mutex<Option<Instant>>,
+    reach: Mutex<Reach>,
     bytes_sent: AtomicU64,
     bytes_received: AtomicU64,
     messages_dropped: AtomicU64,
@@ -24,6 +23,15 @@ pub(super) struct Counters {
     snapshots_taken: AtomicU64,
     /// Since one was taken.
     snapshots_failed: AtomicU64,
+}
+
+/// How messages can be sent to a member.
+#[derive(Debug, Default)]
+struct Reach {
+    is_direct: bool,
+    is_relayed: bool,
+    /// Since when one of the two has held.
+    since: Option<Instant>,
 }
 
 /// A round trip that took longer is slow.
@@ -83,8 +91,19 @@ impl Counters {
         }
     }
 
+    fn change_reach(&self, change: impl FnOnce(&mut Reach)) {
+        let mut reach = self.reach.lock().unwrap_or_else(PoisonError::into_inner);
+        change(&mut reach);
+        let since = reach.since.unwrap_or_else(Instant::now);
+        reach.since = (reach.is_direct || reach.is_relayed).then_some(since);
+    }
+
+    pub(super) fn relayed(&self, is_relayed: bool) {
+        self.change_reach(|reach| reach.is_relayed = is_relayed);
+    }
+
     pub(super) fn linked(&self, linked: bool) {
-        *self.linked.lock().unwrap_or_else(PoisonError::into_inner) = linked.then(Instant::now);
+        self.change_reach(|reach| reach.is_direct = linked);
         if linked {
             self.links.fetch_add(1, Ordering::Relaxed);
         }
@@ -101,7 +120,11 @@ impl Counters {
 
     pub(super) fn status(&self, id: NodeId, waiting: (usize, usize)) -> PeerStatus {
         let refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
-        let linked = *self.linked.lock().unwrap_or_else(PoisonError::into_inner);
+        let linked = self
+            .reach
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .since;
         PeerStatus {
             id,
             linked: linked.is_some(),
@@ -188,7 +211,7 @@ pub struct PeerFigures {
 pub struct PeerStatus {
     /// The member.
     pub id: NodeId,
-    /// Messages can be sent to it.
+    /// Messages can be sent to it, directly or through other members.
     pub linked: bool,
     /// For how long, without a break.
     pub linked_for: Option<Duration>,

@@ -112,7 +112,7 @@ pub struct Frame {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotFrame {
-    #[prost(oneof = "snapshot_frame::Body", tags = "1, 2, 3, 4, 5, 6")]
+    #[prost(oneof = "snapshot_frame::Body", tags = "1, 2, 3, 4, 5, 6, 7")]
     pub body: ::core::option::Option<snapshot_frame::Body>,
 }
 /// Nested message and enum types in `SnapshotFrame`.
@@ -134,7 +134,19 @@ pub mod snapshot_frame {
         /// Why a member that came for the snapshot did not take it. One that is called ends the call with an error instead.
         #[prost(string, tag = "6")]
         Refused(::prost::alloc::string::String),
+        /// The first frame of a call to a relay, which passes all later frames on.
+        #[prost(message, tag = "7")]
+        Relay(super::SnapshotRelay),
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SnapshotRelay {
+    /// From the caller to the relay.
+    #[prost(message, optional, tag = "1")]
+    pub hello: ::core::option::Option<Hello>,
+    /// The members after the relay. The last one receives the snapshot.
+    #[prost(fixed64, repeated, tag = "2")]
+    pub hops: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotOffer {
@@ -209,6 +221,45 @@ pub struct Batch {
     /// How the sender is, for people; at most 1 KiB. Older versions skip it.
     #[prost(bytes = "bytes", tag = "3")]
     pub report: ::prost::bytes::Bytes,
+    /// Older versions skip these two as well.
+    #[prost(message, repeated, tag = "4")]
+    pub adverts: ::prost::alloc::vec::Vec<Advert>,
+    #[prost(message, repeated, tag = "5")]
+    pub envelopes: ::prost::alloc::vec::Vec<Envelope>,
+}
+/// The state of one member's links, which all members pass on when it changes.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Advert {
+    #[prost(fixed64, tag = "1")]
+    pub member: u64,
+    #[prost(uint64, tag = "2")]
+    pub version: u64,
+    #[prost(message, repeated, tag = "3")]
+    pub links: ::prost::alloc::vec::Vec<LinkGrade>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LinkGrade {
+    #[prost(fixed64, tag = "1")]
+    pub peer: u64,
+    #[prost(bool, tag = "2")]
+    pub is_up: bool,
+    #[prost(bool, tag = "3")]
+    pub is_lossy: bool,
+}
+/// A batch that other members relay.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Envelope {
+    /// The members that it has yet to reach; empty at its receiver.
+    #[prost(fixed64, repeated, tag = "1")]
+    pub hops: ::prost::alloc::vec::Vec<u64>,
+    /// From its sender to its receiver.
+    #[prost(message, optional, tag = "2")]
+    pub hello: ::core::option::Option<Hello>,
+    /// As in `Frame`.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub batch: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "4")]
+    pub crc: u32,
 }
 /// One message of one group.
 #[derive(Clone, PartialEq, ::prost::Message)]

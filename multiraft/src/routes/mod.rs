@@ -133,10 +133,10 @@ impl Router {
         }
     }
 
-    /// Records a frame on the direct link, with the epoch of its beat if it has one.
-    pub fn received(&mut self, from: NodeId, beat_epoch: Option<u64>) {
+    /// Records a frame on the direct link, with its size, and the epoch of its beat if it has one.
+    pub fn received(&mut self, from: NodeId, bytes: usize, beat_epoch: Option<u64>) {
         if let Some(peer) = self.peers.get_mut(&from) {
-            peer.monitor.received(beat_epoch);
+            peer.monitor.received(bytes, beat_epoch);
         }
     }
 

@@ -16,6 +16,8 @@ const DOWN_ROUNDS: u32 = 4;
 const DETOUR_ROUNDS: u32 = 30;
 /// The shortest stall. A single empty round only means that a beat has just missed it.
 const STALL_ROUNDS: u32 = 2;
+/// A frame of this size holds up the beats behind it on a sound link too, so the wait for it is no stall.
+const LARGE_FRAME_BYTES: usize = 256 << 10;
 /// The penalty for a stall or a broken connection. Each round subtracts one, and a link stays lossy until nothing is left.
 const PENALTY: u32 = 70;
 /// A greater penalty makes a link lossy, so two incidents never do.
@@ -51,7 +53,10 @@ impl Default for Monitor {
 }
 
 impl Monitor {
-    pub(super) fn received(&mut self, beat_epoch: Option<u64>) {
+    pub(super) fn received(&mut self, bytes: usize, beat_epoch: Option<u64>) {
+        if bytes >= LARGE_FRAME_BYTES {
+            self.quiet = 0;
+        }
         let beats = self.beats.get_or_insert(0);
         let Some(epoch) = beat_epoch else {
             return;

@@ -13,6 +13,7 @@ struct Mesh {
     paused: Option<usize>,
     /// A member that sends no adverts.
     old: Option<usize>,
+    frame_bytes: usize,
     adverts_sent: usize,
 }
 
@@ -53,7 +54,7 @@ impl Mesh {
             };
             for (from, to, adverts) in self.in_flight.extract_if(.., arrives) {
                 let router = &mut self.routers[to];
-                router.received(id(from), Some(1));
+                router.received(id(from), self.frame_bytes, Some(1));
                 adverts.into_iter().for_each(|advert| router.learn(advert));
             }
             running().for_each(|member| self.routers[member].tick());
@@ -157,6 +158,14 @@ fn link_that_keeps_stalling_is_avoided_until_it_recovers() {
     assert_eq!(router.graph.better_connected, []);
     assert_eq!(mesh.reported(2), [(0, 1)]);
     mesh.run(180);
+    mesh.assert_healthy();
+}
+
+#[test]
+fn link_that_is_busy_with_large_frames_is_not_lossy() {
+    let mut mesh = Mesh::new(3);
+    mesh.frame_bytes = 1 << 20;
+    mesh.stall(&[(0, 1), (0, 2)], 8);
     mesh.assert_healthy();
 }
 

@@ -2,8 +2,10 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 
+use bytes::Bytes;
 use raft_log::NodeId;
 use tokio_stream::Stream;
 
@@ -12,6 +14,9 @@ use super::outbox::Peer;
 use super::queue::Link;
 use super::relay::{self, Routes};
 use super::{REPORT_BYTES_MAX, Shared, pb};
+
+/// Pads the beats on a link that messages avoid. Otherwise a link with a wrong MTU would seem to recover as soon as it is idle.
+static PADDING: [u8; 1_500] = [0; 1_500];
 
 /// A link that is up. When it is dropped, queued messages go to another open link; without one they are lost, and the
 /// sender of a forwarded command is told.
@@ -90,6 +95,9 @@ impl Stream for Outgoing {
         };
         let (mut frame, bytes) = encode_batch(items, beside);
         frame.snapshot_waits = self.peer.meeting.is_awaited();
+        if beat.is_some() && self.peer.detour.is_confirmed.load(Ordering::Relaxed) {
+            frame.padding = Bytes::from_static(&PADDING);
+        }
         self.peer.counters.sent(bytes);
         Poll::Ready(Some(frame))
     }
@@ -102,13 +110,14 @@ pub(super) fn deliver(
     peer: &Peer,
     frame: pb::Frame,
 ) -> Result<(), BadFrame> {
-    peer.counters.received(frame.batch.len());
+    let bytes = frame.batch.len();
+    peer.counters.received(bytes);
     if frame.snapshot_waits {
         peer.meeting.invited.notify_one();
     }
     let (items, mut beside) = decode_batch(frame)?;
     let mut router = shared.routes.lock();
-    router.received(from, beside.beat.map(|(beat, _)| beat.epoch));
+    router.received(from, bytes, beside.beat.map(|(beat, _)| beat.epoch));
     for advert in beside.adverts.drain(..) {
         router.learn(advert);
     }

@@ -109,6 +109,9 @@ pub struct Frame {
     /// The sender has a snapshot for the receiver and cannot call it: the receiver is to come for it.
     #[prost(bool, tag = "4")]
     pub snapshot_waits: bool,
+    /// Ignored. It tests whether a link carries packets of full size.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub padding: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotFrame {

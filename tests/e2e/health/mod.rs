@@ -10,6 +10,7 @@
 
 mod alone;
 mod clusters;
+mod links;
 mod live;
 mod ranged;
 mod slow_disk;
@@ -279,6 +280,7 @@ fn every_rule_is_made_true_and_false_by_a_test() {
     let tests = [
         include_str!("alone.rs"),
         include_str!("clusters.rs"),
+        include_str!("links.rs"),
         include_str!("ranged.rs"),
         include_str!("slow_disk.rs"),
     ]

@@ -10,7 +10,7 @@ use raft_log::{GroupId, NodeId};
 use super::monitor::lock;
 use super::redundancy::{Census, Redundancy};
 use super::report::Report;
-use super::{Figures, KeyspaceSample, MemberSample, Sample};
+use super::{BadLink, Figures, KeyspaceSample, MemberSample, Sample};
 use crate::clock::now;
 use crate::config::{CATCH_UP_ENTRIES, DATA_GROUP};
 use crate::keyspace::{Keyspace as Parts, NodeContext};
@@ -53,6 +53,8 @@ pub(crate) struct Other {
 /// The links to the other members.
 pub(crate) trait Reach: Send + Sync {
     fn others(&self) -> BTreeMap<NodeId, Other>;
+
+    fn bad_links(&self) -> Vec<BadLink>;
 
     /// Tells all of them how this one is.
     fn tell(&self, report: Vec<u8>);
@@ -205,6 +207,10 @@ impl Known {
             lacks_restored_keyspaces: self.sources.ranges.lacks_restored_keyspaces(),
             vital_zones: census.vital_zones(&ranged.zones, &quorums),
             ranged,
+            bad_links: self
+                .reach
+                .get()
+                .map_or_else(Vec::new, |reach| reach.bad_links()),
             lagging: lagging.into_iter().collect(),
             members,
             keyspaces,

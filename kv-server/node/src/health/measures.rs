@@ -170,6 +170,16 @@ pub(super) fn far(look: &Look<'_>) -> Vec<Measured> {
     members.collect()
 }
 
+pub(super) fn bad_links(look: &Look<'_>) -> Vec<Measured> {
+    let links = look.sample.bad_links.iter().map(|(ends, is_down)| {
+        let mut names = ends.map(|id| look.sample.name(id));
+        names.sort_unstable();
+        let state = if *is_down { "down" } else { "unreliable" };
+        Measured::is(listed(&names, "and"), true, state)
+    });
+    links.collect()
+}
+
 pub(super) fn failed_proposals(look: &Look<'_>) -> Vec<Measured> {
     let Some((seconds, earlier)) = look.earlier(QUARTER) else {
         return Vec::new();

@@ -41,6 +41,7 @@ pub use judge::Judge;
 pub(crate) use monitor::Keeper;
 pub use monitor::Monitor;
 pub use rules::{Grade, Hold, RULES, Rule, Severity, rule};
+pub(crate) use sample::BadLink;
 pub use sample::{CallFigures, Figures, KeyspaceSample, MemberSample, Moment, Sample};
 #[cfg(feature = "net")]
 pub(crate) use sentences::listed;

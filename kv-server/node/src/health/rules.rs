@@ -356,6 +356,21 @@ pub const RULES: &[Rule] = &[
         ..BASE
     },
     Rule {
+        name: "link-broken",
+        title: "A link between members is broken",
+        grades: &[warning(
+            "the link between two running members has been down, or has kept stalling, for 3 s",
+            SO,
+            Hold::AT_ONCE,
+        )],
+        what: "the link between {subject} is {detail}",
+        effect: "other members relay its messages where they can, which adds latency; {spare}",
+        advice: "check the firewall, the routes and the packet loss between {subject}, in both directions",
+        scope: Scope::All,
+        measure: measure::bad_links,
+        ..BASE
+    },
+    Rule {
         name: "member-behind",
         title: "A member is behind",
         grades: &[warning(

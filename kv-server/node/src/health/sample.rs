@@ -31,6 +31,9 @@ impl Moment {
     }
 }
 
+/// The two running members at the ends of a link, and whether it is down. Otherwise it is lossy.
+pub(crate) type BadLink = ([NodeId; 2], bool);
+
 /// All that a member knows of itself and its cluster.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
@@ -58,6 +61,8 @@ pub struct Sample {
     pub(super) lagging: Vec<NodeId>,
     /// Damage in a table of the engine.
     pub(super) damage: Option<String>,
+    /// Of the whole cluster.
+    pub(super) bad_links: Vec<BadLink>,
     /// How long syncs of the log took.
     pub syncs: Spread,
     /// How long flushes of the engine took.
@@ -233,8 +238,15 @@ impl Sample {
     /// How many members may fail before some group loses its majority, and a name for that group.
     pub(super) fn weakest(&self) -> (usize, &str) {
         let voters = || self.members.iter().filter(|member| member.votes);
-        let ready = voters().filter(|member| member.is_ready(self.me)).count();
-        let default = ready.saturating_sub(voters().count() / 2 + 1);
+        let ready = voters().filter(|member| member.is_ready(self.me));
+        let mut ready: Vec<_> = ready.map(|member| member.id).collect();
+        // The member that fails may be a relay, so only one end of a bad link counts.
+        for ([a, b], _) in &self.bad_links {
+            if ready.contains(a) {
+                ready.retain(|id| id != b);
+            }
+        }
+        let default = ready.len().saturating_sub(voters().count() / 2 + 1);
         let weaker = self.redundancy.iter().filter(|one| one.may_fail < default);
         let weakest = weaker.min_by_key(|one| one.may_fail);
         weakest.map_or((default, "the cluster"), |one| (one.may_fail, &one.title))

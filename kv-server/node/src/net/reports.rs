@@ -12,7 +12,7 @@ use raft_log::{GroupId, NodeId};
 use raft_node::core::Message;
 
 use super::news::cause;
-use crate::health::{Heard, Other, Reach};
+use crate::health::{BadLink, Heard, Other, Reach};
 use flotilla_keyspace::mvcc::KvStateMachine;
 
 /// Takes reports aside; all else is the host's. Those that watch the links have it for as long as they like, so it holds no part of the node.
@@ -67,6 +67,11 @@ impl Reach for Reached {
             other.snapshots_failed = figures.snapshots_failed;
         }
         others
+    }
+
+    fn bad_links(&self) -> Vec<BadLink> {
+        let links = self.watcher.bad_links().into_iter();
+        links.map(|link| (link.ends, link.is_down)).collect()
     }
 
     fn tell(&self, report: Vec<u8>) {

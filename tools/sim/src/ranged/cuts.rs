@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use flotilla_effort::pick;
+use flotilla_keyspace::mvcc::KvStateMachine;
 use flotilla_keyspace::ranged::{RangedKeyspaces as _, Transaction};
 use flotilla_node::ranged::Cut;
 use flotilla_proto::command::{Command, command::Op};
 use flotilla_proto::etcdserverpb::PutRequest;
 use multiraft::ranged::{Operation, Timestamp};
-use multiraft::reply;
+use multiraft::{HostHandle, reply};
 use prost::Message;
 use raft_log::vfs::sim::Rng;
 use raft_log::{GroupId, Index};
@@ -19,7 +20,7 @@ use super::workload::BANK;
 use super::world::{Event, World};
 use crate::oracle::Shared;
 
-const LINEAR: [GroupId; 2] = [GroupId(2), GroupId(3)];
+pub(super) const LINEAR: [GroupId; 2] = [GroupId(2), GroupId(3)];
 const CHAIN_WRITES: usize = 8;
 
 /// The place of an acknowledged write.
@@ -42,6 +43,18 @@ fn event(history: &Shared<History>) -> u64 {
     history.get().events
 }
 
+/// Returns whether the write was acknowledged.
+pub(super) async fn put(host: &HostHandle<KvStateMachine>, group: GroupId, key: Bytes) -> bool {
+    let op = Some(Op::Put(PutRequest {
+        key,
+        ..PutRequest::default()
+    }));
+    let (sender, response) = reply::channel();
+    let command = Command { op }.encode_to_vec().into();
+    host.propose(group, command, Box::new(|done| sender.send(done)));
+    matches!(response.await, Ok(Ok(Ok(_))))
+}
+
 impl World {
     fn start_chain(&mut self, history: &Shared<History>) {
         let targets = [(); CHAIN_WRITES].map(|()| self.rng.below(3) as usize);
@@ -58,22 +71,9 @@ impl World {
                 let began = event(&history);
                 let key = Bytes::from(format!("chain-{began}"));
                 let place = if let Some(group) = LINEAR.get(target) {
-                    let put = PutRequest {
-                        key: key.clone(),
-                        ..PutRequest::default()
-                    };
-                    let (command, (sender, response)) = (
-                        Command {
-                            op: Some(Op::Put(put)),
-                        },
-                        reply::channel(),
-                    );
-                    host.propose(
-                        *group,
-                        command.encode_to_vec().into(),
-                        Box::new(|done| sender.send(done)),
-                    );
-                    matches!(response.await, Ok(Ok(Ok(_)))).then_some(Place::Linear(target, key))
+                    put(&host, *group, key.clone())
+                        .await
+                        .then_some(Place::Linear(target, key))
                 } else {
                     let transaction = Transaction {
                         keyspace: BANK.to_owned(),

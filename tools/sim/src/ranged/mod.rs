@@ -9,6 +9,7 @@
 //! - `history`: the checkers *order*, *bank* and *requests*. - `votes`: one vote and one leader in a term. - `rest`: the state in the end.
 //! - `feeds`: readers of the change feed, and their checker. - `corruption`: replicas that differ, and the checker of false alarms.
 //! - `cuts`: the cuts of backups, with two etcd keyspaces beside the ranged ones.
+//! - `partitions`: liveness under partial partitions. - `mesh`: its network, with relays.
 //! - `scenarios`: tests of restores and of the expiry of history, on the same stores. - `sql`: tests of SQL sessions on them.
 //!
 //! A run has some seconds of clients and faults, then peace. A violation ends it in a panic, which [`run`] catches.
@@ -22,7 +23,11 @@ mod engine;
 mod faults;
 mod feeds;
 mod history;
+#[cfg(test)]
+mod mesh;
 mod operator;
+#[cfg(test)]
+mod partitions;
 mod post;
 mod rest;
 mod runtime;

@@ -44,25 +44,32 @@ struct Sent {
 
 /// The outbox of a host. Cheap to clone.
 #[derive(Clone, Default)]
-pub(super) struct Wire(Shared<Sent>);
+pub(super) struct Wire {
+    sent: Shared<Sent>,
+    pub(super) better_connected: Shared<Vec<NodeId>>,
+}
 
 impl Outbox for Wire {
     fn send(&mut self, group: GroupId, to: NodeId, message: Message) {
         let letter = Letter::Raft(group, message);
-        self.0.get().letters.push((to, letter));
+        self.sent.get().letters.push((to, letter));
     }
 
     fn forward(&mut self, group: GroupId, to: NodeId, message: ForwardMessage) {
         let letter = Letter::Forward(group, message);
-        self.0.get().letters.push((to, letter));
+        self.sent.get().letters.push((to, letter));
     }
 
     fn beat(&mut self, to: NodeId, beat: Beat) {
-        self.0.get().letters.push((to, Letter::Beat(beat)));
+        self.sent.get().letters.push((to, Letter::Beat(beat)));
     }
 
     fn send_snapshot(&mut self, transfer: SnapshotTransfer) {
-        self.0.get().transfers.push(transfer);
+        self.sent.get().transfers.push(transfer);
+    }
+
+    fn is_better_connected(&self, member: NodeId) -> bool {
+        self.better_connected.get().contains(&member)
     }
 }
 
@@ -110,7 +117,7 @@ impl World {
         let Some(process) = &self.stores[from].up else {
             return;
         };
-        let Sent { letters, transfers } = std::mem::take(&mut *process.wire.0.get());
+        let Sent { letters, transfers } = std::mem::take(&mut *process.wire.sent.get());
         for transfer in transfers {
             self.begin_transfer(from, transfer);
         }
@@ -126,6 +133,11 @@ impl World {
         let now = self.now;
         if (letter.group()).is_some_and(|group| self.jams.stop(now, group, from, to)) {
             return;
+        }
+        #[cfg(test)]
+        if let Some(mesh) = &mut self.mesh {
+            mesh.send(now, from, to, &letter);
+            return self.trace_letter((from, to), now, &letter);
         }
         let leaves = self
             .jams

@@ -67,7 +67,7 @@ impl World {
     }
 }
 
-fn transaction(keyspace: &str, operations: &[Operation], at: Timestamp) -> Transaction {
+pub(super) fn transaction(keyspace: &str, operations: &[Operation], at: Timestamp) -> Transaction {
     Transaction {
         keyspace: keyspace.to_owned(),
         operations: Arc::from(operations),

@@ -132,6 +132,8 @@ impl World {
         }
         let ms = self.network.send(from, to).next();
         let is_jammed = self.jams.stop(now, one.transfer.group(), from, to);
+        #[cfg(test)]
+        let is_jammed = is_jammed || self.mesh.as_ref().is_some_and(|mesh| mesh.blocks(from, to));
         let ms = ms.filter(|_| self.network.carries(to, from) && !is_jammed);
         let receiver = self.stores[to].up.as_ref();
         if let Some(process) = receiver.filter(|at| ms.is_some() && at.tasks_paused_until <= now) {

@@ -30,7 +30,7 @@ pub(super) const LETTERS: [u8; 8] = *b"abcdefgh";
 /// Polls within which a coordinator is dropped, if it is.
 const POLLS_MAX: u64 = 8;
 
-fn key(letter: u8, rest: &str) -> Bytes {
+pub(super) fn key(letter: u8, rest: &str) -> Bytes {
     [&[letter], rest.as_bytes()].concat().into()
 }
 

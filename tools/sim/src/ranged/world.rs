@@ -71,6 +71,9 @@ pub(super) struct World {
     /// By store: how it ends when the fuse of its disk blows.
     pub(super) fuses: BTreeMap<usize, Crash>,
     pub(super) network: Network,
+    /// Replaces `network` for messages.
+    #[cfg(test)]
+    pub(super) mesh: Option<super::mesh::Mesh>,
     pub(super) jams: Jams,
     pub(super) transfers: BTreeMap<u64, Transfer>,
     /// Clients and faults are at work.
@@ -119,6 +122,8 @@ impl World {
             events: BTreeMap::new(),
             next_event: 0,
             fuses: BTreeMap::new(),
+            #[cfg(test)]
+            mesh: None,
             jams: Jams::default(),
             transfers: BTreeMap::new(),
             has_trouble: false,

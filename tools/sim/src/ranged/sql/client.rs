@@ -66,6 +66,22 @@ pub(super) struct Client {
     level: Level,
 }
 
+fn startup(settings: &[(String, String)]) -> Startup<'_> {
+    Startup {
+        user: "root",
+        database: "postgres",
+        process_id: 1,
+        access: Access::Root,
+        settings,
+    }
+}
+
+/// Runs statements in a new session.
+pub(in crate::ranged) async fn run_script(engine: &Engine, text: &str) -> Result<()> {
+    let mut session = engine.connect(startup(&[])).await?;
+    session.simple(text, &mut Results::default()).await
+}
+
 impl Client {
     /// A client that `is_impatient` sets a timeout.
     pub(super) async fn connect(
@@ -77,15 +93,8 @@ impl Client {
         let timeouts = [("lock_timeout", "55P03"), ("statement_timeout", "57014")];
         let timeout = is_impatient.then(|| pick(&mut rng, &timeouts));
         let setting = timeout.map(|(name, _)| (name.to_owned(), (1 + rng.below(200)).to_string()));
-        let startup = Startup {
-            user: "root",
-            database: "postgres",
-            process_id: 1,
-            access: Access::Root,
-            settings: setting.as_slice(),
-        };
         Ok(Self {
-            session: member.engine.connect(startup).await?,
+            session: member.engine.connect(startup(setting.as_slice())).await?,
             common: common.clone(),
             member: member.clone(),
             prepares: rng.chance(1, 2),

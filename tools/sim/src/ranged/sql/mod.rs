@@ -20,6 +20,7 @@ use flotilla_sql_store::testing::Bug;
 
 use super::Report;
 use crate::run::{each_seed, is_complete, is_narrowed, total_of_seeds};
+pub(super) use client::run_script;
 use run::run;
 
 /// Each bug, a seed that finds it, and a part of the violation. If that seed no longer does, the test tries others of the same workload;

@@ -32,6 +32,7 @@ mod network;
 mod numeric;
 mod reader;
 mod record;
+mod regex;
 pub mod row;
 mod text;
 mod types;

@@ -3,8 +3,6 @@
 //!
 //! A caller passes the types of the arguments, with [`Type::UNKNOWN`] for a string literal, `NULL`
 //! or a parameter without a type. It then casts each argument to the type in `arguments`.
-//!
-//! One result differs from PostgreSQL's: an alternation in a regular expression takes the first match, not the longest.
 
 mod aggregates;
 mod arithmetic;
@@ -31,6 +29,7 @@ use crate::{Context, Result, Type, Value};
 pub use call::Volatility;
 use call::{Body, Call, Rows, Scalar, Start, State};
 pub use resolve::choose;
+pub(crate) use strings::{lower, upper};
 
 /// An operator or a function, resolved for the types of its arguments.
 #[derive(Clone, Debug)]

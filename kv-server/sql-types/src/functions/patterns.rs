@@ -1,104 +1,93 @@
-//! `LIKE`, `SIMILAR TO` and regular expressions.
-//!
-//! Regular expressions are translated for the crate `regex`, which matches in linear time. It has no
-//! back references and no lookaround. Of alternatives it takes the first that matches, where
-//! PostgreSQL takes the longest; whether a text matches is the same.
+//! `LIKE`, `SIMILAR TO`, and the functions that take a regular expression.
 
-use std::cell::RefCell;
-use std::collections::VecDeque;
-use std::rc::Rc;
-
-use regex::{Captures, Regex, RegexBuilder};
+use std::ops::Range;
 
 use super::call::{
     Body, Builtin, Call, Rows, append, array, check_size, count, invalid, scalar, text,
 };
 use super::series::rows_of;
-use super::strings::{lower, slice};
+use super::strings::lower;
+use crate::regex::{Meter, Regex, Search};
 use crate::{Error, Result, Value, code};
-
-const CACHED_PATTERNS_MAX: usize = 16;
-const COMPILED_BYTES_MAX: usize = 4 << 20;
-
-thread_local! {
-    /// The patterns that this thread compiled last, each with its flags.
-    static COMPILED: RefCell<VecDeque<(String, String, Rc<Regex>)>> =
-        const { RefCell::new(VecDeque::new()) };
-}
 
 pub(super) static BUILTINS: &[Builtin] = &[
     scalar("~~ !~~(text|bpchar|name, text) bool", |c| {
         verdict(c, like(c, c.text(0)?, c.text(1)?)?)
     }),
     scalar("~~* !~~*(text|bpchar|name, text) bool", |c| {
-        let folded = |at| {
-            c.text(at)
-                .map(|text| text.chars().map(lower).collect::<String>())
-        };
-        verdict(c, like(c, &folded(0)?, &folded(1)?)?)
+        verdict(c, like(c, &folded(c, 0)?, &folded(c, 1)?)?)
     }),
     scalar("like_escape(text, text) text", like_escape),
     scalar(
         "similar_to_escape(text) text; similar_to_escape(text, text) text",
-        |c| {
-            text(&similar_to_regex(
-                c.text(0)?,
-                escape_letter(c.text_or(1, "\\"))?,
-            )?)
-        },
+        |c| text(&similar_to_regex(c, 0)?),
     ),
     scalar("~ !~ ~* !~*(text|bpchar|name, text) bool", |c| {
         let flags = if c.name.ends_with('*') { "i" } else { "" };
-        verdict(c, compile(c.text(1)?, flags)?.is_match(c.text(0)?))
+        verdict(c, search(c, c.text(1)?, flags, 1)?.is_match()?)
     }),
     scalar(
         "regexp_like(text, text) bool; regexp_like(text, text, text) bool",
-        |c| Ok(Value::Bool(without_global(c, 2)?.is_match(c.text(0)?))),
+        |c| without_global(c, 2, 1)?.is_match().map(Value::Bool),
     ),
     scalar(
         "regexp_match(text, text) _text; regexp_match(text, text, text) _text",
+        |c| Ok(next_groups(&mut without_global(c, 2, 1)?)?.unwrap_or(Value::Null)),
+    ),
+    scalar(
+        "regexp_count(text, text) int4; regexp_count(text, text, int4) int4; \
+         regexp_count(text, text, int4, text) int4",
         |c| {
-            without_global(c, 2)?
-                .captures(c.text(0)?)
-                .map_or(Ok(Value::Null), |found| groups(&found))
+            let mut search = without_global(c, 3, parameter(c, 2, "start", 1)?)?;
+            let mut matches = 0;
+            while search.find()?.is_some() {
+                matches += 1;
+            }
+            count(matches)
         },
     ),
     scalar(
-        "regexp_count(text, text) int4; regexp_count(text, text, int4) int4",
+        "regexp_substr(text, text) text; regexp_substr(text, text, int4) text; \
+         regexp_substr(text, text, int4, int4) text; regexp_substr(text, text, int4, int4, text) text; \
+         regexp_substr(text, text, int4, int4, text, int4) text",
+        |c| Ok(part(c.text(0)?, selected_span(c, 4)?)),
+    ),
+    scalar(
+        "regexp_instr(text, text) int4; regexp_instr(text, text, int4) int4; \
+         regexp_instr(text, text, int4, int4) int4; regexp_instr(text, text, int4, int4, int4) int4; \
+         regexp_instr(text, text, int4, int4, int4, text) int4; \
+         regexp_instr(text, text, int4, int4, int4, text, int4) int4",
         |c| {
-            let start = c.int_or(2, 1)?;
-            if start <= 0 {
-                return Err(invalid(format!(
-                    "invalid value for parameter \"start\": {start}"
-                )));
+            let (whole, side) = (c.text(0)?, parameter(c, 4, "endoption", 0)?);
+            if side > 1 {
+                return Err(invalid_parameter("endoption", side as i64));
             }
-            let rest = slice(c.text(0)?, start as usize - 1..usize::MAX);
-            count(
-                matches(
-                    &*compile(c.text(1)?, "")?,
-                    c.text(0)?,
-                    c.text(0)?.len() - rest.len(),
-                )
-                .count(),
-            )
+            let offset = selected_span(c, 5)?.map(|span| [span.start, span.end][side]);
+            count(offset.map_or(0, |offset| whole[..offset].chars().count() + 1))
         },
     ),
-    scalar("regexp_substr(text, text) text", |c| {
-        let found = compile(c.text(1)?, "")?.find(c.text(0)?);
-        Ok(found.map_or(Value::Null, |found| Value::text(found.as_str())))
-    }),
-    scalar("substring(text, text) text", |c| {
-        first_group(c.text(0)?, c.text(1)?)
-    }),
+    scalar("substring(text, text) text", |c| first_group(c, c.text(1)?)),
     scalar("substring(text, text, text) text", |c| {
-        first_group(
-            c.text(0)?,
-            &similar_to_regex(c.text(1)?, escape_letter(c.text(2)?)?)?,
-        )
+        first_group(c, &similar_to_regex(c, 1)?)
     }),
     scalar(
         "regexp_replace(text, text, text) text; regexp_replace(text, text, text, text) text",
-        replace,
+        |c| {
+            let flags = c.text_or(3, "");
+            replace(c, flags, 1, (!flags.contains('g')).into())
+        },
+    ),
+    scalar(
+        "regexp_replace(text, text, text, int4) text; regexp_replace(text, text, text, int4, int4) text; \
+         regexp_replace(text, text, text, int4, int4, text) text",
+        |c| {
+            let nth = if c.has(4) {
+                parameter(c, 4, "n", 0)?
+            } else {
+                1
+            };
+            replace(c, c.text_or(5, ""), parameter(c, 3, "start", 1)?, nth)
+        },
     ),
     scalar(
         "regexp_split_to_array(text, text) _text; regexp_split_to_array(text, text, text) _text",
@@ -116,6 +105,17 @@ pub(super) static BUILTINS: &[Builtin] = &[
 
 fn verdict(c: &Call<'_>, is_match: bool) -> Result<Value> {
     Ok(Value::Bool(is_match != c.name.starts_with('!')))
+}
+
+fn folded(c: &Call<'_>, at: usize) -> Result<String> {
+    let (whole, mut meter) = (c.text(at)?, Meter::new(&*c.context.host));
+    if whole.is_ascii() {
+        return Ok(whole.to_ascii_lowercase());
+    }
+    whole
+        .chars()
+        .map(|letter| meter.add(1).map(|()| lower(letter)))
+        .collect()
 }
 
 /// After a mismatch only the last `%` takes another character, so nothing recurses.
@@ -168,7 +168,9 @@ fn escape_letter(escape: &str) -> Result<Option<char>> {
 fn like_escape(c: &Call<'_>) -> Result<Value> {
     let escape = escape_letter(c.text(1)?)?;
     let (mut out, mut is_escaped) = (String::new(), false);
+    let mut meter = Meter::new(&*c.context.host);
     for letter in c.text(0)?.chars() {
+        meter.add(1)?;
         let escapes = !is_escaped && Some(letter) == escape;
         if escapes || (letter == '\\' && !is_escaped) {
             out.push('\\');
@@ -179,14 +181,20 @@ fn like_escape(c: &Call<'_>) -> Result<Value> {
     text(&out)
 }
 
-fn similar_to_regex(pattern: &str, escape: Option<char>) -> Result<String> {
-    let (mut out, mut letters) = (String::from("^(?:"), pattern.chars());
-    let has_separator = escape.is_some_and(|escape| pattern.contains(&format!("{escape}\"")));
-    let (mut is_in_class, mut separators) = (false, ["){1,1}?(", "){1,1}(?:"].into_iter());
+/// Translates the argument `at`, whose escape character is the next argument.
+fn similar_to_regex(c: &Call<'_>, at: usize) -> Result<String> {
+    let escape = escape_letter(c.text_or(at + 1, "\\"))?;
+    let (mut out, mut letters) = (String::from("^(?:"), c.text(at)?.chars());
+    let mut separators = ["){1,1}?(", "){1,1}(?:"].into_iter();
+    // The number of open brackets, and the offset in `out` of the outermost one.
+    let (mut depth, mut bracket) = (0, 0);
+    let mut meter = Meter::new(&*c.context.host);
     while let Some(letter) = letters.next() {
+        meter.add(1)?;
+        check_size(out.len())?;
         match letter {
             _ if Some(letter) == escape => match letters.next() {
-                Some('"') if !is_in_class => {
+                Some('"') if depth == 0 => {
                     out += separators.next().ok_or_else(|| {
                         Error::new(
                             code::INVALID_USE_OF_ESCAPE_CHARACTER,
@@ -199,13 +207,18 @@ fn similar_to_regex(pattern: &str, escape: Option<char>) -> Result<String> {
                 None => {}
             },
             '\\' => out += "\\\\",
-            '[' | ']' => {
-                is_in_class = letter == '[';
+            '[' => {
+                if depth == 0 {
+                    bracket = out.len();
+                }
+                depth += 1;
                 out.push(letter);
             }
-            _ if is_in_class => out.push(letter),
-            // What precedes the first separator matches as little as it can.
-            '%' if has_separator && separators.len() == 2 => out += ".*?",
+            ']' if depth > 0 && !matches!(&out[bracket..], "[" | "[^") => {
+                depth -= 1;
+                out.push(letter);
+            }
+            _ if depth > 0 => out.push(letter),
             '%' => out += ".*",
             '_' => out.push('.'),
             '(' => out += "(?:",
@@ -216,155 +229,33 @@ fn similar_to_regex(pattern: &str, escape: Option<char>) -> Result<String> {
     Ok(out + ")$")
 }
 
-fn invalid_regex(reason: &str) -> Error {
-    Error::new(
-        code::INVALID_REGULAR_EXPRESSION,
-        format!("invalid regular expression: {reason}"),
-    )
+fn invalid_parameter(name: &str, value: i64) -> Error {
+    invalid(format!("invalid value for parameter \"{name}\": {value}"))
 }
 
-/// Rewrites what PostgreSQL's advanced regular expressions spell differently.
-fn translate(pattern: &str, flags: &str) -> Result<String> {
-    // Options at the start of the pattern override the flags.
-    let options = pattern
-        .strip_prefix("(?")
-        .and_then(|rest| rest.split_once(')'));
-    let options = options
-        .map(|(options, _)| options)
-        .filter(|options| options.bytes().all(|byte| byte.is_ascii_lowercase()));
-    let case = flags
-        .chars()
-        .chain(options.unwrap_or_default().chars())
-        .rfind(|flag| matches!(flag, 'i' | 'c'));
-    let (mut out, mut letters) = (String::new(), pattern.chars());
-    // The length of `out` where the members of the open bracket expression start.
-    let mut class = None;
-    while let Some(letter) = letters.next() {
-        let rest = letters.as_str();
-        match (letter, class) {
-            ('\\', _) => match letters
-                .next()
-                .ok_or_else(|| invalid_regex("invalid escape \\ sequence"))?
-            {
-                '1'..='9' => {
-                    return Err(Error::unsupported(
-                        "a back reference in a regular expression",
-                    ));
-                }
-                'y' => out += r"\b",
-                'Y' => out += r"\B",
-                'm' => out += r"\b{start}",
-                'M' => out += r"\b{end}",
-                'Z' => out += r"\z",
-                'b' => out += r"\x08",
-                'B' => out += r"\\",
-                'e' => out += r"\x1B",
-                'p' | 'P' | 'z' => return Err(invalid_regex("invalid escape \\ sequence")),
-                known if known.is_ascii_alphanumeric() => out.extend(['\\', known]),
-                plain => out += &format!("\\x{{{:x}}}", u32::from(plain)),
-            },
-            ('[', None) => {
-                out.push('[');
-                out.extend(rest.starts_with('^').then(|| letters.next()).flatten());
-                class = Some(out.len());
-            }
-            ('[', Some(_)) if rest.starts_with(':') => {
-                let (name, after) = rest[1..]
-                    .split_once(":]")
-                    .ok_or_else(|| invalid_regex("brackets [] not balanced"))?;
-                out += named_class(match name {
-                    "upper" | "lower" if case == Some('i') => "alpha",
-                    _ => name,
-                })?;
-                letters = after.chars();
-            }
-            (']', Some(start)) if out.len() > start => {
-                out.push(']');
-                class = None;
-            }
-            ('[' | ']' | '&' | '~' | '#' | ' ', Some(_)) => out.extend(['\\', letter]),
-            ('(', None)
-                if ["?=", "?!", "?<=", "?<!"]
-                    .iter()
-                    .any(|start| rest.starts_with(start)) =>
-            {
-                return Err(Error::unsupported("lookaround in a regular expression"));
-            }
-            ('{', None) if !rest.starts_with(|first: char| first.is_ascii_digit()) => out += r"\{",
-            _ => out.push(letter),
-        }
+/// Returns an optional argument whose default is also its minimum.
+fn parameter(c: &Call<'_>, at: usize, name: &str, min: i64) -> Result<usize> {
+    match c.int_or(at, min)? {
+        value if value < min => Err(invalid_parameter(name, value)),
+        value => Ok(value as usize),
     }
-    Ok(out)
 }
 
-fn named_class(name: &str) -> Result<&'static str> {
-    Ok(match name {
-        "alpha" => r"\p{Alphabetic}",
-        "alnum" => r"\p{Alphabetic}0-9",
-        "lower" => r"\p{Lowercase}",
-        "upper" => r"\p{Uppercase}",
-        "space" => r"\s",
-        "word" => r"\w",
-        "print" => r"\P{Cc}",
-        "graph" => r"[^\p{Cc}\s]",
-        "ascii" => "[:ascii:]",
-        "blank" => "[:blank:]",
-        "cntrl" => "[:cntrl:]",
-        "digit" => "[:digit:]",
-        "punct" => "[:punct:]",
-        "xdigit" => "[:xdigit:]",
-        _ => return Err(invalid_regex("invalid character class")),
-    })
+/// Searches the first argument from the character `start`, which counts from 1.
+fn search<'a>(c: &Call<'a>, pattern: &str, flags: &str, start: usize) -> Result<Search<'a>> {
+    let (whole, host) = (c.text(0)?, &*c.context.host);
+    let mut rest = whole.chars();
+    let is_beyond = start > 1 && rest.nth(start - 2).is_none();
+    let from = whole.len() - rest.as_str().len() + usize::from(is_beyond);
+    Ok(Search::new(
+        Regex::compile(pattern, flags, host)?,
+        whole,
+        from,
+        host,
+    ))
 }
 
-fn compile(pattern: &str, flags: &str) -> Result<Rc<Regex>> {
-    COMPILED.with_borrow_mut(|cache| {
-        if let Some(found) = cache
-            .iter()
-            .find(|entry| entry.0 == pattern && entry.1 == flags)
-        {
-            return Ok(found.2.clone());
-        }
-        let source = if flags.contains('q') {
-            regex::escape(pattern)
-        } else {
-            translate(pattern, flags)?
-        };
-        let mut builder = RegexBuilder::new(&source);
-        builder
-            .dot_matches_new_line(true)
-            .size_limit(COMPILED_BYTES_MAX);
-        for flag in flags.chars() {
-            match flag {
-                'g' | 'q' => &mut builder,
-                'i' | 'c' => builder.case_insensitive(flag == 'i'),
-                'x' | 't' => builder.ignore_whitespace(flag == 'x'),
-                'm' | 'n' | 'p' | 's' | 'w' => builder
-                    .multi_line(matches!(flag, 'm' | 'n' | 'w'))
-                    .dot_matches_new_line(matches!(flag, 's' | 'w')),
-                'b' | 'e' => {
-                    return Err(Error::unsupported(format_args!(
-                        "regular expression option \"{flag}\""
-                    )));
-                }
-                _ => {
-                    return Err(invalid(format!(
-                        "invalid regular expression option: \"{flag}\""
-                    )));
-                }
-            };
-        }
-        let regex = Rc::new(builder.build().map_err(|error| {
-            let message = error.to_string();
-            invalid_regex(message.rsplit("error: ").next().unwrap_or(&message))
-        })?);
-        cache.truncate(CACHED_PATTERNS_MAX - 1);
-        cache.push_front((pattern.to_owned(), flags.to_owned(), regex.clone()));
-        Ok(regex)
-    })
-}
-
-fn without_global(c: &Call<'_>, flags_at: usize) -> Result<Rc<Regex>> {
+fn without_global<'a>(c: &Call<'a>, flags_at: usize, start: usize) -> Result<Search<'a>> {
     let flags = c.text_or(flags_at, "");
     if flags.contains('g') {
         return Err(invalid(format!(
@@ -372,58 +263,58 @@ fn without_global(c: &Call<'_>, flags_at: usize) -> Result<Rc<Regex>> {
             c.name
         )));
     }
-    compile(c.text(1)?, flags)
+    search(c, c.text(1)?, flags, start)
 }
 
-/// Unlike `Regex::captures_iter`, this also finds an empty match right after another match.
-fn matches<'a>(
-    regex: &'a Regex,
-    whole: &'a str,
-    start: usize,
-) -> impl Iterator<Item = Captures<'a>> {
-    let mut next = Some(start);
-    std::iter::from_fn(move || {
-        let found = regex.captures_at(whole, next?)?;
-        let all = found.get(0)?;
-        next = if all.is_empty() {
-            whole[all.end()..]
-                .chars()
-                .next()
-                .map(|letter| all.end() + letter.len_utf8())
-        } else {
-            Some(all.end())
-        };
-        Some(found)
+fn part(whole: &str, span: Option<Range<usize>>) -> Value {
+    span.map_or(Value::Null, |span| Value::text(&whole[span]))
+}
+
+/// Returns a group of the match `nth`, which counts from 1. Without groups, group 1 is the whole match.
+fn nth_span(search: &mut Search<'_>, nth: usize, group: usize) -> Result<Option<Range<usize>>> {
+    for _ in 1..nth {
+        if search.find()?.is_none() {
+            return Ok(None);
+        }
+    }
+    Ok(match search.find()? {
+        Some(found) if group > usize::from(search.regex.groups == 0) => {
+            search.groups(found)?.get(group).cloned().flatten()
+        }
+        found => found,
     })
 }
 
-fn group(found: &Captures<'_>, at: usize) -> Value {
-    found
-        .get(at)
-        .map_or(Value::Null, |part| Value::text(part.as_str()))
+/// Returns the span that the arguments of `regexp_substr` or `regexp_instr` select.
+fn selected_span(c: &Call<'_>, flags_at: usize) -> Result<Option<Range<usize>>> {
+    let (start, nth) = (parameter(c, 2, "start", 1)?, parameter(c, 3, "n", 1)?);
+    let group = parameter(c, flags_at + 1, "subexpr", 0)?;
+    nth_span(&mut without_global(c, flags_at, start)?, nth, group)
 }
 
-/// Returns the groups, or the whole match of a pattern without groups.
-fn groups(found: &Captures<'_>) -> Result<Value> {
-    array(&mut (usize::from(found.len() > 1)..found.len()).map(|at| group(found, at)))
+fn first_group(c: &Call<'_>, pattern: &str) -> Result<Value> {
+    let span = nth_span(&mut search(c, pattern, "", 1)?, 1, 1)?;
+    Ok(part(c.text(0)?, span))
 }
 
-fn first_group(whole: &str, pattern: &str) -> Result<Value> {
-    let found = compile(pattern, "")?.captures(whole);
-    Ok(found.map_or(Value::Null, |found| {
-        group(&found, usize::from(found.len() > 1))
-    }))
-}
-
-fn match_limit(flags: &str) -> usize {
-    if flags.contains('g') { usize::MAX } else { 1 }
+/// Returns the groups of the next match, or the whole match of a pattern without groups.
+fn next_groups(search: &mut Search<'_>) -> Result<Option<Value>> {
+    let Some(found) = search.find()? else {
+        return Ok(None);
+    };
+    let groups = search
+        .groups(found)?
+        .into_iter()
+        .skip(search.regex.groups.min(1));
+    array(&mut groups.map(|span| part(search.text, span))).map(Some)
 }
 
 fn all_matches(c: &Call<'_>) -> Result<Rows> {
-    let (regex, mut all, mut size) = (compile(c.text(1)?, c.text_or(2, ""))?, Vec::new(), 0);
-    for found in matches(&regex, c.text(0)?, 0).take(match_limit(c.text_or(2, ""))) {
-        c.context.host.check_cancel()?;
-        let row = groups(&found)?;
+    let (flags, mut all, mut size) = (c.text_or(2, ""), Vec::new(), 0);
+    let (mut search, is_global) = (search(c, c.text(1)?, flags, 1)?, flags.contains('g'));
+    while (is_global || all.is_empty())
+        && let Some(row) = next_groups(&mut search)?
+    {
         size += row.memory_size();
         check_size(size)?;
         all.push(row);
@@ -431,24 +322,25 @@ fn all_matches(c: &Call<'_>) -> Result<Rows> {
     Ok(rows_of(Value::Array(all.into())))
 }
 
-fn replace(c: &Call<'_>) -> Result<Value> {
-    let (whole, flags) = (c.text(0)?, c.text_or(3, ""));
-    let (regex, mut out, mut copied) = (compile(c.text(1)?, flags)?, String::new(), 0);
-    for found in matches(&regex, whole, 0).take(match_limit(flags)) {
-        c.context.host.check_cancel()?;
-        let Some(all) = found.get(0) else { continue };
-        out += &whole[copied..all.start()];
-        copied = all.end();
-        let mut rest = c.text(2)?;
+/// Replaces the match `nth`, or all matches if that is 0.
+fn replace(c: &Call<'_>, flags: &str, start: usize, nth: usize) -> Result<Value> {
+    let mut search = search(c, c.text(1)?, flags, start)?;
+    let (whole, mut out, mut copied) = (search.text, String::new(), 0);
+    while let Some(found) = nth_span(&mut search, nth, 0)? {
+        append(&mut out, &whole[copied..found.start])?;
+        copied = found.end;
+        let (mut rest, mut groups) = (c.text(2)?, Vec::new());
         while let Some((before, after)) = rest.split_once('\\') {
+            search.meter.add(1)?;
             let (part, skipped) = match after.bytes().next() {
-                Some(digit @ b'1'..=b'9') => (
-                    found
-                        .get(usize::from(digit - b'0'))
-                        .map_or("", |part| part.as_str()),
-                    1,
-                ),
-                Some(b'&') => (all.as_str(), 1),
+                Some(digit @ b'1'..=b'9') => {
+                    if groups.is_empty() {
+                        groups = search.groups(found.clone())?;
+                    }
+                    let span = groups.get(usize::from(digit - b'0')).cloned().flatten();
+                    (&whole[span.unwrap_or_default()], 1)
+                }
+                Some(b'&') => (&whole[found.clone()], 1),
                 other => ("\\", usize::from(other == Some(b'\\'))),
             };
             append(&mut out, before)?;
@@ -456,20 +348,25 @@ fn replace(c: &Call<'_>) -> Result<Value> {
             rest = &after[skipped..];
         }
         append(&mut out, rest)?;
+        if nth > 0 {
+            break;
+        }
     }
-    text(&(out + &whole[copied..]))
+    append(&mut out, &whole[copied..])?;
+    text(&out)
 }
 
 fn split(c: &Call<'_>) -> Result<Value> {
-    let (whole, regex, mut start) = (c.text(0)?, without_global(c, 2)?, 0);
-    let separators = regex.find_iter(whole).map(|found| found.range());
-    // An empty match at either end separates nothing.
-    let separators = separators.filter(|found| found.start < whole.len() && found.end > 0);
-    array(
-        &mut separators
-            .chain(std::iter::once(whole.len()..whole.len()))
-            .map(|separator| {
-                Value::text(&whole[std::mem::replace(&mut start, separator.end)..separator.start])
-            }),
-    )
+    let mut search = without_global(c, 2, 1)?;
+    let (whole, mut parts, mut start) = (search.text, Vec::new(), 0);
+    while let Some(separator) = search.find()? {
+        // An empty match separates nothing at either end, or directly after another match.
+        if separator.start < whole.len() && separator.end > start {
+            check_size(parts.len() * size_of::<Value>())?;
+            parts.push(start..separator.start);
+            start = separator.end;
+        }
+    }
+    parts.push(start..whole.len());
+    array(&mut parts.into_iter().map(|span| Value::text(&whole[span])))
 }

@@ -60,7 +60,7 @@ fn weakest(from: Type, to: Type) -> Option<Coercion> {
             Coercion::Assignment
         });
     }
-    if to.is_vector() && from != to && from != Type::UNKNOWN {
+    if to.is_vector() && from != to && from.element().is_some() {
         return None;
     }
     if let (Some(from), Some(to)) = (from.element(), to.element()) {

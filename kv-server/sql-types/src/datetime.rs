@@ -189,7 +189,11 @@ impl<'a> Fields<'a> {
 
     /// Reads `+H`, `+HHMM`, `+H:M` or `+H:M:S`.
     fn read_offset(&mut self, word: &str) -> Result<(), Fault> {
-        let parts = word[1..].split(':').map(calendar::parse_digits);
+        let part = |(at, digits)| match (at, digits) {
+            (1.., "") => Ok(0),
+            _ => calendar::parse_digits(digits),
+        };
+        let parts = word[1..].split(':').enumerate().map(part);
         let (hours, minutes, seconds) = match parts.collect::<Result<Vec<_>, _>>()?[..] {
             [both] if word.len() > 3 => (both / 100, both % 100, 0),
             [hours] => (hours, 0, 0),
@@ -340,6 +344,9 @@ impl<'a> Fields<'a> {
     fn finish(&self, ty: Type, cx: &Context) -> Result<Option<Value>, Fault> {
         let (micros, days) = (self.micros()?, self.days()?);
         Ok(match (ty, self.special, days) {
+            (Type::TIME, _, None) if self.zone.as_ref().is_some_and(TimeZone::needs_date) => {
+                return Err(Fault::Syntax);
+            }
             (Type::TIME, None, _) if self.clock.is_some() => Some(Value::Time(micros)),
             (Type::TIME, ..) | (_, None, None) => return Err(Fault::Syntax),
             (Type::DATE, Some(special), _) => {
@@ -368,6 +375,17 @@ fn parse_field(digits: &str) -> Result<i64, Fault> {
         .ok_or(Fault::Field)
 }
 
+/// Recognizes labelled fields (`y2001m12d27`), a fraction of a Julian day, and `dst` after a zone.
+fn has_rare_notation(text: &str) -> bool {
+    text.len() <= TEXT_BYTES_MAX
+        && text
+            .split_ascii_whitespace()
+            .any(|word| match word.as_bytes() {
+                [b'y' | b'm' | b'd' | b'h' | b's' | b'j', b'0'..=b'9', ..] => true,
+                _ => matches!(word, "dst" | "jd" | "julian"),
+            })
+}
+
 /// Parses a `date`, a `time`, a `timestamp` or a `timestamptz`.
 pub(crate) fn parse(ty: Type, text: &str, cx: &Context) -> Result<Value> {
     let lower = text.to_ascii_lowercase();
@@ -380,6 +398,12 @@ pub(crate) fn parse(ty: Type, text: &str, cx: &Context) -> Result<Value> {
     } else {
         fields.read(&lower, cx)
     };
+    if read.is_err() && has_rare_notation(&lower) {
+        return Err(
+            Error::unsupported(format_args!("the notation of \"{text}\""))
+                .hint("Write the value as in ISO 8601."),
+        );
+    }
     if let Some(zone) = fields.unknown_zone {
         TimeZone::lookup(zone)?;
     }

@@ -1,6 +1,6 @@
 //! The type `interval`: its text forms and its modifiers.
 //!
-//! Input may use PostgreSQL's units, SQL's `Y-M D H:M:S`, or ISO 8601 with designators.
+//! Input may use PostgreSQL's units, SQL's `Y-M D H:M:S`, or ISO 8601.
 
 use std::fmt;
 
@@ -210,17 +210,26 @@ fn add_to(field: &mut i32, amount: i128) -> Result<(), Fault> {
 fn parse_number(text: &str) -> Result<(i64, f64), Fault> {
     let body = text.strip_prefix(['+', '-']).unwrap_or(text);
     let (whole, fraction) = body.split_once('.').unwrap_or((body, ""));
-    let whole = if body.starts_with('.') {
-        0
-    } else {
-        calendar::parse_digits(whole)?
+    let sign = if text.starts_with('-') { -1 } else { 1 };
+    let whole = match calendar::parse_digits(whole) {
+        _ if body.starts_with('.') => 0,
+        Err(_) if sign < 0 && whole.parse() == Ok(i64::MIN.unsigned_abs()) => i64::MIN,
+        whole => sign * whole?,
     };
     let fraction = calendar::parse_fraction(fraction).ok_or(Fault::Syntax)?;
-    Ok(if text.starts_with('-') {
-        (-whole, -fraction)
-    } else {
-        (whole, fraction)
-    })
+    Ok((whole, sign as f64 * fraction))
+}
+
+/// The same for ISO 8601, where a number needs a digit and can have an exponent.
+fn parse_iso_number(text: &str) -> Result<(i64, f64), Fault> {
+    match text.parse::<f64>() {
+        Ok(number) if text.starts_with(|c: char| c.is_ascii_digit() || "-.".contains(c)) => {
+            (number.abs() <= 1e15)
+                .then_some((number as i64, number.fract()))
+                .ok_or(Fault::Field)
+        }
+        _ => Err(Fault::Syntax),
+    }
 }
 
 impl Sum {
@@ -284,6 +293,8 @@ impl Sum {
             } else if body.contains(':') {
                 let (hours, micros) = calendar::parse_clock(body, fields == [MINUTE, SECOND])?;
                 self.claim(&[HOUR, MINUTE, SECOND, FRACTIONS[0], FRACTIONS[1]])?;
+                // As in PostgreSQL, a time replaces the fraction of a day that follows it.
+                self.micros = 0;
                 self.add((sign * hours, 0.0), HOUR)?;
                 self.add((sign * micros, 0.0), Unit::Micros(1))?;
                 unit = DAY;
@@ -336,10 +347,8 @@ impl Sum {
         let time_units = [('H', HOUR), ('M', MINUTE), ('S', SECOND)];
         for (part, units, separator) in [(date, &date_units[..], '-'), (time, &time_units[..], ':')]
         {
-            if part.ends_with(|c: char| c.is_ascii_digit()) && part.split(separator).count() == 3 {
-                for (number, (_, unit)) in part.split(separator).zip(units) {
-                    self.add(parse_number(number)?, *unit)?;
-                }
+            if part.ends_with(|c: char| c.is_ascii_digit()) {
+                self.add_iso_fields(part, units, separator)?;
                 continue;
             }
             for item in part.split_inclusive(|c: char| c.is_ascii_uppercase()) {
@@ -347,10 +356,49 @@ impl Sum {
                     .iter()
                     .find_map(|(c, unit)| Some((item.strip_suffix(*c)?, *unit)));
                 let (number, unit) = found.ok_or(Fault::Syntax)?;
-                self.add(parse_number(number)?, unit)?;
+                self.add(parse_iso_number(number)?, unit)?;
             }
         }
         Ok(())
+    }
+
+    /// Reads a date or a time without designators: up to three fields, `YYYYMMDD` or `HHMMSS`.
+    fn add_iso_fields(
+        &mut self,
+        mut text: &str,
+        units: &[(char, Unit)],
+        separator: char,
+    ) -> Result<(), Fault> {
+        let (width, fraction_unit) = if separator == '-' {
+            (8, DAY)
+        } else {
+            (6, Unit::Micros(1))
+        };
+        if text
+            .trim_start_matches('-')
+            .bytes()
+            .take_while(u8::is_ascii_digit)
+            .count()
+            == width
+            && let Ok((all, fraction)) = parse_iso_number(text)
+        {
+            for (field, (_, unit)) in [all / 10_000, all / 100 % 100, all % 100]
+                .into_iter()
+                .zip(units)
+            {
+                self.add((field, 0.0), *unit)?;
+            }
+            return self.add((0, fraction), fraction_unit);
+        }
+        for (_, unit) in &units[..3] {
+            // A minus at the start is a sign.
+            let Some((end, _)) = text.match_indices(separator).find(|found| found.0 > 0) else {
+                return self.add(parse_iso_number(text)?, *unit);
+            };
+            self.add(parse_iso_number(&text[..end])?, *unit)?;
+            text = &text[end + 1..];
+        }
+        Err(Fault::Syntax)
     }
 }
 

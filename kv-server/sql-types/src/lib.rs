@@ -32,6 +32,8 @@ mod network;
 mod numeric;
 mod reader;
 mod record;
+#[doc(hidden)]
+pub mod reference;
 mod regex;
 pub mod row;
 mod text;

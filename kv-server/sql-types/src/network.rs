@@ -1,7 +1,7 @@
 //! `inet` and `cidr`. A value is a [`Value::Bytes`] that sorts as in PostgreSQL: the length of the address, its network part, the length
 //! of the mask, and the whole address.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{Ipv4Addr, Ipv6Addr};
 
 use crate::code;
 use crate::error::{Error, Result};
@@ -61,6 +61,10 @@ impl<'a> Network<'a> {
             <[u8; 16]>::try_from(self.address),
         ) {
             (Ok(short), _) => Ipv4Addr::from(short).to_string(),
+            // An IPv4-compatible address ends in dotted notation.
+            (_, Ok(long)) if (1 << 16..1 << 32).contains(&u128::from_be_bytes(long)) => {
+                format!("::{}", Ipv4Addr::from(u128::from_be_bytes(long) as u32))
+            }
             (_, long) => Ipv6Addr::from(long.unwrap_or_default()).to_string(),
         }
     }
@@ -92,28 +96,50 @@ impl<'a> Network<'a> {
     }
 }
 
+fn decimal_byte(digits: &str) -> Option<u8> {
+    digits.parse().ok().filter(|_| !digits.starts_with('+'))
+}
+
+/// Returns the address and the length of its mask. Trailing zeros can be left out, as in `10.1/16`.
+fn parse_v4(ty: Type, host: &str, mask_bits: Option<u8>) -> Option<(Vec<u8>, u8)> {
+    let host = host
+        .strip_suffix('.')
+        .filter(|_| ty == Type::INET)
+        .unwrap_or(host);
+    let mut address: Vec<u8> = host
+        .splitn(4, '.')
+        .map(decimal_byte)
+        .collect::<Option<_>>()?;
+    let given = address.len() as u8;
+    let mask_bits = match (mask_bits, &address[..]) {
+        _ if ty == Type::INET => mask_bits.or(Some(32)).filter(|bits| bits / 8 <= given)?,
+        (Some(bits), _) => bits,
+        // A `cidr` without a mask has that of its address class, or one that covers the given bytes.
+        (None, [224]) => 4,
+        (None, [240..=255, ..]) => 32,
+        (None, [192..224, ..]) => given.max(3) * 8,
+        (None, [128..192, ..]) => given.max(2) * 8,
+        (None, _) => given * 8,
+    };
+    address.resize(4, 0);
+    Some((address, mask_bits))
+}
+
 pub(crate) fn parse(ty: Type, text: &str) -> Result<Value> {
     let invalid = || Error::invalid_text(ty.name(), text);
     let (host, mask) = text
         .split_once('/')
         .map_or((text, None), |(host, mask)| (host, Some(mask)));
-    // With a mask, trailing zeros can be left out: `10.1/16`.
-    let missing = if mask.is_some() && !host.contains(':') {
-        4_usize.saturating_sub(host.split('.').count())
-    } else {
-        0
-    };
-    let address = match [host, &".0".repeat(missing)]
-        .concat()
-        .parse()
-        .map_err(|_| invalid())?
-    {
-        IpAddr::V4(address) => address.octets().to_vec(),
-        IpAddr::V6(address) => address.octets().to_vec(),
-    };
+    if ty == Type::CIDR && (host.starts_with("0x") || host.starts_with("0X")) {
+        return Err(Error::unsupported("a hexadecimal cidr value"));
+    }
     let mask_bits = mask
-        .map_or(Ok(address.len() as u8 * 8), str::parse)
-        .map_err(|_| invalid())?;
+        .map(|mask| decimal_byte(mask).ok_or_else(invalid))
+        .transpose()?;
+    let (address, mask_bits) = match host.parse::<Ipv6Addr>() {
+        Ok(address) => (address.octets().to_vec(), mask_bits.unwrap_or(128)),
+        Err(_) => parse_v4(ty, host, mask_bits).ok_or_else(invalid)?,
+    };
     let network = Network {
         address: &address,
         mask_bits,

@@ -4,7 +4,7 @@ use std::fmt;
 
 use crate::code;
 use crate::error::{Error, Result};
-use crate::interval;
+use crate::{interval, reference};
 
 /// PostgreSQL's `typmod`: the length, precision or scale of a type, or [`NO_MODIFIER`].
 pub type Modifier = i32;
@@ -97,13 +97,6 @@ static ENTRIES: &[Entry] = &[
     Entry(Type::ACLITEM, 1034, "aclitem", "aclitem", 12, Category::User),
     Entry(Type::NODE_TREE, 0, "pg_node_tree", "pg_node_tree", -1, Category::Internal),
 ];
-
-/// Built-in types of PostgreSQL that are not implemented.
-const MISSING: &str = "bit box cid circle cstring datemultirange daterange int4multirange int4range \
-    int8multirange int8range jsonpath line lseg macaddr macaddr8 money nummultirange numrange path \
-    pg_lsn pg_snapshot point polygon refcursor regcollation regconfig regdictionary regoper \
-    regoperator tid timetz tsmultirange tsquery tsrange tstzmultirange tstzrange tsvector \
-    txid_snapshot varbit xid xid8 xml";
 
 /// The bit of the oid that marks an enum. The lowest bit then marks its array.
 const ENUM_BIT: u32 = 1 << 30;
@@ -300,7 +293,8 @@ impl Type {
         if self.is_enum() {
             return format!("{ENUM_PREFIX}{}", self.0);
         }
-        let name = self.entry().map_or("???", |entry| entry.3);
+        let missing = || reference::data_type(self).map_or("???", |known| known.sql_name);
+        let name = self.entry().map_or_else(missing, |entry| entry.3);
         match self {
             _ if modifier < 0 => name.to_owned(),
             Self::VARCHAR | Self::BPCHAR => format!("{name}({})", modifier - MODIFIER_BIAS),
@@ -334,7 +328,7 @@ impl Type {
             found
         } {
             Some(ty) => Ok((ty, ty.element().unwrap_or(ty).encode_modifier(modifiers)?)),
-            None if MISSING.split(' ').any(|missing| missing == base) => {
+            None if reference::has_type(name) => {
                 Err(Error::unsupported(format_args!("type \"{name}\"")))
             }
             None => Err(Error::new(

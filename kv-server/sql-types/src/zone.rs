@@ -12,32 +12,33 @@ const DAY_SECONDS: i64 = DAY_US / SECOND_US;
 /// Offsets are shorter than a week.
 const OFFSET_SECONDS_MAX: i64 = 7 * DAY_SECONDS - 1;
 
-/// Common abbreviations, by their minutes east of UTC. The meanings are PostgreSQL's defaults.
-const ABBREVIATIONS: [(i32, &str); 24] = [
-    (-600, "hst"),
-    (-540, "akst"),
-    (-480, "pst akdt"),
-    (-420, "mst pdt"),
-    (-360, "cst mdt"),
-    (-300, "est cdt"),
-    (-240, "ast edt"),
-    (-210, "nst"),
-    (-180, "adt brt"),
-    (-150, "ndt"),
-    (0, "utc gmt z zulu ut uct wet"),
-    (60, "cet met mez bst wat"),
-    (120, "cest mest mesz eet sast ist"),
-    (180, "eest eat msk idt"),
-    (300, "pkt"),
-    (420, "ict"),
-    (480, "awst hkt sgt pht"),
-    (540, "jst kst"),
-    (570, "acst"),
-    (600, "aest"),
-    (630, "acdt"),
-    (660, "aedt"),
-    (720, "nzst"),
-    (780, "nzdt"),
+/// Abbreviations by their minutes east of UTC, with the most frequent first. The meanings are PostgreSQL's defaults.
+#[rustfmt::skip]
+const ABBREVIATIONS: &[(i32, &str)] = &[
+    (0, "azost egst gmt uct ut utc wet z zulu"), (-600, "hst taht"), (-570, "mart"), (-540, "akst gamt"), (-480, "akdt pst"),
+    (-420, "mst pdt"), (-360, "cst galt mdt"), (-300, "act cdt cot est pet"), (-240, "amt ast bot edt"), (-210, "nft nst"),
+    (-180, "adt bra brt clst gft pmst pyst uyt wgt"), (-150, "ndt"), (-120, "brst fnt pmdt uyst wgst"), (-60, "azot egt fnst"),
+    (60, "bst cet met mez wat wetdst"), (120, "bdst cest cetdst eet ist mest mesz metdst sast"), (180, "eat eest eetdst fet idt"),
+    (210, "irt"), (240, "msd mut ret sct"), (270, "aft"), (300, "must mvt pkt tft tjt uzt"), (345, "npt"),
+    (360, "almt bdt btt kgst pkst uzst xjt yekst"), (390, "mmt"), (420, "almst cxt ict wast"),
+    (480, "awst bnt bort cct hkt myt pht wadt"), (525, "acwst"), (540, "awsst jayt jst kst pwt ulast wdt"), (570, "acst cast"),
+    (600, "aest chut ddut kdt ligt mpt pgt trut yapt"), (630, "acdt acsst cadt lhst sadt"), (660, "aedt aesst pont vut"),
+    (720, "fjt gilt mht nzst nzt tvt wakt wft"), (765, "chast"), (780, "fjst nzdt tot"), (825, "chadt"),
+];
+
+/// The abbreviations whose offsets have changed, by the zone that defines them.
+#[rustfmt::skip]
+const REGIONAL_ABBREVIATIONS: &[(&str, &str)] = &[
+    ("America/Argentina/Buenos_Aires", "art arst"), ("America/Asuncion", "pyt"), ("America/Caracas", "vet"),
+    ("America/Guyana", "gyt"), ("America/Santiago", "clt"), ("Antarctica/Davis", "davt"), ("Antarctica/Mawson", "mawt"),
+    ("Asia/Anadyr", "anast anat"), ("Asia/Ashgabat", "tmt"), ("Asia/Baku", "azst azt"), ("Asia/Bishkek", "kgt"),
+    ("Asia/Colombo", "lkt"), ("Asia/Irkutsk", "irkst irkt"), ("Asia/Kamchatka", "petst pett"), ("Asia/Krasnoyarsk", "krast krat"),
+    ("Asia/Magadan", "magst magt"), ("Asia/Novosibirsk", "novst novt"), ("Asia/Omsk", "omsst omst"), ("Asia/Singapore", "sgt"),
+    ("Asia/Tbilisi", "gest get"), ("Asia/Ulaanbaatar", "ulat"), ("Asia/Vladivostok", "vlast vlat"),
+    ("Asia/Yakutsk", "yakst yakt"), ("Asia/Yekaterinburg", "yekt"), ("Asia/Yerevan", "amst"), ("Atlantic/Stanley", "fkst fkt"),
+    ("Australia/Lord_Howe", "lhdt"), ("Europe/Moscow", "msk"), ("Europe/Volgograd", "volt"), ("Indian/Chagos", "iot"),
+    ("Pacific/Easter", "easst east"), ("Pacific/Fakaofo", "tkt"), ("Pacific/Kiritimati", "lint"), ("Pacific/Kosrae", "kost"),
+    ("Pacific/Niue", "nut"), ("Pacific/Rarotonga", "ckt"),
 ];
 
 /// A time zone. A clone is cheap.
@@ -52,6 +53,8 @@ enum Rules {
     /// Seconds east of UTC.
     Fixed(i32),
     Changing(jiff::tz::TimeZone),
+    /// The offset that the name last had in a zone, even while that zone used another name.
+    Abbreviation(jiff::tz::TimeZone),
 }
 
 impl TimeZone {
@@ -104,17 +107,36 @@ impl TimeZone {
     /// Finds the zone of `AT TIME ZONE`: an abbreviation, a name or a POSIX zone. Fails with 22023.
     pub fn lookup(text: &str) -> Result<Self> {
         let lower = text.to_ascii_lowercase();
-        let known = ABBREVIATIONS
-            .iter()
-            .find(|(_, names)| names.split(' ').any(|n| n == lower));
+        let lists = |names: &str| names.split(' ').any(|name| name == lower);
+        let known = ABBREVIATIONS.iter().find(|known| lists(known.1));
         let fixed = known.map(|(minutes, _)| Self {
             name: text.to_ascii_uppercase().into(),
             rules: Rules::Fixed(minutes * 60),
         });
-        fixed.or_else(|| Self::named(text)).ok_or_else(|| {
-            let message = format!("time zone \"{text}\" not recognized");
-            Error::new(code::INVALID_PARAMETER_VALUE, message)
-        })
+        let regional = || {
+            let region = REGIONAL_ABBREVIATIONS
+                .iter()
+                .find(|known| lists(known.1))?
+                .0;
+            let zone = jiff::tz::TimeZoneDatabase::bundled().get(region).ok()?;
+            // The IANA database no longer uses the others, so they stand for their zones.
+            let rules = if lower == "msk" {
+                Rules::Abbreviation(zone)
+            } else {
+                Rules::Changing(zone)
+            };
+            Some(Self {
+                name: text.to_ascii_uppercase().into(),
+                rules,
+            })
+        };
+        fixed
+            .or_else(regional)
+            .or_else(|| Self::named(text))
+            .ok_or_else(|| {
+                let message = format!("time zone \"{text}\" not recognized");
+                Error::new(code::INVALID_PARAMETER_VALUE, message)
+            })
     }
 
     fn named(text: &str) -> Option<Self> {
@@ -130,12 +152,37 @@ impl TimeZone {
         }
         let rules = match posix_offset(&upper) {
             Some(seconds) => Rules::Fixed(seconds),
-            None => Rules::Changing(jiff::tz::TimeZone::posix(&upper).ok()?),
+            None => {
+                // Without rules, daylight saving time has those of the United States.
+                let rules = if upper.contains(',') {
+                    ""
+                } else {
+                    ",M3.2.0,M11.1.0"
+                };
+                Rules::Changing(jiff::tz::TimeZone::posix(&format!("{upper}{rules}")).ok()?)
+            }
         };
         Some(Self {
             name: upper.into(),
             rules,
         })
+    }
+
+    /// Returns the zone from which an abbreviation takes its meaning, or this one.
+    pub(crate) fn region(self) -> Self {
+        match self.rules {
+            Rules::Abbreviation(zone) => Self {
+                name: self.name,
+                rules: Rules::Changing(zone),
+            },
+            _ => self,
+        }
+    }
+
+    /// Returns whether this is a named zone whose offset depends on the date.
+    pub(crate) fn needs_date(&self) -> bool {
+        matches!(&self.rules, Rules::Changing(zone)
+            if zone.iana_name() == Some(self.name()) && zone.following(jiff::Timestamp::MIN).next().is_some())
     }
 
     /// Returns the name, as `SHOW TimeZone` reports it.
@@ -152,13 +199,22 @@ impl TimeZone {
         match &self.rules {
             Rules::Fixed(offset) => *offset,
             Rules::Changing(zone) => zone.to_offset(instant(second)).seconds(),
+            Rules::Abbreviation(zone) => {
+                let (at, earlier) = (instant(second), zone.preceding(instant(second + 1)));
+                let found = earlier
+                    .chain(zone.following(at))
+                    .find(|change| change.abbreviation() == &*self.name);
+                found
+                    .map_or(zone.to_offset(at), |change| change.offset())
+                    .seconds()
+            }
         }
     }
 
     /// Returns the abbreviation at an instant, such as `CEST`.
     pub fn abbreviation_at(&self, utc: i64) -> String {
         match &self.rules {
-            Rules::Fixed(_) => split_posix(&self.name).0.to_owned(),
+            Rules::Fixed(_) | Rules::Abbreviation(_) => split_posix(&self.name).0.to_owned(),
             Rules::Changing(zone) => zone
                 .to_offset_info(instant(utc.div_euclid(SECOND_US)))
                 .abbreviation()
@@ -183,7 +239,9 @@ impl TimeZone {
         let second = local.div_euclid(SECOND_US);
         let after = self.offset_at_second(second + DAY_SECONDS);
         let is_after = self.offset_at_second(second - i64::from(after)) == after;
-        let offset = if is_after {
+        let offset = if let Rules::Abbreviation(_) = self.rules {
+            self.offset_at(self.clone().region().to_utc(local)?)
+        } else if is_after {
             after
         } else {
             self.offset_at_second(second - DAY_SECONDS)

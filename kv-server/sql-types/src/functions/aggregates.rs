@@ -272,6 +272,14 @@ impl State for ExactSpread {
             Value::Int(number) => &Numeric::from(*number),
             _ => c.numeric(0)?,
         };
+        // Its square would be rounded.
+        if 2 * i64::from(number.scale()) > crate::numeric::SCALE_MAX {
+            return Err(crate::Error::unsupported(format_args!(
+                "{} of a number with the scale {}",
+                c.name,
+                number.scale()
+            )));
+        }
         self.count += 1;
         self.sum = self.sum.add(number)?;
         self.squares = self.squares.add(&number.mul(number)?)?;

@@ -148,7 +148,22 @@ pub(super) static BUILTINS: &[Builtin] = &[
                 let local = Value::Timestamp(timestamp_of(c)?);
                 let printed =
                     crate::to_text(Type::TIMESTAMP, &local, c.context) + " " + c.text(6)?;
-                return crate::from_text(Type::TIMESTAMPTZ, &printed, c.context);
+                return crate::from_text(Type::TIMESTAMPTZ, &printed, c.context).map_err(|error| {
+                    match error.code {
+                        code::DATETIME_FIELD_OVERFLOW => error,
+                        _ => invalid(format!(
+                            "numeric time zone \"{}\" is invalid",
+                            c.text_or(6, "")
+                        )),
+                    }
+                });
+            }
+            if c.text_or(6, "")
+                .starts_with(|first: char| first.is_ascii_digit())
+            {
+                return Err(invalid(
+                    "a numeric time zone must start with \"-\" or \"+\"",
+                ));
             }
             named_zone(c, 6)?
                 .to_utc(timestamp_of(c)?)
@@ -392,6 +407,8 @@ fn bin(c: &Call<'_>) -> Result<Value> {
     } else if stride.months != 0 {
         let message = "timestamps cannot be binned into intervals containing months or years";
         Err(Error::new(code::FEATURE_NOT_SUPPORTED, message))
+    } else if stride.span() > i64::MAX.into() || at.checked_sub(origin).is_none() {
+        Err(interval_overflow())
     } else if stride.span() <= 0 {
         Err(overflow("stride must be greater than zero"))
     } else {
@@ -401,7 +418,7 @@ fn bin(c: &Call<'_>) -> Result<Value> {
 }
 
 /// Returns the days since 2000 of a date whose negative years are BC.
-pub(super) fn checked_days(year: i64, month: i64, day: i64) -> Result<i64> {
+fn checked_days(year: i64, month: i64, day: i64) -> Result<i64> {
     let astronomical = year + i64::from(year < 0);
     if year == 0
         || !(1..=12).contains(&month)

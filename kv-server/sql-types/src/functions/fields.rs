@@ -238,7 +238,7 @@ fn truncate(c: &Call<'_>) -> Result<Value> {
         return Ok(Value::Timestamp(at));
     }
     let zone = (c.result == Type::TIMESTAMPTZ)
-        .then(|| named_zone(c, 2))
+        .then(|| named_zone(c, 2).map(crate::TimeZone::region))
         .transpose()?;
     let (unit, wall) = (
         unit(c)?,

@@ -1,13 +1,13 @@
-//! `to_char`, `to_date` and `to_timestamp`, with templates for dates and the common ones for numbers.
+//! `to_char`, with templates for dates and the common ones for numbers.
 
 use super::call::{Builtin, Call, append, scalar, text};
-use super::datetime::{checked_days, is_finite, join, local, overflow};
+use super::datetime::{is_finite, local};
 use super::fields::{era_count, iso_week};
 use crate::calendar::{
-    DAY_NAMES, DAY_US, HOUR_US, JULIAN_EPOCH, MINUTE_US, MONTH_NAMES, SECOND_US, check_date,
-    civil_from_days, days_from_civil, weekday,
+    DAY_NAMES, DAY_US, HOUR_US, JULIAN_EPOCH, MINUTE_US, MONTH_NAMES, SECOND_US, civil_from_days,
+    days_from_civil, weekday,
 };
-use crate::{Error, Numeric, Result, TimeZone, Type, Value, code};
+use crate::{Error, Numeric, Result, Type, Value, code};
 
 pub(super) static BUILTINS: &[Builtin] = &[
     scalar(
@@ -20,15 +20,6 @@ pub(super) static BUILTINS: &[Builtin] = &[
         format_number,
     )
     .stable(),
-    scalar("to_date(text, text) date", |c| {
-        check_date(parse_moment(c)?.0).map(Value::Date)
-    })
-    .stable(),
-    scalar("to_timestamp(text, text) timestamptz", |c| {
-        let (days, micros, zone) = parse_moment(c)?;
-        zone.to_utc(join(days, micros)?).map(Value::Timestamp)
-    })
-    .stable(),
 ];
 
 /// No pattern comes after one that is its prefix.
@@ -36,18 +27,19 @@ const PATTERNS: &str = "A.D. A.M. B.C. P.M. AD AM BC PM CC DAY DDD DD DY D FF1 F
     FX HH24 HH12 HH IDDD ID IW IYYY IYY IY I J MI MM MONTH MON MS OF Q RM SSSSS SSSS SS TZH TZM TZ \
     US WW W Y,YYY YYYY YYY YY Y";
 
-enum Token<'a> {
+pub(super) enum Token<'a> {
     Literal(char),
+    Quoted(char),
     Field(Field<'a>),
 }
 
-struct Field<'a> {
-    pattern: &'static str,
+pub(super) struct Field<'a> {
+    pub(super) pattern: &'static str,
     /// The pattern as the template has it, which gives a name its case.
-    spelling: &'a str,
-    is_padded: bool,
+    pub(super) spelling: &'a str,
+    pub(super) is_padded: bool,
     /// `TH`, `th` or nothing.
-    ordinal: &'a str,
+    pub(super) ordinal: &'a str,
 }
 
 /// Takes `word` from the start of `rest`, in capitals or in small letters.
@@ -62,19 +54,24 @@ fn take<'a>(rest: &mut &'a str, word: &str) -> Option<&'a str> {
     })
 }
 
-fn tokens(mut rest: &str) -> impl Iterator<Item = Token<'_>> {
+pub(super) fn tokens(mut rest: &str) -> impl Iterator<Item = Token<'_>> {
     let mut is_quoted = false;
     std::iter::from_fn(move || {
         loop {
             if !is_quoted {
-                let is_padded = take(&mut rest, "FM")
-                    .or_else(|| take(&mut rest, "TM"))
-                    .is_none();
+                let is_filled = take(&mut rest, "FM").is_some();
+                let is_translated = !is_filled && take(&mut rest, "TM").is_some();
                 let found = PATTERNS
                     .split(' ')
                     .find_map(|word| Some((word, take(&mut rest, word)?)));
                 if let Some((pattern, spelling)) = found {
+                    let is_padded =
+                        !(is_filled || is_translated && matches!(pattern, "DAY" | "MONTH"));
                     let ordinal = take(&mut rest, "TH").unwrap_or("");
+                    // PostgreSQL reserves this suffix, and ignores it.
+                    if ordinal.is_empty() {
+                        rest = rest.strip_prefix("SP").unwrap_or(rest);
+                    }
                     return Some(Token::Field(Field {
                         pattern,
                         spelling,
@@ -93,7 +90,11 @@ fn tokens(mut rest: &str) -> impl Iterator<Item = Token<'_>> {
             };
             rest = letters.as_str();
             if letter != '"' {
-                return Some(Token::Literal(literal));
+                return Some(if is_quoted {
+                    Token::Quoted(literal)
+                } else {
+                    Token::Literal(literal)
+                });
             }
             is_quoted = !is_quoted;
         }
@@ -143,7 +144,7 @@ fn format_moment(c: &Call<'_>) -> Result<Value> {
     let mut out = String::new();
     for token in tokens(c.text(1)?) {
         match token {
-            Token::Literal(letter) => out.push(letter),
+            Token::Literal(letter) | Token::Quoted(letter) => out.push(letter),
             Token::Field(field) => append(&mut out, &moment.format(&field)?)?,
         }
     }
@@ -162,6 +163,15 @@ impl Moment {
     }
 
     fn format(&self, field: &Field<'_>) -> Result<String> {
+        let pattern = field.pattern;
+        let is_calendar = pattern.starts_with(['I', 'J', 'W']) && pattern != "ID";
+        if self.date.is_none()
+            && (is_calendar || pattern == "DDD" || (pattern == "Q" && self.month <= 0))
+        {
+            return Err(Error::unsupported(format_args!(
+                "pattern \"{pattern}\" for this interval"
+            )));
+        }
         let Some((number, digits)) = self.number(field.pattern)? else {
             return self.word(field);
         };
@@ -275,7 +285,12 @@ impl Moment {
             "MON" => month()?[..3].to_owned(),
             "DAY" => padded(day()?),
             "DY" => day()?[..3].to_owned(),
+            "TZ" | "OF" | "TZH" | "TZM" if self.date.is_none() => {
+                return self.date().map(|_| String::new());
+            }
             "TZ" => self.zone.clone(),
+            "OF" if !field.is_padded && minutes != 0 => format!("{sign}{hours}:{minutes:02}"),
+            "OF" if !field.is_padded => format!("{sign}{hours}"),
             "OF" if minutes != 0 => format!("{sign}{hours:02}:{minutes:02}"),
             "OF" | "TZH" => format!("{sign}{hours:02}"),
             "TZM" => format!("{minutes:02}"),
@@ -302,116 +317,6 @@ fn in_case_of(model: &str, word: &str) -> String {
     }
 }
 
-/// Returns the days since 2000, the time of day, and the zone.
-fn parse_moment(c: &Call<'_>) -> Result<(i64, i64, TimeZone)> {
-    let (mut rest, mut template) = (c.text(0)?, tokens(c.text(1)?).peekable());
-    let (mut year, mut month, mut day, mut hour, mut minute, mut second) = (-1, 1, 1, 0, 0, 0);
-    let (mut micros, mut is_afternoon, mut offset) = (0, None, None);
-    while let Some(token) = template.next().filter(|_| !rest.is_empty()) {
-        let field = match token {
-            Token::Field(field) => field,
-            Token::Literal(letter) => {
-                let is_sign =
-                    matches!(template.peek(), Some(Token::Field(next)) if next.pattern == "TZH");
-                let skips = |next: char| {
-                    letter.is_alphanumeric()
-                        || !(next.is_alphanumeric() || is_sign && "+-".contains(next))
-                };
-                rest = rest.strip_prefix(skips).unwrap_or(rest);
-                continue;
-            }
-        };
-        rest = rest.trim_start();
-        let malformed = |rest: &str| {
-            let message = format!("invalid value \"{rest}\" for \"{}\"", field.spelling);
-            Error::new(code::INVALID_DATETIME_FORMAT, message)
-        };
-        let name = |rest: &mut &str, names: &[&str]| {
-            let starts = |name: &&str| {
-                rest.get(..name.len())
-                    .is_some_and(|start| start.eq_ignore_ascii_case(name))
-            };
-            let at = names
-                .iter()
-                .position(starts)
-                .ok_or_else(|| malformed(rest))?;
-            *rest = &rest[names[at].len()..];
-            Ok::<_, Error>(at as i64)
-        };
-        // A number that another field follows at once has a fixed width.
-        let is_fixed = field.is_padded && matches!(template.peek(), Some(Token::Field(_)));
-        let number = |rest: &mut &str, width: usize| {
-            let digits = rest
-                .bytes()
-                .take(if is_fixed { width } else { 9 })
-                .take_while(u8::is_ascii_digit)
-                .count();
-            let number: i64 = rest[..digits].parse().map_err(|_| malformed(rest))?;
-            *rest = rest.get(digits + field.ordinal.len()..).unwrap_or("");
-            Ok::<_, Error>((number, digits as u32))
-        };
-        match field.pattern {
-            "YYYY" => year = number(&mut rest, 4)?.0,
-            "YY" => {
-                year = match number(&mut rest, 2)? {
-                    (short @ ..70, ..4) => short + 2000,
-                    (short @ ..100, ..4) => short + 1900,
-                    (long, _) => long,
-                }
-            }
-            "MM" => month = number(&mut rest, 2)?.0,
-            "MONTH" => month = name(&mut rest, &MONTH_NAMES)? + 1,
-            "MON" => month = name(&mut rest, &MONTH_NAMES.map(|name| &name[..3]))? + 1,
-            "DAY" => name(&mut rest, &DAY_NAMES).map(drop)?,
-            "DY" => name(&mut rest, &DAY_NAMES.map(|name| &name[..3])).map(drop)?,
-            "DD" => day = number(&mut rest, 2)?.0,
-            "HH24" => hour = number(&mut rest, 2)?.0,
-            "HH" | "HH12" => {
-                (hour, is_afternoon) = (number(&mut rest, 2)?.0, is_afternoon.or(Some(false)))
-            }
-            "AM" | "PM" => is_afternoon = Some(name(&mut rest, &["AM", "PM"])? == 1),
-            "MI" => minute = number(&mut rest, 2)?.0,
-            "SS" => second = number(&mut rest, 2)?.0,
-            "MS" | "US" => {
-                let (fraction, digits) =
-                    number(&mut rest, if field.pattern == "MS" { 3 } else { 6 })?;
-                micros += fraction * SECOND_US / 10i64.pow(digits);
-            }
-            "TZH" => {
-                let sign = 1 - 2 * name(&mut rest, &["+", "-", ""])?.rem_euclid(2);
-                offset = Some((sign, number(&mut rest, 2)?.0 * 60));
-            }
-            "TZM" => offset.get_or_insert((1, 0)).1 += number(&mut rest, 2)?.0,
-            other => {
-                return Err(Error::unsupported(format_args!(
-                    "pattern \"{other}\" of {}",
-                    c.name
-                )));
-            }
-        }
-    }
-    if let Some(is_afternoon) = is_afternoon {
-        if !(1..=12).contains(&hour) {
-            let message = format!("hour \"{hour}\" is invalid for the 12-hour clock");
-            return Err(Error::new(code::INVALID_DATETIME_FORMAT, message));
-        }
-        hour = hour % 12 + 12 * i64::from(is_afternoon);
-    }
-    if hour > 23 || minute > 59 || second > 59 || offset.is_some_and(|offset| offset.1 >= 16 * 60) {
-        return Err(overflow(format!(
-            "date/time field value out of range: \"{}\"",
-            c.text(0)?
-        )));
-    }
-    let zone = offset.map(|(sign, minutes)| TimeZone::fixed((sign * minutes * 60) as i32));
-    let micros = hour * HOUR_US + minute * MINUTE_US + second * SECOND_US + micros;
-    Ok((
-        checked_days(year, month, day)?,
-        micros,
-        zone.unwrap_or_else(|| c.context.time_zone.clone()),
-    ))
-}
-
 /// Formats by a template of `9`, `0`, group separators and a point, optionally after `FM`.
 fn format_number(c: &Call<'_>) -> Result<Value> {
     let mut template = c.text(1)?;
@@ -435,16 +340,36 @@ fn format_number(c: &Call<'_>) -> Result<Value> {
             c.text(1)?
         )));
     }
-    let number = number.round(fraction.len() as i32)?;
-    let printed = number.abs().to_string();
+    let (printed, is_negative) = match c.values[0] {
+        // A float is rounded from its binary value, and shows only the digits of its precision.
+        Value::Float(float) => {
+            let precision = if c.types[0] == Type::FLOAT4 {
+                f32::DIGITS
+            } else {
+                f64::DIGITS
+            };
+            let scale = (precision as usize).saturating_sub(format!("{:.0}", float.abs()).len());
+            (
+                format!("{:.1$}", float.abs(), scale.min(fraction.len())),
+                float.is_sign_negative(),
+            )
+        }
+        _ => {
+            let rounded = number.round(fraction.len() as i32)?;
+            (rounded.abs().to_string(), rounded.is_negative())
+        }
+    };
     let (before, after) = printed.split_once('.').unwrap_or((&printed, ""));
-    let before = if before == "0" && !fraction.is_empty() {
+    let (fraction, slots) = (&fraction[..after.len()], whole.matches(is_digit).count());
+    let has_point = !after.is_empty() || (slots < before.len() && template.contains('.'));
+    let template = &template[..whole.len() + usize::from(has_point) + fraction.len()];
+    let before = if before == "0" && has_point && slots > 0 {
         ""
     } else {
         before
     };
-    let (mut out, has_point) = (String::new(), whole.len() < template.len());
-    match whole.matches(is_digit).count().checked_sub(before.len()) {
+    let mut out = String::new();
+    match slots.checked_sub(before.len()) {
         None => out = template.replace(is_digit, "#"),
         Some(unused) => {
             let mut digits = std::iter::repeat_n(None, unused).chain(before.chars().map(Some));
@@ -468,11 +393,7 @@ fn format_number(c: &Call<'_>) -> Result<Value> {
             out += if is_padded { after } else { &after[..needed] };
         }
     }
-    let signed = if number.is_negative() {
-        format!("-{out}")
-    } else {
-        out
-    };
+    let signed = if is_negative { format!("-{out}") } else { out };
     text(&format!(
         "{signed:>0$}",
         if is_padded { template.len() + 1 } else { 0 }

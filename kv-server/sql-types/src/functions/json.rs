@@ -284,6 +284,12 @@ fn position(index: i64, length: usize) -> Option<usize> {
 /// Follows keys and indexes. In a path, a text can be an index too.
 fn descend(c: &Call<'_>, steps: &[Value], is_path: bool) -> Result<Value> {
     let mut node = Node::of(c)?;
+    // PostgreSQL decodes all strings of the document, also those that are not on the path.
+    if let Node::Text(raw) = node
+        && raw.contains("\\u")
+    {
+        crate::json::unquote(raw)?;
+    }
     if is_path && matches!(node, Node::Text(_)) {
         return last_at_path(node, steps)?
             .map_or(Ok(Value::Null), |node| node.value(c.result == Type::TEXT));
@@ -630,7 +636,9 @@ pub(super) fn build_object(c: &Call<'_>, margin: &str) -> Result<Value> {
                 "argument {}: key must not be null",
                 2 * at + 1
             )));
-        } else if matches!(key_type, Type::JSON | Type::JSONB) || key_type.element().is_some() {
+        } else if matches!(key_type, Type::JSON | Type::JSONB | Type::RECORD)
+            || key_type.element().is_some()
+        {
             return Err(invalid(
                 "key value must be scalar, not array, composite, or json",
             ));

@@ -173,6 +173,9 @@ fn angle(c: &Call<'_>) -> Result<Value> {
         "sinh" => x.sinh(),
         "cosh" => x.cosh(),
         "tanh" => x.tanh(),
+        // The standard library overflows near the largest float.
+        "asinh" if x.abs() > 1e300 => (x.abs().ln() + std::f64::consts::LN_2).copysign(x),
+        "acosh" if x > 1e300 => x.ln() + std::f64::consts::LN_2,
         "asinh" => x.asinh(),
         "acosh" => x.acosh(),
         _ => x.atanh(),

@@ -1,41 +1,87 @@
-//! What PostgreSQL has and this crate lacks. A call of it is 0A000, where a mistake is 42883.
+//! The error for a call that no implemented signature fits: 0A000 if PostgreSQL would accept it.
 
-use crate::Type;
+use super::resolve::{self, Failure};
+use crate::{Category, Error, Result, Type, reference};
 
-const PREFIXES: &str = "pg_ _pg_ has_ ts_ txid_ lo_ inet_ range_ enum_ regr_ jsonb_path_ xml \
-    xpath to_reg json_populate_ jsonb_populate_ json_to_ jsonb_to_ query_to_ table_to_ \
-    pgp_ uuid_generate_ uuid_ns_";
+/// Functions that `pg_proc` does not list: special syntax, and those of pgcrypto and uuid-ossp.
+const UNLISTED: &str = "current_time grouping xmlconcat xmlelement xmlforest xmlparse xmlpi xmlroot xmlserialize \
+    armor crypt dearmor decrypt decrypt_iv encrypt encrypt_iv gen_salt hmac \
+    uuid_generate_v1 uuid_generate_v1mc uuid_generate_v3 uuid_generate_v5 uuid_nil";
+const UNLISTED_PREFIXES: [&str; 2] = ["pgp_", "uuid_ns_"];
 
-const FUNCTIONS: &str = "abbrev aclexplode acosd area array_fill array_to_tsvector \
-    asind atan2d atand bit_count box broadcast center circle convert corr cosd \
-    cotd covar_pop covar_samp cume_dist current_query current_time daterange \
-    dense_rank diameter first_value get_bit grouping height hostmask \
-    int4range int8range is_normalized isempty json_object json_strip_nulls jsonb_object \
-    jsonb_set_lax lag last_value lead line lower_inc lower_inf lseg netmask \
-    normalize npoints nth_value ntile numrange overlaps parse_ident path \
-    percent_rank phraseto_tsquery plainto_tsquery point polygon \
-    radius rank regexp_instr row_number row_security_active set_bit set_masklen \
-    setseed setweight sind strip tand timeofday timetz \
-    to_ascii to_number to_tsquery to_tsvector tsrange tstzrange unistr upper_inc upper_inf \
-    websearch_to_tsquery width hashtextextended hashint4 hashint8 string_to_table \
-    armor crypt dearmor decrypt decrypt_iv encrypt encrypt_iv gen_salt hmac uuid_nil";
-
-pub(super) fn is_function(name: &str, arguments: &[Type]) -> bool {
-    match (name, arguments) {
-        ("timezone", [_, Type::TIME]) => true,
-        ("width_bucket", [_, array]) => array.element().is_some(),
-        ("regexp_replace" | "regexp_substr" | "regexp_count", _) => arguments.contains(&Type::INT4),
-        _ => {
-            FUNCTIONS.split(' ').any(|missing| missing == name)
-                || PREFIXES.split(' ').any(|prefix| name.starts_with(prefix))
-        }
-    }
+/// Returns the index of the list of parameters that a call of the function `name` means. Fails with
+/// 0A000 if only PostgreSQL has such a list, with 42883 if none fits, and with 42725 if none is best.
+pub fn choose(name: &str, candidates: &[&[Type]], arguments: &[Type]) -> Result<usize> {
+    resolve::best(candidates, arguments, false)
+        .map_err(|failure| function_error(failure, name, arguments))
 }
 
-pub(super) fn is_operator(name: &str, arguments: &[Type]) -> bool {
-    match name {
-        "@@" | "@@@" | "@?" | "~<~" | "~<=~" | "~>~" | "~>=~" => true,
-        "~~" | "!~~" => arguments.contains(&Type::BYTEA),
-        _ => false,
+pub(super) fn function_error(failure: Failure, name: &str, arguments: &[Type]) -> Error {
+    let mut candidates = Vec::new();
+    for function in reference::functions_named(name) {
+        let (mut parameters, count) = (function.parameters.clone(), arguments.len());
+        if function.variadic != Type(0) && count >= parameters.len() {
+            parameters.pop();
+            parameters.resize(count, function.variadic);
+        } else if count + function.defaults >= parameters.len() {
+            parameters.truncate(count);
+        }
+        candidates.push(parameters);
     }
+    let is_cast = matches!(arguments, [from] if matches!(from.category(), Category::String | Category::Unknown))
+        && reference::has_type(name);
+    if is_cast
+        || UNLISTED.split(' ').any(|unlisted| unlisted == name)
+        || UNLISTED_PREFIXES
+            .iter()
+            .any(|prefix| name.starts_with(prefix))
+        || resolves(&failure, candidates, arguments, false)
+    {
+        let types: Vec<String> = arguments.iter().map(Type::to_string).collect();
+        return Error::unsupported(format_args!("function {name}({})", types.join(", ")));
+    }
+    resolve::function_error(failure, name, arguments)
+}
+
+pub(super) fn operator_error(
+    failure: Failure,
+    name: &str,
+    arguments: &[Type],
+    call: &str,
+) -> Error {
+    let operators = reference::OPERATORS
+        .iter()
+        .filter(|operator| operator.name == name);
+    let candidates = operators
+        .map(|operator| operator.operands.clone())
+        .collect();
+    if resolves(&failure, candidates, arguments, true) {
+        return Error::unsupported(format_args!("operator {call}"));
+    }
+    resolve::operator_error(failure, call)
+}
+
+/// Returns whether PostgreSQL's signatures avoid the failure of the implemented ones.
+fn resolves(
+    failure: &Failure,
+    mut candidates: Vec<Vec<Type>>,
+    arguments: &[Type],
+    is_operator: bool,
+) -> bool {
+    // `cast::find` does not know the casts to missing types, such as that from `time` to `timetz`.
+    for parameters in &mut candidates {
+        for (parameter, &argument) in parameters.iter_mut().zip(arguments) {
+            let is_cast = |cast: &reference::Cast| {
+                (cast.from, cast.to, cast.context) == (argument, *parameter, "i")
+            };
+            if matches!(failure, Failure::NoMatch) && reference::CASTS.iter().any(is_cast) {
+                *parameter = argument;
+            }
+        }
+    }
+    let candidates: Vec<&[Type]> = candidates.iter().map(Vec::as_slice).collect();
+    matches!(
+        (failure, resolve::best(&candidates, arguments, is_operator)),
+        (_, Ok(_)) | (Failure::NoMatch, Err(Failure::Ambiguous))
+    )
 }

@@ -20,6 +20,7 @@ mod network;
 mod patterns;
 mod registry;
 mod resolve;
+mod scanning;
 mod series;
 mod strings;
 mod transcendental;
@@ -28,7 +29,7 @@ use crate::cast::{self, Coercion};
 use crate::{Context, Result, Type, Value};
 pub use call::Volatility;
 use call::{Body, Call, Rows, Scalar, Start, State};
-pub use resolve::choose;
+pub use missing::choose;
 pub(crate) use strings::{lower, upper};
 
 /// An operator or a function, resolved for the types of its arguments.

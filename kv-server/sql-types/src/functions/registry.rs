@@ -7,7 +7,7 @@ use super::call::{Body, Builtin, Volatility};
 use super::resolve::{self, Failure, PSEUDO_TYPES};
 use super::{
     aggregates, arithmetic, arrays, binary, comparison, datetime, fields, formatting, json, math,
-    missing, network, patterns, series, strings,
+    missing, network, patterns, scanning, series, strings,
 };
 use crate::{Error, Result, Type, code};
 
@@ -37,6 +37,7 @@ static SIGNATURES: LazyLock<BTreeMap<&str, Vec<Signature>>> = LazyLock::new(|| {
         math::BUILTINS,
         network::BUILTINS,
         patterns::BUILTINS,
+        scanning::BUILTINS,
         series::BUILTINS,
         strings::BUILTINS,
     ];
@@ -159,12 +160,7 @@ pub(super) fn operator(name: &str, left: Option<Type>, right: Type) -> Result<Fo
     let found = find(name, arguments, true, &|failure| {
         let left = left.map(|left| format!("{left} ")).unwrap_or_default();
         let call = format!("{left}{name} {right}");
-        match failure {
-            Failure::NoMatch if missing::is_operator(name, arguments) => {
-                Error::unsupported(format_args!("operator {call}"))
-            }
-            _ => resolve::operator_error(failure, &call),
-        }
+        missing::operator_error(failure, name, arguments, &call)
     })?;
     match found.arguments[0].element() {
         Some(element) if name != "||" && !element.is_ordered() => Err(Error::new(
@@ -180,12 +176,8 @@ pub(super) fn function(name: &str, arguments: &[Type]) -> Result<Found> {
         let message = format!("cannot pass more than {ARGUMENTS_MAX} arguments to a function");
         return Err(Error::new(code::TOO_MANY_ARGUMENTS, message));
     }
-    find(name, arguments, false, &|failure| match failure {
-        Failure::NoMatch if missing::is_function(name, arguments) => {
-            let types: Vec<String> = arguments.iter().map(Type::to_string).collect();
-            Error::unsupported(format_args!("function {name}({})", types.join(", ")))
-        }
-        _ => resolve::function_error(failure, name, arguments),
+    find(name, arguments, false, &|failure| {
+        missing::function_error(failure, name, arguments)
     })
 }
 

@@ -26,12 +26,6 @@ pub(super) enum Failure {
     Ambiguous,
 }
 
-/// Returns the index of the list of parameters that a call of the function `name` means.
-/// Fails with 42883 if none fits, and with 42725 if none is best.
-pub fn choose(name: &str, candidates: &[&[Type]], arguments: &[Type]) -> Result<usize> {
-    best(candidates, arguments, false).map_err(|failure| function_error(failure, name, arguments))
-}
-
 pub(super) fn function_error(failure: Failure, name: &str, arguments: &[Type]) -> Error {
     let types = arguments
         .iter()

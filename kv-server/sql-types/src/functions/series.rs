@@ -33,7 +33,8 @@ pub(super) static BUILTINS: &[Builtin] = &[
             }
             let direction = step.signum().cmp(&0);
             let next = move |value: &Value| match value {
-                Value::Numeric(number) => Some(number.add(&step).map(Value::Numeric)),
+                // A sum that overflows is beyond the last value.
+                Value::Numeric(number) => number.add(&step).ok().map(Value::Numeric).map(Ok),
                 _ => None,
             };
             series(c, direction, Box::new(next))

@@ -11,7 +11,7 @@ fn values(texts: &[&str], types: &[Type], targets: &[Type], cx: &Context) -> Res
         "NULL" => Ok(Value::Null),
         _ => cast::find(from, to, Coercion::Implicit)
             .expect("resolution chooses implicit casts")
-            .apply(from_text(from, text, cx)?, cx),
+            .apply(from_text(from, &text.replace('␤', "\n"), cx)?, cx),
     };
     texts.iter().zip(types).zip(targets).map(convert).collect()
 }
@@ -66,8 +66,17 @@ fn answer(name: &str, types: &str, texts: &[&str]) -> String {
 }
 
 #[test]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a developer's larger sample is a file"
+)]
 fn recorded_calls_get_the_answers_of_postgresql() {
-    let lines: Vec<_> = include_str!("../calls.out").lines().collect();
+    let sample = std::env::var_os("CALLS").map(|path| std::fs::read_to_string(path).unwrap());
+    let lines: Vec<_> = sample
+        .as_deref()
+        .unwrap_or(include_str!("../calls.out"))
+        .lines()
+        .collect();
     assert!(lines.len() > 1500);
     let mut differences = Vec::new();
     for line in lines {

@@ -1,8 +1,10 @@
 //! Tests of the SQL types: answers recorded from PostgreSQL, and properties of random values.
 
 mod calls;
+mod patterns;
 mod properties;
 mod recorded;
+mod reference;
 
 use std::sync::Arc;
 

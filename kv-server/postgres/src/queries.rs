@@ -156,6 +156,7 @@ impl<'a> Queries<'a> {
             users::check_session(&state, user.as_ref())?;
             (self.access, self.changes) = (users::access(&state, user.as_ref(), database), changes);
             self.session.set_access(self.access);
+            users::publish(state, self.access, &mut self.session);
         }
         Ok(())
     }
@@ -353,12 +354,16 @@ impl<'a> Queries<'a> {
             .zip(&description.parameters)
             .enumerate()
         {
-            let value = parameter(
-                *ty,
-                *bytes,
-                bind.parameter_formats.is_binary(at),
-                self.session.context(),
-            );
+            let (is_binary, context) =
+                (bind.parameter_formats.is_binary(at), self.session.context());
+            let mut value = parameter(*ty, *bytes, is_binary, context);
+            if value.is_err()
+                && is_binary
+                && self.session.ignores_bounds(bind.statement, at)
+                && let Some(array) = bytes.and_then(with_lower_bound_1)
+            {
+                value = types::from_binary(*ty, &array);
+            }
             values.push(value.map_err(|error| match bind.portal {
                 "" => error.context(format!("unnamed portal parameter ${}", at + 1)),
                 name => error.context(format!("portal \"{name}\" parameter ${}", at + 1)),
@@ -379,6 +384,14 @@ impl<'a> Queries<'a> {
         }
         Ok(())
     }
+}
+
+/// Rewrites the binary form of an array with one dimension. Values have no other lower bound, but some drivers send 0.
+fn with_lower_bound_1(array: &[u8]) -> Option<Vec<u8>> {
+    const ONE: [u8; 4] = 1i32.to_be_bytes();
+    // The header has the dimensions, the flags, the type, the length and the lower bound.
+    let elements = array.get(20..).filter(|_| array.starts_with(&ONE))?;
+    Some([&array[..16], &ONE, elements].concat())
 }
 
 fn parameter(

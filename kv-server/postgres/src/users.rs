@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use flotilla_keyspace::auth::{AuthState, Identity};
-use flotilla_sql::Access;
 use flotilla_sql::store::Pending;
 use flotilla_sql::types::{Error, Result, code};
+use flotilla_sql::{Access, Session};
 
 /// The users of a cluster, as one member knows them.
 pub trait Users: Send + Sync {
@@ -54,4 +54,16 @@ pub(crate) fn access(state: &AuthState, user: Option<&Arc<str>>, database: &str)
     } else {
         Access::Write
     }
+}
+
+/// Gives a session's catalog the users and their permissions. Only root may list users.
+pub(crate) fn publish(state: Arc<AuthState>, own: Access, session: &mut Session) {
+    let names = match own {
+        Access::Root => state.users().map(str::to_owned).collect(),
+        _ => Vec::new(),
+    };
+    session.set_users(
+        names,
+        Box::new(move |user, database| access(&state, Some(&user.into()), database)),
+    );
 }

@@ -302,3 +302,21 @@ fn tls_is_required_on_its_port_and_a_certificate_logs_in_only_its_user() {
     );
     assert_eq!(transcript(None, "alice"), "");
 }
+
+#[test]
+fn catalog_reports_the_current_permissions_of_other_users_only_to_root() {
+    let running = alone(&[]);
+    let (url, port) = (running.server.url(), running.setup.port);
+    add_user(url, "app", "pw");
+    grant(url, "app", Type::Read);
+    require_root(url);
+    let mut root = log_in(port, "root", "top").1.unwrap();
+    let mut app = log_in(port, "app", "pw").1.unwrap();
+    root.run("CREATE TABLE t (id int)");
+    let writers = "SELECT array_agg((rolname, has_table_privilege(oid, 't', 'DELETE')) ORDER BY rolname) \
+        FROM pg_roles WHERE rolcanlogin";
+    assert_eq!(root.value(writers), r#"{"(app,f)","(root,t)"}"#);
+    assert_eq!(app.value(writers), r#"{"(app,f)"}"#);
+    grant(url, "app", Type::Readwrite);
+    assert_eq!(root.value(writers), r#"{"(app,t)","(root,t)"}"#);
+}

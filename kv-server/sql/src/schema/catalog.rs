@@ -1,11 +1,17 @@
 //! The objects of a database as one session names them: through its search path.
 
+mod globals;
+
 use std::ops::Deref;
 use std::sync::Arc;
 
 use flotilla_sql_syntax::ast::{QualifiedName, TypeName};
 use flotilla_sql_syntax::{parse_name, parse_type, quote_identifier};
-use flotilla_sql_types::{ENUM_PREFIX, Error, Modifier, NO_MODIFIER, Names, Result, Type, code};
+use flotilla_sql_types::{
+    ENUM_PREFIX, Error, Modifier, NO_MODIFIER, Names, Result, Type, code, reference,
+};
+
+pub(crate) use globals::derived_oid;
 
 use super::keys::TEMPORARY;
 use super::system::{self, INFORMATION_SCHEMA, PG_CATALOG};
@@ -13,6 +19,14 @@ use super::{Kind, Locale, Object, Objects, Sequence, Space, Table};
 
 /// In this pseudo-schema the name of an object is its oid. Stored expressions use it.
 pub(crate) const BY_OID: &str = "pg_oid";
+/// The types of `information_schema`.
+const DOMAINS: [&str; 5] = [
+    "cardinal_number",
+    "character_data",
+    "sql_identifier",
+    "time_stamp",
+    "yes_or_no",
+];
 
 #[derive(Clone, Copy)]
 pub(crate) enum Relation<'a> {
@@ -32,6 +46,7 @@ impl Relation<'_> {
     }
 }
 
+#[derive(Clone)]
 pub(crate) struct Catalog {
     pub(crate) objects: Arc<Objects>,
     /// The setting `search_path`.
@@ -41,6 +56,8 @@ pub(crate) struct Catalog {
     pub(crate) has_ascii_locale: bool,
     pub(crate) user: String,
     database: String,
+    /// The users besides `user` that the session may see.
+    pub(crate) other_users: Arc<[String]>,
 }
 
 impl Deref for Catalog {
@@ -73,6 +90,7 @@ impl Catalog {
             path: Vec::new(),
             user: user.to_owned(),
             database: database.to_owned(),
+            other_users: Arc::default(),
         };
         for name in &*search_path {
             let schema = catalog
@@ -175,9 +193,8 @@ impl Catalog {
             }
             _ => {}
         }
-        let is_system = schema.map_or(name.starts_with("pg_"), |schema| {
-            matches!(schema, "pg_catalog" | "information_schema")
-        });
+        let is_system =
+            reference::has_relation(&dotted(schema.filter(|it| *it != "pg_catalog"), name));
         let name = dotted(schema, name);
         Err(if is_system {
             Error::unsupported(format_args!("system catalog \"{name}\""))
@@ -271,6 +288,9 @@ impl Catalog {
                 built_in => return built_in,
             },
             Some((schema, Err(error))) if schema != BY_OID => return Err(error),
+            Some((_, Ok(INFORMATION_SCHEMA))) if DOMAINS.contains(&&**name) => {
+                Error::unsupported(format_args!("domain \"{name}\""))
+            }
             Some(_) => Error::new(
                 code::UNDEFINED_OBJECT,
                 format!("type \"{}\" does not exist", dotted(schema, name)),
@@ -336,11 +356,9 @@ impl Catalog {
             let name = parse_type(text).map_err(|error| Error::new(error.code, error.message))?;
             return Ok(self.named_type(&name)?.0.0);
         }
-        let text = if ty == Type::REGPROCEDURE {
-            text.split('(').next().unwrap_or(text)
-        } else {
-            text
-        };
+        if matches!(ty, Type::REGPROC | Type::REGPROCEDURE) {
+            return self.function_oid(ty, text);
+        }
         let name =
             parse_name(text).map_err(|_| Error::new(code::INVALID_NAME, "invalid name syntax"))?;
         let (schema, name) = (name.schema.as_deref(), &*name.name);
@@ -350,18 +368,7 @@ impl Catalog {
                 self.relation(schema, name).map(Relation::oid)
             }
             Type::REGNAMESPACE => self.schema(name),
-            Type::REGROLE if name == self.user => Ok(system::OWNER),
-            Type::REGROLE => Err(Error::new(
-                code::UNDEFINED_OBJECT,
-                format!("role \"{name}\" does not exist"),
-            )),
-            _ => match system::PROCEDURES.iter().find(|known| known.1 == name) {
-                Some(known) => Ok(known.0),
-                None => Err(Error::new(
-                    code::UNDEFINED_FUNCTION,
-                    format!("function \"{name}\" does not exist"),
-                )),
-            },
+            _ => self.role(name),
         }
     }
 }
@@ -401,6 +408,9 @@ impl Names for Catalog {
                     .map(|at| labels[at].1.clone())
             }
             _ if oid == 0 => Some("-".to_owned()),
+            Type::REGTYPE if reference::data_type(Type(oid)).is_some() => {
+                Some(Type(oid).to_string())
+            }
             Type::REGCLASS => self
                 .relation_name(oid)
                 .map(|(schema, name)| self.shown(Space::Relations, schema, name)),
@@ -410,13 +420,10 @@ impl Names for Catalog {
             Type::REGNAMESPACE => self
                 .object(oid)
                 .map(|schema| quote_identifier(schema.name()).into_owned()),
-            Type::REGROLE => {
-                (oid == system::OWNER).then(|| quote_identifier(&self.user).into_owned())
-            }
-            _ => system::PROCEDURES
-                .iter()
-                .find(|known| known.0 == oid)
-                .map(|known| known.1.to_owned()),
+            Type::REGROLE => self
+                .role_name(oid)
+                .map(|name| quote_identifier(name).into_owned()),
+            _ => globals::function_name(ty, oid),
         };
         name.unwrap_or_else(|| number.to_string())
     }

@@ -19,7 +19,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use catalog::{BY_OID, Catalog, Relation, wrong_kind};
+pub(crate) use catalog::{BY_OID, Catalog, Relation, derived_oid, wrong_kind};
 pub(crate) use constraint::{Check, ForeignKey, Timing};
 pub(crate) use keys::{is_temporary, storage_span};
 pub(crate) use locale::Locale;

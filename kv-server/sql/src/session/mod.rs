@@ -383,6 +383,19 @@ impl Session {
         self.cx.access = access;
     }
 
+    /// Sets the users that the catalog lists, and the source of their permissions.
+    #[doc(hidden)]
+    pub fn set_users(&mut self, names: Vec<String>, permissions: crate::txn::Permissions) {
+        self.cx.set_users(names, permissions);
+    }
+
+    /// Whether a prepared statement uses a parameter, counted from 0, only as the array of `ANY` or `ALL`.
+    #[doc(hidden)]
+    pub fn ignores_bounds(&self, statement: &str, parameter: usize) -> bool {
+        self.prepared(statement)
+            .is_ok_and(|prepared| prepared.ignores_bounds(parameter))
+    }
+
     /// The settings that `ParameterStatus` reports and that have changed since the last call; all of them at the first.
     pub fn changed_settings(&mut self) -> Vec<(&'static str, String)> {
         let (settings, access) = (self.cx.settings(), self.cx.access);

@@ -42,6 +42,7 @@ pub(super) struct Prepared {
 pub(super) struct Planned {
     catalog: Arc<Catalog>,
     time_zone: String,
+    bounded_parameters: Vec<usize>,
     pub(super) columns: Option<Arc<[Column]>>,
     /// The statements in its `WITH` that write, each with the id of its rows.
     pub(super) steps: Vec<(usize, Write)>,
@@ -186,6 +187,12 @@ impl Prepared {
         self.plan.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(super) fn ignores_bounds(&self, parameter: usize) -> bool {
+        self.cached()
+            .as_ref()
+            .is_some_and(|plan| !plan.bounded_parameters.contains(&parameter))
+    }
+
     /// Whether preparing its text now would give the same description.
     pub(super) async fn is_current(&self, cx: &mut Context) -> Result<bool> {
         cx.check_access(Access::Read)?;
@@ -249,6 +256,7 @@ impl Planned {
                 is_lookup,
                 catalog,
                 time_zone,
+                bounded_parameters: std::mem::take(&mut binder.bounded_parameters),
                 columns,
                 action,
                 steps,

@@ -42,14 +42,20 @@ impl Context {
         if !Arc::ptr_eq(objects, &self.catalog.objects)
             || !Arc::ptr_eq(path, &self.catalog.search_path)
         {
-            self.catalog = Arc::new(Catalog::new(
+            let catalog = Catalog::new(
                 objects.clone(),
                 path.clone(),
                 &self.user,
                 &self.database_name,
-            ));
-            self.types.names = Some(self.catalog.clone());
+            );
+            self.set_catalog(catalog, self.catalog.other_users.clone());
         }
+    }
+
+    pub(super) fn set_catalog(&mut self, mut catalog: Catalog, other_users: Arc<[String]>) {
+        catalog.other_users = other_users;
+        self.catalog = Arc::new(catalog);
+        self.types.names = Some(self.catalog.clone());
     }
 
     /// Whether the store confirms, without waiting, that no change of schema has begun to commit since the session read its catalog.

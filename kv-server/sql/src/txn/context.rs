@@ -132,6 +132,8 @@ pub(crate) struct Context {
     pub(crate) scratch: Option<Box<dyn Any + Send + Sync>>,
     pub(crate) notices: Vec<Notice>,
     pub(crate) access: Access,
+    /// The access of other users, and to other databases.
+    pub(super) permissions: Option<super::privileges::Permissions>,
     pub(crate) cancel: Arc<Cancel>,
     pub(crate) shared: Arc<Shared>,
     pub(crate) connection: Arc<dyn Connection>,
@@ -214,6 +216,7 @@ impl Context {
             scratch: None,
             notices: Vec::new(),
             access: Access::Root,
+            permissions: None,
             cancel,
             connection: shared.store.connect().into(),
             shared,

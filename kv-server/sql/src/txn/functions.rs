@@ -10,6 +10,7 @@ use flotilla_sql_types::{Error, Result, Type, Value, code, key, to_text};
 
 use super::context::{Access, Context, Severity};
 use super::locks::LockName;
+use super::privileges::Securable;
 use super::shared::store_error;
 use crate::schema::keys::PREFIX_BYTES;
 use crate::schema::{Sequence, Table, wrong_kind};
@@ -40,6 +41,7 @@ pub(crate) enum SessionFunction {
     /// Whether the rows count, and whether the indexes do.
     RelationSize(bool, bool),
     DatabaseSize,
+    Privilege(Securable),
 }
 
 pub(crate) struct SessionSignature {
@@ -77,7 +79,7 @@ pub(crate) fn session_function(name: &str, arguments: &[Type]) -> Option<Result<
         }
         "pg_indexes_size" => (F::RelationSize(false, true), RELATION, Type::INT8),
         "pg_total_relation_size" => (F::RelationSize(true, true), RELATION, Type::INT8),
-        "pg_database_size" => (F::DatabaseSize, &[&[Type::NAME]], Type::INT8),
+        "pg_database_size" => (F::DatabaseSize, &[&[Type::NAME], &[Type::OID]], Type::INT8),
         "pg_cancel_backend" => (F::Signal(false), &[&[Type::INT4]], Type::BOOL),
         "pg_terminate_backend" => (F::Signal(true), &[&[Type::INT4]], Type::BOOL),
         "pg_advisory_lock" => (F::Lock(Exclusive, false, true), KEY, Type::VOID),
@@ -110,11 +112,14 @@ pub(crate) fn session_function(name: &str, arguments: &[Type]) -> Option<Result<
         "pg_sleep" => (F::Sleep, &[&[Type::FLOAT8]], Type::VOID),
         "pg_notify" => (F::Notify, TEXTS, Type::VOID),
         "pg_export_snapshot" => (F::ExportSnapshot, NONE, Type::TEXT),
-        _ => return None,
+        _ => {
+            let kind = Securable::of_function(name)?;
+            (F::Privilege(kind), kind.signatures(), Type::BOOL)
+        }
     };
     let is_stable = matches!(
         function,
-        F::CurrentSetting | F::User | F::Database | F::Version | F::ProcessId
+        F::CurrentSetting | F::User | F::Database | F::Version | F::ProcessId | F::Privilege(_)
     );
     Some(
         choose(name, candidates, arguments).map(|chosen| SessionSignature {
@@ -188,7 +193,8 @@ impl Context {
             F::RelationSize(rows, indexes) => {
                 Box::pin(self.relation_size(number as u32, rows, indexes)).await?
             }
-            F::DatabaseSize => Box::pin(self.database_size(text(0))).await?,
+            F::DatabaseSize => Box::pin(self.database_size(&values[0])).await?,
+            F::Privilege(kind) => Box::pin(self.has_privilege(kind, values)).await?,
             F::Lock(mode, ends_with_transaction, waits) => {
                 let wait = if waits { Wait::Queue } else { Wait::Never };
                 let lock = (advisory_name(values), mode);
@@ -205,7 +211,9 @@ impl Context {
                 Value::void()
             }
             F::CurrentSetting => match self.show(text(0)) {
-                Err(_) if flag(1) == Some(true) => Value::Null,
+                Err(error) if error.code == code::UNDEFINED_OBJECT && flag(1) == Some(true) => {
+                    Value::Null
+                }
                 value => Value::text(&value?),
             },
             F::SetConfig => {

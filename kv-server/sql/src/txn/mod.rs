@@ -14,6 +14,7 @@ mod context;
 mod functions;
 mod locks;
 mod memory;
+mod privileges;
 mod reads;
 mod sequences;
 pub(crate) mod settings;
@@ -32,6 +33,7 @@ pub(crate) use context::{Context, Isolation, View};
 pub(crate) use functions::{SessionFunction, session_function};
 pub(crate) use locks::{LockName, Locked, is_restart};
 pub(crate) use memory::Reservation;
+pub(crate) use privileges::Permissions;
 pub use shared::{Limits, SpillFile};
 pub(crate) use shared::{OpenSpill, Shared, store_error};
 

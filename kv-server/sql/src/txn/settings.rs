@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use flotilla_sql_types::{Error, Result, TimeZone, code};
+use flotilla_sql_types::{Error, Result, TimeZone, code, reference};
 
 use super::context::{Access, Context, Isolation};
 
@@ -17,7 +17,8 @@ enum Kind {
     Text,
     Flag,
     Milliseconds,
-    Memory,
+    /// The name of its base unit, and the bytes of that unit.
+    Memory(&'static str, u64),
     Cost,
     Integer(i64, i64),
     Choice(&'static [&'static str]),
@@ -70,7 +71,7 @@ const KNOWN: &[(&str, &str, Kind)] = &[
     ("default_transaction_isolation", "read committed", Choice(LEVELS)),
     ("default_transaction_read_only", "off", Flag),
     ("default_with_oids", "off", Only(OFF)),
-    ("effective_cache_size", "4GB", Memory),
+    ("effective_cache_size", "4GB", Memory("8kB", 8192)),
     ("enable_bitmapscan", "on", Flag),
     ("enable_hashagg", "on", Flag),
     ("enable_hashjoin", "on", Flag),
@@ -98,7 +99,7 @@ const KNOWN: &[(&str, &str, Kind)] = &[
     ("lc_numeric", "C.UTF-8", Only(&["c", "cutf8"])),
     ("lc_time", "C.UTF-8", Only(&["c", "cutf8"])),
     ("lock_timeout", "0", Milliseconds),
-    ("maintenance_work_mem", "64MB", Memory),
+    ("maintenance_work_mem", "64MB", Memory("kB", 1024)),
     ("max_identifier_length", "63", Fixed),
     ("max_index_keys", "32", Fixed),
     ("max_parallel_workers_per_gather", "0", Integer(0, 1024)),
@@ -123,7 +124,7 @@ const KNOWN: &[(&str, &str, Kind)] = &[
     ("transaction_isolation", "read committed", Choice(LEVELS)),
     ("transaction_read_only", "off", Flag),
     ("transform_null_equals", "off", Only(OFF)),
-    ("work_mem", "4MB", Memory),
+    ("work_mem", "4MB", Memory("kB", 1024)),
     ("xmloption", "content", Choice(&["content", "document"])),
 ];
 
@@ -299,16 +300,25 @@ fn milliseconds(text: &str) -> Option<u32> {
         .map(i32::cast_unsigned)
 }
 
-fn bytes(text: &str) -> Option<u64> {
-    quantity(text, "kB", |unit| {
-        Some(
-            1024_f64.powi(
-                ["B", "kB", "MB", "GB", "TB"]
-                    .iter()
-                    .position(|name| *name == unit)? as i32,
-            ),
-        )
-    })
+const MEMORY_UNITS: [&str; 5] = ["B", "kB", "MB", "GB", "TB"];
+
+/// An amount of memory in a base unit, which is also that of a bare number.
+fn memory(text: &str, unit_bytes: u64) -> Option<u64> {
+    let amount = quantity(text, "B", |unit| {
+        Some(1024_f64.powi(MEMORY_UNITS.iter().position(|name| *name == unit)? as i32))
+    })?;
+    let divisor = if text.contains('B') { unit_bytes } else { 1 };
+    Some(amount.saturating_add(divisor / 2) / divisor).filter(|count| (1..1 << 31).contains(count))
+}
+
+/// Converts a value that `SHOW` prints to the columns `setting` and `unit` of `pg_settings`.
+pub(super) fn in_base_unit(name: &str, value: String) -> (String, Option<&'static str>) {
+    let (count, unit) = match known(name) {
+        Some((.., Milliseconds)) => (duration_ms(&value, "ms"), "ms"),
+        Some((.., Memory(unit, bytes))) => (memory(&value, bytes), unit),
+        _ => return (value, None),
+    };
+    (count.map_or(value, |count| count.to_string()), Some(unit))
 }
 
 pub(crate) fn invalid_value(name: &str, value: &str) -> Error {
@@ -343,7 +353,11 @@ fn normalize(name: &str, default: &str, kind: Kind, value: &str) -> Result<Strin
                 None => "0".to_owned(),
             }
         }),
-        Memory => bytes(value).map(|_| value.trim().to_owned()),
+        Memory(_, unit_bytes) => memory(value, unit_bytes).map(|count| {
+            let bytes = count * unit_bytes;
+            let power = bytes.trailing_zeros() as usize / 10;
+            format!("{}{}", bytes >> (10 * power), MEMORY_UNITS[power])
+        }),
         Cost => value
             .trim()
             .parse::<f64>()
@@ -380,6 +394,9 @@ fn normalize(name: &str, default: &str, kind: Kind, value: &str) -> Result<Strin
 }
 
 fn unknown(name: &str) -> Error {
+    if reference::has_setting(name) {
+        return Error::unsupported(format_args!("configuration parameter \"{name}\""));
+    }
     let text = format!("unrecognized configuration parameter \"{name}\"");
     Error::new(code::UNDEFINED_OBJECT, text)
 }
@@ -402,7 +419,7 @@ pub(crate) fn names() -> impl Iterator<Item = &'static str> {
 }
 
 impl Context {
-    /// The value of a setting, or 42704.
+    /// The value of a setting. The error is 0A000 if only PostgreSQL has it, and otherwise 42704.
     pub(crate) fn show(&self, name: &str) -> Result<String> {
         let values = &self.settings().values;
         let Some((name, default, _)) = known(name) else {

@@ -3,21 +3,19 @@
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use flotilla_sql_store::{DatabaseId, Direction, Span};
-use flotilla_sql_types::{Result, Value};
-use xxhash_rust::xxh3::xxh3_64;
+use flotilla_sql_store::{DatabaseId, Direction, Span, Timestamp};
+use flotilla_sql_types::{Error, Result, Value, code};
 
 use super::context::{Access, Context, DEFAULT_DATABASE};
 use super::reads::{Page, storage_of};
 use super::settings;
 use super::shared::store_error;
-use crate::schema::keys::FIRST_OID;
 use crate::schema::system::{DATABASE_OWNER, OWNER, Pairs, Rows, row};
 use crate::schema::{Locale, Table, storage_span};
 
 /// A database has no oid of its own, so the catalog derives one from its name.
 pub(super) fn database_oid(name: &str) -> u32 {
-    FIRST_OID + (xxh3_64(name.as_bytes()) >> 34) as u32
+    crate::schema::derived_oid(name)
 }
 
 /// A row of `pg_cursors`.
@@ -70,30 +68,28 @@ impl Context {
                 }
             }
             "pg_roles" => {
-                let is_root = self.access == Access::Root;
-                row!(
-                    rows,
-                    pg_roles,
-                    oid = OWNER,
-                    rolname = &self.user,
-                    rolsuper = is_root,
-                    rolcreatedb = is_root
-                );
-                row!(
-                    rows,
-                    pg_roles,
-                    oid = DATABASE_OWNER.0,
-                    rolname = DATABASE_OWNER.1,
-                    rolcanlogin = false
-                );
+                for (oid, name) in self.catalog().roles() {
+                    let is_root = self.access_of(oid, &self.database_name) == Access::Root;
+                    row!(
+                        rows,
+                        pg_roles,
+                        oid = oid,
+                        rolname = name,
+                        rolsuper = is_root,
+                        rolcreatedb = is_root,
+                        rolcanlogin = oid != DATABASE_OWNER.0
+                    );
+                }
             }
             "pg_settings" => {
                 for name in settings::names() {
+                    let (setting, unit) = settings::in_base_unit(name, self.show(name)?);
                     row!(
                         rows,
                         pg_settings,
                         name = name,
-                        setting = self.show(name)?,
+                        setting = setting,
+                        unit = unit,
                         sourceline = Value::Null
                     );
                 }
@@ -171,24 +167,61 @@ impl Context {
         Ok(Value::Int(bytes))
     }
 
-    /// The same for a whole database. Only root learns the size of another.
-    pub(super) async fn database_size(&mut self, name: &str) -> Result<Value> {
+    /// Finds a database by its name, which must exist, or by its oid. The default database has no id before its first write.
+    pub(super) async fn database_argument(
+        &self,
+        value: &Value,
+    ) -> Result<Option<(String, Option<DatabaseId>)>> {
         let all = self.store().databases().await.map_err(store_error)?;
-        let database = all
-            .iter()
-            .find(|found| found.0 == name)
-            .filter(|_| name == self.database_name || self.access == Access::Root);
-        let (Some((_, database)), Some(_)) = (database, self.database) else {
+        let mut all = all
+            .into_iter()
+            .map(|(name, id)| (name, Some(id)))
+            .chain([(DEFAULT_DATABASE.to_owned(), None)]);
+        let Some(name) = value.as_str() else {
+            return Ok(all.find(|found| value.as_int() == Some(database_oid(&found.0).into())));
+        };
+        let missing = || {
+            Error::new(
+                code::INVALID_CATALOG_NAME,
+                format!("database \"{name}\" does not exist"),
+            )
+        };
+        all.find(|found| found.0 == name)
+            .map(Some)
+            .ok_or_else(missing)
+    }
+
+    /// Like [`Self::relation_size`], for a whole database that the user may read.
+    pub(super) async fn database_size(&mut self, database: &Value) -> Result<Value> {
+        let Some((name, database)) = self.database_argument(database).await? else {
             return Ok(Value::Null);
         };
+        if self.access_of(OWNER, &name) == Access::None {
+            return Err(Error::new(
+                code::INSUFFICIENT_PRIVILEGE,
+                format!("permission denied for database {name}"),
+            ));
+        }
+        let Some(database) = database else {
+            return Ok(Value::Int(0));
+        };
+        // The statement's view may be older than that database, or have no timestamp.
+        let now = self.cancel.interruptible(self.connection.now(), 0).await?;
+        let at = now.map_err(store_error)?.timestamp;
         let span = Span {
             start: storage_span(0).start,
             end: storage_span(u32::MAX).end,
         };
-        self.size_of(Some(*database), span).await.map(Value::Int)
+        self.size_of(Some((database, at)), span)
+            .await
+            .map(Value::Int)
     }
 
-    async fn size_of(&mut self, database: Option<DatabaseId>, span: Span) -> Result<i64> {
+    async fn size_of(
+        &mut self,
+        database: Option<(DatabaseId, Timestamp)>,
+        span: Span,
+    ) -> Result<i64> {
         const PAGE_KEYS: usize = 2048;
         let (mut rest, mut bytes) = (Some(span), 0);
         while let Some(span) = rest {
@@ -199,10 +232,10 @@ impl Context {
                     .scan(span, Direction::Forward, PAGE_KEYS)
                     .await
                     .map(|page| (page.pairs, page.rest))?,
-                Some(database) => {
+                Some((database, at)) => {
                     let page = self
                         .connection
-                        .scan(database, span, Direction::Forward, PAGE_KEYS, self.view.at)
+                        .scan(database, span, Direction::Forward, PAGE_KEYS, at)
                         .await;
                     page.map(|page| (page.pairs, page.rest))
                         .map_err(store_error)?

@@ -165,6 +165,7 @@ impl Binder<'_> {
             ExprKind::String(text) => (Value::text(text), Type::UNKNOWN),
             ExprKind::Parameter(number) => {
                 self.has_parameters = true;
+                self.bounded_parameters.push(number - 1);
                 self.parameters
                     .resize(self.parameters.len().max(*number), None);
                 let ty = self.parameters[number - 1].unwrap_or(Type::UNKNOWN);
@@ -237,6 +238,10 @@ impl Binder<'_> {
     fn cast(&mut self, value: &ast::Expr, to: &ast::TypeName, offset: usize) -> Result<Typed> {
         let to = self.catalog.named_type(to)?;
         let value = match (&value.kind, to.0.element()) {
+            // No array casts to a vector, but its constructor can build one.
+            (ExprKind::Array(elements), Some(ty)) if to.0.is_vector() => self
+                .array(elements, Some(ty), value.offset)
+                .map(|array| Typed { ty: to.0, ..array }),
             (ExprKind::Array(elements), Some(ty)) => self.array(elements, Some(ty), value.offset),
             _ => self.bind(value),
         }?;

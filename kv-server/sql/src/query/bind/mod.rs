@@ -195,6 +195,8 @@ pub(crate) struct Binder<'a> {
     table_references: usize,
     volatile_calls: usize,
     has_parameters: bool,
+    /// The parameters, from 0, in places where the bounds of an array could matter.
+    pub(crate) bounded_parameters: Vec<usize>,
     has_side_effects: bool,
     has_subqueries: bool,
     locks_rows: bool,
@@ -232,6 +234,7 @@ impl<'a> Binder<'a> {
             table_references: 0,
             volatile_calls: 0,
             has_parameters: false,
+            bounded_parameters: Vec::new(),
             has_side_effects: false,
             has_subqueries: false,
             locks_rows: false,

@@ -2,15 +2,14 @@
 
 use flotilla_sql_syntax::ast::ExprKind;
 use flotilla_sql_types::functions::choose;
-use flotilla_sql_types::{Error, NO_MODIFIER, Names, Result, Type, Value, code};
+use flotilla_sql_types::{Error, NO_MODIFIER, Names, Result, Type, Value, code, reference};
 
 use super::{Style, definitions, show_expression, show_view};
 use crate::query::bind::Binder;
 use crate::query::plan::{CatalogCall as Call, CatalogFunction};
 use crate::schema::keys::TEMPORARY;
-use crate::schema::system::{Cell, DATABASE_OWNER, OWNER};
+use crate::schema::system::Cell;
 use crate::schema::{CONSTRAINT, Expression, Object, Space};
-use crate::txn::Access;
 
 impl Binder<'_> {
     /// Resolves a call, and gives the types of its arguments; `None` if no catalog function has that name.
@@ -64,7 +63,11 @@ impl Call<'_> {
 
     fn lookup(&self, ty: Type) -> Result<Value> {
         match self.cx.catalog().number(ty, self.text(0)) {
-            Err(error) if error.code == code::SYNTAX_ERROR => Err(error),
+            Err(error)
+                if matches!(error.code, code::SYNTAX_ERROR | code::FEATURE_NOT_SUPPORTED) =>
+            {
+                Err(error)
+            }
             found => Ok(found.ok().cell()),
         }
     }
@@ -89,14 +92,6 @@ const INT4: Type = Type::INT4;
 const NAME: Type = Type::NAME;
 const OID: Type = Type::OID;
 const TEXT: Type = Type::TEXT;
-const PRIVILEGE: &[&[Type]] = &[
-    &[TEXT, TEXT],
-    &[OID, TEXT],
-    &[NAME, TEXT, TEXT],
-    &[NAME, OID, TEXT],
-    &[OID, OID, TEXT],
-    &[OID, TEXT, TEXT],
-];
 
 static FUNCTIONS: &[CatalogFunction] = &[
     function("current_schema", &[&[]], NAME, |c| {
@@ -125,7 +120,7 @@ static FUNCTIONS: &[CatalogFunction] = &[
         Ok(if c.cx.has_temporary() { TEMPORARY } else { 0 }.cell())
     }),
     function("format_type", &[&[OID, INT4]], TEXT, |c| {
-        let name = match (Type::from_oid(c.oid()), c.int(1)) {
+        let name = match (reference::type_from_oid(c.oid()), c.int(1)) {
             (Some(Type::BPCHAR), Some(-1)) => "bpchar".to_owned(),
             (Some(ty), modifier) => {
                 c.cx.catalog()
@@ -206,18 +201,33 @@ static FUNCTIONS: &[CatalogFunction] = &[
             .cell())
     }),
     function("pg_get_userbyid", &[&[OID]], NAME, |c| {
-        Ok(match c.oid() {
-            OWNER => c.cx.user.clone(),
-            oid if oid == DATABASE_OWNER.0 => DATABASE_OWNER.1.to_owned(),
-            oid => format!("unknown (OID={oid})"),
-        }
-        .cell())
+        let name = c.cx.catalog().role_name(c.oid());
+        Ok(name.map_or_else(|| format!("unknown (OID={})", c.oid()).cell(), Cell::cell))
     }),
-    // The system tables of these objects have no rows, apart from the rules of views.
     function(
-        "pg_get_triggerdef pg_get_ruledef pg_get_partkeydef pg_get_functiondef pg_get_function_result \
-         pg_get_function_arguments pg_get_function_identity_arguments pg_get_statisticsobjdef \
-         pg_get_statisticsobjdef_columns pg_get_partition_constraintdef pg_get_function_sqlbody",
+        "pg_get_functiondef pg_get_function_result pg_get_function_arguments \
+         pg_get_function_identity_arguments pg_get_function_sqlbody",
+        &[&[OID]],
+        TEXT,
+        |c| match reference::function(c.oid()) {
+            Some(_) => Err(Error::unsupported("the definition of a built-in function")),
+            None => Ok(Value::Null),
+        },
+    ),
+    function("pg_get_ruledef", &[&[OID], &[OID, BOOL]], TEXT, |c| match c
+        .cx
+        .catalog()
+        .table_by_oid(c.oid())
+    {
+        Some(table) if table.view.is_some() => {
+            Err(Error::unsupported("the rule of a view").hint("Use pg_get_viewdef."))
+        }
+        _ => Ok(Value::Null),
+    }),
+    // The system tables of these objects have no rows.
+    function(
+        "pg_get_triggerdef pg_get_partkeydef pg_get_statisticsobjdef pg_get_statisticsobjdef_columns \
+         pg_get_partition_constraintdef",
         &[&[OID], &[OID, BOOL]],
         TEXT,
         |_| Ok(Value::Null),
@@ -305,23 +315,9 @@ static FUNCTIONS: &[CatalogFunction] = &[
     function("to_regproc", &[&[TEXT]], Type::REGPROC, |c| {
         c.lookup(Type::REGPROC)
     }),
-    function(
-        "has_table_privilege has_schema_privilege has_database_privilege has_sequence_privilege \
-         has_any_column_privilege has_type_privilege has_function_privilege pg_has_role",
-        PRIVILEGE,
-        BOOL,
-        privilege,
-    ),
-    function(
-        "has_column_privilege",
-        &[
-            &[OID, Type::INT2, TEXT],
-            &[OID, TEXT, TEXT],
-            &[TEXT, TEXT, TEXT],
-        ],
-        BOOL,
-        privilege,
-    ),
+    function("to_regprocedure", &[&[TEXT]], Type::REGPROCEDURE, |c| {
+        c.lookup(Type::REGPROCEDURE)
+    }),
     function(
         "acldefault",
         &[&[Type::CHAR, OID]],
@@ -354,17 +350,6 @@ static FUNCTIONS: &[CatalogFunction] = &[
         Ok(format!("{} {}", scaled(unit) * size.signum(), units[unit]).cell())
     }),
 ];
-
-/// A user's permission holds for all objects of the database.
-fn privilege(c: &Call<'_>) -> Result<Value> {
-    let wanted = c.text(c.values.len() - 1).to_ascii_lowercase();
-    let reads = ["select", "usage", "connect", "execute", "member"]
-        .iter()
-        .any(|word| wanted.contains(word));
-    Ok(Value::Bool(
-        c.cx.access >= if reads { Access::Read } else { Access::Write },
-    ))
-}
 
 /// `pg_get_expr`. The tree of an index has several expressions.
 fn expression(c: &Call<'_>) -> Result<Value> {

@@ -3,6 +3,7 @@
 //! A system table has an ordinary descriptor, with indexes, so the planner and the executor treat it like any other. Only its storages are
 //! not in the store: their keys are computed from the descriptors when a statement reads them, and cached with each descriptor.
 
+mod builtins;
 mod rows;
 
 use std::sync::{Arc, LazyLock};
@@ -24,15 +25,6 @@ pub(crate) const INFORMATION_SCHEMA: u32 = 13_000;
 pub(crate) const OWNER: u32 = 10;
 /// The owner of `public`. pg_dump treats any other as a change.
 pub(crate) const DATABASE_OWNER: (u32, &str) = (6171, "pg_database_owner");
-/// The functions by which drivers recognize kinds of types.
-pub(super) const PROCEDURES: [(u32, &str); 6] = [
-    (3, "heap_tableam_handler"),
-    (330, "bthandler"),
-    (331, "hashhandler"),
-    (750, "array_in"),
-    (2400, "array_recv"),
-    (3506, "enum_in"),
-];
 /// The name, the version, the implemented functions and the comment of each extension.
 pub(crate) const EXTENSIONS: [(&str, &str, &[&str], &str); 2] = [
     (

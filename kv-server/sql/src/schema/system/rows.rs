@@ -3,9 +3,9 @@
 //! A `pg_node_tree` is the number of the column whose value it computes (or 0), a colon, and the stored text.
 
 use flotilla_sql_syntax::ast::ReferentialAction;
-use flotilla_sql_types::{Category, Result, Type, Value};
+use flotilla_sql_types::{Category, Result, Type, Value, reference};
 
-use super::{Cell, DATABASE_OWNER, EXTENSIONS, OWNER, PG_CATALOG, PROCEDURES, PUBLIC, Rows, row};
+use super::{Cell, DATABASE_OWNER, EXTENSIONS, OWNER, PG_CATALOG, PUBLIC, Rows, builtins, row};
 use crate::schema::keys::is_temporary;
 use crate::schema::{
     CONSTRAINT, Column, Definition, Expression, Identity, Index, Kind, Named, Object, Part,
@@ -135,12 +135,7 @@ fn storage_mode(ty: Type) -> &'static str {
 }
 
 fn alignment(ty: Type) -> &'static str {
-    match ty.size() {
-        1 | 64 => "c",
-        2 => "s",
-        8 => "d",
-        _ => "i",
-    }
+    reference::data_type(ty).map_or("i", |known| known.alignment)
 }
 
 fn persistence(oid: u32) -> &'static str {
@@ -500,6 +495,9 @@ fn sequence(it: &Sequence, rows: &mut Rows) -> Result<()> {
     comment(rows, address(it.oid), it.comment.as_ref())
 }
 
+/// `enum_in`, `enum_out`, `enum_recv` and `enum_send`.
+const ENUM_FUNCTIONS: [u32; 8] = [3506, 3507, 3532, 3533, 0, 0, 0, 0];
+
 /// A type, and its array.
 fn data_type(rows: &mut Rows, element: Type, schema: u32, name: &str) -> Result<()> {
     for (ty, prefix) in [(element, "")]
@@ -520,12 +518,28 @@ fn data_type(rows: &mut Rows, element: Type, schema: u32, name: &str) -> Result<
             Category::Unknown => "X",
             Category::Internal => "Z",
         };
-        let (kind, input, receive) = match (category, prefix) {
-            (_, "_") => ("b", 750, 2400),
-            ("E", _) => ("e", 3506, 0),
-            ("P" | "X", _) => ("p", 0, 0),
-            _ => ("b", 0, 0),
+        let kind = match (category, prefix) {
+            (_, "_") => "b",
+            ("E", _) => "e",
+            ("P" | "X", _) => "p",
+            _ => "b",
         };
+        // All arrays have the same functions.
+        let model = if ty.is_user_defined() && !ty.is_enum() {
+            Type::INT4_ARRAY
+        } else {
+            ty
+        };
+        let [
+            input,
+            output,
+            receive,
+            send,
+            modifier_input,
+            modifier_output,
+            analyze,
+            subscript,
+        ] = reference::data_type(model).map_or(ENUM_FUNCTIONS, |known| known.functions);
         row!(
             rows,
             pg_type,
@@ -541,7 +555,13 @@ fn data_type(rows: &mut Rows, element: Type, schema: u32, name: &str) -> Result<
             typcategory = category,
             typispreferred = ty.is_preferred(),
             typinput = input,
+            typoutput = output,
             typreceive = receive,
+            typsend = send,
+            typmodin = modifier_input,
+            typmodout = modifier_output,
+            typanalyze = analyze,
+            typsubscript = subscript,
             typelem = ty.element().map_or(0, |ty| ty.0),
             typarray = ty.array().map_or(0, |ty| ty.0),
             typalign = alignment(ty),
@@ -652,9 +672,7 @@ fn built_in(rows: &mut Rows) -> Result<()> {
             opcdefault = is_default
         );
     }
-    for (oid, name) in PROCEDURES {
-        row!(rows, pg_proc, oid = oid, proname = name);
-    }
+    builtins::describe(rows)?;
     for (name, version, _, comment) in EXTENSIONS {
         row!(
             rows,

@@ -1,0 +1,109 @@
+//! The names and oids of roles and of built-in functions, which have no descriptors.
+
+use flotilla_sql_syntax::{parse_name, quote_identifier};
+use flotilla_sql_types::{Error, Result, Type, code, reference};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::Catalog;
+use crate::schema::keys::FIRST_OID;
+use crate::schema::system::{DATABASE_OWNER, OWNER};
+
+/// An oid for an object that is known only by its name.
+pub(crate) fn derived_oid(name: &str) -> u32 {
+    FIRST_OID + (xxh3_64(name.as_bytes()) >> 34) as u32
+}
+
+impl Catalog {
+    /// The oids and names of the roles that the session may see.
+    pub(crate) fn roles(&self) -> impl Iterator<Item = (u32, &str)> {
+        let others = self
+            .other_users
+            .iter()
+            .map(|name| (derived_oid(name), &**name));
+        [(OWNER, &*self.user), DATABASE_OWNER]
+            .into_iter()
+            .chain(others)
+    }
+
+    pub(crate) fn role_name(&self, oid: u32) -> Option<&str> {
+        self.roles().find(|role| role.0 == oid).map(|role| role.1)
+    }
+
+    pub(crate) fn role(&self, name: &str) -> Result<u32> {
+        let oid = self.roles().find(|role| role.1 == name).map(|role| role.0);
+        oid.ok_or_else(|| {
+            Error::new(
+                code::UNDEFINED_OBJECT,
+                format!("role \"{name}\" does not exist"),
+            )
+        })
+    }
+
+    /// Parses a `regproc`, or a `regprocedure` with its list of types.
+    pub(super) fn function_oid(&self, ty: Type, text: &str) -> Result<u32> {
+        let (mut name, mut parameters) = (text, None);
+        if ty == Type::REGPROCEDURE {
+            let list;
+            (name, list) = text
+                .trim_end()
+                .strip_suffix(')')
+                .and_then(|call| call.split_once('('))
+                .ok_or_else(|| {
+                    Error::new(
+                        code::INVALID_TEXT_REPRESENTATION,
+                        "expected argument types in parentheses",
+                    )
+                })?;
+            parameters = Some(self.parameter_types(list)?);
+        }
+        let name =
+            parse_name(name).map_err(|_| Error::new(code::INVALID_NAME, "invalid name syntax"))?;
+        let mut found = reference::functions_named(&name.name);
+        found.retain(|function| {
+            matches!(name.schema.as_deref(), None | Some("pg_catalog"))
+                && parameters
+                    .as_ref()
+                    .is_none_or(|types| *types == function.parameters)
+        });
+        match found[..] {
+            [only] => Ok(only.oid),
+            [] => Err(Error::new(
+                code::UNDEFINED_FUNCTION,
+                format!("function \"{text}\" does not exist"),
+            )),
+            _ => Err(Error::new(
+                code::AMBIGUOUS_FUNCTION,
+                format!("more than one function named \"{text}\""),
+            )),
+        }
+    }
+
+    fn parameter_types(&self, list: &str) -> Result<Vec<Type>> {
+        /// More than any function has.
+        const COUNT_MAX: usize = 100;
+        // A modifier, as in `numeric(5, 2)`, can have a comma too.
+        let mut depth = 0;
+        let names = list.trim().split_terminator(|letter| {
+            depth += i32::from(letter == '(') - i32::from(letter == ')');
+            letter == ',' && depth == 0
+        });
+        names
+            .take(COUNT_MAX)
+            .map(|name| self.oid_by_name(Type::REGTYPE, name).map(Type))
+            .collect()
+    }
+}
+
+/// Prints a `regproc` or a `regprocedure`.
+pub(super) fn function_name(ty: Type, oid: u32) -> Option<String> {
+    let function = reference::function(oid)?;
+    let name = quote_identifier(function.name);
+    Some(if ty == Type::REGPROCEDURE {
+        let types: Vec<_> = function.parameters.iter().map(Type::to_string).collect();
+        format!("{name}({})", types.join(","))
+    } else if reference::functions_named(function.name).len() > 1 {
+        format!("pg_catalog.{name}")
+    } else {
+        name.into_owned()
+    })
+}

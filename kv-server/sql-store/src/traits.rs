@@ -89,6 +89,18 @@ pub trait Connection: Send + Sync {
         at: Timestamp,
     ) -> Reply<'a, Vec<Found>>;
 
+    /// Like [`Self::get`], but it may stop once the values have `_bytes` bytes. It reads at least one key.
+    #[doc(hidden)]
+    fn get_some<'a>(
+        &'a self,
+        database: DatabaseId,
+        keys: &'a [Bytes],
+        at: Timestamp,
+        _bytes: usize,
+    ) -> Reply<'a, Vec<Found>> {
+        self.get(database, keys, at)
+    }
+
     /// The stamp that [`Self::now`] would return, if the store knows it without waiting.
     fn stamp_now(&self) -> Option<Timestamp>;
 

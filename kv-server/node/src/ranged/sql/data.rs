@@ -128,11 +128,13 @@ impl Data {
         Ok(map)
     }
 
+    /// Reads keys until their values exceed `bytes_max`.
     pub(super) async fn get(
         &self,
         database: DatabaseId,
         keys: &[Bytes],
         at: u64,
+        bytes_max: usize,
     ) -> Result<Vec<Found>, StoreError> {
         let at = Timestamp(at);
         let map = self.begin_read(database, at).await?;
@@ -155,7 +157,8 @@ impl Data {
             false => BATCH_GETS,
         };
         let mut found = Vec::with_capacity(keys.len());
-        while found.len() < keys.len() {
+        let mut bytes = 0;
+        while found.len() < keys.len() && bytes <= bytes_max {
             let rest = &keys[found.len()..];
             count = count.min(rest.len());
             let mut client = self.client(database);
@@ -166,7 +169,12 @@ impl Data {
                 at,
             };
             match Box::pin(execute(&client, &request)).await {
-                Ok(done) => found.extend(done.outcomes.into_iter().map(to_found)),
+                Ok(done) => {
+                    for one in done.outcomes.into_iter().map(to_found) {
+                        bytes += one.value.as_ref().map_or(0, Bytes::len);
+                        found.push(one);
+                    }
+                }
                 // The values are too long for one response. A single one always fits.
                 Err(Refusal::Beyond(_)) if count > 1 => count /= 2,
                 Err(refusal) => return Err(self.refused(&client, refusal)),

@@ -231,7 +231,17 @@ impl Connection for RangedConnection {
         keys: &'a [Bytes],
         at: Timestamp,
     ) -> Reply<'a, Vec<Found>> {
-        Box::pin(self.data.get(database, keys, at))
+        self.get_some(database, keys, at, usize::MAX)
+    }
+
+    fn get_some<'a>(
+        &'a self,
+        database: DatabaseId,
+        keys: &'a [Bytes],
+        at: Timestamp,
+        bytes: usize,
+    ) -> Reply<'a, Vec<Found>> {
+        Box::pin(self.data.get(database, keys, at, bytes))
     }
 
     fn stamp_now(&self) -> Option<Timestamp> {

@@ -8,7 +8,7 @@ use crate::error::{Error, Result};
 use crate::reader::{Reader, is_space, trim_space};
 use crate::types::Type;
 use crate::value::Value;
-use crate::{binary, code, text};
+use crate::{binary, budget, code, text};
 
 /// The most memory of an array from a client. A short `numeric` such as `1e99999` is large.
 const ARRAY_BYTES_MAX: usize = 256 << 20;
@@ -24,13 +24,25 @@ struct Elements {
     bytes: usize,
 }
 
+/// Collects an array, and fails as soon as it is too large.
+pub(crate) fn collect(values: &mut dyn Iterator<Item = Result<Value>>) -> Result<Value> {
+    let mut elements = Elements::default();
+    for value in values {
+        elements.push(value?)?;
+    }
+    Ok(Value::Array(elements.values.into()))
+}
+
 impl Elements {
     fn push(&mut self, value: Value) -> Result<()> {
-        self.bytes += value.memory_size();
+        let bytes = value.memory_size();
+        self.bytes += bytes;
         if self.bytes > ARRAY_BYTES_MAX {
             let message = format!("array size exceeds the maximum allowed ({ARRAY_BYTES_MAX})");
             return Err(Error::new(code::PROGRAM_LIMIT_EXCEEDED, message));
         }
+        budget::spend(bytes)?;
+        budget::reserve(self.bytes + 2 * size_of::<Value>() * self.values.capacity())?;
         self.values.push(value);
         Ok(())
     }

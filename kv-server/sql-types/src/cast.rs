@@ -8,10 +8,11 @@ use crate::interval::Interval;
 use crate::jsonb::Jsonb;
 use crate::network::Network;
 use crate::numeric::Numeric;
-use crate::text::{self, from_text, to_text};
+use crate::size::metered;
+use crate::text::{self, from_text, printed};
 use crate::types::{Category, Type};
 use crate::value::Value;
-use crate::{code, float};
+use crate::{array, code, float};
 
 /// Where a cast is applied. Each place allows the casts of the places before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -154,20 +155,19 @@ impl Cast {
 
     /// Converts a value. Null stays null.
     pub fn apply(&self, value: Value, cx: &Context) -> Result<Value> {
-        let Self { from, to } = *self;
         if value.is_null() || self.is_noop() {
             return Ok(value);
         }
+        metered(std::slice::from_ref(&value), || self.convert(&value, cx))
+    }
+
+    fn convert(&self, value: &Value, cx: &Context) -> Result<Value> {
+        let Self { from, to } = *self;
         let is_number = to.category() == Category::Numeric;
-        Ok(match (&value, to) {
+        Ok(match (value, to) {
             (Value::Array(values), _) if to.element().is_some() => {
                 let cast = self.of_elements();
-                Value::Array(
-                    values
-                        .iter()
-                        .map(|v| cast.apply(v.clone(), cx))
-                        .collect::<Result<_>>()?,
-                )
+                array::collect(&mut values.iter().map(|v| cast.apply(v.clone(), cx)))?
             }
             (Value::Text(text), Type::INT4) if from == Type::CHAR => {
                 Value::Int((text::char_byte(text) as i8).into())
@@ -224,7 +224,7 @@ impl Cast {
             (Value::Interval(interval), Type::TIME) => {
                 Value::Time(interval.micros.rem_euclid(DAY_US))
             }
-            _ => from_text(to, &to_text(from, &value, cx), cx)?,
+            _ => from_text(to, &printed(from, value, cx)?, cx)?,
         })
     }
 }

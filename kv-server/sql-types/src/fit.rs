@@ -6,7 +6,7 @@ use crate::error::{Error, Result};
 use crate::numeric::Numeric;
 use crate::types::{MODIFIER_BIAS, Modifier, Type, precision_and_scale};
 use crate::value::Value;
-use crate::{calendar, code};
+use crate::{budget, calendar, code};
 
 pub(crate) fn int_out_of_range(ty: Type) -> Error {
     let name = if ty == Type::OID {
@@ -51,9 +51,11 @@ pub fn fit(ty: Type, modifier: Modifier, value: Value, is_explicit: bool) -> Res
         Value::Interval(interval) => Value::Interval(interval.fit(modifier)?),
         Value::Array(values) => {
             let element = ty.element().unwrap_or(ty);
-            let fitted = values
-                .iter()
-                .map(|v| fit(element, modifier, v.clone(), is_explicit));
+            let _frame = budget::frame();
+            let fitted = values.iter().map(|v| {
+                let v = fit(element, modifier, v.clone(), is_explicit)?;
+                budget::allocate(2 * size_of::<Value>() + v.memory_size()).map(|()| v)
+            });
             Value::Array(fitted.collect::<Result<_>>()?)
         }
         _ => value,
@@ -64,6 +66,7 @@ fn fit_string(ty: Type, modifier: Modifier, text: Arc<str>, is_explicit: bool) -
     let length = (modifier - MODIFIER_BIAS).max(0) as usize;
     let count = text.chars().count();
     if count < length && ty == Type::BPCHAR {
+        budget::reserve(3 * length)?;
         return Ok([&*text, &" ".repeat(length - count)].concat().into());
     }
     if count <= length {

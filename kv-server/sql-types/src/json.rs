@@ -2,6 +2,7 @@
 
 use std::fmt::Write;
 
+use crate::budget;
 use crate::code;
 use crate::error::{Error, Result};
 
@@ -58,6 +59,7 @@ impl<'a> Scanner<'a> {
                 word.len()
             }
         };
+        budget::spend(budget::STEP + length)?;
         let (token, rest) = self.rest.split_at(length);
         self.rest = rest;
         Ok(token)
@@ -180,6 +182,7 @@ pub(crate) fn unquote(token: &str) -> Result<String> {
     let mut rest = &token[1..token.len() - 1];
     let mut text = String::with_capacity(rest.len());
     while let Some((before, escape)) = rest.split_once('\\') {
+        budget::spend(budget::STEP)?;
         text.push_str(before);
         let (character, length) = match (escape.as_bytes()[0], unit(escape)) {
             (_, Some(0)) => {
@@ -225,6 +228,7 @@ pub fn members(text: &str) -> Result<Option<Vec<(String, &str)>>> {
     }
     let mut members = Vec::new();
     scanner.container(&mut |scanner, key| {
+        budget::allocate(4 * size_of::<(String, &str)>() + 2 * key.len())?;
         members.push((unquote(key)?, scanner.skip()?));
         Ok(())
     })?;
@@ -238,7 +242,10 @@ pub fn elements(text: &str) -> Result<Option<Vec<&str>>> {
         return Ok(None);
     }
     let mut elements = Vec::new();
-    scanner.container(&mut |scanner, _| scanner.skip().map(|element| elements.push(element)))?;
+    scanner.container(&mut |scanner, _| {
+        budget::allocate(4 * size_of::<&str>())?;
+        scanner.skip().map(|element| elements.push(element))
+    })?;
     Ok(Some(elements))
 }
 

@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 use std::fmt;
 use std::sync::Arc;
 
+use crate::budget;
 use crate::code;
 use crate::error::{Error, Result};
 use crate::json::{self, Scanner};
@@ -11,6 +12,9 @@ use crate::numeric::Numeric;
 
 /// The most digits of all numbers in a parsed value. A short number such as `1e99999` has many.
 const DIGITS_MAX: usize = 64 << 20;
+/// An element with the header of its allocation, and its share of the vector that collects it.
+const ELEMENT_BYTES: usize = size_of::<Jsonb>() + 16;
+const GROWTH_BYTES: usize = 2 * size_of::<Jsonb>();
 
 /// A `jsonb`. A clone copies no content. It displays and compares as in PostgreSQL.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,6 +40,8 @@ fn compare_keys(a: &str, b: &str) -> Ordering {
 impl Jsonb {
     /// Parses JSON. Fails with 22P02, 22P05 for `\u0000`, 22003, 54000 or 54001.
     pub fn parse(text: &str) -> Result<Self> {
+        let _frame = budget::frame();
+        budget::allocate(2 * text.len())?;
         let mut scanner = Scanner::new(text);
         let value = Self::read(&mut scanner, &mut 0)?;
         scanner.finish().map(|()| value)
@@ -46,16 +52,23 @@ impl Jsonb {
             Some(b'[') => {
                 let mut elements = Vec::new();
                 scanner.container(&mut |scanner, _| {
+                    budget::allocate(ELEMENT_BYTES + GROWTH_BYTES)?;
                     Self::read(scanner, digits).map(|e| elements.push(e))
                 })?;
+                budget::free(elements.len() * GROWTH_BYTES);
                 Self::Array(elements.into())
             }
             Some(b'{') => {
                 let mut pairs = Vec::new();
                 scanner.container(&mut |scanner, key| {
+                    budget::allocate(2 * (ELEMENT_BYTES + GROWTH_BYTES))?;
                     pairs.push((json::unquote(key)?.into(), Self::read(scanner, digits)?));
                     Ok(())
                 })?;
+                budget::sort_by(&mut pairs, &|a: &(Arc<str>, Self), b| {
+                    compare_keys(&a.0, &b.0)
+                })?;
+                budget::free(pairs.len() * 2 * GROWTH_BYTES);
                 Self::object(pairs)
             }
             _ => match scanner.scalar()? {
@@ -65,6 +78,7 @@ impl Jsonb {
                 token if token.starts_with('"') => Self::String(json::unquote(token)?.into()),
                 token => {
                     let number = Numeric::parse(token)?;
+                    budget::allocate(number.heap_size())?;
                     *digits += number.magnitude().max(0) as usize + usize::from(number.scale());
                     if *digits > DIGITS_MAX {
                         let message =
@@ -79,9 +93,14 @@ impl Jsonb {
 
     /// Creates an object. Of equal keys, the last one counts.
     pub fn object(mut pairs: Vec<(Arc<str>, Self)>) -> Self {
-        pairs.reverse();
         pairs.sort_by(|a, b| compare_keys(&a.0, &b.0));
-        pairs.dedup_by(|a, b| a.0 == b.0);
+        pairs.dedup_by(|later, kept| {
+            let is_duplicate = later.0 == kept.0;
+            if is_duplicate {
+                std::mem::swap(later, kept);
+            }
+            is_duplicate
+        });
         Self::Object(pairs.into())
     }
 

@@ -14,6 +14,8 @@
 
 mod array;
 mod binary;
+#[doc(hidden)]
+pub mod budget;
 pub mod calendar;
 pub mod cast;
 pub mod code;
@@ -36,6 +38,7 @@ mod record;
 pub mod reference;
 mod regex;
 pub mod row;
+mod size;
 mod text;
 mod types;
 mod value;

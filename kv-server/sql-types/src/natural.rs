@@ -5,6 +5,9 @@
 use std::cmp::Ordering;
 use std::fmt::Write;
 
+use crate::budget;
+use crate::error::Result;
+
 const BASE: u64 = 1_000_000_000;
 const BASE_DIGITS: usize = 9;
 
@@ -92,7 +95,7 @@ impl Natural {
         Self::trimmed(limbs.collect())
     }
 
-    pub(crate) fn mul(&self, other: &Self) -> Self {
+    pub(crate) fn mul(&self, other: &Self) -> Result<Self> {
         let mut limbs = vec![0; self.0.len() + other.0.len()];
         for (shift, &factor) in other
             .0
@@ -100,22 +103,32 @@ impl Natural {
             .enumerate()
             .filter(|(_, factor)| **factor != 0)
         {
-            let mut carry = 0;
-            for (target, &limb) in limbs[shift..].iter_mut().zip(&self.0) {
-                let sum = u64::from(*target) + u64::from(limb) * u64::from(factor) + carry;
-                *target = (sum % BASE) as u32;
-                carry = sum / BASE;
-            }
-            limbs[shift + self.0.len()] = carry as u32;
+            budget::spend(self.0.len())?;
+            self.add_product_to(&mut limbs[shift..], factor);
         }
-        Self::trimmed(limbs)
+        Ok(Self::trimmed(limbs))
+    }
+
+    /// Adds `factor` times this number to limbs whose number is no longer than it.
+    fn add_product_to(&self, limbs: &mut [u32], factor: u32) {
+        let mut carry = 0;
+        for (target, &limb) in limbs.iter_mut().zip(&self.0) {
+            let sum = u64::from(*target) + u64::from(limb) * u64::from(factor) + carry;
+            *target = (sum % BASE) as u32;
+            carry = sum / BASE;
+        }
+        limbs[self.0.len()] = carry as u32;
     }
 
     /// Multiplies by 10^`digits`.
     pub(crate) fn shift_left(&self, digits: usize) -> Self {
-        let mut power = vec![0; digits / BASE_DIGITS];
-        power.push(10u32.pow((digits % BASE_DIGITS) as u32));
-        self.mul(&Self(power))
+        let shift = digits / BASE_DIGITS;
+        let mut limbs = vec![0; shift + self.0.len() + 1];
+        self.add_product_to(
+            &mut limbs[shift..],
+            10u32.pow((digits % BASE_DIGITS) as u32),
+        );
+        Self::trimmed(limbs)
     }
 
     /// Divides by 10^`digits`, rounding half up or else down.
@@ -139,21 +152,23 @@ impl Natural {
     }
 
     /// Divides by a number that is not zero, rounding down (Knuth, TAOCP 4.3.1, algorithm D).
-    pub(crate) fn div(&self, divisor: &Self) -> Self {
+    pub(crate) fn div(&self, divisor: &Self) -> Result<Self> {
+        budget::spend(budget::STEP * self.0.len())?;
         let length = divisor.0.len();
         if length == 1 {
-            return self.clone().div_limb(divisor.limb(0));
+            return Ok(self.clone().div_limb(divisor.limb(0)));
         }
         if self.compare(divisor).is_lt() {
-            return Self(Vec::new());
+            return Ok(Self(Vec::new()));
         }
         // With a top limb of at least half the base, an estimate is at most two too high.
         let factor = Self(vec![(BASE / (divisor.limb(length - 1) + 1)) as u32]);
-        let divisor = divisor.mul(&factor);
-        let mut rest = self.mul(&factor).0;
+        let divisor = divisor.mul(&factor)?;
+        let mut rest = self.mul(&factor)?.0;
         rest.resize(self.0.len() + 1, 0);
         let mut quotient = vec![0; rest.len() - length];
         for (shift, digit) in quotient.iter_mut().enumerate().rev() {
+            budget::spend(length)?;
             let window = &mut rest[shift..=shift + length];
             let top = u64::from(window[length]) * BASE + u64::from(window[length - 1]);
             let mut estimate = (top / divisor.limb(length - 1)).min(BASE - 1);
@@ -164,7 +179,7 @@ impl Natural {
             }
             *digit = estimate as u32;
         }
-        Self::trimmed(quotient)
+        Ok(Self::trimmed(quotient))
     }
 
     /// Adds `factor` times this number to `window`, and returns the final carry.

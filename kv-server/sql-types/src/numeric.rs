@@ -241,12 +241,17 @@ impl Numeric {
         }
     }
 
+    /// A long scale counts as digits, because the text of the number has them.
     pub(crate) fn heap_size(&self) -> usize {
-        if let Repr::Big(wide) = &self.0 {
-            64 + wide.coefficient.digit_count() / 2
-        } else {
-            0
+        match &self.0 {
+            Repr::Big(wide) => 64 + wide.coefficient.digit_count().max(wide.scale) / 2,
+            Repr::Small(_, scale @ 32..) => usize::from(*scale) / 2,
+            _ => 0,
         }
+    }
+
+    pub(crate) fn is_sole_owner(&self) -> bool {
+        matches!(&self.0, Repr::Big(wide) if Arc::strong_count(wide) == 1)
     }
 
     /// Returns the number of digits that are shown after the decimal point.
@@ -396,7 +401,7 @@ impl Numeric {
                 Err(overflow())
             }
             _ => {
-                let product = self.wide().coefficient.mul(&other.wide().coefficient);
+                let product = self.wide().coefficient.mul(&other.wide().coefficient)?;
                 Self::from_wide(sign < 0, product.shift_right(exact - scale, true), scale)
             }
         }
@@ -462,7 +467,7 @@ impl Numeric {
             .shift_left((-shift).max(0) as usize);
         Self::from_wide(
             sign < 0,
-            dividend.div(&divisor).shift_right(1, is_rounded),
+            dividend.div(&divisor)?.shift_right(1, is_rounded),
             scale.into(),
         )
     }
@@ -480,7 +485,7 @@ impl Numeric {
         } else {
             let scale = self.scale().max(other.scale()).into();
             let (a, b) = (self.wide().at_scale(scale), other.wide().at_scale(scale));
-            Self::from_wide(self.is_negative(), a.sub(&a.div(&b).mul(&b)), scale)
+            Self::from_wide(self.is_negative(), a.sub(&a.div(&b)?.mul(&b)?), scale)
         }
     }
 

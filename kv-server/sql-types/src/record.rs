@@ -29,7 +29,7 @@ impl Record {
         let is_special = |c: char| is_space(c) || matches!(c, '"' | '\\' | '(' | ')' | ',');
         let field = |(ty, value): (Type, &Value)| match text::to_text(ty, value, cx) {
             text if value.is_null() || !(text.is_empty() || text.contains(is_special)) => text,
-            text => format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\"\"")),
+            text => quoted(&text),
         };
         format!(
             "({})",
@@ -44,4 +44,16 @@ impl Record {
             binary::write_with_length(ty, value, out);
         }
     }
+}
+
+fn quoted(text: &str) -> String {
+    let mut out = String::with_capacity(text.len() + 2);
+    out.push('"');
+    for letter in text.chars() {
+        if matches!(letter, '"' | '\\') {
+            out.push(letter);
+        }
+        out.push(letter);
+    }
+    out + "\""
 }

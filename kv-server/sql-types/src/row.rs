@@ -2,6 +2,7 @@
 //! `docs/internals/format.md` describes the bytes.
 
 use crate::binary;
+use crate::budget;
 use crate::error::{Error, Result};
 use crate::numeric::Numeric;
 use crate::types::Type;
@@ -102,11 +103,14 @@ fn read_value(ty: Type, bytes: &[u8]) -> Option<Value> {
         _ => match ty.element() {
             Some(element) => {
                 let row = Row::parse(bytes)?;
-                Value::Array(
-                    (0..row.len())
-                        .map(|at| row.column(at, element))
-                        .collect::<Option<_>>()?,
-                )
+                let _frame = budget::frame();
+                let read = |at| {
+                    let value = row.column(at, element)?;
+                    budget::allocate(3 * size_of::<Value>() + value.owned_size())
+                        .ok()
+                        .map(|()| value)
+                };
+                Value::Array((0..row.len()).map(read).collect::<Option<_>>()?)
             }
             None => binary::from_binary(ty, bytes).ok()?,
         },
@@ -152,6 +156,9 @@ impl<'a> Row<'a> {
     /// Reads a column. One that the row lacks is null. Damaged bytes are the error XX001.
     pub fn get(&self, position: usize, ty: Type) -> Result<Value> {
         self.column(position, ty).ok_or_else(|| {
+            if let Err(error) = budget::take_failure() {
+                return error;
+            }
             Error::corrupt(format!(
                 "column {} of a stored row is not a valid {ty}",
                 position + 1

@@ -12,10 +12,28 @@ use crate::numeric::Numeric;
 use crate::reader::trim_space;
 use crate::types::{NO_MODIFIER, Type};
 use crate::value::Value;
-use crate::{array, calendar, code, datetime, fit, float, json};
+use crate::{array, budget, calendar, code, datetime, fit, float, json};
 
 /// The longest `name`.
 pub(crate) const NAME_BYTES_MAX: usize = 63;
+/// The longest input for a parser that splits all of it into words first.
+const PHRASE_BYTES_MAX: usize = 32 << 10;
+/// The longest text form that a function or a cast computes.
+const PRINTED_BYTES_MAX: usize = 256 << 20;
+
+fn is_phrase(ty: Type) -> bool {
+    ty.is_oid_alias()
+        || matches!(
+            ty,
+            Type::DATE
+                | Type::TIME
+                | Type::TIMESTAMP
+                | Type::TIMESTAMPTZ
+                | Type::INTERVAL
+                | Type::INET
+                | Type::CIDR
+        )
+}
 
 /// Checks text from a client. Invalid UTF-8 and NUL are the error 22021.
 pub fn utf8(bytes: &[u8]) -> Result<&str> {
@@ -41,6 +59,10 @@ pub fn utf8(bytes: &[u8]) -> Result<&str> {
 pub fn from_text(ty: Type, text: &str, cx: &Context) -> Result<Value> {
     if text.contains('\0') {
         utf8(text.as_bytes())?;
+    }
+    if text.len() > PHRASE_BYTES_MAX && is_phrase(ty) {
+        let message = format!("input of type {ty} can have at most {PHRASE_BYTES_MAX} bytes");
+        return Err(Error::new(code::PROGRAM_LIMIT_EXCEEDED, message));
     }
     Ok(match ty {
         Type::TEXT | Type::VARCHAR | Type::BPCHAR | Type::UNKNOWN => Value::text(text),
@@ -68,11 +90,7 @@ pub fn from_text(ty: Type, text: &str, cx: &Context) -> Result<Value> {
         _ if ty.is_named() => cx.number(ty, text)?,
         _ if ty.is_vector() => {
             let element = array::element_type(ty)?;
-            Value::Array(
-                text.split_whitespace()
-                    .map(|word| parse_int(element, word))
-                    .collect::<Result<_>>()?,
-            )
+            array::collect(&mut text.split_whitespace().map(|word| parse_int(element, word)))?
         }
         _ => array::from_text(array::element_type(ty)?, text, cx)?,
     })
@@ -139,6 +157,18 @@ pub fn to_text(ty: Type, value: &Value, cx: &Context) -> String {
     let mut out = Vec::new();
     write_text(ty, value, cx, &mut out);
     String::from_utf8(out).expect("text forms are UTF-8")
+}
+
+/// Like [`to_text`], within the statement's budget. The text of a nested value can be far larger than the value.
+pub(crate) fn printed(ty: Type, value: &Value, cx: &Context) -> Result<String> {
+    let bytes = value.text_size();
+    if bytes > PRINTED_BYTES_MAX {
+        let message = format!("the text of a value can have at most {PRINTED_BYTES_MAX} bytes");
+        return Err(Error::new(code::PROGRAM_LIMIT_EXCEEDED, message));
+    }
+    budget::spend(bytes)?;
+    budget::reserve(4 * bytes)?;
+    Ok(to_text(ty, value, cx))
 }
 
 pub(crate) fn hex(byte: u8) -> [u8; 2] {

@@ -1,7 +1,8 @@
 //! Operators and functions of arrays, which have one dimension and start at 1.
 
 use super::call::{Builtin, Call, append, array, count, scalar, text};
-use crate::{Error, Result, Type, Value, code, compare, to_text};
+use crate::text::printed;
+use crate::{Error, Result, Type, Value, budget, code, compare};
 
 pub(super) static BUILTINS: &[Builtin] = &[
     scalar(
@@ -136,13 +137,17 @@ fn shared(c: &Call<'_>, at: usize) -> Result<usize> {
         .iter()
         .filter(|other| !other.is_null())
         .collect();
-    others.sort_by(|a, b| compare(ty, a, b));
+    budget::sort_by(&mut others, &|a, b| compare(ty, a, b))?;
     let is_shared = |element: &&Value| {
         others
             .binary_search_by(|other| compare(ty, other, element))
             .is_ok()
     };
-    Ok(c.array(at)?.iter().filter(is_shared).count())
+    Ok(c.array(at)?
+        .iter()
+        .take_while(|element| element.spend().is_ok())
+        .filter(is_shared)
+        .count())
 }
 
 /// Describes a dimension by its length. An empty array has no dimension.
@@ -166,14 +171,14 @@ fn join(c: &Call<'_>) -> Result<Value> {
         return Ok(Value::Null);
     };
     let (ty, null) = (c.element_type(0)?, c.values.get(2).and_then(Value::as_str));
-    let printed = all.iter().filter_map(|element| match element {
-        Value::Null => null.map(str::to_owned),
-        _ => Some(to_text(ty, element, c.context)),
+    let parts = all.iter().filter_map(|element| match element {
+        Value::Null => null.map(str::to_owned).map(Ok),
+        _ => Some(printed(ty, element, c.context)),
     });
     let mut out = String::new();
-    for (at, part) in printed.enumerate() {
+    for (at, part) in parts.enumerate() {
         append(&mut out, if at == 0 { "" } else { separator })?;
-        append(&mut out, &part)?;
+        append(&mut out, &part?)?;
     }
     text(&out)
 }

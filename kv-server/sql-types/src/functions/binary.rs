@@ -8,7 +8,7 @@ use md5::{Digest, Md5};
 
 use super::call::{Builtin, Call, check_size, count, invalid, scalar, text};
 use super::strings::{overlay_range, substring_range};
-use crate::{Error, Result, Type, Value, code, from_text, utf8};
+use crate::{Error, Result, Type, Value, budget, code, from_text, utf8};
 
 /// The bytes that a line of 76 characters of base64 encodes.
 const BASE64_LINE_BYTES: usize = 57;
@@ -42,16 +42,14 @@ pub(super) static BUILTINS: &[Builtin] = &[
     ),
     scalar("position(bytea, bytea) int4", |c| match c.bytes(1)? {
         [] => count(1),
-        part => count(
-            c.bytes(0)?
-                .windows(part.len())
-                .position(|at| at == part)
-                .map_or(0, |at| at + 1),
-        ),
+        part => count(memchr::memmem::find(c.bytes(0)?, part).map_or(0, |at| at + 1)),
     }),
     scalar("btrim ltrim rtrim(bytea, bytea) bytea", |c| {
         let (whole, set) = (c.bytes(0)?, c.bytes(1)?);
-        let is_kept = |byte| !set.contains(byte);
+        let mut is_trimmed = [false; 256];
+        set.iter()
+            .for_each(|byte| is_trimmed[usize::from(*byte)] = true);
+        let is_kept = |byte: &u8| !is_trimmed[usize::from(*byte)];
         let first = whole.iter().position(is_kept).unwrap_or(whole.len());
         let end = whole.iter().rposition(is_kept).map_or(0, |last| last + 1);
         bytes(match c.name {
@@ -148,15 +146,20 @@ fn hex(bytes: &[u8]) -> String {
 fn encode(c: &Call<'_>) -> Result<Value> {
     let (input, mut out) = (c.bytes(0)?, String::new());
     match c.text(1)?.to_ascii_lowercase().as_str() {
-        "hex" => out = hex(input),
+        "hex" => {
+            check_size(2 * input.len())?;
+            out = hex(input);
+        }
         "base64" => {
             for line in input.chunks(BASE64_LINE_BYTES) {
+                budget::spend(line.len())?;
                 out += &STANDARD.encode(line);
                 out.extend((line.len() == BASE64_LINE_BYTES).then_some('\n'));
             }
         }
         "escape" => {
             for &byte in input {
+                check_size(out.len())?;
                 match byte {
                     0 | 128.. => out += &format!("\\{byte:03o}"),
                     b'\\' => out += "\\\\",

@@ -9,7 +9,7 @@
 //! - `...` after the last parameter lets it repeat.
 //! - A table function has `name:type` for each named column, separated by commas.
 
-use crate::{Context, Error, Interval, Jsonb, Numeric, Result, Type, Value, code};
+use crate::{Context, Error, Interval, Jsonb, Numeric, Result, Type, Value, budget, code};
 
 /// The largest value that a function returns.
 const RESULT_BYTES_MAX: usize = 64 << 20;
@@ -176,10 +176,12 @@ impl<'a> Call<'a> {
     }
 }
 
-/// Fails if a result of this many bytes is too large. Call it before the allocation.
+/// Fails if a result of this many bytes is too large, or the statement must end. Call it before the allocation.
 pub(super) fn check_size(bytes: usize) -> Result<()> {
     if bytes <= RESULT_BYTES_MAX {
-        return Ok(());
+        budget::spend(budget::STEP)?;
+        // A buffer doubles as it grows, and the value is a copy of it.
+        return budget::reserve(3 * bytes);
     }
     Err(
         Error::new(code::PROGRAM_LIMIT_EXCEEDED, "requested length too large").detail(format!(

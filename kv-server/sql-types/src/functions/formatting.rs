@@ -7,7 +7,7 @@ use crate::calendar::{
     DAY_NAMES, DAY_US, HOUR_US, JULIAN_EPOCH, MINUTE_US, MONTH_NAMES, SECOND_US, civil_from_days,
     days_from_civil, weekday,
 };
-use crate::{Error, Numeric, Result, Type, Value, code};
+use crate::{Error, Numeric, Result, Type, Value, budget, code};
 
 pub(super) static BUILTINS: &[Builtin] = &[
     scalar(
@@ -58,6 +58,7 @@ pub(super) fn tokens(mut rest: &str) -> impl Iterator<Item = Token<'_>> {
     let mut is_quoted = false;
     std::iter::from_fn(move || {
         loop {
+            budget::spend(PATTERNS.len()).ok()?;
             if !is_quoted {
                 let is_filled = take(&mut rest, "FM").is_some();
                 let is_translated = !is_filled && take(&mut rest, "TM").is_some();

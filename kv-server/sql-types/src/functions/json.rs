@@ -1,10 +1,13 @@
 //! Operators and functions of `json`, which keeps its text, and of `jsonb`.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::call::{Body, Builtin, Call, Rows, append, check_size, count, invalid, scalar, text};
 use crate::json::{elements, members, validate, write_string};
-use crate::{Context, Error, Jsonb, Result, Type, Value, code, to_text};
+use crate::size::escapes;
+use crate::text::printed;
+use crate::{Context, Error, Jsonb, Result, Type, Value, budget, code};
 
 pub(super) static BUILTINS: &[Builtin] = &[
     scalar(
@@ -25,10 +28,10 @@ pub(super) static BUILTINS: &[Builtin] = &[
         |c| descend(c, &c.values[1..], true),
     ),
     scalar("@>(jsonb, jsonb) bool", |c| {
-        contains_at_top(c, c.jsonb(0)?, c.jsonb(1)?)
+        contains_at_top(c.jsonb(0)?, c.jsonb(1)?)
     }),
     scalar("<@(jsonb, jsonb) bool", |c| {
-        contains_at_top(c, c.jsonb(1)?, c.jsonb(0)?)
+        contains_at_top(c.jsonb(1)?, c.jsonb(0)?)
     }),
     scalar("? jsonb_exists(jsonb, text) bool", |c| {
         Ok(Value::Bool(has_key(c.jsonb(0)?, c.text(1)?)))
@@ -39,6 +42,7 @@ pub(super) static BUILTINS: &[Builtin] = &[
             .array(1)?
             .iter()
             .filter_map(Value::as_str)
+            .take_while(|_| budget::spend(budget::STEP + as_elements(json).len()).is_ok())
             .map(|key| has_key(json, key));
         Ok(Value::Bool(if c.name == "?|" {
             found.any(|is| is)
@@ -83,9 +87,11 @@ pub(super) static BUILTINS: &[Builtin] = &[
         },
     ),
     scalar("jsonb_strip_nulls(jsonb) jsonb", |c| {
+        budget::allocate(2 * c.values[0].memory_size())?;
         jsonb(strip_nulls(c.jsonb(0)?))
     }),
     scalar("jsonb_pretty(jsonb) text", |c| {
+        budget::allocate(c.values[0].memory_size())?;
         let mut out = String::new();
         pretty(c.jsonb(0)?, 0, &mut out)?;
         text(&out)
@@ -140,11 +146,11 @@ pub(super) static BUILTINS: &[Builtin] = &[
             let all = Node::of(c)?.elements()?;
             let all =
                 all.ok_or_else(|| invalid(format!("cannot call {} on a non-array", c.name)))?;
-            Ok(rows(
-                all.iter()
-                    .map(|node| Ok(vec![node.value(c.result == Type::TEXT)?]))
-                    .collect(),
-            ))
+            rows(
+                &mut all
+                    .iter()
+                    .map(|node| Ok(vec![node.value(c.result == Type::TEXT)?])),
+            )
         }),
     ),
     Builtin::new(
@@ -162,13 +168,19 @@ pub(super) static BUILTINS: &[Builtin] = &[
                     node.value(c.name.ends_with("_text"))?,
                 ]),
             };
-            Ok(rows(all.into_iter().map(row).collect()))
+            rows(&mut all.into_iter().map(row))
         }),
     ),
 ];
 
-fn rows(all: Vec<Result<Vec<Value>>>) -> Rows {
-    Box::new(all.into_iter())
+fn rows(source: &mut dyn Iterator<Item = Result<Vec<Value>>>) -> Result<Rows> {
+    let mut all = Vec::with_capacity(source.size_hint().0);
+    for row in source {
+        let size = |value: &Value| size_of::<Value>() + value.owned_size();
+        budget::allocate(size_of_val(&row) + row.iter().flatten().map(size).sum::<usize>())?;
+        all.push(row);
+    }
+    Ok(Box::new(all.into_iter()))
 }
 
 fn jsonb(json: Jsonb) -> Result<Value> {
@@ -266,7 +278,10 @@ impl<'a> Node<'a> {
             }
             Self::Text(raw) => Value::text(raw),
             Self::Binary(Jsonb::String(string)) if as_text => Value::Text(string.clone()),
-            Self::Binary(json) if as_text => Value::text(&json.to_string()),
+            Self::Binary(json) if as_text => {
+                budget::reserve(4 * Value::Jsonb(json.clone()).text_size())?;
+                Value::text(&json.to_string())
+            }
             Self::Binary(json) => Value::Jsonb(json.clone()),
         })
     }
@@ -365,21 +380,22 @@ fn has_key(json: &Jsonb, key: &str) -> bool {
             .any(|element| matches!(element, Jsonb::String(string) if &**string == key))
 }
 
-fn contains_at_top(c: &Call<'_>, whole: &Jsonb, part: &Jsonb) -> Result<Value> {
+fn contains_at_top(whole: &Jsonb, part: &Jsonb) -> Result<Value> {
     Ok(Value::Bool(if is_scalar(part) {
         as_elements(whole).contains(part)
     } else {
-        contains(c, whole, part)?
+        contains(whole, part)?
     }))
 }
 
-fn contains(c: &Call<'_>, whole: &Jsonb, part: &Jsonb) -> Result<bool> {
+fn contains(whole: &Jsonb, part: &Jsonb) -> Result<bool> {
+    budget::spend(budget::STEP)?;
     match (whole, part) {
         (Jsonb::Object(_), Jsonb::Object(wanted)) => {
             for (key, part) in wanted.iter() {
                 if !whole
                     .get(key)
-                    .map_or(Ok(false), |found| contains(c, found, part))?
+                    .map_or(Ok(false), |found| contains(found, part))?
                 {
                     return Ok(false);
                 }
@@ -388,8 +404,7 @@ fn contains(c: &Call<'_>, whole: &Jsonb, part: &Jsonb) -> Result<bool> {
         }
         (Jsonb::Array(all), Jsonb::Array(wanted)) => {
             for part in wanted.iter() {
-                c.context.host.check_cancel()?;
-                let mut verdicts = all.iter().map(|element| contains(c, element, part));
+                let mut verdicts = all.iter().map(|element| contains(element, part));
                 if verdicts
                     .find(|verdict| !matches!(verdict, Ok(false)))
                     .transpose()?
@@ -406,7 +421,12 @@ fn contains(c: &Call<'_>, whole: &Jsonb, part: &Jsonb) -> Result<bool> {
 
 fn delete(c: &Call<'_>) -> Result<Value> {
     let keys = c.values[1].as_array().unwrap_or(&c.values[1..]);
-    let stays = |key: &str| keys.iter().all(|deleted| deleted.as_str() != Some(key));
+    let mut deleted = BTreeSet::new();
+    for key in keys {
+        key.spend()?;
+        deleted.extend(key.as_str());
+    }
+    let stays = |key: &str| budget::spend(budget::STEP).is_ok() && !deleted.contains(key);
     jsonb(match (c.jsonb(0)?, c.values[1].as_int()) {
         (Jsonb::Object(_), Some(_)) => {
             return Err(invalid("cannot delete from object using integer index"));
@@ -454,6 +474,7 @@ fn edited(json: &Jsonb, path: &[Value], depth: usize, edit: Edit<'_>) -> Result<
     let step = step
         .as_str()
         .ok_or_else(|| Error::new(code::NULL_VALUE_NOT_ALLOWED, place() + " is null"))?;
+    budget::allocate(4 * (step.len() + Value::Jsonb(json.clone()).shallow_size()))?;
     let is_last = depth + 1 == path.len();
     let added = match edit {
         Edit::Set { new, creates: true } | Edit::Insert { new, .. } if is_last => Some(new.clone()),
@@ -544,9 +565,13 @@ fn pretty(json: &Jsonb, depth: usize, out: &mut String) -> Result<()> {
 }
 
 /// Returns the text of a scalar in JSON, without quotes. Timestamps follow ISO 8601.
-fn scalar_text(ty: Type, value: &Value, context: &Context) -> String {
-    let printed = to_text(ty, value, context);
-    match value {
+fn scalar_text(ty: Type, value: &Value, context: &Context) -> Result<String> {
+    let printed = printed(ty, value, context)?;
+    // An escape takes up to six bytes.
+    if !matches!(ty, Type::JSON | Type::JSONB) {
+        budget::reserve(2 * (printed.len() + 5 * escapes(&printed)))?;
+    }
+    Ok(match value {
         Value::Bool(is_true) => is_true.to_string(),
         Value::Timestamp(_) => {
             let (moment, era) = printed.split_at(printed.find(" BC").unwrap_or(printed.len()));
@@ -560,7 +585,7 @@ fn scalar_text(ty: Type, value: &Value, context: &Context) -> String {
             .concat()
         }
         _ => printed,
-    }
+    })
 }
 
 fn write(ty: Type, value: &Value, context: &Context, out: &mut String) -> Result<()> {
@@ -588,7 +613,7 @@ fn write(ty: Type, value: &Value, context: &Context, out: &mut String) -> Result
         Value::Numeric(number) => number.is_finite(),
         _ => ty.is_integer() || matches!(ty, Type::BOOL | Type::JSON | Type::JSONB),
     };
-    let printed = scalar_text(ty, value, context);
+    let printed = scalar_text(ty, value, context)?;
     if is_bare {
         out.push_str(&printed)
     } else {
@@ -644,7 +669,7 @@ pub(super) fn build_object(c: &Call<'_>, margin: &str) -> Result<Value> {
             ));
         }
         out += if at == 0 { "" } else { ", " };
-        write_string(&scalar_text(key_type, key, c.context), &mut out);
+        write_string(&scalar_text(key_type, key, c.context)?, &mut out);
         out += " : ";
         write(c.types[2 * at + 1], value, c.context, &mut out)?;
     }

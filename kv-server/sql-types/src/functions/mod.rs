@@ -26,7 +26,8 @@ mod strings;
 mod transcendental;
 
 use crate::cast::{self, Coercion};
-use crate::{Context, Result, Type, Value};
+use crate::size::metered;
+use crate::{Context, Result, Type, Value, budget};
 pub use call::Volatility;
 use call::{Body, Call, Rows, Scalar, Start, State};
 pub use missing::choose;
@@ -54,13 +55,15 @@ impl Function {
         if self.is_strict && values.iter().any(|value| matches!(value, Value::Null)) {
             return Ok(Value::Null);
         }
-        (self.body)(&Call::new(
-            self.name,
-            values,
-            &self.arguments,
-            self.result,
-            context,
-        ))
+        metered(values, || {
+            (self.body)(&Call::new(
+                self.name,
+                values,
+                &self.arguments,
+                self.result,
+                context,
+            ))
+        })
     }
 }
 
@@ -98,24 +101,29 @@ impl Aggregate {
         if self.is_strict && matches!(values.first(), Some(Value::Null)) {
             return Ok(());
         }
-        state.0.add(&Call::new(
-            self.name,
-            values,
-            &self.arguments,
-            self.result,
-            context,
-        ))
+        metered(values, || {
+            state.0.add(&Call::new(
+                self.name,
+                values,
+                &self.arguments,
+                self.result,
+                context,
+            ))
+        })
     }
 
     /// The result for the rows that were added so far.
     pub fn finish(&self, state: &Accumulator, context: &Context) -> Result<Value> {
-        state.0.finish(&Call::new(
-            self.name,
-            &[],
-            &self.arguments,
-            self.result,
-            context,
-        ))
+        metered(&[], || {
+            budget::allocate(state.size())?;
+            state.0.finish(&Call::new(
+                self.name,
+                &[],
+                &self.arguments,
+                self.result,
+                context,
+            ))
+        })
     }
 }
 
@@ -142,13 +150,15 @@ impl TableFunction {
             return Ok(Box::new(std::iter::empty()));
         }
         let result = self.columns.first().map_or(Type::VOID, |column| column.1);
-        (self.body)(&Call::new(
-            self.name,
-            values,
-            &self.arguments,
-            result,
-            context,
-        ))
+        metered(values, || {
+            (self.body)(&Call::new(
+                self.name,
+                values,
+                &self.arguments,
+                result,
+                context,
+            ))
+        })
     }
 }
 

@@ -224,6 +224,9 @@ fn find(
 }
 
 #[cfg(test)]
+mod large_arguments;
+
+#[cfg(test)]
 mod tests {
     use std::mem::discriminant;
 

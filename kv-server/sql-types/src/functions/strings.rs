@@ -4,7 +4,8 @@ use std::ops::Range;
 
 use super::call::{Builtin, Call, append, array, check_size, count, invalid, scalar, text};
 use crate::cast::{self, Coercion};
-use crate::{Error, Result, Type, Value, code, to_text};
+use crate::text::printed;
+use crate::{Error, Result, Type, Value, budget, code, to_text};
 
 /// The key words that are not plain identifiers everywhere.
 const QUOTED_WORDS: &str = "all analyse analyze and any array as asc asymmetric authorization \
@@ -52,10 +53,10 @@ pub(super) static BUILTINS: &[Builtin] = &[
     }),
     scalar("bit_length(text) int4", |c| count(c.text(0)?.len() * 8)),
     scalar("lower(text) text", |c| {
-        text(&c.text(0)?.chars().map(lower).collect::<String>())
+        text(&letters(c.text(0)?).map(lower).collect::<String>())
     }),
     scalar("upper(text) text", |c| {
-        text(&c.text(0)?.chars().map(upper).collect::<String>())
+        text(&letters(c.text(0)?).map(upper).collect::<String>())
     }),
     scalar("initcap(text) text", |c| {
         let mut is_in_word = false;
@@ -67,7 +68,7 @@ pub(super) static BUILTINS: &[Builtin] = &[
                 upper(letter)
             }
         };
-        text(&c.text(0)?.chars().map(convert).collect::<String>())
+        text(&letters(c.text(0)?).map(convert).collect::<String>())
     }),
     scalar(
         "substr substring(text, int4) text; substr substring(text, int4, int4) text",
@@ -114,7 +115,8 @@ pub(super) static BUILTINS: &[Builtin] = &[
         "btrim ltrim rtrim(text) text; btrim ltrim rtrim(text, text) text",
         |c| {
             let (whole, letters) = (c.text(0)?, c.text_or(1, " "));
-            let is_trimmed = |letter: char| letters.contains(letter);
+            let is_trimmed =
+                |letter: char| budget::spend(letters.len()).is_ok() && letters.contains(letter);
             text(match c.name {
                 "ltrim" => whole.trim_start_matches(is_trimmed),
                 "rtrim" => whole.trim_end_matches(is_trimmed),
@@ -143,7 +145,8 @@ pub(super) static BUILTINS: &[Builtin] = &[
         let (from, to) = (c.text(1)?, c.text(2)?);
         let mut out = String::new();
         for letter in c.text(0)?.chars() {
-            c.context.host.check_cancel()?;
+            budget::spend(from.len() + to.len())?;
+            check_size(out.len())?;
             let found = from.chars().position(|other| other == letter);
             out.extend(found.map_or(Some(letter), |at| to.chars().nth(at)));
         }
@@ -210,6 +213,11 @@ pub(super) static BUILTINS: &[Builtin] = &[
         .stable(),
 ];
 
+/// The characters of a text. They end early if the statement must end, and the call then fails.
+fn letters(text: &str) -> impl Iterator<Item = char> {
+    text.chars().take_while(|_| budget::spend(4).is_ok())
+}
+
 /// Maps one character to one, as the C library does.
 pub(crate) fn lower(letter: char) -> char {
     letter.to_lowercase().next().unwrap_or(letter)
@@ -247,14 +255,16 @@ fn join(c: &Call<'_>, first: usize, separator: &str) -> Result<Value> {
         .filter(|pair| !pair.0.is_null());
     for (at, (value, &ty)) in present.enumerate() {
         append(&mut out, if at == 0 { "" } else { separator })?;
-        append(&mut out, &to_text(ty, value, c.context))?;
+        append(&mut out, &printed(ty, value, c.context)?)?;
     }
     text(&out)
 }
 
 /// Splits at a separator. An empty one occurs nowhere.
 fn split<'a>(whole: &'a str, separator: &'a str) -> impl Iterator<Item = &'a str> {
-    whole.splitn(if separator.is_empty() { 1 } else { usize::MAX }, separator)
+    whole
+        .splitn(if separator.is_empty() { 1 } else { usize::MAX }, separator)
+        .take_while(|_| budget::spend(budget::STEP).is_ok())
 }
 
 /// Returns the characters of a range that counts from 0, and may reach beyond the end.
@@ -297,12 +307,11 @@ fn pad(c: &Call<'_>) -> Result<Value> {
     let length = c.int(1)?.max(0) as usize;
     check_size(length)?;
     let kept = slice(c.text(0)?, 0..length);
-    let fill: String = c
-        .text_or(2, " ")
-        .chars()
-        .cycle()
-        .take(length - kept.chars().count())
-        .collect();
+    let (unit, missing) = (c.text_or(2, " "), length - kept.chars().count());
+    let unit_length = unit.chars().count().max(1);
+    let rest = slice(unit, 0..missing % unit_length);
+    check_size(kept.len() + missing / unit_length * unit.len() + rest.len())?;
+    let fill = unit.repeat(missing / unit_length) + rest;
     text(
         &if c.name == "lpad" {
             [&fill, kept]
@@ -417,7 +426,9 @@ fn format_argument(c: &Call<'_>, position: usize, kind: Option<char>) -> Result<
         .values
         .get(position)
         .ok_or_else(|| invalid("too few arguments for format()"))?;
-    let printed = (!value.is_null()).then(|| to_text(c.types[position], value, c.context));
+    let printed = (!value.is_null())
+        .then(|| printed(c.types[position], value, c.context))
+        .transpose()?;
     match (kind, printed) {
         (Some('I'), None) => Err(Error::new(
             code::NULL_VALUE_NOT_ALLOWED,

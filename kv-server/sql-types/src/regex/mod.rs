@@ -20,7 +20,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::rc::Rc;
 
-use crate::{Error, Host, Result};
+use crate::{Error, Host, Result, budget};
 use dfa::{Dfa, Scan};
 use nfa::{Fragment, Part, Shape};
 
@@ -29,6 +29,8 @@ const CACHED_PATTERNS_MAX: usize = 16;
 const CACHED_BYTES_MAX: usize = 8 << 20;
 /// The most atoms, ranges of characters, or states of one pattern.
 const ITEMS_MAX: usize = 200_000;
+/// About the memory that each of them takes until the pattern is compiled.
+const ITEM_BYTES: usize = 256;
 const STEPS_PER_CHECK: usize = 1 << 16;
 
 thread_local! {
@@ -59,7 +61,7 @@ impl<'a> Meter<'a> {
 
 fn check_items(count: usize) -> Result<()> {
     if count <= ITEMS_MAX {
-        return Ok(());
+        return budget::reserve(count * ITEM_BYTES);
     }
     Err(Error::unsupported("a regular expression of this size")
         .hint("Split the pattern, or lower the counts of its repetitions."))

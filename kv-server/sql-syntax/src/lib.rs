@@ -26,11 +26,13 @@ mod keyword;
 mod lexer;
 mod literal;
 mod parser;
+mod size;
 mod text;
 
 pub use error::SyntaxError;
 pub use parser::MAX_DEPTH;
 use parser::Parser;
+pub use size::token_sizes;
 pub use text::{declares_no_scroll, is_blank, quote_identifier, rename_column, statement_length};
 
 /// Parses statements with semicolons between them. Empty ones are left out.
@@ -40,6 +42,15 @@ pub use text::{declares_no_scroll, is_blank, quote_identifier, rename_column, st
 /// The first fault or unsupported feature in the text.
 pub fn parse(text: &str) -> Result<Vec<ast::Statement>, SyntaxError> {
     Parser::run(text, |parser| parser.statements()).map_err(|error| *error)
+}
+
+/// Like [`parse`], but fails with 57014 once `must_stop` returns true. The parser calls it for each expression.
+#[doc(hidden)]
+pub fn parse_until(
+    text: &str,
+    must_stop: fn() -> bool,
+) -> Result<Vec<ast::Statement>, SyntaxError> {
+    Parser::run_until(text, must_stop, |parser| parser.statements()).map_err(|error| *error)
 }
 
 /// Parses one expression, such as the text of an [`ast::StoredExpr`].

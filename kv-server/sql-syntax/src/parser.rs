@@ -34,6 +34,8 @@ pub const MAX_DEPTH: usize = 100;
 const NESTED_LINKS: usize = 8;
 /// Folding a chain of constant strings takes time in the square of its length.
 const CHAIN_TERMS_MAX: usize = 10_000;
+/// The lists of a longer text keep no spare capacity.
+const COMPACT_TOKENS_MIN: usize = 1_000;
 
 pub(crate) struct Parser<'a> {
     text: &'a str,
@@ -49,13 +51,22 @@ pub(crate) struct Parser<'a> {
     peak: usize,
     /// For each `(` the index of its `)`. Computed when a `((` has to be told apart.
     closers: Vec<usize>,
+    must_stop: fn() -> bool,
 }
 
 impl<'a> Parser<'a> {
     /// Runs `rule`, which has to take the whole text.
     pub(crate) fn run<T>(text: &str, rule: fn(&mut Parser<'_>) -> Result<T>) -> Result<T> {
+        Self::run_until(text, || false, rule)
+    }
+
+    pub(crate) fn run_until<T>(
+        text: &str,
+        must_stop: fn() -> bool,
+        rule: fn(&mut Parser<'_>) -> Result<T>,
+    ) -> Result<T> {
         let lower = text.to_ascii_lowercase();
-        let mut parser = Parser::new(text, &lower);
+        let mut parser = Parser::new(text, &lower, must_stop);
         let parsed = rule(&mut parser)?;
         if parser.kind() == Kind::End {
             Ok(parsed)
@@ -64,7 +75,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    fn new(text: &'a str, lower: &'a str) -> Self {
+    fn new(text: &'a str, lower: &'a str, must_stop: fn() -> bool) -> Self {
         let mut tokens = Vec::with_capacity(32);
         tokens.extend(Lexer::new(text));
         tokens.push(Token {
@@ -82,6 +93,7 @@ impl<'a> Parser<'a> {
             depth: 0,
             peak: 0,
             closers: Vec::new(),
+            must_stop,
         }
     }
 
@@ -206,6 +218,9 @@ impl<'a> Parser<'a> {
 
     /// Begins a node that counts as `levels`. Returns what [`Self::leave`] needs.
     fn enter(&mut self, levels: usize) -> Result<(usize, usize)> {
+        if (self.must_stop)() {
+            return fail("57014", "parsing was interrupted", self.offset());
+        }
         let outer = (self.depth, self.peak);
         self.depth += levels;
         self.peak = self.depth;
@@ -248,6 +263,9 @@ impl<'a> Parser<'a> {
         loop {
             items.push(item(self)?);
             if !self.eat(",") {
+                if self.tokens.len() > COMPACT_TOKENS_MIN {
+                    items.shrink_to_fit();
+                }
                 return Ok(items);
             }
         }

@@ -176,7 +176,7 @@ impl Reader<'_> {
         Ok(true)
     }
 
-    fn text_row(&mut self, cx: &Context, row: &mut [Value]) -> Result<()> {
+    fn text_row(&mut self, cx: &mut Context, row: &mut [Value]) -> Result<()> {
         let (table, null) = (&self.rules.table, self.options.null);
         let split = self.fields.split(&self.text, self.options);
         split.map_err(|error| self.at_line(error))?;
@@ -205,11 +205,12 @@ impl Reader<'_> {
             let line = self.input.line;
             row[position] =
                 value.map_err(|e| located(e, table, line, Some(&column.name), Some(text)))?;
+            cx.ledger.count(&row[position])?;
         }
         Ok(())
     }
 
-    async fn binary_row(&mut self, cx: &Context, row: &mut [Value]) -> Result<bool> {
+    async fn binary_row(&mut self, cx: &mut Context, row: &mut [Value]) -> Result<bool> {
         let has_row = self.input.binary_row(self.positions.len()).await;
         if !has_row.map_err(|error| self.at_line(error))? {
             return Ok(false);
@@ -225,6 +226,7 @@ impl Reader<'_> {
             });
             let value = value.and_then(|value| fit(column.ty, column.modifier, value, false));
             row[position] = value.map_err(|e| located(e, table, line, Some(&column.name), None))?;
+            cx.ledger.count(&row[position])?;
         }
         Ok(true)
     }

@@ -107,6 +107,7 @@ impl Output<'_> {
             None => batches.next(),
         } {
             for row in &rows {
+                let _output = cx.hold_output(row).await?;
                 match is_binary {
                     true => self.binary_row(row, cx),
                     false => self.text_row(row, cx)?,

@@ -150,6 +150,7 @@ impl Filler {
         line: u64,
     ) -> Result<(), RowError> {
         let (table, at) = (&self.rules.table, |error| RowError { line, error });
+        Value::reserve_copies(row).map_err(at)?;
         let key = table.row_key(row).map_err(at)?;
         let key = key.unwrap_or_else(|| cx.new_row_key(table));
         let stored = stored

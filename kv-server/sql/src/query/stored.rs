@@ -185,6 +185,7 @@ impl TableRules {
             return Ok(None);
         }
         let values = self.key_values(Some(index), row, cx).await?;
+        Value::reserve_copies(&values)?;
         let index = &self.table.indexes[index];
         let (key, value) = index.entry(&values, row_key)?;
         let is_unique = index.is_unique_for(&values);

@@ -141,9 +141,11 @@ impl Session {
                     .iter()
                     .map(|name| Ok(Some(catalog.named_type(name)?.0)))
                     .collect::<Result<_>>()?;
+                let memory = prepared.charge_for_copy(&self.cx)?;
                 let prepared = Prepared::new(
                     Some((**statement).clone()),
                     &prepared.text,
+                    memory,
                     types,
                     &mut self.cx,
                 )
@@ -289,7 +291,7 @@ impl Session {
         let catalog = self.cx.catalog_for_parse().await?;
         let mut values = Vec::with_capacity(types.len());
         for (argument, ty) in arguments.iter().zip(types) {
-            let expr = {
+            let bind = || {
                 let mut binder = Binder::new(&catalog, &self.cx.types, Vec::new());
                 let typed = binder.expression(argument, &Scope::empty(), "EXECUTE parameters")?;
                 if binder.has_subqueries() || binder.has_parameters() {
@@ -297,8 +299,9 @@ impl Session {
                         Error::unsupported("a subquery or a parameter in an argument of EXECUTE");
                     return Err(error.at(argument.offset));
                 }
-                binder.coerce(typed, *ty, "EXECUTE")?
+                binder.coerce(typed, *ty, "EXECUTE")
             };
+            let expr = self.cx.cancel.compute(bind).await?;
             values.push(expr.eval(&[], &mut self.cx).await?);
         }
         self.cx.parameters = values;

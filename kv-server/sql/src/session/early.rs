@@ -18,27 +18,29 @@ impl Session {
     #[doc(hidden)]
     #[inline(never)]
     pub fn revalidate<'a>(&'a mut self, statement: &'a str) -> Pending<'a, Result<()>> {
-        Box::pin(async move {
+        self.cx.start_call().run_boxed(Box::pin(async move {
             let prepared = self.prepared(statement)?.clone();
             let has_rows = prepared.description.columns.is_some();
             if let Some(kind) = prepared.kind().filter(|kind| has_rows && has_plan(kind)) {
                 self.check_block(Some(kind))?;
                 self.cx.start_statement();
                 if !prepared.is_current(&mut self.cx).await? {
-                    prepared
-                        .plan(kind, &self.cx)
+                    self.cx
+                        .cancel
+                        .compute(|| prepared.plan(kind, &self.cx))
+                        .await
                         .map_err(|error| self.with_names(error).without_position())?;
                 }
             }
             Ok(())
-        })
+        }))
     }
 
     /// Takes the snapshot of a new portal, if it is a query without locks or side effects.
     #[doc(hidden)]
     #[inline(never)]
     pub fn take_snapshot<'a>(&'a mut self, portal: &'a str) -> Pending<'a, Result<()>> {
-        Box::pin(async move {
+        self.cx.start_call().run_boxed(Box::pin(async move {
             let Some(prepared) = self.portals.get(portal).map(|it| it.prepared.clone()) else {
                 return Ok(());
             };
@@ -48,8 +50,11 @@ impl Session {
             self.cx.check_access(Access::Read)?;
             self.cx.start_statement();
             self.cx.catalog_for_parse().await?;
-            let planned = prepared
-                .plan(kind, &self.cx)
+            let planned = self
+                .cx
+                .cancel
+                .compute(|| prepared.plan(kind, &self.cx))
+                .await
                 .map_err(|error| self.with_names(error).without_position())?;
             if let Action::Query(plan) = &planned.action
                 && !plan.locks_rows()
@@ -62,7 +67,7 @@ impl Session {
                 self.start_portal(portal).await?;
             }
             Ok(())
-        })
+        }))
     }
 
     /// Runs a new portal that returns rows up to its first row.

@@ -13,6 +13,7 @@ mod recent;
 mod run;
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::{self, Poll};
 use std::time::Duration;
@@ -79,7 +80,8 @@ pub struct Session {
 impl Session {
     /// Runs the statements of a text, and stops at the first error. Unless they control transactions themselves, they are one transaction.
     pub async fn simple(&mut self, text: &str, client: &mut dyn Client) -> Result<()> {
-        self.simple_boxed(text, client).await
+        let cancel = self.cx.start_call();
+        cancel.run(self.simple_boxed(text, client).as_mut()).await
     }
 
     #[inline(never)]
@@ -91,14 +93,14 @@ impl Session {
         Box::pin(async move {
             self.close_statement("");
             self.close_portal("");
-            let statements = parse_statements(text)?;
+            let (statements, memory) = parse_statements(text, &self.cx).await?;
             let count = statements.len();
             if count == 0 {
                 self.sync(client).await?;
                 client.complete("");
             }
             for (statement, number) in statements.into_iter().zip(1..) {
-                let prepared = Arc::new(Prepared::unplanned(statement, text));
+                let prepared = Arc::new(Prepared::unplanned(statement, text, memory.clone()));
                 let mut portal = Portal::new(prepared, Vec::new());
                 let call = run::Call {
                     rows_max: usize::MAX,
@@ -117,7 +119,10 @@ impl Session {
 
     /// Prepares a statement. An oid of 0 leaves the type of that parameter to the statement. The empty name is reused.
     pub async fn parse(&mut self, name: &str, text: &str, parameter_oids: &[u32]) -> Result<()> {
-        self.parse_boxed(name, text, parameter_oids).await
+        let cancel = self.cx.start_call();
+        cancel
+            .run(self.parse_boxed(name, text, parameter_oids).as_mut())
+            .await
     }
 
     #[inline(never)]
@@ -138,7 +143,7 @@ impl Session {
                     return self.add_statement(name, known);
                 }
             }
-            let mut statements = parse_statements(text)?;
+            let (mut statements, memory) = parse_statements(text, &self.cx).await?;
             if statements.len() > 1 {
                 let text = "cannot insert multiple commands into a prepared statement";
                 return Err(Error::new(code::SYNTAX_ERROR, text));
@@ -153,7 +158,7 @@ impl Session {
             });
             let types = types.collect::<Result<_>>()?;
             self.cx.start_statement();
-            let mut prepared = Prepared::new(statement, text, types, &mut self.cx)
+            let mut prepared = Prepared::new(statement, text, memory, types, &mut self.cx)
                 .await
                 .map_err(|error| self.with_names(error))?;
             match prepared.kind() {
@@ -233,6 +238,20 @@ impl Session {
         self.add_portal(portal, Portal::new(prepared, parameters))
     }
 
+    /// Decodes a parameter that may take much time or memory, within the limits of the session.
+    #[doc(hidden)]
+    pub async fn decode(
+        &mut self,
+        decode: &(dyn Fn(&types::Context) -> Result<Value> + Sync),
+    ) -> Result<Value> {
+        let cx = &mut self.cx;
+        let value = cx
+            .start_call()
+            .run(pin!(cx.cancel.compute(|| decode(&cx.types))))
+            .await?;
+        cx.ledger.count(&value).map(|()| value)
+    }
+
     /// The result columns of a portal or a cursor.
     pub fn portal_columns(&self, portal: &str) -> Result<Option<Arc<[Column]>>> {
         let portal = self
@@ -258,7 +277,13 @@ impl Session {
         is_last: bool,
         client: &mut dyn Client,
     ) -> Result<Progress> {
-        self.execute_boxed(portal, rows_max, is_last, client).await
+        let cancel = self.cx.start_call();
+        cancel
+            .run(
+                self.execute_boxed(portal, rows_max, is_last, client)
+                    .as_mut(),
+            )
+            .await
     }
 
     #[inline(never)]
@@ -306,7 +331,8 @@ impl Session {
 
     /// Commits the implicit transaction, if there is one.
     pub async fn sync(&mut self, client: &mut dyn Client) -> Result<()> {
-        self.sync_boxed(client).await
+        let cancel = self.cx.start_call();
+        cancel.run(self.sync_boxed(client).as_mut()).await
     }
 
     #[inline(never)]
@@ -338,7 +364,8 @@ impl Session {
         error
     }
 
-    fn report_idle(&self) {
+    fn report_idle(&mut self) {
+        self.cx.ledger.sweep();
         let state = [
             "idle",
             "idle in transaction",

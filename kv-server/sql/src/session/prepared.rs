@@ -3,20 +3,26 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use flotilla_sql_syntax::ast::{self, CommonQuery, StatementKind};
-use flotilla_sql_types::{Error, NO_MODIFIER, Result, Type, code};
+use flotilla_sql_syntax::{parse_until, token_sizes};
+use flotilla_sql_types::{Error, NO_MODIFIER, Result, Type, budget, code};
 
 use super::explain::Explain;
 use crate::client::Column;
 use crate::query::{Binder, Plan};
 use crate::schema::Catalog;
 use crate::txn::settings::spelling;
-use crate::txn::{Access, Context};
+use crate::txn::{Access, Charge, Context};
 use crate::write::Write;
 
 /// The longest text that a session parses.
 pub const STATEMENT_BYTES_MAX: usize = 32 << 20;
 
 const SHOWN_BYTES_MAX: usize = 1023;
+/// The syntax tree of a text up to this length is not measured, but assumed to be [`TREE_FACTOR`] times as large.
+const SHORT_TEXT_BYTES_MAX: usize = 4 << 10;
+const TREE_FACTOR: usize = 32;
+/// A text up to this length is always parsed, because `DEALLOCATE`, `CLOSE` and `ROLLBACK` free memory.
+const COMMAND_BYTES_MAX: usize = 100;
 
 /// The interface of a prepared statement.
 #[derive(Debug, Default)]
@@ -37,6 +43,8 @@ pub(super) struct Prepared {
     is_described: bool,
     described_for: Weak<Catalog>,
     plan: Mutex<Option<Arc<Planned>>>,
+    /// Counts the syntax trees of all statements of its text.
+    memory: Arc<Charge>,
 }
 
 pub(super) struct Planned {
@@ -49,6 +57,7 @@ pub(super) struct Planned {
     pub(super) action: Action,
     /// Whether it is a query that can run outside a transaction.
     pub(super) is_lookup: bool,
+    _memory: Charge,
 }
 
 pub(super) enum Action {
@@ -57,7 +66,11 @@ pub(super) enum Action {
     Explain(Box<Explain>),
 }
 
-pub(super) fn parse_statements(text: &str) -> Result<Vec<ast::Statement>> {
+/// The statements of a text, and the charge for their syntax trees.
+pub(super) async fn parse_statements(
+    text: &str,
+    cx: &Context,
+) -> Result<(Vec<ast::Statement>, Arc<Charge>)> {
     if text.len() > STATEMENT_BYTES_MAX {
         let text = format!(
             "a statement can have at most {} MiB",
@@ -65,8 +78,28 @@ pub(super) fn parse_statements(text: &str) -> Result<Vec<ast::Statement>> {
         );
         return Err(Error::new(code::PROGRAM_LIMIT_EXCEEDED, text));
     }
-    flotilla_sql_syntax::parse(text)
-        .map_err(|error| Error::new(error.code, error.message).at(error.offset))
+    let (mut trees, mut tokens) = (text.len() * TREE_FACTOR, 0);
+    if text.len() > SHORT_TEXT_BYTES_MAX {
+        if trees > 2 * budget::FREE_BYTES {
+            cx.cancel.leave_shared_thread().await?;
+        }
+        trees = 0;
+        for (tree, token) in token_sizes(text) {
+            budget::spend(token)?;
+            (trees, tokens) = (trees + tree, tokens + token);
+        }
+    }
+    let mut memory = cx.cancel.charge(0)?;
+    match text.len() {
+        ..=COMMAND_BYTES_MAX => memory.force(trees)?,
+        _ => memory.resize(trees + tokens)?,
+    }
+    let parsed = parse_until(text, || budget::spend(budget::STEP).is_err());
+    budget::take_failure()?;
+    let statements =
+        parsed.map_err(|error| Error::new(error.code, error.message).at(error.offset))?;
+    memory.resize(trees)?;
+    Ok((statements, Arc::new(memory)))
 }
 
 pub(super) fn text_columns(names: &[&str]) -> Arc<[Column]> {
@@ -101,7 +134,7 @@ fn shortened(text: &str) -> Arc<str> {
 
 impl Prepared {
     /// A statement without parameters, which gets its plan when it runs.
-    pub(super) fn unplanned(statement: ast::Statement, text: &str) -> Self {
+    pub(super) fn unplanned(statement: ast::Statement, text: &str, memory: Arc<Charge>) -> Self {
         Self {
             text: shortened(&text[statement.span.clone()]),
             statement: Some(statement),
@@ -109,6 +142,7 @@ impl Prepared {
             is_described: false,
             described_for: Weak::new(),
             plan: Mutex::default(),
+            memory,
         }
     }
 
@@ -116,6 +150,7 @@ impl Prepared {
     pub(super) async fn new(
         statement: Option<ast::Statement>,
         text: &str,
+        memory: Arc<Charge>,
         types: Vec<Option<Type>>,
         cx: &mut Context,
     ) -> Result<Self> {
@@ -124,7 +159,10 @@ impl Prepared {
             Some(kind) if has_plan(kind) => {
                 cx.check_access(Access::Read)?;
                 cx.catalog_for_parse().await?;
-                let (planned, parameters) = Planned::new(kind, types, cx)?;
+                let (planned, parameters) = cx
+                    .cancel
+                    .compute(|| Planned::new(kind, types.clone(), cx))
+                    .await?;
                 let columns = planned
                     .columns
                     .clone()
@@ -133,6 +171,7 @@ impl Prepared {
                 (parameters, columns)
             }
             Some(StatementKind::CreateTableAs(create)) => {
+                cx.cancel.leave_shared_thread().await?;
                 cx.check_access(Access::Read)?;
                 cx.catalog_for_parse().await?;
                 let mut binder = Binder::new(cx.catalog(), &cx.types, types);
@@ -161,6 +200,7 @@ impl Prepared {
             is_described: true,
             described_for: Arc::downgrade(cx.catalog()),
             plan: Mutex::new(plan),
+            memory,
         })
     }
 
@@ -175,6 +215,12 @@ impl Prepared {
 
     pub(super) fn kind(&self) -> Option<&StatementKind> {
         self.statement.as_ref().map(|statement| &statement.kind)
+    }
+
+    /// Counts a copy of its syntax tree.
+    pub(super) fn charge_for_copy(&self, cx: &Context) -> Result<Arc<Charge>> {
+        let bytes = self.memory.bytes().min(2 * TREE_FACTOR * self.text_bytes());
+        cx.cancel.charge(bytes).map(Arc::new)
     }
 
     pub(super) fn text_bytes(&self) -> usize {
@@ -245,15 +291,23 @@ impl Planned {
         types: Vec<Option<Type>>,
         cx: &Context,
     ) -> Result<(Arc<Self>, Vec<Type>)> {
+        let frame = budget::frame();
         let mut binder = Binder::new(cx.catalog(), &cx.types, types);
         let (steps, rest) = bind_steps(kind, &mut binder, cx)?;
         let (action, columns) = bind(rest.as_ref().unwrap_or(kind), &mut binder, cx)?;
         let (catalog, time_zone) = (cx.catalog().clone(), cx.types.time_zone.name().to_owned());
+        // An interruption may have left the plan incomplete.
+        budget::take_failure()?;
+        cx.types.host.check_cancel()?;
+        let bytes = frame.bytes();
+        drop(frame);
+        budget::release();
         let is_lookup =
             steps.is_empty() && matches!(&action, Action::Query(plan) if plan.is_lookup());
         Ok((
             Arc::new(Self {
                 is_lookup,
+                _memory: cx.cancel.charge(bytes)?,
                 catalog,
                 time_zone,
                 bounded_parameters: std::mem::take(&mut binder.bounded_parameters),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use flotilla_sql_syntax::ast::{Discard, Statement, StatementKind};
-use flotilla_sql_types::{Error, Result, Value, code, names_to_numbers, numbers_to_names};
+use flotilla_sql_types::{Error, Result, Value, budget, code, names_to_numbers, numbers_to_names};
 
 use super::block::Block;
 use super::portal::{Portal, PortalState, Rows, Tag};
@@ -11,7 +11,7 @@ use super::prepared::{Action, Prepared, has_plan};
 use super::{Progress, Session};
 use crate::client::{Client, Column};
 use crate::query::provide_rows;
-use crate::txn::{Access, Context, is_restart};
+use crate::txn::{Access, Context, is_restart, output_size};
 use crate::{copy, ddl, write};
 
 /// How often a statement starts again because the rows or the tables that it locked have changed.
@@ -76,6 +76,9 @@ impl Session {
         self.cx.start_statement();
         self.cx
             .report(&self.activity, "active", Some(&portal.prepared.text));
+        if call.has_others {
+            self.cx.cancel.pause_if_long().await?;
+        }
         if self.look_up(portal, call, client)? {
             if client.is_full() {
                 client.flush().await?;
@@ -147,9 +150,10 @@ impl Session {
             return Ok(false);
         }
         cx.types.transaction_us = cx.types.statement_us;
-        let Some(planned) = prepared
-            .plan(kind, cx)
-            .ok()
+        let Some(planned) = cx
+            .cancel
+            .attempt(|| prepared.plan(kind, cx).ok())
+            .flatten()
             .filter(|planned| planned.is_lookup)
         else {
             return Ok(false);
@@ -158,11 +162,14 @@ impl Session {
             return Ok(false);
         };
         std::mem::swap(&mut cx.parameters, &mut portal.parameters);
-        let found = plan.read_now(cx);
+        let found = cx.cancel.attempt(|| plan.read_now(cx)).flatten();
         std::mem::swap(&mut cx.parameters, &mut portal.parameters);
         let Some(row) = found.transpose()? else {
             return Ok(false);
         };
+        if output_size(row.as_deref().unwrap_or_default())? > budget::FREE_BYTES {
+            return Ok(false);
+        }
         portal.state = PortalState::Done;
         if call.is_simple {
             client.columns(columns);
@@ -203,6 +210,7 @@ impl Session {
                     Tag::Plain(tag) => tag.to_owned(),
                 }));
             };
+            let _output = self.cx.hold_output(&row).await?;
             send_row(&rows.columns, row, &self.cx, client)?;
             if client.is_full() {
                 client.flush().await?;
@@ -310,6 +318,7 @@ impl Session {
         if matches!(statement.kind, StatementKind::Lock { .. }) {
             self.require_block("LOCK TABLE")?;
         } else {
+            self.cx.cancel.leave_shared_thread().await?;
             self.cx.open_view().await?;
         }
         Ok(Outcome::Done(match &statement.kind {
@@ -347,12 +356,14 @@ impl Session {
                 .parameters
                 .iter()
                 .any(|ty| ty.is_named());
-        let guess = is_write.then(|| prepared.plan(kind, cx).ok()).flatten();
+        let guess = is_write
+            .then(|| cx.cancel.attempt(|| prepared.plan(kind, cx).ok())?)
+            .flatten();
         match guess.as_ref().map(|plan| &plan.action) {
             Some(Action::Write(write)) => write.open_view(cx).await?,
             _ => cx.open_view().await?,
         }
-        let planned = prepared.plan(kind, cx)?;
+        let planned = cx.cancel.compute(|| prepared.plan(kind, cx)).await?;
         let columns = planned.columns.clone();
         for (ty, value) in prepared
             .description

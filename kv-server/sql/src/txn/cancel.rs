@@ -1,19 +1,29 @@
 //! Cancellation and timeouts of statements, and fairness between the sessions of a thread.
+//!
+//! A server polls a session on a *shared* thread, which serves other clients too. A call that needs much time or memory there declares itself
+//! *long* and yields, and the server polls the rest of it elsewhere. A computation without effects, such as a function or the binder, cannot
+//! yield. It runs as an *attempt*: the next check fails it, and it starts again on the other thread.
 
 use std::future::poll_fn;
-use std::pin::pin;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::SeqCst};
+use std::pin::{Pin, pin};
+use std::sync::atomic::{
+    AtomicBool, AtomicI64,
+    Ordering::{Relaxed, SeqCst},
+};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
-use flotilla_sql_store::Store;
-use flotilla_sql_types::{Error, Result};
+use flotilla_sql_store::{Pending, Store};
+use flotilla_sql_types::{Error, Result, budget};
 
+use super::account::{Account, Charge};
 use super::context::Context;
 
 /// A statement lets other tasks of its thread run after this time.
 const SLICE_US: i64 = 200;
+/// A call is long once it has used a shared thread for this time. Its waits do not count.
+const SHARED_US_MAX: i64 = 2_000;
 
 /// Interrupts the statements of one session, from any thread. A commit in flight is never interrupted.
 pub struct Cancel {
@@ -24,10 +34,19 @@ pub struct Cancel {
     deadline_us: AtomicI64,
     waker: Mutex<Option<Waker>>,
     on_end: OnceLock<Box<dyn Fn(Error) + Send + Sync>>,
+    account: Arc<Account>,
+    /// The memory that [`budget`] has asked for.
+    working: Mutex<Charge>,
+    /// Only the thread that polls the session uses this field and the following ones.
+    is_on_shared_thread: AtomicBool,
+    is_long: AtomicBool,
+    is_in_attempt: AtomicBool,
+    /// The time at which the call becomes long if the current poll lasts.
+    long_from_us: AtomicI64,
 }
 
 impl Cancel {
-    pub(super) fn new(store: Arc<dyn Store>) -> Self {
+    pub(super) fn new(store: Arc<dyn Store>, account: Arc<Account>) -> Self {
         Self {
             store,
             is_cancelled: AtomicBool::new(false),
@@ -35,6 +54,12 @@ impl Cancel {
             deadline_us: AtomicI64::new(0),
             waker: Mutex::new(None),
             on_end: OnceLock::new(),
+            working: Mutex::new(Charge::new(account.clone())),
+            account,
+            is_on_shared_thread: AtomicBool::new(false),
+            is_long: AtomicBool::new(false),
+            is_in_attempt: AtomicBool::new(false),
+            long_from_us: AtomicI64::new(0),
         }
     }
 
@@ -73,8 +98,16 @@ impl Cancel {
         std::mem::replace(&mut slot, waker)
     }
 
-    pub(super) fn start_statement(&self, deadline_us: i64) {
+    pub(super) fn forget_requests(&self) {
         self.is_cancelled.store(false, SeqCst);
+    }
+
+    /// A timeout of 0 is none.
+    pub(super) fn start_timeout(&self, timeout_ms: u32) {
+        let deadline_us = match timeout_ms {
+            0 => 0,
+            _ => self.store.clock_us() + i64::from(timeout_ms) * 1000,
+        };
         self.deadline_us.store(deadline_us, SeqCst);
     }
 
@@ -132,6 +165,155 @@ impl Cancel {
     }
 }
 
+#[doc(hidden)]
+impl Cancel {
+    /// Says whether the following polls of the session delay other clients. At first they do not.
+    pub fn set_thread(&self, is_shared: bool) {
+        self.is_on_shared_thread.store(is_shared, Relaxed);
+    }
+
+    /// Whether the running call should be polled on a thread that is not shared.
+    pub fn is_long(&self) -> bool {
+        self.is_long.load(Relaxed)
+    }
+
+    /// Counts memory for the session, or fails with 53200.
+    pub fn charge(&self, bytes: usize) -> Result<Charge> {
+        let mut charge = Charge::new(self.account.clone());
+        charge.resize(bytes).map(|()| charge)
+    }
+
+    /// Runs one call of the session within its budget.
+    pub(crate) async fn run<T>(
+        self: Arc<Self>,
+        mut call: Pin<&mut (dyn Future<Output = T> + Send + '_)>,
+    ) -> T {
+        if self.account.has_large_charge() {
+            self.is_long.store(true, Relaxed);
+            if self.must_move() {
+                yield_now().await;
+            }
+        }
+        let mut left_us = SHARED_US_MAX;
+        let output = poll_fn(|task| {
+            let _budget = budget::enter(self.clone());
+            if !self.is_on_shared_thread.load(Relaxed) {
+                return call.as_mut().poll(task);
+            }
+            let end_us = self.store.clock_us() + left_us;
+            self.long_from_us.store(end_us, Relaxed);
+            let polled = call.as_mut().poll(task);
+            if polled.is_pending() {
+                left_us = end_us - self.store.clock_us();
+                self.is_long.store(self.is_long() || left_us < 0, Relaxed);
+            }
+            polled
+        })
+        .await;
+        self.is_long.store(false, Relaxed);
+        output
+    }
+
+    pub(crate) fn run_boxed(
+        self: Arc<Self>,
+        mut call: Pending<'_, Result<()>>,
+    ) -> Pending<'_, Result<()>> {
+        Box::pin(async move { self.run(call.as_mut()).await })
+    }
+
+    #[inline]
+    fn must_move(&self) -> bool {
+        self.is_long() && self.is_on_shared_thread.load(Relaxed)
+    }
+
+    /// Declares the call long. On a shared thread that fails the attempt, if there is one.
+    fn become_long(&self) -> Result<()> {
+        self.is_long.store(true, Relaxed);
+        if self.must_move() && self.is_in_attempt.load(Relaxed) {
+            return Err(Error::new(
+                "57014",
+                "the computation moves to another thread",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Declares the call long, and waits until the server has moved it.
+    pub(crate) async fn leave_shared_thread(&self) -> Result<()> {
+        self.is_long.store(true, Relaxed);
+        while self.must_move() {
+            self.check()?;
+            yield_now().await;
+        }
+        Ok(())
+    }
+
+    /// Fails if the call was cancelled, and leaves a shared thread if its time there is over.
+    pub(crate) async fn pause_if_long(&self) -> Result<()> {
+        budget::Owner::check_time(self)?;
+        if self.must_move() {
+            yield_now().await;
+        }
+        Ok(())
+    }
+
+    /// Runs a computation without effects. `None` means that it is too much for a shared thread.
+    #[inline]
+    pub(crate) fn attempt<T>(&self, computation: impl FnOnce() -> T) -> Option<T> {
+        self.is_in_attempt.store(true, Relaxed);
+        let output = computation();
+        self.is_in_attempt.store(false, Relaxed);
+        if self.must_move() {
+            budget::release();
+            return None;
+        }
+        Some(output)
+    }
+
+    /// Runs a computation without effects, on another thread if it turns out to be long.
+    pub(crate) async fn compute<T>(&self, computation: impl Fn() -> Result<T>) -> Result<T> {
+        loop {
+            if let Some(result) = self.attempt(&computation) {
+                return result;
+            }
+            self.leave_shared_thread().await?;
+        }
+    }
+}
+
+impl budget::Owner for Cancel {
+    fn check_time(&self) -> Result<()> {
+        self.check()?;
+        if self.is_on_shared_thread.load(Relaxed)
+            && (self.is_long() || self.store.clock_us() > self.long_from_us.load(Relaxed))
+        {
+            self.become_long()?;
+        }
+        Ok(())
+    }
+
+    fn reserve(&self, bytes: usize) -> Result<()> {
+        if bytes > 0 {
+            self.become_long()?;
+        }
+        self.working
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .resize(bytes)
+    }
+}
+
+fn yield_now() -> impl Future<Output = ()> {
+    let mut has_yielded = false;
+    poll_fn(move |task| {
+        if std::mem::replace(&mut has_yielded, true) {
+            return Poll::Ready(());
+        }
+        task.waker().wake_by_ref();
+        Poll::Pending
+    })
+}
+
 fn statement_timeout() -> Error {
     Error::new("57014", "canceling statement due to statement timeout")
 }
@@ -144,16 +326,9 @@ impl Context {
     /// Fails if the statement was cancelled or has timed out, and lets other sessions run. Call it once per batch of rows.
     pub(crate) async fn checkpoint(&mut self) -> Result<()> {
         self.cancel.check()?;
-        if self.shared.store.clock_us() - self.slice_start_us > SLICE_US {
-            let mut has_yielded = false;
-            poll_fn(|task| {
-                if std::mem::replace(&mut has_yielded, true) {
-                    return Poll::Ready(());
-                }
-                task.waker().wake_by_ref();
-                Poll::Pending
-            })
-            .await;
+        if self.cancel.must_move() || self.shared.store.clock_us() - self.slice_start_us > SLICE_US
+        {
+            yield_now().await;
             self.slice_start_us = self.shared.store.clock_us();
         }
         Ok(())

@@ -11,8 +11,9 @@ use flotilla_sql_store::{
     Timestamp,
 };
 use flotilla_sql_types::calendar::UNIX_EPOCH_US;
-use flotilla_sql_types::{self as types, Error, Result, Value};
+use flotilla_sql_types::{self as types, Error, Result, Value, budget};
 
+use super::account::{Account, Charge, Ledger};
 use super::cancel::Cancel;
 use super::catalog::Schema;
 use super::constraints::Queue;
@@ -160,6 +161,7 @@ pub(crate) struct Context {
     pub(super) sequence_values: BTreeMap<u32, i64>,
     pub(super) last_sequence: Option<u32>,
     pub(super) memory: Arc<AtomicUsize>,
+    pub(crate) ledger: Ledger,
     pub(super) slice_start_us: i64,
     /// The timestamp and the count in the last key that [`Self::new_row_key`] returned.
     row_key: (Timestamp, u64),
@@ -175,13 +177,18 @@ impl types::Host for Cancel {
     }
 
     fn check_cancel(&self) -> Result<()> {
-        self.check()
+        budget::Owner::check_time(self)
     }
 }
 
 impl Context {
     pub(crate) fn new(shared: Arc<Shared>, user: &str, database: &str, process_id: i32) -> Self {
-        let cancel = Arc::new(Cancel::new(shared.store.clone()));
+        let account = Arc::new(Account::new(
+            shared.limits.session_bytes,
+            shared.memory.clone(),
+            shared.limits.member_bytes,
+        ));
+        let cancel = Arc::new(Cancel::new(shared.store.clone(), account.clone()));
         let settings = Arc::new(Settings::default());
         let state = State {
             isolation: Isolation::ReadCommitted,
@@ -248,6 +255,7 @@ impl Context {
             sequence_values: BTreeMap::new(),
             last_sequence: None,
             memory: Arc::default(),
+            ledger: Ledger::new(Charge::new(account)),
             slice_start_us: 0,
             row_key: (0, 0),
         }
@@ -294,16 +302,22 @@ impl Context {
         Ok(database)
     }
 
-    /// Starts the clock of a statement, and forgets earlier cancel requests.
+    /// Forgets earlier cancel requests, and starts the timeout of a call from the client. [`Cancel::run`] follows.
+    pub(crate) fn start_call(&self) -> Arc<Cancel> {
+        self.cancel.forget_requests();
+        self.cancel
+            .start_timeout(self.settings().statement_timeout_ms);
+        self.cancel.clone()
+    }
+
+    /// Starts the clock of a statement.
     pub(crate) fn start_statement(&mut self) {
         let now = self.store().clock_us();
         (self.types.statement_us, self.slice_start_us) = (now + UNIX_EPOCH_US, now);
         self.txn.statement += 1;
         self.cancel
-            .start_statement(match self.settings().statement_timeout_ms {
-                0 => 0,
-                timeout => now + i64::from(timeout) * 1000,
-            });
+            .start_timeout(self.settings().statement_timeout_ms);
+        budget::release();
     }
 
     /// Allocates a timestamp.

@@ -3,12 +3,28 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use flotilla_sql_types::{Error, Result, Value};
+use flotilla_sql_types::{Error, Result, Value, budget, code};
 
+use super::account::Charge;
 use super::context::Context;
 
 /// The shared counters change in steps of this size, so that small statements never touch them.
 const STEP_BYTES: usize = 64 << 10;
+/// Each column can repeat the same large value, so the memory of a row does not bound its text.
+const OUTPUT_BYTES_MAX: usize = 256 << 20;
+
+/// An upper estimate of the bytes that a client receives for a row. Fails with 54000.
+pub(crate) fn output_size(row: &[Value]) -> Result<usize> {
+    let mut bytes = 0_usize;
+    for value in row {
+        bytes = bytes.saturating_add(value.text_size());
+        if bytes > OUTPUT_BYTES_MAX {
+            let text = format!("a result row exceeds {OUTPUT_BYTES_MAX} bytes");
+            return Err(Error::new(code::PROGRAM_LIMIT_EXCEEDED, text));
+        }
+    }
+    budget::spend(bytes).map(|()| bytes)
+}
 
 /// Memory that counts against the limits until the reservation is dropped.
 pub(crate) struct Reservation {
@@ -22,6 +38,22 @@ impl Context {
     /// The size of a buffer for a temporary file.
     pub(crate) fn spill_buffer_bytes(&self) -> usize {
         (self.shared.limits.session_bytes / 4096).max(256)
+    }
+
+    /// Counts a buffer, unless it is small.
+    pub(crate) fn hold(&self, bytes: usize) -> Result<Option<Charge>> {
+        (bytes >= STEP_BYTES)
+            .then(|| self.cancel.charge(bytes))
+            .transpose()
+    }
+
+    /// Prepares for encoding a row. The caller keeps the charge until the client has received it.
+    pub(crate) async fn hold_output(&self, row: &[Value]) -> Result<Option<Charge>> {
+        let bytes = output_size(row)?;
+        if bytes > budget::FREE_BYTES {
+            self.cancel.leave_shared_thread().await?;
+        }
+        self.hold(2 * bytes)
     }
 
     /// An empty reservation.

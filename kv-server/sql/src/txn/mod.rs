@@ -4,6 +4,7 @@
 //! statement. Every writer locks what it writes, and reads it again at a timestamp that the oracle allocated after the grant. So no update
 //! is lost at any isolation level, and only SERIALIZABLE needs checks at the commit.
 
+mod account;
 mod activity;
 mod background;
 mod cancel;
@@ -24,6 +25,7 @@ mod system;
 mod tests;
 mod writes;
 
+pub use account::Charge;
 pub(crate) use activity::Activity;
 pub use cancel::Cancel;
 pub(crate) use commit::{CommitInFlight, Savepoint};
@@ -32,7 +34,7 @@ pub use context::{Access, Notice, Severity};
 pub(crate) use context::{Context, Isolation, View};
 pub(crate) use functions::{SessionFunction, session_function};
 pub(crate) use locks::{LockName, Locked, is_restart};
-pub(crate) use memory::Reservation;
+pub(crate) use memory::{Reservation, output_size};
 pub(crate) use privileges::Permissions;
 pub use shared::{Limits, SpillFile};
 pub(crate) use shared::{OpenSpill, Shared, store_error};

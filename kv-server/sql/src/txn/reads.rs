@@ -13,6 +13,14 @@ use crate::schema::system;
 
 /// The most keys and pages that a SERIALIZABLE transaction can read if it also writes.
 pub(super) const CHECKS_MAX: usize = 100_000;
+/// A read of many keys stops after this many bytes.
+const READ_BYTES: usize = 1 << 20;
+/// Decoding a longer row can take too long for a thread that serves other clients.
+const SHORT_ROW_BYTES_MAX: usize = 64 << 10;
+
+fn is_long(row: &Bytes) -> bool {
+    row.len() > SHORT_ROW_BYTES_MAX
+}
 
 /// One page of a scan. It may be empty although more follows.
 pub(crate) struct Page {
@@ -28,7 +36,19 @@ pub(super) fn storage_of(key: &[u8]) -> u32 {
 
 impl Context {
     /// The values of keys of one storage, in the statement's view.
-    pub(crate) async fn get(&mut self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>> {
+    pub(crate) fn get(
+        &mut self,
+        keys: &[Bytes],
+    ) -> impl Future<Output = Result<Vec<Option<Bytes>>>> {
+        self.get_at_least(keys, keys.len())
+    }
+
+    /// Like [`Self::get`]. If the values are large, it reads only the first keys, but at least `count` of them.
+    pub(crate) async fn get_at_least(
+        &mut self,
+        keys: &[Bytes],
+        count: usize,
+    ) -> Result<Vec<Option<Bytes>>> {
         let Some(first) = keys.first() else {
             return Ok(Vec::new());
         };
@@ -36,7 +56,7 @@ impl Context {
             return Box::pin(self.get_system(keys)).await;
         }
         let (at, is_checked) = self.read_timestamp(first);
-        let found = self.get_stored(keys, at).await?;
+        let found = self.get_stored_at_least(keys, at, count).await?;
         let mut values = Vec::with_capacity(keys.len());
         for (key, found) in keys.iter().zip(found) {
             values.push(match self.view.writes.map.get(key) {
@@ -48,6 +68,9 @@ impl Context {
                     found.value
                 }
             });
+        }
+        if values.iter().flatten().any(is_long) {
+            self.cancel.leave_shared_thread().await?;
         }
         Ok(values)
     }
@@ -64,14 +87,45 @@ impl Context {
         Ok(keys.iter().zip(found).map(merge).collect())
     }
 
-    pub(crate) async fn get_stored(&self, keys: &[Bytes], at: Timestamp) -> Result<Vec<Found>> {
+    pub(crate) fn get_stored(
+        &self,
+        keys: &[Bytes],
+        at: Timestamp,
+    ) -> impl Future<Output = Result<Vec<Found>>> {
+        self.get_stored_at_least(keys, at, keys.len())
+    }
+
+    async fn get_stored_at_least(
+        &self,
+        keys: &[Bytes],
+        at: Timestamp,
+        count: usize,
+    ) -> Result<Vec<Found>> {
         let Some(database) = self.database else {
             let (value, digest) = (None, 0);
             return Ok(vec![Found { value, digest }; keys.len()]);
         };
-        let reply = self.connection.get(database, keys, at);
-        let reply = self.cancel.interruptible(reply, 0).await?;
-        reply.map_err(store_error)
+        let (mut found, mut charges) = (Vec::new(), Vec::new());
+        loop {
+            let reply = self
+                .connection
+                .get_some(database, &keys[found.len()..], at, READ_BYTES);
+            let part = self
+                .cancel
+                .interruptible(reply, 0)
+                .await?
+                .map_err(store_error)?;
+            if found.is_empty() && part.len() >= count {
+                return Ok(part);
+            }
+            charges.push(self.hold(part.iter().flat_map(|one| &one.value).map(Bytes::len).sum())?);
+            found.extend(part);
+            if found.len() >= count {
+                return Ok(found);
+            }
+            self.cancel.leave_shared_thread().await?;
+            self.cancel.check()?;
+        }
     }
 
     /// The newest committed value of a key, for a READ COMMITTED statement outside a transaction that reads nothing else. `None` if the store
@@ -110,6 +164,9 @@ impl Context {
             .await?;
         if let Some(check) = check.filter(|_| is_checked) {
             self.record(check);
+        }
+        if page.pairs.iter().any(|pair| is_long(&pair.1)) {
+            self.cancel.leave_shared_thread().await?;
         }
         Ok(page)
     }

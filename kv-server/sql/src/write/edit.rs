@@ -8,7 +8,7 @@ use flotilla_sql_types::{Error, Result, Value};
 use super::{BATCH_ROWS, Row, constraints};
 use crate::query::stored::TableRules;
 use crate::schema::Timing;
-use crate::txn::{ConstraintCheck, Context, Isolation, LockName};
+use crate::txn::{Charge, ConstraintCheck, Context, Isolation, LockName};
 
 /// The lock of a unique key that a writer adds or removes. For a primary key it is also the row's lock.
 pub(super) const KEY_MODE: Mode = Mode::Exclusive;
@@ -26,6 +26,7 @@ pub(super) struct Edit {
     locks: Vec<(Bytes, Mode)>,
     writes: Vec<(Bytes, Option<Bytes>)>,
     checks: Vec<(ConstraintCheck, Timing)>,
+    _memory: Option<Charge>,
 }
 
 pub(super) struct Claim {
@@ -55,6 +56,7 @@ impl Edit {
         let (mut edit, old_key) = (Self::default(), old.map(|(key, _)| key));
         if let Some(mut row) = new {
             rules.complete(&mut row, cx).await?;
+            Value::reserve_copies(&row)?;
             edit.key = match table.row_key(&row)? {
                 Some(key) if old_key == Some(&key) => key,
                 Some(key) => edit.claim(None, key),
@@ -116,6 +118,13 @@ impl Edit {
         }
         edit.checks =
             constraints::checks_for(rules, old.map(|(_, row)| row), has_row.then_some(&edit.row));
+        edit._memory = cx.hold(
+            edit.writes
+                .iter()
+                .flat_map(|write| &write.1)
+                .map(Bytes::len)
+                .sum(),
+        )?;
         Ok(edit)
     }
 

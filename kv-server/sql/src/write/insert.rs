@@ -2,7 +2,7 @@
 
 use flotilla_sql_syntax::ast::{self, ExprKind, Overriding, QueryBody};
 use flotilla_sql_types::functions::is_table_function;
-use flotilla_sql_types::{Error, Result, Type, Value, code};
+use flotilla_sql_types::{Error, Result, Type, Value, budget, code};
 
 use super::edit::{self, Edit};
 use super::upsert::{Progress, Upsert};
@@ -73,6 +73,7 @@ impl<'a> Targets<'a> {
 
     /// Puts values in the order of the table, and applies the rules of identity and generated columns.
     fn template(&self, values: Vec<Option<Expr>>) -> Result<Template> {
+        budget::allocate((1 + self.table.columns.len() - values.len()) * size_of::<Expr>())?;
         let mut template = vec![None; self.table.columns.len()];
         for (&position, value) in self.positions.iter().zip(values) {
             let column = &self.table.columns[position];

@@ -49,7 +49,10 @@ impl Modify {
 
     /// The lock of the only row that can match. An error in its key is left for [`Self::run`].
     pub(super) fn known_lock(&self, cx: &Context) -> Option<(Bytes, Mode)> {
-        Some((self.point.as_ref()?.key(cx).ok()??, self.mode))
+        Some((
+            cx.cancel.attempt(|| self.point.as_ref()?.key(cx).ok()?)??,
+            self.mode,
+        ))
     }
 
     pub(super) async fn run(
@@ -75,7 +78,7 @@ impl Modify {
         table: &Table,
         cx: &mut Context,
     ) -> Result<Option<Row>> {
-        let Some(key) = point.key(cx)? else {
+        let Some(key) = cx.cancel.compute(|| point.key(cx)).await? else {
             return Ok(None);
         };
         let keys = std::slice::from_ref(&key);

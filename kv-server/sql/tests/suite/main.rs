@@ -8,6 +8,7 @@ mod copy;
 mod ddl;
 mod harness;
 mod manual;
+mod memory;
 mod planning;
 mod privileges;
 mod protocol;

@@ -2,7 +2,7 @@
 
 use flotilla_sql_types::cast::{self, Cast, Coercion};
 use flotilla_sql_types::{
-    Category, Error, Interval, Modifier, NO_MODIFIER, Result, Type, Value, code, from_text,
+    Category, Error, Interval, Modifier, NO_MODIFIER, Result, Type, Value, budget, code, from_text,
 };
 
 use super::{Binder, Collation, Typed, fail};
@@ -55,6 +55,7 @@ impl Binder<'_> {
     /// Converts a value; `None` if there is no such cast.
     fn convert(&mut self, mut value: Typed, to: Type, coercion: Coercion) -> Result<Option<Expr>> {
         self.refresh(&mut value);
+        budget::spend(budget::STEP)?;
         self.note_cast(&value, to, coercion);
         Ok(match (value.ty, value.expr) {
             (from, expr) if from == to => Some(expr),
@@ -76,6 +77,7 @@ impl Binder<'_> {
 
     fn literal(&self, text: &str, ty: Type) -> Result<Expr> {
         let value = from_text(ty, text, self.types)?;
+        budget::allocate(value.owned_size().saturating_sub(text.len()))?;
         // A plan outlives its transaction.
         let is_relative = ty.element().unwrap_or(ty).category() == Category::DateTime
             && RELATIVE_TIMES

@@ -38,6 +38,7 @@ impl Binder<'_> {
             return bind(self);
         };
         let (visible, correlated) = (self.commons.len(), self.define(with)?);
+        self.height.end_with();
         let mut rows = bind(self)?;
         self.commons.truncate(visible);
         if !correlated.is_empty() {

@@ -1,6 +1,7 @@
 //! Operators, and the comparisons that are built of them: rows, `BETWEEN`, `IN`, `ANY` and `ALL`.
 
 use std::cmp::Ordering;
+use std::sync::Arc;
 
 use flotilla_sql_syntax::ast::{self, ExprKind};
 use flotilla_sql_types::functions;
@@ -8,6 +9,7 @@ use flotilla_sql_types::{NO_MODIFIER, Result, Type, Value, code};
 
 use super::coerce::{array_of, common_type};
 use super::expression::{boolean, can_copy, hold, with_held};
+use super::size::{count_copy, count_node};
 use super::{Binder, Typed, fail, unsupported};
 use crate::query::plan::{Comparison, Expr, Op, SubqueryKind, key_family};
 
@@ -84,6 +86,7 @@ impl Binder<'_> {
         let collation = self.common_collation([&left, &right])?;
         let (op, ty) = self.resolve_operator(name, &mut left, &mut right, offset)?;
         let expr = self.apply(op, vec![left.expr, right.expr]);
+        count_node(&expr, false)?;
         Ok(Typed::new(expr, ty, left.offset.min(offset)).collated(collation))
     }
 
@@ -307,6 +310,9 @@ impl Binder<'_> {
                 return unsupported("a composite value", row.offset);
             };
             let values = self.bind_fields(values)?;
+            fields
+                .iter()
+                .try_for_each(|field| count_copy(&field.expr))?;
             tests.push(self.compare_rows("=", fields.clone(), values, offset)?);
         }
         Ok(self.any_of(tests))
@@ -345,6 +351,7 @@ impl Binder<'_> {
             tests.push(self.quantified(value.clone(), name, is_negated, array, offset)?);
         }
         for item in list {
+            count_copy(&value.expr)?;
             tests.push(self.operate(name, value.clone(), item, offset)?.expr);
         }
         let test = match is_negated && tests.len() > 1 {
@@ -399,7 +406,7 @@ impl Binder<'_> {
         };
         let array = self.implicit(array, array_of(element.ty, offset)?)?;
         Ok(self.apply(
-            Op::Quantified(Box::new(test), is_all),
+            Op::Quantified(Arc::new(test), is_all),
             vec![left.expr, array],
         ))
     }

@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use flotilla_sql_syntax::ast::{self, ExprKind, IsTest};
 use flotilla_sql_types::cast::{self, Coercion};
-use flotilla_sql_types::{Error, NO_MODIFIER, Numeric, Result, Type, Value, code};
+use flotilla_sql_types::{Error, NO_MODIFIER, Numeric, Result, Type, Value, budget, code};
 
 use super::call::SET_HINT;
 use super::coerce::array_of;
 use super::query::Rows;
+use super::size::{count_copy, count_node};
 use super::{Binder, Dependencies, Typed, fail, node_id, unsupported};
 use crate::query::plan::{Expr, Op, Subquery, SubqueryKind};
 
@@ -52,6 +53,12 @@ impl Binder<'_> {
         let outer = self.descend(1)?;
         let mut value = self.bind_node(expr);
         self.depth = outer;
+        if let Ok(value) = &value {
+            count_node(
+                &value.expr,
+                matches!(expr.kind, ExprKind::Numeric(_) | ExprKind::String(_)),
+            )?;
+        }
         if let (Some(notes), Ok(value)) = (&mut self.notes, &mut value) {
             value.node = Some(node_id(expr));
             notes.types.insert(node_id(expr), value.ty);
@@ -139,6 +146,7 @@ impl Binder<'_> {
     }
 
     pub(super) fn bind_all(&mut self, exprs: &[ast::Expr]) -> Result<Vec<Typed>> {
+        budget::allocate(exprs.len() * (size_of::<Typed>() - size_of::<Expr>()))?;
         let mut values = Vec::with_capacity(exprs.len());
         for expr in exprs {
             values.push(self.bind(expr)?);
@@ -271,6 +279,7 @@ impl Binder<'_> {
         for (condition, result) in branches {
             let mut test = self.bind(condition)?;
             if let Some(subject) = &subject {
+                count_copy(&subject.expr)?;
                 // PostgreSQL points at `WHEN`, whose position the syntax tree lacks.
                 test = self.operate("=", subject.clone(), test, condition.offset)?;
             }

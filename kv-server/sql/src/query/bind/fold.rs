@@ -3,13 +3,14 @@
 //! An immutable operation on constants is computed at once. If it fails, its error replaces every expression around it, unless a constant
 //! condition rules its branch out. The error is raised when that expression is evaluated.
 
-use flotilla_sql_types::Value;
+use flotilla_sql_types::{Value, budget};
+
 use flotilla_sql_types::functions::Volatility;
 
 use super::Binder;
 use crate::query::plan::{Expr, Op};
 
-/// The most bytes by which computed constants may enlarge a plan, whose memory no session counts.
+/// The most bytes by which computed constants may enlarge a plan.
 const FOLDED_BYTES_MAX: usize = 4 << 20;
 
 /// The position of the operand that an operation is certain to return, or whose error it raises.
@@ -85,7 +86,7 @@ impl Binder<'_> {
             .memory_size()
             .saturating_sub(sizes.sum::<usize>() + size_of::<Value>());
         self.folded_bytes.set(self.folded_bytes.get() + growth);
-        if self.folded_bytes.get() <= FOLDED_BYTES_MAX {
+        if self.folded_bytes.get() <= FOLDED_BYTES_MAX && budget::allocate(growth).is_ok() {
             Expr::Constant(value)
         } else {
             expr

@@ -4,13 +4,14 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use flotilla_sql_syntax::ast::{self, ExprKind, FromItem, JoinCondition, JoinKind};
-use flotilla_sql_types::{Error, NO_MODIFIER, Result, Type, code};
+use flotilla_sql_types::{Error, NO_MODIFIER, Result, Type, budget, code};
 
 use super::call::{SetColumns, returns_set};
 use super::coerce::common_type;
 use super::names::column_name;
 use super::query::computed_column;
 use super::scope::{Entry, Field, Kind, Relation, open_fields};
+use super::size::{FIELD_BYTES, count_copy};
 use super::{Binder, OutputColumn, Scope, Typed, fail, unsupported};
 use crate::query::plan::{Expr, Node, Op, Source};
 use crate::query::planner::{BoundIndex, Group, Item, OuterJoin, TableItem};
@@ -313,6 +314,7 @@ impl Binder<'_> {
             // The last slot has the row's key or its number.
             self.level().witnesses.push(relation.slots.end - 1);
         }
+        self.height.add(1)?;
         self.add_group(
             Group {
                 items: vec![item],
@@ -327,6 +329,7 @@ impl Binder<'_> {
             let message = format!("joins can have at most {SLOTS_MAX} columns");
             return Err(Error::new(code::PROGRAM_LIMIT_EXCEEDED, message));
         }
+        budget::allocate(relation.fields.len() * FIELD_BYTES)?;
         let relation = Arc::new(relation);
         self.level().relations.push(relation.clone());
         Ok(Sources {
@@ -480,6 +483,7 @@ impl Binder<'_> {
         left: &Field,
         right: &Field,
     ) -> Result<(Field, Expr)> {
+        count_copy(&left.expr).and(count_copy(&right.expr))?;
         let (ours, theirs) = (left.typed(0), right.typed(0));
         let (ty, modifier) = common_type("JOIN/USING", &[&ours, &theirs])?;
         let collation = self.common_collation([&ours, &theirs])?;

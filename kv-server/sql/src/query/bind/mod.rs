@@ -19,6 +19,7 @@ mod recursion;
 mod rules;
 mod scope;
 mod select;
+mod size;
 mod target;
 mod views;
 mod window;
@@ -191,6 +192,7 @@ pub(crate) struct Binder<'a> {
     /// The outermost level that the subquery being bound has read.
     reach: usize,
     last_id: usize,
+    height: size::Height,
     folded_bytes: Cell<usize>,
     table_references: usize,
     volatile_calls: usize,
@@ -230,6 +232,7 @@ impl<'a> Binder<'a> {
 
             reach: usize::MAX,
             last_id: 0,
+            height: size::Height::default(),
             folded_bytes: Cell::new(0),
             table_references: 0,
             volatile_calls: 0,

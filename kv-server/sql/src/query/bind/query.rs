@@ -99,6 +99,7 @@ impl Binder<'_> {
         };
         let outer =
             self.descend(2 + items + query.with.as_ref().map_or(0, |with| with.tables.len()))?;
+        let height = std::mem::take(&mut self.height);
         let rows = self.under(query.with.as_ref(), &mut |binder| match &query.body {
             QueryBody::Select(select) => binder.select(select, query),
             QueryBody::Values(rows) => binder
@@ -115,6 +116,9 @@ impl Binder<'_> {
                 .and_then(|rows| binder.order_and_limit(rows, query)),
         });
         self.depth = outer;
+        if rows.is_ok() {
+            self.height.leave(height)?;
+        }
         rows
     }
 

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use flotilla_sql_syntax::ast::{self, ExprKind};
-use flotilla_sql_types::{Modifier, Result, Shape, Type, Value, code};
+use flotilla_sql_types::{Modifier, Result, Shape, Type, Value, budget, code};
 
 use super::query::check_column_count;
 use super::scope::Kind;
+use super::size::{FIELD_BYTES, count_copy};
 use super::{Binder, Collation, Typed, fail, unsupported};
 use crate::query::plan::{Expr, Op};
 
@@ -91,6 +92,11 @@ impl Binder<'_> {
             value.expr = self.capture(depth, value.expr);
             return Ok(value);
         }
+        budget::allocate(2 * relation.fields.len() * FIELD_BYTES)?;
+        relation
+            .fields
+            .iter()
+            .try_for_each(|field| count_copy(&field.expr))?;
         if let Some(notes) = &mut self.notes {
             notes.pins_names = true;
             notes.uses.extend(

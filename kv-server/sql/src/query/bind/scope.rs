@@ -4,9 +4,10 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use flotilla_sql_syntax::ast;
-use flotilla_sql_types::{Error, Result, Type, Value, code, functions};
+use flotilla_sql_types::{Error, Result, Type, Value, budget, code, functions};
 
 use super::query::computed_column;
+use super::size::count_copy;
 use super::{Binder, Collation, OutputColumn, Typed, fail, unsupported};
 use crate::query::plan::{Expr, Op, Position};
 use crate::schema::{SYSTEM_COLUMNS, Table};
@@ -231,6 +232,7 @@ impl Binder<'_> {
         let Some((depth, field)) = found else {
             return self.pseudo_column(names, offset).map(|typed| (typed, 0, 0));
         };
+        count_copy(&field.expr)?;
         let (mut typed, table, number) =
             (field.typed(offset), field.column.table, field.column.number);
         if self.notes.is_some() {
@@ -307,6 +309,8 @@ impl Binder<'_> {
             );
         }
         for field in open_fields(&entries) {
+            budget::allocate(size_of::<Field>())?;
+            count_copy(&field.expr)?;
             let mut typed = field.typed(offset);
             typed.expr = self.capture(depth, typed.expr);
             outputs.push(typed);

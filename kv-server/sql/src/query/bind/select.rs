@@ -4,13 +4,14 @@ use std::cell::RefCell;
 
 use flotilla_sql_store::Mode;
 use flotilla_sql_syntax::ast::{self, ExprKind, LockStrength, QueryBody, SelectItem};
-use flotilla_sql_types::{Error, Result, Type, code};
+use flotilla_sql_types::{Error, Result, Type, budget, code};
 
 use super::call::check_equality;
 use super::from::Sources;
 use super::names::column_name;
 use super::query::{Rows, check_column_count, computed_column};
 use super::scope::{Kind, Relation};
+use super::size::count_copy;
 use super::{Binder, Level, OutputColumn, Scope, Typed, fail};
 use crate::query::plan::{Expr, LockTarget, Op, Source, Window};
 use crate::query::planner::{Ordinal, Select};
@@ -167,6 +168,8 @@ impl Binder<'_> {
             }
         };
         check_column_count(targets.values.len())?;
+        count_copy(&targets.values[at].expr)?;
+        budget::spend(budget::STEP * targets.values.len())?;
         targets.values[at] = self.resolved(targets.values[at].clone())?;
         Ok((
             at,
@@ -359,6 +362,7 @@ impl Binder<'_> {
         mut plan: Box<Select>,
     ) -> Result<Rows> {
         let level = self.leave();
+        self.height.add(2 * level.windows.len())?;
         let Targets {
             mut values,
             columns,
@@ -528,6 +532,7 @@ struct Grouping<'a> {
 impl Grouping<'_> {
     /// Fails unless an expression has one value in each group.
     fn check(&self, expr: &Expr, is_in_subquery: bool) -> Result<()> {
+        budget::spend(self.keys.len())?;
         match expr {
             _ if self.keys.contains(&expr) => Ok(()),
             Expr::Column(slot, position) => self

@@ -3,10 +3,11 @@
 use flotilla_sql_syntax::ast::{self, Exclusion, FrameBound, FrameUnit};
 use flotilla_sql_types::cast::{self, Coercion};
 use flotilla_sql_types::functions;
-use flotilla_sql_types::{Category, Error, Result, Type, Value, code};
+use flotilla_sql_types::{Category, Error, Result, Type, Value, budget, code};
 
 use super::call::{check_equality, check_plain, place, types_of};
 use super::coerce::common_type;
+use super::size::tree_size;
 use super::{Binder, Collation, Typed, fail};
 use crate::query::plan::{
     Builtin, Expr, Frame, Key, Op, Position, Window, WindowCall, WindowFunction,
@@ -44,6 +45,11 @@ fn complete(window: &ast::Window, named: &[(ast::Name, ast::Window)]) -> Result<
             *offset,
         );
     };
+    let exprs = base
+        .partition_by
+        .iter()
+        .chain(base.order_by.iter().map(|item| &item.expr));
+    budget::allocate(exprs.map(tree_size).sum())?;
     let mut complete = base.clone();
     let has_order = !window.order_by.is_empty();
     let problem = if !window.partition_by.is_empty() {
@@ -65,6 +71,7 @@ impl Binder<'_> {
     pub(super) fn name_windows(&mut self, windows: &[(ast::Name, ast::Window)]) -> Result<()> {
         let named = &mut self.level().named_windows;
         for (name, window) in windows {
+            budget::spend(budget::STEP * named.len())?;
             if named.iter().any(|known| known.0.text == name.text) {
                 let message = format!("window \"{}\" is already defined", name.text);
                 return fail(code::WINDOWING_ERROR, message, name.offset);

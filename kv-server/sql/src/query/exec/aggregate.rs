@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use flotilla_sql_types::functions::Accumulator;
 use flotilla_sql_types::key::{self, Order};
-use flotilla_sql_types::{Result, Value};
+use flotilla_sql_types::{Result, Value, budget};
 
-use super::sorter::Sorter;
+use super::sorter::{Sorter, sort};
 use super::{
-    BATCH_ROWS, Batch, ENTRY_BYTES, Operator, Row, encode, passes, size_of_row, start, take,
+    BATCH_ROWS, Batch, ENTRY_BYTES, Fill, Operator, Row, encode, passes, size_of_row, start, take,
 };
 use crate::query::plan::{self, AggregateCall};
 use crate::txn::{Context, Reservation};
@@ -27,6 +27,12 @@ struct State {
     seen: BTreeSet<Vec<u8>>,
     /// The sort keys and arguments of a call with `ORDER BY`.
     waiting: Vec<(Vec<u8>, Row)>,
+}
+
+/// Whether adding these to an aggregate can take too long for a shared thread. It cannot be an attempt, because it changes the state.
+pub(super) fn has_long_number(values: &[Value]) -> bool {
+    const SHORT_BYTES_MAX: usize = 1 << 10;
+    matches!(values, [value @ Value::Numeric(_)] if value.shallow_size() > SHORT_BYTES_MAX)
 }
 
 impl State {
@@ -53,8 +59,12 @@ impl State {
         for argument in &call.arguments {
             values.push(argument.eval(row, cx).await?);
         }
+        if has_long_number(values) {
+            cx.cancel.leave_shared_thread().await?;
+        }
         let mut grown = 0;
         if call.is_distinct {
+            Value::reserve_copies(values)?;
             let mut key = Vec::new();
             for (ty, value) in call.function.arguments.iter().zip(&*values) {
                 key::write(*ty, value, Order::ASCENDING, &mut key);
@@ -77,13 +87,18 @@ impl State {
         Ok(grown)
     }
 
-    fn finish(mut self, call: &AggregateCall, cx: &Context) -> Result<Value> {
-        self.waiting.sort_by(|a, b| a.0.cmp(&b.0));
+    async fn finish(mut self, call: &AggregateCall, cx: &mut Context) -> Result<Value> {
+        sort(&mut self.waiting)?;
         for (_, values) in self.waiting {
+            budget::spend(budget::STEP)?;
             call.function
                 .add(&mut self.accumulator, &values, &cx.types)?;
         }
-        call.function.finish(&self.accumulator, &cx.types)
+        let value = cx
+            .cancel
+            .compute(|| call.function.finish(&self.accumulator, &cx.types))
+            .await?;
+        cx.ledger.count(&value).map(|()| value)
     }
 }
 
@@ -139,7 +154,7 @@ impl Aggregate {
         let mut rows = VecDeque::with_capacity(groups.len());
         for (mut row, states) in groups {
             for (call, state) in plan.calls.iter().zip(states) {
-                row[call.slot] = state.finish(call, cx)?;
+                row[call.slot] = state.finish(call, cx).await?;
             }
             rows.push_back(row);
         }
@@ -155,6 +170,7 @@ impl Aggregate {
         let Some((key, mut first)) = rows.pop(cx)? else {
             return Ok(None);
         };
+        cx.ledger.count_row(&first)?;
         let mut states: Vec<_> = plan.calls.iter().map(State::new).collect();
         let (mut memory, mut values, mut next) =
             (cx.reservation(), Vec::new(), Some(first.clone()));
@@ -166,7 +182,7 @@ impl Aggregate {
             next = rows.pop_equal(&key, cx)?;
         }
         for (call, state) in plan.calls.iter().zip(states) {
-            first[call.slot] = state.finish(call, cx)?;
+            first[call.slot] = state.finish(call, cx).await?;
         }
         Ok(Some(first))
     }
@@ -184,7 +200,8 @@ impl Operator for Aggregate {
             };
             if let Some(late) = late.as_mut().filter(|_| rows.is_empty()) {
                 memory.clear();
-                while rows.len() < want
+                let fill = Fill::new(want, cx);
+                while fill.has_room(rows.make_contiguous(), cx)
                     && let Some(row) = Self::sorted_group(&self.plan, late, cx).await?
                 {
                     rows.push_back(row);

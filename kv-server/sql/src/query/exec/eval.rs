@@ -7,15 +7,21 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use flotilla_sql_syntax::MAX_DEPTH;
 use flotilla_sql_types::functions::Volatility;
-use flotilla_sql_types::{self as types, Error, Record, Result, Value, code, compare, fit};
+use flotilla_sql_types::{self as types, Error, Record, Result, Value, budget, code, compare, fit};
 
-use super::{scratch, subquery};
+use super::lists::{self, List, SORTED_ELEMENTS_MIN};
+use super::{scratch, scratch_mut, subquery};
 use crate::query::plan::{Expr, Op, ascii};
 use crate::txn::Context;
 
 /// The most bytes of the computed operands of one operation.
 const OPERAND_BYTES_MAX: usize = 128 << 20;
+/// The most bytes of an array or a record, in which a value that occurs twice counts twice.
+const COMPOSITE_BYTES_MAX: usize = 256 << 20;
+/// The longest argument of a function of the session or the catalog. These take names and settings, and split them into words.
+const NAME_BYTES_MAX: usize = 1 << 20;
 
 /// The results that must not be computed again, by the address of their expression.
 type Memo = BTreeMap<usize, Value>;
@@ -44,13 +50,23 @@ impl Expr {
         }
         let mut memo = Memo::new();
         loop {
-            let result = Evaluator::new(row, &cx.types, Some(cx), &mut memo).value(self);
+            let result = cx.cancel.attempt(|| {
+                let _frame = budget::frame();
+                let mut evaluator = Evaluator::new(row, &cx.types, Some(cx), &mut memo);
+                evaluator.can_wait = true;
+                evaluator.value(self)
+            });
             let (expr, values) = match result {
-                Ok(value) => return Ok(value),
-                Err(Stop::Failed(error)) => return Err(error),
-                Err(Stop::Needs(expr, values)) => (expr, values),
+                Some(Ok(value)) => return cx.ledger.count(&value).map(|()| value),
+                Some(Err(Stop::Failed(error))) => return Err(error),
+                Some(Err(Stop::Needs(expr, values))) => (expr, values),
+                None => {
+                    cx.cancel.leave_shared_thread().await?;
+                    continue;
+                }
             };
             let value = Box::pin(wait_for(expr, values, cx)).await?;
+            cx.ledger.count(&value)?;
             memo.insert(address(expr), value);
         }
     }
@@ -72,14 +88,64 @@ impl Expr {
 }
 
 async fn wait_for(expr: &Expr, values: Vec<Value>, cx: &mut Context) -> Result<Value> {
+    cx.ledger.count_row(&values)?;
     cx.checkpoint().await?;
     match expr {
-        Expr::Apply(Op::Session(function, _), _) => cx.call(*function, &values).await,
+        Expr::Apply(Op::Quantified(test, is_all), operands) => {
+            let elements = values[0].as_array().unwrap_or_default();
+            let list = cx
+                .cancel
+                .compute(|| List::new(test, *is_all, &operands[1], elements, cx))
+                .await?;
+            scratch_mut(cx).lists.insert(lists::id(test), list);
+            Ok(Value::Null)
+        }
+        Expr::Apply(Op::Session(function, _), _) => {
+            check_names(&values)?;
+            cx.call(*function, &values).await
+        }
         Expr::Apply(op @ (Op::Subquery(query) | Op::SubqueryValues(query)), _) => {
             subquery::run(op, query, values, cx).await
         }
         _ => Err(needs_session()),
     }
+}
+
+fn check_names(arguments: &[Value]) -> Result<()> {
+    let bytes = arguments.iter().map(Value::shallow_size).max().unwrap_or(0);
+    if bytes > NAME_BYTES_MAX {
+        let message =
+            format!("an argument of this function can have at most {NAME_BYTES_MAX} bytes");
+        return Err(Error::new(code::PROGRAM_LIMIT_EXCEEDED, message));
+    }
+    budget::reserve(bytes * 2 * size_of::<Value>())
+}
+
+/// Fails unless these can be the parts of an array or a record. A recursive query can nest records without end.
+fn check_parts(parts: &[Value]) -> Result<()> {
+    fn measure(parts: &[Value], depth: usize, bytes: &mut usize) -> Result<()> {
+        if depth > MAX_DEPTH {
+            let message = format!("a record is nested more than {MAX_DEPTH} levels deep");
+            return Err(Error::new(code::STATEMENT_TOO_COMPLEX, message));
+        }
+        for part in parts {
+            let inner = match part {
+                Value::Record(record) => Some(&*record.values),
+                _ => part.as_array(),
+            };
+            let size = inner.map_or_else(|| part.memory_size(), |_| size_of::<Value>());
+            *bytes += size;
+            if *bytes > COMPOSITE_BYTES_MAX {
+                let message =
+                    format!("an array or a record can have at most {COMPOSITE_BYTES_MAX} bytes");
+                return Err(Error::new(code::PROGRAM_LIMIT_EXCEEDED, message));
+            }
+            budget::spend(size)?;
+            inner.map_or(Ok(()), |inner| measure(inner, depth + 1, bytes))?;
+        }
+        Ok(())
+    }
+    measure(parts, 1, &mut 0)
 }
 
 fn needs_session() -> Error {
@@ -89,9 +155,13 @@ fn needs_session() -> Error {
 /// Applies a binary operator.
 pub(super) fn test(op: &Op, a: &Value, b: &Value, types: &types::Context) -> Result<Value> {
     match op {
-        Op::Call(callee) => callee.0.call(&[a.clone(), b.clone()], types),
+        Op::Call(callee) => {
+            budget::spend(budget::STEP)?;
+            callee.0.call(&[a.clone(), b.clone()], types)
+        }
         Op::AsciiCall(callee) => ascii::call(&callee.0, &[a.clone(), b.clone()], types),
         Op::Compare(comparison, ty) if !a.is_null() && !b.is_null() => {
+            a.spend()?;
             Ok(Value::Bool(comparison.holds(compare(*ty, a, b))))
         }
         _ => Ok(Value::Null),
@@ -120,6 +190,8 @@ struct Evaluator<'a> {
     session: Option<&'a Context>,
     memo: &'a mut Memo,
     held: Value,
+    /// Whether the caller handles [`Stop::Needs`].
+    can_wait: bool,
 }
 
 impl<'a> Evaluator<'a> {
@@ -135,10 +207,12 @@ impl<'a> Evaluator<'a> {
             session,
             memo,
             held: Value::Null,
+            can_wait: false,
         }
     }
 
     fn finish(&mut self, expr: &Expr) -> Result<Value> {
+        let _frame = budget::frame();
         self.value(expr).map_err(|stop| match stop {
             Stop::Failed(error) => error,
             Stop::Needs(..) => needs_session(),
@@ -152,7 +226,15 @@ impl<'a> Evaluator<'a> {
             Expr::Parameter(number) => self.session.and_then(|cx| cx.parameters.get(*number)),
             Expr::Outer(id) => self.session.and_then(scratch).and_then(|s| s.outer.get(id)),
             Expr::Held => Some(&self.held),
-            Expr::Apply(op, operands) => return self.apply(expr, op, operands),
+            Expr::Apply(op, operands) => {
+                let frame = budget::frame();
+                let result = self.apply(expr, op, operands);
+                drop(frame);
+                if let Ok(value) = &result {
+                    budget::allocate(size_of::<Value>() + value.owned_size())?;
+                }
+                return result;
+            }
         };
         Ok(value.cloned().ok_or_else(needs_session)?)
     }
@@ -186,8 +268,11 @@ impl<'a> Evaluator<'a> {
                 combine(matches!(op, Op::And), &mut results)
             }
             Op::Case | Op::Coalesce | Op::Let => self.lazy(op, operands),
+            Op::Quantified(test, is_all) => self.quantified(expr, test, *is_all),
             Op::Catalog(function) => {
                 let values = self.values(operands)?;
+                check_names(&values)?;
+                budget::check()?;
                 Ok(function.call(&values, self.session.ok_or_else(needs_session)?)?)
             }
             Op::Session(..) | Op::Subquery(_) | Op::SubqueryValues(_) => {
@@ -210,9 +295,11 @@ impl<'a> Evaluator<'a> {
             Op::Let => {
                 let value = self.value(&rest[0])?;
                 let outer = std::mem::replace(&mut self.held, value);
-                let result = rest[1..]
-                    .iter()
-                    .try_for_each(|step| self.value(step).map(|value| self.held = value));
+                let result = rest[1..].iter().try_for_each(|step| {
+                    self.value(step).map(|value| {
+                        budget::free(std::mem::replace(&mut self.held, value).owned_size())
+                    })
+                });
                 let result = result.and_then(|()| self.value(last));
                 self.held = outer;
                 return result;
@@ -234,6 +321,37 @@ impl<'a> Evaluator<'a> {
             }
         }
         self.value(last)
+    }
+
+    fn quantified<'e>(
+        &mut self,
+        expr: &'e Expr,
+        op: &Arc<Op>,
+        is_all: bool,
+    ) -> Result<Value, Stop<'e>> {
+        let value = self.value(&expr.operands()[0])?;
+        let list = self
+            .session
+            .and_then(scratch)
+            .and_then(|s| s.lists.get(&lists::id(op)));
+        if let Some(result) = list.and_then(|list| list.search(&value, is_all)) {
+            value.spend()?;
+            return Ok(result);
+        }
+        let array = self.value(&expr.operands()[1])?;
+        let Some(elements) = array.as_array() else {
+            return Ok(Value::Null);
+        };
+        if self.can_wait && list.is_none() && elements.len() >= SORTED_ELEMENTS_MIN {
+            return Err(Stop::Needs(expr, vec![array]));
+        }
+        budget::spend(elements.len())?;
+        Ok(combine(
+            is_all,
+            &mut elements
+                .iter()
+                .map(|element| test(op, &value, element, self.types)),
+        )?)
     }
 
     fn remembered<'e>(
@@ -266,6 +384,9 @@ impl<'a> Evaluator<'a> {
 
 /// Runs an operation that needs all its operands, and nothing of the session.
 fn compute(op: &Op, values: &[Value], types: &types::Context) -> Result<Value> {
+    if matches!(op, Op::Array | Op::Record(_) | Op::Extreme(..)) {
+        check_parts(values)?;
+    }
     Ok(match (op, values) {
         (Op::Compare(..), [a, b]) => test(op, a, b, types)?,
         (Op::Call(callee), _) => callee.0.call(values, types)?,
@@ -313,10 +434,7 @@ fn compute(op: &Op, values: &[Value], types: &types::Context) -> Result<Value> {
                     .into(),
             )
         }
-        (Op::Quantified(op, is_all), [value, Value::Array(elements)]) => combine(
-            *is_all,
-            &mut elements.iter().map(|e| test(op, value, e, types)),
-        )?,
+
         _ if values.iter().any(Value::is_null) => Value::Null,
         _ => return Err(Error::internal("an operation has operands of wrong types")),
     })

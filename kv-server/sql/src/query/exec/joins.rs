@@ -9,7 +9,7 @@ use flotilla_sql_types::Result;
 use super::scan::{decode, point_key};
 use super::sorter::{Sorter, numbered, restored};
 use super::{
-    BATCH_ROWS, Batch, ENTRY_BYTES, Input, Operator, Row, batch, encode, passes, size_of_row,
+    BATCH_ROWS, Batch, ENTRY_BYTES, Fill, Input, Operator, Row, batch, encode, passes, size_of_row,
     start, take,
 };
 use crate::query::plan::{self, Node};
@@ -35,18 +35,25 @@ impl NestedLoop {
         }
     }
 
-    /// Joins all waiting outer rows by the inner table's primary key, with one read.
+    /// Joins waiting outer rows by the inner table's primary key, with one read.
     async fn look_up(&mut self, scan: &plan::Scan, cx: &mut Context) -> Result<()> {
         let mut keys = Vec::with_capacity(self.outer.rows.len());
         for row in &self.outer.rows {
             keys.push(point_key(scan, row, cx).await?);
         }
         let present: Vec<_> = keys.iter().flatten().cloned().collect();
-        let mut values = cx.get(&present).await?.into_iter();
-        for (outer, key) in std::mem::take(&mut self.outer.rows).into_iter().zip(keys) {
+        let mut values = cx.get_at_least(&present, 1).await?.into_iter();
+        for key in keys {
+            // The other rows wait for the next read.
+            if key.is_some() && values.as_slice().is_empty() {
+                break;
+            }
+            let outer = self.outer.rows.pop_front().expect("each row has a key");
             if let Some((key, bytes)) = key.and_then(|key| Some((key, values.next()??))) {
                 let mut row = outer.clone();
-                decode(scan, &key, &bytes, &mut row)?;
+                decode(scan, &key, &bytes, &mut row, &mut |value| {
+                    cx.ledger.count(value)
+                })?;
                 if passes(scan.filter.as_ref(), &row, cx).await? {
                     self.joined.push_back(row);
                     continue;
@@ -73,7 +80,8 @@ impl Operator for NestedLoop {
                 return Ok(take(&mut self.joined, want));
             }
             let mut rows = Vec::new();
-            while rows.len() < want {
+            let fill = Fill::new(want, cx);
+            while fill.has_room(&rows, cx) {
                 let Some((inner, unmatched)) = &mut self.inner else {
                     let Some(row) = self.outer.row(cx, want).await? else {
                         break;
@@ -274,7 +282,8 @@ impl Operator for HashJoin {
             };
             let (mut rows, mut key) = (Vec::new(), Vec::new());
             let mut tried = 0;
-            while rows.len() < want {
+            let fill = Fill::new(want, cx);
+            while fill.has_room(&rows, cx) {
                 match &mut self.current {
                     None => {
                         let Some(row) = self.outer.row(cx, want).await? else {
@@ -307,7 +316,7 @@ impl Operator for HashJoin {
                 }
             }
             while plan.keeps_inner
-                && rows.len() < want
+                && fill.has_room(&rows, cx)
                 && let Some(entry) = table.entries.get(self.swept)
             {
                 self.swept += 1;

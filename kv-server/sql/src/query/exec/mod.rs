@@ -7,6 +7,7 @@
 mod aggregate;
 mod eval;
 mod joins;
+mod lists;
 mod lock;
 mod pushdown;
 mod rows;
@@ -21,17 +22,19 @@ use std::collections::{BTreeMap, VecDeque};
 
 use flotilla_sql_store::Pending;
 use flotilla_sql_types::functions::Volatility;
-use flotilla_sql_types::{Result, Value, key};
+use flotilla_sql_types::{Result, Value, budget, key};
 
 use super::plan::{Expr, Key, Node, Plan, Probe, Project, Scan};
 use crate::schema::is_temporary;
-use crate::txn::{Context, Reservation};
+use crate::txn::{Charge, Context, Reservation};
 
 pub(crate) use pushdown::decode_filter;
 pub(crate) use sets::provide_rows;
 
 /// The most rows of a batch.
 const BATCH_ROWS: usize = 256;
+/// A batch ends once its rows have this many bytes.
+const BATCH_BYTES: usize = 1 << 20;
 /// The memory that an entry of a hash table or a list takes besides its content.
 const ENTRY_BYTES: usize = 48;
 
@@ -47,6 +50,32 @@ trait Operator: Send + Sync {
 
     /// Takes back the last batch, unchanged, so that the next one can reuse its memory.
     fn recycle(&mut self, _rows: Vec<Row>) {}
+}
+
+/// Decides when a batch is complete. The bytes of its values are taken to be those that the statement has produced since it began, so no
+/// operator measures the rows that it passes on.
+struct Fill {
+    want: usize,
+    start: usize,
+}
+
+impl Fill {
+    fn new(want: usize, cx: &Context) -> Self {
+        Self {
+            want,
+            start: cx.ledger.produced(),
+        }
+    }
+
+    fn bytes(&self, rows: &[Row], cx: &Context) -> usize {
+        rows.first().map_or(0, |row| {
+            rows.len() * size_of_val(&**row) + cx.ledger.produced().wrapping_sub(self.start)
+        })
+    }
+
+    fn has_room(&self, rows: &[Row], cx: &Context) -> bool {
+        rows.len() < self.want && self.bytes(rows, cx) < BATCH_BYTES
+    }
 }
 
 fn start(node: &Node, seed: Row) -> Box<dyn Operator> {
@@ -169,6 +198,7 @@ struct Scratch {
     outer: BTreeMap<usize, Value>,
     outcomes: BTreeMap<usize, subquery::Outcome>,
     tables: BTreeMap<usize, sets::Table>,
+    lists: BTreeMap<usize, lists::List>,
 }
 
 fn scratch(cx: &Context) -> Option<&Scratch> {
@@ -183,7 +213,7 @@ fn scratch_mut(cx: &mut Context) -> &mut Scratch {
         .expect("only the executor fills the scratch slot")
 }
 
-/// Evaluates expressions. Computed values can be large, so even those of one batch count.
+/// Evaluates expressions. The computed values of a row must fit in memory together.
 async fn eval_counted(
     exprs: &[Expr],
     row: &[Value],
@@ -199,6 +229,9 @@ async fn eval_counted(
                 .grow(value.memory_size())?;
         }
         values.push(value);
+    }
+    if let Some(memory) = memory {
+        memory.clear();
     }
     Ok(values)
 }
@@ -227,7 +260,9 @@ async fn encode(
         let value = key.expr.eval(row, cx).await?;
         has_null |= value.is_null();
         key::write(key.ty, &value, key.order, bytes);
+        budget::reserve(2 * bytes.len())?;
     }
+    budget::spend(bytes.len())?;
     Ok(has_null)
 }
 
@@ -251,6 +286,8 @@ struct Input {
     rows: VecDeque<Row>,
     /// The size of the previous request. Requests double, in case most rows are rejected.
     last_want: usize,
+    /// Counts the small values of the rows, which may wait here for as long as a cursor is open.
+    memory: Option<Charge>,
 }
 
 impl Input {
@@ -259,6 +296,7 @@ impl Input {
             operator: start(node, seed),
             rows: VecDeque::new(),
             last_want: 0,
+            memory: None,
         }
     }
 
@@ -267,8 +305,15 @@ impl Input {
         if self.rows.is_empty() {
             cx.checkpoint().await?;
             self.last_want = want.max(self.last_want * 2).min(BATCH_ROWS);
-            let rows = self.operator.next(cx, self.last_want).await?;
-            self.rows = rows.unwrap_or_default().into();
+            self.memory = None;
+            let fill = Fill::new(self.last_want, cx);
+            let rows = self
+                .operator
+                .next(cx, self.last_want)
+                .await?
+                .unwrap_or_default();
+            self.memory = cx.hold(fill.bytes(&rows, cx).min(BATCH_BYTES))?;
+            self.rows = rows.into();
         }
         Ok(!self.rows.is_empty())
     }

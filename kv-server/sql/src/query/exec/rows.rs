@@ -7,7 +7,7 @@ use flotilla_sql_types::{Error, Result, Value, code};
 
 use super::sorter::{Sorter, numbered, restored};
 use super::{
-    BATCH_ROWS, Batch, ENTRY_BYTES, Input, Operator, Row, batch, encode, eval_counted, start,
+    BATCH_ROWS, Batch, ENTRY_BYTES, Fill, Input, Operator, Row, batch, encode, eval_counted, start,
 };
 use crate::query::plan::{self, Expr, Key, Node};
 use crate::txn::{Context, Reservation};
@@ -15,6 +15,8 @@ use crate::txn::{Context, Reservation};
 pub(super) struct Project {
     plan: Arc<plan::Project>,
     input: Box<dyn Operator>,
+    /// The input rows that did not fit in the last batch.
+    rest: Vec<Row>,
 }
 
 impl Project {
@@ -23,6 +25,7 @@ impl Project {
         Self {
             plan: plan.clone(),
             input,
+            rest: Vec::new(),
         }
     }
 }
@@ -30,12 +33,19 @@ impl Project {
 impl Operator for Project {
     fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Batch<'a> {
         Box::pin(async move {
-            let mut rows = self.input.next(cx, want).await?;
-            let mut memory = None;
-            for row in rows.iter_mut().flatten() {
-                *row = eval_counted(&self.plan.outputs, row, &mut memory, cx).await?;
+            let mut rows = std::mem::take(&mut self.rest);
+            if rows.is_empty() {
+                rows = self.input.next(cx, want).await?.unwrap_or_default();
             }
-            Ok(rows)
+            let (fill, mut done, mut memory) = (Fill::new(want, cx), 0, None);
+            while fill.has_room(&rows[..done], cx)
+                && let Some(row) = rows.get_mut(done)
+            {
+                *row = eval_counted(&self.plan.outputs, row, &mut memory, cx).await?;
+                done += 1;
+            }
+            self.rest = rows.split_off(done);
+            Ok(batch(rows))
         })
     }
 
@@ -62,7 +72,8 @@ impl Operator for Filter {
     fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Batch<'a> {
         Box::pin(async move {
             let mut rows = Vec::new();
-            while rows.len() < want
+            let fill = Fill::new(want, cx);
+            while fill.has_room(&rows, cx)
                 && let Some(row) = self.input.row(cx, want).await?
             {
                 if self.plan.1.is_true(&row, cx).await? {
@@ -79,6 +90,8 @@ type ComputePlan = Arc<(Node, Vec<(usize, Expr)>)>;
 pub(super) struct Compute {
     plan: ComputePlan,
     input: Box<dyn Operator>,
+    /// The input rows that did not fit in the last batch.
+    rest: Vec<Row>,
 }
 
 impl Compute {
@@ -86,6 +99,7 @@ impl Compute {
         Self {
             plan: plan.clone(),
             input: start(&plan.0, seed),
+            rest: Vec::new(),
         }
     }
 }
@@ -93,13 +107,21 @@ impl Compute {
 impl Operator for Compute {
     fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Batch<'a> {
         Box::pin(async move {
-            let mut rows = self.input.next(cx, want).await?;
-            for row in rows.iter_mut().flatten() {
+            let mut rows = std::mem::take(&mut self.rest);
+            if rows.is_empty() {
+                rows = self.input.next(cx, want).await?.unwrap_or_default();
+            }
+            let (fill, mut done) = (Fill::new(want, cx), 0);
+            while fill.has_room(&rows[..done], cx)
+                && let Some(row) = rows.get_mut(done)
+            {
                 for (slot, expr) in &self.plan.1 {
                     row[*slot] = expr.eval(row, cx).await?;
                 }
+                done += 1;
             }
-            Ok(rows)
+            self.rest = rows.split_off(done);
+            Ok(batch(rows))
         })
     }
 }
@@ -242,7 +264,8 @@ impl Operator for Unique {
     fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Batch<'a> {
         Box::pin(async move {
             let (mut rows, mut key) = (Vec::new(), Vec::new());
-            while rows.len() < want
+            let fill = Fill::new(want, cx);
+            while fill.has_room(&rows, cx)
                 && let Some(row) = self.input.row(cx, want).await?
             {
                 encode(&self.plan.1, &row, cx, &mut key).await?;

@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use flotilla_sql_store::{Direction, KEY_BYTES_MAX, Span};
-use flotilla_sql_types::{Error, Result, Value, code, key, row};
+use flotilla_sql_types::{Error, Result, Value, budget, code, key, row};
 
-use super::{BATCH_ROWS, Batch, ENTRY_BYTES, Operator, Row, batch, passes, pushdown};
+use super::{BATCH_ROWS, Batch, ENTRY_BYTES, Fill, Operator, Row, batch, passes, pushdown};
 use crate::query::plan::{self, Probe};
 use crate::schema::keys::PREFIX_BYTES;
 use crate::schema::{Part, keys};
-use crate::txn::{Context, Reservation};
+use crate::txn::{Charge, Context, Reservation};
 
 /// The most keys of one page.
 const PAGE_KEYS_MAX: usize = 8192;
@@ -27,6 +27,10 @@ pub(super) struct Scan {
     work: Option<Work>,
     /// Keys and rows that have been read, but not decoded.
     pairs: std::vec::IntoIter<(Bytes, Bytes)>,
+    /// The keys of the rows that the index has named, and that have not been read.
+    row_keys: Vec<Bytes>,
+    /// Counts `pairs`.
+    memory: Option<Charge>,
     page_keys: usize,
     /// Rows whose columns the next ones overwrite.
     spare: Vec<Row>,
@@ -56,6 +60,8 @@ impl Scan {
             seed,
             work: None,
             pairs,
+            row_keys: Vec::new(),
+            memory: None,
             page_keys: 0,
             spare: Vec::new(),
         }
@@ -63,7 +69,13 @@ impl Scan {
 
     /// Reads a page, which may be empty. Returns false at the end.
     async fn read(&mut self, cx: &mut Context, want: usize) -> Result<bool> {
+        self.memory = None;
         let plan = &*self.plan;
+        if !self.row_keys.is_empty() {
+            cx.checkpoint().await?;
+            let pairs = read_rows(plan, &mut self.row_keys, cx).await?;
+            return self.set_page(pairs, cx);
+        }
         let work = match &mut self.work {
             Some(work) => work,
             none => none.insert(Work::new(plan, &self.seed, cx).await?),
@@ -85,17 +97,21 @@ impl Scan {
         self.page_keys = want.max(least).max(self.page_keys * 2).min(most);
         let mut pairs = if plan.access.is_unique {
             let count = self.page_keys.min(BATCH_ROWS).min(work.prefixes.len());
-            let keys: Vec<Bytes> = work.prefixes.drain(..count).map(Bytes::from).collect();
-            let values = cx.get(&keys).await?;
+            let mut keys: Vec<Bytes> = work.prefixes.drain(..count).map(Bytes::from).collect();
+            let values = cx.get_at_least(&keys, 1).await?;
+            for unread in keys.drain(values.len()..).rev() {
+                work.prefixes.push_front(unread.into());
+            }
             let found = keys.into_iter().zip(values);
             found
                 .filter_map(|(key, value)| Some((key, value?)))
                 .collect()
         } else {
             let filter = match plan.access.index {
-                None if self.page_keys >= PUSHDOWN_KEYS_MIN => {
-                    pushdown::encode(plan, &self.seed, cx)
-                }
+                None if self.page_keys >= PUSHDOWN_KEYS_MIN => cx
+                    .cancel
+                    .attempt(|| pushdown::encode(plan, &self.seed, cx))
+                    .unwrap_or_default(),
                 _ => Bytes::new(),
             };
             let direction = plan.access.direction;
@@ -111,8 +127,22 @@ impl Scan {
             }
         };
         if plan.access.index.is_some() {
-            pairs = rows_of_entries(plan, &pairs, cx).await?;
+            let keys = pairs
+                .iter()
+                .map(|(key, value)| plan.table.row_key_of_entry(key, value));
+            self.row_keys = keys.collect::<Result<_>>()?;
+            pairs = read_rows(plan, &mut self.row_keys, cx).await?;
         }
+        self.set_page(pairs, cx)
+    }
+
+    fn set_page(&mut self, pairs: Vec<(Bytes, Bytes)>, cx: &Context) -> Result<bool> {
+        self.memory = cx.hold(
+            pairs
+                .iter()
+                .map(|(key, value)| key.len() + value.len())
+                .sum(),
+        )?;
         self.pairs = pairs.into_iter();
         Ok(true)
     }
@@ -127,7 +157,8 @@ impl Operator for Scan {
         Box::pin(async move {
             let mut rows = Vec::with_capacity(self.spare.len());
 
-            while rows.len() < want {
+            let fill = Fill::new(want, cx);
+            while fill.has_room(&rows, cx) {
                 let Some((key, bytes)) = self.pairs.next() else {
                     if rows.is_empty() && self.read(cx, want).await? {
                         continue;
@@ -135,7 +166,9 @@ impl Operator for Scan {
                     break;
                 };
                 let mut row = self.spare.pop().unwrap_or_else(|| self.seed.clone());
-                decode(&self.plan, &key, &bytes, &mut row)?;
+                decode(&self.plan, &key, &bytes, &mut row, &mut |value| {
+                    cx.ledger.count(value)
+                })?;
                 if passes(self.plan.filter.as_ref(), &row, cx).await? {
                     rows.push(row);
                 } else {
@@ -162,6 +195,9 @@ impl Work {
                 Probe::Value(expr) | Probe::AnyOf(expr) => expr.eval(seed, cx).await?,
             };
             if let Probe::AnyOf(_) = probe {
+                if value.shallow_size() > budget::FREE_BYTES {
+                    cx.cancel.leave_shared_thread().await?;
+                }
                 let memory = memory.get_or_insert_with(|| cx.reservation());
                 prefixes = extend_by_each(&prefixes, part, &value, memory)?;
             } else if value.is_null() && matches!(probe, Probe::Value(_)) {
@@ -319,6 +355,7 @@ fn extend_by_each(
         .filter(|v| !v.is_null())
     {
         for prefix in prefixes {
+            value.spend()?;
             let mut key = prefix.clone();
             key::write(part.ty, value, part.order, &mut key);
             if key.len() <= KEY_BYTES_MAX {
@@ -327,24 +364,20 @@ fn extend_by_each(
             }
         }
     }
-    extended.sort_unstable();
+    budget::sort_by(&mut extended, &Vec::cmp)?;
     extended.dedup();
     Ok(extended)
 }
 
-async fn rows_of_entries(
+/// Takes the first of the keys that an index has named, and reads their rows.
+async fn read_rows(
     plan: &plan::Scan,
-    entries: &[(Bytes, Bytes)],
+    keys: &mut Vec<Bytes>,
     cx: &mut Context,
 ) -> Result<Vec<(Bytes, Bytes)>> {
-    let table = &plan.table;
-    let keys = entries
-        .iter()
-        .map(|(key, value)| table.row_key_of_entry(key, value));
-    let keys = keys.collect::<Result<Vec<_>>>()?;
-    let values = cx.get(&keys).await?;
+    let values = cx.get_at_least(keys, 1).await?;
     let pairs = keys
-        .into_iter()
+        .drain(..values.len())
         .zip(values)
         .map(|(key, value)| Some((key, value?)));
     pairs.collect::<Option<_>>().ok_or_else(|| {
@@ -354,12 +387,19 @@ async fn rows_of_entries(
     })
 }
 
-/// Fills the slots of a table from a stored row.
-pub(super) fn decode(plan: &plan::Scan, key: &[u8], bytes: &[u8], row: &mut [Value]) -> Result<()> {
+/// Fills the slots of a table from a stored row, and passes each value to `count`.
+pub(super) fn decode(
+    plan: &plan::Scan,
+    key: &[u8],
+    bytes: &[u8],
+    row: &mut [Value],
+    count: &mut impl FnMut(&Value) -> Result<()>,
+) -> Result<()> {
     if !plan.columns.is_empty() {
         let stored = row::Row::new(bytes)?;
         for &position in &plan.columns {
             row[plan.base + position] = plan.table.read_column(&stored, position)?;
+            count(&row[plan.base + position])?;
         }
     }
     if plan.needs_key {
@@ -416,8 +456,11 @@ pub(super) fn read_now(
         return Some(Ok(None));
     };
     let compute = || {
+        let _frame = budget::frame();
         let mut row = vec![Value::Null; project.width];
-        decode(plan, &key, &bytes, &mut row)?;
+        decode(plan, &key, &bytes, &mut row, &mut |value| {
+            budget::allocate(value.owned_size())
+        })?;
         if let Some(filter) = &plan.filter
             && filter.eval_now(&row, cx)?.as_bool() != Some(true)
         {
@@ -445,6 +488,8 @@ pub(super) async fn read_point(
     let Some(bytes) = cx.get(std::slice::from_ref(&key)).await?.pop().flatten() else {
         return Ok(None);
     };
-    decode(plan, &key, &bytes, &mut row)?;
+    decode(plan, &key, &bytes, &mut row, &mut |value| {
+        cx.ledger.count(value)
+    })?;
     Ok(passes(plan.filter.as_ref(), &row, cx).await?.then_some(row))
 }

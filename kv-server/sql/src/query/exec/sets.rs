@@ -8,16 +8,17 @@ use flotilla_sql_types::{Result, Type, Value};
 
 use super::rows::{FirstRows, Seen};
 use super::sorter::Sorter;
-use super::{BATCH_ROWS, Batch, Input, Operator, Row, batch, scratch_mut, start};
+use super::{BATCH_ROWS, Batch, Fill, Input, Operator, Row, batch, scratch_mut, start};
 use crate::query::plan::{self, Node};
 use crate::txn::{Context, Reservation};
 
-fn row_key(types: &[Type], row: &[Value]) -> Vec<u8> {
+fn row_key(types: &[Type], row: &[Value]) -> Result<Vec<u8>> {
+    Value::reserve_copies(row)?;
     let mut bytes = Vec::new();
     for (ty, value) in types.iter().zip(row) {
         key::write(*ty, value, Order::ASCENDING, &mut bytes);
     }
-    bytes
+    Ok(bytes)
 }
 
 pub(super) struct Append {
@@ -87,16 +88,17 @@ impl SetOperation {
                     Input::new(&plan.right, Vec::new()),
                 );
                 while let Some(row) = self.input.row(cx, BATCH_ROWS).await? {
-                    left.push(row_key(&plan.types, &row), row, cx)?;
+                    left.push(row_key(&plan.types, &row)?, row, cx)?;
                 }
                 while let Some(row) = other.row(cx, BATCH_ROWS).await? {
-                    right.push(row_key(&plan.types, &row), Vec::new(), cx)?;
+                    right.push(row_key(&plan.types, &row)?, Vec::new(), cx)?;
                 }
                 none.insert([left, right])
             }
         };
         let mut rows = Vec::new();
-        while rows.len() < want
+        let fill = Fill::new(want, cx);
+        while fill.has_room(&rows, cx)
             && let Some((key, row)) = left.pop(cx)?
         {
             cx.checkpoint().await?;
@@ -105,6 +107,7 @@ impl SetOperation {
             }
             while !plan.is_all && left.pop_equal(&key, cx)?.is_some() {}
             if right.pop_equal(&key, cx)?.is_some() == (plan.operator == SetOperator::Intersect) {
+                cx.ledger.count_row(&row)?;
                 rows.push(row);
             }
         }
@@ -119,12 +122,13 @@ impl Operator for SetOperation {
         }
         Box::pin(async move {
             let mut rows = Vec::new();
-            while rows.len() < want
+            let fill = Fill::new(want, cx);
+            while fill.has_room(&rows, cx)
                 && let Some(row) = self.input.row(cx, want).await?
             {
                 rows.extend(
                     self.first
-                        .offer(&row_key(&self.plan.types, &row), row, cx)?,
+                        .offer(&row_key(&self.plan.types, &row)?, row, cx)?,
                 );
             }
             if rows.is_empty() {
@@ -291,7 +295,7 @@ impl Operator for Recursive {
                 let mut rows = Vec::with_capacity(found.len());
                 for row in found {
                     match &self.plan.distinct {
-                        Some(types) if !self.seen.insert(&row_key(types, &row), cx)? => {}
+                        Some(types) if !self.seen.insert(&row_key(types, &row)?, cx)? => {}
                         _ => rows.push(row),
                     }
                 }

@@ -7,10 +7,12 @@ use std::collections::BinaryHeap;
 use std::io::{self, SeekFrom};
 use std::sync::Arc;
 
-use flotilla_sql_types::{Error, Record, Result, Type, Value, code, from_binary, write_binary};
+use flotilla_sql_types::{
+    Error, Record, Result, Type, Value, budget, code, from_binary, write_binary,
+};
 
-use super::{ENTRY_BYTES, Row, size_of_row};
-use crate::txn::{Context, Reservation, SpillFile};
+use super::{ENTRY_BYTES, Fill, Row, size_of_row};
+use crate::txn::{Charge, Context, Reservation, SpillFile};
 
 pub(super) type Entry = (Vec<u8>, Row);
 
@@ -36,10 +38,16 @@ struct Run {
     used: usize,
     /// The row of its key in `heads`.
     row: Row,
+    /// Counts that row and key.
+    memory: Option<Charge>,
 }
 
 fn size((key, row): &Entry) -> usize {
     key.len() + ENTRY_BYTES + size_of_row(row)
+}
+
+pub(super) fn sort(entries: &mut [Entry]) -> Result<()> {
+    budget::sort_by(entries, &|a, b| a.0.cmp(&b.0))
 }
 
 fn file_error(error: io::Error) -> Error {
@@ -71,7 +79,9 @@ impl Sorter {
 
     pub(super) fn push(&mut self, key: Vec<u8>, row: Row, cx: &Context) -> Result<()> {
         let entry = (key, row);
-        self.memory.grow(size(&entry))?;
+        let bytes = size(&entry);
+        self.memory.grow(bytes)?;
+        budget::spend(bytes)?;
         self.entries.push(entry);
         if self.memory.should_spill(cx) {
             self.write_run(cx)
@@ -85,7 +95,7 @@ impl Sorter {
         if self.entries.len() / 2 <= rows_max {
             return Ok(None);
         }
-        self.entries.sort_by(|a, b| a.0.cmp(&b.0));
+        sort(&mut self.entries)?;
         self.entries.truncate(rows_max);
         self.memory.clear();
         self.memory.grow(self.entries.iter().map(size).sum())?;
@@ -98,7 +108,7 @@ impl Sorter {
             (none, Some(open)) => none.insert(open().map_err(file_error)?),
             (None, None) => return Ok(()),
         };
-        self.entries.sort_by(|a, b| a.0.cmp(&b.0));
+        sort(&mut self.entries)?;
         let (start, mut out) = (self.runs.last().map_or(0, |run| run.end), Vec::new());
         let (mut end, count) = (start, self.entries.len());
         for ((key, row), number) in self.entries.drain(..).zip(1..) {
@@ -108,6 +118,7 @@ impl Sorter {
             });
             if out.len() >= cx.spill_buffer_bytes() || number == count {
                 file.write_all(&out).map_err(file_error)?;
+                budget::spend(out.len())?;
                 end += out.len() as u64;
                 out.clear();
             }
@@ -130,7 +141,7 @@ impl Sorter {
                 self.memory
                     .grow(self.runs.len() * cx.spill_buffer_bytes())?;
             }
-            self.entries.sort_by(|a, b| a.0.cmp(&b.0));
+            sort(&mut self.entries)?;
             self.entries.reverse();
             self.heads = Some(BinaryHeap::new());
             (0..self.runs.len()).try_for_each(|run| self.advance(run, cx))?;
@@ -149,6 +160,7 @@ impl Sorter {
     }
 
     pub(super) fn pop(&mut self, cx: &Context) -> Result<Option<Entry>> {
+        budget::spend(budget::STEP)?;
         self.peek(cx)?;
         let Some(Reverse((key, run))) = self.heads.as_mut().and_then(BinaryHeap::pop) else {
             return Ok(self.entries.pop());
@@ -167,11 +179,15 @@ impl Sorter {
     }
 
     /// The next rows as a result of an operator.
-    pub(super) fn take(&mut self, want: usize, cx: &Context) -> Result<Option<Vec<Row>>> {
-        let rows = std::iter::from_fn(|| self.pop(cx).transpose())
-            .take(want)
-            .map(|entry| entry.map(|entry| entry.1));
-        rows.collect::<Result<_>>().map(super::batch)
+    pub(super) fn take(&mut self, want: usize, cx: &mut Context) -> Result<Option<Vec<Row>>> {
+        let (fill, mut rows) = (Fill::new(want, cx), Vec::new());
+        while fill.has_room(&rows, cx)
+            && let Some((_, row)) = self.pop(cx)?
+        {
+            cx.ledger.count_row(&row)?;
+            rows.push(row);
+        }
+        Ok(super::batch(rows))
     }
 
     fn advance(&mut self, number: usize, cx: &Context) -> Result<()> {
@@ -183,11 +199,17 @@ impl Sorter {
         loop {
             let mut rest = &run.buffer[run.used..];
             if let Some(mut entry) = frame(&mut rest) {
+                let length = entry.len();
                 heads.push(Reverse((
                     frame(&mut entry).ok_or_else(damaged)?.to_vec(),
                     number,
                 )));
                 (run.row, run.used) = (read_values(entry)?, run.buffer.len() - rest.len());
+                run.memory = None;
+                run.memory = cx.hold(length.max(size_of_row(&run.row)))?;
+                if length > cx.spill_buffer_bytes() {
+                    run.buffer = run.buffer.split_off(std::mem::take(&mut run.used));
+                }
                 return Ok(());
             } else if run.start == run.end {
                 return if run.used == run.buffer.len() {
@@ -206,6 +228,7 @@ impl Sorter {
                 .and_then(|_| file.read_exact(&mut run.buffer[kept..]))
                 .map_err(file_error)?;
             run.start += more;
+            budget::spend(more as usize)?;
         }
     }
 }

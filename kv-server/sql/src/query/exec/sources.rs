@@ -2,9 +2,12 @@
 
 use std::sync::Arc;
 
-use flotilla_sql_types::{Record, Result, Value};
+use flotilla_sql_types::{Record, Result, Value, budget};
 
-use super::{Batch, Input, Operator, Row, batch, eval_all, eval_counted, scratch_mut, start};
+use super::{
+    BATCH_BYTES, Batch, ENTRY_BYTES, Fill, Input, Operator, Row, batch, eval_all, eval_counted,
+    scratch_mut, start,
+};
 use crate::query::plan::{self, Expr, Node, SetCall, SetFunction};
 use crate::txn::Context;
 
@@ -36,7 +39,10 @@ impl Operator for Values {
     fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Batch<'a> {
         Box::pin(async move {
             let (mut rows, mut memory) = (Vec::new(), None);
-            for exprs in self.plan[self.done..].iter().take(want) {
+            let fill = Fill::new(want, cx);
+            while fill.has_room(&rows, cx)
+                && let Some(exprs) = self.plan.get(self.done + rows.len())
+            {
                 rows.push(eval_counted(exprs, &[], &mut memory, cx).await?);
             }
             self.done += rows.len();
@@ -48,7 +54,22 @@ impl Operator for Values {
 async fn call(call: &SetCall, row: &[Value], cx: &mut Context) -> Result<Rows> {
     let values = eval_all(&call.arguments, row, cx).await?;
     let rows = match (&call.function, values.first().and_then(Value::as_int)) {
-        (SetFunction::Builtin(function), _) => return function.call(&values, &cx.types),
+        (SetFunction::Builtin(function), _) => {
+            let rows = cx
+                .cancel
+                .compute(|| function.call(&values, &cx.types))
+                .await?;
+            // Some functions compute all their rows at once, from copies of their arguments.
+            let copies: usize = values.iter().map(Value::shallow_size).sum();
+            return Ok(
+                match cx.hold(copies + rows.size_hint().0 * 2 * ENTRY_BYTES)? {
+                    Some(memory) => Box::new(rows.inspect(move |_| {
+                        let _held = &memory;
+                    })),
+                    None => rows,
+                },
+            );
+        }
         (SetFunction::Ranges, Some(table)) => cx.table_ranges(table).await?,
         (SetFunction::Sequence, Some(oid)) => {
             let sequence = cx.sequence(oid)?;
@@ -82,11 +103,18 @@ impl Operator for Function {
     fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Batch<'a> {
         Box::pin(async move {
             cx.checkpoint().await?;
-            let rows = match &mut self.rows {
+            let source = match &mut self.rows {
                 Some(rows) => rows,
                 none => none.insert(Box::new(call(&self.plan, &[], cx).await?.fuse())),
             };
-            rows.take(want).collect::<Result<_>>().map(batch)
+            let (fill, mut rows) = (Fill::new(want, cx), Vec::new());
+            while fill.has_room(&rows, cx)
+                && let Some(row) = source.next().transpose()?
+            {
+                cx.ledger.count_row(&row)?;
+                rows.push(row);
+            }
+            Ok(batch(rows))
         })
     }
 }
@@ -120,6 +148,8 @@ impl Operator for Source {
                 }
             }
             let count = self.count.get_or_insert(0);
+            let want = want.min(1 + BATCH_BYTES / size_of_val(&*self.seed).max(1));
+            budget::spend(want * self.seed.len())?;
             let mut rows = self.input.next(cx, want).await?;
             for row in rows.iter_mut().flatten() {
                 let mut values = std::mem::replace(row, self.seed.clone());
@@ -157,7 +187,8 @@ impl Operator for ProjectSet {
         Box::pin(async move {
             cx.checkpoint().await?;
             let mut rows = Vec::new();
-            while rows.len() < want {
+            let fill = Fill::new(want, cx);
+            while fill.has_room(&rows, cx) {
                 let Some((row, sets)) = &mut self.current else {
                     let Some(row) = self.input.row(cx, want).await? else {
                         break;
@@ -182,6 +213,7 @@ impl Operator for ProjectSet {
                             });
                     has_any |= value.is_some();
                     row[*slot] = value.unwrap_or_default();
+                    cx.ledger.count(&row[*slot])?;
                 }
                 if has_any {
                     rows.push(row.clone());

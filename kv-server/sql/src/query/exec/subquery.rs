@@ -49,6 +49,7 @@ impl Outcome {
             return Ok(self.value.clone());
         };
         if let Some(keys) = self.keys.as_ref().filter(|_| !values.is_empty()) {
+            Value::reserve_copies(left)?;
             match hash_key(tests, left) {
                 Some(key) if keys.contains(&key) => return Ok(Value::Bool(true)),
                 Some(_) if !self.has_nulls => return Ok(Value::Bool(false)),

@@ -6,8 +6,9 @@ use std::sync::Arc;
 
 use flotilla_sql_syntax::ast::{Exclusion, FrameUnit};
 use flotilla_sql_types::functions::{Accumulator, Aggregate};
-use flotilla_sql_types::{Error, Result, Value, code, key};
+use flotilla_sql_types::{Error, Result, Value, budget, code, key};
 
+use super::aggregate::has_long_number;
 use super::{BATCH_ROWS, Batch, Input, Operator, Row, encode, eval_all, passes, take};
 use crate::query::plan::{self, Builtin, Node, WindowCall, WindowFunction};
 use crate::txn::{Context, Reservation};
@@ -233,11 +234,17 @@ impl Partition {
             let row = &self.rows[at];
             if passes(call.filter.as_ref(), row, cx).await? {
                 let values = eval_all(&call.arguments, row, cx).await?;
+                if has_long_number(&values) {
+                    cx.cancel.leave_shared_thread().await?;
+                }
+                budget::spend(budget::STEP)?;
                 function.add(state, &values, &cx.types)?;
             }
         }
         *added = frame;
-        function.finish(state, &cx.types)
+        cx.cancel
+            .compute(|| function.finish(state, &cx.types))
+            .await
     }
 
     async fn builtin(

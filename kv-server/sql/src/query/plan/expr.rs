@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use flotilla_sql_types::cast::Cast;
 use flotilla_sql_types::functions::{Function, Volatility};
-use flotilla_sql_types::{Error, Modifier, Shape, Type, Value, compare};
+use flotilla_sql_types::{Error, Modifier, Shape, Type, Value, budget, compare};
 
 use super::{CatalogFunction, Node};
 use crate::txn::SessionFunction;
@@ -82,7 +82,7 @@ pub(crate) enum Op {
     /// A field of a record, by its position.
     Field(usize),
     /// `value operator ANY (array)`, or `ALL` if the flag is set.
-    Quantified(Box<Op>, bool),
+    Quantified(Arc<Op>, bool),
     /// The operands are the left side of [`SubqueryKind::Quantified`], then the captured values.
     Subquery(Arc<Subquery>),
     /// The rows of an uncorrelated `IN` subquery as an array, from the same run as its test.
@@ -192,7 +192,8 @@ impl Op {
             Self::Call(callee) => callee.0.volatility,
             Self::Session(_, volatility) => *volatility,
             Self::Cast(cast) if !cast.is_immutable() => Volatility::Stable,
-            Self::Distinct(test) | Self::Quantified(test, _) => test.volatility(),
+            Self::Distinct(test) => test.volatility(),
+            Self::Quantified(test, _) => test.volatility(),
             Self::Subquery(query) if query.is_correlated && query.is_volatile => {
                 Volatility::Volatile
             }
@@ -334,6 +335,7 @@ impl Expr {
     /// Whether `predicate` is certain to hold where this condition does.
     pub(crate) fn implies(&self, predicate: &Self) -> bool {
         match (self, predicate) {
+            _ if budget::spend(budget::STEP).is_err() => false,
             _ if self == predicate => true,
             (_, Self::Apply(Op::And, all)) => all.iter().all(|p| self.implies(p)),
             (Self::Apply(Op::Or, any), _) => any.iter().all(|e| e.implies(predicate)),

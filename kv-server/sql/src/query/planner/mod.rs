@@ -10,8 +10,8 @@ mod select;
 use std::ops::Range;
 use std::sync::Arc;
 
-use flotilla_sql_types::Value;
 use flotilla_sql_types::key::Order;
+use flotilla_sql_types::{Error, Value, budget};
 
 use super::plan::{
     AggregateCall, Comparison, Expr, HashJoin, Key, Limit, NestedLoop, Node, Op, Source,
@@ -193,6 +193,9 @@ pub(super) struct Planner {
 impl Planner {
     /// The plan of a group, and whether its rows have the wanted order.
     pub(super) fn group(&self, group: Group, wanted: Wanted<'_>) -> (Node, bool) {
+        if let Err(error) = budget::spend(budget::STEP * group.conditions.len()) {
+            return interrupted(error);
+        }
         let all = group.slots();
         let Group {
             mut items,
@@ -236,6 +239,9 @@ impl Planner {
         let (mut rows, mut filled) = ((!wanted.is_limited).then_some(1.0), None);
         let has_order = !wanted.keys.is_empty();
         while !items.is_empty() {
+            if let Err(error) = budget::check() {
+                return interrupted(error);
+            }
             let wanted = if plan.is_none() {
                 wanted
             } else {
@@ -447,6 +453,14 @@ impl Planner {
                 _ => return None,
             };
             let expr = call.arguments.first()?.clone();
+            let count_node = &mut |_: &Expr| budget::allocate(size_of::<Expr>()).is_err();
+            if group
+                .conditions
+                .iter()
+                .any(|condition| condition.any(count_node))
+            {
+                return None;
+            }
             let mut conditions = group.conditions.clone();
             conditions.push(expr.clone().not_null());
             let order = Order {
@@ -484,6 +498,14 @@ impl Planner {
     }
 }
 
+/// Stands for the rest of a plan whose statement was cancelled.
+fn interrupted(error: Error) -> (Node, bool) {
+    (
+        Node::Seed.filter(vec![Expr::Apply(Op::Fail(error), Vec::new())]),
+        true,
+    )
+}
+
 /// The position of the item to join next.
 fn next_item(
     items: &[Item],
@@ -495,6 +517,9 @@ fn next_item(
     let is_first = !is_joined.contains(&true);
     let mut best = (0, f64::MAX);
     for (position, item) in items.iter().enumerate() {
+        if budget::check().is_err() {
+            break;
+        }
         if item.lateral_slots().iter().any(|slot| is_missing[*slot]) {
             continue;
         }

@@ -1,0 +1,25 @@
+//! The memory that parsing a text takes, known before the parser allocates any.
+
+use crate::ast::{Expr, Query, Select, Statement};
+use crate::lexer::{Kind, Lexer, Token};
+
+/// For each token an upper estimate of the bytes that it adds to the syntax tree, and those that only the parser needs.
+#[doc(hidden)]
+pub fn token_sizes(text: &str) -> impl Iterator<Item = (usize, usize)> {
+    Lexer::new(text).map(|token| {
+        let word = &text.as_bytes()[token.start..token.end];
+        let is_query = || {
+            ["select", "values", "table"]
+                .iter()
+                .any(|start| word.eq_ignore_ascii_case(start.as_bytes()))
+        };
+        let node = match (token.kind, word) {
+            (_, b";") => 2 * size_of::<Statement>(),
+            (_, b"," | b")" | b"]") => 0,
+            (Kind::Word, _) if is_query() => size_of::<Query>() + size_of::<Select>(),
+            (Kind::Word | Kind::QuotedName, _) => 2 * size_of::<Expr>() + 64,
+            _ => size_of::<Expr>(),
+        };
+        (node + word.len(), 2 * (size_of::<Token>() + word.len()))
+    })
+}

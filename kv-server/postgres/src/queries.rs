@@ -15,7 +15,7 @@ use flotilla_sql::types::{self, Error, Result, Type, Value, code};
 use flotilla_sql::{Access, Progress, Session, Status};
 use tokio::time::{Instant, sleep};
 
-use crate::decode::{self, Bind, HEADER_BYTES, MESSAGE_BYTES_MAX, Message, Target, violation};
+use crate::decode::{self, Bind, MESSAGE_BYTES_MAX, Message, Target, violation};
 use crate::encode::Output;
 use crate::events::Events;
 use crate::lookahead;
@@ -71,8 +71,8 @@ impl<'a> Queries<'a> {
         output: &'a mut Output,
         registry: &'a Registry,
         owner: Owner<'a>,
+        events: Arc<Events>,
     ) -> Self {
-        let events = Events::new(session.events(), socket.handle.waker.clone());
         Self {
             session,
             socket,
@@ -86,7 +86,7 @@ impl<'a> Queries<'a> {
             is_describe_next: false,
             formats: BTreeMap::new(),
             texts: Texts::default(),
-            events: Arc::new(events),
+            events,
         }
     }
 
@@ -114,7 +114,11 @@ impl<'a> Queries<'a> {
             }
             self.refresh_access()?;
             let mut text = "";
-            let outcome = match decode::message(kind, &frame[HEADER_BYTES..]) {
+            let outcome = match self
+                .socket
+                .body(&frame)
+                .and_then(|body| decode::message(kind, body))
+            {
                 Ok(None) => return Err(violation(format!("invalid frontend message type {kind}"))),
                 Ok(Some(Message::Terminate)) => return Ok(()),
                 Ok(Some(message)) => {
@@ -265,7 +269,7 @@ impl<'a> Queries<'a> {
                 self.output.raw(b'1', &[]);
             }
             Message::Bind(bind) => {
-                self.bind(&bind)?;
+                self.bind(&bind).await?;
                 if !self
                     .socket
                     .peek(|input| lookahead::executes(input, bind.portal))
@@ -328,7 +332,7 @@ impl<'a> Queries<'a> {
         }
     }
 
-    fn bind(&mut self, bind: &Bind<'_>) -> Result<()> {
+    async fn bind(&mut self, bind: &Bind<'_>) -> Result<()> {
         let description = self.session.statement(bind.statement)?;
         let (given, required) = (bind.parameters.len(), description.parameters.len());
         if given != required {
@@ -354,15 +358,23 @@ impl<'a> Queries<'a> {
             .zip(&description.parameters)
             .enumerate()
         {
-            let (is_binary, context) =
-                (bind.parameter_formats.is_binary(at), self.session.context());
-            let mut value = parameter(*ty, *bytes, is_binary, context);
-            if value.is_err()
+            let is_binary = bind.parameter_formats.is_binary(at);
+            let decode = |context: &types::Context| parameter(*ty, *bytes, is_binary, context);
+            let mut value = match may_be_large(*ty, bytes.unwrap_or_default()) {
+                true => self.session.decode(&decode).await,
+                false => decode(self.session.context()),
+            };
+            if value
+                .as_ref()
+                .is_err_and(|error| error.code == code::FEATURE_NOT_SUPPORTED)
                 && is_binary
                 && self.session.ignores_bounds(bind.statement, at)
                 && let Some(array) = bytes.and_then(with_lower_bound_1)
             {
-                value = types::from_binary(*ty, &array);
+                value = self
+                    .session
+                    .decode(&|_| types::from_binary(*ty, &array))
+                    .await;
             }
             values.push(value.map_err(|error| match bind.portal {
                 "" => error.context(format!("unnamed portal parameter ${}", at + 1)),
@@ -392,6 +404,13 @@ fn with_lower_bound_1(array: &[u8]) -> Option<Vec<u8>> {
     // The header has the dimensions, the flags, the type, the length and the lower bound.
     let elements = array.get(20..).filter(|_| array.starts_with(&ONE))?;
     Some([&array[..16], &ONE, elements].concat())
+}
+
+/// A short number such as `1e99999` is large, also within an array or a document.
+fn may_be_large(ty: Type, bytes: &[u8]) -> bool {
+    const SHORT_BYTES_MAX: usize = 1 << 10;
+    bytes.len() > SHORT_BYTES_MAX
+        || matches!(ty.element().unwrap_or(ty), Type::NUMERIC | Type::JSONB)
 }
 
 fn parameter(

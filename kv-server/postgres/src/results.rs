@@ -7,7 +7,7 @@ use flotilla_sql::store::Pending;
 use flotilla_sql::types::{Context, Error, Result, Value, code};
 use flotilla_sql::{Client, Column, Notice, Severity};
 
-use crate::decode::{self, HEADER_BYTES, MESSAGE_BYTES_MAX, violation};
+use crate::decode::{self, MESSAGE_BYTES_MAX, violation};
 use crate::encode::Output;
 use crate::socket::Socket;
 
@@ -28,7 +28,7 @@ impl Results<'_> {
         self.socket.send(self.output).await?;
         loop {
             let frame = self.socket.frame(true, MESSAGE_BYTES_MAX).await?;
-            let body = frame.slice(HEADER_BYTES..);
+            let body = frame.slice_ref(self.socket.body(&frame)?);
             match frame[0] {
                 b'd' => return Ok(Some(body)),
                 b'c' => return Ok(None),

@@ -15,7 +15,9 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::decode::{self, First, STARTUP_BYTES_MAX, violation};
 use crate::encode::Output;
+use crate::events::Events;
 use crate::login::{Logins, Transport};
+use crate::pool::Pool;
 use crate::queries::{Owner, Queries};
 use crate::registry::{Handle, Registry, process_id};
 use crate::slow::SlowStatement;
@@ -42,6 +44,7 @@ pub struct Server(Arc<Shared>);
 struct Shared {
     engine: Engine,
     logins: Logins,
+    pool: Pool,
     registry: Arc<Registry>,
     client_cert_auth: bool,
     /// Starts [`follow_users`] with the first session.
@@ -68,6 +71,7 @@ impl Server {
         Self(Arc::new(Shared {
             engine,
             logins: Logins::new(users),
+            pool: Pool::new(),
             registry,
             client_cert_auth: options.client_cert_auth,
             follower: Once::new(),
@@ -217,6 +221,7 @@ impl Shared {
             }
             _ => {}
         }
+        let socket = Arc::new(socket);
         let outcome = async {
             match first? {
                 First::Startup {
@@ -245,13 +250,15 @@ impl Shared {
             }
             _ => {}
         }
-        socket.close(&output).await;
+        if let Some(socket) = Arc::into_inner(socket) {
+            socket.close(&output).await;
+        }
     }
 
     /// Runs the session of a client that has logged in. Its locks are released when this returns.
     async fn session(
         self: &Arc<Self>,
-        socket: &Socket,
+        socket: &Arc<Socket>,
         output: &mut Output,
         request: Request,
         user: Option<Arc<str>>,
@@ -279,14 +286,41 @@ impl Shared {
         let session = self.engine.connect(startup).await?;
         socket.handle.attach(session.cancel());
         output.raw(b'K', &registration.key.to_be_bytes());
-        let owner = Owner {
-            users,
-            user,
-            database,
+        let cancel = session.cancel();
+        socket.count_input(cancel.charge(0)?);
+        let events = Arc::new(Events::new(session.events(), socket.handle.waker.clone()));
+        let served = {
+            let (shared, socket, events) =
+                (Arc::clone(self), Arc::clone(socket), Arc::clone(&events));
+            let mut output = std::mem::take(output);
+            Box::pin(async move {
+                let owner = Owner {
+                    users: &*shared.logins.users,
+                    user,
+                    database,
+                };
+                let result = Queries::new(
+                    session,
+                    &socket,
+                    &mut output,
+                    &shared.registry,
+                    owner,
+                    events,
+                )
+                .run()
+                .await;
+                (output, result)
+            })
         };
-        Queries::new(session, socket, output, &self.registry, owner)
-            .run()
-            .await
+        let watch = || {
+            if let Err(reason) = events.collect_if_woken() {
+                socket.handle.end(reason);
+            }
+            socket.read_ahead() || socket.handle.check().is_err()
+        };
+        let result;
+        (*output, result) = self.pool.run(served, &cancel, &watch).await;
+        result
     }
 }
 

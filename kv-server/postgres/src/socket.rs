@@ -8,12 +8,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
+use flotilla_sql::Charge;
 use flotilla_sql::types::{Error, Result, code};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Sleep, sleep, timeout};
 
-use crate::decode::frame_bytes;
+use crate::decode::{HEADER_BYTES, frame_bytes};
 use crate::encode::Output;
 use crate::registry::{Handle, lock};
 
@@ -33,7 +34,7 @@ pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
 pub(crate) struct Socket {
-    /// Only the connection's task locks it: for the statement, and for the watch beside it.
+    /// The statement locks it, and so does the watch beside it.
     io: Mutex<Io>,
     pub(crate) handle: Arc<Handle>,
 }
@@ -45,6 +46,12 @@ struct Io {
     has_grown: bool,
     /// Runs from the end of the input.
     closed: Option<Pin<Box<Sleep>>>,
+    /// Counts a long message from its arrival until the next one is asked for.
+    memory: Option<Charge>,
+    /// The type of a message for which there is no memory, and how many of its bytes are still to be discarded.
+    skipped: Option<(u8, usize)>,
+    /// The reason for the last such message.
+    refusal: Option<Error>,
 }
 
 pub(crate) fn disconnected() -> Error {
@@ -71,6 +78,38 @@ impl Io {
         }
         self.closed = Some(Box::pin(sleep(CLOSED_GRACE)));
         Poll::Ready(false)
+    }
+
+    /// Takes the next message if all of it has arrived. Of one that was discarded, only the type is left.
+    fn take_frame(&mut self, is_typed: bool, bytes_max: usize) -> Result<Option<Bytes>> {
+        if self.skipped.is_none() {
+            let length = frame_bytes(&self.input, is_typed, bytes_max)?;
+            // The buffer can be twice as large as its content.
+            let held = length
+                .filter(|length| *length > BUFFER_BYTES)
+                .map_or(0, |length| 2 * length.min(self.input.len()));
+            match (
+                length,
+                self.memory.as_mut().map(|memory| memory.resize(held)),
+            ) {
+                (Some(length), Some(Err(error))) => {
+                    (self.skipped, self.refusal) = (Some((self.input[0], length)), Some(error))
+                }
+                (Some(length), _) if length <= self.input.len() => {
+                    return Ok(Some(self.input.split_to(length).freeze()));
+                }
+                _ => {}
+            }
+        }
+        if let Some((_, left)) = &mut self.skipped {
+            let count = self.input.len().min(*left);
+            self.input.advance(count);
+            *left -= count;
+        }
+        Ok(self
+            .skipped
+            .take_if(|(_, left)| *left == 0)
+            .map(|(kind, _)| Bytes::from(vec![kind])))
     }
 
     fn poll_write(&mut self, task: &mut Context<'_>, output: &mut Output) -> Poll<Result<()>> {
@@ -103,6 +142,9 @@ impl Socket {
             input: BytesMut::new(),
             has_grown: false,
             closed: None,
+            memory: None,
+            skipped: None,
+            refusal: None,
         });
         Self { io, handle }
     }
@@ -113,6 +155,21 @@ impl Socket {
             .into_inner()
             .unwrap_or_else(PoisonError::into_inner)
             .stream
+    }
+
+    /// From now on long messages count as memory of the session.
+    pub(crate) fn count_input(&self, memory: Charge) {
+        lock(&self.io).memory = Some(memory);
+    }
+
+    /// The body of the last message, or 53200 if there was no memory for it.
+    pub(crate) fn body<'a>(&self, frame: &'a [u8]) -> Result<&'a [u8]> {
+        frame.get(HEADER_BYTES..).ok_or_else(|| {
+            lock(&self.io)
+                .refusal
+                .take()
+                .expect("a discarded message has a reason")
+        })
     }
 
     /// Inspects the input that has arrived and has not been taken.
@@ -130,10 +187,8 @@ impl Socket {
         self.handle.check()?;
         let mut io = lock(&self.io);
         loop {
-            match frame_bytes(&io.input, is_typed, bytes_max) {
-                Ok(Some(bytes)) if bytes <= io.input.len() => {
-                    return Poll::Ready(Ok(io.input.split_to(bytes).freeze()));
-                }
+            match io.take_frame(is_typed, bytes_max) {
+                Ok(Some(frame)) => return Poll::Ready(Ok(frame)),
                 Ok(_) if ready!(io.poll_read(task)) => {}
                 Ok(_) => return Poll::Ready(Err(self.handle.end(disconnected()))),
                 Err(error) => return Poll::Ready(Err(self.handle.end(error))),
@@ -160,28 +215,29 @@ impl Socket {
     pub(crate) async fn watch<T>(&self, mut call: Pin<&mut impl Future<Output = T>>) -> T {
         poll_fn(|task| {
             let polled = call.as_mut().poll(task);
-            if polled.is_pending() {
-                self.read_ahead(task);
+            // COPY may be waiting for just this input.
+            if polled.is_pending() && self.read_ahead() {
+                task.waker().wake_by_ref();
             }
             polled
         })
         .await
     }
 
-    fn read_ahead(&self, task: &mut Context<'_>) {
+    /// Returns whether input has arrived or ended. Later input wakes the connection's task, which is free even while a statement computes.
+    pub(crate) fn read_ahead(&self) -> bool {
+        let task = &mut Context::from_waker(&self.handle.waker);
         let mut io = lock(&self.io);
         let before = (io.input.len(), io.closed.is_some());
         while io.input.len() < READ_AHEAD_BYTES_MAX && io.poll_read(task) == Poll::Ready(true) {}
-        if before != (io.input.len(), io.closed.is_some()) {
-            // COPY may be waiting for just this.
-            task.waker().wake_by_ref();
-        }
+
         if let Some(grace) = &mut io.closed
             && grace.as_mut().poll(task).is_ready()
             && self.handle.check().is_ok()
         {
             self.handle.end(disconnected());
         }
+        before != (io.input.len(), io.closed.is_some())
     }
 
     /// Sends the last messages if the client accepts them soon, and closes.

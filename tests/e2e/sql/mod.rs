@@ -6,6 +6,7 @@
 
 pub(crate) mod client;
 mod failures;
+mod load;
 mod locks;
 mod page;
 mod protocol;

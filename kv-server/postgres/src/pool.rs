@@ -1,0 +1,179 @@
+//! The threads that run long statements, so that the RPC threads stay free for other clients.
+//!
+//! A connection's task stays on its RPC thread. While its statement is long, the task lends the session's future to a thread of the pool,
+//! one turn at a time, and keeps watching the client. The pool has more threads than the machine has cores, because one function call can
+//! outlast many turns. The operating system divides the cores among them.
+
+use std::future::poll_fn;
+use std::panic::resume_unwind;
+use std::pin::{Pin, pin};
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll, Wake, Waker};
+use std::thread::{self, Thread};
+use std::time::Duration;
+
+use flotilla_sql::Cancel;
+use flotilla_sql::store::Pending;
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, timeout};
+
+const THREADS_PER_CORE: usize = 4;
+const THREADS_MIN: usize = 16;
+/// As that of an RPC thread.
+const STACK_BYTES: usize = 16 << 20;
+/// After this time a statement gives its thread back as soon as it yields.
+const TURN: Duration = Duration::from_millis(10);
+/// How often a statement that waits for a thread is polled in place, so that it notices a timeout or a cancel.
+const QUEUED_POLL: Duration = Duration::from_millis(100);
+
+pub(crate) struct Pool {
+    /// Only its blocking threads are used, which start on demand and exit when they are idle. `None` during the drop.
+    threads: Option<Runtime>,
+    /// One permit for each thread. Each session waits for at most one.
+    turns: Semaphore,
+}
+
+/// The waker of one turn. It wakes the pool's thread during the turn, and the connection's task afterwards.
+struct Signal {
+    is_raised: AtomicBool,
+    is_over: AtomicBool,
+    thread: OnceLock<Thread>,
+    task: Waker,
+}
+
+impl Wake for Signal {
+    fn wake(self: Arc<Self>) {
+        self.is_raised.store(true, SeqCst);
+        if self.is_over.load(SeqCst) {
+            self.task.wake_by_ref();
+        } else if let Some(thread) = self.thread.get() {
+            thread.unpark();
+        }
+    }
+}
+
+/// Polls a session on this thread for one turn.
+fn take_turn<T>(
+    session: &mut Pending<'static, T>,
+    cancel: &Cancel,
+    signal: &Arc<Signal>,
+) -> Option<T> {
+    signal.thread.get_or_init(thread::current);
+    let (waker, end) = (Waker::from(signal.clone()), Instant::now() + TURN);
+    cancel.set_thread(false);
+    while cancel.is_long()
+        && let Some(left) = end.checked_duration_since(Instant::now())
+    {
+        if !signal.is_raised.swap(false, SeqCst) {
+            thread::park_timeout(left);
+        } else if let Poll::Ready(output) = session.as_mut().poll(&mut Context::from_waker(&waker))
+        {
+            return Some(output);
+        }
+    }
+    cancel.set_thread(true);
+    signal.is_over.store(true, SeqCst);
+    None
+}
+
+impl Pool {
+    pub(crate) fn new() -> Self {
+        let cores = thread::available_parallelism().map_or(1, usize::from);
+        let count = THREADS_MIN.max(THREADS_PER_CORE * cores);
+        let threads = Builder::new_current_thread()
+            .max_blocking_threads(count)
+            .thread_name("flotilla-sql")
+            .thread_stack_size(STACK_BYTES)
+            .build();
+        Self {
+            threads: Some(threads.expect("a runtime without drivers needs no resources")),
+            turns: Semaphore::new(count),
+        }
+    }
+
+    /// Runs a session to its end. While the session is elsewhere, the task calls `watch` in its place, which returns whether the session
+    /// has something new to see.
+    pub(crate) async fn run<T: Send + 'static>(
+        &self,
+        mut session: Pending<'static, T>,
+        cancel: &Arc<Cancel>,
+        watch: &(dyn Fn() -> bool + Sync),
+    ) -> T {
+        let threads = self
+            .threads
+            .as_ref()
+            .expect("the pool has not been dropped");
+        let waker = poll_fn(|task| Poll::Ready(task.waker().clone())).await;
+        cancel.set_thread(true);
+        loop {
+            if !cancel.is_long() {
+                let in_place = poll_fn(|task| match session.as_mut().poll(task) {
+                    Poll::Pending if cancel.is_long() => Poll::Ready(None),
+                    polled => polled.map(Some),
+                });
+                if let Some(output) = in_place.await {
+                    return output;
+                }
+            }
+            let mut turn = pin!(self.turns.acquire());
+            let permit = loop {
+                if let Ok(permit) = timeout(QUEUED_POLL, &mut turn).await {
+                    break permit.ok();
+                }
+                match session.as_mut().poll(&mut Context::from_waker(&waker)) {
+                    Poll::Ready(output) => return output,
+                    Poll::Pending if !cancel.is_long() => break None,
+                    Poll::Pending => {}
+                }
+            };
+            if permit.is_none() {
+                continue;
+            }
+            let signal = Arc::new(Signal {
+                is_raised: AtomicBool::new(true),
+                is_over: AtomicBool::new(false),
+                thread: OnceLock::new(),
+                task: waker.clone(),
+            });
+            let (home, lent) = (Handle::current(), (cancel.clone(), signal.clone()));
+            let mut job = threads.spawn_blocking(move || {
+                // The session's timers belong to the runtime of its RPC thread.
+                let _home = home.enter();
+                take_turn(&mut session, &lent.0, &lent.1).ok_or(session)
+            });
+
+            let joined = poll_fn(|task| {
+                if watch() {
+                    signal.is_raised.store(true, SeqCst);
+                    signal.thread.get().inspect(|thread| thread.unpark());
+                }
+                Pin::new(&mut job).poll(task)
+            });
+            session = match joined.await {
+                Ok(Ok(output)) => return output,
+                Ok(Err(unfinished)) => unfinished,
+                Err(error) => resume_unwind(error.into_panic()),
+            };
+            drop(permit);
+            // A long statement that waits, as for a lock, needs no thread.
+            poll_fn(
+                |_| match !cancel.is_long() || signal.is_raised.load(SeqCst) || watch() {
+                    true => Poll::Ready(()),
+                    false => Poll::Pending,
+                },
+            )
+            .await;
+        }
+    }
+}
+
+impl Drop for Pool {
+    fn drop(&mut self) {
+        // The last owner may be a task, which must not block.
+        if let Some(threads) = self.threads.take() {
+            threads.shutdown_background();
+        }
+    }
+}

@@ -1,0 +1,196 @@
+//! Heavy statements: other clients are served meanwhile, and every way to end a statement works.
+
+use std::time::{Duration, Instant};
+
+use flotilla_effort::pick;
+use flotilla_tests::process::PATIENCE;
+
+use super::client::{Client, bind, execute, frame, parse, query, sync};
+use super::{Alone, alone};
+
+/// Each takes far longer than the test: in a function, the binder, an aggregate, a key, a constraint, DDL, a sort or a join.
+const ENDLESS: [&str; 10] = [
+    "select count(sqrt(1e100000 + g)) from generate_series(1, 100000) g",
+    "select SLOW",
+    "select stddev(1e60000 * g) over (order by g) from generate_series(1, 100000) g",
+    "select k from t where k = SLOW",
+    "update t set k = 1 where k = SLOW",
+    "insert into t values (1000000)",
+    "create temp table u as select SLOW",
+    "select * from generate_series(1, SLOW)",
+    "select generate_series(1, 1e12::int8) order by 1 desc limit 50000",
+    "select count(*) from generate_series(1, 1e12::int8) a, generate_series(1, 1000) b",
+];
+
+fn slow(size: &str) -> String {
+    format!("length(translate(repeat('a', {size}), repeat('b', {size}), ''))")
+}
+
+fn endless() -> impl Iterator<Item = String> {
+    ENDLESS
+        .iter()
+        .map(|text| text.replace("SLOW", &slow("1000000")))
+}
+
+fn server() -> (Alone, Client) {
+    let member = alone(&[]);
+    let mut client = Client::connect(member.setup.port);
+    client.run(&format!(
+        "create table t (k int primary key check ({} > 0)); insert into t values (1)",
+        slow("k")
+    ));
+    (member, client)
+}
+
+/// Only the long run has the machine to itself.
+#[track_caller]
+fn promptly<T>(what: &str, action: impl FnOnce() -> T) -> T {
+    let start = Instant::now();
+    let output = action();
+    assert!(
+        start.elapsed() < Duration::from_secs(pick(5, 5, 1)),
+        "{what:.100} took {:?}",
+        start.elapsed()
+    );
+    output
+}
+
+fn wait_for_active(observer: &mut Client, count: usize) {
+    let start = Instant::now();
+    while observer
+        .value("select count(*) - 1 from pg_stat_activity, pg_sleep(0.01) where state = 'active'")
+        != count.to_string()
+    {
+        assert!(
+            start.elapsed() < PATIENCE,
+            "there are never {count} statements"
+        );
+    }
+}
+
+#[test]
+fn timeout_ends_every_phase_of_a_statement() {
+    let (_member, mut client) = server();
+    client.run("set statement_timeout = 50");
+    let tables = |table: &str| {
+        (0..22)
+            .map(|n| format!("{table} t{n}"))
+            .collect::<Vec<_>>()
+            .join(",")
+    };
+    let joins = tables(&format!("(select t0.k from {})", tables("t")));
+    let long = [
+        format!("select 1 in ({}1)", "1,".repeat(2_000_000)),
+        format!(
+            "select from {joins} where {}true",
+            "t1.k < t2.k and ".repeat(2000)
+        ),
+    ];
+    for text in endless().chain(long) {
+        let extended = [parse(&text), bind(false, &[]), execute(0), sync()].concat();
+        for messages in [query(&text), extended] {
+            assert_eq!(
+                promptly(&text, || client.ask(&messages)).code(),
+                Some("57014"),
+                "{text:.100}"
+            );
+        }
+    }
+    let document = format!("[{}1]", "1,".repeat(3_000_000));
+    let messages = [
+        parse("select $1::jsonb"),
+        bind(false, &[document.as_bytes()]),
+        sync(),
+    ]
+    .concat();
+    assert_eq!(
+        promptly("Bind", || client.ask(&messages)).code(),
+        Some("57014")
+    );
+}
+
+#[test]
+fn heavy_statement_leaves_its_thread_to_others_and_ends_at_a_cancel() {
+    let (member, mut observer) = server();
+    // Connections alternate between two RPC threads, so one of the observers shares the client's.
+    let mut second = Client::connect(member.setup.port);
+    let mut client = Client::connect(member.setup.port);
+    for text in endless() {
+        client.send(&query(&text));
+        promptly(&text, || wait_for_active(&mut observer, 1));
+        promptly(&text, || wait_for_active(&mut second, 1));
+        let response = promptly(&text, || client.cancel_through(member.setup.port));
+        assert_eq!(response.code(), Some("57014"), "{text}");
+    }
+}
+
+#[test]
+fn disconnect_and_sigterm_end_heavy_statements() {
+    let (mut member, mut observer) = server();
+    let start = |text: String| {
+        let mut client = Client::connect(member.setup.port);
+        client.send(&query(&text));
+        client
+    };
+    let clients: Vec<_> = endless().map(start).collect();
+    wait_for_active(&mut observer, clients.len());
+    drop(clients);
+    promptly("the disconnect", || wait_for_active(&mut observer, 0));
+
+    // On a small machine these are more than the pool has threads.
+    let mut clients: Vec<_> = (0..20)
+        .map(|_| start(format!("select {}", slow("1000000"))))
+        .collect();
+    observer.run("set statement_timeout = 300");
+    let queued = query(&format!("select {}", slow("1000000")));
+    assert_eq!(
+        promptly("the timeout", || observer.ask(&queued)).code(),
+        Some("57014")
+    );
+    member.server.terminate();
+    promptly("SIGTERM", || {
+        clients
+            .iter_mut()
+            .for_each(|client| assert_eq!(client.response().code(), Some("57P01")))
+    });
+    assert!(member.server.wait_exit().success());
+}
+
+#[test]
+fn large_rows_are_read_in_parts_through_every_access_path() {
+    let (_member, mut client) = server();
+    client.run("create table big (k int primary key, n int, s text); create index on big (n)");
+    client.run("insert into big select g, 1, repeat('x', 400000 + g) from generate_series(1, 9) g");
+    for source in [
+        "big where n = 1",
+        "big where k in (0, 1, 2, 3, 4, 5, 6, 7, 8, 9)",
+        "generate_series(-1, 10) g left join big on k = nullif(g, 0)",
+        "(select * from big where n = 1 for update) x",
+    ] {
+        let text = format!("select string_agg((octet_length(s) - 400000)::text, '') from {source}");
+        assert_eq!(client.value(&text), "123456789", "{source}");
+    }
+}
+
+#[test]
+fn message_without_memory_fails_and_the_session_continues() {
+    let (_member, mut client) = server();
+    // The rows of these portals are counted but never computed, so the test needs little real memory.
+    let subscripts = "generate_subscripts(string_to_array(repeat(',', 30000), ','), 1)";
+    client.run(&format!("begin; prepare p as select {subscripts}"));
+    let refusal = (0..1000).find_map(|n| {
+        let open = frame(b'B', format!("c{n}\0p\0\0\0\0\0\0\0").as_bytes());
+        let fetch = frame(b'E', format!("c{n}\0\0\0\0\x01").as_bytes());
+        client.run("savepoint s");
+        client
+            .ask(&[open, fetch, sync()].concat())
+            .code()
+            .map(str::to_owned)
+    });
+    assert_eq!(refusal.as_deref(), Some("53200"));
+    client.run("rollback to s");
+    let long = format!("select 1 -- {}", "x".repeat(8 << 20));
+    assert_eq!(client.ask(&query(&long)).code(), Some("53200"));
+    client.run("rollback");
+    assert_eq!(client.value(&long), "1");
+}

@@ -8,15 +8,18 @@ use crate::lexer::{Kind, Lexer, Token};
 pub fn token_sizes(text: &str) -> impl Iterator<Item = (usize, usize)> {
     Lexer::new(text).map(|token| {
         let word = &text.as_bytes()[token.start..token.end];
-        let is_query = || {
-            ["select", "values", "table"]
+        let is_any = |words: &[&str]| {
+            words
                 .iter()
-                .any(|start| word.eq_ignore_ascii_case(start.as_bytes()))
+                .any(|known| word.eq_ignore_ascii_case(known.as_bytes()))
         };
         let node = match (token.kind, word) {
             (_, b";") => 2 * size_of::<Statement>(),
             (_, b"," | b")" | b"]") => 0,
-            (Kind::Word, _) if is_query() => size_of::<Query>() + size_of::<Select>(),
+            (Kind::Word, _) if is_any(&["null", "true", "false", "default"]) => size_of::<Expr>(),
+            (Kind::Word, _) if is_any(&["select", "values", "table"]) => {
+                size_of::<Query>() + size_of::<Select>()
+            }
             (Kind::Word | Kind::QuotedName, _) => 2 * size_of::<Expr>() + 64,
             _ => size_of::<Expr>(),
         };

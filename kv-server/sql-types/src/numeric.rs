@@ -13,7 +13,7 @@ use crate::natural::Natural;
 use crate::reader::{Reader, trim_space};
 
 /// The most digits after the decimal point.
-pub(crate) const SCALE_MAX: i64 = 16_383;
+const SCALE_MAX: i64 = 16_383;
 /// The most digits before the decimal point.
 const INTEGER_DIGITS_MAX: i64 = 131_072;
 

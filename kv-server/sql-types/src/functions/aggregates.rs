@@ -272,12 +272,11 @@ impl State for ExactSpread {
             Value::Int(number) => &Numeric::from(*number),
             _ => c.numeric(0)?,
         };
-        // Its square would be rounded.
-        if 2 * i64::from(number.scale()) > crate::numeric::SCALE_MAX {
+        // The sum of the squares must neither be rounded nor overflow.
+        if number.scale() > 8_191 || number.magnitude() > 65_500 {
             return Err(crate::Error::unsupported(format_args!(
-                "{} of a number with the scale {}",
-                c.name,
-                number.scale()
+                "{} of a number with this many digits",
+                c.name
             )));
         }
         self.count += 1;

@@ -18,6 +18,7 @@ fn missing_built_in_is_unsupported() {
         "select to_regclass('pg_locks')",
         "select pg_get_functiondef('now'::regproc)",
         "select variance(1e-9000)",
+        "select variance(1e70000)",
         "select timestamp 'Y2024M01D02'",
         "set enable_material = off",
         "show MAX_CONNECTIONS",

@@ -32,6 +32,12 @@ impl Auth {
         &self.state
     }
 
+    /// Returns to the published users and roles. Unlike a load, this ends no login.
+    pub(crate) fn roll_back(&mut self, published: Arc<AuthState>) {
+        (self.state, self.changed) = (published, false);
+        self.news.clear();
+    }
+
     /// Executes a command; the token is that of who asked for one. An error has changed nothing.
     pub(crate) fn execute(
         &mut self,

@@ -68,7 +68,7 @@ impl Tables {
     }
 
     /// Returns to the published state after the batch of these entries has failed. A table is loaded again only if an entry may have
-    /// changed it, because loading the users ends all logins.
+    /// changed it, because its own pages may be damaged.
     pub(crate) fn roll_back(
         &mut self,
         entries: &[Decoded],
@@ -77,6 +77,7 @@ impl Tables {
         let state = store.open()?;
         let load = |table: &mut dyn Table| table.load(&state.snapshot, state.keys, &state.meta);
         self.leases.roll_back(store.leases());
+        self.auth.roll_back(store.auth());
         self.consul.roll_back(&state, &store.consul().catalog())?;
         for entry in entries {
             let command = match &entry.content {
@@ -88,7 +89,6 @@ impl Tables {
                 load(&mut self.duplicates)?;
             }
             match command.op {
-                Op::Auth(_) => load(&mut self.auth)?,
                 Op::SetAlarm(_) => load(&mut self.alarms)?,
                 Op::RegisterKeyspace(_) => load(&mut self.keyspaces)?,
                 Op::PublishMember(_) | Op::UpdateMember(_) => load(&mut self.members)?,

@@ -57,8 +57,9 @@ impl Events {
     /// Takes the events that have arrived. An error ends the connection.
     pub(crate) fn collect(&self) -> Result<()> {
         let waker = Waker::from(Arc::clone(&self.signal));
+        // The connection's task and a thread of the pool can both be here. One lock around all polls keeps the order of the events.
+        let mut waiting = lock(&self.notifications);
         while let Poll::Ready(event) = self.source.poll_event(&mut Context::from_waker(&waker)) {
-            let mut waiting = lock(&self.notifications);
             let reason = match &event {
                 Event::Notification(one) if waiting.bytes.len() <= NOTIFICATION_BYTES_MAX => {
                     waiting.notification(one.sender, &one.channel, &one.payload);

@@ -8,7 +8,7 @@
 //! - A view has the current rules, unless they refuse it or change the types of its columns.
 
 use flotilla_sql_syntax::ast;
-use flotilla_sql_types::{Result, Type};
+use flotilla_sql_types::{Result, Type, budget};
 
 use super::{Binder, Query, Scope, Typed};
 use crate::query::plan::Expr;
@@ -67,7 +67,8 @@ impl Binder<'_> {
             }
             // A limit or a cancel says nothing about the view.
             Err(error) if error.code.starts_with('5') => return Err(error),
-            Err(_) => true,
+            // An interruption leaves constants uncomputed, so that equal expressions can differ, as in `GROUP BY`.
+            Err(_) => budget::check().map(|()| true)?,
         };
         Ok(*definition.has_legacy_rules.get_or_init(|| is_legacy))
     }

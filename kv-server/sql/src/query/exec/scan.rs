@@ -383,7 +383,7 @@ async fn read_rows(
     pairs.collect::<Option<_>>().ok_or_else(|| {
         let name = plan.index().map_or("", |index| &index.name);
         let message = format!("index \"{name}\" has an entry for a row that does not exist");
-        Error::new(code::INDEX_CORRUPTED, message)
+        Error::new(code::INDEX_CORRUPTED, message).hint("Drop the index, and create it again.")
     })
 }
 

@@ -7,8 +7,8 @@ use super::call::{
 };
 use super::series::rows_of;
 use super::strings::lower;
-use crate::regex::{Meter, Regex, Search};
-use crate::{Error, Result, Value, code};
+use crate::regex::{Regex, Search};
+use crate::{Error, Result, Value, budget, code};
 
 pub(super) static BUILTINS: &[Builtin] = &[
     scalar("~~ !~~(text|bpchar|name, text) bool", |c| {
@@ -108,13 +108,13 @@ fn verdict(c: &Call<'_>, is_match: bool) -> Result<Value> {
 }
 
 fn folded(c: &Call<'_>, at: usize) -> Result<String> {
-    let (whole, mut meter) = (c.text(at)?, Meter::new(&*c.context.host));
+    let whole = c.text(at)?;
     if whole.is_ascii() {
         return Ok(whole.to_ascii_lowercase());
     }
     whole
         .chars()
-        .map(|letter| meter.add(1).map(|()| lower(letter)))
+        .map(|letter| budget::spend(1).map(|()| lower(letter)))
         .collect()
 }
 
@@ -168,9 +168,8 @@ fn escape_letter(escape: &str) -> Result<Option<char>> {
 fn like_escape(c: &Call<'_>) -> Result<Value> {
     let escape = escape_letter(c.text(1)?)?;
     let (mut out, mut is_escaped) = (String::new(), false);
-    let mut meter = Meter::new(&*c.context.host);
     for letter in c.text(0)?.chars() {
-        meter.add(1)?;
+        budget::spend(1)?;
         let escapes = !is_escaped && Some(letter) == escape;
         if escapes || (letter == '\\' && !is_escaped) {
             out.push('\\');
@@ -188,9 +187,7 @@ fn similar_to_regex(c: &Call<'_>, at: usize) -> Result<String> {
     let mut separators = ["){1,1}?(", "){1,1}(?:"].into_iter();
     // The number of open brackets, and the offset in `out` of the outermost one.
     let (mut depth, mut bracket) = (0, 0);
-    let mut meter = Meter::new(&*c.context.host);
     while let Some(letter) = letters.next() {
-        meter.add(1)?;
         check_size(out.len())?;
         match letter {
             _ if Some(letter) == escape => match letters.next() {
@@ -243,16 +240,11 @@ fn parameter(c: &Call<'_>, at: usize, name: &str, min: i64) -> Result<usize> {
 
 /// Searches the first argument from the character `start`, which counts from 1.
 fn search<'a>(c: &Call<'a>, pattern: &str, flags: &str, start: usize) -> Result<Search<'a>> {
-    let (whole, host) = (c.text(0)?, &*c.context.host);
+    let whole = c.text(0)?;
     let mut rest = whole.chars();
     let is_beyond = start > 1 && rest.nth(start - 2).is_none();
     let from = whole.len() - rest.as_str().len() + usize::from(is_beyond);
-    Ok(Search::new(
-        Regex::compile(pattern, flags, host)?,
-        whole,
-        from,
-        host,
-    ))
+    Ok(Search::new(Regex::compile(pattern, flags)?, whole, from))
 }
 
 fn without_global<'a>(c: &Call<'a>, flags_at: usize, start: usize) -> Result<Search<'a>> {
@@ -331,7 +323,7 @@ fn replace(c: &Call<'_>, flags: &str, start: usize, nth: usize) -> Result<Value>
         copied = found.end;
         let (mut rest, mut groups) = (c.text(2)?, Vec::new());
         while let Some((before, after)) = rest.split_once('\\') {
-            search.meter.add(1)?;
+            budget::spend(1)?;
             let (part, skipped) = match after.bytes().next() {
                 Some(digit @ b'1'..=b'9') => {
                     if groups.is_empty() {

@@ -11,8 +11,7 @@ use std::rc::Rc;
 use super::classes::{Kind, Set, WIDE_KINDS, WORD, is_in};
 use super::nfa::{Fragment, Label, Nfa};
 use super::parser::Constraint;
-use super::{Meter, STEPS_PER_CHECK};
-use crate::Result;
+use crate::{Result, budget};
 
 const CACHE_BYTES_MAX: usize = 2 << 20;
 
@@ -151,22 +150,21 @@ impl Dfa {
         scan: Scan,
         text: &str,
         span: Range<usize>,
-        meter: &mut Meter<'_>,
         visit: &mut dyn FnMut(usize) -> bool,
     ) -> Result<()> {
         let (mut at, limit) = scan.order(span.start, span.end);
         let mut row = self.first_row(scan, self.side(letter_at(text, at, !scan.is_backward)));
         loop {
-            let (from, length) = (at, at.abs_diff(limit).min(STEPS_PER_CHECK));
+            let (from, length) = (at, at.abs_diff(limit).min(budget::CHECK_WORK));
             if scan.is_backward {
                 at -= self.skip(&mut row, text.as_bytes()[at - length..at].iter().rev());
             } else {
                 at += self.skip(&mut row, text.as_bytes()[at..at + length].iter());
             }
-            meter.add(at.abs_diff(from) + 1)?;
+            budget::spend(at.abs_diff(from) + 1)?;
             let letter = letter_at(text, at, scan.is_backward);
             let transition = match self.cache.table[row as usize + self.column(letter)] {
-                UNKNOWN => self.add_transition(row, letter, meter)?,
+                UNKNOWN => self.add_transition(row, letter)?,
                 known => known,
             };
             if (transition & MATCHES != 0 && !visit(at)) || transition & FAILS != 0 || at == limit {
@@ -252,18 +250,14 @@ impl Dfa {
 
     /// Computes and caches a transition. It empties a full cache, which invalidates all other rows.
     #[cold]
-    fn add_transition(
-        &mut self,
-        mut row: u32,
-        letter: Option<char>,
-        meter: &mut Meter<'_>,
-    ) -> Result<u32> {
+    fn add_transition(&mut self, mut row: u32, letter: Option<char>) -> Result<u32> {
         let state = self.cache.states[row as usize / self.columns].clone();
         if self.cache.bytes > CACHE_BYTES_MAX {
             self.cache = Cache::default();
             row = self.row(state.clone());
         }
-        meter.add(self.columns)?;
+        budget::spend(self.columns)?;
+        budget::reserve(self.size())?;
         let (scan, ahead) = (state.scan, self.side(letter));
         let Fragment { entry, exit } = scan.fragment;
         let (start, goal) = scan.order(entry, exit);
@@ -276,7 +270,7 @@ impl Dfa {
                 continue;
             }
             for (label, target) in self.nfa.edges(member, scan.is_backward) {
-                meter.add(1)?;
+                budget::spend(1)?;
                 match label {
                     _ if !(entry..=exit).contains(&target) => {}
                     Label::Constraint(constraint)
@@ -284,7 +278,7 @@ impl Dfa {
                     Label::Empty | Label::Constraint(_) => pending.push(target),
                     Label::Set(set) => {
                         let set = &self.sets[set as usize];
-                        meter.add(set.ranges.len())?;
+                        budget::spend(set.ranges.len())?;
                         if letter.is_some_and(|letter| set.contains(letter)) {
                             members.push(target);
                         }

@@ -6,7 +6,7 @@
 //!
 //! `parser` builds a tree, `nfa` an automaton from it, and `dfa` runs any fragment of that automaton
 //! in either direction. One search takes linear time. Finding all matches, or the last iteration of
-//! a group, can take quadratic time as in PostgreSQL, so every loop reports its work to a [`Meter`].
+//! a group, can take quadratic time as in PostgreSQL, so every loop reports its work to [`budget`].
 //!
 //! Back references, lookaround, and the basic and extended syntaxes are refused with 0A000.
 
@@ -20,7 +20,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::rc::Rc;
 
-use crate::{Error, Host, Result, budget};
+use crate::{Error, Result, budget};
 use dfa::{Dfa, Scan};
 use nfa::{Fragment, Part, Shape};
 
@@ -29,38 +29,17 @@ const CACHED_PATTERNS_MAX: usize = 16;
 const CACHED_BYTES_MAX: usize = 8 << 20;
 /// The most atoms, ranges of characters, or states of one pattern.
 const ITEMS_MAX: usize = 200_000;
-/// About the memory that each of them takes until the pattern is compiled.
-const ITEM_BYTES: usize = 256;
-const STEPS_PER_CHECK: usize = 1 << 16;
+/// About how much memory one of them takes while a pattern is compiled.
+const ITEM_BYTES: usize = 192;
 
 thread_local! {
     /// The patterns that this thread compiled last.
     static COMPILED: RefCell<VecDeque<Rc<Regex>>> = const { RefCell::new(VecDeque::new()) };
 }
 
-/// Counts the steps of a computation, and checks for cancellation at intervals.
-pub(crate) struct Meter<'a> {
-    host: &'a dyn Host,
-    steps: usize,
-}
-
-impl<'a> Meter<'a> {
-    pub(crate) fn new(host: &'a dyn Host) -> Self {
-        Self { host, steps: 0 }
-    }
-
-    pub(crate) fn add(&mut self, steps: usize) -> Result<()> {
-        self.steps += steps;
-        if self.steps < STEPS_PER_CHECK {
-            return Ok(());
-        }
-        self.steps = 0;
-        self.host.check_cancel()
-    }
-}
-
 fn check_items(count: usize) -> Result<()> {
     if count <= ITEMS_MAX {
+        budget::spend(budget::STEP)?;
         return budget::reserve(count * ITEM_BYTES);
     }
     Err(Error::unsupported("a regular expression of this size")
@@ -80,13 +59,13 @@ pub(crate) struct Regex {
 
 impl Regex {
     /// Compiles a pattern, or finds it in the thread's cache. The flag `g` is ignored.
-    pub(crate) fn compile(pattern: &str, flags: &str, host: &dyn Host) -> Result<Rc<Self>> {
+    pub(crate) fn compile(pattern: &str, flags: &str) -> Result<Rc<Self>> {
         let is_same = |regex: &&Rc<Self>| regex.pattern == pattern && regex.flags == flags;
         if let Some(found) = COMPILED.with_borrow(|cache| cache.iter().find(is_same).cloned()) {
             return Ok(found);
         }
-        host.check_cancel()?;
-        let tree = parser::parse(pattern, flags, host)?;
+        budget::spend(pattern.len())?;
+        let tree = parser::parse(pattern, flags)?;
         let (nfa, root) = nfa::build(&tree.root)?;
         let regex = Rc::new(Self {
             pattern: pattern.to_owned(),
@@ -138,18 +117,16 @@ pub(crate) type Groups = Vec<Option<Range<usize>>>;
 pub(crate) struct Search<'a> {
     pub(crate) regex: Rc<Regex>,
     pub(crate) text: &'a str,
-    pub(crate) meter: Meter<'a>,
     /// The next match starts here or later. It exceeds the text's length after the last match.
     next: usize,
     starts: Option<Offsets>,
 }
 
 impl<'a> Search<'a> {
-    pub(crate) fn new(regex: Rc<Regex>, text: &'a str, from: usize, host: &'a dyn Host) -> Self {
+    pub(crate) fn new(regex: Rc<Regex>, text: &'a str, from: usize) -> Self {
         Self {
             regex,
             text,
-            meter: Meter::new(host),
             next: from,
             starts: None,
         }
@@ -189,7 +166,7 @@ impl<'a> Search<'a> {
     /// Divides a match among the groups.
     pub(crate) fn groups(&mut self, found: Range<usize>) -> Result<Groups> {
         let regex = self.regex.clone();
-        self.meter.add(regex.groups)?;
+        budget::spend(regex.groups)?;
         let mut groups = vec![None; regex.groups + 1];
         groups[0] = Some(found.clone());
         self.divide(&regex.root, found, &mut groups)?;
@@ -278,7 +255,7 @@ impl<'a> Search<'a> {
         is_anchored: bool,
     ) -> Result<Offsets> {
         let (base, mut bits) = (span.start, vec![0; span.len() / 64 + 1]);
-        self.meter.add(bits.len())?;
+        budget::spend(bits.len())?;
         self.scan(Scan::backward(fragment, is_anchored), span, &mut |at| {
             bits[(at - base) / 64] |= 1 << ((at - base) % 64);
             true
@@ -293,6 +270,6 @@ impl<'a> Search<'a> {
         visit: &mut dyn FnMut(usize) -> bool,
     ) -> Result<()> {
         let mut dfa = self.regex.dfa.borrow_mut();
-        dfa.run(scan, self.text, span, &mut self.meter, visit)
+        dfa.run(scan, self.text, span, visit)
     }
 }

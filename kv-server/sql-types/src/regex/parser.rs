@@ -1,9 +1,9 @@
 //! The syntax of advanced regular expressions, by "Regular Expression Details" in PostgreSQL's manual.
 
+use super::check_items;
 use super::classes::{ALPHA, Class, DIGIT, SPACE, Set, WORD, is_in};
-use super::{Meter, check_items};
 use crate::functions::{lower, upper};
-use crate::{Error, Host, Result, code};
+use crate::{Error, Result, budget, code};
 
 /// Bounds the recursion of every function that walks the tree.
 const DEPTH_MAX: usize = 100;
@@ -122,7 +122,7 @@ fn invalid(reason: &str) -> Error {
     )
 }
 
-pub(super) fn parse(pattern: &str, flags: &str, host: &dyn Host) -> Result<Tree> {
+pub(super) fn parse(pattern: &str, flags: &str) -> Result<Tree> {
     check_items((pattern.len() + flags.len()) / size_of::<char>())?;
     let mut options = Options::default();
     for flag in flags.chars().filter(|&flag| flag != 'g') {
@@ -144,7 +144,6 @@ pub(super) fn parse(pattern: &str, flags: &str, host: &dyn Host) -> Result<Tree>
         nodes: 0,
         ranges: 0,
         has_classes: false,
-        meter: Meter::new(host),
     };
     parser.embedded_options()?;
     let root = if parser.options.is_literal {
@@ -176,7 +175,6 @@ struct Parser<'a> {
     nodes: usize,
     ranges: usize,
     has_classes: bool,
-    meter: Meter<'a>,
 }
 
 impl<'a> Parser<'a> {
@@ -425,7 +423,7 @@ impl<'a> Parser<'a> {
         set.ranges.push((first, last));
         if self.options.ignores_case {
             for letter in (first..=last.min(CASED_MAX)).filter_map(char::from_u32) {
-                self.meter.add(1)?;
+                budget::spend(1)?;
                 for other in [lower(letter), upper(letter)] {
                     if !(first..=last).contains(&other.into()) {
                         set.add(other);

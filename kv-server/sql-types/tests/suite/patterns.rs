@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
-use flotilla_sql_types::{Context, Error, Host, Result, Type, Value, code, functions, to_text};
+use flotilla_sql_types::{
+    Context, Error, Host, Result, Type, Value, budget, code, functions, to_text,
+};
 
 /// Cancels the statement after a number of checks.
 struct Budget(AtomicUsize);
@@ -26,9 +28,20 @@ impl Host for Budget {
     }
 }
 
+impl budget::Owner for Budget {
+    fn check_time(&self) -> Result<()> {
+        self.check_cancel()
+    }
+
+    fn reserve(&self, _: usize) -> Result<()> {
+        Ok(())
+    }
+}
+
 /// Returns the result or the SQLSTATE.
 fn call(name: &str, text: &str, pattern: &str, checks: usize) -> String {
-    let cx = Context::new(Arc::new(Budget(checks.into())));
+    let owner = Arc::new(Budget(checks.into()));
+    let (cx, _scope) = (Context::new(owner.clone()), budget::enter(owner));
     let function = functions::function(name, &[Type::TEXT; 2]).expect("the function exists");
     match function.call(&[Value::text(text), Value::text(pattern)], &cx) {
         Ok(value) => to_text(function.result, &value, &cx),
@@ -52,7 +65,7 @@ fn expensive_pattern_is_canceled() {
         ("~~", &format!("%{}x", &text[..15_000])),
     ] {
         assert_eq!(
-            call(name, &text, pattern, 5),
+            call(name, &text, pattern, 40),
             "57014",
             "{name} {pattern:.20}"
         );
@@ -67,7 +80,7 @@ fn ordinary_pattern_takes_linear_time() {
         ("regexp_like", "(.*)*(.+)+x", "f"),
         ("regexp_match", r"^(?:(\w+)=(\d+), )*$", "{key,123}"),
     ] {
-        assert_eq!(call(name, &text, pattern, 12), expected, "{pattern}");
+        assert_eq!(call(name, &text, pattern, 20), expected, "{pattern}");
     }
 }
 

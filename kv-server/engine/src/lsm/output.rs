@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use raft_log::vfs::{OpenMode, VfsFile};
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
 use super::bugs::{Bug, bug};
 use super::codec::{put_bytes, put_checksum, put_number};
@@ -25,6 +25,9 @@ const ALIGNMENT: u64 = 4096;
 const PADDING_MAX: u64 = 256;
 /// What the disk gets at once. A whole table at its sync would delay each sync of the log by 15 ms.
 const WRITE_BYTES: usize = 256 << 10;
+
+/// A longer value goes to the file without a copy.
+const LONG_VALUE_BYTES: usize = if cfg!(test) { PAGE_BYTES_MAX } else { 2 << 20 };
 
 /// The blocks of an index or a directory, and the fences between them.
 #[derive(Default)]
@@ -57,6 +60,8 @@ struct TableWriter {
     buffer: Vec<u8>,
     page_bytes: usize,
     page: PageBuilder,
+    /// The page is in the file already, and `page` has only its key.
+    long_page: Option<Block>,
     pages: BlockList,
     hashes: Vec<u64>,
     sections: BlockList,
@@ -77,6 +82,7 @@ impl TableWriter {
             buffer: Vec::new(),
             page_bytes: PAGE_BYTES_MAX.min(files.options.block_bytes as usize),
             page: PageBuilder::default(),
+            long_page: None,
             pages: BlockList::default(),
             hashes: Vec::new(),
             sections: BlockList::default(),
@@ -93,7 +99,9 @@ impl TableWriter {
 
     #[inline]
     fn push(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), EngineError> {
-        if !self.page.push(key, value, self.page_bytes) {
+        if let Some(value) = value.filter(|value| value.len() >= LONG_VALUE_BYTES) {
+            self.push_long(key, value)?;
+        } else if self.long_page.is_some() || !self.page.push(key, value, self.page_bytes) {
             self.start_page(key)?;
             self.page.push(key, value, self.page_bytes);
         }
@@ -103,6 +111,34 @@ impl TableWriter {
         }
         self.size.rows += 1;
         self.size.tombstones += u64::from(value.is_none());
+        Ok(())
+    }
+
+    /// Writes a page with one row, whose value ends with the page.
+    #[cold]
+    fn push_long(&mut self, key: &[u8], value: &[u8]) -> Result<(), EngineError> {
+        if self.page.last_key().is_some() {
+            self.start_page(key)?;
+        }
+        let (start, offset, mut checksum) = (self.buffer.len(), self.len(), Xxh3Default::new());
+        self.page.push(key, Some(&[]), self.page_bytes);
+        self.page.finish(&mut self.buffer);
+        self.page.push(key, None, self.page_bytes);
+        checksum.update(&self.buffer[start..]);
+        checksum.update(value);
+        self.write()?;
+        let written = self.file.write_all_at(value, self.written);
+        written.map_err(failed("write", &self.path))?;
+        self.written += value.len() as u64;
+        self.file
+            .start_writeback(offset, self.written - self.written % ALIGNMENT);
+        self.long_page = Some(Block {
+            offset,
+            len: (self.written - offset)
+                .try_into()
+                .expect("a batch limits its values"),
+            checksum: checksum.digest(),
+        });
         Ok(())
     }
 
@@ -153,6 +189,10 @@ impl TableWriter {
     }
 
     fn finish_page(&mut self) {
+        if let Some(block) = self.long_page.take() {
+            self.page = PageBuilder::default();
+            return self.pages.blocks.push(block);
+        }
         let start = self.buffer.len();
         self.page.finish(&mut self.buffer);
         self.pages.blocks.push(self.block_from(start));

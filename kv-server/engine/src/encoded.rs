@@ -25,12 +25,6 @@ impl Encoded {
     /// # Errors
     /// A key or the batch is too long.
     pub fn new(changes: &BTreeMap<Bytes, Change>) -> Result<Self, EngineError> {
-        fn value(change: &Change) -> Option<&[u8]> {
-            match change {
-                Change::Put(value) => Some(value),
-                Change::Delete => None,
-            }
-        }
         let mut len = 0;
         for (key, change) in changes {
             if key.len() > KEY_BYTES_MAX {
@@ -40,7 +34,7 @@ impl Encoded {
                 );
                 return Err(EngineError::other("write a batch", text));
             }
-            len += HEADER_BYTES + key.len() + value(change).map_or(0, <[u8]>::len);
+            len += HEADER_BYTES + key.len() + change.value().map_or(0, <[u8]>::len);
         }
         if len > BATCH_BYTES_MAX {
             let text = format!("it has {len} bytes; the limit is {BATCH_BYTES_MAX}");
@@ -48,7 +42,7 @@ impl Encoded {
         }
         let mut bytes = Vec::with_capacity(len);
         for (key, change) in changes {
-            let value = value(change);
+            let value = change.value();
             bytes.extend_from_slice(&(key.len() as u16).to_le_bytes());
             let value_len = value.map_or(TOMBSTONE, |value| value.len() as u32);
             bytes.extend_from_slice(&value_len.to_le_bytes());
@@ -66,10 +60,7 @@ impl Encoded {
         while !rest.is_empty() {
             let (key, value) = decode_row(rest);
             rest = &rest[HEADER_BYTES + key.len() + value.map_or(0, <[u8]>::len)..];
-            let change = value
-                .map(Bytes::copy_from_slice)
-                .map_or(Change::Delete, Change::Put);
-            changes.insert(Bytes::copy_from_slice(key), change);
+            changes.insert(Bytes::copy_from_slice(key), Change::of(value));
         }
         changes
     }

@@ -13,6 +13,7 @@ pub mod expiry;
 mod legacy;
 pub mod lsm;
 pub mod memory;
+mod staged;
 mod trouble;
 
 use std::collections::BTreeMap;
@@ -25,6 +26,8 @@ use raft_log::{GroupId, Index};
 
 #[doc(hidden)]
 pub use self::encoded::Encoded;
+#[doc(hidden)]
+pub use self::staged::{Staged, StagedRows};
 pub use self::trouble::{Patience, Trouble};
 
 /// What a batch does to one key.
@@ -34,6 +37,22 @@ pub enum Change {
     Put(Bytes),
     /// Remove; removing a missing key is fine.
     Delete,
+}
+
+impl Change {
+    fn of(value: Option<&[u8]>) -> Self {
+        value.map_or(Self::Delete, |value| {
+            Self::Put(Bytes::copy_from_slice(value))
+        })
+    }
+
+    #[inline]
+    fn value(&self) -> Option<&[u8]> {
+        match self {
+            Self::Put(value) => Some(value),
+            Self::Delete => None,
+        }
+    }
 }
 
 /// Where a batch brings a group: in the place of where the batch before brought it, and visible and durable with the batch.
@@ -174,6 +193,31 @@ pub trait Engine: Send + Sync + 'static {
     fn write_encoded(&self, changes: Encoded, mark: Option<Mark>) -> Result<(), EngineError> {
         let changes = changes.decode();
         self.write(EngineBatch { changes, mark })
+    }
+
+    /// Starts a batch that does not fit into memory. None if the engine keeps all its data there.
+    #[doc(hidden)]
+    fn stage(&self) -> Option<Box<dyn Staged>> {
+        None
+    }
+
+    /// As [`Engine::persist`], but it fails instead of waiting for disk space.
+    #[doc(hidden)]
+    fn try_persist(&self) -> Result<(), EngineError> {
+        self.persist()
+    }
+
+    /// True while the disk is full and the memtables are near their limit, beyond which a write fails.
+    #[doc(hidden)]
+    fn is_saturated(&self) -> bool {
+        false
+    }
+
+    /// A lower estimate of the tombstones that a scan of an interval has to pass. It reads no file.
+    #[doc(hidden)]
+    fn tombstones(&self, from: &[u8], to: &[u8]) -> u64 {
+        let _ = (from, to);
+        0
     }
 
     /// Tells the engine where marks have their floors; see [`expiry`]. Only the first call counts. False if rows never expire here.

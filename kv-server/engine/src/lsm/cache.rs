@@ -6,6 +6,8 @@
 //! A get that hits writes to no memory that other readers use, so gets scale with the cores. For that reason a slot has no lock and is
 //! never emptied. The hand evicts all unused pages of a section at once, by replacing the section's slots.
 
+use std::cell::Cell;
+use std::marker::PhantomData;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
@@ -19,6 +21,34 @@ use super::table::{Block, Section, Table};
 const MISSES: u8 = 32;
 /// What a cached page costs beside its bytes: its reference counts, and what the allocator adds.
 const PAGE_OVERHEAD: u64 = 48;
+
+thread_local! {
+    static IS_BULK: Cell<bool> = const { Cell::new(false) };
+}
+
+/// While it lives, the reads of its thread add no page to the cache. It is for one pass over much data that nobody reads again.
+#[derive(Debug)]
+pub struct BulkRead {
+    was_bulk: bool,
+    not_send: PhantomData<*const ()>,
+}
+
+impl BulkRead {
+    /// Starts one. They may be nested.
+    #[must_use]
+    pub fn start() -> Self {
+        Self {
+            was_bulk: IS_BULK.replace(true),
+            not_send: PhantomData,
+        }
+    }
+}
+
+impl Drop for BulkRead {
+    fn drop(&mut self) {
+        IS_BULK.set(self.was_bulk);
+    }
+}
 
 /// The place of one page in the cache.
 pub(super) struct PageSlot {
@@ -185,6 +215,7 @@ impl Cache {
         let (bytes, limit) = (page.len() as u64 + PAGE_OVERHEAD, self.limit());
         let is_full = self.bytes() + bytes > limit;
         if bytes > limit / 16
+|| IS_BULK.get()
             || (is_full && slots.load()[at].uses.fetch_add(1, Relaxed) < MISSES - 1)
         {
             return;

@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use super::keys::{compare, successor};
 use super::memtable::{List, Memtable, Rows, Slot};
@@ -111,7 +112,12 @@ impl Cursor {
                 let start = note.and_then(|note| {
                     let (from, to) = note.interval();
                     let tables = run.overlapping(from, to).iter().map(|extent| &extent.table);
-                    skip(tables.map(|table| table.written).max().unwrap_or(0))
+                    skip(
+                        tables
+                            .map(|table| table.written.load(Relaxed))
+                            .max()
+                            .unwrap_or(0),
+                    )
                 });
                 let mut key = Vec::new();
                 if let Some(run) = RunCursor::new(run, &scope, start, &mut key) {

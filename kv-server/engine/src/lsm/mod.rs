@@ -11,6 +11,7 @@
 //! | `page`, `filter`, `table`, `output` | the format of tables; reading and writing them |
 //! | `tree`, `manifest`, `directory` | runs and extents; their commit; the open and the migration |
 //! | `memtable`, `view`, `cursor`, `notes`, `cache` | reads |
+//! | `staged` | batches that do not fit into memory |
 //! | `worker`, `planner`, `sample`, `pacing`, `copy`, `reaper`, `space`, `reserve` | background work |
 //!
 //! `docs/internals/format.md` describes the files, and `docs/internals/durability.md` what a crash or a failed call leaves.
@@ -62,6 +63,7 @@ pub mod salvage;
 mod sample;
 mod shared;
 mod space;
+mod staged;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -81,6 +83,8 @@ use bytes::Bytes;
 use raft_log::vfs::{RealFs, SharedVfs};
 use raft_log::{GroupId, Index};
 
+#[doc(hidden)]
+pub use self::cache::BulkRead;
 pub use self::options::{FlushObserver, LsmOptions};
 pub use self::reserve::RESERVE;
 
@@ -92,7 +96,7 @@ use self::tree::{Extent, extents};
 use self::view::LsmSnapshot;
 use self::worker::{Stepped, Worker};
 use super::expiry::FloorOf;
-use super::{Encoded, Engine, EngineBatch, EngineError, Mark, Patience, Snapshot, Trouble};
+use super::{Encoded, Engine, EngineBatch, EngineError, Mark, Patience, Snapshot, Staged, Trouble};
 
 /// How long a write is held back at most while the active memtable grows beyond its size.
 const SLOW_WRITE: Duration = Duration::from_millis(5);
@@ -291,6 +295,7 @@ impl LsmEngine {
             // The thread has turned a panic into a failure of the engine.
             let _ = thread.join();
         }
+        let _staging = lock(&self.shared.staged_id);
         self.shared.files.is_running.store(false, Relaxed);
     }
 }
@@ -308,6 +313,7 @@ fn load(
     let opened = directory::open(&files, dir, claim)?;
     files.is_running.store(true, Relaxed);
     let shared = Arc::new(Shared::new(&files, &opened.manifest.contents));
+    *lock(&shared.staged_id) = opened.next_id + staged::ID_DISTANCE;
     let worker = Worker::new(
         &shared,
         dir,
@@ -361,6 +367,40 @@ impl Engine for LsmEngine {
     fn write_encoded(&self, changes: Encoded, mark: Option<Mark>) -> Result<(), EngineError> {
         self.shared.add(&mut *self.admit()?, changes, mark);
         Ok(())
+    }
+
+    fn stage(&self) -> Option<Box<dyn Staged>> {
+        Some(Box::new(staged::StagedTables::new(&self.shared)))
+    }
+
+    fn try_persist(&self) -> Result<(), EngineError> {
+        let mut state = self.shared.lock();
+        let flushes = self.shared.request_flush(&mut state);
+        state.awaited_flushes = state.awaited_flushes.max(flushes);
+        while state.check().map(|()| state.flushed_count < flushes)? {
+            if state.is_stalled && self.shared.is_out_of_space() {
+                return Err(disk_full("persist", "the flush keeps failing"));
+            }
+            state = self.wait(state, LONG_WAIT)?;
+        }
+        Ok(())
+    }
+
+    fn is_saturated(&self) -> bool {
+        self.shared.is_out_of_space() && {
+            let (options, state) = (&self.shared.files.options, self.shared.lock());
+            // One slice of entries may take several writes.
+            let margin = (options.full_disk_bytes_max - options.unpersisted_bytes_max) / 4;
+            state.check().is_ok() && state.memtable_bytes() + margin >= options.full_disk_bytes_max
+        }
+    }
+
+    fn tombstones(&self, from: &[u8], to: &[u8]) -> u64 {
+        let view = self.shared.view.load();
+        let runs = (view.base.runs.iter()).filter(|run| run.size.tombstones > 0 && from < to);
+        let extents = runs.flat_map(|run| run.overlapping(from, to));
+        let within = extents.filter(|extent| extent.from >= from && extent.to <= to);
+        within.map(|extent| extent.size.tombstones).sum()
     }
 
     fn expire_by(&self, floor_of: FloorOf) -> bool {

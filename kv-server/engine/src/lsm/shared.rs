@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 
 use arc_swap::ArcSwap;
@@ -16,7 +16,7 @@ use super::files::{Files, lock};
 use super::manifest::{Contents, Marks};
 use super::memtable::{Active, Memtable};
 use super::space::{Space, Usage};
-use super::tree::{Run, file_bytes};
+use super::tree::{Run, extents, file_bytes};
 use super::view::{Base, View};
 use crate::{Encoded, EngineError, Mark};
 
@@ -32,6 +32,8 @@ pub(super) struct Sealed {
     pub(super) marks: Marks,
     /// An interval that is removed from all runs in the commit of this memtable's flush.
     pub(super) dropped: Option<(Bytes, Bytes)>,
+    /// The runs of a staged batch, the newest first. Readers see them already, and the same commit names them.
+    pub(super) staged: Vec<Arc<Run>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -133,6 +135,10 @@ pub(super) struct Shared {
     /// The worker has committed something or failed to, or the phase has changed.
     pub(super) progress: Condvar,
     out_of_space: AtomicBool,
+    /// The staged batches that wait for disk space.
+    pub(super) starved: AtomicUsize,
+    /// The id of the next staged table. Its lock is held while one is written, and is taken before that of the state.
+    pub(super) staged_id: Mutex<u64>,
 }
 
 impl Shared {
@@ -178,6 +184,8 @@ impl Shared {
             state: Mutex::new(state),
             progress: Condvar::new(),
             out_of_space: AtomicBool::new(false),
+            starved: AtomicUsize::new(0),
+            staged_id: Mutex::new(0),
         }
     }
 
@@ -186,7 +194,7 @@ impl Shared {
     }
 
     pub(super) fn is_out_of_space(&self) -> bool {
-        self.out_of_space.load(Ordering::Acquire)
+        self.out_of_space.load(Ordering::Acquire) || self.starved.load(Ordering::Relaxed) > 0
     }
 
     /// Measures the free space, and publishes whether the disk is full.
@@ -261,8 +269,26 @@ impl Shared {
         }
     }
 
+    /// Publishes the runs of a staged batch with their mark. They become durable with the active memtable.
+    pub(super) fn add_staged(&self, state: &mut State, staged: Vec<Arc<Run>>, mark: Mark) {
+        for extent in extents(&staged) {
+            (extent.table.written).store(state.view_number + 1, Ordering::Relaxed);
+        }
+        state.base = Arc::new(Base {
+            sealed: state.base.sealed.clone(),
+            runs: [&staged[..], &state.base.runs].concat(),
+        });
+        state.marks.insert(mark.group, mark.clone());
+        self.publish(state, Some(mark));
+        self.seal_with(state, None, staged);
+    }
+
     /// Hands the active memtable to the worker.
     pub(super) fn seal(&self, state: &mut State, dropped: Option<(Bytes, Bytes)>) {
+        self.seal_with(state, dropped, Vec::new());
+    }
+
+    fn seal_with(&self, state: &mut State, dropped: Option<(Bytes, Bytes)>, staged: Vec<Arc<Run>>) {
         let sealed = Sealed {
             memtable: match bug(Bug::DropWithoutFlush) && dropped.is_some() {
                 true => Active::new(&self.files).memtable,
@@ -270,6 +296,7 @@ impl Shared {
             },
             marks: std::mem::take(&mut state.marks),
             dropped,
+            staged,
         };
         state.sealed.push_back(Arc::new(sealed));
         state.sealed_count += 1;

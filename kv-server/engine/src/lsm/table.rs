@@ -168,7 +168,7 @@ pub(super) struct Table {
     pub(super) directory_block: Block,
     pub(super) files: Arc<Files>,
     /// All of its rows were written by the view with this number.
-    pub(super) written: u64,
+    pub(super) written: AtomicU64,
     /// No row expires before the floor reaches this. Zero for a table from before the open.
     pub(super) least_until: AtomicU64,
     directory: OnceLock<Directory>,
@@ -187,7 +187,7 @@ impl Table {
             id,
             directory_block,
             files: Arc::clone(files),
-            written: files.saved_view.load(Relaxed),
+            written: AtomicU64::new(files.saved_view.load(Relaxed)),
             least_until: AtomicU64::new(0),
             directory: OnceLock::new(),
             file: ArcSwapOption::empty(),

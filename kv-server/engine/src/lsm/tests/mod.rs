@@ -9,6 +9,7 @@ mod faults;
 mod migration;
 mod model;
 mod queues;
+mod staged;
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

@@ -366,7 +366,9 @@ impl Worker {
             .durable
             .extend(marks.map(|mark| (mark.group, mark.index)));
         let old = Arc::clone(&state.base);
-        self.shared.rebase(&mut state, self.runs.clone());
+        let staged = state.sealed.iter().rev().flat_map(|sealed| &sealed.staged);
+        let visible = staged.chain(&self.runs).cloned().collect();
+        self.shared.rebase(&mut state, visible);
         if state.wants_seal {
             self.shared.request_flush(&mut state);
         }

@@ -165,6 +165,10 @@ impl Worker {
                     runs.splice(..0, self.checkpoints.iter().cloned());
                 }
                 runs.splice(..0, run);
+                for staged in sealed.staged.iter().rev() {
+                    runs.splice(..0, Run::new(self.next_id, staged.extents.clone()));
+                    self.next_id += 1;
+                }
                 marks.extend(sealed.marks.clone());
                 if let Some((from, to)) = &sealed.dropped {
                     // The merge step may have copied rows of the interval.

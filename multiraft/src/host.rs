@@ -5,6 +5,7 @@
 //! timer: what arrives while the log syncs is stepped together in the next turn. Only groups with something to do are
 //! looked at.
 
+mod applying;
 mod backups;
 mod forwarding;
 mod guard;
@@ -152,6 +153,8 @@ pub struct HostCore<S: StateMachine> {
     /// When it is next tried to lead nothing on a full disk.
     leave_at: u64,
     probe: probe::Probe,
+    /// The position of the awake group that applies first in the next turn.
+    apply_from: usize,
 }
 
 impl<S: StateMachine> HostCore<S> {
@@ -201,6 +204,7 @@ impl<S: StateMachine> HostCore<S> {
             also_full: Box::new(|| false),
             leave_at: 0,
             probe: probe::Probe::default(),
+            apply_from: 0,
         };
         host.publish();
         (host, handle)
@@ -242,18 +246,7 @@ impl<S: StateMachine> HostCore<S> {
         self.forward_due(now);
         self.collect(now)?;
         self.serve_lagging(now);
-        let mut busy = self.restore_step()?;
-        for n in 0..self.slots.awake_len() {
-            let slot = self.slots.awake(n);
-            busy |= slot.group.apply()?;
-            if slot.group.fetch()? {
-                // The entries that follow leave without waiting for an acknowledgement.
-                slot.is_collected = false;
-                busy = true;
-            }
-            // The next turn begins with a look at the clock.
-            busy |= slot.group.waits_for_clock();
-        }
+        let mut busy = self.restore_step()? | self.apply()?;
         self.publish();
         self.send();
         self.answer(now);
@@ -419,7 +412,8 @@ impl<S: StateMachine> HostCore<S> {
                         forwarder.propose(now, group, payload, reply);
                         continue;
                     }
-                    if !self.has_room(&payload) {
+                    let waits = self.full && self.slot(group).group.waits_for_space();
+                    if waits || !self.has_room(&payload) {
                         reply.answer(Err(HostError::NoSpace));
                         continue;
                     }
@@ -618,7 +612,7 @@ impl<S: StateMachine> HostCore<S> {
             let slot = self.slots.awake(n);
             let status = slot.group.status();
             let serving = status.is_sole_voter && status.committed_in_term;
-            slot.published.set_commit(serving, slot.group.commit());
+            slot.published.set_commit(serving, slot.group.read_index());
             if slot.guard.ends(&self.log) {
                 info!(group = %slot.group.id(), "repaired: the log is complete again, and this member votes");
             }

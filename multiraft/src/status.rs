@@ -90,7 +90,12 @@ impl Published {
             (*published, *former) = (status, former_voters);
         }
         if self.waiting.load(Ordering::SeqCst) > 0 {
-            self.release(applied);
+            // The index that readers wait for falls when the state machine pauses.
+            self.release(if self.read_now() {
+                Index(u64::MAX)
+            } else {
+                applied
+            });
         }
     }
 

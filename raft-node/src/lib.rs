@@ -9,6 +9,8 @@ pub mod testing;
 mod testing;
 
 pub use raft_log::{Entry, EntryKind, GroupId, HardState, Index, NodeId, Term};
+#[doc(hidden)]
+pub use state_machine::Pause;
 pub use state_machine::{Applied, ApplyError, StateMachine, TickContext};
 
 #[cfg(doctest)]

@@ -45,6 +45,19 @@ impl Error for ApplyError {
     }
 }
 
+/// Why a state machine cannot apply the next entry now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Pause {
+    /// Another thread computes the entry's effect.
+    Working,
+    /// The disk is full.
+    Full,
+    /// The entry's effect does not fit on the disk. The only member of a group acknowledges such an entry only when that effect is durable,
+    /// so it serves reads without the entry, also after a restart.
+    Starved,
+}
+
 /// What a group replicates.
 ///
 /// Applying is deterministic: the same entries give the same logical state and the same outputs on every member and
@@ -72,6 +85,32 @@ pub trait StateMachine: Send + 'static {
         membership: Option<&Membership>,
         outputs: &mut Vec<Self::Output>,
     ) -> Result<(), ApplyError>;
+
+    /// As [`StateMachine::apply`], but it may stop early to bound its work: the outputs say how many entries it has applied. The next call
+    /// starts with the first of the others. Returns about how many keys it has touched. `is_alone` says that the group has no other member.
+    #[doc(hidden)]
+    fn apply_some(
+        &mut self,
+        entries: &[Entry],
+        membership: Option<&Membership>,
+        outputs: &mut Vec<Self::Output>,
+        is_alone: &dyn Fn() -> bool,
+    ) -> Result<usize, ApplyError> {
+        let (_, before) = (is_alone, outputs.len());
+        self.apply(entries, membership, outputs)?;
+        assert_eq!(
+            outputs.len() - before,
+            entries.len(),
+            "a state machine gives one output per entry"
+        );
+        Ok(0)
+    }
+
+    /// Why [`StateMachine::apply_some`] must not be called now. The group asks again at each tick.
+    #[doc(hidden)]
+    fn pause(&mut self) -> Option<Pause> {
+        None
+    }
 
     /// Announces the entries that follow the applied ones while the disk writes them, so that their work can be done meanwhile. They are
     /// neither durable nor committed, and other entries may be applied instead: nothing of them may become visible or durable.

@@ -19,7 +19,7 @@ use raft_log::vfs::{SimFs, sim::CrashKind};
 use raft_log::{GroupId, IoMode, Log, LogOptions, NodeId, Space, StoreId};
 use raft_node::core::{Config, Membership};
 use raft_node::driver::{Group, GroupConfig, bootstrap};
-use raft_node::{Applied, ApplyError, Entry, Index, StateMachine, TickContext};
+use raft_node::{Applied, ApplyError, Entry, Index, Pause, StateMachine, TickContext};
 
 const GROUPS: [GroupId; 2] = [GroupId(1), GroupId(7)];
 const ME: NodeId = NodeId(1);
@@ -31,6 +31,7 @@ struct Durable {
     list: Vec<Bytes>,
     /// There is no space to make more of it durable.
     is_stuck: bool,
+    pause: Option<Pause>,
 }
 
 struct List {
@@ -89,6 +90,10 @@ impl StateMachine for List {
             self.now.applied.membership = Some((self.now.applied.index, membership.clone()));
         }
         Ok(())
+    }
+
+    fn pause(&mut self) -> Option<Pause> {
+        self.durable.lock().unwrap().pause
     }
 
     fn tick(&mut self, context: TickContext, proposals: &mut Vec<Bytes>) {
@@ -583,5 +588,42 @@ fn proposal_is_answered_in_whichever_turn_of_a_slow_disk_it_comes() {
         }
         run(&mut node, &mut now).unwrap();
         assert_eq!(answers.try_recv(), Ok(Ok(4_001)), "turn {comes_in}");
+    }
+}
+
+#[test]
+fn paused_group_serves_reads_only_without_entries_that_may_have_been_acknowledged() {
+    for pause in [Pause::Working, Pause::Full, Pause::Starved] {
+        let (fs, mut now) = (SimFs::new(1), 0);
+        let durable: Vec<Arc<Mutex<Durable>>> = GROUPS.iter().map(|_| Arc::default()).collect();
+        let mut node = open(&fs, &durable).unwrap();
+        run(&mut node, &mut now).unwrap();
+        durable[0].lock().unwrap().pause = Some(pause);
+        let [paused, other] = GROUPS.map(|group| {
+            let (sender, outcome) = std::sync::mpsc::channel();
+            let reply = Box::new(move |outcome| drop(sender.send(outcome)));
+            node.handle.propose(group, Bytes::from("large"), reply);
+            outcome
+        });
+        let mut reads = |node: &mut Node| {
+            run(node, &mut now).unwrap();
+            let (sender, done) = std::sync::mpsc::channel();
+            (node.handle).read_barrier(GROUPS[0], Box::new(move |done| drop(sender.send(done))));
+            now += 1;
+            run(node, &mut now).unwrap();
+            done.try_recv() == Ok(Ok(()))
+        };
+        assert!(reads(&mut node), "{pause:?}");
+        assert_eq!(other.try_recv(), Ok(Ok(1)));
+        let gives_up = (pause != Pause::Working).then_some(Err(HostError::OutcomeUnknown));
+        assert_eq!(paused.try_recv().ok(), gives_up);
+
+        drop(node);
+        fs.crash(CrashKind::Process);
+        let mut node = open(&fs, &durable).unwrap();
+        assert_eq!(reads(&mut node), pause == Pause::Starved, "{pause:?}");
+        durable[0].lock().unwrap().pause = None;
+        assert!(reads(&mut node));
+        assert_eq!(node.core.machine(GROUPS[0]).unwrap().now.list, ["large"]);
     }
 }

@@ -19,6 +19,7 @@
 //! index that this log has on disk.
 
 mod open;
+mod pause;
 mod reject;
 pub mod repair;
 mod restore;
@@ -35,7 +36,9 @@ use crate::core::{
     Change, Core, DropReason, Effects, Fetch, Input, Membership, Message, PersistId, Role, Status,
 };
 use crate::testing::{Bug, bug};
-use crate::{ApplyError, EntryKind, GroupId, Index, NodeId, StateMachine, Term, TickContext};
+use crate::{
+    ApplyError, EntryKind, GroupId, Index, NodeId, Pause, StateMachine, Term, TickContext,
+};
 
 use restore::Restore;
 
@@ -125,6 +128,8 @@ pub struct Group<S: StateMachine> {
     unreadable: Option<Index>,
     /// Why the state machine cannot go on.
     failure: Option<ApplyError>,
+    /// Why it applies nothing at the moment.
+    pause: Option<Pause>,
     /// The guard of this incarnation has ended, which the log does not say yet.
     repaired: Option<u64>,
     events: Vec<Event<S::Output>>,
@@ -324,6 +329,9 @@ impl<S: StateMachine> Group<S> {
     /// Ticks until the core or the state machine has something to do, if nothing else happens.
     #[must_use]
     pub fn next_deadline(&self, now: u64) -> Option<u64> {
+        if self.pause.is_some() {
+            return Some(1);
+        }
         let core = self.core.next_deadline();
         let machine = self
             .machine
@@ -389,15 +397,26 @@ impl<S: StateMachine> Group<S> {
     #[must_use]
     pub fn can_apply(&self) -> bool {
         let held = self.held && self.core.status().role != Role::Leader;
-        self.restore.is_none() && !held && self.applied < self.apply_limit()
+        self.restore.is_none() && !held && self.pause.is_none() && self.applied < self.apply_limit()
     }
 
     /// Applies one slice of committed entries. Returns true when more are waiting. Fails also with what went wrong in a tick.
     pub fn apply(&mut self) -> Result<bool, GroupError> {
+        self.apply_counting(&mut 0)
+    }
+
+    /// As [`Group::apply`]. It adds the keys that the slice has touched to `keys`.
+    #[doc(hidden)]
+    pub fn apply_counting(&mut self, keys: &mut usize) -> Result<bool, GroupError> {
         if let Some(error) = self.failure.take() {
             return Err(GroupError::Apply(error));
         }
-        if !self.can_apply() {
+        let is_resuming = self.pause.is_some();
+        if !is_resuming && !self.can_apply() {
+            return Ok(false);
+        }
+        self.poll_pause();
+        if self.pause.is_some() || (is_resuming && !self.can_apply()) {
             return Ok(false);
         }
         let limit = self.apply_limit();
@@ -428,16 +447,23 @@ impl<S: StateMachine> Group<S> {
             membership = Some(decoded);
         }
         self.outputs.clear();
-        if let Err(error) = (self.machine).apply(&entries, membership.as_ref(), &mut self.outputs) {
-            self.apply_or_reject(error, &entries, membership.as_ref())?;
+        let is_alone = || pause::is_alone(&self.core);
+        match (self.machine).apply_some(&entries, membership.as_ref(), &mut self.outputs, &is_alone) {
+            Ok(applied) => *keys += applied,
+            Err(error) => self.apply_or_reject(error, &entries, membership.as_ref())?,
         }
-        assert_eq!(
-            self.outputs.len(),
-            entries.len(),
+        assert!(
+            self.outputs.len() <= entries.len(),
             "a state machine gives one output per entry"
         );
-
-        let last = entries.last().expect("checked above").index;
+        if self.outputs.len() < entries.len() {
+            entries.truncate(self.outputs.len());
+            membership = None;
+        }
+        let Some(last) = entries.last().map(|entry| entry.index) else {
+            self.poll_pause();
+            return Ok(self.can_apply());
+        };
         for (entry, output) in entries.iter().zip(self.outputs.drain(..)) {
             while let Some(&(index, term, token)) = self.proposals.front() {
                 if index > entry.index {

@@ -227,6 +227,7 @@ impl<S: StateMachine> Group<S> {
             changes: Vec::new(),
             unreadable: None,
             failure: None,
+            pause: None,
             repaired: None,
             events: Vec::new(),
             outputs: Vec::new(),

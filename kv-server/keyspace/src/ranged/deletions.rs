@@ -6,6 +6,7 @@
 //! The machine adds a key before its batch is visible, and a reader looks after it has taken its snapshot. A key too many does no harm.
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use multiraft::ranged::Timestamp;
 
@@ -14,6 +15,11 @@ use crate::mistakes::{Mistake, is_made};
 /// The limit of the keys' bytes, with [`KEY_OVERHEAD`] each.
 const BYTES_MAX: usize = if cfg!(test) { 150 } else { 256 << 10 };
 const KEY_OVERHEAD: usize = 40;
+/// While all ranges of the process hold more than this, a range that deletes keeps only a 64th of its limit.
+const PROCESS_BYTES_MAX: usize = 8 << 20;
+
+/// It decides only where a read finds a key, so results stay deterministic.
+static PROCESS_BYTES: AtomicUsize = AtomicUsize::new(0);
 
 #[derive(Debug, Default)]
 pub(super) struct Deletions {
@@ -24,11 +30,19 @@ pub(super) struct Deletions {
     bytes: usize,
 }
 
+impl Drop for Deletions {
+    fn drop(&mut self) {
+        PROCESS_BYTES.fetch_sub(self.bytes, Relaxed);
+    }
+}
+
 impl Deletions {
     pub(super) fn add(&mut self, key: &[u8], newest: Timestamp) {
         self.keys.push_back((newest, key.into()));
         self.bytes += key.len() + KEY_OVERHEAD;
-        while self.bytes > BYTES_MAX {
+        let all = PROCESS_BYTES.fetch_add(key.len() + KEY_OVERHEAD, Relaxed);
+        let limit = BYTES_MAX / if all > PROCESS_BYTES_MAX { 64 } else { 1 };
+        while self.bytes > limit {
             self.forget(self.keys[0].0);
         }
     }
@@ -40,9 +54,11 @@ impl Deletions {
         }
         let count = self.keys.partition_point(|(at, _)| *at <= up_to);
         let freed = self.keys.drain(..count);
-        self.bytes -= (freed.map(|(_, key)| key.len() + KEY_OVERHEAD)).sum::<usize>();
-        if self.keys.is_empty() {
-            self.keys.shrink_to_fit();
+        let freed = (freed.map(|(_, key)| key.len() + KEY_OVERHEAD)).sum::<usize>();
+        self.bytes -= freed;
+        PROCESS_BYTES.fetch_sub(freed, Relaxed);
+        if self.keys.len() * 4 < self.keys.capacity() {
+            self.keys.shrink_to(2 * self.keys.len());
         }
     }
 

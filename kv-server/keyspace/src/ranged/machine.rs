@@ -13,7 +13,7 @@ use multiraft::{Cut, SnapshotState};
 use prost::Message;
 use raft_log::{GroupId, SnapshotRef};
 use raft_node::core::Membership;
-use raft_node::{Applied, ApplyError, Entry, EntryKind, Index, StateMachine, TickContext};
+use raft_node::{Applied, ApplyError, Entry, EntryKind, Index, Pause, StateMachine, TickContext};
 
 use super::attempts::{self, Attempts, to_attempt};
 use super::codec::{self, RangeMeta};
@@ -44,6 +44,9 @@ const STEP_KEYS: usize = 256;
 /// A write with fewer keys looks each of them up. A search of its interval may have to pass many tombstones.
 const BULK_KEYS_MIN: usize = if cfg!(test) { 2 } else { 1_024 };
 
+/// Rows that one step of an erase removes.
+const ERASED_ROWS: usize = if cfg!(test) { 3 } else { 4_000 };
+
 pub(super) type Changes = BTreeMap<Bytes, Change>;
 
 /// Applies the entries of one range.
@@ -55,6 +58,8 @@ pub struct RangeMachine {
     store: Arc<RangeStore>,
     readers: Arc<KeyReaders>,
     trimming: Option<Trimming>,
+    /// The engine key at which the erase of the next entry continues.
+    erase_from: Option<Bytes>,
     install: Option<Install>,
     install_step_bytes: usize,
     last_tick: u64,
@@ -152,6 +157,7 @@ impl RangeMachine {
             meta,
             store: Arc::clone(&store),
             readers: Arc::default(),
+            erase_from: None,
             install: None,
             install_step_bytes: INSTALL_STEP_BYTES,
             last_tick: 0,
@@ -313,6 +319,8 @@ impl RangeMachine {
     }
 
     /// Removes all rows of an interval's keys. False if the range may still have to serve them.
+    ///
+    /// It sets `erase_from` if rows are left. The steps need not be atomic: nobody reads these keys, and a replay removes the rest.
     fn erase(
         &mut self,
         span: &Span,
@@ -324,6 +332,7 @@ impl RangeMachine {
             floor: given_up,
             ..
         } = &self.meta.standing;
+        let start = self.erase_from.take().unwrap_or_default();
         let intents = attempts::met(
             &self.attempts.parts,
             &Keys::Span(span.clone()),
@@ -340,10 +349,12 @@ impl RangeMachine {
                 bounds: span,
             }
             .of(table);
-            for pair in snapshot.scan(&from, &to) {
+            let from = from.max(start.clone());
+            for pair in snapshot.scan(&from, &to).take(ERASED_ROWS - rows.len()) {
                 rows.push((Bytes::copy_from_slice(&pair?.0), Change::Delete));
             }
         }
+        self.erase_from = rows.get(ERASED_ROWS - 1).map(|(key, _)| key.clone());
         *changes = rows.into_iter().collect();
         Ok(true)
     }
@@ -555,6 +566,29 @@ impl StateMachine for RangeMachine {
         membership: Option<&Membership>,
         outputs: &mut Vec<Self::Output>,
     ) -> Result<(), ApplyError> {
+        let before = outputs.len();
+        while outputs.len() - before < entries.len() {
+            self.apply_some(
+                &entries[outputs.len() - before..],
+                membership,
+                outputs,
+                &|| false,
+            )?;
+        }
+        Ok(())
+    }
+
+    fn pause(&mut self) -> Option<Pause> {
+        self.engine.is_saturated().then_some(Pause::Full)
+    }
+
+    fn apply_some(
+        &mut self,
+        entries: &[Entry],
+        membership: Option<&Membership>,
+        outputs: &mut Vec<Self::Output>,
+        _: &dyn Fn() -> bool,
+    ) -> Result<usize, ApplyError> {
         assert!(
             self.install.is_none(),
             "nothing is applied while a snapshot is installed"
@@ -603,6 +637,9 @@ impl StateMachine for RangeMachine {
                     }
                 };
             }
+            if self.erase_from.is_some() {
+                break;
+            }
             (self.meta.index, self.meta.term) = (entry.index, entry.term);
             outputs.push(Ok(CommandResult::Range(did)));
             if is_check {
@@ -615,12 +652,13 @@ impl StateMachine for RangeMachine {
         }
         has_written |= !changes.is_empty();
         let is_told = split_at != self.meta.split_at || (self.group == MAP_GROUP && has_written);
+        let rows = changes.len();
         self.write(changes).map_err(failed)?;
         self.reclaim();
         if is_told {
             self.store.tell();
         }
-        Ok(())
+        Ok(rows)
     }
 
     fn tick(&mut self, context: TickContext, _: &mut Vec<Bytes>) {
@@ -678,6 +716,7 @@ impl SnapshotState for RangeMachine {
         snapshot: &SnapshotRef,
         content: Box<dyn io::Read + Send>,
     ) -> Result<(), ApplyError> {
+        self.erase_from = None;
         let begin = || {
             let generation = u32::try_from(snapshot.number).ok();
             let generation = generation.filter(|number| {

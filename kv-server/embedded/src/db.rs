@@ -49,6 +49,8 @@ const CLOSE_WAIT: Duration = Duration::from_secs(30);
 const OPERATION_BYTES: usize = 64;
 /// How often a command is made again because users or roles were changed meanwhile.
 const ROLE_CHANGES_MAX: usize = 16;
+/// A longer put frees its own copy of the value, and keeps that of the log entry for a retry.
+const SHARED_PUT_BYTES: usize = 1 << 20;
 /// Bytes of memory for caches and what waits for the disk, unless told otherwise.
 const MEMORY: u64 = 64 << 20;
 
@@ -669,7 +671,7 @@ impl Db {
     ///
     /// It waits while other writes fill the queue, and while a compaction is about to free the disk space that it lacks.
     pub(crate) fn run(&self, op: Op) -> Result<CommandResult> {
-        let command = Command { op: Some(op) };
+        let mut command = Command { op: Some(op) };
         let mut pauses = 0..PAUSES_MAX;
         let mut pause = || {
             pauses
@@ -679,7 +681,7 @@ impl Db {
         };
         let mut has_waited_for_space = false;
         loop {
-            match self.try_run(&command) {
+            match self.try_run(&mut command) {
                 Err(error) if error.kind() == ErrorKind::Busy && pause() => {}
                 Err(error) if error.kind() == ErrorKind::NoSpace && !has_waited_for_space => {
                     has_waited_for_space = true;
@@ -692,12 +694,15 @@ impl Db {
         }
     }
 
-    fn try_run(&self, command: &Command) -> Result<CommandResult> {
+    fn try_run(&self, command: &mut Command) -> Result<CommandResult> {
         self.shared.check()?;
         let keyspace = &self.keyspace;
         let mut may_retry_for_room = keyspace.makes_room();
         for _ in 0..ROLE_CHANGES_MAX {
             let (payload, _claim) = self.payload(command, true)?;
+            if payload.len() > SHARED_PUT_BYTES && matches!(command.op, Some(Op::Put(_))) {
+                *command = prost::Message::decode(payload.clone()).expect("it was just encoded");
+            }
             let (output, took) = timed(|| keyspace.proposer.propose(keyspace.group, payload));
             self.shared.puts.observe(took);
             match output.map_err(|error| self.shared.explain(error))? {

@@ -57,6 +57,9 @@ impl Change {
 }
 
 /// All that one write changed among the keys that are looked at.
+///
+/// A write that deletes more than about 50,000 of these keys (fewer if they are long) arrives as several consecutive `Changes` with the
+/// same revision. To resume safely after such a deletion, watch from its own revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Changes {
     /// The revision that the write made.

@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_keyspace::mvcc::{RevisionEvents, Store};
+use flotilla_keyspace::mvcc::{Excerpt, RevisionEvents, Store};
 use flotilla_keyspace::watch::{Signal, Subscription, Tail, WatchHub};
 
 use crate::entry::Changes;
@@ -17,12 +17,15 @@ use crate::{Db, Result};
 /// The most that is taken from memory, or read from disk, at a time.
 const CHUNK_BYTES: usize = 256 << 10;
 const CHUNK_REVISIONS: usize = 1_000;
+/// The memory for the deletions in one [`Changes`].
+const DELETED_BYTES: usize = 8 << 20;
 
 /// Changes of keys as they happen, each once and in order: an iterator that waits for the next one, and ends when the database is
 /// closed, or has failed.
 ///
 /// One that is slow holds nobody up: what has left memory meanwhile is read from the history on disk. After an error it ends.
 /// Nothing is kept of a watch: store the last revision that you handled, and go on with [`Db::watch_from`] and the one after it.
+/// A very large deletion arrives in several [`Changes`].
 ///
 /// ```
 /// # let dir = tempfile::tempdir().unwrap();
@@ -41,6 +44,8 @@ pub struct Watch {
     signal: Subscription<Signal>,
     keys: Keys,
     next: i64,
+    /// The changes of that revision that were read already.
+    skip: u32,
     pending: VecDeque<Changes>,
     is_over: bool,
 }
@@ -96,6 +101,7 @@ impl Db {
             hub,
             keys: keys.keys(),
             next: revision.max(1),
+            skip: 0,
             pending: VecDeque::new(),
             is_over: false,
         })
@@ -117,6 +123,7 @@ impl Db {
             store: Arc::clone(self.store()),
             keys: keys.keys(),
             next: from.max(1),
+            skip: 0,
             last: self.store().revision(),
             pending: VecDeque::new(),
             refused,
@@ -166,8 +173,10 @@ impl Watch {
     fn read_history(&mut self) -> Result<()> {
         // Revisions that the hub has not published yet come from there.
         let newest = self.hub.newest();
-        let read = self.store.history(self.next, CHUNK_BYTES);
+        let read = excerpt(&self.store, &self.keys, (self.next, self.skip));
         let read = read.inspect_err(|_| self.is_over = true)?;
+        self.skip = read.rest;
+        let read = read.history;
         for events in &read.revisions {
             if events.revision > newest {
                 break;
@@ -212,6 +221,8 @@ pub struct History {
     store: Arc<Store>,
     keys: Keys,
     next: i64,
+    /// The changes of that revision that were read already.
+    skip: u32,
     last: i64,
     pending: VecDeque<Changes>,
     refused: Option<crate::Error>,
@@ -237,9 +248,14 @@ impl Iterator for History {
             return Some(Err(error));
         }
         while self.pending.is_empty() && self.next <= self.last {
-            let read = || Ok(self.store.history(self.next, CHUNK_BYTES)?);
+            let read = || excerpt(&self.store, &self.keys, (self.next, self.skip));
             match self.shared.check().and_then(|()| read()) {
-                Ok(read) => {
+                Ok(Excerpt {
+                    history: read,
+                    rest,
+                    ..
+                }) => {
+                    self.skip = rest;
                     let wanted = read.revisions.iter();
                     let wanted = wanted.take_while(|events| events.revision <= self.last);
                     let found = wanted.filter_map(|events| of(&self.keys, events));
@@ -254,6 +270,14 @@ impl Iterator for History {
         }
         self.pending.pop_front().map(Ok)
     }
+}
+
+fn excerpt(store: &Store, keys: &Keys, from: (i64, u32)) -> Result<Excerpt> {
+    Ok(
+        store.excerpt(from, (CHUNK_BYTES, DELETED_BYTES), &mut |key| {
+            keys.contains(key)
+        })?,
+    )
 }
 
 fn of(keys: &Keys, events: &RevisionEvents) -> Option<Changes> {

@@ -18,8 +18,8 @@ use raft_log::NodeId;
 
 use crate::Error;
 use crate::auth::{Access, AuthState};
-use crate::mvcc::{Backup, CommandResult, History, LeaseInfo, RangePart, Tally};
-use crate::watch::WatchHub;
+use crate::mvcc::{Backup, CommandResult, History, LeaseInfo, RangePart, Tally, Watched};
+use crate::watch::{KeyRange, Token, WatchHub};
 
 /// A keyspace of any kind in one group, on behalf of one caller.
 pub trait Keyspace: Clone + Send + Sync + 'static {
@@ -126,6 +126,19 @@ pub trait LinearKeyspace: Keyspace {
         from: i64,
         bytes_max: usize,
     ) -> impl Future<Output = Result<History, Error>> + Send;
+
+    /// As [`Self::history`], in bounded memory: a large revision has only the events of these watchers.
+    #[doc(hidden)]
+    fn watched(
+        &self,
+        from: i64,
+        bytes_max: usize,
+        watchers: Arc<[(Token, KeyRange)]>,
+    ) -> impl Future<Output = Result<Watched, Error>> + Send {
+        drop(watchers);
+        let history = self.history(from, bytes_max);
+        async { history.await.map(Watched::All) }
+    }
 
     /// Keys as they were before a change at a revision: none for one that was absent or is compacted. Up to [`BEFORE_AT_ONCE`] of them
     /// are looked up by the thread that asks. The caller judges who may see them.

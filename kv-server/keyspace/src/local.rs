@@ -9,6 +9,7 @@
 
 mod consul;
 mod linear;
+mod response;
 
 use std::sync::Arc;
 
@@ -161,6 +162,9 @@ impl<R: Replica> Keyspace for LocalKeyspace<R> {
     async fn commit(&self, op: Op) -> Result<CommandResult, Error> {
         if changes_data(&op) {
             self.check_sound()?;
+            if self.may_exceed_response(&op) {
+                Box::pin(self.check_response(op.clone())).await?;
+            }
         }
         let command = Command { op: Some(op) };
         if command.encoded_len() > self.parts.command_bytes_max {

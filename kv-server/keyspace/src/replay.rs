@@ -16,7 +16,7 @@ use crate::consul::{Document, Item, Kind};
 use crate::state::backup::RestoreChange;
 pub use crate::state::backup::copy_restored;
 use crate::state::canonical;
-use crate::state::codec::{CATALOG, KEYSPACE, PREFIX, TABLES, TableKind};
+use crate::state::codec::{CATALOG, KEYSPACE, PREFIX, REVISION, TABLES, TableKind};
 use crate::state::linear::LinearMachine;
 pub use crate::state::log_entry::without_token;
 use crate::state::options::KvOptions;
@@ -50,6 +50,10 @@ impl EventSink for Nobody {
     fn publish(&self, _: &[Arc<RevisionEvents>]) {}
 
     fn compacted(&self, _: i64) {}
+
+    fn reads_history(&self) -> bool {
+        true
+    }
 }
 
 impl LeaseSink for Nobody {
@@ -173,6 +177,10 @@ impl Replay {
                 pairs.add(table, name.as_bytes(), &record_of(keyspace))?;
             }
             if kind == TableKind::Cluster {
+                continue;
+            }
+            if table == REVISION {
+                pairs.add_revisions(&state.snapshot, state.keys)?;
                 continue;
             }
             for row in canonical::rows(&state.snapshot, state.keys, state.meta.expired(), table) {

@@ -8,6 +8,7 @@
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 
 use raft_log::vfs::Vfs;
 use raft_log::{NodeId, StoreId};
@@ -16,7 +17,9 @@ use super::error::NodeError;
 use super::text;
 
 /// The newest layout of a data directory that this version reads and writes.
-pub const FORMAT_VERSION: u32 = 7;
+pub const FORMAT_VERSION: u32 = 8;
+/// The layout of an engine that has revision records in parts.
+pub(super) const FORMAT_PARTS: u32 = 8;
 /// The layout of what this version writes into the engine.
 pub(super) const FORMAT_ENGINE: u32 = 5;
 /// The layout that every version reads.
@@ -173,6 +176,9 @@ pub(super) fn read_format(vfs: &dyn Vfs, dir: &Path) -> Result<Option<u32>, Iden
 
 /// Gives a data directory at least this format, durably: versions that would misread it refuse it from then on.
 pub(super) fn raise_format(vfs: &dyn Vfs, dir: &Path, wanted: u32) -> Result<(), IdentityError> {
+    // The host thread and the negotiation of levels both call it, and neither may undo the other.
+    static RAISING: Mutex<()> = Mutex::new(());
+    let _raising = RAISING.lock();
     match (read_format(vfs, dir)?, Identity::read(vfs, dir)?) {
         (Some(format), Some(identity)) if format < wanted => {
             text::write(vfs, dir, FILE_NAME, &identity.encode(wanted))

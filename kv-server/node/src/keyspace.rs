@@ -14,8 +14,11 @@ use tracing::info;
 
 use super::checks::{self, Cuts, Hasher, Reporter, Reports};
 use super::config::{CATCH_UP_ENTRIES, LOG_BYTES, NodeConfig, core_config};
+use super::engine::claim_failed;
 use super::error::NodeError;
 use super::health::Events;
+use super::identity::{FORMAT_PARTS, raise_format};
+use super::large::LargeCommands;
 use super::peers::PeerBook;
 use super::quota::{Quota, SharedDirectory};
 use super::ranged::Beginning;
@@ -32,7 +35,7 @@ use flotilla_keyspace::mvcc::{
 };
 use flotilla_keyspace::replay::Nobody;
 use flotilla_keyspace::upkeep::StateChecks;
-use flotilla_keyspace::watch::WatchHub;
+use flotilla_keyspace::watch::{EventBudget, WatchHub};
 use flotilla_proto::backup::Unfinished;
 use flotilla_proto::command::{self as pb, KeyspaceKind};
 
@@ -105,6 +108,8 @@ pub(super) struct NodeContext {
     pub(super) log: Log,
     pub(super) snapshots: SnapshotStore,
     pub(super) tasks: Arc<dyn Tasks>,
+    pub(super) large: Arc<LargeCommands>,
+    pub(super) event_budget: Arc<EventBudget>,
     pub(super) outcomes: Arc<Outcomes<CommandOutput>>,
     /// The threads that read keys for clients.
     pub(super) gets: Arc<KeyReaders>,
@@ -154,6 +159,11 @@ impl NodeContext {
             bootstrap(&self.log, group, creation, &first)?;
         }
         machine.run_tasks_on(Arc::clone(&self.tasks));
+        let (vfs, dir) = (Arc::clone(&self.vfs), self.config.data_dir.clone());
+        let claim = move || raise_format(vfs.as_ref(), &dir, FORMAT_PARTS).map_err(claim_failed);
+        machine.run_large_on(self.large.clone(), Arc::new(claim));
+        hub.share(&self.event_budget);
+        store.changes().share(&self.event_budget);
         if let Some(snapshot) = restore(&mut machine, &self.log, &self.snapshots, group)? {
             info!(%group, index = %snapshot.index, "restored the state from a snapshot");
         }

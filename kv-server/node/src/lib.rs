@@ -39,6 +39,7 @@ mod keyspace;
 #[cfg(feature = "net")]
 mod keyspace_crashes;
 mod keyspaces;
+mod large;
 mod leadership;
 #[cfg(feature = "net")]
 mod leaving;

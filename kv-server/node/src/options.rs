@@ -11,7 +11,7 @@ use raft_log::vfs::real::SyncObserver;
 
 use super::history::Wish;
 use flotilla_engine::lsm::LsmOptions;
-use flotilla_keyspace::watch::WatchHub;
+use flotilla_keyspace::watch::{EventBudget, WatchHub};
 
 const MIB: u64 = 1 << 20;
 /// With less the engine flushes all the time.
@@ -183,7 +183,7 @@ pub(super) struct Shares {
     blocks: u64,
     /// Stretches of keys that requests list often. The library's own reads do not use them.
     pub(super) ranges: u64,
-    /// Recent events of each keyspace, for watches. None for the default size, which is outside of the budget.
+    /// Recent events of all keyspaces, for watches. None for the default size, which is outside of the budget.
     events: Option<u64>,
 }
 
@@ -206,6 +206,10 @@ impl Shares {
             ranges,
             events,
         }
+    }
+
+    pub(super) fn event_budget(self) -> Arc<EventBudget> {
+        EventBudget::new(self.events.unwrap_or(EVENTS_MAX) as usize)
     }
 
     /// The log of a keyspace's recent events.

@@ -458,6 +458,8 @@ impl<'a> Start<'a> {
             log: log.clone(),
             snapshots: snapshots.clone(),
             tasks: Arc::clone(tasks),
+            large: Arc::default(),
+            event_budget: memory.event_budget(),
             outcomes: Arc::new(Outcomes::new(identity.member, boot)),
             gets: Arc::new(KeyReaders::start("flotilla-get").map_err(no_thread(dir))?),
             ahead: Arc::new(KeyReaders::start("flotilla-ahead").map_err(no_thread(dir))?),

@@ -14,6 +14,8 @@ mod crashes;
 mod damage;
 mod directories;
 mod history;
+#[cfg(target_os = "linux")]
+mod large;
 mod limits;
 mod loading;
 mod opening;

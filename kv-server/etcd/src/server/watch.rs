@@ -34,7 +34,7 @@ use crate::pb::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::pb::mvccpb::KeyValue;
 use crate::watch::{Feed, FeedOptions, Lookup, Signal, Step, StoreState, WatchHub};
 use flotilla_keyspace::auth::Access;
-use flotilla_keyspace::mvcc::{History, Store};
+use flotilla_keyspace::mvcc::{Store, Watched};
 use flotilla_keyspace::watch::Subscription;
 use flotilla_keyspace::{
     BEFORE_AT_ONCE, Cluster, Error, LinearKeyspace, LocalKeyspace, LocalState,
@@ -283,7 +283,7 @@ pub struct Answers<K: LinearKeyspace> {
     needs_leader: bool,
     report: Pin<Box<Sleep>>,
     report_every: Duration,
-    read: Option<Job<History>>,
+    read: Option<Job<Watched>>,
     lookup: Option<Job<Vec<Option<KeyValue>>>>,
     /// Watchers as counted in the gauge.
     counted: i64,
@@ -387,7 +387,7 @@ impl<K: LinearKeyspace> Answers<K> {
         {
             self.read = None;
             let floor = self.shared.keyspace().revisions().compacted;
-            self.feed.history(result, floor);
+            self.feed.watched(result, floor);
         }
         if let Some(lookup) = &mut self.lookup
             && let Poll::Ready(result) = lookup.as_mut().poll(context)
@@ -400,9 +400,15 @@ impl<K: LinearKeyspace> Answers<K> {
 
     fn start_read(&mut self, from: i64) {
         let shared = Arc::clone(&self.shared);
+        let watchers = self.feed.readers();
         self.read = Some(Box::pin(async move {
             let bytes_max = shared.options.feed.chunk_bytes_max;
-            in_turn(&shared, || shared.keyspace().history(from, bytes_max)).await
+            in_turn(&shared, || {
+                shared
+                    .keyspace()
+                    .watched(from, bytes_max, Arc::clone(&watchers))
+            })
+            .await
         }));
     }
 

@@ -14,9 +14,9 @@ use super::batch::{Batch, Cut, Spot, at};
 use super::watcher::{Cohort, Place, Watcher};
 use crate::ApiError;
 use flotilla_keyspace::Error;
-use flotilla_keyspace::mvcc::History;
+use flotilla_keyspace::mvcc::{History, Watched};
 use flotilla_keyspace::testing::{Bug, is_on};
-use flotilla_keyspace::watch::{Logged, Tail, Token, WatchHub};
+use flotilla_keyspace::watch::{KeyRange, Logged, Tail, Token, WatchHub};
 use flotilla_proto::etcdserverpb::{
     WatchCreateRequest, WatchRequest, WatchResponse, watch_request::RequestUnion,
 };
@@ -112,6 +112,10 @@ pub struct Feed {
     reading: Option<(Place, i64)>,
     /// What was read and not yet looked at.
     fetched: Option<(Place, Vec<Arc<Logged>>)>,
+    /// The watchers of the last read, ordered by token.
+    readers: Arc<[(Token, KeyRange)]>,
+    /// What was read has only the events of those watchers.
+    is_selection: bool,
     /// Progress of the whole stream is asked for: the revisions of the store at the first and at the last request that
     /// has no answer yet.
     progress: Option<(i64, i64)>,
@@ -154,6 +158,8 @@ impl Feed {
             lookup: None,
             reading: None,
             fetched: None,
+            readers: Arc::default(),
+            is_selection: false,
             progress: None,
             due: VecDeque::new(),
             ahead: BTreeSet::new(),
@@ -228,6 +234,50 @@ impl Feed {
                 self.due.push_back(*token);
             }
             watcher.quiet = true;
+        }
+    }
+
+    /// The watchers of a cursor that want a revision.
+    fn wanting(&self, place: Place, revision: i64) -> impl Iterator<Item = Token> {
+        self.ids.values().copied().filter(move |token| {
+            let watcher = &self.watchers[token];
+            watcher.place == place && watcher.from <= revision
+        })
+    }
+
+    /// The watchers that the first revision of a [`Step::Read`] is for. The driver passes the result to [`Feed::watched`].
+    pub(crate) fn readers(&mut self) -> Arc<[(Token, KeyRange)]> {
+        let (place, from) = self.reading.expect("a read was asked for");
+        let tokens: BTreeSet<_> = self.wanting(place, from).collect();
+        let with_range = |token| (token, self.watchers[&token].range.clone());
+        self.readers = tokens.into_iter().map(with_range).collect();
+        Arc::clone(&self.readers)
+    }
+
+    /// As [`Feed::history`]. A watcher that wants too much of one revision ends as after a compaction, so its client lists the keys again.
+    pub(crate) fn watched(&mut self, read: Result<Watched, Error>, floor: i64) {
+        self.is_selection = matches!(read, Ok(Watched::Selected(_)));
+        let tokens = match read {
+            Ok(Watched::All(read) | Watched::Selected(read)) => {
+                return self.history(Ok(read), floor);
+            }
+            Err(error) => return self.history(Err(error), floor),
+            Ok(Watched::TooMany(tokens)) => tokens,
+        };
+        let Some((_, from)) = self.reading.take() else {
+            return;
+        };
+        for token in tokens {
+            let Some(id) = self.watchers.get(&token).map(|watcher| watcher.id) else {
+                continue;
+            };
+            self.remove(token);
+            self.control.push_back(WatchResponse {
+                cancel_reason: format!(
+                    "revision {from} deletes too many watched keys for one response; list the keys and watch again"
+                ),
+                ..compacted(id, from + 1)
+            });
         }
     }
 
@@ -495,6 +545,17 @@ impl Feed {
 
     /// Forgets what was read for watchers that are gone, or before their cursor moved on.
     fn discard(&mut self) {
+        if let Some((place, chunk)) = self.fetched.as_ref().filter(|_| self.is_selection) {
+            // A watcher that came during the read would miss its events.
+            let is_new = |token| {
+                self.readers
+                    .binary_search_by_key(&token, |one| one.0)
+                    .is_err()
+            };
+            if self.wanting(*place, chunk[0].revision()).any(is_new) {
+                self.fetched = None;
+            }
+        }
         let (main, catching) = (&self.main, &self.catching);
         self.fetched.take_if(|(place, chunk)| {
             let cohort = match place {

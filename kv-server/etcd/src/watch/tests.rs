@@ -543,3 +543,40 @@ fn hub_behind_the_store_shows_only_what_was_published() {
     assert_eq!(events(&client.take().unwrap()), ["PUT a 2"]);
     assert_eq!(revision(&client.take().unwrap()), 2);
 }
+
+#[test]
+fn large_revision_is_read_again_for_a_new_watcher_and_cancels_only_who_wants_too_much() {
+    use flotilla_keyspace::mvcc::Watched;
+    let keyspace = keyspace();
+    // Long keys make the record of the revision large.
+    let long = (0..40).map(|n| put(&format!("long{n:030000}"), ""));
+    keyspace.apply([txn(long.chain([put("a", ""), put("b", "")]))]);
+    let hub = WatchHub::with_bounds(0, 0);
+    hub.start(2);
+    let mut client = Client::new(&keyspace);
+    client.feed = super::Feed::new(hub.into(), FeedOptions::default());
+    client.ask(create(on("a", "", 2)));
+    client.ask(create(on("long", "m", 2)));
+    while client.poll().is_some() {}
+    let greedy = client.feed.readers()[1].0;
+    client.feed.watched(Ok(Watched::TooMany(vec![greedy])), -1);
+    let ended = client.poll().unwrap();
+    assert_eq!(
+        (ended.watch_id, ended.canceled, ended.compact_revision),
+        (1, true, 3)
+    );
+    for is_first in [true, false] {
+        assert_eq!(client.poll(), None);
+        let read = keyspace.store.watched(2, 64, &client.feed.readers());
+        assert!(matches!(read, Ok(Watched::Selected(_))));
+        if is_first {
+            client.ask(create(on("b", "", 2)));
+            assert!(client.poll().unwrap().created);
+        }
+        client.feed.watched(read, -1);
+    }
+    let sent: Vec<_> = std::iter::from_fn(|| client.poll())
+        .flat_map(|one| events(&one))
+        .collect();
+    assert_eq!(sent, ["PUT a 2", "PUT b 2"]);
+}

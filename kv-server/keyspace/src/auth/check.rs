@@ -4,8 +4,6 @@
 //! however it will go. Where etcd looks at a put by itself only, a put within a transaction is looked at in the same way
 //! here: it needs to read what it asks to have back, and to write all keys of the lease that it names.
 
-use bytes::Bytes;
-
 use super::{AuthState, Identity};
 use crate::Error;
 use flotilla_proto::command::{Caller, auth_command, command::Op};
@@ -95,7 +93,7 @@ fn check_branch<E: From<Error>>(
     Ok(())
 }
 
-/// Refuses a command whose caller may not have it applied now. `lease_keys` gives the keys of a lease.
+/// Refuses a command whose caller may not have it applied now. `lease_keys` runs a check on each key of a lease.
 ///
 /// What the server proposes on its own has no caller, and is not refused. That tells its compactions and alarms from those
 /// of clients, which always come with one, be it nobody.
@@ -103,7 +101,7 @@ pub(crate) fn check_op<E: From<Error>>(
     state: &AuthState,
     caller: Option<&Caller>,
     op: &Op,
-    lease_keys: impl Fn(i64) -> Result<Vec<Bytes>, E>,
+    lease_keys: impl Fn(i64, &dyn Fn(&[u8]) -> Result<(), Error>) -> Result<(), E>,
 ) -> Result<(), E> {
     if !state.is_enabled() {
         return Ok(());
@@ -114,10 +112,7 @@ pub(crate) fn check_op<E: From<Error>>(
         if id == 0 || state.check_root(who).is_ok() {
             return Ok(());
         }
-        for key in lease_keys(id)? {
-            state.check_write(who, &key, &[])?;
-        }
-        Ok(())
+        lease_keys(id, &|key| state.check_write(who, key, &[]))
     };
     match op {
         Op::Put(put) => {

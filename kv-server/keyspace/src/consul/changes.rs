@@ -5,13 +5,13 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use bytes::Bytes;
 
 use super::Subject;
 use crate::testing::{Bug, bug};
-use crate::watch::{End, KeyRange, Source, Subscription};
+use crate::watch::{End, EventBudget, KeyRange, Recent, Source, Subscription};
 
 /// Changes that are remembered at most.
 const CHANGES_MAX: usize = 65_536;
@@ -25,7 +25,7 @@ const OVERHEAD_BYTES: usize = 112;
 const LOOKED_AT_MAX: usize = 1_024;
 
 /// One applied entry that changed something.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
     /// The index that it gave to what it changed.
     pub index: u64,
@@ -67,10 +67,43 @@ struct Ring {
     is_closed: bool,
 }
 
+impl Ring {
+    fn evict_to(&mut self, bytes_max: usize) {
+        while self.bytes > bytes_max || self.changes.len() > CHANGES_MAX {
+            let oldest = self
+                .changes
+                .pop_front()
+                .expect("a ring without changes is small");
+            self.bytes -= oldest.bytes();
+            for topic in oldest.topics.iter().flatten() {
+                if self.topics.get(topic) == Some(&oldest.index) {
+                    self.topics.remove(topic);
+                }
+            }
+            self.from = oldest.index;
+            self.gone += 1;
+        }
+    }
+}
+
+impl Recent for Changes {
+    fn held_bytes(&self) -> usize {
+        self.lock().bytes
+    }
+
+    fn shrink_to(&self, bytes: usize) {
+        let mut ring = self.lock();
+        ring.evict_to(bytes);
+        let room = 4 * ring.changes.len();
+        ring.changes.shrink_to(room);
+    }
+}
+
 /// See the module.
 pub struct Changes {
     ring: Mutex<Ring>,
     signal: Source<()>,
+    budget: OnceLock<Arc<EventBudget>>,
 }
 
 impl std::fmt::Debug for Changes {
@@ -86,11 +119,20 @@ impl Default for Changes {
         Self {
             ring: Mutex::default(),
             signal: Source::new(()),
+            budget: OnceLock::new(),
         }
     }
 }
 
 impl Changes {
+    /// Counts its memory against a budget that other keyspaces share. Only the first call counts.
+    #[doc(hidden)]
+    pub fn share(self: &Arc<Self>, budget: &Arc<EventBudget>) {
+        if self.budget.set(Arc::clone(budget)).is_ok() {
+            budget.join(Arc::<Self>::downgrade(self));
+        }
+    }
+
     /// Remembers changes above an index, at which the state stands.
     pub fn begin(&self, index: u64) {
         let mut ring = self.lock();
@@ -100,6 +142,7 @@ impl Changes {
     /// Tells of changes that are visible, in order.
     pub fn publish(&self, changes: impl IntoIterator<Item = Change>) {
         let mut ring = self.lock();
+        let before = ring.bytes;
         for mut change in changes {
             if let Some(topics) = &mut change.topics {
                 topics.sort_unstable();
@@ -122,22 +165,13 @@ impl Changes {
                 None => ring.everybody = change.index,
             }
             ring.changes.push_back(Arc::new(change));
-            while ring.bytes > BYTES_MAX || ring.changes.len() > CHANGES_MAX {
-                let oldest = ring
-                    .changes
-                    .pop_front()
-                    .expect("a ring without changes is small");
-                ring.bytes -= oldest.bytes();
-                for topic in oldest.topics.iter().flatten() {
-                    if ring.topics.get(topic) == Some(&oldest.index) {
-                        ring.topics.remove(topic);
-                    }
-                }
-                ring.from = oldest.index;
-                ring.gone += 1;
-            }
+            ring.evict_to(BYTES_MAX);
         }
+        let grown = ring.bytes.saturating_sub(before);
         drop(ring);
+        if let Some(budget) = self.budget.get() {
+            budget.grow(grown);
+        }
         self.signal.change(|()| ());
     }
 

@@ -8,9 +8,9 @@ use raft_log::Term;
 use super::LocalKeyspace;
 use crate::auth::{check_range, check_txn};
 use crate::lease::{Renewal, clear_checkpoint, decode_answer, encode_call};
-use crate::mvcc::{Backup, History, LeaseInfo, RangePart, Scan, Store, Tally};
+use crate::mvcc::{Backup, History, LeaseInfo, RangePart, Scan, Store, Tally, Watched};
 use crate::scan::answered;
-use crate::watch::WatchHub;
+use crate::watch::{KeyRange, Token, WatchHub};
 use crate::{BEFORE_AT_ONCE, Error, KeySink, Keyspace, LinearKeyspace, Replica, Revisions};
 use flotilla_proto::etcdserverpb::request_op::Request;
 use flotilla_proto::etcdserverpb::{
@@ -161,6 +161,17 @@ impl<R: Replica> LinearKeyspace for LocalKeyspace<R> {
 
     fn events(&self) -> &Arc<WatchHub> {
         &self.parts.state.events
+    }
+
+    async fn watched(
+        &self,
+        from: i64,
+        bytes_max: usize,
+        watchers: Arc<[(Token, KeyRange)]>,
+    ) -> Result<Watched, Error> {
+        self.check_sound()?;
+        self.read(move |store| store.watched(from, bytes_max, &watchers))
+            .await
     }
 
     async fn history(&self, from: i64, bytes_max: usize) -> Result<History, Error> {

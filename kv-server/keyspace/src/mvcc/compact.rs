@@ -15,10 +15,12 @@ use bytes::Bytes;
 
 use super::read::Read;
 use crate::state::codec::{
-    self, Keys, REVISION, RevisionChange, Superseded, VERSION_BYTES, version_key_bytes,
+    Keys, REVISION, RevisionChange, Superseded, VERSION_BYTES, version_key_bytes,
 };
 use crate::state::expiry::{deleted_at, superseded_at};
 use crate::state::live::is_inline;
+use crate::state::revisions::{Record, is_large, part_of};
+use crate::state::spill::{KEY_COST, Spill};
 use crate::state::types::EventKind;
 use flotilla_engine::{Change, Engine, EngineError};
 
@@ -42,11 +44,14 @@ pub(crate) struct Step {
     pub(crate) revision_bytes: usize,
     /// True when nothing at or below the floor is left to do.
     pub(crate) finished: bool,
+    /// The cost of `changes`.
+    held: usize,
 }
 
 impl Step {
     fn remove(&mut self, key: Bytes, record_bytes: usize) {
         self.bytes += key.len() + record_bytes;
+        self.held += key.len() + KEY_COST / 8;
         self.changes.insert(key, Change::Delete);
     }
 
@@ -59,12 +64,15 @@ impl Step {
 }
 
 /// A walk towards one floor.
+#[derive(Clone, Copy)]
 pub(crate) struct Compactor {
     pub(crate) floor: i64,
     /// The floor of the last walk that was finished.
     former: i64,
     /// Records that end before it are gone.
     pub(crate) next: i64,
+    /// The next record is large, so the next step needs a spill, and takes too long for the host thread.
+    pub(crate) is_at_large: bool,
 }
 
 impl Compactor {
@@ -74,6 +82,7 @@ impl Compactor {
         Self {
             floor,
             former,
+            is_at_large: false,
             next: running.map_or(former, |running| running.next.max(former)),
         }
     }
@@ -86,30 +95,43 @@ impl Compactor {
         keys: Keys,
         least: usize,
         expiring: i64,
+        spill: Option<&Spill>,
     ) -> Result<Step, EngineError> {
         let wanted = usize::try_from((self.floor - self.next) / STEPS_WANTED).unwrap_or(0);
         let budget = wanted.clamp(least, least.saturating_mul(STEP_GROWTH_MAX));
         let mut step = Step::default();
-        let mut looks = 0;
+        let (mut looks, mut last) = (0, 0);
+        self.is_at_large = false;
         for pair in read.scan(&keys.revision(self.next), &keys.end(REVISION)) {
-            if step.changes.len() + looks / LOOKS_PER_REMOVAL >= budget {
-                return Ok(step);
-            }
             let (at, record) = pair?;
-            let record_bytes = record.len();
-            let mut last = 0;
-            for (revision, changes) in codec::decode_revisions(record)? {
+            let part = part_of(&at);
+            // The parts of a revision go in one step.
+            if part.is_none_or(|(_, first)| first == 0) {
+                if last >= self.floor || part.is_some_and(|(revision, _)| revision > self.floor) {
+                    break;
+                }
+                self.is_at_large = spill.is_none() && is_large(&at, &record);
+                if self.is_at_large || step.changes.len() + looks / LOOKS_PER_REMOVAL >= budget {
+                    return Ok(step);
+                }
+            }
+            let (record_bytes, mut record) = (record.len(), Record::of(record)?);
+            while let Some((revision, change)) = record.next()? {
                 last = revision;
                 if revision > self.floor {
                     break;
                 }
-                looks += changes.len();
-                for change in &changes {
-                    self.change(keys, (revision, change), revision > expiring, &mut step);
+                looks += 1;
+                self.change(keys, (revision, &change), revision > expiring, &mut step);
+                if let Some(spill) = spill.filter(|spill| spill.is_due(step.held)) {
+                    step.held = 0;
+                    spill.take(&mut step.changes)?;
                 }
             }
-            if last >= self.floor {
-                break;
+            match (last >= self.floor, part) {
+                (true, None) => break,
+                (true, Some(_)) => continue,
+                (false, _) => {}
             }
             step.revision_bytes += at.len() + record_bytes;
             step.remove(at, record_bytes);

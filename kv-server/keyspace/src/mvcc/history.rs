@@ -1,16 +1,21 @@
 //! Reads of former revisions: the events since one, and a key before a change. Used by watches.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::read::{Fail, Read};
 use crate::Error;
-use crate::state::codec::{self, REVISION, RevisionChange};
+use crate::state::codec::{REVISION, RevisionChange};
 use crate::state::opened::Opened;
+use crate::state::revisions::{Record, is_large, part_key, part_of};
+use crate::state::spill::RESPONSE_BYTES_MAX;
 use crate::state::store::Store;
 use crate::state::types::{Event, EventKind, RevisionEvents};
+use crate::watch::{Interests, KeyRange, Token};
 use flotilla_engine::EngineError;
+use flotilla_engine::lsm::BulkRead;
 use flotilla_proto::mvccpb::KeyValue;
 
 /// A stretch of history.
@@ -22,6 +27,38 @@ pub struct History {
     pub next: i64,
 }
 
+/// The memory of an event, beside its key and value.
+const EVENT_BYTES: usize = 128;
+/// The deletions of one revision that a stream of watches holds at most. Its message takes as much again.
+const WATCHED_BYTES_MAX: usize = if cfg!(test) {
+    2_000
+} else {
+    RESPONSE_BYTES_MAX / 2
+};
+
+/// Ordinary revisions, or selected events of a single large one.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Excerpt {
+    /// A large revision may have no event here.
+    pub history: History,
+    /// The revision is large, and has only the selected events.
+    pub is_selection: bool,
+    /// The position at which a large revision continues; zero if it is complete.
+    pub rest: u32,
+}
+
+/// History for a set of watchers.
+#[derive(Clone, Debug)]
+pub enum Watched {
+    /// All events.
+    All(History),
+    /// The events of one large revision that these watchers want.
+    Selected(History),
+    /// These watchers want more events of the first revision than fit into memory.
+    TooMany(Vec<Token>),
+}
+
 impl Store {
     /// The events from revision `from` on, until about `bytes_max` bytes are gathered; at least one revision if there
     /// is any.
@@ -29,39 +66,64 @@ impl Store {
     /// # Errors
     /// [`Error::Compacted`] when `from` is below the compaction floor; the floor itself is allowed.
     pub fn history(&self, from: i64, bytes_max: usize) -> Result<History, Error> {
-        let answer = || -> Result<History, Fail> {
-            let opened = self.open()?;
-            let meta = &opened.meta;
-            if from < meta.compact {
-                return Err(Error::Compacted.into());
+        let opened = self.open().map_err(Fail::Engine)?;
+        Ok(read(&opened, from, bytes_max, false)?)
+    }
+
+    /// As [`Store::history`], in bounded memory. Of a large revision it returns the `wanted` events from the position `skip` on, until their
+    /// deletions take about `deleted_bytes_max`. Puts do not count, because the size of a command limits them.
+    #[doc(hidden)]
+    pub fn excerpt(
+        &self,
+        (from, skip): (i64, u32),
+        (bytes_max, deleted_bytes_max): (usize, usize),
+        wanted: &mut dyn FnMut(&Bytes) -> bool,
+    ) -> Result<Excerpt, Error> {
+        let opened = self.open().map_err(Fail::Engine)?;
+        if skip == 0 || from < opened.meta.compact {
+            let history = read(&opened, from, bytes_max, true)?;
+            if history.next > from || from > opened.meta.revision {
+                return Ok(Excerpt {
+                    history,
+                    is_selection: false,
+                    rest: 0,
+                });
             }
-            let mut found = History {
-                revisions: Vec::new(),
-                next: from.max(meta.revision + 1),
-            };
-            let mut bytes = 0;
-            let keys = opened.keys;
-            let pairs = opened
-                .snapshot
-                .scan(&keys.revision(from), &keys.end(REVISION));
-            for pair in pairs {
-                for (revision, changes) in codec::decode_revisions(pair?.1)? {
-                    if revision < from {
-                        continue;
-                    }
-                    if bytes >= bytes_max && !found.revisions.is_empty() {
-                        found.next = revision;
-                        return Ok(found);
-                    }
-                    let events = events(&opened, revision, changes, &mut bytes)?;
-                    found
-                        .revisions
-                        .push(Arc::new(RevisionEvents { revision, events }));
-                }
+        }
+        Ok(select(&opened, (from, skip), deleted_bytes_max, wanted).map_err(Fail::Engine)?)
+    }
+
+    /// As [`Store::excerpt`], for watchers that need each revision as a whole.
+    #[doc(hidden)]
+    pub fn watched(
+        &self,
+        from: i64,
+        bytes_max: usize,
+        watchers: &[(Token, KeyRange)],
+    ) -> Result<Watched, Error> {
+        let (mut index, mut counts) = (Interests::default(), BTreeMap::<Token, u64>::new());
+        let excerpt = self.excerpt((from, 0), (bytes_max, WATCHED_BYTES_MAX), &mut |key| {
+            if index.is_empty() {
+                watchers
+                    .iter()
+                    .for_each(|(token, range)| index.insert(range, *token));
             }
-            Ok(found)
-        };
-        Ok(answer()?)
+            let mut is_wanted = false;
+            index.matches(key, &mut |token| {
+                is_wanted = true;
+                *counts.entry(token).or_default() += 1;
+            });
+            is_wanted
+        })?;
+        if excerpt.rest > 0 {
+            let most = counts.values().max().copied().unwrap_or(0);
+            counts.retain(|_, count| *count > most / 2);
+            return Ok(Watched::TooMany(counts.into_keys().collect()));
+        }
+        Ok(match excerpt.is_selection {
+            true => Watched::Selected(excerpt.history),
+            false => Watched::All(excerpt.history),
+        })
     }
 
     /// The key as it was before the change at `mod_revision`; none when it was absent or is compacted.
@@ -83,30 +145,113 @@ impl Store {
     }
 }
 
-fn events(
+/// Whole revisions. With `stops_at_large` it ends before a large one, even if that is the first.
+fn read(
     opened: &Opened,
-    revision: i64,
-    changes: Vec<RevisionChange>,
-    bytes: &mut usize,
-) -> Result<Vec<Event>, EngineError> {
-    let mut events = Vec::with_capacity(changes.len());
-    for RevisionChange { kind, key, .. } in changes {
-        let kv = match kind {
-            EventKind::Delete => KeyValue {
-                key,
-                mod_revision: revision,
-                ..KeyValue::default()
-            },
-            EventKind::Put => {
-                let view = opened.view();
-                match view.live(&key)? {
-                    Some(live) if live.latest.modified == revision => view.current(key, live)?,
-                    _ => view.stored_version(key, revision)?,
-                }
-            }
-        };
-        *bytes += kv.key.len() + kv.value.len() + 64;
-        events.push(Event { kind, kv });
+    from: i64,
+    bytes_max: usize,
+    stops_at_large: bool,
+) -> Result<History, Fail> {
+    let (meta, keys) = (&opened.meta, opened.keys);
+    if from < meta.compact {
+        return Err(Error::Compacted.into());
     }
-    Ok(events)
+    let (mut found, mut bytes) = (Vec::<RevisionEvents>::new(), 0);
+    let mut next = from.max(meta.revision + 1);
+    'records: for pair in (opened.snapshot).scan(&keys.revision(from), &keys.end(REVISION)) {
+        let (at, record) = pair?;
+        let stops = stops_at_large && is_large(&at, &record);
+        let mut record = Record::of(record)?;
+        while let Some((revision, change)) = record.next()? {
+            if revision < from {
+                continue;
+            }
+            if found.last().is_none_or(|last| last.revision < revision) {
+                if stops || (bytes >= bytes_max && !found.is_empty()) {
+                    next = revision;
+                    break 'records;
+                }
+                let events = Vec::with_capacity(1);
+                found.push(RevisionEvents { revision, events });
+            }
+            let event = event(opened, revision, change)?;
+            bytes += event.kv.key.len() + event.kv.value.len() + 64;
+            found.last_mut().expect("just added").events.push(event);
+        }
+    }
+    let revisions = found.into_iter().map(Arc::new).collect();
+    Ok(History { revisions, next })
+}
+
+/// See [`Store::excerpt`].
+fn select(
+    opened: &Opened,
+    (revision, skip): (i64, u32),
+    bytes_max: usize,
+    wanted: &mut dyn FnMut(&Bytes) -> bool,
+) -> Result<Excerpt, EngineError> {
+let _bulk = BulkRead::start();
+    let (keys, snapshot) = (opened.keys, &opened.snapshot);
+    // The last part that starts at or before the position, if there are parts.
+    let mut start = keys.revision(revision);
+    let mut parts = snapshot.cursor(&start, &part_key(keys, revision, skip + 1), true);
+    if skip > 0 {
+        parts.visit(&mut |at, _| {
+            start = Bytes::copy_from_slice(at);
+            false
+        })?;
+    }
+    drop(parts);
+    let mut position = part_of(&start).map_or(0, |(_, first)| first);
+    let (mut events, mut bytes, mut rest) = (Vec::new(), 0, 0);
+    'records: for pair in snapshot.scan(&start, &keys.end(REVISION)) {
+        let mut record = Record::of(pair?.1)?;
+        while let Some((of, mut change)) = record.next()? {
+            if of > revision {
+                break 'records;
+            }
+            position += u32::from(of == revision);
+            if position <= skip || !wanted(&change.key) {
+                continue;
+            }
+            if bytes > bytes_max {
+                rest = position - 1;
+                break 'records;
+            }
+            if change.kind == EventKind::Delete {
+                bytes += change.key.len() + EVENT_BYTES;
+            }
+            // The event must not keep the record alive.
+            change.key = Bytes::copy_from_slice(&change.key);
+            events.push(event(opened, revision, change)?);
+        }
+    }
+    let history = History {
+        revisions: vec![Arc::new(RevisionEvents { revision, events })],
+        next: revision + i64::from(rest == 0),
+    };
+    Ok(Excerpt {
+        history,
+        is_selection: true,
+        rest,
+    })
+}
+
+fn event(opened: &Opened, revision: i64, change: RevisionChange) -> Result<Event, EngineError> {
+    let RevisionChange { kind, key, .. } = change;
+    let kv = match kind {
+        EventKind::Delete => KeyValue {
+            key,
+            mod_revision: revision,
+            ..KeyValue::default()
+        },
+        EventKind::Put => {
+            let view = opened.view();
+            match view.live(&key)? {
+                Some(live) if live.latest.modified == revision => view.current(key, live)?,
+                _ => view.stored_version(key, revision)?,
+            }
+        }
+    };
+    Ok(Event { kind, kv })
 }

@@ -10,12 +10,14 @@ pub(crate) mod check;
 pub(crate) mod compact;
 pub(crate) mod compare;
 mod copies;
+mod cost;
 mod deprecated;
 pub(crate) mod entries;
 pub(crate) mod history;
 pub(crate) mod list;
 pub(crate) mod order;
 pub(crate) mod read;
+mod response;
 pub(crate) mod salvage;
 pub(crate) mod walk;
 pub(crate) mod write;
@@ -53,6 +55,8 @@ pub use check::{
 pub use deprecated::ListShare;
 pub use entries::{Entries, StoreSnapshot};
 pub use history::History;
+#[doc(hidden)]
+pub use history::{Excerpt, Watched};
 pub use list::Scan;
 
 #[cfg(test)]

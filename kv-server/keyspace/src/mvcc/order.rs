@@ -49,21 +49,22 @@ impl<'a> Plan<'a> {
     }
 
     pub(crate) fn filter(&self, kvs: &mut Vec<KeyValue>) {
-        if self.plain() {
-            return;
+        if !self.plain() {
+            kvs.retain(|kv| self.admits(kv));
         }
+    }
+
+    pub(crate) fn admits(&self, kv: &KeyValue) -> bool {
         let r = self.request;
         let within = |value: i64, min: i64, max: i64| {
             (min == 0 || value >= min) && (max == 0 || value <= max)
         };
-        kvs.retain(|kv| {
-            within(kv.mod_revision, r.min_mod_revision, r.max_mod_revision)
-                && within(
-                    kv.create_revision,
-                    r.min_create_revision,
-                    r.max_create_revision,
-                )
-        });
+        within(kv.mod_revision, r.min_mod_revision, r.max_mod_revision)
+            && within(
+                kv.create_revision,
+                r.min_create_revision,
+                r.max_create_revision,
+            )
     }
 
     pub(crate) fn sort(&self, kvs: &mut [KeyValue]) {

@@ -15,6 +15,7 @@ use crate::mvcc::cache::range_cache::{CONTENT_BYTES_MAX, Content};
 use crate::state::codec::{self, Keys, LIVE, Latest, PREFIX, REVISION, Version, damaged};
 use crate::state::expiry;
 use crate::state::live::{self, Live};
+use crate::state::revisions::Record;
 use crate::state::types::EventKind;
 use flotilla_engine::{EngineError, Pair, Snapshot, Trouble};
 use flotilla_proto::etcdserverpb::compare::CompareTarget;
@@ -110,13 +111,17 @@ impl Read for Arc<dyn Snapshot> {
     }
 }
 
-/// The keys of a lease, in order.
-pub(crate) fn lease_keys(read: &dyn Read, keys: Keys, id: i64) -> Result<Vec<Bytes>, EngineError> {
-    let from = keys.lease_key(id, b"");
-    let skip = from.len();
-    read.scan(&from, &keys.lease_keys_end(id))
-        .map(|pair| Ok(pair?.0.slice(skip..)))
-        .collect()
+/// The keys of a lease from `from` on, in order.
+pub(crate) fn lease_keys<'a>(
+    read: &'a dyn Read,
+    keys: Keys,
+    id: i64,
+    from: &[u8],
+) -> impl Iterator<Item = Result<Bytes, EngineError>> + use<'a> {
+    let start = keys.lease_key(id, from);
+    let skip = start.len() - from.len();
+    read.scan(&start, &keys.lease_keys_end(id))
+        .map(move |pair| Ok(pair?.0.slice(skip..)))
 }
 
 pub(crate) fn header(revision: i64) -> Option<ResponseHeader> {
@@ -497,15 +502,13 @@ impl<'a> View<'a> {
         let (from, to) = (self.keys.revision(at + 1), self.keys.end(REVISION));
         let mut seen = 0;
         for pair in self.read.scan(&from, &to) {
-            for (revision, changes) in codec::decode_revisions(pair?.1)? {
-                seen += changes.len();
+            let mut record = Record::of(pair?.1)?;
+            while let Some((revision, change)) = record.next()? {
+                seen += 1;
                 if seen > CHANGES_MAX {
                     return Ok(None);
                 }
-                if revision <= at {
-                    continue;
-                }
-                for change in changes.into_iter().filter(|change| within(&change.key)) {
+                if revision > at && within(&change.key) {
                     let (lived, lives) =
                         (change.superseded.is_some(), change.kind == EventKind::Put);
                     changed.entry(change.key).or_insert((lived, lives)).1 = lives;
@@ -520,7 +523,7 @@ impl<'a> View<'a> {
     }
 
     /// Visits the live keys of a range as of a revision, in their order, of which about `wanted` will be taken.
-    fn visit(
+    pub(super) fn visit(
         &self,
         request: &RangeRequest,
         newest: i64,
@@ -682,7 +685,7 @@ impl<'a> View<'a> {
     }
 }
 
-fn continue_if(goes_on: bool) -> ControlFlow<()> {
+pub(super) fn continue_if(goes_on: bool) -> ControlFlow<()> {
     match goes_on {
         true => ControlFlow::Continue(()),
         false => ControlFlow::Break(()),
@@ -690,7 +693,7 @@ fn continue_if(goes_on: bool) -> ControlFlow<()> {
 }
 
 /// The end of a request's range; none for the byte 0, which means all further keys.
-fn bound(end: &[u8]) -> Option<&[u8]> {
+pub(super) fn bound(end: &[u8]) -> Option<&[u8]> {
     (end != [0]).then_some(end)
 }
 

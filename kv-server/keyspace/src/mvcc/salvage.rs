@@ -55,8 +55,8 @@ fn drop_history(repair: &mut Repair<'_>, read: &dyn Read, keys: Keys) -> Result<
     let mut written = BTreeSet::new();
     for pair in read.scan(&keys.first(REVISION), &keys.end(REVISION)) {
         let (row, record) = pair?;
-        let revisions = codec::decode_revisions(record)?.into_iter();
-        for change in revisions.flat_map(|(_, changes)| changes) {
+        let mut record = crate::state::revisions::Record::of(record)?;
+        while let Some((_, change)) = record.next()? {
             if change.kind == EventKind::Delete {
                 written.remove(&change.key[..]);
             } else if repair.is_in_hole(&keys.live(&change.key)) {

@@ -8,6 +8,7 @@ mod counts;
 mod entries;
 mod expiry;
 mod import;
+mod large;
 mod lists;
 mod maintenance;
 mod numbers;

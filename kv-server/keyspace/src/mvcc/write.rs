@@ -8,9 +8,11 @@ use bytes::{Bytes, BytesMut};
 use raft_log::Index;
 
 use super::check::check_txn;
+use super::cost::Cost;
 use super::read::{Fail, Read, View, behind, check_txn_revision, header, lease_keys};
+use super::response::{self, kv_bytes};
 use crate::Error;
-use crate::auth::check_op;
+use crate::auth::{Identity, check_op};
 use crate::mvcc::cache::cached::Blocks;
 use crate::mvcc::cache::counting::{Counting, Found};
 use crate::mvcc::cache::counts::{Counts, Note};
@@ -19,6 +21,8 @@ use crate::state::batch::Batch;
 use crate::state::codec::{self, Latest, Meta, PREFIX, Superseded, VERSION_BYTES};
 use crate::state::expiry::deleted_at;
 use crate::state::live::{self, INLINE_BYTES_MAX, Live};
+use crate::state::revisions::part_key;
+use crate::state::spill::{KEY_COST, Spill};
 use crate::state::store::Store;
 use crate::state::tables::Tables;
 use crate::state::tally::{Counted, Seen};
@@ -27,13 +31,13 @@ use flotilla_engine::{Change, EngineError, expiry};
 use flotilla_proto::command::{Caller, LeaseExpire, LeaseGrant, command::Op};
 use flotilla_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse,
-    LeaseGrantResponse, LeaseRevokeResponse, PutRequest, PutResponse, RequestOp, ResponseOp,
-    TxnRequest, TxnResponse, request_op::Request, response_op::Response,
+    LeaseGrantResponse, LeaseRevokeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
+    RequestOp, ResponseOp, TxnRequest, TxnResponse, request_op::Request, response_op::Response,
 };
 use flotilla_proto::mvccpb::KeyValue;
 
-/// Keys that the deletion of a range reads at a time.
-const DELETED_AT_ONCE: usize = if cfg!(test) { 3 } else { 1_024 };
+/// Keys that a deletion reads at a time.
+const DELETED_AT_ONCE: usize = if cfg!(test) { 3 } else { 256 };
 
 /// A batch that is ready for the engine, and what it did to keys.
 pub(crate) struct Written {
@@ -44,6 +48,9 @@ pub(crate) struct Written {
     /// The keys that came into being, or went.
     pub(crate) notes: Vec<Note>,
     pub(crate) revisions: Vec<Arc<RevisionEvents>>,
+    /// A revision record is in parts. `notes` and `revisions` then lack events.
+    pub(crate) has_parts: bool,
+    pub(crate) cost: usize,
     /// The new compaction floor, if it moved.
     pub(crate) compacted: Option<i64>,
     pub(crate) counted: Counted,
@@ -61,6 +68,13 @@ pub(crate) struct Writer<'a> {
     revisions: Vec<Arc<RevisionEvents>>,
     /// What the events made old, of all revisions and then of the one in progress.
     superseded: Vec<Option<Superseded>>,
+    /// The events of the revision in progress that are in parts already.
+    parted: u32,
+    has_parts: bool,
+    /// The cost of the rows that a large command has in memory.
+    held: usize,
+    /// Of the response in progress.
+    response_bytes: usize,
     compacted: Option<i64>,
     counters: Counted,
     counting: &'a Counting,
@@ -89,6 +103,10 @@ impl<'a> Writer<'a> {
             revisions: Vec::new(),
             superseded: Vec::new(),
             compacted: None,
+            parted: 0,
+            has_parts: false,
+            held: 0,
+            response_bytes: 0,
             counters: Counted::default(),
             counting: store.counting(),
             ranges: store.ranges(),
@@ -98,11 +116,7 @@ impl<'a> Writer<'a> {
 
     /// Ends the batch: adds the rows that it has once.
     pub(crate) fn finish(mut self) -> Result<Written, EngineError> {
-        if !self.revisions.is_empty() {
-            let record = codec::encode_revisions(&self.revisions, &self.superseded)?;
-            let key = self.batch.rows.keys.revision(self.batch.meta.revision);
-            self.batch.add(key, record);
-        }
+        self.record_revisions()?;
         self.tables.flush(&mut self.batch.rows);
         Ok(Written {
             meta: self.batch.meta,
@@ -111,12 +125,95 @@ impl<'a> Writer<'a> {
             notes: self.notes,
             revisions: self.revisions,
             compacted: self.compacted,
+            has_parts: self.has_parts,
+            cost: self.batch.spent.get(),
             counted: self.counters,
         })
     }
 }
 
 impl Writer<'_> {
+    #[inline]
+    fn record_revisions(&mut self) -> Result<(), EngineError> {
+        if !self.revisions.is_empty() {
+            let record = codec::encode_revisions(&self.revisions, &self.superseded)?;
+            let key = self.batch.rows.keys.revision(self.batch.meta.revision);
+            self.batch.add(key, record);
+        }
+        Ok(())
+    }
+
+    /// Turns all events in memory into rows: a record of the complete revisions, and a part of the one in progress.
+    #[cold]
+    fn record_part(&mut self) -> Result<(), EngineError> {
+        self.record_revisions()?;
+        let (revision, sub) = (self.next(), self.sub());
+        let events = std::mem::take(&mut self.events);
+        let superseded = &self.superseded[self.superseded.len() - events.len()..];
+        let part = Arc::new(RevisionEvents { revision, events });
+        let record = codec::encode_revisions(&[part], superseded)?;
+        let key = part_key(self.batch.rows.keys, revision, self.parted);
+        self.batch.add(key, record);
+        (self.parted, self.has_parts) = (sub, true);
+        self.revisions.clear();
+        self.superseded.clear();
+        // The counts are of no use without the notes.
+        self.notes.clear();
+        self.counts = OnceCell::from(None);
+        Ok(())
+    }
+
+    /// Counts a change of a large command, and moves its rows to disk when they are many.
+    fn hold(&mut self, spill: &Spill) -> Result<(), EngineError> {
+        let kv = &self.events.last().expect("a key has changed").kv;
+        let old = self.superseded.last().copied().flatten();
+        let retired = old.map_or(0, |old| INLINE_BYTES_MAX.min(old.bytes as usize));
+        // The key is in up to four rows, its event and its record.
+        self.held += KEY_COST + 6 * kv.key.len() + 2 * kv.value.len() + retired;
+        if spill.is_due(self.held) {
+            self.record_part()?;
+            self.held = 0;
+            spill.take(&mut self.batch.rows.changes)?;
+        }
+        Ok(())
+    }
+
+    /// Charges a command to the batch before it is executed. False if it does not fit.
+    #[inline]
+    pub(crate) fn charge(&self, op: &Op, caller: Option<&Caller>) -> bool {
+        let (batch, auth) = (&self.batch, self.tables.auth.state());
+        let checks_leases = auth.is_enabled()
+            && auth
+                .check_root(caller.and_then(Identity::of).as_ref())
+                .is_err();
+        batch.spend(0)
+            && Cost {
+                batch,
+                checks_leases,
+            }
+            .charge(op)
+    }
+
+    /// Counts keys of the response. False once it exceeds its limit, and is going to be dropped.
+    fn respond(&mut self, kvs: &[KeyValue]) -> bool {
+        self.response_bytes += kvs.iter().map(kv_bytes).sum::<usize>();
+        self.response_bytes <= self.batch.limits.response_bytes
+    }
+
+    fn range(&mut self, request: &RangeRequest) -> Result<RangeResponse, EngineError> {
+        let (view, limit) = (self.counted_view(), self.batch.limits.response_bytes);
+        let found = match (limit.checked_sub(self.response_bytes), self.batch.spill) {
+            (None, _) => None,
+            (Some(left), Some(_)) => view.range_within(request, self.newest(), left)?,
+            (Some(_), None) => Some(view.range(request, self.newest())?),
+        };
+        let found = found.filter(|found| self.respond(&found.kvs));
+        Ok(found.unwrap_or_else(|| {
+            self.response_bytes = limit + 1;
+            RangeResponse::default()
+        }))
+    }
+
     fn view(&self) -> View<'_> {
         View {
             read: &self.batch,
@@ -153,19 +250,20 @@ impl Writer<'_> {
 
     /// The newest revision, the one in progress included.
     fn newest(&self) -> i64 {
-        self.batch.meta.revision + i64::from(!self.events.is_empty())
+        self.batch.meta.revision + i64::from(self.sub() > 0)
     }
 
     fn sub(&self) -> u32 {
-        u32::try_from(self.events.len()).unwrap_or(u32::MAX)
+        u32::try_from(self.parted as usize + self.events.len()).unwrap_or(u32::MAX)
     }
 
-    fn event(&mut self, kind: EventKind, kv: KeyValue) {
+    fn event(&mut self, kind: EventKind, kv: KeyValue) -> Result<(), EngineError> {
         if self.events.is_empty() {
             // Most revisions have one, and many of them are kept for watchers.
             self.events.reserve_exact(1);
         }
         self.events.push(Event { kind, kv });
+        self.batch.spill.map_or(Ok(()), |spill| self.hold(spill))
     }
 
     fn note(&mut self, key: &Bytes, lives: bool) {
@@ -174,8 +272,14 @@ impl Writer<'_> {
     }
 
     /// Closes the revision in progress, if anything changed.
-    fn end_revision(&mut self) {
-        if !self.events.is_empty() {
+    fn end_revision(&mut self) -> Result<(), EngineError> {
+        if self.parted > 0 {
+            if !self.events.is_empty() {
+                self.record_part()?;
+            }
+            self.parted = 0;
+            self.batch.meta.revision += 1;
+        } else if !self.events.is_empty() {
             self.batch.meta.revision += 1;
             let events = std::mem::take(&mut self.events);
             self.revisions.push(Arc::new(RevisionEvents {
@@ -183,6 +287,7 @@ impl Writer<'_> {
                 events,
             }));
         }
+        Ok(())
     }
 
     /// Executes one command. An error of the client has changed nothing.
@@ -193,8 +298,9 @@ impl Writer<'_> {
         index: Index,
     ) -> Result<CommandResult, Fail> {
         self.tables.alarms.check(&op)?;
-        check_op(self.tables.auth.state(), caller, &op, |id| {
-            Ok::<_, Fail>(lease_keys(&self.batch, self.batch.rows.keys, id)?)
+        check_op(self.tables.auth.state(), caller, &op, |id, check| {
+            let mut keys = lease_keys(&self.batch, self.batch.rows.keys, id, b"");
+            keys.try_for_each(|key| Ok::<_, Fail>(check(&key?)?))
         })?;
         if self.tables.consul.is_kept() && !is_shared(&op) {
             return (self.tables).execute_consul(op, index, &mut self.batch);
@@ -222,7 +328,15 @@ impl Writer<'_> {
             }
             op => self.tables.execute(op, index, &mut self.batch),
         };
-        self.end_revision();
+        self.end_revision()?;
+        let (bytes, limit) = (
+            std::mem::take(&mut self.response_bytes),
+            self.batch.limits.response_bytes,
+        );
+        *self.batch.spent.get_mut() += bytes;
+        if bytes > limit && result.is_ok() {
+            return Err(response::dropped(limit).into());
+        }
         result
     }
 
@@ -311,10 +425,10 @@ impl Writer<'_> {
             lease,
         };
         self.superseded.push(before.map(Latest::superseded));
-        self.event(EventKind::Put, kv);
+        self.event(EventKind::Put, kv)?;
         Ok(PutResponse {
             header: header(modified),
-            prev_kv: previous.filter(|_| prev_kv),
+            prev_kv: previous.filter(|kv| prev_kv && self.respond(std::slice::from_ref(kv))),
         })
     }
 
@@ -343,8 +457,7 @@ impl Writer<'_> {
             ..KeyValue::default()
         };
         self.superseded.push(Some(latest.superseded()));
-        self.event(EventKind::Delete, kv);
-        Ok(())
+        self.event(EventKind::Delete, kv)
     }
 
     fn delete_range(&mut self, request: &DeleteRangeRequest) -> Result<DeleteRangeResponse, Fail> {
@@ -358,11 +471,15 @@ impl Writer<'_> {
             for (key, former) in rows {
                 // The event must not keep the buffer with the value alive.
                 let key = Bytes::copy_from_slice(&key);
-                self.delete(key.clone(), &former)?;
-                deleted += 1;
-                if request.prev_kv {
-                    prev_kvs.push(self.view().current(key, former)?);
+                if request.prev_kv && self.respond(&[]) {
+                    let previous = self.view().current(key.clone(), former.clone())?;
+                    match self.respond(std::slice::from_ref(&previous)) {
+                        true => prev_kvs.push(previous),
+                        false => prev_kvs = Vec::new(),
+                    }
                 }
+                self.delete(key, &former)?;
+                deleted += 1;
             }
             let Some(next) = next else { break };
             from = next;
@@ -438,7 +555,7 @@ impl Writer<'_> {
             let response = match request {
                 Request::RequestRange(range) => {
                     self.counters.add(Seen::Range, 1);
-                    Response::ResponseRange(self.counted_view().range(range, self.newest())?)
+                    Response::ResponseRange(self.range(range)?)
                 }
                 Request::RequestPut(put) => Response::ResponsePut(self.put(put.clone())?),
                 Request::RequestDeleteRange(delete) => {
@@ -484,13 +601,19 @@ impl Writer<'_> {
 
     /// Ends a lease: its keys go in order, in one revision.
     fn revoke(&mut self, id: i64) -> Result<(), EngineError> {
-        for key in lease_keys(&self.batch, self.batch.rows.keys, id)? {
-            if let Some(former) = self.view().live(&key)? {
-                self.counters.add(Seen::Delete, 1);
-                self.delete(key, &former)?;
+        let mut next = Some(Bytes::new());
+        while let Some(from) = next {
+            let keys = lease_keys(&self.batch, self.batch.rows.keys, id, &from);
+            let keys = keys.take(DELETED_AT_ONCE).collect::<Result<Vec<_>, _>>()?;
+            next = keys.get(DELETED_AT_ONCE - 1).map(|key| behind(key));
+            for key in keys {
+                if let Some(former) = self.view().live(&key)? {
+                    self.counters.add(Seen::Delete, 1);
+                    self.delete(key, &former)?;
+                }
             }
         }
-        self.end_revision();
+        self.end_revision()?;
         self.tables.leases.remove(id, &mut self.batch);
         Ok(())
     }

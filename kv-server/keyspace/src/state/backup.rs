@@ -394,15 +394,9 @@ pub fn copy_restored(
     change: &RestoreChange,
     out: &mut dyn Write,
 ) -> io::Result<()> {
-    let (mut content, mut meta) = Content::open(from).map_err(io::Error::other)?;
+    let (content, mut meta) = Content::open(from).map_err(io::Error::other)?;
     change.apply(&mut meta);
-    let mut pairs = Pairs::begin(&meta, out)?;
-    while let Some((table, key, record)) = content.next().map_err(io::Error::other)? {
-        if TableKind::of(table) != Some(TableKind::Cluster) {
-            pairs.add(table, &key, &record)?;
-        }
-    }
-    pairs.end()
+    content.copy_without(TableKind::Cluster, Pairs::begin(&meta, out)?)
 }
 
 fn count(from: impl Read, info: &mut BackupInfo) -> Result<(), EngineError> {

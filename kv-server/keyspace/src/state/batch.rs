@@ -3,7 +3,7 @@
 //! The batch is its own overlay: reads look into its rows first, then into the engine. So an entry sees the ones before it, and
 //! an operation of a transaction the ones before it.
 
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 use std::collections::{BTreeMap, btree_map};
 use std::ops::Bound;
 use std::sync::Arc;
@@ -13,6 +13,7 @@ use bytes::{Bytes, BytesMut};
 use super::codec::{Keys, Meta, version_key_bytes};
 use super::expiry::superseded_at;
 use super::live::Live;
+use super::spill::{Limits, Spill};
 use crate::key_readers::KeyReaders;
 use crate::mvcc::read::{Pairs, Read};
 use flotilla_engine::expiry::{HEADER_BYTES, header};
@@ -56,6 +57,13 @@ pub(crate) struct Batch<'a> {
     pub(crate) is_cut: bool,
     /// Its entries are not durable yet, so it fails instead of writing ahead.
     pub(crate) is_prepared: bool,
+    /// Set for a large command, which has the batch to itself.
+    pub(crate) spill: Option<&'a Spill>,
+    pub(crate) limits: &'a Limits,
+    /// The cost of its commands, and of the one that did not fit.
+    pub(crate) spent: Cell<usize>,
+    /// The last command did not fit, and has changed nothing.
+    pub(crate) is_exceeded: Cell<bool>,
     /// The revision before the batch.
     base: i64,
     /// The keys in `rows` of superseded versions from before the batch, their bytes, and the buffer for both.
@@ -71,6 +79,7 @@ impl<'a> Batch<'a> {
         readers: &'a KeyReaders,
         keys: Keys,
         meta: Meta,
+        limits: &'a Limits,
     ) -> Self {
         Self {
             engine,
@@ -81,10 +90,26 @@ impl<'a> Batch<'a> {
             meta,
             is_cut: false,
             is_prepared: false,
+            spill: None,
+            limits,
+            spent: Cell::new(0),
+            is_exceeded: Cell::new(false),
             retired: Vec::new(),
             retired_bytes: 0,
             room: BytesMut::new(),
         }
+    }
+
+    /// Charges work that the next command is about to do. False if that exceeds the budget.
+    #[inline]
+    pub(crate) fn spend(&self, cost: usize) -> bool {
+        self.spent.set(self.spent.get() + cost);
+        self.is_exceeded.set(self.spent.get() > self.limits.batch);
+        !self.is_exceeded.get()
+    }
+
+    pub(crate) fn tombstones(&self, from: &[u8], to: &[u8]) -> usize {
+        self.engine.tombstones(from, to) as usize
     }
 
     /// Writes a new row that counts towards the quota.
@@ -95,7 +120,7 @@ impl<'a> Batch<'a> {
 
     /// Moves the version of a live row into the version table. The quota has counted it as a row of that table from the start.
     ///
-    /// One command may delete more values than fit into memory, so versions from before the batch may reach the engine ahead of it. Such a
+    /// Short commands may supersede more values than fit into memory, so versions from before the batch may reach the engine ahead of it. Such a
     /// copy changes no read and no hash while its live row exists.
     pub(crate) fn retire(&mut self, key: &[u8], former: &Live) -> Result<(), EngineError> {
         if former.inline.is_none() {
@@ -107,7 +132,7 @@ impl<'a> Batch<'a> {
         );
         self.room.reserve(bytes + HEADER_BYTES);
         let at = self.rows.keys.version_in(&mut self.room, key, modified);
-        if modified <= self.base {
+        if modified <= self.base && self.spill.is_none() {
             self.retired.push(at.clone());
             self.retired_bytes += bytes;
         }
@@ -143,7 +168,11 @@ impl Read for Batch<'_> {
         match self.rows.changes.get(key) {
             Some(Change::Put(value)) => Ok(Some(value.clone())),
             Some(Change::Delete) => Ok(None),
-            None => self.readers.here(|| self.engine.get(key)),
+            None => match self.spill.map_or(Ok(None), |spill| spill.get(key))? {
+                Some(Change::Put(value)) => Ok(Some(value)),
+                Some(Change::Delete) => Ok(None),
+                None => self.readers.here(|| self.engine.get(key)),
+            },
         }
     }
 
@@ -152,8 +181,13 @@ impl Read for Batch<'_> {
             return Box::new(std::iter::empty());
         }
         let bounds = (Bound::Included(from), Bound::Excluded(to));
-        let snapshot = self.snapshot.get_or_init(|| self.engine.snapshot());
         let over = self.rows.changes.range::<[u8], _>(bounds);
+        if let Some(spilled) = self.spill.and_then(|spill| spill.range(from, to)) {
+            // One snapshot for the whole command would keep memtables and replaced tables alive.
+            let stored = self.engine.snapshot().range(bounds.0, bounds.1);
+            return overlay(over, merge(spilled, stored));
+        }
+        let snapshot = self.snapshot.get_or_init(|| self.engine.snapshot());
         overlay(over, snapshot.range(bounds.0, bounds.1))
     }
 }
@@ -163,24 +197,36 @@ pub(crate) fn overlay<'a>(
     over: btree_map::Range<'a, Bytes, Change>,
     under: impl Iterator<Item = Result<Pair, EngineError>> + 'a,
 ) -> Pairs<'a> {
+    merge(
+        over.map(|(key, change)| Ok((key.clone(), change.clone()))),
+        under,
+    )
+}
+
+fn merge<'a>(
+    over: impl Iterator<Item = Result<(Bytes, Change), EngineError>> + 'a,
+    under: impl Iterator<Item = Result<Pair, EngineError>> + 'a,
+) -> Pairs<'a> {
     let (mut over, mut under) = (over.peekable(), under.peekable());
     Box::new(std::iter::from_fn(move || {
         loop {
             let change = match (over.peek(), under.peek()) {
                 (None, _) | (_, Some(Err(_))) => return under.next(),
-                (Some(_), None) => over.next(),
-                (Some((key, _)), Some(Ok((below, _)))) => {
-                    if below < *key {
+                (Some(_), None) | (Some(Err(_)), _) => over.next(),
+                (Some(Ok((key, _))), Some(Ok((below, _)))) => {
+                    if below < key {
                         return under.next();
                     }
-                    if below == *key {
+                    if below == key {
                         under.next();
                     }
                     over.next()
                 }
             };
-            if let Some((key, Change::Put(value))) = change {
-                return Some(Ok((key.clone(), value.clone())));
+            match change? {
+                Ok((key, Change::Put(value))) => return Some(Ok((key, value))),
+                Ok((_, Change::Delete)) => {}
+                Err(error) => return Some(Err(error)),
             }
         }
     }))

@@ -6,7 +6,7 @@
 //! | table | rest of the key | record |
 //! |---|---|---|
 //! | 1 version | escaped user key, inverted mod revision BE | create, version, lease, sub, and the value, or a tombstone |
-//! | 2 revision | the last revision of one engine batch BE | the batch's revisions, each with its changes: flags, key, and what it supersedes |
+//! | 2 revision | the last revision of one engine batch BE; see `revisions.rs` for large ones | the batch's revisions, each with its changes: flags, key, and what it supersedes |
 //! | 3 latest | user key, live keys only; in snapshots and backups, see `canonical.rs` | mod, create, version, lease, length of the version's record |
 //! | 4 lease keys | lease BE, user key | empty |
 //! | 5 leases | lease BE | granted TTL, checkpoint, index of the grant |
@@ -456,7 +456,11 @@ impl Fields {
         Ok(u64::from_le_bytes(self.take()?))
     }
 
-    fn i64(&mut self) -> Result<i64, EngineError> {
+    pub(super) fn is_empty(&self) -> bool {
+        self.data.is_empty()
+    }
+
+    pub(super) fn i64(&mut self) -> Result<i64, EngineError> {
         Ok(i64::from_le_bytes(self.take()?))
     }
 
@@ -642,8 +646,10 @@ pub(crate) struct RevisionChange {
 }
 
 /// The flags of a change.
-const DELETES: u8 = 1;
-const SUPERSEDES: u8 = 2;
+pub(super) const DELETES: u8 = 1;
+pub(super) const SUPERSEDES: u8 = 2;
+/// A longer revision record is never decoded as a whole.
+pub(crate) const LARGE_RECORD_BYTES: usize = 1 << 20;
 
 /// Encodes the revisions of a batch; with the version that each of their events made old, in the same order.
 pub(crate) fn encode_revisions(
@@ -687,44 +693,6 @@ pub(crate) fn put_change(
         out.put_i64_le(revision);
         out.put_u32_le(bytes);
     }
-}
-
-pub(crate) fn decode_revisions(
-    record: Bytes,
-) -> Result<Vec<(i64, Vec<RevisionChange>)>, EngineError> {
-    let mut fields = Fields::of(record)?;
-    let mut out = Vec::new();
-    while !fields.data.is_empty() {
-        let revision = fields.i64()?;
-        let mut changes = Vec::new();
-        for _ in 0..fields.u32()? {
-            let flags = fields.u8()?;
-            if flags & !(DELETES | SUPERSEDES) != 0 {
-                return Err(damaged("a change has unknown flags"));
-            }
-            let kind = if flags & DELETES == 0 {
-                EventKind::Put
-            } else {
-                EventKind::Delete
-            };
-            let key = fields.bytes()?;
-            let superseded = if flags & SUPERSEDES == 0 {
-                None
-            } else {
-                Some(Superseded {
-                    revision: fields.i64()?,
-                    bytes: fields.u32()?,
-                })
-            };
-            changes.push(RevisionChange {
-                kind,
-                key,
-                superseded,
-            });
-        }
-        out.push((revision, changes));
-    }
-    Ok(out)
 }
 
 /// Bytes of a lease's record.

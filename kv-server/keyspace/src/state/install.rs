@@ -14,8 +14,9 @@ use multiraft::Tasks;
 use raft_log::SnapshotRef;
 
 use super::canonical::Installer;
-use super::codec::{CATALOG, Keys, LATEST, LIVE, Meta, TABLES, damaged};
+use super::codec::{CATALOG, Keys, LATEST, LIVE, Meta, REVISION, TABLES, damaged};
 use super::expiry::Expiry;
+use super::revisions::part_of;
 use super::size;
 use super::snapshot::{Content, Generation};
 use crate::consul::Catalog;
@@ -32,7 +33,7 @@ pub(crate) const PAIR_OVERHEAD_BYTES: usize = 64;
 pub(crate) struct Install {
     content: Content<Box<dyn std::io::Read + Send>>,
     rows: Installer,
-    /// The generation may have rows of table 3 from this key on.
+    /// The generation may have rows of tables 2 and 3 from this key on.
     stale_from: Option<Bytes>,
     /// Under the new generation.
     pub(crate) keys: Keys,
@@ -49,6 +50,7 @@ impl Install {
         applied: &Meta,
         snapshot: &SnapshotRef,
         content: Box<dyn std::io::Read + Send>,
+        record_bytes_max: usize,
     ) -> Result<Self, EngineError> {
         let generation = u32::try_from(snapshot.number)
             .ok()
@@ -57,7 +59,8 @@ impl Install {
         if generation == keys.generation {
             return Err(damaged("a snapshot is already installed"));
         }
-        let (content, mut meta) = Content::open(content)?;
+        let (mut content, mut meta) = Content::open(content)?;
+        content.record_bytes_max = record_bytes_max;
         if (meta.index, meta.term) != (snapshot.index, snapshot.term) {
             return Err(damaged(
                 "a snapshot's index or term does not match its reference",
@@ -87,15 +90,15 @@ impl Install {
         Ok(Self {
             content,
             rows: Installer::default(),
-            stale_from: Some(keys.first(LATEST)),
+            stale_from: Some(keys.first(REVISION)),
             keys,
             meta,
             catalog: Catalog::default(),
         })
     }
 
-    /// Removes some rows of table 3 that an earlier release wrote before it was stopped in this install. False if there are none. The next
-    /// open would convert them, and so overwrite newer versions.
+    /// Removes some rows of tables 2 and 3 that an earlier release wrote before it was stopped in this install. False if there are none. A
+    /// whole revision record would stay beside its parts. The next open would convert table 3, and so overwrite newer versions.
     fn remove_stale(
         &mut self,
         engine: &dyn Engine,
@@ -105,9 +108,11 @@ impl Install {
             return Ok(false);
         };
         let snapshot = engine.snapshot();
-        let stale = snapshot.scan(from, &self.keys.end(LATEST));
+        let stale = [REVISION, LATEST]
+            .map(|table| snapshot.scan(from.max(&self.keys.first(table)), &self.keys.end(table)));
+        let stale = stale.into_iter().flatten();
         let stale = stale.take(1 + step_bytes / (2 * PAIR_OVERHEAD_BYTES));
-        let deletes = stale.map(|pair| Ok((pair?.0, Change::Delete)));
+        let deletes = stale.map(|pair| Ok((Bytes::copy_from_slice(&pair?.0), Change::Delete)));
         let changes: BTreeMap<_, _> = deletes.collect::<Result<_, EngineError>>()?;
         self.stale_from = changes.keys().next_back().cloned();
         if self.stale_from.is_some() {
@@ -122,6 +127,7 @@ impl Install {
         &mut self,
         engine: &dyn Engine,
         step_bytes: usize,
+        claim_format: &mut dyn FnMut() -> Result<(), EngineError>,
     ) -> Result<bool, EngineError> {
         if self.remove_stale(engine, step_bytes)? {
             return Ok(false);
@@ -137,6 +143,9 @@ impl Install {
             };
             bytes += rest.len() + record.len() + PAIR_OVERHEAD_BYTES;
             let key = self.keys.with_rest(table, &rest);
+            if part_of(&key).is_some() {
+                claim_format()?;
+            }
             self.meta.grow(size::counted(table, &key, &record));
             if let Some(consul) = self.meta.consul
                 && key.starts_with(&self.keys.epoch(CATALOG, consul.epoch))
@@ -274,7 +283,7 @@ fn leftovers(
             if found.len() >= keys_max {
                 return Ok(found);
             }
-            found.push(pair?.0);
+            found.push(Bytes::copy_from_slice(&pair?.0));
         }
     }
     Ok(found)

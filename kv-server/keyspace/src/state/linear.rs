@@ -1,5 +1,7 @@
 //! The state machine of a linear keyspace: the only writer. Driven by the host thread.
 
+mod large;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
@@ -9,19 +11,23 @@ use multiraft::forward::{Origin, Outcomes};
 use multiraft::{Cut, InlineTasks, SnapshotState, Tasks};
 use raft_log::SnapshotRef;
 use raft_node::core::Membership;
-use raft_node::{Applied, ApplyError, Entry, Index, StateMachine, TickContext};
+use raft_node::{Applied, ApplyError, Entry, Index, Pause, StateMachine, TickContext};
 
+pub(crate) use self::large::ClaimFormat;
+use self::large::Large;
 use super::batch::Batch;
 use super::canonical;
 use super::codec::{Keys, Meta, damaged};
 use super::damage;
 use super::expiry::{self, Expiry};
 use super::install::{Install, Sweep};
+use super::job::Ready;
 use super::log_entry::{Content, Decoded, Proposed};
 use super::options::KvOptions;
 use super::prepared::{Prepared, is_plain};
 use super::size;
 use super::snapshot::{Generation, KvCut};
+use super::spill::KEY_COST;
 use super::state_check::{CheckSink, StateCut};
 use super::store::Store;
 use super::tables::Tables;
@@ -71,6 +77,7 @@ pub struct LinearMachine {
     /// Generations that were replaced and that somebody may still read.
     replaced: Vec<Generation>,
     tasks: Arc<dyn Tasks>,
+    large: Large,
     last_tick: u64,
     /// The tick from which on history is compacted and replaced states are removed.
     upkeep_from: u64,
@@ -156,6 +163,7 @@ impl LinearMachine {
             sweep,
             replaced: Vec::new(),
             tasks: Arc::new(InlineTasks),
+            large: Large::new(),
             last_tick: 0,
             upkeep_from: 0,
             failure: None,
@@ -199,7 +207,8 @@ impl LinearMachine {
 
     /// Starts the walk to the floor, if it was not finished.
     fn schedule(&mut self) {
-        if self.meta.compact > self.meta.compact_finished {
+        // A job finishes the walk that it belongs to first.
+        if self.meta.compact > self.meta.compact_finished && self.large.compaction.is_none() {
             self.compactor = Some(Compactor::new(
                 self.meta.compact_finished,
                 self.meta.compact,
@@ -224,22 +233,27 @@ impl LinearMachine {
             compactor.next = next;
             self.meta = meta;
         }
-        if !matches!(removed, Ok(true)) {
-            self.compactor = Some(compactor);
+        match removed {
+            Ok(true) => self.schedule(),
+            _ => self.compactor = Some(compactor),
         }
         removed.map(drop)
     }
 
     /// True at the end of the walk.
     fn remove_history(&mut self, compactor: &mut Compactor) -> Result<bool, EngineError> {
-        let snapshot = self.engine.snapshot();
         let expiring = self.meta.expiry.map_or(i64::MAX, |expiry| expiry.since);
-        let step = compactor.step(
-            &snapshot,
-            self.keys,
-            self.options.compaction_step.max(1),
-            expiring,
-        )?;
+        let (step, rows) = if compactor.is_at_large {
+            match self.compact_large(compactor, expiring)? {
+                Some(done) => done,
+                None => return Ok(false),
+            }
+        } else {
+            let (snapshot, least) = (self.engine.snapshot(), self.options.compaction_step.max(1));
+            let mut step = compactor.step(&snapshot, self.keys, least, expiring, None)?;
+            let rows = Ready::Memory(std::mem::take(&mut step.changes));
+            (step, rows)
+        };
         if let Some(expiry) = &mut self.meta.expiry {
             expiry.floor = expiry.floor.max(step.expired);
         }
@@ -248,7 +262,7 @@ impl LinearMachine {
             self.meta.compact_finished = compactor.floor;
         }
         self.meta.shrink(step.bytes);
-        self.write(step.changes)?;
+        rows.write(self.engine.as_ref(), self.meta.mark(self.options.group))?;
         super::admission::reclaim_if_short(self.engine.as_ref(), step.finished);
         self.audience.store.publish(&self.meta);
         self.removed_revision_bytes += step.revision_bytes;
@@ -314,7 +328,7 @@ impl LinearMachine {
         self.keys = keys;
         let former_floor = self.meta.compact;
         self.meta = meta;
-        self.compactor = None;
+        (self.compactor, self.large.compaction) = (None, None);
         self.schedule();
         self.sweep = Some(Sweep::new());
         if let Some(outcomes) = &self.outcomes {
@@ -339,6 +353,10 @@ impl LinearMachine {
 
     /// Computes the batch of entries that change nothing but keys. An error is left for [`StateMachine::apply`] to meet again.
     fn try_prepare(&mut self, entries: &[Entry]) -> Option<Prepared> {
+        // The log has a copy of each while it writes them.
+        if entries.last()?.payload.len() > self.large.limits.batch {
+            return None;
+        }
         let decoded = decode(entries).ok()?;
         if !decoded.iter().all(is_plain) {
             return None;
@@ -351,8 +369,8 @@ impl LinearMachine {
         Prepared::new(&self.meta, written, outputs, self.options.group)
     }
 
-    /// Executes entries in one engine batch, up to the first that asks for a cut of the state. It also returns the places of outputs that
-    /// other members asked for.
+    /// Executes entries in one engine batch, up to the first that asks for a cut of the state, or as many as its budget allows. It also
+    /// returns the places of outputs that other members asked for.
     fn execute(
         &mut self,
         entries: &mut std::vec::IntoIter<Decoded>,
@@ -361,7 +379,7 @@ impl LinearMachine {
         is_prepared: bool,
     ) -> Result<(Written, Vec<(Origin, usize)>), ApplyError> {
         let (engine, meta) = (self.engine.as_ref(), self.meta.clone());
-        let mut batch = Batch::new(engine, &self.readers, self.keys, meta);
+        let mut batch = Batch::new(engine, &self.readers, self.keys, meta, &self.large.limits);
         batch.is_prepared = is_prepared;
         let (tables, store) = (&mut self.tables, &self.audience.store);
         let room = room_bytes(entries.as_slice());
@@ -373,8 +391,27 @@ impl LinearMachine {
                 writer.batch.meta.index.next(),
                 "entries are applied in order"
             );
+            let mut duplicates = None;
+            if let Content::Command(command) = &entry.content {
+                if !writer.charge(&command.op, command.caller.as_ref()) {
+                    break;
+                }
+                // Consul's commands may exceed the budget while they run.
+                if command.origin.is_some() && writer.tables.consul.is_kept() {
+                    duplicates = Some(writer.tables.duplicates.clone());
+                }
+            }
+            let before = (writer.batch.meta.index, writer.batch.meta.term);
             (writer.batch.meta.index, writer.batch.meta.term) = (entry.index, entry.term);
-            let (output, origin) = apply_entry(&mut writer, entry, membership)?;
+            let applied = apply_entry(&mut writer, entry, membership);
+            if writer.batch.is_exceeded.get() {
+                (writer.batch.meta.index, writer.batch.meta.term) = before;
+                if let Some(duplicates) = duplicates {
+                    writer.tables.duplicates = duplicates;
+                }
+                break;
+            }
+            let (output, origin) = applied?;
             forwarded.extend(origin.map(|origin| (origin, outputs.len())));
             outputs.push(output);
             if writer.batch.is_cut {
@@ -386,6 +423,47 @@ impl LinearMachine {
             written.map_err(|error| ApplyError(Box::new(error)))?,
             forwarded,
         ))
+    }
+
+    /// Applies entries until one does not fit into its batch. Returns their cost. If it applies none, the first is large.
+    fn apply_small(
+        &mut self,
+        mut entries: &[Entry],
+        membership: Option<&Membership>,
+        outputs: &mut Vec<CommandOutput>,
+    ) -> Result<usize, ApplyError> {
+        assert!(
+            self.install.is_none(),
+            "nothing is applied while a snapshot is installed"
+        );
+        let mut cost = 0;
+        if let Some(prepared) = self.prepared.take()
+            && let Some(rest) = prepared.entries_after(&self.meta, entries)
+        {
+            let written = prepared
+                .write(self.engine.as_ref(), outputs)
+                .map_err(failed)?;
+            cost = written.cost;
+            self.commit(written, &[], outputs).map_err(failed)?;
+            entries = rest;
+        }
+        if entries.is_empty() {
+            return Ok(cost);
+        }
+        let mut rest = decode(entries)?.into_iter();
+        self.read_ahead(rest.as_slice());
+        while !rest.as_slice().is_empty() && cost <= self.large.limits.batch {
+            let (mut written, forwarded) = self.execute(&mut rest, membership, outputs, false)?;
+            cost += written.cost;
+            if written.meta.index == self.meta.index {
+                break;
+            }
+            let changes = std::mem::take(&mut written.changes);
+            let mark = Some(written.meta.mark(self.options.group));
+            (self.engine.write(EngineBatch { changes, mark })).map_err(failed)?;
+            self.commit(written, &forwarded, outputs).map_err(failed)?;
+        }
+        Ok(cost)
     }
 
     /// Tells everybody of a batch that is visible.
@@ -401,12 +479,15 @@ impl LinearMachine {
             is_cut,
             notes,
             revisions,
+            has_parts,
+            cost: _,
             compacted,
             counted,
         } = written;
         self.audience.store.counters().add_all(&counted);
         // Where history is kept, compaction gives the space back.
         let shrinks = meta.consul.is_some() && meta.bytes < self.meta.bytes;
+        let first = self.meta.revision + 1;
         self.meta = meta;
         let (store, engine) = (&self.audience.store, &self.engine);
         if shrinks && engine.out_of_space() {
@@ -414,6 +495,9 @@ impl LinearMachine {
             let _ = engine.request_reclaim();
         }
         let index = self.meta.index;
+        if has_parts {
+            store.counting().forget();
+        }
         store
             .counting()
             .applied(index, &revisions, notes, self.keys, || engine.snapshot());
@@ -426,7 +510,9 @@ impl LinearMachine {
         self.tables.publish(&self.audience, index);
         store.publish(&self.meta);
         let events = &self.audience.sinks.events;
-        if !revisions.is_empty() {
+        if has_parts {
+            self.publish_spilled(first)?;
+        } else if !revisions.is_empty() {
             events.publish(&revisions);
         }
         if let Some(floor) = compacted {
@@ -438,6 +524,10 @@ impl LinearMachine {
         }
         Ok(())
     }
+}
+
+fn failed(error: EngineError) -> ApplyError {
+    ApplyError(Box::new(error))
 }
 
 fn decode(entries: &[Entry]) -> Result<Vec<Decoded>, ApplyError> {
@@ -524,34 +614,39 @@ impl StateMachine for LinearMachine {
         membership: Option<&Membership>,
         outputs: &mut Vec<Self::Output>,
     ) -> Result<(), ApplyError> {
-        assert!(
-            self.install.is_none(),
-            "nothing is applied while a snapshot is installed"
-        );
-        let failed = |error| ApplyError(Box::new(error));
+        self.large.command = None;
         let mut entries = entries;
-        if let Some(prepared) = self.prepared.take()
-            && let Some(rest) = prepared.entries_after(&self.meta, entries)
-        {
-            let written = prepared
-                .write(self.engine.as_ref(), outputs)
-                .map_err(failed)?;
-            self.commit(written, &[], outputs).map_err(failed)?;
-            entries = rest;
-        }
-        if entries.is_empty() {
-            return Ok(());
-        }
-        let mut rest = decode(entries)?.into_iter();
-        self.read_ahead(rest.as_slice());
-        while !rest.as_slice().is_empty() {
-            let (mut written, forwarded) = self.execute(&mut rest, membership, outputs, false)?;
-            let changes = std::mem::take(&mut written.changes);
-            let mark = Some(written.meta.mark(self.options.group));
-            (self.engine.write(EngineBatch { changes, mark })).map_err(failed)?;
-            self.commit(written, &forwarded, outputs).map_err(failed)?;
+        while let Some(first) = entries.first() {
+            let before = outputs.len();
+            self.apply_small(entries, membership, outputs)?;
+            if outputs.len() == before {
+                outputs.push(self.apply_large_now(first).map_err(failed)?);
+            }
+            entries = &entries[outputs.len() - before..];
         }
         Ok(())
+    }
+
+    fn apply_some(
+        &mut self,
+        entries: &[Entry],
+        membership: Option<&Membership>,
+        outputs: &mut Vec<Self::Output>,
+        is_alone: &dyn Fn() -> bool,
+    ) -> Result<usize, ApplyError> {
+        let (before, mut cost) = (outputs.len(), 0);
+        if self.large.command.is_none() {
+            cost = self.apply_small(entries, membership, outputs)?;
+        }
+        if let Some(first) = entries.first().filter(|_| outputs.len() == before) {
+            outputs.extend(self.apply_large(first, is_alone()).map_err(failed)?);
+        }
+        Ok(cost / KEY_COST + outputs.len() - before)
+    }
+
+    fn pause(&mut self) -> Option<Pause> {
+        let is_full = self.engine.is_saturated();
+        self.poll_large().or(is_full.then_some(Pause::Full))
     }
 
     fn prepare(&mut self, entries: &[Entry]) {
@@ -563,13 +658,17 @@ impl StateMachine for LinearMachine {
     }
 
     fn tick(&mut self, context: TickContext, proposals: &mut Vec<Bytes>) {
+        let may_write = self.large.tick(self.last_tick, context.tick);
         self.last_tick = context.tick;
         // A commit is known before it is applied: until an entry of its own term is, there may be renewals and
         // expiries of earlier leaders that the lessor has not heard of.
         let leading = context.leading.filter(|term| *term == self.meta.term);
-        let for_leases = TickContext { leading, ..context };
+        let for_leases = TickContext {
+            leading,
+            tick: context.tick - self.large.lease_lag,
+        };
         self.audience.sinks.leases.tick(for_leases, proposals);
-        if context.tick < self.upkeep_from {
+        if context.tick < self.upkeep_from || !may_write {
             return;
         }
         match self.compact_step().and_then(|()| self.sweep_step()) {
@@ -605,6 +704,7 @@ impl StateMachine for LinearMachine {
 
     fn next_deadline(&self) -> Option<u64> {
         let lease = self.audience.sinks.leases.next_deadline();
+        let lease = lease.map(|at| at.saturating_add(self.large.lease_lag));
         let works = self.compactor.is_some() || self.sweep.is_some();
         let next = works.then_some(self.upkeep_from.max(self.last_tick + 1));
         lease.into_iter().chain(next).min()
@@ -627,7 +727,9 @@ impl SnapshotState for LinearMachine {
         snapshot: &SnapshotRef,
         content: Box<dyn std::io::Read + Send>,
     ) -> Result<(), ApplyError> {
-        let begun = Install::begin(self.keys, &self.meta, snapshot, content);
+        self.large.command = None;
+        let record_bytes = self.large.limits.record_bytes;
+        let begun = Install::begin(self.keys, &self.meta, snapshot, content, record_bytes);
         self.install = Some(begun.map_err(|error| ApplyError(Box::new(error)))?);
         Ok(())
     }
@@ -638,8 +740,9 @@ impl SnapshotState for LinearMachine {
                 return Ok(true);
             };
             let is_dropping = self.sweep.as_ref().is_some_and(Sweep::is_dropping);
+            let claim = &mut || self.large.claim_format();
             // Where tables are being dropped nothing new may be written.
-            if is_dropping || !install.step(self.engine.as_ref(), self.install_step_bytes)? {
+            if is_dropping || !install.step(self.engine.as_ref(), self.install_step_bytes, claim)? {
                 self.install = Some(install);
                 return Ok(false);
             }

@@ -8,9 +8,9 @@ use multiraft::forward::Outcomes;
 use multiraft::{Cut, SnapshotState, Tasks};
 use raft_log::SnapshotRef;
 use raft_node::core::Membership;
-use raft_node::{Applied, ApplyError, Entry, Index, StateMachine, TickContext};
+use raft_node::{Applied, ApplyError, Entry, Index, Pause, StateMachine, TickContext};
 
-use super::linear::LinearMachine;
+use super::linear::{ClaimFormat, LinearMachine};
 use super::options::KvOptions;
 use super::state_check::CheckSink;
 use super::store::Store;
@@ -80,6 +80,14 @@ impl KvStateMachine {
         }
     }
 
+    /// As [`LinearMachine::run_large_on`].
+    #[doc(hidden)]
+    pub fn run_large_on(&mut self, tasks: Arc<dyn Tasks>, claim: ClaimFormat) {
+        if let Some(machine) = self.linear() {
+            machine.run_large_on(tasks, claim);
+        }
+    }
+
     /// Names who hears what became of forwarded commands.
     pub fn report_forwarded(&mut self, outcomes: Arc<Outcomes<CommandOutput>>) {
         if let Some(machine) = self.linear() {
@@ -143,6 +151,20 @@ impl StateMachine for KvStateMachine {
         outputs: &mut Vec<Self::Output>,
     ) -> Result<(), ApplyError> {
         each!(self, machine => machine.apply(entries, membership, outputs))
+    }
+
+    fn apply_some(
+        &mut self,
+        entries: &[Entry],
+        membership: Option<&Membership>,
+        outputs: &mut Vec<Self::Output>,
+        is_alone: &dyn Fn() -> bool,
+    ) -> Result<usize, ApplyError> {
+        each!(self, machine => machine.apply_some(entries, membership, outputs, is_alone))
+    }
+
+    fn pause(&mut self) -> Option<Pause> {
+        each!(self, machine => machine.pause())
     }
 
     fn prepare(&mut self, entries: &[Entry]) {

@@ -15,7 +15,12 @@ use bytes::Bytes;
 use multiraft::Cut;
 
 use super::canonical;
-use super::codec::{Keys, Meta, PREFIX, TABLES, TableKind, damaged};
+use super::codec::{
+    FORMAT, Fields, Keys, LARGE_RECORD_BYTES, Meta, PREFIX, REVISION, TABLES, TableKind, damaged,
+};
+use super::revisions::{PART_HEADER_BYTES, Splitter, part_header, part_of};
+use crate::mvcc::read::Read;
+use flotilla_engine::lsm::BulkRead;
 use flotilla_engine::{EngineError, Pair, Snapshot};
 
 const HEADER: &[u8; 8] = b"FLOTKVS\x01";
@@ -35,10 +40,20 @@ pub(crate) struct KvCut {
 
 impl Cut for KvCut {
     fn write(&self, out: &mut dyn io::Write) -> io::Result<()> {
-        let pairs = Pairs::begin(&self.meta, out)?;
+        let mut pairs = Pairs::begin(&self.meta, out)?;
         let expired = self.meta.expired();
-        let rows = |(table, _)| canonical::rows(&self.snapshot, self.keys, expired, table);
-        pairs.add_all(&mut TABLES.into_iter().flat_map(rows))
+        for (table, _) in TABLES {
+            match table {
+                REVISION => pairs.add_revisions(&self.snapshot, self.keys)?,
+                _ => pairs.add_rows(&mut canonical::rows(
+                    &self.snapshot,
+                    self.keys,
+                    expired,
+                    table,
+                ))?,
+            }
+        }
+        pairs.end()
     }
 }
 
@@ -68,25 +83,55 @@ impl<'a> Pairs<'a> {
         Ok(Self { out, pairs: 0 })
     }
 
-    /// Writes rows with their engine keys, and the end.
-    pub(crate) fn add_all(
-        mut self,
+    /// Writes rows with their engine keys.
+    fn add_rows(
+        &mut self,
         rows: &mut dyn Iterator<Item = Result<Pair, EngineError>>,
     ) -> io::Result<()> {
         for pair in rows {
             let (key, record) = pair.map_err(io::Error::other)?;
             self.add(key[0], &key[PREFIX..], &record)?;
         }
-        self.end()
+        Ok(())
+    }
+
+    /// Writes the revision table, with the parts of each large revision as one record. Parts of more than 4 GiB in all stay as they are; no
+    /// release that lacks parts can have such a revision.
+    pub(crate) fn add_revisions(&mut self, read: &dyn Read, keys: Keys) -> io::Result<()> {
+let _bulk = BulkRead::start();
+        let mut is_joining = false;
+        for pair in read.scan(&keys.first(REVISION), &keys.end(REVISION)) {
+            let (key, record) = pair.map_err(io::Error::other)?;
+            let part = part_of(&key);
+            if let Some((revision, 0)) = part {
+                let parts = &mut read.scan(&key, &keys.revision(revision + 1));
+                let (changes, bytes) = joined_size(parts).map_err(io::Error::other)?;
+                is_joining = length(bytes).is_ok();
+                if is_joining {
+                    self.add_head(REVISION, &revision.to_be_bytes(), bytes)?;
+                    self.out.write_all(&part_header(revision, changes))?;
+                }
+            }
+            match part.is_some() && is_joining {
+                true => self.out.write_all(&record[PART_HEADER_BYTES..])?,
+                false => self.add(REVISION, &key[PREFIX..], &record)?,
+            }
+        }
+        Ok(())
     }
 
     /// Writes a pair: the key without table, group and generation. In order of table and key.
     pub(crate) fn add(&mut self, table: u8, key: &[u8], record: &[u8]) -> io::Result<()> {
+        self.add_head(table, key, record.len())?;
+        self.out.write_all(record)
+    }
+
+    /// Writes a pair up to its record.
+    fn add_head(&mut self, table: u8, key: &[u8], record_bytes: usize) -> io::Result<()> {
         self.out.write_all(&[table])?;
         self.out.write_all(&length(key.len())?)?;
-        self.out.write_all(&length(record.len())?)?;
+        self.out.write_all(&length(record_bytes)?)?;
         self.out.write_all(key)?;
-        self.out.write_all(record)?;
         self.pairs += 1;
         Ok(())
     }
@@ -96,6 +141,20 @@ impl<'a> Pairs<'a> {
         self.out.write_all(&[0])?;
         self.out.write_all(&self.pairs.to_le_bytes())
     }
+}
+
+/// The changes and the bytes of the record that joins these parts.
+fn joined_size(
+    parts: &mut dyn Iterator<Item = Result<Pair, EngineError>>,
+) -> Result<(u32, usize), EngineError> {
+    let (mut changes, mut bytes) = (0_u32, PART_HEADER_BYTES);
+    for part in parts {
+        let mut fields = Fields::of(part?.1)?;
+        fields.i64()?;
+        changes = changes.saturating_add(fields.u32()?);
+        bytes += fields.rest().len();
+    }
+    Ok((changes, bytes))
 }
 
 fn length(bytes: usize) -> io::Result<[u8; 4]> {
@@ -111,13 +170,20 @@ pub(crate) struct Content<R> {
     from: R,
     pairs: u64,
     is_over: bool,
+    /// A longer revision record is returned in parts.
+    pub(super) record_bytes_max: usize,
+    splitter: Splitter,
+    /// Compaction has passed the revisions below this one, and would never remove their parts.
+    compacted: i64,
 }
 
 impl<R: io::Read> Content<R> {
     /// Reads the header and the meta record.
     pub(crate) fn open(from: R) -> Result<(Self, Meta), EngineError> {
-        let (content, record) = Self::open_with(from)?;
-        Ok((content, Meta::decode(record)?))
+        let (mut content, record) = Self::open_with(from)?;
+        let meta = Meta::decode(record)?;
+        content.compacted = meta.compact_finished;
+        Ok((content, meta))
     }
 
     /// Reads the header and the record that says where the state stands.
@@ -126,6 +192,9 @@ impl<R: io::Read> Content<R> {
             from,
             pairs: 0,
             is_over: false,
+            record_bytes_max: LARGE_RECORD_BYTES,
+            splitter: Splitter::default(),
+            compacted: 0,
         };
         if content.array()? != *HEADER {
             return Err(damaged("a snapshot's content has an unknown version"));
@@ -140,6 +209,50 @@ impl<R: io::Read> Content<R> {
 
     /// The next pair; none after the last one.
     pub(crate) fn next(&mut self) -> Result<Option<TablePair>, EngineError> {
+        loop {
+            while self.splitter.bytes > 0 {
+                let part = self
+                    .splitter
+                    .next(&mut self.from, self.record_bytes_max / 4);
+                let (revision, key, record) = part.map_err(failed)?;
+                if revision >= self.compacted {
+                    return Ok(Some((REVISION, key, record)));
+                }
+            }
+            let Some((table, key, bytes)) = self.next_head()? else {
+                return Ok(None);
+            };
+            if (table, key.len()) != (REVISION, 8) || bytes as usize <= self.record_bytes_max {
+                return Ok(Some((table, key, self.bytes(bytes)?)));
+            }
+            if self.array()? != [FORMAT] {
+                return Err(damaged("a revision record has an unknown format"));
+            }
+            self.splitter.bytes = u64::from(bytes) - 1;
+        }
+    }
+
+    /// Copies all pairs except those of one kind, without holding a long record in memory.
+    pub(crate) fn copy_without(mut self, kind: TableKind, mut to: Pairs<'_>) -> io::Result<()> {
+        while let Some((table, key, mut left)) = self.next_head().map_err(io::Error::other)? {
+            let is_kept = TableKind::of(table) != Some(kind);
+            if is_kept {
+                to.add_head(table, &key, left as usize)?;
+            }
+            while left > 0 {
+                let bytes = left.min(LARGE_RECORD_BYTES as u32);
+                let piece = self.bytes(bytes).map_err(io::Error::other)?;
+                left -= bytes;
+                if is_kept {
+                    to.out.write_all(&piece)?;
+                }
+            }
+        }
+        to.end()
+    }
+
+    /// The table and the key of the next pair, and the length of the record that follows.
+    fn next_head(&mut self) -> Result<Option<(u8, Bytes, u32)>, EngineError> {
         if self.is_over {
             return Ok(None);
         }
@@ -165,7 +278,7 @@ impl<R: io::Read> Content<R> {
             u32::from_le_bytes(self.array()?),
         );
         self.pairs += 1;
-        Ok(Some((table, self.bytes(key)?, self.bytes(record)?)))
+        Ok(Some((table, self.bytes(key)?, record)))
     }
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N], EngineError> {

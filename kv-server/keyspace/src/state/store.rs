@@ -476,7 +476,8 @@ impl Store {
     /// An internal error when the engine fails.
     pub fn lease_keys(&self, id: i64) -> Result<Vec<Bytes>, Error> {
         let opened = self.open().map_err(Fail::Engine)?;
-        Ok(lease_keys(&opened.snapshot, opened.keys, id).map_err(Fail::Engine)?)
+        let keys: Result<_, _> = lease_keys(&opened.snapshot, opened.keys, id, b"").collect();
+        Ok(keys.map_err(Fail::Engine)?)
     }
 
     /// All applied state as of now, to be written as a backup.

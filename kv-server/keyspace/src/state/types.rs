@@ -72,6 +72,12 @@ pub trait EventSink: Send + Sync {
     fn jumped(&self, revision: i64) {
         let _ = revision;
     }
+
+    /// Whether [`EventSink::jumped`] may replace `publish` for revisions with more events than fit into memory.
+    #[doc(hidden)]
+    fn reads_history(&self) -> bool {
+        false
+    }
 }
 
 /// A lease, as applied state has it.
@@ -108,7 +114,7 @@ pub trait LeaseSink: Send + Sync {
 }
 
 /// What happened to a lease.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum LeaseNews {
     Granted(LeaseInfo),
     Revoked(i64),

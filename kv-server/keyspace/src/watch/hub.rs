@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
+use super::budget::{EventBudget, Recent};
 use super::signal::{Source, Subscription};
 use crate::mvcc::{Event, EventSink, RevisionEvents};
 use flotilla_proto::mvccpb::KeyValue;
@@ -125,7 +126,11 @@ impl Ring {
     }
 
     fn evict(&mut self) {
-        while self.bytes > self.bytes_max || self.slots.len() > self.revisions_max {
+        self.evict_to(self.bytes_max);
+    }
+
+    fn evict_to(&mut self, bytes_max: usize) {
+        while self.bytes > bytes_max || self.slots.len() > self.revisions_max {
             let oldest = self
                 .slots
                 .pop_front()
@@ -163,6 +168,7 @@ pub struct WatchHub {
     /// The compaction floor, as far as this process was told of one.
     floor: AtomicI64,
     signal: Source<Signal>,
+    budget: OnceLock<Arc<EventBudget>>,
 }
 
 impl std::fmt::Debug for WatchHub {
@@ -200,7 +206,16 @@ impl WatchHub {
             ring: Mutex::new(ring),
             newest: AtomicI64::new(0),
             floor: AtomicI64::new(0),
+            budget: OnceLock::new(),
             signal: Source::new(Signal::default()),
+        }
+    }
+
+    /// Counts its memory against a budget that other keyspaces share. Only the first call counts.
+    #[doc(hidden)]
+    pub fn share(self: &Arc<Self>, budget: &Arc<EventBudget>) {
+        if self.budget.set(Arc::clone(budget)).is_ok() {
+            budget.join(Arc::<Self>::downgrade(self));
         }
     }
 
@@ -250,6 +265,15 @@ impl WatchHub {
         self.ring().bytes
     }
 
+    /// Unlocks the ring, which had `before` bytes, and reports its growth.
+    fn account(&self, ring: MutexGuard<'_, Ring>, before: usize) {
+        let grown = ring.bytes.saturating_sub(before);
+        drop(ring);
+        if let Some(budget) = self.budget.get() {
+            budget.grow(grown);
+        }
+    }
+
     fn announce(&self, revision: i64) {
         if self.newest.fetch_max(revision, Ordering::AcqRel) < revision {
             self.signal
@@ -288,6 +312,7 @@ impl WatchHub {
             .filter(|(_, bytes)| *bytes > 0)
             .collect();
         let mut ring = self.ring();
+        let before = ring.bytes;
         for (logged, bytes) in grown {
             let position = ring.position(logged.revision());
             let Some(slot) = position.map(|at| &mut ring.slots[at]) else {
@@ -299,6 +324,20 @@ impl WatchHub {
             }
         }
         ring.evict();
+        self.account(ring, before);
+    }
+}
+
+impl Recent for WatchHub {
+    fn held_bytes(&self) -> usize {
+        self.bytes()
+    }
+
+    fn shrink_to(&self, bytes: usize) {
+        let mut ring = self.ring();
+        ring.evict_to(bytes);
+        let room = 4 * ring.slots.len();
+        ring.slots.shrink_to(room);
     }
 }
 
@@ -307,12 +346,12 @@ impl EventSink for WatchHub {
         let Some(last) = revisions.last() else {
             return;
         };
-        {
-            let mut ring = self.ring();
-            for events in revisions {
-                ring.push(Arc::clone(events));
-            }
+        let mut ring = self.ring();
+        let before = ring.bytes;
+        for events in revisions {
+            ring.push(Arc::clone(events));
         }
+        self.account(ring, before);
         self.announce(last.revision);
     }
 
@@ -330,5 +369,9 @@ impl EventSink for WatchHub {
     /// Feeds find nothing of it in the ring, and read history.
     fn jumped(&self, revision: i64) {
         self.start(revision);
+    }
+
+    fn reads_history(&self) -> bool {
+        true
     }
 }

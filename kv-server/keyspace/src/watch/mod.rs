@@ -5,12 +5,16 @@
 //! from the store's history. The order of revisions is the hub's: what the hub has not published does not exist for watchers, even if
 //! the store has it.
 
+mod budget;
 mod follower;
 mod hub;
 mod interests;
 mod key_range;
 mod signal;
 
+#[doc(hidden)]
+pub use budget::EventBudget;
+pub(crate) use budget::Recent;
 pub use follower::{Followed, Follower};
 pub use hub::{Logged, Signal, Tail, WatchHub};
 pub use interests::{Interests, Token};

@@ -96,11 +96,14 @@ impl Tables {
             &state.catalog,
             entry,
         );
-        let done = work(&mut scratch)?;
-        if done.is_ok() {
+        scratch.batch = Some(batch);
+        let done = work(&mut scratch);
+        if matches!(done, Ok(Ok(_))) {
             scratch.finish().join(state, &mut self.leases, batch);
+        } else if let Some(spill) = batch.spill {
+            spill.clear();
         }
-        Ok(done)
+        done
     }
 }
 

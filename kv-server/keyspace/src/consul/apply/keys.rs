@@ -9,10 +9,14 @@ use crate::consul::{Entry, KeyOperation, KeyVerb, Row, Subject, Why, end_of_pref
 use crate::mvcc::check::KEY_BYTES_MAX;
 use crate::mvcc::read::Read;
 use crate::state::codec::{ENTRY, HELD, damaged};
+use crate::state::spill::KEY_COST;
 use flotilla_engine::EngineError;
 
 /// Bytes of the trees that one list reads, at most. All members read them, and nothing else is applied meanwhile.
 const TREES_BYTES_MAX: usize = if cfg!(test) { 1 << 10 } else { 64 << 20 };
+
+/// Keys that a deletion, or the end of a session, reads at a time.
+const KEYS_AT_ONCE: usize = if cfg!(test) { 3 } else { 256 };
 
 /// A key's record as it is, with its length.
 pub(super) struct Found {
@@ -61,7 +65,7 @@ impl Work<'_> {
         match verb {
             KeyVerb::GetTree => {
                 let mut read = self.read;
-                for pair in self.tree(&key) {
+                for pair in self.tree(&key, &key) {
                     let (key, found) = pair?;
                     read += key.len() + found.bytes;
                     if read > TREES_BYTES_MAX {
@@ -72,19 +76,7 @@ impl Work<'_> {
                 self.read = read;
                 return Ok(());
             }
-            KeyVerb::DeleteTree => {
-                let mut doomed = Vec::new();
-                for pair in self.tree(&key) {
-                    let (key, mut found) = pair?;
-                    // There may be many of them.
-                    found.entry.value = Bytes::new();
-                    doomed.push((key, found));
-                }
-                for (key, found) in doomed {
-                    self.delete_key(key, &found);
-                }
-                return Ok(());
-            }
+            KeyVerb::DeleteTree => return Ok(self.delete_tree(&key)?),
             _ => {}
         }
         let found = self.entry(&key)?;
@@ -163,10 +155,36 @@ impl Work<'_> {
         self.get(&at)?.map(decode).transpose()
     }
 
-    fn tree(&self, prefix: &[u8]) -> impl Iterator<Item = Result<(Bytes, Found), EngineError>> {
-        let (from, to) = self.keys.tree(self.meta.epoch, prefix);
+    fn delete_tree(&mut self, prefix: &[u8]) -> Result<(), EngineError> {
+        let mut next = Some(prefix.to_vec());
+        while let Some(from) = next {
+            let mut doomed = Vec::new();
+            for pair in self.tree(prefix, &from).take(KEYS_AT_ONCE) {
+                let (key, mut found) = pair?;
+                // Neither may keep the buffer with the value alive.
+                found.entry.value = Bytes::new();
+                doomed.push((Bytes::copy_from_slice(&key), found));
+            }
+            next = (doomed.get(KEYS_AT_ONCE - 1)).map(|(key, _)| [key, &[0][..]].concat());
+            for (key, found) in doomed {
+                self.delete_key(key, &found);
+                self.relieve()?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The keys with a prefix, from `from` on.
+    fn tree(
+        &self,
+        prefix: &[u8],
+        from: &[u8],
+    ) -> impl Iterator<Item = Result<(Bytes, Found), EngineError>> {
+        let (_, to) = self.keys.tree(self.meta.epoch, prefix);
+        let from = self.keys.in_epoch(ENTRY, self.meta.epoch, from);
         self.scan(&from, &to).map(|pair| {
             let (key, record) = pair?;
+            self.spend(KEY_COST / 2 + key.len() + record.len())?;
             Ok((key.slice(PREFIX + EPOCH..), decode(record)?))
         })
     }
@@ -234,12 +252,14 @@ impl Work<'_> {
         }
     }
 
-    /// The keys that a session holds, in order.
-    pub(super) fn held(&self, session: &str) -> Result<Vec<Bytes>, EngineError> {
+    /// The next keys that a session holds after the key `after`, in order.
+    pub(super) fn held(&self, session: &str, after: &[u8]) -> Result<Vec<Bytes>, EngineError> {
         let holder = holder(session);
         let from = self.keys.in_epoch(HELD, self.meta.epoch, &holder);
         let end = end_of_prefix(&from).expect("a key begins with the number of its table");
-        let keys = self.scan(&from, &end);
+        let keys = self
+            .scan(&[&from, after, &[0]].concat(), &end)
+            .take(KEYS_AT_ONCE);
         keys.map(|pair| Ok(pair?.0.slice(from.len()..))).collect()
     }
 }

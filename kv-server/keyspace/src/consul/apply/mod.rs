@@ -41,10 +41,10 @@ const EPOCH: usize = 4;
 const CATALOG_BYTES_MAX: u64 = if cfg!(test) { 1 << 20 } else { 256 << 20 };
 
 /// The table, as the state machine keeps it; empty in a keyspace of another kind.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Consul(Option<Box<State>>);
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct State {
     catalog: Catalog,
     /// What happened since it was told.

@@ -196,7 +196,7 @@ impl Work<'_> {
         }
         self.touch_or_forget(&service.name);
         self.touch(&Subject::Node(service.node.clone()));
-        Ok(())
+        self.relieve()
     }
 
     pub(super) fn check(
@@ -275,6 +275,7 @@ impl Work<'_> {
         self.remove(&Item::Check(Arc::clone(check)));
         self.touch_checked(check);
         self.touch_list(&Subject::Checks, true);
+        self.relieve()?;
         self.end_sessions_of(&check.node, &check.id)
     }
 }

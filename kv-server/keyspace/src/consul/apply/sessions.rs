@@ -95,26 +95,16 @@ impl Work<'_> {
         let Some(session) = self.catalog().session(id).cloned() else {
             return Ok(());
         };
-        let held = match bug(Bug::SessionKeepsKeys) {
+        let mut held = match bug(Bug::SessionKeepsKeys) {
             true => Vec::new(),
-            false => self.held(id)?,
+            false => self.held(id, b"")?,
         };
-        for key in held {
-            let found = self.entry(&key)?;
-            let Some(found) = found.filter(|found| found.entry.session == id) else {
-                continue;
-            };
-            self.delay(&key, session.lock_delay);
-            if session.behavior() == Behavior::Delete {
-                self.delete_key(key, &found);
-                continue;
+        while let Some(last) = held.last().cloned() {
+            for key in held {
+                self.release(key, &session)?;
+                self.relieve()?;
             }
-            let entry = Entry {
-                session: String::new(),
-                modify_index: self.index,
-                ..found.entry.clone()
-            };
-            self.put_entry(key, Some(&found), entry);
+            held = self.held(id, &last)?;
         }
         for (kind, name) in self.catalog().bound_to(id) {
             self.remove_document(kind, &name);
@@ -125,6 +115,27 @@ impl Work<'_> {
         }
         self.touch_list(&Subject::Sessions, true);
         self.touch(&Subject::Node(session.node.clone()));
+        self.relieve()
+    }
+
+    /// Unlocks or deletes a key of a session that ends.
+    fn release(&mut self, key: Bytes, session: &Session) -> Result<(), EngineError> {
+        let found = self.entry(&key)?;
+        let Some(found) = found.filter(|found| found.entry.session == session.id) else {
+            return Ok(());
+        };
+        self.spend(found.bytes)?;
+        self.delay(&key, session.lock_delay);
+        if session.behavior() == Behavior::Delete {
+            self.delete_key(key, &found);
+            return Ok(());
+        }
+        let entry = Entry {
+            session: String::new(),
+            modify_index: self.index,
+            ..found.entry.clone()
+        };
+        self.put_entry(key, Some(&found), entry);
         Ok(())
     }
 
@@ -163,6 +174,7 @@ impl Work<'_> {
         }
         for key in self.catalog().delayed_by(id) {
             self.remove(&Item::Delay(LockDelay { key, lease: id }));
+            self.relieve()?;
         }
         self.leases.push(LeaseStep::End(id));
         Ok(())

@@ -11,6 +11,7 @@ use crate::consul::{Catalog, Change, Item, Row, Subject, TOPICS_MAX, Why};
 use crate::mvcc::read::{Fail, Pairs, Read};
 use crate::state::batch::{Batch, overlay};
 use crate::state::codec::{CATALOG, ConsulMeta, Keys, Meta};
+use crate::state::spill::{KEY_COST, interrupted};
 use crate::state::tables::leases::Leases;
 use flotilla_engine::{Change as RowChange, EngineError};
 use flotilla_proto::command::LeaseGrant;
@@ -60,6 +61,10 @@ pub(super) struct Work<'w> {
     /// The state before it.
     under: &'w dyn Read,
     pub(super) granted: &'w Leases,
+    /// The batch that is charged for it; none if its size bounds its work.
+    pub(super) batch: Option<&'w Batch<'w>>,
+    /// The cost of the rows that were neither charged nor spilled yet.
+    held: usize,
     pub(super) entry: Index,
     /// The index of all that it changes.
     pub(super) index: u64,
@@ -105,6 +110,8 @@ impl<'w> Work<'w> {
         Self {
             under,
             granted,
+            batch: None,
+            held: 0,
             entry,
             index: meta.revision.unsigned_abs() + 1,
             keys,
@@ -161,6 +168,27 @@ impl<'w> Work<'w> {
         self.topics = None;
     }
 
+    /// Charges work to the batch. The error ends an entry that does not fit; the state machine then repeats it.
+    pub(super) fn spend(&self, cost: usize) -> Result<(), EngineError> {
+        match self.batch {
+            Some(batch) if batch.spill.is_none() && !batch.spend(cost) => {
+                Err(interrupted("it exceeds the budget of its batch"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Bounds the rows in memory. Each loop that may write many rows calls it.
+    pub(super) fn relieve(&mut self) -> Result<(), EngineError> {
+        match self.batch.and_then(|batch| batch.spill) {
+            Some(spill) if spill.is_due(self.held) => spill.take(&mut self.changes)?,
+            Some(_) => return Ok(()),
+            None => self.spend(self.held)?,
+        }
+        self.held = 0;
+        Ok(())
+    }
+
     /// Writes a row, or removes it. `before` are the bytes of the record that it had.
     pub(super) fn write(&mut self, key: Bytes, before: Option<usize>, record: Option<Bytes>) {
         let bytes = |record: Option<usize>| {
@@ -169,6 +197,7 @@ impl<'w> Work<'w> {
         };
         let grown = bytes(record.as_ref().map(Bytes::len)) - bytes(before);
         self.grown += grown;
+        self.held += KEY_COST / 2 + key.len() + record.as_ref().map_or(0, Bytes::len);
         let change = record.map_or(RowChange::Delete, RowChange::Put);
         self.changes.insert(key, change);
     }

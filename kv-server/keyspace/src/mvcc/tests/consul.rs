@@ -3,6 +3,7 @@
 mod catalog;
 mod keys;
 mod kinds;
+mod large;
 mod model;
 mod restore;
 mod sessions;

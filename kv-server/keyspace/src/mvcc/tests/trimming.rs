@@ -49,7 +49,7 @@ fn records(rig: &Rig) -> Vec<i64> {
     let pairs = snapshot.scan(&KEYS.first(REVISION), &KEYS.end(REVISION));
     pairs
         .map(|pair| {
-            let revisions = codec::decode_revisions(pair.unwrap().1).unwrap();
+            let revisions = crate::state::revisions::decode_revisions(pair.unwrap().1).unwrap();
             revisions.last().unwrap().0
         })
         .collect()

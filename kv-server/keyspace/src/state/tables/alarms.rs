@@ -22,7 +22,7 @@ use flotilla_proto::etcdserverpb::{AlarmMember, AlarmType, alarm_request::AlarmA
 type Raised = (i32, NodeId);
 
 /// The table, as the state machine keeps it.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Alarms {
     /// Whether a member raised it by itself.
     rows: BTreeMap<Raised, bool>,

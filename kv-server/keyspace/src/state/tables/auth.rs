@@ -18,7 +18,7 @@ use flotilla_proto::authpb;
 use flotilla_proto::command::AuthCommand;
 
 /// The tables, as the state machine keeps them.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Auth {
     state: Arc<AuthState>,
     changed: bool,

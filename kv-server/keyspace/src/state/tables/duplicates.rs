@@ -105,7 +105,7 @@ impl Row {
 }
 
 /// The table, and which of its rows the batch in progress has changed.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Duplicates {
     rows: BTreeMap<NodeId, Row>,
     changed: BTreeSet<NodeId>,

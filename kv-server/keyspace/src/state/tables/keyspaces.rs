@@ -50,7 +50,7 @@ pub fn first_members(keyspace: &Keyspace) -> Membership {
 }
 
 /// The table, as the state machine keeps it.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Keyspaces {
     table: Arc<KeyspaceTable>,
     /// Something in it changed since it was told.

@@ -15,7 +15,7 @@ use flotilla_engine::EngineError;
 use flotilla_proto::command::{LeaseCheckpoint, LeaseGrant};
 
 /// The table, as the state machine keeps it.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Leases {
     known: BTreeMap<i64, LeaseInfo>,
     /// What happened since it was told.

@@ -23,7 +23,7 @@ use flotilla_engine::EngineError;
 use flotilla_proto::command::{PublishMember, UpdateMember};
 
 /// The table, as the state machine keeps it.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Members {
     table: Arc<MemberTable>,
     /// Something in it changed since it was told.

@@ -30,7 +30,7 @@ use leases::Leases;
 use members::Members;
 use table::{Audience, MembersChange, Table};
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Tables {
     pub(crate) leases: Leases,
     pub(crate) duplicates: Duplicates,

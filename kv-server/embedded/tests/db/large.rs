@@ -1,0 +1,112 @@
+//! The memory of large writes, measured in a process of its own.
+
+use std::time::{Duration, Instant};
+
+use flotilla::{Batch, Db, Keep, prefix};
+use flotilla_effort::{number, pick};
+
+use super::{child_dir, run_limited};
+
+const MIB: u64 = 1 << 20;
+
+fn status_bytes(name: &str) -> u64 {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap();
+    let mut words = status.split_whitespace().skip_while(|word| *word != name);
+    words.nth(1).unwrap().parse::<u64>().unwrap() << 10
+}
+
+/// The most memory that the process has had, without its code.
+fn peak() -> u64 {
+    status_bytes("VmHWM:") - status_bytes("RssFile:")
+}
+
+fn in_child(test: &str) {
+    let dir = tempfile::tempdir().unwrap();
+    print!("{}", run_limited("true", test, dir.path()));
+}
+
+/// `FLOTILLA_LARGE_KEYS` overrides the number of keys.
+#[test]
+fn deleting_many_keys_stays_within_twice_the_budget_and_others_continue() {
+    let Some(dir) = child_dir() else {
+        return in_child(
+            "large::deleting_many_keys_stays_within_twice_the_budget_and_others_continue",
+        );
+    };
+    let keys = number("FLOTILLA_LARGE_KEYS").unwrap_or(pick(50_000, 50_000, 10_000_000));
+    let budget = if keys > 100_000 { 64 } else { 20 } * MIB;
+    let open = || {
+        Db::options()
+            .memory(budget)
+            .history(Keep::All)
+            .open(&dir)
+            .unwrap()
+    };
+    let check = |after: &str| {
+        println!("after the {after}: {} MiB", peak() / MIB);
+        assert!(peak() < 2 * budget, "after the {after}");
+    };
+    let db = open();
+    let (other, lease) = (
+        db.keyspace("other").unwrap(),
+        db.lease(Duration::from_secs(9_000)).unwrap(),
+    );
+    for first in (0..keys).step_by(1_000) {
+        let mut batch = Batch::new();
+        for n in first..first + 1_000 {
+            match n < keys / 5 {
+                true => batch.put_leased(format!("leased/{n:09}"), [7; 16], &lease),
+                false => batch.put(format!("ranged/{n:09}"), [7; 16]),
+            };
+        }
+        db.write(batch).unwrap();
+    }
+    check("load");
+    let mut watch = db.watch(..).unwrap();
+    let mut batch = Batch::new();
+    batch.delete_range(prefix("ranged/"));
+    let (deleting, last) = (db.submit(batch), format!("ranged/{:09}", keys - 1));
+    other.put("a", "1").unwrap();
+    let was_served = db.get(&last).unwrap().is_some();
+    // A smaller deletion may end before a slow sync does.
+    assert!(was_served || keys <= 100_000, "the deletion held others up");
+    let revision = deleting.wait().unwrap();
+    lease.revoke().unwrap();
+    assert_eq!(db.count(..).unwrap(), 0);
+    assert!(db.at(revision - 1).unwrap().get(&last).unwrap().is_some());
+    check("deletion");
+    let mut seen = 0;
+    while seen < keys {
+        seen += watch.next().unwrap().unwrap().changes.len() as u64;
+    }
+    assert_eq!(seen, keys);
+    check("watch");
+    db.compact(db.put("end", "1").unwrap()).unwrap();
+    let deadline = Instant::now() + Duration::from_secs(600);
+    while db.stats().unwrap().bytes > 1_000 {
+        assert!(Instant::now() < deadline, "the compaction does not end");
+        std::thread::park_timeout(Duration::from_millis(20));
+    }
+    check("compaction");
+    drop((watch, other));
+    db.close().unwrap();
+    let identity = std::fs::read_to_string(dir.join("IDENTITY")).unwrap();
+    assert!(identity.starts_with("flotilla-identity 8\n"));
+    assert_eq!(open().count(..).unwrap(), 1);
+}
+
+#[test]
+fn large_put_is_copied_at_most_four_times() {
+    let Some(dir) = child_dir() else {
+        return in_child("large::large_put_is_copied_at_most_four_times");
+    };
+    let value = vec![7; 40 << 20];
+    let open = || Db::options().batch_bytes_max(64 << 20).open(&dir).unwrap();
+    let db = open();
+    let before = peak();
+    db.put("key", &value).unwrap();
+    db.close().unwrap();
+    let grown = (peak() - before) / MIB;
+    assert!(grown < 4 * 40 + 20, "{grown} MiB");
+    assert!(open().get("key").unwrap().unwrap() == value);
+}

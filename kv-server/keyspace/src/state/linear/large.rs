@@ -1,0 +1,239 @@
+//! Commands that touch too many keys for the host thread, and the compaction of their revisions.
+//!
+//! A [`Job`] executes such a command with the ordinary [`Writer`], on a copy of the tables in memory. The keyspace's later entries and its
+//! upkeep wait meanwhile, so the state that the job reads does not change. Reads, heartbeats and other groups continue.
+
+use std::sync::Arc;
+
+use multiraft::Tasks;
+use multiraft::forward::Origin;
+use raft_node::{ApplyError, Entry, Pause};
+
+use super::{LinearMachine, ROOM_BYTES_MAX, UPKEEP_PAUSE, apply_entry};
+use crate::mvcc::compact::{Compactor, Step};
+use crate::mvcc::write::{Writer, Written};
+use crate::state::batch::Batch;
+use crate::state::job::{self, Job, Ready, Work};
+use crate::state::log_entry::Decoded;
+use crate::state::spill::Limits;
+use crate::state::tables::Tables;
+use crate::state::types::CommandOutput;
+use flotilla_engine::{EngineError, Trouble};
+
+/// Ticks after a failure at which callers stop waiting. Until then, the engine's reserve may provide the space.
+const STARVED_TICKS: u64 = 300;
+/// Renewals may wait behind a large command, so the clock of leases stops once it has taken this many ticks.
+const LEASE_GRACE_TICKS: u64 = 20;
+
+/// Raises the format of the data directory, before it has the first revision record in parts.
+pub(crate) type ClaimFormat = Arc<dyn Fn() -> Result<(), EngineError> + Send + Sync>;
+
+/// The result of a large command.
+pub(super) struct Executed {
+    written: Written,
+    tables: Tables,
+    output: CommandOutput,
+    origin: Option<Origin>,
+}
+
+pub(super) struct Large {
+    pub(super) limits: Limits,
+    tasks: Arc<dyn Tasks>,
+    /// None once it has succeeded.
+    claim: Option<ClaimFormat>,
+    /// For the entry after the applied one.
+    pub(super) command: Option<Box<Job<Executed>>>,
+    pub(super) compaction: Option<Box<Job<(Compactor, Step)>>>,
+    /// Ticks by which the clock of leases lags.
+    pub(super) lease_lag: u64,
+}
+
+impl Large {
+    pub(super) fn new() -> Self {
+        Self {
+            limits: Limits::default(),
+            tasks: Arc::new(multiraft::InlineTasks),
+            claim: None,
+            command: None,
+            compaction: None,
+            lease_lag: 0,
+        }
+    }
+
+    pub(super) fn claim_format(&mut self) -> Result<(), EngineError> {
+        self.claim.as_ref().map_or(Ok(()), |claim| claim())?;
+        self.claim = None;
+        Ok(())
+    }
+
+    /// Notes that time has passed. False while the state must not change.
+    pub(super) fn tick(&mut self, before: u64, now: u64) -> bool {
+        let Some(job) = &self.command else {
+            return true;
+        };
+        self.lease_lag += now.saturating_sub(before.max(job.started_at + LEASE_GRACE_TICKS));
+        job.is_waiting()
+    }
+}
+
+fn engine_error(ApplyError(error): ApplyError) -> EngineError {
+    error.downcast().map_or_else(
+        |source| EngineError {
+            context: "apply a large command".to_owned(),
+            source,
+        },
+        |error| *error,
+    )
+}
+
+impl LinearMachine {
+    /// Sets where large commands run; inline unless this is called.
+    #[doc(hidden)]
+    pub fn run_large_on(&mut self, tasks: Arc<dyn Tasks>, claim: ClaimFormat) {
+        (self.large.tasks, self.large.claim) = (tasks, Some(claim));
+    }
+
+    #[cfg(test)]
+    pub(crate) fn set_limits(&mut self, limits: Limits) {
+        self.large.limits = limits;
+    }
+
+    /// Why the entry after the applied one has to wait, if it is large.
+    pub(super) fn poll_large(&mut self) -> Option<Pause> {
+        let (job, now) = (self.large.command.as_mut()?, self.last_tick);
+        job.poll(now, self.engine.as_ref());
+        match job.failed_at {
+            _ if job.is_due() || job.is_done() => None,
+            Some(at) if job.lacks_space && now >= at + STARVED_TICKS => Some(Pause::Starved),
+            _ => Some(Pause::Working),
+        }
+    }
+
+    fn work(&self, entry: &Entry) -> Box<Work<Executed>> {
+        let (engine, readers) = (Arc::clone(&self.engine), Arc::clone(&self.readers));
+        let (store, tables) = (Arc::clone(&self.audience.store), self.tables.clone());
+        let (entry, keys, limits) = (entry.clone(), self.keys, self.large.limits);
+        let meta = self.meta.clone();
+        Box::new(move |spill| {
+            let mut tables = tables.clone();
+            let mut batch = Batch::new(engine.as_ref(), &readers, keys, meta.clone(), &limits);
+            batch.spill = Some(spill);
+            let mut writer = Writer::new(batch, &mut tables, &store, ROOM_BYTES_MAX);
+            (writer.batch.meta.index, writer.batch.meta.term) = (entry.index, entry.term);
+            let applied = Decoded::of(&entry).and_then(|one| apply_entry(&mut writer, one, None));
+            let (output, origin) = applied.map_err(engine_error)?;
+            let mut written = writer.finish()?;
+            let changes = std::mem::take(&mut written.changes);
+            let executed = Executed {
+                written,
+                tables,
+                output,
+                origin,
+            };
+            Ok((executed, changes))
+        })
+    }
+
+    /// Applies a large entry on this thread.
+    pub(super) fn apply_large_now(&mut self, entry: &Entry) -> Result<CommandOutput, EngineError> {
+        let (work, limits) = (self.work(entry), self.large.limits);
+        let done = job::run(self.engine.as_ref(), limits, None, Arc::default(), &*work);
+        let (executed, rows) = done.map_err(|(error, _)| error)?;
+        if executed.written.has_parts {
+            self.large.claim_format()?;
+        }
+        self.commit_large(executed, rows, false)
+    }
+
+    /// Starts the job of a large entry, or commits its result. None while there is no result.
+    pub(super) fn apply_large(
+        &mut self,
+        entry: &Entry,
+        is_alone: bool,
+    ) -> Result<Option<CommandOutput>, EngineError> {
+        let now = self.last_tick;
+        let mut job = self.large.command.take().unwrap_or_else(|| Job::new(now));
+        if job.is_due() {
+            let on = (self.large.tasks.as_ref(), &self.engine);
+            job.start(now, on, self.large.limits, self.work(entry));
+        }
+        if let Some((executed, rows)) = job.take()? {
+            match (executed.written.has_parts).then(|| self.large.claim_format()) {
+                Some(Err(error)) => job.fail(now, self.engine.as_ref(), error),
+                _ => return self.commit_large(executed, rows, is_alone).map(Some),
+            }
+        }
+        self.large.command = Some(job);
+        Ok(None)
+    }
+
+    fn commit_large(
+        &mut self,
+        executed: Executed,
+        rows: Ready,
+        is_alone: bool,
+    ) -> Result<CommandOutput, EngineError> {
+        let is_staged = matches!(rows, Ready::Staged(_));
+        let mark = executed.written.meta.mark(self.options.group);
+        rows.write(self.engine.as_ref(), mark)?;
+        if is_staged && is_alone {
+            // See `Pause::Starved`. The job has just flushed the memtables, so this costs little more than a commit of the manifest.
+            match self.engine.try_persist() {
+                Err(error) if error.trouble() != Trouble::Full => return Err(error),
+                _ => {}
+            }
+        }
+        self.tables = executed.tables;
+        let forwarded = executed.origin.map(|origin| (origin, 0));
+        let outputs = std::slice::from_ref(&executed.output);
+        self.commit(executed.written, forwarded.as_slice(), outputs)?;
+        Ok(executed.output)
+    }
+
+    /// Announces the revisions from `from` on, whose events are only on disk.
+    pub(super) fn publish_spilled(&self, from: i64) -> Result<(), EngineError> {
+        let events = &self.audience.sinks.events;
+        if events.reads_history() {
+            events.jumped(self.meta.revision);
+        } else {
+            let history = self.audience.store.history(from, usize::MAX);
+            let history = history.map_err(|error| engine_error(ApplyError(error.into())))?;
+            events.publish(&history.revisions);
+        }
+        Ok(())
+    }
+
+    /// Takes the compaction past a large revision, in one atomic batch. None while there is no result.
+    ///
+    /// Entries are applied meanwhile: they write none of the rows that it reads or removes.
+    pub(super) fn compact_large(
+        &mut self,
+        compactor: &mut Compactor,
+        expiring: i64,
+    ) -> Result<Option<(Step, Ready)>, EngineError> {
+        let now = self.last_tick;
+        let mut job = (self.large.compaction.take()).unwrap_or_else(|| Job::new(now));
+        job.poll(now, self.engine.as_ref());
+        if job.is_due() {
+            let (engine, keys, start) = (Arc::clone(&self.engine), self.keys, *compactor);
+            let work: Box<Work<_>> = Box::new(move |spill| {
+                let mut compactor = start;
+                let mut step =
+                    compactor.step(&engine.snapshot(), keys, 1, expiring, Some(spill))?;
+                let changes = std::mem::take(&mut step.changes);
+                Ok(((compactor, step), changes))
+            });
+            let on = (self.large.tasks.as_ref(), &self.engine);
+            job.start(now, on, self.large.limits, work);
+        }
+        if let Some(((after, step), rows)) = job.take()? {
+            *compactor = after;
+            return Ok(Some((step, rows)));
+        }
+        if job.is_waiting() {
+            self.upkeep_from = now + UPKEEP_PAUSE;
+        }
+        self.large.compaction = Some(job);
+        Ok(None)
+    }
+}

@@ -368,7 +368,7 @@ async fn deregister<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
     let sent = call.json_value().await?;
     let is_id = |value: &Value| value.as_str().is_some_and(|id| !id.is_empty());
     let spelling = json::refuse_misspelt(&sent, &["ServiceID", "CheckID"], is_id);
-    let body: Removal = json::decode(sent)?;
+    let mut body: Removal = json::decode(sent)?;
     // Without an id the request removes the whole node.
     if body.service_id.is_empty() && body.check_id.is_empty() {
         spelling?;
@@ -378,11 +378,16 @@ async fn deregister<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
     if body.node.is_empty() {
         return Err(Failure::bad("Must provide node"));
     }
-    let service = datacenter
-        .keyspace
-        .catalog()
-        .service(&body.node, &body.service_id)
-        .cloned();
+    // Reads ignore letter case, so a deregistration does too. The command and the ACL rules get the stored name.
+    let catalog = datacenter.keyspace.catalog();
+    let spellings: Vec<_> = match catalog.node(&body.node) {
+        Some(_) => Vec::new(),
+        None => catalog.node_spellings(&body.node).collect(),
+    };
+    if let [stored] = spellings[..] {
+        stored.clone_into(&mut body.node);
+    }
+    let service = catalog.service(&body.node, &body.service_id);
     match service.filter(|_| !body.service_id.is_empty()) {
         Some(service) => {
             let access = Access::Write;
@@ -394,15 +399,10 @@ async fn deregister<K: ConsulKeyspace>(mut call: Call<K>) -> Outcome {
             call.caller.check(Resource::Node, &body.node, access)?;
         }
     }
-    // Reads show the node under this name, so a deregistration that finds nothing must not report success.
-    let catalog = datacenter.keyspace.catalog();
-    if let Some(stored) = catalog.node_in_any_case(&body.node)
-        && stored.name != body.node
-        && call.caller.may(Resource::Node, &stored.name, Access::Read)
-    {
+    if spellings.len() > 1 {
         return Err(Failure::bad(format!(
-            "flotilla: the node is registered as {:?}: writes need its exact spelling",
-            stored.name
+            "flotilla: several nodes differ from {:?} only in letter case; use the exact spelling from /v1/catalog/nodes",
+            body.node
         )));
     }
     let operation = if !body.service_id.is_empty() {

@@ -127,14 +127,49 @@ async fn blocking_query_returns_when_any_spelling_is_added_or_removed() {
 }
 
 #[tokio::test]
-async fn deregistration_in_another_spelling_is_refused_with_the_right_one() {
+async fn deregistration_in_another_spelling_finds_the_only_such_node() {
+    let client = Client::new().await;
+    for (body, listing) in [
+        (
+            json!({"Node": "FAR", "CheckID": "1"}),
+            "/v1/health/node/Far",
+        ),
+        (
+            json!({"Node": "FAR", "ServiceID": "1"}),
+            "/v1/catalog/service/web",
+        ),
+        (json!({"Node": "FAR"}), "/v1/catalog/nodes"),
+    ] {
+        register(&client, "1", "web").await;
+        assert!(client.get(listing).await.text().contains("Far"));
+        write(&client, "deregister", body).await;
+        assert!(
+            !client.get(listing).await.text().contains("Far"),
+            "{listing}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn deregistration_among_several_spellings_needs_the_exact_one() {
     let client = Client::new().await;
     register(&client, "1", "web").await;
+    write(
+        &client,
+        "register",
+        json!({"Node": "far", "Address": "10.0.0.2"}),
+    )
+    .await;
     let reply = client
         .put("/v1/catalog/deregister", r#"{"Node": "FAR"}"#)
         .await;
     assert!(
-        reply.status == 400 && reply.text().contains("Far"),
+        reply.status == 400 && reply.text().contains("exact spelling"),
         "{reply:?}"
+    );
+    write(&client, "deregister", json!({"Node": "far"})).await;
+    assert_eq!(
+        each(&client, "/v1/catalog/service/web", "/Node").await,
+        ["Far"]
     );
 }

@@ -187,6 +187,12 @@ impl Catalog {
         self.node(name).or_else(other)
     }
 
+    /// The names of the nodes that equal `name` in any letter case.
+    #[doc(hidden)]
+    pub fn node_spellings<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a str> + use<'a> {
+        spellings(&self.node_spellings, name)
+    }
+
     /// As [`Self::node_in_any_case`], or else the node that has this id.
     #[must_use]
     pub fn node_by_name_or_id(&self, name: &str) -> Option<&Arc<Node>> {

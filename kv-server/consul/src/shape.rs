@@ -56,10 +56,16 @@ pub(crate) struct AddressShape {
 
 /// How often the instances of a service are to be chosen, by their health.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
+#[serde(rename_all = "PascalCase")]
 pub(crate) struct Weights {
+    #[serde(default = "omitted_weight")]
     pub(crate) passing: i64,
+    #[serde(default = "omitted_weight")]
     pub(crate) warning: i64,
+}
+
+fn omitted_weight() -> i64 {
+    1
 }
 
 /// Fields that only a service mesh uses.

@@ -187,7 +187,10 @@ impl Reader {
             "server" => all.server = flag()?,
             "bootstrap" => all.bootstrap = flag()?,
             "bootstrap_expect" => all.bootstrap_expect = Some(given.number()?),
-            "retry_join" | "start_join" => all.join.extend(given.list()?),
+            // `flotilla server` ignores these keys, and an agent refuses a template that remains.
+            "retry_join" | "start_join" => all
+                .join
+                .extend(given.address_list().or_else(|_| given.list())?),
             "pid_file" => all.pid_file = text()?.map(Into::into),
             "log_level" => all.log_level = text()?,
             "log_json" => all.log_json = flag()?,
@@ -261,7 +264,7 @@ impl Reader {
             // A server ignores the key whatever its value is. A client agent refuses a value that is not an address.
             _ if name == "recursors" => {
                 let list = given
-                    .list()
+                    .address_list()
                     .unwrap_or_else(|_| vec![given.value.to_string()]);
                 self.checked.recursors.extend(list);
                 return Ok(None);

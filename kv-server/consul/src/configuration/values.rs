@@ -53,6 +53,22 @@ impl<'a> Named<'a> {
         Ok(words.join(" "))
     }
 
+    /// A list in which each template stands for the addresses that it selects.
+    pub(super) fn address_list(self) -> Result<Vec<String>, String> {
+        let mut all = Vec::new();
+        for entry in self.list()? {
+            // An entry for cloud discovery may have credentials, which no message must quote.
+            if !entry.contains("{{") || entry.contains("provider=") {
+                all.push(entry);
+                continue;
+            }
+            let expanded = template::expand(&entry);
+            let expanded = expanded.map_err(|why| format!("{}: {entry:?}: {why}", self.name))?;
+            all.extend(expanded.split_whitespace().map(str::to_owned));
+        }
+        Ok(all)
+    }
+
     /// As [`Self::addresses`], for a setting in which a template must select exactly one.
     pub(super) fn address(self) -> Result<String, String> {
         let found = self.addresses()?;

@@ -1,11 +1,11 @@
-//! The client agent's DNS: a server resolves the names of the domain, and `recursors` resolve all others.
+//! The client agent's DNS: a server resolves the names of the domain, and `recursors` resolve all others, also as targets of a CNAME.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use hickory_proto::op::{Message, MessageType, Metadata, ResponseCode};
-use hickory_proto::rr::Name;
+use hickory_proto::rr::{Name, RData, RecordType};
 use http::Method;
 use prost::Message as _;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -15,7 +15,7 @@ use tracing::debug;
 
 use super::Client;
 use crate::dns::remote::Query;
-use crate::dns::{Options, Way};
+use crate::dns::{Options, Way, encode, size_max};
 use crate::protocol;
 
 /// For the server, and for each recursor. Resolvers give up after five seconds.
@@ -81,6 +81,11 @@ impl Client {
         let is_final = |response: &Vec<u8>| has_code(response, &[ResponseCode::NoError]);
         if foreign.is_some() && !response.as_ref().is_some_and(is_final) {
             response = recurse(recursors, &message, way).await;
+        } else if let (Some(request), Some(own)) = (&request, &mut response)
+            && !recursors.is_empty()
+            && let Some(completed) = Box::pin(self.dns.follow_alias(request, own, way)).await
+        {
+            *own = completed;
         }
         let mut response = response.or_else(|| server_failure(&request?))?;
         *response.get_mut(3)? |= if recursors.is_empty() {
@@ -89,6 +94,32 @@ impl Client {
             RECURSION_AVAILABLE
         };
         Some(response)
+    }
+}
+
+impl Dns {
+    /// Adds the recursors' records to a response that ends in a CNAME outside the domain, because stub resolvers do not follow it. Returns
+    /// `None` for other responses.
+    async fn follow_alias(&self, request: &Message, response: &[u8], way: Way) -> Option<Vec<u8>> {
+        let kind = request.queries.first()?.query_type();
+        let mut response = Message::from_vec(response).ok()?;
+        let RData::CNAME(target) = &response.answers.last()?.data else {
+            return None;
+        };
+        if !matches!(kind, RecordType::A | RecordType::AAAA)
+            || self.options.domain.zone_of(&target.0)
+        {
+            return None;
+        }
+        let mut query = request.clone();
+        query.metadata.recursion_desired = true;
+        query.queries.first_mut()?.set_name(target.0.clone());
+        let found = recurse(&self.recursors, &query.to_vec().ok()?, way).await;
+        // Without the recursors, a full resolver can still follow the CNAME.
+        let found = Message::from_vec(&found?).ok()?;
+        response.metadata.truncation |= found.metadata.truncation;
+        response.answers.extend(found.answers);
+        encode(&response, size_max(request, way))
     }
 }
 

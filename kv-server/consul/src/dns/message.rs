@@ -57,14 +57,7 @@ pub(super) fn answer(
     answer.metadata = Metadata::response_from_request(&request.metadata);
     // More than one has no meaning, and thousands would fill the answer.
     answer.queries.extend(request.queries.first().cloned());
-    let size = match (way, &request.edns) {
-        (Way::Tcp, _) => u16::MAX,
-        (Way::Udp { .. }, None) => DATAGRAM,
-        (Way::Udp { is_local: true }, Some(edns)) => {
-            edns.max_payload().clamp(DATAGRAM, DATAGRAM_MAX)
-        }
-        (Way::Udp { .. }, Some(edns)) => edns.max_payload().clamp(DATAGRAM, DATAGRAM_FAR_MAX),
-    };
+    let size = size_max(&request, way);
     if let Some(asked) = &request.edns {
         let mut edns = Edns::new();
         // RFC 3225, section 3.
@@ -89,6 +82,18 @@ pub(super) fn answer(
         let error = Message::error_msg(request.id, request.op_code, ResponseCode::ServFail);
         error.to_vec().ok()
     })
+}
+
+/// The size of the largest response that the client accepts.
+pub(crate) fn size_max(request: &Message, way: Way) -> u16 {
+    match (way, &request.edns) {
+        (Way::Tcp, _) => u16::MAX,
+        (Way::Udp { .. }, None) => DATAGRAM,
+        (Way::Udp { is_local: true }, Some(edns)) => {
+            edns.max_payload().clamp(DATAGRAM, DATAGRAM_MAX)
+        }
+        (Way::Udp { .. }, Some(edns)) => edns.max_payload().clamp(DATAGRAM, DATAGRAM_FAR_MAX),
+    }
 }
 
 /// Why a message is no question that is answered here.
@@ -137,7 +142,7 @@ fn fill(answer: &mut Message, resolver: &Resolver, answers_max: usize, random: &
 }
 
 /// Leaves out the records that do not fit.
-fn encode(answer: &Message, size: u16) -> Option<Vec<u8>> {
+pub(crate) fn encode(answer: &Message, size: u16) -> Option<Vec<u8>> {
     let mut bytes = Vec::with_capacity(usize::from(DATAGRAM));
     let mut encoder = BinEncoder::new(&mut bytes);
     encoder.set_max_size(size);

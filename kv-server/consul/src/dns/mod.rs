@@ -37,7 +37,7 @@ use crate::catalogs::Catalogs;
 use crate::permission::Caller;
 use crate::server::Consul;
 
-pub(crate) use message::Way;
+pub(crate) use message::{Way, encode, size_max};
 pub use resolver::Resolver;
 pub use server::{Server, Sockets};
 

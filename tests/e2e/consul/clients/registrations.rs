@@ -257,3 +257,66 @@ fn dns_uses_the_agents_domain_and_forwards_other_names() {
         assert!(resolve(host.dns, "www.example").ends_with(b"recursed"));
     });
 }
+
+#[test]
+fn service_at_a_host_name_resolves_through_the_recursor() {
+    let server = Alone::start(json!({}));
+    let recursor = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let template = |port: u16| format!("{{{{ GetInterfaceIP `lo` }}}}:{port}");
+    let settings = json!({
+        "retry_join": [template(server.port)],
+        "recursors": [template(recursor.local_addr().unwrap().port())],
+    });
+    let host = Host::new("a", server.port, settings);
+    let _agent = host.start();
+    host.put(
+        "service/register",
+        json!({"Name": "db", "Address": "db.example"}),
+    );
+    let asked = thread::spawn(move || {
+        let mut query = [0; 512];
+        let (length, from) = recursor.recv_from(&mut query).unwrap();
+        assert_eq!(query[..length], question("db.example"));
+        (query[2], query[7]) = (0x81, 1);
+        let record = [0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 9, 0, 4, 127, 1, 2, 3];
+        recursor
+            .send_to(&[&query[..length], &record].concat(), from)
+            .unwrap();
+    });
+    let response = resolve(host.dns, "db.service.consul");
+    assert!(
+        response[7] == 2 && response.ends_with(&[127, 1, 2, 3]),
+        "{response:?}"
+    );
+    asked.join().unwrap();
+    assert_eq!(
+        resolve(host.dns, "db.service.consul")[7],
+        1,
+        "only the CNAME"
+    );
+}
+
+#[test]
+fn omitted_weight_is_one_in_files_and_in_requests() {
+    let cases = [
+        ("a", json!({"warning": 0}), [1, 0]),
+        ("b", json!({"passing": 10}), [10, 1]),
+        ("c", json!({"warning": 3}), [1, 3]),
+    ];
+    let all = cases
+        .each_ref()
+        .map(|(name, weights, _)| json!({"name": name, "weights": weights}));
+    let server = Alone::start(json!({"services": all}));
+    let host = Host::new("a", server.port, json!({}));
+    let _agent = host.start();
+    for ((name, _, [passing, warning]), body) in cases.into_iter().zip(all) {
+        host.put("service/register", body);
+        for port in [server.port, host.port] {
+            let found = read(port, &format!("/v1/agent/service/{name}")).json();
+            assert_eq!(
+                found["Weights"],
+                json!({"Passing": passing, "Warning": warning})
+            );
+        }
+    }
+}

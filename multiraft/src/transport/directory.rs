@@ -99,7 +99,7 @@ pub fn ask_members(
     tls: Option<&ClientTls>,
     patience: Duration,
 ) -> Result<ClusterView, String> {
-    decode(ask(url, tls, NodeId(0), patience)?)
+    decode(ask(url, tls, NodeId(0), "", patience)?)
 }
 
 /// The response of the server at `url` to the member `me`, or to a stranger if that is 0.
@@ -107,11 +107,13 @@ pub(super) fn ask(
     url: &str,
     tls: Option<&ClientTls>,
     me: NodeId,
+    founder_url: &str,
     patience: Duration,
 ) -> Result<pb::MembersResponse, String> {
     let request = pb::MembersRequest {
         format: FORMAT,
         member: me.0,
+        founder_url: founder_url.to_owned(),
     };
     within(patience, async {
         let response = connect(url, tls).await?.members(request).await;

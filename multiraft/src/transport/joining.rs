@@ -2,6 +2,7 @@
 //! servers while it waits. This module only carries the messages; its callers decide.
 
 use std::io;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
@@ -19,13 +20,17 @@ use super::hello::FORMAT;
 use super::pb::peer_server::Peer;
 use super::serve::listen_with;
 use super::{hello_timeout, pb};
-use crate::sockets::prepare;
+use crate::sockets::{Resolver, prepare};
 use crate::tls::{ClientTls, Listener};
+use crate::urls::host_of;
 
 pub use super::pb::{Candidate, Founder, JoinRequest};
 
 /// Longer than a member waits for its leader.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// The callers that a waiting server remembers, and the length of a caller's URL.
+const CALLERS_MAX: usize = 32;
+const URL_BYTES_MAX: usize = 300;
 
 /// Adds a server to the cluster. The flag says whether the server has presented a verified certificate. The future runs on the transport's
 /// thread, so it must not block.
@@ -65,16 +70,32 @@ pub enum Report {
 /// # Errors
 /// Why there is no response.
 pub fn probe(url: &str, tls: Option<&ClientTls>) -> Result<Report, String> {
-    let mut response = ask(url, tls, NodeId(0), hello_timeout(url))?;
+    probe_as("", url, tls)
+}
+
+/// As [`probe`]. A server without a cluster also notes `founder_url`, the caller's peer URL, among its [`Responder::callers`].
+#[doc(hidden)]
+pub fn probe_as(founder_url: &str, url: &str, tls: Option<&ClientTls>) -> Result<Report, String> {
+    let mut response = ask(url, tls, NodeId(0), founder_url, hello_timeout(url))?;
     let candidate = response.candidate.take();
     let view = decode(response)?;
     Ok(candidate.map_or(Report::Member(view), Report::Candidate))
 }
 
+/// The addresses of the host in `url`, or `None` if it does not resolve. Blocks for a few seconds at most.
+#[doc(hidden)]
+#[must_use]
+pub fn addresses_of(url: &str) -> Option<Vec<SocketAddr>> {
+    static RESOLVER: Resolver = Resolver::system();
+    let (host, port) = (host_of(url)?, url.rsplit_once(':')?.1.parse().ok()?);
+    let resolve = async { Ok(RESOLVER.resolve(host, port).await.ok()) };
+    within(hello_timeout(url), resolve).ok()?
+}
+
 /// Whether the server at `url` confirms that `member` was removed from `cluster`. Blocks for a few seconds at most.
 #[must_use]
 pub fn confirms_removal(url: &str, tls: Option<&ClientTls>, cluster: u64, member: NodeId) -> bool {
-    let response = ask(url, tls, member, hello_timeout(url));
+    let response = ask(url, tls, member, "", hello_timeout(url));
     response.is_ok_and(|response| response.cluster == cluster && response.is_removed)
 }
 
@@ -102,6 +123,7 @@ pub fn request_join(
 /// Serves the peer listeners of a server without a cluster, until it is dropped.
 pub struct Responder {
     candidate: Arc<Mutex<Candidate>>,
+    callers: Arc<Mutex<Vec<String>>>,
     stop: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
@@ -119,7 +141,8 @@ impl Responder {
             .enable_all()
             .build()?;
         let candidate = Arc::new(Mutex::new(candidate));
-        let service = Waiting(Arc::clone(&candidate));
+        let callers = Arc::default();
+        let service = Waiting(Arc::clone(&candidate), Arc::clone(&callers));
         let (stop, stopped) = oneshot::channel();
         let serve = async move {
             let mut tasks = JoinSet::new();
@@ -139,9 +162,18 @@ impl Responder {
             .spawn(move || runtime.block_on(serve))?;
         Ok(Self {
             candidate,
+            callers,
             stop: Some(stop),
             thread: Some(thread),
         })
+    }
+
+    /// The peer URLs of the servers that have probed this one to found a cluster, oldest first.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn callers(&self) -> Vec<String> {
+        let callers = self.callers.lock();
+        callers.unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Replaces the response.
@@ -167,7 +199,7 @@ impl Drop for Responder {
 }
 
 #[derive(Clone)]
-struct Waiting(Arc<Mutex<Candidate>>);
+struct Waiting(Arc<Mutex<Candidate>>, Arc<Mutex<Vec<String>>>);
 
 fn no_member<T>() -> Result<T, Status> {
     Err(Status::unavailable(
@@ -183,8 +215,16 @@ impl Peer for Waiting {
 
     async fn members(
         &self,
-        _: Request<pb::MembersRequest>,
+        request: Request<pb::MembersRequest>,
     ) -> Result<Response<pb::MembersResponse>, Status> {
+        let url = request.into_inner().founder_url;
+        let mut callers = self.1.lock().unwrap_or_else(PoisonError::into_inner);
+        if url.len() <= URL_BYTES_MAX && host_of(&url).is_some() && !callers.contains(&url) {
+            if callers.len() == CALLERS_MAX {
+                callers.remove(0);
+            }
+            callers.push(url);
+        }
         let candidate = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         Ok(Response::new(pb::MembersResponse {
             format: FORMAT,

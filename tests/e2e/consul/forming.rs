@@ -163,3 +163,13 @@ fn servers_know_each_other_by_the_name_in_consuls_certificates_and_refuse_those_
     second.wait_for_line("not valid for any of the allowed hosts");
     hosts.wait_for_voters(0, 2);
 }
+
+#[test]
+fn three_servers_that_list_only_the_first_form_one_cluster() {
+    let hosts = Hosts::new();
+    let servers = [0, 1, 2].map(|at| hosts.spawn(at, 1, &["-bootstrap-expect=3"]));
+    for server in &servers {
+        server.wait_for_line(SERVED);
+    }
+    hosts.wait_for_voters(2, 3);
+}

@@ -22,7 +22,7 @@ pub(super) fn check(configuration: &Configuration, is_dev: bool) -> Result<(), S
     }
     if expect > Some(1) && !joins {
         return Err(
-            "bootstrap_expect: each server must name all the others; list them with -retry-join"
+            "bootstrap_expect: name the servers with -retry-join: all of them, a DNS name for them, or the first one, also on that server"
                 .to_owned(),
         );
     }

@@ -48,7 +48,7 @@ pub(super) fn cluster_of(founders: &[Founder]) -> u64 {
     cluster_id(&founders.iter().map(id).collect::<Vec<_>>())
 }
 
-fn candidates(probes: &[Probe]) -> impl Iterator<Item = (&String, &Candidate)> {
+pub(super) fn candidates(probes: &[Probe]) -> impl Iterator<Item = (&String, &Candidate)> {
     probes.iter().filter_map(|(url, report)| match report {
         Ok(Report::Candidate(candidate)) => Some((url, candidate)),
         _ => None,

@@ -5,6 +5,7 @@
 //! `decision` has the rules and the argument why they never give two clusters.
 
 mod decision;
+mod discovery;
 mod record;
 mod rejoin;
 #[cfg(test)]
@@ -16,7 +17,8 @@ use std::time::Duration;
 
 use multiraft::tls::{ClientTls, Listener};
 use multiraft::transport::joining::{
-    Candidate, Founder, JoinError, JoinRequest, Report, Responder, probe, request_join,
+    Candidate, Founder, JoinError, JoinRequest, Report, Responder, addresses_of, probe_as,
+    request_join,
 };
 use raft_log::sort::ColdSort;
 use raft_log::vfs::{RealFs, SharedVfs, VfsLock};
@@ -148,7 +150,11 @@ impl Directory {
         else {
             return Ok(());
         };
-        for (url, report) in probe_all(&others(config, &plan.peer_urls), config.peer_tls.as_ref()) {
+        for (url, report) in probe_all(
+            "",
+            &others(config, &plan.peer_urls),
+            config.peer_tls.as_ref(),
+        ) {
             if matches!(report, Ok(Report::Member(view)) if view.cluster != identity.cluster) {
                 return Err(NodeError::Initial(format!(
                     "{} holds a standalone database, which cannot be merged with the cluster at {url}; remove retry_join to serve this data, \
@@ -187,7 +193,10 @@ impl Directory {
         let urls = others(config, &urls);
         let mut reported = (String::new(), now());
         while !should_stop() {
-            let probes = probe_all(&urls, config.peer_tls.as_ref());
+            let own = config.peer_urls.first().filter(|_| plan.expect > 0);
+            let own = own.map_or("", String::as_str);
+            let probe = |urls: &[String]| probe_all(own, urls, config.peer_tls.as_ref());
+            let probes = discovery::round(&me, &urls, responder.callers(), &addresses_of, &probe);
             me.seen = decision::seen(&me, &probes);
             responder.set(me.clone());
             let step = decision::decide(&me, &probes);
@@ -257,13 +266,13 @@ fn others(config: &NodeConfig, urls: &[String]) -> Vec<String> {
 }
 
 /// Probes all URLs concurrently, so that a round takes no longer than one time-out.
-fn probe_all(urls: &[String], tls: Option<&ClientTls>) -> Vec<Probe> {
+fn probe_all(founder_url: &str, urls: &[String], tls: Option<&ClientTls>) -> Vec<Probe> {
     std::thread::scope(|scope| {
         let threads: Vec<_> = urls
             .iter()
             .map(|url| {
                 let thread = std::thread::Builder::new().name("flotilla-probe".to_owned());
-                thread.spawn_scoped(scope, move || probe(url, tls))
+                thread.spawn_scoped(scope, move || probe_as(founder_url, url, tls))
             })
             .collect();
         let reports = threads.into_iter().map(|thread| {

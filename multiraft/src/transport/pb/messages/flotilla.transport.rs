@@ -44,7 +44,7 @@ pub struct Founder {
     #[prost(string, tag = "3")]
     pub peer_url: ::prost::alloc::string::String,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MembersRequest {
     /// The version of these messages that the caller speaks.
     #[prost(uint32, tag = "1")]
@@ -52,6 +52,9 @@ pub struct MembersRequest {
     /// The member id that the caller has, if any.
     #[prost(uint64, tag = "2")]
     pub member: u64,
+    /// The caller's peer URL, if it wants to found a cluster.
+    #[prost(string, tag = "3")]
+    pub founder_url: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MembersResponse {

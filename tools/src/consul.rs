@@ -7,6 +7,7 @@ mod cluster;
 mod flags;
 mod protection;
 mod settings;
+mod validate;
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -45,16 +46,18 @@ pub(crate) fn command() -> Command {
         .arg_required_else_help(true)
         .allow_external_subcommands(true)
         .subcommand(flags::agent())
+        .subcommand(flags::validate())
         .subcommand(flags::version())
 }
 
 pub(crate) fn run(matches: &ArgMatches) -> Result<(), Failure> {
     match matches.subcommand() {
         Some(("agent", flags)) => agent::run(flags),
+        Some(("validate", flags)) => validate::run(flags),
         Some(("version", flags)) => version(flags),
         Some((other, _)) => Err(Failure::Usage(format!(
             "`consul {other}` is not supported: use HashiCorp's program for client commands, with CONSUL_HTTP_ADDR set to this server; \
-             Flotilla provides only `consul agent` and `consul version`"
+             Flotilla provides only `consul agent`, `consul validate` and `consul version`"
         ))),
         None => unreachable!("clap requires one of the subcommands"),
     }

@@ -227,3 +227,28 @@ fn version_is_consuls_also_under_its_name() {
     let version: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(version["Version"], "1.22.0");
 }
+
+#[test]
+fn validate_accepts_what_an_agent_obeys_and_names_each_mistake() {
+    let dir = tempfile::tempdir().unwrap();
+    #[rustfmt::skip]
+    let cases = [
+        ("server = true bootstrap_expect = 3", 0, "is valid"),
+        ("service { name = \"web\" }", 0, "is valid"),
+        ("retry_join = [\"{{ GetInterfaceIP `lo` }}:8301\"]", 0, "is valid"),
+        ("retry_join = [\"{{ GetInterfaceIP `absent` }}\"]", 1, "retry_join"),
+        ("retry_join = [\"a\"] recursors = [\"a\"]", 1, "not an IP address"),
+        ("service { name = \"web\" prot = 1 }", 1, "did you mean port"),
+        ("verify_incoming = true", 1, "ca_file"),
+        ("server = {", 1, "a.hcl"),
+    ];
+    for (text, code, part) in cases {
+        std::fs::write(dir.path().join("a.hcl"), text).unwrap();
+        let found = output(&["consul", "validate", dir.path().to_str().unwrap()]);
+        let printed = String::from_utf8([found.stdout, found.stderr].concat()).unwrap();
+        assert!(
+            found.status.code() == Some(code) && printed.contains(part),
+            "{text}: {printed}"
+        );
+    }
+}

@@ -7,13 +7,15 @@ use std::path::{Path, PathBuf};
 use clap::ArgMatches;
 use kv_server::consul::Configuration;
 use kv_server::consul::configuration::{Checked, address_to_advertise};
+use kv_server::node::forming::Plan;
+use tempfile::TempDir;
 
 use super::client::Client;
 use super::cluster;
 use super::flags::{self, Order};
 use super::protection::{self, Interface};
 use super::settings::host_name;
-use crate::config::{ServerConfig, gather, server_command};
+use crate::config::{ServerConfig, Settings, gather, server_command};
 use crate::failure::Failure;
 use crate::server::{self, Hangup};
 
@@ -26,11 +28,43 @@ const LOOPBACK: &str = "127.0.0.1";
 pub(super) fn run(flags: &ArgMatches) -> Result<(), Failure> {
     let mut files = read(flags).map_err(Failure::Usage)?;
     let is_dev = flags.get_one("dev") == Some(&true);
+    let agent = prepare(&mut files, is_dev, flags.get_one("host-whitelist"))?;
+    let _pid = (files.configuration.pid_file.clone())
+        .map(PidFile::write)
+        .transpose()?;
+    match agent.client {
+        Some(client) => client.run(&agent.config, files),
+        None => server::serve(
+            &agent.config,
+            &agent.settings,
+            files,
+            agent.plan,
+            Hangup::Reloads,
+        ),
+    }
+}
+
+/// The validated settings of a server or a client agent.
+pub(super) struct Prepared {
+    config: ServerConfig,
+    settings: Settings,
+    plan: Plan,
+    client: Option<Client>,
+    /// The data directory of `-dev`, which is removed with this value.
+    _temporary: Option<TempDir>,
+}
+
+/// Validates the settings, without touching the data directory or the configured ports. `hosts` is `-host-whitelist`.
+pub(super) fn prepare(
+    files: &mut Checked,
+    is_dev: bool,
+    hosts: Option<&String>,
+) -> Result<Prepared, Failure> {
     if is_dev {
         files.configuration.disable_hostname.get_or_insert(true);
     }
     let is_client = !is_dev && files.configuration.server != Some(true);
-    let client = is_client.then(|| Client::prepare(&mut files)).transpose();
+    let client = is_client.then(|| Client::prepare(files)).transpose();
     let client = client.map_err(Failure::Usage)?;
     if !is_client {
         check(&files.configuration, is_dev).map_err(Failure::Usage)?;
@@ -41,10 +75,10 @@ pub(super) fn run(flags: &ArgMatches) -> Result<(), Failure> {
         files.obey("acl.tokens.agent");
         files.obey("acl_agent_token");
     }
-    choose_address(&mut files);
+    choose_address(files);
     let tls = Tls {
-        https: Interface::Https.has_tls(&files),
-        peers: Interface::Rpc.has_tls(&files),
+        https: Interface::Https.has_tls(files),
+        peers: Interface::Rpc.has_tls(files),
     };
     if !tls.https && files.configuration.ports.https > Some(0) {
         files.warn(
@@ -55,7 +89,6 @@ pub(super) fn run(flags: &ArgMatches) -> Result<(), Failure> {
         files.ignore("addresses.https", "ports.https is not set");
     }
     let configuration = &mut files.configuration;
-    // It is removed when this returns.
     let temporary = (is_dev && configuration.data_dir.is_none())
         .then(|| tempfile::Builder::new().prefix("flotilla-dev-").tempdir())
         .transpose()
@@ -64,8 +97,7 @@ pub(super) fn run(flags: &ArgMatches) -> Result<(), Failure> {
         configuration.data_dir = Some(dir.path().join("data"));
     }
     let mut args = options(configuration, tls).map_err(Failure::Usage)?;
-    args.extend(protection::options(&files));
-    let hosts = flags.get_one::<String>("host-whitelist");
+    args.extend(protection::options(files));
     args.extend(hosts.map(|hosts| format!("--host-whitelist={hosts}")));
     let flags = server_command().try_get_matches_from(args);
     let flags = flags.map_err(|error| Failure::Usage(error.to_string()))?;
@@ -75,19 +107,19 @@ pub(super) fn run(flags: &ArgMatches) -> Result<(), Failure> {
     let settings = gather(&flags, variable).map_err(Failure::Usage)?;
     let config = ServerConfig::new(&settings);
     let mut config = config.map_err(|error| {
-        let lines: Vec<String> = error.lines().map(|line| with_key(line, &files)).collect();
+        let lines: Vec<String> = error.lines().map(|line| with_key(line, files)).collect();
         Failure::Usage(lines.join("\n"))
     })?;
-    config.tls.member_name = protection::member_name(&files);
-    protection::check(&config, &settings, &mut files, true).map_err(Failure::Usage)?;
-    let plan = cluster::plan(&files, &config.peer_urls).map_err(Failure::Usage)?;
-    let _pid = (files.configuration.pid_file.clone())
-        .map(PidFile::write)
-        .transpose()?;
-    if let Some(client) = client {
-        return client.run(&config, files);
-    }
-    server::serve(&config, &settings, files, plan, Hangup::Reloads)
+    config.tls.member_name = protection::member_name(files);
+    protection::check(&config, &settings, files, true).map_err(Failure::Usage)?;
+    let plan = cluster::plan(files, &config.peer_urls).map_err(Failure::Usage)?;
+    Ok(Prepared {
+        config,
+        settings,
+        plan,
+        client,
+        _temporary: temporary,
+    })
 }
 
 /// Reads the files in the order of the command line, and then the flags.

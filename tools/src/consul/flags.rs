@@ -49,7 +49,7 @@ const OBEYED: &[(&str, &str, Kind, &str)] = &[
     ("server", "server", Switch, "Run as a server, not as a client agent"),
     ("recursor", "recursors", List, "DNS server to which a client agent forwards names outside the domain; repeatable"),
     ("bootstrap", "bootstrap", Switch, "Like -bootstrap-expect 1; a server without -retry-join needs neither"),
-    ("bootstrap-expect", "bootstrap_expect", Number, "Number of servers that found the cluster; each must name all others with -retry-join"),
+    ("bootstrap-expect", "bootstrap_expect", Number, "Number of servers that found the cluster; each needs -retry-join"),
     ("retry-join", "retry_join", List, "Server that a client agent uses, or that a server forms or joins a cluster with, as HOST or HOST:PORT; repeatable"),
     ("join", "start_join", List, "Same as -retry-join"),
     ("pid-file", "pid_file", Text, "File that holds the process id while the server runs"),
@@ -164,11 +164,7 @@ pub(super) fn agent() -> Command {
                 "Consul configuration file in JSON or HCL; repeatable",
             ),
             values("config-dir", "Directory of configuration files; repeatable"),
-            value(
-                "config-format",
-                "Read all files of a directory, whatever their extension is",
-            )
-            .value_parser(["hcl", "json"]),
+            config_format(),
             values("hcl", "Settings in HCL, which win over files; repeatable"),
             value(
                 "host-whitelist",
@@ -247,6 +243,27 @@ fn value_of(flags: &ArgMatches, name: &str, kind: Kind) -> Result<Value, String>
             pairs.collect()
         }
     })
+}
+
+fn config_format() -> Arg {
+    value(
+        "config-format",
+        "Read all files of a directory, whatever their extension is",
+    )
+    .value_parser(["hcl", "json"])
+}
+
+/// `consul validate`.
+pub(super) fn validate() -> Command {
+    let paths = Arg::new("paths")
+        .value_name("PATH")
+        .num_args(1..)
+        .required(true);
+    Command::new("validate")
+        .about("Check configuration files without starting an agent")
+        .arg(paths.help("Configuration files, or directories of them"))
+        .arg(config_format())
+        .arg(switch("quiet", "Print nothing if the files are valid"))
 }
 
 /// `consul version`.

@@ -47,9 +47,9 @@ pub(crate) fn access(state: &AuthState, user: Option<&Arc<str>>, database: &str)
     let (who, start, end) = (who.as_ref(), start.as_bytes(), end.as_bytes());
     if state.check_root(who).is_ok() {
         Access::Root
-    } else if database.contains('/') || state.check_read(who, start, end).is_err() {
+    } else if database.contains('/') || state.check_ranged_read(who, start, end).is_err() {
         Access::None
-    } else if state.check_write(who, start, end).is_err() {
+    } else if state.check_ranged_write(who, start, end).is_err() {
         Access::Read
     } else {
         Access::Write

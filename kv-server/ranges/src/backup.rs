@@ -15,5 +15,5 @@ pub(crate) fn is_report<T>(request: &Request<T>) -> bool {
 pub(crate) fn check_access(access: &Access, keyspace: &str) -> Result<(), Error> {
     // `0` is the byte after the slash.
     let (start, end) = (format!("@{keyspace}/"), format!("@{keyspace}0"));
-    access.check(|users, who| users.check_read(who, start.as_bytes(), end.as_bytes()))
+    access.check(|users, who| users.check_ranged_read(who, start.as_bytes(), end.as_bytes()))
 }

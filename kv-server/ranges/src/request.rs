@@ -127,10 +127,10 @@ pub(crate) fn check_access(
     let behind = format!("@{name}0").into_bytes();
     if transaction.operations.iter().any(Operation::is_about_many) {
         let all = access.check(|users, who| {
-            users.check_read(who, prefix.as_bytes(), &behind)?;
+            users.check_ranged_read(who, prefix.as_bytes(), &behind)?;
             let deletes = |one: &Operation| matches!(one, Operation::DeleteSpan(_));
             match transaction.operations.iter().any(deletes) {
-                true => users.check_write(who, prefix.as_bytes(), &behind),
+                true => users.check_ranged_write(who, prefix.as_bytes(), &behind),
                 false => Ok(()),
             }
         });
@@ -143,18 +143,18 @@ pub(crate) fn check_access(
     for operation in &*transaction.operations {
         access.check(|users, who| {
             match operation.reads() {
-                Some(Keys::One(key)) => users.check_read(who, &of(&key), &[])?,
+                Some(Keys::One(key)) => users.check_ranged_read(who, &of(&key), &[])?,
                 Some(Keys::Span(span)) => {
-                    users.check_read(who, &of(&span.start), &end_of(&span))?;
+                    users.check_ranged_read(who, &of(&span.start), &end_of(&span))?;
                 }
                 None => {}
             }
             match operation {
                 Operation::Put(key, _) | Operation::Delete(key) => {
-                    users.check_write(who, &of(key), &[])
+                    users.check_ranged_write(who, &of(key), &[])
                 }
                 Operation::DeleteSpan(span) => {
-                    users.check_write(who, &of(&span.start), &end_of(span))
+                    users.check_ranged_write(who, &of(&span.start), &end_of(span))
                 }
                 _ => Ok(()),
             }

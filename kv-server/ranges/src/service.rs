@@ -188,6 +188,12 @@ impl<R: RangedKeyspaces> Ranged for RangedService<R> {
                 self.keyspaces.backup_read(&request.keyspace);
             }
         }
+        // Other keyspaces stay in the list, because a client with a permission on some keys needs their settings.
+        for one in &mut keyspaces {
+            if check_reader(&one.name).is_err() {
+                one.ranges.clear();
+            }
+        }
         Ok(self.respond(keyspaces))
     }
 

@@ -33,6 +33,26 @@ pub(crate) const NAME_BYTES_MAX: usize = 32_000;
 struct Permissions {
     read: KeySet,
     write: KeySet,
+    /// The same for ranged keyspaces and SQL databases; see [`ranged_part`].
+    ranged_read: KeySet,
+    ranged_write: KeySet,
+}
+
+/// The part of a permission that applies to ranged keyspaces and SQL databases, whose keys roles name as `@NAME/KEY`. A range of etcd's keys
+/// that only happens to include `@`, such as all keys from `/`, has none. A permission for all keys applies in full.
+fn ranged_part(held: &Permission) -> Option<Permission> {
+    let (key, end) = (&held.key[..], &held.range_end[..]);
+    if !key.starts_with(b"@") {
+        return matches!((key, end), ([] | [0], [0])).then(|| held.clone());
+    }
+    let mut part = held.clone();
+    // A range that starts in one keyspace and runs past all names ends with that keyspace.
+    if let Some(slash) = key.iter().position(|byte| *byte == b'/')
+        && end.first().is_some_and(|first| *first != b'@')
+    {
+        part.range_end = [&key[..slash], b"0"].concat().into();
+    }
+    Some(part)
 }
 
 /// A user, and what the roles allow, computed when it is first asked for.
@@ -245,6 +265,28 @@ impl AuthState {
         self.check_keys(who, |permissions| permissions.write.covers(key, range_end))
     }
 
+    /// As [`Self::check_read`], for the keys `@NAME/KEY` of a ranged keyspace or an SQL database.
+    #[doc(hidden)]
+    pub fn check_ranged_read(
+        &self,
+        who: Option<&Identity>,
+        key: &[u8],
+        range_end: &[u8],
+    ) -> Result<(), Error> {
+        self.check_keys(who, |held| held.ranged_read.covers(key, range_end))
+    }
+
+    /// As [`Self::check_write`], for the keys `@NAME/KEY` of a ranged keyspace or an SQL database.
+    #[doc(hidden)]
+    pub fn check_ranged_write(
+        &self,
+        who: Option<&Identity>,
+        key: &[u8],
+        range_end: &[u8],
+    ) -> Result<(), Error> {
+        self.check_keys(who, |held| held.ranged_write.covers(key, range_end))
+    }
+
     fn check_keys(
         &self,
         who: Option<&Identity>,
@@ -270,18 +312,21 @@ impl AuthState {
             let roles = known.record.roles.iter();
             let held: Vec<_> = roles
                 .filter_map(|role| self.roles.get(role))
-                .flat_map(|role| &role.key_permission)
+                .flat_map(|role| role.key_permission.iter().cloned())
                 .collect();
-            let of = |kind: Type| {
-                let counts = |held: &&&Permission| {
+            let ranged: Vec<_> = held.iter().filter_map(ranged_part).collect();
+            let of = |held: &[Permission], kind: Type| {
+                let counts = |held: &&Permission| {
                     [i32::from(kind), Type::Readwrite.into()].contains(&held.perm_type)
                 };
                 let held = held.iter().filter(counts);
                 KeySet::of(held.map(|held| (&held.key, &held.range_end)))
             };
             Permissions {
-                read: of(Type::Read),
-                write: of(Type::Write),
+                read: of(&held, Type::Read),
+                write: of(&held, Type::Write),
+                ranged_read: of(&ranged, Type::Read),
+                ranged_write: of(&ranged, Type::Write),
             }
         })
     }

@@ -252,6 +252,8 @@ fn as_json(
 
 impl Listing {
     fn total(&self, keyspace: &pb::RangedKeyspace) -> Option<u64> {
+        // The server hides the ranges from a user who may not read them.
+        keyspace.ranges.first()?;
         (keyspace.ranges.iter())
             .map(|range| self.sizes.get(&range.number))
             .sum()

@@ -234,6 +234,10 @@ pub(super) fn keyspaces(answer: &pb::RangesResponse, names: &Names) -> String {
             }
             _ => escaped(bytes),
         };
+        if keyspace.ranges.is_empty() {
+            text += &keyspace.name;
+            text += ": its ranges are shown only to users who may read all its keys\n";
+        }
         for range in &keyspace.ranges {
             let start = bound(&range.start, "the beginning");
             let end = bound(&range.end, "the end");

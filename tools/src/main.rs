@@ -3,6 +3,8 @@
 //!
 //! A release build does not optimise this package. Code that runs for each key, row or request belongs in `tools/data` or below.
 
+mod admin;
+mod auth;
 mod config;
 mod consul;
 mod demo;
@@ -85,6 +87,21 @@ fn subcommands() -> impl Iterator<Item = (&'static str, &'static str, Derived)> 
             "member",
             "List, add, remove or replace the members of a cluster",
             derived(member::run),
+        ),
+        (
+            "user",
+            "Manage users, their passwords and their roles",
+            derived(auth::user::run),
+        ),
+        (
+            "role",
+            "Manage roles and their permissions on keys, ranged keyspaces and SQL databases",
+            derived(auth::role::run),
+        ),
+        (
+            "auth",
+            "Enable or disable authentication",
+            derived(auth::run),
         ),
         (
             "sql",

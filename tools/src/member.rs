@@ -8,9 +8,9 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
-use flotilla_cli_common::connect::{ConnectArgs, Connection, Connector, explain, runtime};
+use flotilla_cli_common::connect::{Connection, Connector, explain};
 use flotilla_cli_common::endpoints::with_scheme;
-use flotilla_cli_common::failure::{Failure, print, warn};
+use flotilla_cli_common::failure::{Failure, warn};
 use flotilla_cli_common::members::{self, name_of, resolve};
 use flotilla_cli_common::text::one_line;
 use kv_server::pb::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -20,6 +20,7 @@ use multiraft::tls::is_protected;
 use serde_json::{Value, json};
 use tonic::Code;
 
+use crate::admin::{Report, ServerArgs};
 use calls::{Change, same_urls, temporary_refusal};
 
 /// How long a refused change is retried. The leader counts a member as healthy after five seconds.
@@ -91,18 +92,6 @@ enum Action {
     },
 }
 
-#[derive(Args, Debug)]
-struct ServerArgs {
-    #[command(flatten)]
-    connect: ConnectArgs,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
-    /// Seconds to wait for a response
-    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=600))]
-    timeout: u64,
-}
-
 fn peer_url(text: &str) -> Result<String, String> {
     let url = with_scheme(text);
     let is_wildcard = ip_of(&url).is_some_and(|ip| ip.is_unspecified());
@@ -118,12 +107,6 @@ fn ip_of(url: &str) -> Option<IpAddr> {
     host_of(url)?.parse().ok()
 }
 
-/// The result of a command, for people and for `--json`.
-struct Report {
-    text: String,
-    json: Value,
-}
-
 pub(crate) fn run(args: &MemberArgs) -> Result<(), Failure> {
     let (Action::List { server }
     | Action::Add { server, .. }
@@ -131,15 +114,7 @@ pub(crate) fn run(args: &MemberArgs) -> Result<(), Failure> {
     | Action::Replace { server, .. }
     | Action::Promote { server, .. }
     | Action::Update { server, .. }) = &args.action;
-    let connector = server.connect.open(Duration::from_secs(server.timeout))?;
-    let report = runtime()?.block_on(async {
-        let connection = connector.connect().await?;
-        execute(&connector, &connection, &args.action).await
-    })?;
-    print(&match server.json {
-        true => format!("{}\n", report.json),
-        false => report.text,
-    })
+    server.run(async |connector, connection| execute(connector, connection, &args.action).await)
 }
 
 async fn execute(

@@ -137,6 +137,22 @@ fn ask_password() -> Result<String, Failure> {
     })
 }
 
+/// Prompts twice for a new password.
+pub fn ask_new_password() -> Result<String, Failure> {
+    let ask = |prompt: &str| {
+        rpassword::prompt_password(prompt).map_err(|error| {
+            Failure::Usage(format!(
+                "cannot prompt for the new password: {error}; use --password-stdin"
+            ))
+        })
+    };
+    let password = ask("new password: ")?;
+    match ask("repeat it: ")? == password {
+        true => Ok(password),
+        false => Err(Failure::Usage("the passwords differ".to_owned())),
+    }
+}
+
 /// Logs in at a server, if there is a user. Where no call needs one the token is none, as etcdctl has it.
 pub async fn log_in(channel: &Channel, user: Option<&User>) -> Result<Token, Status> {
     log_in_boxed(channel, user).await

@@ -23,6 +23,7 @@ pub use self::front::serve_front;
 pub use self::setup::{FrontSetup, Listeners, ServerSetup, SqlSetup};
 use self::start::{OnFailure, serve};
 use crate::consul::{Configuration, ConsulSetup, Datacenters, PreparedConsul};
+use crate::exposure::{Exposure, Role};
 use crate::health::{Expected, Live};
 use crate::node::health::Monitor;
 use crate::node::{Node, NodeError, NodeOptions, Observers};
@@ -55,6 +56,7 @@ pub struct Server {
     backup_every: Arc<Expected>,
     consul: Option<Datacenters>,
     sql: Option<Arc<dyn Protocol>>,
+    exposure: Arc<Exposure>,
 }
 
 impl Server {
@@ -180,13 +182,14 @@ impl Server {
             serve(&mut node, setup, listeners, metrics, is_told, on_failure)
         });
         match served {
-            Ok(Some((handle, live, backup_every, consul, sql))) => Ok(Some(Self {
+            Ok(Some((handle, live, backup_every, consul, sql, exposure))) => Ok(Some(Self {
                 node,
                 handle,
                 live,
                 backup_every,
                 consul,
                 sql,
+                exposure,
             })),
             Ok(None) => {
                 info!("stopping before serving any client");
@@ -212,6 +215,8 @@ impl Server {
             .sql
             .clone()
             .ok_or_else(|| io::Error::other("SQL is disabled"))?;
+        self.exposure.add(&Role::Sql, &listeners);
+        self.exposure.log();
         self.handle.endpoints().open_protocol(listeners, sql)
     }
 
@@ -268,6 +273,7 @@ impl Server {
             consul.stop();
         }
         self.handle.shutdown();
+        drop(self.exposure);
         self.node.stop()
     }
 }

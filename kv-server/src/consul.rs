@@ -42,6 +42,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tracing::{error, info, warn};
 
+use crate::exposure::{Exposure, Role};
 use crate::node::{Front, KeyspaceKind, Node, NodeView, WantedKeyspace};
 use crate::server::ServerOptions;
 use crate::services::Services;
@@ -64,6 +65,9 @@ pub(crate) type Listening = (PreparedConsul, Vec<Vec<Listener>>);
 
 /// The parts of the server that serve them.
 pub(crate) struct Beside {
+    /// The members, and the access control that protects them.
+    pub(crate) view: NodeView,
+    pub(crate) exposure: Arc<Exposure>,
     pub(crate) endpoints: Endpoints,
     pub(crate) scans: Arc<ScanPool>,
     pub(crate) options: ServerOptions,
@@ -156,7 +160,6 @@ impl Datacenters {
         let work = Work {
             listeners: names.zip(listeners).collect(),
             member: identity.member,
-            members: node.view(),
             default: node.front(),
             links: node.link_watcher(),
             agent,
@@ -268,7 +271,6 @@ struct Work {
     /// Of each datacenter.
     listeners: BTreeMap<String, Vec<Listener>>,
     member: NodeId,
-    members: NodeView,
     /// The default keyspace, which has the members.
     default: Front,
     /// Receives the requests of servers that want to join.
@@ -381,13 +383,7 @@ impl Work {
         fronts.cold_sort_by_key(|(_, (group, _))| *group);
         let datacenters = fronts.into_iter();
         let datacenters = datacenters.map(|(name, (_, keyspace))| (name.clone(), keyspace.clone()));
-        let default: &LocalState = self.default.view.as_ref();
-        if self.agent.acl.is_some() && !default.store.auth_enabled() {
-            warn!(
-                "Consul's ACLs do not protect the etcd port, whose clients can add a member and so copy all data; enable etcd's authentication"
-            );
-        }
-        let members = Arc::new(self.members.clone());
+        let members = Arc::new(self.beside.view.clone());
         let started = compiled::start(
             self.agent.clone(),
             datacenters.collect(),
@@ -397,13 +393,7 @@ impl Work {
         let consul =
             started.map_err(|error| format!("starting the thread of Consul's agent: {error}"))?;
         if let Some(links) = &self.links {
-            let (store, by_certificate) = (
-                Arc::clone(&default.store),
-                self.beside.options.client_cert_auth,
-            );
-            links.admit_with(
-                consul.admission(Arc::new(move || by_certificate || store.auth_enabled())),
-            );
+            links.admit_with(consul.admission());
         }
         let files = std::mem::take(&mut self.files);
         compiled::configure(&consul, &self.own, files, self.process.clone());
@@ -417,6 +407,10 @@ impl Work {
             dns::Server::serve(sockets, resolver)
         });
         let dns = (dns.transpose()).map_err(|error| format!("serving Consul's DNS: {error}"))?;
+        for address in dns.iter().flat_map(dns::Server::addresses) {
+            self.beside.exposure.add_address(&Role::Dns, *address);
+        }
+        self.beside.exposure.log();
         let mut addresses = Vec::new();
         for (name, listeners) in std::mem::take(&mut self.listeners) {
             let front = consul.front(&name).expect("each datacenter has a front");

@@ -6,6 +6,7 @@ pub mod assembly;
 #[doc(hidden)]
 pub mod backup;
 pub mod consul;
+mod exposure;
 mod health;
 #[doc(hidden)]
 pub mod locate;

@@ -34,6 +34,8 @@ pub(crate) struct Call<K: ConsulKeyspace> {
     pub(crate) caller: Caller,
     /// The client agent that forwarded the request.
     pub(crate) client: Option<Box<Owner>>,
+    /// The listener has verified the client's certificate. Known only on the routes that change members.
+    pub(crate) is_certified: bool,
     pub(crate) method: Method,
     pub(crate) headers: HeaderMap,
     pub(crate) parameters: Parameters,

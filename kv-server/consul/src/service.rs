@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use flotilla_http::{ClientAddress, Content, Received, Service};
+use flotilla_http::{ClientAddress, Content, Received, Service, Transport};
 use flotilla_keyspace::consul::ConsulKeyspace;
 use http::header::{ALLOW, CONNECTION};
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version};
@@ -81,6 +81,13 @@ impl<K: ConsulKeyspace> Service for Front<K> {
     /// Blocking queries do.
     fn waits(&self, target: &http::Uri) -> bool {
         target.query().is_some() && Parameters(target.clone()).blocks()
+    }
+
+    /// Changes of the members do.
+    fn needs_transport(&self, path: &str) -> bool {
+        path.starts_with("/v1/operator/")
+            || path.starts_with("/v1/agent/leave")
+            || path.starts_with("/v1/agent/force-leave")
     }
 
     async fn call(&self, request: Request<Received>) -> Response<Content<Stream>> {
@@ -183,7 +190,13 @@ impl<K: ConsulKeyspace> Front<K> {
             Box::pin(agent::clients::verify(&self.server, own, identity)).await?;
         }
         let client = identity.map(|identity| Box::new(Owner::client(identity.node)));
+        // A client agent's certificate says nothing about the caller whose request it forwards.
+        let transport = parts
+            .extensions
+            .get::<Transport>()
+            .filter(|_| client.is_none());
         let call = Call {
+            is_certified: transport.is_some_and(|transport| transport.is_certified),
             client,
             server: Arc::clone(&self.server),
             datacenter,

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, Version};
 
 use super::browsers::{BrowserRules, Named, Visit};
-use super::service::{ClientAddress, ConnectionInfo, Content, Received, Refusal, Service};
+use super::service::{
+    ClientAddress, ConnectionInfo, Content, Received, Refusal, Service, Transport,
+};
 
 /// The values of a request's headers, in bytes. A token or what a proxy adds may be long.
 const HEADERS_BYTES_MAX: usize = 64 << 10;
@@ -16,6 +18,7 @@ pub(super) struct Client<S> {
     service: Arc<S>,
     info: ConnectionInfo,
     address: Option<ClientAddress>,
+    transport: Transport,
     browsers: Arc<BrowserRules>,
     /// See [`BrowserRules::named`].
     named: Named,
@@ -34,14 +37,19 @@ impl<S: Service> Client<S> {
             service,
             info,
             address: None,
+            transport: Transport::default(),
             browsers,
             named,
         }
     }
 
     /// Tells the service the address of the client.
-    pub(super) fn at(self, address: Option<ClientAddress>) -> Self {
-        Self { address, ..self }
+    pub(super) fn at(self, address: Option<ClientAddress>, transport: Transport) -> Self {
+        Self {
+            address,
+            transport,
+            ..self
+        }
     }
 
     /// See [`Service::waits`].
@@ -60,6 +68,9 @@ impl<S: Service> Client<S> {
         }
         if let Some(address) = self.address {
             request.extensions_mut().insert(address);
+        }
+        if self.service.needs_transport(request.uri().path()) {
+            request.extensions_mut().insert(self.transport);
         }
         // Before it sends what it is about to, a browser asks whether it may.
         let mut answer = match visit != Visit::Usual && request.method() == Method::OPTIONS {

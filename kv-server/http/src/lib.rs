@@ -51,6 +51,8 @@ pub use gathered::Gathered;
 pub use http2::ConnectionOptions;
 #[doc(hidden)]
 pub use protocol::{Incoming, Protocol};
-pub use service::{BoxError, ClientAddress, ConnectionInfo, Content, Received, Refusal, Service};
+pub use service::{
+    BoxError, ClientAddress, ConnectionInfo, Content, Received, Refusal, Service, Transport,
+};
 pub use threads::{Endpoint, Endpoints, Server};
 pub use traffic::Traffic;

@@ -42,6 +42,12 @@ pub trait Service: Send + Sync + 'static {
         false
     }
 
+    /// Whether a request needs a [`Transport`], which costs an allocation.
+    #[doc(hidden)]
+    fn needs_transport(&self, _path: &str) -> bool {
+        false
+    }
+
     /// Answers a request that was refused, in a way that its client understands. Usually that is a page for people.
     fn refuse(&self, request: &Parts, refusal: Refusal) -> Response<Content<Self::Body>> {
         let _ = request;
@@ -72,6 +78,16 @@ pub struct ConnectionInfo {
 /// The address of the client. Each request has it among its extensions where the [endpoint](crate::Endpoint::tells_address) wants to know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClientAddress(pub IpAddr);
+
+/// What the transport proves about a client. A request has it among its extensions if [`Service::needs_transport`] says so.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Transport {
+    /// The client uses loopback or a Unix socket.
+    pub is_local: bool,
+    /// The listener has verified the client's certificate.
+    pub is_certified: bool,
+}
 
 /// The body of an answer.
 #[derive(Debug)]

@@ -31,7 +31,7 @@ use super::client::Client;
 use super::http1::adapt;
 use super::http2::{self, ConnectionOptions};
 use super::protocol::{Incoming, Protocol};
-use super::service::{ClientAddress, ConnectionInfo, Service};
+use super::service::{ClientAddress, ConnectionInfo, Service, Transport};
 use super::traffic::{Counted, Traffic};
 
 /// Sockets that wait for one RPC thread at most; past it the backlog of the listener holds them.
@@ -122,7 +122,7 @@ trait Handler: super::http1::Handler + http2::Handler {}
 impl<S: Service> Handler for Client<S> {}
 
 /// Makes the handler of a connection; see [`Client::new`] and [`Client::at`].
-type NewHandler = dyn Fn(ConnectionInfo, Option<SocketAddr>, Option<ClientAddress>) -> Arc<dyn Handler>
+type NewHandler = dyn Fn(ConnectionInfo, Option<SocketAddr>, Option<ClientAddress>, Transport) -> Arc<dyn Handler>
     + Send
     + Sync;
 
@@ -193,9 +193,9 @@ impl Endpoints {
     ) -> io::Result<Vec<SocketAddr>> {
         let (service, browsers) = (Arc::new(endpoint.service), Arc::clone(&self.browsers));
         let shared = Arc::new(Shared {
-            new_handler: Box::new(move |info, at, address| {
+            new_handler: Box::new(move |info, at, address, transport| {
                 let client = Client::new(Arc::clone(&service), info, Arc::clone(&browsers), at);
-                Arc::new(client.at(address))
+                Arc::new(client.at(address, transport))
             }),
             traffic: endpoint.traffic,
             client_cert_auth: endpoint.client_cert_auth,
@@ -458,7 +458,14 @@ async fn connection(shared: Arc<Shared>, accepted: Accepted, mut stopped: watch:
     let socket = Counted::new(socket, shared.traffic.clone());
     let address = ClientAddress(from.ip());
     let address = shared.tells_address.then_some(address);
-    let client = |info, at| (shared.new_handler)(info, at, address);
+    let transport = Transport {
+        is_local: from.ip().to_canonical().is_loopback(),
+        is_certified: accepted
+            .tls
+            .as_ref()
+            .is_some_and(ServerTls::verifies_clients),
+    };
+    let client = |info, at| (shared.new_handler)(info, at, address, transport);
     let Some(tls) = accepted.tls else {
         // A connection in plain text has no certificate that names its other end.
         let client = client(ConnectionInfo::default(), at);

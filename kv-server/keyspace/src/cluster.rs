@@ -5,6 +5,7 @@ use std::pin::Pin;
 use flotilla_proto::etcdserverpb::{AlarmMember, Member};
 
 use crate::Error;
+use crate::auth::protection::Protections;
 
 /// The members of a cluster, and what this one has room for.
 pub trait Cluster: Send + Sync + 'static {
@@ -25,6 +26,18 @@ pub trait Cluster: Send + Sync + 'static {
     #[doc(hidden)]
     fn disarm_datacenters(&self) -> Pin<Box<dyn Future<Output = Result<bool, Error>> + Send>> {
         Box::pin(std::future::ready(Ok(false)))
+    }
+
+    /// The id of the cluster, if it is known.
+    #[doc(hidden)]
+    fn cluster_id(&self) -> Option<u64> {
+        None
+    }
+
+    /// The kinds of access control that are on, in any keyspace or front end.
+    #[doc(hidden)]
+    fn protections(&self) -> Protections {
+        Protections::default()
     }
 
     /// Whether all members are known to store SCRAM verifiers with users.

@@ -109,6 +109,12 @@ impl Hosted {
         datacenters.map(parts).collect()
     }
 
+    /// The state of each keyspace.
+    pub(super) fn stores(&self) -> Vec<Arc<Store>> {
+        let all = self.lock();
+        all.values().map(|one| Arc::clone(&one.store)).collect()
+    }
+
     /// Watches end.
     pub(super) fn close(&self) {
         self.lock().values().for_each(Keyspace::close_watches);

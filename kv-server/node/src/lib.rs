@@ -215,13 +215,15 @@ impl Node {
     pub fn front(&self) -> Front {
         let (hosted, handle) = (self.running.hosted.clone(), self.handle.clone());
         let datacenters = Arc::new(move || hosted.datacenters(&handle));
+        let hosted = self.running.hosted.clone();
+        let view = self.view().with_datacenters(datacenters);
         Front {
             is_default: true,
             cluster: self.identity.cluster,
             member: self.identity.member.0,
             keyspace: self.keyspace.clone(),
             replica: self.keyspace.replica(&self.handle),
-            view: self.view().with_datacenters(datacenters),
+            view: view.with_cluster(self.identity.cluster, Arc::new(move || hosted.stores())),
         }
     }
 

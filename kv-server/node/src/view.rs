@@ -19,6 +19,7 @@ use super::quota::Quota;
 use super::replica::GroupReplica;
 use super::roster::Roster;
 use flotilla_engine::{Engine, EngineError};
+use flotilla_keyspace::auth::protection::{Configured, Protections};
 use flotilla_keyspace::lease::Lessor;
 use flotilla_keyspace::mvcc::{CommandOutput, Store};
 use flotilla_keyspace::{Cluster, DataSize, Error, LocalState, Replica};
@@ -27,6 +28,9 @@ use flotilla_proto::etcdserverpb as pb;
 
 /// Lists the state and the group of each Consul datacenter on this member.
 pub(super) type Datacenters = Arc<dyn Fn() -> Vec<(Arc<Store>, GroupReplica)> + Send + Sync>;
+
+/// Lists the states of the etcd and Consul keyspaces beside the default one.
+type Stores = Arc<dyn Fn() -> Vec<Arc<Store>> + Send + Sync>;
 
 /// The CORRUPT alarm of the whole cluster.
 const ALL_CORRUPT: pb::AlarmMember = pb::AlarmMember {
@@ -48,6 +52,9 @@ pub struct NodeView {
     events: Option<(Arc<Events>, GroupId)>,
     /// Set only for the front end of the default keyspace.
     datacenters: Option<Datacenters>,
+    /// The cluster id and the other keyspaces. Also set only for that front end.
+    cluster: Option<(u64, Stores)>,
+    configured: Configured,
 }
 
 impl NodeView {
@@ -63,6 +70,8 @@ impl NodeView {
             quota: None,
             events: None,
             datacenters: None,
+            cluster: None,
+            configured: Configured::default(),
         }
     }
 
@@ -83,12 +92,28 @@ impl NodeView {
             quota: Some(Arc::clone(quota)),
             events: Some((Arc::clone(&context.events), group)),
             datacenters: None,
+            cluster: None,
+            configured: Configured::default(),
         }
     }
 
     /// The same view, which also manages the CORRUPT alarms of datacenters.
     pub(super) fn with_datacenters(mut self, datacenters: Datacenters) -> Self {
         self.datacenters = Some(datacenters);
+        self
+    }
+
+    /// The same view, which also knows the cluster id and the access control of the other keyspaces.
+    pub(super) fn with_cluster(mut self, id: u64, others: Stores) -> Self {
+        self.cluster = Some((id, others));
+        self
+    }
+
+    /// The same view, which also knows the access control in the server's configuration.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn protected_by(mut self, configured: Configured) -> Self {
+        self.configured = configured;
         self
     }
 
@@ -169,6 +194,19 @@ impl Cluster for NodeView {
             false => Leaving::remove(vfs, dir),
         };
         noted.map_err(|error| Error::Internal(error.to_string()))
+    }
+
+    fn cluster_id(&self) -> Option<u64> {
+        self.cluster.as_ref().map(|(id, _)| *id)
+    }
+
+    fn protections(&self) -> Protections {
+        let others = self.cluster.as_ref().map(|(_, list)| list());
+        Protections::of(
+            &self.state.members,
+            &others.unwrap_or_default(),
+            self.configured,
+        )
     }
 
     fn stores_verifiers(&self) -> bool {

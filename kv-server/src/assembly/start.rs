@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_http::Protocol;
+use flotilla_keyspace::auth::protection::Configured;
 use multiraft::sockets::local_addr;
 use multiraft::tls::Listener;
 use tracing::{info, warn};
@@ -16,9 +17,10 @@ use super::front::{Serving, ranged};
 use super::setup::{Listeners, ServerSetup, SqlSetup};
 use crate::api::Api as _;
 use crate::consul::{Beside, Datacenters, Entrance, Listening};
+use crate::exposure::{Exposure, Role, verifies};
 use crate::health::{self, Expected, Live};
 use crate::locate::{self, LocateResponse};
-use crate::node::{KeyspaceKind, Node, Serve, WantedKeyspace, cluster_of};
+use crate::node::{Front, KeyspaceKind, Node, NodeView, Serve, WantedKeyspace, cluster_of};
 use crate::server::{Doors, Metrics, ServerHandle, ShowPage, serve_extended};
 
 /// How long a start waits until its URLs are known to all members.
@@ -48,6 +50,7 @@ pub(super) type Served = (
     Arc<Expected>,
     Option<Datacenters>,
     Option<Arc<dyn Protocol>>,
+    Arc<Exposure>,
 );
 
 /// Links the node, waits until it has caught up with its log or has no leader, and serves it.
@@ -62,6 +65,9 @@ pub(super) fn serve(
     if let Some((consul, _)) = &consul {
         setup.front.browsers.accept_domain(consul.domain());
     }
+    let configured = configured(&setup, &listeners, consul.as_ref());
+    let view = node.front().view.protected_by(configured);
+    let exposure = exposure(view.clone(), &listeners, consul.as_ref());
     node.connect(listeners.peers, on_failure.clone())?;
     let Some(has_leader) = node.wait_until_serving_unless(is_told)? else {
         return Ok(None);
@@ -81,7 +87,10 @@ pub(super) fn serve(
         // As in etcd, a serving member has published its URLs. After a timeout the node continues in the background.
         let _ = published.recv_timeout(PUBLISH_WAIT);
     }
-    let front = node.front();
+    let front = Front {
+        view: view.clone(),
+        ..node.front()
+    };
     let (election_ms, others) = (setup.node.election_ms, setup.keyspaces.len());
     let mut serving = Serving::start(&front, setup.front, election_ms, others)?;
     let browsers = serving.setup.browsers.clone();
@@ -118,6 +127,8 @@ pub(super) fn serve(
         move || for_rules.gauges().proposals_failed,
     );
     serving.live = Some(Arc::clone(&live));
+    live.show_exposure(&exposure);
+    exposure.log();
     let located = locations(
         node,
         &addresses,
@@ -141,6 +152,8 @@ pub(super) fn serve(
     }
     let consul = consul.map(|consul| {
         let beside = Beside {
+            view,
+            exposure: Arc::clone(&exposure),
             endpoints: handle.endpoints().clone(),
             scans: Arc::clone(&serving.scans),
             options: serving.setup.options,
@@ -172,12 +185,43 @@ pub(super) fn serve(
         (handle.doors(), serving, served),
         setup.keyspaces,
         listeners.keyspaces,
+        Arc::clone(&exposure),
         Box::new(on_failure),
     )?;
     if let Some(consul) = &consul {
         consul.ask(node);
     }
-    Ok(Some((handle, live, backup_every, consul, sql)))
+    Ok(Some((handle, live, backup_every, consul, sql, exposure)))
+}
+
+/// The access control in a server's settings.
+fn configured(
+    setup: &ServerSetup,
+    listeners: &Listeners,
+    consul: Option<&Listening>,
+) -> Configured {
+    let of_consul = consul.into_iter().flat_map(|(_, listeners)| listeners);
+    let all = of_consul
+        .chain(&listeners.keyspaces)
+        .chain([&listeners.calls, &listeners.http]);
+    Configured {
+        acls: consul.map(|(consul, _)| consul.has_acls()),
+        certificates: setup.front.options.client_cert_auth || all.flatten().any(verifies),
+    }
+}
+
+/// Registers the listeners that do not wait for a keyspace.
+fn exposure(view: NodeView, listeners: &Listeners, consul: Option<&Listening>) -> Arc<Exposure> {
+    let exposure = Exposure::new(view);
+    exposure.add(&Role::Client, &listeners.calls);
+    exposure.add(&Role::Client, &listeners.http);
+    exposure.add(&Role::Metrics, &listeners.pages);
+    exposure.add(&Role::Peer, &listeners.peers);
+    let open = consul.filter(|(consul, _)| !consul.requires_token());
+    for listeners in open.into_iter().flat_map(|(_, listeners)| listeners) {
+        exposure.add(&Role::Consul, listeners);
+    }
+    Arc::new(exposure)
 }
 
 /// Lets the node keep the keyspaces beside the default one, and serves those that were asked for once they are there.
@@ -186,6 +230,7 @@ fn serve_keyspaces(
     (doors, serving, consul): (Doors, Serving, Option<Entrance>),
     keyspaces: Vec<WantedKeyspace>,
     listeners: Vec<Vec<Listener>>,
+    exposure: Arc<Exposure>,
     on_failure: Box<dyn FnOnce(&str) + Send>,
 ) -> Result<(), StartError> {
     let mut wanted = Vec::new();
@@ -205,6 +250,9 @@ fn serve_keyspaces(
         }
         let listeners = waiting.remove(name).unwrap_or_default();
         let (cluster, revision) = (front.cluster, front.keyspace.store.revision());
+        let store = Arc::clone(&front.keyspace.store);
+        exposure.add(&Role::Keyspace(name.to_owned(), store), &listeners);
+        exposure.log();
         let parts = serving.parts_of(name, front);
         let addresses = doors
             .open(listeners, parts)

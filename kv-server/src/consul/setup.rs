@@ -64,6 +64,15 @@ impl PreparedConsul {
         }
     }
 
+    pub(crate) fn has_acls(&self) -> bool {
+        self.setup.agent.acl.is_some()
+    }
+
+    /// Whether a request without a token has only the permissions of the anonymous token.
+    pub(crate) fn requires_token(&self) -> bool {
+        is_protected(&self.setup.agent) && self.setup.agent.default_token.is_empty()
+    }
+
     /// The domain of Consul's DNS names.
     pub(crate) fn domain(&self) -> &str {
         let configured = self.files.configuration.domain.as_deref();

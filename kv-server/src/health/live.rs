@@ -16,6 +16,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::json::{self, Fields};
 use super::plots::Plots;
 use super::watchdog::Watchdog;
+use crate::exposure::Exposure;
 use crate::node::health::{Health, Monitor, RULES};
 use crate::server::{HealthSource, Lines};
 
@@ -35,6 +36,8 @@ struct State {
     events: u64,
     /// About Consul's configuration files, if the member serves Consul's clients.
     warnings: Option<Warnings>,
+    /// Weak, because it refers to the node's keyspaces.
+    exposure: Weak<Exposure>,
     /// The first line for those that come before the next look.
     first: Option<Bytes>,
     followers: Vec<Sender<Bytes>>,
@@ -71,6 +74,10 @@ impl Live {
     pub(super) fn tell(&self, health: &Health) {
         // So that the first request for `/livez` already finds a stall.
         self.watchdog.poll();
+        // Authentication can be enabled at any time.
+        if let Some(exposure) = self.exposure() {
+            exposure.log();
+        }
         let mut state = self.state();
         let (point, minute) = state.plots.note(health);
         state.first = None;
@@ -108,6 +115,15 @@ impl Live {
         self.state().warnings = Some(warnings);
     }
 
+    /// Adds the open listeners to `/health?detail`.
+    pub(crate) fn show_exposure(&self, exposure: &Arc<Exposure>) {
+        self.state().exposure = Arc::downgrade(exposure);
+    }
+
+    fn exposure(&self) -> Option<Arc<Exposure>> {
+        self.state().exposure.upgrade()
+    }
+
     /// Lets all followers go, and takes no more.
     pub(crate) fn close(&self) {
         let mut state = self.state();
@@ -129,6 +145,9 @@ impl HealthSource for Live {
         let mut fields = fields.unwrap_or_default();
         if let Some(warnings) = &self.state().warnings {
             fields.insert("configuration_warnings".to_owned(), warnings.get().into());
+        }
+        if let Some(exposure) = self.exposure() {
+            fields.insert("open_listeners".to_owned(), exposure.open().into());
         }
         Value::Object(fields).to_string().into()
     }

@@ -6,6 +6,8 @@
 )]
 
 mod cluster;
+mod commands;
+mod listeners;
 mod tools;
 
 use flotilla_tests::cluster::Client;

@@ -41,6 +41,8 @@ pub(super) struct Health {
     pub(super) voters: usize,
     /// About the configuration files of this member alone.
     pub(super) configuration_warnings: Vec<String>,
+    /// Its listeners that need no credentials although some access control is on.
+    pub(super) open_listeners: Vec<String>,
     pub(super) active_alerts: Vec<Alert>,
     pub(super) members: Vec<Seen>,
 }

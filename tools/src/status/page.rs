@@ -308,6 +308,7 @@ fn row_json(rows: &[Row], row: &Row) -> Value {
                 "fsync_p99_seconds": figures.fsync_p99,
                 "errors": status.errors,
                 "configuration_warnings": super::warnings::of(row),
+                "open_listeners": super::warnings::open_listeners(row),
                 "version": figures.version,
                 "etcd_version": status.version,
             })

@@ -26,7 +26,7 @@ pub(super) const ANONYMOUS: &str = "00000000-0000-0000-0000-000000000002";
 /// Its secret.
 pub(super) const ANONYMOUS_SECRET: &str = "anonymous";
 /// The document that says that there was a first token for management, of the kind `SETTING`.
-pub(super) const BOOTSTRAP: &str = "acl-bootstrap";
+pub(super) const BOOTSTRAP: &str = flotilla_keyspace::auth::protection::ACL_BOOTSTRAP;
 
 /// A record with what its document says about it.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_keyspace::auth::protection::Permit;
 use flotilla_keyspace::consul::{ConsulKeyspace, SERF_HEALTH};
 use flotilla_proto::peer::member_call::Op;
 use tokio::task::spawn_blocking;
@@ -13,7 +14,7 @@ use tracing::info;
 use super::files;
 use crate::answer::{Answer, Failure, Outcome};
 use crate::operator::servers::servers;
-use crate::operator::{change_members, remove_member};
+use crate::operator::{change_members, permit, remove_member};
 use crate::permission::{Access, Resource};
 use crate::request::Call;
 use crate::server::{Consul, LEADER_WAIT};
@@ -26,9 +27,10 @@ const RETRY_PAUSE: Duration = Duration::from_millis(250);
 pub(super) async fn leave<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     let node = &call.server.agent.node;
     call.caller.check(Resource::Agent, node, Access::Write)?;
+    let permit = permit(&call)?;
     // In a task of its own, so that a client that hangs up does not interrupt the steps.
     let server = Arc::clone(&call.server);
-    let left = tokio::spawn(async move { remove_self(&server).await }).await;
+    let left = tokio::spawn(async move { remove_self(&server, permit).await }).await;
     match left.map_err(|error| Failure::internal(format!("flotilla: cannot leave: {error}")))?? {
         true => Ok(Answer::nothing()),
         false => {
@@ -53,7 +55,10 @@ async fn wait_until_alone<K: ConsulKeyspace>(server: &Consul<K>) -> Result<(), F
 }
 
 /// Returns false if this member is the last voter.
-async fn remove_self<K: ConsulKeyspace>(server: &Consul<K>) -> Result<bool, Failure> {
+async fn remove_self<K: ConsulKeyspace>(
+    server: &Consul<K>,
+    permit: Permit,
+) -> Result<bool, Failure> {
     let me = server.membership.status().node;
     let is_last = || server.membership.status().voters == [me];
     if is_last() {
@@ -69,7 +74,7 @@ async fn remove_self<K: ConsulKeyspace>(server: &Consul<K>) -> Result<bool, Fail
         if is_last() {
             return note_leaving(server, false).await.map(|()| false);
         }
-        let changed = change_members(server, Op::Remove(me.0)).await;
+        let changed = change_members(server, permit, Op::Remove(me.0)).await;
         let changed = changed.map_err(|failure| {
             Failure::internal(format!(
                 "{}; this member may still be removed, and stops in that case",
@@ -107,6 +112,7 @@ pub(super) async fn force_leave<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     if let Some(outcome) = super::clients::force_leave(&call, name).await {
         return outcome;
     }
+    let permit = permit(&call)?;
     let servers = servers(&call.server, datacenter);
     let named = |name: &str| servers.iter().find(|server| server.node == name);
     // In the list of WAN members, the datacenter follows the name.
@@ -133,5 +139,5 @@ pub(super) async fn force_leave<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
             server.id
         )));
     }
-    remove_member(&call.server, server.member).await
+    remove_member(&call.server, permit, server.member).await
 }

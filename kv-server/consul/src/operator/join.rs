@@ -5,6 +5,7 @@
 
 use std::sync::{Arc, Weak};
 
+use flotilla_keyspace::auth::protection::{Credential, Permit};
 use flotilla_keyspace::consul::ConsulKeyspace;
 use flotilla_keyspace::{LocalKeyspace, Replica};
 use flotilla_proto::etcdserverpb::Member;
@@ -17,7 +18,7 @@ use raft_log::sort::ColdSort;
 use tokio::time::timeout;
 use tracing::info;
 
-use super::raft::{change_members, random_id};
+use super::raft::{change_members, is_credential, random_id};
 use crate::answer::Failure;
 use crate::permission::{Access, Resource};
 use crate::server::{Consul, LEADER_WAIT};
@@ -25,24 +26,21 @@ use crate::server::{Consul, LEADER_WAIT};
 const CERTIFICATE: &str = "a peer certificate (tls.internal_rpc.verify_incoming on all servers)";
 
 impl Consul<LocalKeyspace<Arc<dyn Replica>>> {
-    /// The handler of requests to join. `guards_etcd` says whether etcd's clients need credentials at this moment.
+    /// The handler of requests to join.
     #[doc(hidden)]
-    pub fn admission(self: &Arc<Self>, guards_etcd: Arc<dyn Fn() -> bool + Send + Sync>) -> Admit {
-        admission(Arc::downgrade(self), guards_etcd)
+    pub fn admission(self: &Arc<Self>) -> Admit {
+        admission(Arc::downgrade(self))
     }
 }
 
 /// The reference is weak, because the transport outlives the front end.
-fn admission<K: ConsulKeyspace>(
-    server: Weak<Consul<K>>,
-    guards_etcd: Arc<dyn Fn() -> bool + Send + Sync>,
-) -> Admit {
+fn admission<K: ConsulKeyspace>(server: Weak<Consul<K>>) -> Admit {
     Box::new(move |request, is_verified| {
-        let (server, guards_etcd) = (server.upgrade(), Arc::clone(&guards_etcd));
+        let server = server.upgrade();
         Box::pin(async move {
             let server = server.ok_or_else(|| JoinError::Later("it is stopping".to_owned()))?;
             match timeout(LEADER_WAIT, server.membership.fresh()).await {
-                    Ok(Ok(())) => admit(&server, request, is_verified, guards_etcd()).await,
+                    Ok(Ok(())) => admit(&server, request, is_verified).await,
                     _ => Err(JoinError::Later(
                         "the cluster has no leader; start a majority of its members, or see `flotilla recover`".to_owned(),
                     )),
@@ -60,7 +58,6 @@ async fn admit<K: ConsulKeyspace>(
     server: &Consul<K>,
     mut request: JoinRequest,
     is_verified: bool,
-    guards_etcd: bool,
 ) -> Result<(), JoinError> {
     request.peer_urls.cold_sort();
     request.peer_urls.dedup();
@@ -80,15 +77,13 @@ async fn admit<K: ConsulKeyspace>(
     if is_added(&request, &server.cluster.members(), &voters).map_err(JoinError::Later)? {
         return Ok(());
     }
-    if !is_verified {
-        authorize(server, &request.token, &datacenter.name, guards_etcd).await?;
-    }
+    let permit = authorize(server, &request.token, &datacenter.name, is_verified).await?;
     let add = AddMember {
         id: random_id().map_err(later)?,
         peer_urls: request.peer_urls.clone(),
         is_learner: false,
     };
-    let changed = change_members(server, member_call::Op::Add(add)).await;
+    let changed = change_members(server, permit, member_call::Op::Add(add)).await;
     changed.map_err(later)?.map_err(|refusal| {
         JoinError::Later(format!(
             "{refusal}: a majority of the enlarged cluster must have been connected to the leader for five seconds"
@@ -102,30 +97,33 @@ async fn authorize<K: ConsulKeyspace>(
     server: &Consul<K>,
     token: &str,
     datacenter: &str,
-    guards_etcd: bool,
-) -> Result<(), JoinError> {
+    is_verified: bool,
+) -> Result<Permit, JoinError> {
     let denied = |reason: &str| {
-        JoinError::Denied(format!(
-            "{reason}; a server needs a token with operator:write in acl.tokens.agent or acl.tokens.initial_management, or {CERTIFICATE}"
-        ))
+        JoinError::Denied(match server.authority {
+            Some(_) => format!(
+                "{reason}; a server needs a token with operator:write in acl.tokens.agent or acl.tokens.initial_management, or {CERTIFICATE}"
+            ),
+            None => format!(
+                "{reason}; add this server with `flotilla member add` first, or give it {CERTIFICATE}"
+            ),
+        })
     };
-    if guards_etcd && server.authority.is_none() {
-        return Err(JoinError::Denied(format!(
-            "the cluster authenticates etcd's clients and has no ACLs, so a server needs {CERTIFICATE}; or add it with `flotilla member add` first"
-        )));
-    }
-    // A default policy of `allow` must not get a stranger past etcd's authentication.
-    if guards_etcd && ["", "anonymous"].contains(&token) {
-        return Err(denied("the cluster authenticates etcd's clients"));
-    }
-    let caller = server.caller(token.into(), datacenter).await;
-    match caller.and_then(|caller| caller.check(Resource::Operator, "", Access::Write)) {
-        Ok(()) => Ok(()),
-        Err(failure) if failure.status == StatusCode::FORBIDDEN => {
-            Err(denied(failure.text.trim_end_matches('.')))
+    let credential = if is_verified {
+        Credential::PeerCertificate
+    } else {
+        let caller = server.caller(token.into(), datacenter).await;
+        match caller.and_then(|caller| caller.check(Resource::Operator, "", Access::Write)) {
+            Ok(()) if is_credential(server, token) => Credential::Token,
+            Ok(()) => Credential::Anonymous,
+            Err(failure) if failure.status == StatusCode::FORBIDDEN => {
+                return Err(denied(failure.text.trim_end_matches('.')));
+            }
+            Err(failure) => return Err(later(failure)),
         }
-        Err(failure) => Err(later(failure)),
-    }
+    };
+    let permit = server.cluster.protections().permit(credential);
+    permit.map_err(|reason| denied(&reason))
 }
 
 /// Whether a member was already added for this server. That member has never voted, so an empty directory may take its id.

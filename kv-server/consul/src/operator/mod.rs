@@ -19,7 +19,7 @@ mod usage;
 use flotilla_keyspace::consul::ConsulKeyspace;
 use http::Method;
 
-pub(crate) use raft::{change_members, remove_member};
+pub(crate) use raft::{change_members, permit, remove_member};
 
 use crate::answer::{Failure, Outcome};
 use crate::request::Call;

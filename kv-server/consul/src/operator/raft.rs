@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use flotilla_keyspace::auth::protection::{Credential, Permit};
 use flotilla_keyspace::consul::ConsulKeyspace;
 use flotilla_proto::peer::{MemberAnswer, MemberCall, member_call};
 use http::Method;
@@ -14,7 +15,7 @@ use tokio::time::{sleep, timeout};
 use super::servers::{Server, servers};
 use crate::answer::{Answer, Failure, Outcome};
 use crate::permission::{Access, Resource};
-use crate::request::{Call, Consistency};
+use crate::request::{Call, Consistency, secret};
 use crate::route::{Route, get, route};
 use crate::server::{Consul, Datacenter, LEADER_WAIT};
 
@@ -144,6 +145,7 @@ async fn hand_over<K: ConsulKeyspace>(datacenter: &Datacenter<K>, to: NodeId) ->
 /// Removes a member from the whole cluster: all of its keyspaces have the same members.
 async fn remove<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     call.caller.check(Resource::Operator, "", Access::Write)?;
+    let permit = permit(&call)?;
     let get = |name: &str| call.parameters.get(name).filter(|value| !value.is_empty());
     let (address, id) = (get("address"), get("id"));
     let is_meant = |server: &&Server| match (&address, &id) {
@@ -161,15 +163,33 @@ async fn remove<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
         let name = address.or(id).unwrap_or_default();
         Failure::internal(format!("{name:?} was not found in the Raft configuration"))
     })?;
-    remove_member(&call.server, meant.member).await
+    remove_member(&call.server, permit, meant.member).await
+}
+
+/// Whether a secret that the ACLs have accepted identifies its sender. A default policy of `allow` accepts strangers too.
+pub(super) fn is_credential<K: ConsulKeyspace>(server: &Consul<K>, secret: &str) -> bool {
+    server.authority.is_some() && !["", "anonymous"].contains(&secret)
+}
+
+/// Refuses a caller who may not change the members. The handler has checked the ACL rule of its route.
+pub(crate) fn permit<K: ConsulKeyspace>(call: &Call<K>) -> Result<Permit, Failure> {
+    // The server's default token is not the caller's.
+    let credential = match secret(&call.headers, &call.parameters) {
+        Some(secret) if is_credential(&call.server, &secret) => Credential::Token,
+        _ if call.is_certified => Credential::ClientCertificate,
+        _ => Credential::Anonymous,
+    };
+    let permit = call.server.cluster.protections().permit(credential);
+    permit.map_err(|text| Failure::forbidden(format!("Permission denied: {text}")))
 }
 
 /// Asks the leader of the default keyspace to remove a member.
 pub(crate) async fn remove_member<K: ConsulKeyspace>(
     server: &Consul<K>,
+    permit: Permit,
     member: NodeId,
 ) -> Outcome {
-    let changed = change_members(server, member_call::Op::Remove(member.0)).await?;
+    let changed = change_members(server, permit, member_call::Op::Remove(member.0)).await?;
     changed
         .map(|()| Answer::nothing())
         .map_err(Failure::internal)
@@ -179,6 +199,7 @@ pub(crate) async fn remove_member<K: ConsulKeyspace>(
 /// outcome is unknown.
 pub(crate) async fn change_members<K: ConsulKeyspace>(
     server: &Consul<K>,
+    _: Permit,
     op: member_call::Op,
 ) -> Result<Result<(), String>, Failure> {
     let call = MemberCall {

@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use flotilla_http::Transport;
 use multiraft::HostError;
 use raft_log::NodeId;
 use tokio::time::{error::Elapsed, timeout};
@@ -88,6 +89,7 @@ impl ApiOptions {
 pub struct EtcdApi<K, C> {
     shared: Arc<Shared<K, C>>,
     caller: Caller,
+    transport: Transport,
 }
 
 /// The parts that all callers have in common.
@@ -159,6 +161,7 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
         Self {
             shared: Arc::new(shared),
             caller: Caller::default(),
+            transport: Transport::default(),
         }
     }
 

@@ -45,6 +45,16 @@ macro_rules! unary_calls {
             where
                 Self: Sized;
 
+            /// Notes what the connection proves about the caller.
+            #[doc(hidden)]
+            fn set_transport(&mut self, _transport: flotilla_http::Transport) {}
+
+            /// Fails if only the users of another keyspace may administer the server.
+            #[doc(hidden)]
+            fn check_server_scope(&self) -> Result<(), ApiError> {
+                Ok(())
+            }
+
             /// True when this member is a learner, which serves next to nothing.
             fn is_learner(&self) -> bool;
 

@@ -305,6 +305,16 @@ impl Dispatch {
 impl Service for Dispatch {
     type Body = Body;
 
+    /// Changes of members and of users do.
+    fn needs_transport(&self, path: &str) -> bool {
+        match path.strip_prefix("/etcdserverpb.") {
+            Some(method) => method.starts_with("Cluster/") || method.starts_with("Auth/"),
+            None => {
+                path.starts_with("/v3") && (path.contains("/cluster/") || path.contains("/auth/"))
+            }
+        }
+    }
+
     async fn call(&self, request: Request<Received>) -> Response<Content<Body>> {
         let call = Call::of(request.uri().path());
         let timed = self.metrics.meter.begin(call, request.headers());

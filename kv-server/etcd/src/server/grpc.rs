@@ -26,7 +26,7 @@ use crate::pb::etcdserverpb as pb;
 use crate::pb::health::health_check_response::ServingStatus;
 use crate::pb::health::health_server::Health;
 use crate::pb::health::{HealthCheckRequest, HealthCheckResponse};
-use flotilla_http::ConnectionInfo;
+use flotilla_http::{ConnectionInfo, Transport};
 use pb::request_op::Request as OpKind;
 
 // Names that each call is asked for; a name that is made once is found for a fraction of what a text costs.
@@ -145,8 +145,11 @@ impl<A: Api> Front<A> {
 
     /// The api on behalf of who calls, and what is asked of it.
     fn called<T>(&self, request: Request<T>) -> (A, T) {
-        let caller = caller_of(&request);
-        (self.api.called_by(caller), request.into_inner())
+        let mut api = self.api.called_by(caller_of(&request));
+        if let Some(transport) = request.extensions().get::<Transport>() {
+            api.set_transport(*transport);
+        }
+        (api, request.into_inner())
     }
 }
 

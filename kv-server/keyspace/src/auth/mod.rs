@@ -11,6 +11,8 @@ mod access;
 mod base64;
 mod check;
 mod identity;
+#[doc(hidden)]
+pub mod protection;
 mod ranges;
 mod state;
 #[cfg(any(test, feature = "testing"))]

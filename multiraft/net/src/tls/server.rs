@@ -57,6 +57,7 @@ pub struct ServerTls(Arc<Inner>);
 
 struct Inner {
     names: NameRules,
+    verifies_clients: bool,
     check_address: bool,
     callers: Names,
     shown: Reloaded<Shown>,
@@ -97,6 +98,7 @@ impl ServerTls {
             );
         }
         let (names, check_address) = (options.names.clone(), options.check_address);
+        let verifies_clients = options.client_ca.is_some();
         let make = move || {
             Ok(Shown {
                 config: Arc::new(config(&options)?),
@@ -106,6 +108,7 @@ impl ServerTls {
         let shown = Reloaded::new(files, Box::new(make))?;
         Ok(Self(Arc::new(Inner {
             names,
+            verifies_clients,
             check_address,
             callers: Names::default(),
             shown,
@@ -117,6 +120,13 @@ impl ServerTls {
     #[must_use]
     pub fn expires(&self) -> Duration {
         self.0.shown.get().expires
+    }
+
+    /// Whether each client must present a certificate.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn verifies_clients(&self) -> bool {
+        self.0.verifies_clients
     }
 
     /// Shakes hands on a new connection from `from`. Ends by itself after some seconds.

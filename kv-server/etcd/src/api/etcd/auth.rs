@@ -38,7 +38,7 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
     /// Proposes what only root may change.
     pub(super) async fn change_auth(&self, op: AuthOp) -> Result<Header, ApiError> {
         self.authenticator()?;
-        self.access().await?.root()?;
+        self.permit_user_change().await?;
         Ok(self.propose_auth(op).await?.header)
     }
 

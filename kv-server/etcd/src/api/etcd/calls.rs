@@ -197,17 +197,17 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
         &self,
         request: pb::MemberAddRequest,
     ) -> Result<pb::MemberAddResponse, ApiError> {
-        self.access().await?.root()?;
-        self.add_member(request).await
+        let permit = self.permit().await?;
+        self.add_member(permit, request).await
     }
 
     async fn member_remove(
         &self,
         request: pb::MemberRemoveRequest,
     ) -> Result<pb::MemberRemoveResponse, ApiError> {
-        self.access().await?.root()?;
+        let permit = self.permit().await?;
         let remove = member_call::Op::Remove(request.id);
-        let members = self.change_members(remove).await?;
+        let members = self.change_members(permit, remove).await?;
         let header = self.header_at(0);
         Ok(pb::MemberRemoveResponse { header, members })
     }
@@ -216,17 +216,17 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
         &self,
         request: pb::MemberUpdateRequest,
     ) -> Result<pb::MemberUpdateResponse, ApiError> {
-        self.access().await?.root()?;
-        self.update_member(request).await
+        let permit = self.permit().await?;
+        self.update_member(permit, request).await
     }
 
     async fn member_promote(
         &self,
         request: pb::MemberPromoteRequest,
     ) -> Result<pb::MemberPromoteResponse, ApiError> {
-        self.access().await?.root()?;
+        let permit = self.permit().await?;
         let promote = member_call::Op::Promote(request.id);
-        let members = self.change_members(promote).await?;
+        let members = self.change_members(permit, promote).await?;
         let header = self.header_at(0);
         Ok(pb::MemberPromoteResponse { header, members })
     }
@@ -345,6 +345,10 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
         _request: pb::DefragmentRequest,
     ) -> Result<pb::DefragmentResponse, ApiError> {
         self.access().await?.root()?;
+        // All keyspaces share the engine.
+        if !self.keyspace().auth_enabled() {
+            self.check_server_scope()?;
+        }
         self.cluster.request_reclaim()?;
         // As for a compaction, the caller's deadline bounds the wait.
         while self.cluster.is_reclaiming()? {
@@ -358,7 +362,23 @@ impl<K: LinearKeyspace, C: Cluster> Api for EtcdApi<K, C> {
         Self {
             shared: Arc::clone(&self.shared),
             caller,
+            transport: self.transport,
         }
+    }
+
+    fn set_transport(&mut self, transport: flotilla_http::Transport) {
+        self.transport = transport;
+    }
+
+    fn check_server_scope(&self) -> Result<(), ApiError> {
+        if self.options.changes_members || !self.cluster.protections().users {
+            return Ok(());
+        }
+        let text = "flotilla: this request concerns the whole server; send it to the default keyspace, as root";
+        Err(ApiError::Other(
+            tonic::Code::PermissionDenied,
+            text.to_owned(),
+        ))
     }
 
     fn is_learner(&self) -> bool {

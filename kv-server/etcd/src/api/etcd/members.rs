@@ -17,11 +17,48 @@ use crate::pb::command::{UpdateMember, command};
 use crate::pb::etcdserverpb as pb;
 use crate::pb::peer::{AddMember, MemberAnswer, MemberCall, member_call::Op};
 use crate::urls::is_url;
+use flotilla_keyspace::auth::protection::{Credential, Permit};
 use flotilla_keyspace::{Cluster, LinearKeyspace};
 
 impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
+    /// Refuses a caller who may not change the members.
+    pub(super) async fn permit(&self) -> Result<Permit, ApiError> {
+        let credential = self.root_credential().await?;
+        if !self.options.changes_members {
+            let text =
+                "flotilla: membership changes must be sent to the default keyspace".to_owned();
+            return Err(ApiError::Other(Code::FailedPrecondition, text));
+        }
+        let permit = self.cluster.protections().permit(credential);
+        permit.map_err(|text| ApiError::Other(Code::PermissionDenied, format!("flotilla: {text}")))
+    }
+
+    /// Refuses a caller who may not change users and roles. Root may change the members, so a stranger must not create root.
+    pub(super) async fn permit_user_change(&self) -> Result<(), ApiError> {
+        let credential = self.root_credential().await?;
+        let is_exempt = self.transport.is_local || !self.options.changes_members;
+        if is_exempt || self.cluster.protections().permit(credential).is_ok() {
+            return Ok(());
+        }
+        let text = "flotilla: other access control is on, so until authentication is enabled, change users and roles on a member's \
+                    machine through a loopback address or a Unix socket, or with a client certificate";
+        Err(ApiError::Other(Code::PermissionDenied, text.to_owned()))
+    }
+
+    /// The caller's credential. While authentication is enabled, it fails for all but root.
+    async fn root_credential(&self) -> Result<Credential, ApiError> {
+        let access = self.access().await?;
+        access.root()?;
+        Ok(match access.who() {
+            Some(_) => Credential::Root,
+            None if self.transport.is_certified => Credential::ClientCertificate,
+            None => Credential::Anonymous,
+        })
+    }
+
     pub(super) async fn add_member(
         &self,
+        permit: Permit,
         request: pb::MemberAddRequest,
     ) -> Result<pb::MemberAddResponse, ApiError> {
         let peer_urls = check_urls(request.peer_ur_ls)?;
@@ -32,7 +69,7 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
             peer_urls,
             is_learner,
         };
-        let members = self.change_members(Op::Add(add)).await?;
+        let members = self.change_members(permit, Op::Add(add)).await?;
         Ok(pb::MemberAddResponse {
             header: self.header_at(0),
             member: members.iter().find(|member| member.id == id).cloned(),
@@ -42,6 +79,7 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
 
     pub(super) async fn update_member(
         &self,
+        _: Permit,
         request: pb::MemberUpdateRequest,
     ) -> Result<pb::MemberUpdateResponse, ApiError> {
         let (id, peer_urls) = (request.id, check_urls(request.peer_ur_ls)?);
@@ -64,12 +102,11 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
     }
 
     /// Asks the leader for a change. Gives all members as they are then.
-    pub(super) async fn change_members(&self, op: Op) -> Result<Vec<pb::Member>, ApiError> {
-        if !self.options.changes_members {
-            let text =
-                "flotilla: membership changes must be sent to the default keyspace".to_owned();
-            return Err(ApiError::Other(Code::FailedPrecondition, text));
-        }
+    pub(super) async fn change_members(
+        &self,
+        _: Permit,
+        op: Op,
+    ) -> Result<Vec<pb::Member>, ApiError> {
         let request = random()?.max(1);
         let call = MemberCall {
             request,

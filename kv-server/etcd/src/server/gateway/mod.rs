@@ -142,7 +142,11 @@ impl Gateway {
             }
             Body::new(Full::new(frame))
         };
-        let answer = ask(method.request(&head.headers, body)).await;
+        let mut request = method.request(&head.headers, body);
+        if let Some(transport) = head.extensions.get::<flotilla_http::Transport>() {
+            request.extensions_mut().insert(*transport);
+        }
+        let answer = ask(request).await;
         let (head, body) = answer.into_parts();
         let mut answers = Answers::new(&head.headers, body);
         let first = poll_fn(|context| answers.poll_next(context)).await?;

@@ -88,7 +88,7 @@ impl<A: Api> Page for KeyspacePage<A> {
                         Err(error) => Err(error),
                         Ok(()) if path == "requests" => Ok(self.slow_calls()),
                         Ok(()) if path == "services" => self.services().await,
-                        Ok(()) => Ok(self.settings()),
+                        Ok(()) => self.api.check_server_scope().map(|()| self.settings()),
                     }
                 }
                 _ => return file(path),

@@ -29,6 +29,9 @@ pub(crate) const ALIAS: &str = "/v1/flotilla/agent/alias";
 /// Resolves a DNS query.
 pub(crate) const DNS: &str = "/v1/flotilla/agent/dns";
 
+/// The text of the status 421 for a request whose [`Identity::cluster`] is not the server's.
+pub(crate) const OTHER_CLUSTER: &str = "flotilla: this server belongs to another cluster";
+
 /// The client agent that sends a request.
 #[derive(Clone, Default)]
 pub(crate) struct Identity {
@@ -38,6 +41,8 @@ pub(crate) struct Identity {
     pub(crate) id: String,
     /// The agent's own token.
     pub(crate) token: String,
+    /// [`Renewal::cluster`] of the only cluster that may accept the request; empty for any.
+    pub(crate) cluster: String,
 }
 
 impl Identity {
@@ -48,6 +53,7 @@ impl Identity {
             ("node", &self.node),
             ("id", &self.id),
             ("token", &self.token),
+            ("cluster", &self.cluster),
         ]);
         HeaderValue::try_from(text).expect("the text is escaped")
     }
@@ -69,6 +75,7 @@ impl Identity {
                 "node" => &mut identity.node,
                 "id" => &mut identity.id,
                 "token" => &mut identity.token,
+                "cluster" => &mut identity.cluster,
                 _ => continue,
             } = value.into_owned();
         }
@@ -106,6 +113,8 @@ pub(crate) struct Renewal {
     pub(crate) servers: Vec<String>,
     /// `allow` or `deny`; empty without ACLs.
     pub(crate) default_policy: String,
+    /// The cluster id; empty from an older server.
+    pub(crate) cluster: String,
 }
 
 /// The services and checks that the catalog has on the agent's node, without `serfHealth`.

@@ -56,14 +56,25 @@ pub(super) fn routes<K: ConsulKeyspace>() -> Vec<Route<K>> {
     ]
 }
 
+fn cluster_id<K: ConsulKeyspace>(server: &Consul<K>) -> String {
+    let id = server.cluster.cluster_id();
+    id.map(|id| format!("{id:x}")).unwrap_or_default()
+}
+
 /// The datacenter of an agent.
 ///
 /// # Errors
-/// 421 if this member does not serve it.
+/// 421 if this member does not serve it, or belongs to another cluster.
 pub(crate) fn datacenter<'a, K: ConsulKeyspace>(
     server: &'a Consul<K>,
     identity: &Identity,
 ) -> Result<&'a Arc<Datacenter<K>>, Failure> {
+    if !identity.cluster.is_empty() && identity.cluster != cluster_id(server) {
+        return Err(Failure::new(
+            StatusCode::MISDIRECTED_REQUEST,
+            protocol::OTHER_CLUSTER,
+        ));
+    }
     server.datacenter(&identity.datacenter).ok_or_else(|| {
         let served: Vec<_> = server.datacenters.iter().map(|one| &one.name).collect();
         let text = format!(
@@ -229,6 +240,7 @@ async fn renew<K: ConsulKeyspace>(call: &Call<K>, body: &[u8]) -> Result<Renewal
         index,
         servers: renewed.servers.clone(),
         default_policy: default_policy.to_owned(),
+        cluster: cluster_id(server),
     })
 }
 

@@ -1,8 +1,10 @@
 //! The client agent's heartbeat. It keeps the node alive, and chooses the server that receives all requests.
 //!
 //! Requests go only to a server that has responded to a heartbeat, because an older server would ignore the agent's header and act for
-//! its own node.
+//! its own node. A heartbeat names the agent's cluster, so a server of another one refuses it. The agent changes clusters only through a
+//! configured address, when no server of its own responds.
 
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -48,6 +50,8 @@ pub(super) struct Learned {
     /// The configured servers. If the operator changes them, the rest may be about another cluster.
     configured: Vec<String>,
     servers: Vec<String>,
+    /// The id of their cluster; empty until a server has reported it.
+    cluster: String,
     /// As in [`Renewal`]; none before the first one.
     pub(super) default_policy: Option<String>,
 }
@@ -108,18 +112,24 @@ impl Servers {
         }
     }
 
-    /// The current server, and then the others in random order.
-    fn candidates(&self) -> Vec<String> {
+    /// The current server, and then the others in random order, each with the cluster that it must belong to.
+    fn candidates(&self) -> VecDeque<(String, String)> {
         let learned = lock(&self.learned).clone();
-        let mut urls = [learned.configured, learned.servers].concat();
+        let mut urls = [&learned.configured[..], &learned.servers].concat();
         urls.cold_sort();
         urls.dedup();
         shuffle(&mut urls);
+        // Without a cluster id, nothing vouches for a learned address.
+        if learned.cluster.is_empty() {
+            urls.cold_sort_by_key(|url| !learned.configured.contains(url));
+        }
         if let Some(link) = &self.route.borrow().link {
             urls.retain(|url| *url != link.url);
             urls.insert(0, link.url.clone());
         }
-        urls
+        urls.into_iter()
+            .map(|url| (url, learned.cluster.clone()))
+            .collect()
     }
 
     async fn link_to(&self, url: &str) -> Result<Arc<Link>, String> {
@@ -233,14 +243,20 @@ impl Client {
             _ => protocol::ALIVE.to_owned(),
         };
         let (mut problems, mut has_link) = (Vec::new(), false);
-        for url in servers.candidates() {
+        let mut candidates = servers.candidates();
+        let knows_cluster = !lock(&servers.learned).cluster.is_empty();
+        while let Some((url, cluster)) = candidates.pop_front() {
+            // An election in its own cluster must not drive the agent to another one.
+            if knows_cluster && cluster.is_empty() && has_link {
+                break;
+            }
             let _beating = servers.beating.lock().await;
             if servers.is_stopping.load(Ordering::Relaxed) {
                 return false;
             }
             let sent = Instant::now();
             let problem = match self
-                .attempt(&url, &Method::PUT, &target, body.clone())
+                .attempt(&url, &cluster, &Method::PUT, &target, body.clone())
                 .await
             {
                 // It has no leader, but can serve stale reads.
@@ -258,6 +274,12 @@ impl Client {
                     return true;
                 }
                 Err(problem) => {
+                    if problem.ends_with(protocol::OTHER_CLUSTER)
+                        && !cluster.is_empty()
+                        && lock(&servers.learned).configured.contains(&url)
+                    {
+                        candidates.push_back((url.clone(), String::new()));
+                    }
                     if !has_link {
                         servers.set_link(None);
                     }
@@ -287,6 +309,7 @@ impl Client {
     async fn attempt(
         &self,
         url: &str,
+        cluster: &str,
         method: &Method,
         target: &str,
         body: Bytes,
@@ -296,7 +319,7 @@ impl Client {
             let target = PathAndQuery::try_from(target).map_err(|error| error.to_string())?;
             let token = self.tokens.agent();
             let headers = self
-                .headers(&token)
+                .headers_for(cluster, &token)
                 .map_err(|failure| failure.to_string())?;
             let response = link
                 .send((method, &target, &headers), Content::Whole(body, None))
@@ -362,7 +385,19 @@ impl Client {
                 && (is_loopback(url) || !is_loopback(other))
         };
         let mut learned = lock(&self.servers.learned);
+        // During an upgrade, some servers of the cluster report no id.
+        let cluster = Some(renewal.cluster).filter(|id| !id.is_empty());
+        let cluster = cluster.unwrap_or_else(|| learned.cluster.clone());
+        if !learned.cluster.is_empty() && learned.cluster != cluster {
+            warn!(
+                server = url,
+                former = learned.cluster,
+                cluster,
+                "joined another cluster through retry_join, because no server of the former one responds"
+            );
+        }
         let next = Learned {
+            cluster,
             configured: learned.configured.clone(),
             servers: renewal.servers.into_iter().filter(is_usable).collect(),
             default_policy: Some(renewal.default_policy),
@@ -397,9 +432,15 @@ impl Client {
         }
         let mut problem = "no response in time".to_owned();
         let leave = async {
-            for url in servers.candidates() {
+            for (url, cluster) in servers.candidates() {
                 match self
-                    .attempt(&url, &Method::DELETE, protocol::ALIVE, Bytes::new())
+                    .attempt(
+                        &url,
+                        &cluster,
+                        &Method::DELETE,
+                        protocol::ALIVE,
+                        Bytes::new(),
+                    )
                     .await
                 {
                     Ok((_, Ok(_))) => return true,

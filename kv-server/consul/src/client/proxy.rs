@@ -53,7 +53,13 @@ pub(super) struct Outgoing {
 impl Client {
     /// The headers that name this agent, and a caller's token.
     pub(super) fn headers(&self, token: &str) -> Result<HeaderMap, Failure> {
+        self.headers_for("", token)
+    }
+
+    /// As [`Self::headers`], for a request that only the servers of `cluster` accept.
+    pub(super) fn headers_for(&self, cluster: &str, token: &str) -> Result<HeaderMap, Failure> {
         let identity = Identity {
+            cluster: cluster.to_owned(),
             datacenter: self.datacenter.clone(),
             node: self.agent.node.clone(),
             id: self.agent.id.clone(),

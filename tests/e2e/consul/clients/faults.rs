@@ -3,11 +3,13 @@
 use std::fs;
 
 use flotilla_tests::http::send;
-use flotilla_tests::process::{SmallDisk, free_port};
+use flotilla_tests::process::{Setup, SmallDisk, free_port};
 use serde_json::json;
 
 use super::super::members::three;
-use super::super::{Alone, HOST, ask, park, put, read, receive, resolve, try_ask, until, write};
+use super::super::{
+    Alone, HOST, SERVED, ask, park, put, read, receive, resolve, try_ask, until, write,
+};
 use super::{Host, checks, has_session, passing, services, session, stop};
 
 #[test]
@@ -257,4 +259,28 @@ fn ttl_check_keeps_its_deadline_across_a_crash() {
         [&own["long"]["Status"], &own["short"]["Status"]],
         ["passing", "critical"]
     );
+}
+
+#[test]
+fn agent_joins_another_cluster_only_at_a_configured_address() {
+    let (mut cluster, ports) = three();
+    let host = Host::new("a", ports[0], json!({}));
+    stop(host.start());
+    let other_cluster = |port: u16| {
+        let mut setup = Setup::new(crate::binary(), &host.dir.path().join(port.to_string()));
+        setup
+            .flags
+            .push(format!("--consul=http://127.0.0.1:{port}"));
+        let server = setup.start();
+        server.wait_for_line(SERVED);
+        server
+    };
+    (0..3).for_each(|member| cluster.kill(member));
+    let _at_learned = other_cluster(ports[1]);
+    let agent = host.spawn();
+    agent.wait_for_line("belongs to another cluster");
+    let _at_configured = other_cluster(ports[0]);
+    agent.wait_for_line("joined another cluster");
+    assert_eq!(checks(ports[0], "a"), ["serfHealth=passing"]);
+    assert!(checks(ports[1], "a").is_empty());
 }

@@ -448,7 +448,8 @@ impl<S: StateMachine> Group<S> {
         }
         self.outputs.clear();
         let is_alone = || pause::is_alone(&self.core);
-        match (self.machine).apply_some(&entries, membership.as_ref(), &mut self.outputs, &is_alone) {
+        match (self.machine).apply_some(&entries, membership.as_ref(), &mut self.outputs, &is_alone)
+        {
             Ok(applied) => *keys += applied,
             Err(error) => self.apply_or_reject(error, &entries, membership.as_ref())?,
         }

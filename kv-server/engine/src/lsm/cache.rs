@@ -7,8 +7,8 @@
 //! never emptied. The hand evicts all unused pages of a section at once, by replacing the section's slots.
 
 use std::cell::Cell;
-use std::marker::PhantomData;
 use std::collections::VecDeque;
+use std::marker::PhantomData;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 
@@ -215,7 +215,7 @@ impl Cache {
         let (bytes, limit) = (page.len() as u64 + PAGE_OVERHEAD, self.limit());
         let is_full = self.bytes() + bytes > limit;
         if bytes > limit / 16
-|| IS_BULK.get()
+            || IS_BULK.get()
             || (is_full && slots.load()[at].uses.fetch_add(1, Relaxed) < MISSES - 1)
         {
             return;

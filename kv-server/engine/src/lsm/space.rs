@@ -93,7 +93,7 @@ impl Space {
     /// Half of the floor is always granted, once for each request to reclaim space. So a few keys can be deleted even where another
     /// program has taken every byte; those deletions wait in memory.
     pub(super) fn room_for_deletes(&mut self) -> Option<u64> {
-        self.wants_release = self.is_full() && self.reserved > 0;
+        self.wants_release |= self.is_full() && self.reserved > 0;
         let released = if self.wants_release { self.reserved } else { 0 };
         let spare = self.spare?.saturating_add_unsigned(released);
         let room = u64::try_from(spare.saturating_sub_unsigned(self.floor)).unwrap_or(0);

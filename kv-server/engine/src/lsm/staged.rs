@@ -26,7 +26,6 @@ const FAN_IN: usize = 4;
 /// Rows that a merge copies between two checks of the engine and the disk.
 const ROWS_PER_CHECK: usize = 4_096;
 
-
 struct Lane {
     /// The newest first. The id of a run is its level: the number of merges that its rows have passed.
     runs: Vec<Arc<Run>>,
@@ -42,9 +41,9 @@ struct Tables {
 }
 
 impl Tables {
-    /// The free space that a batch leaves to the log and to flushes.
+    /// The free space that a batch leaves to the log. It is below the floor of `space`, so an admitted deletion fits.
     fn headroom(&self) -> u64 {
-        self.shared.files.options.memtable_bytes / 2
+        self.shared.lock().space.floor / 2
     }
 
     /// Runs `write` with the next free id. The engine does not stop meanwhile, so no file is created after its directory is unlocked.
@@ -147,7 +146,6 @@ impl StagedTables {
         }
         Ok(runs)
     }
-
 }
 
 impl Staged for StagedTables {
@@ -214,10 +212,12 @@ impl Staged for StagedTables {
         if self.too_little.replace(free).is_none() {
             starved.fetch_add(1, Relaxed);
         }
+        self.tables.shared.lock().space.wants_release = true;
+        files.signal.notify();
     }
 
     fn has_more_space(&self) -> bool {
-        let lacks = |free| (self.tables.shared.files).lacks(free + self.tables.headroom() / 4);
+        let lacks = |free| (self.tables.shared.files).lacks(free + self.tables.headroom());
         !self.too_little.is_some_and(lacks)
     }
 

@@ -190,7 +190,7 @@ fn select(
     bytes_max: usize,
     wanted: &mut dyn FnMut(&Bytes) -> bool,
 ) -> Result<Excerpt, EngineError> {
-let _bulk = BulkRead::start();
+    let _bulk = BulkRead::start();
     let (keys, snapshot) = (opened.keys, &opened.snapshot);
     // The last part that starts at or before the position, if there are parts.
     let mut start = keys.revision(revision);

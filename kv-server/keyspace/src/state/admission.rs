@@ -162,7 +162,7 @@ impl Store {
             has_many || count > FEW_KEYS || (count > 0 && self.engine().out_of_space());
         // No key costs more than three times the bytes that it counts in the store.
         is_measured
-            && (self.engine().room_for_deletes()).is_some_and(|room| room / 3 < self.bytes())
+            && (self.engine().room_for_deletes()).is_some_and(|room| room / 4 < self.bytes())
     }
 
     /// Reads the keys that a command deletes, and claims the disk space that this takes.
@@ -171,7 +171,8 @@ impl Store {
     /// [`Error::Full`] if the disk lacks that space, and the engine's errors.
     pub fn claim_space(&self, op: &Op) -> Result<SpaceClaim, Error> {
         let opened = self.open().map_err(Fail::Engine)?;
-        let room = self.engine().room_for_deletes().unwrap_or(u64::MAX);
+        // The log may take a quarter of the free space for its next segment meanwhile.
+        let room = self.engine().room_for_deletes().unwrap_or(u64::MAX) / 4 * 3;
         let mut targets = Vec::new();
         visit_targets(op, &mut |target| targets.push(target));
         let mut claim = SpaceClaim {

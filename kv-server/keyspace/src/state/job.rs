@@ -52,7 +52,7 @@ pub(super) fn run<T>(
     is_cancelled: Arc<AtomicBool>,
     work: &Work<T>,
 ) -> Outcome<T> {
-let _bulk = BulkRead::start();
+    let _bulk = BulkRead::start();
     let is_retry = staged.is_some();
     let mut spill = Spill {
         staged: staged.or_else(|| engine.stage()).map(RefCell::new),

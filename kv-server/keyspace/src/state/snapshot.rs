@@ -98,7 +98,7 @@ impl<'a> Pairs<'a> {
     /// Writes the revision table, with the parts of each large revision as one record. Parts of more than 4 GiB in all stay as they are; no
     /// release that lacks parts can have such a revision.
     pub(crate) fn add_revisions(&mut self, read: &dyn Read, keys: Keys) -> io::Result<()> {
-let _bulk = BulkRead::start();
+        let _bulk = BulkRead::start();
         let mut is_joining = false;
         for pair in read.scan(&keys.first(REVISION), &keys.end(REVISION)) {
             let (key, record) = pair.map_err(io::Error::other)?;

@@ -347,7 +347,7 @@ pub const RULES: &[Rule] = &[
         grades: &[critical("NOSPACE or CORRUPT is raised", SO, Hold::AT_ONCE)],
         what: "the alarm {subject} is raised",
         effect: "{detail}",
-        advice: "for NOSPACE, free disk space, or compact and then delete keys. A CORRUPT member is repaired automatically if other \
+        advice: "for NOSPACE, free disk space, or delete keys and then compact. A CORRUPT member is repaired automatically if other \
                  members have its data. For CORRUPT of the cluster, choose the correct data as docs/manual/recover.md describes. Then run \
                  `etcdctl alarm disarm`, against the default keyspace if the alarm is a Consul datacenter's. To see the alarms",
         command: "etcdctl alarm list",

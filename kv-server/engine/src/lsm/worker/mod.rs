@@ -277,7 +277,7 @@ impl Worker {
                 state.space.small_reserve(),
             )
         };
-        if !is_needed {
+        if !is_needed && self.shared.starved.load(Ordering::Relaxed) == 0 {
             self.reserve.keep(bytes, small_bytes);
         }
         self.report_space();

@@ -7,8 +7,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from checks import Failed, expect, wait_for
-from hosts import Host, Network
+from checks import Failed, wait_for
+from hosts import Host, Network, supervised
 
 HTTP_PORT = 8500
 # The servers mark an agent as failed after this many seconds without a heartbeat.
@@ -81,18 +81,7 @@ class Datacenter:
 
 @contextmanager
 def datacenter(work: Path) -> Iterator[Datacenter]:
-    """Fails if a program has panicked or exited by the end, and prints all logs after any failure."""
-    network = Network(work)
-    try:
+    with supervised(work) as network:
         dc = Datacenter(network)
         dc.wait_for_servers()
         yield dc
-        for program in network.programs():
-            expect(f"exit status of {program.name}", program.process and program.process.poll(), None)
-            expect(f"a panic in the log of {program.name}", "panicked" in program.log.read_text(errors="replace"), False)
-    except Exception:
-        network.print_logs()
-        raise
-    finally:
-        for program in network.programs():
-            program.kill()

@@ -9,13 +9,14 @@ import os
 import socket
 import subprocess
 import sys
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, contextmanager
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
-from checks import DEADLINE, Failed
+from checks import DEADLINE, Failed, expect
 
 BRIDGE = "bridge0"
 CLONE_NEWNET = 0x40000000
@@ -147,3 +148,20 @@ class Network:
         for program in self.programs():
             lines = program.log.read_text(errors="replace").splitlines()[-25:]
             print(f"-- the end of the log of {program.name}", *lines, sep="\n", file=sys.stderr)
+
+
+@contextmanager
+def supervised(work: Path) -> Iterator[Network]:
+    """Fails if a program has panicked or exited by the end, and prints all logs after any failure."""
+    network = Network(work)
+    try:
+        yield network
+        for program in network.programs():
+            expect(f"exit status of {program.name}", program.process and program.process.poll(), None)
+            expect(f"a panic in the log of {program.name}", "panicked" in program.log.read_text(errors="replace"), False)
+    except Exception:
+        network.print_logs()
+        raise
+    finally:
+        for program in network.programs():
+            program.kill()

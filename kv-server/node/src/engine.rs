@@ -296,7 +296,7 @@ mod tests {
             memtable_bytes: 1 << 20,
             ..LsmOptions::default()
         };
-        let engine = open_read_only(data.path(), 64 << 20, options).unwrap();
+        let engine = open_read_only(&RealFs::new(), data.path(), 64 << 20, options).unwrap();
         assert!(!engine.out_of_space());
         assert_eq!(engine.room_for_writes(), None);
     }

@@ -100,6 +100,8 @@ impl Running {
             tasks: Arc::new(InlineTasks),
             outcomes: Arc::new(Outcomes::new(identity.member, boot)),
             memory: crate::NodeOptions::default().shares(),
+large: Arc::default(),
+event_budget: crate::NodeOptions::default().shares().event_budget(),
             ranges: Arc::default(),
             gets: Arc::default(),
             ahead: Arc::new(KeyReaders::always_slow()),

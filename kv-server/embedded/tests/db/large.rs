@@ -22,7 +22,7 @@ fn peak() -> u64 {
 
 fn in_child(test: &str) {
     let dir = tempfile::tempdir().unwrap();
-    print!("{}", run_limited("true", test, dir.path()));
+    eprint!("{}", run_limited("true", test, dir.path()));
 }
 
 /// `FLOTILLA_LARGE_KEYS` overrides the number of keys.

@@ -239,9 +239,9 @@ impl Context {
             match change {
                 None => {}
                 Some(row) if self.isolation() != Isolation::ReadCommitted => {
-                    if mode != Mode::AccessShare
-                        || !Box::pin(self.keeps_keys(table, &keys[position], row)).await?
-                    {
+                    let is_harmless = mode == Mode::AccessShare
+                        && Box::pin(self.keeps_keys(table, &keys[position], row)).await?;
+                    if !is_harmless {
                         return Err(concurrent_update());
                     }
                 }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use flotilla_keyspace::Error as Refusal;
-use flotilla_keyspace::mvcc::{CommandResult, SpaceClaim, Store, check_put, may_put};
+use flotilla_keyspace::mvcc::{CommandResult, Store, check_put};
 use flotilla_keyspace::watch::WatchHub;
 use flotilla_keyspace::{LocalKeyspace, reply};
 use flotilla_node::{
@@ -27,12 +27,10 @@ use tempfile::TempDir;
 use crate::batch::{Batch, operations};
 use crate::cluster::Bound;
 use crate::entry::Entry;
-use crate::health::timed;
 use crate::keys::KeyRange;
 use crate::keyspaces::{Keyspace, Keyspaces};
 use crate::options::{Keep, Options};
 use crate::pending::Pending;
-use crate::room::{PAUSE, PAUSES_MAX};
 use crate::shared::{Failing, Shared, Syncs, is_any_closing};
 use crate::snapshot::{Entries, Snapshot};
 use crate::wait::block_on;
@@ -45,12 +43,6 @@ const LOCK_PAUSE: Duration = Duration::from_millis(10);
 const LOCK_PAUSE_MAX: Duration = Duration::from_millis(500);
 /// The longest wait for a directory that this process is still closing.
 const CLOSE_WAIT: Duration = Duration::from_secs(30);
-/// Bytes that an operation takes on disk beside its command.
-const OPERATION_BYTES: usize = 64;
-/// How often a command is made again because users or roles were changed meanwhile.
-const ROLE_CHANGES_MAX: usize = 16;
-/// A longer put frees its own copy of the value, and keeps that of the log entry for a retry.
-const SHARED_PUT_BYTES: usize = 1 << 20;
 /// Bytes of memory for caches and what waits for the disk, unless told otherwise.
 const MEMORY: u64 = 64 << 20;
 
@@ -633,124 +625,6 @@ impl Db {
         done.map_err(|error| self.shared.explain(error))
     }
 
-    /// A command as the log has it, if it may have so many bytes, and there is room for what it adds. With `may_block` it waits while
-    /// room is being made.
-    fn payload(&self, command: &Command, may_block: bool) -> Result<(Bytes, Option<SpaceClaim>)> {
-        self.shared.check_writable()?;
-        self.keyspace.check_sound()?;
-        let payload = self.keyspace.encode(command);
-        let (bytes, most) = (payload.len(), self.shared.batch_bytes_max);
-        if bytes > most {
-            let text = format!(
-                "the write has {bytes} bytes, at most {most} are allowed: see `Options::batch_bytes_max`"
-            );
-            return Err(Error::new(ErrorKind::TooLarge, text));
-        }
-        let adds = match &command.op {
-            Some(Op::DeleteRange(_) | Op::Compact(_) | Op::LeaseRevoke(_)) => false,
-            Some(Op::Txn(txn)) => may_put(txn),
-            _ => true,
-        };
-        if adds {
-            let bytes = bytes + OPERATION_BYTES;
-            self.keyspace.prepare_room(bytes);
-            if may_block {
-                self.keyspace
-                    .wait_for_room(bytes, &|| self.shared.check())?;
-            }
-            self.keyspace.check(bytes)?;
-        }
-        let claim = match &command.op {
-            Some(op) if self.store().may_lack_space(op) => Some(self.store().claim_space(op)?),
-            _ => None,
-        };
-        Ok((payload, claim))
-    }
-
-    /// Runs a command, on this thread as far as it can be.
-    ///
-    /// It waits while other writes fill the queue, and while a compaction is about to free the disk space that it lacks.
-    pub(crate) fn run(&self, op: Op) -> Result<CommandResult> {
-        let mut command = Command { op: Some(op) };
-        let mut pauses = 0..PAUSES_MAX;
-        let mut pause = || {
-            pauses
-                .next()
-                .map(|_| std::thread::park_timeout(PAUSE))
-                .is_some()
-        };
-        let mut has_waited_for_space = false;
-        loop {
-            match self.try_run(&mut command) {
-                Err(error) if error.kind() == ErrorKind::Busy && pause() => {}
-                Err(error) if error.kind() == ErrorKind::NoSpace && !has_waited_for_space => {
-                    has_waited_for_space = true;
-                    while self.store().is_freeing_space() && pause() {
-                        self.shared.check()?;
-                    }
-                }
-                result => return result,
-            }
-        }
-    }
-
-    fn try_run(&self, command: &mut Command) -> Result<CommandResult> {
-        self.shared.check()?;
-        let keyspace = &self.keyspace;
-        let mut may_retry_for_room = keyspace.makes_room();
-        for _ in 0..ROLE_CHANGES_MAX {
-            let (payload, _claim) = self.payload(command, true)?;
-            if payload.len() > SHARED_PUT_BYTES && matches!(command.op, Some(Op::Put(_))) {
-                *command = prost::Message::decode(payload.clone()).expect("it was just encoded");
-            }
-            let (output, took) = timed(|| keyspace.proposer.propose(keyspace.group, payload));
-            self.shared.puts.observe(took);
-            match output.map_err(|error| self.shared.explain(error))? {
-                // Authentication was enabled, or users were changed, between the look at them and the command. Nothing was done.
-                Err(Refusal::AuthOldRevision | Refusal::UserEmpty) => {}
-                // The NOSPACE alarm was raised after the check of the quota. Nothing was done.
-                Err(Refusal::NoSpace) if may_retry_for_room => may_retry_for_room = false,
-                output => {
-                    keyspace.trim();
-                    return Ok(output?);
-                }
-            }
-        }
-        Err(Refusal::AuthOldRevision.into())
-    }
-
-    /// Runs a transaction. Its revision, or none when a compare did not hold.
-    pub(crate) fn commit(&self, txn: TxnRequest) -> Result<Option<i64>> {
-        let op = Op::Txn(txn);
-        check(&op)?;
-        self.run(op).map(committed)
-    }
-
-    /// As [`Self::commit`], without blocking.
-    pub(crate) fn submit_txn(&self, txn: TxnRequest) -> Result<Pending<Option<i64>>> {
-        self.shared.check()?;
-        let op = Op::Txn(txn);
-        check(&op)?;
-        let payload = self.payload(&Command { op: Some(op) }, false)?;
-        Ok(self.propose(payload, committed))
-    }
-
-    fn propose<T>(
-        &self,
-        (payload, claim): (Bytes, Option<SpaceClaim>),
-        finish: fn(CommandResult) -> T,
-    ) -> Pending<T> {
-        let (sender, answer) = reply::channel();
-        let reply = Box::new(move |output| {
-            drop(claim);
-            sender.send(output);
-        });
-        let keyspace = &self.keyspace;
-        keyspace.handle.propose(keyspace.group, payload, reply);
-        keyspace.trim();
-        Pending::waiting(Arc::clone(&self.shared), answer, finish)
-    }
-
     pub(crate) fn syncs(&self) -> (u64, Duration) {
         let syncs = &self.shared.syncs;
         let longest = syncs.longest_us.load(Ordering::Relaxed);
@@ -768,7 +642,7 @@ fn revisions(keep: Keep) -> i64 {
 }
 
 /// The checks before a command is proposed.
-fn check(op: &Op) -> Result<()> {
+pub(crate) fn check(op: &Op) -> Result<()> {
     use flotilla_keyspace::mvcc;
     match op {
         Op::Put(put) => mvcc::check_put(put)?,
@@ -791,7 +665,7 @@ fn revision(result: CommandResult) -> i64 {
 }
 
 /// The revision of a transaction; none when a compare did not hold.
-fn committed(result: CommandResult) -> Option<i64> {
+pub(crate) fn committed(result: CommandResult) -> Option<i64> {
     match result {
         CommandResult::Txn(response) if response.succeeded => {
             Some(response.header.map_or(0, |header| header.revision))

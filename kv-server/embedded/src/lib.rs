@@ -37,6 +37,7 @@ mod cluster;
 #[cfg(not(feature = "cluster"))]
 #[path = "alone.rs"]
 mod cluster;
+mod commands;
 mod db;
 mod entry;
 mod error;

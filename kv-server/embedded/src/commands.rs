@@ -1,0 +1,146 @@
+//! The write path of a [`Db`]: it admits a command, proposes it, and retries it where that is safe.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use flotilla_keyspace::mvcc::{CommandResult, SpaceClaim, may_put};
+use flotilla_keyspace::{Error as Refusal, reply};
+use flotilla_proto::command::{Command, command::Op};
+use flotilla_proto::etcdserverpb::TxnRequest;
+
+use crate::db::{Db, check, committed};
+use crate::health::timed;
+use crate::pending::Pending;
+use crate::room::{PAUSE, PAUSES_MAX};
+use crate::{Error, ErrorKind, Result};
+
+/// Bytes that an operation takes on disk beside its command.
+const OPERATION_BYTES: usize = 64;
+/// How often a command is made again because users or roles were changed meanwhile.
+const ROLE_CHANGES_MAX: usize = 16;
+/// A longer put frees its own copy of the value, and keeps that of the log entry for a retry.
+const SHARED_PUT_BYTES: usize = 1 << 20;
+
+impl Db {
+    /// A command as the log has it, if it may have so many bytes, and there is room for what it adds. With `may_block` it waits while
+    /// room is being made.
+    pub(crate) fn payload(
+        &self,
+        command: &Command,
+        may_block: bool,
+    ) -> Result<(Bytes, Option<SpaceClaim>)> {
+        self.shared().check_writable()?;
+        self.keyspace_parts().check_sound()?;
+        let payload = self.keyspace_parts().encode(command);
+        let (bytes, most) = (payload.len(), self.shared().batch_bytes_max);
+        if bytes > most {
+            let text = format!(
+                "the write has {bytes} bytes, at most {most} are allowed: see `Options::batch_bytes_max`"
+            );
+            return Err(Error::new(ErrorKind::TooLarge, text));
+        }
+        let adds = match &command.op {
+            Some(Op::DeleteRange(_) | Op::Compact(_) | Op::LeaseRevoke(_)) => false,
+            Some(Op::Txn(txn)) => may_put(txn),
+            _ => true,
+        };
+        if adds {
+            let bytes = bytes + OPERATION_BYTES;
+            self.keyspace_parts().prepare_room(bytes);
+            if may_block {
+                self.keyspace_parts()
+                    .wait_for_room(bytes, &|| self.shared().check())?;
+            }
+            self.keyspace_parts().check(bytes)?;
+        }
+        let claim = match &command.op {
+            Some(op) if self.store().may_lack_space(op) => Some(self.store().claim_space(op)?),
+            _ => None,
+        };
+        Ok((payload, claim))
+    }
+
+    /// Runs a command, on this thread as far as it can be.
+    ///
+    /// It waits while other writes fill the queue, and while a compaction is about to free the disk space that it lacks.
+    pub(crate) fn run(&self, op: Op) -> Result<CommandResult> {
+        let mut command = Command { op: Some(op) };
+        let mut pauses = 0..PAUSES_MAX;
+        let mut pause = || {
+            pauses
+                .next()
+                .map(|_| std::thread::park_timeout(PAUSE))
+                .is_some()
+        };
+        let mut has_waited_for_space = false;
+        loop {
+            match self.try_run(&mut command) {
+                Err(error) if error.kind() == ErrorKind::Busy && pause() => {}
+                Err(error) if error.kind() == ErrorKind::NoSpace && !has_waited_for_space => {
+                    has_waited_for_space = true;
+                    while self.store().is_freeing_space() && pause() {
+                        self.shared().check()?;
+                    }
+                }
+                result => return result,
+            }
+        }
+    }
+
+    fn try_run(&self, command: &mut Command) -> Result<CommandResult> {
+        self.shared().check()?;
+        let keyspace = self.keyspace_parts();
+        let mut may_retry_for_room = keyspace.makes_room();
+        for _ in 0..ROLE_CHANGES_MAX {
+            let (payload, _claim) = self.payload(command, true)?;
+            if payload.len() > SHARED_PUT_BYTES && matches!(command.op, Some(Op::Put(_))) {
+                *command = prost::Message::decode(payload.clone()).expect("it was just encoded");
+            }
+            let (output, took) = timed(|| keyspace.proposer.propose(keyspace.group, payload));
+            self.shared().puts.observe(took);
+            match output.map_err(|error| self.shared().explain(error))? {
+                // Authentication was enabled, or users were changed, between the look at them and the command. Nothing was done.
+                Err(Refusal::AuthOldRevision | Refusal::UserEmpty) => {}
+                // The NOSPACE alarm was raised after the check of the quota. Nothing was done.
+                Err(Refusal::NoSpace) if may_retry_for_room => may_retry_for_room = false,
+                output => {
+                    keyspace.trim();
+                    return Ok(output?);
+                }
+            }
+        }
+        Err(Refusal::AuthOldRevision.into())
+    }
+
+    /// Runs a transaction. Its revision, or none when a compare did not hold.
+    pub(crate) fn commit(&self, txn: TxnRequest) -> Result<Option<i64>> {
+        let op = Op::Txn(txn);
+        check(&op)?;
+        self.run(op).map(committed)
+    }
+
+    /// As [`Self::commit`], without blocking.
+    pub(crate) fn submit_txn(&self, txn: TxnRequest) -> Result<Pending<Option<i64>>> {
+        self.shared().check()?;
+        let op = Op::Txn(txn);
+        check(&op)?;
+        let payload = self.payload(&Command { op: Some(op) }, false)?;
+        Ok(self.propose(payload, committed))
+    }
+
+    pub(crate) fn propose<T>(
+        &self,
+        (payload, claim): (Bytes, Option<SpaceClaim>),
+        finish: fn(CommandResult) -> T,
+    ) -> Pending<T> {
+        let (sender, answer) = reply::channel();
+        let reply = Box::new(move |output| {
+            drop(claim);
+            sender.send(output);
+        });
+        let keyspace = self.keyspace_parts();
+        keyspace.handle.propose(keyspace.group, payload, reply);
+        keyspace.trim();
+        Pending::waiting(Arc::clone(self.shared()), answer, finish)
+    }
+}

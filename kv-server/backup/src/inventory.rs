@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Instant;
 
-use crate::archive::{Archive, Sizes, Stored, Tip, number_in};
+use crate::archive::{ALL, Archive, MOMENTS, Sizes, Stored, Tip, number_in};
 use crate::error::unless_damaged;
 use crate::pb::{Moment, Object, Span};
 use crate::plan::{Part, Plan};
@@ -200,11 +200,18 @@ pub(crate) fn resume(
             }
         }
         (readable, damage) => {
-            let unknown = Moment {
-                first: tip.number,
-                ..Moment::default()
+            let mut moment = match readable {
+                Some(head) => head.moment,
+                None => {
+                    // The writer removes everything before `first`, and read errors may be temporary.
+                    let names = archive.list(MOMENTS, ALL)?;
+                    let lowest = names.iter().find_map(|name| number_in(name));
+                    Moment {
+                        first: lowest.unwrap_or(1).max(1),
+                        ..Moment::default()
+                    }
+                }
             };
-            let mut moment = readable.map_or(unknown, |head| head.moment);
             moment.number = tip.number;
             (
                 Stored {

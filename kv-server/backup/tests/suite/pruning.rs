@@ -87,3 +87,16 @@ fn prune_with_any_failed_call_keeps_the_retained_moments_and_can_be_run_again() 
         }
     }
 }
+
+#[test]
+fn save_that_can_read_no_moment_removes_nothing() {
+    let (member, memory) = four_bases();
+    let (copy, archive) = memory.copy();
+    for content in copy.objects.lock().unwrap().values_mut() {
+        content.clear();
+    }
+    member.save(&archive);
+    let left = copy.all();
+    assert!(memory.all().keys().all(|name| left.contains_key(name)));
+    assert_eq!(listed(&archive), [5]);
+}

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use crate::archive::{Archive, Start, Stored};
+use crate::archive::{ALL, Archive, MOMENTS, Start, Stored, padded};
 use crate::error::unless_damaged;
 use crate::pb::Span;
 use crate::plan::Plan;
@@ -78,6 +78,11 @@ pub fn prune(archive: &Archive, keep: Keep, observer: Observer<'_>) -> Result<us
         Keep::From(number) => archive.readable_up_to(head, number)?,
     };
     let Some(mut oldest) = oldest.filter(|oldest| oldest.needs_from() > head.first) else {
+        // Earlier moments are left from an interrupted prune, unless the head belongs to another archive.
+        let earlier = archive.list(MOMENTS, ALL.start..&padded(head.first))?;
+        if !earlier.is_empty() {
+            newest_intact(archive, head, observer)?;
+        }
         return archive.remove_before(head.first);
     };
     let intact = newest_intact(archive, head, observer)?;

@@ -100,3 +100,17 @@ fn save_that_can_read_no_moment_removes_nothing() {
     assert!(memory.all().keys().all(|name| left.contains_key(name)));
     assert_eq!(listed(&archive), [5]);
 }
+
+#[test]
+fn repeated_prune_removes_nothing_if_the_retained_moments_are_damaged() {
+    let (_member, memory) = four_bases();
+    let (copy, archive) = memory.copy();
+    prune(&archive, Keep::From(4), &|_| ()).unwrap();
+    // The start is recorded, nothing is removed yet, and the newest base is lost.
+    let (mut objects, lost) = (copy.all(), format!("data/{:020}", 4));
+    objects.extend(memory.all());
+    objects.retain(|name, _| !name.starts_with(&lost));
+    copy.objects.lock().unwrap().clone_from(&objects);
+    prune(&archive, Keep::From(4), &|_| ()).unwrap_err();
+    assert_eq!(copy.all(), objects);
+}

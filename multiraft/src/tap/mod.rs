@@ -273,6 +273,10 @@ impl Outbox for TappedOutbox {
             self.outbox.send_snapshot(transfer);
         }
     }
+
+    fn is_better_connected(&self, member: NodeId) -> bool {
+        self.outbox.is_better_connected(member)
+    }
 }
 
 struct TappedInbound {

@@ -23,6 +23,8 @@ const PENALTY: u32 = 70;
 /// A greater penalty makes a link lossy, so two incidents never do.
 const LOSSY_ABOVE: u32 = 2 * PENALTY;
 const PENALTY_MAX: u32 = 150;
+/// Three stalls within this many rounds make a link lossy too. TCP repairs most losses quickly, so an idle link rarely stalls.
+const STALL_WINDOW: u32 = 300;
 /// After an outage a link stays lossy for twice its length, up to this many rounds.
 const PROBATION_MAX: u32 = 50;
 
@@ -35,6 +37,8 @@ pub(super) struct Monitor {
     /// The rounds since the last direct frame, and since the last relayed one.
     quiet: u32,
     relayed_quiet: u32,
+    /// The rounds since the last two stalls, the newer one first.
+    stall_ages: [u32; 2],
     penalty: u32,
     is_lossy: bool,
 }
@@ -46,6 +50,7 @@ impl Default for Monitor {
             beats: None,
             quiet: u32::MAX,
             relayed_quiet: u32::MAX,
+            stall_ages: [u32::MAX; 2],
             penalty: 0,
             is_lossy: false,
         }
@@ -65,6 +70,7 @@ impl Monitor {
         // A restart breaks connections, and the link is not to blame.
         if std::mem::replace(&mut self.epoch, epoch) != epoch {
             self.penalty = 0;
+            self.stall_ages = [u32::MAX; 2];
         }
     }
 
@@ -86,8 +92,13 @@ impl Monitor {
     }
 
     pub(super) fn tick(&mut self) {
+        self.stall_ages = self.stall_ages.map(|age| age.saturating_add(1));
         if let Some(beats) = self.beats.take() {
             if self.quiet >= STALL_ROUNDS && beats > STALL_ROUNDS {
+                if self.stall_ages[1] <= STALL_WINDOW {
+                    self.penalty = PENALTY_MAX;
+                }
+                self.stall_ages = [0, self.stall_ages[0]];
                 self.penalize();
             }
             self.quiet = 0;

@@ -162,6 +162,19 @@ fn link_that_keeps_stalling_is_avoided_until_it_recovers() {
 }
 
 #[test]
+fn rare_stalls_are_reported_only_within_their_window() {
+    for (pause, reported) in [(100, 1), (200, 0)] {
+        let mut mesh = Mesh::new(3);
+        for _ in 0..3 {
+            mesh.run(pause);
+            mesh.stall(&[(0, 1)], 1);
+        }
+        mesh.run(REPORT_ROUNDS);
+        assert_eq!(mesh.reported(2).len(), reported);
+    }
+}
+
+#[test]
 fn link_that_is_busy_with_large_frames_is_not_lossy() {
     let mut mesh = Mesh::new(3);
     mesh.frame_bytes = 1 << 20;

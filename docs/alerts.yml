@@ -136,6 +136,13 @@ groups:
         annotations:
           summary: An alarm is raised
           description: "NOSPACE or CORRUPT is raised. Run `flotilla status` for details and advice."
+      - alert: FlotillaLinkBroken
+        expr: max without (instance) (flotilla_alert_active{alert="link-broken", level="warning"}) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: A link between members is broken
+          description: "the link between two running members has been down, or has kept stalling, for 3 s. Run `flotilla status` for details and advice."
       - alert: FlotillaMemberBehind
         expr: max without (instance) (flotilla_alert_active{alert="member-behind", level="warning"}) > 0
         labels:

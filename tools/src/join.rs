@@ -245,6 +245,9 @@ enum Obstacle {
 impl From<Status> for Obstacle {
     fn from(status: Status) -> Self {
         let error = status.message();
+        if error.contains("access control is on") {
+            return Self::Permanent(format!("{error}; --join logs in with FLOTILLA_USER"));
+        }
         if status.code() == Code::PermissionDenied || error.ends_with("user name is empty") {
             return Self::Permanent(format!(
                 "{error}: the cluster has authentication enabled; set FLOTILLA_USER=root:PASSWORD, or {ADD_ELSEWHERE}"

@@ -29,6 +29,9 @@ pub(crate) const ALIAS: &str = "/v1/flotilla/agent/alias";
 /// Resolves a DNS query.
 pub(crate) const DNS: &str = "/v1/flotilla/agent/dns";
 
+/// The header of a forwarded write whose caller has sent no token, so that any token in it is the agent's default one.
+pub(crate) const ANONYMOUS: &str = "x-flotilla-anonymous";
+
 /// The text of the status 421 for a request whose [`Identity::cluster`] is not the server's.
 pub(crate) const OTHER_CLUSTER: &str = "flotilla: this server belongs to another cluster";
 

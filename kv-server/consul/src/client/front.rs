@@ -124,6 +124,9 @@ impl Front {
         }
         let path = parts.uri.path();
         let is_read = [Method::GET, Method::HEAD, Method::OPTIONS].contains(&parts.method);
+        if token.is_empty() && !is_read {
+            headers.insert(protocol::ANONYMOUS, http::HeaderValue::from_static("1"));
+        }
         let is_long = path == "/v1/snapshot" || received.size_hint().lower() > BUFFERED_MAX as u64;
         let body = match is_long && !is_read {
             true => Content::Stream(received.boxed_unsync()),

@@ -173,8 +173,9 @@ pub(super) fn is_credential<K: ConsulKeyspace>(server: &Consul<K>, secret: &str)
 
 /// Refuses a caller who may not change the members. The handler has checked the ACL rule of its route.
 pub(crate) fn permit<K: ConsulKeyspace>(call: &Call<K>) -> Result<Permit, Failure> {
-    // The server's default token is not the caller's.
+    // The default token of the server or of a client agent is not the caller's.
     let credential = match secret(&call.headers, &call.parameters) {
+        _ if call.headers.contains_key(crate::protocol::ANONYMOUS) => Credential::Anonymous,
         Some(secret) if is_credential(&call.server, &secret) => Credential::Token,
         _ if call.is_certified => Credential::ClientCertificate,
         _ => Credential::Anonymous,

@@ -51,6 +51,25 @@ fn forge(port: u16, request: &str, [node, id, token]: [&str; 3], body: &Value) -
 }
 
 #[test]
+fn default_token_of_an_agent_does_not_change_the_members() {
+    let server = protected();
+    let a = with_token("a", &server, OF_A);
+    let _agent = a.start();
+    a.put("token/default?token=rescue", json!({"Token": "root"}));
+    assert_eq!(ask(a.port, "PUT", "/v1/kv/a", "1").0, 200);
+    for (method, path) in [
+        ("DELETE", "/v1/operator/raft/peer?id=1"),
+        ("PUT", "/v1/agent/force-leave/other?prune"),
+    ] {
+        let (status, text) = ask(a.port, method, path, "");
+        assert_eq!(status, 403, "{text}");
+        // No such member exists.
+        let (status, text) = ask(a.port, method, &format!("{path}&token=root"), "");
+        assert_eq!(status, 500, "{text}");
+    }
+}
+
+#[test]
 fn agent_acts_only_for_its_own_node_and_clients_cannot_forge_its_header() {
     let server = protected();
     let (a, b) = (

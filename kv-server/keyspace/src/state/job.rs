@@ -81,6 +81,9 @@ pub(super) fn run<T>(
             Ok((result, Ready::Staged(staged)))
         }
         (Ok((result, changes)), _) => Ok((result, Ready::Memory(changes))),
+        (Err(error), _) if !matches!(error.trouble(), Trouble::Full | Trouble::Passing) => {
+            Err((error, None))
+        }
         (Err(error), mut staged) => {
             staged.iter_mut().for_each(|staged| staged.wait_for_space());
             Err((error, staged))

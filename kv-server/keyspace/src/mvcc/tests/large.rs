@@ -279,11 +279,17 @@ impl Case {
             (before, tables),
             "{name}"
         );
+        let large = member.rig.machine.applied().index.next();
         member.fs.set_capacity(None);
         outputs.extend(member.drive(&entries));
         assert_eq!(outputs, applied(&mut reference, &entries), "{name}");
         assert_eq!(hash(&member.rig), hash(&reference), "{name}");
         assert!(!member.engine.out_of_space(), "{name}");
+
+        // A replay could lack space, so the command is durable before it has an output.
+        let (mut member, _, _) = self.start(TINY);
+        applied(&mut member.rig, &entries);
+        assert!(member.rig.machine.durable_index() >= large, "{name}");
     }
 }
 

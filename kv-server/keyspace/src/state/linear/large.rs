@@ -142,7 +142,8 @@ impl LinearMachine {
         if executed.written.has_parts {
             self.large.claim_format()?;
         }
-        self.commit_large(executed, rows, false)
+        // The only member of a group gets here after it has rolled back a slice.
+        self.commit_large(executed, rows, true)
     }
 
     /// Starts the job of a large entry, or commits its result. None while there is no result.

@@ -185,6 +185,13 @@ groups:
         annotations:
           summary: The replicas of a range differ
           description: "a corruption check has found different data in the replicas of a range. Run `flotilla status` for details and advice."
+      - alert: FlotillaTableDamaged
+        expr: max without (instance) (flotilla_alert_active{alert="table-damaged", level="critical"}) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: A table of the storage engine is damaged
+          description: "a read has found damage in a table that is still in use. Run `flotilla status` for details and advice."
       - alert: FlotillaZoneVital
         expr: max without (instance) (flotilla_alert_active{alert="zone-vital", level="warning"}) > 0
         labels:

@@ -6,7 +6,7 @@
 
 use std::net::SocketAddr;
 
-use multiraft::transport::joining::{Candidate, Report};
+use multiraft::transport::joining::{Candidate, Founder, Report};
 
 use super::decision::{Probe, candidates, cluster_of, seen};
 
@@ -51,6 +51,7 @@ pub(super) fn round(
     let mut found = probe(&hints(me, &probes, callers));
     let indirect = hints(me, &[&probes[..], &found].concat(), Vec::new());
     found.extend(probe(&indirect));
+    let agreed = agreement(me, &[&probes[..], &found].concat());
     for (url, report) in found {
         let counts = match &report {
             // Only a listed address may lead to a cluster that this server has not agreed to found.
@@ -58,7 +59,8 @@ pub(super) fn round(
                 !me.agreed.is_empty() && view.cluster == cluster_of(&me.agreed)
             }
             Ok(Report::Candidate(other)) => {
-                let fits = other.expect == me.expect && !is_enough(&probes);
+                let is_wanted = agreed.is_empty() || is_in(&agreed, other);
+                let fits = is_wanted && other.expect == me.expect && !is_enough(&probes);
                 other.datacenter == me.datacenter && (fits || other.knows_cluster)
             }
             Err(_) => false,
@@ -68,6 +70,33 @@ pub(super) fn round(
         }
     }
     probes
+}
+
+fn is_in(founders: &[Founder], server: &Candidate) -> bool {
+    let is_same =
+        |one: &Founder, other: &Founder| one.store == other.store || one.peer_url == other.peer_url;
+    (server.server.iter()).any(|server| founders.iter().any(|one| is_same(one, server)))
+}
+
+/// The founders that this server has agreed to, or else a list with this server that another has agreed to and none of it contradicts.
+/// A server cannot withdraw its agreement, so choosing other founders after a lost probe could block all of them.
+fn agreement(me: &Candidate, probes: &[Probe]) -> Vec<Founder> {
+    if !me.agreed.is_empty() {
+        return me.agreed.clone();
+    }
+    let bound = || {
+        candidates(probes)
+            .map(|(_, other)| other)
+            .filter(|other| !other.agreed.is_empty())
+    };
+    let is_possible = |list: &&Vec<Founder>| {
+        is_in(list, me) && bound().all(|other| other.agreed == **list || !is_in(list, other))
+    };
+    bound()
+        .map(|other| &other.agreed)
+        .find(is_possible)
+        .cloned()
+        .unwrap_or_default()
 }
 
 /// The URLs of servers that this round has not probed yet, in the order in which they become founders.
@@ -92,7 +121,6 @@ mod tests {
     use std::collections::BTreeSet;
 
     use multiraft::transport::ClusterView;
-    use multiraft::transport::joining::Founder;
     use raft_log::vfs::sim::Rng;
 
     use super::super::advance;

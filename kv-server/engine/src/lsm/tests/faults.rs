@@ -529,7 +529,7 @@ fn flush_without_room_for_its_whole_memtable_keeps_the_checkpoints() {
         .unwrap();
     let expected = contents(&*engine.snapshot()).unwrap();
     keep_failing(&engine);
-    assert!(!engine.out_of_space());
+    assert!(!engine.shared.lock().space.is_blocked);
     for engine in [&engine, &after_power_loss(&fs)] {
         assert_eq!(engine.durable_index(GROUP), Index(2));
         assert_eq!(contents(&*engine.snapshot()).unwrap(), expected);

@@ -51,7 +51,7 @@ pub struct Function {
 
 /// In the order of their oids.
 pub static FUNCTIONS: LazyLock<Vec<Function>> = LazyLock::new(|| {
-    parse(include_str!("functions.txt"), |mut row| {
+    parse(include_str!("catalogs/functions.txt"), |mut row| {
         let (oid, name, flags) = (row.number(), row.word(), row.word());
         Function {
             oid,
@@ -97,7 +97,7 @@ pub struct Operator {
 }
 
 pub static OPERATORS: LazyLock<Vec<Operator>> = LazyLock::new(|| {
-    parse(include_str!("operators.txt"), |mut row| Operator {
+    parse(include_str!("catalogs/operators.txt"), |mut row| Operator {
         oid: row.number(),
         name: row.word(),
         operands: match (row.ty(), row.ty()) {
@@ -122,7 +122,7 @@ pub struct Cast {
 }
 
 pub static CASTS: LazyLock<Vec<Cast>> = LazyLock::new(|| {
-    parse(include_str!("casts.txt"), |mut row| Cast {
+    parse(include_str!("catalogs/casts.txt"), |mut row| Cast {
         oid: row.number(),
         from: row.ty(),
         to: row.ty(),
@@ -143,7 +143,7 @@ pub struct DataType {
 }
 
 pub static TYPES: LazyLock<Vec<DataType>> = LazyLock::new(|| {
-    parse(include_str!("types.txt"), |mut row| DataType {
+    parse(include_str!("catalogs/types.txt"), |mut row| DataType {
         ty: row.ty(),
         name: row.word(),
         alignment: row.word(),
@@ -167,13 +167,15 @@ pub(crate) fn has_type(name: &str) -> bool {
 
 pub fn has_setting(name: &str) -> bool {
     const UNLISTED: [&str; 4] = ["seed", "sort_mem", "ssl_renegotiation_limit", "vacuum_mem"];
-    let mut names = include_str!("settings.txt").lines().chain(UNLISTED);
+    let mut names = include_str!("catalogs/settings.txt")
+        .lines()
+        .chain(UNLISTED);
     names.any(|known| known.eq_ignore_ascii_case(name))
 }
 
 /// The name is qualified unless its schema is `pg_catalog`.
 pub fn has_relation(name: &str) -> bool {
-    include_str!("relations.txt")
+    include_str!("catalogs/relations.txt")
         .lines()
         .any(|known| known == name)
 }

@@ -155,6 +155,7 @@ fn start_and_serve(
     let manager = Manager::from_env();
     manager.starting();
     let mut signals = Signals::new(manager.is_there() || hangup == Hangup::Reloads)?;
+    config::volume::refuse_outer_directory(&config.data_dir).map_err(Failure::Usage)?;
     let listeners = files.bind(&config.listen_client, "--listen-client-urls")?;
     let http = files.bind(&config.listen_http, "--listen-client-http-urls")?;
     let keyspaces = config.keyspaces.iter();

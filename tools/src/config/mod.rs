@@ -16,7 +16,7 @@ mod options;
 mod reader;
 mod shorthand;
 mod tls;
-mod volume;
+pub(crate) mod volume;
 mod yaml;
 
 use std::ffi::OsString;

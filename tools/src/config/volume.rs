@@ -14,20 +14,27 @@ fn has_data(dir: &Path) -> bool {
     has("RESTORING") || has("IDENTITY") && (has("log") || has("PEERS"))
 }
 
+/// Refuses a data directory that has no data itself, but holds one that has.
+pub(crate) fn refuse_outer_directory(dir: &Path) -> Result<(), String> {
+    let nested = dir.join(NESTED);
+    if has_data(&nested) && !has_data(dir) {
+        return Err(format!(
+            "--data-dir: {} has no data, but {} has; name that directory, or move it away",
+            dir.display(),
+            nested.display()
+        ));
+    }
+    Ok(())
+}
+
 /// Makes the working directory the default data directory if it has data, and refuses settings that would pass over data.
 pub(super) fn locate(settings: &mut Settings) -> Result<(), String> {
     let setting = settings.get("data-dir");
     let dir = Path::new(&setting.value);
-    if setting.origin != Origin::Default {
-        let nested = dir.join(NESTED);
-        if !has_data(dir) && has_data(&nested) {
-            return Err(format!(
-                "--data-dir: {} has no data, but {} has; name that directory, or move it away",
-                dir.display(),
-                nested.display()
-            ));
-        }
-    } else if has_data(Path::new(".")) && settings.get("dev").value != "true" {
+    if setting.origin == Origin::Default
+        && has_data(Path::new("."))
+        && settings.get("dev").value != "true"
+    {
         if has_data(dir) {
             return Err(format!(
                 "both the working directory and {NESTED} in it hold a member's data; choose one with --data-dir or FLOTILLA_DATA_DIR"

@@ -147,7 +147,11 @@ fn check(on: &[Protection], way: &str, open: &str) {
     assert_strangers_are_refused(&setup, [consul, keyspace], way);
 
     let status = cli.ok("status --user root:top");
-    let as_json: Value = serde_json::from_str(&cli.ok("status --json --user root:top")).unwrap();
+    let lines = cli.ok("status --json --user root:top");
+    let as_json: Value = lines
+        .lines()
+        .map(|line| serde_json::from_str::<Value>(line).unwrap())
+        .collect();
     for (name, port) in [
         ("etcd", setup.port),
         ("peer", setup.peer_port),

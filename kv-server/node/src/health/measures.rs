@@ -268,7 +268,7 @@ pub(super) fn alarms(look: &Look<'_>) -> Vec<Measured> {
             let of = of.map_or("the cluster".to_owned(), |id| look.sample.name(id));
             let subject = format!("{alarm} of {of} in the keyspace {}", keyspace.name);
             let effect = match alarm.as_str() {
-                NO_SPACE => "writes that add data are refused, and on a full disk deletions too; reads continue",
+                NO_SPACE => "writes that add data are refused; reads continue",
                 _ => "damaged data is not served",
             };
             Measured::is(subject, true, effect)

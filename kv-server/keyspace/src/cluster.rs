@@ -66,9 +66,9 @@ pub trait Cluster: Send + Sync + 'static {
         None
     }
 
-    /// Whether this member's disk is full, whatever the quota says.
+    /// Whether this member's log has no room for another segment.
     #[doc(hidden)]
-    fn has_full_disk(&self) -> bool {
+    fn has_full_log(&self) -> bool {
         false
     }
 

@@ -288,8 +288,8 @@ impl Cluster for NodeView {
         self.quota.as_ref()?.room()
     }
 
-    fn has_full_disk(&self) -> bool {
-        self.is_disk_full()
+    fn has_full_log(&self) -> bool {
+        self.log.space() == Space::Full
     }
 
     fn backup_read(&self) {

@@ -213,12 +213,12 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
         Err(ApiError::AuthOldRevision)
     }
 
-    /// Whether a login goes through the log. On a full disk a follower might never apply that entry, and a single node keeps the space
+    /// Whether a login goes through the log. With a full log a follower might never apply that entry, and a single node keeps the space
     /// for deletions. Their tokens are then valid only at this member.
     fn logs_tokens(&self) -> bool {
         let group = self.keyspace().status();
         let leads_others = group.leader == Some(group.node) && group.voters.len() > 1;
-        leads_others || !self.cluster.has_full_disk()
+        leads_others || !self.cluster.has_full_log()
     }
 
     /// For what is asked by who has no token yet, or one that counts no more.

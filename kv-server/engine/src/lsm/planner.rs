@@ -242,6 +242,10 @@ impl Planner {
         true
     }
 
+    pub(super) fn avoids_any(&self, runs: &Runs) -> bool {
+        self.mergeable(runs).len() < runs.len()
+    }
+
     fn mergeable<'a>(&self, runs: &'a Runs) -> &'a Runs {
         &runs[..runs.partition_point(|run| run.id >= self.first_mergeable)]
     }

@@ -174,7 +174,10 @@ fn merge_corrects_one_wrong_byte_and_avoids_wider_damage_while_writes_continue()
         }
         engine.request_reclaim().unwrap();
         settle(&engine, Duration::ZERO);
-        assert!(!engine.is_reclaiming().unwrap());
+        assert_eq!(
+            engine.is_reclaiming().ok(),
+            (wrong_bytes == 1).then_some(false)
+        );
         assert!(engine.shared.lock().base.runs.len() <= 2);
         assert_eq!(engine.damage().is_some(), wrong_bytes == 2);
         engine.close().unwrap();

@@ -165,9 +165,14 @@ impl Worker {
             Some(pass) => {
                 reclaims.completed = pass.requests;
                 if !reclaims.is_wanted() {
-                    reclaims.failure = pass
-                        .has_skipped
-                        .then_some("not enough disk space to rewrite the tables");
+                    reclaims.failure = match self.planner.avoids_any(&self.runs) {
+                        true => {
+                            Some("a damaged table cannot be rewritten; see `flotilla log salvage`")
+                        }
+                        false => pass
+                            .has_skipped
+                            .then_some("not enough disk space to rewrite the tables"),
+                    };
                 }
                 drop(state);
                 self.hurry();

@@ -41,7 +41,10 @@ fn cut_link_is_relayed_and_reported_until_it_heals() {
         watched.begins("link-broken", Watched::sample).overall,
         Overall::Degraded
     );
-    assert_eq!(watched.server.monitor().health().may_fail, 0);
+    // The monitor's result may be a second older than the reports of the other members.
+    cluster.wait("health without a spare member", || {
+        watched.server.monitor().health().may_fail == 0
+    });
 
     cluster.net.set(1, 2, None);
     cluster.wait("healthy cluster", || {

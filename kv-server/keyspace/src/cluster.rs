@@ -66,9 +66,9 @@ pub trait Cluster: Send + Sync + 'static {
         None
     }
 
-    /// Whether this member's log has no room for another segment.
+    /// Whether this member's log has no room for another segment, or the disk of the only member is full.
     #[doc(hidden)]
-    fn has_full_log(&self) -> bool {
+    fn lacks_room_for_logins(&self) -> bool {
         false
     }
 

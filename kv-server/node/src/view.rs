@@ -288,8 +288,8 @@ impl Cluster for NodeView {
         self.quota.as_ref()?.room()
     }
 
-    fn has_full_log(&self) -> bool {
-        self.log.space() == Space::Full
+    fn lacks_room_for_logins(&self) -> bool {
+        self.log.space() == Space::Full || (self.engine.out_of_space() && self.members().len() <= 1)
     }
 
     fn backup_read(&self) {

@@ -218,7 +218,7 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
     fn logs_tokens(&self) -> bool {
         let group = self.keyspace().status();
         let leads_others = group.leader == Some(group.node) && group.voters.len() > 1;
-        leads_others || !self.cluster.has_full_log()
+        leads_others || !self.cluster.lacks_room_for_logins()
     }
 
     /// For what is asked by who has no token yet, or one that counts no more.

@@ -44,7 +44,12 @@ fn child_dir() -> Option<std::path::PathBuf> {
 
 /// Runs one test of this program as another process, with its output to be read.
 fn run_child(test: &str, dir: &Path) -> Child {
-    Command::new(std::env::current_exe().unwrap())
+    run_child_from(&std::env::current_exe().unwrap(), test, dir)
+}
+
+/// The same, from this program's file or a copy of it.
+fn run_child_from(program: &Path, test: &str, dir: &Path) -> Child {
+    Command::new(program)
         .args(["--exact", "--nocapture", "--test-threads=1", test])
         .env(CHILD, dir)
         .stdin(Stdio::piped())

@@ -111,13 +111,22 @@ fn idle_costs_nothing() {
         println!("{threads} threads, {allocated} KiB allocated, {resident} KiB resident");
         assert!(threads <= 8, "{threads} threads");
         assert!(allocated <= 2 << 10, "{allocated} KiB");
-        // The rest is code. The kernel maps it in pieces whose size depends on how the page cache holds this program, so the same code
-        // takes 11 to 16 MiB.
+        // The rest is code.
         assert!(resident <= 24 << 10, "{resident} KiB");
         return;
     }
     let dir = tempfile::tempdir().unwrap();
-    let output = super::run_child(TEST, dir.path())
+    // The kernel maps code in pieces whose size depends on how the file was written, so the child runs a copy written page by page.
+    // Another process writes it: a child of another test could inherit our descriptor, and the copy could then not be executed.
+    let copies = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let copy = copies.path().join("db");
+    let copied = std::process::Command::new("sh")
+        .args(["-c", r#"dd if="$0" of="$1" bs=4096 && chmod +x "$1""#])
+        .args([&std::env::current_exe().unwrap(), &copy])
+        .output()
+        .unwrap();
+    assert!(copied.status.success(), "{copied:?}");
+    let output = super::run_child_from(&copy, TEST, dir.path())
         .wait_with_output()
         .unwrap();
     let text = String::from_utf8_lossy(&output.stdout);

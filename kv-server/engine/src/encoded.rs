@@ -25,8 +25,23 @@ impl Encoded {
     /// # Errors
     /// A key or the batch is too long.
     pub fn new(changes: &BTreeMap<Bytes, Change>) -> Result<Self, EngineError> {
-        let mut len = 0;
-        for (key, change) in changes {
+        Self::from_rows(
+            changes
+                .iter()
+                .map(|(key, change)| (&key[..], change.value())),
+        )
+    }
+
+    /// The keys must ascend strictly. A row without a value is a tombstone.
+    ///
+    /// # Errors
+    /// As for [`Self::new`].
+    pub fn from_rows<'a>(
+        sorted: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)> + Clone,
+    ) -> Result<Self, EngineError> {
+        debug_assert!(sorted.clone().is_sorted_by(|a, b| a.0 < b.0));
+        let (mut len, mut rows) = (0, 0);
+        for (key, value) in sorted.clone() {
             if key.len() > KEY_BYTES_MAX {
                 let text = format!(
                     "a key has {} bytes; the limit is {KEY_BYTES_MAX}",
@@ -34,15 +49,15 @@ impl Encoded {
                 );
                 return Err(EngineError::other("write a batch", text));
             }
-            len += HEADER_BYTES + key.len() + change.value().map_or(0, <[u8]>::len);
+            len += HEADER_BYTES + key.len() + value.map_or(0, <[u8]>::len);
+            rows += 1;
         }
         if len > BATCH_BYTES_MAX {
             let text = format!("it has {len} bytes; the limit is {BATCH_BYTES_MAX}");
             return Err(EngineError::other("write a batch", text));
         }
         let mut bytes = Vec::with_capacity(len);
-        for (key, change) in changes {
-            let value = change.value();
+        for (key, value) in sorted {
             bytes.extend_from_slice(&(key.len() as u16).to_le_bytes());
             let value_len = value.map_or(TOMBSTONE, |value| value.len() as u32);
             bytes.extend_from_slice(&value_len.to_le_bytes());
@@ -51,7 +66,7 @@ impl Encoded {
         }
         Ok(Self {
             bytes: bytes.into(),
-            rows: changes.len(),
+            rows,
         })
     }
 

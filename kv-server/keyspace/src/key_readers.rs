@@ -9,7 +9,7 @@
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::sync::{Arc, LazyLock, Mutex, PoisonError, mpsc};
 use std::time::{Duration, Instant};
 
 use crate::Error;
@@ -19,6 +19,11 @@ use crate::scan::ScanPool;
 const THREADS: usize = 16;
 /// Reads that wait for one of them; when there are more, whoever needs one reads itself.
 const QUEUED_MAX: usize = 1_024;
+
+/// The threads that share the lookups of a batch with the applying thread. More than three would be faster than it can use their results.
+static SPARE_CORES: LazyLock<usize> = LazyLock::new(|| {
+    std::thread::available_parallelism().map_or(0, |cores| 3.min(cores.get() - 1))
+});
 
 /// What it costs to hand a read to another thread and its answer back, in nanoseconds.
 const HAND_OFF: u64 = 50_000;
@@ -35,7 +40,7 @@ pub struct KeyReaders {
 }
 
 impl KeyReaders {
-    /// Readers whose threads have this name. They start with the first slow read.
+    /// Readers whose threads have this name. They start with the first slow read or large batch.
     pub fn start(name: &str) -> io::Result<Self> {
         Ok(Self {
             threads: Some(ScanPool::start_named(name, THREADS, QUEUED_MAX)?),
@@ -65,6 +70,20 @@ impl KeyReaders {
     /// Reads a key on this thread.
     pub(crate) fn here<T>(&self, read: impl FnOnce() -> T) -> T {
         self.took.by(1, read)
+    }
+
+    /// Reads so many keys on this thread.
+    pub(crate) fn many_here(&self, keys: usize, read: impl FnOnce()) {
+        self.took.by(keys, read);
+    }
+
+    /// Starts `work` on up to `wanted` other cores. It may run late or never.
+    pub(crate) fn share(&self, wanted: usize, work: impl FnOnce() + Clone + Send + 'static) {
+        if let Some(threads) = self.threads.as_ref().filter(|_| wanted > 0) {
+            for _ in 0..wanted.min(*SPARE_CORES) {
+                threads.try_begin(work.clone());
+            }
+        }
     }
 
     /// Runs a read of so many keys of `view`, here or on another thread.

@@ -22,6 +22,16 @@ pub(crate) enum Mistake {
     DeletionExpiresEarly,
     /// Installed versions count as expiring although they have no header.
     InstalledVersionsExpire,
+    /// A key that was looked up ahead misses the earlier entries of its batch.
+    LookupIgnoresBatch,
+    /// Caches and the hub learn of changed keys only while a watch is open.
+    EventsOnlyForWatchers,
+    /// A prepared batch overwrites the progress that compaction has made since.
+    PreparedUndoesCompaction,
+    /// Many bytes of history cause the compaction of revisions that must stay.
+    BytesCutIntoRevisions,
+    /// A limit in bytes leaves no history for open watches.
+    TrimIgnoresWatches,
     /// A batch that was prepared for other entries is applied.
     StaleBatchApplies,
 }

@@ -79,7 +79,7 @@ pub const TXN_DEPTH_MAX: usize = 32;
 pub fn check_txn(request: &TxnRequest, max_txn_ops: usize) -> Result<(), Error> {
     check_shape(request, max_txn_ops, TXN_DEPTH_MAX)?;
     for branch in [&request.success, &request.failure] {
-        if !has_ascending_keys(branch) {
+        if !has_ascending_keys(branch) && !is_flat_and_disjoint(branch) {
             changes(branch)?;
         }
     }
@@ -97,6 +97,31 @@ fn has_ascending_keys(ops: &[RequestOp]) -> bool {
         };
         std::mem::replace(&mut last, key) < key
     })
+}
+
+/// Whether a branch nests no transaction, and changes no key that it puts a second time. It allocates nothing for each key.
+fn is_flat_and_disjoint(ops: &[RequestOp]) -> bool {
+    let mut puts: Vec<&[u8]> = Vec::new();
+    for op in ops {
+        match &op.request {
+            Some(Request::RequestPut(put)) => puts.push(&put.key),
+            Some(Request::RequestTxn(_)) => return false,
+            _ => {}
+        }
+    }
+    puts.sort_unstable();
+    let deletes_a_put = |op: &RequestOp| {
+        let Some(Request::RequestDeleteRange(delete)) = &op.request else {
+            return false;
+        };
+        let first = puts.get(puts.partition_point(|key| **key < delete.key[..]));
+        first.is_some_and(|key| match &delete.range_end[..] {
+            [] => **key == delete.key[..],
+            [0] => true,
+            end => *key < end,
+        })
+    };
+    puts.is_sorted_by(|a, b| a < b) && !ops.iter().any(deletes_a_put)
 }
 
 fn check_shape(request: &TxnRequest, budget: usize, depth: usize) -> Result<(), Error> {

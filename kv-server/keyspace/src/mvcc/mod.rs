@@ -35,7 +35,11 @@ pub use crate::state::linear::LinearMachine;
 pub use crate::state::log_entry::{call, stamp};
 pub use crate::state::machine::KvStateMachine;
 pub use crate::state::options::KvOptions;
+#[doc(hidden)]
+pub use crate::state::retention::compaction;
 pub use crate::state::state_check::{CheckSink, StateCut};
+#[doc(hidden)]
+pub use crate::state::store::Retention;
 pub use crate::state::store::Store;
 pub use crate::state::survey::Survey;
 pub use crate::state::tables::keyspaces::{

@@ -3,6 +3,7 @@
 
 mod against_etcd;
 mod auth;
+mod batches;
 mod consul;
 mod counts;
 mod entries;
@@ -19,6 +20,7 @@ mod trimming;
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -179,8 +181,9 @@ impl Engine for MapEngine {
     }
 }
 
+/// The published revisions, and whether a watch is open.
 #[derive(Default)]
-struct Heard(Mutex<Vec<Arc<RevisionEvents>>>);
+struct Heard(Mutex<Vec<Arc<RevisionEvents>>>, AtomicBool);
 
 impl EventSink for Heard {
     fn publish(&self, revisions: &[Arc<RevisionEvents>]) {
@@ -188,6 +191,10 @@ impl EventSink for Heard {
     }
 
     fn compacted(&self, _: i64) {}
+
+    fn has_watchers(&self) -> bool {
+        self.1.load(Ordering::Relaxed)
+    }
 }
 
 struct NoLessor;

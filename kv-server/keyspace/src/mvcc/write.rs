@@ -1,15 +1,14 @@
 //! The keys of etcd's clients: how commands change them, with their leases and their history. Used by the state machine only.
 
 use std::cell::OnceCell;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use raft_log::Index;
 
 use super::check::check_txn;
 use super::cost::Cost;
-use super::read::{Fail, Read, View, behind, check_txn_revision, header, lease_keys};
+use super::read::{Fail, View, behind, check_txn_revision, header, lease_keys};
 use super::response::{self, kv_bytes};
 use crate::Error;
 use crate::auth::{Identity, check_op};
@@ -18,16 +17,19 @@ use crate::mvcc::cache::counting::{Counting, Found};
 use crate::mvcc::cache::counts::{Counts, Note};
 use crate::mvcc::cache::range_cache::RangeCache;
 use crate::state::batch::Batch;
-use crate::state::codec::{self, Latest, Meta, PREFIX, Superseded, VERSION_BYTES};
+use crate::state::buffer::RowBuffer;
+use crate::state::codec::{self, LIVE, Latest, Meta, PREFIX, Superseded, VERSION_BYTES};
 use crate::state::expiry::deleted_at;
 use crate::state::live::{self, INLINE_BYTES_MAX, Live};
+use crate::state::lookups::Stored;
+use crate::state::retention::history_bytes;
 use crate::state::revisions::part_key;
 use crate::state::spill::{KEY_COST, Spill};
 use crate::state::store::Store;
 use crate::state::tables::Tables;
 use crate::state::tally::{Counted, Seen};
 use crate::state::types::{CommandResult, Event, EventKind, RevisionEvents};
-use flotilla_engine::{Change, EngineError, expiry};
+use flotilla_engine::{EngineError, expiry};
 use flotilla_proto::command::{Caller, LeaseExpire, LeaseGrant, command::Op};
 use flotilla_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse,
@@ -42,12 +44,13 @@ const DELETED_AT_ONCE: usize = if cfg!(test) { 3 } else { 256 };
 /// A batch that is ready for the engine, and what it did to keys.
 pub(crate) struct Written {
     pub(crate) meta: Meta,
-    pub(crate) changes: BTreeMap<Bytes, Change>,
+    pub(crate) changes: RowBuffer,
     /// Its last command asked for a cut of the state.
     pub(crate) is_cut: bool,
     /// The keys that came into being, or went.
     pub(crate) notes: Vec<Note>,
     pub(crate) revisions: Vec<Arc<RevisionEvents>>,
+    pub(crate) history_bytes: u64,
     /// A revision record is in parts. `notes` and `revisions` then lack events.
     pub(crate) has_parts: bool,
     pub(crate) cost: usize,
@@ -60,8 +63,7 @@ pub(crate) struct Written {
 pub(crate) struct Writer<'a> {
     pub(crate) batch: Batch<'a>,
     pub(crate) tables: &'a mut Tables,
-    /// Where keys and records of the changes are, which the engine copies.
-    room: BytesMut,
+    history_bytes: u64,
     notes: Vec<Note>,
     /// Of the revision in progress.
     events: Vec<Event>,
@@ -88,16 +90,17 @@ pub(crate) struct Writer<'a> {
 impl<'a> Writer<'a> {
     /// Begins with an empty batch; its keys and records will take about `room` bytes.
     pub(crate) fn new(
-        batch: Batch<'a>,
+        mut batch: Batch<'a>,
         tables: &'a mut Tables,
         store: &'a Store,
         room: usize,
     ) -> Self {
+        batch.rows.changes.reserve(room);
         Self {
             applied: batch.meta.index,
             batch,
             tables,
-            room: BytesMut::with_capacity(room),
+            history_bytes: 0,
             notes: Vec::new(),
             events: Vec::new(),
             revisions: Vec::new(),
@@ -124,6 +127,7 @@ impl<'a> Writer<'a> {
             is_cut: self.batch.is_cut,
             notes: self.notes,
             revisions: self.revisions,
+            history_bytes: self.history_bytes,
             compacted: self.compacted,
             has_parts: self.has_parts,
             cost: self.batch.spent.get(),
@@ -173,7 +177,7 @@ impl Writer<'_> {
         if spill.is_due(self.held) {
             self.record_part()?;
             self.held = 0;
-            spill.take(&mut self.batch.rows.changes)?;
+            spill.take(&mut std::mem::take(&mut self.batch.rows.changes).into_map())?;
         }
         Ok(())
     }
@@ -257,7 +261,15 @@ impl Writer<'_> {
         u32::try_from(self.parted as usize + self.events.len()).unwrap_or(u32::MAX)
     }
 
-    fn event(&mut self, kind: EventKind, kv: KeyValue) -> Result<(), EngineError> {
+    fn event(
+        &mut self,
+        kind: EventKind,
+        kv: KeyValue,
+        before: Option<Latest>,
+    ) -> Result<(), EngineError> {
+        let superseded = before.map(Latest::superseded);
+        self.history_bytes += history_bytes(&kv.key, superseded);
+        self.superseded.push(superseded);
         if self.events.is_empty() {
             // Most revisions have one, and many of them are kept for watchers.
             self.events.reserve_exact(1);
@@ -281,7 +293,8 @@ impl Writer<'_> {
             self.batch.meta.revision += 1;
         } else if !self.events.is_empty() {
             self.batch.meta.revision += 1;
-            let events = std::mem::take(&mut self.events);
+            let mut events = std::mem::take(&mut self.events);
+            events.shrink_to_fit();
             self.revisions.push(Arc::new(RevisionEvents {
                 revision: self.batch.meta.revision,
                 events,
@@ -307,8 +320,10 @@ impl Writer<'_> {
         }
         let result = match op {
             Op::Put(request) => self.put(request).map(CommandResult::Put),
-            Op::DeleteRange(request) => self.delete_range(&request).map(CommandResult::DeleteRange),
-            Op::Txn(request) => self.txn(&request).map(CommandResult::Txn),
+            Op::DeleteRange(request) => self
+                .delete_range(request, Stored::Unknown)
+                .map(CommandResult::DeleteRange),
+            Op::Txn(request) => self.txn(request).map(CommandResult::Txn),
             Op::Compact(request) => self.compact(&request).map(CommandResult::Compact),
             Op::LeaseGrant(grant) => self.grant(&grant, index).map(CommandResult::LeaseGrant),
             Op::LeaseRevoke(request) => {
@@ -360,6 +375,10 @@ impl Writer<'_> {
         super::check::check_put(&request)?;
         self.check_lease(&request)?;
         self.check_previous(&request)?;
+        self.put_checked(request, Stored::Unknown)
+    }
+
+    fn put_checked(&mut self, request: PutRequest, stored: Stored) -> Result<PutResponse, Fail> {
         self.counters.add(Seen::Put, 1);
         let PutRequest {
             key,
@@ -370,8 +389,7 @@ impl Writer<'_> {
             ignore_lease,
         } = request;
         let keys = self.batch.rows.keys;
-        let live_key = keys.live_in(&mut self.room, &key);
-        let former = self.batch.get(&live_key)?.map(Live::decode).transpose()?;
+        let former = self.batch.live(&key, stored)?;
         let before = former.as_ref().map(|former| former.latest);
         let mut previous: Option<KeyValue> = None;
         if let Some(former) = former {
@@ -398,15 +416,20 @@ impl Writer<'_> {
             lease,
             bytes: codec::version_bytes(&value),
         };
-        let (sub, room) = (self.sub(), &mut self.room);
+        let (sub, rows) = (self.sub(), &mut self.batch.rows.changes);
         let inline = (value.len() <= INLINE_BYTES_MAX).then_some((sub, &value[..]));
         if inline.is_none() {
-            let at = keys.version_in(room, &key, modified);
-            let record = codec::encode_version(room, latest, sub, &value);
-            self.batch.rows.put(at, record);
+            // With space for the rows that follow, so that they do not double the buffer of a huge value.
+            rows.reserve(value.len() + value.len() / 16);
+            rows.put_with(
+                |out| keys.put_version(out, &key, modified),
+                |out| codec::put_version_record(out, latest, sub, &value),
+            );
         }
-        let record = live::encode(room, latest, inline);
-        self.batch.rows.put(live_key, record);
+        rows.put_with(
+            |out| keys.put_key(out, LIVE, &key),
+            |out| live::put(out, latest, inline),
+        );
         // The quota counts the canonical rows.
         let added = before.map_or(PREFIX + key.len() + Latest::BYTES, |_| 0);
         (self.batch.meta).grow(codec::version_key_bytes(&key) + latest.bytes as usize + added);
@@ -424,8 +447,7 @@ impl Writer<'_> {
             value,
             lease,
         };
-        self.superseded.push(before.map(Latest::superseded));
-        self.event(EventKind::Put, kv)?;
+        self.event(EventKind::Put, kv, before)?;
         Ok(PutResponse {
             header: header(modified),
             prev_kv: previous.filter(|kv| prev_kv && self.respond(std::slice::from_ref(kv))),
@@ -437,16 +459,19 @@ impl Writer<'_> {
         let latest = former.latest;
         let modified = self.next();
         let (keys, sub) = (self.batch.rows.keys, self.sub());
-        let room = &mut self.room;
-        let version_key = keys.version_in(room, &key, modified);
-        if self.batch.meta.expiry.is_some() {
-            room.extend_from_slice(&expiry::header(deleted_at(modified)));
-        }
-        let tombstone = codec::encode_tombstone(room, sub);
-        let live_key = keys.live_in(room, &key);
-        self.batch.meta.grow(version_key.len() + VERSION_BYTES);
-        self.batch.rows.put(version_key, tombstone);
-        self.batch.remove(live_key, Latest::BYTES);
+        let (rows, meta) = (&mut self.batch.rows.changes, &mut self.batch.meta);
+        rows.put_with(
+            |out| keys.put_version(out, &key, modified),
+            |out| {
+                if meta.expiry.is_some() {
+                    out.extend_from_slice(&expiry::header(deleted_at(modified)));
+                }
+                codec::put_tombstone(out, sub);
+            },
+        );
+        rows.delete_with(|out| keys.put_key(out, LIVE, &key));
+        meta.grow(codec::version_key_bytes(&key) + VERSION_BYTES);
+        meta.shrink(PREFIX + key.len() + Latest::BYTES);
         if latest.lease != 0 {
             self.batch.remove(keys.lease_key(latest.lease, &key), 0);
         }
@@ -456,13 +481,27 @@ impl Writer<'_> {
             mod_revision: modified,
             ..KeyValue::default()
         };
-        self.superseded.push(Some(latest.superseded()));
-        self.event(EventKind::Delete, kv)
+        self.event(EventKind::Delete, kv, Some(latest))
     }
 
-    fn delete_range(&mut self, request: &DeleteRangeRequest) -> Result<DeleteRangeResponse, Fail> {
-        super::check::check_delete(request)?;
+    fn delete_range(
+        &mut self,
+        request: DeleteRangeRequest,
+        stored: Stored,
+    ) -> Result<DeleteRangeResponse, Fail> {
+        super::check::check_delete(&request)?;
         self.counters.add(Seen::Delete, 1);
+        if request.range_end.is_empty() && !request.prev_kv {
+            let former = self.batch.live(&request.key, stored)?;
+            if let Some(former) = &former {
+                self.delete(request.key, former)?;
+            }
+            return Ok(DeleteRangeResponse {
+                header: header(self.newest()),
+                deleted: former.is_some().into(),
+                prev_kvs: Vec::new(),
+            });
+        }
         let (mut from, mut deleted, mut prev_kvs) = (request.key.clone(), 0, Vec::new());
         loop {
             let rows = self.view().live_rows(&from, &request.range_end);
@@ -491,13 +530,13 @@ impl Writer<'_> {
         })
     }
 
-    fn txn(&mut self, request: &TxnRequest) -> Result<TxnResponse, Fail> {
-        check_txn(request, usize::MAX)?;
+    fn txn(&mut self, request: TxnRequest) -> Result<TxnResponse, Fail> {
+        check_txn(&request, usize::MAX)?;
         let mut path = Vec::new();
-        plan_txn(&self.view(), request, &mut path)?;
+        plan_txn(&self.view(), &request, &mut path)?;
         // As etcd: all puts first, then all ranges.
-        self.check_puts(request, &mut path.iter().copied())?;
-        self.check_ranges(request, &mut path.iter().copied())?;
+        self.check_puts(&request, &mut path.iter().copied())?;
+        self.check_ranges(&request, &mut path.iter().copied())?;
         self.counters.add(Seen::Txn, 1);
         let mut response = self.run(request, &mut path.iter().copied())?;
         response.header = header(self.newest());
@@ -545,21 +584,26 @@ impl Writer<'_> {
     /// As etcd's: each answer has the revision as it is after its operation, and an inner transaction none.
     fn run(
         &mut self,
-        txn: &TxnRequest,
+        txn: TxnRequest,
         path: &mut impl Iterator<Item = bool>,
     ) -> Result<TxnResponse, Fail> {
         let succeeded = path.next().expect("one decision per transaction");
-        let mut responses = Vec::new();
-        for op in branch(txn, succeeded) {
-            let request = op.request.as_ref().expect("checked with the transaction");
-            let response = match request {
+        let mut ops = if succeeded { txn.success } else { txn.failure }.into_iter();
+        let (mut responses, mut lookups) = (Vec::with_capacity(ops.len()), self.batch.lookups());
+        if self.events.is_empty() && self.batch.spill.is_none() {
+            self.events.reserve_exact(ops.len());
+        }
+        while !ops.as_slice().is_empty() {
+            let stored = lookups.next(&mut ops.as_slice().iter().map(changed_key));
+            let request = ops.next().and_then(|op| op.request);
+            let response = match request.expect("checked with the transaction") {
                 Request::RequestRange(range) => {
                     self.counters.add(Seen::Range, 1);
-                    Response::ResponseRange(self.range(range)?)
+                    Response::ResponseRange(self.range(&range)?)
                 }
-                Request::RequestPut(put) => Response::ResponsePut(self.put(put.clone())?),
+                Request::RequestPut(put) => Response::ResponsePut(self.put_checked(put, stored)?),
                 Request::RequestDeleteRange(delete) => {
-                    Response::ResponseDeleteRange(self.delete_range(delete)?)
+                    Response::ResponseDeleteRange(self.delete_range(delete, stored)?)
                 }
                 Request::RequestTxn(inner) => Response::ResponseTxn(self.run(inner, path)?),
             };
@@ -626,6 +670,17 @@ impl Writer<'_> {
             }
         }
         Ok(())
+    }
+}
+
+/// The one key that an operation changes. None if its response or event has the former value, which would keep other keys' rows in memory.
+fn changed_key(op: &RequestOp) -> Option<&[u8]> {
+    match op.request.as_ref()? {
+        Request::RequestPut(put) if !put.prev_kv && !put.ignore_value => Some(&put.key),
+        Request::RequestDeleteRange(one) if !one.prev_kv && one.range_end.is_empty() => {
+            Some(&one.key)
+        }
+        _ => None,
     }
 }
 

@@ -159,10 +159,24 @@ impl RangeMeta {
 fn numbered(keys: Keys, table: u8, key: &[u8], number: u64) -> Bytes {
     let zeros = key.iter().filter(|byte| **byte == 0).count();
     let mut out = BytesMut::with_capacity(NUMBERED_BYTES + key.len() + zeros);
-    keys.put_prefix(&mut out, table, keys.generation);
-    escape(key, &mut out);
-    out.put_u64(number);
+    put_numbered(&mut out, keys, table, key, number);
     out.freeze()
+}
+
+fn put_numbered(out: &mut BytesMut, keys: Keys, table: u8, key: &[u8], number: u64) {
+    keys.put_prefix(out, table, keys.generation);
+    escape(key, out);
+    out.extend_from_slice(&number.to_be_bytes());
+}
+
+/// Appends [`version`].
+pub(super) fn put_version(out: &mut BytesMut, keys: Keys, key: &[u8], at: Timestamp) {
+    put_numbered(out, keys, RANGE_PAST, key, !at.0);
+}
+
+/// Appends [`written`].
+pub(super) fn put_written(out: &mut BytesMut, keys: Keys, key: &[u8], at: Timestamp) {
+    put_numbered(out, keys, RANGE_WRITTEN, key, at.0);
 }
 
 /// In the table of the past, the newest version of a key at or below a timestamp sorts first from here on.
@@ -197,8 +211,15 @@ pub(super) fn split_written(key: &Bytes) -> Result<(Bytes, Timestamp), EngineErr
 
 /// A version's record.
 pub(super) fn encode_value(value: Option<&[u8]>) -> Bytes {
-    let flag = if value.is_some() { 0 } else { TOMBSTONE };
-    [&[FORMAT, flag], value.unwrap_or_default()].concat().into()
+    let mut out = BytesMut::with_capacity(2 + value.map_or(0, <[u8]>::len));
+    put_value(&mut out, value);
+    out.freeze()
+}
+
+/// Appends that record.
+pub(super) fn put_value(out: &mut BytesMut, value: Option<&[u8]>) {
+    out.extend_from_slice(&[FORMAT, if value.is_some() { 0 } else { TOMBSTONE }]);
+    out.extend_from_slice(value.unwrap_or_default());
 }
 
 /// The value; none for a tombstone.

@@ -12,7 +12,6 @@ use raft_log::Index;
 
 use super::machine::Changes;
 use crate::state::codec::RANGE_LIVE;
-use flotilla_engine::Change;
 
 const GAPS_MAX: usize = 32;
 const DELETED_MAX: usize = 32;
@@ -31,7 +30,7 @@ pub(super) struct Gaps {
     /// The most recently used one is last.
     gaps: Vec<Gap>,
     /// The live rows that were deleted last.
-    deleted: VecDeque<Bytes>,
+    deleted: VecDeque<Vec<u8>>,
     /// The applied index of the newest batch, which may not be visible yet.
     newest: Index,
 }
@@ -40,18 +39,17 @@ impl Gaps {
     /// Takes in a batch before it is visible.
     pub(super) fn apply(&mut self, changes: &Changes, index: Index) {
         self.newest = index;
-        let table = Bytes::from_static(&[RANGE_LIVE])..Bytes::from_static(&[RANGE_LIVE + 1]);
-        let is_put = |(_, change): &(&Bytes, &Change)| matches!(change, Change::Put(_));
-        for (row, _) in changes.range(table).filter(|one| !is_put(one)) {
-            if self.deleted.len() == DELETED_MAX {
-                self.deleted.pop_front();
-            }
-            self.deleted.push_back(row.clone());
+        let live = changes.range(&[RANGE_LIVE], &[RANGE_LIVE + 1]);
+        for (row, _) in live.filter(|(_, record)| record.is_none()) {
+            let oldest = (self.deleted.len() == DELETED_MAX).then(|| self.deleted.pop_front());
+            let mut copy = oldest.flatten().unwrap_or_default();
+            row.clone_into(&mut copy);
+            self.deleted.push_back(copy);
         }
         for gap in &mut self.gaps {
-            let mut within = changes.range::<Bytes, _>(&gap.start..&gap.end);
-            if let Some((row, _)) = within.find(is_put) {
-                gap.end = row.clone();
+            let mut within = changes.range(&gap.start, &gap.end);
+            if let Some((row, _)) = within.find(|(_, record)| record.is_some()) {
+                gap.end = Bytes::copy_from_slice(row);
             }
         }
     }
@@ -69,7 +67,7 @@ impl Gaps {
         }
         let is_continued = |gap: &Gap| (&gap.start..=&gap.end).contains(&start);
         let known = self.gaps.iter().position(is_continued);
-        let is_passed = |row: &Bytes| row >= start && row[..] < *end;
+        let is_passed = |row: &Vec<u8>| row[..] >= start[..] && row[..] < *end;
         let mut gap = match known {
             Some(position) => self.gaps.remove(position),
             None if self.deleted.iter().any(is_passed) => Gap {
@@ -92,6 +90,7 @@ impl Gaps {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use flotilla_engine::Change;
 
     fn row(number: u8) -> Bytes {
         vec![RANGE_LIVE, number].into()
@@ -100,7 +99,7 @@ mod tests {
     #[test]
     fn gap_follows_the_head_of_a_queue_and_never_hides_a_row() {
         let mut gaps = Gaps::default();
-        let batch = |number, change| Changes::from([(row(number), change)]);
+        let batch = |number, change| Changes::from_iter([(row(number), change)]);
         gaps.apply(&batch(3, Change::Delete), Index(1));
         // These scans have passed no deleted row, or may have missed a batch.
         gaps.found(&row(4), &row(9), Index(1));

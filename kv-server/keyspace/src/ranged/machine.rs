@@ -1,6 +1,5 @@
 //! The state machine of a range: the only writer of its state. Driven by the host thread.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::sync::Arc;
@@ -27,27 +26,31 @@ use super::versions::{self, Live, Splitter, Versions};
 use super::{AFTER_SPLIT, MAP_GROUP};
 use crate::key_readers::KeyReaders;
 use crate::mvcc::read::Read as _;
+use crate::state::buffer::RowBuffer;
 use crate::state::codec::{
-    PREFIX, RANGE_LIVE, RANGE_PAST, RANGE_TABLES, RANGE_VERSION, RANGE_WRITTEN, damaged, record,
+    FORMAT, PREFIX, RANGE_LIVE, RANGE_PAST, RANGE_TABLES, RANGE_VERSION, RANGE_WRITTEN, damaged,
 };
 use crate::state::damage;
 use crate::state::install::PAIR_OVERHEAD_BYTES;
 use crate::state::linear::{INSTALL_STEP_BYTES, UPKEEP_PAUSE};
+use crate::state::lookups::{Lookups, Stored};
 use crate::state::snapshot::{Content, Pairs};
 use crate::state::types::{CommandOutput, CommandResult};
 use crate::testing::{Bug, bug};
-use flotilla_engine::{Change, Engine, EngineBatch, EngineError, Snapshot, Trouble};
+use flotilla_engine::{Change, Engine, EngineError, Snapshot, Trouble};
 use flotilla_proto::range::{self as pb, Command, Request, command::Op};
 
 /// Engine keys that one step of upkeep looks at.
 const STEP_KEYS: usize = 256;
 /// A write with fewer keys looks each of them up. A search of its interval may have to pass many tombstones.
 const BULK_KEYS_MIN: usize = if cfg!(test) { 2 } else { 1_024 };
+/// About what the rows of a new key take beside the key and its value.
+const ROW_BYTES: usize = 80;
 
 /// Rows that one step of an erase removes.
 const ERASED_ROWS: usize = if cfg!(test) { 3 } else { 4_000 };
 
-pub(super) type Changes = BTreeMap<Bytes, Change>;
+pub(super) type Changes = RowBuffer;
 
 /// Applies the entries of one range.
 pub struct RangeMachine {
@@ -201,7 +204,8 @@ impl RangeMachine {
         self.meta.standing.undecided = self.attempts.undecided();
         self.store.gaps().apply(&changes, self.meta.index);
         let mark = Some(self.meta.mark(self.group));
-        let write = || self.engine.write(EngineBatch { changes, mark });
+        let rows = changes.encode()?;
+        let write = || self.engine.write_encoded(rows, mark);
         self.store.publish(&self.attempts.parts, write)
     }
 
@@ -237,7 +241,7 @@ impl RangeMachine {
             return Ok(());
         }
         let (changes, mark) = (Changes::new(), Some(right.mark(split.range)));
-        self.engine.write(EngineBatch { changes, mark })
+        changes.write(self.engine.as_ref(), mark)
     }
 
     /// Carries out the entry behind the applied ones. False when it does nothing.
@@ -359,62 +363,18 @@ impl RangeMachine {
         Ok(true)
     }
 
-    /// Adds the versions of a large write in one pass, if they are short values and their interval has no live key. That is the case in loads.
-    fn add_in_bulk(
-        &mut self,
-        at: Timestamp,
-        written: &[pb::Change],
-        changes: &mut Changes,
-    ) -> Result<bool, EngineError> {
+    /// Whether one scan shows that the engine has no live row for any key of a large write. That is the case in loads.
+    fn are_all_new(&self, written: &[pb::Change]) -> Result<bool, EngineError> {
         let [first, .., last] = written else {
             return Ok(false);
         };
-        let keys = self.meta.keys();
-        if written.len() < BULK_KEYS_MIN
-            || at <= self.meta.newest
-            || !written.is_sorted_by(|a, b| a.key < b.key)
-        {
+        if written.len() < BULK_KEYS_MIN || !written.is_sorted_by(|a, b| a.key < b.key) {
             return Ok(false);
         }
+        let (keys, snapshot) = (self.meta.keys(), self.engine.snapshot());
         let from = keys.with_rest(RANGE_LIVE, &first.key);
         let to = keys.with_rest(RANGE_LIVE, &[&last.key, &[0][..]].concat());
-        if changes.range::<Bytes, _>(&from..&to).next().is_some()
-            || self
-                .engine
-                .snapshot()
-                .scan(&from, &to)
-                .next()
-                .transpose()?
-                .is_some()
-        {
-            return Ok(false);
-        }
-        let (mut rows, mut bytes, marker) =
-            (Vec::with_capacity(2 * written.len()), 0, record(0).freeze());
-        for change in written {
-            rows.push((
-                codec::written(keys, &change.key, at),
-                Change::Put(marker.clone()),
-            ));
-        }
-        for pb::Change { key, value } in written {
-            let Some((value, live)) = value
-                .as_deref()
-                .and_then(|value| Some((value, Live::inline(at, value)?)))
-            else {
-                return Ok(false);
-            };
-            bytes += key.len() + 2 + value.len();
-            rows.push((keys.with_rest(RANGE_LIVE, key), live));
-        }
-        self.meta.newest = at;
-        self.meta.written += bytes as u64;
-        let mut rows: Changes = rows.into_iter().collect();
-        match changes.len() < rows.len() {
-            true => changes.append(&mut rows),
-            false => changes.extend(rows),
-        }
-        Ok(true)
+        Ok(snapshot.scan(&from, &to).next().transpose()?.is_none())
     }
 
     fn add_versions(
@@ -423,9 +383,9 @@ impl RangeMachine {
         written: &[pb::Change],
         changes: &mut Changes,
     ) -> Result<(), EngineError> {
-        if self.add_in_bulk(at, written, changes)? {
-            return Ok(());
-        }
+        let are_new = self.are_all_new(written)?;
+        let bytes = |one: &pb::Change| 2 * one.key.len() + one.value.as_ref().map_or(0, Bytes::len);
+        changes.reserve(written.iter().map(bytes).sum::<usize>() + ROW_BYTES * written.len());
         let (engine, keys) = (self.engine.as_ref(), self.meta.keys());
         let mut versions = Versions {
             engine,
@@ -434,20 +394,28 @@ impl RangeMachine {
         };
         let is_late = at <= self.meta.newest;
         self.meta.newest = self.meta.newest.max(at);
-        for pb::Change { key, value } in written {
+        let mut lookups = Lookups::new(engine, &self.readers, keys, RANGE_LIVE);
+        for (nth, pb::Change { key, value }) in written.iter().enumerate() {
             let value = value.as_deref();
             self.meta.written += (key.len() + 2 + value.map_or(0, <[u8]>::len)) as u64;
-            let former = self.readers.here(|| versions.live(key))?;
+            let stored = match are_new {
+                true => Stored::Known(None),
+                false => lookups.next(&mut written[nth..].iter().map(|one| Some(&one.key[..]))),
+            };
+            let former = match stored {
+                Stored::Unknown => self.readers.here(|| versions.live(key, stored))?,
+                Stored::Known(_) => versions.live(key, stored)?,
+            };
             let former = former.as_deref().map(Live::decode).transpose()?;
             let may_be_deleted = || is_late && self.store.deletions().may_have(key, at);
             versions.add((key, at, value), former, may_be_deleted)?;
             if value.is_none() {
                 self.store.deletions().add(key, self.meta.newest);
             }
-            let written = codec::written(keys, key, at);
-            versions
-                .changes
-                .insert(written, Change::Put(record(0).freeze()));
+            versions.changes.put_with(
+                |out| codec::put_written(out, keys, key, at),
+                |out| out.extend_from_slice(&[FORMAT]),
+            );
         }
         Ok(())
     }
@@ -523,13 +491,14 @@ impl Install {
             let key = self.meta.keys().with_rest(table, &rest);
             if table == RANGE_VERSION {
                 self.versions.add(&key, &record, &mut changes)?;
-            } else if changes.insert(key, Change::Put(record)).is_some() {
+            } else if changes.get(&key).is_none() {
+                changes.set((&key, Some(&record)));
+            } else {
                 return Err(damaged("a snapshot contains a duplicate key"));
             }
         };
         if !changes.is_empty() {
-            let mark = None;
-            engine.write(EngineBatch { changes, mark })?;
+            changes.write(engine, None)?;
         }
         Ok(is_over)
     }

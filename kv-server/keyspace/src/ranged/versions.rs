@@ -8,7 +8,7 @@
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
-use bytes::{BufMut, Bytes};
+use bytes::{Bytes, BytesMut};
 use multiraft::ranged::Timestamp;
 
 use super::codec;
@@ -16,13 +16,13 @@ use super::home::Rows;
 use super::machine::Changes;
 use crate::mistakes::{Mistake, is_made};
 use crate::mvcc::read::{Pairs, Read};
-use crate::state::batch::overlay;
 use crate::state::canonical::write_converted;
 use crate::state::codec::{
     Keys, PREFIX, RANGE_LIVE, RANGE_PAST, RANGE_VERSION, are_of_one_key, damaged,
 };
 use crate::state::live::INLINE_BYTES_MAX;
-use flotilla_engine::{Change, Engine, EngineError, Pair, Snapshot};
+use crate::state::lookups::Stored;
+use flotilla_engine::{Engine, EngineError, Pair, Snapshot};
 
 const INLINE: u8 = 0;
 const APART: u8 = 1;
@@ -45,12 +45,6 @@ impl<'a> Live<'a> {
         Self { at, value }
     }
 
-    /// The live row of a value that needs no other row.
-    pub(super) fn inline(at: Timestamp, value: &'a [u8]) -> Option<Change> {
-        let live = Self::of(at, value);
-        live.value.map(|_| live.encode())
-    }
-
     #[inline]
     pub(super) fn decode(record: &'a [u8]) -> Result<Self, EngineError> {
         let (value, at) = match record.split_first_chunk::<9>() {
@@ -62,13 +56,10 @@ impl<'a> Live<'a> {
         Ok(Self { at, value })
     }
 
-    fn encode(self) -> Change {
-        let value = self.value.unwrap_or_default();
-        let mut record = Vec::with_capacity(9 + value.len());
-        record.put_u8(if self.value.is_some() { INLINE } else { APART });
-        record.put_u64_le(self.at.0);
-        record.put_slice(value);
-        Change::Put(record.into())
+    fn put(self, out: &mut BytesMut) {
+        out.extend_from_slice(&[if self.value.is_some() { INLINE } else { APART }]);
+        out.extend_from_slice(&self.at.0.to_le_bytes());
+        out.extend_from_slice(self.value.unwrap_or_default());
     }
 }
 
@@ -80,11 +71,12 @@ pub(super) struct Versions<'a> {
 }
 
 impl Versions<'_> {
-    pub(super) fn live(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        (self.keys).with_key(RANGE_LIVE, key, |row| match self.changes.get(row) {
-            Some(Change::Put(record)) => Ok(Some(record.clone())),
-            Some(Change::Delete) => Ok(None),
-            None => self.engine.get(row),
+    pub(super) fn live(&self, key: &[u8], stored: Stored) -> Result<Option<Bytes>, EngineError> {
+        (self.keys).with_key(RANGE_LIVE, key, |row| {
+            match (self.changes.get(row), stored) {
+                (Some(record), _) | (None, Stored::Known(record)) => Ok(record),
+                (None, Stored::Unknown) => self.engine.get(row),
+            }
         })
     }
 
@@ -93,19 +85,31 @@ impl Versions<'_> {
         let to = codec::version_end(self.keys, key);
         let bounds = (Bound::Included(&from[..]), Bound::Excluded(&to[..]));
         let stored = self.engine.snapshot().range(bounds.0, bounds.1);
-        let first = overlay(self.changes.range::<[u8], _>(bounds), stored).next();
+        let first = self.changes.overlay(&from, &to, stored).next();
         let timed = |(row, record): Pair| Ok((codec::read_version(&row)?.1, record));
         first.transpose()?.map(timed).transpose()
     }
 
-    fn set_past(&mut self, key: &[u8], at: Timestamp, change: Change) {
-        let row = codec::version(self.keys, key, at);
-        self.changes.insert(row, change);
+    /// Without a value the version is a deletion.
+    fn put_past(&mut self, key: &[u8], at: Timestamp, value: Option<&[u8]>) {
+        self.changes.put_with(
+            |out| codec::put_version(out, self.keys, key, at),
+            |out| codec::put_value(out, value),
+        );
     }
 
-    fn set_live(&mut self, key: &[u8], change: Change) {
-        let row = self.keys.with_rest(RANGE_LIVE, key);
-        self.changes.insert(row, change);
+    fn remove_past(&mut self, key: &[u8], at: Timestamp) {
+        self.changes
+            .delete_with(|out| codec::put_version(out, self.keys, key, at));
+    }
+
+    fn set_live(&mut self, key: &[u8], live: Option<Live<'_>>) {
+        let row = |out: &mut BytesMut| self.keys.put_key(out, RANGE_LIVE, key);
+        if let Some(live) = live {
+            self.changes.put_with(row, |out| live.put(out));
+        } else {
+            self.changes.delete_with(row);
+        }
     }
 
     /// Adds a version; timestamps arrive in any order. `former` is the key's live row. `may_be_deleted` is false if the key is known to have
@@ -123,43 +127,42 @@ impl Versions<'_> {
             }
             None => None,
         };
-        let record = || Change::Put(codec::encode_value(value));
         if newest > Some(at) && !is_made(Mistake::LateWriteBecomesLive) {
-            self.set_past(key, at, record());
+            self.put_past(key, at, value);
             return Ok(());
         }
         if let Some((at, value)) = former.and_then(|former| Some((former.at, former.value?))) {
-            self.set_past(key, at, Change::Put(codec::encode_value(Some(value))));
+            self.put_past(key, at, Some(value));
         }
         let live = value.map(|value| Live::of(at, value));
         if live.is_none_or(|live| live.value.is_none()) {
-            self.set_past(key, at, record());
+            self.put_past(key, at, value);
         } else if newest == Some(at) {
-            self.set_past(key, at, Change::Delete);
+            self.remove_past(key, at);
         }
         if live.is_some() || former.is_some() {
-            self.set_live(key, live.map_or(Change::Delete, Live::encode));
+            self.set_live(key, live);
         }
         Ok(())
     }
 
     /// Removes the version of an aborted attempt. The one before it may become the newest again.
     pub(super) fn remove(&mut self, key: &[u8], at: Timestamp) -> Result<(), EngineError> {
-        self.set_past(key, at, Change::Delete);
-        if let Some(record) = self.live(key)? {
+        self.remove_past(key, at);
+        if let Some(record) = self.live(key, Stored::Unknown)? {
             if Live::decode(&record)?.at != at {
                 return Ok(());
             }
-            self.set_live(key, Change::Delete);
+            self.set_live(key, None);
         }
         if let Some((at, record)) = self.newest_past(key)?
             && let Some(value) = codec::decode_value(&record)?
             && !is_made(Mistake::AbortRestoresNothing)
         {
             let live = Live::of(at, value);
-            self.set_live(key, live.encode());
+            self.set_live(key, Some(live));
             if live.value.is_some() {
-                self.set_past(key, at, Change::Delete);
+                self.remove_past(key, at);
             }
         }
         Ok(())
@@ -203,13 +206,13 @@ impl Splitter {
         row.clone_into(&mut self.last);
         if is_newest && let Some(value) = codec::decode_value(record)? {
             let live = Live::of(at, value);
-            changes.insert(in_table(RANGE_LIVE, row, &key), live.encode());
+            let row = in_table(RANGE_LIVE, row, &key);
+            changes.put_with(|out| out.extend_from_slice(&row), |out| live.put(out));
             if live.value.is_some() {
                 return Ok(());
             }
         }
-        let record = Change::Put(Bytes::copy_from_slice(record));
-        changes.insert(in_table(RANGE_PAST, row, &row[PREFIX..]), record);
+        changes.set((&in_table(RANGE_PAST, row, &row[PREFIX..]), Some(record)));
         Ok(())
     }
 
@@ -252,7 +255,7 @@ pub fn convert(engine: &dyn Engine) -> Result<(), EngineError> {
                 None => splitter.insert(Splitter::resume(&snapshot, row)?),
             };
             splitter.add(row, record, &mut changes)?;
-            changes.insert(Bytes::copy_from_slice(row), Change::Delete);
+            changes.set((row, None));
             bytes += row.len() + record.len();
             Ok(match bytes < CONVERTED_BYTES {
                 true => ControlFlow::Continue(()),
@@ -274,6 +277,6 @@ pub fn convert(engine: &dyn Engine) -> Result<(), EngineError> {
             );
         }
         batch += 1;
-        write_converted(engine, changes)?;
+        write_converted(engine, changes.into_map())?;
     }
 }

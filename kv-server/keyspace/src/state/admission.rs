@@ -158,6 +158,12 @@ impl Store {
             count += 1;
             has_many |= !matches!(target, Target::Range(delete) if delete.range_end.is_empty());
         });
+        self.deletes_may_lack_space(count, has_many)
+    }
+
+    /// The same for a number of deletes. `has_many` says that one of them is not of a single key.
+    #[must_use]
+    pub fn deletes_may_lack_space(&self, count: usize, has_many: bool) -> bool {
         let is_measured =
             has_many || count > FEW_KEYS || (count > 0 && self.engine().out_of_space());
         // No key costs more than three times the bytes that it counts in the store.

@@ -4,20 +4,23 @@
 //! an operation of a transaction the ones before it.
 
 use std::cell::{Cell, OnceCell};
-use std::collections::{BTreeMap, btree_map};
+use std::collections::btree_map;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
-use super::codec::{Keys, Meta, version_key_bytes};
+use super::buffer::{RowBuffer, Slot};
+use super::codec::{Keys, LIVE, Meta, put_version_record, version_key_bytes};
 use super::expiry::superseded_at;
 use super::live::Live;
+use super::lookups::{Lookups, Stored};
 use super::spill::{Limits, Spill};
 use crate::key_readers::KeyReaders;
+use crate::mistakes::{Mistake, is_made};
 use crate::mvcc::read::{Pairs, Read};
-use flotilla_engine::expiry::{HEADER_BYTES, header};
-use flotilla_engine::{Change, Engine, EngineBatch, EngineError, Pair, Snapshot};
+use flotilla_engine::expiry::header;
+use flotilla_engine::{Change, Engine, EngineError, Pair, Snapshot};
 
 /// Bytes of superseded versions that a batch holds before it writes them ahead.
 pub(crate) const RETIRED_BYTES_MAX: usize = if cfg!(test) { 200 } else { 4 << 20 };
@@ -25,12 +28,12 @@ pub(crate) const RETIRED_BYTES_MAX: usize = if cfg!(test) { 200 } else { 4 << 20
 /// Rows to be written together.
 pub(crate) struct Rows {
     pub(crate) keys: Keys,
-    pub(crate) changes: BTreeMap<Bytes, Change>,
+    pub(crate) changes: RowBuffer,
 }
 
 impl Rows {
     pub(crate) fn new(keys: Keys) -> Self {
-        let changes = BTreeMap::new();
+        let changes = RowBuffer::new();
         Self { keys, changes }
     }
 
@@ -66,10 +69,9 @@ pub(crate) struct Batch<'a> {
     pub(crate) is_exceeded: Cell<bool>,
     /// The revision before the batch.
     base: i64,
-    /// The keys in `rows` of superseded versions from before the batch, their bytes, and the buffer for both.
-    retired: Vec<Bytes>,
+    /// The superseded versions in `rows` from before the batch, and their bytes.
+    retired: Vec<Slot>,
     retired_bytes: usize,
-    room: BytesMut,
 }
 
 impl<'a> Batch<'a> {
@@ -96,7 +98,6 @@ impl<'a> Batch<'a> {
             is_exceeded: Cell::new(false),
             retired: Vec::new(),
             retired_bytes: 0,
-            room: BytesMut::new(),
         }
     }
 
@@ -123,25 +124,23 @@ impl<'a> Batch<'a> {
     /// Short commands may supersede more values than fit into memory, so versions from before the batch may reach the engine ahead of it. Such a
     /// copy changes no read and no hash while its live row exists.
     pub(crate) fn retire(&mut self, key: &[u8], former: &Live) -> Result<(), EngineError> {
-        if former.inline.is_none() {
+        let Some((sub, value)) = &former.inline else {
             return Ok(());
-        }
-        let (modified, bytes) = (
-            former.latest.modified,
-            version_key_bytes(key) + former.latest.bytes as usize,
+        };
+        let (keys, meta, latest) = (self.rows.keys, &self.meta, former.latest);
+        let slot = self.rows.changes.put_with(
+            |out| keys.put_version(out, key, latest.modified),
+            |out| {
+                if meta.expiry.is_some() {
+                    out.extend_from_slice(&header(superseded_at(meta.revision + 1)));
+                }
+                put_version_record(out, latest, *sub, value);
+            },
         );
-        self.room.reserve(bytes + HEADER_BYTES);
-        let at = self.rows.keys.version_in(&mut self.room, key, modified);
-        if modified <= self.base && self.spill.is_none() {
-            self.retired.push(at.clone());
-            self.retired_bytes += bytes;
+        if latest.modified <= self.base && self.spill.is_none() {
+            self.retired.push(slot);
+            self.retired_bytes += version_key_bytes(key) + latest.bytes as usize;
         }
-        if self.meta.expiry.is_some() {
-            let until = superseded_at(self.meta.revision + 1);
-            self.room.extend_from_slice(&header(until));
-        }
-        let record = former.version_record(&mut self.room);
-        self.rows.put(at, record.expect("its value is inline"));
         if self.retired_bytes < RETIRED_BYTES_MAX {
             return Ok(());
         }
@@ -149,11 +148,41 @@ impl<'a> Batch<'a> {
             let (context, source) = ("prepare a batch".to_owned(), "it is too large".into());
             return Err(EngineError { context, source });
         }
-        let retired = self.retired.drain(..);
-        let changes = retired.filter_map(|at| self.rows.changes.remove_entry(&at));
-        let (changes, mark) = (changes.collect(), None);
+        let ahead = self
+            .rows
+            .changes
+            .extract(&std::mem::take(&mut self.retired));
         (self.retired_bytes, self.snapshot) = (0, OnceCell::new());
-        self.engine.write(EngineBatch { changes, mark })
+        ahead.write(self.engine, None)
+    }
+
+    /// Starts the lookups of many live rows. Those in the engine do not change before the batch ends.
+    pub(crate) fn lookups(&self) -> Lookups<'a> {
+        Lookups::new(self.engine, self.readers, self.rows.keys, LIVE)
+    }
+
+    /// The live row of a user key.
+    pub(crate) fn live(&self, key: &[u8], stored: Stored) -> Result<Option<Live>, EngineError> {
+        let record = match stored {
+            Stored::Known(record) if is_made(Mistake::LookupIgnoresBatch) => record,
+            _ => self
+                .rows
+                .keys
+                .with_live(key, |row| self.get_over(row, stored))?,
+        };
+        record.map(Live::decode).transpose()
+    }
+
+    fn get_over(&self, key: &[u8], stored: Stored) -> Result<Option<Bytes>, EngineError> {
+        if let Some(record) = self.rows.changes.get(key) {
+            return Ok(record);
+        }
+        match (self.spill.map_or(Ok(None), |spill| spill.get(key))?, stored) {
+            (Some(Change::Put(record)), _) => Ok(Some(record)),
+            (Some(Change::Delete), _) => Ok(None),
+            (None, Stored::Known(record)) => Ok(record),
+            (None, Stored::Unknown) => self.readers.here(|| self.engine.get(key)),
+        }
     }
 
     /// Removes a row that counts towards the quota, with so many bytes of a record.
@@ -165,15 +194,7 @@ impl<'a> Batch<'a> {
 
 impl Read for Batch<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        match self.rows.changes.get(key) {
-            Some(Change::Put(value)) => Ok(Some(value.clone())),
-            Some(Change::Delete) => Ok(None),
-            None => match self.spill.map_or(Ok(None), |spill| spill.get(key))? {
-                Some(Change::Put(value)) => Ok(Some(value)),
-                Some(Change::Delete) => Ok(None),
-                None => self.readers.here(|| self.engine.get(key)),
-            },
-        }
+        self.get_over(key, Stored::Unknown)
     }
 
     fn scan(&self, from: &[u8], to: &[u8]) -> Pairs<'_> {
@@ -181,14 +202,30 @@ impl Read for Batch<'_> {
             return Box::new(std::iter::empty());
         }
         let bounds = (Bound::Included(from), Bound::Excluded(to));
-        let over = self.rows.changes.range::<[u8], _>(bounds);
+        let over = &self.rows.changes;
         if let Some(spilled) = self.spill.and_then(|spill| spill.range(from, to)) {
             // One snapshot for the whole command would keep memtables and replaced tables alive.
             let stored = self.engine.snapshot().range(bounds.0, bounds.1);
-            return overlay(over, merge(spilled, stored));
+            return over.overlay(from, to, merge(spilled, stored));
         }
         let snapshot = self.snapshot.get_or_init(|| self.engine.snapshot());
-        overlay(over, snapshot.range(bounds.0, bounds.1))
+        over.overlay(from, to, snapshot.range(bounds.0, bounds.1))
+    }
+}
+
+impl RowBuffer {
+    /// The pairs of an interval with these rows on top of them.
+    pub(crate) fn overlay<'a>(
+        &'a self,
+        from: &[u8],
+        to: &[u8],
+        under: impl Iterator<Item = Result<Pair, EngineError>> + 'a,
+    ) -> Pairs<'a> {
+        let over = self.range(from, to).map(|(key, record)| {
+            let put = record.map(Bytes::copy_from_slice).map(Change::Put);
+            Ok((Bytes::copy_from_slice(key), put.unwrap_or(Change::Delete)))
+        });
+        merge(over, under)
     }
 }
 

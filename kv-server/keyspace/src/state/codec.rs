@@ -221,7 +221,7 @@ impl Keys {
         out.freeze()
     }
 
-    fn put_version(self, out: &mut BytesMut, key: &[u8], revision: i64) {
+    pub(crate) fn put_version(self, out: &mut BytesMut, key: &[u8], revision: i64) {
         self.put_prefix(out, VERSION, self.generation);
         escape(key, out);
         out.put_u64(!(revision.max(0).unsigned_abs()));
@@ -271,20 +271,17 @@ impl Keys {
         read(row)
     }
 
-    /// As [`Keys::live`], in a piece of `room`.
-    pub(crate) fn live_in(self, room: &mut BytesMut, key: &[u8]) -> Bytes {
-        self.plain_in(room, LIVE, key)
+    /// Appends [`Keys::with_rest`].
+    #[inline]
+    pub(crate) fn put_key(self, out: &mut BytesMut, table: u8, key: &[u8]) {
+        self.put_prefix(out, table, self.generation);
+        out.extend_from_slice(key);
     }
 
     /// The key of the canonical table 3, in a piece of `room`.
     pub(crate) fn latest_in(self, room: &mut BytesMut, key: &[u8]) -> Bytes {
-        self.plain_in(room, LATEST, key)
-    }
-
-    fn plain_in(self, room: &mut BytesMut, table: u8, key: &[u8]) -> Bytes {
         room.reserve(PREFIX + key.len());
-        self.put_prefix(room, table, self.generation);
-        room.put_slice(key);
+        self.put_key(room, LATEST, key);
         room.split().freeze()
     }
 
@@ -585,6 +582,12 @@ pub(crate) fn version_bytes(value: &[u8]) -> u32 {
 
 /// In a piece of `room`.
 pub(crate) fn encode_version(room: &mut BytesMut, latest: Latest, sub: u32, value: &[u8]) -> Bytes {
+    put_version_record(room, latest, sub, value);
+    room.split().freeze()
+}
+
+/// Appends that record.
+pub(crate) fn put_version_record(room: &mut BytesMut, latest: Latest, sub: u32, value: &[u8]) {
     room.reserve(VERSION_BYTES + value.len());
     room.put_slice(&[FORMAT, 0]);
     for number in [latest.created, latest.version, latest.lease] {
@@ -592,16 +595,20 @@ pub(crate) fn encode_version(room: &mut BytesMut, latest: Latest, sub: u32, valu
     }
     room.put_u32_le(sub);
     room.put_slice(value);
-    room.split().freeze()
 }
 
 /// In a piece of `room`.
 pub(crate) fn encode_tombstone(room: &mut BytesMut, sub: u32) -> Bytes {
+    put_tombstone(room, sub);
+    room.split().freeze()
+}
+
+/// Appends that record.
+pub(crate) fn put_tombstone(room: &mut BytesMut, sub: u32) {
     room.reserve(VERSION_BYTES);
     room.put_slice(&[FORMAT, TOMBSTONE]);
     room.put_bytes(0, 24);
     room.put_u32_le(sub);
-    room.split().freeze()
 }
 
 /// Tells a tombstone without decoding the rest.

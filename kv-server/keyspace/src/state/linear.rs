@@ -25,6 +25,7 @@ use super::job::Ready;
 use super::log_entry::{Content, Decoded, Proposed};
 use super::options::KvOptions;
 use super::prepared::{Prepared, is_plain};
+use super::retention::Trimmer;
 use super::size;
 use super::snapshot::{Generation, KvCut};
 use super::spill::KEY_COST;
@@ -34,6 +35,7 @@ use super::tables::Tables;
 use super::types::{CommandOutput, CommandResult, Sinks};
 use crate::auth::TokenSink;
 use crate::key_readers::KeyReaders;
+use crate::mistakes::{Mistake, is_made};
 use crate::mvcc::cache::ahead::read_ahead;
 use crate::mvcc::compact::{self, Compactor};
 use crate::mvcc::read::Fail;
@@ -50,10 +52,12 @@ pub(crate) const UPKEEP_PAUSE: u64 = 100;
 /// Bytes of a snapshot that one step of an install writes, about: a few milliseconds.
 pub(crate) const INSTALL_STEP_BYTES: usize = 1 << 20;
 
-/// Room for keys and records is taken in pieces of this size, and less for few entries.
-const ROOM_BYTES_MAX: usize = 64 << 10;
+/// The buffer of a batch starts with at most this size.
+const ROOM_BYTES_MAX: usize = 1 << 20;
 /// What a small put makes beside what it brings.
 const ROOM_BYTES_EACH: usize = 192;
+/// The most removals of a compaction step that has to keep up with writes.
+const COMPACTION_STEP_MAX: usize = 8_192;
 
 /// Applies commands to one linear keyspace.
 pub struct LinearMachine {
@@ -68,6 +72,9 @@ pub struct LinearMachine {
     readers: Arc<KeyReaders>,
     /// The batch of the next entries, while they are not durable yet.
     prepared: Option<Prepared>,
+    trimmer: Trimmer,
+    /// The keys that have changed since the last step of a running compaction. The next step is at least as large.
+    compaction_debt: usize,
     compactor: Option<Compactor>,
     /// What the walks removed of the revision table since its tables were dropped the last time.
     removed_revision_bytes: usize,
@@ -156,6 +163,8 @@ impl LinearMachine {
             checks: None,
             readers: Arc::default(),
             prepared: None,
+            trimmer: Trimmer::default(),
+            compaction_debt: 0,
             compactor: None,
             removed_revision_bytes: 0,
             install: None,
@@ -232,6 +241,8 @@ impl LinearMachine {
         if removed.is_err() {
             compactor.next = next;
             self.meta = meta;
+        } else if let Some(prepared) = &mut self.prepared {
+            prepared.follow_compaction(&meta, &self.meta);
         }
         match removed {
             Ok(true) => self.schedule(),
@@ -249,7 +260,11 @@ impl LinearMachine {
                 None => return Ok(false),
             }
         } else {
-            let (snapshot, least) = (self.engine.snapshot(), self.options.compaction_step.max(1));
+            let debt = std::mem::take(&mut self.compaction_debt).clamp(1, COMPACTION_STEP_MAX);
+            let (snapshot, least) = (
+                self.engine.snapshot(),
+                self.options.compaction_step.max(debt),
+            );
             let mut step = compactor.step(&snapshot, self.keys, least, expiring, None)?;
             let rows = Ready::Memory(std::mem::take(&mut step.changes));
             (step, rows)
@@ -460,7 +475,7 @@ impl LinearMachine {
             }
             let changes = std::mem::take(&mut written.changes);
             let mark = Some(written.meta.mark(self.options.group));
-            (self.engine.write(EngineBatch { changes, mark })).map_err(failed)?;
+            changes.write(self.engine.as_ref(), mark).map_err(failed)?;
             self.commit(written, &forwarded, outputs).map_err(failed)?;
         }
         Ok(cost)
@@ -478,12 +493,20 @@ impl LinearMachine {
             changes: _,
             is_cut,
             notes,
-            revisions,
+            mut revisions,
+            history_bytes,
             has_parts,
             cost: _,
             compacted,
             counted,
         } = written;
+        self.trimmer.added += history_bytes;
+        if self.compactor.is_some() {
+            self.compaction_debt += revisions.iter().map(|one| one.events.len()).sum::<usize>();
+        }
+        if is_made(Mistake::EventsOnlyForWatchers) && !self.audience.sinks.events.has_watchers() {
+            revisions.clear();
+        }
         self.audience.store.counters().add_all(&counted);
         // Where history is kept, compaction gives the space back.
         let shrinks = meta.consul.is_some() && meta.bytes < self.meta.bytes;
@@ -540,7 +563,7 @@ fn decode(entries: &[Entry]) -> Result<Vec<Decoded>, ApplyError> {
 
 /// About what entries take for the keys and records of their changes.
 fn room_bytes(entries: &[Decoded]) -> usize {
-    let bytes = |entry: &Decoded| entry.bytes + ROOM_BYTES_EACH;
+    let bytes = |entry: &Decoded| 3 * entry.bytes + ROOM_BYTES_EACH;
     let bytes = entries.iter().map(bytes).sum::<usize>();
     bytes.min(ROOM_BYTES_MAX)
 }
@@ -651,7 +674,7 @@ impl StateMachine for LinearMachine {
 
     fn prepare(&mut self, entries: &[Entry]) {
         // Upkeep changes the state between entries.
-        let is_quiet = self.compactor.is_none() && self.sweep.is_none() && self.install.is_none();
+        let is_quiet = self.sweep.is_none() && self.install.is_none();
         if is_quiet && self.prepared.is_none() && self.meta.consul.is_none() {
             self.prepared = self.try_prepare(entries);
         }
@@ -668,6 +691,11 @@ impl StateMachine for LinearMachine {
             tick: context.tick - self.large.lease_lag,
         };
         self.audience.sinks.leases.tick(for_leases, proposals);
+        let (store, events) = (&self.audience.store, &*self.audience.sinks.events);
+        proposals.extend(
+            self.trimmer
+                .tick(context.tick, leading.is_some(), store, events),
+        );
         if context.tick < self.upkeep_from || !may_write {
             return;
         }
@@ -707,7 +735,11 @@ impl StateMachine for LinearMachine {
         let lease = lease.map(|at| at.saturating_add(self.large.lease_lag));
         let works = self.compactor.is_some() || self.sweep.is_some();
         let next = works.then_some(self.upkeep_from.max(self.last_tick + 1));
-        lease.into_iter().chain(next).min()
+        let trim = self
+            .trimmer
+            .deadline(&self.audience.store, &*self.audience.sinks.events);
+        let trim = trim.map(|due| due.max(self.last_tick + 1));
+        lease.into_iter().chain(next).chain(trim).min()
     }
 }
 

@@ -100,6 +100,12 @@ fn try_numbers(record: &[u8]) -> Option<(Latest, Option<u32>)> {
 
 /// The record of a version, in a piece of `room`. Without `inline` the caller stores the version in the version table.
 pub(crate) fn encode(room: &mut BytesMut, latest: Latest, inline: Option<(u32, &[u8])>) -> Bytes {
+    put(room, latest, inline);
+    room.split().freeze()
+}
+
+/// Appends that record.
+pub(crate) fn put(room: &mut BytesMut, latest: Latest, inline: Option<(u32, &[u8])>) {
     let apart = (latest.bytes.saturating_sub(VERSION_BYTES as u32), &[][..]);
     let (last, value) = inline.unwrap_or(apart);
     let mut header = [0; HEADER_BYTES_MAX];
@@ -119,7 +125,6 @@ pub(crate) fn encode(room: &mut BytesMut, latest: Latest, inline: Option<(u32, &
     room.reserve(len + value.len());
     room.put_slice(&header[..len]);
     room.put_slice(value);
-    room.split().freeze()
 }
 
 impl Live {

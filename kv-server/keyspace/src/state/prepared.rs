@@ -19,7 +19,7 @@ pub(super) fn is_plain(entry: &Decoded) -> bool {
         entry.content,
         Content::Command(Proposed {
             origin: None,
-            op: Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_),
+            op: Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_) | Op::Compact(_),
             ..
         })
     )
@@ -43,11 +43,26 @@ impl Prepared {
     ) -> Option<Self> {
         Some(Self {
             base: base.clone(),
-            changes: Encoded::new(&std::mem::take(&mut written.changes)).ok()?,
+            changes: std::mem::take(&mut written.changes).encode().ok()?,
             mark: written.meta.mark(group),
             written,
             outputs,
         })
+    }
+
+    /// Takes over a step of compaction, which led from one state to another. Entries write none of the rows that it removes.
+    pub(super) fn follow_compaction(&mut self, before: &Meta, after: &Meta) {
+        if self.base != *before {
+            return;
+        }
+        self.base.clone_from(after);
+        if is_made(Mistake::PreparedUndoesCompaction) {
+            return;
+        }
+        let meta = &mut self.written.meta;
+        meta.shrink((before.bytes.unwrap_or(0) - after.bytes.unwrap_or(0)) as usize);
+        (meta.expiry, meta.compact_finished) = (after.expiry, after.compact_finished);
+        self.mark = meta.mark(self.mark.group);
     }
 
     /// The committed entries that follow its own; none if it does not fit them or the state. Logs that agree on the index and term of an

@@ -33,6 +33,17 @@ use flotilla_proto::etcdserverpb::{AlarmMember, AlarmType};
 /// How often a reader that counts looks again whether there are counts of what it reads.
 const COUNTS_TRIES: usize = 8;
 
+/// How much history a keyspace keeps while this member leads it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Retention {
+    /// The state machine proposes no compaction.
+    All,
+    /// At least this positive number of revisions.
+    Revisions(i64),
+    /// The newest revisions whose history fits into so many bytes.
+    Bytes(u64),
+}
+
 /// Reads the key-value store of one group.
 pub struct Store {
     engine: Arc<dyn Engine>,
@@ -63,6 +74,7 @@ pub struct Store {
     auth_enabled: AtomicBool,
     /// Counts what [`Store::publish_auth`] was called for.
     auth_changes: AtomicU64,
+    retention: OnceLock<Retention>,
     counters: Counters,
     /// The disk space that deletes in flight will take.
     pub(super) claimed: Arc<AtomicU64>,
@@ -119,9 +131,23 @@ impl Store {
             consul: Published::default(),
             auth_enabled: AtomicBool::new(false),
             auth_changes: AtomicU64::new(0),
+            retention: OnceLock::new(),
             counters: Counters::default(),
             claimed: Arc::default(),
         }
+    }
+
+    /// Limits the history. Only the first call counts.
+    #[doc(hidden)]
+    pub fn retain(&self, retention: Retention) {
+        self.retention.get_or_init(|| retention);
+    }
+
+    /// The limit of the history.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn retention(&self) -> Retention {
+        self.retention.get().copied().unwrap_or(Retention::All)
     }
 
     /// Counts of operations, for reads and the writer to add to.

@@ -73,6 +73,12 @@ pub trait EventSink: Send + Sync {
         let _ = revision;
     }
 
+    /// Whether a watch may be open.
+    #[doc(hidden)]
+    fn has_watchers(&self) -> bool {
+        false
+    }
+
     /// Whether [`EventSink::jumped`] may replace `publish` for revisions with more events than fit into memory.
     #[doc(hidden)]
     fn reads_history(&self) -> bool {

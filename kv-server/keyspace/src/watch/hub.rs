@@ -371,6 +371,10 @@ impl EventSink for WatchHub {
         self.start(revision);
     }
 
+    fn has_watchers(&self) -> bool {
+        self.signal.has_subscribers()
+    }
+
     fn reads_history(&self) -> bool {
         true
     }

@@ -37,6 +37,10 @@ impl<T: Copy> Source<T> {
         locked(&self.0).value
     }
 
+    pub(crate) fn has_subscribers(&self) -> bool {
+        Arc::strong_count(&self.0) > 1
+    }
+
     /// Changes the value, and wakes all that wait. Not under the lock: a task may run at once.
     pub(crate) fn change(&self, change: impl FnOnce(&mut T)) {
         let mut state = locked(&self.0);

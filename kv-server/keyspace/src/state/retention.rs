@@ -1,0 +1,212 @@
+//! Limits the history of an embedded database: the leader proposes a compaction whenever enough history has accumulated.
+//!
+//! The setting only decides what is proposed. Applying entries never depends on it, so a follower, a server or a restore reaches the same
+//! state from the same log.
+
+use std::ops::Bound;
+
+use bytes::Bytes;
+use prost::Message;
+
+use super::codec::{PREFIX, REVISION, Superseded};
+use super::revisions::Record;
+use super::store::{Retention, Store};
+use super::types::EventSink;
+use crate::Error;
+use crate::mistakes::{Mistake, is_made};
+use crate::mvcc::read::Fail;
+use flotilla_engine::EngineError;
+use flotilla_proto::command::{Command, command::Op};
+use flotilla_proto::etcdserverpb::CompactionRequest;
+
+/// Surplus revisions are compacted when there are this many, and a tenth of the retained ones. Each compaction is a log entry.
+const SURPLUS_REVISIONS_MIN: i64 = 1_000;
+/// They are also compacted after so many bytes of new history.
+const SURPLUS_BYTES: u64 = if cfg!(test) { 2_000 } else { 16 << 20 };
+/// A limit in bytes is at least this while a watch is open, because a watch reads a batch from the history if the hub has evicted it.
+pub(crate) const WATCHED_BYTES: u64 = if cfg!(test) { 3_000 } else { 32 << 20 };
+/// Under a limit in bytes, less new history than this is compacted once in [`LAZY_TICKS`].
+const URGENT_BYTES: u64 = 1 << 20;
+const LAZY_TICKS: u64 = 100;
+/// The bytes of revision records that one tick reads: about a millisecond.
+const STEP_BYTES: usize = if cfg!(test) { 100 } else { 1 << 20 };
+/// What a row costs a step beside its record.
+const STEP_ROW_BYTES: usize = 64;
+
+/// About the bytes that a compaction past one change frees: its part of the revision record, and the version that it supersedes.
+#[inline]
+pub(crate) fn history_bytes(key: &[u8], superseded: Option<Superseded>) -> u64 {
+    let row = key.len() as u64 + 16;
+    row + superseded.map_or(0, |old| row + u64::from(old.bytes))
+}
+
+fn has_surplus(store: &Store, kept: i64, added: u64) -> bool {
+    let surplus = (store.revision() - store.compact_revision().max(0)).saturating_sub(kept);
+    surplus >= SURPLUS_REVISIONS_MIN.max(kept / 10) || (surplus > 0 && added >= SURPLUS_BYTES)
+}
+
+fn byte_limit(bytes: u64, events: &dyn EventSink) -> u64 {
+    match events.has_watchers() && !is_made(Mistake::TrimIgnoresWatches) {
+        true => bytes.max(WATCHED_BYTES),
+        false => bytes,
+    }
+}
+
+/// Reads the revision table backwards, to find the lowest compaction that leaves no more than some bytes of history.
+struct Search {
+    left: u64,
+    /// The key of the last record that it has read, without the prefix.
+    before: Vec<u8>,
+}
+
+impl Search {
+    fn new(left: u64) -> Self {
+        let before = vec![u8::MAX];
+        Self { left, before }
+    }
+
+    /// The revision to compact to; 0 if all history fits. None if it needs another step.
+    fn step(&mut self, store: &Store) -> Result<Option<i64>, EngineError> {
+        if self.left == 0 {
+            return Ok(Some(store.revision()));
+        }
+        let state = store.open()?;
+        let from = state.keys.revision(state.meta.compact + 1);
+        let to = state.keys.with_rest(REVISION, &self.before);
+        if from >= to || self.left >= store.bytes() {
+            return Ok(Some(0));
+        }
+        let rows = (state.snapshot).range(Bound::Included(&from), Bound::Excluded(&to));
+        let mut read = 0;
+        for row in rows.rev() {
+            let (key, record) = row?;
+            read += STEP_ROW_BYTES + record.len();
+            let (bytes, _) = sum_up_to(record.clone(), u64::MAX)?;
+            if bytes > self.left {
+                return Ok(Some(sum_up_to(record, bytes - self.left)?.1));
+            }
+            self.left -= bytes;
+            if read >= STEP_BYTES && self.left > 0 {
+                key[PREFIX..].clone_into(&mut self.before);
+                return Ok(None);
+            }
+        }
+        Ok(Some(0))
+    }
+}
+
+/// Adds up the history of a record's changes until it reaches `enough`. Also returns the revision of the last of them.
+fn sum_up_to(record: Bytes, enough: u64) -> Result<(u64, i64), EngineError> {
+    let (mut record, mut bytes, mut last) = (Record::of(record)?, 0, 0);
+    while bytes < enough
+        && let Some((revision, change)) = record.next()?
+    {
+        bytes += history_bytes(&change.key, change.superseded);
+        last = revision;
+    }
+    Ok((bytes, last))
+}
+
+#[doc(hidden)]
+impl Store {
+    /// The revision up to which its retention allows a compaction; not positive if there is none. A limit in bytes costs a read of
+    /// the retained revision records.
+    ///
+    /// # Errors
+    /// The engine's.
+    pub fn history_floor(&self) -> Result<i64, Error> {
+        match self.retention() {
+            Retention::All => Ok(0),
+            Retention::Revisions(kept) => Ok(self.revision() - kept),
+            Retention::Bytes(bytes) => self.floor_within(bytes),
+        }
+    }
+
+    /// The same, if earlier runs may have left enough history for a compaction. It leaves what open watches need.
+    ///
+    /// # Errors
+    /// The engine's.
+    pub fn overdue_floor(&self, events: &dyn EventSink) -> Result<i64, Error> {
+        match self.retention() {
+            Retention::Revisions(kept) if !has_surplus(self, kept, self.bytes()) => Ok(0),
+            Retention::Bytes(bytes) => self.floor_within(byte_limit(bytes, events)),
+            _ => self.history_floor(),
+        }
+    }
+
+    fn floor_within(&self, bytes: u64) -> Result<i64, Error> {
+        let mut search = Search::new(bytes);
+        loop {
+            if let Some(floor) = search.step(self).map_err(Fail::Engine)? {
+                return Ok(floor);
+            }
+        }
+    }
+}
+
+/// The log entry of a compaction that the member itself proposes.
+#[doc(hidden)]
+#[must_use]
+pub fn compaction(revision: i64) -> Bytes {
+    let physical = false;
+    let op = Some(Op::Compact(CompactionRequest { revision, physical }));
+    Command { op }.encode_to_vec().into()
+}
+
+/// Decides when to compact, in the ticks of a state machine. If a proposal is lost, later writes lead to another one.
+#[derive(Default)]
+pub(super) struct Trimmer {
+    /// The bytes of history since the last round.
+    pub(super) added: u64,
+    /// The first tick of a round that is not urgent.
+    lazy_from: u64,
+    search: Option<Search>,
+}
+
+impl Trimmer {
+    /// The tick from which it has work.
+    #[inline]
+    pub(super) fn deadline(&self, store: &Store, events: &dyn EventSink) -> Option<u64> {
+        match store.retention() {
+            Retention::All => None,
+            _ if self.search.is_some() => Some(0),
+            _ if self.added == 0 => None,
+            Retention::Revisions(kept) => has_surplus(store, kept, self.added).then_some(0),
+            // A search reads all retained records, so each is read about four times.
+            Retention::Bytes(bytes) if self.added < byte_limit(bytes, events) / 4 => None,
+            Retention::Bytes(_) if self.added < URGENT_BYTES => Some(self.lazy_from),
+            Retention::Bytes(_) => Some(0),
+        }
+    }
+
+    /// Returns a command to propose. The leader's setting applies to all members.
+    pub(super) fn tick(
+        &mut self,
+        now: u64,
+        leads: bool,
+        store: &Store,
+        events: &dyn EventSink,
+    ) -> Option<Bytes> {
+        self.deadline(store, events).filter(|due| *due <= now)?;
+        let search = self.search.take();
+        if search.is_none() {
+            (self.added, self.lazy_from) = (0, now + LAZY_TICKS);
+        }
+        let floor = match store.retention() {
+            _ if !leads => return None,
+            Retention::All => return None,
+            Retention::Revisions(_) if is_made(Mistake::BytesCutIntoRevisions) => store.revision(),
+            Retention::Revisions(kept) => store.revision() - kept,
+            Retention::Bytes(bytes) => {
+                let mut search = search.unwrap_or_else(|| Search::new(byte_limit(bytes, events)));
+                let floor = search.step(store).unwrap_or_else(|error| {
+                    tracing::warn!(%error, "cannot measure the history; retrying after further writes");
+                    Some(0)
+                });
+                self.search = floor.is_none().then_some(search);
+                floor?
+            }
+        };
+        (floor > store.compact_revision().max(0)).then(|| compaction(floor))
+    }
+}

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flotilla_keyspace::mvcc::{CommandResult, SpaceClaim, may_put};
+use flotilla_keyspace::mvcc::{CommandResult, SpaceClaim};
 use flotilla_keyspace::{Error as Refusal, reply};
-use flotilla_proto::command::{Command, command::Op};
-use flotilla_proto::etcdserverpb::TxnRequest;
+use flotilla_proto::command::command::Op;
 
-use crate::db::{Db, check, committed};
+use crate::db::{Db, committed};
 use crate::health::timed;
 use crate::pending::Pending;
+use crate::proposal::Proposal;
 use crate::room::{PAUSE, PAUSES_MAX};
 use crate::{Error, ErrorKind, Result};
 
@@ -18,20 +18,18 @@ use crate::{Error, ErrorKind, Result};
 const OPERATION_BYTES: usize = 64;
 /// How often a command is made again because users or roles were changed meanwhile.
 const ROLE_CHANGES_MAX: usize = 16;
-/// A longer put frees its own copy of the value, and keeps that of the log entry for a retry.
-const SHARED_PUT_BYTES: usize = 1 << 20;
 
 impl Db {
     /// A command as the log has it, if it may have so many bytes, and there is room for what it adds. With `may_block` it waits while
     /// room is being made.
     pub(crate) fn payload(
         &self,
-        command: &Command,
+        proposal: &Proposal,
         may_block: bool,
     ) -> Result<(Bytes, Option<SpaceClaim>)> {
         self.shared().check_writable()?;
         self.keyspace_parts().check_sound()?;
-        let payload = self.keyspace_parts().encode(command);
+        let payload = self.keyspace_parts().with_caller(&proposal.command);
         let (bytes, most) = (payload.len(), self.shared().batch_bytes_max);
         if bytes > most {
             let text = format!(
@@ -39,12 +37,8 @@ impl Db {
             );
             return Err(Error::new(ErrorKind::TooLarge, text));
         }
-        let adds = match &command.op {
-            Some(Op::DeleteRange(_) | Op::Compact(_) | Op::LeaseRevoke(_)) => false,
-            Some(Op::Txn(txn)) => may_put(txn),
-            _ => true,
-        };
-        if adds {
+        self.keyspace_parts().trim_once();
+        if proposal.adds {
             let bytes = bytes + OPERATION_BYTES;
             self.keyspace_parts().prepare_room(bytes);
             if may_block {
@@ -53,18 +47,25 @@ impl Db {
             }
             self.keyspace_parts().check(bytes)?;
         }
-        let claim = match &command.op {
-            Some(op) if self.store().may_lack_space(op) => Some(self.store().claim_space(op)?),
-            _ => None,
+        let claim = match self
+            .store()
+            .deletes_may_lack_space(proposal.deletes, proposal.deletes_many)
+        {
+            true => Some(self.store().claim_space(&proposal.decode())?),
+            false => None,
         };
         Ok((payload, claim))
+    }
+
+    /// Runs a command other than a put or a delete.
+    pub(crate) fn run(&self, op: Op) -> Result<CommandResult> {
+        self.execute(&Proposal::of(op))
     }
 
     /// Runs a command, on this thread as far as it can be.
     ///
     /// It waits while other writes fill the queue, and while a compaction is about to free the disk space that it lacks.
-    pub(crate) fn run(&self, op: Op) -> Result<CommandResult> {
-        let mut command = Command { op: Some(op) };
+    pub(crate) fn execute(&self, proposal: &Proposal) -> Result<CommandResult> {
         let mut pauses = 0..PAUSES_MAX;
         let mut pause = || {
             pauses
@@ -74,7 +75,7 @@ impl Db {
         };
         let mut has_waited_for_space = false;
         loop {
-            match self.try_run(&mut command) {
+            match self.try_run(proposal) {
                 Err(error) if error.kind() == ErrorKind::Busy && pause() => {}
                 Err(error) if error.kind() == ErrorKind::NoSpace && !has_waited_for_space => {
                     has_waited_for_space = true;
@@ -87,15 +88,12 @@ impl Db {
         }
     }
 
-    fn try_run(&self, command: &mut Command) -> Result<CommandResult> {
+    fn try_run(&self, proposal: &Proposal) -> Result<CommandResult> {
         self.shared().check()?;
         let keyspace = self.keyspace_parts();
         let mut may_retry_for_room = keyspace.makes_room();
         for _ in 0..ROLE_CHANGES_MAX {
-            let (payload, _claim) = self.payload(command, true)?;
-            if payload.len() > SHARED_PUT_BYTES && matches!(command.op, Some(Op::Put(_))) {
-                *command = prost::Message::decode(payload.clone()).expect("it was just encoded");
-            }
+            let (payload, _claim) = self.payload(proposal, true)?;
             let (output, took) = timed(|| keyspace.proposer.propose(keyspace.group, payload));
             self.shared().puts.observe(took);
             match output.map_err(|error| self.shared().explain(error))? {
@@ -103,28 +101,21 @@ impl Db {
                 Err(Refusal::AuthOldRevision | Refusal::UserEmpty) => {}
                 // The NOSPACE alarm was raised after the check of the quota. Nothing was done.
                 Err(Refusal::NoSpace) if may_retry_for_room => may_retry_for_room = false,
-                output => {
-                    keyspace.trim();
-                    return Ok(output?);
-                }
+                output => return Ok(output?),
             }
         }
         Err(Refusal::AuthOldRevision.into())
     }
 
     /// Runs a transaction. Its revision, or none when a compare did not hold.
-    pub(crate) fn commit(&self, txn: TxnRequest) -> Result<Option<i64>> {
-        let op = Op::Txn(txn);
-        check(&op)?;
-        self.run(op).map(committed)
+    pub(crate) fn commit(&self, txn: &Proposal) -> Result<Option<i64>> {
+        self.execute(txn).map(committed)
     }
 
     /// As [`Self::commit`], without blocking.
-    pub(crate) fn submit_txn(&self, txn: TxnRequest) -> Result<Pending<Option<i64>>> {
+    pub(crate) fn submit_txn(&self, txn: &Proposal) -> Result<Pending<Option<i64>>> {
         self.shared().check()?;
-        let op = Op::Txn(txn);
-        check(&op)?;
-        let payload = self.payload(&Command { op: Some(op) }, false)?;
+        let payload = self.payload(txn, false)?;
         Ok(self.propose(payload, committed))
     }
 
@@ -140,7 +131,6 @@ impl Db {
         });
         let keyspace = self.keyspace_parts();
         keyspace.handle.propose(keyspace.group, payload, reply);
-        keyspace.trim();
         Pending::waiting(Arc::clone(self.shared()), answer, finish)
     }
 }

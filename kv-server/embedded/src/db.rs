@@ -9,28 +9,27 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use flotilla_keyspace::Error as Refusal;
-use flotilla_keyspace::mvcc::{CommandResult, Store, check_put};
+use flotilla_keyspace::mvcc::{CommandResult, Retention, Store};
 use flotilla_keyspace::watch::WatchHub;
 use flotilla_keyspace::{LocalKeyspace, reply};
 use flotilla_node::{
     GroupReplica, Identity, InitialState, Node, NodeConfig, NodeError, NodeOptions, Observers,
 };
-use flotilla_proto::command::{Command, command::Op};
+use flotilla_proto::command::command::Op;
 use flotilla_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use flotilla_proto::etcdserverpb::{
-    CompactionRequest, Compare, DeleteRangeRequest, PutRequest, ResponseHeader, TxnRequest,
-};
+use flotilla_proto::etcdserverpb::{CompactionRequest, Compare, ResponseHeader};
 use raft_log::GroupId;
 use raft_log::vfs::{RealFs, SharedVfs};
 use tempfile::TempDir;
 
-use crate::batch::{Batch, operations};
+use crate::batch::Batch;
 use crate::cluster::Bound;
 use crate::entry::Entry;
 use crate::keys::KeyRange;
 use crate::keyspaces::{Keyspace, Keyspaces};
 use crate::options::{Keep, Options};
 use crate::pending::Pending;
+use crate::proposal::{Proposal, Write};
 use crate::shared::{Failing, Shared, Syncs, is_any_closing};
 use crate::snapshot::{Entries, Snapshot};
 use crate::wait::block_on;
@@ -149,7 +148,7 @@ impl Db {
             let text = format!("{} has no leader", dir.display());
             return Err(Error::new(ErrorKind::NoLeader, text));
         }
-        let keep = node.kept_revisions();
+        let keep = node.retention();
         let shared = Shared::new(node, dir, temporary, &options, failing, syncs);
         let keyspace = shared.with_node(|node| Ok(keyspaces.begin(node, keep)))?;
         let db = Self {
@@ -366,13 +365,8 @@ impl Db {
     /// [`ErrorKind::NoSpace`] while the disk is full; nothing was written then. Only after [`ErrorKind::OutcomeUnknown`] it is not
     /// known whether the write happened.
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<i64> {
-        let request = PutRequest {
-            key: Bytes::copy_from_slice(key.as_ref()),
-            value: Bytes::copy_from_slice(value.as_ref()),
-            ..PutRequest::default()
-        };
-        check_put(&request)?;
-        self.run(Op::Put(request)).map(revision)
+        let write = Write::new(key.as_ref(), Some((value.as_ref(), 0)));
+        self.execute(&Proposal::single(write)?).map(revision)
     }
 
     /// Deletes a key. Says whether there was one.
@@ -389,11 +383,7 @@ impl Db {
     /// # Errors
     /// As for [`Db::put`].
     pub fn delete(&self, key: impl AsRef<[u8]>) -> Result<bool> {
-        let request = DeleteRangeRequest {
-            key: Bytes::copy_from_slice(key.as_ref()),
-            ..DeleteRangeRequest::default()
-        };
-        Ok(self.deleted(request)? > 0)
+        Ok(self.deleted(key.as_ref(), &[])? > 0)
     }
 
     /// Deletes the keys of a range. Says how many there were.
@@ -416,16 +406,16 @@ impl Db {
             return Ok(0);
         }
         let (key, range_end) = keys.on_wire();
-        self.deleted(DeleteRangeRequest {
-            key,
-            range_end,
-            ..DeleteRangeRequest::default()
-        })
+        self.deleted(&key, &range_end)
     }
 
-    fn deleted(&self, request: DeleteRangeRequest) -> Result<u64> {
-        flotilla_keyspace::mvcc::check_delete(&request)?;
-        match self.run(Op::DeleteRange(request))? {
+    fn deleted(&self, key: &[u8], range_end: &[u8]) -> Result<u64> {
+        let (operand, lease) = (range_end, None);
+        match self.execute(&Proposal::single(Write {
+            key,
+            operand,
+            lease,
+        })?)? {
             CommandResult::DeleteRange(response) => Ok(response.deleted.unsigned_abs()),
             _ => Ok(0),
         }
@@ -447,12 +437,11 @@ impl Db {
     /// # Errors
     /// As for [`Db::put`]; [`ErrorKind::TooLarge`] for more than [`Options::batch_bytes_max`].
     pub fn write(&self, batch: Batch) -> Result<i64> {
-        let Some(op) = batch.into_op() else {
+        let Some(proposal) = batch.into_proposal()? else {
             self.shared.check()?;
             return Ok(self.store().revision());
         };
-        check(&op)?;
-        self.run(op).map(revision)
+        self.execute(&proposal).map(revision)
     }
 
     /// As [`Db::write`], and does not wait: many writes of one thread can be under way, and share the waits for the disk. They
@@ -478,11 +467,10 @@ impl Db {
     pub fn submit(&self, batch: Batch) -> Pending<i64> {
         let prepare = || {
             self.shared.check()?;
-            let Some(op) = batch.into_op() else {
+            let Some(proposal) = batch.into_proposal()? else {
                 return Ok(None);
             };
-            check(&op)?;
-            self.payload(&Command { op: Some(op) }, false).map(Some)
+            self.payload(&proposal, false).map(Some)
         };
         match prepare() {
             Ok(Some(payload)) => self.propose(payload, revision),
@@ -510,8 +498,7 @@ impl Db {
         old: Option<&[u8]>,
         new: Option<&[u8]>,
     ) -> Result<bool> {
-        let mut batch = Batch::new();
-        batch.set(&key, new.map(|value| (Bytes::copy_from_slice(value), 0)));
+        let write = Write::new(key.as_ref(), new.map(|value| (value, 0)));
         let (target, union) = match old {
             Some(value) => (
                 CompareTarget::Value,
@@ -526,12 +513,8 @@ impl Db {
             target_union: Some(union),
             ..Compare::default()
         };
-        let txn = TxnRequest {
-            compare: vec![compare],
-            success: operations(batch.into_requests()),
-            ..TxnRequest::default()
-        };
-        self.commit(txn).map(|revision| revision.is_some())
+        let txn = Proposal::txn(&[compare], &[write])?;
+        self.commit(&txn).map(|revision| revision.is_some())
     }
 
     /// Removes the history before a revision: [`Db::at`] and watches cannot go back behind it any more.
@@ -633,24 +616,13 @@ impl Db {
     }
 }
 
-/// As the node has it: 0 for all.
-fn revisions(keep: Keep) -> i64 {
+fn retention(keep: Keep) -> Retention {
     match keep {
-        Keep::All => 0,
-        Keep::Revisions(kept) => i64::try_from(kept.max(1)).unwrap_or(i64::MAX),
+        Keep::All => Retention::All,
+        Keep::Revisions(kept) => Retention::Revisions(kept.max(1).try_into().unwrap_or(i64::MAX)),
+        Keep::Bytes(bytes) => Retention::Bytes(bytes),
+        Keep::None => Retention::Bytes(0),
     }
-}
-
-/// The checks before a command is proposed.
-pub(crate) fn check(op: &Op) -> Result<()> {
-    use flotilla_keyspace::mvcc;
-    match op {
-        Op::Put(put) => mvcc::check_put(put)?,
-        Op::DeleteRange(delete) => mvcc::check_delete(delete)?,
-        Op::Txn(txn) => mvcc::check_txn(txn, usize::MAX)?,
-        _ => {}
-    }
-    Ok(())
 }
 
 /// The revision that a command made.
@@ -721,7 +693,7 @@ fn start(
         settings.read_only()
     } else {
         config.upkeep.quota_bytes = options.quota;
-        settings.history(options.history.map(revisions), of_new)
+        settings.retain(options.history.map(retention), of_new)
     };
     let failing = failing.clone();
     let on_failure = move |cause: &str| failing.report(cause);

@@ -8,14 +8,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_keyspace::auth::Access;
-use flotilla_keyspace::mvcc::{self, KEYSPACES_MAX, KvStateMachine, Store};
+use flotilla_keyspace::mvcc::{self, KEYSPACES_MAX, KvStateMachine, Retention, Store};
 use flotilla_keyspace::watch::WatchHub;
 use flotilla_keyspace::{Keyspace as _, LocalKeyspace, LocalState, ScanPool};
 use flotilla_node::{Front, GroupReplica, KeyspaceKind, Node, NodeView, WantedKeyspace};
-use flotilla_proto::command::{Command, command::Op};
-use flotilla_proto::etcdserverpb::CompactionRequest;
 use multiraft::{HostHandle, Proposer};
-use prost::Message;
 use raft_log::{GroupId, NodeId};
 
 use crate::room::Room;
@@ -23,8 +20,6 @@ use crate::{Error, ErrorKind, Result};
 
 /// The name of the database that [`crate::Db::open`] gives.
 pub(crate) const DEFAULT: &str = "default";
-/// Revisions that are removed at a time, at least: each removal is an entry of the log.
-const TRIM_REVISIONS_MIN: i64 = 1_000;
 /// How often a thread that waits for a new database looks whether there still is somebody to make it.
 const LOOK: Duration = Duration::from_millis(50);
 /// A minute of such looks.
@@ -50,17 +45,16 @@ pub(crate) struct Keyspace {
     /// For who serves it.
     #[cfg(feature = "serve")]
     pub(crate) front: Front,
-    /// Revisions that stay readable; 0 for all.
-    pub(crate) keep: i64,
-    is_trimming: Arc<AtomicBool>,
+    has_written: AtomicBool,
     pub(crate) room: Room,
 }
 
 impl Keyspace {
-    pub(crate) fn of(front: Front, proposer: Proposer<KvStateMachine>, keep: i64) -> Self {
+    pub(crate) fn of(front: Front, proposer: Proposer<KvStateMachine>, keep: Retention) -> Self {
         #[cfg(feature = "serve")]
         let served = front.clone();
         let (store, hub) = (front.keyspace.store, front.keyspace.hub);
+        store.retain(keep);
         hub.start(store.revision());
         // Threads start with the first long read that is asked for in this way.
         let scans = ScanPool::start(1, SCANS_QUEUED_MAX).expect("no thread is started");
@@ -84,8 +78,7 @@ impl Keyspace {
                 cluster: front.cluster,
                 member: front.member,
             },
-            keep,
-            is_trimming: Arc::default(),
+            has_written: AtomicBool::new(false),
             room: Room::default(),
             #[cfg(feature = "serve")]
             front: served,
@@ -117,51 +110,41 @@ impl Keyspace {
         Ok(self.local.check_sound()?)
     }
 
-    /// As the log has it.
-    pub(crate) fn encode(&self, command: &Command) -> Bytes {
+    /// An encoded command as the log has it.
+    pub(crate) fn with_caller(&self, command: &Bytes) -> Bytes {
         match self.root().and_then(|root| root.caller()) {
-            Some(root) => mvcc::call(root, command),
-            None => command.encode_to_vec().into(),
+            Some(root) => [&mvcc::call(root, &())[..], command].concat().into(),
+            None => command.clone(),
         }
     }
 
-    /// Removes old history once there is enough of it. Nobody waits for that; one that fails is followed by another. Only a
-    /// leader does it, because its setting counts for all members.
-    pub(crate) fn trim(&self) {
-        if self.keep == 0 {
+    /// Before the first write, compacts the surplus history of earlier runs. The state machine counts only the history of this run, and a
+    /// short run may end before its next tick.
+    pub(crate) fn trim_once(&self) {
+        if self.has_written.load(Ordering::Relaxed)
+            || self.has_written.swap(true, Ordering::Relaxed)
+        {
             return;
         }
-        let revision = self.store.revision();
-        let (asked, done) = (
-            self.store.compact_revision().max(0),
-            self.store.finished_compact_revision().max(0),
-        );
-        let slack = self.keep.max(TRIM_REVISIONS_MIN);
-        let is_due = revision - asked > self.keep.saturating_add(slack) && done >= asked;
-        if !is_due || !self.leads() || self.is_trimming.swap(true, Ordering::AcqRel) {
-            return;
+        if let Some(floor) = self.compactable(self.store.overdue_floor(&*self.hub).ok()) {
+            self.compact_history(floor, Box::new(|| ()));
         }
-        let is_trimming = Arc::clone(&self.is_trimming);
-        let done = move || is_trimming.store(false, Ordering::Release);
-        self.compact_history(revision, Box::new(done));
+    }
+
+    /// The floor, if this member may compact to it. Unreadable history gives no floor and fails no write; the engine logs the cause.
+    pub(crate) fn compactable(&self, floor: Option<i64>) -> Option<i64> {
+        floor.filter(|floor| *floor > self.store.compact_revision().max(1) && self.leads())
     }
 
     pub(crate) fn leads(&self) -> bool {
         matches!(self.handle.leader(self.group), Some((_, true)))
     }
 
-    /// Proposes to compact the history that need not be kept as of `revision`. Calls `done` with any outcome.
-    pub(crate) fn compact_history(&self, revision: i64, done: Box<dyn FnOnce() + Send>) {
-        let request = CompactionRequest {
-            revision: revision - self.keep,
-            physical: false,
-        };
-        let command = Command {
-            op: Some(Op::Compact(request)),
-        };
+    /// Proposes to compact the history before `floor`. Calls `done` with any outcome.
+    pub(crate) fn compact_history(&self, floor: i64, done: Box<dyn FnOnce() + Send>) {
         let done = move |_| done();
         self.handle
-            .propose_here(self.group, command.encode_to_vec().into(), Box::new(done));
+            .propose_here(self.group, mvcc::compaction(floor), Box::new(done));
     }
 
     /// True when local state holds all that was acknowledged, whoever acknowledged it.
@@ -205,7 +188,7 @@ impl Keyspaces {
     }
 
     /// The default one.
-    pub(crate) fn begin(&self, node: &Node, keep: i64) -> Arc<Keyspace> {
+    pub(crate) fn begin(&self, node: &Node, keep: Retention) -> Arc<Keyspace> {
         self.add(DEFAULT, Keyspace::of(node.front(), node.proposer(), keep));
         let known = self.lock();
         Arc::clone(&known.open[DEFAULT])
@@ -226,7 +209,7 @@ impl Keyspaces {
         if known.is_kept {
             return Ok(());
         }
-        let keep = known.open[DEFAULT].keep;
+        let keep = known.open[DEFAULT].store.retention();
         let (opened, failed, proposer) = (self.clone(), self.clone(), node.proposer());
         let serve = move |name: &str, front| {
             opened.add(name, Keyspace::of(front, proposer.clone(), keep));

@@ -51,6 +51,7 @@ mod lease;
 mod load;
 mod options;
 mod pending;
+mod proposal;
 mod ranged;
 mod room;
 mod salvage;

@@ -24,6 +24,11 @@ pub enum Keep {
     All,
     /// At least so many of the newest revisions. What is older is removed in the background; the newest value of each key stays.
     Revisions(u64),
+    /// The newest revisions whose replaced values and changed keys fit into about so many bytes, in each keyspace. Older ones are removed in
+    /// the background. While a watch is open the limit is at least 32 MiB, so that the watch may lag by that much.
+    Bytes(u64),
+    /// No history: the same as `Bytes(0)`. Snapshots, transactions and watches still work.
+    None,
 }
 
 /// Called once, with the first error, when the database cannot go on.

@@ -9,6 +9,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use flotilla_keyspace::Cluster;
+use flotilla_keyspace::mvcc::Retention;
 use flotilla_proto::etcdserverpb::{AlarmMember, AlarmType};
 
 use crate::Result;
@@ -50,7 +51,7 @@ enum Stage {
 impl Keyspace {
     /// Whether there is a quota, and history that may be compacted for it.
     pub(crate) fn makes_room(&self) -> bool {
-        self.keep > 0 && self.view.quota_bytes() > 0
+        self.store.retention() != Retention::All && self.view.quota_bytes() > 0
     }
 
     /// Starts or advances a round if a write of this size calls for it. Does not block.
@@ -120,22 +121,21 @@ impl Keyspace {
                 if !is_filling && !self.is_blocked(bytes) {
                     return false;
                 }
-                let can_compact =
-                    revision - self.keep > self.store.compact_revision().max(0) && self.leads();
+                let last = state.started.filter(|(last, _)| *last == revision);
+                if last.is_some_and(|(_, at)| at.elapsed() < REPEAT_AFTER) {
+                    return false;
+                }
+                let floor = self.compactable(self.store.history_floor().ok());
                 // The last round may have failed, or a snapshot may have held on to the space.
-                let may_help = can_compact || size.in_use < nearly_full(quota);
-                if let Some((last, at)) = state.started
-                    && last == revision
-                    && !(may_help && at.elapsed() >= REPEAT_AFTER)
-                {
+                if last.is_some() && floor.is_none() && size.in_use >= nearly_full(quota) {
                     return false;
                 }
                 let is_answered = Arc::new(AtomicBool::new(false));
                 state.started = Some((revision, Instant::now()));
                 state.stage = Stage::Compacting(Arc::clone(&is_answered));
                 let answered = move || is_answered.store(true, Ordering::Release);
-                if can_compact {
-                    self.compact_history(revision, Box::new(answered));
+                if let Some(floor) = floor {
+                    self.compact_history(floor, Box::new(answered));
                 } else {
                     answered();
                 }

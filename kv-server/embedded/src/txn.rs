@@ -10,13 +10,13 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use flotilla_proto::etcdserverpb::Compare;
 use flotilla_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use flotilla_proto::etcdserverpb::{Compare, TxnRequest};
 
-use crate::batch::{Batch, operations};
 use crate::entry::Entry;
 use crate::keys::{KeyRange, Keys};
 use crate::lease::Lease;
+use crate::proposal::{Proposal, Write};
 use crate::shared::Turns;
 use crate::snapshot::{Entries, Snapshot};
 use crate::{Db, Error, ErrorKind, Result};
@@ -174,7 +174,8 @@ pub struct Txn {
     db: Db,
     snapshot: Snapshot,
     reads: SharedReads,
-    writes: Batch,
+    /// Value and lease; none for a key that is deleted.
+    writes: BTreeMap<Bytes, Option<(Bytes, i64)>>,
 }
 
 impl fmt::Debug for Txn {
@@ -203,7 +204,7 @@ impl Txn {
             db: db.clone(),
             snapshot,
             reads: Arc::default(),
-            writes: Batch::new(),
+            writes: BTreeMap::new(),
         }
     }
 
@@ -227,7 +228,7 @@ impl Txn {
     /// As for [`Db::get`].
     pub fn entry(&self, key: impl AsRef<[u8]>) -> Result<Option<Entry>> {
         let key = key.as_ref();
-        if let Some((key, value)) = self.writes.keys().get_key_value(key) {
+        if let Some((key, value)) = self.writes.get_key_value(key) {
             return Ok(value.as_ref().map(|value| own(key, value)));
         }
         let found = self.snapshot.entry(key)?;
@@ -246,7 +247,7 @@ impl Txn {
         let own = match keys.is_empty() {
             true => BTreeMap::new(),
             false => {
-                let all = self.writes.keys().range(keys.from.clone()..);
+                let all = self.writes.range(keys.from.clone()..);
                 let within = all.take_while(|(key, _)| keys.contains(key));
                 within
                     .map(|(key, value)| (key.clone(), value.clone()))
@@ -289,8 +290,7 @@ impl Txn {
 
     /// Writes a key.
     pub fn put(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> &mut Self {
-        self.writes.put(key, value);
-        self
+        self.set(key.as_ref(), Some((value.as_ref(), 0)))
     }
 
     /// Writes a key that is deleted when the lease ends.
@@ -300,13 +300,17 @@ impl Txn {
         value: impl AsRef<[u8]>,
         lease: &Lease,
     ) -> &mut Self {
-        self.writes.put_leased(key, value, lease);
-        self
+        self.set(key.as_ref(), Some((value.as_ref(), lease.id())))
     }
 
     /// Deletes a key; one that does not exist is fine.
     pub fn delete(&mut self, key: impl AsRef<[u8]>) -> &mut Self {
-        self.writes.delete(key);
+        self.set(key.as_ref(), None)
+    }
+
+    fn set(&mut self, key: &[u8], put: Option<(&[u8], i64)>) -> &mut Self {
+        let put = put.map(|(value, lease)| (Bytes::copy_from_slice(value), lease));
+        self.writes.insert(Bytes::copy_from_slice(key), put);
         self
     }
 
@@ -319,8 +323,8 @@ impl Txn {
     /// # Errors
     /// [`ErrorKind::Conflict`] when something was changed; and as for [`Db::write`].
     pub fn commit(mut self) -> Result<i64> {
-        match self.take_request() {
-            Some(txn) => self.db.commit(txn)?.ok_or_else(conflict),
+        match self.take_request()? {
+            Some(txn) => self.db.commit(&txn)?.ok_or_else(conflict),
             None => Ok(self.snapshot.revision()),
         }
     }
@@ -330,19 +334,23 @@ impl Txn {
     /// # Errors
     /// [`ErrorKind::Conflict`] when something was changed; and as for [`Db::submit`].
     pub async fn commit_async(mut self) -> Result<i64> {
-        match self.take_request() {
-            Some(txn) => self.db.submit_txn(txn)?.await?.ok_or_else(conflict),
+        match self.take_request()? {
+            Some(txn) => self.db.submit_txn(&txn)?.await?.ok_or_else(conflict),
             None => Ok(self.snapshot.revision()),
         }
     }
 
     /// The request that commits the writes; none if there are no writes.
-    fn take_request(&mut self) -> Option<TxnRequest> {
-        (!self.writes.is_empty()).then(|| TxnRequest {
-            compare: compares(&locked(&self.reads), self.snapshot.revision()),
-            success: operations(std::mem::take(&mut self.writes).into_requests()),
-            ..TxnRequest::default()
-        })
+    fn take_request(&mut self) -> Result<Option<Proposal>> {
+        let own = std::mem::take(&mut self.writes);
+        if own.is_empty() {
+            return Ok(None);
+        }
+        let writes = own.iter().map(|(key, put)| {
+            Write::new(key, put.as_ref().map(|(value, lease)| (&value[..], *lease)))
+        });
+        let compares = compares(&locked(&self.reads), self.snapshot.revision());
+        Proposal::txn(&compares, &writes.collect::<Vec<_>>()).map(Some)
     }
 }
 

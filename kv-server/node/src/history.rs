@@ -3,6 +3,7 @@
 
 use std::path::Path;
 
+use flotilla_keyspace::mvcc::Retention;
 use raft_log::vfs::{SharedVfs, Vfs};
 
 use super::error::NodeError;
@@ -14,31 +15,49 @@ const FILE_NAME: &str = "HISTORY";
 const KIND: &str = "flotilla-history";
 const FILE_BYTES_MAX: u64 = 4096;
 
-/// Revisions that stay readable, 0 for all; none for a directory that says nothing of it.
+/// A number of revisions, where 0 means all.
+pub(super) fn of_revisions(kept: i64) -> Retention {
+    match kept {
+        0 => Retention::All,
+        kept => Retention::Revisions(kept),
+    }
+}
+
+/// None for a directory without the file.
 ///
 /// # Errors
 /// The file cannot be read, or is damaged.
-fn kept_revisions(vfs: &dyn Vfs, dir: &Path) -> Result<Option<i64>, IdentityError> {
+fn read(vfs: &dyn Vfs, dir: &Path) -> Result<Option<Retention>, IdentityError> {
     let path = dir.join(FILE_NAME);
     let Some(content) = text::read(vfs, &path, FILE_BYTES_MAX)? else {
         return Ok(None);
     };
     let lines = text::unseal(&content, KIND, &path)?;
-    let kept = lines
-        .lines()
-        .find_map(|line| line.strip_prefix("revisions "));
-    let kept = kept.and_then(|kept| kept.parse().ok());
-    let kept = kept.filter(|kept| *kept >= 0);
-    let damaged = || text::damaged(&path, "expected a line `revisions <number>`".to_owned());
+    let kept = lines.lines().find_map(|line| match line.split_once(' ')? {
+        ("revisions", kept) => kept
+            .parse()
+            .ok()
+            .filter(|kept| *kept >= 0)
+            .map(of_revisions),
+        ("bytes", kept) => kept.parse().ok().map(Retention::Bytes),
+        _ => None,
+    });
+    let expected = "expected a line `revisions <number>` or `bytes <number>`";
+    let damaged = || text::damaged(&path, expected.to_owned());
     kept.map(Some).ok_or_else(damaged)
 }
 
-/// Says how many revisions stay readable, durably.
+/// Replaces the file durably.
 ///
 /// # Errors
 /// The file cannot be written.
-fn keep_revisions(vfs: &dyn Vfs, dir: &Path, revisions: i64) -> Result<(), IdentityError> {
-    let text = text::seal(KIND, &format!("revisions {revisions}\n"));
+fn write(vfs: &dyn Vfs, dir: &Path, kept: Retention) -> Result<(), IdentityError> {
+    let line = match kept {
+        Retention::All => "revisions 0\n".to_owned(),
+        Retention::Revisions(revisions) => format!("revisions {revisions}\n"),
+        Retention::Bytes(bytes) => format!("bytes {bytes}\n"),
+    };
+    let text = text::seal(KIND, &line);
     text::write(vfs, dir, FILE_NAME, &text)
 }
 
@@ -46,29 +65,38 @@ fn keep_revisions(vfs: &dyn Vfs, dir: &Path, revisions: i64) -> Result<(), Ident
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Wish {
     /// None for as much as the directory is known to keep.
-    pub(super) revisions: Option<i64>,
+    pub(super) retention: Option<Retention>,
     /// For a directory that is created.
     pub(super) of_new: i64,
 }
 
 impl Wish {
     /// Revisions to keep. A directory without a member notes them at once: a crash leaves no database, or one that knows them.
-    pub(super) fn settle(self, vfs: &SharedVfs, dir: &Path) -> Result<i64, NodeError> {
-        let known = kept_revisions(vfs.as_ref(), dir)?;
+    pub(super) fn settle(self, vfs: &SharedVfs, dir: &Path) -> Result<Retention, NodeError> {
+        let known = read(vfs.as_ref(), dir)?;
         let is_new =
             Identity::read(vfs.as_ref(), dir)?.is_none() && !has_files(vfs, &dir.join("log"))?;
-        let of_new = is_new.then_some(self.of_new);
-        let kept = self.revisions.or(of_new).or(known).unwrap_or_default();
+        let of_new = is_new.then_some(of_revisions(self.of_new));
+        let kept = self
+            .retention
+            .or(of_new)
+            .or(known)
+            .unwrap_or(Retention::All);
         if is_new && known != Some(kept) {
-            keep_revisions(vfs.as_ref(), dir, kept)?;
+            write(vfs.as_ref(), dir, kept)?;
         }
         Ok(kept)
     }
 
     /// Notes what was asked for, once nothing can refuse the start any more.
-    pub(super) fn note(self, vfs: &SharedVfs, dir: &Path, kept: i64) -> Result<(), NodeError> {
-        if self.revisions.is_some() && kept_revisions(vfs.as_ref(), dir)? != Some(kept) {
-            keep_revisions(vfs.as_ref(), dir, kept)?;
+    pub(super) fn note(
+        self,
+        vfs: &SharedVfs,
+        dir: &Path,
+        kept: Retention,
+    ) -> Result<(), NodeError> {
+        if self.retention.is_some() && read(vfs.as_ref(), dir)? != Some(kept) {
+            write(vfs.as_ref(), dir, kept)?;
         }
         Ok(())
     }
@@ -83,14 +111,15 @@ mod tests {
     #[test]
     fn what_is_kept_reads_back_and_damage_is_told() {
         let (fs, dir) = (SimFs::new(1), Path::new(""));
-        assert_eq!(kept_revisions(&fs, dir).unwrap(), None);
-        for kept in [0, 10_000, i64::MAX] {
-            keep_revisions(&fs, dir, kept).unwrap();
-            assert_eq!(kept_revisions(&fs, dir).unwrap(), Some(kept));
+        assert_eq!(read(&fs, dir).unwrap(), None);
+        let revisions = [0, 10_000, i64::MAX].map(of_revisions);
+        for kept in [revisions, [0, 1, u64::MAX].map(Retention::Bytes)].concat() {
+            write(&fs, dir, kept).unwrap();
+            assert_eq!(read(&fs, dir).unwrap(), Some(kept));
         }
-        for bad in ["revisions -1\n", "revisions x\n", ""] {
+        for bad in ["revisions -1\n", "revisions x\n", "bytes -1\n", ""] {
             text::write(&fs, dir, FILE_NAME, &text::seal(KIND, bad)).unwrap();
-            let error = kept_revisions(&fs, dir).unwrap_err();
+            let error = read(&fs, dir).unwrap_err();
             assert!(error.to_string().contains("HISTORY"), "{error}");
         }
     }

@@ -97,7 +97,7 @@ use tracing::debug;
 
 use calls::NodeCalls;
 use flotilla_engine::Engine;
-use flotilla_keyspace::mvcc::{self, KvStateMachine};
+use flotilla_keyspace::mvcc::{self, KvStateMachine, Retention};
 use health::{Events, Health, Monitor};
 use keyspace::NodeContext;
 use roster::Roster;
@@ -152,7 +152,7 @@ pub struct Node {
     /// The other members, as far as they are known.
     pub peers: Arc<PeerBook>,
     config: NodeConfig,
-    kept_revisions: i64,
+    retention: Retention,
     running: Running,
     context: Arc<NodeContext>,
     monitor: Arc<Monitor>,
@@ -245,7 +245,18 @@ impl Node {
     /// The revisions that stay readable at least, as [`NodeOptions::history`] asked; 0 for all.
     #[must_use]
     pub fn kept_revisions(&self) -> i64 {
-        self.kept_revisions
+        match self.retention {
+            Retention::All => 0,
+            Retention::Revisions(kept) => kept,
+            Retention::Bytes(_) => 1,
+        }
+    }
+
+    /// The limit of history that the directory has.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn retention(&self) -> Retention {
+        self.retention
     }
 
     /// Whether this member and its cluster are well, as of the last second. A member that is alone and linked to nobody looks when it is

@@ -9,8 +9,9 @@ use multiraft::transport::Between;
 use raft_log::vfs::SharedVfs;
 use raft_log::vfs::real::SyncObserver;
 
-use super::history::Wish;
+use super::history::{Wish, of_revisions};
 use flotilla_engine::lsm::LsmOptions;
+use flotilla_keyspace::mvcc::Retention;
 use flotilla_keyspace::watch::{EventBudget, WatchHub};
 
 const MIB: u64 = 1 << 20;
@@ -112,8 +113,15 @@ impl NodeOptions {
     /// revisions stay, 0 for all. `revisions` is noted in the directory, or else it keeps what it is known to keep; `of_new` is for one
     /// that is created.
     #[must_use]
-    pub fn history(mut self, revisions: Option<i64>, of_new: i64) -> Self {
-        self.history = Some(Wish { revisions, of_new });
+    pub fn history(self, revisions: Option<i64>, of_new: i64) -> Self {
+        self.retain(revisions.map(of_revisions), of_new)
+    }
+
+    /// The same with any kind of limit. One in bytes applies to the stores that the caller passes it to.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn retain(mut self, retention: Option<Retention>, of_new: i64) -> Self {
+        self.history = Some(Wish { retention, of_new });
         self
     }
 

@@ -41,7 +41,7 @@ use flotilla_engine::Engine;
 use flotilla_engine::lsm::{FlushObserver, LsmOptions};
 use flotilla_keyspace::key_readers::KeyReaders;
 use flotilla_keyspace::mvcc::range::is_range;
-use flotilla_keyspace::mvcc::{self, RangeCache, Survey};
+use flotilla_keyspace::mvcc::{self, RangeCache, Retention, Survey};
 use flotilla_keyspace::upkeep::AutoCompaction;
 use flotilla_proto::command::KeyspaceKind;
 
@@ -71,7 +71,7 @@ impl Node {
 struct Start<'a> {
     options: &'a NodeOptions,
     config: NodeConfig,
-    kept_revisions: i64,
+    retention: Retention,
     for_log: LogOptions,
     identity: Identity,
     peers: Arc<PeerBook>,
@@ -138,12 +138,12 @@ impl<'a> Start<'a> {
         if options.is_alone() && known_members(&vfs, dir)? > 1 {
             return Err(NodeError::NotAlone { dir: dir.clone() });
         }
-        let mut kept_revisions = 0;
+        let mut retention = Retention::All;
         if let Some(wish) = options.history {
-            kept_revisions = wish.settle(&vfs, dir)?;
-            config.upkeep.auto_compaction = match kept_revisions {
-                0 => AutoCompaction::Off,
-                kept => AutoCompaction::Revision(kept),
+            retention = wish.settle(&vfs, dir)?;
+            config.upkeep.auto_compaction = match retention {
+                Retention::All | Retention::Bytes(_) => AutoCompaction::Off,
+                Retention::Revisions(kept) => AutoCompaction::Revision(kept),
             };
         }
         let (identity, peers) = identify(&vfs, &config, options.joins.as_deref())?;
@@ -160,7 +160,7 @@ impl<'a> Start<'a> {
             options,
             for_log: log_options(&config, identity.store, options.shares().log),
             config,
-            kept_revisions,
+            retention,
             identity,
             peers,
             lock,
@@ -323,7 +323,7 @@ impl<'a> Start<'a> {
         identity.boot = context.boot;
         identity.write(vfs.as_ref(), dir)?;
         if let Some(wish) = options.history {
-            wish.note(vfs, dir, self.kept_revisions)?;
+            wish.note(vfs, dir, self.retention)?;
         }
         let for_host = HostOptions {
             snapshot_entries: config.snapshot_entries,
@@ -421,7 +421,7 @@ impl<'a> Start<'a> {
             snapshots,
             peers: self.peers,
             config: self.config,
-            kept_revisions: self.kept_revisions,
+            retention: self.retention,
             running,
             context,
             calls,

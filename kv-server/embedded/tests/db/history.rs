@@ -53,6 +53,61 @@ fn history_is_bounded_where_this_library_made_the_directory() {
 }
 
 #[test]
+fn few_large_overwrites_are_compacted_down_to_the_retained_revisions() {
+    let db = Db::options()
+        .history(Keep::Revisions(3))
+        .open_temporary()
+        .unwrap();
+    let value = vec![1; 1 << 20];
+    let last = (0..20).map(|_| db.put("a", &value).unwrap()).max().unwrap();
+    assert!(compacted_past(&db, 10), "{:?}", db.stats());
+    assert_eq!(db.at(last - 3).unwrap().get("a").unwrap().unwrap(), value);
+}
+
+#[test]
+fn byte_limit_is_remembered_and_holds_across_short_runs() {
+    let dir = tempfile::tempdir().unwrap();
+    drop(
+        Db::options()
+            .history(Keep::Bytes(55_000))
+            .open(dir.path())
+            .unwrap(),
+    );
+    for _ in 0..10 {
+        let db = Db::open(dir.path()).unwrap();
+        let revision = db.put("a", [1; 10_000]).unwrap();
+        let retained = revision - db.stats().unwrap().compacted;
+        assert!(
+            revision < 10 || (5..=6).contains(&retained),
+            "{:?}",
+            db.stats()
+        );
+    }
+}
+
+#[test]
+fn without_history_snapshots_transactions_and_open_watches_still_work() {
+    let db = Db::options().history(Keep::None).open_temporary().unwrap();
+    // Longer than the hub keeps.
+    let value = vec![1; 3 << 20];
+    let first = db.put("a", &value).unwrap();
+    let (snapshot, mut txn) = (db.snapshot().unwrap(), db.begin().unwrap());
+    assert!(compacted_past(&db, db.put("a", "2").unwrap()));
+    assert_eq!(db.at(first).unwrap_err().kind(), ErrorKind::Compacted);
+    assert_eq!(snapshot.get("a").unwrap().unwrap(), value);
+    assert_eq!(txn.get("a").unwrap().unwrap(), value);
+    txn.put("b", "1");
+    assert_eq!(txn.commit().unwrap_err().kind(), ErrorKind::Conflict);
+
+    let mut watch = db.watch(..).unwrap();
+    for revision in [(); 4].map(|()| db.put("a", &value).unwrap()) {
+        assert_eq!(watch.next().unwrap().unwrap().revision, revision);
+    }
+    drop(watch);
+    assert!(compacted_past(&db, db.put("a", "3").unwrap()));
+}
+
+#[test]
 fn past_is_read_as_it_was() {
     let dir = tempfile::tempdir().unwrap();
     let db = Db::open(dir.path()).unwrap();

@@ -1,0 +1,228 @@
+//! A command in the log's encoding, with what its admission needs to know.
+//!
+//! Puts and deletes are encoded straight from the caller's bytes. The result equals prost's encoding of the same `Command`.
+
+use bytes::Bytes;
+use flotilla_keyspace::mvcc::{KEY_BYTES_MAX, check_delete, check_put};
+use flotilla_proto::command::{Command, command::Op};
+use flotilla_proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest};
+use prost::Message;
+use prost::encoding::{encode_varint, encoded_len_varint, int64, message};
+
+use crate::Result;
+
+/// Field numbers of `Command`, `TxnRequest` and `PutRequest`.
+const TXN: u8 = 3;
+const COMPARE: u32 = 1;
+const SUCCESS: u8 = 2;
+const LEASE: u32 = 3;
+
+/// A `PutRequest` or a `DeleteRangeRequest`.
+#[derive(Clone, Copy)]
+pub(crate) struct Write<'a> {
+    pub(crate) key: &'a [u8],
+    /// The value of a put, or the end of a deleted range. Both are field 2.
+    pub(crate) operand: &'a [u8],
+    /// The lease of a put, 0 for none. A delete has `None`.
+    pub(crate) lease: Option<i64>,
+}
+
+fn field_bytes(len: usize) -> usize {
+    1 + encoded_len_varint(len as u64) + len
+}
+
+/// Starts a length-delimited field.
+#[inline]
+fn put_header(out: &mut Vec<u8>, field: u8, len: usize) {
+    out.push(field << 3 | 2);
+    match u8::try_from(len) {
+        Ok(short @ ..128) => out.push(short),
+        _ => encode_varint(len as u64, out),
+    }
+}
+
+impl<'a> Write<'a> {
+    /// A put of a value with a lease, or else the deletion of the key.
+    pub(crate) fn new(key: &'a [u8], put: Option<(&'a [u8], i64)>) -> Self {
+        let (value, lease) = put.unzip();
+        let operand = value.unwrap_or_default();
+        Self {
+            key,
+            operand,
+            lease,
+        }
+    }
+
+    fn check(self) -> Result<()> {
+        if (1..=KEY_BYTES_MAX).contains(&self.key.len()) {
+            return Ok(());
+        }
+        let key = Bytes::copy_from_slice(self.key);
+        Ok(match self.lease {
+            Some(_) => check_put(&PutRequest {
+                key,
+                ..PutRequest::default()
+            }),
+            None => check_delete(&DeleteRangeRequest {
+                key,
+                ..DeleteRangeRequest::default()
+            }),
+        }?)
+    }
+
+    fn bytes(self) -> usize {
+        let operand = (!self.operand.is_empty()).then(|| field_bytes(self.operand.len()));
+        let lease = self.lease.filter(|lease| *lease != 0);
+        field_bytes(self.key.len())
+            + operand.unwrap_or(0)
+            + lease.map_or(0, |lease| int64::encoded_len(LEASE, &lease))
+    }
+
+    /// Its field in `Command`. That in `RequestOp` is the next one.
+    fn field(self) -> u8 {
+        if self.lease.is_some() { 1 } else { 2 }
+    }
+
+    fn encode(self, field: u8, out: &mut Vec<u8>) {
+        put_header(out, field, self.bytes());
+        for (field, bytes) in [(1, self.key), (2, self.operand)] {
+            if !bytes.is_empty() {
+                put_header(out, field, bytes.len());
+                out.extend_from_slice(bytes);
+            }
+        }
+        if let Some(lease) = self.lease.filter(|lease| *lease != 0) {
+            int64::encode(LEASE, &lease, out);
+        }
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Proposal {
+    /// An encoded `Command`.
+    pub(crate) command: Bytes,
+    /// It may add data, so the quota applies.
+    pub(crate) adds: bool,
+    pub(crate) deletes: usize,
+    /// One of its deletes may remove many keys.
+    pub(crate) deletes_many: bool,
+}
+
+impl Proposal {
+    /// For commands other than puts and deletes.
+    pub(crate) fn of(op: Op) -> Self {
+        Self {
+            adds: !matches!(op, Op::Compact(_) | Op::LeaseRevoke(_)),
+            deletes: 0,
+            deletes_many: matches!(op, Op::LeaseRevoke(_)),
+            command: Command { op: Some(op) }.encode_to_vec().into(),
+        }
+    }
+
+    pub(crate) fn single(write: Write<'_>) -> Result<Self> {
+        let mut proposal = Self::default();
+        let mut out = Vec::with_capacity(proposal.count(write)?);
+        write.encode(write.field(), &mut out);
+        proposal.command = out.into();
+        Ok(proposal)
+    }
+
+    /// A transaction with the puts first, and then the deletes. No key that it puts may occur twice.
+    pub(crate) fn txn(compares: &[Compare], writes: &[Write<'_>]) -> Result<Self> {
+        let mut proposal = Self::default();
+        let mut bytes = message::encoded_len_repeated(COMPARE, compares);
+        for write in writes {
+            bytes += field_bytes(proposal.count(*write)?);
+        }
+        let mut out = Vec::with_capacity(field_bytes(bytes));
+        put_header(&mut out, TXN, bytes);
+        message::encode_repeated(COMPARE, compares, &mut out);
+        for is_put in [true, false] {
+            for write in writes.iter().filter(|one| one.lease.is_some() == is_put) {
+                put_header(&mut out, SUCCESS, field_bytes(write.bytes()));
+                write.encode(write.field() + 1, &mut out);
+            }
+        }
+        proposal.command = out.into();
+        Ok(proposal)
+    }
+
+    /// Validates and counts a write. Returns the length of its field.
+    fn count(&mut self, write: Write<'_>) -> Result<usize> {
+        write.check()?;
+        self.adds |= write.lease.is_some();
+        self.deletes += usize::from(write.lease.is_none());
+        self.deletes_many |= write.lease.is_none() && !write.operand.is_empty();
+        Ok(field_bytes(write.bytes()))
+    }
+
+    pub(crate) fn decode(&self) -> Op {
+        let command = Command::decode(self.command.clone()).ok();
+        (command.and_then(|command| command.op)).expect("this module has encoded it")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flotilla_proto::etcdserverpb::{RequestOp, TxnRequest, request_op::Request};
+
+    use super::*;
+
+    #[test]
+    fn writes_of_all_lengths_are_encoded_as_by_prost() {
+        for (len, lease) in (0..140)
+            .chain(16_370..16_390)
+            .zip([0, 1, i64::MAX, -1].into_iter().cycle())
+        {
+            let (key, value) = (
+                Bytes::from(vec![7; 1 + len % 131]),
+                Bytes::from(vec![0; len]),
+            );
+            let put = PutRequest {
+                key: key.clone(),
+                value: value.clone(),
+                lease,
+                ..PutRequest::default()
+            };
+            let delete = DeleteRangeRequest {
+                key: key.clone(),
+                range_end: value.clone(),
+                prev_kv: false,
+            };
+            let compare = vec![
+                Compare {
+                    key: key.clone(),
+                    ..Compare::default()
+                };
+                len % 3
+            ];
+            let writes = [None, Some(lease)].map(|lease| Write {
+                key: &key,
+                operand: &value,
+                lease,
+            });
+            let success = [
+                Request::RequestPut(put.clone()),
+                Request::RequestDeleteRange(delete.clone()),
+            ];
+            let success = success.map(|one| RequestOp { request: Some(one) }).into();
+            for (ours, op) in [
+                (Proposal::single(writes[0]), Op::DeleteRange(delete)),
+                (Proposal::single(writes[1]), Op::Put(put)),
+                (
+                    Proposal::txn(&compare, &writes),
+                    Op::Txn(TxnRequest {
+                        compare,
+                        success,
+                        failure: Vec::new(),
+                    }),
+                ),
+            ] {
+                assert_eq!(
+                    ours.unwrap().command,
+                    Command { op: Some(op) }.encode_to_vec()
+                );
+            }
+        }
+    }
+}

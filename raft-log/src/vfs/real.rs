@@ -20,7 +20,7 @@ use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, Stat, StatVfs};
@@ -40,8 +40,13 @@ pub struct RealFs {
     /// Directories that stay open while somebody holds a lock in them, under the names by which they were found.
     held: Arc<Mutex<BTreeMap<PathBuf, Weak<File>>>>,
     /// Paths below this name are resolved from the open directory, by `openat` and its relatives.
-    pinned: Option<(PathBuf, Arc<File>)>,
+    pinned: Option<Pinned>,
+    /// The same for directories below that one, each before its parent. All clones share them.
+    subdirectories: Arc<OnceLock<Vec<Pinned>>>,
 }
+
+/// An open directory, and the name by which it was found.
+type Pinned = (PathBuf, Arc<File>);
 
 /// Options for a file that only its owner can read and write, if they make it.
 #[must_use]
@@ -84,8 +89,35 @@ impl RealFs {
     pub fn pinned(&self, dir: &Path) -> io::Result<Self> {
         Ok(Self {
             pinned: Some((dir.to_owned(), self.hold(dir)?)),
+            subdirectories: Arc::default(),
             ..self.clone()
         })
+    }
+
+    /// Pins those of these directories that exist, also for all clones. Each comes before its parent, and the owner never renames or
+    /// removes one. Only the first call counts.
+    ///
+    /// # Errors
+    /// A directory cannot be opened.
+    #[doc(hidden)]
+    pub fn pin_subdirectories(&self, dirs: &[PathBuf]) -> io::Result<()> {
+        let mut pinned = Vec::new();
+        for dir in dirs {
+            match self.hold(dir) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                held => pinned.push((dir.clone(), held?)),
+            }
+        }
+        self.subdirectories.get_or_init(|| pinned);
+        Ok(())
+    }
+
+    /// A pinned subdirectory that [is detached](Self::is_detached).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn detached_subdirectory(&self) -> Option<&PathBuf> {
+        let mut names = self.subdirectories.get()?.iter().map(|(name, _)| name);
+        names.find(|name| self.is_detached(name))
     }
 
     /// This file system with an observer, as in [`RealFs::with_observer`].
@@ -112,14 +144,15 @@ impl RealFs {
 
     /// The directory from which a path is resolved, and the rest of the path.
     fn resolve<'a>(&'a self, path: &'a Path) -> (BorrowedFd<'a>, &'a Path) {
-        let Some((name, dir)) = &self.pinned else {
-            return (CWD, path);
-        };
-        match path.strip_prefix(name) {
-            Ok(rest) if rest.as_os_str().is_empty() => (dir.as_fd(), Path::new(".")),
-            Ok(rest) => (dir.as_fd(), rest),
-            Err(_) => (CWD, path),
+        let below = self.subdirectories.get().into_iter().flatten();
+        for (name, dir) in below.chain(&self.pinned) {
+            match path.strip_prefix(name) {
+                Ok(rest) if rest.as_os_str().is_empty() => return (dir.as_fd(), Path::new(".")),
+                Ok(rest) => return (dir.as_fd(), rest),
+                Err(_) => {}
+            }
         }
+        (CWD, path)
     }
 
     fn open_with(&self, path: &Path, flags: OFlags) -> io::Result<File> {

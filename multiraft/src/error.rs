@@ -2,6 +2,7 @@
 
 use std::error::Error;
 use std::fmt;
+use std::sync::Arc;
 
 use raft_log::NodeId;
 use raft_node::core::ChangeError;
@@ -35,6 +36,21 @@ pub enum HostError {
     NoGroup,
     /// No snapshot could be made, and why.
     Snapshot(String),
+    /// A write that may have been acknowledged needs about this many bytes of free disk space. A read without it would be stale.
+    #[doc(hidden)]
+    NeedsSpace(u64),
+    /// Such a write needs damaged data; the text names the file. Nothing was proposed.
+    #[doc(hidden)]
+    Damaged(Arc<str>),
+}
+
+impl HostError {
+    /// Whether the group cannot apply its log until an operator acts.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_stuck(&self) -> bool {
+        matches!(self, Self::NeedsSpace(_) | Self::Damaged(_))
+    }
 }
 
 impl fmt::Display for HostError {
@@ -50,6 +66,17 @@ impl fmt::Display for HostError {
             Self::Change(error) => error.fmt(f),
             Self::Stopped => f.write_str("the host stopped"),
             Self::NoGroup => f.write_str("no such group on this host"),
+            Self::NeedsSpace(bytes) => write!(
+                f,
+                "a write in the log lacks the disk space to take effect, and a read without it could be stale: free about {} MiB; \
+                 serializable reads still work",
+                bytes.div_ceil(1 << 20).max(1)
+            ),
+            Self::Damaged(cause) => write!(
+                f,
+                "a write in the log needs damaged data: {cause}; if a restart does not repair it, restore a backup or run \
+                 `flotilla log salvage`"
+            ),
             Self::Snapshot(cause) => write!(f, "no snapshot was made: {cause}"),
         }
     }

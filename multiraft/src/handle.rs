@@ -223,6 +223,17 @@ impl<S: StateMachine> HostHandle<S> {
         }
     }
 
+    /// As [`Self::read_barrier`], but a paused state machine only has to [preview](StateMachine::preview) the entries. With
+    /// `covers_proposals` those include all earlier proposals. Only the leader passes it; others fail with [`HostError::NotLeader`].
+    #[doc(hidden)]
+    pub fn preview_barrier(&self, group: GroupId, covers_proposals: bool, done: Reply<()>) {
+        self.ask(group, done, |done| Request::Preview {
+            group,
+            covers_proposals,
+            done,
+        });
+    }
+
     /// True when local state holds everything that was acknowledged before this call: [`Self::read_barrier`] without
     /// a wait, for a group whose only voter is this member.
     #[must_use]

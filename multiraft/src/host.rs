@@ -9,6 +9,7 @@ mod applying;
 mod backups;
 mod forwarding;
 mod guard;
+mod paused;
 mod probe;
 mod roll;
 mod slots;
@@ -249,6 +250,7 @@ impl<S: StateMachine> HostCore<S> {
         let mut busy = self.restore_step()? | self.apply()?;
         self.publish();
         self.send();
+        self.serve_paused(now)?;
         self.answer(now);
         self.give_up(now);
         self.forward_answers(now);
@@ -358,6 +360,7 @@ impl<S: StateMachine> HostCore<S> {
         for slot in self.slots.all_mut() {
             slot.replaced = None;
             slot.reads.clear();
+            slot.paused = Default::default();
             slot.published.stop();
         }
         // In their order, as everywhere.
@@ -402,7 +405,8 @@ impl<S: StateMachine> HostCore<S> {
                     reply,
                     stays,
                 } => {
-                    let status = self.slot(group).group.status();
+                    let found = &self.slot(group).group;
+                    let (status, is_paused) = (found.status(), found.pause().is_some());
                     let leads = status.role == Role::Leader;
                     if stays && !leads {
                         reply.answer(Err(HostError::NotLeader(status.leader)));
@@ -412,8 +416,11 @@ impl<S: StateMachine> HostCore<S> {
                         forwarder.propose(now, group, payload, reply);
                         continue;
                     }
-                    let waits = self.full && self.slot(group).group.waits_for_space();
-                    if waits || !self.has_room(&payload) {
+                    if is_paused && let Some(error) = self.refusal(group) {
+                        reply.answer(Err(error));
+                        continue;
+                    }
+                    if !self.has_room(&payload) {
                         reply.answer(Err(HostError::NoSpace));
                         continue;
                     }
@@ -430,6 +437,11 @@ impl<S: StateMachine> HostCore<S> {
                 } => self.change_members(group, term, *change, reply),
                 Request::Settled { group, reply } => reply.answer(self.settled_members(group)),
                 Request::Read { group, done } => self.slot(group).reads.push(done),
+                Request::Preview {
+                    group,
+                    covers_proposals,
+                    done,
+                } => self.slot(group).paused.add_preview(done, covers_proposals),
                 Request::Deliver {
                     group,
                     from,
@@ -504,6 +516,9 @@ impl<S: StateMachine> HostCore<S> {
                 self.next_token += 1;
                 self.reads.insert(token, std::mem::take(&mut slot.reads));
                 slot.group.read(token);
+            }
+            if slot.paused.has_arrivals() {
+                self.start_previews(n);
             }
         }
     }
@@ -611,7 +626,8 @@ impl<S: StateMachine> HostCore<S> {
             self.note_members(n);
             let slot = self.slots.awake(n);
             let status = slot.group.status();
-            let serving = status.is_sole_voter && status.committed_in_term;
+            let serving =
+                status.is_sole_voter && status.committed_in_term && !slot.group.refuses_reads();
             slot.published.set_commit(serving, slot.group.read_index());
             if slot.guard.ends(&self.log) {
                 info!(group = %slot.group.id(), "repaired: the log is complete again, and this member votes");

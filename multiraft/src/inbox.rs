@@ -69,6 +69,11 @@ pub(crate) enum Request<O> {
         group: GroupId,
         done: Promise<()>,
     },
+    Preview {
+        group: GroupId,
+        covers_proposals: bool,
+        done: Promise<()>,
+    },
     Deliver {
         group: GroupId,
         from: NodeId,
@@ -187,6 +192,7 @@ impl<O> Request<O> {
             | Self::Change { group, .. }
             | Self::Settled { group, .. }
             | Self::Read { group, .. }
+            | Self::Preview { group, .. }
             | Self::Deliver { group, .. }
             | Self::Forward { group, .. }
             | Self::Refused { group, .. }
@@ -214,6 +220,7 @@ impl<O> Request<O> {
         match self {
             Self::Propose { reply, .. } | Self::Change { reply, .. } => reply.answer(Err(error)),
             Self::Read { done: reply, .. }
+            | Self::Preview { done: reply, .. }
             | Self::Replace { reply, .. }
             | Self::Leave { reply, .. } => reply.answer(Err(error)),
             Self::Settled { reply, .. } => reply.answer(Err(error)),
@@ -314,6 +321,7 @@ impl<O> Inbox<O> {
                 };
             }
             Request::Read { group, .. }
+            | Request::Preview { group, .. }
             | Request::Make { group, .. }
             | Request::Hold { group, .. }
             | Request::Pause { group, .. }

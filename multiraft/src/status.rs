@@ -5,7 +5,7 @@ use std::sync::{Mutex, PoisonError};
 
 use raft_log::{Index, NodeId, Term};
 
-use crate::Promise;
+use crate::{HostError, Promise};
 
 /// What a group looks like from outside, published by the host.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -166,8 +166,15 @@ impl Published {
     /// The host has stopped: so hear all readers that wait.
     pub(crate) fn stop(&self) {
         self.serving.store(false, Ordering::SeqCst);
+        self.fail_readers(&HostError::Stopped);
+    }
+
+    pub(crate) fn fail_readers(&self, error: &HostError) {
         let waiters = std::mem::take(&mut *lock(&self.waiters));
         self.waiting.fetch_sub(waiters.len(), Ordering::SeqCst);
+        for (_, done) in waiters {
+            done.answer(Err(error.clone()));
+        }
     }
 
     fn release(&self, applied: Index) {

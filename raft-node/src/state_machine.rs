@@ -53,9 +53,11 @@ pub enum Pause {
     Working,
     /// The disk is full.
     Full,
-    /// The entry's effect does not fit on the disk. The only member of a group acknowledges such an entry only when that effect is durable,
-    /// so it serves reads without the entry, also after a restart.
+    /// The entry's effect does not fit on the disk.
     Starved,
+    /// The entry needs damaged data. Only the group sets this, after [`StateMachine::roll_back`].
+    #[doc(hidden)]
+    Damaged,
 }
 
 /// What a group replicates.
@@ -110,6 +112,26 @@ pub trait StateMachine: Send + 'static {
     #[doc(hidden)]
     fn pause(&mut self) -> Option<Pause> {
         None
+    }
+
+    /// About how many bytes of free disk space would end a pause.
+    #[doc(hidden)]
+    fn space_needed(&self) -> u64 {
+        0
+    }
+
+    /// Gives up the entry of a [`Pause::Starved`], and returns the output that rejects it.
+    #[doc(hidden)]
+    fn abandon(&mut self) -> Option<Self::Output> {
+        None
+    }
+
+    /// Shows committed entries that wait during a pause, in order. It starts over whenever an entry has been applied.
+    /// False if the state machine ignores them.
+    #[doc(hidden)]
+    fn preview(&mut self, entries: &[Entry]) -> bool {
+        let _ = entries;
+        false
     }
 
     /// Announces the entries that follow the applied ones while the disk writes them, so that their work can be done meanwhile. They are

@@ -9,6 +9,7 @@ use raft_log::{GroupId, Index, NodeId};
 use raft_node::StateMachine;
 
 use super::HostCore;
+use super::paused::EXPOSED;
 use crate::forward::{
     Answer, AskSend, Asks, ForwardMessage, Forwarding, Lane, Outcome, Outgoing, Question,
 };
@@ -274,6 +275,10 @@ impl<S: StateMachine> HostCore<S> {
                     let route = Route::Read { from, boot, id };
                     forwarder.routes.insert(token, route);
                     slot.group.read(token);
+                }
+                Question::Call(payload) if payload == EXPOSED => {
+                    let index = Bytes::copy_from_slice(&slot.group.exposed().0.to_le_bytes());
+                    forwarder.called(now, group, from, (boot, id), Some(index));
                 }
                 Question::Call(payload) => {
                     forwarder.call(&inbox, group, from, (boot, id), payload);

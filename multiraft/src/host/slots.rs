@@ -7,11 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use raft_log::{GroupId, Index};
-use raft_node::StateMachine;
 use raft_node::core::Membership;
 use raft_node::driver::Group;
+use raft_node::{Pause, StateMachine};
 
 use super::guard::Guard;
+use super::paused::Paused;
 use crate::Promise;
 use crate::status::Published;
 
@@ -20,6 +21,7 @@ pub(super) struct Slot<S: StateMachine> {
     pub(super) published: Arc<Published>,
     /// Reads that arrived in this turn and share one round.
     pub(super) reads: Vec<Promise<()>>,
+    pub(super) paused: Paused,
     /// The members as last seen.
     pub(super) members: Membership,
     /// Told that the state was replaced, while it is to be.
@@ -213,6 +215,8 @@ impl<S: StateMachine> Slots<S> {
             let slot = &mut list[*at];
             let rests = slot.is_collected
                 && !slot.group.can_apply()
+                // The end of its work wakes only the host.
+ && slot.group.pause() != Some(Pause::Working)
                 && !slot.group.is_restoring()
                 && !slot.group.waits_for_clock()
                 && !matches!(slot.guard, Guard::Ending(_))
@@ -289,6 +293,7 @@ impl<S: StateMachine> Slot<S> {
         Self {
             published: Arc::default(),
             reads: Vec::new(),
+            paused: Paused::default(),
             members: Membership::default(),
             replaced: None,
             guard: match group.status().guarded {

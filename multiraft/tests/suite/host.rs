@@ -23,6 +23,7 @@ use raft_node::{Applied, ApplyError, Entry, Index, Pause, StateMachine, TickCont
 
 const GROUPS: [GroupId; 2] = [GroupId(1), GroupId(7)];
 const ME: NodeId = NodeId(1);
+const REJECTED: usize = usize::MAX;
 
 /// A list of what was applied. A crash takes it back to what was made durable.
 #[derive(Clone, Default)]
@@ -79,6 +80,9 @@ impl StateMachine for List {
                 self.now.applied.index.next(),
                 "applied out of order"
             );
+            if entry.payload.starts_with(b"damaged") {
+                return Err(ApplyError("7.tab".into()));
+            }
             self.now.applied.index = entry.index;
             self.now.applied.term = entry.term;
             if !entry.payload.is_empty() {
@@ -90,6 +94,10 @@ impl StateMachine for List {
             self.now.applied.membership = Some((self.now.applied.index, membership.clone()));
         }
         Ok(())
+    }
+
+    fn roll_back(&mut self, _: &ApplyError, _: &[Entry]) -> Option<usize> {
+        Some(REJECTED)
     }
 
     fn pause(&mut self) -> Option<Pause> {
@@ -611,9 +619,9 @@ fn paused_group_serves_reads_only_without_entries_that_may_have_been_acknowledge
             (node.handle).read_barrier(GROUPS[0], Box::new(move |done| drop(sender.send(done))));
             now += 1;
             run(node, &mut now).unwrap();
-            done.try_recv() == Ok(Ok(()))
+            done.try_recv().ok()
         };
-        assert!(reads(&mut node), "{pause:?}");
+        assert_eq!(reads(&mut node), Some(Ok(())), "{pause:?}");
         assert_eq!(other.try_recv(), Ok(Ok(1)));
         let gives_up = (pause != Pause::Working).then_some(Err(HostError::OutcomeUnknown));
         assert_eq!(paused.try_recv().ok(), gives_up);
@@ -621,9 +629,85 @@ fn paused_group_serves_reads_only_without_entries_that_may_have_been_acknowledge
         drop(node);
         fs.crash(CrashKind::Process);
         let mut node = open(&fs, &durable).unwrap();
-        assert_eq!(reads(&mut node), pause == Pause::Starved, "{pause:?}");
+        let fails = (pause != Pause::Working).then_some(Err(HostError::NeedsSpace(0)));
+        assert_eq!(reads(&mut node), fails, "{pause:?}");
         durable[0].lock().unwrap().pause = None;
-        assert!(reads(&mut node));
+        assert_eq!(reads(&mut node), Some(Ok(())));
         assert_eq!(node.core.machine(GROUPS[0]).unwrap().now.list, ["large"]);
+    }
+}
+
+/// Logs the commands before the group applies any of them.
+fn propose_paused(
+    node: &mut Node,
+    durable: &Mutex<Durable>,
+    payloads: &[Bytes],
+) -> Vec<Receiver<Result<usize, HostError>>> {
+    run(node, &mut 0).unwrap();
+    durable.lock().unwrap().pause = Some(Pause::Working);
+    let propose = |payload: &Bytes| {
+        let (reply, outcome) = capture();
+        node.handle.propose(GROUPS[0], payload.clone(), reply);
+        outcome
+    };
+    let outcomes = payloads.iter().map(propose).collect();
+    run(node, &mut 0).unwrap();
+    durable.lock().unwrap().pause = None;
+    outcomes
+}
+
+#[test]
+fn many_rejections_rewrite_a_bounded_part_of_the_log_and_survive_a_full_disk() {
+    for is_full in [false, true] {
+        let (fs, durable) = (SimFs::new(1), GROUPS.map(|_| Arc::default()));
+        let mut node = open(&fs, &durable).unwrap();
+        let payload = |n: usize| format!("{:<10000}{n}", ["sound", "damaged"][n % 2]).into();
+        let payloads: Vec<Bytes> = (0..100).map(payload).collect();
+        let outcomes = propose_paused(&mut node, &durable[0], &payloads);
+        for (mut now, capacity) in [(1, is_full.then_some(1)), (2, None), (3, None)] {
+            fs.set_capacity(capacity);
+            run(&mut node, &mut now).unwrap();
+        }
+        let list = node.core.machine(GROUPS[0]).unwrap().now.list.clone();
+        let mut rejected = 0;
+        for (payload, outcome) in payloads.iter().zip(outcomes) {
+            match outcome.try_recv().unwrap() {
+                Ok(REJECTED) => rejected += 1,
+                Ok(length) => assert_eq!(list[length - 1], *payload),
+                Err(HostError::Busy) => assert!(!list.contains(payload)),
+                Err(error) => assert!(is_full && error == HostError::OutcomeUnknown),
+            }
+        }
+        assert!(is_full || (2..10).contains(&rejected), "{rejected}");
+        drop(node);
+        fs.crash(CrashKind::Power);
+        let mut node = open(&fs, &durable).unwrap();
+        run(&mut node, &mut 0).unwrap();
+        assert!(node.handle.read_now(GROUPS[0]));
+        assert!(node.core.machine(GROUPS[0]).unwrap().now.list == list);
+    }
+}
+
+#[test]
+fn damage_under_an_entry_of_an_earlier_run_fails_only_the_requests_of_its_group() {
+    let (fs, durable) = (SimFs::new(1), GROUPS.map(|_| Arc::default()));
+    propose_paused(
+        &mut open(&fs, &durable).unwrap(),
+        &durable[0],
+        &["damaged".into()],
+    );
+    fs.crash(CrashKind::Process);
+    let mut node = open(&fs, &durable).unwrap();
+    run(&mut node, &mut 0).unwrap();
+    for (group, error) in GROUPS
+        .into_iter()
+        .zip([Some(HostError::Damaged("7.tab".into())), None])
+    {
+        let ((reply, written), (done, read)) = (capture(), capture());
+        node.handle.propose(group, "sound".into(), reply);
+        node.handle.read_barrier(group, done);
+        run(&mut node, &mut 0).unwrap();
+        assert_eq!(written.try_recv().unwrap().err(), error);
+        assert_eq!(read.try_recv().unwrap().err(), error);
     }
 }

@@ -20,6 +20,7 @@
 
 mod open;
 mod pause;
+mod preview;
 mod reject;
 pub mod repair;
 mod restore;
@@ -40,9 +41,13 @@ use crate::{
     ApplyError, EntryKind, GroupId, Index, NodeId, Pause, StateMachine, Term, TickContext,
 };
 
+use preview::Previews;
+use reject::Rejections;
 use restore::Restore;
 
 pub use open::{GroupConfig, OpenError, bootstrap, bootstrap_after, newest_membership};
+#[doc(hidden)]
+pub use pause::Obstacle;
 
 /// Entries of one apply slice at most, so that ticks and other groups get their turn.
 const APPLY_ENTRIES_MAX: u64 = 512;
@@ -130,6 +135,10 @@ pub struct Group<S: StateMachine> {
     failure: Option<ApplyError>,
     /// Why it applies nothing at the moment.
     pause: Option<Pause>,
+    /// An earlier run of this member, or a former member, may have applied the entries up to here.
+    exposed: Index,
+    previews: Previews,
+    rejections: Rejections<S::Output>,
     /// The guard of this incarnation has ended, which the log does not say yet.
     repaired: Option<u64>,
     events: Vec<Event<S::Output>>,
@@ -415,12 +424,15 @@ impl<S: StateMachine> Group<S> {
         if !is_resuming && !self.can_apply() {
             return Ok(false);
         }
-        self.poll_pause();
+        self.poll_pause()?;
         if self.pause.is_some() || (is_resuming && !self.can_apply()) {
             return Ok(false);
         }
-        let limit = self.apply_limit();
         let from = self.applied.next();
+        let limit = match from <= self.rejections.suspect {
+            true => from,
+            false => self.apply_limit(),
+        };
         let end = Index(limit.0.min(self.applied.0 + APPLY_ENTRIES_MAX) + 1);
         let mut entries = self.log.entries(self.id, from..end, APPLY_BYTES_MAX)?;
         assert!(
@@ -451,7 +463,7 @@ impl<S: StateMachine> Group<S> {
         match (self.machine).apply_some(&entries, membership.as_ref(), &mut self.outputs, &is_alone)
         {
             Ok(applied) => *keys += applied,
-            Err(error) => self.apply_or_reject(error, &entries, membership.as_ref())?,
+            Err(error) => self.recover(error, &entries)?,
         }
         assert!(
             self.outputs.len() <= entries.len(),
@@ -462,7 +474,7 @@ impl<S: StateMachine> Group<S> {
             membership = None;
         }
         let Some(last) = entries.last().map(|entry| entry.index) else {
-            self.poll_pause();
+            self.poll_pause()?;
             return Ok(self.can_apply());
         };
         for (entry, output) in entries.iter().zip(self.outputs.drain(..)) {
@@ -490,6 +502,7 @@ impl<S: StateMachine> Group<S> {
                 self.end_changes();
             }
             self.memberships.push_back((last, membership));
+            self.exposed = self.exposed.max(self.core.status().last_index);
         }
         self.release_reads();
         Ok(self.can_apply())
@@ -679,11 +692,17 @@ impl<S: StateMachine> Group<S> {
                 self.events.push(Event::Unknown(token));
             }
         }
+        if !self.previews.is_empty() {
+            self.absorb_previews();
+        }
         for (token, reason) in self.effects.dropped.drain(..) {
             self.events.push(Event::Dropped(token, reason));
         }
         self.unreadable = self.unreadable.or(self.effects.unreadable.take());
-        self.repaired = self.effects.repaired.take().or(self.repaired);
+        if let Some(number) = self.effects.repaired.take() {
+            self.repaired = Some(number);
+            self.exposed = self.exposed.max(self.core.status().last_index);
+        }
         if let Some(commit) = self.effects.commit.take() {
             assert!(commit >= self.commit, "the commit index went back");
             self.commit = commit;

@@ -25,6 +25,7 @@ pub(crate) mod opened;
 pub(crate) mod options;
 mod prepared;
 pub(crate) mod repair;
+mod retained;
 pub(crate) mod retention;
 pub(crate) mod revisions;
 pub(crate) mod size;

@@ -18,6 +18,7 @@ use super::canonical;
 use super::codec::{
     FORMAT, Fields, Keys, LARGE_RECORD_BYTES, Meta, PREFIX, REVISION, TABLES, TableKind, damaged,
 };
+use super::retained::Retained;
 use super::revisions::{PART_HEADER_BYTES, Splitter, part_header, part_of};
 use crate::mvcc::read::Read;
 use flotilla_engine::lsm::BulkRead;
@@ -40,17 +41,17 @@ pub(crate) struct KvCut {
 
 impl Cut for KvCut {
     fn write(&self, out: &mut dyn io::Write) -> io::Result<()> {
-        let mut pairs = Pairs::begin(&self.meta, out)?;
+        let read = Retained::new(&self.snapshot, self.keys, &self.meta);
+        let meta = Meta {
+            compact_finished: read.compacted,
+            ..self.meta.clone()
+        };
+        let mut pairs = Pairs::begin(&meta, out)?;
         let expired = self.meta.expired();
         for (table, _) in TABLES {
             match table {
-                REVISION => pairs.add_revisions(&self.snapshot, self.keys)?,
-                _ => pairs.add_rows(&mut canonical::rows(
-                    &self.snapshot,
-                    self.keys,
-                    expired,
-                    table,
-                ))?,
+                REVISION => pairs.add_revisions(&read, self.keys)?,
+                _ => pairs.add_rows(&mut canonical::rows(&read, self.keys, expired, table))?,
             }
         }
         pairs.end()

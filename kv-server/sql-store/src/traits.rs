@@ -50,6 +50,18 @@ pub trait Store: Send + Sync {
     /// Reads up to `floor` may fail with `History` from now on. After an error, some of the keys may be gone.
     fn erase(&self, database: DatabaseId, span: Span, floor: Timestamp) -> Reply<'_, ()>;
 
+    /// Whether a disk is full or nearly, so that dropped data should not wait for the history to pass.
+    #[doc(hidden)]
+    fn is_short_of_space(&self) -> bool {
+        false
+    }
+
+    /// Whether an open snapshot or a backup is known to read a database at or below a timestamp.
+    #[doc(hidden)]
+    fn is_pinned(&self, _database: DatabaseId, _at: Timestamp) -> bool {
+        true
+    }
+
     /// A connection for a new session. This sends nothing. The session may use it once a database exists.
     fn connect(&self) -> Box<dyn Connection>;
 

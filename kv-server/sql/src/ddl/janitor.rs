@@ -9,6 +9,8 @@
 //! commit. For a large one it writes a timestamp into the list entry. Once the database's history has
 //! passed that timestamp, the store erases the keys without logging them. The entry goes last, so the
 //! next run completes one that failed.
+//!
+//! When disk space is short, every storage counts as large, and waits only for open snapshots and backups.
 
 use bytes::Bytes;
 use flotilla_sql_store::{Mode, Span, Wait};
@@ -86,19 +88,18 @@ async fn erase(cx: &mut Context, storage: u32, wait: Wait) -> Result<Progress> {
     let Some(unused_since) = unused_since.filter(|at| *at < cx.view.timestamp()) else {
         return delete_or_postpone(cx, storage, entry).await;
     };
+    let database = cx.ensure_database().await?;
+    let is_urgent = cx.store().is_short_of_space() && !cx.store().is_pinned(database, unused_since);
     match cx
         .get_stored(std::slice::from_ref(&entry), unused_since)
         .await
     {
+        Ok(_) if is_urgent => {}
         Ok(_) => return Ok(Progress::WaitsForHistory),
         Err(error) if error.code == code::SNAPSHOT_TOO_OLD => {}
         Err(error) => return Err(error),
     }
-    let (database, mut span, mut pages) = (
-        cx.ensure_database().await?,
-        storage_span(storage),
-        Pages::new(storage),
-    );
+    let (mut span, mut pages) = (storage_span(storage), Pages::new(storage));
     loop {
         cx.catalog_for_parse().await?;
         cx.advance().await?;
@@ -120,17 +121,19 @@ async fn erase(cx: &mut Context, storage: u32, wait: Wait) -> Result<Progress> {
 
 async fn delete_or_postpone(cx: &mut Context, storage: u32, entry: Bytes) -> Result<Progress> {
     let (mut pages, mut writes, mut bytes) = (Pages::new(storage), vec![(entry.clone(), None)], 0);
-    while let Some(pairs) = pages.next(cx).await? {
+    let mut is_large = cx.store().is_short_of_space();
+    while !is_large && let Some(pairs) = pages.next(cx).await? {
         for (key, _) in pairs {
             bytes += key.len();
             // A copy, so that the page with its values is freed.
             writes.push((key.to_vec().into(), None));
         }
-        if writes.len() > SMALL_KEYS_MAX || bytes > SMALL_BYTES_MAX {
-            let unused_since = Bytes::copy_from_slice(&cx.view.timestamp().to_be_bytes());
-            cx.commit_apart(vec![(entry, Some(unused_since))]).await?;
-            return Ok(Progress::WaitsForHistory);
-        }
+        is_large = writes.len() > SMALL_KEYS_MAX || bytes > SMALL_BYTES_MAX;
+    }
+    if is_large {
+        let unused_since = Bytes::copy_from_slice(&cx.view.timestamp().to_be_bytes());
+        cx.commit_apart(vec![(entry, Some(unused_since))]).await?;
+        return Ok(Progress::WaitsForHistory);
     }
     cx.commit_apart(writes).await?;
     Ok(Progress::Done)

@@ -23,6 +23,8 @@ const JANITOR_PAUSES: [Duration; 3] = [
 
 /// The pause between the janitor's runs while a storage waits for the history to pass.
 const HISTORY_PAUSE: Duration = Duration::from_secs(60);
+/// That pause ends after a multiple of this if disk space is short.
+const SPACE_POLL: Duration = Duration::from_secs(2);
 
 /// The attempts to list the databases after a start.
 const LISTINGS_MAX: usize = 60;
@@ -212,7 +214,15 @@ fn sweep_later(shared: &Arc<Shared>, database: DatabaseId, name: String) {
     }
     let for_task = shared.clone();
     shared.store.spawn(Box::pin(async move {
-        for_task.store.sleep(HISTORY_PAUSE).await;
+        let (store, mut left) = (&for_task.store, HISTORY_PAUSE);
+        while !left.is_zero() {
+            store.sleep(SPACE_POLL).await;
+            left = left.saturating_sub(if store.is_short_of_space() {
+                left
+            } else {
+                SPACE_POLL
+            });
+        }
         for_task.caches().postponed.remove(&database);
         request_sweep(&for_task, database, &name);
     }));

@@ -50,6 +50,10 @@ impl Users for KeyspaceUsers {
     fn read_barrier(&self) -> Pending<'_, Result<(), String>> {
         Box::pin(async {
             match timeout(self.barrier_max, self.keyspace.fresh()).await {
+                Ok(Err(flotilla_keyspace::Error::Group(error))) if error.is_stuck() => {
+                    let is_current = self.keyspace.are_users_current().await;
+                    is_current.then_some(()).ok_or_else(|| error.to_string())
+                }
                 Ok(outcome) => outcome.map_err(|error| error.to_string()),
                 Err(_) => Err("this member cannot reach a leader".to_owned()),
             }

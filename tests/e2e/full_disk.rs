@@ -298,6 +298,20 @@ fn root_empties_a_full_sql_database() {
 }
 
 #[test]
+fn dropped_table_frees_a_full_disk_without_waiting_for_the_history() {
+    let Some(small) = Small::start() else { return };
+    small.run("sql -c", "CREATE DATABASE shop").with(0, "");
+    let create = "CREATE TABLE t (id int PRIMARY KEY, v text); CREATE TABLE kept AS SELECT 7 AS a";
+    small.run("sql -d shop -c", create).with(0, "");
+    let small = small.filled("sql");
+    small.run("sql -d shop -c", "DROP TABLE t").with(0, "");
+    small.assert_writes_resume();
+    small
+        .run("sql -d shop -c", "SELECT a FROM kept")
+        .with(0, "7");
+}
+
+#[test]
 fn logins_without_a_free_byte_leave_room_for_a_delete() {
     let Some(mut small) = Small::start() else {
         return;

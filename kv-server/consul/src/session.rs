@@ -185,28 +185,31 @@ async fn destroy<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
 
 async fn renew<K: ConsulKeyspace>(call: Call<K>) -> Outcome {
     let id = id_of(&call)?;
-    let unknown = || Failure::missing(format!("Session id '{id}' not found"));
     let datacenter = &call.datacenter;
-    datacenter.fresh().await?;
-    let session = datacenter.keyspace.catalog().session(id).cloned();
-    let session = session.ok_or_else(unknown)?;
-    call.caller
-        .check(Resource::Session, &session.node, Access::Write)?;
-    if session.lease != 0 {
+    // The leader decides whether a lease exists, so a session that this member knows needs no read barrier.
+    for is_fresh in [false, true] {
+        if is_fresh {
+            datacenter.fresh().await?;
+        }
+        let session = datacenter.keyspace.catalog().session(id).cloned();
+        let Some(session) = session.filter(|session| is_fresh || session.lease != 0) else {
+            continue;
+        };
+        call.caller
+            .check(Resource::Session, &session.node, Access::Write)?;
         let renewed = timeout(LEADER_WAIT, async {
             loop {
-                if let Some(seconds) = datacenter.keyspace.renew(session.lease).await? {
+                if let Some(seconds) = datacenter.keyspace.renew_session(session.lease).await? {
                     return Ok::<_, Failure>(seconds);
                 }
                 sleep(LEADING_POLL).await;
-                datacenter.fresh().await?;
             }
         });
-        if renewed.await.map_err(|_| Failure::no_leader())?? == 0 {
-            return Err(unknown());
+        if session.lease == 0 || renewed.await.map_err(|_| Failure::no_leader())?? != 0 {
+            return Ok(Answer::json(&[SessionShape::of(&session)]));
         }
     }
-    Ok(Answer::json(&[SessionShape::of(&session)]))
+    Err(Failure::missing(format!("Session id '{id}' not found")))
 }
 
 async fn info<K: ConsulKeyspace>(call: Call<K>) -> Outcome {

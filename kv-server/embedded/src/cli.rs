@@ -35,7 +35,10 @@ impl Db {
     #[doc(hidden)]
     pub fn datacenter(&self, name: &str) -> Result<Datacenter> {
         let first = self.first();
-        first.fresh()?;
+        // A keyspace is never removed, so a known one opens even if the default keyspace is stuck.
+        if !first.store().keyspaces().contains_key(name) {
+            first.fresh()?;
+        }
         let kind = first.store().keyspaces().get(name).map(|one| one.kind());
         if kind != Some(KeyspaceKind::Consul) {
             let text = format!("there is no Consul datacenter {name:?}");

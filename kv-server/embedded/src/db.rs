@@ -222,7 +222,7 @@ impl Db {
     /// # Errors
     /// Of the disk; and when the database is closed.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>> {
-        self.fresh()?;
+        self.fresh_key(key.as_ref())?;
         Ok(self.store().value(key.as_ref())?)
     }
 
@@ -240,7 +240,7 @@ impl Db {
     /// # Errors
     /// As for [`Db::get`].
     pub fn entry(&self, key: impl AsRef<[u8]>) -> Result<Option<Entry>> {
-        self.fresh()?;
+        self.fresh_key(key.as_ref())?;
         Ok(self.store().get(key.as_ref())?.map(Entry::from))
     }
 
@@ -257,7 +257,8 @@ impl Db {
     /// # Ok::<(), flotilla::Error>(())
     /// ```
     pub fn range(&self, keys: impl KeyRange) -> Entries {
-        match self.snapshot() {
+        let keys = keys.keys();
+        match self.snapshot_of(&keys) {
             Ok(snapshot) => snapshot.range(keys),
             Err(error) => Entries::failed(error),
         }
@@ -288,7 +289,8 @@ impl Db {
         keys: impl KeyRange,
         see: impl FnMut(&[u8], &[u8]) -> ControlFlow<()>,
     ) -> Result<()> {
-        self.snapshot()?.scan(keys, see)
+        let keys = keys.keys();
+        self.snapshot_of(&keys)?.scan(keys, see)
     }
 
     /// How many keys a range has.
@@ -305,7 +307,8 @@ impl Db {
     /// # Errors
     /// As for [`Db::get`].
     pub fn count(&self, keys: impl KeyRange) -> Result<u64> {
-        self.snapshot()?.count(keys)
+        let keys = keys.keys();
+        self.snapshot_of(&keys)?.count(keys)
     }
 
     /// All keys as they are now, for as long as this is held.

@@ -160,7 +160,8 @@ impl From<HostError> for Error {
     fn from(error: HostError) -> Self {
         let kind = match &error {
             HostError::Busy => ErrorKind::Busy,
-            HostError::NoSpace => ErrorKind::NoSpace,
+            HostError::NoSpace | HostError::NeedsSpace(_) => ErrorKind::NoSpace,
+            HostError::Damaged(_) => ErrorKind::Damaged,
             HostError::NotLeader(_) | HostError::Timeout | HostError::LeaderChanged => {
                 ErrorKind::NoLeader
             }

@@ -47,6 +47,7 @@ pub(crate) struct Keyspace {
     pub(crate) front: Front,
     has_written: AtomicBool,
     pub(crate) room: Room,
+    pub(crate) waiting: crate::stuck::Waiting,
 }
 
 impl Keyspace {
@@ -80,6 +81,7 @@ impl Keyspace {
             },
             has_written: AtomicBool::new(false),
             room: Room::default(),
+            waiting: Default::default(),
             #[cfg(feature = "serve")]
             front: served,
         }

@@ -89,7 +89,7 @@ impl Lease {
     pub fn renew(&self) -> Result<()> {
         let id = self.id;
         let renewed = self
-            .counted(|| (self.db).ask(|keyspace| async move { keyspace.keep_alive(id).await }))?;
+            .counted(|| (self.db).ask(|keyspace| async move { keyspace.renew_lease(id).await }))?;
         match renewed {
             0 => Err(Error::new(
                 ErrorKind::LeaseGone,
@@ -106,6 +106,7 @@ impl Lease {
     pub fn left(&self) -> Result<Option<Duration>> {
         let id = self.id;
         let left = self.counted(|| {
+            self.db.fresh()?;
             if self.db.store().lease(id).is_none() {
                 return Ok(Some(None));
             }
@@ -119,7 +120,7 @@ impl Lease {
     /// Asks as soon as the time of leases is counted.
     fn counted<T>(&self, mut ask: impl FnMut() -> Result<Option<T>>) -> Result<T> {
         for _ in 0..LOOKS_MAX {
-            self.db.fresh()?;
+            self.db.shared().check()?;
             if let Some(answer) = ask()? {
                 return Ok(answer);
             }

@@ -62,6 +62,7 @@ mod snapshot;
 #[cfg(feature = "sql")]
 pub mod sql;
 mod stats;
+mod stuck;
 mod txn;
 mod watch;
 

@@ -193,6 +193,9 @@ impl Shared {
                 let text = format!("{text}{}", cause.unwrap_or_default());
                 Error::new(ErrorKind::OutcomeUnknown, text)
             }
+            HostError::NeedsSpace(_) if self.is_read_only => Error::from(error).after(
+                "a read-only database has only memory for that, so open it for writing once",
+            ),
             other => other.into(),
         }
     }

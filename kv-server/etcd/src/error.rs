@@ -236,6 +236,9 @@ impl From<HostError> for ApiError {
             HostError::LeaderChanged => Self::LeaderChanged,
             HostError::Timeout => Self::Timeout,
             HostError::Stopped => Self::Stopped,
+            HostError::NeedsSpace(_) => {
+                Self::Other(Code::ResourceExhausted, format!("flotilla: {error}"))
+            }
             other => Self::Other(Code::Internal, format!("flotilla: {other}")),
         }
     }

@@ -42,6 +42,12 @@ pub trait Keyspace: Clone + Send + Sync + 'static {
     /// Waits until this member has applied all that was acknowledged before the call, whoever acknowledged it.
     fn fresh(&self) -> impl Future<Output = Result<(), Error>> + Send;
 
+    /// For a keyspace whose [`Self::fresh`] fails because it cannot apply its log: whether its users and roles are current all the same.
+    #[doc(hidden)]
+    fn are_users_current(&self) -> impl Future<Output = bool> + Send {
+        std::future::ready(false)
+    }
+
     /// Lets the leader do something that is no command: see `peer.proto`. It may be done twice.
     fn ask_leader(&self, call: Bytes) -> impl Future<Output = Result<Bytes, Error>> + Send;
 
@@ -166,6 +172,15 @@ pub trait LinearKeyspace: Keyspace {
     /// answer holds as of that moment. Gives the time in seconds, 0 when there is no such lease; none while a new leader does not count
     /// leases yet: wait for a moment, and be fresh again.
     fn keep_alive(&self, id: i64) -> impl Future<Output = Result<Option<i64>, Error>> + Send;
+
+    /// [`Keyspace::fresh`] and [`Self::keep_alive`] in one call, which need not wait for entries that leave the lease alone.
+    #[doc(hidden)]
+    fn renew_lease(&self, id: i64) -> impl Future<Output = Result<Option<i64>, Error>> + Send {
+        async move {
+            self.fresh().await?;
+            self.keep_alive(id).await
+        }
+    }
 
     /// Asks for a record of what leases have left, so that the next leader knows.
     fn record_rests(&self);

@@ -21,7 +21,7 @@ use raft_log::NodeId;
 use crate::auth::{Access, AuthState, check_delete, check_txn};
 use crate::key_readers::KeyReaders;
 use crate::lease::Lessor;
-use crate::mvcc::{self, CommandResult, Store};
+use crate::mvcc::{self, Backlog, CommandResult, Store};
 use crate::reply;
 use crate::state::tables::alarms::changes_data;
 use crate::watch::WatchHub;
@@ -127,6 +127,15 @@ impl<R: Replica> LocalKeyspace<R> {
         self.read(move |store| store.claim_space(&op)).await
     }
 
+    /// Passes a preview barrier, and asks about the entries that were committed but not applied then.
+    async fn preview(&self, ask: fn(&Backlog) -> bool) -> Result<bool, HostError> {
+        let ((sender, receiver), lessor) = (reply::channel(), Arc::clone(&self.parts.state.lessor));
+        let done =
+            move |done: Result<(), HostError>| sender.send(done.map(|()| ask(&lessor.backlog)));
+        self.parts.replica.preview_barrier(false, Box::new(done));
+        receiver.await.unwrap_or(Err(HostError::Stopped))
+    }
+
     /// The command as the log has it. One that the server gives by itself too always says that a caller gave this one.
     fn encode(&self, command: &Command) -> Bytes {
         let is_named = matches!(
@@ -197,6 +206,10 @@ impl<R: Replica> Keyspace for LocalKeyspace<R> {
         self.parts.replica.read_barrier(done);
         let done = receiver.await.unwrap_or(Err(HostError::Stopped));
         Ok(done?)
+    }
+
+    async fn are_users_current(&self) -> bool {
+        self.preview(Backlog::changes_users).await == Ok(false)
     }
 
     async fn ask_leader(&self, call: Bytes) -> Result<Bytes, Error> {

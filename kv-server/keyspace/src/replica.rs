@@ -20,6 +20,12 @@ pub trait Replica: Send + Sync + 'static {
     /// True when that holds now.
     fn read_now(&self) -> bool;
 
+    /// As [`multiraft::HostHandle::preview_barrier`]. Without an implementation it waits until the entries are applied.
+    #[doc(hidden)]
+    fn preview_barrier(&self, _covers_proposals: bool, done: Reply<()>) {
+        self.read_barrier(done);
+    }
+
     /// Lets the leader do what leases and changes of the members need, possibly twice. `reply` is called once. Without
     /// an implementation there is no other member.
     fn call_leader(&self, payload: Bytes, reply: Reply<Bytes>) {
@@ -63,6 +69,10 @@ impl<R: Replica + ?Sized> Replica for Arc<R> {
 
     fn read_now(&self) -> bool {
         (**self).read_now()
+    }
+
+    fn preview_barrier(&self, covers_proposals: bool, done: Reply<()>) {
+        (**self).preview_barrier(covers_proposals, done);
     }
 
     fn call_leader(&self, payload: Bytes, reply: Reply<Bytes>) {

@@ -92,7 +92,7 @@ pub(super) fn replay_failed(engine: &dyn Engine, cause: String) -> NodeError {
 }
 
 /// Whether the log of each group begins with the first entry or follows a good snapshot.
-fn is_restorable(log: &Log, snapshots: &SnapshotStore) -> Result<bool, NodeError> {
+pub(super) fn is_restorable(log: &Log, snapshots: &SnapshotStore) -> Result<bool, NodeError> {
     let mut restorable = true;
     for group in log.groups() {
         let info = log.group(group);

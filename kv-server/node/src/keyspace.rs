@@ -31,7 +31,7 @@ use flotilla_keyspace::auth::TokenTable;
 use flotilla_keyspace::key_readers::KeyReaders;
 use flotilla_keyspace::lease::{LeaseCalls, Lessor, StateReports};
 use flotilla_keyspace::mvcc::{
-    CommandOutput, KvOptions, KvStateMachine, RangeCache, Sinks, Store, first_members,
+    CommandOutput, KvOptions, KvStateMachine, RangeCache, Sinks, SpaceClaims, Store, first_members,
 };
 use flotilla_keyspace::replay::Nobody;
 use flotilla_keyspace::upkeep::StateChecks;
@@ -109,6 +109,8 @@ pub(super) struct NodeContext {
     pub(super) snapshots: SnapshotStore,
     pub(super) tasks: Arc<dyn Tasks>,
     pub(super) large: Arc<LargeCommands>,
+    pub(super) large_of_ranges: Arc<LargeCommands>,
+    pub(super) space: Arc<SpaceClaims>,
     pub(super) event_budget: Arc<EventBudget>,
     pub(super) outcomes: Arc<Outcomes<CommandOutput>>,
     /// The threads that read keys for clients.
@@ -162,6 +164,7 @@ impl NodeContext {
         let (vfs, dir) = (Arc::clone(&self.vfs), self.config.data_dir.clone());
         let claim = move || raise_format(vfs.as_ref(), &dir, FORMAT_PARTS).map_err(claim_failed);
         machine.run_large_on(self.large.clone(), Arc::new(claim));
+        store.share_space(&self.space);
         hub.share(&self.event_budget);
         store.changes().share(&self.event_budget);
         if let Some(snapshot) = restore(&mut machine, &self.log, &self.snapshots, group)? {

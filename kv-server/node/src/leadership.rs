@@ -22,7 +22,7 @@ const STOP_POLL: Duration = Duration::from_millis(50);
 impl Node {
     /// Blocks until a linearizable read succeeds: the member leads or has a leader, and has applied what its log holds.
     /// Without a leader it gives up after a few seconds and says false; serving then is still of use to whoever asks
-    /// for the status or reads what may be stale.
+    /// for the status or reads what may be stale. A leader that cannot apply its log says true: its requests fail with the reason.
     pub fn wait_until_serving(&self) -> Result<bool, NodeError> {
         let served = self.wait_until_serving_unless(&mut || false)?;
         Ok(served.unwrap_or(false))
@@ -34,15 +34,26 @@ impl Node {
         &self,
         is_told: &mut dyn FnMut() -> bool,
     ) -> Result<Option<bool>, NodeError> {
-        self.wait_for_group(DATA_GROUP, is_told)
+        let outcome = self.wait_for_group(DATA_GROUP, is_told)?;
+        if let Some(Err(HostError::Damaged(cause))) = &outcome
+            && !self.context.is_read_only
+            && super::engine::is_restorable(&self.log, &self.snapshots)?
+        {
+            // The next start repairs everything.
+            return Err(super::engine::replay_failed(
+                self.engine.as_ref(),
+                cause.to_string(),
+            ));
+        }
+        Ok(outcome.map(|outcome| outcome != Err(HostError::Timeout)))
     }
 
-    /// The same for any group of this member.
+    /// The same for any group of this member. The inner error is a timeout, or says why the group is stuck.
     pub(super) fn wait_for_group(
         &self,
         group: GroupId,
         is_told: &mut dyn FnMut() -> bool,
-    ) -> Result<Option<bool>, NodeError> {
+    ) -> Result<Option<Result<(), HostError>>, NodeError> {
         for _ in 0..LEADER_POLLS_MAX {
             let (sender, receiver) = mpsc::channel();
             self.handle
@@ -65,10 +76,11 @@ impl Node {
                     if self.running.keeper.is_some() {
                         self.monitor.look();
                     }
-                    return Ok(Some(true));
+                    return Ok(Some(Ok(())));
                 }
                 // The host itself has waited for a leader.
-                Err(HostError::Timeout) => return Ok(Some(false)),
+                Err(HostError::Timeout) => break,
+                Err(error) if error.is_stuck() => return Ok(Some(Err(error))),
                 Err(HostError::NotLeader(_) | HostError::LeaderChanged) => {
                     std::thread::park_timeout(LEADER_POLL);
                 }
@@ -81,7 +93,7 @@ impl Node {
                 }
             }
         }
-        Ok(Some(false))
+        Ok(Some(Err(HostError::Timeout)))
     }
 
     /// Hands the leadership of each group over to a voter that can be reached, where this member leads, so that nobody waits

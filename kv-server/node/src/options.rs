@@ -38,6 +38,8 @@ pub struct NodeOptions {
     pub(super) frozen: bool,
     /// An earlier attempt to start has met damage.
     pub(super) corrects_pages: bool,
+    /// A read-only start takes this file for `IDENTITY`.
+    pub(super) identity_file: Option<&'static str>,
     pub(super) joins: Option<String>,
     pub(super) history: Option<Wish>,
     pub(super) disk: Option<Disk>,

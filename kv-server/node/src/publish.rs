@@ -79,7 +79,7 @@ impl Publisher {
     }
 }
 
-/// False when the host stopped before.
+/// False when the host stopped before, or accepts no writes in this run.
 fn publish(handle: &HostHandle<KvStateMachine>, row: PublishMember) -> bool {
     let urls = row.client_urls.join(",");
     let op = Some(Op::PublishMember(row));
@@ -94,7 +94,7 @@ fn publish(handle: &HostHandle<KvStateMachine>, row: PublishMember) -> bool {
                 info!(urls, "published the client URLs of this member");
                 return true;
             }
-            Ok(Err(HostError::Stopped)) | Err(_) => return false,
+            Ok(Err(HostError::Stopped | HostError::Damaged(_))) | Err(_) => return false,
             // Published twice is published.
             Ok(Err(error)) => {
                 warn!(%error, "the client URLs of this member are not published yet");

@@ -18,7 +18,7 @@ use super::peers::PeerBook;
 use super::ranged::{Beginning, Member, Store};
 use super::roster::Roster;
 use flotilla_keyspace::key_readers::KeyReaders;
-use flotilla_keyspace::mvcc::range::FIRST_RANGE;
+use flotilla_keyspace::mvcc::range::{FIRST_RANGE, RangeMachine};
 use flotilla_keyspace::mvcc::{self, MAP_NAME};
 use flotilla_proto::command::KeyspaceKind;
 
@@ -40,6 +40,14 @@ impl Member for RangedMember {
 
     fn readers(&self) -> Arc<KeyReaders> {
         Arc::clone(&self.context.ahead)
+    }
+
+    fn place_large_entries(&self, machine: &mut RangeMachine) {
+        machine.run_large_on(self.context.large_of_ranges.clone(), None);
+    }
+
+    fn space(&self) -> Arc<mvcc::SpaceClaims> {
+        Arc::clone(&self.context.space)
     }
 
     fn registry(&self) -> Option<GroupId> {

@@ -31,6 +31,11 @@ impl Replica for GroupReplica {
         self.handle.read_now(self.group)
     }
 
+    fn preview_barrier(&self, covers_proposals: bool, done: Reply<()>) {
+        self.handle
+            .preview_barrier(self.group, covers_proposals, done);
+    }
+
     fn call_leader(&self, payload: Bytes, reply: Reply<Bytes>) {
         self.handle.call_leader(self.group, payload, reply);
     }

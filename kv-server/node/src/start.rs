@@ -17,7 +17,7 @@ use tracing::warn;
 use super::calls::NodeCalls;
 use super::checks::Hasher;
 use super::config::{DATA_GROUP, NodeConfig, Observers, election_ticks, liveness, log_options};
-use super::directory::{Disks, check_attached};
+use super::directory::{Disks, check_attached, pin_subdirectories};
 use super::error::NodeError;
 use super::health::{Counters, Events, Monitor, Sources};
 use super::identity::Identity;
@@ -63,6 +63,7 @@ impl Node {
         }
         let survey = Survey::of(engine.as_ref())?;
         let log = start.reach_engine(log, &survey)?;
+        pin_subdirectories(&start.disk, &start.config.data_dir)?;
         start.run_groups(snapshots, engine, log, counters, on_failure)
     }
 }
@@ -116,6 +117,10 @@ impl<'a> Start<'a> {
             // An overlay or a simulated file system has created it only in memory.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(NodeError::io("cannot open", dir, error)),
+        }
+        if let Some(name) = options.identity_file.filter(|_| options.read_only) {
+            (vfs.rename(&dir.join(name), &dir.join("IDENTITY")))
+                .map_err(|error| NodeError::io("cannot read", &dir.join(name), error))?;
         }
         vacancy::refuse_other_programs(&vfs, dir)?;
         let lock_path = dir.join("LOCK");
@@ -353,6 +358,8 @@ impl<'a> Start<'a> {
                     let (disk, dir) = (self.disk.clone(), dir.clone());
                     core.probe_with(Box::new(move || check_attached(&disk, &dir)));
                 }
+                context.large.wake(handle);
+                context.large_of_ranges.wake(handle);
                 core.watch_stores(liveness(config, &identity));
                 let on_same_disk = Arc::clone(&engine);
                 core.share_disk(Box::new(move || on_same_disk.out_of_space()));
@@ -459,6 +466,8 @@ impl<'a> Start<'a> {
             snapshots: snapshots.clone(),
             tasks: Arc::clone(tasks),
             large: Arc::default(),
+            large_of_ranges: Arc::default(),
+            space: Arc::default(),
             event_budget: memory.event_budget(),
             outcomes: Arc::new(Outcomes::new(identity.member, boot)),
             gets: Arc::new(KeyReaders::start("flotilla-get").map_err(no_thread(dir))?),

@@ -400,7 +400,27 @@ fn logged_command_on_a_damaged_page_is_never_dropped() {
             ..put
         }),
     );
-    assert_damaged(Db::open(&dir), "open");
+    let later = DeleteRangeRequest {
+        key: key(2).into(),
+        range_end: key(4).into(),
+        prev_kv: false,
+    };
+    append(&dir, Op::DeleteRange(later));
+    for is_read_only in [true, false] {
+        let db = Db::options().read_only(is_read_only).open(&dir).unwrap();
+        let mut unreadable = Kind::Etcd.missing(&db);
+        unreadable.retain(|number| !NEAR.contains(number));
+        assert_eq!(unreadable, [2, 3]);
+        assert_eq!(db.count(key(4)..key(10)).unwrap(), 6);
+        assert_damaged(db.count(..key(10)), "count");
+        let error = db.get(key(2)).unwrap_err().to_string();
+        assert!(error.contains("flotilla log salvage"), "{error}");
+        assert!(db.backup_all(dir.with_file_name("stale")).is_err());
+        if !is_read_only {
+            assert_damaged(db.put("other", ""), "put");
+        }
+        db.close().unwrap();
+    }
     let (lost, missing) = salvage(Kind::Etcd, &dir);
     assert!(!missing.contains(&HIT));
     assert!(
@@ -408,6 +428,62 @@ fn logged_command_on_a_damaged_page_is_never_dropped() {
             .any(|loss| loss.what.contains("conditional write")),
         "{lost:?}"
     );
+}
+
+/// The engine of a crash lacks the last write, whose replay then meets a lost page.
+#[test]
+fn keyspace_that_cannot_replay_its_log_leaves_all_others_working() {
+    for &kind in KINDS {
+        let other = if kind == Kind::Etcd {
+            Kind::Ranged
+        } else {
+            Kind::Etcd
+        };
+        let (_root, dir) = filled(kind, |db| other.put(db, &[0], "second").unwrap());
+        purge_log(&dir);
+        let engine = files(&dir.join("engine"));
+        let db = Db::open(&dir).unwrap();
+        kind.put(&db, &[HIT], "third").unwrap();
+        let log = files(&dir.join("log"));
+        db.close().unwrap();
+        for (name, saved) in [("engine", engine), ("log", log)] {
+            files(&dir.join(name))
+                .keys()
+                .for_each(|path| fs::remove_file(path).unwrap());
+            saved
+                .iter()
+                .for_each(|(path, bytes)| fs::write(path, bytes).unwrap());
+        }
+        damage(&dir, &value(HIT, "second"), 2);
+        let db = Db::open(&dir).unwrap();
+        assert_damaged(kind.get(&db, HIT), &format!("{kind:?}"));
+        other.put(&db, &[1], "second").unwrap();
+        assert!(other.get(&db, 0).unwrap().is_some(), "{kind:?}");
+        db.close().unwrap();
+    }
+}
+
+#[test]
+fn copy_that_fails_its_last_check_never_has_an_identity() {
+    let (_root, dir) = damaged(Kind::Etcd, 2);
+    change_log(&dir, |log, batch| {
+        let info = log.group(DATA_GROUP).unwrap();
+        let (index, term, kind) = (info.last_index.next(), info.last_term, EntryKind::Normal);
+        let payload = "no command".into();
+        batch.push(
+            DATA_GROUP,
+            Record::Entries(vec![Entry {
+                index,
+                term,
+                kind,
+                payload,
+            }]),
+        );
+    });
+    let copy = dir.with_file_name("copy");
+    Db::salvage(&dir, &copy).unwrap_err();
+    assert!(copy.join("IDENTITY.unverified").exists() && !copy.join("IDENTITY").exists());
+    assert_eq!(Db::open(copy).unwrap_err().kind(), ErrorKind::Damaged);
 }
 
 #[test]

@@ -74,3 +74,20 @@ fn writes_into_a_removed_directory_fail_and_health_names_it() {
         assert!(!dir.join(part).exists(), "{part}");
     }
 }
+
+#[test]
+fn handle_leaves_a_directory_unchanged_that_replaces_one_of_its_subdirectories() {
+    for part in ["log", "snap", "engine", "engine/4"] {
+        let root = tempfile::tempdir().unwrap();
+        let [dir, new, old] = ["db", "new", "old"].map(|name| root.path().join(name));
+        Db::open(&new).unwrap().put("other", "1").unwrap();
+        let db = Db::open(&dir).unwrap();
+        db.put("count", "0").unwrap();
+        let before: Vec<_> = files(&new.join(part)).into_values().collect();
+        fs::rename(dir.join(part), old).unwrap();
+        fs::rename(new.join(part), dir.join(part)).unwrap();
+        put_until_stopped(&db, part);
+        drop(db);
+        assert!(files(&dir.join(part)).into_values().eq(before), "{part}");
+    }
+}

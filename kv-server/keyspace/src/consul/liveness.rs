@@ -106,6 +106,8 @@ struct Table {
     /// The index of the claims that `agents` was built from.
     index: u64,
     agents: BTreeMap<String, Agent>,
+    /// The applied index at the last check, if committed entries were waiting then.
+    waiting_at: Option<u64>,
 }
 
 #[derive(Debug, Default)]
@@ -146,6 +148,15 @@ impl Liveness {
             None => false,
         });
         nodes
+    }
+
+    /// Whether committed entries have waited since the last call. Heartbeats may wait behind them, so the leader must not poll.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_delayed(&self, status: &multiraft::GroupStatus) -> bool {
+        let waiting_at = (status.applied < status.commit).then_some(status.applied.0);
+        std::mem::replace(&mut self.lock().waiting_at, waiting_at) == waiting_at
+            && waiting_at.is_some()
     }
 
     /// Whether the last poll found any agent.
@@ -259,6 +270,21 @@ mod tests {
     ) -> Option<u64> {
         let poll = |second: &u64| liveness.poll(Duration::from_secs(*second), term, catalog);
         seconds.into_iter().find(|second| !poll(second).is_empty())
+    }
+
+    #[test]
+    fn leader_does_not_poll_while_the_same_entry_waits() {
+        let liveness = Liveness::default();
+        let is_delayed = |(applied, commit)| {
+            let (applied, commit) = (raft_log::Index(applied), raft_log::Index(commit));
+            liveness.is_delayed(&multiraft::GroupStatus {
+                applied,
+                commit,
+                ..Default::default()
+            })
+        };
+        let found = [(1, 1), (1, 1), (1, 2), (1, 5), (4, 9), (9, 9)].map(is_delayed);
+        assert_eq!(found, [false, false, false, true, false, false]);
     }
 
     #[test]

@@ -75,6 +75,15 @@ pub trait ConsulKeyspace: Keyspace {
     /// Gives a session's lease its full time again, as [`LinearKeyspace::keep_alive`](crate::LinearKeyspace::keep_alive).
     fn renew(&self, lease: i64) -> impl Future<Output = Result<Option<i64>, Error>> + Send;
 
+    /// [`Keyspace::fresh`] and [`Self::renew`] in one call, which need not wait for entries that leave the session alone.
+    #[doc(hidden)]
+    fn renew_session(&self, lease: i64) -> impl Future<Output = Result<Option<i64>, Error>> + Send {
+        async move {
+            self.fresh().await?;
+            self.renew(lease).await
+        }
+    }
+
     /// Reports heartbeats of client agents to the leader, and passes a read barrier. Returns the nodes that the leader refuses, because
     /// their expiry is in flight.
     #[doc(hidden)]

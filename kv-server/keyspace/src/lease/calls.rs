@@ -8,6 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use multiraft::Reply;
 use multiraft::forward::{CallReply, Calls};
 use prost::Message;
 use raft_log::{GroupId, Index, NodeId, Term};
@@ -111,8 +112,14 @@ impl<R: Replica> LeaseCalls<R> {
     /// Answers one call, if this member leads.
     pub fn answer(&self, op: lease_call::Op, reply: CallReply) {
         let parts = Arc::clone(&self.0);
+        let is_renewal = matches!(op, lease_call::Op::KeepAlive(_));
         // Nobody but the leader may answer, and whether this is one takes a quorum to say.
-        self.0.replica.read_barrier(Box::new(move |done| {
+        let confirmed: Reply<()> = Box::new(move |done| {
+            if let (Ok(()), lease_call::Op::KeepAlive(id)) = (&done, op)
+                && !parts.lessor.backlog.is_empty()
+            {
+                return renew_ahead(parts, id, None, reply);
+            }
             if done.is_err() || !parts.leads() {
                 return reply(None);
             }
@@ -148,7 +155,11 @@ impl<R: Replica> LeaseCalls<R> {
                     reports.send_state(NodeId(wanted.member), Index(wanted.above), done);
                 }
             }
-        }));
+        });
+        match is_renewal {
+            true => self.0.replica.preview_barrier(false, confirmed),
+            false => self.0.replica.read_barrier(confirmed),
+        }
     }
 }
 
@@ -170,6 +181,25 @@ impl<R: Replica> Parts<R> {
 
 fn answer(reply: CallReply, ttl: i64) {
     reply(Some(LeaseAnswer { ttl }.encode_to_vec().into()));
+}
+
+/// Renews while committed entries wait to be applied. Where it gives no response, the caller asks again.
+fn renew_ahead<R: Replica>(parts: Arc<Parts<R>>, id: i64, settled: Option<u64>, reply: CallReply) {
+    match parts.lessor.renew_ahead(id, settled.unwrap_or(0)) {
+        Some(Renewal::Renewed { ttl }) => answer(reply, ttl),
+        Some(Renewal::Unsettled { granted, seen }) if settled.is_none() => {
+            let op = Some(clear_checkpoint(id, granted.0));
+            // The backlog shows whether it was committed.
+            (parts.replica).propose(Command { op }.encode_to_vec().into(), Box::new(drop));
+            let again = Arc::clone(&parts);
+            let committed: Reply<()> = Box::new(move |done| match done {
+                Ok(()) => renew_ahead(again, id, Some(seen), reply),
+                Err(_) => reply(None),
+            });
+            parts.replica.preview_barrier(true, committed);
+        }
+        _ => reply(None),
+    }
 }
 
 /// As [`Lessor::renew`] says: where an entry may be under way that ends the lease, one that clears its checkpoint is

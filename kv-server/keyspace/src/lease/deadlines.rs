@@ -241,18 +241,26 @@ impl Deadlines {
     }
 
     pub(super) fn renew(&mut self, id: i64, settled: u64) -> Renewal {
-        let Some(lease) = self.leases.get(&id) else {
-            return Renewal::NotFound;
-        };
-        if self.leading.is_none() {
+        if self.leading.is_none() && self.leases.contains_key(&id) {
             return Renewal::NotLeading;
         }
-        let unsettled = lease.proposed > settled || lease.info.remaining_ttl.is_some();
-        if unsettled && !bug(Bug::RenewOverCheckpoint) {
-            return Renewal::Unsettled {
+        self.restart(id, settled, None).unwrap_or(Renewal::NotFound)
+    }
+
+    /// Renews a lease if it is known. `has_checkpoint` overrides what the applied entries say.
+    pub(super) fn restart(
+        &mut self,
+        id: i64,
+        settled: u64,
+        has_checkpoint: Option<bool>,
+    ) -> Option<Renewal> {
+        let lease = self.leases.get(&id)?;
+        let has_checkpoint = has_checkpoint.unwrap_or(lease.info.remaining_ttl.is_some());
+        if (lease.proposed > settled || has_checkpoint) && !bug(Bug::RenewOverCheckpoint) {
+            return Some(Renewal::Unsettled {
                 granted: lease.info.granted,
                 seen: self.rounds,
-            };
+            });
         }
         let (clock, ttl) = (self.clock, lease.info.ttl);
         self.unrecorded.remove(&id);
@@ -260,7 +268,7 @@ impl Deadlines {
             lease.proposed = 0;
             lease.run(clock, ttl);
         });
-        Renewal::Renewed { ttl }
+        Some(Renewal::Renewed { ttl })
     }
 
     /// The term in which deadlines count.

@@ -43,6 +43,8 @@
 //! the caller commits an entry that clears the checkpoint, and asks again with that number. The log is in order, so
 //! whatever had been proposed up to that number has taken effect by then, or never will. A keepalive that races with
 //! an expiry thus learns what became of it: not found, or renewed.
+//!
+//! While a large command is applied, that entry only has to be committed, and the leader renews by the `Backlog`.
 
 mod calls;
 mod deadlines;
@@ -58,7 +60,7 @@ use raft_log::Term;
 use raft_node::TickContext;
 
 use crate::consul::liveness::Liveness;
-use crate::mvcc::{LeaseInfo, LeaseSink};
+use crate::mvcc::{Backlog, LeaseInfo, LeaseSink};
 pub use calls::clear_checkpoint;
 pub use calls::{LeaseCalls, StateReports, StateSent, decode_answer, encode_call};
 use deadlines::Deadlines;
@@ -72,6 +74,7 @@ pub const RECORD_RESTS_MAX: Duration = Duration::from_millis(500);
 pub struct Lessor {
     deadlines: Mutex<Deadlines>,
     agents: Liveness,
+    pub(crate) backlog: Backlog,
 }
 
 impl fmt::Debug for Lessor {
@@ -106,6 +109,15 @@ impl Lessor {
     #[must_use]
     pub fn renew(&self, id: i64, settled: u64) -> Renewal {
         self.lock().renew(id, settled)
+    }
+
+    /// The same after a preview barrier that has left a backlog. The deadlines need not count yet. None if the outcome depends on an
+    /// entry that waits.
+    pub(crate) fn renew_ahead(&self, id: i64, settled: u64) -> Option<Renewal> {
+        let backlog = self.backlog.lock();
+        let effects = backlog.as_ref().filter(|effects| !effects.may_end(id))?;
+        let has_checkpoint = effects.has_checkpoint.get(&id).copied();
+        self.lock().restart(id, settled, has_checkpoint)
     }
 
     /// The granted time of a lease and what is left of it, in whole seconds, rounded down as in etcd, so that the whole time is
@@ -169,5 +181,9 @@ impl LeaseSink for Lessor {
 
     fn next_deadline(&self) -> Option<u64> {
         self.lock().next_tick()
+    }
+
+    fn backlog(&self) -> Option<&Backlog> {
+        Some(&self.backlog)
     }
 }

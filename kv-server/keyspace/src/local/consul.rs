@@ -54,6 +54,10 @@ impl<R: Replica> ConsulKeyspace for LocalKeyspace<R> {
         self.keep_alive(lease).await
     }
 
+    async fn renew_session(&self, lease: i64) -> Result<Option<i64>, Error> {
+        self.renew_lease(lease).await
+    }
+
     async fn renew_agents(&self, nodes: Vec<String>) -> Result<Vec<String>, Error> {
         self.check_sound()?;
         if !self.other_leads()? {

@@ -8,7 +8,7 @@ use raft_log::Term;
 use super::LocalKeyspace;
 use crate::auth::{check_range, check_txn};
 use crate::lease::{Renewal, clear_checkpoint, decode_answer, encode_call};
-use crate::mvcc::{Backup, History, LeaseInfo, RangePart, Scan, Store, Tally, Watched};
+use crate::mvcc::{Backlog, Backup, History, LeaseInfo, RangePart, Scan, Store, Tally, Watched};
 use crate::scan::answered;
 use crate::watch::{KeyRange, Token, WatchHub};
 use crate::{BEFORE_AT_ONCE, Error, KeySink, Keyspace, LinearKeyspace, Replica, Revisions};
@@ -274,6 +274,25 @@ impl<R: Replica> LinearKeyspace for LocalKeyspace<R> {
         }
         // Nothing ticks the lessor of a group that has no leases and nothing to do.
         Ok(self.lease(id).is_none().then_some(0))
+    }
+
+    async fn renew_lease(&self, id: i64) -> Result<Option<i64>, Error> {
+        self.check_sound()?;
+        if self.parts.replica.read_now()
+            && self.counts_leases()
+            && let Renewal::Renewed { ttl } = self.parts.state.lessor.renew(id, 0)
+        {
+            return Ok(Some(ttl));
+        }
+        match self.preview(Backlog::is_empty).await {
+            Ok(true) => self.keep_alive(id).await,
+            // The host repeats the call until a leader responds, which may be this member.
+            Ok(false) | Err(multiraft::HostError::NotLeader(_)) => self
+                .ask_about(lease_call::Op::KeepAlive(id))
+                .await
+                .map(Some),
+            Err(error) => Err(error.into()),
+        }
     }
 
     fn record_rests(&self) {

@@ -13,6 +13,7 @@ mod copies;
 mod cost;
 mod deprecated;
 pub(crate) mod entries;
+mod footprint;
 pub(crate) mod history;
 pub(crate) mod list;
 pub(crate) mod order;
@@ -24,7 +25,11 @@ pub(crate) mod write;
 
 pub use crate::ranged as range;
 #[doc(hidden)]
-pub use crate::state::admission::{SpaceClaim, reclaim_if_short, write_fits};
+pub use crate::state::admission::{
+    SpaceClaim, SpaceClaims, is_short_of_space, reclaim_if_short, write_fits,
+};
+#[doc(hidden)]
+pub use crate::state::backlog::Backlog;
 pub use crate::state::backup::{
     Backup, BackupInfo, BackupReader, BackupSource, RestoreChange, backup_len,
 };
@@ -58,6 +63,8 @@ pub use check::{
 #[expect(deprecated, reason = "programs of release `eb54525` import it")]
 pub use deprecated::ListShare;
 pub use entries::{Entries, StoreSnapshot};
+#[doc(hidden)]
+pub use footprint::Footprint;
 pub use history::History;
 #[doc(hidden)]
 pub use history::{Excerpt, Watched};

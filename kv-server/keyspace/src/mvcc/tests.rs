@@ -13,6 +13,7 @@ mod large;
 mod lists;
 mod maintenance;
 mod numbers;
+mod paused;
 mod ranges;
 mod rows;
 mod size;

@@ -21,7 +21,7 @@ use flotilla_proto::range::{Decide, Record, Stage, Undecided};
 pub(super) type Parts = RedBlackTreeMapSync<(Timestamp, Bytes), Undecided>;
 
 /// All of them, for the thread that applies entries: the log says what is to be done, and nothing is read for it. Leaders bound how many there are.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Attempts {
     pub(super) parts: Parts,
     records: BTreeMap<Attempt, Record>,
@@ -37,6 +37,15 @@ impl Attempts {
     /// How many parts have no decision.
     pub(super) fn undecided(&self) -> u32 {
         u32::try_from(self.parts.size()).unwrap_or(u32::MAX)
+    }
+
+    /// The undecided keys of the attempt at a timestamp.
+    pub(super) fn keys_at(&self, at: u64) -> usize {
+        let [from, to] = [Timestamp(at), Timestamp(at).plus(1)].map(|at| (at, Bytes::new()));
+        self.parts
+            .range(from..to)
+            .map(|(_, part)| part.keys.len())
+            .sum()
     }
 
     /// Notes a part whose versions are written.

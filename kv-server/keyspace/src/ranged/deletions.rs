@@ -38,6 +38,8 @@ impl Drop for Deletions {
 
 impl Deletions {
     pub(super) fn add(&mut self, key: &[u8], newest: Timestamp) {
+        // A discarded batch may have added later ones, or its task may still be adding earlier ones.
+        let newest = self.keys.back().map_or(newest, |last| newest.max(last.0));
         self.keys.push_back((newest, key.into()));
         self.bytes += key.len() + KEY_OVERHEAD;
         let all = PROCESS_BYTES.fetch_add(key.len() + KEY_OVERHEAD, Relaxed);

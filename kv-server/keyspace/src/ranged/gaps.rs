@@ -38,7 +38,8 @@ pub(super) struct Gaps {
 impl Gaps {
     /// Takes in a batch before it is visible.
     pub(super) fn apply(&mut self, changes: &Changes, index: Index) {
-        self.newest = index;
+        // The task of a discarded batch may come late.
+        self.newest = self.newest.max(index);
         let live = changes.range(&[RANGE_LIVE], &[RANGE_LIVE + 1]);
         for (row, _) in live.filter(|(_, record)| record.is_none()) {
             let oldest = (self.deleted.len() == DELETED_MAX).then(|| self.deleted.pop_front());

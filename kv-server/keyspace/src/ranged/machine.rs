@@ -1,5 +1,7 @@
 //! The state machine of a range: the only writer of its state. Driven by the host thread.
 
+mod large;
+
 use std::fmt;
 use std::io;
 use std::sync::Arc;
@@ -14,6 +16,7 @@ use raft_log::{GroupId, SnapshotRef};
 use raft_node::core::Membership;
 use raft_node::{Applied, ApplyError, Entry, EntryKind, Index, Pause, StateMachine, TickContext};
 
+use self::large::Large;
 use super::attempts::{self, Attempts, to_attempt};
 use super::codec::{self, RangeMeta};
 use super::entry::to_split;
@@ -37,7 +40,7 @@ use crate::state::lookups::{Lookups, Stored};
 use crate::state::snapshot::{Content, Pairs};
 use crate::state::types::{CommandOutput, CommandResult};
 use crate::testing::{Bug, bug};
-use flotilla_engine::{Change, Engine, EngineError, Snapshot, Trouble};
+use flotilla_engine::{Change, Encoded, Engine, EngineError, Snapshot, Trouble};
 use flotilla_proto::range::{self as pb, Command, Request, command::Op};
 
 /// Engine keys that one step of upkeep looks at.
@@ -70,6 +73,7 @@ pub struct RangeMachine {
     /// Rows were removed, and the engine has not been asked for their space yet.
     has_removed: bool,
     failure: Option<EngineError>,
+    large: Large,
 }
 
 impl fmt::Debug for RangeMachine {
@@ -167,6 +171,7 @@ impl RangeMachine {
             upkeep_from: 0,
             has_removed: false,
             failure: None,
+            large: Large::new(),
         };
         Ok((machine, store))
     }
@@ -183,7 +188,7 @@ impl RangeMachine {
     }
 
     /// Brings the live rows that entries will change into the caches, several at a time, while reads wait for the disk.
-    fn read_ahead(&self, entries: &[Entry]) {
+    fn read_ahead(&self, entries: &[Entry], keys_max: usize) {
         if !self.readers.are_slow() {
             return;
         }
@@ -196,15 +201,25 @@ impl RangeMachine {
             _ => Vec::new(),
         });
         let (engine, keys) = (Arc::clone(&self.engine), self.meta.keys());
-        let rows = changes.map(|change| keys.with_rest(RANGE_LIVE, &change.key));
+        let rows = changes
+            .take(keys_max)
+            .map(|change| keys.with_rest(RANGE_LIVE, &change.key));
         (self.readers).read_all(rows.collect(), move |row: Bytes| drop(engine.get(&row)));
     }
 
     fn write(&mut self, changes: Changes) -> Result<(), EngineError> {
-        self.meta.standing.undecided = self.attempts.undecided();
+        self.publish(self.encode(changes)?)
+    }
+
+    /// The part of a write that may run on another thread.
+    fn encode(&self, changes: Changes) -> Result<Encoded, EngineError> {
         self.store.gaps().apply(&changes, self.meta.index);
+        changes.encode()
+    }
+
+    fn publish(&mut self, rows: Encoded) -> Result<(), EngineError> {
+        self.meta.standing.undecided = self.attempts.undecided();
         let mark = Some(self.meta.mark(self.group));
-        let rows = changes.encode()?;
         let write = || self.engine.write_encoded(rows, mark);
         self.store.publish(&self.attempts.parts, write)
     }
@@ -535,20 +550,29 @@ impl StateMachine for RangeMachine {
         membership: Option<&Membership>,
         outputs: &mut Vec<Self::Output>,
     ) -> Result<(), ApplyError> {
-        let before = outputs.len();
-        while outputs.len() - before < entries.len() {
-            self.apply_some(
+        let (before, tasks, mut done) = (outputs.len(), self.large.tasks.take(), Ok(0));
+        self.large.job = None;
+        while done.is_ok() && outputs.len() - before < entries.len() {
+            done = self.apply_some(
                 &entries[outputs.len() - before..],
                 membership,
                 outputs,
                 &|| false,
-            )?;
+            );
         }
-        Ok(())
+        self.large.tasks = tasks;
+        done.map(drop)
     }
 
     fn pause(&mut self) -> Option<Pause> {
+        if self.large.is_working() {
+            return Some(Pause::Working);
+        }
         self.engine.is_saturated().then_some(Pause::Full)
+    }
+
+    fn space_needed(&self) -> u64 {
+        crate::state::admission::space_to_flush(self.engine.as_ref())
     }
 
     fn apply_some(
@@ -562,8 +586,13 @@ impl StateMachine for RangeMachine {
             self.install.is_none(),
             "nothing is applied while a snapshot is installed"
         );
-        self.read_ahead(entries);
-        let mut changes = Changes::new();
+        if self.large.job.is_some() {
+            let rows = self.finish_large()?;
+            outputs.extend(rows.map(|_| Ok(CommandResult::Range(true))));
+            return Ok(rows.unwrap_or(0));
+        }
+        self.read_ahead(entries, self.large.keys_max);
+        let (mut changes, mut keys) = (Changes::new(), 0);
         let (split_at, mut has_written) = (self.meta.split_at, false);
         for entry in entries {
             assert_eq!(
@@ -587,7 +616,15 @@ impl StateMachine for RangeMachine {
                 let command = command.map_err(|error| unknown(error.to_string()))?;
                 // Its leader judged by what it knew in that term.
                 let is_in_time = command.term == entry.term.0 || bug(Bug::OtherTermApplies);
+                keys += command.op.as_ref().map_or(0, |op| self.keys_of(op));
                 did = match command.op {
+                    Some(op) if is_in_time && keys > self.large.keys_max => {
+                        if entry.index != entries[0].index {
+                            break;
+                        }
+                        self.start_large(op, entry);
+                        return Ok(0);
+                    }
                     Some(op) => is_in_time && self.carry_out(op, &mut changes)?,
                     None if pb::Check::decode(entry.payload.clone())
                         .is_ok_and(|check| check.compare) =>
@@ -685,7 +722,7 @@ impl SnapshotState for RangeMachine {
         snapshot: &SnapshotRef,
         content: Box<dyn io::Read + Send>,
     ) -> Result<(), ApplyError> {
-        self.erase_from = None;
+        (self.erase_from, self.large.job) = (None, None);
         let begin = || {
             let generation = u32::try_from(snapshot.number).ok();
             let generation = generation.filter(|number| {

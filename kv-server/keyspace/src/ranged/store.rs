@@ -6,9 +6,10 @@ use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 
 use bytes::Bytes;
+use multiraft::HostError;
 use multiraft::ranged::{
-    Attempt, Record, RequestName, RequestRow, Span, Standing, StateError, Timestamp, Undecided,
-    Version, View,
+    Attempt, Full, Record, RequestName, RequestRow, Span, Standing, StateError, Timestamp,
+    Undecided, Version, View,
 };
 use raft_log::{GroupId, Index};
 
@@ -16,11 +17,12 @@ use super::attempts::Parts;
 use super::codec::RangeMeta;
 use super::deletions::Deletions;
 use super::gaps::Gaps;
+use super::keyspaces::RangedError;
 use super::reading::Reading;
 use super::sweep::Incoming;
 use super::{attempts, codec, hash};
 use crate::mvcc::read::Read as _;
-use crate::state::admission::{SMALL_BYTES, delete_cost};
+use crate::state::admission::{SMALL_BYTES, SpaceClaim, SpaceClaims, delete_cost};
 use crate::state::codec::{Fields, Keys, RANGE_LIVE};
 use crate::state::damage;
 use crate::state::live::INLINE_BYTES_MAX;
@@ -35,6 +37,10 @@ struct Recent {
 }
 
 impl Recent {
+    fn note_damage(&self, text: &str) {
+        *self.damage() = Some(format!("{}: {text}", RangedError::DAMAGED).into());
+    }
+
     fn damage(&self) -> MutexGuard<'_, Option<Arc<str>>> {
         self.damage.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -123,7 +129,16 @@ impl RangeStore {
     }
 
     pub(super) fn note_damage(&self, text: &str) {
-        *self.recent.damage() = Some(text.into());
+        self.recent.note_damage(text);
+    }
+
+    /// Reports through [`Self::damage`] why the range cannot apply its log.
+    #[doc(hidden)]
+    pub fn note_obstacle(&self, error: &HostError) {
+        match error {
+            HostError::Damaged(_) => self.note_damage(&error.to_string()),
+            _ => *self.recent.damage() = Some(error.to_string().into()),
+        }
     }
 
     pub(super) fn deletions(&self) -> MutexGuard<'_, Deletions> {
@@ -156,10 +171,16 @@ impl RangeStore {
         Ok(())
     }
 
-    /// Whether the disk has room for the deletions among these changes.
+    /// Claims the disk space for the deletions among these changes, unless they are too small to count.
+    ///
+    /// # Errors
+    /// They do not fit.
     #[doc(hidden)]
-    #[must_use]
-    pub fn deletes_fit(&self, changes: &[multiraft::ranged::Change]) -> bool {
+    pub fn claim_deletes(
+        &self,
+        changes: &[multiraft::ranged::Change],
+        claims: &dyn Fn() -> Arc<SpaceClaims>,
+    ) -> Result<Option<SpaceClaim>, Full> {
         let cost = |former: &dyn Fn(&Bytes) -> usize| -> u64 {
             let deleted = changes.iter().filter(|change| change.value.is_none());
             deleted
@@ -168,23 +189,21 @@ impl RangeStore {
         };
         let at_most = cost(&|_| INLINE_BYTES_MAX);
         if at_most == 0 || (at_most < SMALL_BYTES && !self.engine.out_of_space()) {
-            return true;
+            return Ok(None);
         }
-        let Some(room) = self
-            .engine
-            .room_for_deletes()
-            .filter(|room| *room <= at_most)
-        else {
-            return true;
+        let room = self.engine.room_for_deletes().unwrap_or(u64::MAX);
+        let claim = |bytes| {
+            let mut claim = claims().start();
+            claim.grow(bytes, room).then_some(claim)
         };
-        self.view().is_ok_and(|view| {
-            let live = |key: &Bytes| {
-                view.keys
-                    .with_key(RANGE_LIVE, key, |row| self.engine.get(row))
-            };
-            cost(&|key| live(key).map_or(INLINE_BYTES_MAX, |row| row.map_or(0, |row| row.len())))
-                < room
-        })
+        let exact = || {
+            let keys = self.view().ok()?.keys;
+            let live = |key: &Bytes| keys.with_key(RANGE_LIVE, key, |row| self.engine.get(row));
+            claim(cost(&|key| {
+                live(key).map_or(INLINE_BYTES_MAX, |row| row.map_or(0, |row| row.len()))
+            }))
+        };
+        claim(at_most).or_else(exact).map(Some).ok_or(Full::Disk)
     }
 
     /// All that is applied now.
@@ -298,7 +317,7 @@ impl RangeView {
     #[cold]
     fn failed(&self, error: EngineError) -> StateError {
         if let Some(text) = damage::explain(self.recent.engine.as_ref(), &error) {
-            *self.recent.damage() = Some(text.into());
+            self.recent.note_damage(&text);
         }
         unreadable(error)
     }

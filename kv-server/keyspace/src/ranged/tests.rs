@@ -1,6 +1,7 @@
 //! The machine and its store against maps that keep everything.
 
 mod hash;
+mod large;
 mod rows;
 mod split;
 

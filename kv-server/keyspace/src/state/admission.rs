@@ -1,4 +1,4 @@
-//! Refuses a command before it is logged if its effect does not fit on this member's disk.
+//! Refuses a command before it is logged if its effect does not fit on the disk of this member, or of another that reports to it.
 //!
 //! A delete is small in the log, but it writes a tombstone and a history record for each key, and copies each short value into the
 //! history. Only the member that proposes it may refuse: applying a logged command must not depend on the disk. Lease expiry is never
@@ -12,6 +12,7 @@ use flotilla_engine::{Engine, EngineError};
 use flotilla_proto::command::command::Op;
 use flotilla_proto::etcdserverpb::{DeleteRangeRequest, TxnRequest, request_op::Request};
 
+use super::log_entry::Proposed;
 use super::opened::Opened;
 use super::store::Store;
 use crate::Error;
@@ -26,6 +27,9 @@ const FEW_KEYS: usize = 128;
 const ROW_BYTES: u64 = 160;
 /// With less room, the engine may be unable to start its ordinary merges.
 const SHORT_BYTES: u64 = 32 << 20;
+/// The free space that a member keeps for its log, and the deletions that it accepts even without any.
+const FLOOR_BYTES: u64 = 2 << 20;
+const OVERDRAFT_BYTES: u64 = 1 << 20;
 
 /// The disk space that the deletion of a key takes until its history is compacted.
 pub(crate) fn delete_cost(key_bytes: usize, inline_value_bytes: usize) -> u64 {
@@ -43,17 +47,23 @@ pub fn write_fits(engine: &dyn Engine, bytes: usize) -> bool {
                 .is_none_or(|room| bytes <= room / 2))
 }
 
+/// Whether the disk is full, or nearly.
+#[doc(hidden)]
+pub fn is_short_of_space(engine: &dyn Engine) -> bool {
+    (engine.room_for_writes()).is_some_and(|room| room < SHORT_BYTES) || engine.out_of_space()
+}
+
+/// About the free space with which the engine can flush its memtables.
+pub(crate) fn space_to_flush(engine: &dyn Engine) -> u64 {
+    engine.data_bytes().saturating_sub(engine.disk_bytes()) + 2 * FLOOR_BYTES
+}
+
 /// Called after a step that has removed rows. If the disk is nearly full, the engine frees their space at once. A long removal must not
 /// wait for its last step, because its tombstones would fill the disk.
 #[doc(hidden)]
 pub fn reclaim_if_short(engine: &dyn Engine, is_last: bool) {
     let is_due = match is_last {
-        true => {
-            engine
-                .room_for_writes()
-                .is_some_and(|room| room < SHORT_BYTES)
-                || engine.out_of_space()
-        }
+        true => is_short_of_space(engine),
         false => engine.out_of_space() && !matches!(engine.is_reclaiming(), Ok(true)),
     };
     if is_due {
@@ -62,17 +72,63 @@ pub fn reclaim_if_short(engine: &dyn Engine, is_last: bool) {
     }
 }
 
+/// The disk space for deletions, which all keyspaces and ranges of a member share.
+#[doc(hidden)]
+#[derive(Debug, Default)]
+pub struct SpaceClaims {
+    claimed: AtomicU64,
+    /// The least room for deletions at another member; 0 if none is known.
+    peer_room: AtomicU64,
+}
+
+impl SpaceClaims {
+    /// Takes the free bytes of the fullest other member. A member that cannot apply a deletion cannot apply the compaction after it either.
+    pub fn set_peers_free(&self, bytes: Option<u64>) {
+        let room = bytes.map(|free| free.saturating_sub(FLOOR_BYTES).max(OVERDRAFT_BYTES));
+        self.peer_room.store(room.unwrap_or(0), Ordering::Relaxed);
+    }
+
+    /// Whether the disk of another member is full, or nearly.
+    #[must_use]
+    pub fn is_peer_short(&self) -> bool {
+        self.peer_room() < SHORT_BYTES
+    }
+
+    fn peer_room(&self) -> u64 {
+        match self.peer_room.load(Ordering::Relaxed) {
+            0 => u64::MAX,
+            room => room,
+        }
+    }
+
+    /// An empty claim.
+    pub(crate) fn start(self: &Arc<Self>) -> SpaceClaim {
+        SpaceClaim {
+            all: Arc::clone(self),
+            bytes: 0,
+        }
+    }
+}
+
 /// Disk space that is promised to a delete in flight. Drop it once the command has its outcome.
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct SpaceClaim {
-    claimed: Arc<AtomicU64>,
+    all: Arc<SpaceClaims>,
     bytes: u64,
+}
+
+impl SpaceClaim {
+    /// False if all claims together then exceed `room`.
+    pub(crate) fn grow(&mut self, bytes: u64, room: u64) -> bool {
+        self.bytes += bytes;
+        self.all.claimed.fetch_add(bytes, Ordering::Relaxed) + bytes <= room
+    }
 }
 
 impl Drop for SpaceClaim {
     fn drop(&mut self) {
-        self.claimed.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.all.claimed.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 
@@ -150,6 +206,36 @@ fn costs<'a>(
 
 #[doc(hidden)]
 impl Store {
+    /// Counts this keyspace's deletions together with others. It must precede the first command.
+    pub fn share_space(&self, claims: &Arc<SpaceClaims>) {
+        self.claims.get_or_init(|| Arc::clone(claims));
+    }
+
+    fn claims(&self) -> &Arc<SpaceClaims> {
+        self.claims.get_or_init(Arc::default)
+    }
+
+    /// The room for deletions on the fullest disk, and whether that is another member's.
+    fn room_for_deletes(&self) -> (u64, bool) {
+        let own = self.engine().room_for_deletes().unwrap_or(u64::MAX);
+        let peer = self.claims().peer_room();
+        (own.min(peer), peer < own)
+    }
+
+    /// Reads the keys that a logged command deletes, and returns about the disk space that it needs. None if that cannot be told.
+    pub(crate) fn space_for(&self, payload: Bytes) -> Option<u64> {
+        let (written, opened) = (3 * payload.len() as u64, self.open().ok()?);
+        let (op, mut targets) = (Proposed::decode(payload).ok()?.op, Vec::new());
+        visit_targets(&op, &mut |target| targets.push(target));
+        if let Op::LeaseExpire(expire) = &op {
+            targets.extend(expire.items.iter().map(|item| Target::Lease(item.id)));
+        }
+        let all = targets.into_iter().flat_map(|one| costs(&opened, one));
+        let deleted = all.sum::<Result<u64, _>>().ok()?;
+        // The keys that the end of a session rewrites are no target.
+        (deleted > 0 || !self.is_consul()).then_some(written + deleted / 3 * 4)
+    }
+
     /// Whether a command deletes keys and might not fit, so that it needs [`Self::claim_space`]. It reads no keys.
     #[must_use]
     pub fn may_lack_space(&self, op: &Op) -> bool {
@@ -167,8 +253,10 @@ impl Store {
         let is_measured =
             has_many || count > FEW_KEYS || (count > 0 && self.engine().out_of_space());
         // No key costs more than three times the bytes that it counts in the store.
-        is_measured
-            && (self.engine().room_for_deletes()).is_some_and(|room| room / 4 < self.bytes())
+        // The member's other keyspaces may be deleted at the same time.
+        let bytes = || self.bytes().max(self.engine().data_bytes());
+        let claimed = || self.claims().claimed.load(Ordering::Relaxed);
+        is_measured && self.room_for_deletes().0.saturating_sub(claimed()) / 4 < bytes()
     }
 
     /// Reads the keys that a command deletes, and claims the disk space that this takes.
@@ -177,22 +265,18 @@ impl Store {
     /// [`Error::Full`] if the disk lacks that space, and the engine's errors.
     pub fn claim_space(&self, op: &Op) -> Result<SpaceClaim, Error> {
         let opened = self.open().map_err(Fail::Engine)?;
+        let (room, is_of_peer) = self.room_for_deletes();
         // The log may take a quarter of the free space for its next segment meanwhile.
-        let room = self.engine().room_for_deletes().unwrap_or(u64::MAX) / 4 * 3;
+        let room = room / 4 * 3;
         let mut targets = Vec::new();
         visit_targets(op, &mut |target| targets.push(target));
-        let mut claim = SpaceClaim {
-            claimed: Arc::clone(&self.claimed),
-            bytes: 0,
-        };
+        let mut claim = self.claims().start();
         let all = targets
             .into_iter()
             .flat_map(|target| costs(&opened, target));
         for (fitting, cost) in all.enumerate() {
-            let cost = cost.map_err(Fail::Engine)?;
-            claim.bytes += cost;
-            if self.claimed.fetch_add(cost, Ordering::Relaxed) + cost > room {
-                return Err(Error::Full(self.refusal(op, fitting)));
+            if !claim.grow(cost.map_err(Fail::Engine)?, room) {
+                return Err(Error::Full(self.refusal(op, fitting, is_of_peer)));
             }
         }
         Ok(claim)
@@ -205,7 +289,7 @@ impl Store {
             || matches!(self.engine().is_reclaiming(), Ok(true))
     }
 
-    fn refusal(&self, op: &Op, fitting: usize) -> String {
+    fn refusal(&self, op: &Op, fitting: usize, is_of_peer: bool) -> String {
         // The free space may be a little less by the time of the next request.
         let part = fitting.div_ceil(2);
         let compact = "compact the history up to the newest revision (`etcdctl compaction`, or `Db::compact`)";
@@ -224,6 +308,9 @@ impl Store {
                 format!("delete in parts of at most {part} keys, and after each part {compact}")
             }
         };
-        format!("not enough disk space to record this deletion, so nothing was deleted; {advice}")
+        let place = if is_of_peer { " at another member" } else { "" };
+        format!(
+            "not enough disk space{place} to record this deletion, so nothing was deleted; {advice}"
+        )
     }
 }

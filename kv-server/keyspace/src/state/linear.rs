@@ -340,6 +340,7 @@ impl LinearMachine {
         let former = store.replace(&meta, || engine.write(batch))?;
         self.replaced.push(former);
         self.tables.publish(&self.audience, meta.index);
+        self.forget_backlog();
         self.keys = keys;
         let former_floor = self.meta.compact;
         self.meta = meta;
@@ -531,6 +532,7 @@ impl LinearMachine {
         }
         // Before the events, so that nobody is sent one that came after the permission was lost.
         self.tables.publish(&self.audience, index);
+        self.forget_backlog();
         store.publish(&self.meta);
         let events = &self.audience.sinks.events;
         if has_parts {
@@ -670,6 +672,18 @@ impl StateMachine for LinearMachine {
     fn pause(&mut self) -> Option<Pause> {
         let is_full = self.engine.is_saturated();
         self.poll_large().or(is_full.then_some(Pause::Full))
+    }
+
+    fn space_needed(&self) -> u64 {
+        self.large.space_needed(&self.audience.store)
+    }
+
+    fn abandon(&mut self) -> Option<CommandOutput> {
+        Some(Err(self.large.abandon(&self.audience.store)))
+    }
+
+    fn preview(&mut self, entries: &[Entry]) -> bool {
+        self.note_backlog(entries)
     }
 
     fn prepare(&mut self, entries: &[Entry]) {

@@ -167,6 +167,18 @@ impl StateMachine for KvStateMachine {
         each!(self, machine => machine.pause())
     }
 
+    fn space_needed(&self) -> u64 {
+        each!(self, machine => machine.space_needed())
+    }
+
+    fn abandon(&mut self) -> Option<CommandOutput> {
+        each!(self, machine => machine.abandon())
+    }
+
+    fn preview(&mut self, entries: &[Entry]) -> bool {
+        each!(self, machine => machine.preview(entries))
+    }
+
     fn prepare(&mut self, entries: &[Entry]) {
         each!(self, machine => machine.prepare(entries));
     }

@@ -5,6 +5,7 @@
 //! [`crate::mvcc`] re-exports the public items.
 
 pub(crate) mod admission;
+pub(crate) mod backlog;
 pub(crate) mod backup;
 pub(crate) mod batch;
 pub(crate) mod buffer;
@@ -28,6 +29,8 @@ pub(crate) mod repair;
 mod retained;
 pub(crate) mod retention;
 pub(crate) mod revisions;
+#[cfg(test)]
+pub(crate) mod rig;
 pub(crate) mod size;
 pub(crate) mod snapshot;
 pub(crate) mod spill;

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use multiraft::Tasks;
 use raft_log::{GroupId, NodeId};
 
+use super::admission::SpaceClaims;
 use super::backup::Backup;
 use super::codec::{Keys, Meta};
 use super::opened::Opened;
@@ -76,8 +77,7 @@ pub struct Store {
     auth_changes: AtomicU64,
     retention: OnceLock<Retention>,
     counters: Counters,
-    /// The disk space that deletes in flight will take.
-    pub(super) claimed: Arc<AtomicU64>,
+    pub(super) claims: OnceLock<Arc<SpaceClaims>>,
 }
 
 /// What a keyspace of Consul's kind has in memory.
@@ -133,7 +133,7 @@ impl Store {
             auth_changes: AtomicU64::new(0),
             retention: OnceLock::new(),
             counters: Counters::default(),
-            claimed: Arc::default(),
+            claims: OnceLock::new(),
         }
     }
 

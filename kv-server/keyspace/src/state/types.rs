@@ -10,6 +10,7 @@ use raft_node::TickContext;
 use raft_node::core::Membership;
 
 use crate::Error;
+use crate::state::backlog::Backlog;
 use flotilla_proto::command::{Keyspace, PublishMember};
 use flotilla_proto::etcdserverpb::{
     AlarmResponse, AuthenticateResponse, CompactionResponse, DeleteRangeResponse,
@@ -117,6 +118,12 @@ pub trait LeaseSink: Send + Sync {
 
     /// The next tick at which [`LeaseSink::tick`] has something to do.
     fn next_deadline(&self) -> Option<u64>;
+
+    /// Where the state machine notes the entries that wait during a pause. Without it, renewals wait for them.
+    #[doc(hidden)]
+    fn backlog(&self) -> Option<&Backlog> {
+        None
+    }
 }
 
 /// What happened to a lease.

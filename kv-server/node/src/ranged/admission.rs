@@ -1,15 +1,31 @@
 //! Decides at a range's leader whether a write fits on the disk. A full disk still accepts the writes that lead to free space.
 
-use flotilla_keyspace::mvcc::{range::MAP_GROUP, write_fits};
+use flotilla_keyspace::mvcc::{SpaceClaim, is_short_of_space, range::MAP_GROUP, write_fits};
 use flotilla_sql_store::FIRST_STORAGE;
-use multiraft::ranged::Change;
+use multiraft::ranged::{Change, Full};
 use raft_log::Space;
 
 use super::ground::Place;
 use super::{Inner, map};
 
 impl Inner {
-    pub(super) fn has_space_for(&self, place: &Place, changes: &[Change]) -> bool {
+    /// Whether the disk of this member, or of another, is full or nearly.
+    pub(super) fn is_short_of_space(&self) -> bool {
+        is_short_of_space(self.disk.engine.as_ref())
+            || self
+                .disk
+                .log
+                .shortage()
+                .is_some_and(|why| !why.is_out_of_files())
+            || self.disk.member.space().is_peer_short()
+    }
+
+    /// The caller keeps the claim until the write has its outcome.
+    pub(super) fn admit(
+        &self,
+        place: &Place,
+        changes: &[Change],
+    ) -> Result<Option<SpaceClaim>, Full> {
         let puts = || {
             changes
                 .iter()
@@ -19,7 +35,8 @@ impl Inner {
         let fits = write_fits(self.disk.engine.as_ref(), bytes)
             && self.disk.log.space() == Space::Available;
         if place.group == MAP_GROUP {
-            return fits || puts().all(|(key, _)| map::is_needed_on_full_disk(key));
+            let passes = fits || puts().all(|(key, _)| map::is_needed_on_full_disk(key));
+            return passes.then_some(None).ok_or(Full::Disk);
         }
         // `DROP TABLE` and `TRUNCATE` put rows into the schema and the janitor's list.
         let puts_only_schema = || {
@@ -29,6 +46,11 @@ impl Inner {
                 .is_some_and(|row| row.database.is_some());
             puts().all(|(key, _)| is_sql && key[..] < FIRST_STORAGE.to_be_bytes()[..])
         };
-        (fits || puts_only_schema()) && place.store.deletes_fit(changes)
+        if !fits && !puts_only_schema() {
+            return Err(Full::Disk);
+        }
+        place
+            .store
+            .claim_deletes(changes, &|| self.disk.member.space())
     }
 }

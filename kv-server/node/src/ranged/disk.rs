@@ -94,7 +94,8 @@ impl Disk {
         &self,
         group: GroupId,
     ) -> Result<(Group<KvStateMachine>, Arc<RangeStore>), NodeError> {
-        let (machine, store) = RangeMachine::open(Arc::clone(&self.engine), group)?;
+        let (mut machine, store) = RangeMachine::open(Arc::clone(&self.engine), group)?;
+        self.member.place_large_entries(&mut machine);
         let mut machine = KvStateMachine::Range(Box::new(machine));
         machine.read_keys_with(self.member.readers());
         if let Some(snapshot) = restore(&mut machine, &self.log, &self.snapshots, group)? {

@@ -18,6 +18,7 @@ use super::seam::Runtime;
 use super::size::Measured;
 use flotilla_keyspace::mvcc::range::{
     MAP_GROUP, RangeStore, RangeView, encode, encode_check, encode_erase, encode_reservation,
+    is_range,
 };
 use flotilla_keyspace::mvcc::{CommandOutput, CommandResult, KvStateMachine};
 
@@ -49,8 +50,13 @@ impl Place {
             let (sender, receiver) = reply::channel();
             let done = Box::new(move |done| sender.send(done));
             self.handle.read_barrier(self.group, done);
-            if !matches!(receiver.await, Ok(Ok(()))) {
-                return false;
+            match receiver.await {
+                Ok(Ok(())) => {}
+                Ok(Err(error)) if error.is_stuck() => {
+                    self.store.note_obstacle(&error);
+                    return false;
+                }
+                _ => return false,
             }
         }
         // Another leader may have confirmed it, in another term.
@@ -197,14 +203,20 @@ impl Ground for RangePlace {
         self.place.handle.has(self.place.group) && self.runtime.sleep(pause).await
     }
 
-    fn propose(&self, term: Term, command: Command, settled: Settled) {
+    fn propose(&self, term: Term, command: Command, mut settled: Settled) {
         if let Command::Write { changes, .. } | Command::Stage { changes, .. } = &command
-            && self
-                .ranges
-                .upgrade()
-                .is_some_and(|ranges| !ranges.has_space_for(&self.place, changes))
+            && let Some(ranges) = self.ranges.upgrade()
         {
-            return settled(Fate::Full(Full::Disk));
+            match ranges.admit(&self.place, changes) {
+                Err(full) => return settled(Fate::Full(full)),
+                Ok(Some(claim)) => {
+                    settled = Box::new(move |fate| {
+                        drop(claim);
+                        settled(fate);
+                    });
+                }
+                Ok(None) => {}
+            }
         }
         self.recent.record(&command);
         let payload = encode(term, command);
@@ -278,7 +290,11 @@ impl Source for MapPlace {
             let (sender, receiver) = reply::channel();
             let done = Box::new(move |done| sender.send(done));
             self.place.handle.read_barrier(group, done);
-            if !matches!(receiver.await, Ok(Ok(()))) {
+            // A damaged group serves nothing in this run, and only ranges have timestamps.
+            let is_passed = |error: &HostError| {
+                matches!(error, HostError::Damaged(_)) || (error.is_stuck() && !is_range(group))
+            };
+            if receiver.await.ok()?.is_err_and(|error| !is_passed(&error)) {
                 return None;
             }
         }

@@ -14,6 +14,8 @@ use raft_node::driver::GroupConfig;
 use crate::error::NodeError;
 use crate::levels::Level;
 use flotilla_keyspace::key_readers::KeyReaders;
+use flotilla_keyspace::mvcc::SpaceClaims;
+use flotilla_keyspace::ranged::RangeMachine;
 use flotilla_proto::range::Replica;
 
 /// Work that waits for answers.
@@ -172,6 +174,16 @@ pub trait Member: Send + Sync + 'static {
 
     /// The threads that read keys ahead of a batch.
     fn readers(&self) -> Arc<KeyReaders> {
+        Arc::default()
+    }
+
+    /// Tells the state machine of a range where its large entries run. By default the host thread applies them.
+    #[doc(hidden)]
+    fn place_large_entries(&self, _machine: &mut RangeMachine) {}
+
+    /// The disk space that deletions have claimed.
+    #[doc(hidden)]
+    fn space(&self) -> Arc<SpaceClaims> {
         Arc::default()
     }
 

@@ -26,6 +26,8 @@ use flotilla_keyspace::mvcc::Survey;
 pub use flotilla_keyspace::salvage::Loss;
 
 const COPY_BYTES: usize = 1 << 20;
+/// The name of `IDENTITY` until the copy has passed its last check.
+const UNVERIFIED: &str = "IDENTITY.unverified";
 
 /// The result of a salvage.
 #[derive(Debug, Default)]
@@ -154,14 +156,18 @@ impl<'a> Salvage<'a> {
             Err(IdentityError::Damaged { .. }) => None,
             identity => identity?,
         };
-        if identity.is_some() {
-            self.copy(Path::new("IDENTITY"), &mut done.copied)?;
+        let (name, unverified) = (Path::new("IDENTITY"), Path::new(UNVERIFIED));
+        let has_identity = identity.is_some();
+        if has_identity {
+            self.copy_as(name, unverified, &mut done.copied)?;
         }
         if let Some(lost) = repaired {
-            done.lost = repair::verify(to, identity, lost).inspect_err(|_| {
-                // The error says that the copy is unusable, even if this fails too.
-                let _ = vfs.remove(&to.join("IDENTITY"));
-            })?;
+            done.lost = repair::verify(to, identity, lost)?;
+        }
+        if has_identity {
+            let renamed = vfs.rename(&to.join(unverified), &to.join(name));
+            (renamed.and_then(|()| vfs.sync_dir(to)))
+                .map_err(|error| NodeError::io("cannot finish", to, error))?;
         }
         Ok(done)
     }
@@ -222,7 +228,16 @@ impl<'a> Salvage<'a> {
 
     /// Copies a file or a directory durably, if it exists.
     fn copy(&self, name: &Path, copied: &mut Vec<PathBuf>) -> Result<(), NodeError> {
-        let (vfs, source, target) = (&self.vfs, self.from.join(name), self.to.join(name));
+        self.copy_as(name, name, copied)
+    }
+
+    fn copy_as(
+        &self,
+        name: &Path,
+        new_name: &Path,
+        copied: &mut Vec<PathBuf>,
+    ) -> Result<(), NodeError> {
+        let (vfs, source, target) = (&self.vfs, self.from.join(name), self.to.join(new_name));
         let failed = |error| NodeError::io("cannot copy", &source, error);
         let file = match vfs.open(&source, OpenMode::Read) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),

@@ -103,12 +103,9 @@ pub(super) fn verify(
             sync: Arc::new(|_| ()),
             flush: Arc::new(|_| ()),
         };
-        Node::start_with(
-            &config,
-            NodeOptions::default().read_only(),
-            Box::new(|_| ()),
-            observers,
-        )
+        let mut options = NodeOptions::default().read_only();
+        options.identity_file = Some(super::UNVERIFIED);
+        Node::start_with(&config, options, Box::new(|_| ()), observers)
     };
     let node = match identity.map(start).transpose() {
         // A member of a cluster cannot run without its peers.
@@ -145,8 +142,11 @@ fn verify_group(node: &Node, group: GroupId) -> Result<Option<(String, bool)>, N
     if !node.handle.has(group) {
         return Ok(None);
     }
-    if node.wait_for_group(group, &mut || false)? != Some(true) {
-        return Err(NodeError::Host(HostError::Timeout.to_string()));
+    let outcome = node.wait_for_group(group, &mut || false)?;
+    match outcome.unwrap_or(Err(HostError::Stopped)) {
+        // A large command does not fit into the memory of a read-only start. The rows before it are verified.
+        Ok(()) | Err(HostError::NeedsSpace(_)) => {}
+        Err(error) => return Err(NodeError::Host(error.to_string())),
     }
     if group >= FIRST_RANGE {
         return Ok(node.ranges().verify(group)?);

@@ -21,6 +21,9 @@ impl Rounds {
         let status = self.status();
         let now = self.begun.elapsed();
         let leading = (status.leader == Some(status.node)).then_some(status.term);
+        if leading.is_some() && self.parts.lessor.agents().is_delayed(&status) {
+            return;
+        }
         let expired = self.parts.lessor.agents().poll(now, leading, &catalog);
         if leading.is_none() {
             return;

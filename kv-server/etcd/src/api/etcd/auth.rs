@@ -158,7 +158,15 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
         let authenticator = self.authenticator()?;
         let pb::AuthenticateRequest { name, password } = request;
         for _ in 0..LOGIN_TRIES_MAX {
-            self.linearizable().await?;
+            // A member that cannot apply its log still serves serializable reads, which need a token.
+            let is_stuck = match self.linearizable().await {
+                Ok(()) => false,
+                Err(error @ ApiError::Other(..)) => {
+                    let is_current = self.keyspace().are_users_current().await;
+                    is_current.then_some(true).ok_or(error)?
+                }
+                Err(error) => return Err(error),
+            };
             let state = self.keyspace().users();
             if !state.is_enabled() {
                 return Err(ApiError::AuthNotEnabled);
@@ -194,7 +202,7 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
                 prefix: draw_prefix()?,
                 revision,
             };
-            if self.logs_tokens() {
+            if !is_stuck && self.logs_tokens() {
                 match self
                     .nobody()
                     .propose_auth(AuthOp::AssignToken(assign))

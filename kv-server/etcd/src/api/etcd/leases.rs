@@ -1,6 +1,6 @@
 //! Leases: their ids and shortest times, and keepalives.
 //!
-//! A keepalive needs a quorum contact, which is the one that linearizable reads use, so those that come together share one.
+//! A keepalive needs a quorum contact, which those that come together share. It does not wait for a large command.
 
 use std::time::Duration;
 
@@ -62,17 +62,14 @@ impl<K: LinearKeyspace, C: Cluster> EtcdApi<K, C> {
     ) -> Result<pb::LeaseKeepAliveResponse, ApiError> {
         self.as_caller().await?.may_renew(id).await?;
         let renewed = async {
-            self.linearizable().await?;
             // As etcd: the header is from before the renewal, so that no answer shows a revision at which the lease is gone.
             let header = self.header();
             let ttl = async {
                 loop {
-                    if let Some(ttl) = self.keyspace().keep_alive(id).await? {
+                    if let Some(ttl) = self.keyspace().renew_lease(id).await? {
                         return Ok::<_, ApiError>(ttl);
                     }
                     sleep(LEADING_POLL).await;
-                    // It may lead in another term by then.
-                    self.linearizable().await?;
                 }
             };
             let ttl = in_time(timeout(self.options.request_timeout(), ttl).await)?;

@@ -4,20 +4,21 @@ use std::path::Path;
 use std::time::Duration;
 
 use flotilla_effort::pick;
-use multiraft::{SnapshotState, Task, Tasks};
+use multiraft::SnapshotState;
 use raft_log::SnapshotRef;
 use raft_log::vfs::Vfs;
 use raft_log::vfs::sim::{CrashKind, SimFs};
 use raft_node::Pause;
 
 use super::*;
+use crate::state::rig::{Queue, small_engine};
 use crate::state::snapshot::Content;
 use crate::state::spill::{KEY_COST, Limits};
 use crate::watch::KeyRange;
-use flotilla_engine::lsm::{LsmEngine, LsmOptions};
+use flotilla_engine::lsm::LsmEngine;
 
 pub(super) const KEYS: usize = 40;
-const TINY: Limits = Limits {
+pub(super) const TINY: Limits = Limits {
     batch: 8 * KEY_COST,
     spill: 3 * KEY_COST,
     spill_on_full_disk: 4 * KEY_COST,
@@ -34,16 +35,6 @@ pub(super) struct Case {
     pub(super) spills: bool,
 }
 
-#[derive(Default)]
-struct Queue(Mutex<Vec<Task>>);
-
-impl Tasks for Queue {
-    fn run(&self, task: Task) -> Result<(), Task> {
-        self.0.lock().unwrap().push(task);
-        Ok(())
-    }
-}
-
 struct Member {
     fs: SimFs,
     engine: Arc<LsmEngine>,
@@ -54,16 +45,7 @@ struct Member {
 
 impl Member {
     fn open(kind: KeyspaceKind, fs: SimFs, limits: Limits) -> Self {
-        let options = LsmOptions {
-            memtable_bytes: 64 << 10,
-            unpersisted_bytes_max: 256 << 10,
-            full_disk_bytes_max: 512 << 10,
-            table_bytes: 2 << 10,
-            block_bytes: 512,
-            ..LsmOptions::default()
-        };
-        let engine = LsmEngine::open_stepped(fs.shared(), Path::new("engine"), options);
-        let (engine, queue) = (Arc::new(engine.unwrap()), Arc::<Queue>::default());
+        let (engine, queue) = (small_engine(&fs), Arc::<Queue>::default());
         let mut rig = Rig::through(kind, Arc::default(), engine.clone(), KvOptions::default());
         let KvStateMachine::Linear(machine) = &mut rig.machine else {
             unreachable!()
@@ -81,8 +63,7 @@ impl Member {
 
     /// Runs the waiting jobs, and lets time pass.
     fn pass(&mut self) {
-        let tasks = std::mem::take(&mut *self.queue.0.lock().unwrap());
-        tasks.into_iter().for_each(|task| task());
+        self.queue.run_all();
         self.tick += 50;
         let (tick, leading) = (self.tick, None);
         (self.rig.machine).tick(TickContext { tick, leading }, &mut Vec::new());
@@ -173,6 +154,8 @@ impl Case {
 
     pub(super) fn check_result(&self) {
         let (name, (mut member, mut reference, entries)) = (self.name, self.start(TINY));
+        let (backlog, leases) = (Backlog::default(), reference.store.leases());
+        backlog.add(&entries, &reference.store);
         let mut outputs = member.turn(&entries);
         let before = hash(&member.rig);
         member.engine.persist().unwrap();
@@ -185,6 +168,10 @@ impl Case {
         outputs.extend(member.drive(&entries));
         assert_eq!(outputs, applied(&mut reference, &entries), "{name}");
         assert_eq!(hash(&member.rig), hash(&reference), "{name}");
+        for LeaseInfo { id, .. } in leases {
+            let may_end = backlog.lock().as_ref().unwrap().may_end(id);
+            assert_eq!(may_end, reference.store.lease(id).is_none(), "{name}");
+        }
         let heard = |rig: &Rig| rig.heard.0.lock().unwrap().clone();
         assert_eq!(heard(&member.rig), heard(&reference), "{name}");
 
@@ -413,6 +400,89 @@ fn crash_during_a_large_command_or_its_compaction_leaves_all_or_nothing() {
 #[test]
 fn large_command_without_disk_space_waits_and_then_applies() {
     (cases().iter().filter(|case| case.spills)).for_each(Case::check_full_disk);
+}
+
+#[test]
+fn large_command_whose_manifest_finds_no_space_stays_in_the_log() {
+    let (mut member, mut reference, entries) = cases()[0].start(TINY);
+    member.turn(&entries);
+    member.turn(&entries);
+    member.pass();
+    // Another group's row has to be flushed with it.
+    let changes = BTreeMap::from([(bytes("other"), Change::Put(bytes("row")))]);
+    member
+        .engine
+        .write(EngineBatch {
+            changes,
+            mark: None,
+        })
+        .unwrap();
+    member.fs.set_capacity(Some(1));
+    let (machine, mut outputs) = (&mut member.rig.machine, Vec::new());
+    assert_eq!(machine.pause(), None);
+    machine
+        .apply_some(&entries[1..], None, &mut outputs, &|| true)
+        .unwrap();
+    assert_eq!(
+        (outputs.len(), machine.durable_index()),
+        (1, entries[0].index)
+    );
+    let fs = member.fs.fork(1);
+    fs.crash(CrashKind::Power);
+    fs.set_capacity(None);
+    let mut member = Member::open(KeyspaceKind::Etcd, fs, TINY);
+    member.drive(&entries);
+    applied(&mut reference, &entries);
+    assert_eq!(hash(&member.rig), hash(&reference));
+}
+
+/// Damages each page of the history in turn. A snapshot is right or fails, and succeeds where only compacted rows are lost.
+#[test]
+fn damage_in_compacted_history_does_not_block_a_snapshot() {
+    let case = &cases()[0];
+    for is_finished in [true, false] {
+        let (mut member, mut reference, _) = case.start(Limits::default());
+        let value = |n: usize| "v".repeat(n % 11);
+        let mut apply = |member: &mut Member, op: Op| {
+            assert_eq!(member.rig.one(op.clone()), reference.one(op));
+        };
+        (0..80).for_each(|n| apply(&mut member, put(&format!("k{:02}", n % 2 * 20), &value(n))));
+        member.settle();
+        let floor = member.rig.store.revision();
+        for op in [
+            put("k20", "new"),
+            delete("k19", "k23"),
+            put("k21", "again"),
+            compact(floor + 1),
+        ] {
+            apply(&mut member, op);
+        }
+        if is_finished {
+            member.settle();
+        }
+        member.engine.persist().unwrap();
+        reference.tick_until_compacted();
+        let (expected, mut passed) = ((hash(&reference), snapshot_rows(&reference)), 0);
+        let names = member.fs.list(Path::new("engine/4")).unwrap();
+        for name in names.iter().filter(|name| name.ends_with(".tab")) {
+            let (fs, path) = (member.fs.fork(1), Path::new("engine/4").join(name));
+            fs.crash(CrashKind::Process);
+            let damaged = Member::open(case.kind, fs, TINY);
+            (40..44).for_each(|at| damaged.fs.corrupt(&path, at, 0x55).unwrap());
+            let is_written = damaged.rig.machine.cut().write(&mut Vec::new()).is_ok();
+            if is_written && damaged.rig.store.count_bytes().is_err() {
+                let mut copy = case.install(&damaged.rig);
+                copy.settle();
+                assert_eq!(
+                    (hash(&copy.rig), snapshot_rows(&copy.rig)),
+                    expected,
+                    "{name}"
+                );
+                passed += 1;
+            }
+        }
+        assert!(passed >= 2, "{is_finished}: {passed} of {}", names.len());
+    }
 }
 
 #[test]

@@ -3,26 +3,31 @@
 //! A [`Job`] executes such a command with the ordinary [`Writer`], on a copy of the tables in memory. The keyspace's later entries and its
 //! upkeep wait meanwhile, so the state that the job reads does not change. Reads, heartbeats and other groups continue.
 
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 
+use bytes::Bytes;
 use multiraft::Tasks;
 use multiraft::forward::Origin;
 use raft_node::{ApplyError, Entry, Pause};
 
 use super::{LinearMachine, ROOM_BYTES_MAX, UPKEEP_PAUSE, apply_entry};
+use crate::Error;
 use crate::mvcc::compact::{Compactor, Step};
 use crate::mvcc::write::{Writer, Written};
+use crate::state::admission::space_to_flush;
 use crate::state::batch::Batch;
 use crate::state::job::{self, Job, Ready, Work};
 use crate::state::log_entry::Decoded;
-use crate::state::spill::Limits;
+use crate::state::spill::{KEY_COST, Limits};
+use crate::state::store::Store;
 use crate::state::tables::Tables;
 use crate::state::types::CommandOutput;
 use flotilla_engine::{EngineError, Trouble};
 
 /// Ticks after a failure at which callers stop waiting. Until then, the engine's reserve may provide the space.
 const STARVED_TICKS: u64 = 300;
-/// Renewals may wait behind a large command, so the clock of leases stops once it has taken this many ticks.
+/// Members of earlier releases make renewals wait behind a large command, so the clock of leases stops once it has taken this many ticks.
 const LEASE_GRACE_TICKS: u64 = 20;
 
 /// Raises the format of the data directory, before it has the first revision record in parts.
@@ -46,6 +51,11 @@ pub(super) struct Large {
     pub(super) compaction: Option<Box<Job<(Compactor, Step)>>>,
     /// Ticks by which the clock of leases lags.
     pub(super) lease_lag: u64,
+    /// The payload of `command`, until its need of disk space is measured.
+    unmeasured: Option<Bytes>,
+    needed: Arc<OnceLock<u64>>,
+    /// The lessor has a backlog.
+    has_previewed: AtomicBool,
 }
 
 impl Large {
@@ -57,6 +67,9 @@ impl Large {
             command: None,
             compaction: None,
             lease_lag: 0,
+            unmeasured: None,
+            needed: Arc::default(),
+            has_previewed: AtomicBool::new(false),
         }
     }
 
@@ -64,6 +77,22 @@ impl Large {
         self.claim.as_ref().map_or(Ok(()), |claim| claim())?;
         self.claim = None;
         Ok(())
+    }
+
+    /// Until the command is measured, this takes it for a deletion of all keys.
+    pub(super) fn space_needed(&self, store: &Store) -> u64 {
+        let needed = self.needed.get().copied().unwrap_or(3 * store.bytes());
+        space_to_flush(store.engine()) + self.command.as_ref().map_or(0, |_| needed)
+    }
+
+    /// Drops the job of a command that does not fit, and returns the error for its caller.
+    pub(super) fn abandon(&mut self, store: &Store) -> Error {
+        let megabytes = self.space_needed(store).div_ceil(1 << 20);
+        (self.command, self.unmeasured) = (None, None);
+        tracing::warn!(megabytes, "rejected a large command for lack of disk space");
+        Error::Full(format!(
+            "not enough disk space for this command, so nothing was changed; free about {megabytes} MiB, or write and delete in parts"
+        ))
     }
 
     /// Notes that time has passed. False while the state must not change.
@@ -93,6 +122,30 @@ impl LinearMachine {
         (self.large.tasks, self.large.claim) = (tasks, Some(claim));
     }
 
+    /// For simulators: a command with more keys is large, and spills.
+    #[doc(hidden)]
+    pub fn limit_batches(&mut self, keys: usize) {
+        (self.large.limits.batch, self.large.limits.spill) = (keys * KEY_COST, keys * KEY_COST);
+    }
+
+    /// Shows entries that wait to the lessor; false if it keeps no backlog.
+    pub(super) fn note_backlog(&self, entries: &[Entry]) -> bool {
+        let backlog = self.audience.sinks.leases.backlog();
+        self.large.has_previewed.store(backlog.is_some(), Relaxed);
+        (backlog.inspect(|backlog| backlog.add(entries, &self.audience.store))).is_some()
+    }
+
+    /// Follows each change of the applied index.
+    #[inline]
+    pub(super) fn forget_backlog(&self) {
+        if self.large.has_previewed.load(Relaxed)
+            && let Some(backlog) = self.audience.sinks.leases.backlog()
+        {
+            self.large.has_previewed.store(false, Relaxed);
+            backlog.clear();
+        }
+    }
+
     #[cfg(test)]
     pub(crate) fn set_limits(&mut self, limits: Limits) {
         self.large.limits = limits;
@@ -102,6 +155,19 @@ impl LinearMachine {
     pub(super) fn poll_large(&mut self) -> Option<Pause> {
         let (job, now) = (self.large.command.as_mut()?, self.last_tick);
         job.poll(now, self.engine.as_ref());
+        if let Some(payload) = self.large.unmeasured.take_if(|_| job.lacks_space) {
+            let (store, needed) = (
+                Arc::clone(&self.audience.store),
+                Arc::clone(&self.large.needed),
+            );
+            let measure = move || {
+                if let Some(bytes) = store.space_for(payload) {
+                    needed.get_or_init(|| bytes);
+                }
+            };
+            // Without a measurement the error names an upper bound.
+            drop(self.large.tasks.run(Box::new(measure)));
+        }
         match job.failed_at {
             _ if job.is_due() || job.is_done() => None,
             Some(at) if job.lacks_space && now >= at + STARVED_TICKS => Some(Pause::Starved),
@@ -142,7 +208,6 @@ impl LinearMachine {
         if executed.written.has_parts {
             self.large.claim_format()?;
         }
-        // The only member of a group gets here after it has rolled back a slice.
         self.commit_large(executed, rows, true)
     }
 
@@ -153,6 +218,10 @@ impl LinearMachine {
         is_alone: bool,
     ) -> Result<Option<CommandOutput>, EngineError> {
         let now = self.last_tick;
+        if self.large.command.is_none() {
+            (self.large.unmeasured, self.large.needed) =
+                (Some(entry.payload.clone()), Arc::default());
+        }
         let mut job = self.large.command.take().unwrap_or_else(|| Job::new(now));
         if job.is_due() {
             let on = (self.large.tasks.as_ref(), &self.engine);
@@ -178,13 +247,17 @@ impl LinearMachine {
         let mark = executed.written.meta.mark(self.options.group);
         rows.write(self.engine.as_ref(), mark)?;
         if is_staged && is_alone {
-            // See `Pause::Starved`. The job has just flushed the memtables, so this costs little more than a commit of the manifest.
+            // A replay could lack the space, and no other member would serve meanwhile. The job has just flushed the memtables, so this
+            // costs little more than a commit of the manifest.
             match self.engine.try_persist() {
-                Err(error) if error.trouble() != Trouble::Full => return Err(error),
-                _ => {}
+                // The log keeps the entry until the engine has it durably, and reads after a restart wait for it.
+                Err(error) if error.trouble() == Trouble::Full => {
+                    tracing::warn!(%error, "a large command is durable only in the log; a restart would apply it again");
+                }
+                persisted => persisted?,
             }
         }
-        self.tables = executed.tables;
+        (self.tables, self.large.unmeasured) = (executed.tables, None);
         let forwarded = executed.origin.map(|origin| (origin, 0));
         let outputs = std::slice::from_ref(&executed.output);
         self.commit(executed.written, forwarded.as_slice(), outputs)?;

@@ -170,8 +170,19 @@ impl Inner {
 
     /// The oldest pin on the keyspace of a range. Those of members that are dead or removed do not count.
     fn pin_of(&self, range: GroupId) -> Option<Timestamp> {
+        self.published_pin(self.map().of(range)?.keyspace.creation)
+    }
+
+    /// Whether a snapshot or a backup reads a keyspace at or below a timestamp. Of other members, only published pins are known.
+    pub(super) fn is_pinned(&self, creation: u64, at: Timestamp) -> bool {
+        let of_sessions = self.pins.oldest().remove(&creation);
+        let of_backups = self.backup_pins.oldest(self.runtime.now());
+        let all = [of_sessions, of_backups, self.published_pin(creation)];
+        all.into_iter().flatten().any(|pin| pin <= at)
+    }
+
+    fn published_pin(&self, creation: u64) -> Option<Timestamp> {
         let map = self.map();
-        let creation = map.of(range)?.keyspace.creation;
         let pins = map.pins.iter().filter(|((of, member), _)| {
             *of == creation && self.silent_for(*member) < self.timing.dead_after && {
                 let stores = self.disk.member.stores();

@@ -22,6 +22,8 @@ use flotilla_proto::backup::{PeerCall, Position};
 
 /// The wait for a leader's last entry to commit.
 const COMMIT_WAIT: Duration = Duration::from_secs(5);
+/// The wait for it to be applied, behind a large command.
+const APPLY_WAIT: Duration = Duration::from_secs(600);
 
 /// One instant of a cluster.
 #[doc(hidden)]
@@ -145,8 +147,9 @@ impl Ranges {
             if status.term.0 != last.term || status.applied.0 >= last.index {
                 return Ok(status.term.0 == last.term);
             }
-            if runtime.since(began) >= COMMIT_WAIT || !runtime.sleep(Duration::from_millis(1)).await
-            {
+            let is_applying = status.commit.0 >= last.index && !self.0.disk.engine.out_of_space();
+            let wait = if is_applying { APPLY_WAIT } else { COMMIT_WAIT };
+            if runtime.since(began) >= wait || !runtime.sleep(Duration::from_millis(1)).await {
                 return Err(CutError::Unavailable(group, HostError::Timeout));
             }
         }

@@ -33,7 +33,9 @@ impl Damage {
     /// Called after a range has given no result.
     #[cold]
     pub(in crate::ranged) fn check(&self, ranges: &Inner, range: GroupId) {
-        let held = ranges.held(range).filter(|_| ranges.handle.read_now(range));
+        let is_only_voter =
+            || (ranges.handle.status(range)).is_some_and(|one| one.voters == [one.node]);
+        let held = ranges.held(range).filter(|_| is_only_voter());
         let Some(new) = held.and_then(|held| held.ground().place.store.damage()) else {
             return;
         };
@@ -55,10 +57,7 @@ impl Damage {
             _ => false,
         };
         let text = self.seen().1.clone().filter(|_| is_cause)?;
-        Some(RangedError::NotReady(format!(
-            "{}: {text}",
-            RangedError::DAMAGED
-        )))
+        Some(RangedError::NotReady(text.to_string()))
     }
 }
 

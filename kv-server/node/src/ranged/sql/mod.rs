@@ -132,6 +132,17 @@ impl Store for RangedStore {
         })
     }
 
+    fn is_short_of_space(&self) -> bool {
+        self.0.ranges.0.is_short_of_space()
+    }
+
+    fn is_pinned(&self, database: DatabaseId, at: Timestamp) -> bool {
+        self.0
+            .ranges
+            .0
+            .is_pinned(database.0, protocol::Timestamp(at))
+    }
+
     fn erase(&self, database: DatabaseId, span: Span, floor: Timestamp) -> Reply<'_, ()> {
         Box::pin(self.0.erase(database, span, floor))
     }

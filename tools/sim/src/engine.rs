@@ -15,6 +15,7 @@ use flotilla_engine::expiry::FloorOf;
 use flotilla_engine::lsm::{FlushObserver, LsmEngine, LsmOptions};
 use flotilla_engine::memory::MemoryEngine;
 use flotilla_engine::{Engine, EngineBatch, EngineError, Mark, Snapshot};
+use multiraft::{Task, Tasks};
 use raft_log::vfs::SimFs;
 use raft_log::vfs::sim::{CrashKind, Rng};
 use raft_log::{GroupId, Index};
@@ -59,7 +60,31 @@ struct Driver {
     counts: Shared<BTreeMap<&'static str, u64>>,
 }
 
+/// The limit of keys above which a member on the real engine applies a command in a task. Even seeds have one, and members differ in it.
+pub(super) fn large_keys(seed: u64, member: u64) -> Option<usize> {
+    seed.is_multiple_of(2)
+        .then_some(1 + ((seed / 2) ^ (member / 3)) as usize % 3)
+}
+
+/// Counts the large commands that it passes on.
+struct Counting(Arc<dyn Tasks>, Arc<Driver>);
+
+impl Tasks for Counting {
+    fn run(&self, task: Task) -> Result<(), Task> {
+        self.1.count("large commands");
+        self.0.run(task)
+    }
+}
+
 impl SimEngine {
+    /// Lets [`Self::counts`] include the large commands that run on these tasks.
+    pub(super) fn counting(&self, tasks: Arc<dyn Tasks>) -> Arc<dyn Tasks> {
+        match &self.0 {
+            Kind::Memory(_) => tasks,
+            Kind::Lsm(lsm) => Arc::new(Counting(tasks, Arc::clone(&lsm.driver))),
+        }
+    }
+
     /// An empty engine in memory.
     pub(super) fn memory() -> Self {
         Self(Kind::Memory(MemoryEngine::new()))
@@ -275,6 +300,10 @@ impl Engine for SimEngine {
             Kind::Memory(_) => Ok(()),
             Kind::Lsm(lsm) => lsm.work(),
         }
+    }
+
+    fn stage(&self) -> Option<Box<dyn flotilla_engine::Staged>> {
+        self.inner().stage()
     }
 
     fn expire_by(&self, floor_of: FloorOf) -> bool {

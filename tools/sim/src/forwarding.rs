@@ -21,6 +21,8 @@ pub struct Replica {
     node: NodeId,
     handle: HostHandle<Observed>,
     oracle: Shared<Oracle>,
+    /// Its state machine pauses for large commands.
+    pub(crate) pauses: bool,
 }
 
 impl Replica {
@@ -31,6 +33,7 @@ impl Replica {
             node,
             handle,
             oracle,
+            pauses: false,
         }
     }
 }
@@ -48,6 +51,13 @@ impl api::Replica for Replica {
 
     fn read_now(&self) -> bool {
         self.handle.read_now(GROUP)
+    }
+
+    fn preview_barrier(&self, covers_proposals: bool, done: Reply<()>) {
+        match self.pauses {
+            true => self.handle.preview_barrier(GROUP, covers_proposals, done),
+            false => self.read_barrier(done),
+        }
     }
 
     fn call_leader(&self, payload: Bytes, reply: Reply<Bytes>) {

@@ -62,6 +62,8 @@ pub struct Node {
     pub fs: SimFs,
     /// Its engine, which loses batches in a crash.
     pub engine: SimEngine,
+    /// A command with more keys is large, and pauses the group. None for the product's limit, which no simulated command reaches.
+    pub(crate) large_keys: Option<usize>,
     settings: Settings,
     oracle: Shared<Oracle>,
     outbox: Box<dyn Fn() -> Box<dyn Outbox>>,
@@ -109,6 +111,7 @@ impl Node {
             id,
             fs: SimFs::new(disk_seed),
             engine: SimEngine::memory(),
+            large_keys: None,
             settings,
             oracle,
             outbox,

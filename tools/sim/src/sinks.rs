@@ -207,6 +207,10 @@ impl LeaseSink for Lessor {
         let product = self.product.as_ref().and_then(|p| p.lessor.next_deadline());
         own.into_iter().chain(product).min()
     }
+
+    fn backlog(&self) -> Option<&flotilla_keyspace::mvcc::Backlog> {
+        self.product.as_ref()?.lessor.backlog()
+    }
 }
 
 /// The product's state machine; what it applies and answers is compared with the oracle.
@@ -297,6 +301,31 @@ impl StateMachine for Observed {
         let mut oracle = self.oracle.get();
         oracle.applied(self.node, entries, &outputs[before..]);
         Ok(())
+    }
+
+    fn apply_some(
+        &mut self,
+        entries: &[Entry],
+        membership: Option<&Membership>,
+        outputs: &mut Vec<CommandOutput>,
+        is_alone: &dyn Fn() -> bool,
+    ) -> Result<usize, ApplyError> {
+        self.oracle.get().applying(self.node, entries);
+        let before = outputs.len();
+        let keys = self
+            .inner
+            .apply_some(entries, membership, outputs, is_alone)?;
+        let outputs = &outputs[before..];
+        (self.oracle.get()).applied(self.node, &entries[..outputs.len()], outputs);
+        Ok(keys)
+    }
+
+    fn pause(&mut self) -> Option<raft_node::Pause> {
+        self.inner.pause()
+    }
+
+    fn preview(&mut self, entries: &[Entry]) -> bool {
+        self.inner.preview(entries)
     }
 
     fn prepare(&mut self, entries: &[Entry]) {

@@ -78,6 +78,13 @@ impl Node {
             machine.install_in_steps_of(settings.step_bytes);
             machine.run_tasks_on(Arc::new(tasks.clone()));
         }
+        if let (Some(keys), KvStateMachine::Linear(machine)) = (self.large_keys, &mut machine) {
+            machine.limit_batches(keys);
+            machine.run_large_on(
+                self.engine.counting(Arc::new(tasks.clone())),
+                Arc::new(|| Ok(())),
+            );
+        }
         let boot = self.boot + 1;
         let outcomes = Arc::new(Outcomes::new(self.id, boot));
         if self.settings.forwards {
@@ -140,7 +147,8 @@ impl Node {
             Box::new(|| {}),
         );
         if let Some(lessor) = lessor.product().filter(|_| self.settings.forwards) {
-            let replica = Replica::new(self.id, handle.clone(), self.oracle.clone());
+            let mut replica = Replica::new(self.id, handle.clone(), self.oracle.clone());
+            replica.pauses = self.large_keys.is_some();
             let election_ticks = self.settings.election_ticks;
             core.forward(forwarding::setup(outcomes, replica, lessor, election_ticks));
         }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use flotilla_keyspace::mvcc::range::{MAP_GROUP, is_range};
+use flotilla_keyspace::mvcc::range::{MAP_GROUP, RangeMachine, is_range};
 use flotilla_keyspace::mvcc::{CommandOutput, KvOptions, KvStateMachine, stamp};
 use flotilla_keyspace::replay::Nobody;
 use flotilla_node::ranged::{self, Beginning, Disk, Member, Ranges};
@@ -12,7 +12,7 @@ use flotilla_node::{Level, NodeError};
 use multiraft::forward::{ForwardLimits, Forwarding, Outcomes};
 use multiraft::liveness::{Liveness, LivenessConfig};
 use multiraft::ranged::Timestamp;
-use multiraft::{HostCore, HostHandle, HostOptions, SnapshotSetup, TICK_MS};
+use multiraft::{HostCore, HostHandle, HostOptions, SnapshotSetup, TICK_MS, Tasks};
 use raft_log::snapshot::{RestorePoint, SnapshotOptions, SnapshotStore};
 use raft_log::vfs::SimFs;
 use raft_log::vfs::sim::{CrashKind, Rng};
@@ -36,6 +36,8 @@ pub(super) struct Store {
     pub(super) id: NodeId,
     pub(super) fs: SimFs,
     pub(super) engine: SimEngine,
+    /// An entry with more keys is large, and pauses its range.
+    pub(super) large_keys: Option<usize>,
     pub(super) up: Option<Process>,
     /// The number of its newest start.
     pub(super) boot: u64,
@@ -79,9 +81,17 @@ struct Cluster {
     settings: Settings,
     failure: Shared<Option<String>>,
     ages: Shared<Vec<(Duration, Timestamp)>>,
+    /// Where entries with more than so many keys run.
+    large: Option<(Arc<dyn Tasks>, usize)>,
 }
 
 impl Member for Cluster {
+    fn place_large_entries(&self, machine: &mut RangeMachine) {
+        if let Some((tasks, keys)) = &self.large {
+            machine.run_large_on(Arc::clone(tasks), Some(*keys));
+        }
+    }
+
     fn id(&self) -> NodeId {
         self.id
     }
@@ -157,6 +167,7 @@ impl Store {
             id: id_of(place),
             fs: SimFs::new(rng.next_u64()),
             engine: SimEngine::memory(),
+            large_keys: None,
             up: None,
             boot: 0,
             loses_engine: false,
@@ -176,10 +187,14 @@ impl Store {
         }
         let engine = Arc::new(SlowEngine::new(self.engine.clone()));
         let failure = Shared::default();
+        let seed = self.rng.next_u64();
+        let executor = Executor::new(clock, self.rng.split());
+        let tasks = self.engine.counting(Arc::new(executor.spawner.clone()));
         let member = Arc::new(Cluster {
             id: self.id,
             boot: self.boot,
-            seed: self.rng.next_u64(),
+            seed,
+            large: self.large_keys.map(|keys| (tasks, keys)),
             settings: self.settings.clone(),
             failure: failure.clone(),
             ages: self.ages.clone(),
@@ -216,7 +231,6 @@ impl Store {
         let wake = Box::new(move || for_inbox.store(true, Ordering::Relaxed));
         let outbox = Box::new(wire.clone());
         let (core, handle) = HostCore::new(disk.log.clone(), groups, options, outbox, wake);
-        let executor = Executor::new(clock, self.rng.split());
         let (runtime, timing) = (Arc::new(executor.spawner.clone()), self.settings.timing());
         let process = Process {
             ranges: Ranges::start(&handle, disk.clone(), runtime, timing, opened),

@@ -102,6 +102,7 @@ impl World {
             let mut seeds = Rng::new(!plan.seed);
             for store in &mut world.stores {
                 store.engine = SimEngine::lsm(seeds.next_u64());
+                store.large_keys = crate::engine::large_keys(plan.seed, store.id.0);
             }
         }
         world

@@ -310,6 +310,7 @@ impl World {
         let mut node = Node::new(id, self.settings.clone(), disk, oracle, Box::new(outbox));
         if self.plan.lsm {
             node.engine = SimEngine::lsm(disk);
+            node.large_keys = crate::engine::large_keys(self.plan.seed, node.id.0);
         }
         Member {
             node,

@@ -32,6 +32,8 @@ fn assert_covered(total: &Coverage) {
     eprintln!("{total:#?}");
     let has_engine = total.keys().any(|what| what.starts_with("engine "));
     assert!(has_engine || is_narrowed(), "the real engine did nothing");
+    let has_paused = total.contains_key("large commands");
+    assert!(has_paused || is_narrowed(), "no group paused");
     for what in [
         "engine flushes",
         "engine checkpoints",
@@ -46,13 +48,13 @@ fn assert_covered(total: &Coverage) {
 
 #[test]
 fn etcd_keyspace_under_faults_passes_all_checkers() {
-    let total = total_of_seeds(1, pick(1, 4, 200), |seed| passed(&plan(seed)).coverage);
+    let total = total_of_seeds(2, pick(1, 4, 200), |seed| passed(&plan(seed)).coverage);
     assert_covered(&total);
 }
 
 #[test]
 fn consul_keyspace_under_faults_passes_all_checkers() {
-    let total = total_of_seeds(1, pick(1, 3, 100), |seed| {
+    let total = total_of_seeds(2, pick(1, 3, 100), |seed| {
         passed(&plan(seed).of_consul()).coverage
     });
     assert_covered(&total);
@@ -60,7 +62,7 @@ fn consul_keyspace_under_faults_passes_all_checkers() {
 
 #[test]
 fn ranged_keyspaces_under_faults_pass_all_checkers() {
-    let total = total_of_seeds(1, pick(1, 3, 200), |seed| ranged_passed(seed).coverage);
+    let total = total_of_seeds(2, pick(1, 3, 200), |seed| ranged_passed(seed).coverage);
     assert_covered(&total);
 }
 

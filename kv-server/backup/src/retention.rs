@@ -77,7 +77,7 @@ pub fn prune(archive: &Archive, keep: Keep, observer: Observer<'_>) -> Result<us
         }
         Keep::From(number) => archive.readable_up_to(head, number)?,
     };
-    let Some(mut oldest) = oldest.filter(|oldest| oldest.needs_from() > head.first) else {
+    let Some(oldest) = oldest.filter(|oldest| oldest.needs_from() > head.first) else {
         // Earlier moments are left from an interrupted prune, unless the head belongs to another archive.
         let earlier = archive.list(MOMENTS, ALL.start..&padded(head.first))?;
         if !earlier.is_empty() {
@@ -85,15 +85,7 @@ pub fn prune(archive: &Archive, keep: Keep, observer: Observer<'_>) -> Result<us
         }
         return archive.remove_before(head.first);
     };
-    let intact = newest_intact(archive, head, observer)?;
-    if intact.number < oldest.number {
-        observer(News::Warning(&format!(
-            "keeping moment {}, because newer ones are damaged",
-            intact.number
-        )));
-        oldest = intact;
-    }
-    let start = Start::at(&oldest);
+    let start = intact_start(archive, head, &oldest, observer)?;
     match archive.put_start(start) {
         // A crash in between leaves expired moments that `verify` reports as missing, until the next prune.
         Err(error) if error.is_full() => {
@@ -102,6 +94,24 @@ pub fn prune(archive: &Archive, keep: Keep, observer: Observer<'_>) -> Result<us
         }
         recorded => recorded.and_then(|()| archive.remove_before(start.first)),
     }
+}
+
+/// The start at `oldest`, or an earlier one if no moment from there on can be read in full.
+pub(crate) fn intact_start(
+    archive: &Archive,
+    head: &Stored,
+    oldest: &Stored,
+    observer: Observer<'_>,
+) -> Result<Start> {
+    let intact = newest_intact(archive, head, observer)?;
+    if intact.number >= oldest.number {
+        return Ok(Start::at(oldest));
+    }
+    observer(News::Warning(&format!(
+        "keeping moment {}, because newer ones are damaged; run `flotilla backup save --new-base`",
+        intact.number
+    )));
+    Ok(Start::at(&intact))
 }
 
 /// Tries the last moment of each generation of bases, newest first.

@@ -18,7 +18,7 @@ use crate::pb::{
     Base, Cut, Keyspace, Kind, Moment, Object, Position, Report, SavedKeyspace, TailRequest,
 };
 use crate::plan::label;
-use crate::retention::{free_space, newest_of_age};
+use crate::retention::{free_space, intact_start, newest_of_age};
 use crate::tails::{Tails, Track};
 use crate::{CallError, Cluster, Error, News, Observer, Result, cut_in, ms, now, random, sleep};
 
@@ -222,6 +222,8 @@ struct Session<'a> {
     covered_ms: u64,
     stored_at: Instant,
     has_stored: bool,
+    /// The number of the newest moment when this session began.
+    resumed_from: u64,
     pruned_at: Option<Instant>,
     reported_at: Option<Instant>,
     failing_since: Option<Instant>,
@@ -249,6 +251,7 @@ impl<'a> Session<'a> {
                 .as_ref()
                 .map(|head| Tails::resume(head, options.new_base))
                 .unwrap_or_default(),
+            resumed_from: head.as_ref().map_or(0, |head| head.number),
             covered_ms: head.as_ref().map_or(0, Stored::time_ms),
             head,
             packer: Packer::default(),
@@ -723,13 +726,23 @@ impl<'a> Session<'a> {
         self.pruned_at = Some(now());
         // `backup prune` may have run beside this writer.
         let current = self.archive.tip(0)?.and_then(|tip| tip.head);
-        let oldest = newest_of_age(
-            self.archive,
-            current.as_ref().unwrap_or(head),
-            time_ms,
-            keep,
-        )?;
-        Ok(oldest.is_some_and(|oldest| Start::at(&oldest).apply(moment)))
+        let head = current.as_ref().unwrap_or(head);
+        let oldest = newest_of_age(self.archive, head, time_ms, keep)?;
+        let Some(oldest) = oldest.filter(|oldest| oldest.needs_from() > moment.first) else {
+            return Ok(false);
+        };
+        // Bases of an earlier writer may have been damaged since, and then only the expired ones restore.
+        let mut bases = moment.keyspaces.iter().filter_map(|saved| saved.base);
+        if bases.all(|base| base.first > self.resumed_from) {
+            return Ok(Start::at(&oldest).apply(moment));
+        }
+        match intact_start(self.archive, head, &oldest, self.observer) {
+            Err(Error::Damaged(text)) => {
+                (self.observer)(News::Warning(&text));
+                Ok(false)
+            }
+            start => Ok(start?.apply(moment)),
+        }
     }
 
     /// A follower adds an event to the cluster's list once an hour.

@@ -114,3 +114,26 @@ fn repeated_prune_removes_nothing_if_the_retained_moments_are_damaged() {
     prune(&archive, Keep::From(4), &|_| ()).unwrap_err();
     assert_eq!(copy.all(), objects);
 }
+
+#[test]
+fn save_keeps_an_expired_base_while_the_newer_ones_are_damaged() {
+    let (member, memory) = four_bases();
+    let (copy, archive) = memory.copy();
+    for (name, content) in copy.objects.lock().unwrap().iter_mut() {
+        if name.starts_with(&format!("data/{:020}", 4)) {
+            *content.last_mut().unwrap() ^= 1;
+        }
+    }
+    member.put("a", "5");
+    let keep = Some(Duration::from_nanos(1));
+    let options = WriteOptions {
+        keep,
+        ..WriteOptions::default()
+    };
+    member.save_with(&archive, options).unwrap();
+    assert_eq!(listed(&archive), [3, 4, 5]);
+    member
+        .save_with(&archive, WriteOptions { keep, ..new_base() })
+        .unwrap();
+    assert_eq!(listed(&archive), [5, 6]);
+}

@@ -72,9 +72,16 @@ impl ShownCertificate {
 
 /// When a certificate ends: time since 1970.
 pub(super) fn end_of(der: &CertificateDer<'_>) -> Result<Duration, String> {
-    let validity = Parts::read(der).and_then(|parts| parts.validity());
-    let [_, until] = validity.ok_or("cannot parse the certificate")?;
-    Ok(until.to_unix_duration())
+    Ok(validity_of(der).ok_or("cannot parse the certificate")?[1])
+}
+
+/// The start and the end of a certificate's validity, since 1970.
+pub(super) fn validity_of(der: &CertificateDer<'_>) -> Option<[Duration; 2]> {
+    Some(
+        Parts::read(der)?
+            .validity()?
+            .map(|time| time.to_unix_duration()),
+    )
 }
 
 fn ip_address(bytes: &[u8]) -> Option<IpAddr> {

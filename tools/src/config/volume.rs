@@ -17,7 +17,19 @@ fn has_data(dir: &Path) -> bool {
 /// Refuses a data directory that has no data itself, but holds one that has.
 pub(crate) fn refuse_outer_directory(dir: &Path) -> Result<(), String> {
     let nested = dir.join(NESTED);
-    if has_data(&nested) && !has_data(dir) {
+    if has_data(dir) {
+        return Ok(());
+    }
+    if let Err(error) = nested.join("IDENTITY").try_exists()
+        && nested.is_dir()
+    {
+        return Err(format!(
+            "--data-dir: {} has no data, and {} cannot be read: {error}; correct its permissions, or move it away",
+            dir.display(),
+            nested.display()
+        ));
+    }
+    if has_data(&nested) {
         return Err(format!(
             "--data-dir: {} has no data, but {} has; name that directory, or move it away",
             dir.display(),
@@ -43,4 +55,22 @@ pub(super) fn locate(settings: &mut Settings) -> Result<(), String> {
         settings.set("data-dir", ".".to_owned(), &Origin::Default);
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn unreadable_inner_directory_does_not_count_as_empty() {
+        let dir = tempfile::tempdir().unwrap();
+        let inner = tempfile::Builder::new()
+            .prefix(super::NESTED)
+            .rand_bytes(0)
+            .tempdir_in(&dir)
+            .unwrap();
+        super::refuse_outer_directory(dir.path()).unwrap();
+        // A loop fails for root too.
+        std::os::unix::fs::symlink("IDENTITY", inner.path().join("IDENTITY")).unwrap();
+        let refusal = super::refuse_outer_directory(dir.path()).unwrap_err();
+        assert!(refusal.contains("cannot be read"), "{refusal}");
+    }
 }

@@ -87,6 +87,8 @@ fn each_seeded_bug_is_found() {
     let mut bugs = BUGS.to_vec();
     bugs.retain(|(bug, ..)| one.as_ref().is_none_or(|one| *one == format!("{bug:?}")));
     assert!(!bugs.is_empty(), "there is no bug {one:?}");
+    // Without optimisation each takes seconds.
+    bugs.truncate(pick(2, usize::MAX, usize::MAX));
     bugs.retain(|&(bug, known, violation)| {
         let others = (0..BUG_SEEDS).map(|tens| tens * 10 + known % 10);
         let finds =

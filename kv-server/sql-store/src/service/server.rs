@@ -39,7 +39,7 @@ struct Peer {
     row: EpochRow,
     /// It may hold locks of an earlier term that it has not declared.
     is_awaited: bool,
-    /// Since its last request, or since its row was revoked.
+    /// Since its last request, or since its row was revoked if it had declared its locks.
     ticks: u32,
     applied: u64,
     /// The number of messages that it has acknowledged; `outbox` has the others.
@@ -145,7 +145,12 @@ impl Server {
         for (member, row) in rows {
             let is_same = ended.get(member).is_some_and(|peer| peer.row == *row);
             let kept = if is_same { ended.remove(member) } else { None };
-            let peer = kept.unwrap_or_else(|| Peer::new(*row, false));
+            let mut peer = kept.unwrap_or_else(|| Peer::new(*row, false));
+            // A lease counts from the member's last request, so the wait for its declaration has used some of it.
+            let is_awaited = |old: &&Peer| old.is_awaited && old.row.epoch == row.epoch;
+            if let Some(old) = ended.get(member).filter(is_awaited) {
+                peer.ticks = old.ticks;
+            }
             self.peers.insert(*member, peer);
         }
         let mut may_have_committed = false;
@@ -456,6 +461,29 @@ impl Server {
                 self.counters.pop_first();
             }
             self.counters.insert(counter, block);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn member_that_never_declares_delays_advisory_locks_by_one_lease() {
+        for is_unreachable in [true, false] {
+            let (epoch, is_revoked) = (7, false);
+            let mut rows = BTreeMap::from([(1, EpochRow { epoch, is_revoked })]);
+            let mut server = Server::new(2, &rows);
+            let mut ticks = 0;
+            while !rows.is_empty() {
+                ticks += 1;
+                for change in server.tick(|_| is_unreachable) {
+                    rows = change.new.iter().map(|row| (1, *row)).collect();
+                }
+                server.set_rows(&rows);
+            }
+            assert_eq!(ticks, REVOKED_TICKS + 1);
         }
     }
 }

@@ -249,18 +249,18 @@ fn each_seeded_bug_is_found() {
     for (bug, first, violation) in [
         (Bug::CommandAppliedTwice, 0, "numbers do not ascend"),
         (Bug::GrantBeforeDeclarations, 0, two_holders),
-        (Bug::FreeBeforeRevocation, 337, lost_update),
+        (Bug::FreeBeforeRevocation, 441, lost_update),
         (Bug::CommitIgnoresEpoch, 1, lost_update),
         (Bug::CommitAfterRelease, 1, lost_update),
-        (Bug::CancelKeepsGrant, 7, "the work does not end"),
+        (Bug::CancelKeepsGrant, 16, "the work does not end"),
         (Bug::AdvisoryGrantAtOnce, 21, two_holders),
-        (Bug::AdvisoryLockWithoutLease, 5, two_holders),
+        (Bug::AdvisoryLockWithoutLease, 21, two_holders),
         (Bug::StampOfOldTerm, 0, stale),
-        (Bug::StampAfterBatch, 7, stale),
+        (Bug::StampAfterBatch, 12, stale),
         (Bug::BlockOfOldTerm, 23, "numbers do not ascend"),
         (Bug::ListenerSurvivesTerm, 0, silent_loss),
         (Bug::NotificationSentAgain, 81, "a notification came twice"),
-        (Bug::SilentCommitOfLostMember, 9, silent_loss),
+        (Bug::SilentCommitOfLostMember, 10, silent_loss),
     ] {
         let finds = |seed: &u64| with_bug(bug, || run(*seed).err()) == Some(violation);
         let found = (first..first + 3_000).find(finds);

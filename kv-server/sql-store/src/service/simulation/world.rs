@@ -255,7 +255,11 @@ impl World {
         }
         let reachable: Vec<_> = (0..MEMBERS).map(|id| self.is_reachable(id)).collect();
         for change in self.oracle().server.tick(|id| !reachable[id as usize]) {
-            self.schedule(Packet::Swap(change));
+            // At times no revocation commits for long, so a member can return before it.
+            let is_stuck = (self.step / (40 * STEPS_PER_TICK)) % 2 == 1;
+            if !is_stuck || self.faults != Faults::Members {
+                self.schedule(Packet::Swap(change));
+            }
         }
     }
 

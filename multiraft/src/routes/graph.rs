@@ -28,7 +28,7 @@ impl Path {
 pub(super) struct Graph {
     /// The cheapest path to each reachable member.
     pub(super) paths: BTreeMap<NodeId, Path>,
-    /// The bad links between reachable members.
+    /// The bad links between reachable members, and their lossy links to the others.
     pub(super) bad: Vec<BadLink>,
     pub(super) better_connected: Vec<NodeId>,
 }
@@ -47,6 +47,13 @@ impl Graph {
                 // Silence at one end proves nothing: a joining member sends no beats to learners yet.
                 if link.is_lossy || grades(adverts, *a, *b).all(|grade| !grade.is_up) {
                     let (ends, is_down) = ([*a, *b], !link.is_up);
+                    bad.push(BadLink { ends, is_down });
+                }
+            }
+            // A member whose links are all lossy is unreachable for much of the time.
+            for (b, grade) in adverts.get(a).into_iter().flat_map(|advert| &advert.links) {
+                if grade.is_lossy && members.contains(b) && !paths.contains_key(b) {
+                    let (ends, is_down) = (pair(*a, *b), false);
                     bad.push(BadLink { ends, is_down });
                 }
             }

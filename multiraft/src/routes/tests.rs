@@ -193,6 +193,18 @@ fn member_with_only_lossy_links_yields_to_the_majority() {
 }
 
 #[test]
+fn lossy_links_are_reported_while_all_of_a_member_stall() {
+    let mut mesh = Mesh::new(3);
+    mesh.run(5);
+    mesh.stall(&[(0, 1), (0, 2)], 3);
+    mesh.cut = vec![(0, 1), (0, 2)];
+    mesh.run(40);
+    assert_eq!(mesh.routers[1].bad_links().count(), 2);
+    mesh.run(200);
+    assert_eq!(mesh.routers[1].bad_links().count(), 0);
+}
+
+#[test]
 fn paused_member_is_not_mistaken_for_bad_links() {
     let mut mesh = Mesh::new(3);
     mesh.run(5);

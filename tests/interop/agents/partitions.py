@@ -60,7 +60,7 @@ FAULTS = {
         Fault("30 % loss", lose(30), [(0, 1)]),
         Fault("70 % loss", lose(70), [(1, 2)]),
         Fault("loss of large packets", "meta length > 400 drop", [(0, 2)]),
-        Fault("lossy oracle", lose(30), [(0, 1), (0, 2)], outsider=0, is_reported=False),
+        Fault("lossy oracle", lose(30), [(0, 1), (0, 2)], outsider=0),
     ],
     5: [
         Fault("star", DROP, all_but([(0, 4), (1, 4), (2, 4), (3, 4)])),

@@ -38,6 +38,18 @@ pub enum Bug {
     SnapshotNameNotSynced,
     /// A log that is begun anew is not guarded.
     RenewWithoutGuard,
+    /// A file system that cannot allocate gets a segment without zeros.
+    SegmentWithoutSpace,
+    /// A sync also counts for the batches that were written while it ran.
+    SyncCoversLaterWrites,
+    /// A batch header names the deferred batches before it as synced.
+    DeferredCountsAsSynced,
+    /// Terms, votes and compactions are deferred like entries.
+    DeferEveryRecord,
+    /// The entries of the exempt group are deferred too.
+    DeferExemptGroup,
+    /// Recovery treats a deferred tail like any other.
+    DeferredTailIsSuspect,
 }
 
 /// The switch of a crate for its seeded bugs: `with_bug` puts one in, `bug` asks. The crate has a feature `seeded-bugs`.

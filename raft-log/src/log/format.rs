@@ -162,6 +162,8 @@ pub(crate) struct BatchHeader {
     pub body_crc: u32,
     /// Pieces of the body that look as if they had never been written: see [`zero_pieces`].
     pub zeros: u32,
+    /// The next batch may have been written without a sync of its own.
+    pub defers: bool,
     /// CRC of this header; the next batch's chain value.
     pub crc: u32,
 }
@@ -171,7 +173,7 @@ impl BatchHeader {
     pub(crate) fn encode(&mut self, salt: u64, out: &mut [u8]) -> u32 {
         out[0..4].copy_from_slice(&BATCH_MAGIC.to_le_bytes());
         out[4..6].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
-        out[6..8].copy_from_slice(&[0; 2]);
+        out[6..8].copy_from_slice(&u16::from(self.defers).to_le_bytes());
         out[8..16].copy_from_slice(&salt.to_le_bytes());
         out[16..24].copy_from_slice(&self.seq.to_le_bytes());
         out[24..32].copy_from_slice(&self.offset.to_le_bytes());
@@ -206,6 +208,7 @@ impl BatchHeader {
             chain: u32_at(data, 48),
             body_crc: u32_at(data, 52),
             zeros: u32_at(data, 56),
+            defers: u16_at(data, 6) & 1 != 0,
             crc: u32_at(data, 60),
         };
         let plausible =
@@ -228,7 +231,8 @@ pub(crate) fn pieces(offset: u64, bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
 
 /// Whether bytes are as they were before anything was written there.
 pub(crate) fn is_zero(bytes: &[u8]) -> bool {
-    bytes.iter().fold(0, |all, byte| all | byte) == 0
+    bytes.first().is_none_or(|first| *first == 0)
+        && bytes.iter().fold(0, |all, byte| all | byte) == 0
 }
 
 /// How many pieces of a body, which lies at `offset`, are all zero. A write that was torn leaves more of them. (So does a byte
@@ -291,21 +295,8 @@ impl BodyEncoder {
         match record {
             Record::Entries(entries) => {
                 for entry in entries {
-                    let start = self.bytes.len();
-                    let block = self.compressed(&entry.payload);
-                    let kind = block.as_ref().map_or(KIND_ENTRY, |_| KIND_ENTRY_LZ4);
-                    self.record(group, kind, |out| {
-                        out.extend_from_slice(&entry.index.0.to_le_bytes());
-                        out.extend_from_slice(&entry.term.0.to_le_bytes());
-                        out.extend_from_slice(&u64::from(entry.kind as u8).to_le_bytes());
-                        match &block {
-                            None => out.extend_from_slice(&entry.payload),
-                            Some(block) => put_block(out, entry.payload.len(), block),
-                        }
-                    });
-                    let stored = block.map_or(entry.payload.len(), |block| 8 + block.len());
-                    let len = RECORD_HEADER + ENTRY_HEADER + stored;
-                    entry_offsets.push((start as u32, len as u32));
+                    let start = self.bytes.len() as u32;
+                    entry_offsets.push((start, self.push_entry(group, entry)));
                 }
             }
             Record::HardState(state) => {
@@ -328,6 +319,24 @@ impl BodyEncoder {
             }
             Record::Destroy => self.record(group, KIND_DESTROY, |_| {}),
         }
+    }
+
+    /// Adds one entry, and returns the length of its record without padding.
+    #[inline]
+    pub(crate) fn push_entry(&mut self, group: GroupId, entry: &Entry) -> u32 {
+        let block = self.compressed(&entry.payload);
+        let kind = block.as_ref().map_or(KIND_ENTRY, |_| KIND_ENTRY_LZ4);
+        self.record(group, kind, |out| {
+            out.extend_from_slice(&entry.index.0.to_le_bytes());
+            out.extend_from_slice(&entry.term.0.to_le_bytes());
+            out.extend_from_slice(&u64::from(entry.kind as u8).to_le_bytes());
+            match &block {
+                None => out.extend_from_slice(&entry.payload),
+                Some(block) => put_block(out, entry.payload.len(), block),
+            }
+        });
+        let stored = block.map_or(entry.payload.len(), |block| 8 + block.len());
+        (RECORD_HEADER + ENTRY_HEADER + stored) as u32
     }
 
     /// Adds one group of a checkpoint.
@@ -728,6 +737,7 @@ mod tests {
             chain: 0,
             body_crc: 0,
             zeros: 0,
+            defers: false,
             crc: 0,
         };
         let mut out = [0; BATCH_HEADER];

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Deref;
 use std::path::Path;
-use std::sync::{Arc, Condvar, Mutex};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
 
+use super::deferral::{Deferral, Syncs};
 use super::options::{GroupInfo, IoMode, LogOptions, LogStats};
 use super::recovery::{self, RecoveryReport};
 use super::renewal;
@@ -55,6 +56,7 @@ impl Log {
             .map_err(|error| LogError::io("cannot open the log's directory", dir, error))?
             .unwrap_or(vfs);
         let found = recovery::recover(&vfs, &options)?;
+        let synced = Arc::new(Syncs::new(found.seq));
         let writer = Writer {
             vfs: Arc::clone(&vfs),
             dir: dir.clone(),
@@ -66,7 +68,10 @@ impl Log {
             size: found.size,
             file: found.file,
             chain: found.chain,
-            synced_seq: found.seq,
+            written_seq: found.seq,
+            synced: Arc::clone(&synced),
+            defers: false,
+            has_announced: false,
             proven_seq: found.seq,
             backlog: Default::default(),
             buffer: Vec::new(),
@@ -80,12 +85,17 @@ impl Log {
             queue: Vec::new(),
             next_seq: found.seq + 1,
             durable: found.seq,
+            deferral: Deferral::new(Arc::clone(&synced)),
+            spare: Vec::new(),
             proven: found.seq,
             worth_proving: 0,
             segment: found.segment,
             offset: found.offset,
             size: found.size,
             ready: None,
+            is_ready_unfilled: false,
+            segment_limit: u64::MAX,
+            syncs_before_segment: 0,
             error: None,
             busy: false,
             disk: match found.waits {
@@ -113,6 +123,10 @@ impl Log {
                 ready: Mutex::new(None),
             },
             work: Condvar::new(),
+            synced,
+            sync_work: Condvar::new(),
+            purging: Mutex::default(),
+            shrinking: Mutex::default(),
         });
         if shared.options.io == IoMode::Inline {
             // A log with a thread leaves this to it: filling a segment takes longer than many a recovery.
@@ -350,6 +364,7 @@ impl Log {
             segments: core.files.len() as u64,
             queued: core.next_seq - 1 - core.durable,
             cache_bytes: core.groups.cached as u64,
+            syncs: core.stats.syncs + core.deferral.syncs,
             ..core.stats
         }
     }
@@ -360,6 +375,13 @@ impl Log {
     /// # Errors
     /// The latched failure, or a full disk; the log is closed all the same.
     pub fn close(&self) -> Result<(), LogError> {
+        let _alone = self
+            .0
+            .shrinking
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        // Deferred batches become durable even if queued ones find no space.
+        let synced = self.sync();
         let core = self.0.core();
         if core.own == Thread::Closed {
             return Ok(());
@@ -368,10 +390,10 @@ impl Log {
             // It never had a segment of its own, and what is there needs no proof.
             drop(core);
             self.0.stop();
-            return Ok(());
+            return synced;
         }
         drop(core);
-        let drained = self.0.drain().and_then(|()| {
+        let drained = synced.and_then(|()| self.0.drain()).and_then(|()| {
             self.0.seal();
             // An empty batch: its header says that everything before it is synced.
             drop(self.0.enqueue(WriteBatch::new(), Entries::Refused)?);

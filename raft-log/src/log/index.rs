@@ -94,6 +94,12 @@ impl Group {
         Some(self.runs[run.checked_sub(1)?].1)
     }
 
+    /// Whether an entry follows the last one.
+    pub(super) fn is_next(&self, entry: &Entry) -> bool {
+        let term = self.runs.back().map_or(self.base.term, |run| run.1);
+        entry.index == self.last().next() && entry.index < Index::MAX && entry.term >= term
+    }
+
     /// The runs of terms from an index on; the first begins there.
     pub(super) fn runs_from(&self, first: Index) -> impl Iterator<Item = (Index, Term)> + '_ {
         let skip = self
@@ -423,7 +429,7 @@ impl Groups {
     }
 
     /// Adds the entry behind the last one of its group.
-    fn push(&mut self, id: GroupId, entry: Entry, position: Position) {
+    pub(super) fn push(&mut self, id: GroupId, entry: Entry, position: Position) {
         let group = self.map.get_mut(&id).expect("checked");
         if group.runs.back().is_none_or(|run| run.1 != entry.term) {
             group.runs.push_back((entry.index, entry.term));

@@ -3,7 +3,9 @@
 //! State sits behind one short lock; writing is a role that one thread holds at a time, outside that lock. A waiter
 //! on an idle log takes the role itself, so that no thread hop is paid. It knows nothing of Raft's rules.
 
+mod append;
 pub mod check;
+mod deferral;
 mod footer;
 mod format;
 #[cfg(feature = "fuzzing")]
@@ -31,9 +33,12 @@ mod waiters;
 mod writer;
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
+#[doc(hidden)]
+pub use deferral::EagerSyncs;
 pub use format::FORMAT_VERSION;
 pub use handle::Log;
 pub use options::{GroupInfo, IoMode, LogOptions, LogStats, Space};
@@ -41,7 +46,8 @@ pub use recovery::RecoveryReport;
 
 use crate::testing::{Bug, bug};
 use crate::vfs::{SharedVfs, VfsFile, VfsLock};
-use crate::{ErrorKind, LogError, Record, WriteBatch};
+use crate::{ErrorKind, GroupId, LogError, Record, WriteBatch};
+use deferral::{Deferral, Syncs};
 use footer::{FOOTER, FOOTER_GAP};
 use format::{BATCH_HEADER, BodyEncoder, CHECKPOINT_MAX, SEGMENT_DATA, SEGMENT_ID_MAX};
 use index::{Groups, Position};
@@ -60,6 +66,8 @@ pub struct Ticket(u64);
 enum Entries {
     Refused,
     Queued,
+    /// Queued, and its sync may be deferred if it only appends entries.
+    Deferrable,
 }
 
 type Progress = Arc<dyn Fn() + Send + Sync>;
@@ -71,6 +79,13 @@ struct Shared {
     writer: Mutex<Writer>,
     next: Next,
     work: Condvar,
+    synced: Arc<Syncs>,
+    /// Wakes the thread that syncs deferred batches.
+    sync_work: Condvar,
+    /// Purges must reach the manifest in order.
+    purging: Mutex<()>,
+    /// A close waits for [`Log::shrink`].
+    shrinking: Mutex<()>,
 }
 
 struct Core {
@@ -80,7 +95,11 @@ struct Core {
     emptied: BTreeMap<u64, u64>,
     queue: Vec<Item>,
     next_seq: u64,
+    /// The newest batch whose ticket is complete. It is synced, unless it is deferred.
     durable: u64,
+    deferral: Deferral,
+    /// A buffer for the next body.
+    spare: Vec<u8>,
     /// The newest batch that something on disk proves to be synced, and the newest one for which that matters.
     proven: u64,
     worth_proving: u64,
@@ -89,6 +108,10 @@ struct Core {
     size: u64,
     /// The length of the file that waits to become the next segment, until a segment is planned in it.
     ready: Option<u64>,
+    /// A part of that file is only allocated.
+    is_ready_unfilled: bool,
+    segment_limit: u64,
+    syncs_before_segment: u64,
     error: Option<LogError>,
     /// A thread has the writer's role.
     busy: bool,
@@ -123,7 +146,26 @@ impl Core {
 
     /// True when the newest batch is synced and nothing on disk says so.
     fn unproven(&self) -> bool {
-        self.durable >= self.worth_proving && self.worth_proving > self.proven
+        !self.has_deferred()
+            && self.durable >= self.worth_proving
+            && self.worth_proving > self.proven
+    }
+
+    /// Refuses records that contradict the state of their groups.
+    fn check(&self, records: &[(GroupId, Record)]) -> Result<(), LogError> {
+        self.groups
+            .check(records)
+            .map_err(|(unknown, text)| match unknown {
+                true => LogError::new(ErrorKind::UnknownGroup, text),
+                false => LogError::new(ErrorKind::InvalidBatch, text),
+            })?;
+        if self.groups.checkpoint_bytes(records) > CHECKPOINT_MAX {
+            let text = format!(
+                "the groups' bases and memberships would take more than {CHECKPOINT_MAX} bytes; destroy groups"
+            );
+            return Err(LogError::new(ErrorKind::TooLarge, text));
+        }
+        Ok(())
     }
 
     fn healthy(&self) -> Result<(), LogError> {
@@ -168,36 +210,26 @@ impl Shared {
         }
         let mut body = BodyEncoder::compressing(self.options.lz4_bytes_min);
         body.bytes.reserve_exact(total);
-        let mut places = Vec::new();
+        let mut places = Vec::with_capacity(4);
         for (group, record) in batch.records() {
             body.push(*group, record, &mut places);
         }
         let mut core = self.core();
         core.healthy()?;
-        core.groups
-            .check(batch.records())
-            .map_err(|(unknown, text)| {
-                LogError::new(
-                    if unknown {
-                        ErrorKind::UnknownGroup
-                    } else {
-                        ErrorKind::InvalidBatch
-                    },
-                    text,
-                )
-            })?;
-        if core.groups.checkpoint_bytes(batch.records()) > CHECKPOINT_MAX {
-            return Err(LogError::new(
-                ErrorKind::TooLarge,
-                format!(
-                    "the groups' bases and memberships would take more than {CHECKPOINT_MAX} bytes; destroy groups"
-                ),
-            ));
+        let is_append = core.is_append(batch.records());
+        if !is_append {
+            core.check(batch.records())?;
         }
+        let is_deferrable = waiting == Entries::Deferrable
+            && (is_append || bug(Bug::DeferEveryRecord))
+            && batch
+                .records()
+                .iter()
+                .all(|(id, _)| core.deferral.covers(*id));
         let len = (BATCH_HEADER + body.bytes.len()) as u64;
         let growth = Groups::footer_growth(batch.records());
         let fits = core.fits(len, growth, space::beside_entries(batch.records()));
-        if waiting == Entries::Queued {
+        if waiting != Entries::Refused {
             core.claimed = 0;
         }
         if growth > 0
@@ -232,7 +264,7 @@ impl Shared {
                 let (at, len) = places.next().expect("one place per entry");
                 Position::new(segment, offset + BATCH_HEADER as u64 + u64::from(at), len)
             });
-            let after = slot_of(&core.groups).filter(|_| promises);
+            let after = promises.then(|| slot_of(&core.groups)).flatten();
             if let Some(slot) = after.filter(|_| after != before) {
                 votes.retain(|slot: &Slot| slot.group != id);
                 votes.push(slot);
@@ -246,6 +278,7 @@ impl Shared {
             votes,
             created,
             ended,
+            is_deferrable,
         });
         core.offset += len;
         core.next_seq += 1;
@@ -259,7 +292,7 @@ impl Shared {
     /// Lets the next batch begin a segment, whose checkpoint is the state as of now.
     fn plan_segment(&self, core: &mut Core, needed: u64) {
         let unready = unready_size(core.size, core.files.len() as u64);
-        let wanted = core.ready.take().unwrap_or(unready);
+        let wanted = core.ready.take().unwrap_or_else(|| core.limited(unready));
         let needed = needed + FOOTER_GAP + FOOTER as u64;
         let seal = Some(core.end());
         self.plan(core, seal, |checkpoint| {
@@ -277,6 +310,7 @@ impl Shared {
         }
         let size = size(body.bytes.len() as u64);
         assert!(core.segment < SEGMENT_ID_MAX, "no store lives that long");
+        let zeros = core.wants_zeros();
         core.segment += 1;
         core.size = size;
         core.offset = SEGMENT_DATA + (BATCH_HEADER + body.bytes.len()) as u64;
@@ -287,6 +321,7 @@ impl Shared {
             seq,
             body: body.bytes,
             records: body.records,
+            zeros,
             seal,
         });
     }
@@ -300,11 +335,14 @@ impl Shared {
 
     /// Takes the writer's role, if it is free, and writes all that is queued.
     fn flush(&self) -> Result<bool, LogError> {
-        self.flush_while(&mut None)
+        self.flush_while(self.core(), &mut None)
     }
 
-    fn flush_while(&self, meanwhile: &mut Meanwhile<'_>) -> Result<bool, LogError> {
-        let mut core = self.core();
+    fn flush_while(
+        &self,
+        mut core: MutexGuard<'_, Core>,
+        meanwhile: &mut Meanwhile<'_>,
+    ) -> Result<bool, LogError> {
         core.healthy()?;
         let idle = core.durable + 1 == core.next_seq && core.queue.is_empty();
         let idle = idle && !core.disk.is_full();
@@ -312,7 +350,7 @@ impl Shared {
             return Ok(false);
         }
         core.busy = true;
-        let items = std::mem::take(&mut core.queue);
+        let mut items = std::mem::take(&mut core.queue);
         let newest = core.next_seq - 1;
         core.waiters.queue_taken(newest);
         drop(core);
@@ -321,16 +359,24 @@ impl Shared {
             self.clean_up()?;
         }
         let mut writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(error) = self.core().error.clone() {
+        let mut core = self.core();
+        if let Some(error) = &core.error {
             // A purge failed while this waited for the writer.
-            return Err(error);
+            return Err(error.clone());
         }
-        writer.backlog.extend(items);
-        let outcome = loop {
+        writer.defers = core.deferral.is_on();
+        writer.backlog.extend(items.drain(..));
+        if core.queue.is_empty() {
+            // This keeps its buffer.
+            core.queue = items;
+        }
+        drop(core);
+        let (outcome, may_purge, progress) = loop {
             let stepped = writer.step(&self.next, meanwhile);
             let more = matches!(stepped, Ok(true));
             let mut core = self.core();
-            core.durable = writer.synced_seq;
+            core.durable = writer.written_seq;
+            self.note_written(&mut core);
             core.proven = writer.proven_seq;
             core.stats.syncs = writer.syncs;
             core.stats.bytes_written = writer.bytes;
@@ -338,12 +384,12 @@ impl Shared {
             let full = full.filter(|error| error.kind() == ErrorKind::Full);
             core.disk.wrote(full);
             let segment = writer.segment;
-            if core
-                .files
-                .insert(segment, Arc::clone(&writer.file))
-                .is_none()
-            {
+            if let Entry::Vacant(place) = core.files.entry(segment) {
+                place.insert(Arc::clone(&writer.file));
+                core.syncs_before_segment = core.stats.syncs;
                 // The thread prepares the one after this.
+                core.wake(&self.work);
+            } else if core.is_fill_due() {
                 core.wake(&self.work);
             }
             if let Err(error) = &stepped
@@ -353,21 +399,21 @@ impl Shared {
             }
             let durable = core.durable;
             core.groups.trim_cache(self.options.cache_bytes, durable);
-            let last = !more || writer.backlog.is_empty();
-            // After the last step the role's end tells them.
-            let ready = (!last).then(|| core.waiters.take_written(durable));
+            if !more || writer.backlog.is_empty() {
+                // After the last step the role's end tells the waiters.
+                break (
+                    stepped.map(|_| true),
+                    core.removable().is_some(),
+                    core.progress.clone(),
+                );
+            }
+            let ready = core.waiters.take_written(durable);
             drop(core);
-            if let Some(ready) = ready {
-                ready.wake();
-            }
-            if last {
-                break stepped.map(|_| true);
-            }
+            ready.wake();
         };
         drop(writer);
-        let purged = self.clean_up();
+        let purged = if may_purge { self.clean_up() } else { Ok(()) };
         drop(role);
-        let progress = self.core().progress.clone();
         if let Some(call) = progress {
             call();
         }
@@ -401,8 +447,7 @@ impl Shared {
                     "no space for another segment; the log keeps the batch and writes it when space is available",
                 ));
             }
-            drop(core);
-            self.flush_while(&mut meanwhile)?;
+            self.flush_while(core, &mut meanwhile)?;
             core = self.core();
         }
     }

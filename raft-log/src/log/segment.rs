@@ -1,23 +1,62 @@
 //! Segment files: their names, and how one comes into being.
 //!
-//! A segment is filled with zeros under a temporary name, gets its header and its first batches, is synced, and only
+//! A segment is allocated or filled with zeros under a temporary name, gets its header and its first batches, is synced, and only
 //! then takes its real name. A file named `.seg` without a header that verifies is therefore damage, never a crash.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::LogError;
-use crate::vfs::{OpenMode, Vfs, VfsFile};
+use crate::testing::{Bug, bug};
+use crate::vfs::{OpenMode, Vfs, VfsFile, is_out_of_space};
 
 /// Bytes that are filled and synced at a time.
 const FILL_STEP: u64 = 256 << 10;
+/// Linux caches a longer write in larger units, and each small append then dirties a whole unit.
+const PAGE: usize = 4096;
 
-/// A zero-filled, synced file that waits to become a segment.
+/// A synced file that reads as zeros and waits to become a segment.
 #[derive(Debug)]
 pub(super) struct Prepared {
     pub(super) path: PathBuf,
     pub(super) file: Arc<dyn VfsFile>,
     pub(super) size: u64,
+    /// Zeros were written up to here; the rest is only allocated.
+    pub(super) filled: u64,
+}
+
+impl Prepared {
+    /// Extends and syncs the file. It writes zeros only if the file system cannot allocate.
+    pub(super) fn extend(&mut self, size: u64) -> Result<(), LogError> {
+        let from = match self.file.allocate(size) {
+            Ok(()) => size,
+            Err(error) if is_out_of_space(&error) => {
+                let what = format!("cannot fill a segment of {size} bytes");
+                return Err(LogError::io(&what, &self.path, error));
+            }
+            Err(_) if bug(Bug::SegmentWithoutSpace) => size,
+            // File systems refuse it with various errors. A failing disk refuses the zeros too.
+            Err(_) => self.size,
+        };
+        fill(&*self.file, &self.path, from, size)?;
+        if from == self.filled {
+            self.filled = size;
+        }
+        self.size = size;
+        Ok(())
+    }
+
+    /// Writes zeros over the next part of the allocated space. The file can become a segment after any step.
+    pub(super) fn fill_step(&mut self) -> Result<(), LogError> {
+        let to = self.size.min(self.filled + FILL_STEP);
+        let mut pages = (self.filled..to).step_by(PAGE);
+        pages
+            .try_for_each(|at| self.file.write_all_at(&[0; PAGE], at))
+            .and_then(|()| self.file.sync_data())
+            .map_err(|error| LogError::io("cannot fill a segment", &self.path, error))?;
+        self.filled = to;
+        Ok(())
+    }
 }
 
 pub(super) fn segment_path(dir: &Path, id: u64) -> PathBuf {
@@ -38,6 +77,16 @@ pub(super) fn segment_id(name: &str) -> Option<u64> {
 
 /// Makes a zero-filled file of `size` bytes under a temporary name, and syncs it.
 pub(super) fn prepare(vfs: &dyn Vfs, path: &Path, size: u64) -> Result<Prepared, LogError> {
+    prepare_with(vfs, path, size, true)
+}
+
+/// As [`prepare`]. Without `zeros` it only allocates the space.
+pub(super) fn prepare_with(
+    vfs: &dyn Vfs,
+    path: &Path,
+    size: u64,
+    zeros: bool,
+) -> Result<Prepared, LogError> {
     match vfs.remove(path) {
         Ok(()) => {}
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
@@ -46,23 +95,30 @@ pub(super) fn prepare(vfs: &dyn Vfs, path: &Path, size: u64) -> Result<Prepared,
     let file = vfs
         .open(path, OpenMode::CreateNew)
         .map_err(|error| LogError::io("cannot create a segment", path, error))?;
-    if let Err(error) = fill(&*file, path, 0, size) {
-        drop(file);
+    let filled = if zeros { size } else { 0 };
+    let mut prepared = Prepared {
+        path: path.to_owned(),
+        file: Arc::from(file),
+        size: filled,
+        filled,
+    };
+    let made = match zeros {
+        true => fill(&*prepared.file, path, 0, size),
+        false => prepared.extend(size),
+    };
+    if let Err(error) = made {
+        drop(prepared);
         // What was filled would keep space from others; the next attempt removes it if this fails.
         let _ = vfs.remove(path);
         return Err(error);
     }
-    Ok(Prepared {
-        path: path.to_owned(),
-        file: Arc::from(file),
-        size,
-    })
+    Ok(prepared)
 }
 
 /// Writes zeros and syncs: a later write then changes no metadata, which makes its sync a third cheaper. Each step is
 /// synced by itself: a disk that is given a whole segment at once keeps the batches' syncs waiting behind it. Nothing counts on
 /// the file yet, so a disk that says only here that it is full is waited for like any other.
-pub(super) fn fill(file: &dyn VfsFile, path: &Path, from: u64, to: u64) -> Result<(), LogError> {
+fn fill(file: &dyn VfsFile, path: &Path, from: u64, to: u64) -> Result<(), LogError> {
     let zeros = vec![0; (to.saturating_sub(from)).min(FILL_STEP) as usize];
     let mut at = from;
     loop {

@@ -5,7 +5,7 @@ use std::io;
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use super::format::BATCH_HEADER;
+use super::format::{BATCH_HEADER, BodyEncoder};
 use super::manifest::Manifest;
 use super::segment::Prepared;
 use super::size::segment_size;
@@ -23,7 +23,7 @@ const IDLE: Duration = Duration::from_millis(50);
 
 impl Core {
     /// The oldest segment, if it holds no live entry and that fact is synced.
-    fn removable(&mut self) -> Option<u64> {
+    pub(super) fn removable(&mut self) -> Option<u64> {
         let oldest = *self.files.keys().next()?;
         let is_needed = self
             .groups
@@ -56,6 +56,7 @@ impl Shared {
     /// first: a segment that is missing although it is named was lost. Returns their files, whose space is free once they are closed.
     /// A failure stops the log.
     pub(super) fn purge(&self) -> Result<Vec<Arc<dyn VfsFile>>, LogError> {
+        let _in_order = self.purging.lock().unwrap_or_else(PoisonError::into_inner);
         let (mut gone, mut files) = (Vec::new(), Vec::new());
         let mut core = self.core();
         while let Some(oldest) = core.removable() {
@@ -131,14 +132,18 @@ impl Shared {
     pub(super) fn end_thread(&self) {
         let mut core = self.core();
         core.own = Thread::Closed;
-        let thread = core.join.take();
+        let threads = [core.join.take(), core.deferral.thread.take()];
         let waiters = core.waiters.take_all();
         drop(core);
         self.work.notify_all();
+        self.sync_work.notify_all();
         waiters.wake();
         // The last handle may go in a call that the thread itself makes.
-        if let Some(thread) = thread
-            && thread.thread().id() != std::thread::current().id()
+        let own = std::thread::current().id();
+        for thread in threads
+            .into_iter()
+            .flatten()
+            .filter(|one| one.thread().id() != own)
         {
             // A panic of the thread has already poisoned the log through its role.
             let _ = thread.join();
@@ -146,7 +151,7 @@ impl Shared {
     }
 
     /// Stops the log after a failure of its thread.
-    fn fail(&self, error: LogError) {
+    pub(super) fn fail(&self, error: LogError) {
         let mut core = self.core();
         core.error.get_or_insert(error);
         let waiters = core.waiters.take_all();
@@ -159,31 +164,45 @@ impl Shared {
         }
     }
 
-    /// Fills the next segment ahead of its use: twice as long as the one at hand, but no more than a quarter of
-    /// what the disk has left, which others need as well. A full disk shows in `space`.
+    /// Allocates the next segment ahead of its use: twice as long as the one at hand, but no more than a quarter of
+    /// what the disk has left, which others need as well. A full disk shows in `space`. Later calls write zeros into it, if syncs are small.
     pub(super) fn prepare_next(&self) {
         let mut ready = self
             .next
             .ready
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        if ready.is_some() {
+        if let Some(prepared) = &mut *ready {
             let mut core = self.core();
             core.disk.has_next();
+            if core.is_fill_due() {
+                drop(core);
+                let filled = prepared.fill_step();
+                self.core().is_ready_unfilled = filled.is_ok() && prepared.filled < prepared.size;
+                // Without space for the zeros, the file still reads as zeros.
+                if let Err(error) = filled
+                    && error.kind() != ErrorKind::Full
+                {
+                    self.fail(error);
+                }
+            }
             return;
         }
         let dir = &self.options.dir;
         // Where the disk does not say, the attempt does.
         let available = self.vfs.available(dir).unwrap_or(u64::MAX);
-        let wanted = (self.core().size * 2).min(available / 4);
+        let core = self.core();
+        let wanted = core.limited(core.size * 2).min(available / 4);
+        drop(core);
         let size = segment_size(&self.options, wanted, 0, 0);
-        let made = segment::prepare(&*self.vfs, &dir.join("next.tmp"), size);
+        let made = segment::prepare_with(&*self.vfs, &dir.join("next.tmp"), size, false);
         let mut core = self.core();
         match made {
             Ok(prepared) => {
                 // A segment that is planned already takes this file.
                 let free = core.files.contains_key(&core.segment);
                 core.ready = free.then_some(prepared.size);
+                core.is_ready_unfilled = prepared.filled < prepared.size;
                 *ready = Some(prepared);
                 core.disk.has_next();
             }
@@ -206,15 +225,7 @@ impl Shared {
         if core.busy || !core.queue.is_empty() || !core.unproven() || !core.fits(len, 0, 0) {
             return Ok(false);
         }
-        let mark = Item::Batch {
-            seq: core.next_seq,
-            offset: core.offset,
-            body: Vec::new(),
-            records: 0,
-            votes: Vec::new(),
-            created: Vec::new(),
-            ended: Vec::new(),
-        };
+        let mark = Item::plain(core.next_seq, core.offset, BodyEncoder::default(), false);
         core.queue.push(mark);
         core.next_seq += 1;
         core.offset += len;
@@ -267,7 +278,7 @@ impl Shared {
                 .next
                 .ready
                 .try_lock()
-                .is_ok_and(|ready| ready.is_none());
+                .is_ok_and(|ready| ready.is_none() || core.is_fill_due());
             let idle = core.busy || core.queue.is_empty();
             let is_short = core.disk.shortage().is_some();
             let (mut prepare, mut mark) = (!is_short, false);
@@ -283,7 +294,7 @@ impl Shared {
                 (core, _) = self.rest(core, own, Some(left));
             } else if idle && !rotated && !gone.is_empty() {
                 (core, _) = self.rest(core, Thread::Asleep, Some(SHORTEN_PAUSE));
-            } else if idle && !rotated && core.worth_proving > core.proven {
+            } else if idle && !rotated && core.worth_proving > core.proven && !core.has_deferred() {
                 // While somebody writes, this only looks on, and nobody pays for waking it. A batch on its way counts: without
                 // it this thread would sleep without an end between any two writes, and be woken after each.
                 let seen = core.next_seq;

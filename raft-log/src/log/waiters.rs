@@ -47,7 +47,11 @@ impl Wakes {
         self.0.iter().all(Option::is_none)
     }
 
+    #[inline]
     pub(super) fn wake(self) {
+        if self.is_empty() {
+            return;
+        }
         for gate in self.0.into_iter().flatten() {
             // A gate is taken once, so nobody has opened it before.
             let _ = gate.0.set(self.1);

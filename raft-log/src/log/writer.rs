@@ -6,8 +6,11 @@ use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use super::deferral::Syncs;
 use super::footer::{FOOTER_GAP, Footer};
-use super::format::{BATCH_HEADER, BatchHeader, SEGMENT_DATA, SegmentHeader, salt, zero_pieces};
+use super::format::{
+    BATCH_HEADER, BatchHeader, BodyEncoder, SEGMENT_DATA, SegmentHeader, salt, zero_pieces,
+};
 use super::manifest::Manifest;
 use super::segment::{self, Prepared};
 use super::votes::{Slot, Votes};
@@ -31,6 +34,8 @@ pub(super) enum Item {
         created: Vec<GroupId>,
         /// Groups that end here.
         ended: Vec<GroupId>,
+        /// Its ticket may complete before a sync.
+        is_deferrable: bool,
     },
     /// Go on in a new segment, whose checkpoint sums up everything up to `seq`.
     Rotate {
@@ -39,11 +44,34 @@ pub(super) enum Item {
         seq: u64,
         body: Vec<u8>,
         records: u32,
+        /// Whether to write zeros if no file is ready.
+        zeros: bool,
         /// Of the segment that ends; `None` once it is written.
         seal: Option<Seal>,
     },
     /// The segment ends here for this run.
     Seal(Seal),
+}
+
+impl Item {
+    /// A batch that changes no vote slot.
+    pub(super) fn plain(seq: u64, offset: u64, body: BodyEncoder, is_deferrable: bool) -> Self {
+        Self::Batch {
+            seq,
+            offset,
+            body: body.bytes,
+            records: body.records,
+            votes: Vec::new(),
+            created: Vec::new(),
+            ended: Vec::new(),
+            is_deferrable,
+        }
+    }
+
+    /// Whether it touches only the current segment, and claims nothing about earlier batches.
+    fn is_plain(&self) -> bool {
+        matches!(self, Self::Batch { votes, created, .. } if votes.is_empty() && created.is_empty())
+    }
 }
 
 /// What the footer of a segment will hold.
@@ -73,7 +101,12 @@ pub(super) struct Writer {
     pub(super) size: u64,
     pub(super) file: Arc<dyn VfsFile>,
     pub(super) chain: u32,
-    pub(super) synced_seq: u64,
+    pub(super) written_seq: u64,
+    pub(super) synced: Arc<Syncs>,
+    /// Deferrable batches need no sync.
+    pub(super) defers: bool,
+    /// The newest header says so, and recovery therefore cuts whatever a power loss leaves of the next batch.
+    pub(super) has_announced: bool,
     /// The newest batch that something on disk proves to be synced.
     pub(super) proven_seq: u64,
     pub(super) backlog: VecDeque<Item>,
@@ -109,6 +142,7 @@ pub(super) fn header(
         chain,
         body_crc: 0,
         zeros: 0,
+        defers: false,
         crc: 0,
     }
 }
@@ -122,6 +156,9 @@ impl Writer {
         next: &Next,
         meanwhile: &mut Meanwhile<'_>,
     ) -> Result<bool, LogError> {
+        if self.synced.seq() < self.written_seq && !self.backlog.iter().all(Item::is_plain) {
+            self.sync(self.written_seq)?;
+        }
         match self.backlog.front() {
             None => return Ok(false),
             Some(Item::Rotate { .. }) => {
@@ -137,7 +174,8 @@ impl Writer {
             Some(Item::Batch { .. }) => {}
         }
         let (mut slots, mut over): (Vec<Slot>, Vec<GroupId>) = (Vec::new(), Vec::new());
-        let (mut count, mut chain, mut first, mut last) = (0, self.chain, None, self.synced_seq);
+        let (mut count, mut chain, mut first, mut last) = (0, self.chain, None, self.written_seq);
+        let (proven, mut is_deferred) = (self.proof(), self.defers && self.has_announced);
         self.buffer.clear();
         let salt = salt(self.store, self.segment);
         for item in &self.backlog {
@@ -149,6 +187,7 @@ impl Writer {
                 votes,
                 created,
                 ended,
+                is_deferrable,
             } = item
             else {
                 break;
@@ -180,13 +219,17 @@ impl Writer {
             let synced = if bug(Bug::TrustUnsyncedTail) {
                 *seq
             } else {
-                self.synced_seq
+                proven
             };
+            is_deferred &= is_deferrable;
             first.get_or_insert(*offset);
             chain = frame(
                 &mut self.buffer,
                 salt,
-                header(*seq, *offset, synced, *records, chain),
+                BatchHeader {
+                    defers: self.defers,
+                    ..header(*seq, *offset, synced, *records, chain)
+                },
                 body,
             );
             (count, last) = (count + 1, *seq);
@@ -196,29 +239,66 @@ impl Writer {
             self.syncs += 1;
         }
         let at = first.expect("the front is a batch");
-        self.file
-            .write_all_at(&self.buffer, at)
-            .map_err(|error| LogError::io("cannot write a batch", &self.path(), error))?;
-        if let Some(work) = meanwhile.take() {
-            self.file.start_writeback(at, at + self.buffer.len() as u64);
-            work();
+        self.write_buffer(at)?;
+        if !is_deferred {
+            if let Some(work) = meanwhile.take() {
+                self.file.start_writeback(at, at + self.buffer.len() as u64);
+                work();
+            }
+            self.sync(last)?;
+            self.proven_seq = proven;
         }
-        match self.file.sync_data() {
-            Err(error) if error.raw_os_error().is_some() && bug(Bug::GoOnAfterFailedSync) => {}
-            synced => synced.map_err(|error| {
-                LogError::io("cannot sync a batch", &self.path(), error).latched()
-            })?,
-        }
-        self.syncs += 1;
         self.bytes += self.buffer.len() as u64;
-        self.chain = chain;
-        self.proven_seq = self.synced_seq;
-        self.synced_seq = last;
+        (self.chain, self.written_seq, self.has_announced) = (chain, last, self.defers);
         self.backlog.drain(..count);
         if self.buffer.capacity() > 8 << 20 {
             self.buffer = Vec::new();
         }
         Ok(true)
+    }
+
+    /// Writes the next batch without a sync, past an empty backlog. After an error it can be queued.
+    pub(super) fn write_deferred(
+        &mut self,
+        seq: u64,
+        offset: u64,
+        body: &BodyEncoder,
+    ) -> Result<(), LogError> {
+        assert!(self.has_announced && seq == self.written_seq + 1);
+        let header = BatchHeader {
+            defers: true,
+            ..header(seq, offset, self.proof(), body.records, self.chain)
+        };
+        self.buffer.clear();
+        let chain = frame(
+            &mut self.buffer,
+            salt(self.store, self.segment),
+            header,
+            &body.bytes,
+        );
+        self.write_buffer(offset)?;
+        self.bytes += self.buffer.len() as u64;
+        (self.chain, self.written_seq) = (chain, seq);
+        Ok(())
+    }
+
+    /// The batch that the next header names as synced.
+    fn proof(&self) -> u64 {
+        match bug(Bug::DeferredCountsAsSynced) {
+            true => self.written_seq,
+            false => self.synced.seq(),
+        }
+    }
+
+    fn write_buffer(&self, offset: u64) -> Result<(), LogError> {
+        self.file
+            .write_all_at(&self.buffer, offset)
+            .map_err(|error| LogError::io("cannot write a batch", &self.path(), error))
+    }
+
+    fn sync(&mut self, seq: u64) -> Result<(), LogError> {
+        self.syncs += u64::from(self.synced.sync(&*self.file, seq, &|| self.path())?);
+        Ok(())
     }
 
     /// The file at hand, for messages.
@@ -231,7 +311,7 @@ impl Writer {
         let footer = Footer {
             salt: salt(self.store, self.segment),
             first_seq: self.first_seq,
-            last_seq: self.synced_seq,
+            last_seq: self.written_seq,
             end: seal.end,
             chain: self.chain,
         };
@@ -253,7 +333,7 @@ impl Writer {
             .sync_data()
             .map_err(|error| LogError::io("cannot sync a footer", &path, error).latched())?;
         self.syncs += 1;
-        self.proven_seq = self.synced_seq;
+        self.proven_seq = self.written_seq;
         Ok(())
     }
 
@@ -262,7 +342,8 @@ impl Writer {
             unreachable!("the caller looked");
         };
         assert_eq!(
-            *seq, self.synced_seq,
+            *seq,
+            self.synced.seq(),
             "everything before a new segment is synced"
         );
         if let Some(seal) = seal.take() {
@@ -274,6 +355,7 @@ impl Writer {
             seq,
             body,
             records,
+            zeros,
             ..
         }) = self.backlog.front()
         else {
@@ -281,14 +363,13 @@ impl Writer {
         };
         let mut ready = next.ready.lock().unwrap_or_else(PoisonError::into_inner);
         if ready.is_none() {
-            let made = segment::prepare(&*self.vfs, &self.dir.join("next.tmp"), *size);
+            let made = segment::prepare_with(&*self.vfs, &self.dir.join("next.tmp"), *size, *zeros);
             *ready = Some(made.map_err(LogError::or_waits)?);
         }
         let prepared = ready.as_mut().expect("made above");
         // What fails from here on for want of space is tried again, and then everything that was not synced is written again.
         if prepared.size < *size {
-            segment::fill(&*prepared.file, &prepared.path, prepared.size, *size)?;
-            prepared.size = *size;
+            prepared.extend(*size)?;
         }
         let top = SegmentHeader {
             store: self.store,
@@ -303,7 +384,10 @@ impl Writer {
         let chain = frame(
             &mut out,
             top.salt(),
-            header(*seq, SEGMENT_DATA, *seq, *records, self.chain),
+            BatchHeader {
+                defers: self.defers,
+                ..header(*seq, SEGMENT_DATA, *seq, *records, self.chain)
+            },
             body,
         );
         let file = publish(&self.vfs, &self.dir, prepared, &top, &out)?;
@@ -314,6 +398,7 @@ impl Writer {
         self.manifest.name(*segment, *seq)?;
         (self.segment, self.file, self.chain) = (*segment, file, chain);
         (self.first_seq, self.proven_seq) = (seq + 1, *seq);
+        self.has_announced = self.defers;
         self.syncs += 3;
         self.bytes += out.len() as u64;
         self.backlog.pop_front();

@@ -1,4 +1,4 @@
-//! A wrapper for file systems that intercept a few calls and forward the rest, in tests and in the demo.
+//! A wrapper for file systems that intercept a few calls and forward the rest.
 
 use std::fmt;
 use std::io;

@@ -3,7 +3,6 @@
 //! It is as small as the log allows: files are read and written by position, and directories are a name space with
 //! explicit syncs, because the durability of a name is not the durability of the file behind it.
 
-#[cfg(any(feature = "sim", feature = "slow"))]
 mod hooks;
 pub mod real;
 #[cfg(feature = "sim")]
@@ -17,7 +16,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-#[cfg(any(feature = "sim", feature = "slow"))]
 #[doc(hidden)]
 pub use hooks::Hooks;
 pub use real::RealFs;

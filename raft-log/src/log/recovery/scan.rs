@@ -15,6 +15,7 @@ use super::super::segment::segment_path;
 use super::RecoveryReport;
 use super::room::Idle;
 use super::table::{self, Finding, Verdict};
+use crate::testing::{Bug, bug};
 use crate::vfs::{OpenMode, SharedVfs, VfsFile};
 use crate::{ErrorKind, GroupId, LogError};
 
@@ -242,7 +243,7 @@ impl Scan<'_> {
             // It was written after these batches were synced.
             self.proven = self.proven.max(footer.last_seq);
         }
-        let mut pending = Vec::new();
+        let (mut pending, mut is_deferred) = (Vec::new(), false);
         loop {
             let checkpoint = at == SEGMENT_DATA as usize;
             if !checkpoint && stop.is_some_and(|stop| expected >= stop) {
@@ -255,7 +256,7 @@ impl Scan<'_> {
                 } else {
                     self.proven
                 };
-                self.judge(segment, at, expected, expected <= bound)?;
+                self.judge(segment, at, expected, expected <= bound, is_deferred)?;
                 break;
             };
             self.proven = self.proven.max(header.synced_seq);
@@ -267,6 +268,7 @@ impl Scan<'_> {
             }
             at += BATCH_HEADER + body.len();
             chain = header.crc;
+            is_deferred = header.defers && !bug(Bug::DeferredTailIsSuspect);
             expected += 1;
         }
         (self.seq, self.chain) = (expected - 1, chain);
@@ -354,11 +356,12 @@ impl Scan<'_> {
         at: usize,
         expected: u64,
         known: bool,
+        is_deferred: bool,
     ) -> Result<(), LogError> {
         let top = &segment.header;
         let end = footer::batches_end(&segment.data, top.salt()).max(at);
         let rest = segment.data.get(at..end).unwrap_or_default();
-        let finding = look(
+        let mut finding = look(
             rest,
             at,
             top.salt(),
@@ -366,6 +369,8 @@ impl Scan<'_> {
             known,
             segment.io_error.is_some(),
         );
+        // The disk may read a page for a sync while a deferred batch is being copied into it. That tears the batch at any byte.
+        finding.torn_shape |= is_deferred;
         let path = segment_path(&self.options.dir, top.id);
         let verdict = table::judge(finding);
         if verdict == Verdict::CleanEnd {

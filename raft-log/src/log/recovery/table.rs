@@ -40,7 +40,7 @@ pub(super) struct Finding {
     pub(super) io_error: bool,
     /// The header's bytes are all zero.
     pub(super) empty: bool,
-    /// More sectors of the batch are zero than it was written with, or it runs past the file's end.
+    /// More sectors of the batch are zero than it was written with, it runs past the file's end, or its sync may have been deferred.
     pub(super) torn_shape: bool,
     /// The header does not verify, and nothing but zeros follows it.
     pub(super) bare: bool,

@@ -121,6 +121,8 @@ pub(super) struct Disk {
     pub(super) full_at_sync: bool,
     /// Renames find no space.
     pub(super) full_at_rename: bool,
+    /// Files can take space without a write.
+    pub(super) allocates: bool,
     /// No file can be opened.
     pub(super) out_of_files: bool,
     /// The system's number of the error that a fault gives.
@@ -148,6 +150,7 @@ impl Disk {
             capacity: None,
             full_at_sync: false,
             full_at_rename: false,
+            allocates: false,
             out_of_files: false,
             errno: rustix::io::Errno::IO.raw_os_error(),
             faults: Vec::new(),

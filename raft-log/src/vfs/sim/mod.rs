@@ -254,6 +254,12 @@ impl SimFs {
         self.disk().full_at_sync = is_late;
     }
 
+    /// Whether [`VfsFile::allocate`] works. By default it is `Unsupported`.
+    #[doc(hidden)]
+    pub fn set_allocates(&self, allocates: bool) {
+        self.disk().allocates = allocates;
+    }
+
     /// Whether renames find no space for a name, as when the quota of a directory's blocks is used up. Nothing changes then.
     pub fn set_full_at_rename(&self, is_full: bool) {
         self.disk().full_at_rename = is_full;
@@ -523,6 +529,13 @@ impl VfsFile for SimFile {
             disk.file_mut(self.id).image.set_len(target);
             Ok(())
         })
+    }
+
+    fn allocate(&self, len: u64) -> io::Result<()> {
+        if !self.disk()?.allocates {
+            return Err(io::ErrorKind::Unsupported.into());
+        }
+        self.set_len(len.max(self.len()?))
     }
 
     fn discard_zeros(&self, from: u64, to: u64) -> io::Result<()> {

@@ -1,0 +1,299 @@
+//! Deferred syncs, for an owner that accepts the loss of its newest entries when the power fails.
+//!
+//! The ticket of a *deferred* batch completes after its write. Only plain appends are deferred, and only on request. Any other batch is
+//! synced with all before it, so no vote, footer or purge depends on an unsynced batch. A thread syncs the others beside the writer.
+
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::task::{Poll, Waker};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use super::segment::segment_path;
+use super::state::Thread;
+use super::{Core, Entries, IoMode, Log, Shared, Ticket};
+use crate::testing::{Bug, bug};
+use crate::vfs::VfsFile;
+use crate::{ErrorKind, GroupId, LogError, WriteBatch};
+
+/// A sync starts this far before the end of a large segment, because writers wait for the one at its end.
+const EARLY_SYNC_BYTES: u64 = 2 << 20;
+
+/// Runs the syncs of batches one at a time. Linux reports a failure to only one of two concurrent syncs.
+#[derive(Debug)]
+pub(super) struct Syncs {
+    seq: AtomicU64,
+    running: Mutex<()>,
+    failure: OnceLock<LogError>,
+}
+
+impl Syncs {
+    pub(super) fn new(seq: u64) -> Self {
+        Self {
+            seq: AtomicU64::new(seq),
+            running: Mutex::default(),
+            failure: OnceLock::new(),
+        }
+    }
+
+    /// The newest batch that is synced.
+    pub(super) fn seq(&self) -> u64 {
+        self.seq.load(Ordering::Acquire)
+    }
+
+    fn check(&self) -> Result<(), LogError> {
+        self.failure.get().cloned().map_or(Ok(()), Err)
+    }
+
+    /// Syncs a segment whose batches up to `seq` are written. False if they were synced already.
+    pub(super) fn sync(
+        &self,
+        file: &dyn VfsFile,
+        seq: u64,
+        path: &dyn Fn() -> PathBuf,
+    ) -> Result<bool, LogError> {
+        let _running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.seq() >= seq {
+            return Ok(false);
+        }
+        self.check()?;
+        match file.sync_data() {
+            Ok(()) => {}
+            Err(error) if error.raw_os_error().is_some() && bug(Bug::GoOnAfterFailedSync) => {}
+            Err(error) => {
+                let error = LogError::io("cannot sync a batch", &path(), error).latched();
+                return Err(self.failure.get_or_init(|| error).clone());
+            }
+        }
+        self.seq.store(seq, Ordering::Release);
+        Ok(true)
+    }
+}
+
+/// The state under the log's lock.
+pub(super) struct Deferral {
+    synced: Arc<Syncs>,
+    /// The group whose entries are always synced. None until [`Log::defer_syncs`].
+    exempt: Option<GroupId>,
+    /// The number of [`EagerSyncs`].
+    suspensions: usize,
+    /// The thread waits for the next deferred batch.
+    is_idle: bool,
+    /// The thread must not wait for the end of its interval.
+    is_urgent: bool,
+    /// The newest segment that had its early sync.
+    early_segment: u64,
+    /// One for each task that waits for the next sync.
+    wakers: Vec<Waker>,
+    /// Syncs apart from the writer's.
+    pub(super) syncs: u64,
+    pub(super) thread: Option<JoinHandle<()>>,
+}
+
+impl Deferral {
+    pub(super) fn new(synced: Arc<Syncs>) -> Self {
+        Self {
+            synced,
+            exempt: None,
+            suspensions: 0,
+            is_idle: false,
+            is_urgent: false,
+            early_segment: 0,
+            wakers: Vec::new(),
+            syncs: 0,
+            thread: None,
+        }
+    }
+
+    pub(super) fn is_on(&self) -> bool {
+        self.exempt.is_some() && self.suspensions == 0
+    }
+
+    pub(super) fn covers(&self, group: GroupId) -> bool {
+        self.is_on() && (self.exempt != Some(group) || bug(Bug::DeferExemptGroup))
+    }
+}
+
+impl Core {
+    /// Whether a completed ticket still lacks its sync.
+    pub(super) fn has_deferred(&self) -> bool {
+        self.durable > self.deferral.synced.seq()
+    }
+}
+
+/// No sync is deferred while this exists.
+#[derive(Debug)]
+#[must_use]
+pub struct EagerSyncs(Log);
+
+impl EagerSyncs {
+    /// Keeps it in force until the log closes.
+    pub fn keep(self) {
+        self.0.0.core().deferral.suspensions += 1;
+    }
+}
+
+impl Drop for EagerSyncs {
+    fn drop(&mut self) {
+        self.0.0.core().deferral.suspensions -= 1;
+    }
+}
+
+impl Log {
+    /// Lets the tickets of deferrable batches complete before their sync, which starts within `interval`. In [`IoMode::Inline`] the caller
+    /// has to call [`Log::sync`] instead. Entries of `exempt` are never deferred. Only the first call counts.
+    #[doc(hidden)]
+    pub fn defer_syncs(&self, interval: Duration, exempt: GroupId) -> Result<(), LogError> {
+        let mut core = self.0.core();
+        if core.deferral.exempt.is_none() && self.0.options.io == IoMode::Thread {
+            let own = Arc::clone(&self.0.0);
+            let builder = std::thread::Builder::new().name("flotilla-sync".into());
+            let thread = builder.spawn(move || own.run_syncs(interval));
+            let failed = |error| {
+                LogError::io(
+                    "cannot start the log's sync thread",
+                    &self.0.options.dir,
+                    error,
+                )
+            };
+            core.deferral.thread = Some(thread.map_err(failed)?);
+        }
+        core.deferral.exempt.get_or_insert(exempt);
+        Ok(())
+    }
+
+    /// As [`Log::enqueue_accepted`]. After [`Log::defer_syncs`], a batch that only appends entries counts as durable once it is written.
+    #[doc(hidden)]
+    pub fn enqueue_deferrable(&self, batch: WriteBatch) -> Result<Ticket, LogError> {
+        let queued = self.0.enqueue(batch, Entries::Deferrable);
+        queued.map(|(_, ticket)| ticket)
+    }
+
+    /// Syncs the batches of all completed tickets, without blocking writers. A failure stops the log.
+    #[doc(hidden)]
+    pub fn sync(&self) -> Result<(), LogError> {
+        self.0.sync()
+    }
+
+    /// The error of a failed sync, also if no ticket waited for it.
+    #[doc(hidden)]
+    pub fn check_syncs(&self) -> Result<(), LogError> {
+        self.0.synced.check()
+    }
+
+    /// The newest completed ticket, if it lacks its sync.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn deferred(&self) -> Option<Ticket> {
+        let core = self.0.core();
+        core.has_deferred().then_some(Ticket(core.durable))
+    }
+
+    /// As [`Log::sync`], up to a ticket of [`Log::deferred`], on the log's thread.
+    #[doc(hidden)]
+    pub fn poll_sync(&self, ticket: Ticket, waker: &Waker) -> Poll<Result<(), LogError>> {
+        let mut core = self.0.core();
+        if self.0.synced.seq() >= ticket.0 {
+            return Poll::Ready(Ok(()));
+        }
+        core.healthy()?;
+        let deferral = &mut core.deferral;
+        if !deferral.wakers.iter().any(|known| known.will_wake(waker)) {
+            deferral.wakers.push(waker.clone());
+        }
+        deferral.is_urgent = true;
+        self.0.sync_work.notify_one();
+        Poll::Pending
+    }
+
+    /// Syncs the deferred batches, and defers none until the result is dropped.
+    #[doc(hidden)]
+    pub fn sync_eagerly(&self) -> Result<EagerSyncs, LogError> {
+        self.0.core().deferral.suspensions += 1;
+        let eager = EagerSyncs(self.clone());
+        // A running write may still defer its sync. One that waits for space will not.
+        match self.0.drain() {
+            Err(error) if error.kind() != ErrorKind::Full => Err(error),
+            _ => self.sync().map(|()| eager),
+        }
+    }
+}
+
+impl Shared {
+    /// Schedules the sync of the tickets that have just completed.
+    #[inline]
+    pub(super) fn note_written(&self, core: &mut Core) {
+        if !core.has_deferred() {
+            return;
+        }
+        let deferral = &mut core.deferral;
+        let is_early = core.offset > EARLY_SYNC_BYTES
+            && core.offset + EARLY_SYNC_BYTES > core.size
+            && deferral.early_segment < core.segment;
+        if is_early {
+            (deferral.early_segment, deferral.is_urgent) = (core.segment, true);
+        }
+        if std::mem::take(&mut deferral.is_idle) || is_early {
+            self.sync_work.notify_one();
+        }
+    }
+
+    fn sync(&self) -> Result<(), LogError> {
+        let core = self.core();
+        if !core.has_deferred() {
+            return Ok(());
+        }
+        // The writer syncs a segment before it starts the next one.
+        let (segment, file) = core.files.last_key_value().expect("a log has a segment");
+        let (segment, file, seq) = (*segment, Arc::clone(file), core.durable);
+        drop(core);
+        let synced = self
+            .synced
+            .sync(&*file, seq, &|| segment_path(&self.options.dir, segment));
+        let has_synced = synced.inspect_err(|error| self.fail(error.clone()))?;
+        let mut core = self.core();
+        core.deferral.syncs += u64::from(has_synced);
+        if bug(Bug::SyncCoversLaterWrites) {
+            self.synced.seq.store(core.durable, Ordering::Release);
+        }
+        if core.own == Thread::Dozing && core.unproven() {
+            core.wake(&self.work);
+        }
+        Ok(())
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "this thread is the timer")]
+    fn run_syncs(&self, interval: Duration) {
+        let may_wait = |core: &Core| !core.deferral.is_urgent && core.own != Thread::Closed;
+        // No unsynced batch is older.
+        let mut since = Instant::now();
+        loop {
+            let mut core = self.core();
+            while may_wait(&core) && !core.has_deferred() {
+                core.deferral.is_idle = true;
+                core = self
+                    .sync_work
+                    .wait(core)
+                    .unwrap_or_else(PoisonError::into_inner);
+                since = Instant::now();
+            }
+            let left = interval.saturating_sub(since.elapsed());
+            let waited = self
+                .sync_work
+                .wait_timeout_while(core, left, |core| may_wait(core));
+            core = waited.unwrap_or_else(PoisonError::into_inner).0;
+            core.deferral.is_urgent = false;
+            let is_closed = core.own == Thread::Closed;
+            drop(core);
+            since = Instant::now();
+            // The log keeps the error for its callers.
+            let is_over = self.sync().is_err() || is_closed;
+            let wakers = std::mem::take(&mut self.core().deferral.wakers);
+            wakers.into_iter().for_each(Waker::wake);
+            if is_over {
+                return;
+            }
+        }
+    }
+}

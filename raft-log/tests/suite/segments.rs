@@ -1,0 +1,98 @@
+//! The size of segments, and when the log writes zeros into them.
+#![expect(clippy::unwrap_used, reason = "a failed expectation is a failed test")]
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use raft_log::vfs::{Hooks, SimFs, Vfs, VfsFile};
+use raft_log::{IoMode, Log, LogOptions, Space, StoreId};
+
+use super::deferred::{GROUP, append, compaction};
+
+const SEGMENT: u64 = 256 << 10;
+
+/// Counts the bytes that are written ahead into segments.
+#[derive(Clone, Debug)]
+struct Counting(SimFs, Arc<AtomicUsize>);
+
+impl Hooks for Counting {
+    fn inner(&self) -> &dyn Vfs {
+        &self.0
+    }
+
+    fn on_write(&self, file: &dyn VfsFile, path: &Path, buf: &[u8], offset: u64) -> io::Result<()> {
+        if path.ends_with("next.tmp") {
+            self.1.fetch_add(buf.len(), Ordering::Relaxed);
+        }
+        file.write_all_at(buf, offset)
+    }
+}
+
+fn create(allocates: bool) -> (Counting, Log) {
+    let fs = Counting(SimFs::new(1), Arc::default());
+    fs.0.set_allocates(allocates);
+    let mut options = LogOptions::new("/log", StoreId(1));
+    (options.io, options.segment_bytes_min) = (IoMode::Inline, SEGMENT);
+    let (log, _) = Log::open(Arc::new(fs.clone()), options).unwrap();
+    log.write(compaction(&log, GROUP)).unwrap();
+    (fs, log)
+}
+
+fn write(log: &Log, total: usize, len: usize) {
+    for _ in 0..total / len {
+        append(log, GROUP, len);
+        log.drive().unwrap();
+    }
+}
+
+#[test]
+fn zeros_are_written_only_for_small_syncs_or_without_allocation() {
+    let zeros = |allocates, total, len| {
+        let (fs, log) = create(allocates);
+        write(&log, total, len);
+        fs.1.load(Ordering::Relaxed) as u64 / SEGMENT
+    };
+    assert_eq!(
+        zeros(true, 4_000, 4_000),
+        1,
+        "a short run fills only its first segment"
+    );
+    assert_eq!(zeros(true, 600_000, 4_000), 1 + 2 + 4);
+    assert_eq!(zeros(true, 600_000, 100_000), 1);
+    assert_eq!(zeros(false, 600_000, 100_000), 1 + 2 + 4);
+}
+
+#[test]
+fn allocated_segment_takes_entries_on_a_full_disk() {
+    let (fs, log) = create(true);
+    fs.0.set_capacity(Some(0));
+    write(&log, 600_000, 100_000);
+    assert_eq!(log.space(), Space::Full);
+    log.write(compaction(&log, GROUP)).unwrap();
+    log.shrink().unwrap();
+    assert_eq!(log.stats().segments, 1);
+}
+
+#[test]
+fn shrunk_log_stays_within_its_segment_limit() {
+    let (fs, log) = create(true);
+    let bytes = || -> u64 {
+        let names = fs.0.list(Path::new("/log")).unwrap();
+        names
+            .iter()
+            .map(|name| fs.0.file_len(format!("/log/{name}")).unwrap())
+            .sum()
+    };
+    write(&log, 900_000, 100_000);
+    log.write(compaction(&log, GROUP)).unwrap();
+    assert!(bytes() > 12 * SEGMENT);
+    log.limit_segments(0);
+    log.shrink().unwrap();
+    for _ in 0..10 {
+        assert!(bytes() < 3 * SEGMENT, "{}", bytes());
+        write(&log, 100_000, 100_000);
+        log.write(compaction(&log, GROUP)).unwrap();
+    }
+}

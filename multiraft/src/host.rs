@@ -11,9 +11,11 @@ mod forwarding;
 mod guard;
 mod paused;
 mod probe;
+mod retention;
 mod roll;
 mod slots;
 mod snapshotting;
+mod solo;
 mod stores;
 
 use std::collections::{HashMap, VecDeque};
@@ -40,6 +42,8 @@ use forwarding::Forwarder;
 use guard::Guard;
 use slots::{Slot, Slots};
 use stores::Stores;
+
+pub(crate) use solo::Solo;
 
 /// Ticks between two looks at what could be compacted: one second.
 const HOUSEKEEPING_TICKS: u64 = 100;
@@ -154,6 +158,7 @@ pub struct HostCore<S: StateMachine> {
     /// When it is next tried to lead nothing on a full disk.
     leave_at: u64,
     probe: probe::Probe,
+    retention: retention::Retention,
     /// The position of the awake group that applies first in the next turn.
     apply_from: usize,
 }
@@ -205,6 +210,7 @@ impl<S: StateMachine> HostCore<S> {
             also_full: Box::new(|| false),
             leave_at: 0,
             probe: probe::Probe::default(),
+            retention: retention::Retention::default(),
             apply_from: 0,
         };
         host.publish();
@@ -217,6 +223,7 @@ impl<S: StateMachine> HostCore<S> {
     pub fn turn(&mut self, now: u64) -> Result<Turn, GroupError> {
         self.probe.run_if_due(now)?;
         self.complete()?;
+        self.log.check_syncs()?;
         if let Some(keeper) = &self.keeper {
             // A leader that can make no snapshot would never bring a member that lags back.
             let healthy = keeper.setup.store.healthy();
@@ -246,6 +253,7 @@ impl<S: StateMachine> HostCore<S> {
         }
         self.forward_due(now);
         self.collect(now)?;
+        self.answer_shrinks();
         self.serve_lagging(now);
         let mut busy = self.restore_step()? | self.apply()?;
         self.publish();
@@ -352,6 +360,7 @@ impl<S: StateMachine> HostCore<S> {
         self.taken.clear();
         self.pauses = Pauses::default();
         self.leaving.clear();
+        self.retention.shrinks.clear();
         drop(self.newcomers.take());
         self.forwarder = None;
         if let Some(keeper) = &mut self.keeper {
@@ -485,6 +494,7 @@ impl<S: StateMachine> HostCore<S> {
                     reply,
                 } => reply.answer(self.pause(now, group, pause)),
                 Request::Retain { group, after } => self.readers.add(now, group, after),
+                Request::Shrink(reply) => self.retention.shrinks.push(reply),
                 Request::Join => self.take_newcomers(),
                 Request::Leave { group, reply } => self.leaving.push((group, reply)),
                 Request::Work(work) => work(),
@@ -544,11 +554,7 @@ impl<S: StateMachine> HostCore<S> {
                 repaired.push(slot.group.id());
             }
         }
-        if now >= self.housekeeping_at {
-            self.housekeeping_at = now + HOUSEKEEPING_TICKS;
-            self.keep_house(now, &mut batch);
-            self.report_making();
-        }
+        self.keep_house(now, &mut batch);
         if batch.is_empty() {
             assert!(
                 ids.is_empty(),
@@ -561,61 +567,13 @@ impl<S: StateMachine> HostCore<S> {
             return Ok(());
         }
         // Proposals are refused as soon as the log is full; what was accepted before that is kept.
-        let ticket = self.log.enqueue_accepted(batch)?;
+        let ticket = match self.slots.is_alone() {
+            true => self.log.enqueue_deferrable(batch)?,
+            false => self.log.enqueue_accepted(batch)?,
+        };
         self.inflight.push_back((ticket, ids));
         for group in repaired {
             self.slot(group).guard = Guard::Ending(ticket);
-        }
-        Ok(())
-    }
-
-    fn keep_house(&mut self, now: u64, batch: &mut WriteBatch) {
-        let pinning = self.log.needs_compaction();
-        let mut places = self.slots.take_dirty(self.full);
-        places.extend(pinning.iter().filter_map(|group| self.slots.place(*group)));
-        places.sort_unstable();
-        places.dedup();
-        for at in places {
-            let slot = self.slots.at(at);
-            let id = slot.group.id();
-            let reader = self.readers.of(now, id);
-            slot.group.keep_log_after(reader);
-            // On a full disk the log gives back what it can.
-            let due_at = if self.full {
-                1
-            } else {
-                self.options.snapshot_entries
-            };
-            let due = slot.group.entries_not_durable() >= due_at;
-            if due || (pinning.contains(&id) && slot.group.waits_for_state(self.full)) {
-                slot.group.request_persist();
-            }
-            let held = self.keeper.as_mut().is_some_and(|k| k.is_held(now, id));
-            if !held {
-                slot.group.compact(batch, self.full);
-            }
-            if held || reader.is_some() || slot.group.entries_not_durable() > 0 {
-                self.slots.keep_dirty(at);
-            }
-        }
-    }
-
-    /// Lets the log give up what the state machines have durably by now: for a host that has stopped, before its log is closed.
-    ///
-    /// # Errors
-    /// The log's.
-    pub fn compact(&mut self) -> Result<(), GroupError> {
-        let mut batch = WriteBatch::new();
-        for slot in self.slots.all_mut() {
-            let id = slot.group.id();
-            let now = self.housekeeping_at;
-            slot.group.keep_log_after(self.readers.of(now, id));
-            if !self.keeper.as_mut().is_some_and(|k| k.is_held(now, id)) {
-                slot.group.compact(&mut batch, false);
-            }
-        }
-        if !batch.is_empty() {
-            self.log.write(batch)?;
         }
         Ok(())
     }

@@ -166,6 +166,8 @@ pub(crate) enum Request<O> {
     Hasten {
         group: GroupId,
     },
+    /// The log is to drop all entries that it can.
+    Shrink(Promise<()>),
     /// Groups wait to join.
     Join,
     Leave {
@@ -211,7 +213,11 @@ impl<O> Request<O> {
             | Self::HandOver { group, .. }
             | Self::Hasten { group }
             | Self::Leave { group, .. } => Some(*group),
-            Self::Beat { .. } | Self::Join | Self::Work(_) | Self::Called { .. } => None,
+            Self::Beat { .. }
+            | Self::Shrink(_)
+            | Self::Join
+            | Self::Work(_)
+            | Self::Called { .. } => None,
         }
     }
 
@@ -400,6 +406,7 @@ impl<O> Inbox<O> {
             Request::Refused { .. }
             | Request::Called { .. }
             | Request::Join
+            | Request::Shrink(_)
             | Request::Work(_)
             | Request::Made { .. }
             | Request::Transfer { .. }
@@ -454,6 +461,12 @@ impl<O> Inbox<O> {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.lock().requests.is_empty()
+    }
+
+    /// True if it is empty and the host is not stopping.
+    pub(crate) fn is_idle(&self) -> bool {
+        let queue = self.lock();
+        queue.requests.is_empty() && !queue.stopping
     }
 
     /// Refuses everything from now on, and wakes the host.

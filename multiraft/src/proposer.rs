@@ -9,7 +9,6 @@ use bytes::Bytes;
 use raft_log::GroupId;
 use raft_node::StateMachine;
 
-use crate::inbox::Request;
 use crate::seat::{Caller, Seat};
 use crate::{HostError, Promise};
 
@@ -37,23 +36,16 @@ impl<S: StateMachine> Proposer<S> {
     /// As for [`crate::HostHandle::propose`].
     pub fn propose(&self, group: GroupId, payload: Bytes) -> Result<S::Output, HostError> {
         let seat = &*self.0;
+        let is_open = seat.is_open();
+        if is_open && let Some(held) = seat.take() {
+            return seat.serve_solo(held, group, payload);
+        }
         let caller = Caller::new();
-        let reply = caller.reply();
-        if !seat.is_open() {
-            seat.handle.propose(group, payload, reply);
+        if !is_open {
+            seat.handle.propose(group, payload, caller.reply());
             return caller.wait();
         }
-        if !seat.handle.has(group) {
-            return Err(HostError::NoGroup);
-        }
-        let request = Request::Propose {
-            group,
-            payload,
-            reply: Promise::new(reply),
-            stays: false,
-        };
-        let queued = seat.handle.inbox.queue(request);
-        queued.map_err(|(_, error)| error)?;
+        seat.queue(group, payload, Promise::new(caller.reply()));
         self.run_turns(&caller);
         caller.wait()
     }

@@ -5,6 +5,9 @@
 //!
 //! Nobody waits for the seat. A thread that finds it taken leaves its request in the inbox, and stands in a list; a thread that
 //! leaves the seat calls the first of that list who still has no answer, or else the host's thread if anything is left to do.
+//!
+//! A thread keeps the seat during its sync. Applying one batch while the next is synced halves the writes per sync, which costs more than
+//! the overlap saves.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -13,14 +16,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::thread::Thread;
 use std::time::{Duration, Instant};
 
-use raft_log::{ErrorKind, Log, Ticket};
+use bytes::Bytes;
+use raft_log::{ErrorKind, GroupId, Log, Ticket};
 use raft_node::StateMachine;
 use raft_node::driver::GroupError;
 
 use crate::handle::HostHandle;
-use crate::host::{HostCore, Turn};
+use crate::host::{HostCore, Solo, Turn};
+use crate::inbox::Request;
 use crate::waker::Waker;
-use crate::{HostError, Reply, TICK_MS};
+use crate::{HostError, Promise, Reply, TICK_MS};
 
 /// Turns that a caller runs at most for one write: two, unless much waits to be applied. The host's thread does the rest.
 const TURNS_MAX: usize = 16;
@@ -138,6 +143,67 @@ impl<S: StateMachine> Seat<S> {
             }),
             _ => Ok(true),
         };
+        self.leave(held, is_left);
+    }
+
+    /// Runs a proposal for a caller that has found the seat free, on the host's short path if it can, and waits for the outcome.
+    pub(crate) fn serve_solo(
+        &self,
+        mut held: MutexGuard<'_, Held<S>>,
+        group: GroupId,
+        payload: Bytes,
+    ) -> Result<S::Output, HostError> {
+        let (mut has_arrivals, is_quiet) = (false, self.is_open() && self.waker.watch_if_quiet());
+        // The log announces this thread's own sync as an arrival.
+        let mut waited = || {
+            self.waker.watch();
+            has_arrivals = !self.handle.inbox.is_idle();
+        };
+        let solo = match &mut held.core {
+            Some(core) if is_quiet => {
+                caught(|| core.propose_solo(self.now(), group, payload, &mut waited))
+            }
+            _ => Ok(Solo::Declined(payload)),
+        };
+        if let Ok(Solo::Applied(output)) = solo {
+            self.leave(held, Ok(has_arrivals));
+            return Ok(output);
+        }
+        let caller = Caller::new();
+        let reply = Promise::new(caller.reply());
+        if let Ok(Solo::Declined(payload)) = solo {
+            self.queue(group, payload, reply);
+            self.serve(held, &caller);
+        } else {
+            held.core
+                .as_mut()
+                .expect("it has the proposal")
+                .adopt_solo(group, reply);
+            match solo {
+                Ok(_) => self.serve(held, &caller),
+                Err(failure) => self.leave(held, Err(failure)),
+            }
+        }
+        caller.wait()
+    }
+
+    /// Queues a proposal, or refuses it, without waking the host's thread.
+    pub(crate) fn queue(&self, group: GroupId, payload: Bytes, reply: Promise<S::Output>) {
+        let request = Request::Propose {
+            group,
+            payload,
+            reply,
+            stays: false,
+        };
+        if !self.handle.has(group) {
+            request.refuse(HostError::NoGroup);
+        } else if let Err((request, error)) = self.handle.inbox.queue(request) {
+            request.refuse(error);
+        }
+    }
+
+    /// A caller leaves the seat: with or without work for the host, or after a failure.
+    fn leave(&self, mut held: MutexGuard<'_, Held<S>>, is_left: Result<bool, String>) {
         let is_left = is_left.unwrap_or_else(|failure| {
             held.failure = Some(failure);
             self.open(false);

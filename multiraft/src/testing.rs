@@ -82,6 +82,8 @@ pub enum Bug {
     RecordGoneIsAbort,
     /// A part may come again after its attempt was aborted.
     AbortLeavesNoMark,
+    /// The log is compared with its budget before its entries are applied.
+    LogCutBeforeApply,
 }
 
 raft_log::bug_switch!(Bug);

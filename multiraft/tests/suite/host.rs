@@ -711,3 +711,53 @@ fn damage_under_an_entry_of_an_earlier_run_fails_only_the_requests_of_its_group(
         assert_eq!(read.try_recv().unwrap().err(), error);
     }
 }
+
+/// Writes 40 kB, then restarts with an empty state and a budget of 1 kB. The budget is `grown` once the state is rebuilt. Returns whether
+/// the log is still whole.
+fn log_stays_whole(grown: u64) -> bool {
+    let (fs, mut now) = (SimFs::new(1), 0);
+    let mut node = open(&fs, &[Arc::default()]).unwrap();
+    run(&mut node, &mut now).unwrap();
+    for _ in 0..4 {
+        node.handle
+            .propose(GROUPS[0], vec![1; 10_000].into(), Box::new(drop));
+        run(&mut node, &mut now).unwrap();
+    }
+    fs.crash(CrashKind::Process);
+    let log = open(&fs, &[]).unwrap().log;
+    let mut group = group(&log, GROUPS[0], &Arc::default()).unwrap();
+    group.keep_log_to(1 << 20);
+    let options = HostOptions {
+        snapshot_entries: if grown < 40_000 { u64::MAX } else { 1 },
+        ..HostOptions::default()
+    };
+    let (mut core, handle) = HostCore::new(
+        log.clone(),
+        vec![group],
+        options,
+        Box::new(()),
+        Box::new(|| {}),
+    );
+    let status = handle.clone();
+    core.limit_log(Box::new(move || {
+        match status.status(GROUPS[0]).unwrap().applied {
+            Index::ZERO => 1_000,
+            _ => grown,
+        }
+    }));
+    let mut node = Node { log, core, handle };
+    for now in 1..=300 {
+        node.turn(now).unwrap();
+    }
+    node.log.group(GROUPS[0]).unwrap().base.index == Index::ZERO
+}
+
+#[test]
+fn log_is_cut_by_its_budget_but_not_while_it_is_replayed() {
+    assert!(log_stays_whole(60_000));
+    assert!(!log_stays_whole(20_000));
+    #[cfg(feature = "seeded-bugs")]
+    assert!(!testing::with_bug(testing::Bug::LogCutBeforeApply, || {
+        log_stays_whole(60_000)
+    }));
+}

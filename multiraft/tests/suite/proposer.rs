@@ -244,3 +244,51 @@ fn writes_run_on_the_thread_of_a_host_that_is_no_longer_alone() {
     assert!((0..20).all(|_| !runs_here(&proposer)));
     rig.host.stop().unwrap();
 }
+
+#[test]
+fn own_writes_are_published_and_follow_queued_ones_with_and_without_deferred_syncs() {
+    for defers in [false, true] {
+        let rig = Rig::new();
+        if defers {
+            rig.log
+                .defer_syncs(std::time::Duration::MAX, GroupId(0))
+                .unwrap();
+        }
+        let (proposer, handle) = (rig.host.proposer(), rig.host.handle());
+        let before = rig.log.stats().syncs;
+        for n in 0..300 {
+            let (reply, queued) = capture();
+            if n % 50 == 0 {
+                handle.propose(GROUP, Bytes::new(), reply);
+            }
+            let payload = Bytes::from(n.to_string());
+            assert_eq!(proposer.propose(GROUP, payload.clone()).unwrap().0, payload);
+            assert_eq!(queued.try_recv().is_ok(), n % 50 == 0);
+            let (status, last) = (
+                handle.status(GROUP).unwrap(),
+                rig.log.group(GROUP).unwrap().last_index,
+            );
+            assert_eq!(
+                [status.applied, status.commit, status.last_index],
+                [last; 3]
+            );
+            assert!(handle.read_now(GROUP));
+        }
+        assert_eq!(rig.log.stats().syncs - before < 10, defers);
+        rig.host.stop().unwrap();
+    }
+}
+
+#[test]
+fn failed_deferred_sync_stops_an_idle_host() {
+    let rig = Rig::with(IoMode::Inline);
+    rig.log
+        .defer_syncs(std::time::Duration::MAX, GroupId(0))
+        .unwrap();
+    for _ in 0..2 {
+        runs_here(&rig.host.proposer());
+    }
+    rig.fs.fail_next(Fault::Sync);
+    rig.log.sync().unwrap_err();
+    rig.assert_failed("cannot sync a batch");
+}

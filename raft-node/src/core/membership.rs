@@ -84,6 +84,7 @@ impl Membership {
     }
 
     /// True when this member alone decides.
+    #[inline]
     #[must_use]
     pub fn is_sole_voter(&self, id: NodeId) -> bool {
         self.voters == [id] && self.voters_outgoing.is_empty()

@@ -69,6 +69,7 @@ mod replication;
 mod rng;
 mod sleep;
 mod snapshot;
+mod solo;
 mod transfer;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -417,6 +418,7 @@ impl Core {
     }
 
     /// What others may know.
+    #[inline]
     #[must_use]
     pub fn status(&self) -> Status {
         Status {

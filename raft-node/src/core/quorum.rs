@@ -33,6 +33,9 @@ fn lists(membership: &Membership) -> [&[NodeId]; 2] {
 /// acknowledged nothing.
 pub(super) fn committed(membership: &Membership, acked: impl Fn(NodeId) -> Index) -> Index {
     let [voters, outgoing] = lists(membership);
+    if let ([only], []) = (voters, outgoing) {
+        return acked(*only);
+    }
     let reached = majority_index(voters, &acked).min(majority_index(outgoing, &acked));
     debug_assert!(
         has_majority(membership, |id| acked(id) >= reached)

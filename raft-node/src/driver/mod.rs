@@ -24,6 +24,7 @@ mod preview;
 mod reject;
 pub mod repair;
 mod restore;
+mod solo;
 
 use std::collections::VecDeque;
 use std::error::Error;
@@ -671,19 +672,20 @@ impl<S: StateMachine> Group<S> {
 
     /// Moves the effects of the last steps to where they belong; the persist batch stays for `collect`.
     fn absorb(&mut self) {
-        self.messages.append(&mut self.effects.send_now);
+        if !self.effects.send_now.is_empty() {
+            self.messages.append(&mut self.effects.send_now);
+        }
         if !self.effects.needs_snapshot.is_empty() {
             let term = self.core.status().term;
             let needed = self.effects.needs_snapshot.drain(..).map(|to| (to, term));
             self.snapshots_needed.extend(needed);
         }
-        self.after_persist.extend(self.effects.send_after.drain(..));
-        self.proposals.extend(
-            self.effects
-                .proposed
-                .drain(..)
-                .map(|(t, i, term)| (i, term, t)),
-        );
+        if !self.effects.send_after.is_empty() {
+            self.after_persist.extend(self.effects.send_after.drain(..));
+        }
+        for (token, index, term) in self.effects.proposed.drain(..) {
+            self.proposals.push_back((index, term, token));
+        }
         // A cut of entries that no persist batch has carried yet shows in the log's end alone.
         if !self.proposals.is_empty() {
             let last = self.core.status().last_index;

@@ -1,4 +1,4 @@
-//! A program with the library in it is killed at one of its calls on files, and mostly loses its power too.
+//! A program with the library in it is killed at one of its calls on files, and mostly loses its power too. Or one call fails.
 //!
 //! Each write of the program makes one revision, and its changes follow from that number. So the revision that is found afterwards says
 //! exactly which keys, values and history have to be there.
@@ -6,13 +6,13 @@
 use std::collections::BTreeMap;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Output};
 use std::time::Duration;
 use std::{env, fs};
 
-use flotilla::{Batch, Change, Db};
+use flotilla::{Batch, Change, Db, ErrorKind, Keep, Options};
 use flotilla_effort::{number, pick, seed, skip};
-use flotilla_tests::file_calls::{Fault, Library, faults};
+use flotilla_tests::file_calls::{Fault, Library, STRUCK, faults};
 use flotilla_tests::symbols::Symbols;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -23,6 +23,11 @@ use super::{memory, power};
 const TEST: &str = "embedded::kill_9_between_any_two_calls_keeps_what_returned_across_power_loss";
 /// Names the directory, in the process that is the program.
 const CHILD: &str = "FLOTILLA_TEST_CHILD";
+/// Names its [`options`].
+const VARIANT: &str = "FLOTILLA_TEST_VARIANT";
+const VARIANTS: [&str; 4] = ["default", "deferred", "deferred-with-timer", "small"];
+/// Set if a call fails in place of the kill.
+const FAILING: &str = "FLOTILLA_TEST_FAILING";
 /// The kinds of writes repeat after so many revisions.
 const CYCLE: i64 = 16;
 /// The program is killed at one of its first so many calls that change a file: enough for an open, a cycle and a close.
@@ -31,6 +36,36 @@ const CALLS_MAX: u32 = 180;
 const ROUNDS_PER_DIRECTORY: u64 = 10;
 /// Bytes of a long value: several pages.
 const LONG: usize = 10_000;
+
+fn options(variant: &str) -> Options {
+    let options = Db::options();
+    match variant {
+        "deferred" => options.sync_every(Duration::MAX),
+        "deferred-with-timer" => options
+            .sync_every(Duration::from_millis(1))
+            .history(Keep::None),
+        "small" => options.history(Keep::Bytes(LONG as u64)),
+        _ => options,
+    }
+}
+
+/// After some revisions, makes one of the calls that promise a sync.
+fn sync(db: &Db, revision: i64) -> bool {
+    match revision % (2 * CYCLE) {
+        2 => db.sync().unwrap(),
+        5 => drop(
+            db.watch_from(.., revision)
+                .unwrap()
+                .next()
+                .unwrap()
+                .unwrap(),
+        ),
+        7 => assert_eq!(db.backup(Vec::new()).unwrap(), revision),
+        20 => db.shrink().unwrap(),
+        _ => return false,
+    }
+    true
+}
 
 /// The keys that a revision changes, in their order, with the new values; none for a key that it deletes.
 fn changes(revision: i64) -> Vec<(String, Option<String>)> {
@@ -50,10 +85,12 @@ fn changes(revision: i64) -> Vec<(String, Option<String>)> {
 /// The program: writes in all ways, and tells of each call that has returned.
 #[expect(clippy::print_stdout, reason = "the test reads it")]
 fn write(dir: &Path) {
-    let mut db = Db::open(dir).unwrap();
+    let (variant, is_failing) = (env::var(VARIANT).unwrap(), env::var_os(FAILING).is_some());
+    let mut db = options(&variant).open(dir).unwrap();
     let first = db.stats().unwrap().revision + 1;
     // Every cycle makes calls on files, so the kill comes long before the end.
-    for revision in first..first + i64::from(CALLS_MAX) * CYCLE {
+    let cycles = if is_failing { 2 } else { CALLS_MAX };
+    for revision in first..first + i64::from(cycles) * CYCLE {
         let changes = changes(revision);
         let (key, value) = (&changes[0].0, changes[0].1.as_deref().unwrap_or_default());
         let puts = || changes.iter().map(|(k, v)| (k, v.as_ref().unwrap()));
@@ -93,7 +130,7 @@ fn write(dir: &Path) {
                 assert_eq!(db.delete_range(keys).unwrap(), 3);
             }
             // Nobody waits for these: the next put comes behind them.
-            10..=14 => {
+            10..=14 if !is_failing => {
                 batch.put(key, value);
                 drop(db.submit(batch));
                 continue;
@@ -101,11 +138,17 @@ fn write(dir: &Path) {
             _ => assert_eq!(db.put(key, value).unwrap(), revision),
         }
         println!("\nrevision {revision}");
+        if sync(&db, revision) {
+            println!("\nsynced {revision}");
+        }
         if revision % CYCLE == 0 {
-            db.compact(revision - CYCLE / 2).unwrap();
+            if let Err(error) = db.compact(revision - CYCLE / 2) {
+                assert_eq!(error.kind(), ErrorKind::Compacted, "{error}");
+            }
             println!("\ncompacted {}", revision - CYCLE / 2);
             db.close().unwrap();
-            db = Db::open(dir).unwrap();
+            println!("\nsynced {revision}");
+            db = options(&variant).open(dir).unwrap();
         }
     }
 }
@@ -115,11 +158,15 @@ fn write(dir: &Path) {
 struct Returned {
     revision: i64,
     compacted: i64,
+    synced: i64,
 }
 
-/// Opens a directory, and holds it against the calls that had returned.
-fn judge(dir: &Path, returned: &Returned) -> Result<(), String> {
-    let db = Db::open(dir).map_err(|error| format!("it does not open: {error}"))?;
+/// Opens a directory, and holds it against the calls that had returned. Returns its revision.
+fn judge(dir: &Path, returned: &Returned) -> Result<i64, String> {
+    let db = Db::options()
+        .history(Keep::All)
+        .open(dir)
+        .map_err(|error| format!("it does not open: {error}"))?;
     let stats = db.stats().unwrap();
     if stats.revision < returned.revision || stats.compacted < returned.compacted {
         return Err(format!("{returned:?} had returned, {stats:?} is there"));
@@ -158,19 +205,21 @@ fn judge(dir: &Path, returned: &Returned) -> Result<(), String> {
             return Err(format!("a watch gets {next:?} for revision {revision}"));
         }
     }
-    Ok(())
+    Ok(stats.revision)
 }
 
 /// A data directory in memory, with the copies of all that was synced in it.
 struct Machine<'a> {
     library: &'a Library,
+    variant: &'static str,
     dir: TempDir,
     returned: Returned,
 }
 
 impl<'a> Machine<'a> {
-    fn new(library: &'a Library, within: &Path) -> Self {
+    fn new(library: &'a Library, within: &Path, variant: &'static str) -> Self {
         Self {
+            variant,
             library,
             dir: tempfile::tempdir_in(within).unwrap(),
             returned: Returned::default(),
@@ -183,42 +232,51 @@ impl<'a> Machine<'a> {
 
     /// Runs the program until it is killed at a call. Its syncs are copied to the directory of that name; a loss of power keeps `synced`.
     fn run(&mut self, kill: u32, syncs: &str) {
+        // Calls are counted from a fault on, and a short `stat` is as good as a whole one.
+        let output = self.run_with(&format!("kind=stat error=short kill={kill}"), syncs);
+        let errors = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.signal(), Some(9), "{errors}");
+    }
+
+    fn run_with(&mut self, fault: &str, syncs: &str) -> Output {
         let (data, synced) = (self.path("data"), self.path("synced"));
         // Only a loss of power begins anew: after a kill, all that was not synced can still be lost.
         if !synced.exists() {
             power::begin(&data, &synced);
         }
         fs::create_dir_all(self.path(syncs)).unwrap();
-        // Calls are counted from a fault on, and a short `stat` is as good as a whole one.
-        let fault: Fault = format!("kind=stat error=short kill={kill}")
-            .parse()
-            .unwrap();
+        let fault: Fault = fault.parse().unwrap();
         let output = Command::new(env::current_exe().unwrap())
             .args(["--exact", "--nocapture", TEST])
             .envs(self.library.env(&data))
             .envs([faults(&[&fault], &Symbols::default())])
             .env("FILE_CALLS_SYNCED", self.path(syncs))
             .env(CHILD, &data)
+            .env(VARIANT, self.variant)
+            .envs((fault.kill == 0).then_some((FAILING, "1")))
             .output()
             .unwrap();
-        let errors = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(output.status.signal(), Some(9), "{errors}");
         for line in String::from_utf8_lossy(&output.stdout).lines() {
             match line.split_once(' ') {
                 Some(("revision", n)) => self.returned.revision = n.parse().unwrap(),
                 Some(("compacted", n)) => self.returned.compacted = n.parse().unwrap(),
+                Some(("synced", n)) => self.returned.synced = n.parse().unwrap(),
                 _ => {}
             }
         }
+        output
     }
 
-    fn lose_power(&self, seed: u64) {
+    fn lose_power(&mut self, seed: u64) {
+        if self.variant.starts_with("deferred") {
+            (self.returned.revision, self.returned.compacted) = (self.returned.synced, 0);
+        }
         power::lose(&self.path("data"), &self.path("synced"), seed);
         fs::remove_dir_all(self.path("synced")).unwrap();
     }
 
     /// Judges a copy, so that the next run of the program has to recover, and may be killed at that.
-    fn judge(&self) -> Result<(), String> {
+    fn judge(&self) -> Result<i64, String> {
         let copy = tempfile::tempdir_in(self.dir.path()).unwrap();
         if self.path("data").exists() {
             let mut cp = Command::new("cp");
@@ -229,30 +287,37 @@ impl<'a> Machine<'a> {
     }
 }
 
+/// A directory for machines, and the library with its own. None if the test is skipped.
+fn prepare() -> Option<(TempDir, TempDir, Library)> {
+    // A disk gives the number of a removed file to the next one, by which the library keeps apart what was synced.
+    let Some(dir) = memory(512 << 20) else {
+        skip("/dev/shm has less than 512 MiB free");
+        return None;
+    };
+    let compiled = tempfile::tempdir().unwrap();
+    let library = Library::compile(compiled.path()).map_err(skip).ok()?;
+    Some((dir, compiled, library))
+}
+
 #[test]
 fn kill_9_between_any_two_calls_keeps_what_returned_across_power_loss() {
     if let Some(dir) = env::var_os(CHILD) {
         return write(Path::new(&dir));
     }
-    // A disk gives the number of a removed file to the next one, by which the library keeps apart what was synced.
-    let Some(dir) = memory(512 << 20) else {
-        return skip("/dev/shm has less than 512 MiB free");
-    };
-    let compiled = tempfile::tempdir().unwrap();
-    let library = match Library::compile(compiled.path()) {
-        Ok(library) => library,
-        Err(why) => return skip(why),
+    let Some((dir, _compiled, library)) = prepare() else {
+        return;
     };
     let seed = seed("FLOTILLA_KILL_SEED").unwrap_or(1);
-    let rounds = number("FLOTILLA_KILL_ROUNDS").unwrap_or(pick(20, 20, 200));
+    let rounds = number("FLOTILLA_KILL_ROUNDS").unwrap_or(pick(40, 40, 800));
     println!(
         "reproduce: FLOTILLA_KILL_SEED={seed} FLOTILLA_KILL_ROUNDS={rounds} cargo test --workspace --test faults embedded"
     );
     let mut rng = StdRng::seed_from_u64(seed);
-    let mut machine = Machine::new(&library, dir.path());
+    let mut machine = Machine::new(&library, dir.path(), "default");
     for round in 0..rounds {
         if round % ROUNDS_PER_DIRECTORY == 0 {
-            machine = Machine::new(&library, dir.path());
+            let variant = VARIANTS[(round / ROUNDS_PER_DIRECTORY) as usize % VARIANTS.len()];
+            machine = Machine::new(&library, dir.path(), variant);
         }
         let kill = rng.random_range(1..=CALLS_MAX);
         machine.run(kill, "synced");
@@ -264,7 +329,7 @@ fn kill_9_between_any_two_calls_keeps_what_returned_across_power_loss() {
     }
 
     // The judge notices a disk that only pretends to sync.
-    let mut machine = Machine::new(&library, dir.path());
+    let mut machine = Machine::new(&library, dir.path(), "default");
     machine.run(CALLS_MAX, "elsewhere");
     assert!(
         machine.returned.compacted > 0,
@@ -272,4 +337,65 @@ fn kill_9_between_any_two_calls_keeps_what_returned_across_power_loss() {
     );
     machine.lose_power(0);
     machine.judge().unwrap_err();
+}
+
+#[test]
+fn failed_call_and_power_loss_keep_a_prefix_with_all_synced_writes() {
+    let Some((dir, _compiled, library)) = prepare() else {
+        return;
+    };
+    // The kind of call, and the distance between the calls that the shorter tiers try.
+    let kinds = [
+        ("sync", 23),
+        ("write", 47),
+        ("allocate", 3),
+        ("truncate", 5),
+        ("create", 29),
+        ("rename", 29),
+        ("unlink", 29),
+    ];
+    let mut rng = StdRng::seed_from_u64(seed("FLOTILLA_KILL_SEED").unwrap_or(1));
+    let variants = pick(&VARIANTS[2..3], &VARIANTS[2..3], &VARIANTS[..]);
+    let mut struck = 0;
+    for (variant, (kind, stride)) in variants
+        .iter()
+        .flat_map(|variant| kinds.map(|kind| (*variant, kind)))
+    {
+        let stride: usize = pick(stride, stride, 1);
+        for nth in (rng.random_range(1..=stride)..).step_by(stride) {
+            let error = if rng.random_bool(0.5) {
+                "EIO"
+            } else {
+                "ENOSPC"
+            };
+            let fault = format!("kind={kind} nth={nth} error={error}");
+            let mut machine = Machine::new(&library, dir.path(), variant);
+            let output = machine.run_with(&fault, "synced");
+            let errors = String::from_utf8_lossy(&output.stderr);
+            if !errors.contains(STRUCK) {
+                assert!(output.status.success(), "{variant}: {errors}");
+                break;
+            }
+            struck += 1;
+            // The program ends at its first error.
+            let mut panics = errors.lines().filter(|line| line.contains("panicked at"));
+            assert!(
+                panics.all(|line| line.contains("embedded.rs")),
+                "{variant}, {fault}: {errors}"
+            );
+            let before = machine.judge();
+            machine.lose_power(rng.random());
+            if let Err(wrong) = before.and(machine.judge()) {
+                panic!("{variant}, {fault}: {wrong}\n{errors}");
+            }
+        }
+    }
+    assert!(struck >= 5, "only {struck} calls failed");
+
+    // Writes do return before their sync: these are lost with it.
+    let mut machine = Machine::new(&library, dir.path(), "deferred");
+    machine.run_with("kind=sync thread=flotilla-sync", "synced");
+    assert_eq!((machine.returned.synced, machine.returned.revision), (2, 5));
+    machine.lose_power(0);
+    assert!(machine.judge().unwrap() < 5);
 }

@@ -34,6 +34,7 @@ impl Db {
     pub fn backup(&self, mut to: impl Write) -> Result<i64> {
         self.fresh()?;
         let backup = self.store().backup()?;
+        self.sync()?;
         let source = self.keyspace_parts().source;
         let mut write = || -> io::Result<()> {
             let content = backup.content_len()?;

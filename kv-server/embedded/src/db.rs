@@ -44,6 +44,8 @@ const LOCK_PAUSE_MAX: Duration = Duration::from_millis(500);
 const CLOSE_WAIT: Duration = Duration::from_secs(30);
 /// Bytes of memory for caches and what waits for the disk, unless told otherwise.
 const MEMORY: u64 = 64 << 20;
+/// Writes after which the engine is flushed however small they are, to shorten the open after a crash.
+const REPLAY_ENTRIES: u64 = 32_000;
 
 /// An open database: keys and values, both bytes, in the order of the keys.
 ///
@@ -120,6 +122,10 @@ impl Db {
             let text = "a read-only database cannot be a member of a cluster: remove `Options::listen` and `Options::join`";
             return Err(Error::new(ErrorKind::Invalid, text));
         }
+        if !options.sync_every.is_zero() && options.peers.has_peers() {
+            let text = "a member of a cluster must sync each write, because its peers rely on that: remove `Options::sync_every`";
+            return Err(Error::new(ErrorKind::Invalid, text));
+        }
         let vfs: SharedVfs = Arc::new(RealFs::new());
         let dir = vfs.absolute(dir).map_err(|error| {
             let text = format!("cannot find {}: {error}", dir.display());
@@ -188,7 +194,8 @@ impl Db {
         Ok(Self { shared, keyspace })
     }
 
-    /// Closes the directory for all clones, and says whether that went well. What was acknowledged is on disk in any case.
+    /// Closes the directory for all clones, and says whether that went well. What was acknowledged is on disk in any case; with
+    /// [`Options::sync_every`], only if this succeeds.
     ///
     /// ```
     /// # let dir = tempfile::tempdir().unwrap();
@@ -352,7 +359,7 @@ impl Db {
     }
 }
 
-/// Writes. Each is on disk when it returns.
+/// Writes. Each is on disk when it returns, unless [`Options::sync_every`] is set.
 impl Db {
     /// Writes a key. Gives the revision that this made.
     ///
@@ -683,7 +690,8 @@ fn start(
 ) -> Result<Node> {
     let mut config = NodeConfig::alone(dir);
     let settings = NodeOptions::default().memory(options.memory.unwrap_or(MEMORY));
-    let settings = peers.settle(&mut config, settings);
+    config.snapshot_entries = REPLAY_ENTRIES;
+    let settings = peers.settle(&mut config, settings.sync_every(options.sync_every));
     if let Some(name) = name {
         config.name.clone_from(name);
     }

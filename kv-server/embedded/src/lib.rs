@@ -23,7 +23,8 @@
 //! ```
 //!
 //! [`Db`] has all calls. Each write is on disk when it returns, and threads that write at the same time share the wait for it;
-//! [`Db::submit`] does not wait. Reads see all writes that returned. [`Db::watch`] tells of changes, [`Db::at`] reads the past, and
+//! [`Db::submit`] does not wait, and [`Options::sync_every`] trades the newest writes for speed.
+//! Reads see all writes that returned. [`Db::watch`] tells of changes, [`Db::at`] reads the past, and
 //! [`Db::lease`] lets keys end by themselves. [`Db::ranged`] opens a keyspace whose keys are spread over several Raft groups.
 //!
 //! The directory is that of a Flotilla server: `flotilla server --data-dir app.data` serves the same keys to clients of etcd, when
@@ -58,11 +59,13 @@ mod salvage;
 #[cfg(feature = "serve")]
 mod serve;
 mod shared;
+mod shrink;
 mod snapshot;
 #[cfg(feature = "sql")]
 pub mod sql;
 mod stats;
 mod stuck;
+mod sync;
 mod txn;
 mod watch;
 

@@ -48,6 +48,7 @@ pub struct Options {
     pub(crate) create: bool,
     pub(crate) read_only: bool,
     pub(crate) wait_for_lock: Duration,
+    pub(crate) sync_every: Duration,
     pub(crate) history: Option<Keep>,
     pub(crate) memory: Option<u64>,
     pub(crate) quota: u64,
@@ -62,6 +63,7 @@ impl Default for Options {
             create: true,
             read_only: false,
             wait_for_lock: Duration::ZERO,
+            sync_every: Duration::ZERO,
             history: None,
             memory: None,
             quota: 0,
@@ -110,6 +112,28 @@ impl Options {
     /// ```
     pub fn read_only(mut self, read_only: bool) -> Self {
         self.read_only = read_only;
+        self
+    }
+
+    /// Lets writes return before they are on disk. A sync starts at most `interval` after a write, or when you call [`Db::sync`]. By default,
+    /// and with zero, each write waits for its sync. The directory does not remember this option.
+    ///
+    /// A write that has returned survives a crash of the program. **A power loss or a crash of the operating system can take the writes since the
+    /// last sync.** It takes a suffix of them, over all keyspaces, and never part of one. The database opens as it was before the first lost write,
+    /// and uses the lost revisions again.
+    ///
+    /// Watches, [`Db::history`] and backups show only synced writes; they start a sync when they need one. While `Db::serve` runs, each write waits
+    /// for its sync. A member of a cluster cannot use this option, and `Cluster::listen` ends it.
+    ///
+    /// ```
+    /// # let dir = tempfile::tempdir().unwrap();
+    /// let db = flotilla::Db::options().sync_every(std::time::Duration::from_secs(1)).open(dir.path())?;
+    /// db.put("a", "1")?; // survives a crash of the program
+    /// db.sync()?; // and now a power loss
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    pub fn sync_every(mut self, interval: Duration) -> Self {
+        self.sync_every = interval;
         self
     }
 

@@ -4,8 +4,10 @@ use std::fmt;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 use std::sync::Arc;
 
+use flotilla_node::NodeError;
 use kv_server::assembly::{FrontSetup, StartError, serve_front};
 use kv_server::server::ServerHandle;
+use raft_log::log::EagerSyncs;
 
 use crate::ranged::ranges;
 use crate::shared::Shared;
@@ -19,6 +21,8 @@ const ELECTION_MS: u64 = 1_000;
 pub struct Server {
     /// None once it has ended.
     handle: Option<ServerHandle>,
+    /// Clients of etcd and PostgreSQL rely on durable writes.
+    _syncs: EagerSyncs,
     /// The last to go.
     _shared: Arc<Shared>,
 }
@@ -72,6 +76,7 @@ impl Db {
         self.catch_up()?;
         let front = self.keyspace_parts().front.clone();
         let shared = self.with_ranges()?;
+        let syncs = shared.log.sync_eagerly().map_err(NodeError::Log)?;
         let served = serve_front(
             front,
             ranges(&shared)?,
@@ -82,6 +87,7 @@ impl Db {
         let failed = |error: StartError| Error::new(ErrorKind::Failed, error.to_string());
         Ok(Server {
             handle: Some(served.map_err(failed)?),
+            _syncs: syncs,
             _shared: shared,
         })
     }

@@ -10,6 +10,7 @@ use flotilla_keyspace::durations::Durations;
 use flotilla_keyspace::mvcc::KvStateMachine;
 use flotilla_node::Node;
 use multiraft::{HostError, HostHandle};
+use raft_log::Log;
 use tempfile::TempDir;
 
 use crate::held::Held;
@@ -22,6 +23,7 @@ pub(crate) struct Shared {
     node: Mutex<Option<Node>>,
     host: HostHandle<KvStateMachine>,
     pub(crate) dir: PathBuf,
+    pub(crate) log: Log,
     /// Removes the directory of a temporary database, after the node has ended.
     temporary: Mutex<Option<TempDir>>,
     pub(crate) is_read_only: bool,
@@ -101,6 +103,7 @@ impl Shared {
         Self {
             puts: node.monitor().puts(),
             host: node.handle.clone(),
+            log: node.log.clone(),
             node: Mutex::new(Some(node)),
             dir,
             temporary: Mutex::new(temporary),

@@ -11,6 +11,7 @@ use flotilla_keyspace::watch::{Signal, Subscription, Tail, WatchHub};
 use crate::entry::Changes;
 use crate::keys::{KeyRange, Keys};
 use crate::shared::Shared;
+use crate::sync::SyncBarrier;
 use crate::wait::{block_on, block_within};
 use crate::{Db, Result};
 
@@ -47,6 +48,7 @@ pub struct Watch {
     /// The changes of that revision that were read already.
     skip: u32,
     pending: VecDeque<Changes>,
+    barrier: SyncBarrier,
     is_over: bool,
 }
 
@@ -103,6 +105,7 @@ impl Db {
             next: revision.max(1),
             skip: 0,
             pending: VecDeque::new(),
+            barrier: SyncBarrier::new(&self.shared().log),
             is_over: false,
         })
     }
@@ -118,13 +121,14 @@ impl Db {
     /// # Ok::<(), flotilla::Error>(())
     /// ```
     pub fn history(&self, keys: impl KeyRange, from: i64) -> History {
-        let refused = self.fresh().err();
+        let (fresh, last) = (self.fresh(), self.store().revision());
+        let refused = fresh.and_then(|()| self.sync()).err();
         History {
             store: Arc::clone(self.store()),
             keys: keys.keys(),
             next: from.max(1),
             skip: 0,
-            last: self.store().revision(),
+            last,
             pending: VecDeque::new(),
             refused,
             shared: Arc::clone(self.shared()),
@@ -133,13 +137,13 @@ impl Db {
 }
 
 enum Look {
-    Found(Changes),
+    Found,
     Nothing,
     Over,
 }
 
 impl Watch {
-    /// Takes the next changes, if there are some. What is published after this is seen by the signal.
+    /// Reads the next changes, if there are some. What is published after this is seen by the signal.
     fn look(&mut self) -> Result<Look> {
         if !self.is_over && self.store.is_corrupt(self.member) {
             self.is_over = true;
@@ -147,8 +151,8 @@ impl Watch {
             return Err(flotilla_keyspace::Error::Corrupt.into());
         }
         loop {
-            if let Some(changes) = self.pending.pop_front() {
-                return Ok(Look::Found(changes));
+            if !self.pending.is_empty() {
+                return Ok(Look::Found);
             }
             if self.is_over {
                 return Ok(Look::Over);
@@ -167,6 +171,7 @@ impl Watch {
                 }
                 Tail::History => self.read_history()?,
             }
+            self.barrier.raise();
         }
     }
 
@@ -192,7 +197,14 @@ impl Watch {
     pub async fn changed(&mut self) -> Option<Result<Changes>> {
         loop {
             match self.look() {
-                Ok(Look::Found(changes)) => return Some(Ok(changes)),
+                Ok(Look::Found) => {
+                    if let Err(error) = self.barrier.pass().await {
+                        self.is_over = true;
+                        self.pending.clear();
+                        return Some(Err(error));
+                    }
+                    return self.pending.pop_front().map(Ok);
+                }
                 Ok(Look::Over) => return None,
                 Err(error) => return Some(Err(error)),
                 Ok(Look::Nothing) => {

@@ -23,6 +23,8 @@ pub(super) const CATCH_UP_ENTRIES: u64 = 5_000;
 /// Bytes that the log is kept to: that of a member alone whole, as a damaged engine is rebuilt from it, that of others for members
 /// that lag.
 pub(super) const LOG_BYTES: u64 = 64 << 20;
+/// The least budget of an embedded database's log. A smaller one would cause a flush for every segment.
+const LOG_BYTES_MIN: u64 = 3 << 20;
 /// Bytes proposed and not committed. With what an inbox holds it stays below what the engine takes in memory after its
 /// disk became full, so that what was accepted can always be applied.
 const UNCOMMITTED_BYTES_MAX: usize = 32 << 20;
@@ -98,7 +100,7 @@ impl NodeConfig {
             peer_urls,
             heartbeat_ms: 100,
             election_ms: 1_000,
-            snapshot_entries: 10_000,
+            snapshot_entries: 100_000,
             change_rules: ChangeRules::default(),
             accept_suspect_tail: false,
             upkeep: UpkeepConfig::default(),
@@ -147,6 +149,15 @@ pub(super) fn core_config(
         ..Config::default()
     };
     Ok(core.validate()?)
+}
+
+/// The bytes of entries that the log of an embedded database may hold. It stays whole while most of its entries are still data.
+pub(super) fn log_budget(data_bytes: u64, quota_bytes: u64) -> u64 {
+    let most = match quota_bytes {
+        0 => LOG_BYTES,
+        quota => LOG_BYTES.min(quota / 4),
+    };
+    (data_bytes + data_bytes / 2).min(most).max(LOG_BYTES_MIN)
 }
 
 pub(super) fn log_options(config: &NodeConfig, store: StoreId, cache_bytes: u64) -> LogOptions {

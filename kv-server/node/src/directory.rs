@@ -12,13 +12,18 @@ pub(super) struct Disks {
     /// For all but the engine's files. It reports its syncs as the log's, and may be slowed down on purpose.
     pub(super) vfs: SharedVfs,
     pub(super) engine: RealFs,
+    pub(super) write_ahead: crate::write_ahead::WriteAhead,
 }
 
 impl Disks {
     /// For a command that ends soon, and so resolves paths by name.
     pub(super) fn unpinned(vfs: &SharedVfs) -> Self {
         let (vfs, engine) = (Arc::clone(vfs), RealFs::new());
-        Self { vfs, engine }
+        Self {
+            vfs,
+            engine,
+            write_ahead: Default::default(),
+        }
     }
 }
 

@@ -85,6 +85,7 @@ mod view;
 #[doc(hidden)]
 pub mod wait;
 pub mod words;
+mod write_ahead;
 
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::SystemTime;

@@ -33,6 +33,7 @@ pub struct NodeOptions {
     memory: Option<u64>,
     alone: bool,
     range_check_interval: Option<Duration>,
+    sync_interval: Duration,
     pub(super) zone: Option<String>,
     pub(super) read_only: bool,
     pub(super) frozen: bool,
@@ -135,6 +136,14 @@ impl NodeOptions {
         self
     }
 
+    /// Acknowledge writes before their sync, which starts within this time. It has an effect only with [`Self::alone`], and above zero.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn sync_every(mut self, interval: Duration) -> Self {
+        self.sync_interval = interval;
+        self
+    }
+
     /// The failure domain of this member, over which the replicas of ranges are spread.
     #[doc(hidden)]
     #[must_use]
@@ -167,6 +176,15 @@ impl NodeOptions {
     pub(super) fn range_check_interval(&self) -> Option<Duration> {
         let interval = self.range_check_interval.unwrap_or(RANGE_CHECK_INTERVAL);
         Some(interval).filter(|interval| !interval.is_zero() && !self.is_alone())
+    }
+
+    pub(super) fn sync_interval(&self) -> Option<Duration> {
+        Some(self.sync_interval).filter(|interval| !interval.is_zero() && self.is_embedded())
+    }
+
+    /// Whether a program writes to the directory without peers.
+    pub(super) fn is_embedded(&self) -> bool {
+        self.alone && !self.read_only
     }
 
     pub(super) fn is_alone(&self) -> bool {

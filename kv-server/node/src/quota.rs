@@ -10,7 +10,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
 use raft_log::vfs::SharedVfs;
 
@@ -26,6 +26,7 @@ pub(super) struct SharedDirectory {
     vfs: SharedVfs,
     path: PathBuf,
     keyspaces: Arc<AtomicU64>,
+    stores: Arc<Mutex<Vec<Weak<Store>>>>,
     has_ranges: Arc<AtomicBool>,
 }
 
@@ -36,6 +37,7 @@ impl SharedDirectory {
             vfs: SharedVfs::clone(vfs),
             path: path.to_owned(),
             keyspaces: Arc::default(),
+            stores: Arc::default(),
             has_ranges: Arc::default(),
         }
     }
@@ -49,6 +51,20 @@ impl SharedDirectory {
     pub(super) fn space(&self) -> Option<(u64, u64)> {
         let free = self.vfs.available(&self.path).ok()?;
         Some((free, self.vfs.capacity(&self.path).ok()?))
+    }
+
+    /// The bytes of all keys and their history. Ranges count by the engine's size, which includes deleted data.
+    pub(super) fn data_bytes(&self) -> u64 {
+        let stores = self.stores.lock().unwrap_or_else(PoisonError::into_inner);
+        let linear = stores
+            .iter()
+            .filter_map(Weak::upgrade)
+            .map(|store| store.bytes())
+            .sum();
+        match self.has_ranges.load(Ordering::Relaxed) {
+            true => self.engine.data_bytes().max(linear),
+            false => linear,
+        }
     }
 
     /// An equal share of its bytes.
@@ -76,6 +92,11 @@ impl Quota {
     /// One more keyspace shares the directory.
     pub(super) fn new(store: Arc<Store>, directory: SharedDirectory, limit: u64) -> Self {
         directory.keyspaces.fetch_add(1, Ordering::Relaxed);
+        (directory
+            .stores
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner))
+        .push(Arc::downgrade(&store));
         Self {
             store,
             directory,

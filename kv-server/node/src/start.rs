@@ -16,7 +16,9 @@ use tracing::warn;
 
 use super::calls::NodeCalls;
 use super::checks::Hasher;
-use super::config::{DATA_GROUP, NodeConfig, Observers, election_ticks, liveness, log_options};
+use super::config::{
+    DATA_GROUP, LOG_BYTES, NodeConfig, Observers, election_ticks, liveness, log_budget, log_options,
+};
 use super::directory::{Disks, check_attached, pin_subdirectories};
 use super::error::NodeError;
 use super::health::{Counters, Events, Monitor, Sources};
@@ -36,11 +38,12 @@ use super::roster::{Roster, check_members};
 use super::running::Running;
 use super::snapshots::open_snapshots;
 use super::upkeep::Upkeep;
+use super::write_ahead::WriteAhead;
 use super::{Node, engine, recover, repair, unfinished, vacancy};
 use flotilla_engine::Engine;
 use flotilla_engine::lsm::{FlushObserver, LsmOptions};
 use flotilla_keyspace::key_readers::KeyReaders;
-use flotilla_keyspace::mvcc::range::is_range;
+use flotilla_keyspace::mvcc::range::{MAP_GROUP, is_range};
 use flotilla_keyspace::mvcc::{self, RangeCache, Retention, Survey};
 use flotilla_keyspace::upkeep::AutoCompaction;
 use flotilla_proto::command::KeyspaceKind;
@@ -78,6 +81,9 @@ struct Start<'a> {
     peers: Arc<PeerBook>,
     lock: Box<dyn VfsLock>,
     vfs: SharedVfs,
+    /// The same without `write_ahead`.
+    log_vfs: SharedVfs,
+    write_ahead: WriteAhead,
     /// Pinned to the directory.
     disk: RealFs,
 }
@@ -151,6 +157,8 @@ impl<'a> Start<'a> {
                 Retention::Revisions(kept) => AutoCompaction::Revision(kept),
             };
         }
+        let write_ahead = WriteAhead::new(options.sync_interval().is_some());
+        let (log_vfs, vfs) = (Arc::clone(&vfs), write_ahead.wrap(vfs));
         let (identity, peers) = identify(&vfs, &config, options.joins.as_deref())?;
         vacancy::finish_forming(&vfs, dir)?;
         let peers = Arc::new(peers);
@@ -170,13 +178,19 @@ impl<'a> Start<'a> {
             peers,
             lock,
             vfs,
+            log_vfs,
+            write_ahead,
             disk,
         })
     }
 
     fn disks(&self) -> Disks {
         let (vfs, engine) = (Arc::clone(&self.vfs), self.disk.clone());
-        Disks { vfs, engine }
+        Disks {
+            vfs,
+            engine,
+            write_ahead: self.write_ahead.clone(),
+        }
     }
 
     /// Phase 2: opens the log, or rebuilds a damaged one.
@@ -187,7 +201,10 @@ impl<'a> Start<'a> {
             return Err(NodeError::LogLost { dir: dir.clone() });
         }
         repair::open_log(
-            &self.disks(),
+            &Disks {
+                vfs: Arc::clone(&self.log_vfs),
+                ..self.disks()
+            },
             (&self.config, &self.for_log),
             identity,
             &self.peers,
@@ -228,7 +245,7 @@ impl<'a> Start<'a> {
     fn reach_engine(&self, log: Log, survey: &Survey) -> Result<Log, NodeError> {
         let settings = (&self.config, &self.for_log);
         let log = repair::reach(
-            &self.vfs,
+            &self.log_vfs,
             settings,
             &self.identity,
             &self.peers,
@@ -364,6 +381,14 @@ impl<'a> Start<'a> {
                 let on_same_disk = Arc::clone(&engine);
                 core.share_disk(Box::new(move || on_same_disk.out_of_space()));
                 core.take_on_full_disk(mvcc::passes_full_disk);
+                let (directory, quota) = (context.directory.clone(), config.upkeep.quota_bytes);
+                let (is_embedded, members) = (options.is_embedded(), Arc::clone(peers));
+                core.limit_log(Box::new(move || {
+                    match is_embedded && members.ids().len() <= 1 {
+                        true => log_budget(directory.data_bytes(), quota),
+                        false => LOG_BYTES,
+                    }
+                }));
                 let files = snapshots.clone();
                 let pacer = Arc::clone(&pacer);
                 let pace: Option<Pace> = Some(Arc::new(move |bytes| pacer.pass(bytes)));
@@ -403,6 +428,11 @@ impl<'a> Start<'a> {
             keeper: None,
             events: Arc::clone(&events),
         };
+        if let Some(interval) = options.sync_interval() {
+            self.write_ahead.follow(&log);
+            // The range directory reserves timestamps, which must never be used twice.
+            log.defer_syncs(interval, MAP_GROUP)?;
+        }
         context.look_after(&keyspace, &cuts, &handle);
         for (one, cuts) in others {
             context.look_after(&one, &cuts, &handle);

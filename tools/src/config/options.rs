@@ -229,8 +229,8 @@ const WORKING: &[Opt] = &[
     ),
     text(
         "snapshot-count",
-        "10000",
-        "Number of applied entries after which the storage engine is flushed and the log is purged",
+        "100000",
+        "Number of applied entries after which the storage engine is flushed, if their size has not caused a flush",
     ),
     text(
         "max-txn-ops",

@@ -13,6 +13,7 @@ use multiraft::ranged::{Refusal, Timestamp};
 
 use super::{Ranged, explain, ranges};
 use crate::shared::Shared;
+use crate::sync::SyncBarrier;
 use crate::wait::{block_on, block_within};
 use crate::{Error, ErrorKind, KeyRange, Result};
 
@@ -33,6 +34,8 @@ pub struct RangedWatch {
     pending: VecDeque<CommittedTransaction>,
     /// The first timestamp after the pending transactions.
     next: u64,
+    /// None after a failed sync, which ends the watch.
+    barrier: Option<SyncBarrier>,
     shared: Weak<Shared>,
 }
 
@@ -84,6 +87,7 @@ impl Ranged {
             fragments: Fragments::default(),
             pending: VecDeque::new(),
             next: timestamp,
+            barrier: Some(SyncBarrier::new(&self.shared.log)),
             shared: Arc::downgrade(&self.shared),
         };
         block_on(watch.receive())?;
@@ -104,6 +108,10 @@ impl RangedWatch {
     /// The next transaction, in async code of any runtime. None when the watch has ended. Can be dropped, and called again.
     pub async fn changed(&mut self) -> Option<Result<RangedChanges>> {
         loop {
+            if let Err(error) = self.barrier.as_mut()?.pass().await {
+                self.barrier = None;
+                return Some(Err(error));
+            }
             if let Some(CommittedTransaction { timestamp, changes }) = self.pending.pop_front() {
                 let pair = |one: KeyChange| (one.key, (!one.deleted).then_some(one.value));
                 let changes = changes.into_iter().map(pair).collect();
@@ -129,6 +137,9 @@ impl RangedWatch {
             Ok(Some(response)) => {
                 let response = self.fragments.join(response);
                 (self.pending, self.next) = (response.transactions.into(), response.next);
+                if let Some(barrier) = self.barrier.as_mut().filter(|_| !self.pending.is_empty()) {
+                    barrier.raise();
+                }
                 return Ok(true);
             }
             Err(RangedError::Refused(_, Refusal::History(oldest))) => {

@@ -12,6 +12,7 @@ mod catalog;
 mod clusters;
 mod crashes;
 mod damage;
+mod deferred;
 mod directories;
 mod history;
 #[cfg(target_os = "linux")]
@@ -21,6 +22,7 @@ mod loading;
 mod opening;
 mod read_only;
 mod runtimes;
+mod size;
 #[cfg(feature = "sql")]
 mod sql;
 mod stats;

@@ -139,6 +139,15 @@ impl Backups {
     /// # Errors
     /// Those of the cluster and of the sink.
     pub fn call(&self, op: Op, sink: Sink<'_>) -> Result<()> {
+        self.execute(op, sink)?;
+        // The client stores a moment after its calls. It must hold no write that a power loss can still undo here.
+        self.context
+            .log
+            .sync()
+            .map_err(|error| CallError::Unavailable(error.to_string()))
+    }
+
+    fn execute(&self, op: Op, sink: Sink<'_>) -> Result<()> {
         match op {
             Op::Cut(_) => sink(record(0, Is::Cut(self.cut()?))),
             Op::Describe(_) => sink(record(0, Is::Cut(self.describe()?))),

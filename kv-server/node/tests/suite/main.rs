@@ -2,6 +2,7 @@
 
 mod alerts;
 mod alone;
+mod deferred;
 mod slow_disk;
 mod sql;
 mod transactions;

@@ -1,0 +1,72 @@
+//! Returns disk space on request.
+
+use std::sync::Arc;
+
+use flotilla_keyspace::{Cluster as _, reply};
+use flotilla_node::NodeError;
+use multiraft::HostError;
+
+use crate::room::PAUSE;
+use crate::wait::block_on;
+use crate::{Db, ErrorKind, Result};
+
+impl Db {
+    /// Shrinks the directory's files now, and waits for that. Reads and writes continue.
+    ///
+    /// It compacts the history of this keyspace that [`Options::history`](crate::Options::history) does not keep, rewrites the tables of
+    /// all keyspaces that hold removed data, and drops the log's old entries. Call [`Db::compact`] first to remove more history. An open
+    /// snapshot keeps its tables on disk.
+    ///
+    /// Afterwards the log cannot rebuild damaged tables, and the next [`Db::backup_all`] may have to save a full copy.
+    ///
+    /// ```
+    /// # let db = flotilla::Db::temporary()?;
+    /// db.put("a", vec![0; 1 << 20])?;
+    /// db.put("a", "short")?;
+    /// db.compact(db.put("b", "")?)?;
+    /// db.shrink()?;
+    /// assert!(db.stats()?.disk_bytes < 1 << 20);
+    /// # Ok::<(), flotilla::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// As for [`Db::put`], and if the disk has no room to rewrite a table, or a table is damaged.
+    #[doc(alias = "vacuum", alias = "defragment")]
+    pub fn shrink(&self) -> Result<()> {
+        let (shared, keyspace, store) = (self.shared(), self.keyspace_parts(), self.store());
+        shared.check_writable()?;
+        self.fresh()?;
+        let engine = shared.with_node(|node| Ok(Arc::clone(&node.engine)))?;
+        let pause = || {
+            std::thread::park_timeout(PAUSE);
+            shared.check()
+        };
+        if let Some(floor) = keyspace.compactable(Some(store.history_floor()?))
+            && let Err(error) = self.compact(floor)
+            && error.kind() != ErrorKind::Compacted
+        {
+            return Err(error);
+        }
+        let floor = store.compact_revision();
+        // Damage or a full disk can stall the compaction. The rewrite then frees what it can, or reports the cause.
+        while store.finished_compact_revision().max(0) < floor
+            && engine.damage().is_none()
+            && !engine.is_saturated()
+        {
+            pause()?;
+        }
+        keyspace.view.request_reclaim()?;
+        while keyspace.view.is_reclaiming()? {
+            pause()?;
+        }
+        engine.try_persist().map_err(NodeError::Engine)?;
+        let (sender, compacted) = reply::channel();
+        keyspace
+            .handle
+            .shrink_log(Box::new(move |done| sender.send(done)));
+        block_on(compacted)
+            .unwrap_or(Err(HostError::Stopped))
+            .map_err(|error| shared.explain(error))?;
+        Ok(shared.log.shrink().map_err(NodeError::Log)?)
+    }
+}

@@ -1,0 +1,68 @@
+//! Nothing that outlasts a power loss may get ahead of a log with deferred syncs.
+#![expect(clippy::unwrap_used, reason = "a failed expectation is a failed test")]
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_node::{DATA_GROUP, Node, NodeConfig, NodeOptions, Observers};
+use flotilla_proto::command::{Command, command::Op};
+use flotilla_proto::etcdserverpb::PutRequest;
+use multiraft::testing::capture;
+use prost::Message;
+
+fn start(dir: &Path) -> Node {
+    let observers = Observers {
+        sync: Arc::new(drop),
+        flush: Arc::new(drop),
+    };
+    let options = NodeOptions::default().alone().sync_every(Duration::MAX);
+    let node = Node::start_with(
+        &NodeConfig::alone(dir),
+        options,
+        Box::new(|error| panic!("{error}")),
+        observers,
+    )
+    .unwrap();
+    assert!(node.wait_until_serving().unwrap());
+    node
+}
+
+/// Runs `work` after an unsynced put, which must be synced afterwards.
+fn assert_syncs(node: &Node, what: &str, work: &dyn Fn()) {
+    let op = Some(Op::Put(PutRequest {
+        key: "key".into(),
+        ..PutRequest::default()
+    }));
+    let command = bytes::Bytes::from(Command { op }.encode_to_vec());
+    let ticket = (0..100).find_map(|_| {
+        node.proposer()
+            .propose(DATA_GROUP, command.clone())
+            .unwrap()
+            .unwrap();
+        node.log.deferred()
+    });
+    work();
+    assert!(
+        node.log
+            .poll_sync(ticket.unwrap(), std::task::Waker::noop())
+            .is_ready(),
+        "{what}"
+    );
+}
+
+#[test]
+fn engine_commit_and_other_files_sync_the_log_first() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = start(dir.path());
+    assert_syncs(&node, "a flush", &|| node.engine.persist().unwrap());
+    assert_syncs(&node, "PEERS", &|| {
+        assert!(node.all_have(flotilla_node::Level::NEWEST))
+    });
+    assert_syncs(&node, "a snapshot", &|| {
+        let (reply, made) = capture();
+        node.handle.make_snapshot(DATA_GROUP, reply);
+        made.recv().unwrap().unwrap();
+    });
+    node.stop().unwrap();
+}

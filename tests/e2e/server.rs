@@ -252,10 +252,10 @@ fn identity_that_is_newer_damaged_or_missing_is_refused() {
     let good = fs::read_to_string(&path).unwrap();
     fs::write(
         &path,
-        good.replacen("flotilla-identity 5", "flotilla-identity 9", 1),
+        good.replacen("flotilla-identity 9", "flotilla-identity 99", 1),
     )
     .unwrap();
-    refused(&setup, 1, &["IDENTITY", "format version 9"]);
+    refused(&setup, 1, &["IDENTITY", "format version 99"]);
     fs::write(&path, good.replacen("member ", "member 1", 1)).unwrap();
     refused(&setup, 3, &["IDENTITY", "crc32"]);
     fs::remove_file(&path).unwrap();

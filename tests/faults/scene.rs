@@ -26,9 +26,9 @@ pub(crate) const OLD_PAIR: (&str, &str) = ("plain", "kept");
 pub(crate) enum Scene {
     /// The first start, with an empty directory.
     Fresh,
-    /// A start with a log to replay, then checkpoints, flushes, merges, backups.
+    /// A start with a log to replay, then flushes, merges, backups.
     Tail,
-    /// The same with merges that last, so that checkpoints come in between.
+    /// The same with merges that last, so that flushes come in between.
     Slow,
     /// The same with a full quota: history is removed, and its space is reclaimed.
     Quota,
@@ -165,7 +165,7 @@ impl Stage {
         for (member, setup) in self.setups.iter_mut().enumerate() {
             setup.name = format!("m{member}");
             setup.env.clear();
-            // Durable, and a checkpoint table, after so few entries.
+            // Durable, and a new table, after so few entries.
             let flags = "--snapshot-count 12 --corrupt-check-time 0 --election-timeout 400 --heartbeat-interval 50";
             setup.flags = flags.split(' ').map(str::to_owned).collect();
             setup.initial_cluster =

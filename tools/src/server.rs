@@ -260,6 +260,7 @@ fn start_and_serve(
     drop(unformed);
     let options = admission.node_options().memory(config.cache_bytes);
     let options = options
+        .compression(config.compression)
         .check_ranges_every(config.range_check_interval)
         .zone(config.zone.clone());
     let mut sql = SqlSetup::default();

@@ -691,7 +691,8 @@ fn start(
     let mut config = NodeConfig::alone(dir);
     let settings = NodeOptions::default().memory(options.memory.unwrap_or(MEMORY));
     config.snapshot_entries = REPLAY_ENTRIES;
-    let settings = peers.settle(&mut config, settings.sync_every(options.sync_every));
+    let settings = settings.sync_every(options.sync_every);
+    let settings = peers.settle(&mut config, settings.compression(options.compression));
     if let Some(name) = name {
         config.name.clone_from(name);
     }

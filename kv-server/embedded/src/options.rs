@@ -51,6 +51,7 @@ pub struct Options {
     pub(crate) sync_every: Duration,
     pub(crate) history: Option<Keep>,
     pub(crate) memory: Option<u64>,
+    pub(crate) compression: bool,
     pub(crate) quota: u64,
     pub(crate) batch_bytes_max: usize,
     pub(crate) on_failure: Option<OnFailure>,
@@ -66,6 +67,7 @@ impl Default for Options {
             sync_every: Duration::ZERO,
             history: None,
             memory: None,
+            compression: false,
             quota: 0,
             batch_bytes_max: BATCH_BYTES,
             on_failure: None,
@@ -153,6 +155,15 @@ impl Options {
     /// About the bytes of memory that caches and what waits for the disk may take. Default 64 MiB.
     pub fn memory(mut self, bytes: u64) -> Self {
         self.memory = Some(bytes);
+        self
+    }
+
+    /// Compresses the data files that are written from now on, with LZ4. Default no; history is always compressed.
+    ///
+    /// Text and JSON shrink to about two fifths, and a read that misses the cache takes longer. Data that does not shrink is stored as it is.
+    /// The directory does not remember the option, and opens with either setting.
+    pub fn compression(mut self, compression: bool) -> Self {
+        self.compression = compression;
         self
     }
 

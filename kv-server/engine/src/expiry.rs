@@ -1,48 +1,103 @@
-//! Rows that expire: merges drop them without a tombstone from the writer.
+//! Rows that expire: the engine drops them without a tombstone from the writer.
 //!
-//! An expiring value starts with [`header`]. Once a group's mark has a [`Floor`] at or above its number, the engine may remove the row at any
-//! moment, or never. Readers therefore have to ignore such rows themselves. The engine uses only marks that are durable or that it commits
-//! with the removal, so no crash returns to a mark whose rows are gone.
+//! An expiring row has a number, in a header of its value or in its key. Once a group's mark has a [`Floor`] at or above that number, the
+//! engine may remove the row at any moment, or never. Readers therefore have to ignore such rows themselves. The engine uses only marks that
+//! are durable or that it commits with the removal, so no crash returns to a mark whose rows are gone.
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
+use raft_log::sort::ColdSort;
 
 use crate::Mark;
 
-const EXPIRES: u8 = 255;
+/// The first byte of a header whose number has eight bytes, and of one whose number is a varint.
+const FIXED: u8 = 255;
+const SHORT: u8 = 254;
 /// The length of [`header`].
 pub const HEADER_BYTES: usize = 9;
 
 /// The start of a value that expires when the floor reaches `until`.
 #[must_use]
 pub fn header(until: u64) -> [u8; HEADER_BYTES] {
-    let mut header = [EXPIRES; HEADER_BYTES];
+    let mut header = [FIXED; HEADER_BYTES];
     header[1..].copy_from_slice(&until.to_le_bytes());
     header
+}
+
+/// Appends a header of variable length that means the same as [`header`].
+#[inline]
+pub fn put_short_header(out: &mut BytesMut, mut until: u64) {
+    let (mut header, mut last) = ([SHORT; 11], 1);
+    while until >= 0x80 {
+        header[last] = until as u8 | 0x80;
+        (until, last) = (until >> 7, last + 1);
+    }
+    header[last] = until as u8;
+    out.extend_from_slice(&header[..=last]);
+}
+
+/// The number and the rest of a value that starts with a short header.
+#[inline]
+#[must_use]
+pub fn split_short_header(value: &[u8]) -> Option<(u64, &[u8])> {
+    let (mut rest, mut until) = (value.strip_prefix(&[SHORT])?, 0);
+    for shift in (0..64).step_by(7) {
+        let byte = *rest.split_off_first()?;
+        until |= u64::from(byte & 0x7f) << shift;
+        if byte < 0x80 {
+            return Some((until, rest));
+        }
+    }
+    None
 }
 
 /// The number in the header of a value; none if it has no header.
 #[inline]
 #[must_use]
 pub fn until(value: &[u8]) -> Option<u64> {
-    match value.first_chunk::<HEADER_BYTES>()? {
-        [EXPIRES, until @ ..] => Some(u64::from_le_bytes(*until)),
-        _ => None,
+    match value {
+        [FIXED, rest @ ..] => Some(u64::from_le_bytes(*rest.first_chunk()?)),
+        _ => Some(split_short_header(value)?.0),
     }
 }
 
-/// Rows in an interval have expired up to a number. No other value there may look like a header.
+/// Where the rows of an interval have their numbers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NumberIn {
+    /// In a header. A row without one does not expire, and its value must not look like a header.
+    Value,
+    /// In the eight bytes after [`Floor::from`], big-endian. All keys start with that prefix.
+    Key,
+}
+
+/// Rows in an interval have expired up to a number.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Floor {
     /// The first key.
     pub from: Bytes,
-    /// The exclusive end. The intervals of different groups do not overlap.
+    /// The exclusive end. Different intervals do not overlap.
     pub to: Bytes,
-    /// It never falls.
+    /// It never falls. Numbers start at one.
     pub floor: u64,
+    /// Where the rows have their numbers.
+    pub number_in: NumberIn,
 }
 
-/// Reads the floor out of a group's mark.
-pub type FloorOf = fn(&Mark) -> Option<Floor>;
+impl Floor {
+    /// The number of a row in the interval; none if the row does not expire.
+    #[inline]
+    #[must_use]
+    pub fn number(&self, key: &[u8], value: &[u8]) -> Option<u64> {
+        match self.number_in {
+            NumberIn::Value => until(value),
+            NumberIn::Key => Some(u64::from_be_bytes(
+                *key.get(self.from.len()..)?.first_chunk()?,
+            )),
+        }
+    }
+}
+
+/// Reads the floors out of a group's mark.
+pub type FloorOf = fn(&Mark) -> Vec<Floor>;
 
 /// Sorted by key.
 #[derive(Default)]
@@ -50,8 +105,11 @@ pub(crate) struct Floors(Vec<Floor>);
 
 impl Floors {
     pub(crate) fn of<'a>(marks: impl Iterator<Item = &'a Mark>, floor_of: Option<FloorOf>) -> Self {
-        let mut floors: Vec<_> = marks.filter_map(|mark| floor_of?(mark)).collect();
-        floors.sort_unstable_by(|a, b| a.from.cmp(&b.from));
+        let mut floors: Vec<_> = marks
+            .filter_map(|mark| Some(floor_of?(mark)))
+            .flatten()
+            .collect();
+        floors.cold_sort_by_key(|floor| floor.from.clone());
         Self(floors)
     }
 
@@ -64,13 +122,34 @@ impl Floors {
         &self.0[self.0.partition_point(|floor| floor.to <= key)..]
     }
 
-    pub(crate) fn has_expired(&self, key: &[u8], until: u64) -> bool {
-        (self.from(key).first()).is_some_and(|floor| floor.from <= key && until <= floor.floor)
+    /// The floor whose interval has the key.
+    pub(crate) fn find(&self, key: &[u8]) -> Option<&Floor> {
+        self.from(key).first().filter(|floor| floor.from <= key)
     }
 
-    /// Whether an interval may have expired rows, if none of its rows has a number below `least`.
+    /// As [`Floors::find`], for ascending keys. `passed` counts the floors that end at or before the key.
+    #[inline]
+    pub(crate) fn advance(&self, passed: &mut usize, key: &[u8]) -> Option<&Floor> {
+        while self.0.get(*passed)?.to <= key {
+            *passed += 1;
+        }
+        Some(&self.0[*passed]).filter(|floor| floor.from <= key)
+    }
+
+    pub(crate) fn has_expired(&self, key: &[u8], until: u64) -> bool {
+        self.find(key).is_some_and(|floor| until <= floor.floor)
+    }
+
+    /// Whether an interval may have expired rows, if none of its headers has a number below `least`.
     pub(crate) fn reach(&self, from: &[u8], to: &[u8], least: u64) -> bool {
         let mut floors = self.from(from).iter().take_while(|floor| floor.from < to);
-        floors.any(|floor| least <= floor.floor)
+        floors.any(|floor| {
+            let least = match floor.number_in {
+                NumberIn::Value => least,
+                NumberIn::Key if floor.from < from => floor.number(from, &[]).unwrap_or(0),
+                NumberIn::Key => 0,
+            };
+            least.max(1) <= floor.floor
+        })
     }
 }

@@ -181,6 +181,14 @@ pub trait Snapshot: Send + Sync {
         let pairs = self.range(Bound::Included(from), Bound::Excluded(to));
         Box::new(PairCursor { pairs, is_backward })
     }
+
+    /// A view of the same batch that may lack expiring rows with numbers up to `until`, and is faster for it. None if it would be no faster
+    /// between the two keys. It must be read only there.
+    #[doc(hidden)]
+    fn without_history(&self, from: &[u8], to: &[u8], until: u64) -> Option<Arc<dyn Snapshot>> {
+        let _ = (from, to, until);
+        None
+    }
 }
 
 /// An ordered key space with atomic batches.
@@ -312,6 +320,16 @@ pub trait Engine: Send + Sync + 'static {
     /// cannot do without the page.
     #[doc(hidden)]
     fn correct_pages(&self) {}
+
+    /// From now on the engine compresses all tables that it writes, and not only those with history.
+    #[doc(hidden)]
+    fn compress_tables(&self) {}
+
+    /// Says that the owner refuses writes when [`Engine::data_bytes`] reaches this size. Near it, the engine does not trade space for speed.
+    #[doc(hidden)]
+    fn set_quota(&self, bytes: u64) {
+        let _ = bytes;
+    }
 
     /// Describes the damage that this run has found in a table that is still in use.
     #[doc(hidden)]

@@ -32,6 +32,16 @@ pub(crate) enum Mistake {
     BytesCutIntoRevisions,
     /// A limit in bytes leaves no history for open watches.
     TrimIgnoresWatches,
+    /// A read that has skipped history trusts a version without a header.
+    SkippedDeletionRevives,
+    /// Revision records expire when a compaction is applied, and not when its walk has passed them.
+    RecordsExpireBeforeWalk,
+    /// After a restart the walk counts expired revision records again.
+    WalkRepeatsExpired,
+    /// The canonical record of a version with a short header lacks its place in the revision.
+    ShortVersionLosesPlace,
+    /// Long values count as expiring, as they would with a higher threshold.
+    LongValuesExpire,
     /// A batch that was prepared for other entries is applied.
     StaleBatchApplies,
 }

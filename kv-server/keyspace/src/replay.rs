@@ -180,7 +180,7 @@ impl Replay {
                 continue;
             }
             if table == REVISION {
-                pairs.add_revisions(&state.snapshot, state.keys)?;
+                pairs.add_revisions(&state.snapshot, state.keys, state.meta.expired())?;
                 continue;
             }
             for row in canonical::rows(&state.snapshot, state.keys, state.meta.expired(), table) {

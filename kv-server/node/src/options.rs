@@ -37,6 +37,7 @@ pub struct NodeOptions {
     pub(super) zone: Option<String>,
     pub(super) read_only: bool,
     pub(super) frozen: bool,
+    pub(super) compresses: bool,
     /// An earlier attempt to start has met damage.
     pub(super) corrects_pages: bool,
     /// A read-only start takes this file for `IDENTITY`.
@@ -76,6 +77,14 @@ impl NodeOptions {
     #[must_use]
     pub fn memory(mut self, bytes: u64) -> Self {
         self.memory = Some(bytes);
+        self
+    }
+
+    /// Compress all new tables, and not only those with history. Default no.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn compression(mut self, compresses: bool) -> Self {
+        self.compresses = compresses;
         self
     }
 
@@ -197,14 +206,20 @@ impl NodeOptions {
     }
 
     pub(super) fn shares(&self) -> Shares {
-        Shares::of(self.memory.unwrap_or(144 * MIB), self.alone)
+        let shares = Shares::of(self.memory.unwrap_or(144 * MIB), self.alone);
+        match self.alone && !self.read_only {
+            true => shares.with_large_memtables(),
+            false => shares,
+        }
     }
 }
 
 /// How memory is divided.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Shares {
+    /// All memtables, and the size of one.
     memtables: u64,
+    memtable: u64,
     /// Recent entries of the log.
     pub(super) log: u64,
     /// Blocks of the engine's tables.
@@ -229,10 +244,24 @@ impl Shares {
         let ranges = rest / if is_alone { 16 } else { 3 };
         Self {
             memtables,
+            memtable: memtables / 4,
             log,
             blocks: rest - ranges,
             ranges,
             events,
+        }
+    }
+
+    /// Two large memtables in place of four small ones, so that the engine merges less. Its cache uses what they leave. A member of a
+    /// cluster has too little memory for that beside the cache of its log.
+    fn with_large_memtables(self) -> Self {
+        let engine = self.memtables + self.blocks;
+        let memtable = (engine / 5 * 2).min(MEMTABLES_MAX / 2);
+        Self {
+            memtables: 2 * memtable,
+            memtable,
+            blocks: engine - 2 * memtable,
+            ..self
         }
     }
 
@@ -254,7 +283,7 @@ impl Shares {
         let usual = LsmOptions::default();
         let accepted = usual.full_disk_bytes_max - usual.unpersisted_bytes_max;
         LsmOptions {
-            memtable_bytes: self.memtables / 4,
+            memtable_bytes: self.memtable,
             unpersisted_bytes_max: self.memtables,
             full_disk_bytes_max: self.memtables + accepted,
             cache_bytes: self.blocks,
@@ -266,6 +295,17 @@ impl Shares {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_member_that_stays_alone_has_large_memtables_within_the_same_budget() {
+        let member = NodeOptions::default().memory(64 * MIB);
+        let [member, reader, writer] = [member.clone(), member.clone().read_only(), member.alone()]
+            .map(|options| options.shares().engine());
+        let sizes = [&member, &reader, &writer].map(|engine| engine.memtable_bytes / MIB);
+        assert_eq!(sizes, [7, 7, 23]);
+        let budget = |engine: LsmOptions| engine.cache_bytes + engine.unpersisted_bytes_max;
+        assert_eq!(budget(reader), budget(writer));
+    }
 
     #[test]
     fn memory_is_shared_out_and_without_a_number_all_is_as_the_parts_have_it() {
@@ -287,6 +327,7 @@ mod tests {
                     blocks,
                     ranges,
                     events,
+                    ..
                 } = shares;
                 assert_eq!(
                     memtables + log + blocks + ranges + events.unwrap_or(0),

@@ -97,6 +97,9 @@ impl Quota {
             .lock()
             .unwrap_or_else(PoisonError::into_inner))
         .push(Arc::downgrade(&store));
+        if limit > 0 {
+            directory.engine.set_quota(limit);
+        }
         Self {
             store,
             directory,

@@ -64,6 +64,9 @@ impl Node {
         if options.corrects_pages || engine.damage().is_some() {
             engine.correct_pages();
         }
+        if options.compresses {
+            engine.compress_tables();
+        }
         let survey = Survey::of(engine.as_ref())?;
         let log = start.reach_engine(log, &survey)?;
         pin_subdirectories(&start.disk, &start.config.data_dir)?;

@@ -53,7 +53,7 @@ struct Driver {
     options: LsmOptions,
     /// Background work follows so many of 16 writes and turns.
     pace: u64,
-    /// The number of completed flushes and checkpoints.
+    /// The number of completed flushes.
     saves: Arc<AtomicU64>,
     now_ms: AtomicU64,
     rng: Shared<Rng>,
@@ -127,7 +127,7 @@ impl SimEngine {
         }
     }
 
-    /// Does what [`Engine::request_persist`] asks for, and waits for it. Unlike [`Engine::persist`], it lets the real engine write a checkpoint.
+    /// Does what [`Engine::request_persist`] asks for, and waits for it. Unlike [`Engine::persist`], it counts the steps of the real engine.
     pub(super) fn complete_persist(&self) -> Result<(), EngineError> {
         let Kind::Lsm(lsm) = &self.0 else {
             return self.persist();
@@ -225,6 +225,9 @@ impl Lsm {
             fs.crash(kind);
         }
         let engine = open().expect("the engine opens");
+        if driver.below(2) == 0 {
+            engine.compress_tables();
+        }
         let driver = Arc::clone(driver);
         Self { engine, fs, driver }
     }
@@ -240,10 +243,8 @@ impl Lsm {
         let now = Duration::from_millis(driver.now_ms.load(Ordering::Relaxed));
         let has_worked = engine.step(now)?;
         let (saves_after, bytes_after) = look();
-        // A checkpoint is not part of the data's size.
         match (saves_after > saves, bytes_after != bytes) {
-            (true, true) => driver.count("engine flushes"),
-            (true, false) => driver.count("engine checkpoints"),
+            (true, _) => driver.count("engine flushes"),
             (false, true) => driver.count("engine merges"),
             (false, false) => {}
         }

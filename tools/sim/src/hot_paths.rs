@@ -120,7 +120,7 @@ fn append(dir: &Path, together: u64, count: u64) {
     }
 }
 
-/// Without its thread, whose checkpoints and flushes would be counted at random.
+/// Without its thread, whose flushes would be counted at random.
 fn engine(dir: &Path) -> LsmEngine {
     let vfs = Arc::new(RealFs::new());
     LsmEngine::open_stepped(vfs, &dir.join("engine"), LsmOptions::default()).unwrap()

@@ -73,6 +73,8 @@ pub(crate) struct ServerConfig {
     pub(crate) zone: Option<String>,
     /// The memory of caches and memtables. Default 144 MiB, from 4 MiB on.
     pub(crate) cache_bytes: u64,
+    /// Whether the engine compresses all new tables. Default no.
+    pub(crate) compression: bool,
     /// Keyspaces beside the default one, each once, with where its clients connect. Default none.
     pub(crate) keyspaces: Vec<KeyspaceConfig>,
     /// What Consul's clients are served. Default nothing.
@@ -222,6 +224,7 @@ impl ServerConfig {
             sql_sessions_max: read.size("max-sql-sessions", 1, 1 << 20)?,
             zone: read.zone()?,
             cache_bytes: read.number("cache-bytes", 4 << 20, 1 << 40)?,
+            compression: read.flag("compression")?,
             listen_http: read.addresses_of("listen-client-http-urls", &http_urls)?,
             advertise_client_urls,
             keyspaces,

@@ -5,7 +5,7 @@ use super::forms::{Form, as_bool};
 use super::of_etcd::{ALIASES, OF_ETCD};
 
 /// etcd has no such options, and scripts use variables such as `ETCD_ADDRESS` for purposes of their own.
-const NOT_FROM_ETCD_VARIABLES: [&str; 10] = [
+const NOT_FROM_ETCD_VARIABLES: [&str; 11] = [
     "address",
     "ports",
     "join",
@@ -14,6 +14,7 @@ const NOT_FROM_ETCD_VARIABLES: [&str; 10] = [
     "no-sql",
     "max-sql-sessions",
     "cache-bytes",
+    "compression",
     "range-check-time",
     "zone",
 ];
@@ -290,6 +291,10 @@ const WORKING: &[Opt] = &[
         "cache-bytes",
         "150994944",
         "Memory for caches and for writes that wait to be flushed, in bytes; 4 MiB to 1 TiB",
+    ),
+    switch(
+        "compression",
+        "Compress new data files with LZ4; history is always compressed",
     ),
     duration(
         "corrupt-check-time",

@@ -46,3 +46,23 @@ fn memory_grows_with_use_and_stays_near_its_limit() {
     let used = memory();
     assert!((LIMIT / 8..2 * LIMIT).contains(&used), "{used}");
 }
+
+#[test]
+fn compression_shrinks_the_tables_and_they_open_without_it() {
+    let value = |n: u32| format!(r#"{{"id":{n},"state":"running","zone":"west"}}"#).repeat(5);
+    let [plain, compressed] = [false, true].map(|compression| {
+        let dir = tempfile::tempdir().unwrap();
+        let db = Db::options()
+            .compression(compression)
+            .open(dir.path())
+            .unwrap();
+        for n in 0..100 {
+            db.put(format!("k{n}"), value(n)).unwrap();
+        }
+        drop(db);
+        let db = Db::open(dir.path()).unwrap();
+        assert_eq!(db.get("k77").unwrap(), Some(value(77).into()));
+        db.stats().unwrap().disk_bytes
+    });
+    assert!(compressed < plain / 2, "{compressed} of {plain} bytes");
+}

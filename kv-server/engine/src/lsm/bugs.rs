@@ -6,10 +6,24 @@
 pub(super) enum Bug {
     /// A merge drops tombstones although an older run has their keys.
     TombstoneDroppedAbove,
-    /// A checkpoint drops the tombstones that hide only rows of earlier checkpoints.
-    CheckpointLosesTombstones,
-    /// The active memtable gets a checkpoint while a sealed one is not flushed.
-    CheckpointSkipsSealed,
+    /// A flush puts a row into history, below a main run with its key.
+    HistoryBelowOlderRow,
+    /// A flush commits its marks without its history.
+    HistoryNotCommitted,
+    /// An extent of history goes when its first row has expired.
+    HistoryExpiresByLeast,
+    /// An extent of history goes although it hides rows of an older one.
+    NewerHistoryExpiresFirst,
+    /// An extent of history spans the intervals of two floors.
+    HistorySpansFloors,
+    /// A reader skips an extent of which it needs some rows.
+    ReaderSkipsByLeast,
+    /// A tombstone is dropped although history has its key.
+    TombstoneIgnoresHistory,
+    /// `drop_range` leaves history as it is.
+    DropSparesHistory,
+    /// A request to persist is forgotten while an earlier memtable waits for its flush.
+    RequestLostBehindFlush,
     /// `drop_range` leaves the active memtable as it is.
     DropWithoutFlush,
     /// A merge step continues after `drop_range` has removed some of its input.

@@ -51,84 +51,85 @@ impl Drop for BulkRead {
 }
 
 /// The place of one page in the cache.
-pub(super) struct PageSlot {
-    /// Counts misses while the page is not cached. While it is, 1 means that it was read since the clock's hand passed.
-    uses: AtomicU8,
+#[derive(Default)]
+struct PageSlot {
+    /// The page was read since the clock's hand passed.
+    is_used: AtomicBool,
     page: OnceLock<Arc<[u8]>>,
 }
 
-impl PageSlot {
-    fn new(uses: u8, page: Option<&Arc<[u8]>>) -> Self {
-        Self {
-            uses: AtomicU8::new(uses),
-            page: page.cloned().map_or_else(OnceLock::new, OnceLock::from),
-        }
-    }
+/// One slot for each page of a section, or none while no page is cached. Empty slots would be a third of the index of a large store.
+#[derive(Default)]
+pub(super) struct Slots(Box<[PageSlot]>);
 
+impl Slots {
     /// The page if it is cached. That counts as a use.
     #[inline]
-    pub(super) fn read(&self) -> Option<&Arc<[u8]>> {
-        let page = self.page.get()?;
-        if self.uses.load(Relaxed) != 1 {
-            self.uses.store(1, Relaxed);
+    pub(super) fn read(&self, at: usize) -> Option<&Arc<[u8]>> {
+        let slot = self.0.get(at)?;
+        let page = slot.page.get()?;
+        if !slot.is_used.load(Relaxed) {
+            slot.is_used.store(true, Relaxed);
         }
         Some(page)
     }
 
     fn bytes(&self) -> u64 {
-        (self.page.get()).map_or(0, |page| page.len() as u64 + PAGE_OVERHEAD)
+        let pages = self.0.iter().filter_map(|slot| slot.page.get());
+        size_of_val(&*self.0) as u64
+            + pages
+                .map(|page| page.len() as u64 + PAGE_OVERHEAD)
+                .sum::<u64>()
     }
 }
 
-/// The slots of a section's pages. They are filled and replaced only under the lock on the rings.
+/// The slots of a section's pages. They are filled and replaced only under the lock on the rings. A section with slots is in the ring of pages.
 pub(super) struct PageSlots {
-    slots: ArcSwap<Box<[PageSlot]>>,
-    /// The section is in the ring of pages.
-    is_listed: AtomicBool,
+    slots: ArcSwap<Slots>,
+    misses: Box<[AtomicU8]>,
 }
 
 impl PageSlots {
-    /// Slots start with different counts, so that a repeated scan does not admit all of its pages at once.
+    /// Pages start with different counts, so that a repeated scan does not admit all of them at once.
     pub(super) fn new(pages: &[Block]) -> Self {
-        let slot = |page: &Block| PageSlot::new(page.checksum as u8 % MISSES, None);
+        let misses = |page: &Block| AtomicU8::new(page.checksum as u8 % MISSES);
         Self {
-            slots: ArcSwap::from_pointee(pages.iter().map(slot).collect()),
-            is_listed: AtomicBool::new(false),
+            slots: ArcSwap::default(),
+            misses: pages.iter().map(misses).collect(),
         }
     }
 
     #[inline]
-    pub(super) fn load(&self) -> Guard<Arc<Box<[PageSlot]>>> {
+    pub(super) fn load(&self) -> Guard<Arc<Slots>> {
         self.slots.load()
     }
 
-    /// The bytes of the cached pages.
+    /// The bytes of the slots and their pages.
     pub(super) fn bytes(&self) -> u64 {
-        self.load().iter().map(PageSlot::bytes).sum()
+        self.load().bytes()
     }
 
     /// Evicts the pages that nobody has read since the last sweep. Returns their bytes, and whether a page is left.
     fn sweep(&self) -> (u64, bool) {
         let slots = self.slots.load_full();
-        let is_unused =
-            |slot: &PageSlot| slot.page.get().is_some() && slot.uses.swap(0, Relaxed) == 0;
-        let unused: Vec<bool> = slots.iter().map(is_unused).collect();
-        let (mut freed, mut is_listed) = (0, false);
-        for (slot, is_unused) in slots.iter().zip(&unused) {
-            freed += if *is_unused { slot.bytes() } else { 0 };
-            is_listed |= !is_unused && slot.page.get().is_some();
-        }
+        let kept = slots.0.iter().map(|slot| {
+            let page = slot
+                .page
+                .get()
+                .filter(|_| slot.is_used.swap(false, Relaxed));
+            PageSlot {
+                page: page.cloned().map_or_else(OnceLock::new, OnceLock::from),
+                ..PageSlot::default()
+            }
+        });
+        let kept = Slots(kept.collect());
+        let has_page = kept.0.iter().any(|slot| slot.page.get().is_some());
+        let kept = if has_page { kept } else { Slots::default() };
+        let freed = slots.bytes() - kept.bytes();
         if freed > 0 {
-            let kept = slots.iter().zip(unused).map(|(slot, is_unused)| {
-                PageSlot::new(
-                    slot.uses.load(Relaxed),
-                    slot.page.get().filter(|_| !is_unused),
-                )
-            });
-            self.slots.store(Arc::new(kept.collect()));
+            self.slots.store(Arc::new(kept));
         }
-        self.is_listed.store(is_listed, Relaxed);
-        (freed, is_listed)
+        (freed, has_page)
     }
 }
 
@@ -196,6 +197,12 @@ impl Cache {
             .saturating_sub(self.memtable_bytes.load(Relaxed))
     }
 
+    /// The bytes that memtables can take before they evict sections, if at most `wanted` bytes of those matter.
+    pub(super) fn room_beside_sections(&self, wanted: u64) -> u64 {
+        self.budget
+            .saturating_sub(self.section_bytes.load(Relaxed).min(wanted) / 7 * 8)
+    }
+
     /// Whether another section fits without evicting one.
     pub(super) fn has_room_for_sections(&self) -> bool {
         self.section_bytes.load(Relaxed) < self.limit() / 4 * 3
@@ -216,22 +223,26 @@ impl Cache {
         let is_full = self.bytes() + bytes > limit;
         if bytes > limit / 16
             || IS_BULK.get()
-            || (is_full && slots.load()[at].uses.fetch_add(1, Relaxed) < MISSES - 1)
+            || (is_full && slots.misses[at].fetch_add(1, Relaxed) < MISSES - 1)
         {
             return;
         }
         let page = page.into();
         let mut rings = lock(&self.rings);
-        if slots.load()[at].page.set(page).is_err() {
+        if slots.load().0.is_empty() {
+            let empty = Slots(slots.misses.iter().map(|_| PageSlot::default()).collect());
+            self.page_bytes.fetch_add(empty.bytes(), Relaxed);
+            slots.slots.store(Arc::new(empty));
+            rings.0.push(section, 0);
+        }
+        if slots.load().0[at].page.set(page).is_err() {
             // Another reader was faster.
             return;
         }
         // The hand may be just before this section, and the page needs time for its first hit.
-        slots.load()[at].uses.store(1, Relaxed);
+        slots.load().0[at].is_used.store(true, Relaxed);
+        slots.misses[at].store(0, Relaxed);
         self.page_bytes.fetch_add(bytes, Relaxed);
-        if !slots.is_listed.swap(true, Relaxed) {
-            rings.0.push(section, 0);
-        }
         self.evict(&mut rings);
     }
 

@@ -1,4 +1,4 @@
-//! Copies rows from a cursor into new tables, a bounded amount at a time. Flushes, checkpoints and merge steps all do this.
+//! Copies rows from a cursor into new tables, a bounded amount at a time. Flushes and merge steps both do this.
 
 use std::sync::Arc;
 
@@ -8,10 +8,11 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::bugs::{Bug, bug};
 use super::cursor::Cursor;
 use super::files::Files;
+use super::history;
 use super::output::Output;
 use super::tree::{Run, Runs};
 use crate::EngineError;
-use crate::expiry::{self, Floors};
+use crate::expiry::Floors;
 
 /// A copier reads at most so many times the limit of its output.
 const INPUT_PER_OUTPUT_MAX: u64 = 8;
@@ -22,38 +23,72 @@ const ROW_BYTES: u64 = 16;
 /// A flushed tombstone pays for so many rows of the extent in which it hides one. The extent is then merged when a third of it is dead.
 const ROWS_PER_TOMBSTONE: u64 = 6;
 
-/// What becomes of tombstones.
-pub(super) enum Tombstones {
-    /// A checkpoint keeps all of them, since they may hide rows of earlier checkpoints.
-    Keep,
-    /// A flush keeps those that may hide a row in these runs, and charges the extent of that row.
-    Charge(Vec<Arc<Run>>),
-    /// A merge step keeps those that may hide a row in these older runs.
-    Filter(Vec<Arc<Run>>),
+/// What a copier is for.
+pub(super) enum Purpose {
+    /// It separates history from the other rows, and charges the extents in which its tombstones hide rows.
+    Flush,
+    MainMerge,
+    /// With the main runs.
+    HistoryMerge(Vec<Arc<Run>>),
 }
 
-impl Tombstones {
-    fn keeps(&self, key: &[u8]) -> Result<bool, EngineError> {
-        let (older, charges): (&Runs, _) = match self {
-            Self::Keep => return Ok(true),
-            Self::Charge(runs) => (runs, true),
-            Self::Filter(runs) => (runs, false),
+/// Whether one of the runs may have a row with this key. With `charges`, each such main extent is charged for a tombstone.
+fn may_have(runs: &Runs, key: &[u8], charges: bool) -> Result<bool, EngineError> {
+    let (mut hash, mut found) = (None, false);
+    for extent in runs.iter().filter_map(|run| run.find(key)) {
+        let may_contain = match extent
+            .table
+            .may_contain(key, *hash.get_or_insert_with(|| xxh3_64(key)))
+        {
+            Err(error) if error.is_table_damage() => true,
+            known => known?,
         };
-        let (hash, mut hides) = (xxh3_64(key), false);
-        for extent in older.iter().filter_map(|run| run.find(key)) {
-            let may_contain = match extent.table.may_contain(key, hash) {
-                Err(error) if error.is_table_damage() => true,
-                known => known?,
-            };
-            if may_contain {
-                hides = true;
-                if !charges {
-                    break;
-                }
-                extent.charge(ROWS_PER_TOMBSTONE * (extent.size.bytes / extent.size.rows.max(1)));
+        if may_contain {
+            found = true;
+            if !charges || extent.numbers.is_some() {
+                break;
             }
+            extent.charge(ROWS_PER_TOMBSTONE * (extent.size.bytes / extent.size.rows.max(1)));
         }
-        Ok(hides)
+    }
+    Ok(found)
+}
+
+/// Whether one of the runs is known to have a row or a tombstone with this key.
+fn has(runs: &Runs, key: &[u8]) -> Result<bool, EngineError> {
+    for extent in runs.iter().filter_map(|run| run.find(key)) {
+        match extent.table.get(key, xxh3_64(key), &mut |_| ()) {
+            Ok(Some(_)) => return Ok(true),
+            Err(error) if !error.is_table_damage() => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(false)
+}
+
+/// The runs below a copier's output.
+struct Older {
+    all: Vec<Arc<Run>>,
+    /// Those that have extents among the keys with this first byte. Most rows need to look at few runs or none.
+    near: Vec<Arc<Run>>,
+    first_byte: Option<u8>,
+}
+
+impl Older {
+    #[inline]
+    fn near(&mut self, key: &[u8]) -> &Runs {
+        let Some(&byte) = key.first() else {
+            return &self.all;
+        };
+        if self.first_byte.replace(byte) != Some(byte) {
+            let end = byte.checked_add(1);
+            let is_near = |run: &&Arc<Run>| {
+                !run.span(&[byte], end.as_ref().map(std::slice::from_ref))
+                    .is_empty()
+            };
+            self.near = self.all.iter().filter(is_near).cloned().collect();
+        }
+        &self.near
     }
 }
 
@@ -67,10 +102,12 @@ pub(super) enum Progress {
 
 pub(super) struct Copier {
     cursor: Cursor,
-    pub(super) output: Output,
-    tombstones: Tombstones,
-    /// An expired row becomes a tombstone, since an older run may have its key too.
+    pub(super) main: Output,
+    pub(super) history: Output,
+    purpose: Purpose,
+    older: Older,
     pub(super) floors: Arc<Floors>,
+    passed_floors: usize,
     /// The rows that it has read, including hidden ones.
     input_bytes: u64,
     pub(super) step_bytes: u64,
@@ -81,18 +118,30 @@ impl Copier {
     pub(super) fn new(
         files: &Arc<Files>,
         cursor: Cursor,
-        tombstones: Tombstones,
+        purpose: Purpose,
+        older: &Runs,
         output_bytes_max: u64,
     ) -> Self {
         Self {
             cursor,
-            output: Output::new(files),
-            tombstones,
+            main: Output::new(files),
+            history: Output::new(files),
+            purpose,
+            older: Older {
+                all: older.to_vec(),
+                near: Vec::new(),
+                first_byte: None,
+            },
+            passed_floors: 0,
             floors: files.floors.load_full(),
             input_bytes: 0,
             step_bytes: STEP_BYTES_MAX.min(files.options.table_bytes / 2),
             output_bytes_max,
         }
+    }
+
+    pub(super) fn file_bytes(&self) -> u64 {
+        self.main.file_bytes() + self.history.file_bytes()
     }
 
     pub(super) fn step(&mut self, next_id: &mut u64) -> Result<Progress, EngineError> {
@@ -107,20 +156,52 @@ impl Copier {
                 return Ok(Progress::StoppedAt(Bytes::copy_from_slice(key)));
             }
             self.input_bytes += ROW_BYTES + (key.len() + value.map_or(0, <[u8]>::len)) as u64;
-            let has_expired = |until| self.floors.has_expired(key, until);
-            let is_expired = |value: &&[u8]| expiry::until(value).is_some_and(has_expired);
-            if bug(Bug::ExpiredRowHidesNothing) && value.as_ref().is_some_and(is_expired) {
-                continue;
+            let floor = self.floors.advance(&mut self.passed_floors, key);
+            let number = floor
+                .zip(value)
+                .and_then(|(floor, value)| floor.number(key, value));
+            let has_expired = floor
+                .zip(number)
+                .is_some_and(|(floor, number)| number <= floor.floor);
+            if has_expired || value.is_none() {
+                let mut older = self.older.near(key);
+                if bug(Bug::TombstoneIgnoresHistory) && !has_expired {
+                    older = history::split(older).0;
+                }
+                let hides = may_have(older, key, matches!(self.purpose, Purpose::Flush))?;
+                if !hides || (has_expired && bug(Bug::ExpiredRowHidesNothing)) {
+                    continue;
+                }
             }
-            let value = value.filter(|value| !is_expired(value));
-            if value.is_none() && !self.tombstones.keeps(key)? {
-                continue;
-            }
-            self.output.split_before(key)?;
-            if self.output.finished_bytes() >= self.output_bytes_max {
+            let is_history = match &self.purpose {
+                Purpose::Flush if number.is_some() => {
+                    !may_have(history::split(self.older.near(key)).0, key, false)?
+                        || bug(Bug::HistoryBelowOlderRow)
+                }
+                Purpose::Flush | Purpose::MainMerge => false,
+                Purpose::HistoryMerge(main) if floor.is_none() && has(main, key)? => continue,
+                Purpose::HistoryMerge(_) => true,
+            };
+            let output = if is_history {
+                &mut self.history
+            } else {
+                &mut self.main
+            };
+            output.split_before(key)?;
+            if output.finished_bytes() >= self.output_bytes_max {
                 return Ok(Progress::StoppedAt(Bytes::copy_from_slice(key)));
             }
-            self.output.push(key, value, next_id)?;
+            // An expired row that may hide an older one stays in history, and becomes a tombstone in a main run.
+            if is_history {
+                let row = (key, value.expect("history has no tombstones"));
+                let number = (
+                    floor.map(|_| self.passed_floors),
+                    number.unwrap_or(u64::MAX),
+                );
+                output.push_history(row, number, next_id)?;
+            } else {
+                output.push(key, value.filter(|_| !has_expired), next_id)?;
+            }
         }
         Ok(Progress::Unfinished)
     }

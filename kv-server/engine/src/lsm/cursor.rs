@@ -18,6 +18,8 @@ const LIST_COST: u64 = 256;
 const DEAD_ROW_COST: u64 = 64;
 /// Dead rows are charged when they have cost so much together. One in a table also costs the bytes of its value.
 const DEAD_COST_CHARGED: u64 = 1024;
+/// Among more sources, a binary search finds the place of one faster.
+const LINEAR_SOURCES_MAX: usize = if cfg!(test) { 3 } else { 6 };
 
 enum Origin {
     List {
@@ -83,8 +85,8 @@ pub(super) struct Cursor {
     order: Vec<usize>,
     /// The first source in `order` is at the row that was returned last.
     is_started: bool,
-    /// [`Cursor::visit`] has reached neither a pair nor the end.
-    is_leading: bool,
+    /// [`Cursor::visit`] has reached neither a pair nor the end, and may leave a note.
+    pub(super) is_leading: bool,
     /// The tombstones and hidden rows that it has passed.
     pub(super) dead_rows: u64,
     dead_cost: u64,
@@ -196,8 +198,28 @@ impl Cursor {
             }
             self.order[at] = next;
             at += 1;
+            if self.order.len() - at > LINEAR_SOURCES_MAX {
+                return self.insert_far(at, moved);
+            }
         }
         self.order[at] = moved;
+    }
+
+    /// Completes [`Cursor::sort`] by a binary search. The position `at` is vacant.
+    #[inline(never)]
+    fn insert_far(&mut self, at: usize, moved: usize) {
+        let key = &self.sources[moved].key;
+        let before = self.order[at + 1..].partition_point(|&other| {
+            let order = compare(&self.sources[other].key, key);
+            let order = if self.scope.is_backward {
+                order.reverse()
+            } else {
+                order
+            };
+            order.then(moved.cmp(&other)).is_lt()
+        });
+        self.order.copy_within(at + 1..at + 1 + before, at);
+        self.order[at + before] = moved;
     }
 
     #[inline]
@@ -218,8 +240,11 @@ impl Cursor {
             && !run.has_read
             && !self.scope.is_background()
         {
-            let has_read =
-                |source: &&Source| matches!(&source.origin, Origin::Run(run) if run.has_read);
+            let is_history = run.extent().numbers.is_some();
+            let has_read = |source: &&Source| match &source.origin {
+                Origin::Run(run) => run.has_read && run.extent().numbers.is_some() == is_history,
+                Origin::List { .. } => false,
+            };
             let newer = newer.iter().filter(has_read).count() as u64;
             if newer > 0 {
                 run.extent().charge(RUN_COST * newer);
@@ -245,7 +270,12 @@ impl Cursor {
         if let Origin::List { rows, .. } = &self.sources[source].origin {
             return rows.charge(cost);
         }
-        let oldest = self.sources.iter().find(|source| !source.is_parked());
+        // Merges of history remove no tombstone.
+        let is_main = |source: &Source| matches!(&source.origin, Origin::Run(run) if run.extent().numbers.is_none());
+        let oldest = self
+            .sources
+            .iter()
+            .find(|source| !source.is_parked() && is_main(source));
         if let Some(Origin::Run(run)) = oldest.map(|source| &source.origin) {
             run.extent().charge(cost);
         }

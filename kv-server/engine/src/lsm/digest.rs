@@ -12,6 +12,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use super::keys::{common, strip};
+
 /// Bytes of a key that tell its space.
 const SPACE_BYTES: usize = 13;
 /// Bytes of a digest: the rank, the bytes that tell keys apart, and how many of those there are.
@@ -22,6 +24,11 @@ const TELLING_BYTES: usize = BYTES - RANK_BYTES - 1;
 const CUT: u8 = u8::MAX;
 
 type Space = [u8; SPACE_BYTES];
+
+#[inline]
+pub(super) fn space_of(key: &[u8]) -> Option<&Space> {
+    key.first_chunk()
+}
 
 /// Sorts as its key does, where both keys have one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +44,14 @@ impl Digest {
 
     fn is_cut(self) -> bool {
         self.0[2].to_be_bytes().ends_with(&[CUT])
+    }
+
+    /// True only if its key sorts before the other. It looks at the first two words, with a single comparison.
+    #[inline]
+    pub(super) fn is_clearly_below(self, other: Self) -> bool {
+        let high = |digest: Self| u128::from(digest.0[0]) << 64 | u128::from(digest.0[1]);
+        // `NONE` becomes the greatest number on the left, and stays the least on the right.
+        high(self).wrapping_sub(1) < high(other).saturating_sub(1)
     }
 
     /// How the keys sort; none if the two do not tell.
@@ -62,7 +77,7 @@ struct Common {
 
 impl Common {
     fn digest(&self, key: &[u8]) -> Digest {
-        let Some(rest) = key.strip_prefix(&self.bytes[..]) else {
+        let Ok(rest) = strip(key, &self.bytes) else {
             return Digest::NONE;
         };
         let mut digest = [0; BYTES];
@@ -87,8 +102,14 @@ pub(super) struct Spaces(BTreeMap<Space, Common>);
 
 impl Spaces {
     pub(super) fn digest(&self, key: &[u8]) -> Digest {
-        let space = key.first_chunk().and_then(|space| self.0.get(space));
-        space.map_or(Digest::NONE, |common| common.digest(key))
+        self.digester(key)(key)
+    }
+
+    /// Makes the digests of the keys that are in the same space as this one.
+    #[inline]
+    pub(super) fn digester<'a>(&'a self, key: &[u8]) -> impl Fn(&[u8]) -> Digest + use<'a> {
+        let common = space_of(key).and_then(|space| self.0.get(space));
+        move |key| common.map_or(Digest::NONE, |common| common.digest(key))
     }
 
     /// A digest that is above those of all smaller keys, and above no other. The bounds of scans seldom have a digest of their own.
@@ -113,24 +134,17 @@ impl Spaces {
 pub(super) struct Lesson(BTreeMap<Space, (Bytes, usize)>);
 
 impl Lesson {
-    pub(super) fn add(&mut self, key: &[u8]) {
-        let Some(space) = key.first_chunk() else {
+    /// Adds sorted keys of one space, given the first, the last, and the length of the longest.
+    pub(super) fn add(&mut self, first: &[u8], last: &[u8], len: usize) {
+        let Some(space) = space_of(first) else {
             return;
         };
-        match self.0.get_mut(space) {
-            None => {
-                self.0
-                    .insert(*space, (Bytes::copy_from_slice(key), key.len()));
-            }
-            Some((common, longest)) if key.starts_with(common) => {
-                *longest = key.len().max(*longest)
-            }
-            Some((common, longest)) => {
-                *longest = key.len().max(*longest);
-                let same = common.iter().zip(key).take_while(|(a, b)| a == b);
-                common.truncate(same.count());
-            }
-        }
+        let (shared, longest) = self
+            .0
+            .entry(*space)
+            .or_insert_with(|| (Bytes::copy_from_slice(first), len));
+        *longest = len.max(*longest);
+        shared.truncate(common(shared, first).min(common(shared, last)));
     }
 
     /// What digests are made with from now on.
@@ -181,12 +195,14 @@ mod tests {
         for _ in 0..flotilla_effort::pick(20, 100, 300) {
             let mut lesson = Lesson::default();
             for _ in 0..rng.random_range(0..20) {
-                lesson.add(&key(&mut rng));
+                let key = key(&mut rng);
+                lesson.add(&key, &key, key.len());
             }
             let spaces = lesson.spaces();
             for _ in 0..300 {
                 let (a, b) = (key(&mut rng), key(&mut rng));
                 let (left, right) = (spaces.digest(&a), spaces.digest(&b));
+                assert!(a < b || !left.is_clearly_below(right), "{a:?} {b:?}");
                 if let Some(order) = left.order(right) {
                     assert_eq!(order, a.cmp(&b), "{a:?} {b:?} {spaces:?}");
                     told += 1;
@@ -204,7 +220,8 @@ mod tests {
     fn digest_begins_behind_what_is_in_common() {
         let mut lesson = Lesson::default();
         for number in 0..100 {
-            lesson.add(format!("1_group_1_gen/registry/pods/{number:012}").as_bytes());
+            let key = format!("1_group_1_gen/registry/pods/{number:012}").into_bytes();
+            lesson.add(&key, &key, key.len());
         }
         let spaces = lesson.spaces();
         let digest = |key: &str| spaces.digest(key.as_bytes());

@@ -20,7 +20,7 @@ use super::inspect::verify_table;
 use super::manifest::{self, Contents, Found, Manifest, ROOT, Root};
 use super::output::Output;
 use super::shared::disk_full;
-use super::tree::{Run, Runs, tables};
+use super::tree::{Run, Runs, extents, tables};
 use crate::legacy::{self, Source};
 use crate::{EngineError, Trouble};
 
@@ -33,6 +33,8 @@ const VERSION_PREFIX: &str = "flotilla-engine ";
 const VERSION_TEMPORARY: &str = "next-version";
 /// A migration logs its progress after so many rows.
 const PROGRESS_ROWS: u64 = 5_000_000;
+/// A start reads the last block of so many tables. So it notices a truncated table in a small store, which the log can still rebuild.
+const PROBED_TABLES: usize = 4;
 
 /// Called before a new or migrated engine starts to count.
 pub(super) type Claim<'a> = &'a mut dyn FnMut() -> Result<(), EngineError>;
@@ -124,7 +126,13 @@ pub(super) fn write_version(vfs: &dyn Vfs, dir: &Path) -> Result<(), EngineError
 pub(super) fn survey(files: &Files, found: &Found) -> Result<(u64, Vec<PathBuf>), EngineError> {
     let named = tables(&found.contents.runs);
     let mut missing = named.clone();
-    let mut last_id = found.contents.runs.first().map_or(0, |run| run.id);
+    let mut last_id = found
+        .contents
+        .runs
+        .iter()
+        .map(|run| run.id)
+        .max()
+        .unwrap_or(0);
     let mut leftovers = Vec::new();
     for name in files
         .vfs
@@ -158,6 +166,10 @@ pub(super) fn survey(files: &Files, found: &Found) -> Result<(u64, Vec<PathBuf>)
 
 /// Verifies the tables of these runs that have a suspect file, and removes that file if the table is whole. Damage outranks other errors.
 pub(super) fn verify_suspects(files: &Files, runs: &Runs) -> Result<(), EngineError> {
+    for extent in extents(runs).take(PROBED_TABLES) {
+        // The table logs a failure, and damage makes it a suspect.
+        let _ = extent.table.directory();
+    }
     let names = files.vfs.list(&files.dir);
     let names = names.map_err(failed("list", &files.dir))?;
     let (named, mut result) = (tables(runs), Ok(()));

@@ -72,7 +72,7 @@ pub(super) struct Files {
     pub(super) options: LsmOptions,
     pub(super) cache: Arc<Cache>,
     pub(super) notes: Notes,
-    /// The number of the newest view when the last flush or checkpoint began. No table has a row of a later view.
+    /// The number of the newest view when the last flush began. No table has a row of a later view.
     pub(super) saved_view: AtomicU64,
     pub(super) floor_of: OnceLock<FloorOf>,
     /// Those of the durable marks.
@@ -80,10 +80,14 @@ pub(super) struct Files {
     pub(super) signal: Signal,
     /// Reads have paid for a merge since the planner last looked.
     pub(super) has_paid: AtomicBool,
+    /// The planners postpone merges during a burst of writes.
+    pub(super) is_lazy: AtomicBool,
     /// An engine is running on the directory. An inspection, or a snapshot that outlives its engine, must not create files.
     pub(super) is_running: AtomicBool,
     /// See [`Engine::correct_pages`](crate::Engine::correct_pages).
     pub(super) corrects_pages: AtomicBool,
+    /// See [`Engine::compress_tables`](crate::Engine::compress_tables).
+    pub(super) compresses: AtomicBool,
     /// Tables with an open file, in the order in which they were opened.
     open: Mutex<VecDeque<Weak<Table>>>,
 }
@@ -102,8 +106,10 @@ impl Files {
             floors: ArcSwap::default(),
             signal: Signal::default(),
             has_paid: AtomicBool::new(false),
+            is_lazy: AtomicBool::new(false),
             is_running: AtomicBool::new(false),
             corrects_pages: AtomicBool::new(false),
+            compresses: AtomicBool::new(false),
             open: Mutex::default(),
         })
     }
@@ -191,7 +197,7 @@ thread_local! {
 }
 
 impl Buffer {
-    /// The first `len` bytes, with arbitrary content.
+    /// The first `len` bytes, with the content that they had.
     pub(super) fn first(&mut self, len: usize) -> &mut [u8] {
         if self.0.is_empty() {
             let spare = SPARE.try_with(|spare| spare.borrow_mut().pop());

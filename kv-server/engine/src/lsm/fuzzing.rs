@@ -8,6 +8,7 @@ use raft_log::vfs::RealFs;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::codec::{Reader, put_checksum};
+use super::compression::{decompress, decompressed_len};
 use super::files::Files;
 use super::manifest::{Contents, Root, decode_edits, encode_edit, split_edits};
 use super::options::LsmOptions;
@@ -32,6 +33,10 @@ pub fn legacy(data: &[u8]) {
 /// Which decoders accept the input.
 fn accepted(data: &[u8]) -> [bool; 5] {
     let _ = split_edits(data);
+    if let Some(len) = decompressed_len(data) {
+        let mut bytes = vec![0; len];
+        std::hint::black_box(decompress(data, &mut bytes) && page(&bytes));
+    }
     // Nothing here opens a file.
     let files = Files::new(
         Arc::new(RealFs::new()),

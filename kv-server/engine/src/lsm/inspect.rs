@@ -9,7 +9,9 @@ use raft_log::vfs::SharedVfs;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::directory::{FORMAT, VERSION, has_version, refuse_used};
-use super::files::{Files, MANIFEST_SUFFIX, SUSPECT_SUFFIX, TABLE_SUFFIX, damaged, failed, id_of};
+use super::files::{
+    Buffer, Files, MANIFEST_SUFFIX, SUSPECT_SUFFIX, TABLE_SUFFIX, damaged, failed, id_of,
+};
 use super::manifest::{self, ROOT, Root};
 use super::options::LsmOptions;
 use super::page::Page;
@@ -30,7 +32,7 @@ pub struct Report {
     pub root_generations: [Option<u64>; 2],
     /// The size of the table files.
     pub table_bytes: u64,
-    /// The newest first.
+    /// The main runs, then those of history, each with the newest first.
     pub runs: Vec<RunStats>,
     /// The durable mark of each group. In an earlier format, only [`verify`] reads them.
     pub marks: Vec<Mark>,
@@ -207,17 +209,14 @@ fn read_current(
 pub(super) fn verify_table(table: &Arc<Table>, offset: &mut u64) -> Result<(), EngineError> {
     *offset = table.directory_block.offset;
     let directory = table.directory()?;
-    let mut bytes: Vec<u8> = Vec::new();
+    let mut buffer = Buffer::default();
     let mut last: Option<Vec<u8>> = None;
     for (section_at, (index, _)) in directory.sections.iter().enumerate() {
         *offset = index.offset;
         let section = Arc::clone(table.section(section_at)?.get());
         for (page_at, block) in section.pages.iter().enumerate() {
             *offset = block.offset;
-            bytes.resize(block.len as usize, 0);
-            table.read(&mut bytes, block.offset)?;
-            table.verify_page(*block, &mut bytes)?;
-            let page = Page::new(&bytes);
+            let page = Page::new(table.read_page(*block, &mut buffer)?);
             for row in 0..page.rows {
                 let key = [page.prefix(), page.row(row).0].concat();
                 let fault = if last.as_ref().is_some_and(|last| *last >= key) {

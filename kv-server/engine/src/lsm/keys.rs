@@ -106,7 +106,9 @@ impl Fences {
         let prefix = keys
             .iter()
             .fold(*first, |all, key| &all[..common(all, key)]);
-        let (mut rests, mut starts) = (Vec::new(), vec![0]);
+        let mut rests = Vec::with_capacity(keys.iter().map(|key| key.len() - prefix.len()).sum());
+        let mut starts = Vec::with_capacity(keys.len() + 1);
+        starts.push(0);
         for key in keys {
             rests.extend_from_slice(&key[prefix.len()..]);
             starts.push(rests.len());

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! ROOT:       two blocks of 4 KiB, each: magic | generation | manifest id | its length | its checksum | checksum of these 40 bytes
-//! <id>.edits: edit ..., each: length u32 | removed extents | added extents | marks | zeros up to a multiple of 4 KiB
+//! <id>.edits: edit ..., each: length u32 | removed extents | added extents | marks | numbers of history | zeros up to a multiple of 4 KiB
 //! ```
 //!
 //! The first edit adds the whole state. The checksum of an edit is seeded with that of the edit before it, and `ROOT` has the last one.
@@ -103,7 +103,7 @@ pub(super) fn encode_edit(old: &Contents, new: &Contents) -> Vec<u8> {
     }
     let added = missing(&new.runs, &old.runs);
     put_number(&mut out, added.len() as u64);
-    for (run, extent) in added {
+    for &(run, extent) in &added {
         put_number(&mut out, run);
         put_bytes(&mut out, &extent.from);
         put_bytes(&mut out, &extent.to);
@@ -124,6 +124,13 @@ pub(super) fn encode_edit(old: &Contents, new: &Contents) -> Vec<u8> {
         put_number(&mut out, mark.group.0);
         put_number(&mut out, mark.index.0);
         put_bytes(&mut out, &mark.record);
+    }
+    for (at, (_, extent)) in (0..).zip(added) {
+        if let Some((least, greatest)) = extent.numbers {
+            for number in [at, least, greatest] {
+                put_number(&mut out, number);
+            }
+        }
     }
     let len = u32::try_from(out.len() - 4).expect("the state fits in memory many times");
     out[..4].copy_from_slice(&len.to_le_bytes());
@@ -149,7 +156,7 @@ pub(super) fn decode_edits(edits: &[&[u8]], files: &Arc<Files>) -> Option<Conten
     let mut extents: BTreeMap<(u64, &[u8]), _> = BTreeMap::new();
     let mut marks = Marks::new();
     for edit in edits {
-        let mut reader = Reader(edit);
+        let (mut reader, mut added) = (Reader(edit), Vec::new());
         for _ in 0..reader.count()? {
             extents.remove(&(reader.number()?, reader.bytes()?))?;
         }
@@ -161,9 +168,14 @@ pub(super) fn decode_edits(edits: &[&[u8]], files: &Arc<Files>) -> Option<Conten
                 tombstones: reader.number()?,
             };
             let table = (reader.number()?, Block::decode(&mut reader, 0, u64::MAX)?);
-            if from >= to || extents.insert((run, from), (to, size, table)).is_some() {
+            if from >= to
+                || extents
+                    .insert((run, from), (to, size, table, None))
+                    .is_some()
+            {
                 return None;
             }
+            added.push((run, from));
         }
         for _ in 0..reader.count()? {
             let mark = Mark {
@@ -173,25 +185,31 @@ pub(super) fn decode_edits(edits: &[&[u8]], files: &Arc<Files>) -> Option<Conten
             };
             marks.insert(mark.group, mark);
         }
-        reader.end()?;
+        while !reader.0.is_empty() {
+            let name = added.get(usize::try_from(reader.number()?).ok()?)?;
+            extents.get_mut(name)?.3 = Some((reader.number()?, reader.number()?));
+        }
     }
     let mut tables = BTreeMap::new();
     let mut runs: BTreeMap<u64, Vec<Arc<Extent>>> = BTreeMap::new();
-    for ((run, from), (to, size, (id, block))) in extents {
+    for ((run, from), (to, size, (id, block), numbers)) in extents {
         let table = tables
             .entry(id)
             .or_insert_with(|| Table::new(files, id, block));
         let run = runs.entry(run).or_default();
-        if table.directory_block != block || run.last().is_some_and(|last| last.to > from) {
+        let conflicts =
+            |last: &Arc<Extent>| last.to > from || last.numbers.is_some() != numbers.is_some();
+        if table.directory_block != block || run.last().is_some_and(conflicts) {
             return None;
         }
         let (from, to) = (Bytes::copy_from_slice(from), Bytes::copy_from_slice(to));
-        run.push(Extent::new(Arc::clone(table), from, to, size));
+        run.push(Extent::new(Arc::clone(table), from, to, size, numbers));
     }
     let runs = runs.into_iter().rev();
-    let runs = runs
+    let (history, mut runs): (Vec<_>, Vec<_>) = runs
         .filter_map(|(id, extents)| Run::new(id, extents))
-        .collect();
+        .partition(|run| run.is_history());
+    runs.extend(history);
     Some(Contents { runs, marks })
 }
 

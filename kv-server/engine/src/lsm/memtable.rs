@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::digest::{Digest, Lesson, Spaces};
+use super::digest::{Digest, Lesson, Spaces, space_of};
 use super::files::Files;
 use super::filter::GrowingFilter;
 use super::keys::compare;
@@ -55,7 +55,7 @@ impl Rows {
 
     /// A flush costs its rows, a commit, and the merge of a further run.
     fn price(&self) -> u64 {
-        self.files.options.memtable_bytes
+        self.files.options.small_memtable_bytes()
     }
 
     pub(super) fn charge(&self, cost: u64) {
@@ -77,16 +77,23 @@ impl Rows {
     /// Of two rows with the same key, the newer one stays.
     fn merge(&self, older: &[Slot], newer: &[Slot]) -> Vec<Slot> {
         let mut merged = Vec::with_capacity(older.len() + newer.len());
-        let (mut old, mut new) = (0, 0);
-        while let (Some(a), Some(b)) = (older.get(old), newer.get(new)) {
-            let order = (a.digest.order(b.digest))
-                .unwrap_or_else(|| compare(self.row(*a).0, self.row(*b).0));
-            merged.push(*if order.is_lt() { a } else { b });
-            old += usize::from(order.is_le());
-            new += usize::from(order.is_ge());
+        let mut old = 0;
+        for new in newer {
+            while let Some(slot) = older.get(old) {
+                if !slot.digest.is_clearly_below(new.digest) {
+                    let order = (slot.digest.order(new.digest))
+                        .unwrap_or_else(|| compare(self.row(*slot).0, self.row(*new).0));
+                    if order.is_ge() {
+                        old += usize::from(order.is_eq());
+                        break;
+                    }
+                }
+                merged.push(*slot);
+                old += 1;
+            }
+            merged.push(*new);
         }
         merged.extend_from_slice(&older[old..]);
-        merged.extend_from_slice(&newer[new..]);
         merged
     }
 }
@@ -150,12 +157,11 @@ impl Memtable {
         self.rows.below(slots, (self.spaces.bound(key), key))
     }
 
-    /// The rows that batches from this number on wrote, in one list. Tombstones are among them.
-    pub(super) fn since(&self, batch: u32) -> Self {
+    /// The same rows in one list, for a flush.
+    pub(super) fn merged(&self) -> Self {
         let mut all = Vec::new();
         for (list, _) in self.lists.iter().rev() {
-            let recent = list.iter().filter(|slot| slot.batch >= batch);
-            all = self.rows.merge(&recent.copied().collect::<Vec<_>>(), &all);
+            all = self.rows.merge(list, &all);
         }
         Self {
             lists: Vec::from_iter((!all.is_empty()).then(|| (Arc::new(all), u64::MAX))),
@@ -219,17 +225,26 @@ impl Active {
         let mut list = Vec::with_capacity(batch.rows);
         let mut start = 0;
         while start < batch.bytes.len() {
-            let (key, value) = decode_row(&batch.bytes[start..]);
-            self.lesson.add(key);
-            memtable.rows.filter.add(xxh3_64(key));
-            let digest = memtable.spaces.digest(key);
-            self.undigested += usize::from(digest == Digest::NONE);
-            list.push(Slot {
-                digest,
-                batch: memtable.batches,
-                start: start as u32,
-            });
-            start += HEADER_BYTES + key.len() + value.map_or(0, <[u8]>::len);
+            // The rows are sorted, so those of a space follow each other.
+            let (first, _) = decode_row(&batch.bytes[start..]);
+            let (digest_of, mut last, mut longest) = (memtable.spaces.digester(first), first, 0);
+            while start < batch.bytes.len() {
+                let (key, value) = decode_row(&batch.bytes[start..]);
+                if space_of(key) != space_of(first) {
+                    break;
+                }
+                (last, longest) = (key, key.len().max(longest));
+                memtable.rows.filter.add(xxh3_64(key));
+                let digest = digest_of(key);
+                self.undigested += usize::from(digest == Digest::NONE);
+                list.push(Slot {
+                    digest,
+                    batch: memtable.batches,
+                    start: start as u32,
+                });
+                start += HEADER_BYTES + key.len() + value.map_or(0, <[u8]>::len);
+            }
+            self.lesson.add(first, last, longest);
         }
         self.rows += batch.rows;
         memtable.bytes +=

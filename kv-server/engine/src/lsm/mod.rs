@@ -8,8 +8,8 @@
 //!
 //! | modules | job |
 //! |---|---|
-//! | `page`, `filter`, `table`, `output` | the format of tables; reading and writing them |
-//! | `tree`, `manifest`, `directory` | runs and extents; their commit; the open and the migration |
+//! | `page`, `compression`, `filter`, `table`, `output` | the format of tables; reading and writing them |
+//! | `tree`, `history`, `manifest`, `directory` | runs and extents; their commit; the open and the migration |
 //! | `memtable`, `view`, `cursor`, `notes`, `cache` | reads |
 //! | `staged` | batches that do not fit into memory |
 //! | `worker`, `planner`, `sample`, `pacing`, `copy`, `reaper`, `space`, `reserve` | background work |
@@ -33,6 +33,7 @@
 mod bugs;
 mod cache;
 mod codec;
+mod compression;
 mod copy;
 mod correction;
 mod cursor;
@@ -43,6 +44,7 @@ mod filter;
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]
 pub mod fuzzing;
+mod history;
 pub mod inspect;
 mod keys;
 mod manifest;
@@ -88,6 +90,7 @@ pub use self::cache::BulkRead;
 pub use self::options::{FlushObserver, LsmOptions};
 pub use self::reserve::RESERVE;
 
+use self::bugs::{Bug, bug};
 use self::directory::{Claim, FORMAT};
 use self::files::{Files, lock};
 use self::pacing::Pacer;
@@ -249,11 +252,18 @@ impl LsmEngine {
             if state.phase != Phase::Open {
                 return Err(EngineError::other("write a batch", "the engine is closing"));
             }
-            if state.active.memtable.bytes < options.memtable_bytes {
-                return Ok(state);
-            }
-            if state.sealed.len() < SEALED_MAX {
+            let limit = state.memtable_limit;
+            if state.active.memtable.bytes >= limit && state.sealed.len() < SEALED_MAX {
                 self.shared.seal(&mut state, None);
+            }
+            // A sealed memtable counts as full at most, so that one large batch does not stall the next.
+            let sealed: u64 = state
+                .sealed
+                .iter()
+                .map(|sealed| sealed.memtable.bytes.min(limit))
+                .sum();
+            let active = state.active.memtable.bytes;
+            if active < limit && sealed + active < options.unpersisted_bytes_max {
                 return Ok(state);
             }
             let bytes = state.memtable_bytes();
@@ -397,7 +407,7 @@ impl Engine for LsmEngine {
 
     fn tombstones(&self, from: &[u8], to: &[u8]) -> u64 {
         let view = self.shared.view.load();
-        let runs = (view.base.runs.iter()).filter(|run| run.size.tombstones > 0 && from < to);
+        let runs = (view.base.main().iter()).filter(|run| run.size.tombstones > 0 && from < to);
         let extents = runs.flat_map(|run| run.overlapping(from, to));
         let within = extents.filter(|extent| extent.from >= from && extent.to <= to);
         within.map(|extent| extent.size.tombstones).sum()
@@ -435,7 +445,8 @@ impl Engine for LsmEngine {
     fn request_persist(&self) -> Result<(), EngineError> {
         let mut state = self.shared.lock();
         state.check()?;
-        if state.unsaved > 0 && !std::mem::replace(&mut state.wants_checkpoint, true) {
+        let is_lost = bug(Bug::RequestLostBehindFlush) && !state.sealed.is_empty();
+        if state.is_dirty() && !is_lost && !std::mem::replace(&mut state.wants_flush, true) {
             self.shared.files.signal.notify();
         }
         Ok(())
@@ -470,8 +481,7 @@ impl Engine for LsmEngine {
     }
 
     fn disk_bytes(&self) -> u64 {
-        let state = self.shared.lock();
-        state.table_bytes + state.checkpoint_bytes
+        self.shared.lock().table_bytes
     }
 
     fn data_bytes(&self) -> u64 {
@@ -538,6 +548,16 @@ impl Engine for LsmEngine {
 
     fn correct_pages(&self) {
         self.shared.files.corrects_pages.store(true, Relaxed);
+    }
+
+    fn compress_tables(&self) {
+        self.shared.files.compresses.store(true, Relaxed);
+    }
+
+    fn set_quota(&self, bytes: u64) {
+        let mut state = self.shared.lock();
+        state.space.quota = Some(bytes);
+        self.shared.measure_space(&mut state);
     }
 
     fn damage(&self) -> Option<String> {

@@ -12,9 +12,9 @@ use crate::EngineError;
 #[derive(Clone, Debug)]
 pub struct LsmOptions {
     /// Bytes in memory after which a memtable is sealed and flushed; default 16 MiB, at least 1 KiB. With a smaller one the engine merges
-    /// more often.
+    /// more often. The engine seals earlier if the disk is nearly full, or if the indexes of its tables need the memory.
     pub memtable_bytes: u64,
-    /// Bytes in memory that are not on disk at which a write waits for a flush; default 64 MiB, at least four times
+    /// Bytes in memory that are not on disk at which a write waits for a flush; default 64 MiB, at least twice
     /// `memtable_bytes`.
     pub unpersisted_bytes_max: u64,
     /// The same while the disk is full, where waiting helps nobody: past it a write fails and the store stops. Default
@@ -36,7 +36,7 @@ pub struct LsmOptions {
     pub filter_bits: f32,
     /// Table files kept open; default 512, or an eighth of the files that the process may have open if that is less; at least 8.
     pub open_files_max: usize,
-    /// Hears how long each flush or checkpoint took. Default nobody.
+    /// Hears how long each flush took. Default nobody.
     pub observe_flush: FlushObserver,
 }
 
@@ -76,13 +76,18 @@ fn open_files_max() -> usize {
 }
 
 impl LsmOptions {
+    /// The size of a memtable while disk space or memory is short. The smallest reserve has room for two of them and a merge step.
+    pub(super) fn small_memtable_bytes(&self) -> u64 {
+        self.memtable_bytes.min(self.table_bytes.max(8 << 20))
+    }
+
     /// Checks the bounds.
     pub(super) fn validate(&self) -> Result<(), EngineError> {
         let rules = [
             (self.memtable_bytes >= 1024, "memtable_bytes is under 1 KiB"),
             (
-                self.unpersisted_bytes_max >= self.memtable_bytes.saturating_mul(4),
-                "unpersisted_bytes_max is under four times memtable_bytes",
+                self.unpersisted_bytes_max >= self.memtable_bytes.saturating_mul(2),
+                "unpersisted_bytes_max is under twice memtable_bytes",
             ),
             (
                 self.full_disk_bytes_max >= self.unpersisted_bytes_max,

@@ -10,6 +10,7 @@ use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
 use super::bugs::{Bug, bug};
 use super::codec::{put_bytes, put_checksum, put_number};
+use super::compression::Compressor;
 use super::files::{Files, TABLE_SUFFIX, failed, sync_dir};
 use super::filter::Filter;
 use super::keys::{common, successor};
@@ -50,6 +51,17 @@ impl BlockList {
     }
 }
 
+/// The rows of a table of history that have the same floor. They become one extent.
+struct Part {
+    floor: Option<usize>,
+    from: Bytes,
+    /// Set when the next part starts.
+    to: Option<Bytes>,
+    /// Its bytes are those of keys and values.
+    size: Size,
+    numbers: (u64, u64),
+}
+
 /// One table that is being written.
 struct TableWriter {
     id: u64,
@@ -68,6 +80,9 @@ struct TableWriter {
     first: Bytes,
     size: Size,
     least_until: u64,
+    compressor: Option<Compressor>,
+    /// Empty outside of history.
+    parts: Vec<Part>,
 }
 
 impl TableWriter {
@@ -89,6 +104,8 @@ impl TableWriter {
             first: Bytes::copy_from_slice(first),
             size: Size::default(),
             least_until: u64::MAX,
+            compressor: files.compresses.load(Relaxed).then(Compressor::default),
+            parts: Vec::new(),
         })
     }
 
@@ -195,6 +212,9 @@ impl TableWriter {
         }
         let start = self.buffer.len();
         self.page.finish(&mut self.buffer);
+        if let Some(compressor) = &mut self.compressor {
+            compressor.compress(&mut self.buffer, start);
+        }
         self.pages.blocks.push(self.block_from(start));
     }
 
@@ -216,7 +236,7 @@ impl TableWriter {
     }
 
     /// Completes and syncs the file.
-    fn finish(mut self, files: &Arc<Files>) -> Result<Arc<Extent>, EngineError> {
+    fn finish(mut self, files: &Arc<Files>) -> Result<Vec<Arc<Extent>>, EngineError> {
         let to = successor(self.page.last_key().expect("a table starts with a row"));
         self.finish_page();
         self.finish_section();
@@ -231,7 +251,25 @@ impl TableWriter {
             self.file.sync_data().map_err(failed("sync", &self.path))?;
         }
         self.size.bytes = self.written;
-        Ok(Extent::new(table, self.first, to, self.size))
+        if self.parts.is_empty() {
+            return Ok(vec![Extent::new(table, self.first, to, self.size, None)]);
+        }
+        // The parts divide the bytes of the file among them, without a remainder.
+        let (mut stored, mut raw) = (
+            self.written,
+            Size::sum(self.parts.iter().map(|part| part.size)).bytes,
+        );
+        let extents = self.parts.into_iter().map(|part| {
+            let bytes =
+                (u128::from(stored) * u128::from(part.size.bytes) / u128::from(raw.max(1))) as u64;
+            (stored, raw) = (stored - bytes, raw - part.size.bytes);
+            let (to, size) = (
+                part.to.unwrap_or_else(|| to.clone()),
+                Size { bytes, ..part.size },
+            );
+            Extent::new(Arc::clone(&table), part.from, to, size, Some(part.numbers))
+        });
+        Ok(extents.collect())
     }
 }
 
@@ -288,25 +326,67 @@ impl Output {
         value: Option<&[u8]>,
         next_id: &mut u64,
     ) -> Result<(), EngineError> {
-        let table = match &mut self.table {
-            Some(table) => table,
-            None => {
+        self.table_for(key, next_id)?.push(key, value)
+    }
+
+    /// As [`Output::push`], for all rows of an output that becomes history. `floor` identifies the floor that the row's number refers to.
+    #[inline]
+    pub(super) fn push_history(
+        &mut self,
+        (key, value): (&[u8], &[u8]),
+        (floor, number): (Option<usize>, u64),
+        next_id: &mut u64,
+    ) -> Result<(), EngineError> {
+        let table = self.table_for(key, next_id)?;
+        if table
+            .parts
+            .last()
+            .is_none_or(|part| part.floor != floor && !bug(Bug::HistorySpansFloors))
+        {
+            if let Some(part) = table.parts.last_mut() {
+                part.to = table.page.last_key().map(successor);
+            }
+            table.compressor = Some(Compressor::default());
+            table.parts.push(Part {
+                floor,
+                from: Bytes::copy_from_slice(key),
+                to: None,
+                size: Size::default(),
+                numbers: (number, number),
+            });
+        }
+        let part = table.parts.last_mut().expect("just added");
+        part.size.rows += 1;
+        part.size.bytes += (key.len() + value.len()) as u64;
+        part.numbers = (part.numbers.0.min(number), part.numbers.1.max(number));
+        table.push(key, Some(value))
+    }
+
+    #[inline]
+    fn table_for(
+        &mut self,
+        key: &[u8],
+        next_id: &mut u64,
+    ) -> Result<&mut TableWriter, EngineError> {
+        match &mut self.table {
+            Some(table) => Ok(table),
+            none => {
                 let id = *next_id;
                 *next_id += 1;
                 // A file that exists already is somebody else's, and must not be removed.
                 let table = TableWriter::create(&self.files, id, key)?;
                 self.created.push(id);
-                self.table.insert(table)
+                Ok(none.insert(table))
             }
-        };
-        table.push(key, value)
+        }
     }
 
     fn finish_table(&mut self) -> Result<(), EngineError> {
         if let Some(table) = self.table.take() {
-            let extent = table.finish(&self.files)?;
-            self.finished_bytes += extent.size.bytes;
-            self.finished.push(extent);
+            for extent in table.finish(&self.files)? {
+                self.finished_bytes += extent.size.bytes;
+                self.finished.push(extent);
+            }
         }
         Ok(())
     }

@@ -11,6 +11,9 @@
 //! | half of a table is unused, has expired, or is tombstones that hide nothing | its extents, each by itself |
 //! | a read has corrected a block of a table | the same |
 //! | a request to reclaim space | all runs, and every extent with garbage |
+//!
+//! During a burst of writes the first two rules wait for twice as much, unless disk space is short. History has a planner of its own, since
+//! its rows go without a merge: in place of those two rules it merges only small runs, and others when there are too many.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,13 +23,20 @@ use bytes::Bytes;
 
 use super::cursor::Cursor;
 use super::files::Files;
-use super::tree::{Extent, Run, Runs, Size, extents};
+use super::history;
+use super::tree::{Extent, Run, Runs, Size, extents, overlaps};
 use crate::EngineError;
 
 /// So many runs of similar size are merged.
 const FAN_IN: usize = 4;
 /// With so many runs, the smallest neighbours are merged although their sizes differ.
 const RUNS_UNEVEN: usize = 12;
+/// The same two during a burst, and the least runs that it merges into one.
+const BURST_FAN_IN: usize = 8;
+const BURST_RUNS_UNEVEN: usize = 20;
+const BURST_RUNS_MIN: usize = 6;
+/// History with more runs is merged, at least a quarter of this number at a time.
+pub(super) const HISTORY_RUNS_MAX: usize = if cfg!(test) { 12 } else { 64 };
 
 /// A merge in progress.
 pub(super) struct Merge {
@@ -201,6 +211,8 @@ pub(super) enum Turn {
 
 #[derive(Default)]
 pub(super) struct Planner {
+    /// Which of the two kinds of runs it merges.
+    is_history: bool,
     /// Merges of whole runs. Each has newer runs than the one before it.
     tiers: Vec<Merge>,
     /// A merge into one extent.
@@ -214,6 +226,13 @@ pub(super) struct Planner {
 }
 
 impl Planner {
+    pub(super) fn new(is_history: bool) -> Self {
+        Self {
+            is_history,
+            ..Self::default()
+        }
+    }
+
     pub(super) fn runs_changed(&mut self) {
         self.is_settled = false;
     }
@@ -221,13 +240,23 @@ impl Planner {
     /// Starts a merge that frees all space that can be freed. No step may be running.
     pub(super) fn start_reclaim(&mut self, runs: &Runs) {
         self.abandon_merges();
-        self.reclaim = Merge::of(self.mergeable(runs), true);
+        let (used, mut runs) = (used_bytes(runs), self.mergeable(runs));
+        if self.is_history {
+            let has_garbage = |extent: &Arc<Extent>| {
+                extent.may_have_dead_rows() || used[&extent.table.id] < extent.table.file_bytes()
+            };
+            let clean = runs
+                .iter()
+                .take_while(|run| !run.extents.iter().any(has_garbage));
+            runs = &runs[clean.count()..];
+        }
+        self.reclaim = Merge::of(runs, true);
     }
 
     pub(super) fn abandon_merges(&mut self) {
         *self = Self {
             first_mergeable: self.first_mergeable,
-            ..Self::default()
+            ..Self::new(self.is_history)
         };
     }
 
@@ -243,10 +272,16 @@ impl Planner {
     }
 
     pub(super) fn avoids_any(&self, runs: &Runs) -> bool {
-        self.mergeable(runs).len() < runs.len()
+        self.mergeable(runs).len() < self.own(runs).len()
+    }
+
+    fn own<'a>(&self, runs: &'a Runs) -> &'a Runs {
+        let (main, history) = history::split(runs);
+        if self.is_history { history } else { main }
     }
 
     fn mergeable<'a>(&self, runs: &'a Runs) -> &'a Runs {
+        let runs = self.own(runs);
         &runs[..runs.partition_point(|run| run.id >= self.first_mergeable)]
     }
 
@@ -282,15 +317,13 @@ impl Planner {
         is_flushing: bool,
     ) -> Result<Option<(Turn, Step)>, EngineError> {
         let (all, runs) = (runs, self.mergeable(runs));
-        self.is_settled &= !files.has_paid.swap(false, Ordering::AcqRel);
         while !self.is_settled {
             self.start_merges(runs, files);
             // A flush pays with tombstones that no merge can see before its commit.
             if self.extent.is_none() && self.reclaim.is_none() && !is_flushing {
                 // A merge of whole runs leaves partly used tables behind it until it is complete.
                 let is_quiet = self.tiers.is_empty();
-                self.extent =
-                    paid(runs).or_else(|| is_quiet.then(|| wasteful(all, runs.len(), files))?);
+                self.extent = paid(runs).or_else(|| is_quiet.then(|| self.wasteful(all, files))?);
             }
             let smallest = Turn::Tier(self.tiers.len().saturating_sub(1));
             let turns = [
@@ -327,22 +360,73 @@ impl Planner {
             return;
         };
         let newer = Size::sum(newer.iter().map(|run| run.size));
-        let is_due = runs.len() > 1
-            && (newer.bytes >= oldest.size.bytes / 2 || newer.tombstones > oldest.size.rows / 4);
+        let is_lazy = files.is_lazy.load(Ordering::Relaxed);
+        let (runs_min, share) = if is_lazy { (BURST_RUNS_MIN, 1) } else { (2, 2) };
+        let is_due = !self.is_history
+            && runs.len() >= runs_min
+            && (newer.bytes >= oldest.size.bytes / share
+                || newer.tombstones > oldest.size.rows / (2 * share));
         let largest = self.reclaim.as_ref().or(self.tiers.first());
         if is_due && largest.is_none_or(|merge| merge.oldest > oldest.id) {
             self.tiers = Vec::from_iter(Merge::of(runs, false));
         }
         let busy = self.tiers.last().or(self.reclaim.as_ref());
         let free = runs.partition_point(|run| busy.is_none_or(|merge| run.id > merge.newest));
-        let tier = similar(&runs[..free], files.small_bytes());
+        let (free, floor) = (&runs[..free], files.small_bytes());
+        let tier = if self.is_history {
+            history_tier(free, floor)
+        } else if !is_lazy {
+            similar(free, floor, FAN_IN, RUNS_UNEVEN)
+        } else if busy.is_none()
+            && newer.bytes >= oldest.size.bytes / 4 * 3
+            && free.len() < RUNS_UNEVEN
+        {
+            // All runs will be merged soon.
+            None
+        } else {
+            similar(free, floor, BURST_FAN_IN, BURST_RUNS_UNEVEN)
+        };
         self.tiers
             .extend(tier.and_then(|runs| Merge::of(runs, false)));
     }
+
+    /// A rewrite of an extent whose table is mostly garbage or was corrected.
+    fn wasteful(&self, all: &Runs, files: &Files) -> Option<Merge> {
+        let runs = if self.is_history { self.own(all) } else { all };
+        let (used, bytes) = (
+            used_bytes(runs),
+            Size::sum(runs.iter().map(|run| run.size)).bytes,
+        );
+        (0..self.mergeable(all).len()).find_map(|at| {
+            // During a burst the rest of a short run of history expires soon.
+            let waits = self.is_history
+                && files.is_lazy.load(Ordering::Relaxed)
+                && runs[at].size.bytes <= files.options.memtable_bytes.max(bytes / 3);
+            let extent = runs[at].extents.iter().find(|extent| {
+                let (all, used) = (extent.table.file_bytes(), used[&extent.table.id]);
+                let is_unused = all.saturating_sub(used) > used.max(files.small_bytes() / 2);
+                let hides_nothing = || !overlaps(&runs[at + 1..], extent);
+                is_unused
+                    || (!waits && extent.is_half_expired() && (!self.is_history || hides_nothing()))
+                    || extent.table.is_corrected.load(Ordering::Relaxed)
+                    || (extent.size.tombstones > extent.size.rows / 2 && hides_nothing())
+            })?;
+            Merge::into_extent(&runs[at..=at], extent)
+        })
+    }
 }
 
-/// The newest neighbouring runs that should become one. Runs below `floor` bytes count as equal.
-fn similar(runs: &Runs, floor: u64) -> Option<&Runs> {
+/// The neighbouring runs of history that should become one. Those below `floor` bytes are small.
+fn history_tier(runs: &Runs, floor: u64) -> Option<&Runs> {
+    if runs.len() > HISTORY_RUNS_MAX {
+        return similar(runs, floor, HISTORY_RUNS_MAX / 4, HISTORY_RUNS_MAX / 2 * 3);
+    }
+    let small = runs.iter().take_while(|run| run.size.bytes < floor).count();
+    (small >= FAN_IN).then_some(&runs[..small])
+}
+
+/// The newest `fan_in` or more neighbours of similar size; among `uneven` runs, otherwise the smallest. Runs below `floor` bytes count as equal.
+fn similar(runs: &Runs, floor: u64, fan_in: usize, uneven: usize) -> Option<&Runs> {
     let bytes = |run: &Arc<Run>| run.size.bytes.max(floor);
     for start in 0..runs.len() {
         let mut largest = bytes(&runs[start]);
@@ -352,12 +436,12 @@ fn similar(runs: &Runs, floor: u64) -> Option<&Runs> {
             fits
         };
         let count = runs[start..].iter().take_while(fits).count();
-        if count >= FAN_IN {
+        if count >= fan_in {
             return Some(&runs[start..start + count]);
         }
     }
     let cost = |runs: &&Runs| Size::sum(runs.iter().map(|run| run.size)).bytes;
-    (runs.len() >= RUNS_UNEVEN).then(|| runs.windows(FAN_IN).min_by_key(cost))?
+    (runs.len() >= uneven).then(|| runs.windows(fan_in).min_by_key(cost))?
 }
 
 /// A merge into an extent that reads or deletions have paid for, the oldest run first.
@@ -368,26 +452,12 @@ fn paid(runs: &Runs) -> Option<Merge> {
     })
 }
 
-/// A rewrite of an extent whose table is mostly garbage or was corrected, in one of the newest `count` runs.
-fn wasteful(runs: &Runs, count: usize, files: &Files) -> Option<Merge> {
+/// The bytes that the runs use of each table.
+fn used_bytes(runs: &Runs) -> BTreeMap<u64, u64> {
     let mut used = BTreeMap::<u64, u64>::new();
     for extent in extents(runs) {
         let used = used.entry(extent.table.id).or_default();
         *used = used.saturating_add(extent.size.bytes);
     }
-    (0..count).find_map(|at| {
-        let extent = runs[at].extents.iter().find(|extent| {
-            let (all, used) = (extent.table.file_bytes(), used[&extent.table.id]);
-            let is_unused = all.saturating_sub(used) > used.max(files.small_bytes() / 2);
-            let hides_nothing = || {
-                let mut older = runs[at + 1..].iter();
-                older.all(|run| run.overlapping(&extent.from, &extent.to).is_empty())
-            };
-            is_unused
-                || extent.is_half_expired()
-                || extent.table.is_corrected.load(Ordering::Relaxed)
-                || (extent.size.tombstones > extent.size.rows / 2 && hides_nothing())
-        })?;
-        Merge::into_extent(&runs[at..=at], extent)
-    })
+    used
 }

@@ -6,6 +6,8 @@
 //! come. The empty file says so to the next start. A small store has one only on a tight disk; see `space`. A file system that cannot
 //! allocate without writing has none.
 //!
+//! During a burst of writes the file grows to hold two full memtables and a merge step. On a tight disk the memtables are small instead.
+//!
 //! A start also takes a disk for full that has no room for a flush. The flush that found none before may not come for long.
 
 use std::io;
@@ -51,7 +53,7 @@ impl Reserve {
         Self {
             bytes: bytes.unwrap_or(0),
             is_released: bytes == Some(0),
-            is_full: files.lacks(files.options.memtable_bytes),
+            is_full: files.lacks(files.options.small_memtable_bytes()),
             files: Arc::clone(files),
             is_impossible: false,
             path,
@@ -77,7 +79,7 @@ impl Reserve {
         if wanted == 0 && self.is_kept() {
             self.release();
         }
-        self.is_full = self.is_full && self.files.lacks(self.files.options.memtable_bytes);
+        self.is_full = self.is_full && self.files.lacks(self.files.options.small_memtable_bytes());
         let missing = wanted.saturating_sub(self.bytes);
         if missing < STEP_BYTES || self.is_impossible {
             if self.is_released {
@@ -98,6 +100,34 @@ impl Reserve {
         self.is_impossible = Trouble::of(&error) == Trouble::Final;
         if self.is_impossible || !self.is_released {
             self.end_release();
+        }
+    }
+
+    /// Grows a reserve for a burst of writes, or shrinks it to the share of the tables.
+    pub(super) fn fit(&mut self, tables_bytes: u64, is_burst: bool) {
+        let options = &self.files.options;
+        let for_burst =
+            (options.memtable_bytes.saturating_add(options.table_bytes)).saturating_mul(2);
+        let wanted = share(tables_bytes)
+            .max(BYTES_MIN)
+            .max(if is_burst { for_burst } else { 0 });
+        let grows = is_burst && self.is_kept() && wanted >= self.bytes + STEP_BYTES;
+        // During a burst the tables shrink with each merge, and grow again.
+        let shrinks = !is_burst && wanted + STEP_BYTES <= self.bytes;
+        if !shrinks && (!grows || self.files.lacks(wanted.saturating_mul(2))) {
+            return;
+        }
+        let resized = self.open().and_then(|file| match shrinks {
+            true => file.set_len(wanted),
+            false => file
+                .allocate(wanted)
+                .or_else(|error| file.set_len(self.bytes).and(Err(error))),
+        });
+        match resized {
+            Ok(()) => self.bytes = wanted,
+            Err(error) => {
+                tracing::warn!(%error, "cannot resize the reserve; retrying after the next flush")
+            }
         }
     }
 
@@ -161,6 +191,7 @@ mod tests {
     fn open(dir: &Path, memtable_bytes: u64) -> Reserve {
         let options = LsmOptions {
             memtable_bytes,
+            table_bytes: memtable_bytes,
             ..LsmOptions::default()
         };
         Reserve::of(
@@ -194,6 +225,23 @@ mod tests {
             assert!(!reserve.is_awaited() && !of(1).is_awaited());
             assert!(!dir.path().join(RESERVE).exists(), "the data is gone");
         }
+    }
+
+    #[test]
+    fn reserve_holds_two_memtables_and_a_merge_step_during_a_burst() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut reserve = open(dir.path(), 10 << 20);
+        reserve.keep(TABLES_MIN, 0);
+        for (is_burst, bytes) in [(true, 40 << 20), (false, BYTES_MIN)] {
+            reserve.fit(TABLES_MIN, is_burst);
+            assert_eq!(
+                (reserve.bytes(), open(dir.path(), 1).bytes()),
+                (bytes, bytes)
+            );
+        }
+        reserve.release();
+        reserve.fit(TABLES_MIN, true);
+        assert!(!reserve.is_kept());
     }
 
     #[test]

@@ -10,8 +10,8 @@ use super::table::{Section, Table};
 use super::tree::{Extent, Run};
 use crate::EngineError;
 
-/// The most that one call reads ahead.
-const READ_AHEAD_BYTES_MAX: u64 = 256 << 10;
+/// The most that one call reads ahead. A scan of history has a window for each of many runs.
+const READ_AHEAD_BYTES_MAX: u64 = 96 << 10;
 /// A buffer for keys starts with this size, so that it seldom grows.
 const TYPICAL_KEY_BYTES: usize = 64;
 
@@ -153,9 +153,12 @@ impl Window {
             self.ahead = READ_AHEAD_BYTES_MAX.min(2 * self.ahead + (13 << 10));
         }
         let start = (block.offset - self.range.start) as usize;
-        let place = start..start + block.len as usize;
-        table.verify_page(block, &mut self.buffer.bytes_mut()[place.clone()])?;
-        Ok(place)
+        table.open_page(
+            block,
+            &mut self.buffer,
+            start,
+            (self.range.end - self.range.start) as usize,
+        )
     }
 }
 
@@ -346,7 +349,7 @@ impl RunCursor {
             let section = self.section.as_ref().expect("set above");
             self.cached = match scope.is_background() {
                 true => None,
-                false => section.slots.load()[at].read().cloned(),
+                false => section.slots.load().read(at).cloned(),
             };
             if let Some(page) = &self.cached {
                 // A scan that has left its first page is likely to read all of this one.

@@ -12,7 +12,7 @@ use raft_log::vfs::SharedVfs;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::directory::{FORMAT, write_version};
-use super::files::{Files, failed, sync_dir};
+use super::files::{Buffer, Files, failed, sync_dir};
 use super::keys::Fences;
 use super::manifest::{self, Contents, Manifest};
 use super::options::LsmOptions;
@@ -146,11 +146,9 @@ impl Reader {
                 self.divide(part, &section.fences, section.pages.len(), &page);
             }
             Kind::Page(section, at) => {
-                let block = section.pages[*at];
-                let mut bytes = vec![0; block.len as usize];
-                table.read(&mut bytes, block.offset)?;
-                table.verify_page(block, &mut bytes)?;
-                let page = Page::new(&bytes);
+                let mut buffer = Buffer::default();
+                let bytes = table.read_page(section.pages[*at], &mut buffer)?;
+                let page = Page::new(bytes);
                 for row in (page.rows_below(&part.from)..page.rows_below(&part.to)).rev() {
                     let (suffix, value) = page.row(row);
                     let value = value.map(|value| bytes[value].to_vec());

@@ -4,7 +4,7 @@ use super::files::Buffer;
 use super::page::Page;
 use super::tree::Extent;
 use crate::EngineError;
-use crate::expiry::{self, Floors};
+use crate::expiry::Floors;
 
 const PAGES: usize = 16;
 
@@ -16,7 +16,7 @@ pub(super) struct Sample {
 }
 
 impl Sample {
-    pub(super) fn of(extent: &Extent) -> Result<Self, EngineError> {
+    pub(super) fn of(extent: &Extent, floors: &Floors) -> Result<Self, EngineError> {
         let table = &extent.table;
         let (first, last) = (table.page_of(&extent.from)?, table.page_of(&extent.to)?);
         let fences = &table.directory()?.fences;
@@ -28,17 +28,20 @@ impl Sample {
         }
         let (mut rows, mut expiring, mut buffer) = (0, Vec::new(), Buffer::default());
         for block in pages.iter().step_by(pages.len().div_ceil(PAGES).max(1)) {
-            let bytes = buffer.first(block.len as usize);
-            table.read(bytes, block.offset)?;
-            table.verify_page(*block, bytes)?;
+            let bytes = table.read_page(*block, &mut buffer)?;
             let page = Page::new(bytes);
             let inside = page.rows_below(&extent.from)..page.rows_below(&extent.to);
             if inside.is_empty() {
                 continue;
             }
             let (suffix, value) = page.row(inside.start.midpoint(inside.end));
-            let until = value.and_then(|value| expiry::until(&bytes[value]));
-            expiring.extend(until.map(|until| ([page.prefix(), suffix].concat(), until)));
+            let key = [page.prefix(), suffix].concat();
+            // The floor of a snapshot that is being installed is not known yet.
+            let until = value.and_then(|value| match floors.find(&key) {
+                Some(floor) => floor.number(&key, &bytes[value]),
+                None => crate::expiry::until(&bytes[value]),
+            });
+            expiring.extend(until.map(|until| (key, until)));
             rows += 1;
         }
         Ok(Self { rows, expiring })

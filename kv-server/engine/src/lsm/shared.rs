@@ -16,14 +16,14 @@ use super::files::{Files, lock};
 use super::manifest::{Contents, Marks};
 use super::memtable::{Active, Memtable};
 use super::space::{Space, Usage};
-use super::tree::{Run, extents, file_bytes};
+use super::tree::{Run, Size, extents, file_bytes};
 use super::view::{Base, View};
 use crate::{Encoded, EngineError, Mark};
 
 /// Sealed memtables that may wait for their flush. While there are so many, the active one grows beyond its size.
 pub(super) const SEALED_MAX: usize = 2;
-/// After so many changes the worker writes a checkpoint, so that a restart replays little.
-pub(super) const CHECKPOINT_CHANGES: usize = if cfg!(test) { 40 } else { 8_000 };
+/// An upper estimate of the memory for indexes and filters is this part of their tables.
+const INDEX_SHARE: u64 = 32;
 
 /// A memtable that takes no more writes.
 pub(super) struct Sealed {
@@ -77,15 +77,15 @@ pub(super) struct State {
     pub(super) awaited_flushes: u64,
     /// The bytes of all batches since the open.
     pub(super) written_bytes: u64,
-    /// Changes and marks in the active memtable that no checkpoint has taken.
-    pub(super) unsaved: usize,
-    pub(super) wants_checkpoint: bool,
+    /// The size at which the active memtable is sealed.
+    pub(super) memtable_limit: u64,
+    /// The active memtable is to be sealed once no other waits for its flush.
+    pub(super) wants_flush: bool,
     /// The active memtable is to be sealed after the next flush.
     pub(super) wants_seal: bool,
     pub(super) durable: BTreeMap<GroupId, Index>,
-    /// The size of the files that readers use, and of the checkpoints.
+    /// The size of the files that readers use.
     pub(super) table_bytes: u64,
-    pub(super) checkpoint_bytes: u64,
     pub(super) reclaims: Reclaims,
     pub(super) space: Space,
     /// The last attempt to flush or to commit has failed, and will be repeated.
@@ -144,10 +144,7 @@ pub(super) struct Shared {
 impl Shared {
     pub(super) fn new(files: &Arc<Files>, contents: &Contents) -> Self {
         let active = Active::new(files);
-        let base = Arc::new(Base {
-            sealed: Vec::new(),
-            runs: contents.runs.clone(),
-        });
+        let base = Arc::new(Base::new(Vec::new(), contents.runs.clone()));
         let view = View {
             number: 0,
             active: active.memtable.clone(),
@@ -164,12 +161,11 @@ impl Shared {
             flushed_count: 0,
             awaited_flushes: 0,
             written_bytes: 0,
-            unsaved: 0,
-            wants_checkpoint: false,
+            memtable_limit: files.options.memtable_bytes,
+            wants_flush: false,
             wants_seal: false,
             durable: durable.collect(),
             table_bytes: file_bytes(&contents.runs),
-            checkpoint_bytes: 0,
             reclaims: Reclaims::default(),
             space: Space::default(),
             is_stalled: false,
@@ -203,7 +199,6 @@ impl Shared {
         let usage = Usage {
             tables: state.table_bytes,
             memtables: state.memtable_bytes(),
-            checkpoints: state.checkpoint_bytes,
             written: state.written_bytes,
         };
         let (space, files) = (&mut state.space, &self.files);
@@ -214,6 +209,21 @@ impl Shared {
             space.wants_resize = true;
             files.signal.notify();
         }
+        state.memtable_limit = self.memtable_limit(state);
+    }
+
+    /// Writers look up their keys, and an index that a memtable has evicted costs them more than an earlier flush.
+    fn memtable_limit(&self, state: &State) -> u64 {
+        let options = &self.files.options;
+        if state.space.is_tight() {
+            return options.small_memtable_bytes();
+        }
+        let tables = Size::sum(state.base.main().iter().map(|run| run.size)).bytes;
+        let room = self.files.cache.room_beside_sections(tables / INDEX_SHARE);
+        // The next memtable is at most half full when a flush ends.
+        (room / 3 * 2)
+            .min(state.space.below_quota() / 8)
+            .clamp(options.small_memtable_bytes(), options.memtable_bytes)
     }
 
     /// Shows readers what the state holds, together with a new mark.
@@ -242,14 +252,13 @@ impl Shared {
             .rev()
             .map(|sealed| sealed.memtable.clone());
         let sealed = sealed.collect();
-        state.base = Arc::new(Base { sealed, runs });
+        state.base = Arc::new(Base::new(sealed, runs));
         self.publish(state, None);
     }
 
     /// Adds a batch to the active memtable, and publishes it.
     pub(super) fn add(&self, state: &mut State, batch: Encoded, mark: Option<Mark>) {
-        let (was_dirty, unsaved) = (state.is_dirty(), state.unsaved);
-        state.unsaved += batch.rows.max(usize::from(mark.is_some()));
+        let was_dirty = state.is_dirty();
         state.written_bytes += batch.bytes.len() as u64;
         state.active.add(batch, state.view_number + 1);
         state
@@ -259,12 +268,10 @@ impl Shared {
         if state.written_bytes >= state.space.measure_at {
             self.measure_space(state);
         }
-        let is_full = state.active.memtable.bytes >= self.files.options.memtable_bytes;
+        let is_full = state.active.memtable.bytes >= state.memtable_limit;
         if is_full && state.sealed.len() < SEALED_MAX {
             self.seal(state, None);
-        } else if !was_dirty
-            || (unsaved < CHECKPOINT_CHANGES && state.unsaved >= CHECKPOINT_CHANGES)
-        {
+        } else if !was_dirty {
             self.files.signal.notify();
         }
     }
@@ -274,10 +281,10 @@ impl Shared {
         for extent in extents(&staged) {
             (extent.table.written).store(state.view_number + 1, Ordering::Relaxed);
         }
-        state.base = Arc::new(Base {
-            sealed: state.base.sealed.clone(),
-            runs: [&staged[..], &state.base.runs].concat(),
-        });
+        state.base = Arc::new(Base::new(
+            state.base.sealed.clone(),
+            [&staged[..], &state.base.runs].concat(),
+        ));
         state.marks.insert(mark.group, mark.clone());
         self.publish(state, Some(mark));
         self.seal_with(state, None, staged);
@@ -300,7 +307,7 @@ impl Shared {
         };
         state.sealed.push_back(Arc::new(sealed));
         state.sealed_count += 1;
-        (state.unsaved, state.wants_checkpoint, state.wants_seal) = (0, false, false);
+        (state.wants_flush, state.wants_seal) = (false, false);
         self.rebase(state, state.base.runs.clone());
         self.files.signal.notify();
     }

@@ -18,7 +18,6 @@ const MEASUREMENTS: u64 = 64;
 pub(super) struct Usage {
     pub(super) tables: u64,
     pub(super) memtables: u64,
-    pub(super) checkpoints: u64,
     /// All batches since the open.
     pub(super) written: u64,
 }
@@ -41,6 +40,8 @@ pub(super) struct Space {
     pub(super) measure_at: u64,
     /// The engine keeps no headroom, as if the file system reported no sizes.
     pub(super) is_unmeasured: bool,
+    /// See [`Engine::set_quota`](crate::Engine::set_quota).
+    pub(super) quota: Option<u64>,
     pub(super) floor: u64,
     headroom: u64,
     /// Negative if the memtables do not fit. None if the file system reports no sizes.
@@ -55,14 +56,13 @@ impl Space {
     pub(super) fn update(&mut self, free: Option<u64>, usage: Usage, options: &LsmOptions) {
         let table = options.table_bytes.min(TIGHT_BYTES);
         self.usage = usage;
-        self.measure_at = usage.written + options.memtable_bytes / MEASUREMENTS;
+        self.measure_at = usage.written + options.small_memtable_bytes() / MEASUREMENTS;
         self.floor = table / 4;
         let for_merges = ((usage.tables + usage.memtables) / 2).min(table + self.floor * 2);
         self.headroom = for_merges.saturating_sub(self.reserved).max(self.floor);
-        let unflushed = usage.memtables.saturating_sub(usage.checkpoints);
         self.spare = free.filter(|_| !self.is_unmeasured).map(|free| {
             let free = i64::try_from(free.saturating_add(self.unfinished)).unwrap_or(i64::MAX);
-            free.saturating_sub_unsigned(unflushed)
+            free.saturating_sub_unsigned(usage.memtables)
         });
         // The margin keeps the state from changing with every write.
         let margin = if self.is_low { self.floor / 2 } else { 0 };
@@ -83,6 +83,19 @@ impl Space {
 
     pub(super) fn is_tight(&self) -> bool {
         self.spare_above(TIGHT_BYTES) == Some(0)
+    }
+
+    /// Whether the tables may grow to twice their size without making the disk tight or coming near the quota.
+    pub(super) fn has_room_to_double(&self) -> bool {
+        self.spare_above(TIGHT_BYTES.saturating_add(self.usage.tables)) != Some(0)
+            && self.below_quota() / 3 > self.usage.tables
+    }
+
+    /// The bytes by which the tables may grow within the quota.
+    pub(super) fn below_quota(&self) -> u64 {
+        self.quota
+            .unwrap_or(u64::MAX)
+            .saturating_sub(self.usage.tables)
     }
 
     /// One write may take a part of the headroom, so that a series of writes ends with the disk reported as full.
@@ -135,7 +148,6 @@ mod tests {
         let usage = Usage {
             tables: tables * MIB,
             memtables: memtables * MIB,
-            checkpoints: 0,
             written: written * MIB,
         };
         space.update(Some(free * MIB), usage, &LsmOptions::default());

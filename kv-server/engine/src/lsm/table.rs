@@ -11,6 +11,7 @@
 //! index, an index's in the directory, the directory's in the manifest. A lost or misdirected write therefore fails like a flipped bit.
 
 use std::io;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
@@ -20,8 +21,9 @@ use raft_log::vfs::{OpenMode, VfsFile, is_out_of_files};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::bugs::{Bug, bug};
-use super::cache::{Cache, PageSlot, PageSlots};
+use super::cache::{Cache, PageSlots};
 use super::codec::Reader;
+use super::compression::{decompress, decompressed_len};
 use super::correction::Corrections;
 use super::files::{Buffer, Files, SUSPECT_SUFFIX, TABLE_SUFFIX, damaged};
 use super::filter::Filter;
@@ -73,8 +75,11 @@ fn decode_blocks(
         start = block.end();
         blocks.push(block);
     }
-    let fences: Option<Vec<_>> = (0..count.checked_sub(1)?).map(|_| reader.bytes()).collect();
-    Some((blocks, Fences::new(&fences?)))
+    let mut fences = Vec::with_capacity(count);
+    for _ in 0..count.checked_sub(1)? {
+        fences.push(reader.bytes()?);
+    }
+    Some((blocks, Fences::new(&fences)))
 }
 
 /// The decoded index of a section.
@@ -110,7 +115,7 @@ impl Section {
 
     fn memory_bytes(&self) -> u64 {
         let parts = self.fences.memory_bytes() + self.filter.memory_bytes();
-        let pages = self.pages.len() * (size_of::<Block>() + size_of::<PageSlot>());
+        let pages = self.pages.len() * (size_of::<Block>() + size_of::<AtomicU8>());
         // The allocator rounds each of the parts up to a size class.
         (size_of::<Self>() + pages + parts) as u64 * 9 / 8
     }
@@ -310,14 +315,39 @@ impl Table {
         Ok(())
     }
 
-    pub(super) fn verify_page(&self, block: Block, bytes: &mut [u8]) -> Result<(), EngineError> {
+    /// Verifies the stored page at `start` in the buffer, and returns where the page lies. It decompresses a page to the position `free`.
+    #[inline]
+    pub(super) fn open_page(
+        &self,
+        block: Block,
+        buffer: &mut Buffer,
+        start: usize,
+        free: usize,
+    ) -> Result<Range<usize>, EngineError> {
+        let place = start..start + block.len as usize;
+        let stored = &mut buffer.bytes_mut()[place.clone()];
         if !bug(Bug::PageNotVerified) {
-            self.verify(PAGE, block, bytes)?;
+            self.verify(PAGE, block, stored)?;
         }
-        match Page::is_valid(bytes) {
-            true => Ok(()),
-            false => Err(self.malformed(PAGE, block)),
-        }
+        let page = match decompressed_len(stored) {
+            None => Page::is_valid(stored).then_some(place),
+            Some(len) => {
+                let (read, page) = buffer.first(free + len).split_at_mut(free);
+                (decompress(&read[place], page) && Page::is_valid(page)).then_some(free..free + len)
+            }
+        };
+        page.ok_or_else(|| self.malformed(PAGE, block))
+    }
+
+    /// Reads and verifies one page, without the cache.
+    pub(super) fn read_page<'a>(
+        self: &Arc<Self>,
+        block: Block,
+        buffer: &'a mut Buffer,
+    ) -> Result<&'a [u8], EngineError> {
+        self.read(buffer.first(block.len as usize), block.offset)?;
+        let place = self.open_page(block, buffer, 0, block.len as usize)?;
+        Ok(&buffer.bytes()[place])
     }
 
     fn read_block<T>(
@@ -411,14 +441,12 @@ impl Table {
             let (_, value) = page.row(page.search(key).ok()?);
             Some(value.map(|value| see(&bytes[value])).is_some())
         };
-        if let Some(bytes) = slots[at].read() {
+        if let Some(bytes) = slots.read(at) {
             return Ok(section.count(hits, find(bytes)));
         }
         drop(slots);
         let mut buffer = Buffer::default();
-        let bytes = buffer.first(block.len as usize);
-        self.read(bytes, block.offset)?;
-        self.verify_page(block, bytes)?;
+        let bytes = self.read_page(block, &mut buffer)?;
         self.files.cache.offer_page(section, at, bytes);
         Ok(section.count(hits, find(bytes)))
     }

@@ -37,6 +37,8 @@ pub(super) struct Extent {
     pub(super) from: Bytes,
     pub(super) to: Bytes,
     pub(super) size: Size,
+    /// In history: bounds of the least and the greatest number of its rows.
+    pub(super) numbers: Option<(u64, u64)>,
     /// What reads have lost here to newer runs and dead rows, in bytes that a merge handles in the same time.
     debt: Debt,
     pub(super) sample: OnceLock<Sample>,
@@ -47,12 +49,19 @@ pub(super) struct Extent {
 struct Debt(AtomicU64);
 
 impl Extent {
-    pub(super) fn new(table: Arc<Table>, from: Bytes, to: Bytes, size: Size) -> Arc<Self> {
+    pub(super) fn new(
+        table: Arc<Table>,
+        from: Bytes,
+        to: Bytes,
+        size: Size,
+        numbers: Option<(u64, u64)>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             table,
             from,
             to,
             size,
+            numbers,
             debt: Debt(AtomicU64::new(0)),
             sample: OnceLock::new(),
         })
@@ -82,15 +91,23 @@ impl Extent {
 
     /// Whether rewriting it may free space.
     pub(super) fn has_garbage(&self) -> bool {
+        self.size.bytes < self.table.file_bytes() || self.may_have_dead_rows()
+    }
+
+    /// As [`Extent::has_garbage`], apart from the rest of its table. History without a floor goes only by tombstones in main runs.
+    pub(super) fn may_have_dead_rows(&self) -> bool {
         self.size.tombstones > 0
-            || self.size.bytes < self.table.file_bytes()
             || self.may_have_expired()
             || self.table.is_corrected.load(Relaxed)
+            || (self.numbers.is_some() && self.table.files.floors.load().find(&self.from).is_none())
     }
 
     pub(super) fn may_have_expired(&self) -> bool {
-        let least = self.table.least_until.load(Relaxed);
-        (self.table.files.floors.load()).reach(&self.from, &self.to, least)
+        let floors = self.table.files.floors.load();
+        match self.numbers {
+            Some((least, _)) => floors.has_expired(&self.from, least),
+            None => floors.reach(&self.from, &self.to, self.table.least_until.load(Relaxed)),
+        }
     }
 
     pub(super) fn is_half_expired(&self) -> bool {
@@ -114,12 +131,18 @@ impl Extent {
             tombstones: share(self.size.tombstones),
         };
         let table = Arc::clone(&self.table);
-        Ok(Self::new(table, from.clone(), to.clone(), size))
+        Ok(Self::new(
+            table,
+            from.clone(),
+            to.clone(),
+            size,
+            self.numbers,
+        ))
     }
 }
 
 pub(super) struct Run {
-    /// A newer run has a greater id.
+    /// Among the main runs, and among those of history, a newer run has a greater id.
     pub(super) id: u64,
     /// At least one.
     pub(super) extents: Vec<Arc<Extent>>,
@@ -146,6 +169,10 @@ impl Run {
                 fences,
             })
         })
+    }
+
+    pub(super) fn is_history(&self) -> bool {
+        self.extents[0].numbers.is_some()
     }
 
     /// The position of the first extent that ends after the key.
@@ -208,6 +235,12 @@ pub(super) type Runs = [Arc<Run>];
 
 pub(super) fn extents(runs: &Runs) -> impl Iterator<Item = &Arc<Extent>> {
     runs.iter().flat_map(|run| &run.extents)
+}
+
+/// Whether one of the runs has an extent in the interval of this one.
+pub(super) fn overlaps(runs: &Runs, extent: &Extent) -> bool {
+    runs.iter()
+        .any(|run| !run.overlapping(&extent.from, &extent.to).is_empty())
 }
 
 /// The tables of these runs, by id.

@@ -2,20 +2,25 @@
 
 use std::ops::Bound;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::cursor::Cursor;
+use super::history;
+use super::keys::compare;
 use super::memtable::Memtable;
 use super::notes::NoteGuard;
 use super::pairs::Pairs;
 use super::run_cursor::Scope;
-use super::tree::{Extent, Run};
+use super::tree::{Extent, Run, Runs};
 use crate::{EngineError, PairIter, Snapshot};
 
 /// What a get loses to the filter of a newer run, in bytes that a merge handles in the same time.
 const PROBE_COST: u64 = 128;
+/// The same during a burst. Writers look up their keys, and must not pay for the merges that the burst postpones.
+const BURST_PROBE_COST: u64 = 8;
 /// One key in so many is charged, for all of them.
 const PROBE_SAMPLE: u64 = 16;
 
@@ -28,11 +33,44 @@ pub(super) struct View {
 }
 
 /// The part of a view that only a seal or a commit changes.
-#[derive(Default)]
 pub(super) struct Base {
     /// The newest first.
     pub(super) sealed: Vec<Memtable>,
     pub(super) runs: Vec<Arc<Run>>,
+    /// The number of main runs, and a key at or after the end of all others.
+    main_runs: usize,
+    history_end: Bytes,
+    /// It lacks runs of history, so what its scans find empty may not be.
+    is_partial: bool,
+}
+
+impl Base {
+    pub(super) fn new(sealed: Vec<Memtable>, runs: Vec<Arc<Run>>) -> Self {
+        let (main, history) = history::split(&runs);
+        let ends = history
+            .iter()
+            .filter_map(|run| Some(&run.extents.last()?.to));
+        Self {
+            main_runs: main.len(),
+            history_end: ends.max().cloned().unwrap_or_default(),
+            is_partial: false,
+            sealed,
+            runs,
+        }
+    }
+
+    pub(super) fn main(&self) -> &Runs {
+        &self.runs[..self.main_runs]
+    }
+
+    /// The runs that may have this key or later ones. Live keys sort after history, so their reads do not depend on its size.
+    #[inline]
+    fn runs_from(&self, key: &[u8]) -> &Runs {
+        match self.main_runs < self.runs.len() && compare(key, &self.history_end).is_ge() {
+            true => self.main(),
+            false => &self.runs,
+        }
+    }
 }
 
 impl View {
@@ -54,15 +92,30 @@ impl View {
             return Ok(row.map(see).is_some());
         }
         let (mut last, mut newer, mut row): (Option<&Extent>, u64, _) = (None, 0, None);
-        for extent in self.base.runs.iter().filter_map(|run| run.find(key)) {
-            newer += u64::from(last.replace(extent).is_some());
+        for extent in self
+            .base
+            .runs_from(key)
+            .iter()
+            .filter_map(|run| run.find(key))
+        {
+            newer = match last.replace(extent) {
+                // No merge of history would spare the get a main run.
+                Some(above) if above.numbers.is_some() == extent.numbers.is_some() => newer + 1,
+                _ => 0,
+            };
             row = extent.table.get(key, hash, see)?;
             if row.is_some() {
                 break;
             }
         }
         if let Some(last) = last.filter(|_| newer > 0 && hash.is_multiple_of(PROBE_SAMPLE)) {
-            last.charge(PROBE_COST * PROBE_SAMPLE * newer);
+            let is_lazy = last.table.files.is_lazy.load(Relaxed);
+            let cost = if is_lazy {
+                BURST_PROBE_COST
+            } else {
+                PROBE_COST
+            };
+            last.charge(cost * PROBE_SAMPLE * newer);
         }
         Ok(row == Some(true))
     }
@@ -80,7 +133,14 @@ impl View {
         let note =
             (scope.start()).and_then(|start| self.active.rows.files.notes.find(start, is_backward));
         let note = note.as_ref().map(NoteGuard::get);
-        Cursor::new(self.memtables().rev(), &self.base.runs, scope, note)
+        let mut cursor = Cursor::new(
+            self.memtables().rev(),
+            self.base.runs_from(from),
+            scope,
+            note,
+        );
+        cursor.is_leading = !self.base.is_partial;
+        cursor
     }
 }
 
@@ -89,6 +149,24 @@ pub(super) struct LsmSnapshot(pub(super) Arc<View>);
 impl Snapshot for LsmSnapshot {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         self.0.get(key)
+    }
+
+    fn without_history(&self, from: &[u8], to: &[u8], until: u64) -> Option<Arc<dyn Snapshot>> {
+        let View {
+            number,
+            active,
+            base,
+        } = &*self.0;
+        let needed = (from < to).then(|| history::needed(&base.runs, from, to, until))??;
+        let base = Base {
+            is_partial: true,
+            ..Base::new(base.sealed.clone(), base.runs[..needed].to_vec())
+        };
+        Some(Arc::new(Self(Arc::new(View {
+            number: *number,
+            active: active.clone(),
+            base: Arc::new(base),
+        }))))
     }
 
     fn range(&self, from: Bound<&[u8]>, to: Bound<&[u8]>) -> PairIter<'static> {

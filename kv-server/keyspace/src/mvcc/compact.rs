@@ -6,23 +6,23 @@
 //! last. Each goes once: a record and what it names leave in one engine batch, and of the record that holds a former
 //! floor, what went then is known by that floor. After a restart the walk begins again at the first record that is left.
 //!
-//! Most versions need no removal of their own. They expire with the floor that the same batch raises; see `state/expiry.rs`.
+//! Records and most versions need no removal of their own. They expire with the floor that the same batch raises; see `state/expiry.rs`.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::read::Read;
+use crate::mistakes::{Mistake, is_made};
 use crate::state::codec::{
     Keys, REVISION, RevisionChange, Superseded, VERSION_BYTES, version_key_bytes,
 };
-use crate::state::expiry::{deleted_at, superseded_at};
+use crate::state::expiry::{Expiry, deleted_at, first_record, superseded_at};
 use crate::state::live::is_inline;
 use crate::state::revisions::{Record, is_large, part_of};
 use crate::state::spill::{KEY_COST, Spill};
 use crate::state::types::EventKind;
-use flotilla_engine::{Change, Engine, EngineError};
+use flotilla_engine::{Change, EngineError};
 
 /// In how many steps a walk is to be done, if larger ones allow it: ten seconds of ticks.
 const STEPS_WANTED: i64 = 1_000;
@@ -40,8 +40,6 @@ pub(crate) struct Step {
     pub(crate) bytes: usize,
     /// The floor of expiry after the step.
     pub(crate) expired: u64,
-    /// Those of the revision table.
-    pub(crate) revision_bytes: usize,
     /// True when nothing at or below the floor is left to do.
     pub(crate) finished: bool,
     /// The cost of `changes`.
@@ -88,15 +86,19 @@ impl Compactor {
     }
 
     /// Goes on until about `least` engine keys are to be removed, or up to four times as many if many changes are left; whole
-    /// revision records only. The changes after the revision `expiring` have written versions that expire.
+    /// revision records only.
     pub(crate) fn step(
         &mut self,
         read: &dyn Read,
         keys: Keys,
         least: usize,
-        expiring: i64,
+        expiry: Option<Expiry>,
         spill: Option<&Spill>,
     ) -> Result<Step, EngineError> {
+        let expiring = expiry.map_or(i64::MAX, |expiry| expiry.since);
+        if let Some(expiry) = expiry.filter(|_| !is_made(Mistake::WalkRepeatsExpired)) {
+            self.next = self.next.max(first_record(expiry.floor));
+        }
         let wanted = usize::try_from((self.floor - self.next) / STEPS_WANTED).unwrap_or(0);
         let budget = wanted.clamp(least, least.saturating_mul(STEP_GROWTH_MAX));
         let mut step = Step::default();
@@ -133,8 +135,10 @@ impl Compactor {
                 (true, Some(_)) => continue,
                 (false, _) => {}
             }
-            step.revision_bytes += at.len() + record_bytes;
-            step.remove(at, record_bytes);
+            match expiry {
+                Some(_) => step.bytes += at.len() + record_bytes,
+                None => step.remove(at, record_bytes),
+            }
             (self.next, step.expired) = (last + 1, deleted_at(last));
         }
         step.expired = superseded_at(self.floor);
@@ -153,7 +157,8 @@ impl Compactor {
         if let Some(old) = change.superseded
             && revision > self.former
         {
-            step.remove_version(keys, &change.key, old, expires && is_inline(old.bytes));
+            let has_header = is_inline(old.bytes) || is_made(Mistake::LongValuesExpire);
+            step.remove_version(keys, &change.key, old, expires && has_header);
         }
         let is_tombstone = change.kind == EventKind::Delete;
         if is_tombstone && revision >= self.former && revision < self.floor {
@@ -161,16 +166,4 @@ impl Compactor {
             step.remove_version(keys, &change.key, Superseded { revision, bytes }, expires);
         }
     }
-}
-
-/// Drops the key range of the revision records before `next`, which frees their space without a merge. The engine may remove any key
-/// in it: the walk has deleted and counted all of them, and later records sort behind it.
-pub(crate) fn drop_tables(engine: Arc<dyn Engine>, keys: Keys, next: i64) -> multiraft::Task {
-    Box::new(move || {
-        let (from, to) = (keys.first(REVISION), keys.revision(next));
-        if let Err(error) = engine.drop_range(&from, &to) {
-            // The next write meets the same error and stops the member.
-            tracing::error!(%error, "cannot drop the tables of compacted history");
-        }
-    })
 }

@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
+use super::long_values::LongValues;
 use super::read::with_value;
 use crate::state::codec::{Latest, PREFIX};
 use crate::state::live;
@@ -19,6 +20,7 @@ const BYTES_MAX: usize = 4096;
 
 pub(super) struct Copies {
     cursor: Box<dyn Cursor>,
+    long_values: LongValues,
     buffer: Bytes,
     /// Where the next key starts in the buffer.
     start: usize,
@@ -31,9 +33,10 @@ pub(super) struct Copies {
 }
 
 impl Copies {
-    pub(super) fn new(cursor: Box<dyn Cursor>) -> Self {
+    pub(super) fn new(cursor: Box<dyn Cursor>, long_values: LongValues) -> Self {
         Self {
             cursor,
+            long_values,
             buffer: Bytes::new(),
             start: 0,
             rows: VecDeque::new(),
@@ -88,7 +91,10 @@ impl Copies {
                 latest,
                 self.buffer.slice(key_end..end),
             ))),
-            None => opened.view().stored_version(key, latest.modified).map(Some),
+            None => self
+                .long_values
+                .read(&opened.snapshot, key, latest)
+                .map(Some),
         }
     }
 }

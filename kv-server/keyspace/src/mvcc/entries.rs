@@ -8,10 +8,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::copies::Copies;
+use super::long_values::LongValues;
 use super::read::{Fail, View, check_revision, live_bounds, with_value};
 use super::walk::{Owned, Walk};
 use crate::Error;
-use crate::state::codec::PREFIX;
+use crate::state::codec::{PREFIX, version_value};
 use crate::state::live::{self, Live};
 use crate::state::opened::Opened;
 use crate::state::store::Store;
@@ -48,13 +49,23 @@ impl Store {
     #[doc(hidden)]
     pub fn value(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
         let found = self.read_newest(|keys| {
-            let mut value = None;
-            let mut copy = |record: &[u8]| {
-                let inline = live::inline_value(record).ok().flatten();
-                value = inline.map(Bytes::copy_from_slice);
+            let (mut value, mut apart) = (None, None);
+            let mut copy = |record: &[u8]| match live::inline_value(record) {
+                Ok(Some(inline)) => value = Some(Bytes::copy_from_slice(inline)),
+                _ => {
+                    apart = live::numbers(record)
+                        .ok()
+                        .map(|(latest, _)| latest.modified)
+                }
             };
-            let is_found = keys.with_live(key, |at| self.engine().get_with(at, &mut copy));
-            is_found.map(|is_found| is_found.then_some(value))
+            let is_found = keys.with_live(key, |at| self.engine().get_with(at, &mut copy))?;
+            if let Some(modified) = apart {
+                // If a compaction has removed the version meanwhile, the read is repeated on a snapshot.
+                let copy =
+                    &mut |record: &[u8]| value = version_value(record).map(Bytes::copy_from_slice);
+                self.engine().get_with(&keys.version(key, modified), copy)?;
+            }
+            Ok::<_, EngineError>(is_found.then_some(value))
         });
         match found.map_err(Fail::Engine)? {
             None => Ok(None),
@@ -178,40 +189,35 @@ impl StoreSnapshot {
             return Ok(());
         }
         let (from, to) = live_bounds(self.opened.keys, from, to);
-        let mut failure = None;
+        let (mut failure, mut long_values) = (None, LongValues::new(self.opened.keys, false));
         let mut cursor = self.opened.snapshot.cursor(&from, &to, false);
         let visited = cursor.visit(&mut |at, record| {
             let key = &at[PREFIX..];
             if let Ok(Some(value)) = live::inline_value(record) {
                 return see(key, value).is_continue();
             }
-            let apart = self
-                .value_apart(key, record)
-                .map_err(|error| failure = Some(error));
-            apart.is_ok_and(|value| see(key, &value).is_continue())
+            let mut continues = false;
+            let shown = live::numbers(record).and_then(|(latest, _)| {
+                let see = &mut |value: &[u8]| continues = see(key, value).is_continue();
+                long_values.lend(&*self.opened.snapshot, key, latest, see)
+            });
+            failure = shown.err();
+            continues
         });
         Ok(visited
             .and(failure.map_or(Ok(()), Err))
             .map_err(Fail::Engine)?)
     }
 
-    fn value_apart(&self, key: &[u8], record: &[u8]) -> Result<Bytes, EngineError> {
-        let (key, modified) = (
-            Bytes::copy_from_slice(key),
-            live::numbers(record)?.0.modified,
-        );
-        Ok(self.opened.view().stored_version(key, modified)?.value)
-    }
-
     #[inline(never)]
     fn end(&self, bounds: (&[u8], Option<&[u8]>), is_backward: bool) -> End {
         if self.old_revision().is_none() {
             let (from, to) = live_bounds(self.opened.keys, bounds.0, bounds.1);
-            return End::Newest(Copies::new(self.opened.snapshot.cursor(
-                &from,
-                &to,
-                is_backward,
-            )));
+            let cursor = self.opened.snapshot.cursor(&from, &to, is_backward);
+            return End::Newest(Copies::new(
+                cursor,
+                LongValues::new(self.opened.keys, is_backward),
+            ));
         }
         let source = Owned {
             snapshot: Arc::clone(&self.opened.snapshot),

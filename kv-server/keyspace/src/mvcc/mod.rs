@@ -16,6 +16,7 @@ pub(crate) mod entries;
 mod footprint;
 pub(crate) mod history;
 pub(crate) mod list;
+mod long_values;
 pub(crate) mod order;
 pub(crate) mod read;
 mod response;

@@ -10,9 +10,10 @@ use super::compare::matches;
 use super::order::Plan;
 use super::walk::Walk;
 use crate::Error;
+use crate::mistakes::{Mistake, is_made};
 use crate::mvcc::cache::cached::{Blocks, is_behind};
 use crate::mvcc::cache::range_cache::{CONTENT_BYTES_MAX, Content};
-use crate::state::codec::{self, Keys, LIVE, Latest, PREFIX, REVISION, Version, damaged};
+use crate::state::codec::{self, Keys, LIVE, Latest, PREFIX, REVISION, damaged};
 use crate::state::expiry;
 use crate::state::live::{self, Live};
 use crate::state::revisions::Record;
@@ -71,6 +72,11 @@ pub(crate) trait Read {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
     fn scan(&self, from: &[u8], to: &[u8]) -> Pairs<'_>;
 
+    /// The engine's snapshot, if no pending changes lie over it.
+    fn as_snapshot(&self) -> Option<&dyn Snapshot> {
+        None
+    }
+
     /// As [`Read::scan`], without copies where the engine lends its rows.
     fn visit(&self, from: &[u8], to: &[u8], see: &mut Visitor<'_>) -> Result<(), EngineError> {
         for pair in self.scan(from, to) {
@@ -84,6 +90,10 @@ pub(crate) trait Read {
 }
 
 impl Read for Arc<dyn Snapshot> {
+    fn as_snapshot(&self) -> Option<&dyn Snapshot> {
+        Some(self.as_ref())
+    }
+
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         self.as_ref().get(key)
     }
@@ -186,10 +196,8 @@ impl<'a> View<'a> {
         modified: i64,
     ) -> Result<KeyValue, EngineError> {
         let record = self.read.get(&self.keys.version(&key, modified))?;
-        let record = record.and_then(|record| expiry::unexpired(record, 0));
         let record = record.ok_or_else(|| damaged("a put has no version record"))?;
-        key_value(key, modified, Version::decode(record)?)
-            .ok_or_else(|| damaged("a put left a tombstone"))
+        key_value(key, modified, record)?.ok_or_else(|| damaged("a put left a tombstone"))
     }
 
     /// The key in the newest state.
@@ -216,10 +224,17 @@ impl<'a> View<'a> {
         revision: i64,
     ) -> Result<Option<KeyValue>, EngineError> {
         let (from, to) = (self.keys.version(key, revision), self.keys.version_end(key));
-        let Some(found) = self.read.scan(&from, &to).next() else {
+        let first = |read: &dyn Read| read.scan(&from, &to).next().transpose();
+        let found = match history_since(self.read, (&from, &to), revision) {
+            Some(recent) => match first(&recent)? {
+                Some((_, record)) if !expiry::is_conclusive(&record) => first(self.read)?,
+                found => found,
+            },
+            None => first(self.read)?,
+        };
+        let Some((at, record)) = found else {
             return Ok(None);
         };
-        let (at, record) = found?;
         let (_, modified) = codec::split_version(&at)?;
         stored_value(key.clone(), modified, record, revision)
     }
@@ -737,15 +752,25 @@ pub(super) fn with_value(key: Bytes, latest: Latest, value: Bytes) -> KeyValue {
     }
 }
 
-fn key_value(key: Bytes, modified: i64, version: Version) -> Option<KeyValue> {
-    (!version.tombstone).then_some(KeyValue {
+/// A faster view of an interval of versions, which may lack those that were superseded or deleted by a revision.
+pub(super) fn history_since(
+    read: &dyn Read,
+    (from, to): (&[u8], &[u8]),
+    revision: i64,
+) -> Option<Arc<dyn Snapshot>> {
+    read.as_snapshot()?
+        .without_history(from, to, expiry::superseded_at(revision))
+}
+
+fn key_value(key: Bytes, modified: i64, record: Bytes) -> Result<Option<KeyValue>, EngineError> {
+    Ok(expiry::decode(record)?.map(|version| KeyValue {
         key,
         create_revision: version.created,
         mod_revision: modified,
         version: version.version,
         value: version.value,
         lease: version.lease,
-    })
+    }))
 }
 
 /// The result of a read at a revision, given the newest stored version up to that revision.
@@ -755,8 +780,11 @@ pub(crate) fn stored_value(
     record: Bytes,
     revision: i64,
 ) -> Result<Option<KeyValue>, EngineError> {
-    let version = expiry::readable_at(record, revision).map(Version::decode);
-    Ok(version
-        .transpose()?
-        .and_then(|version| key_value(key, modified, version)))
+    // The version that counts at a revision is never superseded by then, unless it is a deletion.
+    if expiry::has_expired(&record, expiry::superseded_at(revision))
+        && !is_made(Mistake::ReadFindsExpired)
+    {
+        return Ok(None);
+    }
+    key_value(key, modified, record)
 }

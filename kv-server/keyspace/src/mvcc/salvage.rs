@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::read::Read;
+use crate::state::canonical;
 use crate::state::codec::{self, Keys, LEASE, LEASE_KEY, LIVE, Meta, PREFIX, REVISION, VERSION};
 use crate::state::live::Live;
 use crate::state::repair::{Loss, Repair};
@@ -40,7 +41,7 @@ pub(crate) fn repair(
         }
     }
     if repair.lacks_rows(keys, &[LIVE, VERSION, REVISION]) {
-        drop_history(repair, &snapshot, keys)?;
+        drop_history(repair, &snapshot, keys, meta.expired())?;
         (meta.compact, meta.compact_finished) = (meta.revision, meta.revision);
         repair.lost.push(Loss::of(format!(
             "the history up to revision {} is compacted",
@@ -51,9 +52,14 @@ pub(crate) fn repair(
 }
 
 /// A history with gaps would return an older version in place of a lost one. Before it goes, it names the lost keys that it knows.
-fn drop_history(repair: &mut Repair<'_>, read: &dyn Read, keys: Keys) -> Result<(), EngineError> {
+fn drop_history(
+    repair: &mut Repair<'_>,
+    read: &dyn Read,
+    keys: Keys,
+    expired: u64,
+) -> Result<(), EngineError> {
     let mut written = BTreeSet::new();
-    for pair in read.scan(&keys.first(REVISION), &keys.end(REVISION)) {
+    for pair in canonical::rows(read, keys, expired, REVISION) {
         let (row, record) = pair?;
         let mut record = crate::state::revisions::Record::of(record)?;
         while let Some((_, change)) = record.next()? {

@@ -49,12 +49,10 @@ use flotilla_proto::etcdserverpb::{
 
 type Tree = BTreeMap<Bytes, Bytes>;
 
-/// A map whose snapshots are copies, with the mark of its one group; the ranges that it was to drop, with how many
-/// keys they had; and the error of its next write.
+/// A map whose snapshots are copies, with the mark of its one group, and the error of its next write.
 #[derive(Default)]
 struct MapEngine(
     Mutex<(Arc<Tree>, Option<Mark>)>,
-    Mutex<Vec<(Bytes, Bytes, usize)>>,
     Mutex<Option<std::io::ErrorKind>>,
 );
 
@@ -106,7 +104,7 @@ impl DoubleEndedIterator for MapWalk {
 
 impl Engine for MapEngine {
     fn write(&self, batch: EngineBatch) -> Result<(), EngineError> {
-        if let Some(kind) = self.2.lock().unwrap().take() {
+        if let Some(kind) = self.1.lock().unwrap().take() {
             let source = Box::new(std::io::Error::from(kind));
             let context = "write a batch".to_owned();
             return Err(EngineError { context, source });
@@ -156,16 +154,7 @@ impl Engine for MapEngine {
         Index::ZERO
     }
 
-    fn drop_range(&self, from: &[u8], to: &[u8]) -> Result<(), EngineError> {
-        let keys = self
-            .0
-            .lock()
-            .unwrap()
-            .0
-            .range::<[u8], _>((Bound::Included(from), Bound::Excluded(to)))
-            .count();
-        let owned = Bytes::copy_from_slice;
-        self.1.lock().unwrap().push((owned(from), owned(to), keys));
+    fn drop_range(&self, _: &[u8], _: &[u8]) -> Result<(), EngineError> {
         Ok(())
     }
 
@@ -765,7 +754,6 @@ fn random_commands_in_any_slices_and_after_any_restart_match_one_by_one() {
             let end = (at + rng.random_range(1..9)).min(ops.len());
             let copy = Arc::new(MapEngine(
                 Mutex::new(sliced.engine.0.lock().unwrap().clone()),
-                Mutex::default(),
                 Mutex::default(),
             ));
             let slice = sliced.apply(&ops[at..end]);

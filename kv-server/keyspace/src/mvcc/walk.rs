@@ -9,8 +9,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::read::{Pairs, Read, View, live_bounds, live_pair, stored_value, with_value};
+use super::long_values::LongValues;
+use super::read::{
+    Pairs, Read, View, history_since, live_bounds, live_pair, stored_value, with_value,
+};
 use crate::state::codec::{self, Keys, VERSION};
+use crate::state::expiry::is_conclusive;
 use crate::state::live::Live;
 use flotilla_engine::{EngineError, Pair, PairIter, Snapshot};
 use flotilla_proto::mvccpb::KeyValue;
@@ -24,6 +28,7 @@ pub(super) trait Source {
     fn read(&self) -> &dyn Read;
     fn is_backward(&self) -> bool;
     fn rows(&self, from: &[u8], to: &[u8]) -> Self::Rows;
+    fn rows_of(pairs: PairIter<'static>) -> Self::Rows;
     fn next(&self, rows: &mut Self::Rows) -> Option<Result<Pair, EngineError>>;
 }
 
@@ -40,6 +45,10 @@ impl<'a> Source for &'a dyn Read {
 
     fn rows(&self, from: &[u8], to: &[u8]) -> Pairs<'a> {
         (*self).scan(from, to)
+    }
+
+    fn rows_of(pairs: PairIter<'static>) -> Pairs<'a> {
+        pairs
     }
 
     #[inline]
@@ -69,6 +78,10 @@ impl Source for Owned {
         (self.snapshot).range(Bound::Included(from), Bound::Excluded(to))
     }
 
+    fn rows_of(pairs: PairIter<'static>) -> Self::Rows {
+        pairs
+    }
+
     #[inline]
     fn next(&self, rows: &mut Self::Rows) -> Option<Result<Pair, EngineError>> {
         match self.is_backward {
@@ -81,6 +94,19 @@ impl Source for Owned {
 fn view(read: &dyn Read, keys: Keys) -> View<'_> {
     let blocks = None;
     View { read, keys, blocks }
+}
+
+/// Rows of the version table, from `recent` if there is such a view.
+fn versions<S: Source>(
+    source: &S,
+    recent: Option<&dyn Snapshot>,
+    from: &[u8],
+    to: &[u8],
+) -> S::Rows {
+    match recent {
+        Some(recent) => S::rows_of(recent.range(Bound::Included(from), Bound::Excluded(to))),
+        None => source.rows(from, to),
+    }
 }
 
 /// A row of the version table.
@@ -109,6 +135,7 @@ pub(super) struct Walk<S: Source> {
     source: S,
     keys: Keys,
     live: S::Rows,
+    long_values: LongValues,
     past: Option<Box<Past<S>>>,
 }
 
@@ -117,6 +144,8 @@ struct Past<S: Source> {
     revision: i64,
     /// Rows of the version table between the two bounds.
     rows: S::Rows,
+    /// The view without older history, until the walk meets a version whose deletion that view may lack.
+    recent: Option<Arc<dyn Snapshot>>,
     from: Bytes,
     to: Bytes,
     /// The next row of each table, once it was read.
@@ -135,9 +164,11 @@ impl<S: Source> Walk<S> {
         let past = revision.map(|revision| {
             let from = keys.version(from, i64::MAX);
             let to = to.map_or_else(|| keys.end(VERSION), |to| keys.version(to, i64::MAX));
+            let recent = history_since(source.read(), (&from, &to), revision);
             Box::new(Past {
                 revision,
-                rows: source.rows(&from, &to),
+                rows: versions(&source, recent.as_deref(), &from, &to),
+                recent,
                 from,
                 to,
                 live: None,
@@ -147,6 +178,7 @@ impl<S: Source> Walk<S> {
         let (from, to) = live_bounds(keys, from, to);
         Self {
             live: source.rows(&from, &to),
+            long_values: LongValues::new(keys, source.is_backward()),
             source,
             keys,
             past,
@@ -165,8 +197,8 @@ impl<S: Source> Walk<S> {
         if let Some((_, value)) = live.inline {
             return Ok(Some(with_value(key, live.latest, value)));
         }
-        view(self.source.read(), self.keys)
-            .current(key, live)
+        self.long_values
+            .read(self.source.read(), key, live.latest)
             .map(Some)
     }
 
@@ -239,14 +271,22 @@ impl<S: Source> Past<S> {
             }
             steps += 1;
         }
-        if steps == STEPS_MAX {
+        let is_doubtful = self
+            .recent
+            .take_if(|_| {
+                best.as_ref()
+                    .is_some_and(|(_, record)| !is_conclusive(record))
+            })
+            .is_some();
+        if steps == STEPS_MAX || is_doubtful {
             match source.is_backward() {
                 true => self.to = keys.version(&key, i64::MAX),
                 false => self.from = keys.version_end(&key),
             }
-            self.rows = source.rows(&self.from, &self.to);
+            self.rows = versions(source, self.recent.as_deref(), &self.from, &self.to);
+            self.stored = None;
             // Forward, the newest version comes first.
-            if best.is_none() || source.is_backward() {
+            if best.is_none() || is_doubtful || source.is_backward() {
                 return view(source.read(), keys).stored_at(&key, self.revision);
             }
         }

@@ -19,7 +19,7 @@ use crate::mvcc::cache::range_cache::RangeCache;
 use crate::state::batch::Batch;
 use crate::state::buffer::RowBuffer;
 use crate::state::codec::{self, LIVE, Latest, Meta, PREFIX, Superseded, VERSION_BYTES};
-use crate::state::expiry::deleted_at;
+use crate::state::expiry::put_deletion;
 use crate::state::live::{self, INLINE_BYTES_MAX, Live};
 use crate::state::lookups::Stored;
 use crate::state::retention::history_bytes;
@@ -29,7 +29,7 @@ use crate::state::store::Store;
 use crate::state::tables::Tables;
 use crate::state::tally::{Counted, Seen};
 use crate::state::types::{CommandResult, Event, EventKind, RevisionEvents};
-use flotilla_engine::{EngineError, expiry};
+use flotilla_engine::EngineError;
 use flotilla_proto::command::{Caller, LeaseExpire, LeaseGrant, command::Op};
 use flotilla_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse,
@@ -462,11 +462,9 @@ impl Writer<'_> {
         let (rows, meta) = (&mut self.batch.rows.changes, &mut self.batch.meta);
         rows.put_with(
             |out| keys.put_version(out, &key, modified),
-            |out| {
-                if meta.expiry.is_some() {
-                    out.extend_from_slice(&expiry::header(deleted_at(modified)));
-                }
-                codec::put_tombstone(out, sub);
+            |out| match meta.expiry {
+                Some(_) => put_deletion(out, modified, sub),
+                None => codec::put_tombstone(out, sub),
             },
         );
         rows.delete_with(|out| keys.put_key(out, LIVE, &key));

@@ -12,14 +12,13 @@ use bytes::Bytes;
 
 use super::buffer::{RowBuffer, Slot};
 use super::codec::{Keys, LIVE, Meta, put_version_record, version_key_bytes};
-use super::expiry::superseded_at;
-use super::live::Live;
+use super::expiry::put_superseded;
+use super::live::{self, Live};
 use super::lookups::{Lookups, Stored};
 use super::spill::{Limits, Spill};
 use crate::key_readers::KeyReaders;
 use crate::mistakes::{Mistake, is_made};
 use crate::mvcc::read::{Pairs, Read};
-use flotilla_engine::expiry::header;
 use flotilla_engine::{Change, Engine, EngineError, Pair, Snapshot};
 
 /// Bytes of superseded versions that a batch holds before it writes them ahead.
@@ -132,9 +131,11 @@ impl<'a> Batch<'a> {
             |out| keys.put_version(out, key, latest.modified),
             |out| {
                 if meta.expiry.is_some() {
-                    out.extend_from_slice(&header(superseded_at(meta.revision + 1)));
+                    put_superseded(out, meta.revision + 1);
+                    live::put(out, latest, Some((*sub, value)));
+                } else {
+                    put_version_record(out, latest, *sub, value);
                 }
-                put_version_record(out, latest, *sub, value);
             },
         );
         if latest.modified <= self.base && self.spill.is_none() {

@@ -10,7 +10,7 @@ use std::ops::ControlFlow;
 use bytes::{Bytes, BytesMut};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::codec::{self, Keys, LATEST, LIVE, Latest, PREFIX, VERSION, Version, damaged};
+use super::codec::{self, Keys, LATEST, LIVE, Latest, PREFIX, REVISION, VERSION, Version, damaged};
 use super::expiry;
 use super::live::{self, Live, is_inline};
 use crate::mistakes::{Mistake, is_made};
@@ -29,6 +29,12 @@ type Changes = BTreeMap<Bytes, Change>;
 /// The canonical rows of a table, in order. `expired` is the floor of the state that `read` shows.
 pub(crate) fn rows(read: &dyn Read, keys: Keys, expired: u64, table: u8) -> Pairs<'_> {
     let stored = |table| read.scan(&keys.first(table), &keys.end(table));
+    if table == REVISION {
+        return read.scan(
+            &keys.revision(expiry::first_record(expired)),
+            &keys.end(table),
+        );
+    }
     if table != VERSION && table != LATEST {
         return stored(table);
     }
@@ -57,8 +63,11 @@ pub(crate) fn rows(read: &dyn Read, keys: Keys, expired: u64, table: u8) -> Pair
     } else {
         expired
     };
-    let unexpired = move |(at, record)| Some((at, expiry::unexpired(record, expired)?));
-    let others = stored(VERSION).filter_map(move |pair| pair.map(unexpired).transpose());
+    let mut room = BytesMut::with_capacity(ROOM_BYTES);
+    let others = stored(VERSION).filter_map(move |pair| match pair {
+        Ok((_, record)) if expiry::has_expired(&record, expired) => None,
+        pair => Some(pair.and_then(|(at, record)| Ok((at, expiry::canonical(record, &mut room)?)))),
+    });
     merge(Box::new(newest), Box::new(others))
 }
 

@@ -611,6 +611,14 @@ pub(crate) fn put_tombstone(room: &mut BytesMut, sub: u32) {
     room.put_u32_le(sub);
 }
 
+/// The value in the canonical record of a put.
+#[inline]
+pub(crate) fn version_value(record: &[u8]) -> Option<&[u8]> {
+    record
+        .get(VERSION_BYTES..)
+        .filter(|_| record.starts_with(&[FORMAT, 0]))
+}
+
 /// Tells a tombstone without decoding the rest.
 pub(crate) fn is_tombstone(record: &[u8]) -> Result<bool, EngineError> {
     match record {

@@ -37,7 +37,7 @@ use crate::auth::TokenSink;
 use crate::key_readers::KeyReaders;
 use crate::mistakes::{Mistake, is_made};
 use crate::mvcc::cache::ahead::read_ahead;
-use crate::mvcc::compact::{self, Compactor};
+use crate::mvcc::compact::Compactor;
 use crate::mvcc::read::Fail;
 use crate::mvcc::write::{Writer, Written};
 use crate::state::tables::table::Audience;
@@ -45,8 +45,6 @@ use crate::testing::{Bug, bug};
 use flotilla_engine::{Change, Engine, EngineBatch, EngineError, Trouble};
 use flotilla_proto::command::KeyspaceKind;
 
-/// Bytes of removed revision records for which it pays to look for whole tables of them: the engine has to persist first.
-const DROP_WORTH_BYTES: usize = 32 << 20;
 /// Ticks after which upkeep goes on that met a full disk, or no free descriptor.
 pub(crate) const UPKEEP_PAUSE: u64 = 100;
 /// Bytes of a snapshot that one step of an install writes, about: a few milliseconds.
@@ -76,8 +74,6 @@ pub struct LinearMachine {
     /// The keys that have changed since the last step of a running compaction. The next step is at least as large.
     compaction_debt: usize,
     compactor: Option<Compactor>,
-    /// What the walks removed of the revision table since its tables were dropped the last time.
-    removed_revision_bytes: usize,
     install: Option<Install>,
     install_step_bytes: usize,
     sweep: Option<Sweep>,
@@ -166,7 +162,6 @@ impl LinearMachine {
             trimmer: Trimmer::default(),
             compaction_debt: 0,
             compactor: None,
-            removed_revision_bytes: 0,
             install: None,
             install_step_bytes: INSTALL_STEP_BYTES,
             sweep,
@@ -253,7 +248,7 @@ impl LinearMachine {
 
     /// True at the end of the walk.
     fn remove_history(&mut self, compactor: &mut Compactor) -> Result<bool, EngineError> {
-        let expiring = self.meta.expiry.map_or(i64::MAX, |expiry| expiry.since);
+        let expiring = self.meta.expiry;
         let (step, rows) = if compactor.is_at_large {
             match self.compact_large(compactor, expiring)? {
                 Some(done) => done,
@@ -272,7 +267,6 @@ impl LinearMachine {
         if let Some(expiry) = &mut self.meta.expiry {
             expiry.floor = expiry.floor.max(step.expired);
         }
-        let next = compactor.next;
         if step.finished {
             self.meta.compact_finished = compactor.floor;
         }
@@ -280,13 +274,6 @@ impl LinearMachine {
         rows.write(self.engine.as_ref(), self.meta.mark(self.options.group))?;
         super::admission::reclaim_if_short(self.engine.as_ref(), step.finished);
         self.audience.store.publish(&self.meta);
-        self.removed_revision_bytes += step.revision_bytes;
-        if self.removed_revision_bytes >= DROP_WORTH_BYTES {
-            self.removed_revision_bytes = 0;
-            let task = compact::drop_tables(Arc::clone(&self.engine), self.keys, next);
-            // Without room for it the tables stay until the next time.
-            drop(self.tasks.run(task));
-        }
         Ok(step.finished)
     }
 

@@ -14,7 +14,7 @@ use prost::encoding::encode_varint;
 use super::codec::{self, Latest, VERSION_BYTES, damaged};
 use flotilla_engine::EngineError;
 
-/// A longer value is stored apart. Readers accept both forms at any length.
+/// A longer value is stored apart. This is part of the format: compaction tells by the length whether a version expires.
 pub(crate) const INLINE_BYTES_MAX: usize = if cfg!(test) { 2 } else { 1 << 10 };
 const APART: u8 = 128;
 const HEADER_BYTES_MAX: usize = 1 + 5 * 10;

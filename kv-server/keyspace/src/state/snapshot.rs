@@ -50,7 +50,7 @@ impl Cut for KvCut {
         let expired = self.meta.expired();
         for (table, _) in TABLES {
             match table {
-                REVISION => pairs.add_revisions(&read, self.keys)?,
+                REVISION => pairs.add_revisions(&read, self.keys, expired)?,
                 _ => pairs.add_rows(&mut canonical::rows(&read, self.keys, expired, table))?,
             }
         }
@@ -98,10 +98,15 @@ impl<'a> Pairs<'a> {
 
     /// Writes the revision table, with the parts of each large revision as one record. Parts of more than 4 GiB in all stay as they are; no
     /// release that lacks parts can have such a revision.
-    pub(crate) fn add_revisions(&mut self, read: &dyn Read, keys: Keys) -> io::Result<()> {
+    pub(crate) fn add_revisions(
+        &mut self,
+        read: &dyn Read,
+        keys: Keys,
+        expired: u64,
+    ) -> io::Result<()> {
         let _bulk = BulkRead::start();
         let mut is_joining = false;
-        for pair in read.scan(&keys.first(REVISION), &keys.end(REVISION)) {
+        for pair in canonical::rows(read, keys, expired, REVISION) {
             let (key, record) = pair.map_err(io::Error::other)?;
             let part = part_of(&key);
             if let Some((revision, 0)) = part {

@@ -85,13 +85,15 @@ impl Members {
         self.stores.iter().map(session).collect()
     }
 
-    fn format(&self) -> String {
+    /// The protocol version that the first member has recorded.
+    fn level(&self) -> u32 {
         use std::io::Read;
         #[expect(clippy::disallowed_methods, reason = "the test looks at the real disk")]
-        let file = std::fs::File::open(self.dir.path().join("0/IDENTITY"));
+        let file = std::fs::File::open(self.dir.path().join("0/PEERS"));
         let mut text = String::new();
         (file.and_then(|mut file| file.read_to_string(&mut text))).expect("the file is read");
-        text.lines().next().unwrap_or_default().to_owned()
+        let level = text.lines().find_map(|line| line.strip_prefix("level "));
+        level.map_or(0, |hex| u32::from_str_radix(hex, 16).expect("a number"))
     }
 }
 
@@ -248,11 +250,11 @@ fn database_is_a_marked_keyspace_from_its_creation_to_its_drop() {
         };
         block_on(ranges.create(plain)).unwrap();
         assert_eq!(block_on(store.databases()), Ok(Vec::new()));
-        assert_eq!(members.format(), "flotilla-identity 5");
+        assert!(members.level() < 6);
 
         let sessions = members.database("My App", &[]);
         let session = sessions.last().unwrap();
-        assert_eq!(members.format(), "flotilla-identity 6");
+        assert!(members.level() >= 6);
         assert_eq!(block_on(ranges.databases()).unwrap()[0].keyspace, "sql-2");
         let create = |name| block_on(store.create_database(name)).map_err(kind);
         assert_eq!(create("My App"), Err(Kind::Exists));

@@ -36,7 +36,6 @@ fn assert_covered(total: &Coverage) {
     assert!(has_paused || is_narrowed(), "no group paused");
     for what in [
         "engine flushes",
-        "engine checkpoints",
         "engine merges",
         "engine crashes that lost batches",
         "engine crashes within background work",

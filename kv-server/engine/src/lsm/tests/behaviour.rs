@@ -343,7 +343,7 @@ fn drop_range_removes_exactly_its_keys_and_spares_later_writes() {
 }
 
 #[test]
-fn request_persist_writes_a_hidden_checkpoint_that_the_flush_removes() {
+fn request_persist_flushes_in_the_background() {
     let (fs, engine) = fresh(LsmOptions::default());
     for (index, change) in (1..).zip([put("a", "1"), put("b", "2"), delete("a")]) {
         engine.write(batch(index, [change])).unwrap();
@@ -352,18 +352,11 @@ fn request_persist_writes_a_hidden_checkpoint_that_the_flush_removes() {
         engine.request_persist().unwrap();
         settle(&engine, START);
         assert_eq!(engine.durable_index(GROUP), Index(index));
-        assert_eq!(table_names(&fs).len() as u64, index);
-        assert!(runs(&engine).is_empty());
+        assert_eq!(engine.shared.lock().memtable_bytes(), 0);
         let restarted = open(&fs.fork(index), LsmOptions::default()).unwrap();
         assert_eq!(restarted.durable_index(GROUP), Index(index));
         assert_eq!(all(&restarted), all(&engine));
     }
-    let (checkpoints, expected) = (table_names(&fs), all(&engine));
-    engine.persist().unwrap();
-    settle(&engine, START);
-    assert_eq!(table_names(&fs).len(), 1);
-    assert!(checkpoints.is_disjoint(&table_names(&fs)));
-    assert_eq!(all(&engine), expected);
 }
 
 /// Writes 80 batches that each fill a memtable and become one table. Returns the greatest number of runs as well.
@@ -403,6 +396,85 @@ fn random_fill_has_bounded_write_amplification_and_few_runs() {
         "{written} bytes were written for {kept}"
     );
     assert!(most < 12, "{most} runs");
+}
+
+#[test]
+fn burst_postpones_merges_until_writes_pause_unless_space_is_short() {
+    for (capacity, quota, expected) in [
+        (None, 1 << 30, 5),
+        (Some(100 << 20), 1 << 30, 1),
+        (None, 200_000, 1),
+    ] {
+        let (fs, engine) = fresh(LsmOptions {
+            memtable_bytes: 1 << 20,
+            ..small_tables()
+        });
+        fs.set_capacity(capacity);
+        engine.set_quota(quota);
+        for round in 0..5 {
+            // A writer's lookups would have paid for a merge by now.
+            for n in (0..400).step_by(4) {
+                engine.get(&[&key(n)[..], &[round as u8]].concat()).unwrap();
+            }
+            flush(&engine, puts(0..400, round));
+        }
+        assert_eq!(runs(&engine).len(), expected);
+        settle(&engine, Duration::from_secs(2));
+        assert_eq!(runs(&engine).len(), 1);
+    }
+}
+
+#[test]
+fn memtables_fit_the_smallest_reserve_on_a_tight_disk() {
+    for (capacity, limit) in [(None, 24 << 20), (Some(500 << 20), 8 << 20)] {
+        let fs = SimFs::new(1);
+        fs.set_capacity(capacity);
+        let engine = open(
+            &fs,
+            LsmOptions {
+                memtable_bytes: 24 << 20,
+                ..LsmOptions::default()
+            },
+        )
+        .unwrap();
+        assert_eq!(engine.shared.lock().memtable_limit, limit);
+    }
+}
+
+#[test]
+fn compression_shrinks_text_and_leaves_random_values_and_both_read_without_the_option() {
+    for is_random in [false, true] {
+        let [plain, compressed] = [false, true].map(|compresses| {
+            let ((fs, engine), mut rng) = (fresh(LsmOptions::default()), Rng::new(1));
+            if compresses {
+                engine.compress_tables();
+            }
+            write(
+                &engine,
+                (0..200).map(|n| {
+                    let mut value = vec![b'x'; if n % 50 == 0 { 9_000 } else { 200 }];
+                    let random = if is_random { value.len() } else { 20 };
+                    rng.fill(&mut value[..random]);
+                    (key(n), Change::Put(value.into()))
+                }),
+            );
+            let expected = all(&engine);
+            engine.close().unwrap();
+            let report = inspect::verify(&fs.shared(), Path::new(DIR))
+                .unwrap()
+                .unwrap();
+            assert!(report.findings.is_empty());
+            let engine = open(&fs, LsmOptions::default()).unwrap();
+            assert_eq!(engine.get(&key(50)).unwrap().unwrap(), expected[&key(50)]);
+            assert_eq!(all(&engine), expected);
+            report.table_bytes
+        });
+        assert!(if is_random {
+            compressed == plain
+        } else {
+            compressed < plain / 3
+        });
+    }
 }
 
 /// Repeats a read of some keys over two runs, and checks which tables of the older run are replaced.
@@ -605,7 +677,7 @@ fn killed_process_leaves_the_state_of_one_batch() {
 #[test]
 fn flush_does_not_wait_for_a_merge_of_many_runs() {
     let (fs, mut engine) = fresh(small_tables());
-    // Checkpoints become runs after a crash, and no merge starts before the next write.
+    // After a crash no merge starts before the next write.
     for round in 0..40 {
         write(&engine, puts((round..2_000).step_by(40), round));
         engine.request_persist().unwrap();

@@ -5,7 +5,7 @@ use std::panic::catch_unwind;
 use raft_log::vfs::sim::Fault;
 use rustix::io::Errno;
 
-use super::{crash, damage, expiry, faults, migration, model, queues};
+use super::{crash, damage, expiry, faults, history, migration, model, queues};
 use crate::lsm::bugs::{Bug, SEEDED};
 
 /// If the known seed no longer finds a bug, the test tries so many others, and prints the first that does.
@@ -17,6 +17,7 @@ type Check = fn(u64);
 const MODEL: Check = model::check_seed;
 const QUEUES: Check = queues::check_seed;
 const EXPIRY: Check = expiry::check_seed;
+const HISTORY: Check = history::check_seed;
 const CRASH: Check = crash::check_call;
 const FAILED_SYNC: Check = |nth| _ = faults::fail_once(Fault::Sync, Errno::IO, nth);
 const DROP: Check = |_| faults::drop_range_at_any_step_of_a_merge_removes_its_keys_for_good();
@@ -25,10 +26,17 @@ const MIGRATION: Check =
     |_| migration::claim_that_fails_leaves_the_old_files_and_their_later_changes_are_copied();
 
 /// Each bug, with its check and the first seed that finds it.
-const BUGS: [(Bug, Check, u64); 17] = [
+const BUGS: [(Bug, Check, u64); 24] = [
     (Bug::TombstoneDroppedAbove, MODEL, 0),
-    (Bug::CheckpointLosesTombstones, MODEL, 2),
-    (Bug::CheckpointSkipsSealed, MODEL, 0),
+    (Bug::HistoryBelowOlderRow, HISTORY, 0),
+    (Bug::HistoryNotCommitted, HISTORY, 0),
+    (Bug::HistoryExpiresByLeast, HISTORY, 0),
+    (Bug::NewerHistoryExpiresFirst, HISTORY, 1),
+    (Bug::HistorySpansFloors, HISTORY, 1),
+    (Bug::ReaderSkipsByLeast, HISTORY, 0),
+    (Bug::TombstoneIgnoresHistory, HISTORY, 0),
+    (Bug::DropSparesHistory, HISTORY, 0),
+    (Bug::RequestLostBehindFlush, MODEL, 0),
     (Bug::DropWithoutFlush, CRASH, 3),
     (Bug::MergeOutlivesDrop, DROP, 0),
     (Bug::NoteHidesNewer, QUEUES, 0),

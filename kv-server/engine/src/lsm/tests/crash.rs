@@ -9,6 +9,7 @@ use raft_log::vfs::sim::{BytewiseFs, CrashKind, Fault, Lie, LyingFs, Rng};
 use super::*;
 use crate::Change;
 use crate::conformance::{delete, mark, put};
+use crate::expiry::{Floor, NumberIn};
 use crate::lsm::manifest::{ROOT, Root};
 
 pub(super) const KINDS: [CrashKind; 2] = [CrashKind::Process, CrashKind::Power];
@@ -70,6 +71,7 @@ enum Call {
     Persist,
     DropRange(&'static str, &'static str),
     Reclaim,
+    Compress,
     Step,
 }
 
@@ -120,11 +122,15 @@ impl Workload {
                     put(&key, &value)
                 });
             }
+            if round % 3 == 0 {
+                changes.push(put(&format!("b{:08}", round % 7), &value));
+            }
             all.write(changes);
             match round {
                 3 | 4 | 12 | 22 => all.add(Call::RequestPersist, 1),
                 9 => all.add(Call::DropRange("a10", "k05"), 1),
                 14 => all.write(Vec::new()),
+                15 => all.add(Call::Compress, 1),
                 17 => all.add(Call::Reclaim, 1),
                 19 => all.add(Call::DropRange("k20", "m10"), 1),
                 _ => {}
@@ -250,7 +256,6 @@ pub(super) fn placement(engine: &LsmEngine) -> BTreeSet<(u64, u64)> {
     found
 }
 
-/// For an engine without checkpoints.
 pub(super) fn assert_no_leftovers(fs: &SimFs, engine: &LsmEngine, case: &str) {
     let (manifests, others): (BTreeSet<_>, BTreeSet<_>) = names(fs)
         .into_iter()
@@ -274,6 +279,16 @@ pub(super) struct Runner {
 impl Runner {
     pub(super) fn open(vfs: SharedVfs) -> Result<Self, EngineError> {
         let engine = LsmEngine::open_stepped(vfs, Path::new(DIR), small())?;
+        // These keys become history, and never expire.
+        engine.expire_by(|mark| {
+            let floor = Floor {
+                from: "b".into(),
+                to: "c".into(),
+                floor: 0,
+                number_in: NumberIn::Key,
+            };
+            Vec::from_iter((mark.group == GROUPS[0]).then_some(floor))
+        });
         Ok(Self {
             engine,
             done: 0,
@@ -290,6 +305,7 @@ impl Runner {
                 Call::RequestPersist => engine.request_persist()?,
                 Call::Persist => engine.persist()?,
                 Call::DropRange(from, to) => engine.drop_range(from.as_bytes(), to.as_bytes())?,
+                Call::Compress => engine.compress_tables(),
                 Call::Reclaim => engine.request_reclaim()?,
                 Call::Step => _ = engine.step(Duration::from_millis(50 * self.done as u64))?,
             }
@@ -367,7 +383,14 @@ fn workload_without_faults_does_every_kind_of_background_work() {
         );
         runner.run_to(end).unwrap();
         let (after, state) = (placement(&runner.engine), runner.engine.shared.lock());
-        seen.extend((state.checkpoint_bytes > 0).then_some("checkpoint"));
+        seen.extend(
+            state
+                .base
+                .runs
+                .iter()
+                .any(|run| run.is_history())
+                .then_some("history"),
+        );
         seen.extend((state.reclaims.completed > 1).then_some("reclaim"));
         seen.insert(match after.difference(&before).next() {
             _ if state.flushed_count > flushes => "flush",
@@ -378,13 +401,7 @@ fn workload_without_faults_does_every_kind_of_background_work() {
         });
     }
     let expected = [
-        "checkpoint",
-        "flush",
-        "move",
-        "reclaim",
-        "rewrite",
-        "trim",
-        "wait",
+        "flush", "history", "move", "reclaim", "rewrite", "trim", "wait",
     ];
     assert_eq!(Vec::from_iter(seen), expected);
     let is_gone = |name: &String| name.ends_with(".edits") && !names(&fs).contains(name);

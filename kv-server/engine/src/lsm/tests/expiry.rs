@@ -6,15 +6,20 @@ use rand::{RngExt, SeedableRng};
 
 use super::*;
 use crate::Change;
-use crate::expiry::{self, Floor};
+use crate::expiry::{self, Floor, NumberIn};
 
 const LATE: Duration = Duration::from_secs(3600);
 
 /// The keys that start with "p" expire, and a mark's record is their floor.
-fn floor_of(mark: &Mark) -> Option<Floor> {
-    let floor = u64::from_le_bytes(mark.record[..].try_into().ok()?);
+fn floor_of(mark: &Mark) -> Vec<Floor> {
+    let floor = u64::from_le_bytes(mark.record[..].try_into().unwrap());
     let (from, to) = ("p".into(), "q".into());
-    Some(Floor { from, to, floor })
+    vec![Floor {
+        from,
+        to,
+        floor,
+        number_in: NumberIn::Value,
+    }]
 }
 
 fn opened(fs: &SimFs) -> LsmEngine {
@@ -136,13 +141,16 @@ fn reclaim_rewrites_no_table_whose_rows_have_not_expired_and_damage_to_one_stops
     let before = tables(&engine);
     assert_eq!(tables(&engine), before);
 
+    let path = engine.shared.view.load().base.runs.last().unwrap().extents[0]
+        .table
+        .path();
     drop(engine);
-    let path = Path::new(DIR).join(FORMAT.to_string()).join(&before[0]);
     let file = fs.open(&path, raft_log::vfs::OpenMode::ReadWrite).unwrap();
     file.write_all_at(b"rot", 20).unwrap();
     let engine = opened(&fs);
     for n in 200..202 {
-        write(&engine, n, 5, &[]);
+        write(&engine, n, 6, &[]);
+        engine.persist().unwrap();
         settle(&engine, Duration::ZERO);
     }
     assert!(names(&fs).iter().any(|name| name.ends_with(".suspect")));

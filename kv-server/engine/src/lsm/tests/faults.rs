@@ -331,7 +331,7 @@ fn request_to_persist_that_finds_no_room_is_served_later() {
 }
 
 #[test]
-fn checkpoint_that_fails_before_a_merge_commits_is_still_repeated() {
+fn requested_flush_that_fails_before_a_merge_commits_is_still_repeated() {
     let (fs, engine) = unmerged();
     fs.fail_with(Errno::NOSPC.raw_os_error());
     fs.fail_next(Fault::Write);
@@ -516,7 +516,7 @@ fn reads_of_many_tables_keep_the_limit_on_open_files_and_close_tables_when_none_
 }
 
 #[test]
-fn flush_without_room_for_its_whole_memtable_keeps_the_checkpoints() {
+fn flush_after_a_request_to_persist_needs_room_only_for_later_rows() {
     let fs = SimFs::new(1);
     let engine = open(&fs, LsmOptions::default()).unwrap();
     let rows = (0..100).map(|n| put(&format!("k{n:03}"), &"x".repeat(500)));

@@ -6,6 +6,7 @@ mod crash;
 mod damage;
 mod expiry;
 mod faults;
+mod history;
 mod migration;
 mod model;
 mod queues;

@@ -26,7 +26,7 @@ const HELD_MAX: usize = 3;
 struct Coverage {
     moves: bool,
     partial_extents: bool,
-    checkpoints: bool,
+    flushes: bool,
     evictions: bool,
 }
 
@@ -52,7 +52,7 @@ fn random_options(seed: u64, rng: &mut Rng) -> LsmOptions {
     let (memtable_bytes, cache_bytes) = sizes[(seed % 4) as usize];
     LsmOptions {
         memtable_bytes,
-        unpersisted_bytes_max: 4 * memtable_bytes,
+        unpersisted_bytes_max: (2 + seed % 3) * memtable_bytes,
         full_disk_bytes_max: 8 * memtable_bytes,
         cache_bytes,
         block_bytes: choose(rng, &[512, 512, 700, 4096]),
@@ -306,8 +306,8 @@ impl<'a> Simulation<'a> {
         self.undo.clear();
     }
 
-    /// Readers do not see a checkpoint, so this opens a copy of the disk.
-    fn check_checkpoint(&self) {
+    /// Opens a copy of the disk after a power loss.
+    fn check_flush(&self) {
         let copy = crashed(&self.fs, CrashKind::Power, self.index);
         let engine = open(&copy, self.options.clone()).unwrap();
         let durable = self.engine.durable_index(GROUP);
@@ -328,11 +328,11 @@ impl<'a> Simulation<'a> {
     }
 
     fn step(&mut self) -> bool {
-        let before = self.engine.shared.lock().checkpoint_bytes;
+        let before = self.engine.shared.lock().flushed_count;
         let has_worked = self.engine.step(self.now).unwrap();
-        if self.engine.shared.lock().checkpoint_bytes > before {
-            self.coverage.checkpoints = true;
-            self.check_checkpoint();
+        if self.engine.shared.lock().flushed_count > before && before.is_multiple_of(3) {
+            self.coverage.flushes = true;
+            self.check_flush();
         }
         let view = self.engine.shared.view.load_full();
         assert!(view.base.runs.is_sorted_by(|a, b| a.id > b.id));
@@ -412,6 +412,9 @@ impl<'a> Simulation<'a> {
         let durable = self.engine.durable_index(GROUP);
         // The former engine has no thread, so it does nothing until it is dropped.
         self.engine = open(&self.fs, self.options.clone()).unwrap();
+        if self.index.is_multiple_of(2) {
+            self.engine.compress_tables();
+        }
         self.now = Duration::ZERO;
         self.homes.clear();
         assert_eq!(self.engine.durable_index(GROUP), durable);
@@ -531,9 +534,9 @@ fn random_operations_match_the_model() {
     let Coverage {
         moves,
         partial_extents,
-        checkpoints,
+        flushes,
         evictions,
     } = coverage;
-    let is_covered = moves && partial_extents && checkpoints && evictions;
+    let is_covered = moves && partial_extents && flushes && evictions;
     assert!(is_covered || only.is_some(), "{coverage:?}");
 }

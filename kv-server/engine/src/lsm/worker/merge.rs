@@ -1,17 +1,18 @@
 //! Executes the planner's merge steps, and the requests to reclaim space.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{AcqRel, Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Clock, Worker};
+use super::{Clock, RUNS_CROWDED, Worker};
 use crate::lsm::bugs::{Bug, bug};
-use crate::lsm::copy::{Copier, Progress, Tombstones};
+use crate::lsm::copy::{Copier, Progress, Purpose};
 use crate::lsm::cursor::Cursor;
+use crate::lsm::history;
 use crate::lsm::options::LsmOptions;
-use crate::lsm::planner::{Action, Step, Turn};
+use crate::lsm::planner::{Action, Planner, Step, Turn};
 use crate::lsm::sample::Sample;
 use crate::lsm::shared::disk_full;
 use crate::lsm::tree::{Extent, Run, Size};
@@ -27,7 +28,7 @@ pub(super) struct Merging {
 
 impl Merging {
     pub(super) fn file_bytes(&self) -> u64 {
-        self.copier.output.file_bytes()
+        self.copier.file_bytes()
     }
 }
 
@@ -61,7 +62,11 @@ impl Worker {
             Progress::StoppedAt(key) => merging.step.to = key,
             Progress::Done => {}
         }
-        let new = merging.copier.output.finish()?;
+        let new = [
+            merging.copier.main.finish()?,
+            merging.copier.history.finish()?,
+        ]
+        .concat();
         let runs = merged(&self.runs, &merging.step, &new)?;
         let (turn, to) = (merging.turn, merging.step.to.clone());
         self.commit_merge_step(runs, turn, to, clock)
@@ -71,10 +76,15 @@ impl Worker {
         if self.manage_reclaim() {
             return Ok(true);
         }
-        let Some((turn, step)) = self
-            .planner
-            .next(&self.runs, &self.files, self.save.is_some())?
-        else {
+        if self.may_expire {
+            if let Some(runs) = history::without_expired(&self.runs, &self.files.floors.load_full())
+            {
+                self.stage(runs, self.manifest.contents.marks.clone(), None)?;
+                return self.publish(clock).map(|()| true);
+            }
+            self.may_expire = false;
+        }
+        let Some((turn, step)) = self.plan()? else {
             // The next step completes the reclaim.
             return Ok(self.reclaim.is_some() || self.sample()?);
         };
@@ -82,15 +92,18 @@ impl Worker {
             Action::Trim => merged(&self.runs, &step, &[])?,
             Action::Move(extent) => merged(&self.runs, &step, std::slice::from_ref(extent))?,
             Action::Rewrite => {
-                let target = step.runs.last().expect("a step has a target").id;
-                let older = self
-                    .runs
-                    .iter()
-                    .filter(|run| run.id < target && !bug(Bug::TombstoneDroppedAbove));
-                let tombstones = Tombstones::Filter(older.cloned().collect());
+                let target = step.runs.last().expect("a step has a target");
+                let older = self.runs.rsplit(|run| run.id == target.id).next();
+                let older = older
+                    .filter(|_| !bug(Bug::TombstoneDroppedAbove))
+                    .unwrap_or_default();
+                let purpose = match target.is_history() {
+                    true => Purpose::HistoryMerge(history::split(&self.runs).0.to_vec()),
+                    false => Purpose::MainMerge,
+                };
                 let cursor = Cursor::background(None, &step.runs, &step.from, Some(&step.to));
                 let limit = self.files.options.table_bytes.saturating_mul(2);
-                let copier = Copier::new(&self.files, cursor, tombstones, limit);
+                let copier = Copier::new(&self.files, cursor, purpose, older, limit);
                 let lacks_room = self
                     .files
                     .lacks(room_needed(&step, turn, &self.files.options));
@@ -104,6 +117,26 @@ impl Worker {
         self.commit_merge_step(runs, turn, step.to, clock)
     }
 
+    /// The planners take turns. A reclaim starts with history, so that the main runs can drop the tombstones of its rows.
+    fn plan(&mut self) -> Result<Option<(Turn, Step)>, EngineError> {
+        if self.files.has_paid.swap(false, AcqRel) {
+            self.runs_changed();
+        }
+        let [main, history] = &self.planners;
+        if history.is_reclaiming() && main.backlog(&self.runs) < RUNS_CROWDED / 2 {
+            self.planner = 0;
+        }
+        for _ in 0..self.planners.len() {
+            self.planner = 1 - self.planner;
+            let next =
+                self.planners[self.planner].next(&self.runs, &self.files, self.save.is_some())?;
+            if next.is_some() {
+                return Ok(next);
+            }
+        }
+        Ok(None)
+    }
+
     /// Samples one extent whose rows may have expired; false if there is none left.
     fn sample(&mut self) -> Result<bool, EngineError> {
         let floors = self.files.floors.load_full();
@@ -115,7 +148,7 @@ impl Worker {
         else {
             return Ok(false);
         };
-        let sample = match Sample::of(extent) {
+        let sample = match Sample::of(extent, &floors) {
             // Nobody needs these rows yet, so the engine continues.
             Err(error) if matches!(error.trouble(), Trouble::Damage | Trouble::Final) => {
                 tracing::warn!(%error, "cannot tell how much of a table has expired");
@@ -128,7 +161,7 @@ impl Worker {
             .get_or_init(|| sample)
             .is_half_expired(&floors)
         {
-            self.planner.runs_changed();
+            self.planners.iter_mut().for_each(Planner::runs_changed);
         }
         Ok(true)
     }
@@ -141,16 +174,16 @@ impl Worker {
         clock: Clock<'_>,
     ) -> Result<bool, EngineError> {
         let marks = self.manifest.contents.marks.clone();
-        self.stage(self.checkpoints.clone(), runs, marks, None)?;
+        self.stage(runs, marks, None)?;
         self.merging = None;
-        self.planner.advance(turn, to);
+        self.planners[self.planner].advance(turn, to);
         self.merge_retry.succeed();
         self.publish(clock).map(|()| true)
     }
 
     /// Starts, repeats or completes a pass that reclaims space. Returns whether it did. No merge step is running.
     fn manage_reclaim(&mut self) -> bool {
-        if self.planner.is_reclaiming() {
+        if self.planners.iter().any(Planner::is_reclaiming) {
             return false;
         }
         let mut state = self.shared.lock();
@@ -165,7 +198,11 @@ impl Worker {
             Some(pass) => {
                 reclaims.completed = pass.requests;
                 if !reclaims.is_wanted() {
-                    reclaims.failure = match self.planner.avoids_any(&self.runs) {
+                    reclaims.failure = match self
+                        .planners
+                        .iter()
+                        .any(|planner| planner.avoids_any(&self.runs))
+                    {
                         true => {
                             Some("a damaged table cannot be rewritten; see `flotilla log salvage`")
                         }
@@ -183,7 +220,9 @@ impl Worker {
             None => return false,
         };
         drop(state);
-        self.planner.start_reclaim(&self.runs);
+        for planner in &mut self.planners {
+            planner.start_reclaim(&self.runs);
+        }
         self.reclaim = Some(Reclaim {
             requests,
             bytes_before: bytes,
@@ -209,7 +248,11 @@ impl Worker {
             if !std::mem::replace(&mut self.has_met_damage, true) {
                 return Ok(());
             }
-            if self.planner.avoid(*table, &self.runs) {
+            if self
+                .planners
+                .iter_mut()
+                .any(|planner| planner.avoid(*table, &self.runs))
+            {
                 tracing::error!(%error, "merges leave out this table and older ones, so the space of their deleted rows is not freed");
                 return Ok(());
             }
@@ -218,12 +261,12 @@ impl Worker {
         match (&mut self.reclaim, step) {
             (Some(pass), Some((Turn::Reclaim, to))) if trouble == Trouble::Full => {
                 pass.has_skipped = true;
-                self.planner.advance(Turn::Reclaim, to);
+                self.planners[self.planner].advance(Turn::Reclaim, to);
             }
             (Some(pass), None) if trouble == Trouble::Full => {
                 // Not even the manifest has room, so the pass ends.
                 pass.has_skipped = true;
-                self.planner.abandon_merges();
+                self.planners.iter_mut().for_each(Planner::abandon_merges);
             }
             _ => self.merge_retry.fail(now),
         }
@@ -246,7 +289,7 @@ fn room_needed(step: &Step, turn: Turn, options: &LsmOptions) -> u64 {
         // A reclaim may be the only way out of a full disk, so it tries whatever may succeed.
         Turn::Reclaim if inputs.tombstones > 0 || may_have_expired => 0,
         Turn::Reclaim => output_max.min(size(&step.runs[step.runs.len() - 1..]).bytes) / 2,
-        _ => output_max.min(inputs.bytes) + options.memtable_bytes / 4,
+        _ => output_max.min(inputs.bytes) + options.small_memtable_bytes() / 4,
     }
 }
 

@@ -1,7 +1,7 @@
-//! The background work: flushes, checkpoints, merges and their commits.
+//! The background work: flushes, merges and their commits.
 //!
 //! The worker has no thread and no clock. Each [`Worker::step`] copies at most 256 KiB or commits one change, so a flush never waits long for
-//! a merge. At most one flush or checkpoint and one merge step are in progress.
+//! a merge. At most one flush and one merge step are in progress.
 //!
 //! Work that fails for lack of space or for a temporary reason is discarded and starts again with new files, so no sync is repeated over
 //! the same pages. A merge corrects a damaged table or avoids it. Every other error stops the engine.
@@ -15,23 +15,24 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use self::merge::{Merging, Reclaim};
-use self::save::{Save, Saved};
+use self::save::Save;
 use super::bugs::{Bug, bug};
 use super::copy::Copier;
 use super::files::{Files, MANIFEST_SUFFIX, TABLE_SUFFIX, remove};
 use super::manifest::{Contents, Manifest, Marks};
-use super::planner::{Planner, Turn};
+use super::pacing::Burst;
+use super::planner::{HISTORY_RUNS_MAX, Planner, Turn};
 use super::reaper::Reaper;
 use super::reserve::Reserve;
 use super::retries::Retry;
-use super::shared::Shared;
+use super::shared::{Sealed, Shared};
 use super::table::Table;
 use super::tree::{NamedTables, Run};
 use crate::expiry::Floors;
 use crate::{EngineError, Trouble};
 
 /// With a backlog of so many runs, a flush gets only every fourth step; with twice as many it waits for merges. That slows the writer down.
-pub(super) const RUNS_CROWDED: usize = 16;
+pub(super) const RUNS_CROWDED: usize = if cfg!(test) { 16 } else { 24 };
 
 /// The time since the open.
 pub(super) type Clock<'a> = &'a dyn Fn() -> Duration;
@@ -46,10 +47,8 @@ pub(super) enum Stepped {
 
 /// A change that the manifest has staged.
 struct Commit {
-    /// How many of the staged runs are checkpoints.
-    checkpoints: usize,
-    /// With the time at which it began.
-    saved: Option<(Saved, Duration)>,
+    /// The memtable that it flushes, and when the flush began.
+    saved: Option<(Arc<Sealed>, Duration)>,
     /// The manifest file before the change.
     manifest: u64,
     /// The tables that the change no longer names.
@@ -60,14 +59,11 @@ pub(super) struct Worker {
     shared: Arc<Shared>,
     files: Arc<Files>,
     manifest: Manifest,
-    /// The tables of the staged state, with the checkpoints.
+    /// The tables of the staged state.
     named: NamedTables,
-    /// The committed runs: the checkpoints, and those that readers see.
-    checkpoints: Vec<Arc<Run>>,
+    /// The committed runs.
     runs: Vec<Arc<Run>>,
-    /// The batches of the oldest unflushed memtable that the checkpoints hold.
-    saved_batches: u32,
-    saved_at: Duration,
+    burst: Burst,
     /// The number of the active memtable, and when the worker first saw something in it.
     dirty_since: Option<(u64, Duration)>,
     /// For files and runs.
@@ -78,7 +74,11 @@ pub(super) struct Worker {
     reclaim: Option<Reclaim>,
     /// The number of reclaim requests that have ended a pause.
     hurried: u64,
-    planner: Planner,
+    /// For the main runs and for history, and the one whose step came last.
+    planners: [Planner; 2],
+    planner: usize,
+    /// The runs or the floors have changed since the worker looked for expired history.
+    may_expire: bool,
     reaper: Reaper,
     reserve: Reserve,
     /// Files that the open found and no state names. They stay until the first write: by then the caller has checked its log against the marks.
@@ -111,12 +111,10 @@ impl Worker {
         let worker = Self {
             shared: Arc::clone(shared),
             files: Arc::clone(&shared.files),
-            checkpoints: Vec::new(),
             runs: manifest.contents.runs.clone(),
             named: NamedTables::of(&manifest.contents.runs),
             manifest,
-            saved_batches: 0,
-            saved_at: Duration::ZERO,
+            burst: Burst::default(),
             dirty_since: None,
             next_id,
             save: None,
@@ -124,7 +122,9 @@ impl Worker {
             commit: None,
             reclaim: None,
             hurried: 0,
-            planner: Planner::default(),
+            planners: [false, true].map(Planner::new),
+            planner: 0,
+            may_expire: false,
             reaper: Reaper::default(),
             reserve: Reserve::of(dir, &shared.files),
             leftovers,
@@ -164,12 +164,37 @@ impl Worker {
         self.discard_save();
         self.discard_merging();
         self.reaper.step(&self.files, Duration::MAX / 2, true);
+        if self.burst.is_on && self.shared.lock().memtable_bytes() == 0 {
+            self.reserve.fit(self.named.file_bytes, false);
+        }
+    }
+
+    fn runs_changed(&mut self) {
+        self.planners.iter_mut().for_each(Planner::runs_changed);
+        self.may_expire = true;
+    }
+
+    /// Follows the start and the end of a burst of writes. Returns when to look again.
+    fn follow_writes(&mut self, now: Duration) -> Option<Duration> {
+        let (mut state, was_on) = (self.shared.lock(), self.burst.is_on);
+        let next = self.burst.update(&state, now);
+        if was_on != self.burst.is_on {
+            state.space.wants_resize = true;
+            // A flush in the pause shortens the replay after a crash, and returns the memory to the cache.
+            state.wants_flush |= was_on && state.active.memtable.bytes >= state.memtable_limit / 4;
+        }
+        let is_lazy = self.burst.is_on && state.space.has_room_to_double();
+        drop(state);
+        if self.files.is_lazy.swap(is_lazy, Ordering::Relaxed) != is_lazy {
+            self.runs_changed();
+        }
+        next
     }
 
     fn try_step(&mut self, clock: Clock<'_>) -> Result<Stepped, EngineError> {
         let now = clock();
         self.steps += 1;
-        let space_at = self.manage_space(now);
+        let space_at = earliest([self.follow_writes(now), self.manage_space(now)]);
         let mut save_at = self.save_retry.pause_end(now);
         if self.commit.is_some() {
             if save_at.is_none() {
@@ -181,12 +206,17 @@ impl Worker {
         if !self.has_floors && self.files.floor_of.get().is_some() {
             self.has_floors = true;
             (self.files.floors).store(self.floors_of(&self.manifest.contents.marks));
-            self.planner.runs_changed();
+            self.runs_changed();
         }
         if self.save.is_none() && save_at.is_none() {
             save_at = self.start_save(now);
         }
-        let save_yields = match self.planner.backlog(&self.runs) / RUNS_CROWDED {
+        let [main, history] = self
+            .planners
+            .each_ref()
+            .map(|planner| planner.backlog(&self.runs));
+        let backlog = main.max(history.saturating_sub(2 * HISTORY_RUNS_MAX));
+        let save_yields = match backlog / RUNS_CROWDED {
             0 => false,
             1 if self.steps.is_multiple_of(4) => false,
             _ => !self.shared.lock().is_closing_soon,
@@ -202,10 +232,6 @@ impl Worker {
         }
         if self.save.is_some() {
             if let Err(error) = self.step_save(clock) {
-                if let Some(Saved::Checkpoint(..)) = self.save.as_ref().map(|save| &save.what) {
-                    // A failed checkpoint becomes a flush, which is retried until it succeeds.
-                    self.shared.request_flush(&mut self.shared.lock());
-                }
                 self.discard_save();
                 self.save_failed(error, now)?;
             }
@@ -269,17 +295,19 @@ impl Worker {
 
     /// Reserves disk space, unless a reclaim needs it now.
     fn keep_reserve(&mut self) {
-        let (is_needed, bytes, small_bytes) = {
+        let (is_needed, bytes, small_bytes, is_burst) = {
             let state = self.shared.lock();
             (
                 state.reclaims.is_wanted(),
                 state.table_bytes,
                 state.space.small_reserve(),
+                self.burst.is_on && !state.space.is_tight(),
             )
         };
         if !is_needed && self.shared.starved.load(Ordering::Relaxed) == 0 {
             self.reserve.keep(bytes, small_bytes);
         }
+        self.reserve.fit(bytes, is_burst);
         self.report_space();
     }
 
@@ -295,17 +323,14 @@ impl Worker {
 
     fn stage(
         &mut self,
-        checkpoints: Vec<Arc<Run>>,
         runs: Vec<Arc<Run>>,
         marks: Marks,
-        saved: Option<(Saved, Duration)>,
+        saved: Option<(Arc<Sealed>, Duration)>,
     ) -> Result<(), EngineError> {
         let (old, manifest) = (self.manifest.contents.runs.clone(), self.manifest.id());
-        let runs = [&checkpoints[..], &runs[..]].concat();
         self.manifest
             .stage(Contents { runs, marks }, &mut self.next_id)?;
         self.commit = Some(Commit {
-            checkpoints: checkpoints.len(),
             saved,
             manifest,
             replaced: self.named.update(&old, &self.manifest.contents.runs),
@@ -337,34 +362,20 @@ impl Worker {
                 .paths
                 .push(self.files.path(commit.manifest, MANIFEST_SUFFIX));
         }
-        let (checkpoints, runs) = contents.runs.split_at(commit.checkpoints);
-        (self.checkpoints, self.runs) = (checkpoints.to_vec(), runs.to_vec());
-        // A checkpoint consists of whole tables, which no other run names.
-        let checkpoint_bytes: u64 = checkpoints.iter().map(|run| run.size.bytes).sum();
-        let bytes = (self.named.file_bytes - checkpoint_bytes, checkpoint_bytes);
+        self.runs.clone_from(&contents.runs);
 
         let mut state = self.shared.lock();
-        (state.table_bytes, state.checkpoint_bytes) = bytes;
-        let marks = match &commit.saved {
-            Some((Saved::Flush { sealed, .. }, _)) => {
-                state.sealed.pop_front();
-                state.flushed_count += 1;
-                self.saved_batches = 0;
-                self.reaper
-                    .memtables
-                    .push(Arc::clone(&sealed.memtable.rows));
-                Some(&sealed.marks)
-            }
-            Some((Saved::Checkpoint(batches, marks), _)) => {
-                self.saved_batches = *batches;
-                Some(marks)
-            }
-            None => None,
-        };
-        let marks = marks.into_iter().flat_map(Marks::values);
-        state
-            .durable
-            .extend(marks.map(|mark| (mark.group, mark.index)));
+        state.table_bytes = self.named.file_bytes;
+        if let Some((sealed, _)) = &commit.saved {
+            state.sealed.pop_front();
+            state.flushed_count += 1;
+            self.reaper
+                .memtables
+                .push(Arc::clone(&sealed.memtable.rows));
+            state
+                .durable
+                .extend(sealed.marks.values().map(|mark| (mark.group, mark.index)));
+        }
         let old = Arc::clone(&state.base);
         let staged = state.sealed.iter().rev().flat_map(|sealed| &sealed.staged);
         let visible = staged.chain(&self.runs).cloned().collect();
@@ -380,17 +391,16 @@ impl Worker {
         }
         self.has_floors &= commit.saved.is_none();
         self.reaper.tables.extend(commit.replaced);
-        self.planner.runs_changed();
+        self.runs_changed();
         // The commit of a merge step says nothing about a flush that has found no room.
         if commit.saved.is_some() || !is_waiting {
             self.save_retry.succeed();
             self.is_blocked = false;
         }
         if let Some((_, begun)) = commit.saved {
-            self.saved_at = clock();
             self.reserve.end_full();
             if let Some(observe) = &self.files.options.observe_flush.0 {
-                observe(self.saved_at.saturating_sub(begun));
+                observe(clock().saturating_sub(begun));
             }
         }
         self.keep_reserve();
@@ -402,8 +412,13 @@ impl Worker {
         Arc::new(Floors::of(marks.values(), floor_of))
     }
 
+    /// Removes the tables of a copier that the staged state does not name.
     fn discard(&mut self, copier: Option<Copier>) {
-        let created = copier.into_iter().flat_map(|copier| copier.output.created);
+        let created = copier
+            .into_iter()
+            .flat_map(|copier| [copier.main.created, copier.history.created])
+            .flatten()
+            .filter(|id| !self.named.contains(*id));
         let paths = created.map(|id| self.files.path(id, TABLE_SUFFIX));
         self.reaper.paths.extend(paths);
     }
@@ -423,7 +438,7 @@ impl Worker {
         Ok(trouble)
     }
 
-    /// Schedules the retry of a flush, a checkpoint or a staged commit. An error that lasts counts as a full disk, so proposals are refused.
+    /// Schedules the retry of a flush or a staged commit. An error that lasts counts as a full disk, so proposals are refused.
     fn save_failed(&mut self, error: EngineError, now: Duration) -> Result<(), EngineError> {
         let trouble = self.retryable(error, &self.save_retry)?;
         self.save_retry.fail(now);

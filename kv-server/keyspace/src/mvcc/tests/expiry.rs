@@ -1,12 +1,37 @@
 //! A keyspace whose versions expire, and whose batches are prepared, against one that removes each version and prepares nothing.
 
-use flotilla_engine::expiry::{FloorOf, until};
+use std::path::Path;
+use std::time::Duration;
+
+use flotilla_engine::expiry::{FloorOf, header, until};
+use flotilla_engine::lsm::{LsmEngine, LsmOptions};
+use raft_log::vfs::SimFs;
 
 use super::rows::{content, install_in};
 use super::*;
 use crate::mistakes::{Mistake, assert_found};
-use crate::state::expiry::floor_of;
+use crate::state::expiry::{canonical, floor_of, has_expired};
 use crate::state::snapshot::Content;
+
+/// A snapshot without the versions up to a number.
+struct Skipping(Arc<dyn Snapshot>, u64);
+
+impl Snapshot for Skipping {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        self.0.as_ref().get(key)
+    }
+    fn range(&self, from: Bound<&[u8]>, to: Bound<&[u8]>) -> PairIter<'static> {
+        let skipped = self.1;
+        Box::new(self.0.range(from, to).filter(move |pair| {
+            !pair
+                .as_ref()
+                .is_ok_and(|(_, record)| has_expired(record, skipped))
+        }))
+    }
+    fn without_history(&self, _: &[u8], _: &[u8], until: u64) -> Option<Arc<dyn Snapshot>> {
+        Some(Arc::new(Self(Arc::clone(&self.0), until)))
+    }
+}
 
 /// Says that rows expire in the map. The test drops them.
 struct Expiring(Arc<MapEngine>);
@@ -25,7 +50,8 @@ impl Engine for Expiring {
         self.0.snapshot()
     }
     fn snapshot_of(&self, group: GroupId) -> (Arc<dyn Snapshot>, Option<Bytes>) {
-        self.0.snapshot_of(group)
+        let (snapshot, record) = self.0.snapshot_of(group);
+        (Arc::new(Skipping(snapshot, 0)), record)
     }
     fn marks(&self) -> Vec<Mark> {
         self.0.marks()
@@ -55,19 +81,29 @@ impl Engine for Expiring {
 
 fn expiring(map: Arc<MapEngine>) -> Rig {
     let engine = Arc::new(Expiring(Arc::clone(&map)));
-    Rig::through(KeyspaceKind::Etcd, map, engine, KvOptions::default())
+    // A walk takes several steps, so restarts and snapshots interrupt it.
+    let options = KvOptions {
+        compaction_step: 1,
+        ..KvOptions::default()
+    };
+    Rig::through(KeyspaceKind::Etcd, map, engine, options)
 }
 
 /// Drops the expired rows that `goes` selects, and returns their number.
 fn merge(rig: &Rig, mut goes: impl FnMut() -> bool) -> usize {
     let (tree, mark) = &mut *rig.engine.0.lock().unwrap();
-    let Some(floor) = mark.as_ref().and_then(floor_of) else {
-        return 0;
-    };
+    let floors = mark.as_ref().map(floor_of).unwrap_or_default();
     let before = tree.len();
     Arc::make_mut(tree).retain(|key, value| {
-        let has_expired = until(value).is_some_and(|until| until <= floor.floor);
-        !(has_expired && (&floor.from..&floor.to).contains(&key) && goes())
+        let floor = floors
+            .iter()
+            .find(|floor| (&floor.from..&floor.to).contains(&key));
+        let has_expired = floor.is_some_and(|floor| {
+            floor
+                .number(key, value)
+                .is_some_and(|number| number <= floor.floor)
+        });
+        !(has_expired && goes())
     });
     before - tree.len()
 }
@@ -162,6 +198,95 @@ fn expiry_and_prepared_batches_change_no_response_read_hash_or_snapshot() {
 }
 
 #[test]
+fn keyspace_on_tables_reads_like_one_in_memory_and_compaction_frees_its_history() {
+    let options = LsmOptions {
+        table_bytes: 1024,
+        block_bytes: 512,
+        ..LsmOptions::default()
+    };
+    let engine = Arc::new(
+        LsmEngine::open_stepped(SimFs::new(1).shared(), Path::new("engine"), options).unwrap(),
+    );
+    let mut rig = Rig::through(
+        KeyspaceKind::Etcd,
+        Arc::default(),
+        engine.clone(),
+        KvOptions::default(),
+    );
+    let (mut plain, mut rng) = (Rig::new(), StdRng::seed_from_u64(1));
+    for round in 0..flotilla_effort::pick(40, 100, 1_000) {
+        let ops = [(); 4].map(|()| random_op(&mut rng, plain.store.revision()));
+        assert_eq!(rig.apply(&ops), plain.apply(&ops));
+        rig.tick();
+        engine.persist().unwrap();
+        if round % 5 == 4 {
+            assert_reads_alike(&rig, &plain);
+            while engine.step(Duration::ZERO).unwrap() {}
+        }
+    }
+    rig.one(delete("\0", "\0")).unwrap();
+    rig.one(put("a", "1")).unwrap();
+    rig.one(compact(rig.store.revision())).unwrap();
+    rig.tick_until_compacted();
+    engine.request_reclaim().unwrap();
+    while engine.step(Duration::ZERO).unwrap() {}
+    let history = engine
+        .snapshot()
+        .range(Bound::Unbounded, Bound::Excluded(&[codec::LATEST]));
+    assert_eq!(history.count(), 1, "the record of the last revision");
+}
+
+#[test]
+fn versions_with_the_fixed_headers_of_earlier_formats_read_and_hash_alike() {
+    let (mut rig, mut plain) = (expiring(Arc::default()), Rig::new());
+    let ops = [
+        put("a", "1"),
+        put("b", "long"),
+        put("a", "2"),
+        delete("a", "c"),
+    ];
+    assert_eq!(rig.apply(&ops), plain.apply(&ops));
+    for (key, record) in Arc::make_mut(&mut rig.engine.0.lock().unwrap().0) {
+        if let Some(until) = until(record).filter(|_| key[0] == codec::VERSION) {
+            let long = canonical(record.clone(), &mut bytes::BytesMut::new()).unwrap();
+            assert!(record.len() < 12);
+            *record = [&header(until)[..], &long].concat().into();
+        }
+    }
+    for ops in [&ops[..], &[compact(5)]] {
+        assert_eq!(rig.apply(ops), plain.apply(ops));
+        rig.tick_until_compacted();
+        assert_reads_alike(&rig, &plain);
+    }
+}
+
+#[test]
+fn scan_finds_long_values_among_any_number_of_other_versions() {
+    let (mut rig, mut expected) = (expiring(Arc::default()), Vec::new());
+    for n in 0..40 {
+        let (key, value) = (format!("k\0{n:02}"), "v".repeat([5, 1, 7, 3, 9_000][n % 5]));
+        rig.apply(&vec![put(&key, "older"); 1 + n % 7]);
+        rig.one(put(&key, &value)).unwrap();
+        expected.push((Bytes::from(key), Bytes::from(value)));
+    }
+    let (snapshot, mut lent) = (rig.store.snapshot(None).unwrap(), Vec::new());
+    let see = |key: &[u8], value: &[u8]| {
+        lent.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+        std::ops::ControlFlow::Continue(())
+    };
+    snapshot.scan(b"", None, see).unwrap();
+    assert_eq!(lent, expected);
+    let listed = rig.store.range(&all()).unwrap().kvs.into_iter();
+    assert!(listed.map(|kv| (kv.key, kv.value)).eq(lent));
+    let backward = snapshot.range(b"", None).rev().map(Result::unwrap);
+    assert!(
+        backward
+            .map(|kv| (kv.key, kv.value))
+            .eq(expected.into_iter().rev())
+    );
+}
+
+#[test]
 fn each_mistake_is_found() {
     use Mistake::*;
     for mistake in [
@@ -169,6 +294,11 @@ fn each_mistake_is_found() {
         SnapshotHasExpired,
         DeletionExpiresEarly,
         InstalledVersionsExpire,
+        SkippedDeletionRevives,
+        RecordsExpireBeforeWalk,
+        WalkRepeatsExpired,
+        ShortVersionLosesPlace,
+        LongValuesExpire,
         StaleBatchApplies,
     ] {
         assert_found(mistake, check);
@@ -185,7 +315,8 @@ fn compaction_deletes_no_short_version_and_they_all_expire() {
     rig.one(put("c", "1")).unwrap();
     rig.one(compact(rig.store.revision())).unwrap();
     rig.tick_until_compacted();
-    assert_eq!(merge(&rig, || true), 19 + 20 + 20);
+    // The versions, and the record of the first batch.
+    assert_eq!(merge(&rig, || true), 19 + 20 + 20 + 1);
     // Two live rows and the last revision.
     assert_eq!(rig.engine.0.lock().unwrap().0.len(), 3);
 }

@@ -39,7 +39,7 @@ fn stored(rig: &Rig) -> (Arc<Tree>, Option<Mark>) {
 
 fn engine_with(tree: Tree, mark: Option<Mark>) -> Arc<MapEngine> {
     let state = Mutex::new((Arc::new(tree), mark));
-    Arc::new(MapEngine(state, Mutex::default(), Mutex::default()))
+    Arc::new(MapEngine(state, Mutex::default()))
 }
 
 /// The rows as an earlier release stored them.
@@ -174,7 +174,7 @@ fn conversion_that_meets_a_full_disk_says_what_to_do_and_continues_later() {
     let rig = random(0);
     let (new, mark) = stored(&rig);
     let engine = engine_with(canonical_rows(&rig), mark);
-    *engine.2.lock().unwrap() = Some(std::io::ErrorKind::StorageFull);
+    *engine.1.lock().unwrap() = Some(std::io::ErrorKind::StorageFull);
     let error = canonical::convert(engine.as_ref(), KEYS).unwrap_err();
     assert_eq!(error.trouble(), flotilla_engine::Trouble::Full);
     assert!(error.to_string().contains("free disk space"), "{error}");

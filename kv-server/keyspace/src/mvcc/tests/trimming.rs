@@ -97,29 +97,6 @@ fn exactly_what_may_be_read_is_left_however_the_walk_is_cut() {
 }
 
 #[test]
-fn tables_of_removed_revisions_go_once_there_are_many() {
-    const ROUNDS: usize = 4;
-    const PUTS: usize = 700;
-    let mut rig = Rig::new();
-    for _ in 0..ROUNDS {
-        for n in 0..PUTS {
-            rig.one(put(&format!("{n:030000}"), "1")).unwrap();
-        }
-        rig.one(compact(rig.store.revision())).unwrap();
-        rig.tick_until_compacted();
-    }
-    let dropped = rig.engine.1.lock().unwrap().clone();
-    // 84 MB of records went, 32 MiB at a time.
-    assert_eq!(dropped.len(), 2);
-    for (from, to, keys) in &dropped {
-        assert_eq!(*from, KEYS.first(REVISION));
-        assert!(*to <= KEYS.revision(rig.store.compact_revision()));
-        assert_eq!(*keys, 0);
-    }
-    assert!(dropped[0].1 < dropped[1].1);
-}
-
-#[test]
 fn record_of_another_version_is_refused_at_the_start() {
     let mut rig = Rig::new();
     rig.one(put("a", "1")).unwrap();
@@ -145,7 +122,7 @@ fn walk_that_fails_goes_on_after_a_while_or_ends_the_member() {
         rig.apply(&[put("a", "1"), put("a", "2"), put("b", "1"), delete("b", "")]);
         rig.one(compact(5)).unwrap();
         let expected = left(versions(&rig), 5);
-        *rig.engine.2.lock().unwrap() = Some(kind);
+        *rig.engine.1.lock().unwrap() = Some(kind);
         rig.tick();
         assert_eq!(rig.machine.take_failure().is_none(), passes);
         assert!(rig.store.finished_compact_revision() < 5);

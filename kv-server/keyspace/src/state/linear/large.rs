@@ -17,6 +17,7 @@ use crate::mvcc::compact::{Compactor, Step};
 use crate::mvcc::write::{Writer, Written};
 use crate::state::admission::space_to_flush;
 use crate::state::batch::Batch;
+use crate::state::expiry::Expiry;
 use crate::state::job::{self, Job, Ready, Work};
 use crate::state::log_entry::Decoded;
 use crate::state::spill::{KEY_COST, Limits};
@@ -283,7 +284,7 @@ impl LinearMachine {
     pub(super) fn compact_large(
         &mut self,
         compactor: &mut Compactor,
-        expiring: i64,
+        expiring: Option<Expiry>,
     ) -> Result<Option<(Step, Ready)>, EngineError> {
         let now = self.last_tick;
         let mut job = (self.large.compaction.take()).unwrap_or_else(|| Job::new(now));

@@ -201,7 +201,7 @@ fn open_lsm(disks: &Disks, data_dir: &Path, options: LsmOptions) -> Result<LsmEn
 }
 
 /// The result is never [`Trouble::Damage`], for which a sound engine would be moved aside.
-pub(super) fn claim_failed(error: IdentityError) -> EngineError {
+fn claim_failed(error: IdentityError) -> EngineError {
     let kind = match &error {
         IdentityError::Io { source, .. } if is_out_of_space(source) => io::ErrorKind::StorageFull,
         IdentityError::Io { source, .. } if Trouble::of(source) == Trouble::Passing => {

@@ -18,8 +18,6 @@ use super::text;
 
 /// The newest layout of a data directory that this version reads and writes.
 pub const FORMAT_VERSION: u32 = 9;
-/// The layout of an engine that has revision records in parts.
-pub(super) const FORMAT_PARTS: u32 = 8;
 /// The layout of what this version writes into the engine.
 pub(super) const FORMAT_ENGINE: u32 = 9;
 /// The layout that every version reads.

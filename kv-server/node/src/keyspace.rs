@@ -14,10 +14,8 @@ use tracing::info;
 
 use super::checks::{self, Cuts, Hasher, Reporter, Reports};
 use super::config::{CATCH_UP_ENTRIES, LOG_BYTES, NodeConfig, core_config};
-use super::engine::claim_failed;
 use super::error::NodeError;
 use super::health::Events;
-use super::identity::{FORMAT_PARTS, raise_format};
 use super::large::LargeCommands;
 use super::peers::PeerBook;
 use super::quota::{Quota, SharedDirectory};
@@ -161,9 +159,7 @@ impl NodeContext {
             bootstrap(&self.log, group, creation, &first)?;
         }
         machine.run_tasks_on(Arc::clone(&self.tasks));
-        let (vfs, dir) = (Arc::clone(&self.vfs), self.config.data_dir.clone());
-        let claim = move || raise_format(vfs.as_ref(), &dir, FORMAT_PARTS).map_err(claim_failed);
-        machine.run_large_on(self.large.clone(), Arc::new(claim));
+        machine.run_large_on(self.large.clone());
         store.share_space(&self.space);
         hub.share(&self.event_budget);
         store.changes().share(&self.event_budget);

@@ -16,7 +16,6 @@ use raft_log::SnapshotRef;
 use super::canonical::Installer;
 use super::codec::{CATALOG, Keys, LATEST, LIVE, Meta, REVISION, TABLES, damaged};
 use super::expiry::Expiry;
-use super::revisions::part_of;
 use super::size;
 use super::snapshot::{Content, Generation};
 use crate::consul::Catalog;
@@ -127,7 +126,6 @@ impl Install {
         &mut self,
         engine: &dyn Engine,
         step_bytes: usize,
-        claim_format: &mut dyn FnMut() -> Result<(), EngineError>,
     ) -> Result<bool, EngineError> {
         if self.remove_stale(engine, step_bytes)? {
             return Ok(false);
@@ -143,9 +141,6 @@ impl Install {
             };
             bytes += rest.len() + record.len() + PAIR_OVERHEAD_BYTES;
             let key = self.keys.with_rest(table, &rest);
-            if part_of(&key).is_some() {
-                claim_format()?;
-            }
             self.meta.grow(size::counted(table, &key, &record));
             if let Some(consul) = self.meta.consul
                 && key.starts_with(&self.keys.epoch(CATALOG, consul.epoch))

@@ -184,7 +184,7 @@ impl<T: Send + 'static> Job<T> {
     }
 
     /// Schedules a retry, or ends the job if none can succeed.
-    pub(super) fn fail(&mut self, now: u64, engine: &dyn Engine, error: EngineError) {
+    fn fail(&mut self, now: u64, engine: &dyn Engine, error: EngineError) {
         if !matches!(error.trouble(), Trouble::Full | Trouble::Passing) {
             self.phase = Phase::Done(Err(error));
             return;

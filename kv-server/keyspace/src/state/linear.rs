@@ -13,7 +13,6 @@ use raft_log::SnapshotRef;
 use raft_node::core::Membership;
 use raft_node::{Applied, ApplyError, Entry, Index, Pause, StateMachine, TickContext};
 
-pub(crate) use self::large::ClaimFormat;
 use self::large::Large;
 use super::batch::Batch;
 use super::canonical;
@@ -773,9 +772,8 @@ impl SnapshotState for LinearMachine {
                 return Ok(true);
             };
             let is_dropping = self.sweep.as_ref().is_some_and(Sweep::is_dropping);
-            let claim = &mut || self.large.claim_format();
             // Where tables are being dropped nothing new may be written.
-            if is_dropping || !install.step(self.engine.as_ref(), self.install_step_bytes, claim)? {
+            if is_dropping || !install.step(self.engine.as_ref(), self.install_step_bytes)? {
                 self.install = Some(install);
                 return Ok(false);
             }

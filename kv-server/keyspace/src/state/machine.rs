@@ -10,7 +10,7 @@ use raft_log::SnapshotRef;
 use raft_node::core::Membership;
 use raft_node::{Applied, ApplyError, Entry, Index, Pause, StateMachine, TickContext};
 
-use super::linear::{ClaimFormat, LinearMachine};
+use super::linear::LinearMachine;
 use super::options::KvOptions;
 use super::state_check::CheckSink;
 use super::store::Store;
@@ -82,9 +82,9 @@ impl KvStateMachine {
 
     /// As [`LinearMachine::run_large_on`].
     #[doc(hidden)]
-    pub fn run_large_on(&mut self, tasks: Arc<dyn Tasks>, claim: ClaimFormat) {
+    pub fn run_large_on(&mut self, tasks: Arc<dyn Tasks>) {
         if let Some(machine) = self.linear() {
-            machine.run_large_on(tasks, claim);
+            machine.run_large_on(tasks);
         }
     }
 

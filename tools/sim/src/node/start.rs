@@ -80,10 +80,7 @@ impl Node {
         }
         if let (Some(keys), KvStateMachine::Linear(machine)) = (self.large_keys, &mut machine) {
             machine.limit_batches(keys);
-            machine.run_large_on(
-                self.engine.counting(Arc::new(tasks.clone())),
-                Arc::new(|| Ok(())),
-            );
+            machine.run_large_on(self.engine.counting(Arc::new(tasks.clone())));
         }
         let boot = self.boot + 1;
         let outcomes = Arc::new(Outcomes::new(self.id, boot));

@@ -51,7 +51,7 @@ impl Member {
             unreachable!()
         };
         machine.set_limits(limits);
-        machine.run_large_on(queue.clone(), Arc::new(|| Ok(())));
+        machine.run_large_on(queue.clone());
         Self {
             fs,
             engine,

@@ -103,7 +103,7 @@ impl World {
         let outcomes = Arc::new(Outcomes::new(id, self.boot));
         machine.report_forwarded(Arc::clone(&outcomes));
         machine.set_limits(TINY);
-        machine.run_large_on(queue.clone(), Arc::new(|| Ok(())));
+        machine.run_large_on(queue.clone());
         let config = Config {
             id,
             group: GROUP,

@@ -31,9 +31,6 @@ const STARVED_TICKS: u64 = 300;
 /// Members of earlier releases make renewals wait behind a large command, so the clock of leases stops once it has taken this many ticks.
 const LEASE_GRACE_TICKS: u64 = 20;
 
-/// Raises the format of the data directory, before it has the first revision record in parts.
-pub(crate) type ClaimFormat = Arc<dyn Fn() -> Result<(), EngineError> + Send + Sync>;
-
 /// The result of a large command.
 pub(super) struct Executed {
     written: Written,
@@ -45,8 +42,6 @@ pub(super) struct Executed {
 pub(super) struct Large {
     pub(super) limits: Limits,
     tasks: Arc<dyn Tasks>,
-    /// None once it has succeeded.
-    claim: Option<ClaimFormat>,
     /// For the entry after the applied one.
     pub(super) command: Option<Box<Job<Executed>>>,
     pub(super) compaction: Option<Box<Job<(Compactor, Step)>>>,
@@ -64,7 +59,6 @@ impl Large {
         Self {
             limits: Limits::default(),
             tasks: Arc::new(multiraft::InlineTasks),
-            claim: None,
             command: None,
             compaction: None,
             lease_lag: 0,
@@ -72,12 +66,6 @@ impl Large {
             needed: Arc::default(),
             has_previewed: AtomicBool::new(false),
         }
-    }
-
-    pub(super) fn claim_format(&mut self) -> Result<(), EngineError> {
-        self.claim.as_ref().map_or(Ok(()), |claim| claim())?;
-        self.claim = None;
-        Ok(())
     }
 
     /// Until the command is measured, this takes it for a deletion of all keys.
@@ -119,8 +107,8 @@ fn engine_error(ApplyError(error): ApplyError) -> EngineError {
 impl LinearMachine {
     /// Sets where large commands run; inline unless this is called.
     #[doc(hidden)]
-    pub fn run_large_on(&mut self, tasks: Arc<dyn Tasks>, claim: ClaimFormat) {
-        (self.large.tasks, self.large.claim) = (tasks, Some(claim));
+    pub fn run_large_on(&mut self, tasks: Arc<dyn Tasks>) {
+        self.large.tasks = tasks;
     }
 
     /// For simulators: a command with more keys is large, and spills.
@@ -206,9 +194,6 @@ impl LinearMachine {
         let (work, limits) = (self.work(entry), self.large.limits);
         let done = job::run(self.engine.as_ref(), limits, None, Arc::default(), &*work);
         let (executed, rows) = done.map_err(|(error, _)| error)?;
-        if executed.written.has_parts {
-            self.large.claim_format()?;
-        }
         self.commit_large(executed, rows, true)
     }
 
@@ -229,10 +214,7 @@ impl LinearMachine {
             job.start(now, on, self.large.limits, self.work(entry));
         }
         if let Some((executed, rows)) = job.take()? {
-            match (executed.written.has_parts).then(|| self.large.claim_format()) {
-                Some(Err(error)) => job.fail(now, self.engine.as_ref(), error),
-                _ => return self.commit_large(executed, rows, is_alone).map(Some),
-            }
+            return self.commit_large(executed, rows, is_alone).map(Some);
         }
         self.large.command = Some(job);
         Ok(None)

@@ -213,7 +213,11 @@ fn own_report(sample: &Sample, memory: &Memory, moment: Moment, judged: &Judged)
         version: env!("CARGO_PKG_VERSION").to_owned(),
         leads,
         sync_p99_us: syncs(0.99),
-        disk_free_mib: sample.disk.map(|(free, _)| free >> 20),
+        // Some file systems report no sizes, which the peers must not take for a full disk.
+        disk_free_mib: sample
+            .disk
+            .filter(|(_, all)| *all > 0)
+            .map(|(free, _)| free >> 20),
         memory_mib: sample.figures.memory_bytes >> 20,
         up_seconds: moment.up.as_secs(),
         reads_per_second: rate(sample, memory, moment, |one| one.reads).round() as u64,

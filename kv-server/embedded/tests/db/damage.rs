@@ -415,7 +415,11 @@ fn logged_command_on_a_damaged_page_is_never_dropped() {
         assert_damaged(db.count(..key(10)), "count");
         let error = db.get(key(2)).unwrap_err().to_string();
         assert!(error.contains("flotilla log salvage"), "{error}");
-        assert!(db.backup_all(dir.with_file_name("stale")).is_err());
+        assert_damaged(db.backup(Vec::new()), "backup");
+        // It retries for some seconds.
+        if flotilla_effort::pick(false, false, true) {
+            assert!(db.backup_all(dir.with_file_name("stale")).is_err());
+        }
         if !is_read_only {
             assert_damaged(db.put("other", ""), "put");
         }

@@ -26,14 +26,14 @@ pub(crate) mod write;
 
 pub use crate::ranged as range;
 #[doc(hidden)]
-pub use crate::state::admission::{
-    SpaceClaim, SpaceClaims, is_short_of_space, reclaim_if_short, write_fits,
-};
+pub use crate::state::admission::{is_short_of_space, reclaim_if_short, write_fits};
 #[doc(hidden)]
 pub use crate::state::backlog::Backlog;
 pub use crate::state::backup::{
     Backup, BackupInfo, BackupReader, BackupSource, RestoreChange, backup_len,
 };
+#[doc(hidden)]
+pub use crate::state::claims::{SpaceClaim, SpaceClaims};
 pub use crate::state::full_disk::gives_space;
 #[doc(hidden)]
 pub use crate::state::full_disk::passes_full_disk;

@@ -10,8 +10,8 @@ use rpds::RedBlackTreeMapSync;
 
 use super::codec;
 use super::home::Rows;
-use super::machine::Changes;
 use super::versions::Versions;
+use crate::state::buffer::RowBuffer as Changes;
 use crate::state::codec::Keys;
 use flotilla_engine::{Change, EngineError, Snapshot};
 use flotilla_proto::range::{Decide, Record, Stage, Undecided};

@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use raft_log::Index;
 
-use super::machine::Changes;
+use crate::state::buffer::RowBuffer as Changes;
 use crate::state::codec::RANGE_LIVE;
 
 const GAPS_MAX: usize = 32;

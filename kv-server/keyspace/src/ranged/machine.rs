@@ -29,7 +29,7 @@ use super::versions::{self, Live, Splitter, Versions};
 use super::{AFTER_SPLIT, MAP_GROUP};
 use crate::key_readers::KeyReaders;
 use crate::mvcc::read::Read as _;
-use crate::state::buffer::RowBuffer;
+use crate::state::buffer::RowBuffer as Changes;
 use crate::state::codec::{
     FORMAT, PREFIX, RANGE_LIVE, RANGE_PAST, RANGE_TABLES, RANGE_VERSION, RANGE_WRITTEN, damaged,
 };
@@ -52,8 +52,6 @@ const ROW_BYTES: usize = 80;
 
 /// Rows that one step of an erase removes.
 const ERASED_ROWS: usize = if cfg!(test) { 3 } else { 4_000 };
-
-pub(super) type Changes = RowBuffer;
 
 /// Applies the entries of one range.
 pub struct RangeMachine {

@@ -13,9 +13,9 @@ use multiraft::ranged::Timestamp;
 
 use super::codec;
 use super::home::Rows;
-use super::machine::Changes;
 use crate::mistakes::{Mistake, is_made};
 use crate::mvcc::read::{Pairs, Read};
+use crate::state::buffer::RowBuffer as Changes;
 use crate::state::canonical::write_converted;
 use crate::state::codec::{
     Keys, PREFIX, RANGE_LIVE, RANGE_PAST, RANGE_VERSION, are_of_one_key, damaged,

@@ -5,13 +5,13 @@
 //! refused.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use flotilla_engine::{Engine, EngineError};
 use flotilla_proto::command::command::Op;
 use flotilla_proto::etcdserverpb::{DeleteRangeRequest, TxnRequest, request_op::Request};
 
+use super::claims::{FLOOR_BYTES, SHORT_BYTES, SpaceClaim, SpaceClaims};
 use super::log_entry::Proposed;
 use super::opened::Opened;
 use super::store::Store;
@@ -25,12 +25,6 @@ pub(crate) const SMALL_BYTES: u64 = 256 << 10;
 const FEW_KEYS: usize = 128;
 /// More than the headers of the rows that the deletion of one key writes.
 const ROW_BYTES: u64 = 160;
-/// With less room, the engine may be unable to start its ordinary merges.
-const SHORT_BYTES: u64 = 32 << 20;
-/// The free space that a member keeps for its log, and the deletions that it accepts even without any.
-const FLOOR_BYTES: u64 = 2 << 20;
-const OVERDRAFT_BYTES: u64 = 1 << 20;
-
 /// The disk space that the deletion of a key takes until its history is compacted.
 pub(crate) fn delete_cost(key_bytes: usize, inline_value_bytes: usize) -> u64 {
     ROW_BYTES + (4 * key_bytes + inline_value_bytes) as u64
@@ -69,66 +63,6 @@ pub fn reclaim_if_short(engine: &dyn Engine, is_last: bool) {
     if is_due {
         // If the request fails, the next write returns the same error.
         let _ = engine.request_reclaim();
-    }
-}
-
-/// The disk space for deletions, which all keyspaces and ranges of a member share.
-#[doc(hidden)]
-#[derive(Debug, Default)]
-pub struct SpaceClaims {
-    claimed: AtomicU64,
-    /// The least room for deletions at another member; 0 if none is known.
-    peer_room: AtomicU64,
-}
-
-impl SpaceClaims {
-    /// Takes the free bytes of the fullest other member. A member that cannot apply a deletion cannot apply the compaction after it either.
-    pub fn set_peers_free(&self, bytes: Option<u64>) {
-        let room = bytes.map(|free| free.saturating_sub(FLOOR_BYTES).max(OVERDRAFT_BYTES));
-        self.peer_room.store(room.unwrap_or(0), Ordering::Relaxed);
-    }
-
-    /// Whether the disk of another member is full, or nearly.
-    #[must_use]
-    pub fn is_peer_short(&self) -> bool {
-        self.peer_room() < SHORT_BYTES
-    }
-
-    fn peer_room(&self) -> u64 {
-        match self.peer_room.load(Ordering::Relaxed) {
-            0 => u64::MAX,
-            room => room,
-        }
-    }
-
-    /// An empty claim.
-    pub(crate) fn start(self: &Arc<Self>) -> SpaceClaim {
-        SpaceClaim {
-            all: Arc::clone(self),
-            bytes: 0,
-        }
-    }
-}
-
-/// Disk space that is promised to a delete in flight. Drop it once the command has its outcome.
-#[doc(hidden)]
-#[derive(Debug)]
-pub struct SpaceClaim {
-    all: Arc<SpaceClaims>,
-    bytes: u64,
-}
-
-impl SpaceClaim {
-    /// False if all claims together then exceed `room`.
-    pub(crate) fn grow(&mut self, bytes: u64, room: u64) -> bool {
-        self.bytes += bytes;
-        self.all.claimed.fetch_add(bytes, Ordering::Relaxed) + bytes <= room
-    }
-}
-
-impl Drop for SpaceClaim {
-    fn drop(&mut self) {
-        self.all.claimed.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 
@@ -255,7 +189,7 @@ impl Store {
         // No key costs more than three times the bytes that it counts in the store.
         // The member's other keyspaces may be deleted at the same time.
         let bytes = || self.bytes().max(self.engine().data_bytes());
-        let claimed = || self.claims().claimed.load(Ordering::Relaxed);
+        let claimed = || self.claims().claimed();
         is_measured && self.room_for_deletes().0.saturating_sub(claimed()) / 4 < bytes()
     }
 

@@ -11,8 +11,8 @@ use bytes::Bytes;
 use multiraft::Tasks;
 use raft_log::{GroupId, NodeId};
 
-use super::admission::SpaceClaims;
 use super::backup::Backup;
+use super::claims::SpaceClaims;
 use super::codec::{Keys, Meta};
 use super::opened::Opened;
 use super::options::KvOptions;

@@ -3,7 +3,7 @@
 use std::cell::OnceCell;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use raft_log::Index;
 
 use super::check::check_txn;
@@ -18,7 +18,7 @@ use crate::mvcc::cache::counts::{Counts, Note};
 use crate::mvcc::cache::range_cache::RangeCache;
 use crate::state::batch::Batch;
 use crate::state::buffer::RowBuffer;
-use crate::state::codec::{self, LIVE, Latest, Meta, PREFIX, Superseded, VERSION_BYTES};
+use crate::state::codec::{self, LIVE, Latest, Meta, PREFIX, REVISION, Superseded, VERSION_BYTES};
 use crate::state::expiry::put_deletion;
 use crate::state::live::{self, INLINE_BYTES_MAX, Live};
 use crate::state::lookups::Stored;
@@ -64,6 +64,8 @@ pub(crate) struct Writer<'a> {
     pub(crate) batch: Batch<'a>,
     pub(crate) tables: &'a mut Tables,
     history_bytes: u64,
+    /// Space for the keys of deletions.
+    deleted_keys: BytesMut,
     notes: Vec<Note>,
     /// Of the revision in progress.
     events: Vec<Event>,
@@ -101,6 +103,7 @@ impl<'a> Writer<'a> {
             batch,
             tables,
             history_bytes: 0,
+            deleted_keys: BytesMut::new(),
             notes: Vec::new(),
             events: Vec::new(),
             revisions: Vec::new(),
@@ -118,10 +121,10 @@ impl<'a> Writer<'a> {
     }
 
     /// Ends the batch: adds the rows that it has once.
-    pub(crate) fn finish(mut self) -> Result<Written, EngineError> {
-        self.record_revisions()?;
+    pub(crate) fn finish(mut self) -> Written {
+        self.record_revisions();
         self.tables.flush(&mut self.batch.rows);
-        Ok(Written {
+        Written {
             meta: self.batch.meta,
             changes: self.batch.rows.changes,
             is_cut: self.batch.is_cut,
@@ -132,39 +135,44 @@ impl<'a> Writer<'a> {
             has_parts: self.has_parts,
             cost: self.batch.spent.get(),
             counted: self.counters,
-        })
+        }
     }
 }
 
 impl Writer<'_> {
     #[inline]
-    fn record_revisions(&mut self) -> Result<(), EngineError> {
-        if !self.revisions.is_empty() {
-            let record = codec::encode_revisions(&self.revisions, &self.superseded)?;
-            let key = self.batch.rows.keys.revision(self.batch.meta.revision);
-            self.batch.add(key, record);
+    fn record_revisions(&mut self) {
+        if let Some(last) = self.revisions.last() {
+            let rows = &mut self.batch.rows;
+            let slot = rows.changes.put_with(
+                |out| {
+                    rows.keys
+                        .put_key(out, REVISION, &last.revision.to_be_bytes())
+                },
+                |out| codec::put_revisions(out, &self.revisions, &self.superseded),
+            );
+            self.batch.meta.grow(slot.bytes());
         }
-        Ok(())
     }
 
     /// Turns all events in memory into rows: a record of the complete revisions, and a part of the one in progress.
     #[cold]
-    fn record_part(&mut self) -> Result<(), EngineError> {
-        self.record_revisions()?;
+    fn record_part(&mut self) {
+        self.record_revisions();
         let (revision, sub) = (self.next(), self.sub());
         let events = std::mem::take(&mut self.events);
         let superseded = &self.superseded[self.superseded.len() - events.len()..];
         let part = Arc::new(RevisionEvents { revision, events });
-        let record = codec::encode_revisions(&[part], superseded)?;
+        let mut record = BytesMut::new();
+        codec::put_revisions(&mut record, &[part], superseded);
         let key = part_key(self.batch.rows.keys, revision, self.parted);
-        self.batch.add(key, record);
+        self.batch.add(key, record.freeze());
         (self.parted, self.has_parts) = (sub, true);
         self.revisions.clear();
         self.superseded.clear();
         // The counts are of no use without the notes.
         self.notes.clear();
         self.counts = OnceCell::from(None);
-        Ok(())
     }
 
     /// Counts a change of a large command, and moves its rows to disk when they are many.
@@ -175,7 +183,7 @@ impl Writer<'_> {
         // The key is in up to four rows, its event and its record.
         self.held += KEY_COST + 6 * kv.key.len() + 2 * kv.value.len() + retired;
         if spill.is_due(self.held) {
-            self.record_part()?;
+            self.record_part();
             self.held = 0;
             spill.take(&mut std::mem::take(&mut self.batch.rows.changes).into_map())?;
         }
@@ -284,10 +292,10 @@ impl Writer<'_> {
     }
 
     /// Closes the revision in progress, if anything changed.
-    fn end_revision(&mut self) -> Result<(), EngineError> {
+    fn end_revision(&mut self) {
         if self.parted > 0 {
             if !self.events.is_empty() {
-                self.record_part()?;
+                self.record_part();
             }
             self.parted = 0;
             self.batch.meta.revision += 1;
@@ -300,7 +308,6 @@ impl Writer<'_> {
                 events,
             }));
         }
-        Ok(())
     }
 
     /// Executes one command. An error of the client has changed nothing.
@@ -343,7 +350,7 @@ impl Writer<'_> {
             }
             op => self.tables.execute(op, index, &mut self.batch),
         };
-        self.end_revision()?;
+        self.end_revision();
         let (bytes, limit) = (
             std::mem::take(&mut self.response_bytes),
             self.batch.limits.response_bytes,
@@ -454,7 +461,13 @@ impl Writer<'_> {
         })
     }
 
-    fn delete(&mut self, key: Bytes, former: &Live) -> Result<(), EngineError> {
+    fn delete(&mut self, key: &[u8], former: &Live) -> Result<(), EngineError> {
+        // The event must not keep a whole command or a value in memory, which the hub does not count.
+        if self.deleted_keys.capacity() < key.len() {
+            self.deleted_keys = BytesMut::with_capacity(key.len() + 64 * self.events.len().min(64));
+        }
+        self.deleted_keys.extend_from_slice(key);
+        let key = self.deleted_keys.split().freeze();
         self.batch.retire(&key, former)?;
         let latest = former.latest;
         let modified = self.next();
@@ -492,7 +505,7 @@ impl Writer<'_> {
         if request.range_end.is_empty() && !request.prev_kv {
             let former = self.batch.live(&request.key, stored)?;
             if let Some(former) = &former {
-                self.delete(request.key, former)?;
+                self.delete(&request.key, former)?;
             }
             return Ok(DeleteRangeResponse {
                 header: header(self.newest()),
@@ -506,16 +519,16 @@ impl Writer<'_> {
             let rows = rows.take(DELETED_AT_ONCE).collect::<Result<Vec<_>, _>>()?;
             let next = rows.get(DELETED_AT_ONCE - 1).map(|(key, _)| behind(key));
             for (key, former) in rows {
-                // The event must not keep the buffer with the value alive.
-                let key = Bytes::copy_from_slice(&key);
                 if request.prev_kv && self.respond(&[]) {
-                    let previous = self.view().current(key.clone(), former.clone())?;
+                    let previous = self
+                        .view()
+                        .current(Bytes::copy_from_slice(&key), former.clone())?;
                     match self.respond(std::slice::from_ref(&previous)) {
                         true => prev_kvs.push(previous),
                         false => prev_kvs = Vec::new(),
                     }
                 }
-                self.delete(key, &former)?;
+                self.delete(&key, &former)?;
                 deleted += 1;
             }
             let Some(next) = next else { break };
@@ -651,11 +664,11 @@ impl Writer<'_> {
             for key in keys {
                 if let Some(former) = self.view().live(&key)? {
                     self.counters.add(Seen::Delete, 1);
-                    self.delete(key, &former)?;
+                    self.delete(&key, &former)?;
                 }
             }
         }
-        self.end_revision()?;
+        self.end_revision();
         self.tables.leases.remove(id, &mut self.batch);
         Ok(())
     }

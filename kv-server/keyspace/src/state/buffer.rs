@@ -26,6 +26,11 @@ pub(crate) struct Slot {
 }
 
 impl Slot {
+    /// Of its key and record.
+    pub(crate) fn bytes(self) -> usize {
+        self.record().unwrap_or(self.key()).end - self.start
+    }
+
     #[inline]
     fn key(self) -> Range<usize> {
         self.start..self.start + self.key_bytes as usize

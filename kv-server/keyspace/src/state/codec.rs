@@ -666,24 +666,22 @@ pub(super) const SUPERSEDES: u8 = 2;
 /// A longer revision record is never decoded as a whole.
 pub(crate) const LARGE_RECORD_BYTES: usize = 1 << 20;
 
-/// Encodes the revisions of a batch; with the version that each of their events made old, in the same order.
-pub(crate) fn encode_revisions(
+/// Appends the record of a batch's revisions; with the version that each of their events made old, in the same order.
+pub(crate) fn put_revisions(
+    out: &mut BytesMut,
     revisions: &[Arc<RevisionEvents>],
     superseded: &[Option<Superseded>],
-) -> Result<Bytes, EngineError> {
-    let mut out = BytesMut::with_capacity(256);
+) {
     out.put_u8(FORMAT);
-    let length = |n: usize| u32::try_from(n).map_err(|_| damaged("a batch is over 4 GiB"));
     let mut superseded = superseded.iter();
     for one in revisions {
         out.put_i64_le(one.revision);
-        out.put_u32_le(length(one.events.len())?);
+        out.put_u32_le(u32::try_from(one.events.len()).expect("the events fit into memory"));
         for event in &one.events {
             let superseded = superseded.next().copied().flatten();
-            put_change(&mut out, event.kind, &event.kv.key, superseded);
+            put_change(out, event.kind, &event.kv.key, superseded);
         }
     }
-    Ok(out.freeze())
 }
 
 /// Encodes one change of a revision.

@@ -420,11 +420,7 @@ impl LinearMachine {
                 break;
             }
         }
-        let written = writer.finish();
-        Ok((
-            written.map_err(|error| ApplyError(Box::new(error)))?,
-            forwarded,
-        ))
+        Ok((writer.finish(), forwarded))
     }
 
     /// Applies entries until one does not fit into its batch. Returns their cost. If it applies none, the first is large.

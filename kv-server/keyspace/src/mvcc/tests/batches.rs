@@ -105,6 +105,16 @@ fn batches_equal_single_changes_in_responses_events_and_hashes() {
     seeds(60).for_each(check_batches);
 }
 
+#[test]
+fn event_of_a_deletion_does_not_keep_its_command_in_memory() {
+    let mut rig = Rig::new();
+    rig.one(put("a", "1")).unwrap();
+    let entries = rig.entries(&[delete("a", "")]);
+    rig.machine.apply(&entries, None, &mut Vec::new()).unwrap();
+    assert_eq!(rig.heard.0.lock().unwrap().len(), 2);
+    assert!(entries[0].payload.is_unique());
+}
+
 /// The history that an overwrite in [`check_retention`] adds.
 const CHANGE_BYTES: u64 = 100;
 

@@ -177,7 +177,7 @@ impl LinearMachine {
             (writer.batch.meta.index, writer.batch.meta.term) = (entry.index, entry.term);
             let applied = Decoded::of(&entry).and_then(|one| apply_entry(&mut writer, one, None));
             let (output, origin) = applied.map_err(engine_error)?;
-            let mut written = writer.finish()?;
+            let mut written = writer.finish();
             let changes = std::mem::take(&mut written.changes).into_map();
             let executed = Executed {
                 written,

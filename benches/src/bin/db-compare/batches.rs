@@ -1,4 +1,4 @@
-//! Fills and overwrites in durable batches.
+//! Fills, overwrites and removals in durable batches.
 //!
 //! One database is open at a time, so the counters of the process belong to it. They run until its background work has ended and it is
 //! closed. The LSM trees take turns for several passes. The others get one pass with a time limit, which favours them in a fill: their
@@ -7,15 +7,15 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use benches::compare::{Failure, median, mix, processor_time, thousands};
+use benches::compare::{Failure, median, mix, processor_time, ratio, thousands};
 
-use crate::data::{BATCH, BULK, Shape, write_all};
+use crate::data::{BATCH, BULK, Shape, Written, write_all};
 use crate::options::Options;
 use crate::report::{Table, megabytes};
-use crate::stores::{self, ALL_CACHED, Change, MEMORY, OURS, TABLES, is_lsm};
-use crate::system::{bytes_in, bytes_written, wait_until_idle};
+use crate::stores::{self, ALL_CACHED, Change, MEMORY, NO_HISTORY, OURS, TABLES, is_lsm};
+use crate::system::{bytes_in, bytes_written, wait_until_idle, warm};
 
-const HEADER: &str = "database | keys timed | keys/s | CPU per key, us | bytes written ÷ data";
+const HEADER: &str = "database | keys timed | keys/s | `flotilla-none` ÷ this | batch p50, p99, ms | CPU per key, us | bytes written per key";
 
 /// Databases with the same keys, each in a directory of its name.
 pub(crate) struct Dataset {
@@ -44,7 +44,9 @@ struct Pass {
     rate: f64,
     /// Microseconds per key.
     processor: f64,
-    amplification: f64,
+    /// Bytes per key.
+    written: f64,
+    times: Vec<Duration>,
 }
 
 fn pass(
@@ -54,10 +56,17 @@ fn pass(
     limit: Duration,
 ) -> Result<Pass, Failure> {
     let limit = if is_lsm(name) { Duration::MAX } else { limit };
+    if dir.exists() {
+        warm(dir)?;
+    }
     let store = stores::open(name, dir, MEMORY)?;
     wait_until_idle();
     let (written, processor, start) = (bytes_written()?, processor_time(), Instant::now());
-    let (keys, data) = write_all(&*store, changes, BATCH, limit)?;
+    let Written {
+        keys,
+        bytes: data,
+        times,
+    } = write_all(&*store, changes, BATCH, limit)?;
     let rate = keys as f64 / start.elapsed().as_secs_f64();
     wait_until_idle();
     drop(store);
@@ -66,7 +75,8 @@ fn pass(
         data,
         rate,
         processor: (processor_time() - processor) / 1e3 / keys as f64,
-        amplification: (bytes_written()? - written) as f64 / data as f64,
+        written: (bytes_written()? - written) as f64 / keys as f64,
+        times,
     })
 }
 
@@ -89,19 +99,35 @@ fn alternate(
     Ok(passes)
 }
 
-fn cells(name: &str, theirs: &[Pass], ours: &[Pass]) -> Vec<String> {
-    let middle =
-        |passes: &[Pass], figure: fn(&Pass) -> f64| median(passes.iter().map(figure).collect());
-    let rate = middle(theirs, |pass| pass.rate);
-    let our_rate = middle(ours, |pass| pass.rate);
-    let processor = middle(theirs, |pass| pass.processor);
-    let our_processor = middle(ours, |pass| pass.processor);
+/// The row of the database at a position. A ratio is the median of the rounds' ratios.
+fn cells(engines: &[&str], passes: &[Vec<Pass>], at: usize) -> Vec<String> {
+    let all = |at: usize, figure: fn(&Pass) -> f64| Vec::from_iter(passes[at].iter().map(figure));
+    let speed = |ours| {
+        format!(
+            "{:.2}",
+            ratio(&all(ours, |pass| pass.rate), &all(at, |pass| pass.rate))
+        )
+    };
+    let cost = |figure, digits: usize| {
+        let ratio = ratio(&all(at, figure), &all(0, figure));
+        format!("{:.digits$} ({ratio:.2})", median(all(at, figure)))
+    };
+    let mut times: Vec<_> = passes[at].iter().flat_map(|pass| &pass.times).collect();
+    times.sort();
+    let [p50, p99] = [50, 99].map(|rank| times[times.len() * rank / 100].as_secs_f64() * 1e3);
+    let no_history = engines.iter().position(|name| *name == NO_HISTORY);
     vec![
-        name.to_owned(),
-        thousands(theirs[0].keys as f64),
-        format!("{} ({:.2})", thousands(rate), our_rate / rate),
-        format!("{processor:.2} ({:.2})", processor / our_processor),
-        format!("{:.1}", middle(theirs, |pass| pass.amplification)),
+        engines[at].to_owned(),
+        thousands(passes[at][0].keys as f64),
+        format!(
+            "{} ({})",
+            thousands(median(all(at, |pass| pass.rate))),
+            speed(0)
+        ),
+        no_history.map_or("-".to_owned(), speed),
+        format!("{p50:.1}, {p99:.1}"),
+        cost(|pass| pass.processor, 2),
+        cost(|pass| pass.written, 0),
     ]
 }
 
@@ -129,35 +155,53 @@ pub(crate) fn fill(set: &Dataset, rounds: usize, limit: Duration) -> Result<Tabl
     );
     let mut table = Table::new(&caption, &format!("{HEADER} | on disk ÷ data"));
     let share = |dir: &Path| bytes_in(dir).map(|bytes| bytes as f64 / data as f64);
-    for (&name, theirs) in set.engines.iter().zip(&passes) {
+    for (at, &name) in set.engines.iter().enumerate() {
         let dir = set.dir(name);
         let mut size = format!("{:.2}", share(&dir)?);
         if name == OURS {
             size += &format!(", tables {:.2}", share(&dir.join(TABLES))?);
         }
-        let mut row = cells(name, theirs, &passes[0]);
+        let mut row = cells(&set.engines, &passes, at);
         row.push(size);
         table.row(&row);
     }
     Ok(table)
 }
 
-/// Overwrites random keys. The passes of an LSM tree together write as many keys as it has.
+/// Overwrites random keys. Each pass of an LSM tree writes as many keys as it has, so that it includes its share of large merges.
 pub(crate) fn overwrite(set: &Dataset, options: &Options) -> Result<Table, Failure> {
-    let rounds = options.rounds.div_ceil(2);
-    let count = set.keys.div_ceil(rounds as u64);
-    let passes = alternate(&set.engines, rounds, &|name, round| {
-        let versions = round * count + 1..=(round + 1) * count;
-        let changes = versions.map(|version| set.shape.overwrite(mix(version) % set.keys, version));
+    let change = |nth| set.shape.overwrite(mix(nth + 1) % set.keys, nth + 1);
+    change_keys("Overwrites of random keys", set, options, set.keys, &change)
+}
+
+/// Removes keys in random order. The passes of an LSM tree together remove half of them.
+pub(crate) fn remove(set: &Dataset, options: &Options) -> Result<Table, Failure> {
+    let count = (set.keys / 2).div_ceil(options.rounds.div_ceil(2) as u64);
+    change_keys("Removals of random keys", set, options, count, &|nth| {
+        set.shape.delete(2 * nth)
+    })
+}
+
+fn change_keys(
+    what: &str,
+    set: &Dataset,
+    options: &Options,
+    count: u64,
+    change: &dyn Fn(u64) -> Change,
+) -> Result<Table, Failure> {
+    let passes = alternate(&set.engines, options.rounds.div_ceil(2), &|name, round| {
+        let changes = (round * count..(round + 1) * count).map(change);
         pass(name, &set.dir(name), changes, options.limit)
     })?;
     let caption = format!(
-        "Overwrites of random keys in durable batches of 1,000, with 64 MiB: {}.",
+        "{what} in durable batches of 1,000, with 64 MiB: {}.",
         set.describe()
     );
-    let mut table = Table::new(&caption, HEADER);
-    for (name, theirs) in set.engines.iter().zip(&passes) {
-        table.row(&cells(name, theirs, &passes[0]));
+    let mut table = Table::new(&caption, &format!("{HEADER} | directory afterwards, MB"));
+    for (at, name) in set.engines.iter().enumerate() {
+        let mut row = cells(&set.engines, &passes, at);
+        row.push(megabytes(bytes_in(&set.dir(name))?));
+        table.row(&row);
     }
     Ok(table)
 }

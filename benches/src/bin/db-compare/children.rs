@@ -21,7 +21,7 @@ pub(crate) const FLAG: &str = "--child";
 /// Threads that put while the process is killed.
 const WRITERS: u64 = 16;
 /// The slices of puts before each kill. The lengths differ because the time to open depends on the length of the log.
-const KILLS: [u32; 3] = [2, 5, 15];
+const KILLS: [u32; 5] = [2, 5, 10, 15, 25];
 /// A child that nobody kills exits after this time.
 const WRITING_MAX: Duration = Duration::from_secs(120);
 

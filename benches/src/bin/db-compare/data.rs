@@ -31,6 +31,8 @@ pub(crate) enum Shape {
     Binary,
     /// Like `Short`, in ascending order.
     Ascending,
+    /// Like `Short`, with values of so many bytes.
+    Sized(usize),
 }
 
 /// Appends the last `digits` hexadecimal digits. `format!` would take a large part of the time of a get.
@@ -43,6 +45,7 @@ impl Shape {
     pub(crate) fn describe(self) -> &'static str {
         match self {
             Self::Short | Self::Ascending => "keys of 16 bytes, values of 100",
+            Self::Sized(_) => "keys of 16 bytes",
             Self::Paths => "paths of 45 to 75 bytes, values of 16 to 511",
             Self::Binary => "keys of 24 bytes, values of 150",
         }
@@ -53,7 +56,7 @@ impl Shape {
         key.clear();
         let hash = mix(number + 1);
         match self {
-            Self::Short => push_hex(key, hash, 16),
+            Self::Short | Self::Sized(_) => push_hex(key, hash, 16),
             Self::Ascending => push_hex(key, number, 16),
             Self::Binary => {
                 for word in [hash, mix(hash), mix(!hash)] {
@@ -78,6 +81,7 @@ impl Shape {
         match self {
             Self::Short | Self::Ascending => 100,
             Self::Binary => 150,
+            Self::Sized(bytes) => bytes,
             Self::Paths => {
                 let hash = mix(!number);
                 let least: usize = 16 << (hash % 5);
@@ -114,20 +118,31 @@ impl Shape {
     }
 }
 
-/// Writes the changes in durable batches, and stops early once `limit` has passed. Returns the keys and bytes that it wrote.
+/// What [`write_all`] has written.
+pub(crate) struct Written {
+    pub(crate) keys: u64,
+    pub(crate) bytes: u64,
+    /// Of each batch.
+    pub(crate) times: Vec<Duration>,
+}
+
+/// Writes the changes in durable batches, and stops early once `limit` has passed.
 pub(crate) fn write_all(
     store: &dyn Store,
     mut changes: impl Iterator<Item = Change>,
     batch: usize,
     limit: Duration,
-) -> Result<(u64, u64), Failure> {
+) -> Result<Written, Failure> {
     let (start, mut keys, mut bytes) = (Instant::now(), 0, 0);
+    let mut times = Vec::new();
     loop {
         let changes: Vec<Change> = changes.by_ref().take(batch).collect();
         if changes.is_empty() {
             break;
         }
+        let before = Instant::now();
         store.write(&changes)?;
+        times.push(before.elapsed());
         for (key, value) in &changes {
             keys += 1;
             bytes += (key.len() + value.as_ref().map_or(0, Vec::len)) as u64;
@@ -136,7 +151,7 @@ pub(crate) fn write_all(
             break;
         }
     }
-    Ok((keys, bytes))
+    Ok(Written { keys, bytes, times })
 }
 
 /// A kind of read.

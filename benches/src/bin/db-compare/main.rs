@@ -1,4 +1,4 @@
-//! Compares the library with redb, fjall, SQLite, sled, LMDB and RocksDB on one machine, with equal memory.
+//! Compares the library with redb, fjall, SQLite, sled, LMDB and RocksDB on one machine, with equal memory and the system's allocator.
 //!
 //! For puts and reads, each database in turn works for a short slice. The rounds repeat, and a figure is the median over the rounds.
 //! `write and sync` is a baseline: one write of as many bytes as Flotilla writes for a put, and one fdatasync. `shared sync` is the
@@ -14,13 +14,16 @@ mod batches;
 mod children;
 mod data;
 mod deletes;
+mod history;
 mod options;
 mod published;
 mod puts;
 mod reads;
 mod report;
+mod sizes;
 mod stores;
 mod system;
+mod values;
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -30,9 +33,6 @@ use benches::compare::{Failure, write_table};
 use crate::batches::Dataset;
 use crate::data::Shape;
 use crate::options::Options;
-
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn dataset(shape: Shape, options: &Options) -> Result<Dataset, Failure> {
     Ok(Dataset {
@@ -45,12 +45,20 @@ fn dataset(shape: Shape, options: &Options) -> Result<Dataset, Failure> {
 
 /// Runs the parts that share one fill with short keys. The parts that write come last.
 fn short_keys(options: &Options, report: &mut String) -> Result<(), Failure> {
-    let set = dataset(Shape::Short, options)?;
+    let mut set = dataset(Shape::Short, options)?;
+    if options.has_no_history
+        && ["fill", "overwrites", "removals"]
+            .into_iter()
+            .any(|part| options.wants(part))
+    {
+        set.engines.insert(1, stores::NO_HISTORY);
+    }
     if options.wants("fill") {
         batches::fill(&set, options.rounds.div_ceil(2), options.limit)?.publish(report);
     } else {
         batches::fill(&set, 1, Duration::ZERO)?;
     }
+    let writers = std::mem::replace(&mut set.engines, options.engines.clone());
     if options.wants("reads") {
         reads::run(&set, options)?.publish(report);
     }
@@ -60,8 +68,12 @@ fn short_keys(options: &Options, report: &mut String) -> Result<(), Failure> {
     if options.wants("open") {
         children::open(&set, options)?.publish(report);
     }
+    set.engines = writers;
     if options.wants("overwrites") {
         batches::overwrite(&set, options)?.publish(report);
+    }
+    if options.wants("removals") {
+        batches::remove(&set, options)?.publish(report);
     }
     Ok(())
 }
@@ -75,7 +87,7 @@ fn run() -> Result<(), Failure> {
     let start = Instant::now();
     let mut report = "A figure in brackets is Flotilla's speed divided by that database's. Above 1, Flotilla is faster.\n".to_owned();
     if !options.left_out.is_empty() {
-        let names = options.left_out.join(" and ");
+        let names = options.left_out.join(", ");
         report += &format!(
             "This run leaves out {names}: it was built without the feature `compare-system`.\n"
         );
@@ -88,7 +100,7 @@ fn run() -> Result<(), Failure> {
     if options.wants("merges") {
         puts::during_merges(options)?.publish(&mut report);
     }
-    let need_fill = ["fill", "reads", "memory", "open", "overwrites"];
+    let need_fill = ["fill", "reads", "memory", "open", "overwrites", "removals"];
     if need_fill.into_iter().any(|part| options.wants(part)) {
         short_keys(options, &mut report)?;
     }
@@ -99,14 +111,18 @@ fn run() -> Result<(), Failure> {
         batches::fill(&set, 1, options.limit)?.publish(&mut report);
         reads::run(&set, options)?.publish(&mut report);
     }
-    if options.wants("queue") {
-        deletes::queue(options)?.publish(&mut report);
-    }
-    if options.wants("space") {
-        deletes::space(options)?.publish(&mut report);
-    }
-    if options.wants("redb") {
-        published::run(options)?.publish(&mut report);
+    let parts: [(_, fn(&Options) -> _); _] = [
+        ("unsynced", puts::unsynced),
+        ("compressed", sizes::compressed),
+        ("churn", sizes::churn),
+        ("values", values::run),
+        ("history", history::run),
+        ("queue", deletes::queue),
+        ("space", deletes::space),
+        ("redb", published::run),
+    ];
+    for (_, run) in parts.into_iter().filter(|(part, _)| options.wants(part)) {
+        run(options)?.publish(&mut report);
     }
     if let Some(path) = &options.write {
         write_table(path, "db-compare", &report)?;

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use benches::compare::Failure;
 
-use crate::stores::{NAMES, OURS, is_built};
+use crate::stores::{NAMES, NO_HISTORY, OURS, is_built};
 
-const PARTS: [&str; 11] = [
+const PARTS: [&str; 17] = [
     "puts",
     "merges",
     "fill",
@@ -15,6 +15,12 @@ const PARTS: [&str; 11] = [
     "memory",
     "open",
     "overwrites",
+    "removals",
+    "unsynced",
+    "compressed",
+    "churn",
+    "values",
+    "history",
     "paths",
     "queue",
     "space",
@@ -32,13 +38,20 @@ usage: db-compare [OPTION]...
       memory          resident memory and gets, in a process of its own
       open            the time to open after kill -9
       overwrites      overwrites in durable batches
+      removals        removals in durable batches
+      unsynced        puts that do not wait for a sync
+      compressed      the directory after a fill of JSON with compression
+      churn           the directory while 1,000 keys are overwritten
+      values          gets and scans by value size, also right after a fill
+      history         Flotilla's old reads, lagging watches and backups
       paths           fill and reads with paths as keys, without SQLite and sled
       queue           taking the first key of a queue
       space           the time until Flotilla frees the space of deleted keys
       redb            the workload of redb's README
-  --engines NAME,...  the databases beside flotilla: redb, fjall, sqlite, sled, lmdb, rocksdb
-                      [default: all; the last two need the feature compare-system]
+  --engines NAME,...  the databases beside flotilla: flotilla-none, redb, fjall, sqlite, sled, lmdb, rocksdb
+                      [default: all that are built; the feature compare-system builds all]
   --keys N            keys of a database, and jobs of a queue           [default: 1000000]
+  --values N,...      value sizes of the part values, from 8 to 524288  [default: 16,1000,1100,8192,65536]
   --redb-keys N       keys of the part redb                             [default: 5000000]
   --rounds N          slices of each database and workload              [default: 5]
   --slice-ms N        length of a slice in milliseconds                 [default: 100]
@@ -53,6 +66,9 @@ pub(crate) struct Options {
     pub(crate) engines: Vec<&'static str>,
     /// The selected databases that this build does not include.
     pub(crate) left_out: Vec<&'static str>,
+    /// Whether Flotilla without history is selected too.
+    pub(crate) has_no_history: bool,
+    pub(crate) values: Vec<usize>,
     pub(crate) keys: u64,
     pub(crate) redb_keys: u64,
     pub(crate) rounds: usize,
@@ -79,6 +95,8 @@ impl Options {
             parts: usual.clone(),
             engines: Vec::new(),
             left_out: Vec::new(),
+            has_no_history: false,
+            values: vec![16, 1_000, 1_100, 8 << 10, 64 << 10],
             keys: 1_000_000,
             redb_keys: 5_000_000,
             rounds: 5,
@@ -95,6 +113,11 @@ impl Options {
                 "--only" => found.parts = select(&value()?, &PARTS)?,
                 "--engines" => engines = select(&value()?, &NAMES)?,
                 "--keys" => found.keys = value()?.parse::<u64>()?.max(10_000),
+                "--values" => {
+                    let size =
+                        |text: &str| text.parse().map(|bytes: usize| bytes.clamp(8, 1 << 19));
+                    found.values = value()?.split(',').map(size).collect::<Result<_, _>>()?;
+                }
                 "--redb-keys" => found.redb_keys = value()?.parse::<u64>()?.max(10_000),
                 "--rounds" => found.rounds = value()?.parse::<usize>()?.max(1),
                 "--slice-ms" => {
@@ -118,6 +141,8 @@ impl Options {
             found.write = Some("benches/results/library.md".into());
         }
         found.write.take_if(|path| path.as_os_str().is_empty());
+        found.has_no_history = found.engines.contains(&NO_HISTORY);
+        found.engines.retain(|name| *name != NO_HISTORY);
         Ok(found)
     }
 

@@ -1,4 +1,4 @@
-//! Puts that are on disk when they return: their rate, and how much it drops while tables are merged.
+//! Single puts: their rate with and without a sync, and how much it drops while tables are merged.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -10,8 +10,8 @@ use crate::bare::SharedSync;
 use crate::data::Shape;
 use crate::options::Options;
 use crate::report::{Table, latencies};
-use crate::stores::{self, MEMORY, Store, is_lsm};
-use crate::system::bytes_written;
+use crate::stores::{self, MEMORY, Mode, Store, is_lsm};
+use crate::system::{bytes_written, wait_until_idle};
 
 /// Threads, and bytes of a value.
 const WORKLOADS: [(u64, usize); 4] = [(1, 100), (1, 1024), (16, 100), (16, 1024)];
@@ -87,12 +87,59 @@ fn measure(workload: (u64, usize), options: &Options) -> Result<Vec<Series>, Fai
     take_turns(engines, options.rounds, options.slice)
 }
 
+/// Flushes and merges are much of the cost, so each database has long turns, and is closed before the next one starts.
+fn measure_unsynced(workload: (u64, usize), options: &Options) -> Result<Vec<Series>, Failure> {
+    let mut all: Vec<Series> = Vec::new();
+    for _ in 0..options.rounds.div_ceil(2) {
+        for (at, &name) in options
+            .engines
+            .iter()
+            .filter(|name| is_lsm(name))
+            .enumerate()
+        {
+            let dir = tempfile::tempdir_in(&options.dir)?;
+            let store = stores::open_as(name, dir.path(), MEMORY, Mode::Unsynced)?;
+            wait_until_idle();
+            let turn =
+                take_turns(vec![(name, puts(&*store, workload))], 1, 10 * options.slice)?.remove(0);
+            match all.get_mut(at) {
+                None => all.push(turn),
+                Some(series) => {
+                    series.rates.extend(turn.rates);
+                    series.processor.extend(turn.processor);
+                    series.times.add(turn.times)?;
+                }
+            }
+        }
+    }
+    Ok(all)
+}
+
 pub(crate) fn run(options: &Options) -> Result<Table, Failure> {
+    let caption = "Durable puts of single keys, with 64 MiB.";
+    table(caption, &WORKLOADS, &|workload| measure(workload, options))
+}
+
+pub(crate) fn unsynced(options: &Options) -> Result<Table, Failure> {
+    let caption =
+        "Puts that do not wait for a sync, with 64 MiB. Flotilla has `sync_every` of one second.";
+    table(caption, &[(1, 100), (16, 100)], &|workload| {
+        measure_unsynced(workload, options)
+    })
+}
+
+type Measure<'a> = &'a dyn Fn((u64, usize)) -> Result<Vec<Series>, Failure>;
+
+fn table(
+    caption: &str,
+    workloads: &[(u64, usize)],
+    measure: Measure<'_>,
+) -> Result<Table, Failure> {
     let header = "value, threads | database | puts/s | p50, p99, us | CPU per put, us";
-    let mut table = Table::new("Durable puts of single keys, with 64 MiB.", header);
-    for (threads, bytes) in WORKLOADS {
+    let mut table = Table::new(caption, header);
+    for &(threads, bytes) in workloads {
         eprintln!("  puts of {bytes} B by {threads}");
-        let all = measure((threads, bytes), options)?;
+        let all = measure((threads, bytes))?;
         for series in &all {
             let rate = thousands(median(series.rates.clone()));
             table.row(&[
@@ -100,7 +147,7 @@ pub(crate) fn run(options: &Options) -> Result<Table, Failure> {
                 series.engine.to_owned(),
                 format!("{rate} ({:.2})", ratio(&all[0].rates, &series.rates)),
                 latencies(series),
-                format!("{:.0}", median(series.processor.clone()) / 1e3),
+                format!("{:.1}", median(series.processor.clone()) / 1e3),
             ]);
         }
     }

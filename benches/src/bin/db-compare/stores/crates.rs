@@ -1,12 +1,11 @@
-//! The adapters for redb, fjall and sled.
+//! The adapters for redb and fjall.
 
 use std::path::Path;
-use std::time::Duration;
 
 use benches::compare::Failure;
 use redb::{ReadableDatabase, ReadableTable};
 
-use super::{Change, Store, Tally, digest, write_buffer_bytes};
+use super::{Change, Mode, Store, Tally, digest, write_buffer_bytes};
 
 const TABLE: redb::TableDefinition<'_, &[u8], &[u8]> = redb::TableDefinition::new("a");
 
@@ -60,10 +59,19 @@ impl Store for Redb {
 pub(super) struct Fjall {
     keys: fjall::Keyspace,
     db: fjall::Database,
+    persist: fjall::PersistMode,
 }
 
 impl Fjall {
-    pub(super) fn open(dir: &Path, memory: u64) -> Result<Self, Failure> {
+    pub(super) fn open(dir: &Path, memory: u64, mode: Mode) -> Result<Self, Failure> {
+        let compression = match mode {
+            Mode::Compressed => fjall::CompressionType::Lz4,
+            _ => fjall::CompressionType::None,
+        };
+        let persist = match mode {
+            Mode::Unsynced => fjall::PersistMode::Buffer,
+            _ => fjall::PersistMode::SyncData,
+        };
         let db = fjall::Database::builder(dir)
             .cache_size(memory)
             .journal_compression(fjall::CompressionType::None)
@@ -71,9 +79,9 @@ impl Fjall {
         let keys = db.keyspace("a", || {
             fjall::KeyspaceCreateOptions::default()
                 .max_memtable_size(write_buffer_bytes(memory))
-                .data_block_compression_policy(fjall::config::CompressionPolicy::disabled())
+                .data_block_compression_policy(fjall::config::CompressionPolicy::all(compression))
         })?;
-        Ok(Self { keys, db })
+        Ok(Self { keys, db, persist })
     }
 }
 
@@ -86,14 +94,14 @@ impl Store for Fjall {
                 None => batch.remove(&self.keys, key.as_slice()),
             }
         }
-        let synced = batch.durability(Some(fjall::PersistMode::SyncData));
+        let synced = batch.durability(Some(self.persist));
         Ok(synced.commit()?)
     }
 
     fn put(&self, (key, value): &Change) -> Result<(), Failure> {
         let value = value.as_deref().ok_or("a put needs a value")?;
         self.keys.insert(key.as_slice(), value)?;
-        Ok(self.db.persist(fjall::PersistMode::SyncData)?)
+        Ok(self.db.persist(self.persist)?)
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<u64>, Failure> {
@@ -113,58 +121,5 @@ impl Store for Fjall {
     fn compact(&self) -> Result<(), Failure> {
         self.keys.rotate_memtable_and_wait()?;
         Ok(self.keys.major_compact()?)
-    }
-}
-
-/// sled's `flush` writes, but does not flush the disk's cache.
-pub(super) struct Sled(sled::Db);
-
-impl Sled {
-    pub(super) fn open(dir: &Path, memory: u64) -> Result<Self, Failure> {
-        let open = || sled::Config::new().path(dir).cache_capacity(memory).open();
-        // sled's threads can hold the lock file for a moment after the last handle is dropped.
-        for _ in 0..50 {
-            match open() {
-                Err(sled::Error::Io(_)) => std::thread::sleep(Duration::from_millis(100)),
-                opened => return Ok(Self(opened?)),
-            }
-        }
-        Ok(Self(open()?))
-    }
-}
-
-impl Store for Sled {
-    fn write(&self, changes: &[Change]) -> Result<(), Failure> {
-        let mut batch = sled::Batch::default();
-        for (key, value) in changes {
-            match value {
-                Some(value) => batch.insert(key.as_slice(), value.as_slice()),
-                None => batch.remove(key.as_slice()),
-            }
-        }
-        self.0.apply_batch(batch)?;
-        self.0.flush()?;
-        Ok(())
-    }
-
-    fn put(&self, (key, value): &Change) -> Result<(), Failure> {
-        let value = value.as_deref().ok_or("a put needs a value")?;
-        self.0.insert(key.as_slice(), value)?;
-        self.0.flush()?;
-        Ok(())
-    }
-
-    fn get(&self, key: &[u8]) -> Result<Option<u64>, Failure> {
-        Ok(self.0.get(key)?.map(|value| digest(&value)))
-    }
-
-    fn scan(&self, from: &[u8], tally: &mut Tally) -> Result<(), Failure> {
-        for entry in self.0.range(from..) {
-            let (key, value) = entry?;
-            if !tally.add(&key, &value) {
-                break;
-            }
-        }
-        Ok(())
     }
 }

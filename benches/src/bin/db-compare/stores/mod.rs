@@ -1,6 +1,7 @@
 //! The databases behind one interface.
 //!
-//! Every write is synced, nothing is compressed, and every read is a transaction of its own. Flotilla's memory budget covers its cache
+//! Unless a [`Mode`] says otherwise, every write is synced and nothing is compressed. Every read is a transaction of its own.
+//! Flotilla's memory budget covers its cache
 //! and its write buffers. The others get the whole budget as their cache, and fjall and RocksDB get their write buffers in addition.
 //! LMDB has no budget: it reads from the kernel's page cache.
 
@@ -9,9 +10,12 @@ mod crates;
 #[expect(unsafe_code, reason = "calls the C interface of the system's LMDB")]
 mod lmdb;
 mod ours;
-#[cfg(feature = "compare-system")]
+#[cfg(feature = "compare-rocksdb")]
 #[expect(unsafe_code, reason = "calls the C interface of the system's RocksDB")]
 mod rocksdb;
+#[cfg(feature = "compare")]
+mod sled;
+#[cfg(feature = "compare")]
 mod sqlite;
 
 use std::hint::black_box;
@@ -20,8 +24,12 @@ use std::path::Path;
 use benches::compare::Failure;
 
 pub(crate) const OURS: &str = "flotilla";
+/// Flotilla with `Keep::None`. It takes part only in fills, overwrites and removals.
+pub(crate) const NO_HISTORY: &str = "flotilla-none";
 /// All databases, ours first.
-pub(crate) const NAMES: [&str; 7] = [OURS, "redb", "fjall", "SQLite", "sled", "LMDB", "RocksDB"];
+pub(crate) const NAMES: [&str; 8] = [
+    OURS, NO_HISTORY, "redb", "fjall", "SQLite", "sled", "LMDB", "RocksDB",
+];
 
 /// The memory budget, unless a table names another.
 pub(crate) const MEMORY: u64 = 64 << 20;
@@ -33,6 +41,16 @@ pub(crate) const TABLES: &str = "engine/4";
 
 /// A key with its new value, or with none to delete it.
 pub(crate) type Change = (Vec<u8>, Option<Vec<u8>>);
+
+/// A setting of the LSM trees.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Mode {
+    Usual,
+    /// A write returns once the kernel has it. Flotilla syncs every second, and the others never sync their logs.
+    Unsynced,
+    /// Tables use LZ4.
+    Compressed,
+}
 
 /// An open database.
 pub(crate) trait Store: Send + Sync {
@@ -109,12 +127,17 @@ impl Tally {
 
 /// Whether this build includes the database.
 pub(crate) fn is_built(name: &str) -> bool {
-    cfg!(feature = "compare-system") || !matches!(name, "LMDB" | "RocksDB")
+    match name {
+        "LMDB" => cfg!(feature = "compare-system"),
+        "RocksDB" => cfg!(feature = "compare-rocksdb"),
+        "SQLite" | "sled" => cfg!(feature = "compare"),
+        _ => true,
+    }
 }
 
 /// Whether the database is an LSM tree. The others take many times as long for batches of random keys.
 pub(crate) fn is_lsm(name: &str) -> bool {
-    matches!(name, OURS | "fjall" | "RocksDB")
+    matches!(name, OURS | NO_HISTORY | "fjall" | "RocksDB")
 }
 
 /// A quarter of the budget, and at most the default of fjall and RocksDB.
@@ -124,17 +147,28 @@ fn write_buffer_bytes(memory: u64) -> u64 {
 
 /// Opens or creates one of [`NAMES`] with a budget of `memory` bytes.
 pub(crate) fn open(name: &str, dir: &Path, memory: u64) -> Result<Box<dyn Store>, Failure> {
+    open_as(name, dir, memory, Mode::Usual)
+}
+
+pub(crate) fn open_as(
+    name: &str,
+    dir: &Path,
+    memory: u64,
+    mode: Mode,
+) -> Result<Box<dyn Store>, Failure> {
     std::fs::create_dir_all(dir)?;
     Ok(match name {
-        OURS => Box::new(flotilla::Db::options().memory(memory).open(dir)?),
+        OURS | NO_HISTORY => Box::new(ours::open(name, dir, memory, mode)?),
         "redb" => Box::new(crates::Redb::open(dir, memory)?),
-        "fjall" => Box::new(crates::Fjall::open(dir, memory)?),
+        "fjall" => Box::new(crates::Fjall::open(dir, memory, mode)?),
+        #[cfg(feature = "compare")]
         "SQLite" => Box::new(sqlite::Sqlite::open(dir, memory)?),
-        "sled" => Box::new(crates::Sled::open(dir, memory)?),
+        #[cfg(feature = "compare")]
+        "sled" => Box::new(sled::Sled::open(dir, memory)?),
         #[cfg(feature = "compare-system")]
         "LMDB" => Box::new(lmdb::Lmdb::open(dir)?),
-        #[cfg(feature = "compare-system")]
-        "RocksDB" => Box::new(rocksdb::RocksDb::open(dir, memory)?),
+        #[cfg(feature = "compare-rocksdb")]
+        "RocksDB" => Box::new(rocksdb::RocksDb::open(dir, memory, mode)?),
         _ => return Err(format!("this build has no database {name}").into()),
     })
 }

@@ -1,11 +1,24 @@
 //! The adapter for Flotilla's library.
 
 use std::ops::ControlFlow;
+use std::path::Path;
+use std::time::Duration;
 
 use benches::compare::Failure;
-use flotilla::{Batch, Db};
+use flotilla::{Batch, Db, Keep};
 
-use super::{Change, Store, Tally, digest};
+use super::{Change, Mode, NO_HISTORY, Store, Tally, digest};
+
+pub(super) fn open(name: &str, dir: &Path, memory: u64, mode: Mode) -> Result<Db, Failure> {
+    let options = Db::options().memory(memory);
+    let options = match mode {
+        Mode::Usual if name == NO_HISTORY => options.history(Keep::None),
+        Mode::Usual => options,
+        Mode::Unsynced => options.sync_every(Duration::from_secs(1)),
+        Mode::Compressed => options.compression(true),
+    };
+    Ok(options.open(dir)?)
+}
 
 impl Store for Db {
     fn write(&self, changes: &[Change]) -> Result<(), Failure> {

@@ -9,12 +9,13 @@ use std::ptr::{null, null_mut};
 
 use benches::compare::Failure;
 
-use super::{Change, Store, Tally, digest, write_buffer_bytes};
+use super::{Change, Mode, Store, Tally, digest, write_buffer_bytes};
 
 type Handle = *mut c_void;
 type ErrorOut = *mut *mut c_char;
 
 const NO_COMPRESSION: c_int = 0;
+const LZ4: c_int = 4;
 
 #[link(name = "rocksdb")]
 unsafe extern "C" {
@@ -117,7 +118,7 @@ unsafe impl Send for RocksDb {}
 unsafe impl Sync for RocksDb {}
 
 impl RocksDb {
-    pub(super) fn open(dir: &Path, memory: u64) -> Result<Self, Failure> {
+    pub(super) fn open(dir: &Path, memory: u64, mode: Mode) -> Result<Self, Failure> {
         let path = CString::new(dir.as_os_str().as_bytes())?;
         let mut error = null_mut();
         // SAFETY: each handle is used between its creation and its destruction. The table options take over the filter. The
@@ -131,7 +132,14 @@ impl RocksDb {
             let options = rocksdb_options_create();
             rocksdb_options_set_block_based_table_factory(options, table);
             rocksdb_options_set_create_if_missing(options, 1);
-            rocksdb_options_set_compression(options, NO_COMPRESSION);
+            rocksdb_options_set_compression(
+                options,
+                if mode == Mode::Compressed {
+                    LZ4
+                } else {
+                    NO_COMPRESSION
+                },
+            );
             rocksdb_options_set_write_buffer_size(options, write_buffer_bytes(memory) as usize);
             rocksdb_options_set_level_compaction_dynamic_level_bytes(options, 1);
             let db = rocksdb_open(options, path.as_ptr(), &mut error);
@@ -140,7 +148,7 @@ impl RocksDb {
             rocksdb_cache_destroy(cache);
             check(error)?;
             let (read, write) = (rocksdb_readoptions_create(), rocksdb_writeoptions_create());
-            rocksdb_writeoptions_set_sync(write, 1);
+            rocksdb_writeoptions_set_sync(write, (mode != Mode::Unsynced).into());
             Ok(Self { db, read, write })
         }
     }

@@ -3,73 +3,20 @@
 //! The ticket of a *deferred* batch completes after its write. Only plain appends are deferred, and only on request. Any other batch is
 //! synced with all before it, so no vote, footer or purge depends on an unsynced batch. A thread syncs the others beside the writer.
 
-use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, PoisonError};
 use std::task::{Poll, Waker};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use super::segment::segment_path;
 use super::state::Thread;
+use super::syncs::Syncs;
 use super::{Core, Entries, IoMode, Log, Shared, Ticket};
 use crate::testing::{Bug, bug};
-use crate::vfs::VfsFile;
 use crate::{ErrorKind, GroupId, LogError, WriteBatch};
 
 /// A sync starts this far before the end of a large segment, because writers wait for the one at its end.
 const EARLY_SYNC_BYTES: u64 = 2 << 20;
-
-/// Runs the syncs of batches one at a time. Linux reports a failure to only one of two concurrent syncs.
-#[derive(Debug)]
-pub(super) struct Syncs {
-    seq: AtomicU64,
-    running: Mutex<()>,
-    failure: OnceLock<LogError>,
-}
-
-impl Syncs {
-    pub(super) fn new(seq: u64) -> Self {
-        Self {
-            seq: AtomicU64::new(seq),
-            running: Mutex::default(),
-            failure: OnceLock::new(),
-        }
-    }
-
-    /// The newest batch that is synced.
-    pub(super) fn seq(&self) -> u64 {
-        self.seq.load(Ordering::Acquire)
-    }
-
-    fn check(&self) -> Result<(), LogError> {
-        self.failure.get().cloned().map_or(Ok(()), Err)
-    }
-
-    /// Syncs a segment whose batches up to `seq` are written. False if they were synced already.
-    pub(super) fn sync(
-        &self,
-        file: &dyn VfsFile,
-        seq: u64,
-        path: &dyn Fn() -> PathBuf,
-    ) -> Result<bool, LogError> {
-        let _running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
-        if self.seq() >= seq {
-            return Ok(false);
-        }
-        self.check()?;
-        match file.sync_data() {
-            Ok(()) => {}
-            Err(error) if error.raw_os_error().is_some() && bug(Bug::GoOnAfterFailedSync) => {}
-            Err(error) => {
-                let error = LogError::io("cannot sync a batch", &path(), error).latched();
-                return Err(self.failure.get_or_init(|| error).clone());
-            }
-        }
-        self.seq.store(seq, Ordering::Release);
-        Ok(true)
-    }
-}
 
 /// The state under the log's lock.
 pub(super) struct Deferral {
@@ -255,7 +202,7 @@ impl Shared {
         let mut core = self.core();
         core.deferral.syncs += u64::from(has_synced);
         if bug(Bug::SyncCoversLaterWrites) {
-            self.synced.seq.store(core.durable, Ordering::Release);
+            self.synced.advance(core.durable);
         }
         if core.own == Thread::Dozing && core.unproven() {
             core.wake(&self.work);

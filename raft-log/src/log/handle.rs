@@ -6,12 +6,13 @@ use std::ops::Deref;
 use std::path::Path;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 
-use super::deferral::{Deferral, Syncs};
+use super::deferral::Deferral;
 use super::options::{GroupInfo, IoMode, LogOptions, LogStats};
 use super::recovery::{self, RecoveryReport};
 use super::renewal;
 use super::size::smallest_size;
 use super::state::{Disk, Thread};
+use super::syncs::Syncs;
 use super::waiters::Waiters;
 use super::writer::{Next, Writer};
 use super::{Core, Entries, Shared, Ticket};

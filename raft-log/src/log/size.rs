@@ -1,10 +1,7 @@
 //! How long segments are: a trade between files to keep open, time to fill them, and space on the disk.
 
-use std::sync::PoisonError;
-
+use super::LogOptions;
 use super::format::{BATCH_HEADER, SEGMENT_BYTES_MAX, SEGMENT_DATA};
-use super::{Core, Log, LogOptions};
-use crate::{LogError, WriteBatch};
 
 /// Bytes at the end of a segment that only batches without entries may take: truncations, votes and compactions go
 /// through while a full disk keeps the next segment from being made. Smaller segments keep an eighth.
@@ -14,74 +11,6 @@ const RESERVE_MAX: u64 = 64 << 10;
 const FILES_FEW: u64 = 16;
 /// The longest segment that is made so on purpose: filling it takes some 10 ms.
 const UNREADY_BYTES_MAX: u64 = 4 << 20;
-
-/// Above this many bytes per sync, writing zeros ahead costs more than it saves.
-const SMALL_SYNC_BYTES: u64 = 32 << 10;
-
-impl Core {
-    /// Whether zeros would speed up syncs like those of the current segment.
-    pub(super) fn wants_zeros(&self) -> bool {
-        let syncs = self.stats.syncs - self.syncs_before_segment;
-        !self.deferral.is_on() && self.offset < syncs.max(1) * SMALL_SYNC_BYTES
-    }
-
-    /// Whether to write zeros into the next segment now. A short run never needs it.
-    pub(super) fn is_fill_due(&self) -> bool {
-        self.is_ready_unfilled
-            && self.ready.is_some()
-            && self.offset >= self.size / 4
-            && self.wants_zeros()
-    }
-
-    /// Applies [`Log::limit_segments`]. Each segment takes a file descriptor, so a long log may exceed the limit.
-    pub(super) fn limited(&self, size: u64) -> u64 {
-        size.min(self.segment_limit.max(self.groups.entry_bytes() / 4))
-    }
-}
-
-impl Log {
-    /// Limits the size to which new segments grow, within the bounds of the options.
-    #[doc(hidden)]
-    pub fn limit_segments(&self, bytes: u64) {
-        self.0.core().segment_limit = bytes;
-    }
-
-    /// Continues in a segment of the smallest size, unless the disk is full, and removes the segments without live entries.
-    #[doc(hidden)]
-    pub fn shrink(&self) -> Result<(), LogError> {
-        // The directory may belong to another process after a close.
-        let _open = self
-            .0
-            .shrinking
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        self.0.core().healthy()?;
-        self.0.prepare_next();
-        let mut ready = self
-            .0
-            .next
-            .ready
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        let mut core = self.0.core();
-        if let Some(prepared) = ready.as_mut().filter(|_| core.ready.is_some()) {
-            core.ready = Some(0);
-            self.0.plan_segment(&mut core, 0);
-            let size = core.size.min(prepared.size);
-            drop(core);
-            prepared
-                .file
-                .set_len(size)
-                .map_err(|error| LogError::io("cannot shorten a segment", &prepared.path, error))?;
-            prepared.size = size;
-        } else {
-            drop(core);
-        }
-        drop(ready);
-        self.write(WriteBatch::new())?;
-        self.0.purge().map(drop)
-    }
-}
 
 /// The least length of a segment that is made with room on the disk.
 pub(super) fn segment_bytes_min(options: &LogOptions) -> u64 {

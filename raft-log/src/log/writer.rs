@@ -6,13 +6,13 @@ use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use super::deferral::Syncs;
 use super::footer::{FOOTER_GAP, Footer};
 use super::format::{
     BATCH_HEADER, BatchHeader, BodyEncoder, SEGMENT_DATA, SegmentHeader, salt, zero_pieces,
 };
 use super::manifest::Manifest;
 use super::segment::{self, Prepared};
+use super::syncs::Syncs;
 use super::votes::{Slot, Votes};
 use crate::testing::{Bug, bug};
 use crate::vfs::{OpenMode, SharedVfs, VfsFile, is_out_of_files, is_out_of_space};

@@ -1,0 +1,74 @@
+//! Adapts the next segment to the workload: its size, and whether it gets zeros.
+
+use std::sync::PoisonError;
+
+use super::{Core, Log};
+use crate::{LogError, WriteBatch};
+
+/// Above this many bytes per sync, writing zeros ahead costs more than it saves.
+const SMALL_SYNC_BYTES: u64 = 32 << 10;
+
+impl Core {
+    /// Whether zeros would speed up syncs like those of the current segment.
+    pub(super) fn wants_zeros(&self) -> bool {
+        let syncs = self.stats.syncs - self.syncs_before_segment;
+        !self.deferral.is_on() && self.offset < syncs.max(1) * SMALL_SYNC_BYTES
+    }
+
+    /// Whether to write zeros into the next segment now. A short run never needs it.
+    pub(super) fn is_fill_due(&self) -> bool {
+        self.is_ready_unfilled
+            && self.ready.is_some()
+            && self.offset >= self.size / 4
+            && self.wants_zeros()
+    }
+
+    /// Applies [`Log::limit_segments`]. Each segment takes a file descriptor, so a long log may exceed the limit.
+    pub(super) fn limited(&self, size: u64) -> u64 {
+        size.min(self.segment_limit.max(self.groups.entry_bytes() / 4))
+    }
+}
+
+impl Log {
+    /// Limits the size to which new segments grow, within the bounds of the options.
+    #[doc(hidden)]
+    pub fn limit_segments(&self, bytes: u64) {
+        self.0.core().segment_limit = bytes;
+    }
+
+    /// Continues in a segment of the smallest size, unless the disk is full, and removes the segments without live entries.
+    #[doc(hidden)]
+    pub fn shrink(&self) -> Result<(), LogError> {
+        // The directory may belong to another process after a close.
+        let _open = self
+            .0
+            .shrinking
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        self.0.core().healthy()?;
+        self.0.prepare_next();
+        let mut ready = self
+            .0
+            .next
+            .ready
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let mut core = self.0.core();
+        if let Some(prepared) = ready.as_mut().filter(|_| core.ready.is_some()) {
+            core.ready = Some(0);
+            self.0.plan_segment(&mut core, 0);
+            let size = core.size.min(prepared.size);
+            drop(core);
+            prepared
+                .file
+                .set_len(size)
+                .map_err(|error| LogError::io("cannot shorten a segment", &prepared.path, error))?;
+            prepared.size = size;
+        } else {
+            drop(core);
+        }
+        drop(ready);
+        self.write(WriteBatch::new())?;
+        self.0.purge().map(drop)
+    }
+}

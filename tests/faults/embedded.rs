@@ -43,8 +43,9 @@ fn options(variant: &str) -> Options {
         "deferred" => options.sync_every(Duration::MAX),
         "deferred-with-timer" => options
             .sync_every(Duration::from_millis(1))
-            .history(Keep::None),
-        "small" => options.history(Keep::Bytes(LONG as u64)),
+            .history(Keep::None)
+            .compression(true),
+        "small" => options.history(Keep::Bytes(LONG as u64)).compression(true),
         _ => options,
     }
 }

@@ -207,7 +207,7 @@ impl NodeOptions {
 
     pub(super) fn shares(&self) -> Shares {
         let shares = Shares::of(self.memory.unwrap_or(144 * MIB), self.alone);
-        match self.alone && !self.read_only {
+        match self.is_embedded() {
             true => shares.with_large_memtables(),
             false => shares,
         }

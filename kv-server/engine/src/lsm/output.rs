@@ -352,7 +352,8 @@ impl Output {
                 from: Bytes::copy_from_slice(key),
                 to: None,
                 size: Size::default(),
-                numbers: (number, number),
+                // The floor may become known later. Then a sample or a reclaim finds the expired rows.
+                numbers: (floor.map_or(0, |_| number), number),
             });
         }
         let part = table.parts.last_mut().expect("just added");

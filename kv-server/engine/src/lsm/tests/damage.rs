@@ -274,7 +274,7 @@ fn has_suspect(fs: &SimFs) -> bool {
 fn damage_that_a_read_found_is_reported_after_each_start_and_other_keys_are_served() {
     for is_truncated in [false, true] {
         let (fs, engine, path, _) = with_damaged_table(is_truncated);
-        engine.verify_suspects().unwrap();
+        assert_eq!(engine.verify_suspects().is_err(), is_truncated);
         assert!(engine.get(b"a").is_err());
         drop(engine);
         for index in 3..5 {

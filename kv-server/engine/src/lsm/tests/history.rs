@@ -244,6 +244,18 @@ fn idle_keyspace_does_not_keep_the_expired_rows_of_a_shared_table() {
 }
 
 #[test]
+fn history_that_was_merged_before_the_floors_were_known_still_expires() {
+    let fs = SimFs::new(1);
+    (1..4).for_each(|round| overwrite(&opened(&fs), round, 0));
+    let engine = open(&fs, small()).unwrap();
+    engine.request_reclaim().unwrap();
+    settle(&engine, Duration::ZERO);
+    engine.expire_by(floors_of);
+    overwrite(&engine, 4, 4);
+    assert!(history_tables(&engine).is_empty());
+}
+
+#[test]
 fn reclaim_frees_deleted_history_whose_floor_is_gone() {
     let engine = opened(&SimFs::new(1));
     (1..4).for_each(|round| overwrite(&engine, round, 0));

@@ -8,9 +8,10 @@ use crate::network::{self, Network};
 use crate::numeric::Numeric;
 use crate::reader::Reader;
 use crate::text::{self, NAME_BYTES_MAX, utf8};
+use crate::timetz::TimeTz;
 use crate::types::Type;
 use crate::value::Value;
-use crate::{array, code, json};
+use crate::{array, bits, code, json, jsonpath};
 
 const JSONB_VERSION: u8 = 1;
 
@@ -57,15 +58,18 @@ pub fn from_binary(ty: Type, bytes: &[u8]) -> Result<Value> {
             let text = utf8(reader.rest())?;
             json::validate(text).map(|()| Value::text(text))?
         }
-        Type::JSONB => match reader.byte()? {
+        Type::JSONB | Type::JSONPATH => match reader.byte()? {
+            JSONB_VERSION if ty == Type::JSONPATH => jsonpath::normalized(utf8(reader.rest())?)?,
             JSONB_VERSION => Value::Jsonb(Jsonb::parse(utf8(reader.rest())?)?),
             other => {
                 return Err(Error::internal(format!(
-                    "unsupported jsonb version number {other}"
+                    "unsupported {ty} version number {other}"
                 )));
             }
         },
         Type::VOID => Value::void(),
+        Type::BIT | Type::VARBIT => bits::read_binary(reader)?,
+        Type::TIMETZ => TimeTz::read_binary(reader)?,
         _ if ty.is_enum() => Value::text(utf8(reader.rest())?),
         _ => array::read_binary(array::element_type(ty)?, reader)?,
     };
@@ -118,7 +122,15 @@ pub fn write_binary(ty: Type, value: &Value, out: &mut Vec<u8>) {
         Value::Float(value) => out.extend(value.to_be_bytes()),
         Value::Numeric(number) => number.write_binary(out),
         Value::Text(text) if ty == Type::CHAR => out.push(text::char_byte(text)),
+        Value::Text(text) if matches!(ty, Type::BIT | Type::VARBIT) => {
+            bits::write_binary(text, out)
+        }
+        Value::Text(text) if ty == Type::JSONPATH => {
+            out.push(JSONB_VERSION);
+            out.extend_from_slice(text.as_bytes());
+        }
         Value::Text(text) => out.extend_from_slice(text.as_bytes()),
+        Value::Bytes(bytes) if ty == Type::TIMETZ => TimeTz::of(bytes).write_binary(out),
         Value::Bytes(bytes) if ty != Type::BYTEA => Network::of(bytes).write_binary(ty, out),
         Value::Bytes(bytes) => out.extend_from_slice(bytes),
         Value::Uuid(bytes) => out.extend_from_slice(bytes),

@@ -10,9 +10,10 @@ use crate::network::Network;
 use crate::numeric::Numeric;
 use crate::size::metered;
 use crate::text::{self, from_text, printed};
+use crate::timetz::TimeTz;
 use crate::types::{Category, Type};
 use crate::value::Value;
-use crate::{array, code, float};
+use crate::{array, bits, code, float};
 
 /// Where a cast is applied. Each place allows the casts of the places before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -79,7 +80,15 @@ fn weakest(from: Type, to: Type) -> Option<Coercion> {
         }
         (_, Type::OID) if from.is_oid_alias() => Coercion::Implicit,
         (_, Type::INT4 | Type::INT8) if from.is_oid_alias() => Coercion::Assignment,
-        (Type::INET, Type::CIDR) => Coercion::Assignment,
+        (Type::INET, Type::CIDR)
+        | (Type::TIMESTAMPTZ, Type::TIMETZ)
+        | (Type::TIMETZ, Type::TIME) => Coercion::Assignment,
+        (Type::TIME, Type::TIMETZ) | (Type::BIT, Type::VARBIT) | (Type::VARBIT, Type::BIT) => {
+            Coercion::Implicit
+        }
+        (Type::INT4 | Type::INT8, Type::BIT) | (Type::BIT, Type::INT4 | Type::INT8) => {
+            Coercion::Explicit
+        }
         (Type::UNKNOWN, _)
         | (Type::INT2 | Type::INT4 | Type::INT8, Type::OID)
         | (
@@ -125,6 +134,8 @@ impl Cast {
                 (Type::INT2, Type::INT4)
                     | (Type::INT2 | Type::INT4 | Type::OID, Type::INT8)
                     | (Type::FLOAT4, Type::FLOAT8)
+                    | (Type::BIT, Type::VARBIT)
+                    | (Type::VARBIT, Type::BIT)
                     | (Type::CIDR, Type::INET)
                     | (
                         Type::TEXT | Type::VARCHAR | Type::NAME | Type::UNKNOWN,
@@ -140,7 +151,7 @@ impl Cast {
         match (from, to) {
             _ if from == to => true,
             _ if (from.is_named() || to.is_named()) && from.category() != to.category() => false,
-            (Type::TIMESTAMPTZ, _) | (_, Type::TIMESTAMPTZ) => false,
+            (Type::TIMESTAMPTZ, _) | (_, Type::TIMESTAMPTZ | Type::TIMETZ) => false,
             (Type::TIME | Type::INTERVAL, Type::TIME | Type::INTERVAL) => true,
             _ => has_date(from) == has_date(to) && !self.has_stable_text_form(),
         }
@@ -177,6 +188,16 @@ impl Cast {
             {
                 from_text(to, text.trim_end_matches(' '), cx)?
             }
+            (Value::Text(text), Type::INT4 | Type::INT8) if from == Type::BIT => {
+                bits::to_int(text, to)?
+            }
+            (Value::Int(value), Type::BIT) => bits::from_int(*value, 1)?,
+            (Value::Bytes(bytes), Type::TIME) => Value::Time(TimeTz::of(bytes).micros),
+            (Value::Time(micros), Type::TIMETZ) => {
+                TimeTz::in_zone(*micros, None, &cx.time_zone, cx)?.value()
+            }
+            (Value::Timestamp(at), Type::TIMETZ) if calendar::is_infinite(*at) => Value::Null,
+            (Value::Timestamp(at), Type::TIMETZ) => TimeTz::at(*at, &cx.time_zone).value(),
             (Value::Text(text), _) => from_text(to, text, cx)?,
             (Value::Bool(value), Type::INT4) => Value::Int((*value).into()),
             (Value::Bool(value), Type::TEXT | Type::VARCHAR | Type::BPCHAR) => {

@@ -17,6 +17,11 @@ pub trait Host: Send + Sync {
 
     /// Fails if the statement was canceled or has timed out. Long computations call it.
     fn check_cancel(&self) -> Result<()>;
+    /// Whether the setting `bytea_output` is `escape`.
+    #[doc(hidden)]
+    fn escapes_bytes(&self) -> bool {
+        false
+    }
 }
 
 /// The catalog's part in the text forms of enums, and of `regclass` and its relatives.

@@ -1,6 +1,6 @@
 //! The text forms of dates, times and timestamps, for `DateStyle` `ISO, MDY`.
 //!
-//! One parser serves all four types. It splits the text into words, and each word sets fields. A
+//! One parser serves all these types. It splits the text into words, and each word sets fields. A
 //! field that is set twice is a syntax error.
 
 use crate::calendar::{
@@ -10,6 +10,7 @@ use crate::code;
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::reader::is_space;
+use crate::timetz::TimeTz;
 use crate::types::Type;
 use crate::value::Value;
 use crate::zone::{self, TimeZone};
@@ -344,11 +345,19 @@ impl<'a> Fields<'a> {
     fn finish(&self, ty: Type, cx: &Context) -> Result<Option<Value>, Fault> {
         let (micros, days) = (self.micros()?, self.days()?);
         Ok(match (ty, self.special, days) {
-            (Type::TIME, _, None) if self.zone.as_ref().is_some_and(TimeZone::needs_date) => {
+            (Type::TIME | Type::TIMETZ, _, None)
+                if self.zone.as_ref().is_some_and(TimeZone::needs_date) =>
+            {
                 return Err(Fault::Syntax);
             }
             (Type::TIME, None, _) if self.clock.is_some() => Some(Value::Time(micros)),
-            (Type::TIME, ..) | (_, None, None) => return Err(Fault::Syntax),
+            (Type::TIMETZ, None, _) if self.clock.is_some() => {
+                let zone = self.zone.as_ref().unwrap_or(&cx.time_zone);
+                TimeTz::in_zone(micros, days, zone, cx)
+                    .ok()
+                    .map(TimeTz::value)
+            }
+            (Type::TIME | Type::TIMETZ, ..) | (_, None, None) => return Err(Fault::Syntax),
             (Type::DATE, Some(special), _) => {
                 Some(Value::Date(calendar::timestamp_to_date(special)))
             }
@@ -390,7 +399,7 @@ fn has_rare_notation(text: &str) -> bool {
 pub(crate) fn parse(ty: Type, text: &str, cx: &Context) -> Result<Value> {
     let lower = text.to_ascii_lowercase();
     let mut fields = Fields {
-        is_time: ty == Type::TIME,
+        is_time: matches!(ty, Type::TIME | Type::TIMETZ),
         ..Fields::default()
     };
     let read = if text.len() > TEXT_BYTES_MAX {
@@ -422,10 +431,10 @@ pub(crate) fn parse(ty: Type, text: &str, cx: &Context) -> Result<Value> {
             "time zone displacement out of range",
         ),
         Err(Fault::Syntax) => {
-            let name = if ty == Type::TIMESTAMPTZ {
-                "timestamp with time zone"
-            } else {
-                ty.name()
+            let name = match ty {
+                Type::TIMESTAMPTZ => "timestamp with time zone",
+                Type::TIMETZ => "time with time zone",
+                _ => ty.name(),
             };
             error(
                 code::INVALID_DATETIME_FORMAT,

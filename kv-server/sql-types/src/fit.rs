@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use crate::error::{Error, Result};
 use crate::numeric::Numeric;
+use crate::timetz::TimeTz;
 use crate::types::{MODIFIER_BIAS, Modifier, Type, precision_and_scale};
 use crate::value::Value;
-use crate::{budget, calendar, code};
+use crate::{bits, budget, calendar, code};
 
 pub(crate) fn int_out_of_range(ty: Type) -> Error {
     let name = if ty == Type::OID {
@@ -42,6 +43,14 @@ pub fn fit(ty: Type, modifier: Modifier, value: Value, is_explicit: bool) -> Res
         _ if modifier < 0 => value,
         Value::Text(text) if matches!(ty, Type::VARCHAR | Type::BPCHAR) => {
             Value::Text(fit_string(ty, modifier, text, is_explicit)?)
+        }
+        Value::Text(text) if matches!(ty, Type::BIT | Type::VARBIT) => {
+            bits::fit(ty, modifier as usize, text, is_explicit)?
+        }
+        Value::Bytes(bytes) if ty == Type::TIMETZ => {
+            let mut time = TimeTz::of(&bytes);
+            time.micros = calendar::round_micros(time.micros, modifier) as i64;
+            time.value()
         }
         Value::Numeric(number) => Value::Numeric(fit_numeric(modifier, &number)?),
         Value::Time(micros) => Value::Time(calendar::round_micros(micros, modifier) as i64),

@@ -14,9 +14,11 @@
 
 mod array;
 mod binary;
+mod bits;
 #[doc(hidden)]
 pub mod budget;
 pub mod calendar;
+mod case;
 pub mod cast;
 pub mod code;
 mod context;
@@ -28,6 +30,7 @@ pub mod functions;
 mod interval;
 pub mod json;
 mod jsonb;
+mod jsonpath;
 pub mod key;
 mod natural;
 mod network;
@@ -40,6 +43,7 @@ mod regex;
 pub mod row;
 mod size;
 mod text;
+mod timetz;
 mod types;
 mod value;
 mod zone;

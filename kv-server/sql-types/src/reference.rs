@@ -161,7 +161,7 @@ pub fn type_from_oid(oid: u32) -> Option<Type> {
     Type::from_oid(oid).or_else(|| Some(data_type(Type(oid))?.ty))
 }
 
-pub(crate) fn has_type(name: &str) -> bool {
+pub fn has_type(name: &str) -> bool {
     TYPES.iter().any(|known| known.name == name)
 }
 
@@ -179,3 +179,29 @@ pub fn has_relation(name: &str) -> bool {
         .lines()
         .any(|known| known == name)
 }
+
+/// The name, the version, the implemented functions and the comment of each extension.
+pub const EXTENSIONS: [(&str, &str, &[&str], &str); 3] = [
+    ("plpgsql", "1.0", &[], "PL/pgSQL procedural language"),
+    (
+        "pgcrypto",
+        "1.3",
+        &["crypt", "digest", "gen_random_bytes", "gen_salt", "hmac"],
+        "cryptographic functions",
+    ),
+    (
+        "uuid-ossp",
+        "1.1",
+        &[
+            "uuid_generate_v3",
+            "uuid_generate_v4",
+            "uuid_generate_v5",
+            "uuid_nil",
+            "uuid_ns_dns",
+            "uuid_ns_oid",
+            "uuid_ns_url",
+            "uuid_ns_x500",
+        ],
+        "generate universally unique identifiers (UUIDs)",
+    ),
+];

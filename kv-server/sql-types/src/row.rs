@@ -88,9 +88,14 @@ fn read_value(ty: Type, bytes: &[u8]) -> Option<Value> {
     Some(match ty {
         Type::INT2 | Type::INT4 | Type::INT8 | Type::OID => Value::Int(read_int(bytes)?),
         Type::FLOAT4 | Type::FLOAT8 => Value::Float(f64::from_be_bytes(bytes.try_into().ok()?)),
-        Type::TEXT | Type::VARCHAR | Type::BPCHAR | Type::CHAR | Type::JSON => {
-            Value::text(str::from_utf8(bytes).ok()?)
-        }
+        Type::TEXT
+        | Type::VARCHAR
+        | Type::BPCHAR
+        | Type::CHAR
+        | Type::JSON
+        | Type::BIT
+        | Type::VARBIT
+        | Type::JSONPATH => Value::text(str::from_utf8(bytes).ok()?),
         Type::NUMERIC => match bytes {
             [SMALL_NUMERIC, scale, rest @ ..] => Value::Numeric(Numeric::from_scaled(
                 read_int(rest)?.into(),

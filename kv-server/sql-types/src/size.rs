@@ -102,6 +102,8 @@ impl Value {
         parts.iter().fold((2, 0), |(bytes, quotes), part| {
             let (more, inner) = part.text_parts();
             let inner = part.as_str().map_or(inner, escapes);
+            // With `bytea_output = escape`, each byte can have a backslash.
+            let inner = inner + part.as_bytes().map_or(0, <[u8]>::len);
             (
                 bytes + more + 4,
                 quotes.saturating_add(inner.saturating_add(1).saturating_mul(2)),
@@ -128,7 +130,7 @@ impl Jsonb {
         }
     }
 
-    fn owned_size(&self) -> usize {
+    pub(crate) fn owned_size(&self) -> usize {
         let member =
             |(key, value): &(Arc<str>, Self)| HEADER_BYTES + key.len() + value.owned_size();
         HEADER_BYTES

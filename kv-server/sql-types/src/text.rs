@@ -10,9 +10,10 @@ use crate::jsonb::Jsonb;
 use crate::network::{self, Network};
 use crate::numeric::Numeric;
 use crate::reader::trim_space;
+use crate::timetz::TimeTz;
 use crate::types::{NO_MODIFIER, Type};
 use crate::value::Value;
-use crate::{array, budget, calendar, code, datetime, fit, float, json};
+use crate::{array, bits, budget, calendar, code, datetime, fit, float, json, jsonpath};
 
 /// The longest `name`.
 pub(crate) const NAME_BYTES_MAX: usize = 63;
@@ -27,6 +28,7 @@ fn is_phrase(ty: Type) -> bool {
             ty,
             Type::DATE
                 | Type::TIME
+                | Type::TIMETZ
                 | Type::TIMESTAMP
                 | Type::TIMESTAMPTZ
                 | Type::INTERVAL
@@ -76,13 +78,15 @@ pub fn from_text(ty: Type, text: &str, cx: &Context) -> Result<Value> {
         Type::UUID => {
             Value::Uuid(parse_uuid(text).ok_or_else(|| Error::invalid_text("uuid", text))?)
         }
-        Type::DATE | Type::TIME | Type::TIMESTAMP | Type::TIMESTAMPTZ => {
+        Type::DATE | Type::TIME | Type::TIMETZ | Type::TIMESTAMP | Type::TIMESTAMPTZ => {
             datetime::parse(ty, text, cx)?
         }
         Type::INTERVAL => Value::Interval(Interval::parse(text, NO_MODIFIER)?),
         Type::JSON => json::validate(text).map(|()| Value::text(text))?,
         Type::JSONB => Value::Jsonb(Jsonb::parse(text)?),
         Type::VOID => Value::void(),
+        Type::BIT | Type::VARBIT => bits::parse(text)?,
+        Type::JSONPATH => jsonpath::normalized(text)?,
         Type::INET | Type::CIDR => network::parse(ty, text)?,
         Type::RECORD | Type::NODE_TREE | Type::ACLITEM => {
             return Err(Error::unsupported(format_args!("input of type {ty}")));
@@ -109,8 +113,21 @@ pub fn write_text(ty: Type, value: &Value, cx: &Context, out: &mut Vec<u8>) {
         }
         Value::Numeric(number) => write!(out, "{number}"),
         Value::Text(text) => out.write_all(text.as_bytes()),
+        Value::Bytes(bytes) if ty == Type::TIMETZ => write!(out, "{}", TimeTz::of(bytes)),
         Value::Bytes(bytes) if ty != Type::BYTEA => {
             out.write_all(Network::of(bytes).format(ty == Type::CIDR).as_bytes())
+        }
+        Value::Bytes(bytes) if cx.host.escapes_bytes() => {
+            bytes.iter().try_for_each(|&byte| match byte {
+                b'\\' => out.write_all(br"\\"),
+                b' '..=b'~' => out.write_all(&[byte]),
+                _ => out.write_all(&[
+                    b'\\',
+                    b'0' + (byte >> 6),
+                    b'0' + (byte >> 3 & 7),
+                    b'0' + (byte & 7),
+                ]),
+            })
         }
         Value::Bytes(bytes) => {
             out.extend_from_slice(b"\\x");

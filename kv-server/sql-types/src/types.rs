@@ -42,7 +42,7 @@ pub enum Category {
     String,
     /// `interval`.
     Timespan,
-    /// `bytea`, `uuid`, `json` and `jsonb`.
+    /// `bytea`, `uuid`, bit strings, `json`, `jsonb` and `jsonpath`.
     User,
     /// `unknown`.
     Unknown,
@@ -96,6 +96,10 @@ static ENTRIES: &[Entry] = &[
     Entry(Type::OIDVECTOR, 0, "oidvector", "oidvector", -1, Category::Array),
     Entry(Type::ACLITEM, 1034, "aclitem", "aclitem", 12, Category::User),
     Entry(Type::NODE_TREE, 0, "pg_node_tree", "pg_node_tree", -1, Category::Internal),
+    Entry(Type::TIMETZ, 1270, "timetz", "time with time zone", 12, Category::DateTime),
+    Entry(Type::BIT, 1561, "bit", "bit", -1, Category::User),
+    Entry(Type::VARBIT, 1563, "varbit", "bit varying", -1, Category::User),
+    Entry(Type::JSONPATH, 4073, "jsonpath", "jsonpath", -1, Category::User),
 ];
 
 /// The bit of the oid that marks an enum. The lowest bit then marks its array.
@@ -144,6 +148,10 @@ impl Type {
     pub const OIDVECTOR: Self = Self(30);
     pub const ACLITEM: Self = Self(1033);
     pub const NODE_TREE: Self = Self(194);
+    pub const TIMETZ: Self = Self(1266);
+    pub const BIT: Self = Self(1560);
+    pub const VARBIT: Self = Self(1562);
+    pub const JSONPATH: Self = Self(4072);
     pub const NAME_ARRAY: Self = Self(1003);
     pub const ACLITEM_ARRAY: Self = Self(1034);
     pub const INT4_ARRAY: Self = Self(1007);
@@ -272,6 +280,7 @@ impl Type {
                 | Self::TIMESTAMPTZ
                 | Self::INTERVAL
                 | Self::INET
+                | Self::VARBIT
         )
     }
 
@@ -282,7 +291,10 @@ impl Type {
 
     /// Returns whether values can be sorted, grouped and indexed.
     pub fn is_ordered(self) -> bool {
-        !matches!(self.element().unwrap_or(self), Self::JSON | Self::VOID)
+        !matches!(
+            self.element().unwrap_or(self),
+            Self::JSON | Self::VOID | Self::JSONPATH
+        )
     }
 
     /// Returns the name in SQL with the modifier, such as `character varying(10)`.
@@ -298,11 +310,12 @@ impl Type {
         match self {
             _ if modifier < 0 => name.to_owned(),
             Self::VARCHAR | Self::BPCHAR => format!("{name}({})", modifier - MODIFIER_BIAS),
+            Self::BIT | Self::VARBIT => format!("{name}({modifier})"),
             Self::NUMERIC => {
                 let (precision, scale) = precision_and_scale(modifier);
                 format!("{name}({precision},{scale})")
             }
-            Self::TIME | Self::TIMESTAMP | Self::TIMESTAMPTZ => {
+            Self::TIMETZ | Self::TIME | Self::TIMESTAMP | Self::TIMESTAMPTZ => {
                 name.replacen(' ', &format!("({modifier}) "), 1)
             }
             Self::INTERVAL => format!("{name}{}", interval::format_modifier(modifier)),
@@ -354,6 +367,13 @@ impl Type {
                     _ => invalid(format!("length for type {name} cannot exceed {LENGTH_MAX}")),
                 }
             }
+            (Self::BIT | Self::VARBIT, &[length]) => match (length, self.name(), 8 * LENGTH_MAX) {
+                (..1, name, _) => invalid(format!("length for type {name} must be at least 1")),
+                (_, name, max) if length > max => {
+                    invalid(format!("length for type {name} cannot exceed {max}"))
+                }
+                _ => Ok(length as i32),
+            },
             (Self::NUMERIC, &[precision]) => self.encode_modifier(&[precision, 0]),
             (Self::NUMERIC, &[precision, scale]) => {
                 if !(1..=1000).contains(&precision) {
@@ -369,12 +389,20 @@ impl Type {
                 }
             }
             (Self::NUMERIC, _) => invalid("invalid NUMERIC type modifier".to_owned()),
-            (Self::TIME | Self::TIMESTAMP | Self::TIMESTAMPTZ, &[precision @ (0..)]) => {
-                Ok(precision.min(6) as i32)
-            }
+            (
+                Self::TIMETZ | Self::TIME | Self::TIMESTAMP | Self::TIMESTAMPTZ,
+                &[precision @ (0..)],
+            ) => Ok(precision.min(6) as i32),
             (Self::INTERVAL, _) => interval::encode_modifier(modifiers),
             (
-                Self::VARCHAR | Self::BPCHAR | Self::TIME | Self::TIMESTAMP | Self::TIMESTAMPTZ,
+                Self::BIT
+                | Self::VARBIT
+                | Self::VARCHAR
+                | Self::BPCHAR
+                | Self::TIMETZ
+                | Self::TIME
+                | Self::TIMESTAMP
+                | Self::TIMESTAMPTZ,
                 _,
             ) => invalid("invalid type modifier".to_owned()),
             _ => {

@@ -24,9 +24,9 @@ pub enum Value {
     Float(f64),
     /// `numeric`.
     Numeric(Numeric),
-    /// The string types, `json`, `unknown`, and `void` (empty). `character(n)` keeps its padding.
+    /// The string types, bit strings, `jsonpath`, `json`, `unknown`, and `void` (empty). `character(n)` keeps its padding.
     Text(Arc<str>),
-    /// `bytea`, `inet` and `cidr`.
+    /// `bytea`, `inet`, `cidr` and `timetz`.
     Bytes(Arc<[u8]>),
     /// `uuid`.
     Uuid([u8; 16]),

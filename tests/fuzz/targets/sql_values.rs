@@ -5,10 +5,11 @@ use std::sync::Arc;
 use flotilla_sql_types::key::{self, Order};
 use flotilla_sql_types::row::{self, Row};
 use flotilla_sql_types::{
-    Context, Host, Result, Type, compare, from_binary, from_text, to_text, utf8, write_binary,
+    Context, Host, Result, Type, compare, from_binary, from_text, functions, to_text, utf8,
+    write_binary,
 };
 
-const TYPES: [Type; 23] = [
+const TYPES: [Type; 27] = [
     Type::BOOL,
     Type::INT2,
     Type::INT4,
@@ -32,6 +33,10 @@ const TYPES: [Type; 23] = [
     Type::JSONB,
     Type::INET,
     Type::CIDR,
+    Type::BIT,
+    Type::VARBIT,
+    Type::TIMETZ,
+    Type::JSONPATH,
 ];
 
 struct FixedHost;
@@ -72,6 +77,14 @@ libfuzzer_sys::fuzz_target!(|data: &[u8]| {
         .and_then(|row| row.get(0, ty))
         .expect("the row reads back");
     assert_eq!(to_text(ty, &copy, &cx), text);
+    if ty == Type::JSONPATH && text.len() < 40 {
+        let document = from_text(Type::JSONB, r#"{"a": [1, "2024-01-02", {"b": null}]}"#, &cx)
+            .expect("it is JSON");
+        let query = functions::function("jsonb_path_query_array", &[Type::JSONB, ty])
+            .expect("the function exists");
+        let result = query.call(&[document, value.clone()], &cx);
+        assert!(!result.is_err_and(|error| error.code == "XX000"));
+    }
     if ty.is_ordered() {
         let mut bytes = Vec::new();
         key::write(ty, &value, Order::ASCENDING, &mut bytes);

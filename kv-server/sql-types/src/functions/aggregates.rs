@@ -23,7 +23,7 @@ pub(super) static BUILTINS: &[Builtin] = &[
         || fold(sum),
     ),
     aggregate(
-        "min max(int) int; min max(anyenum|inet) anyenum|inet; \
+        "min max(int) int; min max(anyenum|inet|timetz) anyenum|inet|timetz; \
          min max(float4|float8|numeric|oid|text|bpchar|anyarray) \
                  float4|float8|numeric|oid|text|bpchar|anyarray; \
          min max(date|time|timestamp|timestamptz|interval) date|time|timestamp|timestamptz|interval",
@@ -37,6 +37,15 @@ pub(super) static BUILTINS: &[Builtin] = &[
             } else {
                 c.values[0].clone()
             })
+        })
+    }),
+    aggregate("bit_and bit_or bit_xor(bit) bit", || {
+        fold(|c, so_far| {
+            super::bits::combine(
+                c.name,
+                so_far.as_str().ok_or_else(|| c.mismatch())?,
+                c.text(0)?,
+            )
         })
     }),
     aggregate("bit_and bit_or bit_xor(int) int", || {

@@ -225,7 +225,7 @@ fn lookup3(input: &[u8]) -> u32 {
     state[2]
 }
 
-fn digest(algorithm: &str, data: &[u8]) -> Result<Value> {
+pub(super) fn digest(algorithm: &str, data: &[u8]) -> Result<Value> {
     match algorithm {
         "md5" => bytes(&Md5::digest(data)),
         "sha1" => bytes(&sha1_smol::Sha1::from(data).digest().bytes()),

@@ -141,6 +141,11 @@ impl<'a> Call<'a> {
         array: Value::Array(value) => value, &'a [Value];
     }
 
+    /// Whether the call follows the [legacy rules](super::legacy).
+    pub(super) fn is_legacy(&self) -> bool {
+        self.name.ends_with("@1")
+    }
+
     pub(super) fn has(&self, at: usize) -> bool {
         at < self.values.len()
     }

@@ -377,7 +377,7 @@ fn age(left: i64, right: i64) -> Result<Value> {
     )
 }
 
-fn at_time_zone(c: &Call<'_>) -> Result<Value> {
+pub(super) fn at_time_zone(c: &Call<'_>) -> Result<Value> {
     let (at, is_to_local) = (c.micros(1)?, c.result == Type::TIMESTAMP);
     let moved = match c.values[0] {
         _ if !is_finite(at) => Ok(at),

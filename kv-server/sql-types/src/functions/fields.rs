@@ -6,12 +6,13 @@ use crate::calendar::{
     DAY_US, HOUR_US, JULIAN_EPOCH, MINUTE_US, SECOND_US, UNIX_EPOCH_US, civil_from_days,
     days_from_civil, weekday,
 };
+use crate::timetz::TimeTz;
 use crate::{Error, Interval, Numeric, Result, Type, Value, code};
 
 pub(super) static BUILTINS: &[Builtin] = &[
-    scalar("extract(text, date|time|timestamp|interval) numeric", extract),
+    scalar("extract(text, date|time|timetz|timestamp|interval) numeric", extract),
     scalar("extract(text, timestamptz) numeric", extract).stable(),
-    scalar("date_part(text, date|time|timestamp|interval) float8", extract),
+    scalar("date_part(text, date|time|timetz|timestamp|interval) float8", extract),
     scalar("date_part(text, timestamptz) float8", extract).stable(),
     scalar("date_trunc(text, timestamp) timestamp", truncate),
     scalar(
@@ -123,6 +124,15 @@ fn time_field(unit: &str, micros: i64) -> Option<Numeric> {
     })
 }
 
+fn zone_field(unit: &str, east: i64) -> Option<Numeric> {
+    Some(Numeric::from(match unit {
+        "timezone" => east,
+        "timezone_h" => east / 3600,
+        "timezone_m" => east / 60 % 60,
+        _ => return None,
+    }))
+}
+
 fn interval_field(unit: &str, span: Interval) -> Option<Numeric> {
     let (years, months) = (i64::from(span.months / 12), i64::from(span.months % 12));
     let whole = match unit {
@@ -159,9 +169,7 @@ fn timestamp_field(c: &Call<'_>, unit: &str) -> Result<Option<Numeric>> {
                 .div(&DAY_US.into())?
                 .add(&(days + JULIAN_EPOCH).into())?,
         ),
-        "timezone" => east.map(Numeric::from),
-        "timezone_h" => east.map(|east| (east / 3600).into()),
-        "timezone_m" => east.map(|east| (east / 60 % 60).into()),
+        "timezone" | "timezone_h" | "timezone_m" => east.and_then(|east| zone_field(unit, east)),
         _ => date_field(unit, days)
             .map(Numeric::from)
             .or_else(|| time_field(unit, micros)),
@@ -182,6 +190,13 @@ fn extract(c: &Call<'_>) -> Result<Value> {
     let field = match c.values[1] {
         Value::Time(micros) if unit == "epoch" => Some(Numeric::from_scaled(micros.into(), 6)),
         Value::Time(micros) => time_field(unit, micros),
+        Value::Bytes(ref bytes) => {
+            let time = TimeTz::of(bytes);
+            match unit {
+                "epoch" => Some(Numeric::from_scaled(time.utc().into(), 6)),
+                _ => zone_field(unit, time.east.into()).or_else(|| time_field(unit, time.micros)),
+            }
+        }
         // PostgreSQL adds these up as floats, which shows in the last digit.
         Value::Interval(span) if unit == "epoch" && c.result == Type::FLOAT8 => {
             let years = 31_557_600.0 * f64::from(span.months / 12);

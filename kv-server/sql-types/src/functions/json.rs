@@ -298,13 +298,19 @@ fn position(index: i64, length: usize) -> Option<usize> {
 
 /// Follows keys and indexes. In a path, a text can be an index too.
 fn descend(c: &Call<'_>, steps: &[Value], is_path: bool) -> Result<Value> {
-    let mut node = Node::of(c)?;
+    let node = Node::of(c)?;
     // PostgreSQL decodes all strings of the document, also those that are not on the path.
     if let Node::Text(raw) = node
         && raw.contains("\\u")
     {
         crate::json::unquote(raw)?;
     }
+    follow(c, steps, is_path)
+}
+
+/// Like [`descend`], without decoding the other strings.
+pub(super) fn follow(c: &Call<'_>, steps: &[Value], is_path: bool) -> Result<Value> {
+    let mut node = Node::of(c)?;
     if is_path && matches!(node, Node::Text(_)) {
         return last_at_path(node, steps)?
             .map_or(Ok(Value::Null), |node| node.value(c.result == Type::TEXT));
@@ -565,7 +571,7 @@ fn pretty(json: &Jsonb, depth: usize, out: &mut String) -> Result<()> {
 }
 
 /// Returns the text of a scalar in JSON, without quotes. Timestamps follow ISO 8601.
-fn scalar_text(ty: Type, value: &Value, context: &Context) -> Result<String> {
+pub(super) fn scalar_text(ty: Type, value: &Value, context: &Context) -> Result<String> {
     let printed = printed(ty, value, context)?;
     // An escape takes up to six bytes.
     if !matches!(ty, Type::JSON | Type::JSONB) {

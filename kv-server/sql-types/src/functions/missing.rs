@@ -4,10 +4,8 @@ use super::resolve::{self, Failure};
 use crate::{Category, Error, Result, Type, reference};
 
 /// Functions that `pg_proc` does not list: special syntax, and those of pgcrypto and uuid-ossp.
-const UNLISTED: &str = "current_time grouping xmlconcat xmlelement xmlforest xmlparse xmlpi xmlroot xmlserialize \
-    armor crypt dearmor decrypt decrypt_iv encrypt encrypt_iv gen_salt hmac \
-    uuid_generate_v1 uuid_generate_v1mc uuid_generate_v3 uuid_generate_v5 uuid_nil";
-const UNLISTED_PREFIXES: [&str; 2] = ["pgp_", "uuid_ns_"];
+const UNLISTED: &str = "grouping xmlconcat xmlelement xmlforest xmlparse xmlpi xmlroot xmlserialize \
+    armor dearmor decrypt decrypt_iv encrypt encrypt_iv uuid_generate_v1 uuid_generate_v1mc";
 
 /// Returns the index of the list of parameters that a call of the function `name` means. Fails with
 /// 0A000 if only PostgreSQL has such a list, with 42883 if none fits, and with 42725 if none is best.
@@ -32,9 +30,7 @@ pub(super) fn function_error(failure: Failure, name: &str, arguments: &[Type]) -
         && reference::has_type(name);
     if is_cast
         || UNLISTED.split(' ').any(|unlisted| unlisted == name)
-        || UNLISTED_PREFIXES
-            .iter()
-            .any(|prefix| name.starts_with(prefix))
+        || name.starts_with("pgp_")
         || resolves(&failure, candidates, arguments, false)
     {
         let types: Vec<String> = arguments.iter().map(Type::to_string).collect();

@@ -8,12 +8,17 @@ mod aggregates;
 mod arithmetic;
 mod arrays;
 mod binary;
+mod bits;
 mod call;
 mod comparison;
+mod crypto;
 mod datetime;
 mod fields;
 mod formatting;
 mod json;
+mod jsonpath;
+#[doc(hidden)]
+pub mod legacy;
 mod math;
 mod missing;
 mod network;
@@ -23,6 +28,8 @@ mod resolve;
 mod scanning;
 mod series;
 mod strings;
+mod system;
+mod timetz;
 mod transcendental;
 
 use crate::cast::{self, Coercion};
@@ -31,7 +38,6 @@ use crate::{Context, Result, Type, Value, budget};
 pub use call::Volatility;
 use call::{Body, Call, Rows, Scalar, Start, State};
 pub use missing::choose;
-pub(crate) use strings::{lower, upper};
 
 /// An operator or a function, resolved for the types of its arguments.
 #[derive(Clone, Debug)]

@@ -6,8 +6,8 @@ use super::call::{
     Body, Builtin, Call, Rows, append, array, check_size, count, invalid, scalar, text,
 };
 use super::series::rows_of;
-use super::strings::lower;
-use crate::regex::{Regex, Search};
+use crate::case::lower;
+use crate::regex::{self, Groups, Regex, legacy};
 use crate::{Error, Result, Value, budget, code};
 
 pub(super) static BUILTINS: &[Builtin] = &[
@@ -23,7 +23,7 @@ pub(super) static BUILTINS: &[Builtin] = &[
         |c| text(&similar_to_regex(c, 0)?),
     ),
     scalar("~ !~ ~* !~*(text|bpchar|name, text) bool", |c| {
-        let flags = if c.name.ends_with('*') { "i" } else { "" };
+        let flags = if c.name.contains('*') { "i" } else { "" };
         verdict(c, search(c, c.text(1)?, flags, 1)?.is_match()?)
     }),
     scalar(
@@ -183,6 +183,9 @@ fn like_escape(c: &Call<'_>) -> Result<Value> {
 /// Translates the argument `at`, whose escape character is the next argument.
 fn similar_to_regex(c: &Call<'_>, at: usize) -> Result<String> {
     let escape = escape_letter(c.text_or(at + 1, "\\"))?;
+    if c.is_legacy() {
+        return legacy::similar_to_regex(c.text(at)?, escape);
+    }
     let (mut out, mut letters) = (String::from("^(?:"), c.text(at)?.chars());
     let mut separators = ["){1,1}?(", "){1,1}(?:"].into_iter();
     // The number of open brackets, and the offset in `out` of the outermost one.
@@ -238,13 +241,68 @@ fn parameter(c: &Call<'_>, at: usize, name: &str, min: i64) -> Result<usize> {
     }
 }
 
+enum Search<'a> {
+    Current(regex::Search<'a>),
+    Legacy(legacy::Search<'a>),
+}
+
+impl<'a> Search<'a> {
+    fn text(&self) -> &'a str {
+        match self {
+            Self::Current(it) => it.text,
+            Self::Legacy(it) => it.text,
+        }
+    }
+
+    fn group_count(&self) -> usize {
+        match self {
+            Self::Current(it) => it.regex.groups,
+            Self::Legacy(it) => it.regex.captures_len() - 1,
+        }
+    }
+
+    fn is_match(&mut self) -> Result<bool> {
+        match self {
+            Self::Current(it) => it.is_match(),
+            Self::Legacy(it) => Ok(it.regex.is_match(it.text)),
+        }
+    }
+
+    fn find(&mut self) -> Result<Option<Range<usize>>> {
+        match self {
+            Self::Current(it) => it.find(),
+            Self::Legacy(it) => it.find(),
+        }
+    }
+
+    fn groups(&mut self, found: Range<usize>) -> Result<Groups> {
+        match self {
+            Self::Current(it) => it.groups(found),
+            Self::Legacy(it) => Ok(it.groups(&found)),
+        }
+    }
+}
+
 /// Searches the first argument from the character `start`, which counts from 1.
 fn search<'a>(c: &Call<'a>, pattern: &str, flags: &str, start: usize) -> Result<Search<'a>> {
     let whole = c.text(0)?;
     let mut rest = whole.chars();
     let is_beyond = start > 1 && rest.nth(start - 2).is_none();
     let from = whole.len() - rest.as_str().len() + usize::from(is_beyond);
-    Ok(Search::new(Regex::compile(pattern, flags)?, whole, from))
+    Ok(if c.is_legacy() {
+        let regex = legacy::compile(pattern, flags)?;
+        Search::Legacy(legacy::Search {
+            regex,
+            text: whole,
+            next: from.min(whole.len()),
+        })
+    } else {
+        Search::Current(regex::Search::new(
+            Regex::compile(pattern, flags)?,
+            whole,
+            from,
+        ))
+    })
 }
 
 fn without_global<'a>(c: &Call<'a>, flags_at: usize, start: usize) -> Result<Search<'a>> {
@@ -270,7 +328,7 @@ fn nth_span(search: &mut Search<'_>, nth: usize, group: usize) -> Result<Option<
         }
     }
     Ok(match search.find()? {
-        Some(found) if group > usize::from(search.regex.groups == 0) => {
+        Some(found) if group > usize::from(search.group_count() == 0) => {
             search.groups(found)?.get(group).cloned().flatten()
         }
         found => found,
@@ -297,8 +355,8 @@ fn next_groups(search: &mut Search<'_>) -> Result<Option<Value>> {
     let groups = search
         .groups(found)?
         .into_iter()
-        .skip(search.regex.groups.min(1));
-    array(&mut groups.map(|span| part(search.text, span))).map(Some)
+        .skip(search.group_count().min(1));
+    array(&mut groups.map(|span| part(search.text(), span))).map(Some)
 }
 
 fn all_matches(c: &Call<'_>) -> Result<Rows> {
@@ -317,7 +375,7 @@ fn all_matches(c: &Call<'_>) -> Result<Rows> {
 /// Replaces the match `nth`, or all matches if that is 0.
 fn replace(c: &Call<'_>, flags: &str, start: usize, nth: usize) -> Result<Value> {
     let mut search = search(c, c.text(1)?, flags, start)?;
-    let (whole, mut out, mut copied) = (search.text, String::new(), 0);
+    let (whole, mut out, mut copied) = (search.text(), String::new(), 0);
     while let Some(found) = nth_span(&mut search, nth, 0)? {
         append(&mut out, &whole[copied..found.start])?;
         copied = found.end;
@@ -350,7 +408,7 @@ fn replace(c: &Call<'_>, flags: &str, start: usize, nth: usize) -> Result<Value>
 
 fn split(c: &Call<'_>) -> Result<Value> {
     let mut search = without_global(c, 2, 1)?;
-    let (whole, mut parts, mut start) = (search.text, Vec::new(), 0);
+    let (whole, mut parts, mut start) = (search.text(), Vec::new(), 0);
     while let Some(separator) = search.find()? {
         // An empty match separates nothing at either end, or directly after another match.
         if separator.start < whole.len() && separator.end > start {

@@ -6,8 +6,8 @@ use std::sync::LazyLock;
 use super::call::{Body, Builtin, Volatility};
 use super::resolve::{self, Failure, PSEUDO_TYPES};
 use super::{
-    aggregates, arithmetic, arrays, binary, comparison, datetime, fields, formatting, json, math,
-    missing, network, patterns, scanning, series, strings,
+    aggregates, arithmetic, arrays, binary, bits, comparison, crypto, datetime, fields, formatting,
+    json, jsonpath, math, missing, network, patterns, scanning, series, strings, system, timetz,
 };
 use crate::{Error, Result, Type, code};
 
@@ -40,6 +40,11 @@ static SIGNATURES: LazyLock<BTreeMap<&str, Vec<Signature>>> = LazyLock::new(|| {
         scanning::BUILTINS,
         series::BUILTINS,
         strings::BUILTINS,
+        bits::BUILTINS,
+        crypto::BUILTINS,
+        jsonpath::BUILTINS,
+        system::BUILTINS,
+        timetz::BUILTINS,
     ];
     let mut all = BTreeMap::new();
     for entry in modules.into_iter().flatten() {

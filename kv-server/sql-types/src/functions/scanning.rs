@@ -9,7 +9,8 @@ use crate::calendar::{
 };
 use crate::reader::is_space;
 
-use crate::{Error, Result, TimeZone, Value, code};
+use crate::timetz::TimeTz;
+use crate::{Error, Result, TimeZone, Type, Value, code};
 
 pub(super) static BUILTINS: &[Builtin] = &[
     scalar("to_date(text, text) date", |c| {
@@ -25,6 +26,8 @@ pub(super) static BUILTINS: &[Builtin] = &[
 
 /// The patterns whose text does not start with a digit.
 const WORDS: &str = "A.D. A.M. B.C. P.M. AD AM BC PM DAY DY FX MONTH MON OF RM TZ TZH";
+
+const TIME_FIELDS: &str = "HH HH12 HH24 MI SS MS US AM PM A.M. P.M.";
 
 /// As in PostgreSQL, a number that is 0 counts as absent.
 #[derive(Default)]
@@ -253,17 +256,72 @@ impl Parts {
 
 /// Returns the days since 2000, the time of day, and the zone.
 fn scan(c: &Call<'_>) -> Result<(i64, i64, TimeZone)> {
-    let (text, mut template) = (c.text(0)?, tokens(c.text(1)?).enumerate().peekable());
+    let (days, time, east) = scan_parts(c.text(0)?, c.text(1)?, false)?;
+    Ok((
+        days,
+        time,
+        east.map_or_else(|| c.context.time_zone.clone(), TimeZone::fixed),
+    ))
+}
+
+/// Reads a text that matches its template exactly, as the SQL standard demands. The fields of the template decide the type. The
+/// last part of the result is the offset from UTC.
+pub(super) fn scan_standard(text: &str, template: &str) -> Result<(Type, Value, i32)> {
+    let (mut has_date, mut has_time) = (false, false);
+    for token in tokens(template) {
+        match token {
+            Token::Field(Field {
+                pattern: "TZH" | "TZM" | "FX",
+                ..
+            }) => {}
+            Token::Field(field) if TIME_FIELDS.split(' ').any(|name| name == field.pattern) => {
+                has_time = true
+            }
+            Token::Field(_) => has_date = true,
+            Token::Literal(letter) if !"-./,':; ".contains(letter) => {
+                return Err(malformed(format!(
+                    "invalid datetime format separator: \"{letter}\""
+                )));
+            }
+            _ => {}
+        }
+    }
+    let (days, micros, east) = scan_parts(text, template, true)?;
+    let (ty, value) = match (has_date, has_time, east) {
+        (true, false, None) => (Type::DATE, Value::Date(check_date(days)?)),
+        (_, false, _) => {
+            return Err(malformed(
+                "datetime format has no time, and is not that of a date".to_owned(),
+            ));
+        }
+        (true, true, None) => (Type::TIMESTAMP, Value::Timestamp(join(days, micros)?)),
+        (true, true, Some(east)) => (
+            Type::TIMESTAMPTZ,
+            Value::Timestamp(join(days, TimeTz { micros, east }.utc())?),
+        ),
+        (false, true, None) => (Type::TIME, Value::Time(micros)),
+        (false, true, Some(east)) => (Type::TIMETZ, TimeTz { micros, east }.value()),
+    };
+    Ok((ty, value, east.unwrap_or(0)))
+}
+
+fn scan_parts(text: &str, template: &str, is_standard: bool) -> Result<(i64, i64, Option<i32>)> {
+    let mut template = tokens(template).enumerate().peekable();
     let mut input = Input {
         text,
         rest: text,
-        is_exact: false,
+        is_exact: is_standard,
         surplus: 0,
     };
     let mut parts = Parts::default();
-    while let Some((at, token)) = template.next().filter(|_| !input.rest.is_empty()) {
+    while let Some((at, token)) = template.next_if(|_| !input.rest.is_empty()) {
         match token {
             Token::Field(Field { pattern: "FX", .. }) => input.is_exact = true,
+            Token::Literal(letter) | Token::Quoted(letter) if is_standard => {
+                let rest = input.rest.strip_prefix(letter);
+                input.rest = rest
+                    .ok_or_else(|| malformed(format!("unmatched format character \"{letter}\"")))?;
+            }
             Token::Literal(letter) | Token::Quoted(letter) => {
                 if at == 0 {
                     input.skip_space();
@@ -286,6 +344,11 @@ fn scan(c: &Call<'_>) -> Result<(i64, i64, TimeZone)> {
             }
         }
     }
+    if is_standard && (template.next().is_some() || !input.rest.chars().all(is_space)) {
+        return Err(malformed(
+            "the input string and the datetime format differ in length".to_owned(),
+        ));
+    }
     if parts.has_12_hours {
         if !(1..=12).contains(&parts.hour) {
             return Err(malformed(format!(
@@ -301,10 +364,8 @@ fn scan(c: &Call<'_>) -> Result<(i64, i64, TimeZone)> {
         )));
     };
     let zone = match (parts.zone_sign, parts.zone_hours, parts.zone_minutes) {
-        (0, ..) => c.context.time_zone.clone(),
-        (sign, hours @ 0..16, minutes @ 0..60) => {
-            TimeZone::fixed((sign * (hours * 60 + minutes) * 60) as i32)
-        }
+        (0, ..) => None,
+        (sign, hours @ 0..16, minutes @ 0..60) => Some((sign * (hours * 60 + minutes) * 60) as i32),
         _ => {
             let message = format!("time zone displacement out of range: \"{text}\"");
             return Err(Error::new(

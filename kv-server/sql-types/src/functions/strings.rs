@@ -2,7 +2,10 @@
 
 use std::ops::Range;
 
+use unicode_normalization::UnicodeNormalization;
+
 use super::call::{Builtin, Call, append, array, check_size, count, invalid, scalar, text};
+use crate::case::{lower, upper};
 use crate::cast::{self, Coercion};
 use crate::text::printed;
 use crate::{Error, Result, Type, Value, budget, code, to_text};
@@ -52,6 +55,13 @@ pub(super) static BUILTINS: &[Builtin] = &[
         count(c.text(0)?.len())
     }),
     scalar("bit_length(text) int4", |c| count(c.text(0)?.len() * 8)),
+    scalar("normalize(text) text; normalize(text, text) text", |c| {
+        text(&normalized(c)?)
+    }),
+    scalar(
+        "is_normalized(text) bool; is_normalized(text, text) bool",
+        |c| Ok(Value::Bool(normalized(c)? == c.text(0)?)),
+    ),
     scalar("lower(text) text", |c| {
         text(&letters(c.text(0)?).map(lower).collect::<String>())
     }),
@@ -218,23 +228,6 @@ fn letters(text: &str) -> impl Iterator<Item = char> {
     text.chars().take_while(|_| budget::spend(4).is_ok())
 }
 
-/// Maps one character to one, as the C library does.
-pub(crate) fn lower(letter: char) -> char {
-    letter.to_lowercase().next().unwrap_or(letter)
-}
-
-pub(crate) fn upper(letter: char) -> char {
-    let mut mapped = letter.to_uppercase();
-    let single = match u32::from(letter) {
-        _ if mapped.len() == 1 => mapped.next(),
-        // Greek letters with a subscript iota also have a capital of one character.
-        code @ 0x1f80..=0x1faf => char::from_u32(code | 8),
-        code @ (0x1fb3 | 0x1fc3 | 0x1ff3) => char::from_u32(code + 9),
-        _ => None,
-    };
-    single.unwrap_or(letter)
-}
-
 fn cast_to_text(c: &Call<'_>, at: usize) -> Result<String> {
     let cast =
         cast::find(c.types[at], Type::TEXT, Coercion::Explicit).ok_or_else(|| c.mismatch())?;
@@ -301,6 +294,24 @@ pub(super) fn overlay_range(c: &Call<'_>, part_length: usize) -> Result<Range<us
     }
     crate::check_int(Type::INT4, start + length)?;
     Ok(start as usize - 1..(start + length - 1).max(0) as usize)
+}
+
+fn normalized(c: &Call<'_>) -> Result<String> {
+    let (form, input) = (c.text_or(1, "NFC"), letters(c.text(0)?));
+    // The library buffers and sorts each run of combining marks.
+    budget::reserve(16 * c.text(0)?.len())?;
+    let output: &mut dyn Iterator<Item = char> = match &*form.to_ascii_uppercase() {
+        "NFC" => &mut input.nfc(),
+        "NFD" => &mut input.nfd(),
+        "NFKC" => &mut input.nfkc(),
+        "NFKD" => &mut input.nfkd(),
+        _ => return Err(invalid(format!("invalid normalization form: {form}"))),
+    };
+    let mut out = String::new();
+    for letter in output {
+        append(&mut out, letter.encode_utf8(&mut [0; 4]))?;
+    }
+    Ok(out)
 }
 
 fn pad(c: &Call<'_>) -> Result<Value> {

@@ -12,6 +12,7 @@
 
 mod classes;
 mod dfa;
+pub(crate) mod legacy;
 mod nfa;
 mod parser;
 

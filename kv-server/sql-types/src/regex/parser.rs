@@ -2,7 +2,7 @@
 
 use super::check_items;
 use super::classes::{ALPHA, Class, DIGIT, SPACE, Set, WORD, is_in};
-use crate::functions::{lower, upper};
+use crate::case::{lower, upper};
 use crate::{Error, Result, budget, code};
 
 /// Bounds the recursion of every function that walks the tree.

@@ -122,7 +122,7 @@ fn type_names_are_formatted_or_refused() {
         ("numeric(1001)", "22023"),
         ("int4(1)", "42601"),
         ("macaddr", "0A000"),
-        ("_timetz", "0A000"),
+        ("_money", "0A000"),
         ("nothing", "42704"),
     ] {
         let found = type_of(name).map_or_else(|e| e.code.to_owned(), |(ty, m)| ty.format(m));

@@ -201,7 +201,14 @@ fn samples(ty: Type) -> Vec<Value> {
             words("2000-01-01|294000-01-01|infinity")
         }
         Type::INTERVAL => words("1 microsecond|178000000 years"),
-        Type::TIME => words("24:00"),
+        Type::TIME | Type::TIMETZ => words("24:00"),
+        Type::BIT | Type::VARBIT => vec!["1".to_owned(), fill("1"), fill("10")],
+        Type::JSONPATH => {
+            let mut paths =
+                words("$|$.**.**.**|$.** ? (@ == $.**)|$.keyvalue().keyvalue()|-$[*][*]");
+            paths.push(format!("$[{}0]", fill("0 to last,")));
+            paths
+        }
         Type::NAME => words("utf8"),
         Type::INET | Type::CIDR => words("10.0.0.0/8|::/0"),
         Type::UUID => vec!["f".repeat(32)],

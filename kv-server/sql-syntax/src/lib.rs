@@ -21,6 +21,8 @@
 //! [`MAX_DEPTH`] levels high; a deeper statement is refused with 54001.
 
 pub mod ast;
+#[doc(hidden)]
+pub mod command;
 mod error;
 mod keyword;
 mod lexer;
@@ -45,12 +47,15 @@ pub fn parse(text: &str) -> Result<Vec<ast::Statement>, SyntaxError> {
 }
 
 /// Like [`parse`], but fails with 57014 once `must_stop` returns true. The parser calls it for each expression.
+///
+/// It also accepts the statements of [`command`]. In the list of statements, a `CHECKPOINT` holds the place of each.
 #[doc(hidden)]
 pub fn parse_until(
     text: &str,
     must_stop: fn() -> bool,
-) -> Result<Vec<ast::Statement>, SyntaxError> {
-    Parser::run_until(text, must_stop, |parser| parser.statements()).map_err(|error| *error)
+) -> Result<(Vec<ast::Statement>, command::Commands), SyntaxError> {
+    Parser::run_until(text, must_stop, |parser| parser.statements_and_commands())
+        .map_err(|error| *error)
 }
 
 /// Parses one expression, such as the text of an [`ast::StoredExpr`].

@@ -6,6 +6,7 @@
 
 mod alter;
 mod call;
+mod command;
 mod create;
 mod expression;
 mod from;
@@ -19,6 +20,7 @@ mod unsupported;
 mod write;
 
 use crate::ast::{Name, QualifiedName};
+use crate::command::Commands;
 use crate::error::{FEATURE_NOT_SUPPORTED, Result, SYNTAX_ERROR, fail};
 use crate::keyword::{Class, class};
 use crate::lexer::{Kind, Lexer, Token};
@@ -51,6 +53,8 @@ pub(crate) struct Parser<'a> {
     peak: usize,
     /// For each `(` the index of its `)`. Computed when a `((` has to be told apart.
     closers: Vec<usize>,
+    /// `None` if the caller accepts no commands.
+    commands: Option<Commands>,
     must_stop: fn() -> bool,
 }
 
@@ -93,6 +97,7 @@ impl<'a> Parser<'a> {
             depth: 0,
             peak: 0,
             closers: Vec::new(),
+            commands: None,
             must_stop,
         }
     }

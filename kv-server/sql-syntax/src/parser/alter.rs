@@ -5,6 +5,7 @@ use crate::ast::{
     AlterAction, AlterObject, AlterTable, ColumnChange, DropObjects, ObjectKind, Sequence,
     StatementKind, Truncate,
 };
+use crate::command::{Command, PropertyChange};
 use crate::error::Result;
 
 /// The first words of the actions on a table, index or sequence that Flotilla lacks.
@@ -62,6 +63,12 @@ impl Parser<'_> {
         {
             return self.set_history();
         }
+        if self.commands.is_some()
+            && matches!(self.peek(2), "rename" | "owner")
+            && self.eat("database")
+        {
+            return self.alter_database();
+        }
         let Some(kind) = self.object_kind() else {
             return self.other_object("ALTER");
         };
@@ -81,6 +88,21 @@ impl Parser<'_> {
                 change,
             };
             return Ok(StatementKind::AlterObject(Box::new(alter)));
+        }
+        if matches!(
+            kind,
+            ObjectKind::Table | ObjectKind::Index | ObjectKind::MaterializedView
+        ) && let Some(first) = self.property_change()?
+        {
+            return self.further_actions(
+                AlterTable {
+                    kind,
+                    name,
+                    if_exists,
+                    actions: Vec::new(),
+                },
+                vec![first],
+            );
         }
         self.refuse_any(OTHER_ACTIONS, &statement)?;
         let renames_column = matches!(kind, ObjectKind::View | ObjectKind::MaterializedView)
@@ -103,9 +125,16 @@ impl Parser<'_> {
         } else if self.clause("split", "at")? {
             actions.push(AlterAction::SplitAt(self.values()?));
         } else {
-            while actions.is_empty() || self.eat(",") {
-                actions.push(self.alter_action(&name.name)?);
-            }
+            actions.push(self.alter_action(&name.name)?);
+            return self.further_actions(
+                AlterTable {
+                    kind,
+                    name,
+                    if_exists,
+                    actions,
+                },
+                Vec::new(),
+            );
         }
         Ok(StatementKind::AlterTable(Box::new(AlterTable {
             kind,
@@ -113,6 +142,23 @@ impl Parser<'_> {
             if_exists,
             actions,
         })))
+    }
+
+    fn further_actions(
+        &mut self,
+        mut alter: AlterTable,
+        mut changes: Vec<PropertyChange>,
+    ) -> Result<StatementKind> {
+        while self.eat(",") {
+            match self.property_change()? {
+                Some(change) => changes.push(change),
+                None => alter.actions.push(self.alter_action(&alter.name.name)?),
+            }
+        }
+        Ok(match changes.is_empty() {
+            true => StatementKind::AlterTable(Box::new(alter)),
+            false => self.command(Command::Alter(Box::new(alter), changes)),
+        })
     }
 
     fn rename_part(&mut self) -> Result<AlterAction> {
@@ -245,7 +291,7 @@ impl Parser<'_> {
         }
     }
 
-    fn is_cascade(&mut self) -> bool {
+    pub(super) fn is_cascade(&mut self) -> bool {
         !self.eat("restrict") && self.eat("cascade")
     }
 
@@ -264,7 +310,7 @@ impl Parser<'_> {
             });
         }
         let Some(kind) = self.object_kind() else {
-            return self.other_object("DROP");
+            return self.drop_other();
         };
         Ok(StatementKind::Drop(DropObjects {
             kind,

@@ -147,7 +147,7 @@ impl Parser<'_> {
         let (offset, name) = (self.offset(), self.word);
         match name {
             "collation" => return self.unsupported("COLLATION FOR"),
-            "current_time" | "treat" | "normalize" | "grouping" => {
+            "treat" | "grouping" => {
                 return self.unsupported(&name.to_ascii_uppercase());
             }
             _ if name.starts_with("xml") => return self.unsupported(&name.to_ascii_uppercase()),
@@ -168,6 +168,7 @@ impl Parser<'_> {
             "trim" => self.trim_arguments(offset),
             _ => match name {
                 "extract" => self.extract_arguments(),
+                "normalize" => self.normalize_arguments(),
                 "position" => self.position_arguments(),
                 _ => self.substring_arguments(name == "overlay"),
             }
@@ -186,6 +187,7 @@ impl Parser<'_> {
             "current_timestamp" => "timestamptz",
             "localtimestamp" => "timestamp",
             "localtime" => "time",
+            "current_time" => "timetz",
             _ => return Ok(kind),
         };
         Ok(cast(kind, offset, builtin(ty, self.precision()?, offset)))
@@ -222,6 +224,22 @@ impl Parser<'_> {
             },
             self.expression()?,
         ])
+    }
+
+    fn normalize_arguments(&mut self) -> Result<Vec<Expr>> {
+        let mut arguments = vec![self.expression()?];
+        arguments.extend(self.after(",", Self::normal_form)?);
+        Ok(arguments)
+    }
+
+    pub(super) fn normal_form(&mut self) -> Result<Expr> {
+        if !matches!(self.word, "nfc" | "nfd" | "nfkc" | "nfkd") {
+            return self.unexpected();
+        }
+        Ok(Expr {
+            offset: self.offset(),
+            kind: ExprKind::String(self.advance().to_ascii_uppercase()),
+        })
     }
 
     fn position_arguments(&mut self) -> Result<Vec<Expr>> {

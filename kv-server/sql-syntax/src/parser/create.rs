@@ -26,6 +26,9 @@ impl Parser<'_> {
             _ if has_scope && !is_temporary => self.unexpected(),
             _ if self.eat("view") => self.create_view(replaces, is_temporary),
             _ if replaces => self.other_object("CREATE"),
+            _ if has_prefix && !is_temporary && self.commands.is_some() && self.eat("table") => {
+                self.unlogged_table()
+            }
             _ if self.eat("table") => self.create_table(is_temporary),
             _ if self.eat("sequence") => {
                 let is_conditional = self.if_not_exists()?;
@@ -66,7 +69,7 @@ impl Parser<'_> {
         Ok(self.sees("if not") && self.clause("if", "not exists")?)
     }
 
-    fn create_table(&mut self, is_temporary: bool) -> Result<StatementKind> {
+    pub(super) fn create_table(&mut self, is_temporary: bool) -> Result<StatementKind> {
         let (if_not_exists, name) = (self.if_not_exists()?, self.new_relation(is_temporary)?);
         self.refuse("of", "CREATE TABLE OF")?;
         self.refuse("partition of", "PARTITION OF")?;
@@ -178,7 +181,7 @@ impl Parser<'_> {
         }
     }
 
-    fn storage_option(&mut self) -> Result<NamedOption> {
+    pub(super) fn storage_option(&mut self) -> Result<NamedOption> {
         let mut name = self.label()?;
         if let Some(last) = self.after(".", Self::label)? {
             name.text.extend([".", &last.text]);

@@ -336,7 +336,18 @@ impl Parser<'_> {
             "false" => IsTest::False,
             "unknown" => IsTest::Unknown,
             "normalized" | "nfc" | "nfd" | "nfkc" | "nfkd" => {
-                return self.unsupported("IS NORMALIZED");
+                let (offset, mut arguments) = (value.offset, vec![*value]);
+                if !self.eat("normalized") {
+                    arguments.push(self.normal_form()?);
+                    self.expect("normalized")?;
+                }
+                let kind = call("is_normalized", arguments, offset);
+                if !is_negated {
+                    return Ok(kind);
+                }
+                return self
+                    .wrap()
+                    .map(|()| ExprKind::Not(Box::new(Expr { kind, offset })));
             }
             _ => return self.unexpected(),
         };

@@ -37,7 +37,7 @@ impl Parser<'_> {
         Ok(StatementKind::Refresh { view, with_data })
     }
 
-    fn role(&mut self) -> Result<Option<Name>> {
+    pub(super) fn role(&mut self) -> Result<Option<Name>> {
         if self.eat("current_user") || self.eat("current_role") || self.eat("session_user") {
             return Ok(None);
         }

@@ -17,7 +17,7 @@ impl Parser<'_> {
         let kind = match self.kind() {
             Kind::Integer | Kind::Decimal => Ok(number(self.advance())),
             Kind::String => self.string_constant(),
-            Kind::BitString => self.unsupported("a bit string"),
+            Kind::BitString => self.bit_string(),
             Kind::Parameter => self.parameter(),
             Kind::Word | Kind::QuotedName => self.named(),
             _ => self.unexpected(),
@@ -39,6 +39,13 @@ impl Parser<'_> {
         } else {
             kind
         })
+    }
+
+    /// It is given as a cast of a string that starts with `b` or `x`.
+    fn bit_string(&mut self) -> Result<ExprKind> {
+        let (offset, prefix) = (self.offset(), self.word[..1].to_owned());
+        let kind = ExprKind::String(prefix + &self.decode()?);
+        Ok(cast(kind, offset, builtin("bit", Vec::new(), offset)))
     }
 
     fn parameter(&mut self) -> Result<ExprKind> {

@@ -68,6 +68,7 @@ impl Parser<'_> {
             "explain" => Self::explain,
             "vacuum" => |parser| parser.maintenance(true),
             "analyze" | "analyse" => |parser| parser.maintenance(false),
+            "reindex" if self.commands.is_some() => Self::reindex,
             "checkpoint" => |_| Ok(StatementKind::Checkpoint),
             _ => return self.other_statement(),
         };
@@ -195,7 +196,7 @@ impl Parser<'_> {
         })
     }
 
-    fn signed_integer(&mut self) -> Result<i64> {
+    pub(super) fn signed_integer(&mut self) -> Result<i64> {
         let sign = if !self.eat("+") && self.eat("-") {
             -1
         } else {
@@ -247,7 +248,7 @@ impl Parser<'_> {
     }
 
     /// Options in parentheses, or some of `words` in their order.
-    fn utility_options(&mut self, words: &[&str]) -> Result<Vec<NamedOption>> {
+    pub(super) fn utility_options(&mut self, words: &[&str]) -> Result<Vec<NamedOption>> {
         let mut options = Vec::new();
         if self.word == "(" {
             options = self.list_in_parentheses(|parser| {

@@ -1,0 +1,78 @@
+//! The utility statements that [`StatementKind`](crate::ast::StatementKind), whose variants are fixed, cannot represent.
+//!
+//! This module is internal: any release may change it.
+
+use crate::ast::{AlterTable, Name, NamedOption, QualifiedName, TypeName};
+
+/// `CREATE UNLOGGED TABLE` is given as a storage parameter of this name.
+pub const UNLOGGED: &str = "flotilla.unlogged";
+
+/// Each command of a text, after the offset at which its statement starts.
+pub type Commands = Vec<(usize, Command)>;
+
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum Command {
+    /// `CONCURRENTLY` is given as an option.
+    Reindex {
+        target: Reindexed,
+        name: QualifiedName,
+        options: Vec<NamedOption>,
+    },
+    RenameDatabase {
+        name: Name,
+        to: Name,
+    },
+    /// `None` is `CURRENT_USER`.
+    SetDatabaseOwner {
+        name: Name,
+        owner: Option<Name>,
+    },
+    /// `ALTER` of a relation, with its ordinary actions and its changes of properties.
+    Alter(Box<AlterTable>, Vec<PropertyChange>),
+    /// `DROP` of a kind of object that no statement can create. The kind is in lower case.
+    DropOther {
+        kind: &'static str,
+        if_exists: bool,
+        objects: Vec<OtherObject>,
+    },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reindexed {
+    Index,
+    Table,
+    Schema,
+    Database,
+    System,
+}
+
+#[derive(Clone, Debug)]
+pub struct OtherObject {
+    pub name: QualifiedName,
+    /// The table of a trigger, a rule or a policy.
+    pub table: Option<QualifiedName>,
+    /// The input parameters of a routine.
+    pub parameters: Option<Vec<TypeName>>,
+}
+
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum PropertyChange {
+    /// `SET (…)` or `RESET (…)`, of the relation or of a column.
+    Options {
+        column: Option<Name>,
+        is_reset: bool,
+        options: Vec<NamedOption>,
+    },
+    Statistics(Name, i64),
+    Storage(Name, Name),
+    Compression(Name, Name),
+    Logged(bool),
+    /// `ENABLE TRIGGER ALL`, or with `false` `DISABLE TRIGGER ALL`.
+    AllTriggers(bool),
+    /// Any change of a single trigger.
+    Trigger(Name),
+    /// An action that asks for what all tables have, such as `SET WITHOUT OIDS`.
+    None,
+}

@@ -1,0 +1,209 @@
+//! The statements of [`crate::command`].
+
+use super::Parser;
+use crate::ast::{Name, NamedOption, OptionValue, Statement, StatementKind, TypeName};
+use crate::command::{Command, Commands, OtherObject, PropertyChange, Reindexed, UNLOGGED};
+use crate::error::Result;
+
+const OTHER_OBJECTS: &str = "aggregate,domain,event trigger,foreign data wrapper,foreign table,function,policy,procedure,\
+    publication,routine,rule,server,statistics,subscription,trigger";
+const WITHOUT_EFFECT: &str = "disable trigger user,enable trigger user,set access method heap,set tablespace pg_default,\
+    set without cluster,set without oids,disable row level security,no force row level security,replica identity default";
+
+impl Parser<'_> {
+    pub(crate) fn statements_and_commands(&mut self) -> Result<(Vec<Statement>, Commands)> {
+        self.commands = Some(Vec::new());
+        Ok((self.statements()?, self.commands.take().unwrap_or_default()))
+    }
+
+    /// Records the command whose tokens the parser has just passed, and returns its placeholder.
+    pub(super) fn command(&mut self, command: Command) -> StatementKind {
+        let before = self.tokens[..self.at]
+            .iter()
+            .rposition(|token| &self.text[token.start..token.end] == ";");
+        let start = self.tokens[before.map_or(0, |at| at + 1)].start;
+        self.commands.get_or_insert_default().push((start, command));
+        StatementKind::Checkpoint
+    }
+
+    pub(super) fn unlogged_table(&mut self) -> Result<StatementKind> {
+        let name = Name {
+            text: UNLOGGED.to_owned(),
+            offset: self.offset(),
+        };
+        let (option, mut kind) = (
+            NamedOption {
+                name,
+                value: OptionValue::None,
+            },
+            self.create_table(false)?,
+        );
+        match &mut kind {
+            StatementKind::CreateTable(create) => create.options.push(option),
+            StatementKind::CreateTableAs(create) => create.options.push(option),
+            _ => {}
+        }
+        Ok(kind)
+    }
+
+    pub(super) fn reindex(&mut self) -> Result<StatementKind> {
+        let mut options = self.utility_options(&[])?;
+        let target = match self.word {
+            "index" => Reindexed::Index,
+            "table" => Reindexed::Table,
+            "schema" => Reindexed::Schema,
+            "database" => Reindexed::Database,
+            "system" => Reindexed::System,
+            _ => return self.unexpected(),
+        };
+        self.advance();
+        if self.word == "concurrently" {
+            options.extend(self.utility_options(&["concurrently"])?);
+        }
+        if !matches!(target, Reindexed::Index | Reindexed::Table) && self.peek(1) == "." {
+            self.advance();
+            return self.unexpected();
+        }
+        let name = self.qualified_name()?;
+        Ok(self.command(Command::Reindex {
+            target,
+            name,
+            options,
+        }))
+    }
+
+    pub(super) fn alter_database(&mut self) -> Result<StatementKind> {
+        let name = self.name()?;
+        let command = if self.clause("rename", "to")? {
+            Command::RenameDatabase {
+                name,
+                to: self.name()?,
+            }
+        } else {
+            self.expect_all("owner to")?;
+            Command::SetDatabaseOwner {
+                name,
+                owner: self.role()?,
+            }
+        };
+        Ok(self.command(command))
+    }
+
+    pub(super) fn drop_other(&mut self) -> Result<StatementKind> {
+        let Some(kind) = OTHER_OBJECTS
+            .split(',')
+            .find(|kind| self.commands.is_some() && self.eat_all(kind))
+        else {
+            return self.other_object("DROP");
+        };
+        let (if_exists, mut objects) = (self.eat_all("if exists"), Vec::new());
+        let has_table = matches!(kind, "policy" | "rule" | "trigger");
+        while objects.is_empty() || (!has_table && self.eat(",")) {
+            let mut object = OtherObject {
+                name: self.qualified_name()?,
+                table: None,
+                parameters: None,
+            };
+            if has_table {
+                self.expect("on")?;
+                object.table = Some(self.qualified_name()?);
+            } else if kind == "aggregate"
+                || (matches!(kind, "function" | "procedure" | "routine") && self.word == "(")
+            {
+                let is_empty =
+                    self.eat_all("( )") || (kind == "aggregate" && self.eat_all("( * )"));
+                let all = if is_empty {
+                    Vec::new()
+                } else {
+                    self.list_in_parentheses(Self::routine_parameter)?
+                };
+                object.parameters = Some(all.into_iter().flatten().collect());
+            }
+            objects.push(object);
+        }
+        self.is_cascade();
+        Ok(self.command(Command::DropOther {
+            kind,
+            if_exists,
+            objects,
+        }))
+    }
+
+    /// Returns whether the mode is `OUT`.
+    fn parameter_mode(&mut self) -> bool {
+        ["in out", "in", "inout", "variadic", "out"]
+            .into_iter()
+            .find(|mode| self.eat_all(mode))
+            == Some("out")
+    }
+
+    /// The type, unless the parameter is only for output.
+    fn routine_parameter(&mut self) -> Result<Option<TypeName>> {
+        self.refuse("order by", "an ordered-set aggregate")?;
+        let (mut is_output, mut ty) = (self.parameter_mode(), self.type_name()?);
+        // If more follows, that was the parameter's name.
+        if !matches!(self.word, "," | ")" | "%" | "order") {
+            is_output |= self.parameter_mode();
+            ty = self.type_name()?;
+        }
+        self.refuse_any("% type,order by", "a parameter with")?;
+        Ok((!is_output).then_some(ty))
+    }
+
+    /// Takes an action of `ALTER` if it changes a property.
+    pub(super) fn property_change(&mut self) -> Result<Option<PropertyChange>> {
+        if self.commands.is_none() {
+            return Ok(None);
+        }
+        let after_column = 2 + usize::from(self.peek(1) == "column");
+        let is_of_column = self.word == "alter"
+            && matches!(
+                (self.peek(after_column), self.peek(after_column + 1)),
+                ("set" | "reset", "(") | ("set", "statistics" | "storage" | "compression")
+            );
+        let mut column = None;
+        if is_of_column {
+            self.advance();
+            self.eat("column");
+            if self.at_number() {
+                return self.unsupported("ALTER COLUMN with a number");
+            }
+            column = Some(self.name()?);
+        }
+        Ok(Some(match (column, self.word, self.peek(1)) {
+            (column, "set" | "reset", "(") => PropertyChange::Options {
+                column,
+                is_reset: self.advance() == "reset",
+                options: self.list_in_parentheses(Self::storage_option)?,
+            },
+            (Some(column), _, property) => {
+                self.advance();
+                self.advance();
+                match property {
+                    "statistics" => PropertyChange::Statistics(column, self.signed_integer()?),
+                    "storage" => PropertyChange::Storage(column, self.name()?),
+                    _ => PropertyChange::Compression(column, self.label()?),
+                }
+            }
+            (_, "set", "logged" | "unlogged") => {
+                self.advance();
+                PropertyChange::Logged(self.advance() == "logged")
+            }
+            _ if WITHOUT_EFFECT.split(',').any(|words| self.eat_all(words)) => PropertyChange::None,
+            _ if self.eat_all("enable trigger all") => PropertyChange::AllTriggers(true),
+            _ if self.eat_all("disable trigger all") => PropertyChange::AllTriggers(false),
+            _ if [
+                "disable trigger",
+                "enable trigger",
+                "enable always trigger",
+                "enable replica trigger",
+            ]
+            .iter()
+            .any(|words| self.eat_all(words)) =>
+            {
+                PropertyChange::Trigger(self.name()?)
+            }
+            _ => return Ok(None),
+        }))
+    }
+}

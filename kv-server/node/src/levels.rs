@@ -45,8 +45,10 @@ impl Level {
     /// The member takes part in the cuts of backups, and starts keyspaces that another member has restored. Only the latter needs this
     /// level to be noted.
     pub const BACKUPS: Self = Self(9);
+    /// The member knows the SQL types `bit`, `timetz` and `jsonpath`, and the current rules of stored expressions.
+    pub const SQL_RULES: Self = Self(10);
     /// That of this version.
-    pub const NEWEST: Self = Self::BACKUPS;
+    pub const NEWEST: Self = Self::SQL_RULES;
 
     /// The one that a keyspace of a kind needs.
     pub(super) fn of(kind: KeyspaceKind) -> Self {

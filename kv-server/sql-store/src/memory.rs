@@ -281,6 +281,27 @@ impl Store for MemoryStore {
         done(Ok(id))
     }
 
+    fn renames_databases(&self) -> bool {
+        true
+    }
+
+    fn rename_database<'a>(
+        &'a self,
+        database: DatabaseId,
+        from: &'a str,
+        to: &'a str,
+    ) -> Reply<'a, ()> {
+        let names = &mut self.state().names;
+        if names.get(from) != Some(&database) {
+            return done(Err(error(StoreErrorKind::NoDatabase)));
+        } else if names.contains_key(to) {
+            return done(Err(error(StoreErrorKind::Exists)));
+        }
+        names.remove(from);
+        names.insert(to.to_owned(), database);
+        done(Ok(()))
+    }
+
     fn drop_database(&self, database: DatabaseId) -> Reply<'_, ()> {
         let mut state = self.state();
         state.names.retain(|_, id| *id != database);

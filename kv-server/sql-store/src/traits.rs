@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::error::StoreError;
+use crate::error::{StoreError, StoreErrorKind};
 use crate::messages::{
     Block, Commit, Committed, DatabaseId, Direction, Event, Found, Grant, LockRequest, Mode,
     Moment, Name, Notification, Page, Range, Scope, Span, Timestamp,
@@ -36,6 +36,34 @@ pub trait Store: Send + Sync {
 
     /// Deletes a database with all its keys.
     fn drop_database(&self, database: DatabaseId) -> Reply<'_, ()>;
+
+    /// Whether the store implements [`Self::rename_database`].
+    #[doc(hidden)]
+    fn renames_databases(&self) -> bool {
+        false
+    }
+
+    /// Renames a database atomically. Fails with `NoDatabase` unless it has the first name, and with `Exists` if another has the second.
+    #[doc(hidden)]
+    fn rename_database<'a>(
+        &'a self,
+        _database: DatabaseId,
+        _from: &'a str,
+        _to: &'a str,
+    ) -> Reply<'a, ()> {
+        Box::pin(async {
+            Err(StoreError::new(
+                StoreErrorKind::Invalid,
+                "this store cannot rename a database",
+            ))
+        })
+    }
+
+    /// Fails with `NotReady` unless all members know the types and the rules of this version. Afterwards the cluster refuses older members.
+    #[doc(hidden)]
+    fn require_upgrade(&self) -> Reply<'_, ()> {
+        Box::pin(async { Ok(()) })
+    }
 
     /// The ranges of a database, in key order.
     fn ranges(&self, database: DatabaseId) -> Reply<'_, Vec<Range>>;

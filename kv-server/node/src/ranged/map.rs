@@ -14,7 +14,7 @@
 //! | `s/CREATION` | of a restored keyspace: the timestamp at which it opened, or 0 until then; both as 8 bytes big-endian |
 //! | `restored` | empty: the cluster was restored from a backup, and all ranged keyspaces of that backup were opened |
 //! | `z/MEMBER` | the zone of the member, which is 8 bytes big-endian |
-//! | `gone` | how many keyspaces were dropped, big-endian |
+//! | `gone` | how many keyspaces were dropped and databases renamed, big-endian |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -515,19 +515,37 @@ impl Map {
         self.replace(group, &range)
     }
 
-    /// Removes a keyspace, unless it has changed since this map. A range that is added changes the row of its parent.
-    pub(super) fn drop_keyspace(&self, name: &str) -> Option<Vec<Operation>> {
-        let row = self.keyspaces.get(name)?;
+    fn count_drop(&self) -> Vec<Operation> {
         let count = |count: u64| Bytes::copy_from_slice(&count.to_be_bytes());
         let counted = match self.drops {
             0 => Expected::Present(false),
             drops => Expected::Value(count(drops)),
         };
-        let mut operations = vec![
+        vec![
             Operation::Check(Keys::One(DROPS), counted),
             Operation::Put(DROPS, count(self.drops + 1)),
-            Operation::Delete(keyspace_key(name)),
-        ];
+        ]
+    }
+
+    /// Renames a database, unless any was dropped or renamed since this map. It counts as a drop: a drop that was computed from an earlier
+    /// map would leave the new name behind, so it must fail.
+    pub(super) fn rename_database(
+        &self,
+        keyspace: &Keyspace,
+        from: &str,
+        to: &str,
+    ) -> Vec<Operation> {
+        let mut operations = self.count_drop();
+        operations.extend(mark_database(keyspace, to));
+        operations.push(Operation::Delete(database_key(from)));
+        operations
+    }
+
+    /// Removes a keyspace, unless it has changed since this map. A range that is added changes the row of its parent.
+    pub(super) fn drop_keyspace(&self, name: &str) -> Option<Vec<Operation>> {
+        let row = self.keyspaces.get(name)?;
+        let mut operations = self.count_drop();
+        operations.push(Operation::Delete(keyspace_key(name)));
         for (start, range) in &row.ranges {
             let key = range_key(name, start);
             operations.extend([unchanged(key.clone(), range), Operation::Delete(key)]);

@@ -496,3 +496,22 @@ fn largest_commit_is_atomic_and_does_not_starve_beside_readers() {
         );
     });
 }
+
+#[test]
+fn renamed_database_keeps_its_id_and_can_be_dropped() {
+    on_clusters(|members| {
+        let [a, b] = ["a", "b"].map(|name| members.database(name, &[])[0].1);
+        let (first, last) = (&members.stores[0], members.stores.last().unwrap());
+        let rename = |from, to| block_on(first.rename_database(a, from, to)).map_err(kind);
+        assert_eq!(rename("a", "b"), Err(Kind::Exists));
+        assert_eq!(rename("a", "c"), Ok(()));
+        assert_eq!(rename("a", "d"), Err(Kind::NoDatabase));
+        assert_eq!(
+            block_on(last.databases()).unwrap(),
+            [("b".to_owned(), b), ("c".to_owned(), a)]
+        );
+        block_on(last.drop_database(a)).unwrap();
+        members.database("c", &[]);
+        block_on(last.require_upgrade()).unwrap();
+    });
+}

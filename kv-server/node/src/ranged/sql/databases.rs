@@ -1,12 +1,13 @@
-//! Creates SQL databases, which are keyspaces with a mark in the range directory.
+//! Creates and renames SQL databases, which are keyspaces with a mark in the range directory.
 //!
 //! The mark has the SQL name, because the name of a keyspace allows only a few characters. One transaction on the directory writes the mark
 //! with the keyspace, or with the end of its restore. All members have the level `SQL` before that, so none takes other writes for it.
 
-use flotilla_sql_store::Pending;
+use flotilla_sql_store::{Pending, StoreError, StoreErrorKind};
 use multiraft::ranged::{Refusal, Surroundings as _};
 use raft_log::GroupId;
 
+use super::errors::{no_database, of_error};
 use crate::levels::Level;
 use crate::ranged::Ranges;
 use crate::ranged::keyspaces::create::Purpose;
@@ -42,6 +43,50 @@ impl Ranges {
                 }
             }
             Ok(())
+        })
+    }
+
+    pub(super) async fn rename_database(
+        &self,
+        creation: u64,
+        from: &str,
+        to: &str,
+    ) -> Result<(), StoreError> {
+        self.prepare_database(to).await.map_err(of_error)?;
+        let client = self.0.client(None);
+        loop {
+            let map = self.fresh().await.map_err(of_error)?;
+            let row = map.created(creation).ok_or_else(no_database)?;
+            match row.database.as_deref() {
+                Some(name) if name == to => return Ok(()),
+                name if name != Some(from) => return Err(no_database()),
+                _ if map.has_database(to) => {
+                    return Err(StoreError::new(
+                        StoreErrorKind::Exists,
+                        format!("database {to:?} already exists"),
+                    ));
+                }
+                _ => {}
+            }
+            let operations = map.rename_database(&row.keyspace, from, to);
+            if self.commit(&client, operations).await.map_err(of_error)? {
+                return Ok(());
+            }
+            if !client.pause().await {
+                return Err(of_error(RangedError::Refused(MAP_GROUP, Refusal::NoLeader)));
+            }
+        }
+    }
+
+    pub(super) async fn require_sql_rules(&self) -> Result<(), StoreError> {
+        let settled = self
+            .settle_level(Level::SQL_RULES, Confirmers::Reachable)
+            .await;
+        settled.map(drop).map_err(|reason| {
+            StoreError::new(
+                StoreErrorKind::NotReady,
+                format!("upgrade all members first: {reason}"),
+            )
         })
     }
 

@@ -83,6 +83,23 @@ impl Store for RangedStore {
         })
     }
 
+    fn renames_databases(&self) -> bool {
+        true
+    }
+
+    fn rename_database<'a>(
+        &'a self,
+        database: DatabaseId,
+        from: &'a str,
+        to: &'a str,
+    ) -> Reply<'a, ()> {
+        Box::pin(self.0.ranges.rename_database(database.0, from, to))
+    }
+
+    fn require_upgrade(&self) -> Reply<'_, ()> {
+        Box::pin(self.0.ranges.require_sql_rules())
+    }
+
     fn ranges(&self, database: DatabaseId) -> Reply<'_, Vec<Range>> {
         Box::pin(async move {
             let ranges = &self.0.ranges;

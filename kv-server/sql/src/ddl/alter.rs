@@ -18,7 +18,7 @@ use super::{columns, create, foreign_keys, indexes, names, options, rename, sequ
 use crate::query::{Binder, Scope, Typed};
 use crate::schema::keys::PREFIX_BYTES;
 use crate::schema::{
-    Expression, Kind, Object, Source, Table, Timing, refuse_system_column, wrong_kind,
+    Expression, Kind, Object, Source, Table, Timing, properties, refuse_system_column, wrong_kind,
 };
 use crate::txn::{Cause, Context, store_error};
 
@@ -343,6 +343,13 @@ async fn alter_column(
         } => {
             table.columns[position].collation =
                 options::collation(collation.as_ref(), cx.catalog().named_type(ty)?.0)?;
+            for name in ["storage", "compression"] {
+                properties::set(
+                    &mut table.options,
+                    &properties::of_column(position, name),
+                    None,
+                );
+            }
             set_type(cx, change, position, ty, using.as_ref()).await?;
         }
     }
@@ -434,9 +441,8 @@ async fn set_type(
     let typed_table = table.clone();
     // The new type or collation may change the type of an expression, and the rules that it needs.
     let bind_again = |expression: &mut Expression, usage| -> Result<Type> {
-        let bound = expressions::define(cx, &typed_table, &expression.ast, usage);
-        let (stored, _, ty) = bound.map_err(Error::without_position)?;
-        if stored.has_current_rules {
+        let (stored, ty) = expressions::redefine(cx, &typed_table, expression, usage)?;
+        if stored.refuses_legacy_rules() {
             *expression = stored;
         }
         Ok(ty)

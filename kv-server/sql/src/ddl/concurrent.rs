@@ -19,7 +19,7 @@ const CHUNK_ROWS: usize = 1024;
 /// How often in a row a chunk may fail because of other transactions.
 const RETRIES_MAX: usize = 100;
 
-fn begin(cx: &mut Context) -> Result<()> {
+pub(super) fn begin(cx: &mut Context) -> Result<()> {
     cx.begin();
     cx.set_isolation(Isolation::ReadCommitted)
 }
@@ -30,6 +30,18 @@ pub(super) async fn index(cx: &mut Context, create: &CreateIndex) -> Result<()> 
     if !indexes::add_index(cx, &mut table, create).await? {
         return Ok(());
     }
+    let (mut table, position) = fill_last(cx, table, Mode::ShareUpdateExclusive).await?;
+    table.indexes[position].is_filling = false;
+    storages::save(cx, &table).await.map(drop)
+}
+
+/// Commits a table whose last index is new, and fills that. In a new transaction it then locks the table, and returns it with the
+/// position of the index.
+pub(super) async fn fill_last(
+    cx: &mut Context,
+    mut table: Table,
+    mode: Mode,
+) -> Result<(Table, usize)> {
     let position = table.indexes.len() - 1;
     let oid = table.indexes[position].oid;
     table.indexes[position].is_filling = true;
@@ -61,14 +73,11 @@ pub(super) async fn index(cx: &mut Context, create: &CreateIndex) -> Result<()> 
     }
     begin(cx)?;
     cx.open_view().await?;
-    names::lock_oid(cx, table.oid, Mode::ShareUpdateExclusive).await?;
-    let (table, position) = find(cx, oid)?;
-    let mut table = Table::clone(&table);
-    table.indexes[position].is_filling = false;
-    storages::save(cx, &table).await.map(drop)
+    names::lock_oid(cx, table.oid, mode).await?;
+    find(cx, oid).map(|(table, position)| (Table::clone(&table), position))
 }
 
-fn find(cx: &Context, index: u32) -> Result<(Arc<Table>, usize)> {
+pub(super) fn find(cx: &Context, index: u32) -> Result<(Arc<Table>, usize)> {
     let found = cx.catalog().owner(index).and_then(|table| {
         Some((
             table.clone(),

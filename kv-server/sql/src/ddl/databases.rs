@@ -1,17 +1,22 @@
 //! `CREATE`, `ALTER` and `DROP DATABASE`. They take effect at once, outside any transaction.
 
-use flotilla_sql_store::{DatabaseId, Mode, StoreErrorKind};
-use flotilla_sql_syntax::ast::{NamedOption, OptionValue};
-use flotilla_sql_types::{Error, Result, code};
+use std::time::Duration;
 
-use super::names;
+use flotilla_sql_store::StoreErrorKind;
+use flotilla_sql_syntax::ast::{NamedOption, OptionValue};
+use flotilla_sql_types::{Error, Result, Value, code};
+
 use super::options::{orders_by_bytes, simplified};
+use super::{names, templates};
 use crate::schema::Locale;
 use crate::txn::settings::{duration_ms, invalid_value};
-use crate::txn::{Access, Context, store_error};
+use crate::txn::{
+    Access, Context, EMPTY_TEMPLATE, IMPLICIT_DATABASES, UNFINISHED_PREFIX, store_error,
+};
 
-/// The database that exists before anything is stored.
-const DEFAULT: &str = "postgres";
+/// A rename waits this long for sessions that are closing, as in PostgreSQL.
+const SESSION_POLLS: usize = 50;
+const SESSION_POLL: Duration = Duration::from_millis(100);
 
 /// Fails unless an option asks for what every database has.
 fn check_option(cx: &Context, option: &NamedOption) -> Result<()> {
@@ -23,13 +28,13 @@ fn check_option(cx: &Context, option: &NamedOption) -> Result<()> {
         "encoding" => matches!(&*simplified(value), "utf8" | "unicode"),
         "locale" | "lc_collate" | "lc_ctype" => orders_by_bytes(value),
         "locale_provider" => value == "libc",
-        "template" => matches!(&**value, "template0" | "template1"),
+
         "owner" => *value == cx.user,
         "tablespace" => value == "pg_default",
         "connection_limit" => value == "-1",
         "allow_connections" => matches!(&**value, "true" | "on" | "1"),
         "is_template" => matches!(&**value, "false" | "off" | "0"),
-        "strategy" => true,
+        "strategy" | "template" => true,
         "collation_version" | "icu_locale" | "oid" => false,
         _ => {
             let text = format!("option \"{name}\" not recognized");
@@ -44,68 +49,114 @@ fn check_option(cx: &Context, option: &NamedOption) -> Result<()> {
     Ok(())
 }
 
+async fn check_new_name(cx: &Context, name: &str) -> Result<()> {
+    let invalid = |detail| {
+        Err(Error::new(
+            code::INVALID_NAME,
+            format!("invalid database name \"{name}\""),
+        )
+        .detail(detail))
+    };
+    if name.contains('/') {
+        invalid("Permissions on a database use the prefix @sql:NAME/, so a name has no slash.")
+    } else if name.starts_with(UNFINISHED_PREFIX) {
+        invalid("Such names are reserved for databases that are being created.")
+    } else if cx.databases().await?.iter().any(|found| found.0 == name) {
+        Err(Error::new(
+            code::DUPLICATE_DATABASE,
+            format!("database \"{name}\" already exists"),
+        ))
+    } else {
+        Ok(())
+    }
+}
+
 pub(super) async fn create(cx: &mut Context, name: &str, options: &[NamedOption]) -> Result<()> {
     cx.check_access(Access::Root)?;
     for option in options {
         check_option(cx, option)?;
     }
-    if name.contains('/') {
-        let text = format!("invalid database name \"{name}\"");
-        let detail = "Permissions on a database use the prefix @sql:NAME/, so a name has no slash.";
-        return Err(Error::new(code::INVALID_NAME, text).detail(detail));
-    }
-    let text = format!("database \"{name}\" already exists");
-    let exists = Error::new(code::DUPLICATE_DATABASE, text);
-    if name == DEFAULT {
-        return Err(exists);
-    }
-    match cx.store().create_database(name).await {
-        Ok(database) => match Box::pin(store_locale(cx, name, database, options)).await {
-            Err(error) if cx.store().drop_database(database).await.is_err() => {
-                Err(error.hint("The database may lack its locale. Drop it, and create it again."))
-            }
-            stored => stored,
-        },
-        Err(error) if error.kind == StoreErrorKind::Exists => Err(exists),
-        Err(error) => Err(store_error(error)),
-    }
-}
-
-async fn store_locale(
-    cx: &Context,
-    name: &str,
-    database: DatabaseId,
-    options: &[NamedOption],
-) -> Result<()> {
     let given = |name: &str| {
         options.iter().find_map(|option| match &option.value {
-            OptionValue::Text(value) if option.name.text == name => {
-                Some(if value == "POSIX" { "C" } else { value })
-            }
+            OptionValue::Text(value) if option.name.text == name => Some(&**value),
             _ => None,
         })
     };
-    let mut locale = Locale::default();
+    let source = given("template").unwrap_or("template1");
+    let Some((_, template)) = cx
+        .databases()
+        .await?
+        .into_iter()
+        .find(|found| found.0 == source)
+    else {
+        return Err(Error::new(
+            code::INVALID_CATALOG_NAME,
+            format!("template database \"{source}\" does not exist"),
+        ));
+    };
+    check_new_name(cx, name).await?;
+    let mut locale = cx.locale_of(template).await?;
+    let was_ascii = locale.is_ascii();
     for (name, value) in [
         ("lc_collate", &mut locale.collate),
         ("lc_ctype", &mut locale.ctype),
     ] {
         if let Some(given) = given(name).or(given("locale")) {
-            given.clone_into(value);
+            *value = given.replace("POSIX", "C");
         }
     }
-    if locale == Locale::default() {
-        return Ok(());
+    if template.is_some() && locale.is_ascii() != was_ascii {
+        return Err(Error::new(
+            code::INVALID_PARAMETER_VALUE,
+            format!(
+                "new LC_CTYPE ({}) is incompatible with that of the template database",
+                locale.ctype
+            ),
+        )
+        .hint("Use the same LC_CTYPE as in the template database, or use template0 as template."));
     }
-    let mut within = Context::new(cx.shared.clone(), &cx.user, name, 0);
-    within.database = Some(database);
-    within.begin();
-    within.open_view().await?;
-    names::lock_oid(&mut within, Locale::OID, Mode::AccessExclusive).await?;
-    within
-        .write_descriptor(Locale::OID, Some(&locale.into_descriptor()))
-        .await?;
-    within.commit().await
+    if template.is_none() && locale == Locale::default() {
+        return cx
+            .store()
+            .create_database(name)
+            .await
+            .map(std::mem::drop)
+            .map_err(store_error);
+    }
+    Box::pin(templates::create(cx, name, template, locale)).await
+}
+
+/// Only the sessions of this member prevent it. Those of other members continue in the renamed database.
+pub(super) async fn rename(cx: &mut Context, name: &str, to: &str) -> Result<()> {
+    cx.check_access(Access::Root)?;
+    let found = cx.database_argument(&Value::text(name)).await?;
+    check_new_name(cx, to).await?;
+    if name == cx.database_name {
+        return Err(Error::new(
+            code::FEATURE_NOT_SUPPORTED,
+            "current database cannot be renamed",
+        ));
+    }
+    let Some((_, Some(database))) = found.filter(|_| !IMPLICIT_DATABASES.contains(&name)) else {
+        return Err(Error::unsupported("renaming a built-in database")
+            .hint("Copy it with CREATE DATABASE ... TEMPLATE."));
+    };
+    for _ in 0..SESSION_POLLS {
+        if cx.sessions_in(name) == 0 {
+            return cx
+                .store()
+                .rename_database(database, name, to)
+                .await
+                .map_err(store_error);
+        }
+        cx.cancel
+            .interruptible(cx.store().sleep(SESSION_POLL), 0)
+            .await?;
+    }
+    Err(Error::new(
+        code::OBJECT_IN_USE,
+        format!("database \"{name}\" is being accessed by other users"),
+    ))
 }
 
 /// Sets how long old versions stay readable. A number without a unit is in seconds.
@@ -152,7 +203,11 @@ pub(super) async fn drop(cx: &mut Context, name: &str, if_exists: bool) -> Resul
             cx.shared.forget_database(database);
             dropped.map_err(store_error)
         }
-        None if name == DEFAULT => Ok(()),
+        None if IMPLICIT_DATABASES.contains(&name) => Ok(()),
+        None if name == EMPTY_TEMPLATE => Err(Error::new(
+            code::WRONG_OBJECT_TYPE,
+            "cannot drop a template database",
+        )),
         None => {
             let text = format!("database \"{name}\" does not exist");
             names::skip_missing(cx, if_exists, Error::new(code::INVALID_CATALOG_NAME, text))

@@ -9,7 +9,7 @@ use flotilla_sql_types::{Error, NO_MODIFIER, Result, code};
 use super::change::Change;
 use super::names::LOOKUPS_MAX;
 use super::storages;
-use crate::schema::system::PUBLIC;
+use crate::schema::system::{PLPGSQL, PUBLIC};
 use crate::schema::{
     CONSTRAINT, Catalog, Column, Definition, Expression, Named, Object, Space, Table,
 };
@@ -336,7 +336,7 @@ async fn apply(cx: &mut Context, oid: u32, all: &BTreeSet<Item>) -> Result<()> {
             cx.delete(crate::schema::keys::statistics(oid))?;
         }
         Some(Object::Sequence(sequence)) => cx.delete(sequence.state_key())?,
-        Some(Object::Named(_)) if oid == PUBLIC => {
+        Some(Object::Named(_)) if oid == PUBLIC || oid == PLPGSQL => {
             return cx
                 .write_descriptor(
                     oid,

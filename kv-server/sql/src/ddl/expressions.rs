@@ -106,7 +106,62 @@ pub(super) fn bind(
             (typed.expr, typed.ty)
         }
     };
-    Ok((binder.stored_expression(expr)?, bound, ty))
+    let stored = binder.stored_expression(expr)?;
+    if stored.has_current_rules {
+        return Ok((stored, bound, ty));
+    }
+    // All members must compute the same entries of an index.
+    let text = match usage {
+        Usage::Index | Usage::Predicate if depends_on_rules(catalog, types, table, expr) => {
+            format!("{}({})", Expression::CURRENT_RULES, stored.text)
+        }
+        _ => format!("{}{}", Expression::COMPATIBLE_MARK, stored.text),
+    };
+    Ok((Expression::parse(&text, stored.uses)?, bound, ty))
+}
+
+/// Whether the legacy rules and the current ones may give an expression different values.
+pub(super) fn depends_on_rules(
+    catalog: &Catalog,
+    types: &types::Context,
+    table: &Table,
+    expr: &ast::Expr,
+) -> bool {
+    let [legacy, current] = [true, false].map(|is_legacy| {
+        let mut binder = Binder::new(catalog, types, Vec::new());
+        let typed = binder.with_rules(is_legacy, |binder| {
+            binder.expression(expr, &Scope::table(table, None), "index expressions")
+        });
+        typed.ok().map(|typed| typed.expr)
+    });
+    legacy.is_none() || legacy != current
+}
+
+/// Binds a stored expression under the current rules. One that only the legacy rules accept stays as it is.
+pub(super) fn redefine(
+    cx: &Context,
+    table: &Table,
+    old: &Expression,
+    usage: Usage<'_>,
+) -> Result<(Expression, Type)> {
+    match define(cx, table, &old.ast, usage).map_err(Error::without_position) {
+        Err(error)
+            if !old.has_current_rules
+                && [
+                    code::INVALID_REGULAR_EXPRESSION,
+                    code::FEATURE_NOT_SUPPORTED,
+                    code::INVALID_TEXT_REPRESENTATION,
+                ]
+                .contains(&error.code) =>
+        {
+            let mut binder = Binder::new(cx.catalog(), &cx.types, Vec::new());
+            let typed = binder
+                .stored(old, &Scope::table(table, None))
+                .map_err(|_| error)?;
+            Ok((old.clone(), typed.ty))
+        }
+        bound => bound.map(|(new, _, ty)| (new, ty)),
+    }
 }
 
 /// Like [`bind`], for an expression of a statement.

@@ -88,7 +88,9 @@ impl Load {
             Box::pin(filler.finish(cx)).await?;
             Box::pin(storages::save(cx, &filler.rules.table)).await?;
             for (oid, _, timing) in self.table.constraints() {
-                if timing.is_deferrable() || self.table.foreign_key(oid).is_some() {
+                if (timing.is_deferrable() || self.table.foreign_key(oid).is_some())
+                    && cx.fires(&self.table, oid)
+                {
                     cx.queue_validation(oid, timing);
                 }
             }

@@ -17,7 +17,13 @@ const VACUUM_OPTIONS: &str = "analyze disable_page_skipping freeze full index_cl
 
 /// Runs a statement, and returns its command tag.
 pub(super) async fn run(cx: &mut Context, statement: &StatementKind) -> Result<&'static str> {
-    cx.check_access(Access::Write)?;
+    cx.check_access(match statement {
+        StatementKind::Lock {
+            mode: TableLockMode::AccessShare,
+            ..
+        } => Access::Read,
+        _ => Access::Write,
+    })?;
     match statement {
         StatementKind::Lock {
             tables,

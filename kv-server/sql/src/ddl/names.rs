@@ -82,7 +82,9 @@ pub(super) async fn lock(
             return Ok(None);
         };
         let oid = object.oid();
-        if (oid < FIRST_OID && oid != system::PUBLIC) || oid == TEMPORARY {
+        if (oid < FIRST_OID && ![system::PUBLIC, system::PLPGSQL].contains(&oid))
+            || oid == TEMPORARY
+        {
             return Err(system::is_read_only(&name.name));
         }
         if locked.replace(oid) == Some(oid) {

@@ -10,7 +10,7 @@ use flotilla_sql_types::{Error, Result, Type, code};
 
 use super::names::{self, Found};
 use super::{indexes, rename, storages};
-use crate::schema::system::EXTENSIONS;
+use crate::schema::system::{EXTENSIONS, PG_CATALOG};
 use crate::schema::{CONSTRAINT, Definition, Named, Object, Space, is_temporary, wrong_kind};
 use crate::txn::Context;
 
@@ -19,7 +19,7 @@ const RANK_STEP: i64 = 1 << 32;
 const LABEL_BYTES_MAX: usize = 63;
 
 /// Objects have no owners, and the catalog reports the session's user.
-fn check_owner(cx: &Context, owner: Option<&Name>) -> Result<()> {
+pub(super) fn check_owner(cx: &Context, owner: Option<&Name>) -> Result<()> {
     match owner {
         Some(owner) if owner.text != cx.user => {
             let hint = "Permissions apply to whole databases. Create a dump with --no-owner.";
@@ -85,9 +85,12 @@ pub(super) async fn create_extension(
     let Some((.., comment)) = EXTENSIONS.iter().find(|known| known.0 == name) else {
         return Err(Error::unsupported(format_args!("extension \"{name}\"")));
     };
-    let schema = cx
-        .catalog()
-        .creation_schema(schema.map(|schema| &*schema.text))?;
+    let schema = match name {
+        "plpgsql" => PG_CATALOG,
+        _ => cx
+            .catalog()
+            .creation_schema(schema.map(|schema| &*schema.text))?,
+    };
     create(
         cx,
         Named {

@@ -1,6 +1,7 @@
 //! Options of statements, storage parameters and collations.
 
 use flotilla_sql_syntax::ast::{Name, NamedOption, OptionValue};
+use flotilla_sql_syntax::command::UNLOGGED;
 use flotilla_sql_types::{Category, Error, Result, Type, code};
 
 /// Storage parameters that only tune PostgreSQL's heap and B-trees. They have no effect.
@@ -96,6 +97,7 @@ pub(super) fn parameters(options: &[NamedOption]) -> Result<Vec<String>> {
                 }
             }
             "oids" if !flag(option)? => {}
+            UNLOGGED => {}
             "buckets" => {
                 let value = text(option)?;
                 if !value
@@ -127,9 +129,10 @@ pub(super) fn parameters(options: &[NamedOption]) -> Result<Vec<String>> {
             name => return Err(invalid(format!("unrecognized parameter \"{name}\""))),
         }
     }
-    let kept = options
-        .iter()
-        .filter(|option| option.name.text != "oids" && !option.name.text.contains('.'));
+    let kept = options.iter().filter(|option| {
+        option.name.text != "oids"
+            && (option.name.text == UNLOGGED || !option.name.text.contains('.'))
+    });
     Ok(kept
         .map(|option| format!("{}={}", option.name.text, text(option).unwrap_or("true")))
         .collect())

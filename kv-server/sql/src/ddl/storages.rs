@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use flotilla_sql_store::{Direction, Mode, Span, Wait};
-use flotilla_sql_types::{Error, Result, code};
+use flotilla_sql_types::{Error, Result, Type, code};
 
 use super::names;
 use crate::schema::{CONSTRAINT, Object, Sequence, Table, is_temporary, keys, storage_span};
-use crate::txn::{Context, LockName};
+use crate::txn::{Context, LockName, store_error};
 
 const PAGE_KEYS: usize = 2048;
 
@@ -59,6 +59,23 @@ pub(super) fn retire(cx: &mut Context, storage: u32) -> Result<()> {
     cx.put(keys::garbage(storage), Bytes::new())
 }
 
+/// Whether a descriptor has a type that would keep an older member from reading the schema.
+fn needs_upgrade(table: &Table) -> bool {
+    let parts = table
+        .indexes
+        .iter()
+        .flat_map(|index| &index.parts)
+        .map(|part| part.ty);
+    let mut types = table.columns.iter().map(|column| column.ty).chain(parts);
+    !is_temporary(table.oid)
+        && types.any(|ty| {
+            matches!(
+                ty.element().unwrap_or(ty),
+                Type::BIT | Type::VARBIT | Type::TIMETZ | Type::JSONPATH
+            )
+        })
+}
+
 /// Writes the descriptor of a locked table, and retires the storages that it no longer names.
 pub(super) async fn save(cx: &mut Context, table: &Table) -> Result<Arc<Table>> {
     if let Some(old) = cx.catalog().table_by_oid(table.oid).cloned() {
@@ -67,6 +84,10 @@ pub(super) async fn save(cx: &mut Context, table: &Table) -> Result<Arc<Table>> 
                 retire(cx, storage)?;
             }
         }
+    }
+    let known = cx.catalog().table_by_oid(table.oid);
+    if needs_upgrade(table) && !known.is_some_and(|old| needs_upgrade(old)) {
+        cx.store().require_upgrade().await.map_err(store_error)?;
     }
     let mut saved = table.clone();
     for column in &mut saved.columns {

@@ -15,6 +15,8 @@ pub(crate) const GARBAGE: u32 = flotilla_sql_store::GARBAGE_STORAGE;
 /// The *moved* keys of tables, by oid.
 pub(super) const MOVED: u32 = 4;
 
+/// The reserved storages that a copy of a database needs.
+pub(crate) const SCHEMA_STORAGES: [u32; 3] = [STATISTICS, DESCRIPTORS, SEQUENCE_STATES];
 /// The length of a storage number at the start of a key.
 pub(crate) const PREFIX_BYTES: usize = 4;
 
@@ -50,6 +52,12 @@ pub(crate) fn number_in(key: &[u8]) -> Result<u32> {
     let number = key.get(PREFIX_BYTES..).and_then(|n| n.try_into().ok());
     let number = number.ok_or_else(|| Error::corrupt("a key of the schema has a wrong length"))?;
     Ok(u32::from_be_bytes(number))
+}
+
+/// The oid of the sequence whose state a key holds.
+pub(crate) fn sequence_in(key: &[u8]) -> Option<u32> {
+    let rest = key.strip_prefix(&SEQUENCE_STATES.to_be_bytes())?;
+    rest.first_chunk().copied().map(u32::from_be_bytes)
 }
 
 /// The first oid of the objects that users create. Those below are built in.

@@ -13,6 +13,7 @@ pub(crate) mod keys;
 mod locale;
 mod named;
 mod objects;
+pub(crate) mod properties;
 mod sequence;
 pub(crate) mod system;
 mod table;

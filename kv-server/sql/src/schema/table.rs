@@ -42,13 +42,26 @@ pub(crate) struct Expression {
     pub(crate) ast: ast::Expr,
     /// The oids of those objects.
     pub(crate) uses: Vec<u32>,
-    /// Whether `text` is a call of [`Self::CURRENT_RULES`] around `ast`.
+    /// Whether `text` has one of the two marks.
     pub(crate) has_current_rules: bool,
 }
 
 impl Expression {
     /// Marks an expression to which the binder's legacy rules would give another meaning. A member that knows only those refuses it.
     pub(crate) const CURRENT_RULES: &str = "pg_oid.rules_2";
+    /// Marks any other expression with the current rules. A member that knows only the legacy rules takes it for a comment.
+    pub(crate) const COMPATIBLE_MARK: &str = "/*2*/";
+
+    pub(crate) fn refuses_legacy_rules(&self) -> bool {
+        self.text.starts_with(Self::CURRENT_RULES)
+    }
+
+    /// The text without its mark. It may have further parentheses.
+    pub(crate) fn unmarked(&self) -> &str {
+        self.text
+            .trim_start_matches(Self::CURRENT_RULES)
+            .trim_start_matches(Self::COMPATIBLE_MARK)
+    }
 
     pub(crate) fn parse(text: &str, uses: Vec<u32>) -> Result<Self> {
         let mut ast = parse_expression(text).map_err(|e| Error::new(e.code, e.message))?;
@@ -59,6 +72,7 @@ impl Expression {
         {
             ast = inner;
         }
+        let has_current_rules = has_current_rules || text.starts_with(Self::COMPATIBLE_MARK);
         let text = text.to_owned();
         Ok(Self {
             text,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use flotilla_sql_store::{DatabaseId, Pending, Store, StoreErrorKind};
@@ -10,7 +11,7 @@ use flotilla_sql_types::{Result, code};
 
 use super::Session;
 use super::block::Block;
-use crate::ddl::{analyze, janitor};
+use crate::ddl::{analyze, janitor, recovery};
 use crate::query::decode_filter;
 use crate::txn::{Access, Context, Limits, OpenSpill, Shared};
 
@@ -66,6 +67,12 @@ impl Engine {
         Self(Arc::new(shared))
     }
 
+    /// Sets the value of `max_connections`. The caller enforces it.
+    #[doc(hidden)]
+    pub fn show_sessions_max(&self, count: usize) {
+        self.0.sessions_max.store(count, Relaxed);
+    }
+
     /// The store.
     pub fn store(&self) -> &Arc<dyn Store> {
         &self.0.store
@@ -118,9 +125,10 @@ impl Engine {
                 shared.store.sleep(HISTORY_PAUSE).await;
                 match shared.store.databases().await {
                     Ok(all) => {
-                        return all
-                            .iter()
-                            .for_each(|(name, id)| request_sweep(&shared, *id, name));
+                        return all.iter().for_each(|(name, id)| {
+                            request_sweep(&shared, *id, name);
+                            recovery::start(&shared, *id, name);
+                        });
                     }
                     Err(error) if error.kind == StoreErrorKind::Closed => return,
                     Err(_) => {}
@@ -180,6 +188,9 @@ impl Session {
         };
         self.has_swept = true;
         let is_first = self.cx.shared.caches().swept.insert(database);
+        if is_first {
+            recovery::start(&self.cx.shared, database, &self.cx.database_name);
+        }
         if is_first || is_requested {
             request_sweep(&self.cx.shared, database, &self.cx.database_name);
         }

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use flotilla_sql_syntax::ast::{self, CommonQuery, StatementKind};
+use flotilla_sql_syntax::command::{Command, Commands};
 use flotilla_sql_syntax::{parse_until, token_sizes};
 use flotilla_sql_types::{Error, NO_MODIFIER, Result, Type, budget, code};
 
@@ -44,7 +45,7 @@ pub(super) struct Prepared {
     described_for: Weak<Catalog>,
     plan: Mutex<Option<Arc<Planned>>>,
     /// Counts the syntax trees of all statements of its text.
-    memory: Arc<Charge>,
+    memory: Arc<Source>,
 }
 
 pub(super) struct Planned {
@@ -66,11 +67,18 @@ pub(super) enum Action {
     Explain(Box<Explain>),
 }
 
+/// What the statements of one text share.
+pub(super) struct Source {
+    /// Counts their syntax trees.
+    charge: Charge,
+    commands: Commands,
+}
+
 /// The statements of a text, and the charge for their syntax trees.
 pub(super) async fn parse_statements(
     text: &str,
     cx: &Context,
-) -> Result<(Vec<ast::Statement>, Arc<Charge>)> {
+) -> Result<(Vec<ast::Statement>, Arc<Source>)> {
     if text.len() > STATEMENT_BYTES_MAX {
         let text = format!(
             "a statement can have at most {} MiB",
@@ -96,10 +104,16 @@ pub(super) async fn parse_statements(
     }
     let parsed = parse_until(text, || budget::spend(budget::STEP).is_err());
     budget::take_failure()?;
-    let statements =
+    let (statements, commands) =
         parsed.map_err(|error| Error::new(error.code, error.message).at(error.offset))?;
     memory.resize(trees)?;
-    Ok((statements, Arc::new(memory)))
+    Ok((
+        statements,
+        Arc::new(Source {
+            charge: memory,
+            commands,
+        }),
+    ))
 }
 
 pub(super) fn text_columns(names: &[&str]) -> Arc<[Column]> {
@@ -134,7 +148,7 @@ fn shortened(text: &str) -> Arc<str> {
 
 impl Prepared {
     /// A statement without parameters, which gets its plan when it runs.
-    pub(super) fn unplanned(statement: ast::Statement, text: &str, memory: Arc<Charge>) -> Self {
+    pub(super) fn unplanned(statement: ast::Statement, text: &str, memory: Arc<Source>) -> Self {
         Self {
             text: shortened(&text[statement.span.clone()]),
             statement: Some(statement),
@@ -150,7 +164,7 @@ impl Prepared {
     pub(super) async fn new(
         statement: Option<ast::Statement>,
         text: &str,
-        memory: Arc<Charge>,
+        memory: Arc<Source>,
         types: Vec<Option<Type>>,
         cx: &mut Context,
     ) -> Result<Self> {
@@ -217,10 +231,23 @@ impl Prepared {
         self.statement.as_ref().map(|statement| &statement.kind)
     }
 
+    /// The command whose place the statement holds.
+    pub(super) fn command(&self) -> Option<&Command> {
+        let (all, start) = (&self.memory.commands, self.statement.as_ref()?.span.start);
+        Some(&all[all.binary_search_by_key(&start, |command| command.0).ok()?].1)
+    }
+
     /// Counts a copy of its syntax tree.
-    pub(super) fn charge_for_copy(&self, cx: &Context) -> Result<Arc<Charge>> {
-        let bytes = self.memory.bytes().min(2 * TREE_FACTOR * self.text_bytes());
-        cx.cancel.charge(bytes).map(Arc::new)
+    pub(super) fn charge_for_copy(&self, cx: &Context) -> Result<Arc<Source>> {
+        let bytes = self
+            .memory
+            .charge
+            .bytes()
+            .min(2 * TREE_FACTOR * self.text_bytes());
+        Ok(Arc::new(Source {
+            charge: cx.cancel.charge(bytes)?,
+            commands: Vec::new(),
+        }))
     }
 
     pub(super) fn text_bytes(&self) -> usize {

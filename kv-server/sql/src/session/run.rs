@@ -233,7 +233,9 @@ impl Session {
         let is_first = self.block == Block::None;
         self.cx.is_in_block = call.has_others || self.block == Block::Explicit;
         self.cx.has_savepoints = !self.savepoints.is_empty();
-        let alone = runs_alone(statement);
+        let alone = prepared
+            .command()
+            .map_or_else(|| runs_alone(statement), ddl::command::forbids_block);
         if let Some(name) = alone.filter(|_| call.has_others || !is_first) {
             let text = format!("{name} cannot run inside a transaction block");
             return Err(Error::new(code::ACTIVE_SQL_TRANSACTION, text));
@@ -320,6 +322,11 @@ impl Session {
         } else {
             self.cx.cancel.leave_shared_thread().await?;
             self.cx.open_view().await?;
+        }
+        if let Some(command) = prepared.command() {
+            return Box::pin(ddl::command::run(&mut self.cx, command))
+                .await
+                .map(Outcome::Done);
         }
         Ok(Outcome::Done(match &statement.kind {
             StatementKind::Copy(copy) => format!(

@@ -7,7 +7,7 @@ use flotilla_sql_types::{Error, Result, Value, code};
 use super::cancel::Cancel;
 use super::context::{Access, Context, Severity};
 use super::settings::Settings;
-use crate::schema::system::{Rows, row};
+use crate::schema::system::{OWNER, Rows, row};
 
 /// The part of a session that other sessions see.
 pub(crate) struct Activity {
@@ -17,6 +17,7 @@ pub(crate) struct Activity {
     start_us: i64,
     cancel: Arc<Cancel>,
     current: Mutex<Current>,
+    locks: Arc<super::listed_locks::ListedLocks>,
 }
 
 #[derive(Clone, Default)]
@@ -54,6 +55,7 @@ impl Context {
             start_us: self.types.host.now_us(),
             cancel,
             current,
+            locks: self.listed_locks.clone(),
         });
         let mut caches = self.shared.caches();
         caches.sessions.retain(|session| session.strong_count() > 0);
@@ -95,6 +97,28 @@ impl Context {
             .iter()
             .filter_map(std::sync::Weak::upgrade)
             .collect()
+    }
+
+    /// The number of this member's sessions in a database.
+    pub(crate) fn sessions_in(&self, database: &str) -> usize {
+        self.sessions()
+            .iter()
+            .filter(|session| session.database == database)
+            .count()
+    }
+
+    /// A user sees the locks in the databases that it may read.
+    pub(super) fn list_locks(&self, rows: &mut Rows) -> Result<()> {
+        for session in self.sessions() {
+            if self.access_of(OWNER, &session.database) >= Access::Read {
+                session.locks.describe(
+                    session.process_id,
+                    super::system::database_oid(&session.database),
+                    rows,
+                )?;
+            }
+        }
+        Ok(())
     }
 
     /// Only root sees the sessions of other users.

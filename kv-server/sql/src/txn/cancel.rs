@@ -34,6 +34,9 @@ pub struct Cancel {
     deadline_us: AtomicI64,
     waker: Mutex<Option<Waker>>,
     on_end: OnceLock<Box<dyn Fn(Error) + Send + Sync>>,
+    on_long_work: OnceLock<fn()>,
+    /// The setting `bytea_output`, which values read through `Host`.
+    pub(crate) escapes_bytes: AtomicBool,
     account: Arc<Account>,
     /// The memory that [`budget`] has asked for.
     working: Mutex<Charge>,
@@ -54,6 +57,8 @@ impl Cancel {
             deadline_us: AtomicI64::new(0),
             waker: Mutex::new(None),
             on_end: OnceLock::new(),
+            on_long_work: OnceLock::new(),
+            escapes_bytes: AtomicBool::new(false),
             working: Mutex::new(Charge::new(account.clone())),
             account,
             is_on_shared_thread: AtomicBool::new(false),
@@ -128,7 +133,7 @@ impl Cancel {
     }
 
     /// Waits for a future, unless the statement is cancelled or a timeout expires first. A `lock_timeout_ms` of 0 is none.
-    pub(super) async fn interruptible<T>(
+    pub(crate) async fn interruptible<T>(
         &self,
         future: impl Future<Output = T>,
         lock_timeout_ms: u32,
@@ -170,6 +175,11 @@ impl Cancel {
     /// Says whether the following polls of the session delay other clients. At first they do not.
     pub fn set_thread(&self, is_shared: bool) {
         self.is_on_shared_thread.store(is_shared, Relaxed);
+    }
+
+    /// Sets a function that computations call regularly while they run on a thread that is not shared. It may block.
+    pub fn on_long_work(&self, pause: fn()) {
+        self.on_long_work.get_or_init(|| pause);
     }
 
     /// Whether the running call should be polled on a thread that is not shared.
@@ -283,6 +293,11 @@ impl Cancel {
 
 impl budget::Owner for Cancel {
     fn check_time(&self) -> Result<()> {
+        if !self.is_on_shared_thread.load(Relaxed)
+            && let Some(pause) = self.on_long_work.get()
+        {
+            pause();
+        }
         self.check()?;
         if self.is_on_shared_thread.load(Relaxed)
             && (self.is_long() || self.store.clock_us() > self.long_from_us.load(Relaxed))

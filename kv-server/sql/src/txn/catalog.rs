@@ -157,7 +157,7 @@ impl Context {
     }
 
     /// The locale of any database. One that is gone, or is still being restored, has the default.
-    pub(super) async fn locale_of(&self, database: Option<DatabaseId>) -> Result<Locale> {
+    pub(crate) async fn locale_of(&self, database: Option<DatabaseId>) -> Result<Locale> {
         let Some(database) = database else {
             return Ok(Locale::default());
         };

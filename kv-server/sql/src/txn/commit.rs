@@ -164,6 +164,10 @@ impl Context {
         self.undo_notifications(savepoint.notifications);
         self.txn.held.retain(|_, (mark, _)| *mark < savepoint.mark);
         if self.txn.needs_finish {
+            self.listed_locks
+                .lists()
+                .transaction
+                .retain(|lock| lock.1 < savepoint.mark);
             self.connection.release_since(savepoint.mark);
         }
     }
@@ -312,6 +316,7 @@ impl Context {
         (txn.mark, txn.notification_bytes) = (0, 0);
         txn.checks.clear();
         txn.held.clear();
+        txn.id = None;
         txn.sequence_states.clear();
         txn.notifications = Vec::new();
         txn.notified.clear();
@@ -322,6 +327,7 @@ impl Context {
         }
         self.apply_settings();
         if needs_finish {
+            self.listed_locks.lists().transaction.clear();
             self.connection.finish(notifications).await;
         }
     }

@@ -7,7 +7,7 @@ use flotilla_sql_types::Value;
 use rpds::VectorSync;
 
 use super::context::Context;
-use crate::schema::Timing;
+use crate::schema::{Table, Timing};
 
 /// The reason for a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,6 +40,11 @@ pub(super) struct Queue {
 }
 
 impl Context {
+    /// Whether writes to a table cause the checks and actions of a constraint. In PostgreSQL these are triggers, which can be suspended.
+    pub(crate) fn fires(&self, table: &Table, constraint: u32) -> bool {
+        !self.settings().is_replica && !table.is_disabled(constraint)
+    }
+
     pub(crate) fn queue_check(&mut self, check: ConstraintCheck, timing: Timing) {
         let queue = &mut self.txn.state.constraints;
         let mode = queue

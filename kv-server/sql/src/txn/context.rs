@@ -3,7 +3,7 @@
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use bytes::Bytes;
 use flotilla_sql_store::{
@@ -23,8 +23,12 @@ use super::shared::{Shared, store_error};
 use super::writes::Writes;
 use crate::schema::{Catalog, Table, is_temporary};
 
-/// The database that exists, empty, before anything has been stored.
-pub(super) const DEFAULT_DATABASE: &str = "postgres";
+/// The databases that exist, empty, before anything has been stored.
+pub(crate) const IMPLICIT_DATABASES: [&str; 2] = ["postgres", "template1"];
+/// It stays empty, because it accepts no connections.
+pub(crate) const EMPTY_TEMPLATE: &str = "template0";
+/// The start of the name that a database has until it is complete.
+pub(crate) const UNFINISHED_PREFIX: &str = "pg_unfinished_";
 /// The most notices that one statement sends; one more says that there were others.
 const NOTICES_MAX: usize = 1000;
 
@@ -110,6 +114,8 @@ pub(super) struct Transaction {
     /// The transaction's locks, each with its mark and the statement that took it.
     pub(super) held: BTreeMap<(Name, Mode), (u32, u64)>,
     pub(super) mark: u32,
+    /// The result of `txid_current`.
+    pub(super) id: Option<Timestamp>,
     pub(super) statement: u64,
     /// Whether the oracle may know of the transaction.
     pub(super) needs_finish: bool,
@@ -160,6 +166,7 @@ pub(crate) struct Context {
     /// The last number that the session took from each sequence, and the oid of the last of them.
     pub(super) sequence_values: BTreeMap<u32, i64>,
     pub(super) last_sequence: Option<u32>,
+    pub(super) listed_locks: Arc<super::listed_locks::ListedLocks>,
     pub(super) memory: Arc<AtomicUsize>,
     pub(crate) ledger: Ledger,
     pub(super) slice_start_us: i64,
@@ -170,6 +177,10 @@ pub(crate) struct Context {
 impl types::Host for Cancel {
     fn now_us(&self) -> i64 {
         self.store.clock_us() + UNIX_EPOCH_US
+    }
+
+    fn escapes_bytes(&self) -> bool {
+        self.escapes_bytes.load(Relaxed)
     }
 
     fn random(&self) -> u64 {
@@ -241,6 +252,7 @@ impl Context {
                 checks: BTreeSet::new(),
                 held: BTreeMap::new(),
                 mark: 0,
+                id: None,
                 statement: 0,
                 needs_finish: false,
                 notifications: Vec::new(),
@@ -254,6 +266,7 @@ impl Context {
             advisory: BTreeMap::new(),
             sequence_values: BTreeMap::new(),
             last_sequence: None,
+            listed_locks: Arc::default(),
             memory: Arc::default(),
             ledger: Ledger::new(Charge::new(account)),
             slice_start_us: 0,
@@ -273,13 +286,17 @@ impl Context {
         &self.txn.state.settings
     }
 
-    /// Looks the session's database up, unless it is known. Only the default database may be missing.
+    /// Looks the session's database up, unless it is known. Only an implicit one may be missing.
     pub(crate) async fn find_database(&mut self) -> Result<()> {
         if self.database.is_none() {
             let all = self.store().databases().await.map_err(store_error)?;
             let name = &self.database_name;
             self.database = all.iter().find(|(n, _)| n == name).map(|(_, id)| *id);
-            if self.database.is_none() && name != DEFAULT_DATABASE {
+            if self.database.is_none() && name == EMPTY_TEMPLATE {
+                let text = format!("database \"{name}\" is not currently accepting connections");
+                return Err(Error::new("55000", text));
+            }
+            if self.database.is_none() && !IMPLICIT_DATABASES.contains(&&**name) {
                 let text = format!("database \"{name}\" does not exist");
                 return Err(Error::new("3D000", text));
             }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use flotilla_sql_store::{LockRequest, Mode, Scope, Wait};
 
+use flotilla_sql_types::calendar::UNIX_EPOCH_US;
 use flotilla_sql_types::functions::choose;
 use flotilla_sql_types::{Error, Result, Type, Value, code, key, to_text};
 
@@ -36,6 +37,9 @@ pub(crate) enum SessionFunction {
     Sleep,
     Notify,
     ExportSnapshot,
+    /// Whether a transaction that has not written gets one too.
+    TransactionId(bool),
+    StartTime,
     /// Whether it ends the session.
     Signal(bool),
     /// Whether the rows count, and whether the indexes do.
@@ -109,6 +113,9 @@ pub(crate) fn session_function(name: &str, arguments: &[Type]) -> Option<Result<
         "version" => (F::Version, NONE, Type::TEXT),
         "pg_backend_pid" => (F::ProcessId, NONE, Type::INT4),
         "pg_is_in_recovery" => (F::IsInRecovery, NONE, Type::BOOL),
+        "txid_current" => (F::TransactionId(true), NONE, Type::INT8),
+        "txid_current_if_assigned" => (F::TransactionId(false), NONE, Type::INT8),
+        "pg_postmaster_start_time" | "pg_conf_load_time" => (F::StartTime, NONE, Type::TIMESTAMPTZ),
         "pg_sleep" => (F::Sleep, &[&[Type::FLOAT8]], Type::VOID),
         "pg_notify" => (F::Notify, TEXTS, Type::VOID),
         "pg_export_snapshot" => (F::ExportSnapshot, NONE, Type::TEXT),
@@ -226,6 +233,8 @@ impl Context {
             F::Version => Value::text(&format!("PostgreSQL {}", self.show("server_version")?)),
             F::ProcessId => Value::Int(self.process_id.into()),
             F::IsInRecovery => Value::Bool(false),
+            F::TransactionId(assigns) => Box::pin(self.transaction_id(assigns)).await?,
+            F::StartTime => Value::Timestamp(self.shared.start_us + UNIX_EPOCH_US),
             F::Sleep => {
                 let seconds = values[0].as_float().unwrap_or(0.0).clamp(0.0, 1e8);
                 let sleep = self
@@ -240,6 +249,19 @@ impl Context {
             }
             F::ExportSnapshot => Value::text(&self.export_snapshot()),
         })
+    }
+
+    /// The id is a timestamp that no other transaction of the cluster has.
+    async fn transaction_id(&mut self, assigns: bool) -> Result<Value> {
+        if self.txn.id.is_none() && (assigns || self.txn.state.writes.shared().next().is_some()) {
+            self.ensure_database().await?;
+            let now = self.cancel.interruptible(self.connection.now(), 0).await?;
+            self.txn.id = Some(now.map_err(store_error)?.timestamp);
+        }
+        Ok(self
+            .txn
+            .id
+            .map_or(Value::Null, |id| Value::Int(id.cast_signed())))
     }
 
     pub(crate) fn sequence(&self, oid: i64) -> Result<Arc<Sequence>> {
@@ -282,8 +304,15 @@ impl Context {
             wait,
             is_advisory: true,
         };
-        let has = self.advisory.contains_key(&lock) || self.request(request).await?.is_some();
+        let listed = (name.target(), mode);
+        let has = self.advisory.contains_key(&lock) || {
+            self.listed_locks.lists().awaited = (wait == Wait::Queue).then_some(listed);
+            let reply = self.request(request).await;
+            self.listed_locks.lists().awaited = None;
+            reply?.is_some()
+        };
         if has {
+            self.listed_locks.lists().session.insert(listed);
             let count = self.advisory.entry(lock).or_default();
             *count = count.saturating_add(1);
         }
@@ -300,6 +329,10 @@ impl Context {
             }
             Some(1) => {
                 self.advisory.remove(&lock);
+                self.listed_locks
+                    .lists()
+                    .session
+                    .remove(&(name.target(), mode));
                 self.connection.unlock(vec![lock], Scope::Session);
                 // The finish confirms the release before the client learns of it.
                 self.txn.needs_finish = true;
@@ -311,6 +344,7 @@ impl Context {
 
     pub(crate) fn unlock_all_advisory(&mut self) {
         if !self.advisory.is_empty() {
+            self.listed_locks.lists().session.clear();
             let locks = std::mem::take(&mut self.advisory).into_keys().collect();
             self.connection.unlock(locks, Scope::Session);
             self.txn.needs_finish = true;

@@ -7,6 +7,7 @@ use flotilla_sql_types::{Error, Result, code};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use super::context::{Access, Context, Isolation};
+use super::listed_locks::Target;
 use super::shared::store_error;
 use crate::schema::Table;
 use crate::schema::keys::is_temporary_key;
@@ -27,6 +28,17 @@ pub(crate) enum LockName<'a> {
     Storage(u32),
     /// An advisory lock; the flag is set for a key of two 32-bit halves.
     Advisory(i64, bool),
+}
+
+impl LockName<'_> {
+    pub(super) fn target(self) -> Target {
+        match self {
+            Self::Relation(oid) => Target::Relation(oid),
+            Self::Advisory(key, is_pair) => Target::Advisory(key, is_pair),
+            Self::Key(_) => Target::Row,
+            Self::Name(..) | Self::Storage(_) => Target::Name,
+        }
+    }
 }
 
 /// The state of a row after [`Context::lock_rows`].
@@ -127,13 +139,25 @@ impl Context {
             wait,
             is_advisory: matches!(locks[0].0, LockName::Advisory(..)),
         };
-        let Some(grant) = self.request(request).await? else {
+        if wait == Wait::Queue {
+            let (name, mode) = locks[positions[0]];
+            self.listed_locks.lists().awaited = Some((name.target(), mode));
+        }
+        let reply = self.request(request).await;
+        let mut listed = self.listed_locks.lists();
+        listed.awaited = None;
+        let Some(grant) = reply? else {
             return Ok(has);
         };
         let mut granted = grant.granted.iter().peekable();
         for ((lock, position), i) in missing.into_iter().zip(positions).zip(0..) {
             if !matches!(wait, Wait::Skip(_)) || granted.next_if_eq(&&i).is_some() {
                 has[position] = true;
+                if let target @ (Target::Relation(_) | Target::Advisory(..)) =
+                    locks[position].0.target()
+                {
+                    listed.transaction.push(((target, lock.1), mark));
+                }
                 let held = self.txn.held.entry(lock);
                 held.or_insert((mark, self.txn.statement));
             }
@@ -173,6 +197,12 @@ impl Context {
             let statement = self.txn.held.get(&lock).map(|(_, statement)| *statement);
             if !is_written && statement == Some(self.txn.statement) {
                 self.txn.held.remove(&lock);
+                if name.target() != Target::Row {
+                    self.listed_locks
+                        .lists()
+                        .transaction
+                        .retain(|listed| listed.0 != (name.target(), *mode));
+                }
                 needless.push(lock);
             }
         }

@@ -13,6 +13,7 @@ mod commit;
 mod constraints;
 mod context;
 mod functions;
+mod listed_locks;
 mod locks;
 mod memory;
 mod privileges;
@@ -31,7 +32,9 @@ pub use cancel::Cancel;
 pub(crate) use commit::{CommitInFlight, Savepoint};
 pub(crate) use constraints::{Cause, ConstraintCheck};
 pub use context::{Access, Notice, Severity};
-pub(crate) use context::{Context, Isolation, View};
+pub(crate) use context::{
+    Context, EMPTY_TEMPLATE, IMPLICIT_DATABASES, Isolation, UNFINISHED_PREFIX, View,
+};
 pub(crate) use functions::{SessionFunction, session_function};
 pub(crate) use locks::{LockName, Locked, is_restart};
 pub(crate) use memory::{Reservation, output_size};

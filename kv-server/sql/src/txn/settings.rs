@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use flotilla_sql_types::{Error, Result, TimeZone, code, reference};
 
@@ -56,12 +57,14 @@ const SYNC: &[&str] = &[
 #[rustfmt::skip]
 const KNOWN: &[(&str, &str, Kind)] = &[
     ("application_name", "", Text),
+    ("archive_mode", "off", Fixed),
     ("array_nulls", "on", Only(ON)),
     ("backslash_quote", "safe_encoding", Only(&["safeencoding", "on"])),
-    ("bytea_output", "hex", Only(&["hex"])),
+    ("bytea_output", "hex", Choice(&["escape", "hex"])),
     ("check_function_bodies", "on", Flag),
     ("client_encoding", "UTF8", Only(&["utf8", "unicode", "sqlascii"])),
     ("client_min_messages", "notice", Choice(MESSAGES)),
+    ("data_checksums", "on", Fixed),
     ("DateStyle", "ISO, MDY", Only(&["iso", "isomdy", "mdy", "mdyiso", "isous"])),
     ("deadlock_timeout", "1s", Milliseconds),
     ("default_table_access_method", "heap", Only(&["heap"])),
@@ -100,30 +103,41 @@ const KNOWN: &[(&str, &str, Kind)] = &[
     ("lc_time", "C.UTF-8", Only(&["c", "cutf8"])),
     ("lock_timeout", "0", Milliseconds),
     ("maintenance_work_mem", "64MB", Memory("kB", 1024)),
+    ("max_connections", "", Fixed),
+    ("max_function_args", "100", Fixed),
     ("max_identifier_length", "63", Fixed),
     ("max_index_keys", "32", Fixed),
     ("max_parallel_workers_per_gather", "0", Integer(0, 1024)),
     ("max_prepared_transactions", "0", Fixed),
+    ("max_replication_slots", "0", Fixed),
+    ("max_wal_senders", "0", Fixed),
     ("password_encryption", "scram-sha-256", Only(&["scramsha256"])),
     ("plan_cache_mode", "auto", Choice(&["auto", "force_generic_plan", "force_custom_plan"])),
     ("random_page_cost", "4", Cost),
-    ("role", "none", Only(&["none"])),
+    ("role", "none", Text),
     ("row_security", "on", Flag),
     ("search_path", "\"$user\", public", Path),
     ("server_encoding", "UTF8", Fixed),
     ("server_version", "15.0 (Flotilla 0.1)", Fixed),
     ("server_version_num", "150000", Fixed),
     ("session_authorization", "", Fixed),
-    ("session_replication_role", "origin", Only(&["origin"])),
+    ("session_replication_role", "origin", Choice(&["origin", "replica", "local"])),
+    ("shared_preload_libraries", "", Fixed),
     ("standard_conforming_strings", "on", Only(ON)),
     ("statement_timeout", "0", Milliseconds),
+    ("superuser_reserved_connections", "0", Fixed),
     ("synchronize_seqscans", "on", Flag),
     ("synchronous_commit", "on", Choice(SYNC)),
     ("TimeZone", "UTC", Zone),
+    ("track_activities", "on", Only(ON)),
+    ("track_commit_timestamp", "off", Fixed),
+    ("track_counts", "off", Only(OFF)),
+    ("track_io_timing", "off", Only(OFF)),
     ("transaction_deferrable", "off", Flag),
     ("transaction_isolation", "read committed", Choice(LEVELS)),
     ("transaction_read_only", "off", Flag),
     ("transform_null_equals", "off", Only(OFF)),
+    ("wal_level", "minimal", Fixed),
     ("work_mem", "4MB", Memory("kB", 1024)),
     ("xmloption", "content", Choice(&["content", "document"])),
 ];
@@ -165,6 +179,8 @@ pub(crate) struct Settings {
     time_zone: TimeZone,
     extra_float_digits: i32,
     has_iso_intervals: bool,
+    escapes_bytes: bool,
+    pub(super) is_replica: bool,
 }
 
 impl Default for Settings {
@@ -187,6 +203,8 @@ impl Default for Settings {
             time_zone: TimeZone::utc(),
             extra_float_digits: 1,
             has_iso_intervals: false,
+            escapes_bytes: false,
+            is_replica: false,
         }
     }
 }
@@ -214,6 +232,8 @@ impl Settings {
                 self.idle_in_transaction_timeout_ms = milliseconds();
             }
             "idle_session_timeout" => self.idle_session_timeout_ms = milliseconds(),
+            "bytea_output" => self.escapes_bytes = value == "escape",
+            "session_replication_role" => self.is_replica = value == "replica",
             "flotilla.trace" => self.is_tracing = value == "on",
             "flotilla.copy_in_parts" => self.copy_in_parts = value == "on",
             "client_min_messages" => {
@@ -319,6 +339,25 @@ pub(super) fn in_base_unit(name: &str, value: String) -> (String, Option<&'stati
         _ => return (value, None),
     };
     (count.map_or(value, |count| count.to_string()), Some(unit))
+}
+
+/// The columns `vartype` and `context` of `pg_settings`.
+pub(super) fn classify(name: &str, value: &str) -> (&'static str, &'static str) {
+    let kind = known(name).map_or(Text, |known| known.2);
+    let ty = match kind {
+        Choice(_) => "enum",
+        Cost => "real",
+        Milliseconds | Memory(..) | Integer(..) => "integer",
+        Flag | Fixed | Only(_) if matches!(value, "on" | "off") => "bool",
+        Fixed if value.parse::<u64>().is_ok() => "integer",
+        _ => "string",
+    };
+    let context = match kind {
+        Fixed => "internal",
+        _ if name == "session_replication_role" => "superuser",
+        _ => "user",
+    };
+    (ty, context)
 }
 
 pub(crate) fn invalid_value(name: &str, value: &str) -> Error {
@@ -436,6 +475,7 @@ impl Context {
             "lc_collate" => crate::schema::Locale::of(self.catalog()).collate,
             "lc_ctype" => crate::schema::Locale::of(self.catalog()).ctype,
             "session_authorization" => self.user.clone(),
+            "max_connections" => self.shared.sessions_max.load(Relaxed).to_string(),
             "is_superuser" => on_off(self.access == Access::Root),
             _ => values.get(name).map_or(default, String::as_str).to_owned(),
         })
@@ -465,6 +505,16 @@ impl Context {
                 self.txn.state.is_uncommitted = value == "read uncommitted";
                 return self.set_isolation(isolation(&value));
             }
+            "role" if value != "none" && value != self.user => {
+                self.check_access(Access::Root)?;
+                self.catalog().role(&value).map_err(|error| {
+                    Error::new(code::INVALID_PARAMETER_VALUE, error.message.clone())
+                })?;
+                return Err(
+                    Error::unsupported("SET ROLE to another user").hint("Connect as that user.")
+                );
+            }
+            "session_replication_role" if value != default => self.check_access(Access::Root)?,
             "transaction_read_only" => return self.set_read_only(value == "on"),
             "transaction_deferrable" => return self.set_deferrable(value == "on"),
             _ => {}
@@ -498,6 +548,9 @@ impl Context {
         }
         self.types.extra_float_digits = settings.extra_float_digits;
         self.types.has_iso_intervals = settings.has_iso_intervals;
+        self.cancel
+            .escapes_bytes
+            .store(settings.escapes_bytes, Relaxed);
         self.refresh_catalog();
     }
 }

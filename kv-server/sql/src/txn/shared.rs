@@ -31,6 +31,30 @@ impl Default for Limits {
     }
 }
 
+impl Limits {
+    /// The limits for a member whose operator has set the size of its caches, and whose process may use only so many bytes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn within(cache_bytes: Option<u64>, process_bytes: Option<u64>) -> Self {
+        const USUAL_CACHE: u64 = 144 << 20;
+        let (cache, usual) = (
+            cache_bytes.unwrap_or(USUAL_CACHE),
+            Self::default().member_bytes as u64,
+        );
+        let wanted = (cache.min(USUAL_CACHE) * usual / USUAL_CACHE)
+            .max(usual / 8)
+            .max(cache);
+        // The other half is for commits in flight, connections, and the allocator's overhead.
+        let available =
+            process_bytes.map_or(u64::MAX, |all| (all.saturating_sub(cache) / 2).max(all / 8));
+        let member_bytes = usize::try_from(wanted.min(available)).unwrap_or(usize::MAX);
+        Self {
+            session_bytes: member_bytes / 4,
+            member_bytes,
+        }
+    }
+}
+
 /// A temporary file, which disappears when it is dropped.
 pub trait SpillFile: Read + Write + Seek + Send + Sync {}
 
@@ -42,6 +66,10 @@ pub(crate) struct Shared {
     pub(crate) open_spill: Option<OpenSpill>,
     pub(crate) store: Arc<dyn Store>,
     pub(super) limits: Limits,
+    /// The limit that the server enforces, for `max_connections`.
+    pub(crate) sessions_max: AtomicUsize,
+    /// In microseconds since 1970.
+    pub(super) start_us: i64,
     pub(super) memory: Arc<AtomicUsize>,
     caches: Mutex<Caches>,
 }
@@ -76,6 +104,8 @@ impl Shared {
     pub(crate) fn new(store: Arc<dyn Store>, limits: Limits) -> Self {
         Self {
             open_spill: None,
+            sessions_max: AtomicUsize::new(i32::MAX as usize),
+            start_us: store.clock_us(),
             store,
             limits,
             memory: Arc::default(),

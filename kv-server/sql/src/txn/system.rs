@@ -6,12 +6,12 @@ use bytes::Bytes;
 use flotilla_sql_store::{DatabaseId, Direction, Span, Timestamp};
 use flotilla_sql_types::{Error, Result, Value, code};
 
-use super::context::{Access, Context, DEFAULT_DATABASE};
+use super::context::{Access, Context, EMPTY_TEMPLATE, IMPLICIT_DATABASES, UNFINISHED_PREFIX};
 use super::reads::{Page, storage_of};
 use super::settings;
 use super::shared::store_error;
-use crate::schema::system::{DATABASE_OWNER, OWNER, Pairs, Rows, row};
-use crate::schema::{Locale, Table, storage_span};
+use crate::schema::system::{Cell, DATABASE_OWNER, EXTENSIONS, OWNER, Pairs, Rows, row};
+use crate::schema::{Locale, Space, Table, storage_span};
 
 /// A database has no oid of its own, so the catalog derives one from its name.
 pub(super) fn database_oid(name: &str) -> u32 {
@@ -51,45 +51,47 @@ impl Context {
         let mut rows = Rows::new(storage, 0);
         match &*rows.table.name {
             "pg_database" => {
-                let all = self.store().databases().await.map_err(store_error)?;
-                let mut all: Vec<_> = all.into_iter().map(|it| (it.0, Some(it.1))).collect();
-                all.retain(|it| it.0 != DEFAULT_DATABASE);
-                all.push((DEFAULT_DATABASE.to_owned(), None));
-                for (name, id) in &all {
+                for (name, id) in &self.databases().await? {
                     let Locale { collate, ctype } = self.locale_of(*id).await?;
                     row!(
                         rows,
                         pg_database,
                         oid = database_oid(name),
                         datname = name,
+                        datistemplate = matches!(&**name, "template0" | "template1"),
+                        datallowconn = id.is_some() || name != EMPTY_TEMPLATE,
                         datcollate = collate,
                         datctype = ctype
                     );
                 }
             }
-            "pg_roles" => {
+            table @ ("pg_roles" | "pg_authid") => {
+                if table == "pg_authid" {
+                    self.check_access(Access::Root)?;
+                }
                 for (oid, name) in self.catalog().roles() {
                     let is_root = self.access_of(oid, &self.database_name) == Access::Root;
-                    row!(
-                        rows,
-                        pg_roles,
-                        oid = oid,
-                        rolname = name,
-                        rolsuper = is_root,
-                        rolcreatedb = is_root,
-                        rolcanlogin = oid != DATABASE_OWNER.0
-                    );
+                    rows.add(vec![
+                        ("oid", oid.cell()),
+                        ("rolname", name.cell()),
+                        ("rolsuper", is_root.cell()),
+                        ("rolcreatedb", is_root.cell()),
+                        ("rolcanlogin", (oid != DATABASE_OWNER.0).cell()),
+                    ])?;
                 }
             }
             "pg_settings" => {
                 for name in settings::names() {
                     let (setting, unit) = settings::in_base_unit(name, self.show(name)?);
+                    let (ty, context) = settings::classify(name, &setting);
                     row!(
                         rows,
                         pg_settings,
                         name = name,
                         setting = setting,
                         unit = unit,
+                        vartype = ty,
+                        context = context,
                         sourceline = Value::Null
                     );
                 }
@@ -103,6 +105,20 @@ impl Context {
                         statement = &*cursor.statement,
                         is_holdable = cursor.is_held,
                         creation_time = Value::Timestamp(cursor.created_us)
+                    );
+                }
+            }
+            "pg_locks" => self.list_locks(&mut rows)?,
+            "pg_available_extensions" => {
+                for (name, version, _, comment) in EXTENSIONS {
+                    let installed = self.catalog().in_schema(Space::Extensions, 0, name);
+                    row!(
+                        rows,
+                        pg_available_extensions,
+                        name = name,
+                        default_version = version,
+                        installed_version = installed.map(|_| version),
+                        comment = comment
                     );
                 }
             }
@@ -167,16 +183,28 @@ impl Context {
         Ok(Value::Int(bytes))
     }
 
-    /// Finds a database by its name, which must exist, or by its oid. The default database has no id before its first write.
-    pub(super) async fn database_argument(
+    /// All complete databases. An implicit one has no id before its first write.
+    pub(crate) async fn databases(&self) -> Result<Vec<(String, Option<DatabaseId>)>> {
+        let stored = self.store().databases().await.map_err(store_error)?;
+        let mut all: Vec<_> = stored
+            .into_iter()
+            .map(|(name, id)| (name, Some(id)))
+            .collect();
+        all.retain(|found| !found.0.starts_with(UNFINISHED_PREFIX));
+        for name in IMPLICIT_DATABASES.into_iter().chain([EMPTY_TEMPLATE]) {
+            if all.iter().all(|found| found.0 != name) {
+                all.push((name.to_owned(), None));
+            }
+        }
+        Ok(all)
+    }
+
+    /// Finds a database by its name, which must exist, or by its oid.
+    pub(crate) async fn database_argument(
         &self,
         value: &Value,
     ) -> Result<Option<(String, Option<DatabaseId>)>> {
-        let all = self.store().databases().await.map_err(store_error)?;
-        let mut all = all
-            .into_iter()
-            .map(|(name, id)| (name, Some(id)))
-            .chain([(DEFAULT_DATABASE.to_owned(), None)]);
+        let mut all = self.databases().await?.into_iter();
         let Some(name) = value.as_str() else {
             return Ok(all.find(|found| value.as_int() == Some(database_oid(&found.0).into())));
         };

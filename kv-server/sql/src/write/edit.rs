@@ -149,7 +149,9 @@ impl Edit {
             cx.write(key, value)?;
         }
         for (check, timing) in self.checks.drain(..) {
-            cx.queue_check(check, timing);
+            if cx.fires(&rules.table, check.constraint) {
+                cx.queue_check(check, timing);
+            }
         }
         Ok(())
     }

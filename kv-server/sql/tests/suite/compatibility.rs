@@ -63,7 +63,7 @@ fn database_has_the_locale_of_its_creation() {
 }
 
 /// Replaces a text in the stored descriptors, padded to the same length.
-fn patch_descriptors(member: &Member, from: &str, to: &str) {
+pub(crate) fn patch_descriptors(member: &Member, from: &str, to: &str) {
     let (connection, to) = (member.store.connect(), format!("{to:0$}", from.len()));
     let database = block_on(member.store.databases()).unwrap()[0].1;
     let span = Span {

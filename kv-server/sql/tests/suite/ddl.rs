@@ -309,7 +309,7 @@ fn databases_are_created_and_dropped_and_missing_features_are_named() {
         ("DROP DATABASE postgres", "55006"),
         ("DROP DATABASE d", "DROP DATABASE"),
         ("DROP DATABASE d", "3D000"),
-        ("CREATE DATABASE d TEMPLATE postgres", "0A000"),
+        ("CREATE DATABASE d IS_TEMPLATE true", "0A000"),
         ("CREATE TABLE u (a int PRIMARY KEY DEFERRABLE)", "0A000"),
         ("CREATE TABLE u (a text COLLATE \"de_DE\")", "0A000"),
         ("CREATE TABLE u (a int) WITH (buckets = 16)", "22023"),

@@ -5,8 +5,10 @@
 mod compatibility;
 mod concurrency;
 mod copy;
+mod databases;
 mod ddl;
 mod harness;
+mod legacy;
 mod manual;
 mod memory;
 mod planning;

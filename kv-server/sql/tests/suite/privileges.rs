@@ -94,5 +94,5 @@ fn every_database_has_a_size_before_the_first_write() {
     member.run(&mut session, "create database other");
     let sizes =
         "select count(pg_database_size(datname)), count(pg_database_size(oid)) from pg_database";
-    assert_eq!(member.query(&mut session, sizes), "2 | 2");
+    assert_eq!(member.query(&mut session, sizes), "4 | 4");
 }

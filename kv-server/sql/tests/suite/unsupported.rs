@@ -11,18 +11,17 @@ fn missing_built_in_is_unsupported() {
     for text in [
         "select row_to_json(row(1), false)",
         "select inet '10.0.0.1' + 1",
-        "select time '12:00' at time zone 'UTC'",
         "select tsquery('a')",
         "select null::information_schema.sql_identifier",
         "select to_regtype('money')",
-        "select to_regclass('pg_locks')",
+        "select to_regclass('pg_stats')",
         "select pg_get_functiondef('now'::regproc)",
         "select variance(1e-9000)",
         "select variance(1e70000)",
         "select timestamp 'Y2024M01D02'",
         "set enable_material = off",
-        "show MAX_CONNECTIONS",
-        "select current_setting('wal_level', true)",
+        "show SHARED_BUFFERS",
+        "select current_setting('wal_buffers', true)",
     ] {
         assert_eq!(member.query(&mut session, text), "0A000", "{text}");
     }

@@ -202,7 +202,7 @@ impl Binder<'_> {
 
     pub(super) fn call_function(
         &mut self,
-        function: Function,
+        mut function: Function,
         values: Vec<Typed>,
         offset: usize,
     ) -> Result<Typed> {
@@ -212,6 +212,7 @@ impl Binder<'_> {
             function.result,
             self.implicit_all(values, &function.arguments)?,
         );
+        self.apply_rules(&mut function, operands.first(), operands.get(1))?;
         let op = self.collated_call(function, operands.get(1..).unwrap_or_default(), collation)?;
         Ok(Typed::new(self.apply(op, operands), ty, offset).collated(collation))
     }
@@ -237,11 +238,12 @@ impl Binder<'_> {
                 (RANGES_COLUMNS.to_vec(), collation),
             ));
         }
-        let function = functions::table_function(name, &types).map_err(|error| error.at(at))?;
+        let mut function = functions::table_function(name, &types).map_err(|error| error.at(at))?;
         let arguments = self.implicit_all(values, &function.arguments)?;
         if self.is_ascii_call(name, arguments.get(1..).unwrap_or_default(), collation)? {
             return Err(ascii::unsupported_regex().at(at));
         }
+        self.apply_pattern_rules(&mut function.name, &function.arguments, arguments.get(1))?;
         let columns = (function.columns.clone(), collation);
         Ok((
             SetCall {

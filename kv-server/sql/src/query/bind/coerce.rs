@@ -70,13 +70,13 @@ impl Binder<'_> {
             (Type::UNKNOWN, null) => Some(null),
             (from, expr) => cast::find(from, to, coercion).map(|cast| match cast.is_noop() {
                 true => expr,
-                false => self.apply(Op::Cast(cast), vec![expr]),
+                false => self.apply(self.cast_by_rules(cast), vec![expr]),
             }),
         })
     }
 
     fn literal(&self, text: &str, ty: Type) -> Result<Expr> {
-        let value = from_text(ty, text, self.types)?;
+        let value = from_text(ty, &self.literal_by_rules(ty, text), self.types)?;
         budget::allocate(value.owned_size().saturating_sub(text.len()))?;
         // A plan outlives its transaction.
         let is_relative = ty.element().unwrap_or(ty).category() == Category::DateTime
@@ -105,8 +105,19 @@ impl Binder<'_> {
             // The modifier gives the unit of a bare number.
             (Expr::Constant(Value::Text(text)), Type::UNKNOWN, Type::INTERVAL) => {
                 self.note_cast(&value, ty, coercion);
-                let interval = Interval::parse(text, modifier).map_err(|e| e.at(value.offset))?;
+                let interval = Interval::parse(&self.literal_by_rules(ty, text), modifier)
+                    .map_err(|e| e.at(value.offset))?;
                 Some(Expr::Constant(Value::Interval(interval)))
+            }
+            // The length decides which of the number's bits remain.
+            (_, Type::INT4 | Type::INT8, Type::BIT) if coercion == Coercion::Explicit => {
+                let offset = value.offset;
+                let length = Typed::new(
+                    Expr::Constant(Value::Int(modifier.into())),
+                    Type::INT4,
+                    offset,
+                );
+                Some(self.scalar("bit", vec![value, length], offset)?.expr)
             }
             _ => self.convert(value, ty, coercion)?,
         };

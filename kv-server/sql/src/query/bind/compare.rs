@@ -133,7 +133,11 @@ impl Binder<'_> {
         let op = match Comparison::by_name(function.name) {
             // Indexes and hash tables can answer this operation.
             Some(comparison) if ours == theirs => Op::Compare(comparison, ours),
-            _ => self.collated_call(function, std::slice::from_ref(&right.expr), collation)?,
+            _ => {
+                let mut function = function;
+                self.apply_rules(&mut function, None, Some(&right.expr))?;
+                self.collated_call(function, std::slice::from_ref(&right.expr), collation)?
+            }
         };
         Ok((op, ty))
     }

@@ -18,6 +18,8 @@ fn name(expr: &Expr) -> Option<(&str, bool)> {
         K::Subscript { value, .. } | K::Slice { value, .. } | K::Collate { value, .. } => {
             return name(value);
         }
+        // The parser gives the constant `B'1'` as a cast.
+        K::Cast { value, to } if to.name == "bit" && to.offset == value.offset => return None,
         K::Cast { value, to } => {
             return name(value)
                 .filter(|found| found.1)

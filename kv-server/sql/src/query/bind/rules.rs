@@ -1,18 +1,31 @@
 //! Chooses the rules by which a stored definition is bound.
 //!
 //! Under the *legacy rules*, collations have no effect, a subscript of `jsonb` is `->`, `t.*` in a row is one field, the alias of a
-//! function is a record, and some queries are valid that PostgreSQL refuses. Stored definitions may rely on them:
+//! function is a record, and some queries are valid that PostgreSQL refuses. Some functions have [other results](legacy).
+//! Stored definitions may rely on them:
 //!
 //! - A table's expression must keep its meaning, because index entries and rows were computed from it. So it has the legacy rules
-//!   unless its text asks for the current ones, which the binder notes wherever the two differ.
+//!   unless its text asks for the current ones.
 //! - A view has the current rules, unless they refuse it or change the types of its columns.
 
+use std::borrow::Cow;
+use std::sync::Arc;
+
 use flotilla_sql_syntax::ast;
+use flotilla_sql_types::cast::Cast;
+use flotilla_sql_types::functions::{Function, legacy};
 use flotilla_sql_types::{Result, Type, budget};
 
 use super::{Binder, Query, Scope, Typed};
-use crate::query::plan::Expr;
+use crate::query::plan::{Callee, Expr, Op};
 use crate::schema::{Expression, Table};
+
+fn constant_text(operand: Option<&Expr>) -> Option<&str> {
+    match operand? {
+        Expr::Constant(value) => value.as_str(),
+        _ => None,
+    }
+}
 
 impl Binder<'_> {
     pub(crate) fn with_rules<T>(
@@ -30,6 +43,53 @@ impl Binder<'_> {
     pub(super) fn uses_current_rule(&mut self) -> bool {
         self.needs_current_rules = true;
         !self.has_legacy_rules
+    }
+
+    /// Makes a function follow the rules in effect, given its first two operands.
+    pub(super) fn apply_rules(
+        &self,
+        function: &mut Function,
+        first: Option<&Expr>,
+        second: Option<&Expr>,
+    ) -> Result<()> {
+        if self.has_legacy_rules {
+            legacy::apply(function, constant_text(first));
+            return Ok(());
+        }
+        self.apply_pattern_rules(&mut function.name, &function.arguments, second)
+    }
+
+    /// In a definition, the current rules refuse a pattern that only the legacy rules accept. A query fails when it uses the pattern.
+    pub(super) fn apply_pattern_rules(
+        &self,
+        name: &mut &'static str,
+        types: &[Type],
+        pattern: Option<&Expr>,
+    ) -> Result<()> {
+        if self.has_legacy_rules {
+            *name = legacy::pattern_name(name, types).unwrap_or(name);
+        } else if (self.is_dry_run || self.notes.is_some())
+            && legacy::pattern_name(name, types).is_some()
+            && let Some(pattern) = constant_text(pattern)
+        {
+            legacy::check_pattern(pattern)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn cast_by_rules(&self, cast: Cast) -> Op {
+        let function = self.has_legacy_rules.then(|| legacy::cast(cast)).flatten();
+        function.map_or(Op::Cast(cast), |function| {
+            Op::Call(Callee(Arc::new(function)))
+        })
+    }
+
+    pub(super) fn literal_by_rules<'t>(&self, ty: Type, text: &'t str) -> Cow<'t, str> {
+        if self.has_legacy_rules {
+            legacy::literal(ty, text)
+        } else {
+            text.into()
+        }
     }
 
     /// Binds an expression of a table.

@@ -9,7 +9,7 @@ use crate::query::bind::{ColumnNote, labels_of, node_id};
 use crate::schema::BY_OID;
 
 /// The functions that are keywords without parentheses.
-const KEYWORDS: &str = "current_catalog current_date current_role current_timestamp current_user localtime localtimestamp session_user user";
+const KEYWORDS: &str = "current_catalog current_date current_role current_time current_timestamp current_user localtime localtimestamp session_user user";
 
 /// The parent of an expression. It determines the parentheses in the pretty style.
 #[derive(Clone, Copy, PartialEq, PartialOrd)]
@@ -90,6 +90,7 @@ impl Printer<'_> {
             }
             // `character` alone has the length 1.
             Type::BPCHAR if modifier == NO_MODIFIER => format!("bpchar{brackets}"),
+            Type::BIT if modifier == NO_MODIFIER => format!("\"bit\"{brackets}"),
             _ => self.catalog.format_type(ty, modifier),
         }
     }

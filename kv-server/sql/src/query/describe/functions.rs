@@ -122,6 +122,7 @@ static FUNCTIONS: &[CatalogFunction] = &[
     function("format_type", &[&[OID, INT4]], TEXT, |c| {
         let name = match (reference::type_from_oid(c.oid()), c.int(1)) {
             (Some(Type::BPCHAR), Some(-1)) => "bpchar".to_owned(),
+            (Some(Type::BIT), Some(-1)) => "\"bit\"".to_owned(),
             (Some(ty), modifier) => {
                 c.cx.catalog()
                     .format_type(ty, modifier.map_or(NO_MODIFIER, |modifier| modifier as i32))
@@ -136,10 +137,14 @@ static FUNCTIONS: &[CatalogFunction] = &[
         Ok(name.cell())
     }),
     function("_pg_char_max_length", &[&[OID, INT4]], INT4, |c| {
-        let has_length = matches!(Type(c.oid()), Type::VARCHAR | Type::BPCHAR);
+        let bias = match Type(c.oid()) {
+            Type::VARCHAR | Type::BPCHAR => 4,
+            Type::BIT | Type::VARBIT => 0,
+            _ => return Ok(Value::Null),
+        };
         Ok(c.int(1)
-            .filter(|modifier| has_length && *modifier >= 0)
-            .map(|modifier| modifier - 4)
+            .filter(|modifier| *modifier >= 0)
+            .map(|modifier| modifier - bias)
             .cell())
     }),
     function(

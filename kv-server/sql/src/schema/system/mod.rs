@@ -16,6 +16,7 @@ use super::keys::{self, FIRST_OID, TEMPORARY};
 use super::{Column, Definition, Index, Kind, Named, Object, Objects, Part, Source, Table, View};
 
 pub(crate) use super::cache::Pairs;
+pub(crate) use flotilla_sql_types::reference::EXTENSIONS;
 pub(crate) use rows::operator_class;
 
 pub(crate) const PG_CATALOG: u32 = 11;
@@ -25,21 +26,8 @@ pub(crate) const INFORMATION_SCHEMA: u32 = 13_000;
 pub(crate) const OWNER: u32 = 10;
 /// The owner of `public`. pg_dump treats any other as a change.
 pub(crate) const DATABASE_OWNER: (u32, &str) = (6171, "pg_database_owner");
-/// The name, the version, the implemented functions and the comment of each extension.
-pub(crate) const EXTENSIONS: [(&str, &str, &[&str], &str); 2] = [
-    (
-        "pgcrypto",
-        "1.3",
-        &["digest", "gen_random_bytes"],
-        "cryptographic functions",
-    ),
-    (
-        "uuid-ossp",
-        "1.1",
-        &["uuid_generate_v4"],
-        "generate universally unique identifiers (UUIDs)",
-    ),
-];
+/// The extension that every database has.
+pub(crate) const PLPGSQL: u32 = 12_999;
 
 /// The storage of the first table. Each has this many numbers, for its rows and its indexes.
 const FIRST_STORAGE: u32 = 1024;
@@ -150,10 +138,19 @@ pub(crate) fn objects() -> &'static Arc<Objects> {
             (INFORMATION_SCHEMA, "information_schema"),
             (TEMPORARY, "pg_temp_1"),
         ];
-        let views = include_str!("views.sql")
-            .split("\n\n")
-            .skip(1)
-            .zip(INFORMATION_SCHEMA + 1..);
+        // Stored views refer to these oids, so new views go to the end of a file.
+        let files = [
+            (include_str!("views.sql"), INFORMATION_SCHEMA + 1),
+            (include_str!("statistics.sql"), INFORMATION_SCHEMA + 500),
+        ];
+        let views = files
+            .into_iter()
+            .flat_map(|(text, first)| text.split("\n\n").skip(1).zip(first..));
+        let (name, .., comment) = EXTENSIONS[0];
+        let extension = Named {
+            comment: Some(comment.to_owned()),
+            ..Named::new(PLPGSQL, PG_CATALOG, name, Definition::Extension)
+        };
         let views = views.map(|text| view(text).expect("views.sql is valid"));
         let tables = TABLES.iter().map(|(table, _)| Object::Table(table.clone()));
         Arc::new(Objects::built_in(
@@ -162,6 +159,7 @@ pub(crate) fn objects() -> &'static Arc<Objects> {
                 .into_iter()
                 .chain(tables)
                 .chain(views)
+                .chain([Object::Named(extension.into())])
                 .collect(),
         ))
     });

@@ -7,6 +7,7 @@ use flotilla_sql_types::{Category, Result, Type, Value, reference};
 
 use super::{Cell, DATABASE_OWNER, EXTENSIONS, OWNER, PG_CATALOG, PUBLIC, Rows, builtins, row};
 use crate::schema::keys::is_temporary;
+use crate::schema::properties::{COLUMN_OPTIONS, name_of};
 use crate::schema::{
     CONSTRAINT, Column, Definition, Expression, Identity, Index, Kind, Named, Object, Part,
     Sequence, Source, Table, Timing,
@@ -31,7 +32,7 @@ const COLLATIONS: [(u32, &str); 5] = [
 
 /// The oid, the name and the type of each operator class. The first one of a type is its default.
 #[rustfmt::skip]
-const OPERATOR_CLASSES: [(u32, &str, u32); 28] = [
+const OPERATOR_CLASSES: [(u32, &str, u32); 31] = [
     (1978, "int4_ops", 23), (1979, "int2_ops", 21), (1981, "oid_ops", 26), (3122, "date_ops", 1082), (3123, "float8_ops", 701),
     (3124, "int8_ops", 20), (3125, "numeric_ops", 1700), (3126, "text_ops", 25), (3127, "timestamptz_ops", 1184),
     (3128, "timestamp_ops", 1114), (10_000, "array_ops", 2277), (10_003, "bool_ops", 16), (10_004, "bpchar_ops", 1042),
@@ -39,6 +40,7 @@ const OPERATOR_CLASSES: [(u32, &str, u32); 28] = [
     (10_022, "interval_ops", 1186), (10_028, "name_ops", 19), (10_038, "time_ops", 1083), (10_065, "uuid_ops", 2950),
     (10_069, "enum_ops", 3500), (10_088, "jsonb_ops", 3802), (10_009, "cidr_ops", 869), (10_044, "varchar_ops", 25),
     (4217, "text_pattern_ops", 25), (4218, "varchar_pattern_ops", 25), (4219, "bpchar_pattern_ops", 1042),
+    (10_002, "bit_ops", 1560), (10_041, "timetz_ops", 1266), (10_043, "varbit_ops", 1562),
 ];
 
 /// The oid of an operator class for a type, or of the type's default one.
@@ -79,7 +81,7 @@ fn numbers(positions: impl IntoIterator<Item = usize>) -> Value {
 }
 
 fn tree(column: usize, expression: &Expression) -> String {
-    format!("{column}:{}", expression.text)
+    format!("{column}:{}", expression.unmarked())
 }
 
 pub(super) fn describe(object: &Object, rows: &mut Rows) -> Result<()> {
@@ -143,11 +145,26 @@ fn persistence(oid: u32) -> &'static str {
 }
 
 fn options(options: &[String]) -> Option<Value> {
-    (!options.is_empty()).then(|| array(options))
+    let mut shown = options
+        .iter()
+        .filter(|entry| !name_of(entry).contains('.'))
+        .peekable();
+    shown.peek().is_some().then(|| array(shown))
 }
 
-fn attribute(rows: &mut Rows, relation: u32, number: usize, column: &Column) -> Result<()> {
+fn attribute(
+    rows: &mut Rows,
+    relation: u32,
+    number: usize,
+    column: &Column,
+    table: Option<&Table>,
+) -> Result<()> {
     let ty = column.ty;
+    let property = |name| table?.column_property(number - 1, name);
+    let given: Vec<_> = COLUMN_OPTIONS
+        .into_iter()
+        .filter_map(|name| Some(format!("{name}={}", property(name)?)))
+        .collect();
     let name = match column.is_dropped {
         true => format!("........pg.dropped.{number}........"),
         false => column.name.clone(),
@@ -167,7 +184,12 @@ fn attribute(rows: &mut Rows, relation: u32, number: usize, column: &Column) -> 
         attndims = i32::from(ty.element().is_some()),
         attbyval = (1..=8).contains(&ty.size()),
         attalign = alignment(ty),
-        attstorage = storage_mode(ty),
+        attstorage = property("storage").unwrap_or(storage_mode(ty)),
+        attcompression = property("compression").unwrap_or(""),
+        attstattarget = property("statistics")
+            .and_then(|target| target.parse::<i32>().ok())
+            .unwrap_or(-1),
+        attoptions = options(&given),
         attnotnull = column.is_not_null,
         atthasdef = visible_default(column).is_some(),
         attidentity = identity,
@@ -206,7 +228,11 @@ fn table(table: &Table, rows: &mut Rows) -> Result<()> {
         relkind = kind,
         relam = method,
         relfilenode = table.storage,
-        relpersistence = persistence(oid),
+        relpersistence = if table.is_unlogged() {
+            "u"
+        } else {
+            persistence(oid)
+        },
         relhasindex = !table.is_system() && table.all_indexes().next().is_some(),
         relnatts = table.columns.len(),
         relchecks = table.checks.len(),
@@ -239,7 +265,7 @@ fn table(table: &Table, rows: &mut Rows) -> Result<()> {
         depend(rows, (TYPE, oid, 0), own, "i")?;
     }
     for (column, number) in table.columns.iter().zip(1..) {
-        attribute(rows, oid, number, column)?;
+        attribute(rows, oid, number, column, Some(table))?;
         let element = column.ty.element().unwrap_or(column.ty);
         if element.is_enum() && !column.is_dropped {
             depend(rows, (CLASS, oid, number), address(element.0), "n")?;
@@ -310,7 +336,11 @@ fn index(table: &Table, index: &Index, rows: &mut Rows) -> Result<()> {
         relkind = "i",
         relam = if index.is_hash { 405 } else { 403 },
         relfilenode = index.storage,
-        relpersistence = persistence(table.oid),
+        relpersistence = if table.is_unlogged() {
+            "u"
+        } else {
+            persistence(table.oid)
+        },
         relnatts = count,
         reloptions = options(&index.options)
     );
@@ -321,7 +351,7 @@ fn index(table: &Table, index: &Index, rows: &mut Rows) -> Result<()> {
     let expressions = index
         .expressions()
         .take(index.parts.len() - index.columns().count());
-    let expressions: Vec<_> = expressions.map(|expression| &*expression.text).collect();
+    let expressions: Vec<_> = expressions.map(Expression::unmarked).collect();
     let collation = |part: &Part| {
         let of_column = part
             .column()
@@ -371,7 +401,7 @@ fn index(table: &Table, index: &Index, rows: &mut Rows) -> Result<()> {
         .chain(index.included.iter().copied().map(of_table))
         .zip(1..)
     {
-        attribute(rows, oid, number, &column)?;
+        attribute(rows, oid, number, &column, None)?;
     }
     if !index.is_constraint {
         return depend(rows, address(oid), address(table.oid), "a");
@@ -481,6 +511,7 @@ fn sequence(it: &Sequence, rows: &mut Rows) -> Result<()> {
                 is_not_null: true,
                 ..Column::new(name, ty, -1)
             },
+            None,
         )?;
     }
     if let Some((table, position)) = it.owner {
@@ -514,6 +545,7 @@ fn data_type(rows: &mut Rows, element: Type, schema: u32, name: &str) -> Result<
             Category::Pseudo => "P",
             Category::String => "S",
             Category::Timespan => "T",
+            Category::User if matches!(ty, Type::BIT | Type::VARBIT) => "V",
             Category::User => "U",
             Category::Unknown => "X",
             Category::Internal => "Z",
@@ -625,7 +657,8 @@ fn named(it: &Named, rows: &mut Rows) -> Result<()> {
                 oid = it.oid,
                 extname = &it.name,
                 extnamespace = it.schema,
-                extversion = version
+                extversion = version,
+                extrelocatable = it.oid != super::PLPGSQL
             );
             EXTENSION
         }
@@ -673,15 +706,7 @@ fn built_in(rows: &mut Rows) -> Result<()> {
         );
     }
     builtins::describe(rows)?;
-    for (name, version, _, comment) in EXTENSIONS {
-        row!(
-            rows,
-            pg_available_extensions,
-            name = name,
-            default_version = version,
-            comment = comment
-        );
-    }
+
     row!(rows, pg_tablespace, oid = 1663, spcname = "pg_default");
     Ok(())
 }

@@ -143,3 +143,17 @@ SELECT NULL::name AS trigger_catalog, NULL::name AS trigger_schema, NULL::name A
     NULL::name AS event_object_catalog, NULL::name AS event_object_schema, NULL::name AS event_object_table,
     NULL::varchar AS action_statement, NULL::varchar AS action_timing
 WHERE false
+
+-- pg_catalog.pg_shadow
+SELECT rolname AS usename, oid AS usesysid, rolcreatedb AS usecreatedb, rolsuper AS usesuper, false AS userepl, false AS usebypassrls,
+    NULL::text AS passwd, NULL::timestamptz AS valuntil, NULL::_text AS useconfig
+FROM pg_authid WHERE rolcanlogin
+
+-- pg_catalog.pg_group
+SELECT rolname AS groname, oid AS grosysid, '{}'::oid[] AS grolist
+FROM pg_roles WHERE NOT rolcanlogin
+
+-- pg_catalog.pg_available_extension_versions
+SELECT name, default_version AS version, installed_version IS NOT NULL AS installed, false AS superuser, true AS trusted,
+    name <> 'plpgsql' AS relocatable, CASE name WHEN 'plpgsql' THEN 'pg_catalog'::name END AS schema, NULL::_name AS requires, comment
+FROM pg_available_extensions

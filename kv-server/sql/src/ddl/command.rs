@@ -1,0 +1,155 @@
+//! Runs the statements that the parser gives as a [`Command`].
+
+use flotilla_sql_syntax::command::{Command, OtherObject, Reindexed};
+use flotilla_sql_types::{Error, Result, Type, Value, code, reference};
+
+use super::{databases, names, objects, properties, reindex};
+use crate::schema::{Space, wrong_kind};
+use crate::txn::Context;
+
+/// The name of a command that cannot run in a transaction block.
+pub(crate) fn forbids_block(command: &Command) -> Option<&'static str> {
+    match command {
+        Command::Reindex {
+            target, options, ..
+        } => match target {
+            _ if matches!(reindex::is_set(options, "concurrently"), Ok(true)) => {
+                Some("REINDEX CONCURRENTLY")
+            }
+            Reindexed::Index | Reindexed::Table => None,
+            Reindexed::Schema => Some("REINDEX SCHEMA"),
+            Reindexed::Database => Some("REINDEX DATABASE"),
+            Reindexed::System => Some("REINDEX SYSTEM"),
+        },
+        Command::RenameDatabase { .. } => Some("ALTER DATABASE RENAME"),
+        _ => None,
+    }
+}
+
+/// Returns the command tag.
+pub(crate) async fn run(cx: &mut Context, command: &Command) -> Result<String> {
+    let tag = match command {
+        Command::Reindex { .. } => "REINDEX".to_owned(),
+        Command::Alter(alter, _) => format!("ALTER {}", alter.kind.words().to_ascii_uppercase()),
+        Command::DropOther { kind, .. } => format!("DROP {}", kind.to_ascii_uppercase()),
+        _ => "ALTER DATABASE".to_owned(),
+    };
+    cx.check_writable(&tag)?;
+    match command {
+        Command::Reindex {
+            target,
+            name,
+            options,
+        } => reindex::run(cx, *target, name, options).await?,
+        Command::Alter(alter, changes) => properties::alter(cx, alter, changes).await?,
+        Command::RenameDatabase { name, to } => databases::rename(cx, &name.text, &to.text).await?,
+        Command::SetDatabaseOwner { name, owner } => {
+            cx.database_argument(&Value::text(&name.text)).await?;
+            objects::check_owner(cx, owner.as_ref())?;
+        }
+        Command::DropOther {
+            kind,
+            if_exists,
+            objects,
+        } => {
+            const MISSING: [&str; 4] = [
+                code::UNDEFINED_OBJECT,
+                code::UNDEFINED_FUNCTION,
+                code::UNDEFINED_TABLE,
+                code::INVALID_SCHEMA_NAME,
+            ];
+            for object in objects {
+                cx.checkpoint().await?;
+                let (Ok(error) | Err(error)) = obstacle(cx, kind, object, *if_exists);
+                names::skip_missing(
+                    cx,
+                    *if_exists && MISSING.contains(&error.code),
+                    error.without_position(),
+                )?;
+            }
+        }
+        _ => return Err(Error::unsupported("this statement")),
+    }
+    Ok(tag)
+}
+
+/// The reason why an object of a kind that users cannot create cannot be dropped. It fails if a part of the object's name is missing.
+fn obstacle(cx: &Context, kind: &str, object: &OtherObject, is_notice: bool) -> Result<Error> {
+    let (catalog, schema, name) = (
+        cx.catalog(),
+        object.name.schema.as_deref(),
+        &*object.name.name,
+    );
+    names::check(cx, object.table.as_ref().unwrap_or(&object.name))?;
+    let subject = match (kind, &object.table) {
+        (_, Some(table)) => {
+            catalog.relation(table.schema.as_deref(), &table.name)?;
+            if (kind, name) == ("rule", "_RETURN") {
+                return Ok(Error::unsupported("dropping the rule of a view"));
+            }
+            format!("{kind} \"{name}\" for relation \"{}\"", table.name)
+        }
+        ("aggregate" | "function" | "procedure" | "routine", _) => {
+            return routine_obstacle(cx, kind, object, is_notice);
+        }
+        ("domain", _)
+            if catalog.find(Space::Types, schema, name).is_none() && !reference::has_type(name) =>
+        {
+            format!("type \"{name}\"")
+        }
+        ("domain", _) => return Ok(wrong_kind(name, "a domain")),
+        ("foreign table", _) if catalog.relation(schema, name).is_ok() => {
+            return Ok(wrong_kind(name, "a foreign table"));
+        }
+        _ => format!("{kind} \"{name}\""),
+    };
+    Ok(Error::new(
+        code::UNDEFINED_OBJECT,
+        format!("{subject} does not exist"),
+    ))
+}
+
+fn routine_obstacle(
+    cx: &Context,
+    kind: &str,
+    object: &OtherObject,
+    is_notice: bool,
+) -> Result<Error> {
+    let (catalog, name, mut types) = (cx.catalog(), &*object.name.name, Vec::new());
+    for given in object.parameters.iter().flatten() {
+        types.push(match catalog.named_type(given) {
+            // A parameter can have a type that no value can have here.
+            Err(error) if error.code == code::FEATURE_NOT_SUPPORTED => reference::TYPES
+                .iter()
+                .find(|known| known.name == given.name)
+                .map_or(Type::RECORD, |known| known.ty),
+            found => found?.0,
+        });
+    }
+    let list: Vec<_> = types
+        .iter()
+        .map(|ty| catalog.format_type(*ty, -1))
+        .collect();
+    let subject = format!(
+        "{kind} {name}({})",
+        list.join(if is_notice { "," } else { ", " })
+    );
+    let is_built_in = matches!(object.name.schema.as_deref(), None | Some("pg_catalog"))
+        && reference::functions_named(name)
+            .iter()
+            .any(|known| object.parameters.is_none() || known.parameters == types);
+    let reason = match catalog.extension_of(name).flatten() {
+        Some(extension) => format!("extension {} requires it", extension.name()),
+        None if is_built_in => "it is required by the database system".to_owned(),
+        None => {
+            return Ok(Error::new(
+                code::UNDEFINED_FUNCTION,
+                format!("{subject} does not exist"),
+            ));
+        }
+    };
+    Ok(Error::new(
+        code::DEPENDENT_OBJECTS_STILL_EXIST,
+        format!("cannot drop {subject} because {reason}"),
+    ))
+}

@@ -1,0 +1,71 @@
+//! A session's rows of `pg_locks`. The oracle knows only the hashes of names, so each session lists its own locks.
+//!
+//! As in PostgreSQL, the lock of a row appears only while a session waits for it.
+
+use std::collections::BTreeSet;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use flotilla_sql_store::Mode;
+use flotilla_sql_types::{Result, Value};
+
+use crate::schema::system::{Rows, row};
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Target {
+    Relation(u32),
+    Advisory(i64, bool),
+    Row,
+    Name,
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Lists {
+    /// Each with the mark of its savepoint.
+    pub(super) transaction: Vec<((Target, Mode), u32)>,
+    pub(super) session: BTreeSet<(Target, Mode)>,
+    /// The first lock of the request in flight.
+    pub(super) awaited: Option<(Target, Mode)>,
+}
+
+#[derive(Default)]
+pub(super) struct ListedLocks(Mutex<Lists>);
+
+impl ListedLocks {
+    pub(super) fn lists(&self) -> MutexGuard<'_, Lists> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn describe(&self, process_id: i32, database: u32, rows: &mut Rows) -> Result<()> {
+        let Lists {
+            transaction,
+            session: mut held,
+            awaited,
+        } = self.lists().clone();
+        held.extend(transaction.iter().map(|lock| lock.0));
+        for (at, &(target, mode)) in held.iter().chain(&awaited).enumerate() {
+            let (kind, relation, key) = match target {
+                Target::Relation(oid) => ("relation", Some(oid), None),
+                Target::Advisory(key, is_pair) => ("advisory", None, Some((key, is_pair))),
+                Target::Row => ("tuple", None, None),
+                Target::Name => ("object", None, None),
+            };
+            row!(
+                rows,
+                pg_locks,
+                locktype = kind,
+                database = database,
+                relation = relation,
+                page = Value::Null,
+                tuple = Value::Null,
+                transactionid = Value::Null,
+                classid = key.map(|key| (key.0 >> 32) as u32),
+                objid = key.map(|key| key.0 as u32),
+                objsubid = key.map(|key| 1 + i32::from(key.1)),
+                pid = process_id,
+                mode = format!("{mode:?}Lock"),
+                granted = at < held.len()
+            );
+        }
+        Ok(())
+    }
+}

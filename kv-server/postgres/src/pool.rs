@@ -1,9 +1,10 @@
 //! The threads that run long statements, so that the RPC threads stay free for other clients.
 //!
 //! A connection's task stays on its RPC thread. While its statement is long, the task lends the session's future to a thread of the pool,
-//! one turn at a time, and keeps watching the client. The pool has more threads than the machine has cores, because one function call can
-//! outlast many turns. The operating system divides the cores among them.
+//! one turn at a time, and keeps watching the client. A turn needs one of a few permits. A function call cannot yield, so when it
+//! outlasts its turn, it keeps its thread but passes the permit on, and queues for another.
 
+use std::cell::Cell;
 use std::future::poll_fn;
 use std::panic::resume_unwind;
 use std::pin::{Pin, pin};
@@ -16,23 +17,75 @@ use std::time::Duration;
 use flotilla_sql::Cancel;
 use flotilla_sql::store::Pending;
 use tokio::runtime::{Builder, Handle, Runtime};
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
-const THREADS_PER_CORE: usize = 4;
-const THREADS_MIN: usize = 16;
+const PERMITS_PER_CORE: usize = 4;
+const PERMITS_MIN: usize = 16;
 /// As that of an RPC thread.
 const STACK_BYTES: usize = 16 << 20;
 /// After this time a statement gives its thread back as soon as it yields.
 const TURN: Duration = Duration::from_millis(10);
 /// How often a statement that waits for a thread is polled in place, so that it notices a timeout or a cancel.
 const QUEUED_POLL: Duration = Duration::from_millis(100);
+/// The longest wait within a function call, which notices no cancel meanwhile.
+const BLOCKED_MAX: Duration = Duration::from_millis(250);
 
 pub(crate) struct Pool {
     /// Only its blocking threads are used, which start on demand and exit when they are idle. `None` during the drop.
     threads: Option<Runtime>,
-    /// One permit for each thread. Each session waits for at most one.
-    turns: Semaphore,
+    /// Each session waits for at most one permit.
+    turns: Arc<Semaphore>,
+}
+
+/// The right of this thread to run a statement.
+struct Turn {
+    turns: Arc<Semaphore>,
+    permit: Option<OwnedSemaphorePermit>,
+    end: Instant,
+}
+
+thread_local! {
+    static CURRENT: Cell<Option<Turn>> = const { Cell::new(None) };
+}
+
+struct Unpark(Thread);
+
+impl Wake for Unpark {
+    fn wake(self: Arc<Self>) {
+        self.0.unpark();
+    }
+}
+
+/// Lets the waiting statements run if this thread's turn is over. After [`BLOCKED_MAX`] it takes a turn without a permit.
+fn pass_turn() {
+    let Some(mut turn) = CURRENT.take() else {
+        return;
+    };
+    let now = Instant::now();
+    if now > turn.end {
+        turn.permit = None;
+        let waker = Waker::from(Arc::new(Unpark(thread::current())));
+        let mut next = pin!(turn.turns.clone().acquire_owned());
+        while let Some(left) = (now + BLOCKED_MAX).checked_duration_since(Instant::now()) {
+            if let Poll::Ready(permit) = next.as_mut().poll(&mut Context::from_waker(&waker)) {
+                turn.permit = permit.ok();
+                break;
+            }
+            thread::park_timeout(left);
+        }
+        turn.end = Instant::now() + TURN;
+    }
+    CURRENT.set(Some(turn));
+}
+
+/// Returns this thread's permit, also after a panic.
+struct EndOfTurn;
+
+impl Drop for EndOfTurn {
+    fn drop(&mut self) {
+        CURRENT.set(None);
+    }
 }
 
 /// The waker of one turn. It wakes the pool's thread during the turn, and the connection's task afterwards.
@@ -79,17 +132,17 @@ fn take_turn<T>(
 }
 
 impl Pool {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(sessions_max: usize) -> Self {
         let cores = thread::available_parallelism().map_or(1, usize::from);
-        let count = THREADS_MIN.max(THREADS_PER_CORE * cores);
+        let count = PERMITS_MIN.max(PERMITS_PER_CORE * cores);
         let threads = Builder::new_current_thread()
-            .max_blocking_threads(count)
+            .max_blocking_threads(sessions_max.max(count))
             .thread_name("flotilla-sql")
             .thread_stack_size(STACK_BYTES)
             .build();
         Self {
             threads: Some(threads.expect("a runtime without drivers needs no resources")),
-            turns: Semaphore::new(count),
+            turns: Arc::new(Semaphore::new(count)),
         }
     }
 
@@ -106,6 +159,7 @@ impl Pool {
             .as_ref()
             .expect("the pool has not been dropped");
         let waker = poll_fn(|task| Poll::Ready(task.waker().clone())).await;
+        cancel.on_long_work(pass_turn);
         cancel.set_thread(true);
         loop {
             if !cancel.is_long() {
@@ -117,7 +171,7 @@ impl Pool {
                     return output;
                 }
             }
-            let mut turn = pin!(self.turns.acquire());
+            let mut turn = pin!(self.turns.clone().acquire_owned());
             let permit = loop {
                 if let Ok(permit) = timeout(QUEUED_POLL, &mut turn).await {
                     break permit.ok();
@@ -138,9 +192,14 @@ impl Pool {
                 task: waker.clone(),
             });
             let (home, lent) = (Handle::current(), (cancel.clone(), signal.clone()));
+            let turns = self.turns.clone();
             let mut job = threads.spawn_blocking(move || {
                 // The session's timers belong to the runtime of its RPC thread.
                 let _home = home.enter();
+                // A statement that can yield does so before this time.
+                let end = Instant::now() + 2 * TURN;
+                CURRENT.set(Some(Turn { turns, permit, end }));
+                let _end = EndOfTurn;
                 take_turn(&mut session, &lent.0, &lent.1).ok_or(session)
             });
 
@@ -156,7 +215,7 @@ impl Pool {
                 Ok(Err(unfinished)) => unfinished,
                 Err(error) => resume_unwind(error.into_panic()),
             };
-            drop(permit);
+
             // A long statement that waits, as for a lock, needs no thread.
             poll_fn(
                 |_| match !cancel.is_long() || signal.is_raised.load(SeqCst) || watch() {

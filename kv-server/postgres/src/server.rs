@@ -61,6 +61,7 @@ struct Request {
 impl Server {
     /// Creates a server, and registers it for the cancel requests that other members forward.
     pub fn new(engine: Engine, users: Box<dyn Users>, options: Options) -> Self {
+        engine.show_sessions_max(options.sessions_max);
         let registry = Arc::new(Registry::new(options.sessions_max));
         let sessions = Arc::downgrade(&registry);
         engine.store().on_cancel(Box::new(move |key| {
@@ -71,7 +72,7 @@ impl Server {
         Self(Arc::new(Shared {
             engine,
             logins: Logins::new(users),
-            pool: Pool::new(),
+            pool: Pool::new(options.sessions_max),
             registry,
             client_cert_auth: options.client_cert_auth,
             follower: Once::new(),

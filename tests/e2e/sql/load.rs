@@ -137,10 +137,13 @@ fn disconnect_and_sigterm_end_heavy_statements() {
     drop(clients);
     promptly("the disconnect", || wait_for_active(&mut observer, 0));
 
-    // On a small machine these are more than the pool has threads.
+    // On a small machine these are more than the pool has permits.
     let mut clients: Vec<_> = (0..20)
         .map(|_| start(format!("select {}", slow("1000000"))))
         .collect();
+    wait_for_active(&mut observer, clients.len());
+    // DDL always runs in the pool.
+    observer.run("set statement_timeout = '20s'; create table beside ()");
     observer.run("set statement_timeout = 300");
     let queued = query(&format!("select {}", slow("1000000")));
     assert_eq!(

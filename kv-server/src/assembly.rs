@@ -128,7 +128,7 @@ impl Server {
     /// # Errors
     /// Nothing runs then.
     pub fn start_with_sql(
-        setup: (ServerSetup, SqlSetup),
+        mut setup: (ServerSetup, SqlSetup),
         options: NodeOptions,
         consul: Option<PreparedConsul>,
         listeners: impl FnOnce(&Metrics) -> Result<(Listeners, Vec<Vec<Listener>>), StartError>,
@@ -137,6 +137,7 @@ impl Server {
     ) -> Result<Option<Self>, StartError> {
         let metrics = Arc::new(Metrics::new());
         let failed = Box::new(on_failure.clone());
+        setup.1.cache_bytes = options.memory_bytes();
         let node = Node::start_with(&setup.0.node, options, failed, observers(&metrics))?;
         let listeners = listeners(&metrics);
         let (node, on_failure) = ((node, metrics), Box::new(on_failure));

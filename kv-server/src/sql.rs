@@ -79,6 +79,7 @@ impl Users for KeyspaceUsers {
 /// The protocol's server, and the web page's routes. It adds its metrics to `metrics`.
 pub(crate) fn protocol(
     directory: PathBuf,
+    cache_bytes: Option<u64>,
     ranges: &Ranges,
     users: KeyspaceUsers,
     options: Options,
@@ -86,7 +87,7 @@ pub(crate) fn protocol(
 ) -> (Arc<dyn Protocol>, Router<Api>) {
     let engine = Engine::spilling(
         ranges.sql_store(),
-        Limits::default(),
+        Limits::within(cache_bytes, flotilla_node::memory_limit()),
         Box::new(move || Ok(Box::new(tempfile::tempfile_in(&directory)?))),
     );
     engine.start_janitors();

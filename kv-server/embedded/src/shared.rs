@@ -37,6 +37,8 @@ pub(crate) struct Shared {
     /// The caches of the SQL sessions, for as long as one is open.
     #[cfg(feature = "sql")]
     pub(crate) sql: Mutex<std::sync::Weak<flotilla_sql::Engine>>,
+    #[cfg(feature = "sql")]
+    pub(crate) memory: Option<u64>,
     is_closed: AtomicBool,
 }
 
@@ -115,6 +117,8 @@ impl Shared {
             snapshots: Held::default(),
             #[cfg(feature = "sql")]
             sql: Mutex::default(),
+            #[cfg(feature = "sql")]
+            memory: options.memory,
             is_closed: AtomicBool::new(false),
         }
     }

@@ -44,6 +44,7 @@ mod leadership;
 #[cfg(feature = "net")]
 mod leaving;
 mod levels;
+mod memory_limit;
 #[cfg(feature = "net")]
 mod net;
 #[cfg(not(feature = "net"))]
@@ -117,6 +118,7 @@ pub use keyspace::Keyspace;
 pub use keyspaces::cluster_of;
 pub use keyspaces::{Front, Serve, WantedKeyspace};
 pub use levels::Level;
+pub use memory_limit::memory_limit;
 pub use options::NodeOptions;
 pub use peers::{PeerBook, known_members};
 pub use ranged::Ranges;

@@ -88,6 +88,13 @@ impl NodeOptions {
         self
     }
 
+    /// The bytes that [`Self::memory`] has set.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn memory_bytes(&self) -> Option<u64> {
+        self.memory
+    }
+
     /// No lease expires and no history is compacted: for a restore that runs the node only to fill it.
     #[doc(hidden)]
     #[must_use]

@@ -150,8 +150,16 @@ impl Serving {
             sessions_max: setup.sessions_max,
             client_cert_auth: self.setup.options.client_cert_auth,
         };
-        (setup.is_enabled)
-            .then(|| crate::sql::protocol(spill_directory, ranges, users, options, metrics))
+        (setup.is_enabled).then(|| {
+            crate::sql::protocol(
+                spill_directory,
+                setup.cache_bytes,
+                ranges,
+                users,
+                options,
+                metrics,
+            )
+        })
     }
 
     #[cfg(not(feature = "sql"))]

@@ -66,6 +66,9 @@ pub struct SqlSetup {
     pub is_enabled: bool,
     /// Sessions at a time; default 1,000.
     pub sessions_max: usize,
+    /// The size of the node's caches, from which the memory of statements follows.
+    #[cfg_attr(not(feature = "sql"), allow(dead_code, reason = "only SQL reads it"))]
+    pub(super) cache_bytes: Option<u64>,
 }
 
 impl Default for SqlSetup {
@@ -73,6 +76,7 @@ impl Default for SqlSetup {
         Self {
             is_enabled: true,
             sessions_max: 1_000,
+            cache_bytes: None,
         }
     }
 }

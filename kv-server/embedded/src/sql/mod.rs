@@ -114,7 +114,7 @@ fn engine(shared: &Shared) -> Result<Arc<Engine>> {
         let directory = shared.dir.clone();
         Arc::new(Engine::spilling(
             store,
-            Limits::default(),
+            Limits::within(shared.memory, flotilla_node::memory_limit()),
             Box::new(move || Ok(Box::new(tempfile::tempfile_in(&directory)?))),
         ))
     });

@@ -322,15 +322,12 @@ impl Cluster {
         let mut bound = options.bind()?;
         let shared = self.db.shared();
         // Peers rely on every entry that this member has.
-        shared
-            .log
-            .sync_eagerly()
-            .map_err(flotilla_node::NodeError::Log)?
-            .keep();
+        let syncs = (shared.log.sync_eagerly()).map_err(flotilla_node::NodeError::Log)?;
         shared.with_node(|node| match node.link_watcher() {
             Some(_) => Err(invalid("this member is already listening for peers")),
             None => bound.link(node, &shared.failing),
         })?;
+        syncs.keep();
         let url = bound.url.unwrap_or_default();
         self.publish(&url).map_err(|error| {
             let text = format!(

@@ -6,9 +6,12 @@ use flotilla_keyspace::{Cluster as _, reply};
 use flotilla_node::NodeError;
 use multiraft::HostError;
 
-use crate::room::PAUSE;
+use crate::room::{PAUSE, PAUSES_MAX};
 use crate::wait::block_on;
-use crate::{Db, ErrorKind, Result};
+use crate::{Db, Error, ErrorKind, Result};
+
+/// Two seconds of pauses.
+const STALLED_PAUSES_MAX: usize = 400;
 
 impl Db {
     /// Shrinks the directory's files now, and waits for that. Reads and writes continue.
@@ -30,7 +33,8 @@ impl Db {
     /// ```
     ///
     /// # Errors
-    /// As for [`Db::put`], and if the disk has no room to rewrite a table, or a table is damaged.
+    /// As for [`Db::put`], and if the disk has no room to rewrite a table, or a table is damaged. [`ErrorKind::Busy`] if the compaction
+    /// makes no progress for a minute.
     #[doc(alias = "vacuum", alias = "defragment")]
     pub fn shrink(&self) -> Result<()> {
         let (shared, keyspace, store) = (self.shared(), self.keyspace_parts(), self.store());
@@ -48,13 +52,19 @@ impl Db {
             return Err(error);
         }
         let floor = store.compact_revision();
-        // Damage or a full disk can stall the compaction. The rewrite then frees what it can, or reports the cause.
-        while store.finished_compact_revision().max(0) < floor
-            && engine.damage().is_none()
-            && !engine.is_saturated()
-        {
+        let is_compacted = || store.finished_compact_revision().max(0) >= floor;
+        let (mut bytes, mut stalled) = (store.bytes(), 0);
+        while !is_compacted() && stalled < PAUSES_MAX {
+            // The rewrite may free the space that the compaction lacks, or report the damage.
+            if stalled >= STALLED_PAUSES_MAX && (engine.out_of_space() || engine.damage().is_some())
+            {
+                break;
+            }
             pause()?;
+            let before = std::mem::replace(&mut bytes, store.bytes());
+            stalled = if bytes < before { 0 } else { stalled + 1 };
         }
+        let is_complete = is_compacted();
         keyspace.view.request_reclaim()?;
         while keyspace.view.is_reclaiming()? {
             pause()?;
@@ -67,6 +77,11 @@ impl Db {
         block_on(compacted)
             .unwrap_or(Err(HostError::Stopped))
             .map_err(|error| shared.explain(error))?;
-        Ok(shared.log.shrink().map_err(NodeError::Log)?)
+        shared.log.shrink().map_err(NodeError::Log)?;
+        if !is_complete {
+            let text = "the files were shrunk, but the compaction of history has not finished; check the free disk space and `Db::health`, then try again";
+            return Err(Error::new(ErrorKind::Busy, text));
+        }
+        Ok(())
     }
 }

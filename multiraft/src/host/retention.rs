@@ -113,7 +113,8 @@ impl<S: StateMachine> HostCore<S> {
             return None;
         }
         let (_, unapplied) = retention.suspected.get_or_insert_with(|| {
-            // A group that cannot apply, such as one without a leader, must not keep the others from compacting.
+            // A group without a leader must not keep the others from compacting. A paused sole voter does: a restart may need the whole
+            // log to rebuild its state.
             let groups = slots
                 .all()
                 .map(|slot| (slot.group.id(), slot.group.status()));

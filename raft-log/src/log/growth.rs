@@ -63,7 +63,7 @@ impl Log {
                 .file
                 .set_len(size)
                 .map_err(|error| LogError::io("cannot shorten a segment", &prepared.path, error))?;
-            prepared.size = size;
+            (prepared.size, prepared.filled) = (size, prepared.filled.min(size));
         } else {
             drop(core);
         }

@@ -21,6 +21,29 @@ const DEAD_COST_CHARGED: u64 = 1024;
 /// Among more sources, a binary search finds the place of one faster.
 const LINEAR_SOURCES_MAX: usize = if cfg!(test) { 3 } else { 6 };
 
+/// The rows of a list of this length are unlikely to be in the processor's cache. A scan loads several at once, and loses so much to each.
+const COLD_LIST_ROWS: usize = if cfg!(test) { 64 } else { 8_192 };
+const PREFETCHED_ROWS: usize = 16;
+const COLD_ROW_COST: u64 = 128;
+
+/// Loads the next rows of a list. The loads do not depend on each other, so the processor waits for memory once.
+#[inline(never)]
+fn prefetch_rows(rows: &Rows, left: &[Slot], scope: &Scope) {
+    let count = left.len().min(PREFETCHED_ROWS);
+    let start = if scope.is_backward {
+        left.len() - count
+    } else {
+        0
+    };
+    for slot in &left[start..][..count] {
+        let (key, value) = rows.row(*slot);
+        std::hint::black_box(value.unwrap_or(key).last().copied());
+    }
+    if !scope.is_background() {
+        rows.charge(COLD_ROW_COST * count as u64);
+    }
+}
+
 enum Origin {
     List {
         rows: Arc<Rows>,
@@ -64,6 +87,9 @@ impl Source {
                     return Ok(false);
                 };
                 *current = list[at];
+                if at.is_multiple_of(PREFETCHED_ROWS) && list.len() >= COLD_LIST_ROWS {
+                    prefetch_rows(rows, &list[left.clone()], scope);
+                }
                 self.key.clear();
                 self.key.extend_from_slice(rows.row(*current).0);
                 Ok(true)

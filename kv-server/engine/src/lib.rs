@@ -243,6 +243,12 @@ pub trait Engine: Send + Sync + 'static {
         Ok(self.get(key)?.map(|value| see(&value)).is_some())
     }
 
+    /// As [`Engine::get`], for a value that is likely to fill a page. It may share its memory with the cache.
+    #[doc(hidden)]
+    fn get_long(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        self.get(key)
+    }
+
     /// A view of the newest batch.
     fn snapshot(&self) -> Arc<dyn Snapshot>;
 

@@ -426,6 +426,10 @@ impl Engine for LsmEngine {
         self.shared.view.load().get_with(key, see)
     }
 
+    fn get_long(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        self.shared.view.load().get_long(key)
+    }
+
     fn snapshot(&self) -> Arc<dyn Snapshot> {
         Arc::new(LsmSnapshot(self.shared.view.load_full()))
     }

@@ -17,6 +17,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::{ArcSwapOption, Guard};
+use bytes::Bytes;
 use raft_log::vfs::{OpenMode, VfsFile, is_out_of_files};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -449,6 +450,22 @@ impl Table {
         let bytes = self.read_page(block, &mut buffer)?;
         self.files.cache.offer_page(section, at, bytes);
         Ok(section.count(hits, find(bytes)))
+    }
+
+    /// The value of a key, if it is the only row of a cached page.
+    pub(super) fn shared_value(self: &Arc<Self>, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        let section = self.section(self.directory()?.fences.interval(key))?;
+        let section = section.get();
+        let slots = section.slots.load();
+        let Some(bytes) = slots.read(section.fences.interval(key)) else {
+            return Ok(None);
+        };
+        let page = Page::new(bytes);
+        let value = page
+            .row(0)
+            .1
+            .filter(|_| page.rows == 1 && page.search(key).is_ok());
+        Ok(value.map(|value| Bytes::from_owner(Arc::clone(bytes)).slice(value)))
     }
 
     /// False if the filter excludes the key. It does not evict a section to find out.

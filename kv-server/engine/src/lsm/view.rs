@@ -128,6 +128,25 @@ impl View {
         Ok(found)
     }
 
+    /// As [`View::get`], without a copy if the first table that may have the key has it alone in a cached page.
+    pub(super) fn get_long(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        let hash = xxh3_64(key);
+        if self
+            .memtables()
+            .all(|memtable| memtable.get(key, hash).is_none())
+        {
+            for extent in self.base.main().iter().filter_map(|run| run.find(key)) {
+                if extent.table.may_contain(key, hash)? {
+                    match extent.table.shared_value(key)? {
+                        Some(value) => return Ok(Some(value)),
+                        None => break,
+                    }
+                }
+            }
+        }
+        self.get(key)
+    }
+
     pub(super) fn cursor(&self, from: &[u8], to: Option<&[u8]>, is_backward: bool) -> Cursor {
         let scope = Scope::new(from, to, is_backward, Some(self.number));
         let note =

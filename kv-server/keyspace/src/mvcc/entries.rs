@@ -20,6 +20,9 @@ use flotilla_engine::EngineError;
 use flotilla_proto::etcdserverpb::RangeRequest;
 use flotilla_proto::mvccpb::KeyValue;
 
+/// A value of this size has a page of its own, which the engine's cache can share with the caller.
+const SHARED_BYTES_MIN: u32 = 4 << 10;
+
 impl Store {
     /// The newest version of a key, or `None` when there is no such key.
     ///
@@ -52,18 +55,20 @@ impl Store {
             let (mut value, mut apart) = (None, None);
             let mut copy = |record: &[u8]| match live::inline_value(record) {
                 Ok(Some(inline)) => value = Some(Bytes::copy_from_slice(inline)),
-                _ => {
-                    apart = live::numbers(record)
-                        .ok()
-                        .map(|(latest, _)| latest.modified)
-                }
+                _ => apart = live::numbers(record).ok().map(|(latest, _)| latest),
             };
             let is_found = keys.with_live(key, |at| self.engine().get_with(at, &mut copy))?;
-            if let Some(modified) = apart {
+            if let Some(latest) = apart {
                 // If a compaction has removed the version meanwhile, the read is repeated on a snapshot.
-                let copy =
-                    &mut |record: &[u8]| value = version_value(record).map(Bytes::copy_from_slice);
-                self.engine().get_with(&keys.version(key, modified), copy)?;
+                let at = keys.version(key, latest.modified);
+                if latest.bytes < SHARED_BYTES_MIN {
+                    let copy = &mut |record: &[u8]| {
+                        value = version_value(record).map(Bytes::copy_from_slice)
+                    };
+                    self.engine().get_with(&at, copy)?;
+                } else if let Some(record) = self.engine().get_long(&at)? {
+                    value = version_value(&record).map(|lent| record.slice_ref(lent));
+                }
             }
             Ok::<_, EngineError>(is_found.then_some(value))
         });

@@ -477,6 +477,18 @@ fn compression_shrinks_text_and_leaves_random_values_and_both_read_without_the_o
     }
 }
 
+#[test]
+fn cached_long_value_is_shared_until_a_newer_row_hides_it() {
+    let (_fs, engine) = fresh(LsmOptions::default());
+    flush(&engine, [put("a", &"v".repeat(5_000))].into_iter());
+    let [read, cached, again] = [(); 3].map(|()| engine.get_long(b"a").unwrap().unwrap());
+    assert!(read == cached && cached.as_ptr() == again.as_ptr());
+    write(&engine, [delete("a")].into_iter());
+    assert_eq!(engine.get_long(b"a").unwrap(), None);
+    engine.persist().unwrap();
+    assert_eq!(engine.get_long(b"a").unwrap(), None);
+}
+
 /// Repeats a read of some keys over two runs, and checks which tables of the older run are replaced.
 fn assert_read_merges_only(keys: Range<u64>, read: impl Fn(&LsmEngine, Range<u64>)) {
     let (_fs, engine) = fresh(small_tables());

@@ -368,6 +368,7 @@ impl<'a> Simulation<'a> {
             );
             let value = lent(|see| self.engine.get_with(&key, see));
             assert_eq!(value.as_ref(), self.model.get(&key));
+            assert_eq!(self.engine.get_long(&key).unwrap(), value);
             // A get drops no table, so only an eviction makes the cache smaller.
             self.coverage.evictions |= self.engine.shared.files.cache.bytes() < cached;
         }

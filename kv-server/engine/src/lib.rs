@@ -176,6 +176,19 @@ pub trait Snapshot: Send + Sync {
         Ok(self.get(key)?.map(|value| see(&value)).is_some())
     }
 
+    /// Shows the values of the keys that exist, each with the position of its key, in any order. For keys that are about to change.
+    #[doc(hidden)]
+    fn get_many(
+        &self,
+        keys: &[&[u8]],
+        see: &mut dyn FnMut(usize, &[u8]),
+    ) -> Result<(), EngineError> {
+        for (nth, key) in keys.iter().enumerate() {
+            self.get_with(key, &mut |value| see(nth, value))?;
+        }
+        Ok(())
+    }
+
     /// A cursor over the keys from `from` up to, but not including, `to`.
     fn cursor(&self, from: &[u8], to: &[u8], is_backward: bool) -> Box<dyn Cursor> {
         let pairs = self.range(Bound::Included(from), Bound::Excluded(to));

@@ -192,7 +192,7 @@ impl Cache {
         self.page_bytes.load(Relaxed) + self.section_bytes.load(Relaxed)
     }
 
-    fn limit(&self) -> u64 {
+    pub(super) fn limit(&self) -> u64 {
         self.budget
             .saturating_sub(self.memtable_bytes.load(Relaxed))
     }

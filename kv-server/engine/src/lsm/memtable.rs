@@ -118,6 +118,11 @@ impl Memtable {
         self.rows.debt.load(Relaxed) >= self.rows.price()
     }
 
+    #[inline]
+    pub(super) fn may_contain(&self, hash: u64) -> bool {
+        self.rows.filter.may_contain(hash)
+    }
+
     /// The newest row of a key: its value, or `None` for a tombstone.
     #[inline]
     pub(super) fn get(&self, key: &[u8], hash: u64) -> Option<Option<&[u8]>> {
@@ -223,7 +228,8 @@ impl Active {
         }
         let memtable = &mut self.memtable;
         let mut list = Vec::with_capacity(batch.rows);
-        let mut start = 0;
+        // Keys enter the filter in groups, so that their loads from main memory overlap.
+        let (mut start, mut hashes) = (0, [0; 32]);
         while start < batch.bytes.len() {
             // The rows are sorted, so those of a space follow each other.
             let (first, _) = decode_row(&batch.bytes[start..]);
@@ -234,7 +240,13 @@ impl Active {
                     break;
                 }
                 (last, longest) = (key, key.len().max(longest));
-                memtable.rows.filter.add(xxh3_64(key));
+                let nth = list.len() % hashes.len();
+                hashes[nth] = xxh3_64(key);
+                if nth + 1 == hashes.len() || list.len() + 1 == batch.rows {
+                    for hash in &hashes[..=nth] {
+                        memtable.rows.filter.add(*hash);
+                    }
+                }
                 let digest = digest_of(key);
                 self.undigested += usize::from(digest == Digest::NONE);
                 list.push(Slot {

@@ -10,7 +10,7 @@
 //! |---|---|
 //! | `page`, `compression`, `filter`, `table`, `output` | the format of tables; reading and writing them |
 //! | `tree`, `history`, `manifest`, `directory` | runs and extents; their commit; the open and the migration |
-//! | `memtable`, `view`, `cursor`, `notes`, `cache` | reads |
+//! | `memtable`, `view`, `lookups`, `cursor`, `notes`, `cache` | reads |
 //! | `staged` | batches that do not fit into memory |
 //! | `worker`, `planner`, `sample`, `pacing`, `copy`, `reaper`, `space`, `reserve` | background work |
 //!
@@ -47,6 +47,7 @@ pub mod fuzzing;
 mod history;
 pub mod inspect;
 mod keys;
+mod lookups;
 mod manifest;
 mod memtable;
 mod notes;

@@ -10,6 +10,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::cursor::Cursor;
 use super::history;
 use super::keys::compare;
+use super::lookups;
 use super::memtable::Memtable;
 use super::notes::NoteGuard;
 use super::pairs::Pairs;
@@ -194,6 +195,18 @@ impl Snapshot for LsmSnapshot {
 
     fn get_with(&self, key: &[u8], see: &mut dyn FnMut(&[u8])) -> Result<bool, EngineError> {
         self.0.get_with(key, see)
+    }
+
+    fn get_many(
+        &self,
+        keys: &[&[u8]],
+        see: &mut dyn FnMut(usize, &[u8]),
+    ) -> Result<(), EngineError> {
+        let runs = self
+            .0
+            .base
+            .runs_from(keys.iter().min().copied().unwrap_or_default());
+        lookups::get_many(&mut self.0.memtables(), runs, keys, see)
     }
 
     fn cursor(&self, from: &[u8], to: &[u8], is_backward: bool) -> Box<dyn crate::Cursor> {

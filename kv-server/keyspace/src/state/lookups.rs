@@ -16,7 +16,7 @@ use flotilla_engine::{Engine, Snapshot};
 
 /// Fewer keys are looked up one by one.
 const KEYS_MIN: usize = if cfg!(test) { 2 } else { 16 };
-const CHUNK_KEYS: usize = if cfg!(test) { 2 } else { 32 };
+const CHUNK_KEYS: usize = if cfg!(test) { 2 } else { 48 };
 /// The keys that are looked up ahead. A live row has little more than 1 KiB.
 const WINDOW_KEYS: usize = if cfg!(test) { 9 } else { 2_048 };
 /// So many lookups take longer than waking a thread.
@@ -52,19 +52,24 @@ impl Window {
 
     fn read(&self, chunk: usize) {
         let (mut records, mut found) = (Vec::new(), [const { Stored::Unknown }; CHUNK_KEYS]);
-        let keys = self.keys[chunk * CHUNK_KEYS..].iter().zip(&mut found);
-        for (key, found) in keys.filter(|(key, _)| key.start < key.end) {
+        let (mut keys, mut places, mut count) = ([&[][..]; CHUNK_KEYS], [0; CHUNK_KEYS], 0);
+        for (place, key) in (0..CHUNK_KEYS).zip(&self.keys[chunk * CHUNK_KEYS..]) {
+            if key.start < key.end {
+                (keys[count], places[count]) = (&self.bytes[key.clone()], place);
+                found[place] = Stored::Known(None);
+                count += 1;
+            }
+        }
+        let see = &mut |nth: usize, record: &[u8]| {
             let start = records.len();
-            let see = &mut |record: &[u8]| {
-                if start == 0 {
-                    records.reserve(CHUNK_KEYS * (record.len().min(1 << 10) + 8));
-                }
-                records.extend_from_slice(record);
-            };
-            let Ok(exists) = self.snapshot.get_with(&self.bytes[key.clone()], see) else {
-                break;
-            };
-            *found = Stored::Known(exists.then_some(start..records.len()));
+            if start == 0 {
+                records.reserve(count * (record.len().min(1 << 10) + 8));
+            }
+            records.extend_from_slice(record);
+            found[places[nth]] = Stored::Known(Some(start..records.len()));
+        };
+        if self.snapshot.get_many(&keys[..count], see).is_err() {
+            found.fill(Stored::Unknown);
         }
         let records = records.into();
         // Another thread may have been faster.

@@ -387,8 +387,15 @@ impl<'a> Simulation<'a> {
     fn release(&mut self, kept: usize) {
         while self.snapshots.len() > kept {
             let (snapshot, model) = self.snapshots.pop_front().unwrap();
-            for _ in 0..8 {
-                let key = self.key();
+            let drawn = [(); 8].map(|()| self.key());
+            let keys = drawn.iter().chain(model.keys().step_by(3));
+            let keys: Vec<&[u8]> = keys.map(|key| &key[..]).collect();
+            let mut found = vec![None; keys.len()];
+            let see =
+                &mut |nth: usize, value: &[u8]| found[nth] = Some(Bytes::copy_from_slice(value));
+            snapshot.get_many(&keys, see).unwrap();
+            assert!(keys.iter().map(|key| model.get(*key).cloned()).eq(found));
+            for key in drawn {
                 assert_eq!(snapshot.get(&key).unwrap().as_ref(), model.get(&key));
                 let value = lent(|see| snapshot.get_with(&key, see));
                 assert_eq!(value.as_ref(), model.get(&key));

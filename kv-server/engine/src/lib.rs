@@ -13,6 +13,7 @@ pub mod expiry;
 mod legacy;
 pub mod lsm;
 pub mod memory;
+mod seeker;
 mod staged;
 mod trouble;
 
@@ -26,6 +27,8 @@ use raft_log::{GroupId, Index};
 
 #[doc(hidden)]
 pub use self::encoded::Encoded;
+#[doc(hidden)]
+pub use self::seeker::Seeker;
 #[doc(hidden)]
 pub use self::staged::{Staged, StagedRows};
 pub use self::trouble::{Patience, Trouble};
@@ -201,6 +204,13 @@ pub trait Snapshot: Send + Sync {
     fn without_history(&self, from: &[u8], to: &[u8], until: u64) -> Option<Arc<dyn Snapshot>> {
         let _ = (from, to, until);
         None
+    }
+
+    /// A reader of ascending keys from `from` up to, but not including, `to`.
+    #[doc(hidden)]
+    fn seeker(&self, from: &[u8], to: &[u8]) -> Box<dyn Seeker + '_> {
+        let _ = (from, to);
+        Box::new(seeker::Restarting(self))
     }
 }
 

@@ -1,5 +1,7 @@
 //! Merges memtables and runs into one sequence with the newest row of each key, and charges them for the time that this costs.
 
+mod seek;
+
 use std::cmp::Ordering;
 use std::ops::Range;
 use std::sync::Arc;
@@ -359,7 +361,7 @@ impl Cursor {
                     false => self.note(Some(&source.key)),
                 }
             }
-            if !see(&source.key, value) || self.visit_page(at, &mut see) {
+            if !see(&source.key, value) || self.visit_page(at, None, &mut see) {
                 return Ok(true);
             }
         }
@@ -370,15 +372,25 @@ impl Cursor {
     }
 
     /// Shows the following pairs of the first source's page while no other source interferes. Returns whether `see` has returned false.
+    /// A forward cursor also stops before `to`.
     #[inline]
-    fn visit_page(&mut self, first: usize, see: &mut impl FnMut(&[u8], &[u8]) -> bool) -> bool {
+    fn visit_page(
+        &mut self,
+        first: usize,
+        to: Option<&[u8]>,
+        see: &mut impl FnMut(&[u8], &[u8]) -> bool,
+    ) -> bool {
         let (source, rival) = match self.order.get(1) {
             Some(&second) => {
                 let both = self.sources.get_disjoint_mut([first, second]);
                 let [source, rival] = both.expect("the order names each source once");
-                (source, Some(&rival.key[..]))
+                (
+                    source,
+                    to.filter(|to| compare(to, &rival.key).is_lt())
+                        .or(Some(&rival.key)),
+                )
             }
-            None => (&mut self.sources[first], None),
+            None => (&mut self.sources[first], to),
         };
         match &mut source.origin {
             Origin::Run(run) => run.visit_page(&self.scope, &mut source.key, rival, see),

@@ -262,6 +262,32 @@ impl RunCursor {
         }
     }
 
+    /// Moves forward to the first row at or after a target that lies ahead within the scope. Beyond the current page it only parks there.
+    /// False at the end.
+    #[inline]
+    pub(super) fn seek(&mut self, scope: &Scope, target: &[u8], key: &mut Vec<u8>) -> bool {
+        if !self.rows.is_empty() {
+            let row = Page::new(self.page()).rows_below(target);
+            if row < self.rows.end {
+                self.rows.start = row + 1;
+                self.show(row, key);
+                return true;
+            }
+        }
+        (self.rows, self.section, self.window.ahead) = (0..0, None, 0);
+        if compare(target, &self.extent().to).is_ge() {
+            self.extents.start = self.run.span(target, None).start;
+            if !self.park(scope, key) {
+                return false;
+            }
+        }
+        if compare(key, target).is_lt() {
+            key.clear();
+            key.extend_from_slice(target);
+        }
+        true
+    }
+
     /// Shows the following pairs of the page to `see`, and stops before a tombstone or `rival`. The current key must come before `rival`.
     /// Returns whether `see` has returned false.
     #[inline]

@@ -16,7 +16,7 @@ use super::notes::NoteGuard;
 use super::pairs::Pairs;
 use super::run_cursor::Scope;
 use super::tree::{Extent, Run, Runs};
-use crate::{EngineError, PairIter, Snapshot};
+use crate::{EngineError, PairIter, Seeker, Snapshot};
 
 /// What a get loses to the filter of a newer run, in bytes that a merge handles in the same time.
 const PROBE_COST: u64 = 128;
@@ -211,6 +211,55 @@ impl Snapshot for LsmSnapshot {
 
     fn cursor(&self, from: &[u8], to: &[u8], is_backward: bool) -> Box<dyn crate::Cursor> {
         Box::new(self.0.cursor(from, Some(to), is_backward))
+    }
+
+    fn seeker(&self, from: &[u8], to: &[u8]) -> Box<dyn Seeker + '_> {
+        Box::new(LsmSeeker {
+            view: &self.0,
+            cursor: self.0.cursor(from, Some(to), false),
+            debt: 0,
+            gets: 0,
+        })
+    }
+}
+
+/// A cursor finds a key in its current page several times faster than a get. For a distant key it is slower, because it uses no filters.
+struct LsmSeeker<'a> {
+    view: &'a View,
+    cursor: Cursor,
+    /// Grows with each source that leaves its page, and shrinks with each key.
+    debt: usize,
+    /// The keys to read with gets before the cursor has another try.
+    gets: usize,
+}
+
+impl LsmSeeker<'_> {
+    const JUMP_DEBT: usize = 2;
+    const DEBT_MAX: usize = 12;
+    const GETS: usize = if cfg!(test) { 3 } else { 128 };
+}
+
+impl Seeker for LsmSeeker<'_> {
+    fn get(&mut self, key: &[u8], see: &mut dyn FnMut(&[u8])) -> Result<bool, EngineError> {
+        if self.gets > 0 {
+            self.gets -= 1;
+            return self.view.get_with(key, see);
+        }
+        self.debt = self.debt.saturating_sub(1) + Self::JUMP_DEBT * self.cursor.seek(key)?;
+        if self.debt > Self::DEBT_MAX {
+            (self.debt, self.gets) = (0, Self::GETS);
+        }
+        Ok(self.cursor.value_of(key)?.map(see).is_some())
+    }
+
+    fn visit(
+        &mut self,
+        from: &[u8],
+        to: &[u8],
+        see: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+    ) -> Result<bool, EngineError> {
+        self.cursor.seek(from)?;
+        self.cursor.visit_below(to, see)
     }
 }
 

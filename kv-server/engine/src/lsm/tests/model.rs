@@ -102,6 +102,38 @@ impl Scan {
     }
 }
 
+/// Reads present keys, absent keys and intervals of all lengths, at all distances.
+fn check_seeker(snapshot: &dyn Snapshot, [from, to]: [&Bytes; 2], mut rest: &[Pair]) {
+    let mut seeker = snapshot.seeker(from, to);
+    while let [(key, value), after @ ..] = rest {
+        let choice = xxhash_rust::xxh3::xxh3_64_with_seed(key, rest.len() as u64);
+        let [count, skipped] =
+            [choice, choice >> 8].map(|bits| [0, 0, 1, 2, 9, 40][(bits % 6) as usize]);
+        assert!(
+            seeker
+                .get(key, &mut |found| assert_eq!(found, value))
+                .unwrap()
+        );
+        let (inside, after) = after.split_at(after.len().min(count));
+        let (start, end) = (
+            [key, &[0][..]].concat(),
+            after.first().map_or(to, |pair| &pair.0),
+        );
+        if start < *end && inside.is_empty() && skipped == 0 {
+            assert!(!seeker.get(&start, &mut |_| ()).unwrap());
+        } else if start < *end {
+            let mut found = Vec::new();
+            let mut see = |key: &[u8], value: &[u8]| {
+                found.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+                true
+            };
+            assert!(!seeker.visit(&start, end, &mut see).unwrap());
+            assert_eq!(found, inside);
+        }
+        rest = &after[after.len().min(skipped)..];
+    }
+}
+
 /// A cursor, and the pairs that it has yet to show.
 struct Visit {
     cursor: Box<dyn Cursor>,
@@ -118,6 +150,7 @@ impl Visit {
         let inside = model.range(from.clone()..).take_while(|(key, _)| *key < to);
         let inside = inside.map(|(key, value)| (key.clone(), value.clone()));
         let mut expected: VecDeque<_> = inside.collect();
+        check_seeker(snapshot, [from, to], expected.make_contiguous());
         if is_backward {
             expected.make_contiguous().reverse();
         }

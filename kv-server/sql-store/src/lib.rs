@@ -4,6 +4,8 @@
 //! buffers no writes and keeps no transaction: a session reads at timestamps, locks what it will write, and sends one [`Commit`].
 //! The futures need no runtime, and the traits are object safe, so no SQL code is generic over the store.
 
+#[doc(hidden)]
+pub mod batch;
 mod error;
 pub mod locks;
 #[cfg(feature = "memory")]

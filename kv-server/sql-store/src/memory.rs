@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::batch::{Read, Rows, Spans, read_singly};
 use crate::error::{StoreError, StoreErrorKind};
 use crate::locks::{CAPACITY, Outcome, Table};
 use crate::messages::*;
@@ -56,6 +57,7 @@ struct State {
     tasks: Vec<Pending<'static, ()>>,
     failure: Option<(usize, StoreErrorKind)>,
     counts: Counts,
+    read_calls: usize,
 }
 
 /// A [`Store`] in memory. Its clones share the data.
@@ -129,6 +131,7 @@ impl State {
         id: DatabaseId,
         at: Timestamp,
     ) -> Result<&mut (Keys, Vec<Bytes>), StoreError> {
+        self.read_calls += 1;
         if at <= self.floor {
             return Err(error(StoreErrorKind::History));
         }
@@ -217,6 +220,7 @@ impl MemoryStore {
             tasks: Vec::new(),
             failure: None,
             counts: Counts::default(),
+            read_calls: 0,
         })))
     }
 
@@ -245,6 +249,12 @@ impl MemoryStore {
     /// Lets a number of commits pass, and fails the next one. With `OutcomeUnknown` it takes effect all the same.
     pub fn fail_commit(&self, after: usize, kind: StoreErrorKind) {
         self.state().failure = Some((after, kind));
+    }
+
+    /// The calls so far that have read at a timestamp. A batched read is one call.
+    #[doc(hidden)]
+    pub fn read_calls(&self) -> usize {
+        self.state().read_calls
     }
 
     /// The figures so far.
@@ -481,6 +491,45 @@ impl Connection for MemoryConnection {
             state.counts.keys_filtered += read - page.pairs.len();
         }
         done(page)
+    }
+
+    fn read_spans<'a>(
+        &'a self,
+        read: Read<'a>,
+        spans: &'a mut Spans,
+        rows: &'a mut Rows,
+    ) -> Reply<'a, bool> {
+        Box::pin(async move {
+            let (calls, mut whole) = (self.store.read_calls(), Rows::default());
+            read_singly(self, read, spans, &mut whole).await?;
+            self.store.state().read_calls = calls + 1;
+            for at in 0..whole.len() {
+                let key = if spans.needs_keys { whole.key(at) } else { &[] };
+                let value = if spans.needs_values {
+                    whole.value(at)
+                } else {
+                    &[]
+                };
+                rows.push(whole.span(at), key, value);
+            }
+            rows.checks = whole.checks;
+            Ok(true)
+        })
+    }
+
+    fn schema_writes(
+        &self,
+        database: DatabaseId,
+        span: Span,
+        [since, _]: [Timestamp; 2],
+    ) -> Pending<'_, Option<Vec<Bytes>>> {
+        let mut state = self.store.state();
+        done(state.readable(database, since).ok().map(|(keys, _)| {
+            let all = keys.range(span.start..span.end);
+            let written =
+                all.filter(|(_, versions)| versions.last().is_some_and(|last| last.0 >= since));
+            written.map(|(key, _)| key.clone()).collect()
+        }))
     }
 
     fn commit(&self, database: DatabaseId, commit: Commit) -> Reply<'_, Committed> {

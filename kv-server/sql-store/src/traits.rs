@@ -1,11 +1,13 @@
 //! The traits of a store and of a session's connection to it.
 
+use std::future::ready;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::batch::{Read, Rows, Spans};
 use crate::error::{StoreError, StoreErrorKind};
 use crate::messages::{
     Block, Commit, Committed, DatabaseId, Direction, Event, Found, Grant, LockRequest, Mode,
@@ -170,6 +172,29 @@ pub trait Connection: Send + Sync {
         at: Timestamp,
         filter: Bytes,
     ) -> Reply<'_, Page>;
+
+    /// Reads the next page of `_spans` into `_rows`, which is empty. False says that it has done nothing, and that the caller has to use
+    /// [`read_singly`](crate::batch::read_singly).
+    #[doc(hidden)]
+    fn read_spans<'a>(
+        &'a self,
+        _read: Read<'a>,
+        _spans: &'a mut Spans,
+        _rows: &'a mut Rows,
+    ) -> Reply<'a, bool> {
+        Box::pin(ready(Ok(false)))
+    }
+
+    /// The keys of the schema in which reads at an earlier and a later timestamp may differ. `None` if the store cannot tell cheaply.
+    #[doc(hidden)]
+    fn schema_writes(
+        &self,
+        _database: DatabaseId,
+        _span: Span,
+        _between: [Timestamp; 2],
+    ) -> Pending<'_, Option<Vec<Bytes>>> {
+        Box::pin(ready(None))
+    }
 
     /// Keeps a timestamp readable beyond the database's history, for a day at most. It replaces the previous pin, and sends nothing.
     fn pin(&self, snapshot: Option<(DatabaseId, Timestamp)>) {

@@ -1,4 +1,4 @@
-//! Gives a caller the view behind a read, so that it can list an interval's history.
+//! Gives a caller the view behind a read, so that it can read in batches or list an interval's history.
 
 use raft_log::Term;
 
@@ -6,6 +6,21 @@ use super::leader::Halt;
 use super::{Ground, Leader, Operation, Span, Taken, Timestamp, Told, View as _};
 
 impl<G: Ground> Leader<G> {
+    /// Does all that [`Self::read`] does for operations, but leaves their evaluation to the caller. It does not pause for writers.
+    ///
+    /// # Errors
+    /// Anything but [`Told::Found`].
+    #[doc(hidden)]
+    pub async fn view_for(&self, reads: &[Operation], at: Timestamp) -> Result<G::View, Told> {
+        let gate = self.gate().await.ok_or(Told::Nothing)?;
+        let (view, told) = match self.final_view(&gate, at, reads).await {
+            Ok(view) => (Some(view), Ok(Told::Found(Vec::new(), true))),
+            Err(halt) => (None, Err(halt)),
+        };
+        let told = self.confirmed(&gate, at, told).await;
+        view.filter(|_| matches!(told, Told::Found(..))).ok_or(told)
+    }
+
     /// Returns a view in which the interval's versions below a timestamp are committed and complete, and the term in which this store
     /// leads. As after any read, the range rejects later writes below that timestamp.
     ///

@@ -8,7 +8,8 @@
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use multiraft::ranged::Timestamp;
+use bytes::Bytes;
+use multiraft::ranged::{Span, Timestamp};
 
 use crate::mistakes::{Mistake, is_made};
 
@@ -65,10 +66,19 @@ impl Deletions {
     }
 
     /// All keys that were deleted at or after a timestamp, in no order and perhaps with others. None if they are not known.
-    pub(super) fn since(&self, at: Timestamp) -> Option<impl Iterator<Item = &[u8]>> {
+    fn since(&self, at: Timestamp) -> Option<impl Iterator<Item = &[u8]>> {
         let recent = self.keys.iter().rev();
         let recent = recent.take_while(move |(newest, _)| *newest >= at);
         (at > self.forgotten).then(|| recent.map(|(_, key)| &**key))
+    }
+
+    /// Those of them that are in an interval, sorted and distinct.
+    pub(super) fn within(&self, span: &Span, at: Timestamp) -> Option<Vec<Bytes>> {
+        let within = self.since(at)?.filter(|key| span.contains(key));
+        let mut keys: Vec<_> = within.map(Bytes::copy_from_slice).collect();
+        keys.sort_unstable();
+        keys.dedup();
+        Some(keys)
     }
 
     /// False if the key was not deleted at or after a timestamp.

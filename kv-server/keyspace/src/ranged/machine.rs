@@ -153,6 +153,7 @@ impl RangeMachine {
             attempts.parts.clone(),
         ));
         store.deletions().forget(meta.newest);
+        store.schema_writes().forget(meta.newest);
         let machine = Self {
             attempts,
             engine,
@@ -399,6 +400,7 @@ impl RangeMachine {
         let are_new = self.are_all_new(written)?;
         let bytes = |one: &pb::Change| 2 * one.key.len() + one.value.as_ref().map_or(0, Bytes::len);
         changes.reserve(written.iter().map(bytes).sum::<usize>() + ROW_BYTES * written.len());
+        (self.store.schema_writes()).add(written, self.meta.newest.max(at));
         let (engine, keys) = (self.engine.as_ref(), self.meta.keys());
         let mut versions = Versions {
             engine,
@@ -482,6 +484,7 @@ impl RangeMachine {
         self.meta = install.meta;
         *self.store.gaps() = Gaps::default();
         self.store.deletions().forget(self.meta.newest);
+        self.store.schema_writes().forget(self.meta.newest);
         self.write(Changes::new())?;
         self.trimming = Some(Trimming::default());
         self.store.tell();

@@ -21,6 +21,7 @@ mod machine;
 pub mod marks;
 mod reading;
 pub(crate) mod salvage;
+mod schema_writes;
 mod store;
 mod sweep;
 #[cfg(test)]
@@ -45,6 +46,8 @@ pub use entry::{encode, encode_check, encode_erase, encode_reservation};
 pub use feed::Feed;
 pub use keyspaces::*;
 pub use machine::RangeMachine;
+#[doc(hidden)]
+pub use reading::{SortedReader, version_hash};
 pub use store::{RangeStore, RangeView};
 pub use sweep::{Incoming, Sweep};
 pub use transactions::{RangedBackend, RangedSource, RangedTransactions};

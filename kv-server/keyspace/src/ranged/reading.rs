@@ -1,5 +1,7 @@
 //! Reads the versions of a range as of just before a timestamp.
 
+mod sorted;
+
 use std::ops::{Bound, ControlFlow};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -19,10 +21,13 @@ use crate::state::codec::{
 };
 use flotilla_engine::{EngineError, Snapshot};
 
+pub use sorted::SortedReader;
+
 /// Versions of one key that a search passes one by one before it seeks the next key.
 const PASSED_MAX: usize = 8;
 
-type See<'a> = dyn FnMut(Version<&[u8]>) -> bool + 'a;
+/// Receives the key, the timestamp and the value of a version. It returns false to stop the scan.
+type See<'a> = dyn FnMut(&[u8], Timestamp, &[u8]) -> bool + 'a;
 
 pub(super) struct Reading<'a> {
     pub(super) snapshot: &'a Arc<dyn Snapshot>,
@@ -35,8 +40,14 @@ pub(super) struct Reading<'a> {
     pub(super) at: Timestamp,
 }
 
+/// The share of one version in a digest.
+#[must_use]
+pub fn version_hash(key: &[u8], at: Timestamp) -> u128 {
+    xxh3_128_with_seed(key, at.0)
+}
+
 fn version<B: AsRef<[u8]>>(key: B, at: Timestamp, value: B) -> Version<B> {
-    let hash = xxh3_128_with_seed(key.as_ref(), at.0);
+    let hash = version_hash(key.as_ref(), at);
     Version { key, value, hash }
 }
 
@@ -109,15 +120,42 @@ impl<'a> Reading<'a> {
                 } if at < self.at => Some((at, record.slice_ref(value))),
                 live => self.behind(key, live)?,
             },
-            None if self
-                .deletions()
-                .is_some_and(|all| all.may_have(key, self.at)) =>
-            {
-                self.past(key)?
-            }
-            None => None,
+            None => self.deleted_version(key)?,
         };
         Ok(found.map(|(at, value)| version(key.clone(), at, value)))
+    }
+
+    /// The version of a key that has no live row.
+    fn deleted_version(&self, key: &[u8]) -> Result<Option<(Timestamp, Bytes)>, EngineError> {
+        let may_exist = (self.deletions()).is_some_and(|all| all.may_have(key, self.at));
+        if may_exist { self.past(key) } else { Ok(None) }
+    }
+
+    /// Shows the version of a key with this live row, if it has one. False if `see` has stopped the scan.
+    #[inline(always)]
+    fn show(
+        &self,
+        key: &[u8],
+        record: &[u8],
+        see: &mut impl FnMut(&[u8], Timestamp, &[u8]) -> bool,
+    ) -> Result<bool, EngineError> {
+        match Live::decode(record)? {
+            Live {
+                at,
+                value: Some(value),
+            } if at < self.at => Ok(see(key, at, value)),
+            live => self.show_behind(key, live, see),
+        }
+    }
+
+    #[inline(never)]
+    fn show_behind(
+        &self,
+        key: &[u8],
+        live: Live<'_>,
+        see: &mut See<'_>,
+    ) -> Result<bool, EngineError> {
+        Ok((self.behind(key, live)?).is_none_or(|(at, value)| see(key, at, &value)))
     }
 
     /// The version of a key whose live row is too new, or has its value apart.
@@ -153,7 +191,18 @@ impl<'a> Reading<'a> {
         &self,
         span: &Span,
         is_backward: bool,
-        see: &mut See<'_>,
+        see: &mut dyn FnMut(Version<&[u8]>) -> bool,
+    ) -> Result<(), EngineError> {
+        self.visit(span, is_backward, &mut |key, at, value| {
+            see(version(key, at, value))
+        })
+    }
+
+    fn visit(
+        &self,
+        span: &Span,
+        is_backward: bool,
+        see: &mut impl FnMut(&[u8], Timestamp, &[u8]) -> bool,
     ) -> Result<(), EngineError> {
         let (home, bounds) = (self.keys, span);
         let (from, to) = Rows { home, bounds }.of(RANGE_LIVE);
@@ -165,14 +214,7 @@ impl<'a> Reading<'a> {
             if deleted.next.is_some() && !deleted.show_before(self, Some(key), see)? {
                 return Ok(false);
             }
-            Ok(match Live::decode(record)? {
-                Live {
-                    at,
-                    value: Some(value),
-                } if at < self.at => see(version(key, at, value)),
-                live => (self.behind(key, live)?)
-                    .is_none_or(|(at, value)| see(version(key, at, &value))),
-            })
+            self.show(key, record, see)
         };
         let mut failure = None;
         let start = self.gaps().skip(&from, self.applied);
@@ -203,16 +245,15 @@ impl<'a> Reading<'a> {
         Box::new(self.snapshot.as_ref().range(from, to).rev())
     }
 
+    /// The sorted keys of an interval that may have been deleted since the timestamp. None if they are not known.
+    fn recently_deleted(&self, span: &Span) -> Option<Vec<Bytes>> {
+        (self.deletions()).map_or(Some(Vec::new()), |all| all.within(span, self.at))
+    }
+
     fn deleted(&self, span: &Span, is_backward: bool) -> Result<Deleted<'_>, EngineError> {
-        let recent = self.deletions().map_or(Some(Vec::new()), |all| {
-            let within = all.since(self.at)?.filter(|key| span.contains(key));
-            Some(within.map(Bytes::copy_from_slice).collect())
-        });
-        let source = match recent {
+        let source = match self.recently_deleted(span) {
             Some(mut keys) => {
-                keys.sort_unstable_by(|a, b| b.cmp(a));
-                keys.dedup();
-                if is_backward {
+                if !is_backward {
                     keys.reverse();
                 }
                 Source::Recent(keys)
@@ -305,7 +346,7 @@ impl<'a> Deleted<'a> {
             if *is_deleted
                 && live != Some(key)
                 && let Some((at, value)) = reading.past(key)?
-                && !see(version(&key[..], at, &value))
+                && !see(key, at, &value)
             {
                 return Ok(false);
             }

@@ -18,7 +18,8 @@ use super::codec::RangeMeta;
 use super::deletions::Deletions;
 use super::gaps::Gaps;
 use super::keyspaces::RangedError;
-use super::reading::Reading;
+use super::reading::{Reading, SortedReader};
+use super::schema_writes::SchemaWrites;
 use super::sweep::Incoming;
 use super::{attempts, codec, hash};
 use crate::mvcc::read::Read as _;
@@ -33,6 +34,7 @@ use flotilla_engine::{Engine, EngineError, Snapshot};
 struct Recent {
     engine: Arc<dyn Engine>,
     deletions: Mutex<Deletions>,
+    schema_writes: SchemaWrites,
     gaps: Mutex<Gaps>,
     damage: Mutex<Option<Arc<str>>>,
 }
@@ -76,6 +78,7 @@ impl RangeStore {
         let recent = Recent {
             engine: Arc::clone(&engine),
             deletions: Mutex::default(),
+            schema_writes: SchemaWrites::default(),
             gaps: Mutex::default(),
             damage: Mutex::default(),
         };
@@ -144,6 +147,10 @@ impl RangeStore {
 
     pub(super) fn deletions(&self) -> MutexGuard<'_, Deletions> {
         (self.recent.deletions.lock()).unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn schema_writes(&self) -> &SchemaWrites {
+        &self.recent.schema_writes
     }
 
     pub(super) fn gaps(&self) -> MutexGuard<'_, Gaps> {
@@ -315,8 +322,25 @@ impl RangeView {
         }
     }
 
+    /// The sorted keys of an interval of a SQL schema that were written at or after a timestamp, perhaps with others. None if they are not
+    /// known.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn schema_writes(&self, span: &Span, since: Timestamp) -> Option<Vec<Bytes>> {
+        self.recent.schema_writes.within(span, since)
+    }
+
+    /// A reader of the versions below a timestamp. The caller passes its errors to [`Self::failed`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn sorted(&self, below: Timestamp) -> SortedReader<'_> {
+        SortedReader::new(self.reading(below))
+    }
+
+    /// Records the damage that a read has met, if any.
+    #[doc(hidden)]
     #[cold]
-    fn failed(&self, error: EngineError) -> StateError {
+    pub fn failed(&self, error: EngineError) -> StateError {
         if let Some(text) = damage::explain(self.recent.engine.as_ref(), &error) {
             self.recent.note_damage(&text);
         }

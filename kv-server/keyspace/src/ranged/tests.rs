@@ -119,6 +119,22 @@ impl Range {
         };
         view.scan_backward(span, below, &mut see).unwrap();
         assert_eq!(rest.next(), None, "backward");
+        // Every other key is read alone, and the keys between them as intervals.
+        let (mut reader, mut start, mut sorted) =
+            (view.sorted(below), span.start.to_vec(), Vec::new());
+        reader.ascend_within(span);
+        let mut see = |key: &[u8], _, value: &[u8]| {
+            sorted.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+            true
+        };
+        for (key, _) in found.iter().rev().step_by(2).rev() {
+            if start < *key {
+                reader.scan((&start, key), false, &mut see).unwrap();
+            }
+            reader.get(key, &mut see).unwrap();
+            start = [key, &[0][..]].concat();
+        }
+        assert_eq!(sorted, found, "sorted");
         found
     }
 

@@ -1,5 +1,6 @@
 //! The store of SQL sessions, on one member and on three.
 
+mod batches;
 mod locks;
 
 use std::sync::Arc;

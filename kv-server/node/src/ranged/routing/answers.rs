@@ -9,6 +9,7 @@ use multiraft::ranged::{Part, RequestName, Timestamp};
 use prost::Message;
 use raft_log::{GroupId, Index, NodeId};
 
+use super::batches::BatchCall;
 use super::wire;
 use crate::ranged::advance::AdvanceCall;
 use crate::ranged::locks::LockCall;
@@ -33,7 +34,13 @@ impl Calls for Ranges {
                 range,
             }) = DatabaseCall::decode(payload.clone())
             {
-                return self.answer_database_call(group, range, op, reply);
+                return match BatchCall::decode(payload)
+                    .ok()
+                    .and_then(|call| call.request)
+                {
+                    Some(request) => self.answer_batch(group, range, request, reply),
+                    None => self.answer_database_call(group, range, op, reply),
+                };
             }
             if let Ok(LockCall { op: Some(op) }) = LockCall::decode(payload.clone()) {
                 return self.0.answer_lock_call(op, reply);

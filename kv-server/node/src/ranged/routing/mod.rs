@@ -2,6 +2,7 @@
 
 pub(super) mod ahead;
 mod answers;
+pub(super) mod batches;
 pub(super) mod client;
 mod damage;
 pub(super) mod hashed;

@@ -23,7 +23,7 @@ impl Inner {
         self.call_encoded(range, call.encode_to_vec().into()).await
     }
 
-    fn page_filter(&self, filter: &[u8]) -> Option<PageFilter> {
+    pub(super) fn page_filter(&self, filter: &[u8]) -> Option<PageFilter> {
         self.decode_filter.get().filter(|_| !filter.is_empty())?(filter)
     }
 

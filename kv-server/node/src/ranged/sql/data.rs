@@ -79,13 +79,13 @@ impl Data {
         has_it(&map).then_some(map).ok_or_else(no_database)
     }
 
-    fn client<'a>(&self, database: DatabaseId) -> Client<'a> {
+    pub(super) fn client<'a>(&self, database: DatabaseId) -> Client<'a> {
         let mut client = self.ranges.0.client(Some(database.0));
         client.terms.patience = PATIENCE;
         client
     }
 
-    fn refused(&self, client: &Client<'_>, refusal: Refusal) -> StoreError {
+    pub(super) fn refused(&self, client: &Client<'_>, refusal: Refusal) -> StoreError {
         match refusal {
             Refusal::NoLeader if client.row(&self.ranges.0.map()).is_none() => no_database(),
             refusal => {
@@ -109,7 +109,7 @@ impl Data {
     }
 
     /// Checks that a database can be read at a timestamp, and returns a map that has it.
-    async fn begin_read(
+    pub(super) async fn begin_read(
         &self,
         database: DatabaseId,
         at: Timestamp,
@@ -275,28 +275,15 @@ impl Data {
                 keys_max,
                 is_backward,
             };
-            match self
-                .ranges
-                .0
-                .ask_page(raft_log::GroupId(range.number), page, filter.clone())
-                .await
+            let range = raft_log::GroupId(range.number);
+            let told = self.ranges.0.ask_page(range, page, filter.clone()).await;
+            let mut told = told.unwrap_or(Told::Nothing);
+            if let Told::Found(outcomes, _) = &mut told
+                && let Some(Outcome::Found(found)) = outcomes.pop()
             {
-                Some(Told::Found(mut outcomes, _)) => {
-                    if let Some(Outcome::Found(found)) = outcomes.pop() {
-                        return Ok(to_page(found, span, within, is_backward));
-                    }
-                }
-                Some(Told::History(floor)) => return Err(of_refusal(Refusal::History(floor))),
-                Some(Told::Beyond(limit)) => return Err(of_refusal(Refusal::Beyond(limit))),
-                Some(Told::Moved | Told::Nothing) | None => {
-                    client
-                        .damage
-                        .check(&self.ranges.0, raft_log::GroupId(range.number));
-                }
+                return Ok(to_page(found, span, within, is_backward));
             }
-            if !client.pause().await {
-                return Err(self.refused(&client, Refusal::NoLeader));
-            }
+            self.before_retry(&client, range, told).await?;
             map = self.ranges.0.map();
         }
     }

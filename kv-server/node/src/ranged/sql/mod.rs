@@ -2,6 +2,7 @@
 //!
 //! Reads and commits run on the task of their session. On the member that leads the range, a short read changes no thread.
 
+mod batches;
 mod data;
 mod databases;
 mod errors;
@@ -26,6 +27,7 @@ use errors::{no_database, of_error};
 use flotilla_keyspace::mvcc::range::MAP_GROUP;
 use flotilla_keyspace::ranged::RangedAdmin as _;
 use flotilla_proto::v1::ConfigureRequest;
+use flotilla_sql_store::batch::{Read, Rows, Spans};
 use flotilla_sql_store::{
     Block, Commit, Committed, Connection, DatabaseId, DecodeFilter, Direction, Event, Found, Grant,
     LockRequest, Mode, Moment, Name, Notification, Page, Pending, Range, Reply, Scope, Span, Store,
@@ -293,6 +295,24 @@ impl Connection for RangedConnection {
             self.data
                 .scan(database, span, direction, keys_max, at, filter),
         )
+    }
+
+    fn read_spans<'a>(
+        &'a self,
+        read: Read<'a>,
+        spans: &'a mut Spans,
+        rows: &'a mut Rows,
+    ) -> Reply<'a, bool> {
+        Box::pin(self.data.read_spans(read, spans, rows))
+    }
+
+    fn schema_writes(
+        &self,
+        database: DatabaseId,
+        span: Span,
+        between: [Timestamp; 2],
+    ) -> Pending<'_, Option<Vec<Bytes>>> {
+        Box::pin(self.data.schema_writes(database, span, between))
     }
 
     fn pin(&self, snapshot: Option<(DatabaseId, Timestamp)>) {

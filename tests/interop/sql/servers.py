@@ -98,13 +98,15 @@ def work_directory(parent: str | None = None) -> Iterator[Path]:
 
 
 class Server:
-    """A process that serves PostgreSQL's protocol, with a directory of its own."""
+    """A process that serves PostgreSQL's protocol, with a directory of its own. A later run finds a directory that `is_kept` again."""
 
-    def __init__(self, name: str, work: Path, port: int) -> None:
+    def __init__(self, name: str, work: Path, port: int, is_kept: bool = False) -> None:
         self.name = name
         self.port = port
-        self.directory = Path(tempfile.mkdtemp(prefix=f"{name}.", dir=work))
+        self.directory = work / name if is_kept else Path(tempfile.mkdtemp(prefix=f"{name}.", dir=work))
+        self.directory.mkdir(parents=True, exist_ok=True)
         self.log = self.directory / "log"
+        self.log.write_text("")
         self.process: subprocess.Popen[bytes] | None = None
 
     @cached_property
@@ -145,26 +147,27 @@ class ChildProcessExited(Exception):
 
 
 @contextmanager
-def postgresql(work: Path, *settings: str, primary: Server | None = None) -> Iterator[Server]:
+def postgresql(work: Path, *settings: str, primary: Server | None = None, is_kept: bool = False) -> Iterator[Server]:
     """PostgreSQL with Flotilla's collation and time zone. The user `root` needs a password, and everybody else is trusted.
 
     With a primary, it is a standby of that server.
     """
-    server = Server("postgresql", work, *free_ports(1))
+    server = Server("postgresql", work, free_ports(1)[0], is_kept)
     package = downloaded("postgresql")
     user: dict[str, Any] = {}
     if os.geteuid() == 0:
         # PostgreSQL refuses to run as root. `nobody` may be unable to reach the downloads, and gets a copy.
         nobody = pwd.getpwnam("nobody")
         user = {"user": nobody.pw_uid, "group": nobody.pw_gid, "extra_groups": []}
-        package = shutil.copytree(package, server.directory / "package", symlinks=True)
+        copy = server.directory / "package"
+        package = copy if copy.exists() else shutil.copytree(package, copy, symlinks=True)
         os.chown(server.directory, nobody.pw_uid, nobody.pw_gid)
     env = environment(package)
     initdb = ("--username=postgres", "--auth=trust", "--no-sync", "--locale=C.UTF-8", "data")
     if primary:
         backup = ("--pgdata=data", "--write-recovery-conf", "--checkpoint=fast", "--no-sync")
         output(program("pg_basebackup", package), *backup, env=primary.client_environment | env, cwd=server.directory, **user)
-    else:
+    elif not (server.directory / "data").exists():
         output(program("initdb", package), *initdb, env=env, cwd=server.directory, **user)
     rules = "host all root 127.0.0.1/32 scram-sha-256\nhost all,replication all 127.0.0.1/32 trust\n"
     (server.directory / "data/pg_hba.conf").write_text(rules)
@@ -174,14 +177,14 @@ def postgresql(work: Path, *settings: str, primary: Server | None = None) -> Ite
         server.wait_until_ready()
         yield server
     finally:
-        server.stop(signal.SIGQUIT)
+        server.stop(signal.SIGINT if is_kept else signal.SIGQUIT)
 
 
 class Member(Server):
     """A member of a Flotilla cluster. It serves SQL on its client port."""
 
-    def __init__(self, name: str, work: Path, port: int, peer_port: int, flags: Sequence[str]) -> None:
-        super().__init__(name, work, port)
+    def __init__(self, name: str, work: Path, port: int, peer_port: int, flags: Sequence[str], is_kept: bool = False) -> None:
+        super().__init__(name, work, port, is_kept)
         self.url = f"http://127.0.0.1:{port}"
         self.peer_url = f"http://127.0.0.1:{peer_port}"
         self.cluster = [self]
@@ -210,10 +213,10 @@ class Member(Server):
 
 
 @contextmanager
-def flotilla(work: Path, size: int = 1, flags: Sequence[str] = ()) -> Iterator[list[Member]]:
+def flotilla(work: Path, size: int = 1, flags: Sequence[str] = (), is_kept: bool = False) -> Iterator[list[Member]]:
     """A new cluster. Fails if a member has panicked or exited by the end, and prints the members' logs after any failure."""
     ports = free_ports(2 * size)
-    members = [Member(f"flotilla{at + 1}", work, ports[at], ports[size + at], flags) for at in range(size)]
+    members = [Member(f"flotilla{at + 1}", work, ports[at], ports[size + at], flags, is_kept) for at in range(size)]
     try:
         for member in members:
             member.cluster = members
@@ -230,6 +233,6 @@ def flotilla(work: Path, size: int = 1, flags: Sequence[str] = ()) -> Iterator[l
         raise
     finally:
         for member in members:
-            member.stop()
-        for member in members:
+            member.stop(signal.SIGTERM if is_kept else signal.SIGKILL)
+        for member in [] if is_kept else members:
             shutil.rmtree(member.directory)

@@ -8,6 +8,7 @@ import hashlib
 import os
 from pathlib import Path
 
+import rewrites
 from servers import Failed, Server
 from sessions import Result, Session
 
@@ -48,7 +49,7 @@ def live_difference(session: Session, reference: Session, lines: list[str]) -> s
     return None if found == wanted else f"{found}\nPostgreSQL: {wanted}"
 
 
-def check(postgres: Server, server: Server) -> str:
+def check(postgres: Server, server: Server, varies_rewrites: bool = False) -> str:
     folder = Path(os.environ.get("FLOTILLA_SQL_CORPUS") or "/nonexistent")
     files = sorted([*folder.glob("*.slt.gz"), *folder.glob("*.test")])
     if not files:
@@ -61,16 +62,18 @@ def check(postgres: Server, server: Server) -> str:
         postgres.psql("CREATE DATABASE corpus")
         server.psql("CREATE DATABASE corpus")
         with Session(server, "corpus") as session, Session(postgres, "corpus") as reference:
+            variants = rewrites.variants(session) if varies_rewrites else []
             for record in text.split("\n\n"):
                 if lines := [line for line in record.splitlines() if line and not line.startswith(("#", "hash-threshold"))]:
                     head, body = lines[0].split(), lines[1:]
                     if head[0] not in ("statement", "query"):
                         raise Failed(f"{path.name}: records of the kind {head[0]!r} are not supported")
                     queries += head[0] == "query"
-                    if found := difference(session, head, body) if is_recorded else live_difference(session, reference, body):
-                        differences.append(f"{path.name}: {record}\nFlotilla: {found}")
+                    for setting in rewrites.each(session, variants) if variants and head[0] == "query" else [""]:
+                        if found := difference(session, head, body) if is_recorded else live_difference(session, reference, body):
+                            differences.append(f"{path.name}: {setting} {record}\nFlotilla: {found}")
         postgres.psql("DROP DATABASE corpus")
         server.psql("DROP DATABASE corpus")
     if differences:
         raise Failed("\n\n".join([*differences[:10], f"{len(differences)} records differ"]))
-    return f"{queries} queries of {len(files)} files have PostgreSQL's answers"
+    return f"{queries} queries of {len(files)} files have PostgreSQL's answers" + " with each rewrite off" * varies_rewrites

@@ -5,6 +5,7 @@ Some queries also become views. PostgreSQL then runs the definition that Flotill
 
 import random
 
+import rewrites
 from differential import REPORTED_MAX, Pair
 from servers import Failed, Server
 from sessions import Session
@@ -140,7 +141,7 @@ class Generator:
         )
 
 
-def play_round(pair: Pair, seed: int) -> None:
+def play_round(pair: Pair, seed: int, variants: list[str]) -> None:
     generator = Generator(seed)
     pair.history = [f"-- round {seed}"]
     for statement in ["DROP SCHEMA public CASCADE", "CREATE SCHEMA public", *generator.schema()]:
@@ -152,8 +153,15 @@ def play_round(pair: Pair, seed: int) -> None:
             pair.history.append(statement + ";")
             continue
         query = generator.query(generator.random.choice((1, 2, 2)))
-        wanted = pair.agree(f"SELECT * FROM ({query}) q ORDER BY 1, 2, 3, 4, 5")
-        if wanted and not wanted.code and generator.chance(0.1) and pair.agree(f"CREATE VIEW v AS {query}"):
+        # A condition above the query gives the rewrites something to pass down.
+        test = f" WHERE {generator.condition(['q'], 1)}" if variants and generator.chance(0.5) else ""
+        wanted = pair.agree(statement := f"SELECT * FROM ({query}) q{test} ORDER BY 1, 2, 3, 4, 5")
+        if variants and wanted and not wanted.code:
+            for setting in rewrites.each(pair.sessions[1], variants):
+                if (found := pair.sessions[1].attempt(statement)) != wanted:
+                    lines = [f"{setting};", f"{statement};", f"  expected: {wanted}"[:500], f"  found: {found} {found.message}"[:500]]
+                    pair.differences.append("\n".join(pair.history + lines))
+        elif wanted and not wanted.code and generator.chance(0.1) and pair.agree(f"CREATE VIEW v AS {query}"):
             pair.agree("SELECT * FROM v")
             ((printed,),) = pair.sessions[1].run(f"SELECT rtrim(pg_get_viewdef('v', {generator.pick('true', 'false')}), ';')").rows
             if pair.sessions[0].attempt(f"SELECT * FROM ({printed}) q ORDER BY 1, 2, 3, 4, 5").rows != wanted.rows:
@@ -161,17 +169,18 @@ def play_round(pair: Pair, seed: int) -> None:
             pair.agree("DROP VIEW v")
 
 
-def check(reference: Server, subject: Server, cases: int, seed: int) -> str:
+def check(reference: Server, subject: Server, cases: int, seed: int, varies_rewrites: bool = False) -> str:
+    name = "rewrites" if varies_rewrites else "joins"
     for server in reference, subject:
-        server.psql("CREATE DATABASE joins")
-    with Session(reference, "joins") as first, Session(subject, "joins") as second:
-        pair = Pair(first, second)
+        server.psql(f"CREATE DATABASE {name}")
+    with Session(reference, name) as first, Session(subject, name) as second:
+        pair, variants = Pair(first, second), rewrites.variants(second) if varies_rewrites else []
         for round_ in range(seed, seed + cases // CASES_PER_ROUND):
             if len(pair.differences) < REPORTED_MAX:
-                play_round(pair, round_)
+                play_round(pair, round_, variants)
     if pair.differences:
-        hint = f"to repeat a round: tests/interop/sql/run joins --queries {CASES_PER_ROUND} --seed ROUND"
+        hint = f"to repeat a round: tests/interop/sql/run {name} --queries {CASES_PER_ROUND} --seed ROUND"
         raise Failed("\n\n".join([*pair.differences[:REPORTED_MAX], f"{len(pair.differences)} statements differ; {hint}"]))
     if pair.errors > cases // 10:
         raise Failed(f"{pair.errors} of {cases} cases are errors on both servers")
-    return f"{cases} cases from seed {seed} agree, {pair.errors} of them errors"
+    return f"{cases} cases from seed {seed} agree, {pair.errors} of them errors" + f", also under {len(variants)} settings of rewrites" * varies_rewrites

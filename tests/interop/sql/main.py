@@ -9,6 +9,7 @@ from functools import cache
 
 import catalogs
 import clients
+import cliffs
 import corpus
 import differential
 import gitea
@@ -24,7 +25,8 @@ from servers import Failed, Member, Server, flotilla, postgresql, work_directory
 # For each size: its meaning, its default, and its value with `--long`.
 SIZES = {
     "cases": ("statements of `differential`", 2_000, 100_000),
-    "queries": ("statements of `joins`", 2_000, 200_000),
+    "queries": ("statements of `joins` and `rewrites`", 2_000, 200_000),
+    "large-queries": ("statements of `cliffs`", 250, 5_000),
     "issues": ("issues of `gitea`", 60, 600),
     "tasks": ("tasks of `tasks`", 300, 3_000),
     "jobs": ("jobs of `queue`", 3_000, 200_000),
@@ -47,9 +49,12 @@ def main() -> int:
         "faults": (3, lambda members: pgbench.check_cluster(members, size("rounds"), options.seed)),
         "histories": (3, lambda members: histories.check(members, work, size("transactions"), options.seed)),
     }
-    # These run only by name. All but the first need `.ci/downloads DIRECTORY applications`.
+    # These run only by name. Those from `libraries` on need `.ci/downloads DIRECTORY applications`.
     named: dict[str, tuple[int, Callable[[list[Member]], str]]] = {
         "corpus": (1, lambda members: corpus.check(reference(), members[0])),
+        "corpus-rewrites": (1, lambda members: corpus.check(reference(), members[0], varies_rewrites=True)),
+        "rewrites": (1, lambda members: joins.check(reference(), members[0], size("queries"), options.seed, varies_rewrites=True)),
+        "cliffs": (1, lambda members: cliffs.check(reference(), members[0], size("large-queries"), options.seed)),
         "libraries": (1, lambda members: catalogs.check_libraries(reference(), members[0])),
         "gitea": (3, lambda members: gitea.check(members, work, size("issues"))),
         "tasks": (1, lambda members: tasks.check(members[0], size("tasks"))),
@@ -67,7 +72,7 @@ def main() -> int:
         parser.error(f"no such check: {', '.join(sorted(unknown))}")
 
     def size(name: str) -> int:
-        return int(getattr(options, name) or SIZES[name][2 if options.long else 1])
+        return int(getattr(options, name.replace("-", "_")) or SIZES[name][2 if options.long else 1])
 
     @cache
     def reference() -> Server:

@@ -24,7 +24,7 @@ use super::job::Ready;
 use super::log_entry::{Content, Decoded, Proposed};
 use super::options::KvOptions;
 use super::prepared::{Prepared, is_plain};
-use super::retention::Trimmer;
+use super::retention::{Trimmer, skips_events};
 use super::size;
 use super::snapshot::{Generation, KvCut};
 use super::spill::KEY_COST;
@@ -519,6 +519,8 @@ impl LinearMachine {
         let events = &self.audience.sinks.events;
         if has_parts {
             self.publish_spilled(first)?;
+        } else if skips_events(store, &**events) {
+            events.jumped(self.meta.revision);
         } else if !revisions.is_empty() {
             events.publish(&revisions);
         }

@@ -11,6 +11,7 @@ use raft_node::core::Membership;
 use raft_node::{ApplyError, Entry, EntryKind, Index};
 
 use flotilla_proto::command::{self, Called, Caller, Forwarded, MemberChange, command::Op};
+use flotilla_proto::etcdserverpb::PutRequest;
 
 /// Puts the caller in front of an encoded command.
 #[must_use]
@@ -90,9 +91,35 @@ pub(crate) struct Proposed {
     pub(crate) op: Op,
 }
 
+/// Splits a length-delimited field with this number off the start of a message.
+#[inline]
+fn split_field(message: &[u8], number: u8) -> Option<(&[u8], &[u8])> {
+    let mut rest = message.strip_prefix(&[number << 3 | 2])?;
+    let len = prost::encoding::decode_varint(&mut rest).ok()?;
+    rest.split_at_checked(len.try_into().ok()?)
+}
+
+/// Decodes the most frequent command, a put with only a key and a value, without prost's general loop.
+fn plain_put(payload: &Bytes) -> Option<Op> {
+    let (put, after_put) = split_field(payload, 1)?;
+    let (key, rest) = split_field(put, 1)?;
+    let (value, after_value) = split_field(rest, 2)?;
+    (after_put.is_empty() && after_value.is_empty()).then(|| {
+        Op::Put(PutRequest {
+            key: payload.slice_ref(key),
+            value: payload.slice_ref(value),
+            ..PutRequest::default()
+        })
+    })
+}
+
 impl Proposed {
     /// Decodes the payload of an entry, or says what is wrong with it.
     pub(crate) fn decode(payload: Bytes) -> Result<Self, String> {
+        if let Some(op) = plain_put(&payload) {
+            let (origin, caller) = (None, None);
+            return Ok(Self { origin, caller, op });
+        }
         let Whole { origin, caller, op } =
             Whole::decode(payload).map_err(|error| error.to_string())?;
         let origin = origin.map(|origin| Origin {
@@ -158,6 +185,31 @@ mod tests {
     use flotilla_proto::command::Command;
 
     use super::*;
+
+    #[test]
+    fn plain_put_agrees_with_prost_after_any_change_of_one_byte() {
+        let mut accepted = 0;
+        for valid in [
+            &b"\x0a\x06\x0a\x01k\x12\x01v"[..],
+            b"\x0a\x08\x0a\x01k\x12\x01v\x18\x07",
+        ] {
+            for (at, byte) in (0..valid.len()).flat_map(|at| (0..=255).map(move |byte| (at, byte)))
+            {
+                let payload = Bytes::from([&valid[..at], &[byte], &valid[at + 1..]].concat());
+                if let op @ Some(_) = plain_put(&payload) {
+                    assert_eq!(
+                        Whole::decode(payload),
+                        Ok(Whole {
+                            op,
+                            ..Whole::default()
+                        })
+                    );
+                    accepted += 1;
+                }
+            }
+        }
+        assert!(accepted > 500);
+    }
 
     /// Bytes as they were written before there were users, and as they are now: what is in a log stays readable.
     #[test]

@@ -52,6 +52,17 @@ fn byte_limit(bytes: u64, events: &dyn EventSink) -> u64 {
     }
 }
 
+/// Whether the hub needs only the number of a new revision: nobody watches, and a later watch finds the events in the history.
+/// Events that wait in the hub leave the processor's cache, which makes it slow to free them.
+#[inline]
+pub(super) fn skips_events(store: &Store, events: &dyn EventSink) -> bool {
+    matches!(
+        store.retention(),
+        Retention::Revisions(SURPLUS_REVISIONS_MIN..)
+    ) && events.reads_history()
+        && !events.has_watchers()
+}
+
 /// Reads the revision table backwards, to find the lowest compaction that leaves no more than some bytes of history.
 struct Search {
     left: u64,

@@ -101,6 +101,8 @@ impl Running {
             outcomes: Arc::new(Outcomes::new(identity.member, boot)),
             memory: crate::NodeOptions::default().shares(),
             large: Arc::default(),
+            large_of_ranges: Arc::default(),
+            space: Arc::default(),
             event_budget: crate::NodeOptions::default().shares().event_budget(),
             ranges: Arc::default(),
             gets: Arc::default(),

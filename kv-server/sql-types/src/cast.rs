@@ -300,6 +300,9 @@ fn from_float(from: Type, value: f64, to: Type) -> Result<Value> {
 fn from_numeric(number: &Numeric, to: Type) -> Result<Value> {
     match to {
         Type::NUMERIC => Ok(Value::Numeric(number.clone())),
+        Type::FLOAT8 if matches!(number.as_small(), Some((_, ..=18))) => {
+            Ok(Value::Float(number.to_f64()))
+        }
         Type::FLOAT4 | Type::FLOAT8 => float::parse(to, &number.to_string()).map(Value::Float),
         _ if number.is_finite() => {
             check_int(to, number.to_i64().ok_or_else(|| int_out_of_range(to))?)

@@ -72,6 +72,71 @@ pub fn write(ty: Type, value: &Value, order: Order, out: &mut Vec<u8>) {
     }
 }
 
+/// [`write()`] for an integer, a time or a timestamp.
+#[doc(hidden)]
+#[inline]
+pub fn write_int(value: i64, order: Order, out: &mut Vec<u8>) {
+    if order.is_nullable {
+        out.push(PRESENT);
+    }
+    let mask = if order.is_descending {
+        i64::MAX
+    } else {
+        i64::MIN
+    };
+    out.extend_from_slice(&(value ^ mask).to_be_bytes());
+}
+
+/// Undoes [`write_int`]. At a null or at damage it returns `None`, and does not advance.
+#[doc(hidden)]
+#[inline]
+pub fn read_int(order: Order, input: &mut &[u8]) -> Option<i64> {
+    let rest = if order.is_nullable {
+        input.strip_prefix(&[PRESENT])?
+    } else {
+        *input
+    };
+    let (bytes, rest) = rest.split_first_chunk()?;
+    *input = rest;
+    Some(
+        i64::from_be_bytes(*bytes)
+            ^ if order.is_descending {
+                i64::MAX
+            } else {
+                i64::MIN
+            },
+    )
+}
+
+/// [`write()`] for a string without padding.
+#[doc(hidden)]
+#[inline]
+pub fn write_text(text: &[u8], order: Order, out: &mut Vec<u8>) {
+    if order.is_nullable {
+        out.push(PRESENT);
+    }
+    let start = out.len();
+    out.extend_from_slice(text);
+    out.push(0);
+    if order.is_descending {
+        invert(&mut out[start..]);
+    }
+}
+
+/// Like [`read_int`], for an ascending string. It does not check for UTF-8.
+#[doc(hidden)]
+#[inline]
+pub fn read_text<'a>(order: Order, input: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let rest = if order.is_nullable {
+        input.strip_prefix(&[PRESENT])?
+    } else {
+        *input
+    };
+    let length = memchr::memchr(0, rest).filter(|_| !order.is_descending)?;
+    *input = &rest[length + 1..];
+    Some(&rest[..length])
+}
+
 fn invert(bytes: &mut [u8]) {
     bytes.iter_mut().for_each(|byte| *byte = !*byte);
 }
@@ -136,7 +201,23 @@ fn write_numeric(number: &Numeric, out: &mut Vec<u8>) {
     }
     let start = out.len();
     out.extend_from_slice(&(number.magnitude() + EXPONENT_BIAS).to_be_bytes()[1..]);
-    for pair in number.digits().trim_end_matches('0').as_bytes().chunks(2) {
+    let (mut short, long) = (
+        [0; 20],
+        number.as_small().is_none().then(|| number.digits()),
+    );
+    let (mut rest, mut first) = (
+        number.as_small().map_or(0, |it| it.0.unsigned_abs()),
+        short.len(),
+    );
+    while rest > 0 {
+        first -= 1;
+        (short[first], rest) = (b'0' + (rest % 10) as u8, rest / 10);
+    }
+    let mut digits = long.as_ref().map_or(&short[first..], String::as_bytes);
+    while let [rest @ .., b'0'] = digits {
+        digits = rest;
+    }
+    for pair in digits.chunks(2) {
         out.push(1 + (pair[0] - b'0') * 10 + pair.get(1).map_or(0, |digit| digit - b'0'));
     }
     out.push(0);

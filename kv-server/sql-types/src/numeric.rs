@@ -233,7 +233,9 @@ impl Numeric {
     }
 
     /// Returns the coefficient and the scale, if the coefficient has at most 64 bits.
-    pub(crate) fn as_small(&self) -> Option<(i64, u16)> {
+    #[doc(hidden)]
+    #[inline]
+    pub fn as_small(&self) -> Option<(i64, u16)> {
         if let Repr::Small(coefficient, scale) = self.0 {
             Some((coefficient, scale))
         } else {
@@ -314,6 +316,12 @@ impl Numeric {
 
     /// Returns the nearest float, which may be zero or infinite.
     pub fn to_f64(&self) -> f64 {
+        // Both operands are exact, so the quotient is the nearest float.
+        if let Repr::Small(coefficient, scale @ ..=18) = self.0
+            && coefficient.unsigned_abs() < 1 << 53
+        {
+            return coefficient as f64 / 10_i64.pow(scale.into()) as f64;
+        }
         self.to_string()
             .parse()
             .expect("the text of a numeric is the text of a float")

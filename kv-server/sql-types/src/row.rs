@@ -71,17 +71,50 @@ fn write_int(value: i64, out: &mut Vec<u8>) {
     out.extend_from_slice(&value.to_be_bytes()[spare_bits / 8..]);
 }
 
-fn read_int(bytes: &[u8]) -> Option<i64> {
-    let (first, rest) = bytes.split_first().filter(|_| bytes.len() <= 8)?;
-    Some(rest.iter().fold((*first as i8).into(), |sum: i64, byte| {
-        sum << 8 | i64::from(*byte)
-    }))
+/// Reads the stored bytes of an integer, a date or a timestamp.
+#[doc(hidden)]
+#[inline]
+pub fn read_int(bytes: &[u8]) -> Option<i64> {
+    Some(match *bytes {
+        [a] => (a as i8).into(),
+        [a, b] => i16::from_be_bytes([a, b]).into(),
+        [a, b, c] => (i32::from_be_bytes([a, b, c, 0]) >> 8).into(),
+        [a, b, c, d] => i32::from_be_bytes([a, b, c, d]).into(),
+        [a, b, c, d, ..] if bytes.len() <= 8 => {
+            let high = i64::from(i32::from_be_bytes([a, b, c, d])) << (8 * (bytes.len() - 4));
+            high | i64::from(u32::from_be_bytes(*bytes.last_chunk()?))
+        }
+        _ => return None,
+    })
 }
 
-fn read_word(bytes: &[u8]) -> usize {
-    bytes
-        .iter()
-        .fold(0, |sum, byte| sum << 8 | usize::from(*byte))
+/// Reads the coefficient and the scale of a stored number, if it has the short form.
+#[doc(hidden)]
+#[inline]
+pub fn read_small_numeric(bytes: &[u8]) -> Option<(i64, u16)> {
+    match bytes {
+        [SMALL_NUMERIC, scale, rest @ ..] => Some((read_int(rest)?, (*scale).into())),
+        _ => None,
+    }
+}
+
+/// One of a list of words.
+#[inline(always)]
+fn read_word(words: &[u8], width: usize, at: usize) -> Option<usize> {
+    Some(match width {
+        1 => (*words.get(at)?).into(),
+        2 => u16::from_be_bytes(*words.as_chunks().0.get(at)?).into(),
+        _ => read_wide_word(words, width, at)?,
+    })
+}
+
+fn read_wide_word(words: &[u8], width: usize, at: usize) -> Option<usize> {
+    let bytes = words.chunks_exact(width).nth(at)?;
+    Some(
+        bytes
+            .iter()
+            .fold(0, |sum, byte| sum << 8 | usize::from(*byte)),
+    )
 }
 
 fn read_value(ty: Type, bytes: &[u8]) -> Option<Value> {
@@ -133,18 +166,20 @@ pub struct Row<'a> {
 
 impl<'a> Row<'a> {
     /// Checks the header. Damaged bytes and unknown versions are the error XX001.
+    #[inline]
     pub fn new(bytes: &'a [u8]) -> Result<Self> {
         Self::parse(bytes).ok_or_else(|| Error::corrupt("a stored row has an invalid header"))
     }
 
+    #[inline]
     fn parse(bytes: &'a [u8]) -> Option<Self> {
         let (first, rest) = bytes.split_first()?;
         let (VERSION, width @ 1..=8) = (first >> 4, usize::from(first & 15)) else {
             return None;
         };
-        let (count, rest) = rest.split_at_checked(width)?;
-        let (ends, data) = rest.split_at_checked(read_word(count).checked_mul(width)?)?;
-        let length = ends.rchunks(width).next().map_or(0, read_word) >> 1;
+        let count = read_word(rest, width, 0)?;
+        let (ends, data) = rest[width..].split_at_checked(count.checked_mul(width)?)?;
+        let length = read_word(rest, width, count)? >> 1;
         (length == data.len()).then_some(Self { width, ends, data })
     }
 
@@ -191,13 +226,15 @@ impl<'a> Row<'a> {
     }
 
     /// `None` for damage, and `Some(None)` for null.
-    fn field(&self, position: usize) -> Option<Option<&'a [u8]>> {
-        let word = |at: usize| read_word(&self.ends[at * self.width..][..self.width]);
-        if position >= self.len() || word(position) & 1 == 1 {
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn field(&self, position: usize) -> Option<Option<&'a [u8]>> {
+        let Some(end) = read_word(self.ends, self.width, position).filter(|end| end & 1 == 0)
+        else {
             return Some(None);
-        }
-        let start = position.checked_sub(1).map_or(0, word) >> 1;
-        self.data.get(start..word(position) >> 1).map(Some)
+        };
+        let start = read_word(self.ends, self.width, position.wrapping_sub(1)).unwrap_or(0);
+        self.data.get(start >> 1..end >> 1).map(Some)
     }
 
     fn column(&self, position: usize, ty: Type) -> Option<Value> {

@@ -50,7 +50,14 @@ const UNITS: [&str; 22] = [
 ];
 
 fn unit(c: &Call<'_>) -> Result<&'static str> {
-    let given = c.text(0)?.to_ascii_lowercase();
+    const COMMON: [&str; 9] = [
+        "year", "month", "day", "hour", "week", "minute", "quarter", "epoch", "dow",
+    ];
+    let given = c.text(0)?;
+    if let Some(name) = COMMON.iter().find(|name| name.eq_ignore_ascii_case(given)) {
+        return Ok(name);
+    }
+    let given = given.to_ascii_lowercase();
     let cut = given.get(..10).unwrap_or(&given);
     let found = UNITS
         .iter()

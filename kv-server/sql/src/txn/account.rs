@@ -130,8 +130,6 @@ pub(crate) struct Ledger {
     charge: Charge,
     /// The bytes that the last sweep left.
     kept: usize,
-    /// The bytes of all new values so far, small ones too. It wraps around.
-    produced: usize,
 }
 
 impl Ledger {
@@ -140,19 +138,13 @@ impl Ledger {
             values: Vec::new(),
             charge,
             kept: 0,
-            produced: 0,
         }
-    }
-
-    pub(crate) fn produced(&self) -> usize {
-        self.produced
     }
 
     /// Counts a value, unless it is a clone of another one. Fails with 53200.
     #[inline]
     pub(crate) fn count(&mut self, value: &Value) -> Result<()> {
         let bytes = value.owned_size();
-        self.produced = self.produced.wrapping_add(bytes);
         if bytes < LISTED_BYTES_MIN {
             Ok(())
         } else {

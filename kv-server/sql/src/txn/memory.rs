@@ -10,6 +10,7 @@ use super::context::Context;
 
 /// The shared counters change in steps of this size, so that small statements never touch them.
 const STEP_BYTES: usize = 64 << 10;
+const BATCH_BYTES_MAX: usize = 1 << 20;
 /// Each column can repeat the same large value, so the memory of a row does not bound its text.
 const OUTPUT_BYTES_MAX: usize = 256 << 20;
 
@@ -38,6 +39,12 @@ impl Context {
     /// The size of a buffer for a temporary file.
     pub(crate) fn spill_buffer_bytes(&self) -> usize {
         (self.shared.limits.session_bytes / 4096).max(256)
+    }
+
+    /// The size at which a batch of rows ends.
+    pub(crate) fn batch_bytes(&self) -> usize {
+        let limits = self.shared.limits;
+        (limits.session_bytes.min(limits.member_bytes) / 32).clamp(1, BATCH_BYTES_MAX)
     }
 
     /// Counts a buffer, unless it is small.
@@ -91,6 +98,11 @@ impl Reservation {
             }
         }
         result
+    }
+
+    /// Grows to a size, unless it is that large already.
+    pub(crate) fn grow_to(&mut self, bytes: usize) -> Result<()> {
+        self.grow(bytes.saturating_sub(self.used))
     }
 
     /// Whether its owner should continue on disk: it has a quarter of the session's memory, or a fair amount while memory is short.

@@ -128,10 +128,12 @@ fn commit_that_conflicts_is_retried_only_if_the_client_has_seen_nothing() {
 
 #[test]
 fn serializable_transactions_with_write_skew_cannot_both_commit() {
-    for read in [
-        "select sum(n) from t",
-        "select n from t where id in (1, 2)",
-        "select from t where u between 1 and 2",
+    for (read, change) in [
+        ("select sum(n) from t", "n = 1"),
+        ("select n from t where id in (1, 2)", "n = 1"),
+        ("select n from t where u between 1 and 2", "n = 1"),
+        // The index alone answers this read.
+        ("select from t where u between 1 and 2", "u = u + 100"),
     ] {
         let member = Member::new();
         let (mut a, mut b) = (member.connect(), member.connect());
@@ -140,7 +142,7 @@ fn serializable_transactions_with_write_skew_cannot_both_commit() {
             member.run(
                 session,
                 &format!(
-                    "begin isolation level serializable; {read}; update t set n = 1 where id = {id}"
+                    "begin isolation level serializable; {read}; update t set {change} where id = {id}"
                 ),
             );
         }

@@ -83,7 +83,7 @@ fn values_that_do_not_fit_fail_the_statement() {
         ("select repeat(',', 2000000)::regclass", "54000"),
         ("select to_regtype(repeat(',', 2000000))", "54000"),
         ("insert into t select g, BIG from SERIES", "54000"),
-        ("insert into t select g, (select s from t) from SERIES", "53200"),
+        ("insert into t select g, (select s from t) from SERIES", "54000"),
         (&format!("insert into wide {}", of_t(list("s", 1000))), "53200"),
         (&format!("copy ({}) to stdout", of_t(list("s", 300))), "53200"),
         (&of_t(list("s", 1000)), "54000"),

@@ -38,6 +38,9 @@ fn spilled_statements_give_the_rows_of_those_in_memory() {
         "select s from t except select s from t where i between 50 and 5950",
         "select a.i, b.s from t a full join t b on a.k = b.k and a.i + b.i > 900",
         "select a.i, b.s from generate_series(6000, 1, -1) a (i) left join t b on a.i = b.k order by 1, 2",
+        "select i from t where s not in (select s from t where i % 3 > 0)",
+        "select i, s in (select s from t where i % 3 > 0) from t",
+        "select s, lag(s, 2000) over w, sum(k) over (w rows 1500 preceding) from t window w as (order by i)",
     ] {
         let position = if query.contains("order by") {
             "nextval('n')"
@@ -58,6 +61,35 @@ fn spilled_statements_give_the_rows_of_those_in_memory() {
             .collect();
         assert!(results[0].contains(" | "), "{query}: {results:?}");
         assert_eq!(results[1..], [&*results[0], "53200"], "{query}");
+    }
+}
+
+#[test]
+fn ten_times_the_sessions_memory_passes_through_each_operator() {
+    let limits = flotilla_effort::pick(small(), small(), Limits::default());
+    let member = Member::spilling(limits, || Ok(Box::new(tempfile::tempfile()?)));
+    let mut session = member.connect();
+    let rows = (10 * limits.session_bytes).div_ceil(960);
+    member.run(&mut session, &format!("create view t as select i, repeat(md5(i::text), 30) s from generate_series(1, {rows}) i"));
+    for query in [
+        "select count(s) from (select s from t order by s offset 0) q",
+        "select sum(n) from (select count(*) n from t group by s) q",
+        "select count(distinct s) from t",
+        "select count(s order by -i) from t",
+        "select count(*) from t a join t b using (s)",
+        "select sum((s in (select s from t))::int) from t",
+        "with w as materialized (select s from t) select count(s) / 2 from (table w union all table w) q",
+        "select count(l) + 1 from (select lead(s) over () l from t) q",
+    ] {
+        let mut result = String::new();
+        let peak = allocation_counter::measure(|| result = member.query(&mut session, query))
+            .bytes_max as usize;
+        assert_eq!(result, rows.to_string(), "{query}");
+        // The small limit makes chunks of one row, whose positions take much of it.
+        assert!(
+            peak < 2 * limits.session_bytes + (1 << 20),
+            "{query}: {peak} bytes"
+        );
     }
 }
 

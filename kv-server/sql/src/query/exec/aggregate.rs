@@ -1,213 +1,314 @@
-//! Aggregation by a hash table of groups. Once that has outgrown memory, the rows of further groups are sorted, and aggregated group by group.
+//! Aggregation by a hash table of groups, or a few groups at a time if their rows are adjacent.
+//!
+//! Once the hash table has outgrown memory, the rows of further groups are sorted, and then aggregated in the second way.
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
-use flotilla_sql_types::functions::Accumulator;
-use flotilla_sql_types::key::{self, Order};
-use flotilla_sql_types::{Result, Value, budget};
+use flotilla_sql_types::{Result, Type, Value, budget};
 
-use super::sorter::{Sorter, sort};
-use super::{
-    BATCH_ROWS, Batch, ENTRY_BYTES, Fill, Operator, Row, encode, passes, size_of_row, start, take,
+use super::accumulators::{States, is_long_number};
+use super::columns::{
+    BATCH_ROWS, Batch, Column, Data, FirstRows, KeyColumn, KeyTable, Keys, NO_ROW, Sorter,
+    TEMPORARY_SLOTS, Unit, all_rows, pick,
 };
+use super::input::{Adjacent, Input, Next, Operator, Setup, key_columns};
 use crate::query::plan::{self, AggregateCall};
 use crate::txn::{Context, Reservation};
 
-pub(super) struct Aggregate {
-    plan: Arc<plan::Aggregate>,
-    seed: Row,
-    result: Option<(VecDeque<Row>, Reservation, Option<Sorter>)>,
+/// In the rows of a [`Call`], the slot of the group's number. Its arguments and sort keys are in the temporary slots.
+const GROUP_SLOT: usize = 0;
+
+/// One call. Its rows pass `DISTINCT` and `ORDER BY` for all groups together, so both can spill.
+struct Call {
+    distinct: FirstRows,
+    sorter: Option<Box<Sorter>>,
+    states: States,
+    /// The bytes by which the states have grown.
+    grown: isize,
 }
 
-/// One call within one group.
-struct State {
-    accumulator: Accumulator,
-    /// The arguments that `DISTINCT` has seen.
-    seen: BTreeSet<Vec<u8>>,
-    /// The sort keys and arguments of a call with `ORDER BY`.
-    waiting: Vec<(Vec<u8>, Row)>,
+fn arguments(call: &AggregateCall, rows: &Batch) -> Vec<Arc<Column>> {
+    (0..call.arguments.len())
+        .map(|at| rows.column(TEMPORARY_SLOTS + at))
+        .collect()
 }
 
-/// Whether adding these to an aggregate can take too long for a shared thread. It cannot be an attempt, because it changes the state.
-pub(super) fn has_long_number(values: &[Value]) -> bool {
-    const SHORT_BYTES_MAX: usize = 1 << 10;
-    matches!(values, [value @ Value::Numeric(_)] if value.shallow_size() > SHORT_BYTES_MAX)
-}
-
-impl State {
-    fn new(call: &AggregateCall) -> Self {
-        Self {
-            accumulator: call.function.start(),
-            seen: BTreeSet::new(),
-            waiting: Vec::new(),
-        }
-    }
-
-    /// Adds a row, and returns by how many bytes the state grew. `values` is a buffer.
+impl Call {
+    /// Takes rows that are distinct where they must be.
     async fn add(
         &mut self,
         call: &AggregateCall,
-        row: &[Value],
-        values: &mut Row,
-        cx: &mut Context,
-    ) -> Result<usize> {
-        if !passes(call.filter.as_ref(), row, cx).await? {
-            return Ok(0);
+        rows: Batch,
+        is_ordered: bool,
+        cx: &Context,
+    ) -> Result<()> {
+        if !is_ordered && !call.order.is_empty() {
+            let sorter = self.sorter.get_or_insert_with(|| Box::new(Sorter::new(cx)));
+            return sorter.push(
+                &key_columns(&call.order, call.arguments.len(), &rows),
+                rows,
+                cx,
+            );
         }
-        values.clear();
-        for argument in &call.arguments {
-            values.push(argument.eval(row, cx).await?);
-        }
-        if has_long_number(values) {
+        let arguments = arguments(call, &rows);
+        let is_long = match arguments.first().map(|column| column.data()) {
+            Some(Data::Constant(value)) => is_long_number(value),
+            Some(Data::Values(values, _)) => values.iter().any(|value| is_long_number(&value.0)),
+            _ => false,
+        };
+        if is_long {
             cx.cancel.leave_shared_thread().await?;
         }
-        let mut grown = 0;
-        if call.is_distinct {
-            Value::reserve_copies(values)?;
-            let mut key = Vec::new();
-            for (ty, value) in call.function.arguments.iter().zip(&*values) {
-                key::write(*ty, value, Order::ASCENDING, &mut key);
-            }
-            grown = key.len() + ENTRY_BYTES;
-            if !self.seen.insert(key) {
-                return Ok(0);
-            }
+        if let Some((_, groups)) = rows.column(GROUP_SLOT).ints() {
+            budget::spend(groups.len())?;
+            self.grown += self.states.add(&call.function, &groups, &arguments, cx)?;
         }
-        if call.order.is_empty() {
-            let before = self.accumulator.size();
-            call.function
-                .add(&mut self.accumulator, values, &cx.types)?;
-            return Ok(grown + self.accumulator.size().saturating_sub(before));
-        }
-        let mut key = Vec::new();
-        encode(&call.order, row, cx, &mut key).await?;
-        grown += key.len() + ENTRY_BYTES + size_of_row(values);
-        self.waiting.push((key, values.clone()));
-        Ok(grown)
-    }
-
-    async fn finish(mut self, call: &AggregateCall, cx: &mut Context) -> Result<Value> {
-        sort(&mut self.waiting)?;
-        for (_, values) in self.waiting {
-            budget::spend(budget::STEP)?;
-            call.function
-                .add(&mut self.accumulator, &values, &cx.types)?;
-        }
-        let value = cx
-            .cancel
-            .compute(|| call.function.finish(&self.accumulator, &cx.types))
-            .await?;
-        cx.ledger.count(&value).map(|()| value)
+        Ok(())
     }
 }
 
-impl Aggregate {
-    pub(super) fn new(plan: &Arc<plan::Aggregate>, seed: Row) -> Self {
-        Self {
-            plan: plan.clone(),
-            seed,
-            result: None,
-        }
-    }
+struct Groups {
+    /// The first row of each.
+    rows: Batch,
+    table: KeyTable,
+    calls: Vec<Call>,
+    /// The number of groups that have been returned.
+    done: usize,
+    memory: Reservation,
+}
 
-    async fn run(&self, cx: &mut Context) -> Result<(VecDeque<Row>, Reservation, Option<Sorter>)> {
-        let mut late = None;
-        let plan = &*self.plan;
-        let new_group = |row: Row| (row, plan.calls.iter().map(State::new).collect::<Vec<_>>());
-        let mut input = start(&plan.input, self.seed.clone());
-        let mut memory = cx.reservation();
-        let (mut groups, mut positions) = (Vec::new(), HashMap::new());
-        if plan.keys.is_empty() {
-            groups.push(new_group(self.seed.clone()));
-        }
-        let (mut key, mut values) = (Vec::new(), Vec::new());
-        while let Some(rows) = input.next(cx, BATCH_ROWS).await? {
-            for row in &rows {
-                let mut position = 0;
-                if !plan.keys.is_empty() {
-                    encode(&plan.keys, row, cx, &mut key).await?;
-                    position = positions.get(&key).copied().unwrap_or(groups.len());
-                    if position == groups.len() && (late.is_some() || memory.should_spill(cx)) {
-                        late.get_or_insert_with(|| Sorter::new(cx)).push(
-                            key.clone(),
-                            row.clone(),
-                            cx,
-                        )?;
-                        continue;
-                    } else if position == groups.len() {
-                        let states = plan.calls.len() * (size_of::<State>() + ENTRY_BYTES);
-                        memory.grow(key.len() + ENTRY_BYTES + size_of_row(row) + states)?;
-                        positions.insert(key.clone(), position);
-                        groups.push(new_group(row.clone()));
-                    }
-                }
-                for (call, state) in plan.calls.iter().zip(&mut groups[position].1) {
-                    let grown = state.add(call, row, &mut values, cx).await?;
-                    if grown > 0 {
-                        memory.grow(grown)?;
-                    }
-                }
-            }
-            input.recycle(rows);
-        }
-        let mut rows = VecDeque::with_capacity(groups.len());
-        for (mut row, states) in groups {
-            for (call, state) in plan.calls.iter().zip(states) {
-                row[call.slot] = state.finish(call, cx).await?;
-            }
-            rows.push_back(row);
-        }
-        Ok((rows, memory, late))
-    }
-
-    /// The next group of sorted rows.
-    async fn sorted_group(
-        plan: &plan::Aggregate,
-        rows: &mut Sorter,
-        cx: &mut Context,
-    ) -> Result<Option<Row>> {
-        let Some((key, mut first)) = rows.pop(cx)? else {
-            return Ok(None);
+impl Groups {
+    fn new(plan: &plan::Aggregate, cx: &Context) -> Self {
+        let call = |call: &AggregateCall| Call {
+            distinct: FirstRows::default(),
+            sorter: None,
+            states: States::new(&call.function),
+            grown: 0,
         };
-        cx.ledger.count_row(&first)?;
-        let mut states: Vec<_> = plan.calls.iter().map(State::new).collect();
-        let (mut memory, mut values, mut next) =
-            (cx.reservation(), Vec::new(), Some(first.clone()));
-        while let Some(row) = next {
-            cx.checkpoint().await?;
-            for (call, state) in plan.calls.iter().zip(&mut states) {
-                memory.grow(state.add(call, &row, &mut values, cx).await?)?;
+        Self {
+            rows: Batch::default(),
+            table: KeyTable::default(),
+            calls: plan.calls.iter().map(call).collect(),
+            done: 0,
+            memory: cx.reservation(),
+        }
+    }
+
+    /// Gives new groups their states, and counts the memory.
+    fn grow(&mut self, plan: &plan::Aggregate) -> Result<()> {
+        let mut bytes = self.rows.size() + self.table.size();
+        for (call, state) in plan.calls.iter().zip(&mut self.calls) {
+            bytes += state
+                .states
+                .resize(&call.function, self.rows.len)
+                .saturating_add_signed(state.grown);
+            self.memory.grow_to(bytes)?;
+        }
+        self.memory.grow_to(bytes)
+    }
+
+    /// Adds rows, given the numbers of their groups.
+    async fn add(
+        &mut self,
+        plan: &plan::Aggregate,
+        batch: &Batch,
+        numbers: &[u32],
+        cx: &Context,
+    ) -> Result<()> {
+        self.grow(plan)?;
+        let numbers = Arc::new(Column::of_ints(
+            Unit::Int,
+            numbers.iter().map(|it| i64::from(*it)).collect(),
+            Vec::new(),
+        ));
+        let mut slots = TEMPORARY_SLOTS + plan.keys.len()..;
+        for (call, state) in plan.calls.iter().zip(&mut self.calls) {
+            let filter = call.filter.as_ref().and_then(|_| slots.next());
+            let mut rows = Batch::new(batch.len);
+            rows.set(GROUP_SLOT, numbers.clone());
+            for (at, slot) in (0..call.arguments.len() + call.order.len()).zip(&mut slots) {
+                rows.set(TEMPORARY_SLOTS + at, batch.column(slot));
             }
-            next = rows.pop_equal(&key, cx)?;
+            if let Some(slot) = filter {
+                rows = rows.gather(&batch.column(slot).select(&all_rows(batch.len)));
+            }
+            if call.is_distinct {
+                let typed = arguments(call, &rows)
+                    .into_iter()
+                    .zip(&call.function.arguments);
+                let group = plan
+                    .keys
+                    .first()
+                    .map(|_| KeyColumn::new(rows.column(GROUP_SLOT), Type::INT8));
+                rows = state.distinct.offer(
+                    typed
+                        .map(|(column, ty)| KeyColumn::new(column, *ty))
+                        .chain(group)
+                        .collect(),
+                    &rows,
+                    cx,
+                )?;
+            }
+            state.add(call, rows, false, cx).await?;
         }
-        for (call, state) in plan.calls.iter().zip(states) {
-            first[call.slot] = state.finish(call, cx).await?;
+        self.grow(plan)
+    }
+
+    /// Adds the rows that `DISTINCT` and `ORDER BY` have kept back.
+    async fn complete(&mut self, plan: &plan::Aggregate, cx: &mut Context) -> Result<()> {
+        self.grow(plan)?;
+        for (at, call) in plan.calls.iter().enumerate() {
+            loop {
+                let state = &mut self.calls[at];
+                let (rows, is_ordered) = match (state.distinct.rest(cx)?, &mut state.sorter) {
+                    (None, Some(sorter)) => (sorter.take(cx)?, true),
+                    (rows, _) => (rows, false),
+                };
+                let Some(rows) = rows else {
+                    (state.distinct, state.sorter) = Default::default();
+                    break;
+                };
+                state.add(call, rows, is_ordered, cx).await?;
+                self.grow(plan)?;
+                cx.checkpoint().await?;
+            }
         }
-        Ok(Some(first))
+        Ok(())
+    }
+
+    /// The results of the next groups.
+    fn results(&self, plan: &plan::Aggregate, want: usize, cx: &Context) -> Result<Batch> {
+        let _frame = budget::frame();
+        let (mut columns, mut end, mut bytes) =
+            (vec![Column::default(); plan.calls.len()], self.done, 0);
+        let last = self
+            .rows
+            .len
+            .min(self.done + want.min(self.rows.gathered_max(cx)));
+        while end < last && bytes < cx.batch_bytes() {
+            for ((call, state), column) in plan.calls.iter().zip(&self.calls).zip(&mut columns) {
+                let value = state.states.finish(&call.function, end, cx)?;
+                let size = value.owned_size();
+                budget::allocate(size)?;
+                bytes += size_of::<Value>() + size;
+                column.push(value);
+            }
+            end += 1;
+        }
+        let mut batch = self.rows.slice(self.done..end);
+        plan.calls
+            .iter()
+            .zip(columns)
+            .for_each(|(call, column)| batch.set(call.slot, column.into()));
+        Ok(batch)
+    }
+}
+
+pub(super) struct Aggregate {
+    plan: Arc<plan::Aggregate>,
+    input: Input,
+    setup: Setup,
+    /// Present while the rows of each group are adjacent in the input.
+    adjacent: Option<Adjacent>,
+    groups: Option<Box<Groups>>,
+}
+
+impl Aggregate {
+    pub(super) fn start(plan: &Arc<plan::Aggregate>, setup: Setup) -> Box<Self> {
+        let input = setup.computing(setup.input(&plan.input), false);
+        let adjacent = (plan.is_sorted && !plan.keys.is_empty()).then(Adjacent::default);
+        Box::new(Self {
+            plan: plan.clone(),
+            input,
+            setup,
+            adjacent,
+            groups: None,
+        })
+    }
+
+    /// Reads the whole input, and replaces it by the sorted rows for which there was no room.
+    async fn hash(&mut self, groups: &mut Groups, cx: &mut Context) -> Result<()> {
+        let (plan, mut late) = (&*self.plan, None::<Box<Sorter>>);
+        groups.rows.len = usize::from(plan.keys.is_empty());
+        while let Some(mut batch) = self.input.next(cx, BATCH_ROWS).await? {
+            let keys = || Keys::new(&key_columns(&plan.keys, 0, &batch), batch.len);
+            let numbers = if plan.keys.is_empty() {
+                vec![0; batch.len]
+            } else if late.is_none() && !groups.memory.should_spill(cx) {
+                let (numbers, new) = groups.table.insert(&keys()?);
+                if !new.is_empty() {
+                    groups
+                        .rows
+                        .append(&batch.clone().only(&self.setup.needed).gather(&new));
+                }
+                numbers
+            } else {
+                let numbers = groups.table.find(&keys()?);
+                let (known, new): (Vec<u32>, Vec<u32>) =
+                    (0..batch.len as u32).partition(|row| numbers[*row as usize] != NO_ROW);
+                let new = batch.gather(&new);
+                late.get_or_insert_with(|| Box::new(Sorter::new(cx))).push(
+                    &key_columns(&plan.keys, 0, &new),
+                    new,
+                    cx,
+                )?;
+                batch = batch.gather(&known);
+                pick(&numbers, &known)
+            };
+            groups.add(plan, &batch, &numbers, cx).await?;
+        }
+        self.input = late.map(|late| Input::of(late)).unwrap_or_default();
+        self.adjacent = Some(Adjacent::default());
+        Ok(())
+    }
+
+    async fn read(&mut self, want: usize, cx: &mut Context) -> Result<Box<Groups>> {
+        let mut groups = Box::new(Groups::new(&self.plan, cx));
+        if let Some(adjacent) = &mut self.adjacent {
+            while let Some((batch, starts)) = adjacent
+                .next(&mut self.input, &self.plan.keys, want + 1, cx)
+                .await?
+            {
+                let mut numbers = Vec::with_capacity(batch.len);
+                for (end, next) in starts
+                    .iter()
+                    .chain(&[batch.len as u32])
+                    .zip(groups.rows.len as u32..)
+                {
+                    numbers.resize(*end as usize, next.saturating_sub(1));
+                }
+                groups
+                    .rows
+                    .append(&batch.clone().only(&self.setup.needed).gather(&starts));
+                groups.add(&self.plan, &batch, &numbers, cx).await?;
+                if !adjacent.is_open() {
+                    break;
+                }
+            }
+        } else {
+            self.hash(&mut groups, cx).await?;
+        }
+        groups.complete(&self.plan, cx).await.map(|()| groups)
     }
 }
 
 impl Operator for Aggregate {
-    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Batch<'a> {
+    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Next<'a> {
         Box::pin(async move {
-            if self.result.is_none() {
-                self.result = Some(self.run(cx).await?);
-            }
-            cx.checkpoint().await?;
-            let Some((rows, memory, late)) = &mut self.result else {
-                return Ok(None);
+            let mut groups = match self.groups.take() {
+                Some(groups) => groups,
+                None => Box::pin(self.read(want, cx)).await?,
             };
-            if let Some(late) = late.as_mut().filter(|_| rows.is_empty()) {
-                memory.clear();
-                let fill = Fill::new(want, cx);
-                while fill.has_room(rows.make_contiguous(), cx)
-                    && let Some(row) = Self::sorted_group(&self.plan, late, cx).await?
-                {
-                    rows.push_back(row);
-                }
+            if groups.rows.len == 0 {
+                return Ok(None);
             }
-            Ok(take(rows, want))
+            let batch = cx
+                .cancel
+                .compute(|| groups.results(&self.plan, want, cx))
+                .await?;
+            groups.done += batch.len;
+            self.groups = (groups.done < groups.rows.len).then_some(groups);
+            Ok(Some(batch))
         })
     }
 }

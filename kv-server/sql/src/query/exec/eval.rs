@@ -1,4 +1,4 @@
-//! The evaluation of expressions.
+//! The evaluation of expressions for one row.
 //!
 //! The evaluator is synchronous. At a subquery or a session function whose result it lacks, it
 //! stops; the caller awaits that result and evaluates the expression again. Results of such nodes
@@ -11,7 +11,8 @@ use flotilla_sql_syntax::MAX_DEPTH;
 use flotilla_sql_types::functions::Volatility;
 use flotilla_sql_types::{self as types, Error, Record, Result, Value, budget, code, compare, fit};
 
-use super::lists::{self, List, SORTED_ELEMENTS_MIN};
+use super::columns::Column;
+use super::lists::{self, HASHED_ELEMENTS_MIN, List};
 use super::{scratch, scratch_mut, subquery};
 use crate::query::plan::{Expr, Op, ascii};
 use crate::txn::Context;
@@ -166,6 +167,26 @@ pub(super) fn test(op: &Op, a: &Value, b: &Value, types: &types::Context) -> Res
         }
         _ => Ok(Value::Null),
     }
+}
+
+/// `value op ANY (array)`, or `ALL`.
+pub(super) fn test_each(
+    op: &Op,
+    is_all: bool,
+    value: &Value,
+    array: &Value,
+    types: &types::Context,
+) -> Result<Value> {
+    let Some(elements) = array.as_array() else {
+        return Ok(Value::Null);
+    };
+    budget::spend(elements.len())?;
+    combine(
+        is_all,
+        &mut elements
+            .iter()
+            .map(|element| test(op, value, element, types)),
+    )
 }
 
 /// The three-valued `AND` or `OR` of results, which it reads only as far as necessary.
@@ -334,24 +355,17 @@ impl<'a> Evaluator<'a> {
             .session
             .and_then(scratch)
             .and_then(|s| s.lists.get(&lists::id(op)));
-        if let Some(result) = list.and_then(|list| list.search(&value, is_all)) {
-            value.spend()?;
-            return Ok(result);
+        if let Some(set) = list.and_then(|list| list.set.as_ref()) {
+            return Ok(set
+                .search(Column::constant(value, 1).into(), is_all)?
+                .value(0));
         }
         let array = self.value(&expr.operands()[1])?;
-        let Some(elements) = array.as_array() else {
-            return Ok(Value::Null);
-        };
-        if self.can_wait && list.is_none() && elements.len() >= SORTED_ELEMENTS_MIN {
+        let count = array.as_array().map_or(0, <[Value]>::len);
+        if self.can_wait && list.is_none() && count >= HASHED_ELEMENTS_MIN {
             return Err(Stop::Needs(expr, vec![array]));
         }
-        budget::spend(elements.len())?;
-        Ok(combine(
-            is_all,
-            &mut elements
-                .iter()
-                .map(|element| test(op, &value, element, self.types)),
-        )?)
+        Ok(test_each(op, is_all, &value, &array, self.types)?)
     }
 
     fn remembered<'e>(
@@ -371,9 +385,10 @@ impl<'a> Evaluator<'a> {
                 return Ok(value);
             }
             Op::Subquery(query) | Op::SubqueryValues(query) => {
-                let scratch = self.session.and_then(scratch);
-                if let Some(outcome) = scratch.and_then(|s| s.outcomes.get(&query.id)) {
-                    return Ok(outcome.answer(op, query, &values, self.types)?);
+                if let Some(cx) = self.session
+                    && let Some(outcome) = scratch(cx).and_then(|s| s.outcomes.get(&query.id))
+                {
+                    return Ok(outcome.answer(op, query, &values, cx)?);
                 }
             }
             _ => {}
@@ -383,7 +398,7 @@ impl<'a> Evaluator<'a> {
 }
 
 /// Runs an operation that needs all its operands, and nothing of the session.
-fn compute(op: &Op, values: &[Value], types: &types::Context) -> Result<Value> {
+pub(super) fn compute(op: &Op, values: &[Value], types: &types::Context) -> Result<Value> {
     if matches!(op, Op::Array | Op::Record(_) | Op::Extreme(..)) {
         check_parts(values)?;
     }

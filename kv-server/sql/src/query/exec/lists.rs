@@ -1,22 +1,31 @@
-//! Binary search for `IN`, `= ANY` and `<> ALL`, if the list is long and the same for all rows.
+//! Hash tables for `IN`, `= ANY` and `<> ALL`, if the list is long and the same for all rows.
 
 use std::sync::Arc;
 
 use flotilla_sql_types::functions::Volatility;
-use flotilla_sql_types::{Result, Type, Value, budget, compare};
+use flotilla_sql_types::{Result, Type, Value, budget};
 
+use super::columns::{BATCH_ROWS, Column, KeyColumn, KeyTable, Keys};
+use super::kernels::membership;
 use crate::query::plan::{Comparison, Expr, Op};
 use crate::txn::{Charge, Context};
 
 /// A shorter list is searched from its start.
-pub(super) const SORTED_ELEMENTS_MIN: usize = 32;
+pub(super) const HASHED_ELEMENTS_MIN: usize = 16;
 
 /// What a run of a statement knows about the list of an [`Op::Quantified`].
 pub(super) struct List {
     /// Keeps the [`id`] from being reused.
     _test: Arc<Op>,
-    /// The type and the elements, with nulls last; `None` if the list needs a linear search.
-    sorted: Option<(Type, Vec<Value>, Charge)>,
+    /// `None` if the list needs a linear search.
+    pub(super) set: Option<Set>,
+}
+
+pub(super) struct Set {
+    ty: Type,
+    keys: KeyTable,
+    has_null: bool,
+    _memory: Charge,
 }
 
 pub(super) fn id(test: &Arc<Op>) -> usize {
@@ -44,34 +53,41 @@ impl List {
     ) -> Result<Self> {
         let mut list = Self {
             _test: test.clone(),
-            sorted: None,
+            set: None,
         };
-        // Records of different shapes have no total order.
+        // Records of different shapes have no common encoding.
         if let (Op::Compare(Comparison::Equal, ty), false)
         | (Op::Compare(Comparison::NotEqual, ty), true) = (&**test, is_all)
             && *ty != Type::RECORD
             && is_invariant(array)
         {
-            let memory = cx
-                .cancel
-                .charge(elements.iter().map(Value::memory_size).sum())?;
-            let mut sorted = elements.to_vec();
-            budget::sort_by(&mut sorted, &|a, b| compare(*ty, a, b))?;
-            list.sorted = Some((*ty, sorted, memory));
+            let (mut keys, mut memory) = (KeyTable::default(), cx.cancel.charge(0)?);
+            for part in elements.chunks(BATCH_ROWS) {
+                budget::spend(part.len() * budget::STEP)?;
+                let mut column = Column::default();
+                part.iter().for_each(|element| column.push(element.clone()));
+                keys.insert(&Keys::new(
+                    &[KeyColumn::new(column.into(), *ty)],
+                    part.len(),
+                )?);
+                memory.resize(keys.size())?;
+            }
+            list.set = Some(Set {
+                ty: *ty,
+                keys,
+                has_null: elements.iter().any(Value::is_null),
+                _memory: memory,
+            });
         }
         Ok(list)
     }
+}
 
-    /// The result of the comparison, unless it needs a linear search.
-    pub(super) fn search(&self, value: &Value, is_all: bool) -> Option<Value> {
-        let (ty, sorted, _) = self.sorted.as_ref()?;
-        Some(
-            match sorted.binary_search_by(|element| compare(*ty, element, value)) {
-                _ if value.is_null() => Value::Null,
-                Ok(_) => Value::Bool(!is_all),
-                Err(_) if sorted.last().is_some_and(Value::is_null) => Value::Null,
-                Err(_) => Value::Bool(is_all),
-            },
-        )
+impl Set {
+    pub(super) fn search(&self, values: Arc<Column>, is_all: bool) -> Result<Column> {
+        let missing = self
+            .keys
+            .missing(&[KeyColumn::new(values.clone(), self.ty)], values.len())?;
+        Ok(membership(&values, &missing, self.has_null, is_all))
     }
 }

@@ -9,47 +9,57 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flotilla_sql_store::Wait;
 use flotilla_sql_syntax::ast::LockWait;
-use flotilla_sql_types::Result;
+use flotilla_sql_types::{Result, Type};
 
-use super::rows::Seen;
-use super::{Batch, Input, Operator, Row};
+use super::columns::{Batch, Column, KeyColumn, Seen};
+use super::input::{Input, Next, Operator, Setup};
+use super::project::scalar;
 use crate::query::plan::{self, LockTarget};
 use crate::txn::{Context, Locked};
 
 /// `SKIP LOCKED` offers at least this many rows in one request, since other workers of a queue hold
 /// the first ones.
 const CANDIDATES_MIN: usize = 32;
+/// The most rows of one request for locks.
+const LOCKED_ROWS_MAX: usize = 256;
 
 pub(super) struct Lock {
     plan: Arc<plan::Lock>,
     input: Input,
+    setup: Setup,
+    /// The rows that `SKIP LOCKED` has not tried.
+    untried: Batch,
     seen: Seen,
 }
 
-/// A row, and whether a part of it has been replaced.
-type Candidate = (Row, bool);
+/// A row of the batch, and its new version if a part of it has been replaced.
+type Candidate = (u32, Option<Batch>);
 
 impl Lock {
-    pub(super) fn new(plan: &Arc<plan::Lock>, seed: Row) -> Self {
-        Self {
+    pub(super) fn start(plan: &Arc<plan::Lock>, setup: Setup) -> Box<Self> {
+        Box::new(Self {
             plan: plan.clone(),
-            input: Input::new(&plan.input, seed),
+            input: setup.input(&plan.input),
+            setup,
+            untried: Batch::default(),
             seen: Seen::default(),
-        }
+        })
     }
 
-    /// Locks the rows of one table, at most `want`. Rows that it does not try return to the input.
+    /// Locks the rows of one table, at most `want`.
     async fn lock(
         &mut self,
         target: &LockTarget,
+        batch: &Batch,
         candidates: Vec<Candidate>,
         want: usize,
         cx: &mut Context,
     ) -> Result<Vec<Candidate>> {
-        let keys = candidates
+        let keys = batch.column(target.key_slot());
+        let keys: Vec<Bytes> = candidates
             .iter()
-            .map(|(row, _)| Bytes::copy_from_slice(key_of(target, row)));
-        let keys: Vec<Bytes> = keys.collect();
+            .map(|(row, _)| Bytes::copy_from_slice(keys.bytes(*row as usize)))
+            .collect();
         let wait = match target.wait {
             LockWait::Wait => Wait::Queue,
             LockWait::NoWait => Wait::Never,
@@ -59,77 +69,86 @@ impl Lock {
             .lock_rows(&target.table, &keys, target.mode, wait)
             .await?;
         let (mut locked, mut untried) = (Vec::new(), Vec::new());
-        for ((mut row, is_changed), state) in candidates.into_iter().zip(states) {
+        for ((row, changed), state) in candidates.into_iter().zip(states) {
             match state {
-                Locked::Same => locked.push((row, is_changed)),
+                Locked::Same => locked.push((row, changed)),
                 Locked::Changed(bytes) => {
-                    let mut values = target.table.read_row(&bytes)?;
-                    row[target.base..target.key_slot()].swap_with_slice(&mut values);
-                    locked.push((row, true));
+                    let mut changed = changed.unwrap_or_else(|| batch.gather(&[row]));
+                    for (value, slot) in target
+                        .table
+                        .read_row(&bytes)?
+                        .into_iter()
+                        .zip(target.base..)
+                    {
+                        changed.set(slot, Column::constant(value, 1).into());
+                    }
+                    locked.push((row, Some(changed)));
                 }
                 Locked::NotTried => untried.push(row),
                 Locked::Gone | Locked::Skipped => {}
             }
         }
-        untried
-            .into_iter()
-            .rev()
-            .for_each(|row| self.input.rows.push_front(row));
+        if !untried.is_empty() {
+            let later = std::mem::replace(&mut self.untried, batch.gather(&untried));
+            self.untried.append(&later);
+        }
         Ok(locked)
     }
-}
 
-fn key_of<'a>(target: &LockTarget, row: &'a Row) -> &'a [u8] {
-    row[target.key_slot()].as_bytes().unwrap_or_default()
-}
-
-async fn still_qualifies(plan: &plan::Lock, row: &Row, cx: &mut Context) -> Result<bool> {
-    let Some(conditions) = &plan.recheck else {
-        return Err(cx.restart());
-    };
-    for condition in conditions {
-        if !condition.is_true(row, cx).await? {
-            return Ok(false);
+    async fn still_qualifies(&self, row: &Batch, cx: &mut Context) -> Result<bool> {
+        let Some(conditions) = &self.plan.recheck else {
+            return Err(cx.restart());
+        };
+        let row = self.setup.seed.clone().beside(row.clone());
+        for condition in conditions {
+            if scalar(condition, &row, cx).await?.as_bool() != Some(true) {
+                return Ok(false);
+            }
         }
+        Ok(true)
     }
-    Ok(true)
 }
 
 impl Operator for Lock {
-    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Batch<'a> {
+    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Next<'a> {
         Box::pin(async move {
-            let plan = self.plan.clone();
+            let (plan, want) = (self.plan.clone(), want.min(LOCKED_ROWS_MAX));
             let first = &plan.targets[0];
             let offered = match first.wait {
                 LockWait::SkipLocked => want.max(CANDIDATES_MIN),
                 _ => want,
             };
-            while self.input.fill(cx, offered).await? {
-                let count = offered.min(self.input.rows.len());
-                let mut candidates: Vec<_> = self
-                    .input
-                    .rows
-                    .drain(..count)
-                    .map(|row| (row, false))
-                    .collect();
-                for target in &plan.targets {
-                    if !candidates.is_empty() {
-                        candidates = self.lock(target, candidates, want, cx).await?;
-                    }
-                }
-                let mut rows = Vec::with_capacity(candidates.len());
-                for (row, is_changed) in candidates {
-                    if (!is_changed || still_qualifies(&plan, &row, cx).await?)
-                        && (!plan.is_distinct || self.seen.insert(key_of(first, &row), cx)?)
-                    {
-                        rows.push(row);
-                    }
-                }
-                if !rows.is_empty() {
-                    return Ok(Some(rows));
+            let mut batch = std::mem::take(&mut self.untried);
+            if batch.len == 0 {
+                let Some(next) = self.input.next(cx, offered).await? else {
+                    return Ok(None);
+                };
+                batch = next;
+            }
+            let mut candidates: Vec<Candidate> =
+                (0..batch.len as u32).map(|row| (row, None)).collect();
+            for target in &plan.targets {
+                if !candidates.is_empty() {
+                    candidates = self.lock(target, &batch, candidates, want, cx).await?;
                 }
             }
-            Ok(None)
+            let mut rows = Vec::with_capacity(candidates.len());
+            for (row, changed) in candidates {
+                let Some(changed) = changed else {
+                    rows.push(row);
+                    continue;
+                };
+                if self.still_qualifies(&changed, cx).await? {
+                    rows.push(batch.len as u32);
+                    batch.append(&changed);
+                }
+            }
+            batch = batch.gather(&rows);
+            if plan.is_distinct {
+                let key = KeyColumn::new(batch.column(first.key_slot()), Type::BYTEA);
+                batch = batch.gather(&self.seen.insert(&[key], batch.len, cx)?);
+            }
+            Ok(Some(batch.only(&self.setup.needed)))
         })
     }
 }

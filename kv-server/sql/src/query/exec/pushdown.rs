@@ -11,6 +11,7 @@ use flotilla_sql_store::Filter;
 use flotilla_sql_types::row::{self, Row};
 use flotilla_sql_types::{Type, Value, compare};
 
+use super::project::conjuncts;
 use crate::query::plan::{Comparison, Expr, Op, Scan, key_family};
 use crate::txn::Context;
 
@@ -36,17 +37,14 @@ fn bit(order: Ordering) -> i64 {
 }
 
 impl Test {
-    fn of(condition: &Expr, scan: &Scan, seed: &[Value], cx: &Context) -> Option<Self> {
-        let slots = scan.base..=scan.base + scan.table.columns.len();
+    fn of(condition: &Expr, scan: &Scan, cx: &Context) -> Option<Self> {
         let column = |expr: &Expr| {
             let position = expr.as_column()?.checked_sub(scan.base)?;
             Some((position, key_family(scan.table.columns.get(position)?.ty)))
         };
         let known = |expr: &Expr| {
-            let is_known = !expr.reads(&|slot| slots.contains(&slot))
-                && !expr.is_volatile()
-                && !expr.may_wait();
-            is_known.then(|| expr.eval_now(seed, cx).ok())?
+            let is_known = !expr.reads(&|_| true) && !expr.is_volatile() && !expr.may_wait();
+            is_known.then(|| expr.eval_now(&[], cx).ok())?
         };
         let is_true = Op::Compare(Comparison::Equal, Type::BOOL);
         let (subject, op, is_mirrored, mut values) = match condition {
@@ -126,12 +124,19 @@ fn unnested(filter: &Row<'_>, position: usize, ty: Type) -> Option<Vec<Value>> {
     (0..list.len()).map(|at| list.get(at, ty).ok()).collect()
 }
 
-/// The filter for a scan of a table's rows.
-pub(super) fn encode(scan: &Scan, seed: &[Value], cx: &Context) -> Bytes {
-    let conditions = match &scan.filter {
-        Some(Expr::Apply(Op::And, all)) => all,
-        other => other.as_slice(),
-    };
+/// The filter for a scan. It is empty for one of an index.
+pub(super) fn encode(scan: &Scan, cx: &Context) -> Bytes {
+    match scan.access.index {
+        None => cx
+            .cancel
+            .attempt(|| encode_tests(scan, cx))
+            .unwrap_or_default(),
+        Some(_) => Bytes::new(),
+    }
+}
+
+fn encode_tests(scan: &Scan, cx: &Context) -> Bytes {
+    let conditions = conjuncts(scan.filter.as_ref());
     let positions: Vec<_> = scan
         .columns
         .iter()
@@ -141,7 +146,7 @@ pub(super) fn encode(scan: &Scan, seed: &[Value], cx: &Context) -> Bytes {
     let mut fields = vec![Value::Int(VERSION), nested(Type::INT8, &positions)];
     for test in conditions
         .iter()
-        .filter_map(|condition| Test::of(condition, scan, seed, cx))
+        .filter_map(|condition| Test::of(condition, scan, cx))
         .take(VALUES_MAX)
     {
         types.extend([Type::INT8, Type::INT8, Type::INT8, Type::BYTEA]);

@@ -1,51 +1,68 @@
 //! Operators with one input: projection, filter, sort, duplicate removal and limit.
 
-use std::collections::HashSet;
 use std::sync::Arc;
 
-use flotilla_sql_types::{Error, Result, Value, code};
+use flotilla_sql_types::{Error, Result, code};
 
-use super::sorter::{Sorter, numbered, restored};
-use super::{
-    BATCH_ROWS, Batch, ENTRY_BYTES, Fill, Input, Operator, Row, batch, encode, eval_counted, start,
-};
-use crate::query::plan::{self, Expr, Key, Node};
-use crate::txn::{Context, Reservation};
+use super::columns::{BATCH_ROWS, FirstRows, KEY_SLOT, Keys, Sorter, TEMPORARY_SLOTS};
+use super::input::{Adjacent, Input, Next, Operator, Setup, key_columns};
+use super::project::{conjuncts, filter, project, scalar};
+use super::{count_removed, reads};
+use crate::query::plan::{self, Expr, Key, Node, Step};
+use crate::txn::Context;
 
-pub(super) struct Project {
-    plan: Arc<plan::Project>,
-    input: Box<dyn Operator>,
-    /// The input rows that did not fit in the last batch.
-    rest: Vec<Row>,
+/// Runs a projection, or computes the keys and arguments of another operator.
+pub(super) struct Compute {
+    setup: Setup,
+    input: Input,
+    is_inner: bool,
+    /// The number of rows whose results are expected to fill a batch.
+    rows_max: usize,
 }
 
-impl Project {
-    pub(super) fn new(plan: &Arc<plan::Project>) -> Self {
-        let input = start(&plan.input, vec![Value::Null; plan.width]);
+impl Compute {
+    pub(super) fn new(setup: Setup, input: Input, is_inner: bool) -> Self {
         Self {
-            plan: plan.clone(),
+            setup,
             input,
-            rest: Vec::new(),
+            is_inner,
+            rows_max: BATCH_ROWS,
         }
+    }
+
+    pub(super) fn start(input: &Node, setup: Setup) -> Box<Self> {
+        let input = setup.input(input);
+        Box::new(Self::new(setup, input, false))
     }
 }
 
-impl Operator for Project {
-    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Batch<'a> {
+impl Operator for Compute {
+    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Next<'a> {
         Box::pin(async move {
-            let mut rows = std::mem::take(&mut self.rest);
-            if rows.is_empty() {
-                rows = self.input.next(cx, want).await?.unwrap_or_default();
+            let Some(batch) = self.input.next(cx, want.min(self.rows_max)).await? else {
+                return Ok(None);
+            };
+            let Setup { node, seed, needed } = &self.setup;
+            let mut results = project(
+                &reads::computed(&node.step, self.is_inner),
+                &batch,
+                seed,
+                cx,
+            )
+            .await?;
+            self.input.unread(batch.len - results.len, cx);
+            self.rows_max = cx.batch_bytes() * results.len / results.size().max(1);
+            for (slot, _) in &mut results.columns {
+                *slot = match &node.step {
+                    Step::Project(_) => break,
+                    Step::Compute(plan) => plan.1[*slot].0,
+                    _ => TEMPORARY_SLOTS + *slot,
+                };
             }
-            let (fill, mut done, mut memory) = (Fill::new(want, cx), 0, None);
-            while fill.has_room(&rows[..done], cx)
-                && let Some(row) = rows.get_mut(done)
-            {
-                *row = eval_counted(&self.plan.outputs, row, &mut memory, cx).await?;
-                done += 1;
-            }
-            self.rest = rows.split_off(done);
-            Ok(batch(rows))
+            Ok(Some(match node.step {
+                Step::Project(_) => results,
+                _ => batch.only(needed).slice(0..results.len).beside(results),
+            }))
         })
     }
 
@@ -57,119 +74,94 @@ impl Operator for Project {
 pub(super) struct Filter {
     plan: Arc<(Node, Expr)>,
     input: Input,
+    setup: Setup,
 }
 
 impl Filter {
-    pub(super) fn new(plan: &Arc<(Node, Expr)>, seed: Row) -> Self {
-        Self {
+    pub(super) fn start(plan: &Arc<(Node, Expr)>, setup: Setup) -> Box<Self> {
+        Box::new(Self {
             plan: plan.clone(),
-            input: Input::new(&plan.0, seed),
-        }
+            input: setup.input(&plan.0),
+            setup,
+        })
     }
 }
 
 impl Operator for Filter {
-    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Batch<'a> {
+    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Next<'a> {
         Box::pin(async move {
-            let mut rows = Vec::new();
-            let fill = Fill::new(want, cx);
-            while fill.has_room(&rows, cx)
-                && let Some(row) = self.input.row(cx, want).await?
-            {
-                if self.plan.1.is_true(&row, cx).await? {
-                    rows.push(row);
-                }
-            }
-            Ok(batch(rows))
+            let ahead = self.input.ahead(want);
+            let Some(batch) = self.input.next(cx, ahead).await? else {
+                return Ok(None);
+            };
+            let (rows, done) = filter(
+                conjuncts(Some(&self.plan.1)),
+                &batch,
+                &self.setup.seed,
+                want,
+                cx,
+            )
+            .await?;
+            self.input.unread(batch.len - done, cx);
+            count_removed(cx, &self.setup.node, done - rows.len());
+            Ok(Some(batch.only(&self.setup.needed).gather(&rows)))
         })
     }
 }
 
-type ComputePlan = Arc<(Node, Vec<(usize, Expr)>)>;
-
-pub(super) struct Compute {
-    plan: ComputePlan,
-    input: Box<dyn Operator>,
-    /// The input rows that did not fit in the last batch.
-    rest: Vec<Row>,
-}
-
-impl Compute {
-    pub(super) fn new(plan: &ComputePlan, seed: Row) -> Self {
-        Self {
-            plan: plan.clone(),
-            input: start(&plan.0, seed),
-            rest: Vec::new(),
-        }
-    }
-}
-
-impl Operator for Compute {
-    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Batch<'a> {
-        Box::pin(async move {
-            let mut rows = std::mem::take(&mut self.rest);
-            if rows.is_empty() {
-                rows = self.input.next(cx, want).await?.unwrap_or_default();
-            }
-            let (fill, mut done) = (Fill::new(want, cx), 0);
-            while fill.has_room(&rows[..done], cx)
-                && let Some(row) = rows.get_mut(done)
-            {
-                for (slot, expr) in &self.plan.1 {
-                    row[*slot] = expr.eval(row, cx).await?;
-                }
-                done += 1;
-            }
-            self.rest = rows.split_off(done);
-            Ok(batch(rows))
-        })
-    }
-}
-
-/// A stable sort. Under a limit it holds about twice as many rows as the limit.
+/// Sorts all rows, or a few groups at a time if the first keys are in order. Under a limit it holds about twice as many rows as the limit.
 pub(super) struct Sort {
-    plan: Arc<(Node, Vec<Key>)>,
+    plan: Arc<plan::Sort>,
     input: Input,
+    setup: Setup,
+    groups: Adjacent,
     rows_max: usize,
     sorted: Option<Sorter>,
 }
 
 impl Sort {
-    pub(super) fn new(plan: &Arc<(Node, Vec<Key>)>, seed: Row) -> Self {
-        let input = Input::new(&plan.0, seed);
-        Self {
+    pub(super) fn start(plan: &Arc<plan::Sort>, setup: Setup) -> Box<Self> {
+        let input = setup.computing(setup.input(&plan.input), false);
+        Box::new(Self {
             plan: plan.clone(),
             input,
+            setup,
+            groups: Adjacent::default(),
             rows_max: usize::MAX,
             sorted: None,
-        }
-    }
-
-    async fn sort(&mut self, cx: &mut Context) -> Result<Sorter> {
-        let (mut sorter, mut key) = (Sorter::new(cx), Vec::new());
-        // Rows from this key on are beyond the limit.
-        let mut cutoff: Option<Vec<u8>> = None;
-        while let Some(row) = self.input.row(cx, BATCH_ROWS).await? {
-            encode(&self.plan.1, &row, cx, &mut key).await?;
-            if cutoff.as_ref().is_none_or(|cutoff| key < *cutoff) {
-                sorter.push(key.clone(), row, cx)?;
-                cutoff = sorter.prune(self.rows_max)?.or(cutoff);
-            }
-        }
-        Ok(sorter)
+        })
     }
 }
 
 impl Operator for Sort {
-    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Batch<'a> {
+    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Next<'a> {
         Box::pin(async move {
-            if self.sorted.is_none() {
-                self.sorted = Some(self.sort(cx).await?);
+            if let Some(sorter) = &mut self.sorted
+                && let Some(batch) = sorter.take(cx)?
+            {
+                return Ok(Some(batch.without(KEY_SLOT)));
             }
-            cx.checkpoint().await?;
-            self.sorted
-                .as_mut()
-                .map_or(Ok(None), |rows| rows.take(want, cx))
+            let (keys, presorted) = (&self.plan.keys, self.plan.presorted);
+            let sorter = self.sorted.insert(Sorter::new(cx));
+            sorter.rows_max = self.rows_max;
+            while let Some(batch) = match presorted {
+                0 => self.input.next(cx, BATCH_ROWS).await?,
+                _ => self
+                    .groups
+                    .next(&mut self.input, &keys[..presorted], want + 1, cx)
+                    .await?
+                    .map(|it| it.0),
+            } {
+                sorter.push(
+                    &key_columns(keys, 0, &batch),
+                    batch.only(&self.setup.needed),
+                    cx,
+                )?;
+                if presorted > 0 && !self.groups.is_open() {
+                    break;
+                }
+            }
+            Ok(sorter.take(cx)?.map(|batch| batch.without(KEY_SLOT)))
         })
     }
 
@@ -178,201 +170,143 @@ impl Operator for Sort {
     }
 }
 
-/// A set of keys whose memory is counted.
-#[derive(Default)]
-pub(super) struct Seen {
-    keys: HashSet<Vec<u8>>,
-    memory: Option<Reservation>,
-}
-
-impl Seen {
-    /// Adds a key, and returns whether it is new.
-    pub(super) fn insert(&mut self, key: &[u8], cx: &Context) -> Result<bool> {
-        if self.keys.contains(key) {
-            return Ok(false);
-        }
-        let memory = self.memory.get_or_insert_with(|| cx.reservation());
-        memory.grow(key.len() + ENTRY_BYTES)?;
-        Ok(self.keys.insert(key.to_vec()))
-    }
-}
-
-/// Passes the first row with each key, in their order. Once its keys have outgrown memory, it keeps new rows back until the input ends.
-#[derive(Default)]
-pub(super) struct FirstRows {
-    seen: Seen,
-    late: Option<(Sorter, i64)>,
-    sorted: Option<Sorter>,
-}
-
-impl FirstRows {
-    /// Returns the row if it can be passed on now.
-    pub(super) fn offer(&mut self, key: &[u8], row: Row, cx: &Context) -> Result<Option<Row>> {
-        if !self
-            .seen
-            .memory
-            .as_ref()
-            .is_some_and(|memory| self.late.is_some() || memory.should_spill(cx))
-        {
-            return Ok(self.seen.insert(key, cx)?.then_some(row));
-        }
-        let (late, count) = self.late.get_or_insert_with(|| (Sorter::new(cx), 0));
-        if !self.seen.keys.contains(key) {
-            late.push(key.to_vec(), numbered(row, count), cx)?;
-        }
-        Ok(None)
-    }
-
-    /// The rows that were kept back.
-    pub(super) async fn rest(&mut self, cx: &mut Context, want: usize) -> Result<Option<Vec<Row>>> {
-        if let Some((mut late, _)) = self.late.take() {
-            let sorted = self.sorted.insert(Sorter::new(cx));
-            self.seen = Seen::default();
-            let mut last = None;
-            while let Some((key, row)) = late.pop(cx)? {
-                cx.checkpoint().await?;
-                if last.as_ref() != Some(&key) {
-                    let (position, row) = restored(row);
-                    sorted.push(position, row, cx)?;
-                    last = Some(key);
-                }
-            }
-        }
-        self.sorted
-            .as_mut()
-            .map_or(Ok(None), |rows| rows.take(want, cx))
-    }
-}
-
 pub(super) struct Unique {
     plan: Arc<(Node, Vec<Key>)>,
     input: Input,
+    setup: Setup,
     first: FirstRows,
+    /// Set if the input is sorted by the keys, and so needs no hash table.
+    is_sorted: bool,
+    last: Option<Keys>,
 }
 
 impl Unique {
-    pub(super) fn new(plan: &Arc<(Node, Vec<Key>)>, seed: Row) -> Self {
-        Self {
+    pub(super) fn start(plan: &Arc<(Node, Vec<Key>)>, setup: Setup) -> Box<Self> {
+        let covers = |a: &[Key], b: &[Key]| a.iter().all(|a| b.iter().any(|b| a.expr == b.expr));
+        let is_sorted = matches!(&plan.0.step, Step::Sort(sort)
+            if sort.keys.get(..plan.1.len()).is_some_and(|first| covers(first, &plan.1) && covers(&plan.1, first)));
+        let input = setup.computing(setup.input(&plan.0), false);
+        Box::new(Self {
             plan: plan.clone(),
-            input: Input::new(&plan.0, seed),
+            input,
+            setup,
             first: FirstRows::default(),
-        }
+            is_sorted,
+            last: None,
+        })
     }
 }
 
 impl Operator for Unique {
-    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Batch<'a> {
+    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Next<'a> {
         Box::pin(async move {
-            let (mut rows, mut key) = (Vec::new(), Vec::new());
-            let fill = Fill::new(want, cx);
-            while fill.has_room(&rows, cx)
-                && let Some(row) = self.input.row(cx, want).await?
-            {
-                encode(&self.plan.1, &row, cx, &mut key).await?;
-                rows.extend(self.first.offer(&key, row, cx)?);
+            let ahead = self.input.ahead(want);
+            let Some(batch) = self.input.next(cx, ahead).await? else {
+                return self.first.rest(cx);
+            };
+            let (keys, batch) = (
+                key_columns(&self.plan.1, 0, &batch),
+                batch.only(&self.setup.needed),
+            );
+            if !self.is_sorted {
+                return self.first.offer(keys, &batch, cx).map(Some);
             }
-            if rows.is_empty() {
-                self.first.rest(cx, want).await
-            } else {
-                Ok(Some(rows))
-            }
+            let before = self.last.take();
+            Ok(Some(
+                batch.gather(
+                    &self
+                        .last
+                        .insert(Keys::new(&keys, batch.len)?)
+                        .changes(before.as_ref()),
+                ),
+            ))
         })
     }
 }
 
 pub(super) struct Limit {
     plan: Arc<plan::Limit>,
-    input: Box<dyn Operator>,
+    input: Input,
+    setup: Setup,
     /// How many rows may still be returned, once the offset has been skipped.
     left: Option<usize>,
-    /// The encoded keys of the last row, while its ties may follow.
-    last: Option<Vec<u8>>,
+    /// The keys of the last batch, while ties may follow.
+    last: Option<Keys>,
 }
 
 impl Limit {
-    pub(super) fn new(plan: &Arc<plan::Limit>, seed: Row) -> Self {
-        Self {
+    pub(super) fn start(plan: &Arc<plan::Limit>, setup: Setup) -> Box<Self> {
+        let input = setup.computing(setup.input(&plan.input), false);
+        Box::new(Self {
             plan: plan.clone(),
-            input: start(&plan.input, seed),
+            input,
+            setup,
             left: None,
             last: None,
-        }
-    }
-
-    async fn next_tie(&mut self, cx: &mut Context) -> Result<Option<Vec<Row>>> {
-        let Some(last) = self.last.take() else {
-            return Ok(None);
-        };
-        let Some(rows) = self.input.next(cx, 1).await? else {
-            return Ok(None);
-        };
-        let mut key = Vec::new();
-        encode(&self.plan.ties, &rows[0], cx, &mut key).await?;
-        self.last = (key == last).then_some(last);
-        Ok(self.last.is_some().then_some(rows))
+        })
     }
 
     /// Skips the offset, and returns the count.
     async fn skip(&mut self, cx: &mut Context) -> Result<usize> {
-        let (offset, count) = (self.plan.offset.as_ref(), self.plan.count.as_ref());
-        let invalid = code::INVALID_ROW_COUNT_IN_RESULT_OFFSET_CLAUSE;
-        let mut offset = row_count(offset, "OFFSET", invalid, cx).await?.unwrap_or(0);
-        let invalid = code::INVALID_ROW_COUNT_IN_LIMIT_CLAUSE;
-        let count = row_count(count, "LIMIT", invalid, cx)
-            .await?
-            .unwrap_or(usize::MAX);
+        let clauses = [
+            (
+                &self.plan.offset,
+                "OFFSET",
+                code::INVALID_ROW_COUNT_IN_RESULT_OFFSET_CLAUSE,
+            ),
+            (
+                &self.plan.count,
+                "LIMIT",
+                code::INVALID_ROW_COUNT_IN_LIMIT_CLAUSE,
+            ),
+        ];
+        let mut numbers = [0, usize::MAX];
+        for (at, (expr, clause, code)) in clauses.into_iter().enumerate() {
+            if let Some(expr) = expr
+                && let Some(number) = scalar(expr, &self.setup.seed, cx).await?.as_int()
+            {
+                numbers[at] = number
+                    .try_into()
+                    .map_err(|_| Error::new(code, format!("{clause} must not be negative")))?;
+            }
+        }
+        let [mut offset, count] = numbers;
         if self.plan.ties.is_empty() {
             self.input.limit(count.saturating_add(offset));
         }
         while offset > 0
             && count > 0
-            && let Some(rows) = self.input.next(cx, offset.min(BATCH_ROWS)).await?
+            && let Some(batch) = self.input.next(cx, offset).await?
         {
-            offset -= rows.len();
+            offset -= batch.len;
         }
         Ok(count)
     }
 }
 
-async fn row_count(
-    expr: Option<&Expr>,
-    clause: &str,
-    code: &'static str,
-    cx: &mut Context,
-) -> Result<Option<usize>> {
-    let Some(expr) = expr else {
-        return Ok(None);
-    };
-    let count = expr
-        .eval(&[], cx)
-        .await?
-        .as_int()
-        .map(usize::try_from)
-        .transpose();
-    count.map_err(|_| Error::new(code, format!("{clause} must not be negative")))
-}
-
 impl Operator for Limit {
-    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Batch<'a> {
+    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Next<'a> {
         Box::pin(async move {
             let left = match self.left {
                 Some(left) => left,
                 None => self.skip(cx).await?,
             };
-            if left == 0 {
-                self.left = Some(0);
-                return self.next_tie(cx).await;
+            if left == 0 && self.last.is_none() {
+                return Ok(None);
             }
-            let rows = self.input.next(cx, want.min(left)).await?;
-            self.left = Some(left - rows.as_ref().map_or(0, Vec::len));
-            if let Some(row) = rows
-                .as_ref()
-                .and_then(|rows| rows.last())
-                .filter(|_| !self.plan.ties.is_empty())
-            {
-                encode(&self.plan.ties, row, cx, self.last.get_or_insert_default()).await?;
+            // Ties come one by one.
+            let Some(batch) = self.input.next(cx, want.min(left).max(1)).await? else {
+                return Ok(None);
+            };
+            self.left = Some(left.saturating_sub(batch.len));
+            if !self.plan.ties.is_empty() {
+                let keys = Keys::new(&key_columns(&self.plan.ties, 0, &batch), batch.len)?;
+                if left == 0 && !keys.changes(self.last.as_ref()).is_empty() {
+                    return Ok(None);
+                }
+                self.last = Some(keys);
             }
-            Ok(rows)
+            Ok(Some(batch.only(&self.setup.needed)))
         })
     }
 }

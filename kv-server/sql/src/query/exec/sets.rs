@@ -3,178 +3,199 @@
 use std::sync::Arc;
 
 use flotilla_sql_syntax::ast::SetOperator;
-use flotilla_sql_types::key::{self, Order};
-use flotilla_sql_types::{Result, Type, Value};
+use flotilla_sql_types::{Result, Type};
 
-use super::rows::{FirstRows, Seen};
-use super::sorter::Sorter;
-use super::{BATCH_ROWS, Batch, Fill, Input, Operator, Row, batch, scratch_mut, start};
+use super::columns::{
+    BATCH_ROWS, Batch, Column, FirstRows, KEY_SLOT, KeyColumn, Seen, Sorter, Spool,
+};
+use super::input::{Input, Next, Operator, Setup};
+use super::sources::Listed;
+use super::{Row, scratch_mut};
 use crate::query::plan::{self, Node};
 use crate::txn::{Context, Reservation};
 
-fn row_key(types: &[Type], row: &[Value]) -> Result<Vec<u8>> {
-    Value::reserve_copies(row)?;
-    let mut bytes = Vec::new();
-    for (ty, value) in types.iter().zip(row) {
-        key::write(*ty, value, Order::ASCENDING, &mut bytes);
-    }
-    Ok(bytes)
+fn row_keys(types: &[Type], batch: &Batch) -> Vec<KeyColumn> {
+    types
+        .iter()
+        .enumerate()
+        .map(|(slot, ty)| KeyColumn::new(batch.column(slot), *ty))
+        .collect()
 }
 
 pub(super) struct Append {
     inputs: Arc<[Node]>,
-    seed: Row,
-    position: usize,
-    current: Option<Box<dyn Operator>>,
+    setup: Setup,
+    /// The number of inputs that have started.
+    started: usize,
+    current: Input,
+    rows_max: usize,
 }
 
 impl Append {
-    pub(super) fn new(inputs: &Arc<[Node]>, seed: Row) -> Self {
-        Self {
+    pub(super) fn start(inputs: &Arc<[Node]>, setup: Setup) -> Box<Self> {
+        Box::new(Self {
             inputs: inputs.clone(),
-            seed,
-            position: 0,
-            current: None,
-        }
+            setup,
+            started: 0,
+            current: Input::default(),
+            rows_max: usize::MAX,
+        })
     }
 }
 
 impl Operator for Append {
-    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Batch<'a> {
+    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Next<'a> {
         Box::pin(async move {
-            while let Some(node) = self.inputs.get(self.position) {
-                let current = self
-                    .current
-                    .get_or_insert_with(|| start(node, self.seed.clone()));
-                if let Some(rows) = current.next(cx, want).await? {
-                    return Ok(Some(rows));
+            loop {
+                match (
+                    self.current.next(cx, want).await?,
+                    self.inputs.get(self.started),
+                ) {
+                    (None, Some(node)) => {
+                        (self.current, self.started) = (self.setup.input(node), self.started + 1)
+                    }
+                    (batch, _) => return Ok(batch),
                 }
-                (self.position, self.current) = (self.position + 1, None);
+                self.current.limit(self.rows_max);
             }
-            Ok(None)
         })
+    }
+
+    fn limit(&mut self, rows: usize) {
+        self.rows_max = rows;
     }
 }
 
 /// `UNION` passes new rows on at once. `INTERSECT` and `EXCEPT` sort both sides, and merge them.
 pub(super) struct SetOperation {
     plan: Arc<plan::SetOperation>,
-    input: Input,
+    inputs: [Input; 2],
     first: FirstRows,
-    sides: Option<[Sorter; 2]>,
+    merge: Option<Box<Merge>>,
 }
 
-impl SetOperation {
-    pub(super) fn new(plan: &Arc<plan::SetOperation>) -> Self {
-        let input = match plan.operator {
-            SetOperator::Union => Node::Append([plan.left.clone(), plan.right.clone()].into()),
-            _ => plan.left.clone(),
-        };
-        Self {
-            plan: plan.clone(),
-            input: Input::new(&input, Vec::new()),
-            first: FirstRows::default(),
-            sides: None,
+struct Merge {
+    sides: [Sorter; 2],
+    last_left: Option<Vec<u8>>,
+    /// The current keys of the right side, and how many of them are used up.
+    right: (Arc<Column>, usize),
+}
+
+impl Merge {
+    /// Uses up a right row with this key, if there is one.
+    fn take_equal(&mut self, key: &[u8], cx: &Context) -> Result<bool> {
+        loop {
+            if self.right.1 == self.right.0.len() {
+                let Some(batch) = self.sides[1].take(cx)? else {
+                    return Ok(false);
+                };
+                self.right = (batch.column(KEY_SLOT), 0);
+            }
+            let order = self.right.0.bytes(self.right.1).cmp(key);
+            self.right.1 += usize::from(order.is_le());
+            if order.is_ge() {
+                return Ok(order.is_eq());
+            }
         }
     }
 
-    async fn merge(&mut self, cx: &mut Context, want: usize) -> Result<Option<Vec<Row>>> {
-        let plan = &*self.plan;
-        let [left, right] = match &mut self.sides {
-            Some(sides) => sides,
-            none => {
-                let ([mut left, mut right], mut other) = (
-                    [Sorter::new(cx), Sorter::new(cx)],
-                    Input::new(&plan.right, Vec::new()),
-                );
-                while let Some(row) = self.input.row(cx, BATCH_ROWS).await? {
-                    left.push(row_key(&plan.types, &row)?, row, cx)?;
-                }
-                while let Some(row) = other.row(cx, BATCH_ROWS).await? {
-                    right.push(row_key(&plan.types, &row)?, Vec::new(), cx)?;
-                }
-                none.insert([left, right])
-            }
+    fn next(&mut self, plan: &plan::SetOperation, cx: &Context) -> Result<Option<Batch>> {
+        let left = &mut self.sides[0];
+        let Some(batch) = (if plan.is_all {
+            left.take(cx)
+        } else {
+            left.take_distinct(&mut self.last_left, cx)
+        })?
+        else {
+            return Ok(None);
         };
-        let mut rows = Vec::new();
-        let fill = Fill::new(want, cx);
-        while fill.has_room(&rows, cx)
-            && let Some((key, row)) = left.pop(cx)?
-        {
-            cx.checkpoint().await?;
-            while right.peek(cx)?.is_some_and(|other| *other < *key) {
-                right.pop(cx)?;
-            }
-            while !plan.is_all && left.pop_equal(&key, cx)?.is_some() {}
-            if right.pop_equal(&key, cx)?.is_some() == (plan.operator == SetOperator::Intersect) {
-                cx.ledger.count_row(&row)?;
-                rows.push(row);
+        let (keys, mut rows) = (batch.column(KEY_SLOT), Vec::new());
+        for row in 0..batch.len {
+            if self.take_equal(keys.bytes(row), cx)? == (plan.operator == SetOperator::Intersect) {
+                rows.push(row as u32);
             }
         }
-        Ok(batch(rows))
+        Ok(Some(batch.without(KEY_SLOT).gather(&rows)))
+    }
+}
+
+impl SetOperation {
+    pub(super) fn start(plan: &Arc<plan::SetOperation>) -> Box<Self> {
+        Box::new(Self {
+            plan: plan.clone(),
+            inputs: [&plan.left, &plan.right].map(Input::query),
+            first: FirstRows::default(),
+            merge: None,
+        })
     }
 }
 
 impl Operator for SetOperation {
-    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Batch<'a> {
-        if self.plan.operator != SetOperator::Union {
-            return Box::pin(self.merge(cx, want));
-        }
+    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Next<'a> {
         Box::pin(async move {
-            let mut rows = Vec::new();
-            let fill = Fill::new(want, cx);
-            while fill.has_room(&rows, cx)
-                && let Some(row) = self.input.row(cx, want).await?
-            {
-                rows.extend(
-                    self.first
-                        .offer(&row_key(&self.plan.types, &row)?, row, cx)?,
-                );
+            let plan = &*self.plan;
+            if plan.operator == SetOperator::Union {
+                for input in &mut self.inputs {
+                    let ahead = input.ahead(want);
+                    if let Some(batch) = input.next(cx, ahead).await? {
+                        return self
+                            .first
+                            .offer(row_keys(&plan.types, &batch), &batch, cx)
+                            .map(Some);
+                    }
+                }
+                return self.first.rest(cx);
             }
-            if rows.is_empty() {
-                self.first.rest(cx, want).await
-            } else {
-                Ok(Some(rows))
+            let new = || {
+                Box::new(Merge {
+                    sides: [Sorter::new(cx), Sorter::new(cx)],
+                    last_left: None,
+                    right: Default::default(),
+                })
+            };
+            let merge = self.merge.get_or_insert_with(new);
+            for (side, input) in self.inputs.iter_mut().enumerate() {
+                while let Some(batch) = input.next(cx, BATCH_ROWS).await? {
+                    merge.sides[side].push(
+                        &row_keys(&plan.types, &batch),
+                        if side == 0 {
+                            batch
+                        } else {
+                            Batch::new(batch.len)
+                        },
+                        cx,
+                    )?;
+                }
             }
+            merge.next(plan, cx)
         })
     }
 }
 
 /// The rows that a common table expression, or a step of a recursive one, has returned so far.
 pub(super) struct Table {
-    rows: Vec<Row>,
+    rows: Spool,
     /// The producer of further rows.
-    source: Option<Box<dyn Operator>>,
-    memory: Reservation,
+    source: Input,
 }
 
 impl Table {
-    fn new(source: Option<Box<dyn Operator>>, cx: &Context) -> Self {
-        Self {
-            rows: Vec::new(),
+    fn new(source: Input, cx: &Context) -> Box<Self> {
+        Box::new(Self {
+            rows: Spool::new(cx),
             source,
-            memory: cx.reservation(),
-        }
-    }
-
-    fn extend(&mut self, rows: &[Row]) -> Result<()> {
-        rows.iter()
-            .try_for_each(|row| self.memory.grow_by_row(row))?;
-        self.rows.extend_from_slice(rows);
-        Ok(())
+        })
     }
 }
 
 /// Supplies the rows of a common table expression that writes.
 pub(crate) fn provide_rows(cx: &mut Context, id: usize, rows: Vec<Row>, memory: Reservation) {
-    scratch_mut(cx).tables.insert(
-        id,
-        Table {
-            rows,
-            source: None,
-            memory,
-        },
-    );
+    let rows = rows.into_iter().map(move |row| {
+        let _held = &memory;
+        Ok(row)
+    });
+    let table = Table::new(Input::of(Box::new(Listed(Box::new(rows)))), cx);
+    scratch_mut(cx).tables.insert(id, table);
 }
 
 /// A reader of a [`Table`].
@@ -186,52 +207,38 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    pub(super) fn common(plan: &Arc<plan::Common>) -> Self {
-        Self {
-            id: plan.id,
-            common: Some(plan.clone()),
-            done: 0,
-        }
-    }
-
-    pub(super) fn work_table(id: usize) -> Self {
-        Self {
+    pub(super) fn start(id: usize, common: Option<Arc<plan::Common>>) -> Box<Self> {
+        Box::new(Self {
             id,
-            common: None,
+            common,
             done: 0,
-        }
+        })
     }
 }
 
 impl Operator for Shared {
-    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Batch<'a> {
+    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Next<'a> {
         Box::pin(async move {
-            cx.checkpoint().await?;
             // The table leaves the context while its source runs, which cannot refer to it.
             let mut table = match scratch_mut(cx).tables.remove(&self.id) {
                 Some(table) => table,
-                None => Table::new(self.common.as_ref().map(|c| start(&c.node, Vec::new())), cx),
+                None => Table::new(
+                    self.common
+                        .as_ref()
+                        .map(|it| Input::query(&it.node))
+                        .unwrap_or_default(),
+                    cx,
+                ),
             };
-            if let Some(source) = table
-                .source
-                .as_mut()
-                .filter(|_| self.done == table.rows.len())
+            let mut rows = table.rows.read(&mut self.done)?;
+            if rows.is_none()
+                && let Some(batch) = table.source.next(cx, want).await?
             {
-                match source.next(cx, want).await? {
-                    Some(rows) => table.extend(&rows)?,
-                    None => table.source = None,
-                }
+                self.done += batch.len;
+                table.rows.push(rows.insert(batch).clone(), cx)?;
             }
-            let rows: Vec<Row> = table
-                .rows
-                .iter()
-                .skip(self.done)
-                .take(want)
-                .cloned()
-                .collect();
-            self.done += rows.len();
             scratch_mut(cx).tables.insert(self.id, table);
-            Ok(batch(rows))
+            Ok(rows)
         })
     }
 }
@@ -239,73 +246,72 @@ impl Operator for Shared {
 pub(super) struct With {
     /// Present until the first row is requested.
     plan: Option<Arc<(Vec<usize>, Node)>>,
-    input: Box<dyn Operator>,
+    input: Input,
 }
 
 impl With {
-    pub(super) fn new(plan: &Arc<(Vec<usize>, Node)>) -> Self {
-        Self {
+    pub(super) fn start(plan: &Arc<(Vec<usize>, Node)>, setup: &Setup) -> Box<Self> {
+        Box::new(Self {
             plan: Some(plan.clone()),
-            input: start(&plan.1, Vec::new()),
-        }
+            input: setup.input(&plan.1),
+        })
     }
 }
 
 impl Operator for With {
-    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Batch<'a> {
+    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Next<'a> {
         for id in self.plan.take().iter().flat_map(|plan| &plan.0) {
             scratch_mut(cx).tables.remove(id);
+            scratch_mut(cx).answers = None;
         }
-        self.input.next(cx, want)
+        Box::pin(self.input.next(cx, want))
+    }
+
+    fn limit(&mut self, rows: usize) {
+        self.input.limit(rows);
     }
 }
 
 pub(super) struct Recursive {
     plan: Arc<plan::Recursive>,
-    step: Box<dyn Operator>,
+    step: Input,
     /// The rows that the current step has returned, if any.
-    produced: Option<Table>,
+    produced: Option<Box<Table>>,
     seen: Seen,
 }
 
 impl Recursive {
-    pub(super) fn new(plan: &Arc<plan::Recursive>) -> Self {
-        let step = start(&plan.first, Vec::new());
-        Self {
+    pub(super) fn start(plan: &Arc<plan::Recursive>) -> Box<Self> {
+        Box::new(Self {
             plan: plan.clone(),
-            step,
+            step: Input::query(&plan.first),
             produced: None,
             seen: Seen::default(),
-        }
+        })
     }
 }
 
 impl Operator for Recursive {
-    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Batch<'a> {
+    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Next<'a> {
         Box::pin(async move {
-            loop {
-                let Some(found) = self.step.next(cx, want).await? else {
-                    let Some(table) = self.produced.take() else {
-                        return Ok(None);
-                    };
-                    scratch_mut(cx).tables.insert(self.plan.id, table);
-                    self.step = start(&self.plan.step, Vec::new());
-                    continue;
+            let Some(mut batch) = self.step.next(cx, want).await? else {
+                let Some(table) = self.produced.take() else {
+                    return Ok(None);
                 };
-                let mut rows = Vec::with_capacity(found.len());
-                for row in found {
-                    match &self.plan.distinct {
-                        Some(types) if !self.seen.insert(&row_key(types, &row)?, cx)? => {}
-                        _ => rows.push(row),
-                    }
-                }
-                if !rows.is_empty() {
-                    self.produced
-                        .get_or_insert_with(|| Table::new(None, cx))
-                        .extend(&rows)?;
-                    return Ok(Some(rows));
-                }
+                scratch_mut(cx).tables.insert(self.plan.id, table);
+                self.step = Input::query(&self.plan.step);
+                return Ok(Some(Batch::default()));
+            };
+            if let Some(types) = &self.plan.distinct {
+                batch = batch.gather(&self.seen.insert(&row_keys(types, &batch), batch.len, cx)?);
             }
+            if batch.len > 0 {
+                self.produced
+                    .get_or_insert_with(|| Table::new(Input::default(), cx))
+                    .rows
+                    .push(batch.clone(), cx)?;
+            }
+            Ok(Some(batch))
         })
     }
 }

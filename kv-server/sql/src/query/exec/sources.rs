@@ -2,22 +2,22 @@
 
 use std::sync::Arc;
 
-use flotilla_sql_types::{Record, Result, Value, budget};
+use flotilla_sql_types::{Record, Result, Value};
 
-use super::{
-    BATCH_BYTES, Batch, ENTRY_BYTES, Fill, Input, Operator, Row, batch, eval_all, eval_counted,
-    scratch_mut, start,
-};
+use super::columns::{Batch, Column};
+use super::input::{Input, Next, Operator, Setup};
+use super::project::scalar;
+use super::{Row, eval_all, scratch_mut};
 use crate::query::plan::{self, Expr, Node, SetCall, SetFunction};
 use crate::txn::Context;
 
 type Rows = Box<dyn Iterator<Item = Result<Row>> + Send + Sync>;
 
-pub(super) struct Seed(pub(super) Option<Row>);
+pub(super) struct Seed(pub(super) Option<Batch>);
 
 impl Operator for Seed {
-    fn next<'a>(&'a mut self, _: &'a mut Context, _: usize) -> Batch<'a> {
-        Box::pin(std::future::ready(Ok(self.0.take().map(|row| vec![row]))))
+    fn next<'a>(&'a mut self, _: &'a mut Context, _: usize) -> Next<'a> {
+        Box::pin(std::future::ready(Ok(self.0.take())))
     }
 }
 
@@ -27,32 +27,62 @@ pub(super) struct Values {
 }
 
 impl Values {
-    pub(super) fn new(plan: &Arc<[Vec<Expr>]>) -> Self {
-        Self {
+    pub(super) fn start(plan: &Arc<[Vec<Expr>]>) -> Box<Self> {
+        Box::new(Self {
             plan: plan.clone(),
             done: 0,
-        }
-    }
-}
-
-impl Operator for Values {
-    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Batch<'a> {
-        Box::pin(async move {
-            let (mut rows, mut memory) = (Vec::new(), None);
-            let fill = Fill::new(want, cx);
-            while fill.has_room(&rows, cx)
-                && let Some(exprs) = self.plan.get(self.done + rows.len())
-            {
-                rows.push(eval_counted(exprs, &[], &mut memory, cx).await?);
-            }
-            self.done += rows.len();
-            Ok(batch(rows))
         })
     }
 }
 
-async fn call(call: &SetCall, row: &[Value], cx: &mut Context) -> Result<Rows> {
-    let values = eval_all(&call.arguments, row, cx).await?;
+impl Operator for Values {
+    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Next<'a> {
+        Box::pin(async move {
+            let mut rows = Builder::default();
+            while rows.has_room(want, cx)
+                && let Some(exprs) = self.plan.get(self.done)
+            {
+                rows.push(eval_all(exprs, &[], cx).await?);
+                self.done += 1;
+            }
+            Ok(rows.finish())
+        })
+    }
+}
+
+/// Collects rows in the slots from 0 on.
+#[derive(Default)]
+struct Builder {
+    columns: Vec<Column>,
+    len: usize,
+    bytes: usize,
+}
+
+impl Builder {
+    fn has_room(&self, want: usize, cx: &Context) -> bool {
+        self.len < want && self.bytes < cx.batch_bytes()
+    }
+
+    fn push(&mut self, row: Row) {
+        self.columns.resize_with(row.len(), Column::default);
+        for (column, value) in self.columns.iter_mut().zip(row) {
+            self.bytes += value.memory_size();
+            column.push(value);
+        }
+        self.len += 1;
+    }
+
+    fn finish(self) -> Option<Batch> {
+        (self.len > 0)
+            .then(|| Batch::of_columns(self.len, self.columns.into_iter().map(Arc::new).collect()))
+    }
+}
+
+async fn call(call: &SetCall, seed: &Batch, cx: &mut Context) -> Result<Rows> {
+    let mut values = Vec::with_capacity(call.arguments.len());
+    for argument in &call.arguments {
+        values.push(scalar(argument, seed, cx).await?);
+    }
     let rows = match (&call.function, values.first().and_then(Value::as_int)) {
         (SetFunction::Builtin(function), _) => {
             let rows = cx
@@ -62,7 +92,7 @@ async fn call(call: &SetCall, row: &[Value], cx: &mut Context) -> Result<Rows> {
             // Some functions compute all their rows at once, from copies of their arguments.
             let copies: usize = values.iter().map(Value::shallow_size).sum();
             return Ok(
-                match cx.hold(copies + rows.size_hint().0 * 2 * ENTRY_BYTES)? {
+                match cx.hold(copies + rows.size_hint().0 * 3 * size_of::<Value>())? {
                     Some(memory) => Box::new(rows.inspect(move |_| {
                         let _held = &memory;
                     })),
@@ -85,82 +115,97 @@ async fn call(call: &SetCall, row: &[Value], cx: &mut Context) -> Result<Rows> {
     Ok(Box::new(rows.into_iter().map(Ok)))
 }
 
+/// The rows of a fused iterator.
+pub(super) struct Listed(pub(super) Rows);
+
+impl Operator for Listed {
+    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Next<'a> {
+        Box::pin(async move {
+            let mut rows = Builder::default();
+            while rows.has_room(want, cx)
+                && let Some(row) = self.0.next()
+            {
+                rows.push(row?);
+            }
+            Ok(rows.finish())
+        })
+    }
+}
+
 pub(super) struct Function {
     plan: Arc<SetCall>,
-    rows: Option<Rows>,
+    rows: Option<Listed>,
 }
 
 impl Function {
-    pub(super) fn new(plan: &Arc<SetCall>) -> Self {
-        Self {
+    pub(super) fn start(plan: &Arc<SetCall>) -> Box<Self> {
+        Box::new(Self {
             plan: plan.clone(),
             rows: None,
-        }
+        })
     }
 }
 
 impl Operator for Function {
-    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Batch<'a> {
+    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Next<'a> {
         Box::pin(async move {
-            cx.checkpoint().await?;
-            let source = match &mut self.rows {
+            let rows = match &mut self.rows {
                 Some(rows) => rows,
-                none => none.insert(Box::new(call(&self.plan, &[], cx).await?.fuse())),
+                none => none.insert(Listed(Box::new(
+                    call(&self.plan, &Batch::new(1), cx).await?.fuse(),
+                ))),
             };
-            let (fill, mut rows) = (Fill::new(want, cx), Vec::new());
-            while fill.has_room(&rows, cx)
-                && let Some(row) = source.next().transpose()?
-            {
-                cx.ledger.count_row(&row)?;
-                rows.push(row);
-            }
-            Ok(batch(rows))
+            rows.next(cx, want).await
         })
     }
 }
 
 pub(super) struct Source {
     plan: Arc<plan::Source>,
-    seed: Row,
-    input: Box<dyn Operator>,
+    setup: Setup,
+    input: Input,
     /// The number of rows returned; `None` before the captured values are set.
     count: Option<i64>,
 }
 
 impl Source {
-    pub(super) fn new(plan: &Arc<plan::Source>, seed: Row) -> Self {
-        Self {
+    pub(super) fn start(plan: &Arc<plan::Source>, setup: Setup) -> Box<Self> {
+        Box::new(Self {
             plan: plan.clone(),
-            seed,
-            input: start(&plan.input, Vec::new()),
+            setup,
+            input: Input::query(&plan.input),
             count: None,
-        }
+        })
     }
 }
 
 impl Operator for Source {
-    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Batch<'a> {
+    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Next<'a> {
         Box::pin(async move {
             if self.count.is_none() {
                 for (id, expr) in &self.plan.captures {
-                    let value = expr.eval(&self.seed, cx).await?;
+                    let value = scalar(expr, &self.setup.seed, cx).await?;
                     scratch_mut(cx).outer.insert(*id, value);
+                    scratch_mut(cx).answers = None;
                 }
             }
             let count = self.count.get_or_insert(0);
-            let want = want.min(1 + BATCH_BYTES / size_of_val(&*self.seed).max(1));
-            budget::spend(want * self.seed.len())?;
-            let mut rows = self.input.next(cx, want).await?;
-            for row in rows.iter_mut().flatten() {
-                let mut values = std::mem::replace(row, self.seed.clone());
-                row[self.plan.base..][..values.len()].swap_with_slice(&mut values);
-                *count += 1;
-                if let Some(slot) = self.plan.ordinality {
-                    row[slot] = Value::Int(*count);
-                }
+            let Some(mut batch) = self.input.next(cx, want).await? else {
+                return Ok(None);
+            };
+            batch
+                .columns
+                .iter_mut()
+                .for_each(|column| column.0 += self.plan.base);
+            if let Some(slot) = self.plan.ordinality {
+                batch.set(slot, Column::counting(count, batch.len).into());
             }
-            Ok(rows)
+            Ok(Some(batch.only(&self.setup.needed)))
         })
+    }
+
+    fn limit(&mut self, rows: usize) {
+        self.input.limit(rows);
     }
 }
 
@@ -169,59 +214,85 @@ type ProjectSetPlan = Arc<(Node, Vec<(usize, SetCall)>)>;
 pub(super) struct ProjectSet {
     plan: ProjectSetPlan,
     input: Input,
-    current: Option<(Row, Vec<std::iter::Fuse<Rows>>)>,
+    setup: Setup,
+    batch: Batch,
+    /// The current row of the batch, and its sets once they have started.
+    position: usize,
+    sets: Vec<std::iter::Fuse<Rows>>,
 }
 
 impl ProjectSet {
-    pub(super) fn new(plan: &ProjectSetPlan, seed: Row) -> Self {
-        Self {
+    pub(super) fn start(plan: &ProjectSetPlan, setup: Setup) -> Box<Self> {
+        Box::new(Self {
             plan: plan.clone(),
-            input: Input::new(&plan.0, seed),
-            current: None,
+            input: setup.input(&plan.0),
+            setup,
+            batch: Batch::default(),
+            position: 0,
+            sets: Vec::new(),
+        })
+    }
+
+    /// The next value of each set, unless all have ended.
+    fn next_values(&mut self, cx: &mut Context) -> Result<Option<Row>> {
+        let (mut row, mut has_any) = (Vec::with_capacity(self.sets.len()), false);
+        for ((_, call), set) in self.plan.1.iter().zip(&mut self.sets) {
+            let value = set
+                .next()
+                .transpose()?
+                .and_then(|mut values| match call.shape.clone() {
+                    Some(shape) => Some(Value::Record(Arc::new(Record { shape, values }))),
+                    None => values.pop(),
+                });
+            has_any |= value.is_some();
+            cx.ledger.count_row(value.as_slice())?;
+            row.push(value.unwrap_or_default());
         }
+        Ok(has_any.then_some(row))
     }
 }
 
 impl Operator for ProjectSet {
-    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Batch<'a> {
+    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Next<'a> {
         Box::pin(async move {
-            cx.checkpoint().await?;
-            let mut rows = Vec::new();
-            let fill = Fill::new(want, cx);
-            while fill.has_room(&rows, cx) {
-                let Some((row, sets)) = &mut self.current else {
-                    let Some(row) = self.input.row(cx, want).await? else {
-                        break;
-                    };
-                    let mut sets = Vec::new();
-                    for (_, set) in &self.plan.1 {
-                        sets.push(call(set, &row, cx).await?.fuse());
-                    }
-                    self.current = Some((row, sets));
-                    continue;
+            if self.position == self.batch.len {
+                let ahead = self.input.ahead(want);
+                let Some(batch) = self.input.next(cx, ahead).await? else {
+                    return Ok(None);
                 };
-                let mut has_any = false;
-                for ((slot, call), set) in self.plan.1.iter().zip(sets) {
-                    let value =
-                        set.next()
-                            .transpose()?
-                            .and_then(|mut values| match call.shape.clone() {
-                                Some(shape) => {
-                                    Some(Value::Record(Arc::new(Record { shape, values })))
-                                }
-                                None => values.pop(),
-                            });
-                    has_any |= value.is_some();
-                    row[*slot] = value.unwrap_or_default();
-                    cx.ledger.count(&row[*slot])?;
+                (self.batch, self.position) = (batch, 0);
+            }
+            let (mut rows, mut owners, want) = (
+                Builder::default(),
+                Vec::new(),
+                want.min(self.batch.gathered_max(cx)),
+            );
+            while self.position < self.batch.len && rows.has_room(want, cx) {
+                if self.sets.is_empty() {
+                    let seed = self
+                        .setup
+                        .seed
+                        .clone()
+                        .beside(self.batch.gather(&[self.position as u32]));
+                    for (_, set) in &self.plan.1 {
+                        self.sets.push(call(set, &seed, cx).await?.fuse());
+                    }
                 }
-                if has_any {
-                    rows.push(row.clone());
+                if let Some(row) = self.next_values(cx)? {
+                    rows.push(row);
+                    owners.push(self.position as u32);
                 } else {
-                    self.current = None;
+                    self.sets.clear();
+                    self.position += 1;
                 }
             }
-            Ok(batch(rows))
+            let mut batch = self.batch.clone().only(&self.setup.needed).gather(&owners);
+            self.plan
+                .1
+                .iter()
+                .zip(rows.columns)
+                .for_each(|(set, column)| batch.set(set.0, column.into()));
+            Ok(Some(batch))
         })
     }
 }

@@ -1,6 +1,7 @@
-//! Window functions. The operator reads sorted rows, and holds one partition at a time.
+//! Window functions. The operator reads sorted rows, and holds a few whole partitions at a time, on disk if they are large.
+//!
+//! The bounds of partitions, peers and frames only move forward, so each is found by a cursor. Ranks alone need no stored rows.
 
-use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -8,85 +9,196 @@ use flotilla_sql_syntax::ast::{Exclusion, FrameUnit};
 use flotilla_sql_types::functions::{Accumulator, Aggregate};
 use flotilla_sql_types::{Error, Result, Value, budget, code, key};
 
-use super::aggregate::has_long_number;
-use super::{BATCH_ROWS, Batch, Input, Operator, Row, encode, eval_all, passes, take};
-use crate::query::plan::{self, Builtin, Node, WindowCall, WindowFunction};
-use crate::txn::{Context, Reservation};
+use super::accumulators::{Sum, is_long_number};
+use super::columns::{BATCH_ROWS, Batch, Column, Keys, Slots, Spool, TEMPORARY_SLOTS, Unit};
+use super::input::{Adjacent, Input, Next, Operator, Setup, key_columns};
+use super::project::scalar;
+use crate::query::plan::{self, Builtin, Expr, Node, WindowCall, WindowFunction};
+use crate::txn::{Charge, Context};
+
+/// The slots in which stored rows have their `row_number`, `rank` and `dense_rank`.
+const ROW_NUMBER: usize = TEMPORARY_SLOTS;
+const RANK: usize = ROW_NUMBER + 1;
+const DENSE_RANK: usize = RANK + 1;
 
 type WindowPlan = Arc<(Node, plan::Window)>;
 
 pub(super) struct Window {
     plan: WindowPlan,
     input: Input,
-    done: VecDeque<Row>,
-    memory: Option<Reservation>,
+    setup: Setup,
+    /// The slots of the stored rows.
+    kept: Slots,
+    partitions: Adjacent,
+    /// The sort keys of the last batch, and the ranks of its last row.
+    last: (Option<Keys>, [i64; 3]),
+    stored: Option<Box<(Rows, Vec<Running>)>>,
 }
 
+/// Whole partitions, and the position of the current row.
+struct Rows {
+    spool: Spool,
+    /// The chunks that were used last, with their first rows, and their greatest number.
+    chunks: Vec<(usize, Batch, Option<Charge>)>,
+    chunks_max: usize,
+    seed: Batch,
+    /// A buffer for the evaluation of expressions.
+    row: Vec<Value>,
+    at: usize,
+    partition: Range<usize>,
+    peers: Range<usize>,
+}
+
+/// What a call remembers from the previous row.
 #[derive(Default)]
-struct Partition {
-    rows: Vec<Row>,
-    /// Where each group of peers starts, and then the number of rows.
-    groups: Vec<usize>,
+struct Running {
+    distances: [Option<i64>; 2],
+    bounds: [usize; 2],
+    /// The rows that the aggregate has, and its result for them.
+    added: Range<usize>,
+    result: Option<Value>,
+    /// `count` and exact sums use the first, from which rows can be removed.
+    sum: Sum,
+    state: Option<Accumulator>,
+    /// A buffer for the arguments.
+    values: Vec<Value>,
+}
+
+fn rank_slot(call: &WindowCall) -> Option<usize> {
+    match call.function {
+        WindowFunction::Builtin(Builtin::RowNumber) => Some(ROW_NUMBER),
+        WindowFunction::Builtin(Builtin::Rank) => Some(RANK),
+        WindowFunction::Builtin(Builtin::DenseRank) => Some(DENSE_RANK),
+        _ => None,
+    }
 }
 
 impl Window {
-    pub(super) fn new(plan: &WindowPlan, seed: Row) -> Self {
-        let input = Input::new(&plan.0, seed);
-        Self {
+    pub(super) fn start(plan: &WindowPlan, setup: Setup) -> Box<Self> {
+        let kept = setup.read();
+        let input = Setup {
+            needed: kept.clone(),
+            ..setup.clone()
+        }
+        .computing(setup.input(&plan.0), false);
+        Box::new(Self {
             plan: plan.clone(),
             input,
-            done: VecDeque::new(),
-            memory: None,
-        }
+            setup,
+            kept,
+            partitions: Adjacent::default(),
+            last: Default::default(),
+            stored: None,
+        })
     }
 
-    /// Computes the next partition.
-    async fn advance(&mut self, cx: &mut Context) -> Result<()> {
-        let (plan, memory) = (&self.plan.1, self.memory.insert(cx.reservation()));
-        let mut partition = Partition::default();
-        let (mut key, mut partition_key, mut peer_key) = (Vec::new(), None, None);
-        while let Some(row) = self.input.row(cx, BATCH_ROWS).await? {
-            encode(&plan.partition, &row, cx, &mut key).await?;
-            if *partition_key.get_or_insert_with(|| key.clone()) != key {
-                self.input.rows.push_front(row);
+    /// The next rows with their ranks; `None` at the end of the input, or of a partition that was open.
+    async fn ranked(&mut self, want: usize, cx: &mut Context) -> Result<Option<Batch>> {
+        let plan = &self.plan.1;
+        let Some((batch, starts)) = self
+            .partitions
+            .next(&mut self.input, &plan.partition, want, cx)
+            .await?
+        else {
+            return Ok(None);
+        };
+        let keys = Keys::new(
+            &key_columns(&plan.order, plan.partition.len(), &batch),
+            batch.len,
+        )?;
+        let [mut starts, mut changes] =
+            [starts, keys.changes(self.last.0.as_ref())].map(|rows| rows.into_iter().peekable());
+        let (mut columns, mut ranks) =
+            ([(); 3].map(|()| Vec::with_capacity(batch.len)), self.last.1);
+        for row in 0..batch.len as u32 {
+            let [number, rank, dense] = ranks;
+            ranks = match (starts.next_if_eq(&row), changes.next_if_eq(&row)) {
+                (Some(_), _) => [1; 3],
+                (_, Some(_)) => [number + 1, number + 1, dense + 1],
+                _ => [number + 1, rank, dense],
+            };
+            columns
+                .iter_mut()
+                .zip(ranks)
+                .for_each(|(column, rank)| column.push(rank));
+        }
+        self.last = (Some(keys), ranks);
+        let mut batch = batch.only(&self.kept);
+        for (numbers, slot) in columns.into_iter().zip(ROW_NUMBER..) {
+            batch.set(slot, Column::of_ints(Unit::Int, numbers, Vec::new()).into());
+        }
+        Ok(Some(batch))
+    }
+
+    /// Reads up to the end of a partition, or only a batch if the calls are all ranks.
+    async fn store(&mut self, want: usize, cx: &mut Context) -> Result<Box<(Rows, Vec<Running>)>> {
+        let (mut spool, mut calls) = (Spool::new(cx), Vec::new());
+        for call in &self.plan.1.calls {
+            calls.push(Running {
+                distances: distances(call, &self.setup.seed, cx).await?,
+                ..Running::default()
+            });
+        }
+        let are_ranks = self
+            .plan
+            .1
+            .calls
+            .iter()
+            .all(|call| rank_slot(call).is_some());
+        loop {
+            let was_open = self.partitions.is_open();
+            match self.ranked(want, cx).await? {
+                Some(batch) => spool.push(batch, cx)?,
+                None if was_open && are_ranks => continue,
+                None => {}
+            }
+            if are_ranks || !self.partitions.is_open() {
                 break;
             }
-            encode(&plan.order, &row, cx, &mut key).await?;
-            if peer_key.as_ref() != Some(&key) {
-                peer_key = Some(key.clone());
-                partition.groups.push(partition.rows.len());
-            }
-            memory.grow_by_row(&row)?;
-            partition.rows.push(row);
         }
-        partition.groups.push(partition.rows.len());
-        for call in &plan.calls {
-            partition.compute(call, memory, cx).await?;
-        }
-        self.done = partition.rows.into();
-        Ok(())
+        let (seed, chunks_max) = (self.setup.seed.clone(), 3 + 2 * calls.len());
+        Ok(Box::new((
+            Rows {
+                spool,
+                chunks: Vec::new(),
+                chunks_max,
+                seed,
+                row: Vec::new(),
+                at: 0,
+                partition: 0..0,
+                peers: 0..0,
+            },
+            calls,
+        )))
     }
 }
 
 impl Operator for Window {
-    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Batch<'a> {
+    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Next<'a> {
         Box::pin(async move {
-            if self.done.is_empty() {
-                self.advance(cx).await?;
+            let mut stored = match self.stored.take() {
+                Some(stored) => stored,
+                None => Box::pin(self.store(want, cx)).await?,
+            };
+            let (rows, states) = &mut *stored;
+            if rows.spool.len() == 0 {
+                return Ok(None);
             }
-            Ok(take(&mut self.done, want))
+            let batch = Box::pin(rows.compute(&self.plan.1.calls, states, want, cx)).await?;
+            self.stored = (rows.at < rows.spool.len()).then_some(stored);
+            Ok(Some(batch.only(&self.setup.needed)))
         })
     }
 }
 
 /// The signed distances of a frame's bounds from the current row.
-async fn distances(call: &WindowCall, cx: &mut Context) -> Result<[Option<i64>; 2]> {
+async fn distances(call: &WindowCall, seed: &Batch, cx: &mut Context) -> Result<[Option<i64>; 2]> {
     let mut distances = [None; 2];
     for (at, name) in ["starting", "ending"].into_iter().enumerate() {
         let Some((expr, sign)) = &call.frame.bounds[at] else {
             continue;
         };
-        let (code, problem) = match expr.eval(&[], cx).await?.as_int() {
+        let (code, problem) = match scalar(expr, seed, cx).await?.as_int() {
             Some(distance @ 0..) => {
                 distances[at] = Some(distance * sign);
                 continue;
@@ -113,193 +225,356 @@ fn positive(value: &Value, name: &str, code: &'static str) -> Result<Option<usiz
     }
 }
 
-impl Partition {
-    /// Fills the slot of a call in all rows.
-    async fn compute(
-        &mut self,
-        call: &WindowCall,
-        memory: &mut Reservation,
-        cx: &mut Context,
-    ) -> Result<()> {
-        let distances = distances(call, cx).await?;
-        let mut running = None;
-        let mut group = 0;
-        for at in 0..self.rows.len() {
-            cx.checkpoint().await?;
-            group += usize::from(at == self.groups[group + 1]);
-            let mut frame = self.frame(call.frame.unit, distances, at, group);
-            for (is_end, limit) in [false, true].into_iter().zip(&call.frame.limits) {
-                if let Some(limit) = limit {
-                    *(if is_end {
-                        &mut frame.end
-                    } else {
-                        &mut frame.start
-                    }) = self.search(limit, at, is_end, cx).await?;
-                }
+impl Rows {
+    /// The chunk that has a row, and the row's position in it.
+    fn chunk(&mut self, row: usize, cx: &Context) -> Result<(&Batch, usize)> {
+        match self
+            .chunks
+            .iter()
+            .position(|(first, batch, _)| (*first..first + batch.len).contains(&row))
+        {
+            Some(0) => {}
+            Some(at) => self.chunks[..=at].rotate_right(1),
+            None => {
+                let (first, batch) = self.spool.chunk(row)?;
+                budget::spend(batch.len * budget::STEP)?;
+                self.chunks.truncate(self.chunks_max - 1);
+                let memory = cx.hold(batch.size())?;
+                self.chunks.insert(0, (first, batch, memory));
             }
-            frame.end = frame.end.max(frame.start);
-            let peers = self.groups[group]..self.groups[group + 1];
-            let is_within = |row: &usize| match call.frame.exclusion {
-                Exclusion::NoOthers => true,
-                Exclusion::CurrentRow => *row != at,
-                Exclusion::Group => !peers.contains(row),
-                Exclusion::Ties => *row == at || !peers.contains(row),
-            };
-            let value = match &call.function {
-                WindowFunction::Builtin(function) => {
-                    self.builtin(*function, call, [at, group], frame.filter(is_within), cx)
-                        .await?
-                }
-                WindowFunction::Aggregate(function) => {
-                    running.take_if(|_| call.frame.exclusion != Exclusion::NoOthers);
-                    self.aggregate(function, call, &mut running, frame, &is_within, cx)
-                        .await?
-                }
-            };
-            memory.grow(value.memory_size())?;
-            self.rows[at][call.slot] = value;
         }
-        Ok(())
+        Ok((&self.chunks[0].1, row - self.chunks[0].0))
     }
 
-    /// The first row whose key is not before the limit of the row `at`; for the end of a frame, the first one after it.
+    fn rank(&mut self, slot: usize, row: usize, cx: &Context) -> Result<i64> {
+        self.chunk(row, cx)
+            .map(|(batch, at)| batch.get(slot).map_or(0, |column| column.int(at)))
+    }
+
+    /// The first of some rows whose rank passes a test, or their end.
+    fn find(
+        &mut self,
+        rows: Range<usize>,
+        slot: usize,
+        test: &dyn Fn(i64) -> bool,
+        cx: &Context,
+    ) -> Result<usize> {
+        for row in rows.clone() {
+            if test(self.rank(slot, row, cx)?) {
+                return Ok(row);
+            }
+        }
+        Ok(rows.end)
+    }
+
+    async fn eval(&mut self, expr: &Expr, row: usize, cx: &mut Context) -> Result<Value> {
+        let (_, at) = self.chunk(row, cx)?;
+        let value = |slot| {
+            self.chunks[0]
+                .1
+                .get(slot)
+                .map_or_else(|| self.seed.value(slot, 0), |column| column.value(at))
+        };
+        if let Some(slot) = expr.as_column() {
+            return Ok(value(slot));
+        }
+        expr.visit_columns(&mut |slot| {
+            self.row.resize(self.row.len().max(slot + 1), Value::Null);
+            self.row[slot] = value(slot);
+        });
+        expr.eval(&self.row, cx).await
+    }
+
+    /// The next rows, with the results of the calls.
+    async fn compute(
+        &mut self,
+        calls: &[WindowCall],
+        states: &mut [Running],
+        want: usize,
+        cx: &mut Context,
+    ) -> Result<Batch> {
+        let (chunk, first) = self
+            .chunk(self.at, cx)
+            .map(|(chunk, at)| (chunk.clone(), at))?;
+        let (start, end) = (self.at, self.at + want.min(chunk.len - first));
+        let (mut columns, mut bytes) = (vec![Column::default(); calls.len()], 0);
+        if calls.iter().all(|call| rank_slot(call).is_some()) {
+            self.at = end;
+        }
+        while self.at < end && bytes < cx.batch_bytes() {
+            let at = self.at;
+            if at == self.partition.end {
+                self.partition = at..self.find(
+                    at + 1..self.spool.len(),
+                    ROW_NUMBER,
+                    &|number| number == 1,
+                    cx,
+                )?;
+            }
+            if at == self.peers.end {
+                let ours = (at - self.partition.start + 1) as i64;
+                self.peers =
+                    at..self.find(at + 1..self.partition.end, RANK, &|rank| rank > ours, cx)?;
+            }
+            for ((call, running), column) in calls.iter().zip(&mut *states).zip(&mut columns) {
+                if rank_slot(call).is_none() {
+                    let frame = self.frame(call, running, cx).await?;
+                    let value = match &call.function {
+                        WindowFunction::Builtin(function) => {
+                            self.builtin(*function, call, frame, cx).await?
+                        }
+                        WindowFunction::Aggregate(function) => {
+                            self.aggregate(function, call, running, frame, cx).await?
+                        }
+                    };
+                    bytes += value.memory_size();
+                    column.push(value);
+                }
+            }
+            self.at += 1;
+        }
+        let mut batch = chunk.slice(first..first + self.at - start);
+        for (call, column) in calls.iter().zip(columns) {
+            batch.set(
+                call.slot,
+                rank_slot(call).map_or_else(|| column.into(), |slot| batch.column(slot)),
+            );
+        }
+        Ok(batch)
+    }
+
+    async fn frame(
+        &mut self,
+        call: &WindowCall,
+        running: &mut Running,
+        cx: &mut Context,
+    ) -> Result<Range<usize>> {
+        let Range { start, end } = self.partition;
+        for side in 0..2 {
+            let rest = running.bounds[side].max(start)..end;
+            running.bounds[side] = match (&call.frame.limits[side], running.distances[side]) {
+                (Some(limit), _) => Box::pin(self.search(limit, rest, side == 1, cx)).await?,
+                (_, None) => [start, end][side],
+                (_, Some(distance)) if call.frame.unit == FrameUnit::Rows => (self.at + side)
+                    .saturating_add_signed(distance as isize)
+                    .clamp(start, end),
+                (_, Some(0)) => [self.peers.start, self.peers.end][side],
+                (_, Some(distance)) => {
+                    let wanted = (self.rank(DENSE_RANK, self.at, cx)? + side as i64)
+                        .saturating_add(distance);
+                    self.find(rest, DENSE_RANK, &|rank| rank >= wanted, cx)?
+                }
+            };
+        }
+        let [start, end] = running.bounds;
+        Ok(start..end.max(start))
+    }
+
+    /// The first of some rows whose key is not before the limit of the current row; for the end of a frame, the first one after it.
     async fn search(
-        &self,
-        (key, limit): &(plan::Key, plan::Expr),
-        at: usize,
+        &mut self,
+        (key, limit): &(plan::Key, Expr),
+        rows: Range<usize>,
         is_end: bool,
         cx: &mut Context,
     ) -> Result<usize> {
-        let (mut wanted, mut found, mut rest) = (Vec::new(), Vec::new(), 0..self.rows.len());
+        let (mut wanted, mut found) = (Vec::new(), Vec::new());
         key::write(
             key.ty,
-            &limit.eval(&self.rows[at], cx).await?,
+            &self.eval(limit, self.at, cx).await?,
             key.order,
             &mut wanted,
         );
-        while !rest.is_empty() {
-            let middle = rest.start.midpoint(rest.end);
-            encode(
-                std::slice::from_ref(key),
-                &self.rows[middle],
-                cx,
+        for row in rows.clone() {
+            found.clear();
+            key::write(
+                key.ty,
+                &self.eval(&key.expr, row, cx).await?,
+                key.order,
                 &mut found,
-            )
-            .await?;
-            rest = if found < wanted || (is_end && found == wanted) {
-                middle + 1..rest.end
-            } else {
-                rest.start..middle
-            };
-        }
-        Ok(rest.start)
-    }
-
-    fn frame(
-        &self,
-        unit: FrameUnit,
-        distances: [Option<i64>; 2],
-        at: usize,
-        group: usize,
-    ) -> Range<usize> {
-        let bound = |distance: i64, after: i64| {
-            let shift = |from: usize, most: usize| {
-                (from as i64 + after)
-                    .saturating_add(distance)
-                    .clamp(0, most as i64) as usize
-            };
-            match unit {
-                FrameUnit::Rows => shift(at, self.rows.len()),
-                _ => self.groups[shift(group, self.groups.len() - 1)],
+            );
+            if found > wanted || (!is_end && found == wanted) {
+                return Ok(row);
             }
-        };
-        let start = distances[0].map_or(0, |distance| bound(distance, 0));
-        start..distances[1].map_or(self.rows.len(), |distance| bound(distance, 1))
+        }
+        Ok(rows.end)
     }
 
-    /// Continues the aggregate of the previous row if its frame has only grown.
-    async fn aggregate(
+    /// Those rows of a frame that the call does not exclude.
+    fn within(
         &self,
+        call: &WindowCall,
+        frame: Range<usize>,
+    ) -> impl DoubleEndedIterator<Item = usize> + use<> {
+        let current = self.at..self.at + 1;
+        let (excluded, kept) = match call.frame.exclusion {
+            Exclusion::NoOthers => (0..0, 0..0),
+            Exclusion::CurrentRow => (current, 0..0),
+            Exclusion::Group => (self.peers.clone(), 0..0),
+            Exclusion::Ties => (self.peers.clone(), current),
+        };
+        let part = |rows: Range<usize>| rows.start.max(frame.start)..rows.end.min(frame.end);
+        part(0..excluded.start)
+            .chain(part(kept))
+            .chain(part(excluded.end..usize::MAX))
+    }
+
+    /// Evaluates the arguments of an aggregate, and returns whether the row passes its filter.
+    async fn arguments(
+        &mut self,
+        call: &WindowCall,
+        row: usize,
+        values: &mut Vec<Value>,
+        cx: &mut Context,
+    ) -> Result<bool> {
+        budget::spend(budget::STEP)?;
+        if row % BATCH_ROWS == BATCH_ROWS - 1 {
+            cx.checkpoint().await?;
+        }
+        if let Some(filter) = &call.filter
+            && self.eval(filter, row, cx).await? != Value::Bool(true)
+        {
+            return Ok(false);
+        }
+        values.clear();
+        for argument in &call.arguments {
+            values.push(self.eval(argument, row, cx).await?);
+        }
+        if values.iter().any(is_long_number) {
+            cx.cancel.leave_shared_thread().await?;
+        }
+        Ok(true)
+    }
+
+    /// Continues the aggregate of the previous row where it can.
+    async fn aggregate(
+        &mut self,
         function: &Aggregate,
         call: &WindowCall,
-        running: &mut Option<(Accumulator, Range<usize>)>,
+        running: &mut Running,
         frame: Range<usize>,
-        is_within: &(dyn Fn(&usize) -> bool + Sync),
         cx: &mut Context,
     ) -> Result<Value> {
-        running.take_if(|(_, added)| added.start != frame.start);
-        let (state, added) =
-            running.get_or_insert_with(|| (function.start(), frame.start..frame.start));
-        for at in (added.end..frame.end).filter(is_within) {
-            let row = &self.rows[at];
-            if passes(call.filter.as_ref(), row, cx).await? {
-                let values = eval_all(&call.arguments, row, cx).await?;
-                if has_long_number(&values) {
-                    cx.cancel.leave_shared_thread().await?;
-                }
-                budget::spend(budget::STEP)?;
-                function.add(state, &values, &cx.types)?;
+        let Running {
+            added,
+            result,
+            sum,
+            state,
+            values,
+            ..
+        } = running;
+        let (is_whole, is_count, is_sum) = (
+            call.frame.exclusion == Exclusion::NoOthers,
+            function.name == "count",
+            Sum::computes(function),
+        );
+        if let Some(result) = result.as_ref().filter(|_| is_whole && *added == frame) {
+            return Ok(result.clone());
+        }
+        let can_remove = || {
+            (is_count || is_sum)
+                && sum.rest.is_none()
+                && !call
+                    .arguments
+                    .iter()
+                    .chain(&call.filter)
+                    .any(Expr::is_volatile)
+        };
+        if !is_whole || frame.start >= added.end || (frame.start > added.start && !can_remove()) {
+            (*added, *sum, *state) = (frame.start..frame.start, Sum::default(), None);
+        }
+        for row in (added.start..frame.start).chain(self.within(call, added.end..frame.end)) {
+            if !self.arguments(call, row, values, cx).await? {
+                continue;
+            }
+            let count = i64::from(!values.iter().any(Value::is_null));
+            if row < frame.start {
+                sum.count -= count;
+                sum.total -= values
+                    .first()
+                    .and_then(Unit::of)
+                    .map_or(0, |it| i128::from(it.1));
+            } else if is_count {
+                sum.count += count;
+            } else if is_sum {
+                sum.add(&values[0])?;
+            } else {
+                function.add(
+                    state.get_or_insert_with(|| function.start()),
+                    values,
+                    &cx.types,
+                )?;
             }
         }
         *added = frame;
-        cx.cancel
-            .compute(|| function.finish(state, &cx.types))
-            .await
+        let finish = || match &*state {
+            _ if is_count => Ok(Value::Int(sum.count)),
+            _ if is_sum => sum.finish(function),
+            Some(state) => function.finish(state, &cx.types),
+            None => function.finish(&function.start(), &cx.types),
+        };
+        let value = cx.cancel.compute(finish).await?;
+        cx.ledger.count(&value)?;
+        Ok(result.insert(value).clone())
     }
 
     async fn builtin(
-        &self,
+        &mut self,
         function: Builtin,
         call: &WindowCall,
-        [at, group]: [usize; 2],
-        mut frame: impl DoubleEndedIterator<Item = usize>,
+        frame: Range<usize>,
         cx: &mut Context,
     ) -> Result<Value> {
-        let (count, peers) = (self.rows.len(), self.groups[group]..self.groups[group + 1]);
-        let ordinal = |position: usize| Value::Int(position as i64 + 1);
-        let mut rest = eval_all(
-            call.arguments.get(1..).unwrap_or_default(),
-            &self.rows[at],
-            cx,
-        )
-        .await?;
+        let (first, count, mut frame) = (
+            self.partition.start,
+            self.partition.len(),
+            self.within(call, frame),
+        );
+        let mut rest = [Value::Int(1), Value::Null];
+        for (value, argument) in rest.iter_mut().zip(call.arguments.iter().skip(1)) {
+            *value = self.eval(argument, self.at, cx).await?;
+        }
+        let [number, default] = rest;
         let source = match function {
-            Builtin::RowNumber => return Ok(ordinal(at)),
-            Builtin::Rank => return Ok(ordinal(peers.start)),
-            Builtin::DenseRank => return Ok(ordinal(group)),
-            Builtin::PercentRank => {
-                return Ok(Value::Float(peers.start as f64 / (count - 1).max(1) as f64));
+            Builtin::RowNumber | Builtin::Rank | Builtin::DenseRank => {
+                unreachable!("the rows have their ranks")
             }
-            Builtin::CumeDist => return Ok(Value::Float(peers.end as f64 / count as f64)),
+            Builtin::PercentRank => {
+                return Ok(Value::Float(
+                    (self.peers.start - first) as f64 / (count - 1).max(1) as f64,
+                ));
+            }
+            Builtin::CumeDist => {
+                return Ok(Value::Float((self.peers.end - first) as f64 / count as f64));
+            }
             Builtin::Ntile => {
-                let buckets = call.arguments[0].eval(&self.rows[0], cx).await?;
+                let buckets = self.eval(&call.arguments[0], first, cx).await?;
                 let buckets =
                     positive(&buckets, "ntile", code::INVALID_ARGUMENT_FOR_NTILE_FUNCTION)?;
-                return Ok(
-                    buckets.map_or(Value::Null, |buckets| ordinal(bucket(at, count, buckets)))
-                );
+                return Ok(buckets.map_or(Value::Null, |buckets| {
+                    Value::Int(bucket(self.at - first, count, buckets) as i64 + 1)
+                }));
             }
             Builtin::Lag | Builtin::Lead => {
-                let Some(distance) = rest.first().map_or(Some(1), Value::as_int) else {
+                let Some(distance) = number.as_int() else {
                     return Ok(Value::Null);
                 };
-                let distance = if function == Builtin::Lag {
+                self.at.checked_add_signed(if function == Builtin::Lag {
                     -distance
                 } else {
                     distance
-                };
-                usize::try_from(at as i64 + distance).ok()
+                } as isize)
             }
             Builtin::FirstValue => frame.next(),
             Builtin::LastValue => frame.next_back(),
             Builtin::NthValue => {
                 let invalid = code::INVALID_ARGUMENT_FOR_NTH_VALUE_FUNCTION;
-                positive(&rest[0], "nth_value", invalid)?.and_then(|number| frame.nth(number - 1))
+                positive(&number, "nth_value", invalid)?.and_then(|number| frame.nth(number - 1))
             }
         };
-        match source.and_then(|source| self.rows.get(source)) {
-            Some(row) => call.arguments[0].eval(row, cx).await,
-            None => Ok(rest.get_mut(1).map(std::mem::take).unwrap_or_default()),
+        match source.filter(|row| self.partition.contains(row)) {
+            Some(row) => self.eval(&call.arguments[0], row, cx).await,
+            None => Ok(default),
         }
     }
 }

@@ -1,12 +1,13 @@
-//! Plans: immutable trees that the binder and the planner build, and that the executor runs.
+//! Physical plans: immutable trees that the planner builds, and that the executor runs.
+//!
+//! Expressions name columns by *slot*. A batch holds only the slots that a later step reads, and a slot that no step has filled is null.
+//! Each step starts from a *seed*, the outer row of the enclosing nested loops, whose slots its expressions may read too.
 
 pub(super) mod ascii;
 mod catalog;
-mod explain;
 mod expr;
 mod window;
 
-use std::ops::Range;
 use std::sync::Arc;
 
 use flotilla_sql_store::{Direction, Mode};
@@ -41,17 +42,45 @@ impl Plan {
     }
 }
 
-/// One step of a plan. Those up to `Recursive` return the columns of a query, and ignore their
-/// seed. The others return rows in the layout of a `SELECT`.
+/// A step, with what the planner expects of it.
 #[derive(Clone)]
-pub(crate) enum Node {
+pub(crate) struct Node {
+    pub(super) step: Step,
+    pub(super) estimate: Estimate,
+}
+
+/// The expected size and cost of one run of a node, its inputs included.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Estimate {
+    pub(super) rows: f64,
+    /// The bytes of a row.
+    pub(super) width: f64,
+    /// The cost up to the first row.
+    pub(super) startup: f64,
+    pub(super) total: f64,
+}
+
+/// What all runs of a node did under `EXPLAIN ANALYZE`.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Actual {
+    pub(super) loops: u64,
+    pub(super) rows: u64,
+    /// The rows that its filter rejected.
+    pub(super) removed: u64,
+    pub(super) startup_us: i64,
+    pub(super) total_us: i64,
+}
+
+/// The steps up to `Recursive` return the columns of a query in the slots from 0 on, and ignore their seed.
+#[derive(Clone)]
+pub(crate) enum Step {
     Project(Arc<Project>),
     Values(Arc<[Vec<Expr>]>),
     Function(Arc<SetCall>),
     /// The rows of a common table expression.
     Common(Arc<Common>),
     /// The rows of the previous step of the [`Recursive`] with this id.
-    WorkTable(usize),
+    WorkTable(Arc<usize>),
     /// Discards the rows of the correlated common table expressions with these ids, then runs.
     With(Arc<(Vec<usize>, Node)>),
     SetOperation(Arc<SetOperation>),
@@ -72,34 +101,47 @@ pub(crate) enum Node {
     Aggregate(Arc<Aggregate>),
     /// Its input is sorted by partition and order.
     Window(Arc<(Node, Window)>),
-    Sort(Arc<(Node, Vec<Key>)>),
-    /// Keeps the first row with each key.
+    Sort(Arc<Sort>),
+    /// Keeps the first row with each key, in the order of its input.
     Unique(Arc<(Node, Vec<Key>)>),
     Lock(Arc<Lock>),
     Limit(Arc<Limit>),
 }
 
+impl From<Step> for Node {
+    fn from(step: Step) -> Self {
+        let estimate = Estimate::default();
+        Self { step, estimate }
+    }
+}
+
 impl Node {
-    pub(super) fn filter(self, conditions: Vec<Expr>) -> Self {
-        match Expr::all(conditions) {
-            Some(condition) => Self::Filter(Arc::new((self, condition))),
-            None => self,
-        }
-    }
-
-    pub(super) fn project(self, width: usize, outputs: Vec<Expr>) -> Self {
-        Self::Project(Arc::new(Project {
-            input: self,
-            width,
-            outputs,
-        }))
-    }
-
-    /// The expressions of its columns, if they can still be changed.
-    pub(super) fn outputs_mut(&mut self) -> Option<&mut Vec<Expr>> {
-        match self {
-            Self::Project(project) => Arc::get_mut(project).map(|project| &mut project.outputs),
-            _ => None,
+    /// Identifies a node and its clones while the plan exists. All seeds have the id 0.
+    pub(super) fn id(&self) -> usize {
+        match &self.step {
+            Step::Project(step) => Arc::as_ptr(step).addr(),
+            Step::Values(step) => Arc::as_ptr(step).addr(),
+            Step::Function(step) => Arc::as_ptr(step).addr(),
+            Step::Common(step) => Arc::as_ptr(step).addr(),
+            Step::WorkTable(step) => Arc::as_ptr(step).addr(),
+            Step::With(step) => Arc::as_ptr(step).addr(),
+            Step::SetOperation(step) => Arc::as_ptr(step).addr(),
+            Step::Recursive(step) => Arc::as_ptr(step).addr(),
+            Step::Append(step) => Arc::as_ptr(step).addr(),
+            Step::Scan(step) => Arc::as_ptr(step).addr(),
+            Step::Source(step) => Arc::as_ptr(step).addr(),
+            Step::Filter(step) => Arc::as_ptr(step).addr(),
+            Step::Compute(step) => Arc::as_ptr(step).addr(),
+            Step::ProjectSet(step) => Arc::as_ptr(step).addr(),
+            Step::NestedLoop(step) => Arc::as_ptr(step).addr(),
+            Step::HashJoin(step) => Arc::as_ptr(step).addr(),
+            Step::Aggregate(step) => Arc::as_ptr(step).addr(),
+            Step::Window(step) => Arc::as_ptr(step).addr(),
+            Step::Sort(step) => Arc::as_ptr(step).addr(),
+            Step::Unique(step) => Arc::as_ptr(step).addr(),
+            Step::Lock(step) => Arc::as_ptr(step).addr(),
+            Step::Limit(step) => Arc::as_ptr(step).addr(),
+            Step::Seed => 0,
         }
     }
 }
@@ -107,9 +149,15 @@ impl Node {
 /// The root of a `SELECT`.
 pub(crate) struct Project {
     pub(super) input: Node,
-    /// The number of slots.
-    pub(super) width: usize,
     pub(super) outputs: Vec<Expr>,
+}
+
+/// A stable sort. Below a [`Limit`] it keeps only the rows that will be read.
+pub(crate) struct Sort {
+    pub(super) input: Node,
+    pub(super) keys: Vec<Key>,
+    /// The number of first keys by which the input is sorted already.
+    pub(super) presorted: usize,
 }
 
 /// An expression by which rows are sorted, grouped or matched.
@@ -139,20 +187,45 @@ pub(crate) struct Scan {
     pub(super) columns: Vec<usize>,
     pub(super) needs_key: bool,
     pub(super) access: Access,
+    /// The other parts of an index union, which returns each row once, in no particular order.
+    pub(super) union: Vec<Access>,
+    /// Whether the columns come from the entries of a secondary index. See [`is_covered`].
+    pub(super) is_index_only: bool,
+    /// It must repeat a bound that can be longer than a key.
     pub(super) filter: Option<Expr>,
 }
 
 impl Scan {
     /// The index that it reads; `None` for a table without a primary key.
     pub(super) fn index(&self) -> Option<&Index> {
-        match self.access.index {
-            Some(position) => self.table.indexes.get(position),
-            None => self.table.primary_key.as_ref(),
-        }
+        self.access.index_of(&self.table)
+    }
+
+    /// Whether it reads one row by its primary key.
+    pub(super) fn is_point(&self) -> bool {
+        self.union.is_empty() && self.access.is_point()
+    }
+
+    pub(super) fn key_slot(&self) -> usize {
+        self.base + self.table.columns.len()
     }
 }
 
+/// Whether the entries of a secondary index give the exact values of a column. A key lacks what equality ignores.
+pub(super) fn is_covered(table: &Table, index: &Index, position: usize) -> bool {
+    let column = &table.columns[position];
+    let is_exact = match key_family(column.ty) {
+        Type::INT8 | Type::OID | Type::BOOL | Type::TEXT | Type::BYTEA | Type::UUID => true,
+        Type::DATE | Type::TIME | Type::TIMESTAMP | Type::TIMESTAMPTZ => true,
+        Type::NUMERIC | Type::BPCHAR => column.modifier >= 0,
+        ty => ty.is_named(),
+    };
+    let mut indexes = table.primary_key.iter().chain([index]);
+    is_exact && !table.is_system() && indexes.any(|index| index.columns().any(|at| at == position))
+}
+
 /// The part of an index that a scan reads. Its expressions are over the seed.
+#[derive(Clone)]
 pub(crate) struct Access {
     /// A position in `Table::indexes`, or `None` for the rows themselves.
     pub(super) index: Option<usize>,
@@ -167,6 +240,13 @@ pub(crate) struct Access {
 }
 
 impl Access {
+    pub(super) fn index_of<'a>(&self, table: &'a Table) -> Option<&'a Index> {
+        match self.index {
+            Some(position) => table.indexes.get(position),
+            None => table.primary_key.as_ref(),
+        }
+    }
+
     /// Whether it reads one row by its primary key.
     pub(super) fn is_point(&self) -> bool {
         self.index.is_none()
@@ -179,6 +259,7 @@ impl Access {
 }
 
 /// The values that one part of an index may have.
+#[derive(Clone)]
 pub(crate) enum Probe {
     Value(Expr),
     Null,
@@ -260,24 +341,43 @@ pub(crate) struct Recursive {
     pub(super) distinct: Option<Vec<Type>>,
 }
 
-/// Runs `inner` with each row of `outer` as its seed.
+/// The rows that a join returns. The left side is `outer`, and the right one `inner`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum JoinKind {
+    Inner,
+    Left,
+    /// The outer rows with a match.
+    Semi,
+    /// The outer rows without a match.
+    Anti,
+    /// `NOT IN`: like `Anti`, but a null matches everything. It has one key and no condition.
+    NullAwareAnti,
+    Right,
+    Full,
+    /// The inner rows with a match.
+    RightSemi,
+    /// The inner rows without a match.
+    RightAnti,
+}
+
+/// Runs `inner` with each row of `outer` as its seed, and keeps the order of `outer`. If `inner` is a scan, it looks up many rows at once.
 pub(crate) struct NestedLoop {
     pub(super) outer: Node,
     pub(super) inner: Node,
-    /// Whether an outer row without a match is returned.
-    pub(super) keeps_outer: bool,
+    /// `Inner`, `Left`, `Semi` or `Anti`.
+    pub(super) kind: JoinKind,
+    /// After this many lookups and rows found, an equivalent hash join takes the remaining outer rows. Its own `outer` does not run.
+    pub(super) fallback: Option<(usize, Arc<HashJoin>)>,
 }
 
-/// Keeps the rows of `inner` in memory. Without keys it compares all pairs.
+/// Hashes the rows of `inner`. Without keys it compares all pairs. The kinds up to `NullAwareAnti` keep the order of `outer`.
 pub(crate) struct HashJoin {
     pub(super) outer: Node,
     pub(super) inner: Node,
-    pub(super) inner_slots: Range<usize>,
+    pub(super) kind: JoinKind,
     pub(super) outer_keys: Vec<Key>,
     pub(super) inner_keys: Vec<Key>,
     pub(super) condition: Option<Expr>,
-    pub(super) keeps_outer: bool,
-    pub(super) keeps_inner: bool,
 }
 
 /// Returns the first row of each group, with the results of the calls in their slots.
@@ -286,6 +386,8 @@ pub(crate) struct Aggregate {
     /// Without keys there is one group, even if there is no row.
     pub(super) keys: Vec<Key>,
     pub(super) calls: Vec<AggregateCall>,
+    /// Whether the rows of each group are adjacent. It then returns groups as they end, in their order.
+    pub(super) is_sorted: bool,
 }
 
 pub(crate) struct AggregateCall {

@@ -1,0 +1,19 @@
+//! The data structures of the executor: columns, batches of them, hash tables, and what continues on disk when memory runs out.
+//!
+//! Nothing here knows plans or waits.
+
+mod batch;
+mod codec;
+mod column;
+mod distinct;
+mod keys;
+mod sorter;
+mod spool;
+
+pub(super) use batch::{BATCH_ROWS, Batch, Columns, Slots, TEMPORARY_SLOTS, all_rows, pick};
+pub(super) use codec::write_value;
+pub(super) use column::{Column, Data, Kind, NO_ROW, ORDINARY_DAYS, SCALE_MAX, Strings, Unit};
+pub(super) use distinct::{FirstRows, KeySet, Seen};
+pub(super) use keys::{KeyColumn, KeyTable, Keys, unpadded};
+pub(super) use sorter::{KEY_SLOT, POSITION_SLOT, Sorter, sorted};
+pub(super) use spool::Spool;

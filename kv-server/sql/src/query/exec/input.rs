@@ -1,0 +1,246 @@
+//! How operators start and read each other.
+
+use flotilla_sql_store::Pending;
+use flotilla_sql_types::Result;
+
+use super::columns::{
+    BATCH_ROWS, Batch, KEY_SLOT, KeyColumn, Keys, Slots, Sorter, TEMPORARY_SLOTS,
+};
+use super::{actual, aggregate, hash_join, lock, loops, reads, rows, scan, sets, sources, window};
+use crate::query::plan::{Key, Node, Step};
+use crate::txn::{Charge, Context};
+
+pub(super) type Next<'a> = Pending<'a, Result<Option<Batch>>>;
+
+pub(super) trait Operator: Send + Sync {
+    /// Does a bounded amount of work, with effects for at most `want` rows. The batch may be empty or longer. `None` is the end.
+    fn next<'a>(&'a mut self, cx: &'a mut Context, want: usize) -> Next<'a>;
+
+    /// Promises, before the first call of `next`, that no more than this many rows will be read.
+    fn limit(&mut self, _rows: usize) {}
+}
+
+impl Operator for Sorter {
+    fn next<'a>(&'a mut self, cx: &'a mut Context, _: usize) -> Next<'a> {
+        Box::pin(async move { Ok(self.take(cx)?.map(|batch| batch.without(KEY_SLOT))) })
+    }
+}
+
+/// What an operator starts with.
+#[derive(Clone)]
+pub(super) struct Setup {
+    pub(super) node: Node,
+    /// One row.
+    pub(super) seed: Batch,
+    /// The slots that later steps read.
+    pub(super) needed: Slots,
+}
+
+impl Setup {
+    /// The slots that this step or a later one reads.
+    pub(super) fn read(&self) -> Slots {
+        let mut slots = self.needed.clone();
+        reads::add_step(&self.node.step, &mut slots);
+        slots
+    }
+
+    pub(super) fn input(&self, node: &Node) -> Input {
+        Input::new(node, self.seed.clone(), self.read())
+    }
+
+    /// Adds what the step [computes](reads::computed) to the rows of an input, in the temporary slots.
+    pub(super) fn computing(&self, input: Input, is_inner: bool) -> Input {
+        match reads::computed(&self.node.step, is_inner).is_empty() {
+            true => input,
+            false => Input::of(Box::new(rows::Compute::new(self.clone(), input, is_inner))),
+        }
+    }
+
+    fn start(self, step: &Step) -> Box<dyn Operator> {
+        match step {
+            Step::Project(plan) => rows::Compute::start(
+                &plan.input,
+                Self {
+                    seed: Batch::new(1),
+                    needed: Slots::default(),
+                    ..self
+                },
+            ),
+            Step::Compute(plan) => rows::Compute::start(&plan.0, self),
+            Step::Values(plan) => sources::Values::start(plan),
+            Step::Function(plan) => sources::Function::start(plan),
+            Step::Common(plan) => sets::Shared::start(plan.id, Some(plan.clone())),
+            Step::WorkTable(id) => sets::Shared::start(**id, None),
+            Step::With(plan) => sets::With::start(plan, &self),
+            Step::SetOperation(plan) => sets::SetOperation::start(plan),
+            Step::Recursive(plan) => sets::Recursive::start(plan),
+            Step::Append(inputs) => sets::Append::start(inputs, self),
+            Step::Seed => Box::new(sources::Seed(Some(Batch::new(1)))),
+            Step::Scan(plan) => scan::Scan::new(plan, self),
+            Step::Source(plan) => sources::Source::start(plan, self),
+            Step::Filter(plan) => rows::Filter::start(plan, self),
+            Step::ProjectSet(plan) => sources::ProjectSet::start(plan, self),
+            Step::NestedLoop(plan) => loops::NestedLoop::start(plan, self),
+            Step::HashJoin(plan) => hash_join::HashJoin::start(plan, self.input(&plan.outer), self),
+            Step::Aggregate(plan) => aggregate::Aggregate::start(plan, self),
+            Step::Window(plan) => window::Window::start(plan, self),
+            Step::Sort(plan) => rows::Sort::start(plan, self),
+            Step::Unique(plan) => rows::Unique::start(plan, self),
+            Step::Lock(plan) => lock::Lock::start(plan, self),
+            Step::Limit(plan) => rows::Limit::start(plan, self),
+        }
+    }
+}
+
+/// The values of keys that are computed from the position `first` on.
+pub(super) fn key_columns(keys: &[Key], first: usize, batch: &Batch) -> Vec<KeyColumn> {
+    let column = |(key, slot): (&Key, usize)| KeyColumn {
+        column: batch.column(slot),
+        ty: key.ty,
+        order: key.order,
+    };
+    keys.iter()
+        .zip(TEMPORARY_SLOTS + first..)
+        .map(column)
+        .collect()
+}
+
+/// A running operator. This cuts its batches to size, counts their memory, and lets other sessions run.
+#[derive(Default)]
+pub(super) struct Input {
+    /// `None` after the end, which frees its memory.
+    operator: Option<Box<dyn Operator>>,
+    batch: Batch,
+    /// The number of rows of `batch` that have been read.
+    done: usize,
+    last_want: usize,
+    /// Counts the small values of the batch, which may wait here for as long as a cursor is open.
+    memory: Option<Charge>,
+    /// The id of the node, if `EXPLAIN ANALYZE` may ask about it, and whether it has run.
+    node: Option<usize>,
+    has_run: bool,
+}
+
+impl Input {
+    pub(super) fn new(node: &Node, seed: Batch, needed: Slots) -> Self {
+        let operator = Setup {
+            node: node.clone(),
+            seed,
+            needed,
+        }
+        .start(&node.step);
+        Self {
+            node: Some(node.id()),
+            ..Self::of(operator)
+        }
+    }
+
+    /// Starts a node that returns the columns of a query.
+    pub(super) fn query(node: &Node) -> Self {
+        Self::new(node, Batch::new(1), Slots::all())
+    }
+
+    pub(super) fn of(operator: Box<dyn Operator>) -> Self {
+        Self {
+            operator: Some(operator),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn limit(&mut self, rows: usize) {
+        if let Some(operator) = &mut self.operator {
+            operator.limit(rows);
+        }
+    }
+
+    /// From 1 to `want` rows, or `None` at the end and ever after.
+    pub(super) async fn next(&mut self, cx: &mut Context, want: usize) -> Result<Option<Batch>> {
+        let want = want.clamp(1, BATCH_ROWS);
+        let start_us = self
+            .node
+            .and_then(|id| actual(cx, id))
+            .is_some()
+            .then(|| cx.shared.store.clock_us());
+        while self.done == self.batch.len
+            && let Some(operator) = &mut self.operator
+        {
+            (self.batch, self.done, self.memory) = (Batch::default(), 0, None);
+            let Some(batch) = operator.next(cx, want).await? else {
+                self.operator = None;
+                break;
+            };
+            cx.checkpoint().await?;
+            batch.count(cx)?;
+            self.memory = cx.hold(batch.size().min(cx.batch_bytes()))?;
+            self.batch = batch;
+        }
+        let rows = self.batch.fitting(
+            self.done..self.batch.len.min(self.done + want),
+            2 * cx.batch_bytes(),
+        );
+        self.done = rows.end;
+        if let Some(spent_us) = start_us.map(|start| cx.shared.store.clock_us() - start)
+            && let Some(actual) = self.node.and_then(|id| actual(cx, id))
+        {
+            if !std::mem::replace(&mut self.has_run, true) {
+                actual.loops += 1;
+                actual.startup_us += spent_us;
+            }
+            actual.rows += rows.len() as u64;
+            actual.total_us += spent_us;
+        }
+        Ok((!rows.is_empty()).then(|| self.batch.slice(rows)))
+    }
+
+    /// The number of rows to ask for, if the caller may reject most of them: it doubles with each call.
+    pub(super) fn ahead(&mut self, want: usize) -> usize {
+        self.last_want = want.max(self.last_want * 2).min(BATCH_ROWS);
+        self.last_want
+    }
+
+    /// Makes the next call return the last rows of the last batch again.
+    pub(super) fn unread(&mut self, rows: usize, cx: &mut Context) {
+        self.done -= rows;
+        if let Some(actual) = self.node.and_then(|id| actual(cx, id)) {
+            actual.rows -= rows as u64;
+        }
+    }
+}
+
+/// Reads an input in which rows with equal keys are adjacent, and ends batches between such groups where it can.
+#[derive(Default)]
+pub(super) struct Adjacent {
+    /// The keys of the last batch, if its last group may continue.
+    open: Option<Keys>,
+}
+
+impl Adjacent {
+    /// The next rows, and those among them that start a group. The keys are the first computed columns.
+    pub(super) async fn next(
+        &mut self,
+        input: &mut Input,
+        keys: &[Key],
+        want: usize,
+        cx: &mut Context,
+    ) -> Result<Option<(Batch, Vec<u32>)>> {
+        let want = input.ahead(want);
+        let Some(batch) = input.next(cx, want).await? else {
+            self.open = None;
+            return Ok(None);
+        };
+        let keys = Keys::new(&key_columns(keys, 0, &batch), batch.len)?;
+        let mut starts = keys.changes(self.open.as_ref());
+        let Some(end) = starts.pop_if(|start| *start > 0 || self.open.is_some()) else {
+            self.open = Some(keys);
+            return Ok(Some((batch, starts)));
+        };
+        self.open = None;
+        input.unread(batch.len - end as usize, cx);
+        Ok((end > 0).then(|| (batch.slice(0..end as usize), starts)))
+    }
+
+    /// Whether the last group may continue. `next` also returns `None` if it finds that it does not.
+    pub(super) fn is_open(&self) -> bool {
+        self.open.is_some()
+    }
+}

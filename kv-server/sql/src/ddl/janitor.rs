@@ -77,7 +77,7 @@ async fn erase(cx: &mut Context, storage: u32, wait: Wait) -> Result<Progress> {
         return Ok(Progress::Locked);
     }
     cx.advance().await?;
-    let is_used = (cx.catalog().tables()).any(|table| table.storages().any(|s| s == storage));
+    let is_used = cx.catalog().table_by_storage(storage).is_some();
     let entry = keys::garbage(storage);
     let listed = cx.get_latest(std::slice::from_ref(&entry)).await?.remove(0);
     let Some(value) = listed.filter(|_| !is_used) else {

@@ -275,10 +275,8 @@ pub(super) async fn reserve_beside(
 }
 
 fn is_constraint(catalog: &Catalog, changed: &Table, name: &str) -> bool {
-    let mut others = catalog
-        .tables()
-        .filter(|table| table.oid != changed.oid && table.schema == changed.schema);
-    changed.constraint(name).is_some() || others.any(|table| table.constraint(name).is_some())
+    let mut tables = catalog.tables_with_constraint(changed.schema, name);
+    changed.constraint(name).is_some() || tables.any(|oid| oid != changed.oid)
 }
 
 /// Generates and reserves the name of an index or a sequence as PostgreSQL does, such as `t_a_key`.

@@ -141,6 +141,11 @@ fn sequence(input: &mut &[u8], oid: u32) -> Result<Sequence> {
     })
 }
 
+/// Whether a pair is a descriptor of this format.
+pub(super) fn is_descriptor((key, value): &(Bytes, Bytes)) -> bool {
+    key.starts_with(&keys::DESCRIPTORS.to_be_bytes()) && value.first() == Some(&1)
+}
+
 /// Decodes a descriptor of any format. Format 1 did not link columns and their sequences by oid, so it needs `all` the descriptors.
 pub(super) fn decode_any(oid: u32, bytes: &[u8], all: &[(Bytes, Bytes)]) -> Result<Object> {
     let [1, kind, rest @ ..] = bytes else {

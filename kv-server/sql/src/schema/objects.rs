@@ -9,10 +9,13 @@ use flotilla_sql_syntax::ast::ObjectKind;
 use flotilla_sql_types::Result;
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 
-use super::cache::Cache;
+use super::cache::{Cache, Contents, Journal, Pairs};
 use super::{
     CONSTRAINT, Definition, ForeignKey, Named, Sequence, Statistics, Table, codec, format_1, keys,
 };
+
+/// A journal restarts once it is this much longer than four times the number of objects.
+const JOURNAL_SLACK: usize = 1024;
 
 /// A decoded descriptor.
 #[derive(Clone, Debug)]
@@ -92,6 +95,13 @@ impl Object {
         }
     }
 
+    fn user_table(&self) -> Option<&Table> {
+        match self {
+            Self::Table(table) if !table.is_system() => Some(table),
+            _ => None,
+        }
+    }
+
     /// The other objects that it needs.
     pub(crate) fn uses(&self) -> BTreeSet<u32> {
         let mut uses = BTreeSet::from([self.schema()]);
@@ -141,21 +151,30 @@ pub(super) struct Entry {
     /// A hash of the stored descriptor; 0 for a built-in one.
     version: u128,
     pub(super) object: Object,
-    pub(super) rows: Cache,
+    pub(super) rows: Cache<Pairs>,
 }
+
+pub(super) type Entries = RedBlackTreeMapSync<u32, Arc<Entry>>;
 
 #[derive(Default)]
 pub(crate) struct Objects {
-    pub(super) entries: RedBlackTreeMapSync<u32, Arc<Entry>>,
+    pub(super) entries: Entries,
     /// For each name in a schema, the oid of the descriptor that defines it.
     names: RedBlackTreeMapSync<(Space, u32, String), u32>,
     /// The table of each index and constraint.
     owners: RedBlackTreeMapSync<u32, u32>,
     /// Pairs of an object and one that uses it.
     users: RedBlackTreeSetSync<(u32, u32)>,
+    /// The table of each storage.
+    storages: RedBlackTreeMapSync<u32, u32>,
+    /// The schema, the name and the table of each constraint.
+    constraints: RedBlackTreeSetSync<(u32, String, u32)>,
     /// The sum of all versions.
     pub(crate) digest: u128,
-    pub(super) rows: Cache,
+    pub(super) rows: Cache<Contents>,
+    pub(super) journal: Journal,
+    /// The contents that were computed last for any snapshot whose journal has the same start, with that snapshot's entries and journal.
+    pub(super) related_rows: Arc<Cache<(Contents, Entries, Journal)>>,
 }
 
 impl Objects {
@@ -178,7 +197,11 @@ impl Objects {
                 })),
             )
         };
-        Self::default().changed(objects.into_iter().map(entry).collect())
+        Self {
+            // So no two databases share their `related_rows`.
+            journal: Journal::default(),
+            ..Self::default().changed(objects.into_iter().map(entry).collect())
+        }
     }
 
     /// The snapshot for the contents of [`Self::span`]. It decodes only the descriptors that differ from this one's.
@@ -187,9 +210,31 @@ impl Objects {
         pairs: &[(Bytes, Bytes)],
         built_in: &Self,
     ) -> Result<Arc<Self>> {
-        let stored = self.entries.iter().filter(|(_, entry)| entry.version != 0);
+        self.replace(&mut self.entries.keys(), pairs, built_in)
+    }
+
+    /// Like [`Self::load`], given the pairs of only those objects that may have changed. `None` if it cannot decode them alone.
+    pub(crate) fn update(
+        self: &Arc<Self>,
+        oids: &BTreeSet<u32>,
+        pairs: &[(Bytes, Bytes)],
+        built_in: &Self,
+    ) -> Result<Option<Arc<Self>>> {
+        if pairs.iter().any(format_1::is_descriptor) {
+            return Ok(None);
+        }
+        self.replace(&mut oids.iter(), pairs, built_in).map(Some)
+    }
+
+    fn replace(
+        self: &Arc<Self>,
+        oids: &mut dyn Iterator<Item = &u32>,
+        pairs: &[(Bytes, Bytes)],
+        built_in: &Self,
+    ) -> Result<Arc<Self>> {
+        let stored = oids.filter(|oid| self.version(**oid).is_some_and(|version| version != 0));
         let mut changes: BTreeMap<_, _> = stored
-            .map(|(oid, _)| (*oid, built_in.entries.get(oid).cloned()))
+            .map(|oid| (*oid, built_in.entries.get(oid).cloned()))
             .collect();
         let mut all_statistics = BTreeMap::new();
         for (key, bytes) in pairs {
@@ -227,20 +272,22 @@ impl Objects {
     }
 
     fn changed(&self, changes: BTreeMap<u32, Option<Arc<Entry>>>) -> Self {
-        let (entries, names, owners, users) = (
-            self.entries.clone(),
-            self.names.clone(),
-            self.owners.clone(),
-            self.users.clone(),
-        );
         let mut new = Self {
-            entries,
-            names,
-            owners,
-            users,
+            entries: self.entries.clone(),
+            names: self.names.clone(),
+            owners: self.owners.clone(),
+            users: self.users.clone(),
+            storages: self.storages.clone(),
+            constraints: self.constraints.clone(),
             digest: self.digest,
-            rows: Cache::default(),
+            ..Self::default()
         };
+        if (1..4 * self.entries.size() + JOURNAL_SLACK).contains(&self.journal.len()) {
+            (new.journal, new.related_rows) = (self.journal.clone(), self.related_rows.clone());
+        }
+        changes
+            .keys()
+            .for_each(|oid| new.journal.push_front_mut(*oid));
         // All old names go first, because objects may have exchanged them.
         for (oid, old) in changes
             .keys()
@@ -259,6 +306,15 @@ impl Objects {
             for used in object.uses() {
                 new.users.remove_mut(&(used, oid));
             }
+            if let Some(table) = object.user_table() {
+                for storage in table.storages() {
+                    new.storages.remove_mut(&storage);
+                }
+                for (_, name, _) in table.constraints() {
+                    new.constraints
+                        .remove_mut(&(table.schema, name.to_owned(), oid));
+                }
+            }
         }
         for entry in changes.into_values().flatten() {
             let (object, oid) = (&entry.object, entry.object.oid());
@@ -272,6 +328,15 @@ impl Objects {
             }
             for used in object.uses() {
                 new.users.insert_mut((used, oid));
+            }
+            if let Some(table) = object.user_table() {
+                for storage in table.storages() {
+                    new.storages.insert_mut(storage, oid);
+                }
+                for (_, name, _) in table.constraints() {
+                    new.constraints
+                        .insert_mut((table.schema, name.to_owned(), oid));
+                }
             }
             new.entries.insert_mut(oid, entry);
         }
@@ -309,6 +374,21 @@ impl Objects {
             Object::Table(table) => Some(table),
             _ => None,
         }
+    }
+
+    /// The user's table whose rows or index are in a storage.
+    pub(crate) fn table_by_storage(&self, storage: u32) -> Option<&Arc<Table>> {
+        self.table_by_oid(*self.storages.get(&storage)?)
+    }
+
+    /// The oids of the tables of a schema that have a constraint with this name.
+    pub(crate) fn tables_with_constraint(
+        &self,
+        schema: u32,
+        name: &str,
+    ) -> impl Iterator<Item = u32> {
+        let [first, last] = [0, u32::MAX].map(|oid| (schema, name.to_owned(), oid));
+        self.constraints.range(first..=last).map(|found| found.2)
     }
 
     pub(crate) fn sequence_by_oid(&self, oid: u32) -> Option<&Arc<Sequence>> {

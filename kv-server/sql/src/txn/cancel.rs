@@ -231,6 +231,10 @@ impl Cancel {
         Box::pin(async move { self.run(call.as_mut()).await })
     }
 
+    pub(super) fn is_on_shared_thread(&self) -> bool {
+        self.is_on_shared_thread.load(Relaxed)
+    }
+
     #[inline]
     fn must_move(&self) -> bool {
         self.is_long() && self.is_on_shared_thread.load(Relaxed)

@@ -1,9 +1,11 @@
 //! The catalog that a transaction sees. It is cached by the oracle's schema stamp, so a statement reads it only after a change.
+//! Even then it reads only the descriptors that were written since, if the store remembers which those are.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flotilla_sql_store::{DatabaseId, Direction, Moment, StoreErrorKind, Timestamp};
+use flotilla_sql_store::{DatabaseId, Direction, Moment, Span, StoreErrorKind, Timestamp};
 use flotilla_sql_types::Result;
 
 use super::context::{Context, Isolation};
@@ -19,6 +21,8 @@ const PAGE_KEYS: usize = 1024;
 pub(super) struct Schema {
     pub(super) objects: Arc<Objects>,
     pub(super) stamp: Option<Timestamp>,
+    /// The objects are those of this read, with the session's own writes.
+    read: Option<(DatabaseId, Timestamp)>,
 }
 
 impl Schema {
@@ -26,6 +30,7 @@ impl Schema {
         Self {
             objects: system::objects().clone(),
             stamp: None,
+            read: None,
         }
     }
 }
@@ -108,24 +113,81 @@ impl Context {
     }
 
     async fn read_schema(&self, moment: Moment, own: &Writes, known: &Schema) -> Result<Schema> {
-        let (mut pairs, mut rest) = (Vec::new(), Some(Objects::span()));
-        while let Some(span) = rest {
-            let page = self.scan_at(
-                span,
-                Direction::Forward,
-                PAGE_KEYS,
-                moment.timestamp,
-                own,
-                Bytes::new(),
-            );
-            let (page, _) = page.await?;
-            pairs.extend(page.pairs);
+        let at = moment.timestamp;
+        let objects = match self.read_changed_objects(at, own, known).await? {
+            Some(objects) => objects,
+            None => {
+                (known.objects).load(&self.read_all_objects(at, own).await?, system::objects())?
+            }
+        };
+        Ok(Schema {
+            objects,
+            stamp: Some(moment.stamp),
+            read: self.database.map(|database| (database, at)),
+        })
+    }
+
+    /// Brings known objects to another timestamp. `None` if that takes all descriptors.
+    async fn read_changed_objects(
+        &self,
+        at: Timestamp,
+        own: &Writes,
+        known: &Schema,
+    ) -> Result<Option<Arc<Objects>>> {
+        let Some((database, known_at)) = known.read.filter(|read| Some(read.0) == self.database)
+        else {
+            return Ok(None);
+        };
+        let between = [at.min(known_at), at.max(known_at)];
+        let reply = self
+            .connection
+            .schema_writes(database, Objects::span(), between);
+        let Some(written) = self.cancel.interruptible(reply, 0).await? else {
+            return Ok(None);
+        };
+        // Own descriptors are among the known objects at once, but own statistics are not.
+        let analyzed = own.map.range(keys::statistics(0)..keys::descriptor(0));
+        let changed = written.iter().chain(analyzed.map(|(key, _)| key));
+        let oids: BTreeSet<u32> = changed
+            .map(|key| keys::number_in(key))
+            .collect::<Result<_>>()?;
+        if oids.is_empty() {
+            return Ok(Some(known.objects.clone()));
+        }
+        let mut wanted: Vec<_> = oids.iter().copied().map(keys::statistics).collect();
+        wanted.extend(oids.iter().copied().map(keys::descriptor));
+        let found = self.get_stored(&wanted, at).await?;
+        let mut pairs = Vec::new();
+        for (key, found) in wanted.into_iter().zip(found) {
+            let value = own.map.get(&key).cloned().unwrap_or(found.value);
+            pairs.extend(value.map(|value| (key, value)));
+        }
+        known.objects.update(&oids, &pairs, system::objects())
+    }
+
+    /// The contents of [`Objects::span`].
+    async fn read_all_objects(&self, at: Timestamp, own: &Writes) -> Result<Vec<(Bytes, Bytes)>> {
+        let (mut all, mut rest) = (BTreeMap::new(), Some(Objects::span()));
+        while let Some((database, span)) = self.database.zip(rest) {
+            let reply = self
+                .connection
+                .scan(database, span, Direction::Forward, PAGE_KEYS, at);
+            let page = self
+                .cancel
+                .interruptible(reply, 0)
+                .await?
+                .map_err(store_error)?;
+            all.extend(page.pairs);
             rest = page.rest;
         }
-        Ok(Schema {
-            objects: known.objects.load(&pairs, system::objects())?,
-            stamp: Some(moment.stamp),
-        })
+        let Span { start, end } = Objects::span();
+        for (key, value) in own.map.range(start..end) {
+            match value {
+                Some(value) => all.insert(key.clone(), value.clone()),
+                None => all.remove(key),
+            };
+        }
+        Ok(all.into_iter().collect())
     }
 
     /// Moves the statement's view and catalog to the newest grant or timestamp, and to all writes so far. DDL calls it after its locks and

@@ -267,12 +267,11 @@ impl Context {
             Check::Span(span, _) => storage_of(&span.start),
         };
         let storages: BTreeSet<u32> = checks.iter().map(storage).collect();
-        let mut keys = Vec::new();
-        for table in self.catalog().tables() {
-            if table.storages().any(|s| storages.contains(&s)) {
-                keys.push(table.descriptor_key());
-            }
-        }
+        let tables = storages
+            .iter()
+            .filter_map(|storage| self.catalog().table_by_storage(*storage));
+        let keys: BTreeSet<_> = tables.map(|table| table.descriptor_key()).collect();
+        let keys = Vec::from_iter(keys);
         let found = self.get_stored(&keys, snapshot.timestamp).await?;
         let descriptors = keys.into_iter().zip(found);
         let descriptors = descriptors.map(|(key, found)| Check::Key(key, found.digest));

@@ -7,6 +7,7 @@
 mod account;
 mod activity;
 mod background;
+mod batches;
 mod cancel;
 mod catalog;
 mod commit;

@@ -1,14 +1,12 @@
 //! Reads that merge the store's keys with the transaction's own writes.
 
-use std::ops::Bound;
-
 use bytes::Bytes;
+use flotilla_sql_store::batch::{Rows, Spans, Target};
 use flotilla_sql_store::{Check, Direction, Found, Span, Timestamp};
 use flotilla_sql_types::{Error, Result};
 
 use super::context::{Context, Isolation};
 use super::shared::store_error;
-use super::writes::Writes;
 use crate::schema::system;
 
 /// The most keys and pages that a SERIALIZABLE transaction can read if it also writes.
@@ -16,7 +14,7 @@ pub(super) const CHECKS_MAX: usize = 100_000;
 /// A read of many keys stops after this many bytes.
 const READ_BYTES: usize = 1 << 20;
 /// Decoding a longer row can take too long for a thread that serves other clients.
-const SHORT_ROW_BYTES_MAX: usize = 64 << 10;
+pub(super) const SHORT_ROW_BYTES_MAX: usize = 64 << 10;
 
 fn is_long(row: &Bytes) -> bool {
     row.len() > SHORT_ROW_BYTES_MAX
@@ -142,61 +140,13 @@ impl Context {
         direction: Direction,
         keys_max: usize,
     ) -> Result<Page> {
-        self.scan_filtered(span, direction, keys_max, Bytes::new())
-            .await
-    }
-
-    /// Like [`Self::scan`]. The filter may or may not have been applied to each row.
-    pub(crate) async fn scan_filtered(
-        &mut self,
-        span: Span,
-        direction: Direction,
-        keys_max: usize,
-        filter: Bytes,
-    ) -> Result<Page> {
-        if system::has_storage(storage_of(&span.start)) {
-            return Box::pin(self.scan_system(span, direction)).await;
-        }
-        let (at, is_checked) = self.read_timestamp(&span.start);
-        let writes = &self.view.writes;
-        let (page, check) = self
-            .scan_at(span, direction, keys_max, at, writes, filter)
-            .await?;
-        if let Some(check) = check.filter(|_| is_checked) {
-            self.record(check);
-        }
-        if page.pairs.iter().any(|pair| is_long(&pair.1)) {
-            self.cancel.leave_shared_thread().await?;
-        }
-        Ok(page)
-    }
-
-    pub(super) async fn scan_at(
-        &self,
-        span: Span,
-        direction: Direction,
-        keys_max: usize,
-        at: Timestamp,
-        writes: &Writes,
-        filter: Bytes,
-    ) -> Result<(Page, Option<Check>)> {
-        let Some(database) = self.database.filter(|_| span.start < span.end) else {
-            let (pairs, rest) = (Vec::new(), None);
-            return Ok((Page { pairs, rest }, None));
-        };
-        // A page of the store may hold nothing but keys that the transaction has deleted.
-        let stored_max = match writes.map.size() {
-            0..16 => keys_max,
-            _ => keys_max.max(64),
-        };
-        let connection = &self.connection;
-        let reply =
-            connection.scan_filtered(database, span.clone(), direction, stored_max, at, filter);
-        let reply = self.cancel.interruptible(reply, 0).await?;
-        let stored = reply.map_err(store_error)?;
-        let (pairs, rest) = (stored.pairs, stored.rest);
-        let page = merge(Page { pairs, rest }, span, direction, keys_max, writes);
-        Ok((page, Some(stored.check)))
+        let (mut spans, mut rows) = (Spans::new(direction), Rows::default());
+        spans.push(&span.start, &span.end);
+        (self.read_spans(&mut spans, keys_max, &Bytes::new(), &mut rows)).await?;
+        Ok(Page {
+            pairs: rows.into_shared(),
+            rest: spans.peek(0).map(Target::to_span),
+        })
     }
 
     /// Makes the transaction read a storage as of now at every isolation level. This is for storages that it has filled in chunks, and for
@@ -232,54 +182,4 @@ pub(super) fn too_many_reads() -> Error {
             "A SERIALIZABLE transaction that writes can read {CHECKS_MAX} single keys and pages."
         ))
         .hint("Divide the work into several transactions, or use LOCK TABLE at READ COMMITTED.")
-}
-
-/// Applies the writes within the part of `span` that a page of the store covers.
-fn merge(stored: Page, span: Span, direction: Direction, keys_max: usize, writes: &Writes) -> Page {
-    let is_forward = direction == Direction::Forward;
-    let (start, end) = match &stored.rest {
-        None => (&span.start, &span.end),
-        Some(rest) if is_forward => (&span.start, &rest.start),
-        Some(rest) => (&rest.end, &span.end),
-    };
-    if writes.map.is_empty() || start >= end {
-        return stored;
-    }
-    let bounds = (Bound::Included(start.clone()), Bound::Excluded(end.clone()));
-    let own = writes.map.range(bounds);
-    let own: Box<dyn Iterator<Item = _>> = match direction {
-        Direction::Forward => Box::new(own),
-        Direction::Backward => Box::new(own.rev()),
-    };
-    let mut own = own.peekable();
-    let mut theirs = stored.pairs.into_iter().peekable();
-    let mut pairs: Vec<(Bytes, Bytes)> = Vec::new();
-    loop {
-        let is_own_next = match (own.peek(), theirs.peek()) {
-            (None, None) => break,
-            (Some((a, _)), Some((b, _))) => *a == b || (*a < b) == is_forward,
-            (own, _) => own.is_some(),
-        };
-        if let Some((last, _)) = pairs.last().filter(|_| pairs.len() >= keys_max) {
-            let rest = Some(match direction {
-                Direction::Forward => Span {
-                    start: [last, &[0][..]].concat().into(),
-                    end: span.end,
-                },
-                Direction::Backward => Span {
-                    start: span.start,
-                    end: last.clone(),
-                },
-            });
-            return Page { pairs, rest };
-        }
-        if !is_own_next {
-            pairs.extend(theirs.next());
-        } else if let Some((key, value)) = own.next() {
-            theirs.next_if(|(stored, _)| stored == key);
-            pairs.extend(value.clone().map(|value| (key.clone(), value)));
-        }
-    }
-    let rest = stored.rest;
-    Page { pairs, rest }
 }

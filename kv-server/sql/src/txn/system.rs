@@ -3,14 +3,16 @@
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use flotilla_sql_store::batch::{self, Spans};
 use flotilla_sql_store::{DatabaseId, Direction, Span, Timestamp};
 use flotilla_sql_types::{Error, Result, Value, code};
 
+use super::batches::{bounds, next_in};
 use super::context::{Access, Context, EMPTY_TEMPLATE, IMPLICIT_DATABASES, UNFINISHED_PREFIX};
-use super::reads::{Page, storage_of};
+use super::reads::storage_of;
 use super::settings;
 use super::shared::store_error;
-use crate::schema::system::{Cell, DATABASE_OWNER, EXTENSIONS, OWNER, Pairs, Rows, row};
+use crate::schema::system::{Cell, Contents, DATABASE_OWNER, EXTENSIONS, OWNER, Rows, row};
 use crate::schema::{Locale, Space, Table, storage_span};
 
 /// A database has no oid of its own, so the catalog derives one from its name.
@@ -47,7 +49,7 @@ impl Context {
         cursor
     }
 
-    async fn system_pairs(&self, storage: u32) -> Result<Pairs> {
+    async fn system_pairs(&self, storage: u32) -> Result<Contents> {
         let mut rows = Rows::new(storage, 0);
         match &*rows.table.name {
             "pg_database" => {
@@ -125,30 +127,32 @@ impl Context {
             "pg_stat_activity" => self.list_sessions(&mut rows)?,
             _ => return self.catalog().system_pairs(storage),
         }
-        Ok(rows.finish())
+        Ok(rows.finish().iter().cloned().collect())
     }
 
     pub(super) async fn get_system(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>> {
-        let pairs = self.system_pairs(storage_of(&keys[0])).await?;
-        let find = |key: &Bytes| {
-            pairs
-                .binary_search_by(|pair| pair.0.cmp(key))
-                .ok()
-                .map(|at| pairs[at].1.clone())
-        };
-        Ok(keys.iter().map(find).collect())
+        let all = self.system_pairs(storage_of(&keys[0])).await?;
+        Ok(keys.iter().map(|key| all.get(key).cloned()).collect())
     }
 
-    /// The whole span is one page, because the next statement of a cursor's session may change the catalog.
-    pub(super) async fn scan_system(&self, span: Span, direction: Direction) -> Result<Page> {
-        let all = self.system_pairs(storage_of(&span.start)).await?;
-        let [start, end] =
-            [&span.start, &span.end].map(|bound| all.partition_point(|pair| pair.0 < *bound));
-        let mut pairs = all.get(start..end).unwrap_or_default().to_vec();
-        if direction == Direction::Backward {
-            pairs.reverse();
+    /// An interval is never divided, because the next statement of a cursor's session may change the catalog.
+    pub(super) async fn read_system(
+        &self,
+        storage: u32,
+        spans: &mut Spans,
+        keys_max: usize,
+        rows: &mut batch::Rows,
+    ) -> Result<()> {
+        let all = self.system_pairs(storage).await?;
+        while let Some(target) = spans.peek(0).filter(|_| rows.len() < keys_max) {
+            let mut pairs = all.range::<[u8], _>(bounds(target));
+            while let Some((key, value)) = next_in(&mut pairs, spans.direction) {
+                rows.push(target.number, key, value);
+            }
+            drop(pairs);
+            spans.advance(None);
         }
-        Ok(Page { pairs, rest: None })
+        Ok(())
     }
 
     /// The bytes of the keys and values of a relation's storages, before compression. It reads them all.

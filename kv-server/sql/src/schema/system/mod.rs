@@ -12,10 +12,12 @@ use bytes::Bytes;
 use flotilla_sql_types::key::Order;
 use flotilla_sql_types::{Category, Error, NO_MODIFIER, Result, Type, Value, code};
 
+use super::cache::{Pairs, differences};
 use super::keys::{self, FIRST_OID, TEMPORARY};
+use super::objects::Entries;
 use super::{Column, Definition, Index, Kind, Named, Object, Objects, Part, Source, Table, View};
 
-pub(crate) use super::cache::Pairs;
+pub(crate) use super::cache::Contents;
 pub(crate) use flotilla_sql_types::reference::EXTENSIONS;
 pub(crate) use rows::operator_class;
 
@@ -220,25 +222,46 @@ impl Rows {
         Ok(())
     }
 
-    pub(crate) fn finish(mut self) -> Pairs {
-        self.pairs.sort();
+    pub(crate) fn finish(self) -> Pairs {
         self.pairs.into()
     }
 }
 
+/// The pairs that an object contributes to a storage.
+fn pairs_of(entries: &Entries, oid: u32, storage: u32) -> Result<Pairs> {
+    let Some(entry) = entries.get(&oid) else {
+        return Ok(Pairs::default());
+    };
+    entry.rows.get(storage, &|| {
+        let mut rows = Rows::new(storage, oid);
+        rows::describe(&entry.object, &mut rows).map(|()| rows.finish())
+    })
+}
+
 impl Objects {
-    /// The sorted contents of a system storage, as far as descriptors define them.
-    pub(crate) fn system_pairs(&self, storage: u32) -> Result<Pairs> {
+    /// The contents of a system storage, as far as descriptors define them. It starts from those of a related snapshot, so that the cost
+    /// depends on the changes between the two.
+    pub(crate) fn system_pairs(&self, storage: u32) -> Result<Contents> {
         self.rows.get(storage, &|| {
-            let mut all = Rows::new(storage, 0);
-            for (oid, entry) in &self.entries {
-                let pairs = entry.rows.get(storage, &|| {
-                    let mut rows = Rows::new(storage, *oid);
-                    rows::describe(&entry.object, &mut rows).map(|()| rows.finish())
-                })?;
-                all.pairs.extend_from_slice(&pairs);
-            }
-            Ok(all.finish())
+            let updated = self.related_rows.update(storage, &|related| {
+                let oids = match &related {
+                    Some((_, _, journal)) => differences(journal, &self.journal),
+                    None => self.entries.keys().copied().collect(),
+                };
+                let (mut contents, entries, _) = related.unwrap_or_default();
+                for oid in &oids {
+                    for (key, _) in &*pairs_of(&entries, *oid, storage)? {
+                        contents.remove_mut(key);
+                    }
+                }
+                for oid in oids {
+                    for (key, value) in &*pairs_of(&self.entries, oid, storage)? {
+                        contents.insert_mut(key.clone(), value.clone());
+                    }
+                }
+                Ok((contents, self.entries.clone(), self.journal.clone()))
+            })?;
+            Ok(updated.0)
         })
     }
 }

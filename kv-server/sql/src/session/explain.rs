@@ -1,66 +1,76 @@
-//! `EXPLAIN`. A plan has no costs. With `ANALYZE` the statement runs, and the root of the plan gets the number of rows.
+//! The statement `EXPLAIN`: its options, and the run of `ANALYZE`.
 
 use std::sync::Arc;
 
 use flotilla_sql_syntax::ast::NamedOption;
-use flotilla_sql_types::{Error, Jsonb, Result, Type, Value, code, to_text};
+use flotilla_sql_types::{Error, Result, Type, Value, code};
 
 use super::prepared::{Action, text_columns};
 use crate::client::Column;
 use crate::ddl::options;
+use crate::query::explain::{self, Format, Options, Run, Subject};
 use crate::txn::Context;
 
 pub(super) struct Explain {
     action: Action,
-    executes: bool,
-    is_json: bool,
-    has_summary: Option<bool>,
+    options: Options,
+    has_summary: bool,
+    planning_us: i64,
+}
+
+fn format(option: &NamedOption) -> Result<Format> {
+    Ok(match &*options::text(option)?.to_ascii_lowercase() {
+        "text" => Format::Text,
+        "json" => Format::Json,
+        "yaml" => Format::Yaml,
+        "xml" => Format::Xml,
+        other => {
+            let text = format!("unrecognized value for EXPLAIN option \"format\": \"{other}\"");
+            return Err(Error::new(code::INVALID_PARAMETER_VALUE, text));
+        }
+    })
 }
 
 impl Explain {
-    pub(super) fn new(list: &[NamedOption], action: Action) -> Result<Self> {
-        let mut explain = Self {
-            action,
-            executes: false,
-            is_json: false,
-            has_summary: None,
+    pub(super) fn new(list: &[NamedOption], action: Action, planning_us: i64) -> Result<Self> {
+        let mut chosen = Options {
+            has_costs: true,
+            ..Options::default()
         };
-        list.iter().try_for_each(|option| {
-            explain
-                .set(option)
-                .map_err(|error| error.at(option.name.offset))
-        })?;
-        Ok(explain)
-    }
-
-    fn set(&mut self, option: &NamedOption) -> Result<()> {
-        match &*option.name.text {
-            "analyze" => self.executes = options::flag(option)?,
-            "summary" => self.has_summary = Some(options::flag(option)?),
-            "format" => match &*options::text(option)?.to_ascii_uppercase() {
-                format @ ("TEXT" | "JSON") => self.is_json = format == "JSON",
-                format => {
-                    return Err(Error::unsupported(format_args!(
-                        "EXPLAIN (FORMAT {format})"
-                    )));
-                }
-            },
-            // The plan has nothing to add for these.
-            "verbose" | "costs" | "settings" | "buffers" | "wal" | "timing" => {
-                options::flag(option).map(drop)?
-            }
-            name => {
-                return Err(Error::new(
+        let (mut timing, mut summary) = (None, None);
+        for option in list {
+            let flag = options::flag(option);
+            match &*option.name.text {
+                "analyze" => flag.map(|is_on| chosen.executes = is_on),
+                "verbose" => flag.map(|is_on| chosen.is_verbose = is_on),
+                "costs" => flag.map(|is_on| chosen.has_costs = is_on),
+                "timing" => flag.map(|is_on| timing = Some(is_on)),
+                "summary" => flag.map(|is_on| summary = Some(is_on)),
+                "format" => format(option).map(|format| chosen.format = format),
+                // The plan has nothing to add for these.
+                "settings" | "buffers" | "wal" => flag.map(drop),
+                name => Err(Error::new(
                     code::SYNTAX_ERROR,
                     format!("unrecognized EXPLAIN option \"{name}\""),
-                ));
+                )),
             }
+            .map_err(|error| error.at(option.name.offset))?;
         }
-        Ok(())
+        chosen.has_timing = timing.unwrap_or(true);
+        Ok(Self {
+            action,
+            options: chosen,
+            has_summary: summary.unwrap_or(chosen.executes),
+            planning_us,
+        })
     }
 
     pub(super) fn columns(&self) -> Arc<[Column]> {
-        let ty = if self.is_json { Type::JSON } else { Type::TEXT };
+        let ty = if self.options.format == Format::Json {
+            Type::JSON
+        } else {
+            Type::TEXT
+        };
         [Column {
             ty,
             ..text_columns(&["QUERY PLAN"])[0].clone()
@@ -68,84 +78,41 @@ impl Explain {
         .into()
     }
 
+    async fn execute(&self, cx: &mut Context) -> Result<Run> {
+        let (start_us, mut run) = (cx.store().clock_us(), Run::default());
+        explain::measure(cx);
+        if let Action::Query(plan) = &self.action {
+            let mut cursor = plan.start();
+            while let Some(batch) = cursor.next(cx).await? {
+                run.returned += batch.len() as u64;
+            }
+        } else if let Action::Write(write) = &self.action {
+            write.lock(cx).await?;
+            let written = write.run(cx).await?;
+            (run.written, run.returned) = (written.count, written.rows.len() as u64);
+        }
+        run.time_us = cx.store().clock_us() - start_us;
+        Ok(run)
+    }
+
     pub(super) async fn run(&self, cx: &mut Context) -> Result<Vec<Vec<Value>>> {
-        let (start_us, mut rows) = (cx.store().clock_us(), 0);
-        let mut lines = match &self.action {
-            Action::Query(plan) => {
-                let mut cursor = plan.start();
-                while self.executes
-                    && let Some(batch) = cursor.next(cx).await?
-                {
-                    rows += batch.len();
-                }
-                plan.explain()
-            }
-            Action::Write(write) => {
-                if self.executes {
-                    write.lock(cx).await?;
-                    rows = write.run(cx).await?.rows.len();
-                }
-                write.explain()
-            }
+        let subject = match &self.action {
+            Action::Query(plan) => Subject::Query(plan),
+            Action::Write(write) => write.explain(),
             Action::Explain(_) => return Err(Error::unsupported("EXPLAIN of this statement")),
         };
-        let milliseconds = (cx.store().clock_us() - start_us) as f64 / 1000.0;
-        let time = (self.executes && self.has_summary != Some(false)).then_some(milliseconds);
-        if self.is_json {
-            let rows = if self.executes {
-                format!(", \"Actual Rows\": {rows}")
-            } else {
-                String::new()
-            };
-            let time = time.map_or(String::new(), |time| {
-                format!(", \"Execution Time\": {time:.3}")
-            });
-            lines = vec![format!(
-                "[{{\"Plan\": {{{}{rows}}}{time}}}]",
-                node(&lines, cx)
-            )];
-        } else if self.executes {
-            lines[0] += &format!(" (actual rows={rows} loops=1)");
-            lines.extend(time.map(|time| format!("Execution Time: {time:.3} ms")));
+        // The text of a large plan takes long to write.
+        cx.cancel.leave_shared_thread().await?;
+        let (mut run, mut times) = (Run::default(), vec![("Planning Time", self.planning_us)]);
+        if self.options.executes {
+            run = self.execute(cx).await?;
+            times.push(("Execution Time", run.time_us));
         }
-        Ok(lines.iter().map(|line| vec![Value::text(line)]).collect())
+        times.retain(|_| self.has_summary);
+        let lines = explain::describe(subject, self.options, run, &times, cx)?;
+        Ok(lines
+            .into_iter()
+            .map(|line| vec![Value::text(&line)])
+            .collect())
     }
-}
-
-/// The members of the JSON object for the node in the first line. Its inputs follow it, further indented.
-fn node(lines: &[String], cx: &Context) -> String {
-    let quoted = |text: &str| {
-        to_text(
-            Type::JSONB,
-            &Value::Jsonb(Jsonb::String(text.into())),
-            &cx.types,
-        )
-    };
-    let name = lines[0].trim_start().trim_start_matches("->  ");
-    let (name, relation) = name.split_once(" on ").unwrap_or((name, ""));
-    let (name, index) = name.split_once(" using ").unwrap_or((name, ""));
-    let members = [
-        ("Node Type", name),
-        ("Index Name", index),
-        ("Relation Name", relation),
-    ]
-    .into_iter()
-    .filter(|member| !member.1.is_empty());
-    let mut members: Vec<_> = members
-        .map(|(key, value)| format!("\"{key}\": {}", quoted(value)))
-        .collect();
-    let (mut rest, mut inputs) = (&lines[1..], Vec::new());
-    let indent = |line: &String| line.len() - line.trim_start().len();
-    while let Some(first) = rest.first() {
-        let (input, others) = rest.split_at(
-            1 + rest[1..]
-                .iter()
-                .take_while(|line| indent(line) > indent(first))
-                .count(),
-        );
-        inputs.push(format!("{{{}}}", node(input, cx)));
-        rest = others;
-    }
-    members.extend((!inputs.is_empty()).then(|| format!("\"Plans\": [{}]", inputs.join(", "))));
-    members.join(", ")
 }

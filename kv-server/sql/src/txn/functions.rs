@@ -48,6 +48,15 @@ pub(crate) enum SessionFunction {
     Privilege(Securable),
 }
 
+impl SessionFunction {
+    /// One of its names in SQL, for `EXPLAIN`.
+    pub(crate) fn name(self) -> &'static str {
+        let mut all = flotilla_sql_types::reference::FUNCTIONS.iter();
+        let found = all.find(|it| matches!(session_function(it.name, &it.parameters), Some(Ok(found)) if found.function == self));
+        found.map_or("function", |it| it.name)
+    }
+}
+
 pub(crate) struct SessionSignature {
     pub(crate) function: SessionFunction,
     /// The type to cast each argument to.
